@@ -53,7 +53,7 @@ impl Default for LogConfig {
             slots: 4,
             slots_for_peers: 8,
             slots_for_fallback: 0,
-            prepare_bytes: 4 << 20,
+            prepare_bytes: 512 << 10,
             write_bytes_max: 1 << 20,
             snapshot_payload_bytes: 64 << 20,
             snapshot_txns: 1_000_000,

@@ -1,5 +1,6 @@
-//! Connections between servers come about here, on plain threads beside the cores: one listens, one dials each server with a
-//! lower id, so that two servers have one connection. What comes out is a [`Link`], its other end known and its keys made;
+//! Connections between servers come about here, on plain threads beside the cores: one listens, and one dials each other server.
+//! The one with the lower id of two is refused, which tells the other to dial it at once: so they have one connection, and a server that
+//! starts waits for nobody. What comes out is a [`Link`], its other end known and its keys made;
 //! from then on it belongs to the pipeline's core. Names are resolved on every attempt: addresses change.
 //!
 //! ```text
@@ -23,7 +24,9 @@ use crate::tls::{BadCertificate, Channel};
 use crate::wire::version;
 pub use complaints::{About, Complaints, Kind};
 pub use credentials::{Credentials, Current};
+use dial::Word;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
@@ -75,8 +78,6 @@ pub struct LinksConfig {
     pub credentials: Arc<Current>,
     /// Servers that are not among the peers may join.
     pub takes_new: bool,
-    /// The others may not know this server yet: it dials all of them, not only those with lower ids.
-    pub joins: bool,
     /// A link on which nothing was heard for so long is closed.
     pub silence_ms: u64,
 }
@@ -134,6 +135,8 @@ struct Shared {
     identity: Arc<Identity>,
     established: Box<dyn Fn(Link) + Send + Sync>,
     complaints: Mutex<Complaints>,
+    /// By peer: where it is, and the thread that dials it.
+    diallers: Mutex<BTreeMap<u16, (PeerAddress, mpsc::Sender<Word>)>>,
     stopped: AtomicBool,
 }
 
@@ -165,6 +168,14 @@ impl Shared {
         self.complaints.lock().expect("no panic under this lock").forget(about);
     }
 
+    /// Tells the thread that dials this peer, if it still does.
+    fn tell(&self, peer: u16, word: Word) {
+        if let Some((_, dialler)) = self.diallers.lock().expect("no panic under this lock").get(&peer) {
+            // The thread ends when this is dropped, or when the peer dials us.
+            let _ = dialler.send(word);
+        }
+    }
+
     fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Acquire)
     }
@@ -194,13 +205,11 @@ impl Shared {
 pub struct Links {
     shared: Arc<Shared>,
     listeners: Vec<Arc<Listener>>,
-    /// By peer that is ours to dial: where, and who is told when its link is lost.
-    diallers: BTreeMap<u16, (PeerAddress, mpsc::Sender<()>)>,
     listening: Vec<thread::JoinHandle<()>>,
 }
 
 impl Links {
-    /// Listens, and dials who is ours to dial. `established` is called on any thread; a link for a peer that has one
+    /// Listens, and dials. `established` is called on any thread; a link for a peer that has one
     /// replaces it: that peer has started again, or has given the old one up.
     pub fn start(
         config: LinksConfig,
@@ -230,28 +239,28 @@ impl Links {
             silence: Duration::from_millis(config.silence_ms),
             identity,
             established: Box::new(established),
-            complaints: Mutex::new(Complaints::default()),
+            complaints: Mutex::default(),
+            diallers: Mutex::default(),
             stopped: AtomicBool::new(false),
         });
-        let mut links = Links { shared: shared.clone(), listeners, diallers: BTreeMap::new(), listening: Vec::new() };
+        let mut links = Links { shared: shared.clone(), listeners, listening: Vec::new() };
         for listener in &links.listeners {
             links.listening.push(listen::spawn(shared.clone(), listener.clone()).map_err(LinksError::Thread)?);
         }
-        links.keep(config.peers, config.joins, |_| false).map_err(LinksError::Thread)?;
+        links.keep(config.peers, |_| false).map_err(LinksError::Thread)?;
         Ok(links)
     }
 
     /// These are the other servers from now on. Links that are there stay; who left is not dialled any more. `has_link`: with whom
     /// there is one now.
-    pub fn keep(&mut self, peers: Vec<PeerAddress>, joins: bool, has_link: impl Fn(u16) -> bool) -> io::Result<()> {
+    pub fn keep(&self, peers: Vec<PeerAddress>, has_link: impl Fn(u16) -> bool) -> io::Result<()> {
         *self.shared.peers.lock().expect("no panic under this lock") = Arc::new(peers.clone());
-        let ours: Vec<PeerAddress> = peers.into_iter().filter(|peer| peer.server < self.shared.server || joins).collect();
-        self.diallers.retain(|_, (address, _)| ours.contains(address));
-        for peer in ours {
-            let server = peer.server;
-            if !self.diallers.contains_key(&server) {
-                let dialler = dial::spawn(self.shared.clone(), peer.clone(), has_link(server))?;
-                self.diallers.insert(server, (peer, dialler));
+        let mut diallers = self.shared.diallers.lock().expect("no panic under this lock");
+        diallers.retain(|_, (address, _)| peers.contains(address));
+        for peer in peers {
+            if let Entry::Vacant(vacant) = diallers.entry(peer.server) {
+                let dialler = dial::spawn(self.shared.clone(), peer.clone(), has_link(peer.server))?;
+                vacant.insert((peer, dialler));
             }
         }
         Ok(())
@@ -285,10 +294,7 @@ impl Links {
 
     /// The link with `peer` is gone: it is dialled again, if that is ours to do.
     pub fn lost(&self, peer: u16) {
-        if let Some((_, dialler)) = self.diallers.get(&peer) {
-            // The thread ends when this is dropped, or when the peer dials us.
-            let _ = dialler.send(());
-        }
+        self.shared.tell(peer, Word::Lost);
     }
 }
 
@@ -296,7 +302,7 @@ impl Drop for Links {
     /// Diallers end by themselves, at the latest when the attempt they are in does.
     fn drop(&mut self) {
         self.shared.stopped.store(true, Ordering::Release);
-        self.diallers.clear();
+        self.shared.diallers.lock().expect("no panic under this lock").clear();
         self.listeners.iter().for_each(|listener| listener.interrupt());
         for listening in self.listening.drain(..) {
             // It has nothing to say but that it is over.

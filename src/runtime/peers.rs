@@ -286,9 +286,8 @@ impl Peers {
     }
 
     /// These are the other servers from now on.
-    pub fn keep(&mut self, peers: Vec<PeerAddress>, joins: bool) -> std::io::Result<()> {
-        let Peers { links, current, .. } = self;
-        links.keep(peers, joins, |peer| current.contains_key(&peer))
+    pub fn keep(&self, peers: Vec<PeerAddress>) -> std::io::Result<()> {
+        self.links.keep(peers, |peer| self.current.contains_key(&peer))
     }
 
     // ---- the end of a link

@@ -50,7 +50,6 @@ fn core(host: Host, server: u16) -> Core {
         peers: Vec::new(),
         credentials: Current::new(Credentials::of_secret(None)),
         takes_new: false,
-        joins: false,
         silence_ms: SILENCE_MS,
     };
     let links = Links::start(config, Arc::new(Identity::new(Standing { cluster: 0, has_history: false, version: 1 })), |_| {}).unwrap();

@@ -460,7 +460,6 @@ fn links_config(config: &Config, credentials: Arc<Current>) -> Result<LinksConfi
         peers: peers.collect(),
         credentials,
         takes_new: config.features.reconfig,
-        joins: config.features.reconfig,
         silence_ms: config.replication.election_timeout_ms * SILENT_TIMEOUTS,
     })
 }

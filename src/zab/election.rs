@@ -84,7 +84,7 @@ impl Looking {
         Looking { fire_ms, asked_ms: None, round: 0, replies: BTreeMap::new(), answered: BTreeMap::new() }
     }
 
-    /// Votes for others and never asks.
+    /// Never asks.
     pub fn retired() -> Looking {
         Looking::new(u64::MAX)
     }

@@ -226,6 +226,8 @@ pub struct Zab {
     founds: bool,
     /// A committed record names this disk: it may count.
     admitted: bool,
+    /// This server is about to stop: the others are no concern of it any more.
+    has_left: bool,
     up: BTreeSet<u16>,
     /// The newest version that each of them reads.
     reads: BTreeMap<u16, u16>,
@@ -284,6 +286,7 @@ impl Zab {
             after_damage: start.after_damage,
             founds: start.founds,
             admitted: false,
+            has_left: false,
             up: BTreeSet::new(),
             reads: BTreeMap::new(),
             durable: last,
@@ -396,6 +399,9 @@ impl Zab {
     /// A connection to `peer`, which reads up to that version, is there, in both directions, with nothing sent or received on it.
     pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
         self.now_ms = now_ms;
+        if self.has_left {
+            return;
+        }
         self.up.insert(peer);
         self.reads.insert(peer, version);
         self.part_with_older();
@@ -427,6 +433,9 @@ impl Zab {
     /// and touches of the right epoch.
     pub fn receive<'a>(&mut self, peer: u16, message: Message<'a>, now_ms: u64) -> Option<Message<'a>> {
         self.now_ms = now_ms;
+        if self.has_left {
+            return None;
+        }
         if !self.pace.allows(message.epoch_claimed(), now_ms, self.config.heartbeat_ms) {
             self.hang_up(peer, "it speaks of an epoch that elections cannot have reached");
             return None;
@@ -695,15 +704,21 @@ impl Zab {
 
     // ---- for the Node
 
-    /// A leader of others that is about to stop, with everything committed: they look for another one at once, and this
-    /// server does not stand against them.
-    pub fn step_down(&mut self, now_ms: u64) {
+    /// This server is about to stop, and takes part in nothing any more: neither its vote nor what it would still write helps anybody. If it
+    /// leads others everything is committed, and they look for another leader at once.
+    pub fn leave(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.remember_disks();
-        if matches!(self.role, Role::Leader(_)) && !self.is_alone() {
+        if !self.is_alone() {
             self.look(true);
             self.role = Role::Looking(Looking::retired());
         }
+        self.has_left = true;
+    }
+
+    /// See [`Zab::leave`].
+    pub fn has_left(&self) -> bool {
+        self.has_left
     }
 
     /// Sends a request of ours to the leader that we follow.

@@ -316,14 +316,15 @@ fn a_leader_that_leaves_is_succeeded_before_it_is_missed() {
     net.wait(500);
     let (old, epoch) = net.leader().unwrap();
     let now_ms = net.now_ms;
-    net.zab(old).step_down(now_ms);
+    net.zab(old).leave(now_ms);
     net.wait(20);
     let (new, later) = net.leader().expect("at once");
     assert!(new != old && later > epoch);
     net.wait(1000);
     assert_eq!(net.leader(), Some((new, later)));
-    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Follow { epoch: later, leader: new }));
-    assert!(net.zab(new).learners().iter().all(|l| l.synced && l.counts && l.behind_txns == 0));
+    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Lost), "who is about to stop follows nobody");
+    let learners = net.zab(new).learners();
+    assert!(learners.len() == 1 && learners[0].synced && learners[0].counts && learners[0].behind_txns == 0);
 }
 
 /// What a follower has asked meanwhile it does not ask again: it has not lost its leader.

@@ -85,7 +85,7 @@ pub async fn a_rolling_restart() {
             load.wait_for_writes(BETWEEN).await;
             let (status, took) = ensemble.terminate(id);
             assert!(status.success(), "server {id} ended with {status}");
-            assert!(took < Duration::from_secs(8), "server {id} took {took:?} to stop");
+            assert!(took < Duration::from_secs(2), "server {id} took {took:?} to stop, while others write");
             ensemble.launch(id);
             ensemble.wait_until_serving(id);
         }

@@ -40,14 +40,14 @@ fn promised(out: &mut Vec<Effect>) -> Vec<Promise> {
 #[test]
 fn a_promise_waits_for_one_slice_of_a_new_segment_at_most() {
     let disk = SimDisk::new(1);
-    let bytes = 16 << 20;
+    let bytes = 2 << 20;
     let mut journal = fresh(&disk, Format { segment_bytes: bytes, ..FORMAT }, LogConfig::default());
     let mut out = Vec::new();
     journal.tick(0, &mut out);
     let mut slices = 0;
     for epoch in 1..6 {
         let Job::PrepareSegment { from, to, .. } = job(&mut out) else { panic!("a segment is being prepared") };
-        assert!(to - from <= 4 << 20);
+        assert!(to - from <= 512 << 10);
         slices += 1;
         journal.promise(promise(epoch, 3), &mut out);
         assert!(out.is_empty(), "not before it is on the medium");

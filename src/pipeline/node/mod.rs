@@ -347,10 +347,7 @@ impl Node {
 
     /// After [`Node::leave`]: nobody waits for this server any more.
     pub fn has_left(&self) -> bool {
-        match self.zab.standing() {
-            Standing::Leading { .. } => self.zab.is_alone() && self.is_settled(),
-            Standing::Following { .. } | Standing::Looking => self.leaving,
-        }
+        self.zab.has_left()
     }
 
     /// See [`Zab::held_by_others`].

@@ -256,8 +256,9 @@ impl Node {
         if self.zab.wants_renewal() && self.builder.is_empty() && self.closed.is_empty() {
             self.zab.renew(now_ms);
         }
-        if self.leaving && self.is_settled() {
-            self.zab.step_down(now_ms);
+        let leads = matches!(self.zab.standing(), Standing::Leading { .. });
+        if self.leaving && !self.zab.has_left() && (!leads || self.is_settled()) {
+            self.zab.leave(now_ms);
         }
         if self.zab.is_yielding() && self.is_settled() {
             self.zab.yield_to_others(now_ms);

@@ -1,7 +1,6 @@
 //! Dials one peer, again whenever the link is lost, and at its next address whenever an attempt fails.
-//! Refuses to give up, and to hurry: pauses grow to a quarter of a second, so that
-//! servers which start together find each other soon however long they were away, and a link that was lost at once counts as a
-//! failed attempt.
+//! Refuses to give up, and to hurry: pauses grow to a quarter of a second, and a link that was lost at once counts as a failed
+//! attempt. A server that starts ends the pauses of those that dial it: it dials them.
 
 use super::shake::{Failure, nonce, shake};
 use super::{About, HANDSHAKE_TIMEOUT, Kind, PeerAddress, Shared};
@@ -9,7 +8,8 @@ use crate::peer::{Established, Handshake, Refusal, Told};
 use crate::tls::{Channel, LinkTls};
 use socket2::SockRef;
 use std::net::{TcpStream, ToSocketAddrs};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -19,19 +19,32 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// A link that lasts for so long was good.
 const GOOD_AFTER: Duration = Duration::from_secs(1);
 
-/// Starts the thread. It is told when its link is lost, and ends when nobody can tell it any more. With `linked` there is a link:
-/// it dials when that is lost.
-pub fn spawn(shared: Arc<Shared>, peer: PeerAddress, linked: bool) -> io::Result<mpsc::Sender<()>> {
-    let (sender, lost) = mpsc::channel();
+/// What the thread is told.
+#[derive(PartialEq, Eq, Debug)]
+pub enum Word {
+    /// The link is gone.
+    Lost,
+    /// Somebody has dialled as this peer, in the wrong direction: it has started, if that is true.
+    There,
+}
+
+/// Starts the thread. It ends when nobody can tell it anything any more. With `linked` there is a link: it dials when that is lost.
+pub fn spawn(shared: Arc<Shared>, peer: PeerAddress, linked: bool) -> io::Result<Sender<Word>> {
+    let (sender, words) = channel();
     thread::Builder::new().name(format!("dial-{}", peer.server)).spawn(move || {
-        if !linked || lost.recv().is_ok() {
-            dial(&shared, &peer, &lost);
+        if !linked || is_lost(&words) {
+            dial(&shared, &peer, &words);
         }
     })?;
     Ok(sender)
 }
 
-fn dial(shared: &Shared, peer: &PeerAddress, lost: &mpsc::Receiver<()>) {
+/// Waits until the link is gone; false: it does not matter any more. That the peer is there changes nothing while there is a link.
+fn is_lost(words: &Receiver<Word>) -> bool {
+    words.iter().any(|word| word == Word::Lost)
+}
+
+fn dial(shared: &Shared, peer: &PeerAddress, words: &Receiver<Word>) {
     let (mut pause, mut places) = (PAUSE_MIN, peer.places.iter().cycle());
     let mut place = places.next().expect("it has one at least");
     loop {
@@ -39,14 +52,14 @@ fn dial(shared: &Shared, peer: &PeerAddress, lost: &mpsc::Receiver<()>) {
             Ok((stream, established, tls)) => {
                 let since = Instant::now();
                 shared.hand_over(stream, established, tls);
-                if lost.recv().is_err() {
+                if !is_lost(words) {
                     return;
                 }
                 if since.elapsed() >= GOOD_AFTER {
                     pause = PAUSE_MIN;
                 }
             }
-            // It knows this server by now, and dials it.
+            // It knows this server, and dials it.
             Err(Failure::Refused(Refusal::ByPeer(Told::Direction))) => return,
             Err(why) => {
                 let what = format!("server {}: {why} (dialled {}:{})", peer.server, place.0, place.1);
@@ -54,7 +67,9 @@ fn dial(shared: &Shared, peer: &PeerAddress, lost: &mpsc::Receiver<()>) {
                 place = places.next().expect("they begin again");
             }
         }
-        if lost.recv_timeout(jitter(pause)) == Err(mpsc::RecvTimeoutError::Disconnected) || shared.is_stopped() {
+        // Whoever pretends to be the peer must not make us dial all the time.
+        thread::sleep(PAUSE_MIN / 2);
+        if words.recv_timeout(jitter(pause) - PAUSE_MIN / 2) == Err(RecvTimeoutError::Disconnected) || shared.is_stopped() {
             return;
         }
         pause = (pause * 2).min(PAUSE_MAX);

@@ -3,6 +3,7 @@
 //! gives way: an honest one is over in milliseconds. So nobody keeps servers out by being slow.
 //! Refuses to log more than [`super::Complaints`] lets through.
 
+use super::dial::Word;
 use super::shake::{Failure, nonce, shake};
 use super::{About, HANDSHAKE_TIMEOUT, Kind, Shared};
 use crate::limits::{PEER_HANDSHAKES_MAX, PEER_HANDSHAKES_PER_ADDRESS_MAX};
@@ -140,8 +141,7 @@ fn answer(shared: &Shared, stream: &TcpStream, address: IpAddr) -> Result<(Estab
         let why = match &failure {
             // Health checks connect and leave without a word.
             Failure::Closed if handshake.claimed().is_none() => return,
-            // A new server dials everybody until it hears that it is known.
-            Failure::Refused(Refusal::Direction(_)) if shared.takes_new => return,
+            Failure::Refused(Refusal::Direction(server)) => return shared.tell(*server, Word::There),
             Failure::Refused(Refusal::Stranger) => "something else than a server has connected to the port for servers".to_string(),
             other => format!("{other} (it dialled from {address})"),
         };

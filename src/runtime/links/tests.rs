@@ -33,7 +33,6 @@ fn config(server: u16, peers: &[(u16, u16)], secret: Option<Secret>) -> LinksCon
         peers: peers.iter().map(address).collect(),
         credentials: Current::new(Credentials::of_secret(secret)),
         takes_new: false,
-        joins: false,
         silence_ms: 1000,
     }
 }
@@ -133,6 +132,30 @@ fn a_server_that_starts_later_and_one_that_starts_again_are_found() {
     two.no_link();
     let again = start(later());
     drop((again.link(), two.link()));
+}
+
+/// Whoever dials a server that is away does so ever more rarely. It need not wait for that when it is back.
+#[test]
+fn a_server_that_starts_is_dialled_at_once() {
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let two = start(config(2, &[(1, port)], None));
+    two.no_link();
+    let starts = |knows_port| {
+        let mut waited = Duration::ZERO;
+        for _ in 0..5 {
+            let mut config = config(1, &[(2, knows_port)], None);
+            config.listen[0].set_port(port);
+            let begin = Instant::now();
+            let one = start(config);
+            drop((one.link(), two.link()));
+            waited += begin.elapsed();
+            drop(one);
+            two.links.lost(1);
+        }
+        waited
+    };
+    let (unheard, heard) = (starts(1), starts(two.port()));
+    assert!(heard < unheard / 2, "{heard:?}, and {unheard:?} if it cannot say that it is there");
 }
 
 #[test]

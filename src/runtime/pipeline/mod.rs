@@ -199,13 +199,12 @@ impl Pipeline {
         self.peers().handle(event);
     }
 
-    /// The list of servers is another one now. Who left keeps its link, and follows for as long as it runs. Who is not in the list
-    /// is not dialled by the others.
+    /// The list of servers is another one now. Who left keeps its link, and follows for as long as it runs.
     fn keep_links_with(&mut self, members: Members) {
         let own = self.identity.1;
         if let Some(peers) = &mut self.peers {
             let others = members.servers().iter().filter(|server| server.id != own).map(PeerAddress::from).collect();
-            if let Err(error) = peers.keep(others, members.get(own).is_none()) {
+            if let Err(error) = peers.keep(others) {
                 tracing::error!("a thread for links between servers cannot be started: {error}; start this server again");
             }
         }
