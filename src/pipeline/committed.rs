@@ -90,7 +90,7 @@ impl Committed {
     /// Applies `batch`, the next one of the history. `boot` and `server` are those of this run, as origins name them.
     pub fn new(state: &mut State, batch: Arc<Batch>, boot: u32, server: u16) -> Committed {
         let mut steps = Vec::with_capacity(batch.header().count as usize);
-        let (mut applied, mut ahead) = (Applied::default(), state.ahead(batch.txns()));
+        let (mut applied, mut ahead) = (Applied::default(), State::ahead(batch.txns()));
         for txn in batch.txns() {
             ahead.step(state);
             let own = txn.origin.boot == boot && txn.origin.server == server;

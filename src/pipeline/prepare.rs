@@ -286,10 +286,10 @@ impl Prepare {
             return Err(Code::EPHEMERAL_ON_LOCAL_SESSION);
         }
         let requested = &create.path;
-        let parent_path = parent_of(requested)?.to_owned();
+        let parent_path = parent_of(requested)?;
         let acl = self.fix_acl(asker, &create.acl)?;
-        let parent_hash = paths::hash(&parent_path);
-        let mut parent = self.view(asker, parent_hash, &parent_path).ok_or(Code::NO_NODE)?;
+        let parent_hash = paths::hash(parent_path);
+        let mut parent = self.view(asker, parent_hash, parent_path).ok_or(Code::NO_NODE)?;
         self.require(asker, &parent, perm::CREATE)?;
         let path = match create.mode.is_sequential() {
             true if parent.creates > SEQUENCE_MAX => return Err(Code::SYSTEM_ERROR),
@@ -319,7 +319,7 @@ impl Prepare {
         parent.num_children += 1;
         parent.pzxid = asker.zxid;
         let parent_creates = parent.creates;
-        self.overlay.set(parent_hash, &parent_path, asker.zxid, Some(parent));
+        self.overlay.set(parent_hash, parent_path, asker.zxid, Some(parent));
         let acl_view = proposed_acl(&acl);
         let node = NodeView {
             version: 0,

@@ -3,7 +3,7 @@
 
 use super::core_loop::CoreLoop;
 use super::files::FileDisk;
-use super::head_start::HeadStart;
+use super::head_start::{HeadStart, replay_log};
 use super::memory;
 use super::pipeline::{Ends, Pipeline};
 use super::ring::{Host, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, Ring};
@@ -22,7 +22,7 @@ use crate::pipeline::node::{LocalConfig, MembersConfig, Node, NodeConfig, ReapCo
 use crate::pipeline::prepare::PrepareConfig;
 use crate::pipeline::replica::{Replica, ReplicaConfig};
 use crate::pipeline::schemes::Schemes;
-use crate::server::{self, PipelineConfig, Tree, load_state, replay_log};
+use crate::server::{self, PipelineConfig, Tree, load_state};
 use crate::tree::View;
 use crate::zab::positions::Positions;
 use crate::zab::{Start, ZabConfig};
@@ -187,7 +187,7 @@ fn build(seed: CoreSeed) -> Result<Option<CoreLoop>, StartError> {
         let report = |bytes| progress.done.store(bytes, Ordering::Relaxed);
         let (hash_seed, committed) = (hash_seed(), recovered.committed);
         let state = match head_start.and_then(|begun| begun.finish(recovered.snapshot)) {
-            Some(state) => replay_log(&*disk, &recovered, committed, state, report)?,
+            Some(state) => replay_log(&disk, &recovered, state, report)?,
             None => load_state(&*disk, &recovered, committed, hash_seed, report)?,
         };
         let tree = Tree::new(state, position);

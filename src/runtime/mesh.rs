@@ -21,6 +21,8 @@ const LEN_BYTES: usize = 4;
 const ALIGN: usize = 8;
 /// Bytes of the side queue beyond which a writer has to wait: a few of the largest requests.
 const LARGE_BYTES_MAX: usize = 64 << 20;
+/// So much of a byte ring is used in any case.
+const WARM_BYTES: usize = if cfg!(test) { 32 } else { 128 << 10 };
 
 // ---- sleeping
 
@@ -166,6 +168,7 @@ impl ByteProducer {
     /// fit, and publishes them together. Returns how many; the rest stays in `records`.
     pub fn push_all(&mut self, records: &mut Vec<u8>) -> usize {
         let (mut used, mut count) = (0, 0);
+        self.wrap_early(records.len());
         while used < records.len() {
             let (len, rest) = records[used..].split_first_chunk::<LEN_BYTES>().expect("whole records");
             let record = &rest[..u32::from_le_bytes(*len) as usize];
@@ -180,6 +183,21 @@ impl ByteProducer {
             records.drain(..used);
         }
         count
+    }
+
+    /// Goes on at the start of the ring if the reader has left far more room there than `bytes` of records need. So a ring that is
+    /// never full stays in the caches, and most of it takes no memory.
+    fn wrap_early(&mut self, bytes: usize) {
+        let (capacity, at) = (self.ring.capacity, self.written as usize & (self.ring.capacity - 1));
+        if at < WARM_BYTES {
+            return;
+        }
+        self.read_seen = self.ring.read.0.load(Ordering::Acquire);
+        if 4 * ((self.written - self.read_seen) as usize + bytes) <= at {
+            // SAFETY: at least 8 bytes are left before the end, and all that is unread lies before `at`.
+            unsafe { self.ring.words.write(at, &WRAP.to_le_bytes()) };
+            self.written += (capacity - at) as u64;
+        }
     }
 
     /// Writes one record without publishing it. False if there is no room.
@@ -231,6 +249,13 @@ impl ByteProducer {
     }
 }
 
+/// What stands in a byte ring.
+enum Found<R> {
+    Wrap,
+    Large,
+    Record(R),
+}
+
 impl ByteConsumer {
     /// Whether something is published that was not read yet.
     pub fn has_news(&self) -> bool {
@@ -254,26 +279,40 @@ impl ByteConsumer {
         count
     }
 
+    /// Shows up to `max` of the next records, but for large ones, and leaves them in the ring.
+    pub fn peek(&self, max: usize, mut see: impl FnMut(&[u8])) {
+        let (mut position, written) = (self.read, self.ring.written.0.load(Ordering::Acquire));
+        for _ in 0..max {
+            if position == written {
+                return;
+            }
+            position = self.look_at(position, &mut see).1;
+        }
+    }
+
     /// Reads one record, or passes a wrap mark (None).
     fn read_one(&mut self, f: &mut impl FnMut(&[u8]) -> bool) -> Option<bool> {
-        let at = self.read as usize & (self.ring.capacity - 1);
-        // SAFETY: `at` lies before the `written` that was loaded with Acquire, and the producer keeps off until `read` moves.
-        let len = unsafe { self.ring.words.with(at, LEN_BYTES, |b| u32::from_le_bytes(b.try_into().expect("four bytes"))) };
-        match len {
-            WRAP => {
-                self.read += (self.ring.capacity - at) as u64;
-                None
-            }
-            LARGE => {
-                self.read += footprint(0) as u64;
-                Some(f(&self.take_large()))
-            }
-            len => {
-                self.read += footprint(len as usize) as u64;
-                // SAFETY: as above; the whole record was published together with its length.
-                Some(unsafe { self.ring.words.with(at + LEN_BYTES, len as usize, f) })
-            }
+        let (found, next) = self.look_at(self.read, &mut *f);
+        self.read = next;
+        match found {
+            Found::Wrap => None,
+            Found::Large => Some(f(&self.take_large())),
+            Found::Record(more) => Some(more),
         }
+    }
+
+    /// What stands at a position between `read` and a `written` that was loaded with Acquire, and the position behind it.
+    fn look_at<R>(&self, position: u64, f: impl FnOnce(&[u8]) -> R) -> (Found<R>, u64) {
+        let at = position as usize & (self.ring.capacity - 1);
+        // SAFETY: it is published, and the producer keeps off until `read` moves.
+        let len = unsafe { self.ring.words.with(at, LEN_BYTES, |b| u32::from_le_bytes(b.try_into().expect("four bytes"))) };
+        let (found, bytes) = match len {
+            WRAP => (Found::Wrap, self.ring.capacity - at),
+            LARGE => (Found::Large, footprint(0)),
+            // SAFETY: as above; the whole record was published together with its length.
+            len => (Found::Record(unsafe { self.ring.words.with(at + LEN_BYTES, len as usize, f) }), footprint(len as usize)),
+        };
+        (found, position + bytes as u64)
     }
 
     fn take_large(&self) -> Box<[u8]> {

@@ -24,24 +24,13 @@ pub enum LoadError {
 
 /// The State after every batch up to the zxid `until`. `seed`: see [`State::with_seed`]. `report` is told the bytes read so far.
 pub fn load_state<D: Disk>(disk: &D, recovered: &Recovered, until: Zxid, seed: u64, report: impl Fn(u64)) -> Result<State, LoadError> {
-    let state = if recovered.snapshot.is_some() {
+    let mut state = if recovered.snapshot.is_some() {
         let mut loader = Loader::with_seed(true, seed);
         recovered.load_snapshot(disk, |chunk| loader.push(chunk), |bytes, _total| report(bytes))?;
         loader.finish()?
     } else {
         State::with_seed(true, seed)
     };
-    replay_log(disk, recovered, until, state, report)
-}
-
-/// As [`load_state`]. `state`: what the snapshot holds with which `recovered` begins.
-pub fn replay_log<D: Disk>(
-    disk: &D,
-    recovered: &Recovered,
-    until: Zxid,
-    mut state: State,
-    report: impl Fn(u64),
-) -> Result<State, LoadError> {
     recovered.replay(disk, until, |batch| replay(&mut state, batch), |bytes, _total| report(bytes))?;
     Ok(state)
 }
@@ -62,8 +51,9 @@ pub fn load_snapshot<D: Disk>(
     Ok(loader.finish()?)
 }
 
-fn replay(state: &mut State, batch: &Batch) {
-    let (mut applied, mut ahead) = (Applied::default(), state.ahead(batch.txns()));
+/// Applies the next batch of the log, of which nobody is to hear.
+pub fn replay(state: &mut State, batch: &Batch) {
+    let (mut applied, mut ahead) = (Applied::default(), State::ahead(batch.txns()));
     for txn in batch.txns() {
         ahead.step(state);
         state.apply(txn, &mut applied, Want { results: false, paths: false });

@@ -20,7 +20,7 @@ mod tree;
 pub mod work;
 
 pub use backup::BackupSource;
-pub use load::{LoadError, load_snapshot, load_state, replay_log};
+pub use load::{LoadError, load_snapshot, load_state, replay};
 pub use pipeline::{Pipeline, PipelineConfig};
 pub use stopping::ANSWERS_MS;
 pub use timeline::Timeline;
@@ -122,6 +122,8 @@ pub trait Arrivals {
     fn next_news(&mut self) -> Option<PeerNews>;
     /// Closes a link at once: nothing more that came on it is news.
     fn refuse(&mut self, peer: u16, why: &'static str);
+    /// Shows up to `max` of the next records of a shard's ring, and leaves them there. It may leave some out.
+    fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8]));
     /// Hands up to `max` records of a shard's ring to `take`, in order, until it returns false (that record counts as taken).
     fn requests(&mut self, shard: usize, max: usize, take: impl FnMut(&[u8]) -> bool);
 }

@@ -14,6 +14,7 @@ use crate::log::{self, Journal, OpId};
 use crate::pipeline::message::Up;
 use crate::pipeline::node::{Node, NodeEffect};
 use crate::wire::batch::Batch;
+use crate::wire::request::leading_path;
 use crate::wire::zxid::Zxid;
 use crate::zab::{self, Standing};
 use std::collections::VecDeque;
@@ -201,6 +202,16 @@ impl Pipeline {
         for shard in 0..config.cores {
             if !node.admits() {
                 return;
+            }
+            if node.proposes() {
+                let mut prefetch = tree.state().prefetch();
+                arrivals.peek(shard, REQUESTS_PER_TURN, |record| {
+                    if let Up::Submit(submit) = Up::decode(record)
+                        && let Some(path) = leading_path(submit.opcode, submit.body)
+                    {
+                        prefetch.add(path);
+                    }
+                });
             }
             arrivals.requests(shard, REQUESTS_PER_TURN, |record| {
                 node.up(shard as u16, Up::decode(record), tree.state(), now.ms, now.wall_ms);

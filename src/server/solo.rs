@@ -102,6 +102,11 @@ impl Arrivals for &mut [Submitted] {
         unreachable!("no link with server {peer}");
     }
 
+    fn peek(&self, shard: usize, max: usize, mut see: impl FnMut(&[u8])) {
+        let Submitted { records, taken } = &self[shard];
+        std::iter::successors(next_record(&records[*taken..]), |(_, rest)| next_record(rest)).take(max).for_each(|(record, _)| see(record));
+    }
+
     fn requests(&mut self, shard: usize, max: usize, mut take: impl FnMut(&[u8]) -> bool) {
         let Submitted { records, taken } = &mut self[shard];
         for _ in 0..max {

@@ -173,6 +173,10 @@ impl Arrivals for Waiting<'_> {
         self.outs.push(Out::Disconnect { peer, why });
     }
 
+    fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8])) {
+        self.requests[shard].iter().take(max).map(Vec::as_slice).for_each(see);
+    }
+
     fn requests(&mut self, shard: usize, max: usize, mut take: impl FnMut(&[u8]) -> bool) {
         for _ in 0..max {
             let Some(record) = self.requests[shard].pop_front() else { return };

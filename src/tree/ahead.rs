@@ -1,54 +1,79 @@
-//! Looks at changes before their turn and asks the processor to have ready what they will need: a tree is larger than its
-//! caches, and applying one would mostly be waiting for memory.
+//! Looks at requests and changes before their turn and asks the processor to have ready what they will need: a tree is larger than its
+//! caches, and handling one would mostly be waiting for memory.
 //! Refuses to do more than ask.
 
-use super::State;
+use super::trie::TOGETHER;
+use super::{State, View};
 use crate::wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 
-/// The way to a node is asked for so many changes before its turn, and the node itself half as many before.
-const DISTANCE: usize = 8;
+/// Collects paths that are about to be looked up. They are asked for in groups, the last one when this is dropped.
+pub struct Prefetch<'v> {
+    view: &'v View,
+    keys: [u64; TOGETHER],
+    len: usize,
+}
 
-/// Changes that come one after the other. See the module heading.
+impl View {
+    pub fn prefetch(&self) -> Prefetch<'_> {
+        Prefetch { view: self, keys: [0; TOGETHER], len: 0 }
+    }
+}
+
+impl Prefetch<'_> {
+    /// Any bytes will do.
+    pub fn add(&mut self, path: &[u8]) {
+        self.keys[self.len] = self.view.root.nodes.key(path);
+        self.len += 1;
+        if self.len == TOGETHER {
+            self.ask();
+        }
+    }
+
+    fn ask(&mut self) {
+        // One alone has nothing to overlap with.
+        if let keys @ [_, _, ..] = &self.keys[..std::mem::take(&mut self.len)] {
+            self.view.root.nodes.prefetch(self.view.reader.mem(), keys);
+        }
+    }
+}
+
+impl Drop for Prefetch<'_> {
+    fn drop(&mut self) {
+        self.ask();
+    }
+}
+
+/// Changes that come one after the other.
 pub struct Ahead<I> {
-    /// Under which keys they look for their nodes.
-    coming: std::iter::Skip<I>,
-    /// Those of the next ones, in a ring.
-    keys: [Option<u64>; DISTANCE],
+    /// The paths of those that were not asked for yet.
+    coming: I,
     turn: usize,
 }
 
 impl State {
     /// For the transactions of one batch.
-    pub fn ahead<'t, I: Iterator<Item = &'t ArchivedTxn<'t>>>(&self, txns: I) -> Ahead<impl Iterator<Item = Option<u64>> + use<'t, I>> {
-        let nodes = self.view.root.nodes;
-        Ahead::new(txns.map(move |txn| path(&txn.op).map(|path| nodes.key(path))))
+    pub fn ahead<'t, I: Iterator<Item = &'t ArchivedTxn<'t>>>(txns: I) -> Ahead<impl Iterator<Item = Option<&'t str>>> {
+        Ahead::new(txns.map(|txn| if let ArchivedOp::Change(change) = &txn.op { path_of(change) } else { None }))
     }
 }
 
-impl<I: Iterator<Item = Option<u64>>> Ahead<I> {
-    /// The first changes have their turn too soon for this.
-    pub(super) fn new(keys: I) -> Ahead<I> {
-        Ahead { coming: keys.skip(DISTANCE), keys: [None; DISTANCE], turn: 0 }
+impl<'p, I: Iterator<Item = Option<&'p str>>> Ahead<I> {
+    pub(super) fn new(paths: I) -> Ahead<I> {
+        Ahead { coming: paths, turn: 0 }
     }
 
     /// Comes before each change.
     pub fn step(&mut self, state: &State) {
-        let Ahead { coming, keys, turn } = self;
-        let (nodes, mem) = (state.view.root.nodes, state.heap.mem());
-        keys[*turn] = coming.next().flatten();
-        if let Some(key) = keys[*turn] {
-            nodes.prefetch_way(mem, key);
+        if self.turn.is_multiple_of(TOGETHER) {
+            let mut prefetch = state.prefetch();
+            self.coming.by_ref().take(TOGETHER).flatten().for_each(|path| prefetch.add(path.as_bytes()));
         }
-        *turn = (*turn + 1) % DISTANCE;
-        if let Some(key) = keys[(*turn + DISTANCE / 2 - 1) % DISTANCE] {
-            nodes.prefetch(mem, key);
-        }
+        self.turn += 1;
     }
 }
 
-/// The node that a transaction of one change is about.
-fn path<'t>(op: &'t ArchivedOp<'t>) -> Option<&'t str> {
-    let ArchivedOp::Change(change) = op else { return None };
+/// The node that a change is about.
+pub(super) fn path_of<'t>(change: &'t ArchivedChange<'t>) -> Option<&'t str> {
     match change {
         ArchivedChange::Create { path, .. } | ArchivedChange::Delete { path, .. } | ArchivedChange::SetData { path, .. } => Some(path),
         _ => None,

@@ -2,7 +2,7 @@
 //! for permission; results and change notices are collected for whoever asked for them.
 //! Applying cannot fail. Refuses (panics, naming zxid and path) what cannot happen: a change of a node that is not there.
 
-use super::ahead::Ahead;
+use super::ahead::{Ahead, path_of};
 use super::heap::Heap;
 use super::nodes::Extra;
 use super::nodes::{Birth, Head, Spot};
@@ -99,7 +99,7 @@ impl State {
         let mut step = Step { state: self, out: applied, want, zxid, time_ms: txn.time_ms.to_native() };
         match &txn.op {
             ArchivedOp::Change(change) => step.change(change),
-            ArchivedOp::Multi(changes) => changes.iter().for_each(|change| step.change(change)),
+            ArchivedOp::Multi(changes) => step.multi(changes),
             ArchivedOp::Error { code } => step.result(|_| OpResult::Error(code.to_native())),
             ArchivedOp::MultiError { codes } => codes.iter().for_each(|code| step.result(|_| OpResult::Error(code.to_native()))),
             ArchivedOp::CreateSession { timeout_ms, password } => {
@@ -188,6 +188,14 @@ fn due(node: &NodeRef<'_>, extra: &Extra) -> Option<(u32, Due)> {
 }
 
 impl<'t> Step<'_, '_, 't> {
+    fn multi(&mut self, changes: &'t [ArchivedChange<'t>]) {
+        let mut ahead = Ahead::new(changes.iter().map(path_of));
+        for change in changes {
+            ahead.step(self.state);
+            self.change(change);
+        }
+    }
+
     fn change(&mut self, change: &'t ArchivedChange<'t>) {
         match change {
             ArchivedChange::Create { path, data, acl, owner, parent_creates, with_stat, .. } => {
@@ -325,13 +333,13 @@ impl<'t> Step<'_, '_, 't> {
                 let below = nodes.spots(mem, node.node().number(), path.clone());
                 left.extend(below.map(|(name, spot)| ([&path, "/", name].concat(), spot)));
             }
-            doomed.push((path, spot));
+            doomed.push((Cow::<str>::Owned(path), spot));
         }
         self.state.before(parent, above);
-        for (below, (path, spot)) in doomed.into_iter().enumerate().rev() {
-            // The sums of a quota may stand in this very node, which moves with each that is counted.
-            let spot = if self.state.has_quotas() { self.find(&path) } else { spot };
-            self.take_out(&Cow::Owned(path), spot, below == 0);
+        let mut ahead = Ahead::new(doomed.iter().rev().map(|(path, _)| Some(&**path)));
+        for (below, (path, spot)) in doomed.iter().enumerate().rev() {
+            ahead.step(self.state);
+            self.take_out(path, self.found_again(*spot, path), below == 0);
         }
         self.state.after(parent, above);
     }
@@ -417,8 +425,8 @@ impl<'t> Step<'_, '_, 't> {
         let (heap, root) = self.state.parts();
         root.sessions.remove(heap, id);
         session.nodes.clear(heap);
-        let (doomed, nodes) = (Vec::from_iter(doomed.into_iter().map(Cow::Owned)), self.state.view.root.nodes);
-        let mut ahead = Ahead::new(doomed.iter().map(|path| Some(nodes.key(path))));
+        let doomed: Vec<Cow<'t, str>> = doomed.into_iter().map(Cow::Owned).collect();
+        let mut ahead = Ahead::new(doomed.iter().map(|path| Some(&**path)));
         for siblings in doomed.chunk_by(|one, next| path::parent(one) == path::parent(next)) {
             self.delete(siblings, |state| ahead.step(state));
         }

@@ -40,6 +40,10 @@ const SPARE_CHUNKS: usize = 64;
 const FREED_PER_VERSION: usize = 2048;
 /// Chunks are emptied when at least so much was freed since the last time.
 const MOVED_FOR_WORDS: usize = 64 * CHUNK_WORDS;
+/// And when so large a part of all memory is free in them: emptying them takes a walk through everything.
+const MOVED_FOR_ONE_IN: usize = 32;
+/// Words of a cache line.
+const LINE_WORDS: usize = 8;
 /// No free place.
 const NOWHERE: u16 = u16::MAX;
 
@@ -198,19 +202,23 @@ impl<'a> Mem<'a> {
         unsafe { *self.base.add(handle.0 as usize) >> LEN_BITS }
     }
 
-    /// Asks the processor to have the object's first cache lines ready.
+    /// Asks the processor to have the object's first `lines` cache lines ready.
     #[inline]
-    pub(super) fn prefetch(self, handle: Handle) {
+    pub(super) fn prefetch(self, handle: Handle, lines: usize) {
+        (0..lines).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
+    }
+
+    /// The same for one word of it; the header is word 0.
+    #[inline]
+    pub(super) fn prefetch_word(self, handle: Handle, word: usize) {
         #[cfg(target_arch = "x86_64")]
         // SAFETY: a hint, which never faults.
         unsafe {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            let at = self.base.wrapping_add(handle.0 as usize).cast::<i8>();
-            _mm_prefetch::<_MM_HINT_T0>(at);
-            _mm_prefetch::<_MM_HINT_T0>(at.wrapping_add(64));
+            _mm_prefetch::<_MM_HINT_T0>(self.base.wrapping_add(handle.0 as usize + word).cast());
         }
         #[cfg(not(target_arch = "x86_64"))]
-        let _ = handle;
+        let _ = (handle, word);
     }
 }
 
@@ -414,6 +422,10 @@ impl Heap {
                     // SAFETY: a free place, whose second word is the offset of the next.
                     chunk.free = unsafe { *self.region.base.add(handle.0 as usize + 1) } as u16;
                     chunk.used += 1;
+                    if chunk.free != NOWHERE {
+                        let next = Handle((start + chunk.free as usize) as u64);
+                        self.mem().prefetch(next, 3);
+                    }
                     return handle;
                 }
                 if chunk.fresh as usize + stride <= CHUNK_WORDS {
@@ -438,6 +450,10 @@ impl Heap {
                 self.region.open(self.chunks.len() / STEP_CHUNKS * STEP_CHUNKS);
             }
             self.chunks.push(chunk);
+            // A tree that is not small will fill it. One system call is cheaper than a fault for each page.
+            if at as usize >= STEP_CHUNKS {
+                self.advise(at, libc::MADV_POPULATE_WRITE);
+            }
         } else {
             self.chunks[at as usize] = chunk;
             shadow::show(self.at(Handle(u64::from(at) << CHUNK_BITS)), CHUNK_WORDS);
@@ -516,11 +532,16 @@ impl Heap {
         self.spare.push_back(at);
         if self.spare.len() > SPARE_CHUNKS {
             let at = self.spare.pop_front().expect("more than none");
-            let start = self.at(Handle(u64::from(at) << CHUNK_BITS));
-            // SAFETY: a chunk without objects. Should the kernel refuse, the memory is used again all the same.
-            unsafe { libc::madvise(start.cast(), CHUNK_WORDS * 8, libc::MADV_DONTNEED) };
+            self.advise(at, libc::MADV_DONTNEED);
             self.bare.push(at);
         }
+    }
+
+    /// Tells the kernel whether a chunk without objects needs memory. Should it refuse, the chunk can be used all the same.
+    fn advise(&self, at: u32, advice: i32) {
+        assert_eq!(self.chunks[at as usize].used, 0, "its contents may be lost");
+        // SAFETY: a chunk of this heap in which nothing stands.
+        unsafe { libc::madvise(self.at(Handle(u64::from(at) << CHUNK_BITS)).cast(), CHUNK_WORDS * 8, advice) };
     }
 
     /// The version being built is complete, and another begins. Whoever holds the Reader may look at it on any thread.
@@ -547,15 +568,19 @@ impl Heap {
             return false;
         }
         self.freed_words = 0;
-        let mut closed = 0;
-        for (at, chunk) in self.chunks.iter_mut().enumerate().skip(1) {
-            let in_use = chunk.used as usize * chunk.stride as usize;
+        let free_words = |at: usize| CHUNK_WORDS - self.chunks[at].used as usize * self.chunks[at].stride as usize;
+        let is_sparse = |at: &usize| {
+            let chunk = &self.chunks[*at];
             // One chunk of each size takes what comes out of the others.
-            let takes = self.room[chunk.stride as usize].last() == Some(&(at as u32));
-            chunk.closed |= chunk.used > 0 && in_use < CHUNK_WORDS * 2 / 3 && !takes && !chunk.large;
-            closed += usize::from(chunk.closed);
+            let takes = self.room[chunk.stride as usize].last() == Some(&(*at as u32));
+            chunk.used > 0 && free_words(*at) > CHUNK_WORDS / 3 && !takes && !chunk.large
+        };
+        let sparse: Vec<usize> = (1..self.chunks.len()).filter(is_sparse).collect();
+        if sparse.iter().map(|at| free_words(*at) * 8).sum::<usize>() < self.resident_bytes() / MOVED_FOR_ONE_IN {
+            return false;
         }
-        closed > 0
+        sparse.into_iter().for_each(|at| self.chunks[at].closed = true);
+        true
     }
 
     /// Whether the object stands where nothing should stand any more. Making it one of the version being built moves it.

@@ -45,6 +45,7 @@ pub use apply::{Applied, ChangeKind, Changed, OpResult, Want};
 pub use quota::{Quota, Track};
 pub use search::Found;
 pub use session::Session;
+pub use trie::TOGETHER as PREFETCHED_TOGETHER;
 pub use view::{NodeRef, View};
 
 use crate::wire::zxid::Zxid;

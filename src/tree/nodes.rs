@@ -11,7 +11,7 @@
 use super::heap::{Handle, Heap, Mem, bytes, bytes_mut};
 use super::ordered::{Iter, Ordered};
 use super::table::{RECORD_WORDS, Table};
-use super::trie::Trie;
+use super::trie::{NODE_LINES, TOGETHER, Trie};
 use crate::wire::zxid::Zxid;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -249,19 +249,14 @@ impl Nodes {
         self.extras.numbers()
     }
 
-    /// Asks the processor for the way to the node under `key`.
-    pub(super) fn prefetch_way(self, mem: Mem<'_>, key: u64) {
-        self.index.prefetch_bucket(mem, key);
-    }
-
-    /// And for the node itself, when the way is there.
-    pub(super) fn prefetch(self, mem: Mem<'_>, key: u64) {
-        self.index.prefetch(mem, key);
+    /// Asks the processor for the nodes under up to [`TOGETHER`] keys.
+    pub(super) fn prefetch(self, mem: Mem<'_>, keys: &[u64]) {
+        self.index.prefetch(mem, keys);
     }
 
     /// The hash of a path under the key of this tree.
-    pub(super) fn key(self, path: &str) -> u64 {
-        xxh3_64_with_seed(path.as_bytes(), self.seed)
+    pub(super) fn key(self, path: impl AsRef<[u8]>) -> u64 {
+        xxh3_64_with_seed(path.as_ref(), self.seed)
     }
 
     pub(super) fn extra(self, mem: Mem<'_>, number: u32) -> Option<Extra> {
@@ -284,7 +279,6 @@ impl Nodes {
     /// Where the children are of the node at `path`, with their names, in order of these. They are anywhere in memory: the processor is
     /// asked for a few at a time.
     pub(super) fn spots<'a>(self, mem: Mem<'a>, parent: u32, mut path: String) -> impl Iterator<Item = (&'a str, Spot)> + use<'a> {
-        const TOGETHER: usize = 16;
         if path.len() > 1 {
             path.push('/');
         }
@@ -297,8 +291,7 @@ impl Nodes {
         });
         let parts = std::iter::from_fn(move || {
             let part: SmallVec<[(&str, u64); TOGETHER]> = names.by_ref().take(TOGETHER).collect();
-            part.iter().for_each(|(_, key)| self.prefetch_way(mem, *key));
-            part.iter().for_each(|(_, key)| self.prefetch(mem, *key));
+            self.prefetch(mem, &part.iter().map(|(_, key)| *key).collect::<SmallVec<[u64; TOGETHER]>>());
             (!part.is_empty()).then_some(part)
         });
         let is_child = move |node: Node<'_>, name: &str| node.parent() == parent && node.name_bytes() == name.as_bytes();
@@ -543,7 +536,10 @@ impl Nodes {
     /// The nodes of one small part of the tree, and where the next part begins; None behind the last. Starts at 0.
     pub(super) fn part(self, mem: Mem<'_>, at: u64) -> (impl Iterator<Item = Node<'_>> + use<'_>, Option<u64>) {
         let (nodes, next) = self.index.nodes_around(mem, at);
-        nodes.clone().for_each(|handle| mem.prefetch(handle));
+        // Whoever takes one part takes the next.
+        if let Some(next) = next {
+            self.index.nodes_around(mem, next).0.for_each(|handle| mem.prefetch(handle, NODE_LINES));
+        }
         (nodes.map(move |handle| Node::at(mem, handle)), next)
     }
 }

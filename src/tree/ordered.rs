@@ -68,6 +68,15 @@ fn put(out: &mut [u8], key: &[u8], value: Option<u64>) {
     }
 }
 
+/// `one < other`. Most keys differ within eight bytes, which needs no call.
+#[inline]
+fn is_less(one: &[u8], other: &[u8]) -> bool {
+    match (one.first_chunk(), other.first_chunk()) {
+        (Some(a), Some(b)) if a != b => u64::from_be_bytes(*a) < u64::from_be_bytes(*b),
+        _ => one < other,
+    }
+}
+
 impl<'a> Block<'a> {
     #[inline]
     fn read<const VALUED: bool>(mem: Mem<'a>, handle: Handle) -> Block<'a> {
@@ -78,7 +87,7 @@ impl<'a> Block<'a> {
         Block { entries: &bytes(&words[1..])[..len], last, level, valued: VALUED || level > 0 }
     }
 
-    #[inline]
+    #[inline(always)]
     fn entry(&self, at: usize) -> Entry<'a> {
         let rest = &self.entries[at..];
         let (start, len) = match rest[0] {
@@ -95,13 +104,13 @@ impl<'a> Block<'a> {
 
     /// The first entry that is not less than `key`; the end if there is none.
     fn seek(&self, key: &[u8]) -> usize {
-        if self.entries.is_empty() || self.entry(self.last).key < key {
+        if self.entries.is_empty() || is_less(self.entry(self.last).key, key) {
             return self.entries.len();
         }
         let mut at = 0;
         loop {
             let entry = self.entry(at);
-            if entry.key >= key {
+            if !is_less(entry.key, key) {
                 return at;
             }
             at = entry.next;
@@ -111,13 +120,13 @@ impl<'a> Block<'a> {
     /// In an upper block: the entry below which `key` belongs.
     fn below(&self, key: &[u8]) -> usize {
         let last = self.entry(self.last);
-        if self.last == 0 || last.key <= key {
+        if self.last == 0 || !is_less(key, last.key) {
             return self.last;
         }
         let (mut at, mut next) = (0, self.entry(0).next);
         loop {
             let entry = self.entry(next);
-            if entry.key > key {
+            if is_less(key, entry.key) {
                 return at;
             }
             (at, next) = (next, entry.next);

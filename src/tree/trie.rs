@@ -20,6 +20,11 @@ const BUCKET_MAX: usize = 30;
 /// Past 2^24 buckets (400 million nodes) they grow instead of splitting: the entries know no more of the hash.
 const SPLIT_BITS_MAX: u32 = 24;
 const TAG_BITS: u32 = 64 - Handle::BITS;
+/// Look-ups that are prefetched in one go: about as many misses as a processor keeps under way.
+pub const TOGETHER: usize = 16;
+/// Cache lines of a full bucket, and of a node with 100 bytes of data.
+const BUCKET_LINES: usize = 4;
+pub(super) const NODE_LINES: usize = 3;
 
 /// The index. A copy of it is the index as it is now, if the version is published.
 #[derive(Clone, Copy)]
@@ -121,18 +126,32 @@ impl Trie {
         like(mem.words(self.bucket(mem, hash)), hash).find(|node| is_it(*node))
     }
 
-    /// Asks for the bucket in which `hash` would be.
-    pub(super) fn prefetch_bucket(self, mem: Mem<'_>, hash: u64) {
-        mem.prefetch(self.bucket(mem, hash));
-    }
-
-    /// Asks for the nodes that may have this hash.
-    pub(super) fn prefetch(self, mem: Mem<'_>, hash: u64) {
-        like(mem.words(self.bucket(mem, hash)), hash).for_each(|node| mem.prefetch(node));
+    /// Asks the processor for the ways to up to [`TOGETHER`] hashes, and for the nodes that may have them. All ways are followed level by
+    /// level, so that their waits for memory overlap.
+    pub(super) fn prefetch(self, mem: Mem<'_>, hashes: &[u64]) {
+        let mut links = [self.root.bits(); TOGETHER];
+        let (mut taken, mut left) = (0, hashes.len());
+        while left > 0 {
+            for (link, hash) in links[..hashes.len()].iter_mut().zip(hashes).filter(|(link, _)| **link & BUCKET == 0) {
+                *link = mem.words(Handle::of(*link))[way(*hash, taken)];
+                let next = Handle::of(*link & !BUCKET);
+                if *link & BUCKET == 0 {
+                    mem.prefetch_word(next, 0);
+                    mem.prefetch_word(next, 1 + way(*hash, taken + BITS));
+                } else {
+                    mem.prefetch(next, BUCKET_LINES);
+                    left -= 1;
+                }
+            }
+            taken += BITS;
+        }
+        for (link, hash) in links.iter().zip(hashes) {
+            like(mem.words(Handle::of(link ^ BUCKET)), *hash).for_each(|node| mem.prefetch(node, NODE_LINES));
+        }
     }
 
     /// The nodes of the bucket in which `hash` would be, and the first hash beyond it; None behind the last.
-    pub(super) fn nodes_around(self, mem: Mem<'_>, hash: u64) -> (impl Iterator<Item = Handle> + Clone + use<'_>, Option<u64>) {
+    pub(super) fn nodes_around(self, mem: Mem<'_>, hash: u64) -> (impl Iterator<Item = Handle> + use<'_>, Option<u64>) {
         let bucket = mem.words(self.bucket(mem, hash));
         let span = u64::MAX >> bits(bucket);
         (entries(bucket).iter().map(|entry| node(*entry)), (hash | span).checked_add(1))

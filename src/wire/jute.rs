@@ -62,7 +62,8 @@ impl<'a> Reader<'a> {
 
     /// A string; malformed UTF-8 becomes U+FFFD, as Java's `new String(bytes, UTF_8)` does.
     pub fn string(&mut self) -> Result<Option<Cow<'a, str>>, Malformed> {
-        Ok(self.buffer()?.map(String::from_utf8_lossy))
+        // The strict check is the faster one.
+        Ok(self.buffer()?.map(|bytes| std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)))
     }
 
     /// A string that must be there.

@@ -73,6 +73,12 @@ pub mod opcode {
     }
 }
 
+/// The path of one of the commonest requests, unchecked and without decoding the rest: a hint for prefetching.
+pub fn leading_path(op: i32, body: &[u8]) -> Option<&[u8]> {
+    use opcode::*;
+    matches!(op, GET_DATA | EXISTS | CREATE | CREATE2 | SET_DATA | DELETE).then(|| Reader::new(body).buffer().ok()?)?
+}
+
 /// Why a request is not executed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DecodeError {

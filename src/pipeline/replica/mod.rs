@@ -35,12 +35,12 @@ use super::reads::Listed;
 use super::sampler::Sampler;
 use super::work;
 use crate::limits::{HANDSHAKE_TIMEOUT_MS, SUBMITS_BYTES_MAX};
-use crate::tree::View;
+use crate::tree::{PREFETCHED_TOGETHER, View};
 use crate::watch::Watches;
 use crate::wire::code::Code;
 use crate::wire::jute;
 use crate::wire::record::ConnectRequest;
-use crate::wire::request::{DecodeError, Request, opcode};
+use crate::wire::request::{DecodeError, Request, leading_path, opcode};
 use crate::wire::response;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -365,9 +365,13 @@ impl Replica {
     fn execute(&mut self, conn: &mut Conn, bytes: &[u8]) -> usize {
         let (mut used, before) = (0, conn.figures.received);
         self.lend_output(conn);
+        let mut prefetched = 0;
         while self.may_execute(conn) {
             match conn.frame(&bytes[used..], &self.config.bounds, self.config.word_argument) {
                 Frame::Whole(frame) => {
+                    if used >= prefetched && used + 4 + frame.len() < bytes.len() {
+                        prefetched = used + self.prefetch(&bytes[used..]);
+                    }
                     if let Err(wait) = self.frame(conn, frame) {
                         self.charge(conn, work::REQUEST);
                         self.wait(conn, wait);
@@ -392,6 +396,14 @@ impl Replica {
         }
         self.received(conn.figures.received - before, used);
         if matches!(conn.phase, Phase::Closing | Phase::FourLetter) { bytes.len() } else { used }
+    }
+
+    /// Asks the processor for the nodes that the next few frames read; returns how many bytes these take.
+    fn prefetch(&self, bytes: &[u8]) -> usize {
+        let (mut frames, mut prefetch) = (jute::Reader::new(bytes), self.state.prefetch());
+        let requests = std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
+        requests.filter(|(_, op, _)| !goes_up(*op)).filter_map(|(_, op, body)| leading_path(op, body)).for_each(|path| prefetch.add(path));
+        bytes.len() - frames.rest().len()
     }
 
     fn may_execute(&mut self, conn: &mut Conn) -> bool {

@@ -98,6 +98,10 @@ impl Arrivals for Waiting<'_> {
         self.peers.as_mut().expect("only a server with peers hears from them").disconnect(peer, why);
     }
 
+    fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8])) {
+        self.ups[shard].peek(max, see);
+    }
+
     fn requests(&mut self, shard: usize, max: usize, take: impl FnMut(&[u8]) -> bool) {
         self.ups[shard].drain(max, take);
     }

@@ -290,6 +290,9 @@ impl Uring {
                     let empty = self.provided.filled(buffer, 0);
                     self.provided.give_back(empty);
                 }
+                if result == -libc::ENOBUFS {
+                    self.provided.ran_out();
+                }
                 assert!(!more, "a receive that brings nothing has ended");
                 Event::ReceiveEnded { token, errno: -result.min(0) }
             }

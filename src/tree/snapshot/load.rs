@@ -10,6 +10,7 @@ use crate::tree::owner::Owner;
 use crate::tree::path::Hashed;
 use crate::tree::session::Session;
 use crate::tree::slab::SLOTS_MAX;
+use crate::tree::trie::NODE_LINES;
 use crate::tree::{AclId, State, digest, path};
 use crate::wire::record::Acl;
 use crate::wire::txn::Origin;
@@ -288,7 +289,7 @@ impl Loader {
     /// beside each other: the first in which these names can differ.
     fn sort(&self, siblings: &mut [Placed]) -> Checked<()> {
         let mem = self.state.heap.mem();
-        siblings.iter().for_each(|placed| mem.prefetch(placed.node));
+        siblings.iter().for_each(|placed| mem.prefetch(placed.node, NODE_LINES));
         let name = |placed: &Placed| Node::at(mem, placed.node).name_bytes();
         let Some(first) = siblings.first().map(name) else { return Ok(()) };
         let common = |placed: &Placed| first.iter().zip(name(placed)).take_while(|(a, b)| a == b).count();

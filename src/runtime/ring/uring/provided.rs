@@ -1,5 +1,6 @@
 //! The receive buffers of one ring: a pool that the kernel takes from when bytes arrive, so that idle connections cost no
-//! memory. A buffer that came back filled is given back in the same turn. Refuses to lend more than one turn ahead.
+//! memory. A buffer that came back filled is given back in the same turn. The kernel uses all that it has in turn, so it gets a few
+//! at first, and more whenever it has run out: the others take no memory. Refuses to lend more than one turn ahead.
 
 use crate::runtime::ring::Filled;
 use crate::wire::aligned::AlignedBuf;
@@ -8,6 +9,9 @@ use io_uring::types::BufRingEntry;
 use std::io;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU16, Ordering};
+
+/// Buffers that the kernel has at first.
+const OFFERED_MIN: u16 = 16;
 
 /// See the module heading.
 pub struct Provided {
@@ -18,13 +22,16 @@ pub struct Provided {
     /// What the pointers point into. None: leaked.
     memory: Option<(AlignedBuf, AlignedBuf)>,
     count: u16,
+    /// So many of them are in use, and whether those were too few since the last `publish`.
+    offered: u16,
+    ran_out: bool,
     buffer_bytes: u32,
     tail: u16,
     lent: u16,
 }
 
 impl Provided {
-    /// Registers `count` buffers (a power of two up to 32768) of `buffer_bytes` each as `group` of `uring`, all with the kernel.
+    /// Registers `count` buffers (a power of two up to 32768) of `buffer_bytes` each as `group` of `uring`.
     pub fn register(uring: &IoUring, group: u16, count: u16, buffer_bytes: u32) -> io::Result<Provided> {
         assert!(count.is_power_of_two() && count <= 1 << 15, "a buffer ring has 2^n entries");
         let mut entries = AlignedBuf::with_capacity(usize::from(count) * size_of::<BufRingEntry>());
@@ -36,15 +43,29 @@ impl Provided {
             count,
             buffer_bytes,
             tail: 0,
-            lent: count,
+            lent: 0,
+            offered: 0,
+            ran_out: false,
         };
         // SAFETY: the entries live until the ring is gone: `Uring` drops its io_uring first, and leaks them if in doubt.
         unsafe { uring.submitter().register_buf_ring_with_flags(provided.entries.addr().get() as u64, count, group, 0) }?;
-        for buffer in 0..count {
-            provided.give_back(Filled { buffer, len: 0 });
-        }
+        provided.offer(OFFERED_MIN);
         provided.publish();
         Ok(provided)
+    }
+
+    /// Takes so many more buffers into use, if there are any.
+    fn offer(&mut self, more: u16) {
+        for _ in 0..more.min(self.count - self.offered) {
+            let unused = self.filled(self.offered, 0);
+            self.give_back(unused);
+            self.offered += 1;
+        }
+    }
+
+    /// A receive has ended for want of a buffer.
+    pub fn ran_out(&mut self) {
+        self.ran_out = true;
     }
 
     /// The kernel has filled `buffer` with `len` bytes.
@@ -83,6 +104,9 @@ impl Provided {
 
     /// Lets the kernel see what was given back.
     pub fn publish(&mut self) {
+        if std::mem::take(&mut self.ran_out) {
+            self.offer(self.offered);
+        }
         // SAFETY: the first entry of the ring that was registered with the kernel.
         let tail = unsafe { BufRingEntry::tail(self.entries.as_ptr()) };
         // SAFETY: the kernel reads the tail concurrently, so it is written as an atomic; aligned and alive as the ring is.
