@@ -246,9 +246,9 @@ impl Overlay {
         sorted.get_key_value(root).into_iter().chain(below).map(|(path, hash)| (&**path, *hash))
     }
 
-    /// Whether `root` and what is below it may be others than the State has.
+    /// Whether `root` and what is below it may be others than the State has. What goes as a whole has changed its parent, too.
     pub fn may_touch(&mut self, root: &str) -> bool {
-        !self.removals.is_empty() || (!self.table.is_empty() && self.within(root).next().is_some())
+        !self.table.is_empty() && self.within(root).next().is_some()
     }
 
     /// Paths of the proposed nodes among `root` and what is below it, in their order. Takes time by what is found.

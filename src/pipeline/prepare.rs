@@ -5,7 +5,7 @@
 use super::auth::{self, AuthConfig, BadAcl, perm};
 use super::identities::{Identities, Verdicts};
 use super::overlay::{AclView, NodeView, Overlay};
-use super::quota::{Growth, Quotas};
+use super::quota::{Freed, Growth, Quotas};
 use crate::limits::{EPHEMERALS_PER_SESSION_MAX, REMOVE_NODES_MAX, TXN_BYTES_MAX};
 use crate::tree::owner::{Owner, TTL_MS_MAX};
 use crate::tree::{AclId, State, path as paths};
@@ -391,7 +391,7 @@ impl Prepare {
     }
 
     /// What bounds the node's subtree has room for one more.
-    pub(super) fn shrink(&mut self, asker: &Asker<'_>, hash: u64, path: &str) {
+    fn shrink(&mut self, asker: &Asker<'_>, hash: u64, path: &str) {
         if self.bounded(asker) {
             let bytes = self.view(asker, hash, path).map_or(0, |node| node.data_bytes as i64);
             self.grow(asker, path, Growth { nodes: -1, bytes: -bytes });
@@ -500,27 +500,31 @@ impl Prepare {
 
     /// The session ends: records that its ephemerals, applied or proposed, are gone.
     pub fn close_session(&mut self, asker: &Asker<'_>) {
-        let mut owned = asker.state.ephemerals(asker.session);
-        owned.extend(self.overlay.owned_by(asker.session));
-        owned.sort_unstable();
-        owned.dedup();
-        let owns = |prepare: &Prepare, path: &String| match prepare.overlay.get(paths::hash(path), path) {
-            Some(proposed) => proposed.is_some_and(|node| node.owner == asker.session),
-            None => true,
+        let proposed = self.overlay.owned_by(asker.session);
+        // Parents, each with how many children it loses. Siblings mostly come one after the other.
+        let (mut families, mut freed) = (Vec::<(String, u32)>::new(), Freed::default());
+        let mut goes = |path: &str| {
+            let parent = paths::parent(path).expect("the root is nobody's");
+            match families.last_mut() {
+                Some((last, children)) if last == parent => *children += 1,
+                _ => families.push((parent.to_owned(), 1)),
+            }
+            if self.bounded(asker) {
+                freed.add(asker.state, path, || self.view(asker, paths::hash(path), path).map_or(0, |node| node.data_bytes));
+            }
         };
-        owned.retain(|path| owns(self, path));
-        if owned.is_empty() {
+        proposed.iter().for_each(|path| goes(path));
+        asker.state.for_each_ephemeral(asker.session, |path| {
+            if self.overlay.get(paths::hash(path), path).is_none() {
+                goes(path);
+            }
+        });
+        if families.is_empty() {
             return;
         }
-        // They mostly have few parents.
-        for siblings in owned.chunk_by(|one, next| paths::parent(one) == paths::parent(next)) {
-            let parent = paths::parent(&siblings[0]).expect("the root is nobody's");
-            self.lose_children(asker, parent, siblings.len() as u32);
-        }
-        owned.iter().for_each(|path| self.shrink(asker, paths::hash(path), path));
-        for path in self.overlay.owned_by(asker.session) {
-            self.overlay.set(paths::hash(&path), &path, asker.zxid, None);
-        }
+        families.into_iter().for_each(|(parent, children)| self.lose_children(asker, &parent, children));
+        self.quotas.free(asker, freed);
+        proposed.iter().for_each(|path| self.overlay.set(paths::hash(path), path, asker.zxid, None));
         self.overlay.end_session(asker.session, asker.zxid);
     }
 

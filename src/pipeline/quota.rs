@@ -3,6 +3,7 @@
 //! A limit holds from the moment its node is applied. Refuses to count for the stats nodes: the State does.
 
 use super::prepare::Asker;
+use crate::tree::State;
 use crate::wire::code::Code;
 use crate::wire::zxid::Zxid;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -39,6 +40,19 @@ pub struct Quotas {
     next_warning_ms: i64,
     /// Writes that were refused, by the first part of the bounded path, since the start.
     refused: BTreeMap<String, u64>,
+}
+
+/// What many nodes that go together leave free, by the tops of their quotas.
+#[derive(Default)]
+pub struct Freed<'s>(BTreeMap<&'s str, Growth>);
+
+impl<'s> Freed<'s> {
+    /// The node at `path` goes.
+    pub fn add(&mut self, state: &'s State, path: &str, data_bytes: impl FnOnce() -> usize) {
+        if let Some(top) = state.quota_top(path) {
+            self.0.entry(top).or_default().add(Growth { nodes: -1, bytes: -(data_bytes() as i64) });
+        }
+    }
 }
 
 impl Quotas {
@@ -88,6 +102,11 @@ impl Quotas {
             self.sums.entry(quota.top.into()).or_default().add(growth);
             self.order.push_back((asker.zxid, quota.top.into(), growth));
         }
+    }
+
+    /// The removal of these nodes is proposed.
+    pub fn free(&mut self, asker: &Asker<'_>, freed: Freed<'_>) {
+        freed.0.into_iter().for_each(|(top, growth)| self.proposed(asker, top, growth));
     }
 
     /// From here on proposals can be taken back.

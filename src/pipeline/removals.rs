@@ -71,11 +71,6 @@ impl Removals {
         self.nodes
     }
 
-    /// Nothing goes as a whole.
-    pub fn is_empty(&self) -> bool {
-        self.subtrees.is_empty() && self.sessions.is_empty()
-    }
-
     /// From here on subtrees can come back.
     pub fn begin(&mut self) {
         self.undo = Some(Vec::new());

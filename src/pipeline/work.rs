@@ -34,8 +34,6 @@ pub const IDENTITIES_BYTE: u64 = 8;
 /// Removing one node of a subtree or of a session, for the leader and for every server.
 pub const NODE: u64 = 1000;
 
-const QUOTAS: &str = "/zookeeper/quota";
-
 /// Whether somebody who has `own` of something that all have in common may take `price` more. As long as all together have less
 /// than `most`, everybody may; beyond it each has a small share, so that small requests always go on.
 pub fn may_take(all: u64, most: u64, own: u64, price: u64) -> bool {
@@ -55,11 +53,6 @@ pub fn of_write(state: &View, session: i64, request: &Request<'_>, bytes: usize)
 fn step(state: &View, session: i64, request: &Request<'_>) -> u64 {
     let levels = request.path().map_or(0, |path| path.bytes().filter(|byte| *byte == b'/').count() as u64);
     let nodes = match request {
-        // The sums of a quota begin with a walk through what it bounds.
-        Request::Create(create) | Request::Create2(create) if create.path.starts_with(QUOTAS) => {
-            let top = create.path[QUOTAS.len()..].strip_suffix("/zookeeper_stats");
-            top.and_then(|top| state.find(top)).map_or(0, |node| u64::from(node.descendants())) * CHILD
-        }
         Request::CloseSession => state.session(session).map_or(0, |session| session.ephemeral_count()) as u64 * NODE,
         other => nodes_removed(state, other) * NODE,
     };

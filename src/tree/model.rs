@@ -262,6 +262,8 @@ impl Model {
             let prefix = if path == "/" { "/".into() } else { format!("{path}/") };
             let below: Vec<&str> = self.nodes.keys().filter(|p| p.len() > prefix.len()).filter_map(|p| p.strip_prefix(&prefix)).collect();
             assert_eq!(found.descendants() as usize, below.len());
+            let within = self.nodes.iter().filter(|(other, _)| super::path::is_within(other, path));
+            assert_eq!(found.subtree_bytes(), within.map(|(_, node)| node.stat.data_length as u64).sum::<u64>(), "{path}");
             assert!(found.children().eq(below.iter().copied().filter(|p| !p.contains('/'))), "{path}");
         }
         for (id, (timeout_ms, owner)) in &self.sessions {

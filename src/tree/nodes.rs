@@ -162,8 +162,9 @@ pub(super) struct Extra {
     pub(super) aversion: i32,
     /// Children now.
     pub(super) count: u32,
-    /// All nodes below now.
+    /// All nodes below now, and the bytes of their data.
     pub(super) descendants: u32,
+    pub(super) bytes_below: u64,
     /// Names of the children.
     pub(super) children: Ordered<false>,
     /// The block, and the parent's number.
@@ -183,6 +184,7 @@ impl Extra {
             children: Ordered { top: Handle::of(words[4]) },
             node: Handle::of(words[5]),
             parent: words[6] as u32,
+            bytes_below: words[7],
         }
     }
 
@@ -195,6 +197,7 @@ impl Extra {
             self.children.top.bits(),
             self.node.bits(),
             u64::from(self.parent),
+            self.bytes_below,
         ]
     }
 }
@@ -405,28 +408,28 @@ impl Nodes {
         let mut children = Extra::read(self.extras.get(heap.mem(), parent)).children;
         children.insert(heap, name.as_bytes(), 0);
         let mut creates = 0;
-        self.change_family(
-            heap,
-            parent,
-            |extra| {
-                (extra.children, extra.count, extra.pzxid) = (children, extra.count + 1, head.czxid);
-                (extra.creates, creates) = (extra.creates.wrapping_add(1), extra.creates);
-            },
-            |descendants| descendants + 1,
-        );
+        self.change_family(heap, parent, 1, data.map_or(0, <[u8]>::len) as i64, |extra| {
+            (extra.children, extra.count, extra.pzxid) = (children, extra.count + 1, head.czxid);
+            (extra.creates, creates) = (extra.creates.wrapping_add(1), extra.creates);
+        });
         creates
     }
 
-    /// Changes the record of a parent, and for it and everything above it how many nodes are below.
-    fn change_family(&mut self, heap: &mut Heap, parent: u32, change: impl FnOnce(&mut Extra), count: impl Fn(u32) -> u32) {
+    /// Changes the record of a parent. It and everything above it have so many more `nodes` and `bytes` below them.
+    fn change_family(&mut self, heap: &mut Heap, parent: u32, nodes: i32, bytes: i64, change: impl FnOnce(&mut Extra)) {
+        let grow = |extra: &mut Extra| {
+            extra.descendants = extra.descendants.strict_add_signed(nodes);
+            extra.bytes_below = extra.bytes_below.strict_add_signed(bytes);
+            extra.parent
+        };
         let (mut number, mut next) = (parent, ROOT);
         self.change_extra(heap, parent, |extra| {
             change(extra);
-            (extra.descendants, next) = (count(extra.descendants), extra.parent);
+            next = grow(extra);
         });
         while number != ROOT {
             number = next;
-            self.change_extra(heap, number, |extra| (extra.descendants, next) = (count(extra.descendants), extra.parent));
+            self.change_extra(heap, number, |extra| next = grow(extra));
         }
     }
 
@@ -451,6 +454,7 @@ impl Nodes {
         let (old, now) = (spot.handle, Node::at(heap.mem(), spot.handle));
         let (room, name_end) = (now.words.len(), now.name_range().end);
         let data_bytes = data.map_or(now.data_bytes() as usize, |data| data.map_or(0, <[u8]>::len));
+        let grown_bytes = data_bytes as i64 - i64::from(now.data_bytes());
         let words = fields.words() + (name_end + data_bytes).div_ceil(8);
         // A block of the same size takes the old one's place some time, so sizes should not wander with the data.
         let handle = heap.alloc(if words <= room && words > room / 2 { room } else { words });
@@ -463,6 +467,9 @@ impl Nodes {
         self.index.replace(heap, spot.key, old, handle);
         if fields.number != NONE {
             self.change_extra(heap, fields.number, |extra| extra.node = handle);
+        }
+        if grown_bytes != 0 && fields.number != ROOT {
+            self.change_family(heap, fields.parent, 0, grown_bytes, |_| ());
         }
         heap.give_up(old);
         spot.handle = handle;
@@ -500,19 +507,15 @@ impl Nodes {
     /// A node leaves its parent, with all that was below it. `zxid` is that of the deletion.
     pub(super) fn leave(&mut self, heap: &mut Heap, spot: Spot, zxid: Zxid) {
         let node = Node::at(heap.mem(), spot.handle);
-        let (parent, nodes) = (node.parent(), 1 + self.extra(heap.mem(), node.number()).map_or(0, |extra| extra.descendants));
+        let own = self.extra(heap.mem(), node.number()).unwrap_or_default();
+        let (parent, nodes, bytes) = (node.parent(), 1 + own.descendants, u64::from(node.data_bytes()) + own.bytes_below);
         assert!(node.number() != ROOT, "the root has no parent");
         let name: SmallVec<[u8; 64]> = node.name_bytes().into();
         let mut children = Extra::read(self.extras.get(heap.mem(), parent)).children;
         children.remove(heap, &name);
-        self.change_family(
-            heap,
-            parent,
-            |extra| {
-                (extra.children, extra.count, extra.pzxid) = (children, extra.count - 1, extra.pzxid.max(zxid));
-            },
-            |descendants| descendants - nodes,
-        );
+        self.change_family(heap, parent, -(nodes as i32), -(bytes as i64), |extra| {
+            (extra.children, extra.count, extra.pzxid) = (children, extra.count - 1, extra.pzxid.max(zxid));
+        });
     }
 
     /// Takes a node out that has left its parent, or goes with it. Nothing of what was below it is left.

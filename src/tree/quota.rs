@@ -5,8 +5,8 @@
 //! place where the sums are kept, so a snapshot carries them and every replica has the same.
 //! Refuses to enforce anything (prepare does), and to bound `/` as a whole.
 
+use super::State;
 use super::nodes::Spot;
-use super::{NodeRef, State};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -135,6 +135,11 @@ impl State {
         Some(Quota { top, limits, used })
     }
 
+    /// The top of the innermost subtree with limits that `path` is in.
+    pub fn quota_top(&self, path: &str) -> Option<&str> {
+        self.quotas.over(path).map(|(top, _)| top)
+    }
+
     /// Whether any subtree is bounded.
     pub fn has_quotas(&self) -> bool {
         !self.quotas.is_empty()
@@ -151,17 +156,11 @@ impl State {
         self.set_stats(spot, &sums);
     }
 
-    /// A stats node was created: it starts with what its subtree holds. Walks the subtree.
+    /// A stats node was created: it starts with what its subtree holds.
     pub(super) fn recount(&mut self, spot: Spot, stats: &str) {
         let Some(top) = subtree(stats, STATS) else { return };
-        let mut sums = Track { count: 0, bytes: 0, ..Track::NONE };
-        let mut waiting: Vec<NodeRef<'_>> = self.find(top).into_iter().collect();
-        while let Some(node) = waiting.pop() {
-            sums.count += 1;
-            sums.bytes += node.data_bytes() as i64;
-            waiting.extend(node.child_nodes());
-        }
-        self.set_stats(spot, &sums);
+        let (count, bytes) = self.find(top).map_or((0, 0), |node| (1 + i64::from(node.descendants()), node.subtree_bytes() as i64));
+        self.set_stats(spot, &Track { count, bytes, ..Track::NONE });
     }
 
     fn set_stats(&mut self, mut spot: Spot, sums: &Track) {

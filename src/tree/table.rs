@@ -4,7 +4,7 @@
 use super::heap::{Handle, Heap, Mem};
 
 /// Words of one record.
-pub(super) const RECORD_WORDS: usize = 7;
+pub(super) const RECORD_WORDS: usize = 8;
 const LEAF_BITS: u32 = 2;
 const LEAF_WORDS: usize = RECORD_WORDS << LEAF_BITS;
 const WAY_BITS: u32 = 5;

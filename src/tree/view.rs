@@ -96,11 +96,29 @@ impl View {
 
     /// Paths of the session's ephemeral nodes, sorted; none for an unknown session.
     pub fn ephemerals(&self, session: i64) -> Vec<String> {
-        let Some(session) = self.session(session) else { return Vec::new() };
-        let numbers = session.nodes.iter(self.reader.mem());
-        let mut paths: Vec<String> = numbers.map(|(key, _)| self.numbered(number(key)).path()).collect();
-        paths.sort_unstable();
+        let mut paths = Vec::new();
+        self.for_each_ephemeral(session, |path| paths.push(path.to_owned()));
+        // They mostly come in long runs, of which this sort makes use.
+        paths.sort();
         paths
+    }
+
+    /// The same paths in no order that means anything.
+    pub fn for_each_ephemeral(&self, session: i64, mut visit: impl FnMut(&str)) {
+        let Some(session) = self.session(session) else { return };
+        let (mut path, mut parent, mut name_at) = (String::new(), NONE, 0);
+        for (key, _) in session.nodes.iter(self.reader.mem()) {
+            let node = self.numbered(number(key));
+            if std::mem::replace(&mut parent, node.node.parent()) == parent {
+                path.truncate(name_at);
+                path.push_str(node.name());
+            } else {
+                path.clear();
+                node.push_path(&mut path);
+                name_at = path.len() - node.name().len();
+            }
+            visit(&path);
+        }
     }
 
     /// As [`View::acl`], to keep. None is [`AclId::OPEN`]'s.
@@ -217,6 +235,11 @@ impl<'a> NodeRef<'a> {
     /// All nodes below.
     pub fn descendants(&self) -> u32 {
         self.extra().map_or(0, |e| e.descendants)
+    }
+
+    /// Bytes of its own data and of that of all nodes below.
+    pub fn subtree_bytes(&self) -> u64 {
+        self.data_bytes() as u64 + self.extra().map_or(0, |e| e.bytes_below)
     }
 
     /// The raw owner field; [`Owner::of`] reads it.

@@ -4,6 +4,7 @@
 use super::super::auth::perm;
 use super::super::overlay::AclView;
 use super::super::prepare::{Asker, Planned, Prepare, parent_of};
+use super::super::quota::Freed;
 use super::stat_matches;
 use crate::limits::REMOVE_NODES_MAX;
 use crate::tree::{NodeRef, path as paths};
@@ -81,48 +82,64 @@ impl Prepare {
         let mut parents = vec![top];
         while let Some(node) = parents.pop().filter(|node| node.num_children() > 0) {
             self.require_of(asker, &AclView::Interned(node.acl_id()), perm::DELETE)?;
-            parents.extend(node.child_nodes().filter(|child| child.num_children() > 0));
+            if node.descendants() > node.num_children() {
+                parents.extend(node.child_nodes().filter(|child| child.num_children() > 0));
+            }
         }
         Ok(nodes)
     }
 
-    /// The same where something is proposed, or counted by a quota.
-    fn remove_each(&mut self, asker: &Asker<'_>, path: &str, nodes_max: usize) -> Result<usize, Code> {
-        let doomed = self.subtree(asker, path, nodes_max).ok_or(Code::NOT_EMPTY)?;
-        for path in &doomed {
-            let node = self.view(asker, paths::hash(path), path).expect("just seen");
-            if node.num_children > 0 {
-                self.require(asker, &node, perm::DELETE)?;
-            }
+    /// The same where something is proposed, or counted by a quota. Of far too many nodes none is looked at.
+    fn remove_each(&mut self, asker: &Asker<'_>, top: &str, nodes_max: usize) -> Result<usize, Code> {
+        // So many may be proposed to be deleted.
+        let slack = 2 * self.overlay.len();
+        if asker.state.find(top).is_some_and(|node| node.descendants() as usize >= nodes_max + slack) {
+            return Err(Code::NOT_EMPTY);
         }
-        doomed.iter().for_each(|path| self.shrink(asker, paths::hash(path), path));
-        Ok(doomed.len())
+        let proposed = self.overlay.subtree(top);
+        let (mut nodes, mut allowed, mut freed) = (0, Ok(()), Freed::default());
+        let mut goes = |path: &str, children: u32, acl: &AclView, data_bytes: usize| {
+            nodes += 1;
+            if children > 0 && allowed.is_ok() {
+                allowed = self.require_of(asker, acl, perm::DELETE);
+            }
+            if self.bounded(asker) {
+                freed.add(asker.state, path, || data_bytes);
+            }
+        };
+        for path in &proposed {
+            let node = self.view(asker, paths::hash(path), path).expect("just seen");
+            goes(path, node.num_children, &node.acl, node.data_bytes);
+        }
+        self.for_each_unchanged(asker, top, |path, node| {
+            goes(path, node.num_children(), &AclView::Interned(node.acl_id()), node.data_bytes())
+        });
+        if nodes > nodes_max {
+            return Err(Code::NOT_EMPTY);
+        }
+        allowed?;
+        self.quotas.free(asker, freed);
+        Ok(nodes)
     }
 
-    /// The node and all below it, as proposed so far. None if they are more than `nodes_max`: then hardly any of them were looked at.
-    fn subtree(&mut self, asker: &Asker<'_>, root: &str, nodes_max: usize) -> Option<Vec<String>> {
-        // What is proposed to be deleted, or counted twice, on the way.
-        let slack = 2 * self.overlay.len();
-        if asker.state.find(root).is_some_and(|node| node.descendants() as usize >= nodes_max + slack) {
-            return None;
-        }
-        let mut found = self.overlay.subtree(root);
-        let mut left = vec![root.to_owned()];
-        while let Some(path) = left.pop() {
-            let node = asker.state.find(&path);
-            match self.overlay.get(paths::hash(&path), &path) {
-                // Then nothing of what the State has below it is left.
-                Some(None) => continue,
-                Some(Some(_)) => {}
-                None if node.is_some_and(|node| self.overlay.goes_with_session(node.owner())) => continue,
-                None => found.push(path.clone()),
+    /// The State's nodes from `top` down of which nothing is proposed, with their paths.
+    fn for_each_unchanged(&self, asker: &Asker<'_>, top: &str, mut visit: impl FnMut(&str, NodeRef<'_>)) {
+        // Whether anything may be left of what the State has below it.
+        let mut look_at = |path: &str, node: NodeRef<'_>| {
+            let proposed = self.overlay.get(paths::hash(path), path);
+            if proposed.is_none() && !self.overlay.goes_with_session(node.owner()) {
+                visit(path, node);
             }
-            let Some(node) = node else { continue };
-            if found.len() + left.len() + node.num_children() as usize > nodes_max + slack {
-                return None;
-            }
-            left.extend(node.children().map(|name| format!("{path}/{name}")));
+            node.num_children() > 0 && !matches!(proposed, Some(None))
+        };
+        let mut parents = Vec::from_iter(asker.state.find(top).filter(|node| look_at(top, *node)));
+        while let Some(parent) = parents.pop() {
+            let mut path = parent.path() + "/";
+            let name_at = path.len();
+            parents.extend(parent.child_nodes().filter(|child| {
+                path.replace_range(name_at.., child.name());
+                look_at(&path, *child)
+            }));
         }
-        (found.len() <= nodes_max).then_some(found)
     }
 }

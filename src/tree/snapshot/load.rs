@@ -109,6 +109,8 @@ struct Level {
     count: u32,
     /// Nodes linked before any of its own.
     seen: u32,
+    /// Of the data of all that is linked below it so far.
+    bytes_below: u64,
 }
 
 /// The first bytes of a name, as a number that is ordered as they are.
@@ -323,6 +325,9 @@ impl Loader {
             let Some(at) = level.left.next() else {
                 let level = stack.pop().expect("just seen");
                 self.leave(&level, if path.is_empty() { path::ROOT } else { &path }, seen);
+                if let Some(above) = stack.last_mut() {
+                    above.bytes_below += level.bytes_below + self.state.node(level.node.handle).data_bytes() as u64;
+                }
                 continue;
             };
             seen += 1;
@@ -372,7 +377,7 @@ impl Loader {
         }
         self.state.quotas.node_created(path);
         let path_len = if path == path::ROOT { 0 } else { path.len() };
-        Ok(Level { node: spot, number, path_len, left, children: Ordered::default(), count: 0, seen })
+        Ok(Level { node: spot, number, path_len, left, children: Ordered::default(), count: 0, seen, bytes_below: 0 })
     }
 
     /// Everything below a node is there.
@@ -382,6 +387,7 @@ impl Loader {
         if level.count > 0 {
             root.nodes.change_extra(heap, level.number, |extra| {
                 (extra.children, extra.count, extra.descendants) = (level.children, level.count, seen - level.seen);
+                extra.bytes_below = level.bytes_below;
             });
         }
         self.state.after(level.node, path);
