@@ -17,6 +17,7 @@ use crate::wire::response::ReplyHeader;
 
 mod agreement;
 mod audit;
+mod background;
 mod bounds;
 mod ensemble;
 mod epochs;

@@ -8,8 +8,10 @@
 use super::auth;
 use crate::limits::{GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, PAGE_BYTES_MAX, REMOVE_NODES_MAX, SMALL_SHARE};
 use crate::tree::View;
+use crate::wire::batch::Batch;
 use crate::wire::extension::Extension;
 use crate::wire::request::Request;
+use crate::wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 
 /// Taking a request in, or answering a small one.
 pub const REQUEST: u64 = 200;
@@ -53,7 +55,7 @@ pub fn of_write(state: &View, session: i64, request: &Request<'_>, bytes: usize)
 fn step(state: &View, session: i64, request: &Request<'_>) -> u64 {
     let levels = request.path().map_or(0, |path| path.bytes().filter(|byte| *byte == b'/').count() as u64);
     let nodes = match request {
-        Request::CloseSession => state.session(session).map_or(0, |session| session.ephemeral_count()) as u64 * NODE,
+        Request::CloseSession => nodes_owned(state, session) * NODE,
         other => nodes_removed(state, other) * NODE,
     };
     levels * LEVEL + nodes
@@ -103,6 +105,25 @@ fn nodes_removed(state: &View, request: &Request<'_>) -> u64 {
     let Request::Extension(Extension::RemoveRecursive { path, nodes_max }) = request else { return 0 };
     let nodes = state.find(path).map_or(0, |node| node.descendants()).min(*nodes_max);
     u64::from(nodes).min(REMOVE_NODES_MAX as u64)
+}
+
+/// About how many of these nodes a batch removes with subtrees and sessions: the work in it that its length does not show.
+pub fn nodes_removed_by(state: &View, batch: &Batch) -> u64 {
+    let of_change = |change: &ArchivedChange<'_>| match change {
+        ArchivedChange::DeleteTree { path, .. } => state.find(path).map_or(0, |node| 1 + u64::from(node.descendants())),
+        _ => 0,
+    };
+    let of_txn = |txn: &ArchivedTxn<'_>| match &txn.op {
+        ArchivedOp::Change(change) => of_change(change),
+        ArchivedOp::Multi(changes) => changes.iter().map(of_change).sum(),
+        ArchivedOp::CloseSession => nodes_owned(state, txn.session.to_native()),
+        _ => 0,
+    };
+    batch.txns().map(of_txn).sum()
+}
+
+fn nodes_owned(state: &View, session: i64) -> u64 {
+    state.session(session).map_or(0, |session| session.ephemeral_count() as u64)
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ pub struct Background {
 impl Background {
     /// Starts the threads.
     pub fn start(disk: &Arc<FileDisk>, server: &Arc<Server>) -> std::io::Result<Background> {
-        let [journal, snapshots, peers] = Lane::ALL.map(|lane| spawn(lane, disk.clone(), server.clone()));
-        Ok(Background { threads: [journal?, snapshots?, peers?] })
+        let [journal, snapshots, peers, tree] = Lane::ALL.map(|lane| spawn(lane, disk.clone(), server.clone()));
+        Ok(Background { threads: [journal?, snapshots?, peers?, tree?] })
     }
 
     pub fn send(&self, task: Task) {

@@ -12,6 +12,7 @@ use super::start::{Milestone, StartError};
 use super::sys;
 use crate::admin::{Loading, fourletter};
 use crate::config::{Config, EnsembleConfig};
+use crate::limits::LARGE_STEP_NODES;
 use crate::limits::SEGMENT_BYTES;
 use crate::log::recovery::Recovered;
 use crate::log::{Journal, LogConfig};
@@ -202,7 +203,8 @@ fn build(seed: CoreSeed) -> Result<Option<CoreLoop>, StartError> {
         let node = Node::new(node_config, start(&disk, &recovered)?, server.now().ms);
         let journal = Journal::new(&recovered, log_config(&config), seed);
         let (alone, cores, id) = (config.ensemble.is_none(), server.cores.len(), config.server.id);
-        let brain_config = PipelineConfig { boot, server: id, cores, alone, tick_ms, hash_seed };
+        let large_step_nodes = (core < server.shards).then_some(LARGE_STEP_NODES);
+        let brain_config = PipelineConfig { boot, server: id, cores, alone, tick_ms, hash_seed, large_step_nodes };
         Ok(Pipeline::new(ends, server::Pipeline::new(brain_config, tree, node, journal), (boot, id), alone))
     });
     let pipeline = pipeline.transpose()?;

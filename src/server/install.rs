@@ -28,9 +28,9 @@ impl Pipeline {
         assert!(self.installing.is_none(), "the Node waits for one before it fetches another");
         // Older than the snapshot: the new State has it.
         self.tidings.retain(|tiding| !matches!(tiding, Tiding::Batch(_)));
-        if !self.replacing.is_empty() {
+        if !self.unapplied.is_empty() {
             crate::mark!("a peer's snapshot comes before another tree is made");
-            self.replacing.clear();
+            self.unapplied.clear();
         }
         self.installing = Some(Installing { pointer, evicted: 0, swapped: 0, state: None });
         self.effects.push_back(Effect::TellAll(Order::Evict));
@@ -54,10 +54,10 @@ impl Pipeline {
     }
 
     /// Once nobody reads the old tree and the new one is there.
-    fn swap_when_ready(&mut self) {
-        let cores = self.config.cores;
+    pub(super) fn swap_when_ready(&mut self) {
+        let (cores, is_busy) = (self.config.cores, self.is_busy());
         let Installing { pointer, evicted, state, .. } = self.installing();
-        if *evicted < cores {
+        if *evicted < cores || is_busy {
             return;
         }
         let (position, Some(state)) = (pointer.position, state.take()) else { return };

@@ -8,6 +8,7 @@
 //! Refuses clocks, files, sockets and threads: time is an argument, disks are behind [`crate::log::disk::Disk`], everything
 //! else is an [`Effect`].
 
+mod apply;
 mod backup;
 mod install;
 mod load;

@@ -38,6 +38,8 @@ pub struct PipelineConfig {
     pub tick_ms: u64,
     /// A secret for [`crate::tree::State::with_seed`].
     pub hash_seed: u64,
+    /// A batch that removes so many nodes is applied by a background thread. None: this core has no clients that would wait.
+    pub large_step_nodes: Option<u64>,
 }
 
 /// A snapshot of our own on its way to the disk.
@@ -60,8 +62,8 @@ pub struct Pipeline {
     writing: Option<Writing>,
     /// A peer's snapshot is taking the place of what this server has.
     pub(super) installing: Option<Installing>,
-    /// Committed batches that wait until another tree is made, as the first of them says.
-    pub(super) replacing: VecDeque<Arc<Batch>>,
+    /// Committed batches that wait for a large step, or until another tree is made as the first of them says.
+    pub(super) unapplied: VecDeque<Arc<Batch>>,
     timeline: Timeline,
     next_tick_ms: u64,
     /// Every core has its view of the tree.
@@ -83,7 +85,7 @@ impl Pipeline {
             tidings: VecDeque::new(),
             writing: None,
             installing: None,
-            replacing: VecDeque::new(),
+            unapplied: VecDeque::new(),
             timeline: Timeline::default(),
             next_tick_ms: 0,
             begun: false,
@@ -160,6 +162,9 @@ impl Pipeline {
 
     /// Orders what has come up and starts the next log write.
     pub fn turn(&mut self, arrivals: &mut impl Arrivals, now: Now) {
+        if self.is_busy() {
+            return;
+        }
         self.node.applied(self.tree.state(), now.ms, now.wall_ms);
         self.take_news(arrivals, now);
         self.leave_when_answered(now);
@@ -391,6 +396,7 @@ impl Pipeline {
             Done::PieceStored { pointer, end } => self.node.snapshot_wrote(pointer, end, now.ms),
             Done::PieceRead { peer, pointer, offset, bytes } => self.node.snapshot_read(peer, pointer, offset, bytes.as_deref(), now.ms),
             Done::Loaded(state) => self.loaded(state),
+            Done::Applied((state, committed)) => self.applied(state, committed),
             Done::Replaced(made) => self.replaced(made),
             Done::Fed { token, batches } => self.node.fed(token, batches, now.ms),
             Done::Found { peer, missing, batch } => self.node.found(peer, missing, batch, now.ms),
@@ -409,6 +415,9 @@ impl Pipeline {
     /// When there is something to do though nothing happens. What was due in this turn waits for a completion by now, and is
     /// looked at again after `patience_ms`.
     pub fn deadline_ms(&self, now: Now, patience_ms: u64) -> u64 {
+        if self.is_busy() {
+            return now.ms + patience_ms;
+        }
         let later = |ms: u64| if ms > now.ms { ms } else { now.ms + patience_ms };
         // Until every core has its view of the tree there is nothing to look at; somebody says when.
         let tick_ms = if self.begun { self.next_tick_ms } else { now.ms + self.config.tick_ms };

@@ -2,9 +2,8 @@
 //! so a thread does that; until then clients read the old tree, and what is committed behind it waits.
 //! Refuses to let anybody see the new tree before the old one's clients are gone: both come with the same batch.
 
+use super::Pipeline;
 use super::work::Task;
-use super::{Pipeline, Tiding};
-use crate::pipeline::committed::{BatchTimes, Committed};
 use crate::tree::snapshot::BadSnapshot;
 use crate::tree::{State, View};
 use crate::wire::batch::Batch;
@@ -27,29 +26,19 @@ impl Replacement {
 }
 
 impl Pipeline {
-    /// A committed batch: the State applies it and the cores hear of it, unless it is, or stands behind, another tree that is being made.
-    pub(super) fn publish(&mut self, batch: Arc<Batch>, times: Option<BatchTimes>) {
-        if self.replacing.is_empty() && !batch.replaces_tree() {
-            let committed = self.tree.apply(batch, self.config.boot, self.config.server);
-            return self.hand_out(committed.timed(times));
-        }
-        if self.replacing.is_empty() {
-            let txn = batch.txns().next().expect("just seen");
-            let (session, zxid, time_ms) = (txn.session.to_native(), txn.zxid.to_native(), txn.time_ms.to_native());
-            let view = self.tree.view().clone();
-            self.effects.push_back(super::Effect::Work(Task::Replace(Replacement { view, session, zxid, time_ms })));
-        }
-        self.replacing.push_back(batch);
-    }
-
-    fn hand_out(&mut self, committed: Committed) {
-        self.tidings.push_back(Tiding::Batch(Arc::new(committed)));
+    /// The batch waits until its tree is made.
+    pub(super) fn begin_replacement(&mut self, batch: Arc<Batch>) {
+        let txn = batch.txns().next().expect("it replaces the tree");
+        let (session, zxid, time_ms) = (txn.session.to_native(), txn.zxid.to_native(), txn.time_ms.to_native());
+        let view = self.tree.view().clone();
+        self.effects.push_back(super::Effect::Work(Task::Replace(Replacement { view, session, zxid, time_ms })));
+        self.unapplied.push_back(batch);
     }
 
     /// The other tree is made, or cannot be.
     pub(super) fn replaced(&mut self, made: Result<Box<State>, BadSnapshot>) {
         // None: a peer's snapshot has come meanwhile, which is further on.
-        let Some(batch) = self.replacing.pop_front() else { return };
+        let Some(batch) = self.unapplied.pop_front() else { return };
         match &made {
             Ok(state) => {
                 crate::mark!("another tree takes the place of everything");
@@ -59,10 +48,9 @@ impl Pipeline {
             Err(bad) => tracing::warn!("another tree was to take the place of everything, but makes no sense: {bad}"),
         }
         let committed = self.tree.replace(made.map(|state| *state), batch);
-        self.hand_out(committed);
-        if !self.replacing.is_empty() {
+        if !self.unapplied.is_empty() {
             crate::mark!("committed batches have waited for another tree");
         }
-        std::mem::take(&mut self.replacing).into_iter().for_each(|batch| self.publish(batch, None));
+        self.go_on_behind(committed);
     }
 }

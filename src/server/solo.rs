@@ -8,6 +8,7 @@
 
 use super::work::{Done, Task};
 use super::{Arrivals, Effect, Now, PeerNews, Pipeline, PipelineConfig, Tiding, Tree};
+use crate::limits::LARGE_STEP_NODES;
 use crate::log::recovery::Recovered;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{Journal, LogConfig, OpId};
@@ -74,6 +75,8 @@ pub struct Server {
     deaf: HashSet<Client>,
     /// Of Kerberos, in order, for the caller to look at.
     pub tokens: VecDeque<(Client, Vec<u8>)>,
+    /// Work for background threads, while they get no time.
+    stalled: Option<Vec<Task>>,
 }
 
 impl Submitted {
@@ -124,6 +127,7 @@ fn forget(task: Task) -> Done {
     match task {
         Task::Job(_) => Done::Job(Ok(())),
         Task::Snapshot(cut) => Done::SnapshotWritten(Ok(SnapshotPointer { position: cut.position, bytes: 0, digest: 0 })),
+        Task::Apply(step) => Done::Applied(step.apply()),
         Task::Replace(replacement) => Done::Replaced(replacement.make()),
         _ => unreachable!("an ensemble of one has no peers"),
     }
@@ -138,8 +142,9 @@ impl Server {
         let tail = Position { zxid: state.applied(), chain: 0 };
         let found = Recovered::nothing(cluster, replica.server, tail);
         let start = Start { promise: found.promise(), positions: Positions::new([tail]), committed: tail.zxid, ..Start::fresh(cluster) };
-        let cores = shards.len();
-        let pipeline = PipelineConfig { boot: node.boot, server: replica.server, cores, alone: true, tick_ms: 1, hash_seed: 0 };
+        let (cores, large_step_nodes) = (shards.len(), Some(LARGE_STEP_NODES));
+        let pipeline =
+            PipelineConfig { boot: node.boot, server: replica.server, cores, alone: true, tick_ms: 1, hash_seed: 0, large_step_nodes };
         let journal = Journal::new(&found, LogConfig::default(), 0);
         let mut server = Server {
             pipeline: Pipeline::new(pipeline, Tree::new(state, tail), Node::new(node, start, 0), journal),
@@ -155,6 +160,7 @@ impl Server {
             closed: HashSet::new(),
             deaf: HashSet::new(),
             tokens: VecDeque::new(),
+            stalled: None,
         };
         server.pipeline.begin(server.now);
         server.carry_out();
@@ -300,10 +306,19 @@ impl Server {
             self.prepare();
             let moved = self.commit() | self.act();
             let asks_more = self.learners.as_mut().is_some_and(|learners| !learners.submits().is_empty());
-            if !moved && !asks_more && self.submitted.iter().all(Submitted::is_empty) && self.pipeline.node().serves() {
+            let takes_more = !self.pipeline.is_busy() && !self.submitted.iter().all(Submitted::is_empty);
+            if !moved && !asks_more && !takes_more && self.pipeline.node().serves() {
                 return;
             }
         }
+    }
+
+    /// Background threads do nothing while `meanwhile` runs; then everything settles.
+    pub fn without_background(&mut self, meanwhile: impl FnOnce(&mut Server)) {
+        self.stalled = Some(Vec::new());
+        meanwhile(self);
+        self.stalled.take().into_iter().flatten().for_each(|task| self.pipeline.done(forget(task), self.now));
+        self.settle();
     }
 
     /// Time passes for the shards; the pipeline looks at the clock in its next turn.
@@ -355,6 +370,7 @@ impl Server {
         while let Some(effect) = self.pipeline.next_effect() {
             match effect {
                 Effect::Write { op, .. } => self.write = Some(op),
+                Effect::Work(task) if let Some(stalled) = &mut self.stalled => stalled.push(task),
                 Effect::Work(task) => self.pipeline.done(forget(task), self.now),
                 Effect::Members(_) => {}
                 _ => unreachable!("an ensemble of one has no peers, and this disk never fails"),

@@ -45,6 +45,6 @@ impl Pipeline {
     pub fn is_settled(&self) -> bool {
         let written = self.journal.ready() && self.journal.durable() == self.journal.appended() && self.journal.is_written_down();
         let quiet = self.journal.deadline_ms().is_none() || self.journal.space_low();
-        self.stage == Stage::Leaving && written && quiet && self.node.has_left() && self.tidings.is_empty()
+        self.stage == Stage::Leaving && written && quiet && self.node.has_left() && self.tidings.is_empty() && !self.is_busy()
     }
 }

@@ -113,6 +113,9 @@ pub struct Plan {
     /// The log takes one batch at a time, so that others wait for it.
     #[serde(default)]
     pub small_writes: bool,
+    /// Small removals and short lists go to background threads, as large ones do on a real server.
+    #[serde(default)]
+    pub offloads: bool,
     /// Every read waits for a leader's proof that it misses nothing.
     #[serde(default)]
     pub linearizable_reads: bool,
@@ -166,6 +169,7 @@ impl Plan {
             drift_ppm: *dice.pick(&[0, 200, 1000, 20_000]),
             tight: dice.chance(25),
             small_writes: false,
+            offloads: Dice::new(seed ^ 0x0ff1).chance(15),
             linearizable_reads: false,
             local_sessions: false,
             relays: false,

@@ -54,6 +54,8 @@ pub struct Settings {
     pub tight: bool,
     /// See [`super::plan::Plan::small_writes`].
     pub small_writes: bool,
+    /// See [`super::plan::Plan::offloads`].
+    pub offloads: bool,
     /// What is seen of other disks is written down all the time, and logs are kept for whoever lags. Otherwise there are more snapshots.
     pub takes_notes: bool,
     pub seed: u64,
@@ -426,7 +428,7 @@ fn auth_config() -> AuthConfig {
 
 fn pipeline_config(settings: &Settings, boot: u32) -> PipelineConfig {
     let (server, cores, alone) = (settings.server, settings.shards, settings.members.is_none());
-    PipelineConfig { boot, server, cores, alone, tick_ms: TICK_MS, hash_seed: HASH_SEED }
+    PipelineConfig { boot, server, cores, alone, tick_ms: TICK_MS, hash_seed: HASH_SEED, large_step_nodes: settings.offloads.then_some(1) }
 }
 
 fn log_config(settings: &Settings) -> LogConfig {

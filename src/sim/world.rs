@@ -781,6 +781,7 @@ mod tests {
             drift_ppm: 0,
             tight: false,
             small_writes: false,
+            offloads: false,
             linearizable_reads: false,
             local_sessions: false,
             relays: false,

@@ -152,7 +152,9 @@ impl Pipeline {
         self.brain.turn(&mut Waiting { peers: self.peers.as_mut(), ups: &mut self.ups }, now);
         self.carry_out(ring);
         self.hand_out(ring);
-        self.keep_standing(now);
+        if !self.brain.is_busy() {
+            self.keep_standing(now);
+        }
         self.nudge(ring, now);
         self.keep_links(ring, now);
     }
@@ -235,7 +237,7 @@ impl Pipeline {
     /// How long the log and the other servers took, and what this server has for all.
     pub fn report_times(&self, report: &mut CoreReport) {
         report.log = Log { sessions_expired: self.brain.node().sessions_expired(), ..self.brain.timeline().log().clone() };
-        report.tree_bytes = self.brain.tree().state().memory_bytes() as u64;
+        report.tree_bytes = self.brain.tree().memory_bytes() as u64;
         report.local_sessions = self.brain.node().local_sessions() as u64;
         report.waits = Some(self.brain.node().waits());
         report.quota_refusals = self.brain.node().quota_refusals().clone();
@@ -275,10 +277,8 @@ impl Pipeline {
 
     /// Whether requests wait in the rings, or news of peers.
     pub fn has_news(&self) -> bool {
-        if self.peers.as_ref().is_some_and(Peers::has_news) {
-            return true;
-        }
-        self.brain.admits() && self.ups.iter().any(ByteConsumer::has_news)
+        let has_requests = || self.brain.admits() && self.ups.iter().any(ByteConsumer::has_news);
+        !self.brain.is_busy() && (self.peers.as_ref().is_some_and(Peers::has_news) || has_requests())
     }
 
     /// How long this core can sleep if nothing happens, in ms.

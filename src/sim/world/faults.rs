@@ -457,6 +457,7 @@ impl World {
             relays: self.plan.relays,
             tight: self.plan.tight,
             small_writes: self.plan.small_writes,
+            offloads: self.plan.offloads,
             takes_notes: self.plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::RollBack { .. })),
             seed: self.plan.seed ^ u64::from(server) << 32,
         };
