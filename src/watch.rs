@@ -174,6 +174,13 @@ pub struct DataWatches {
     pub watches: usize,
 }
 
+/// A place among all watches, which stays valid whatever becomes of them. By default the first.
+#[derive(Clone, Copy, Default)]
+pub struct WatchPlace {
+    conn: u64,
+    at: u32,
+}
+
 /// All watches of one shard.
 pub struct Watches {
     /// Has taken in the key: what follows is the path.
@@ -443,14 +450,21 @@ impl Watches {
         self.data
     }
 
-    /// Every data watch as (connection, path), by connection: what `wchc` and `wchp` show.
-    pub fn for_each_data(&self, mut visit: impl FnMut(ConnId, &str)) {
-        for (conn, watching) in &self.conns {
-            for watched in watching.paths.iter().map(|at| self.paths.get(*at)) {
-                if watched.watchers.get(*conn) & DATA_TABLE != 0 {
-                    visit(ConnId(*conn), &watched.path);
+    /// Data watches as (connection, path), by connection: what `wchc` and `wchp` show. Looks at watches of about so many `bytes`
+    /// (see [`watch_bytes`]), and returns where the next ones begin.
+    pub fn for_each_data(&self, from: WatchPlace, mut bytes: usize, mut visit: impl FnMut(ConnId, &str)) -> Option<WatchPlace> {
+        for (&conn, watching) in self.conns.range(from.conn..) {
+            for &at in watching.paths.range(if conn == from.conn { from.at } else { 0 }..) {
+                if bytes == 0 {
+                    return Some(WatchPlace { conn, at });
+                }
+                let watched = self.paths.get(at);
+                bytes = bytes.saturating_sub(watch_bytes(watched.path.len()));
+                if watched.watchers.get(conn) & DATA_TABLE != 0 {
+                    visit(ConnId(conn), &watched.path);
                 }
             }
         }
+        None
     }
 }

@@ -24,9 +24,9 @@ const END_BYTES: usize = 64;
 const CHUNK_HEADER_BYTES: usize = 16;
 /// The largest payload of one chunk.
 pub const CHUNK_BYTES_MAX: usize = 256 << 20;
-/// Bytes handed to the disk in one write, and at most that many dirty before a sync.
+/// Bytes handed to the disk in one write, and at most that many dirty before a sync: a write of the log may have to wait for them.
 const WRITE_BYTES: usize = 1 << 20;
-const SYNC_BYTES: u64 = 16 << 20;
+const SYNC_BYTES: u64 = 2 << 20;
 
 /// Names one complete snapshot and proves that a file is it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,6 +2,7 @@
 //! handshake's phases and its own bounds, nothing of trees or sockets. Refuses to hold more than its limits: the
 //! Replica asks `may_execute` before every frame and the loop stops receiving when told to.
 
+use super::backlog::{Backlog, Part};
 use super::bounds::Bounds;
 use super::identities::Identities;
 use super::input::Input;
@@ -10,7 +11,7 @@ use super::sasl::Challenge;
 use crate::limits::{HANDSHAKE_BYTES_MAX, INPUT_SLACK_BYTES};
 use crate::timing::Answers;
 use crate::wire::record::{ConnectRequest, Id};
-use crate::wire::request::opcode;
+use crate::wire::request::{WatchCursor, opcode};
 use crate::wire::txn::Origin;
 use crate::wire::zxid::Zxid;
 use std::collections::VecDeque;
@@ -148,13 +149,15 @@ pub struct Conn {
     pub ids_told: Option<u32>,
     pub pending: VecDeque<Pending>,
     pub next_sequence: u32,
+    /// Leaves before `output`.
+    pub backlog: Backlog,
     pub output: Vec<u8>,
-    /// Of those, watch events: a client cannot be kept from causing them by not reading from it.
+    /// Of both, watch events: a client cannot be kept from causing them by not reading from it.
     pub event_bytes: usize,
     /// Bytes handed to the socket and not yet reported as sent.
     pub in_flight: usize,
     pub flush_queued: bool,
-    /// It has watch events to hear, when there is time for it.
+    /// It has watch events to hear, or a piece of its backlog, when there is time for it.
     pub hears_later: bool,
     pub paused: bool,
     /// For its turn or for room: nothing more is executed until then.
@@ -173,8 +176,8 @@ pub struct Conn {
     pub next_price: u64,
     /// The client is one of ClickHouse Keeper's.
     pub of_keeper: bool,
-    /// Of the setWatches at the start of its input: how many paths are done.
-    pub watches_set: usize,
+    /// Of the setWatches at the start of its input: how far it is done.
+    pub watches_set: Option<WatchCursor>,
     pub touched: bool,
     /// The turn in which reads were last put behind a barrier.
     pub barrier_turn: u64,
@@ -202,6 +205,7 @@ impl Conn {
             ids_told: None,
             pending: VecDeque::new(),
             next_sequence: 0,
+            backlog: Backlog::default(),
             output: Vec::new(),
             event_bytes: 0,
             in_flight: 0,
@@ -217,7 +221,7 @@ impl Conn {
             rated: false,
             next_price: 0,
             of_keeper: false,
-            watches_set: 0,
+            watches_set: None,
             touched: false,
             barrier_turn: u64::MAX,
             figures: ConnFigures::default(),
@@ -260,6 +264,7 @@ impl Conn {
     /// they must not see the writes behind them.
     pub fn may_execute(&self, bounds: &Bounds, output_bytes: usize) -> bool {
         !self.is_being_looked_at()
+            && !self.backlog.awaits()
             && self.pending.len() < bounds.requests_per_connection_max
             && self.held.len() < bounds.held_bytes_max
             && self.unsent() + self.held_reply_bytes < output_bytes
@@ -285,17 +290,46 @@ impl Conn {
         self.held.len()
     }
 
-    /// Nothing of what the client has sent will be executed any more.
+    /// Nothing of what the client has sent will be executed or answered any more.
     pub fn drop_requests(&mut self) {
         self.pending.clear();
         self.ordered_work = 0;
         self.held = VecDeque::new();
         self.held_reply_bytes = 0;
         self.input = Input::default();
+        if self.backlog.awaits() {
+            self.backlog.cut();
+            self.output = Vec::new();
+        }
     }
 
     pub fn unsent(&self) -> usize {
-        self.output.len() + self.in_flight
+        self.backlog.bytes() + self.output.len() + self.in_flight
+    }
+
+    /// Puts a part behind all output so far, without copying it.
+    pub fn append(&mut self, part: Part) {
+        self.backlog.push(Some(Rc::new(std::mem::take(&mut self.output))));
+        self.backlog.push(part);
+    }
+
+    /// Whether there is something that its socket can take now and was not told of.
+    pub fn wants_flush(&self) -> bool {
+        let has_output = if self.backlog.is_empty() { !self.output.is_empty() } else { self.backlog.is_ready() };
+        has_output && self.in_flight == 0 && !self.flush_queued
+    }
+
+    /// The next bytes to send. They are in flight from here on.
+    pub fn take_output(&mut self) -> Vec<u8> {
+        let output = if self.backlog.is_empty() { std::mem::take(&mut self.output) } else { self.backlog.take() };
+        (self.flush_queued, self.in_flight) = (false, output.len());
+        self.event_bytes = self.event_bytes.saturating_sub(output.len());
+        output
+    }
+
+    /// About how long the replies to held requests will be.
+    pub fn held_reply_bytes(&self) -> usize {
+        self.held_reply_bytes
     }
 
     /// Whether receiving should stop (Some(true)), go on (Some(false)), or stay as it is. To be asked when everything that

@@ -4,6 +4,7 @@
 
 mod audit;
 pub mod auth;
+mod backlog;
 pub mod bounds;
 pub mod committed;
 pub mod conn;

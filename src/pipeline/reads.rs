@@ -14,7 +14,7 @@ use crate::watch::{WatchKind, WatcherType, Watches, watch_bytes};
 use crate::wire::code::Code;
 use crate::wire::jute;
 use crate::wire::record::{Acl, Stat, event, xid as xids};
-use crate::wire::request::{DecodeError, Request, SetWatches, WatchList, opcode};
+use crate::wire::request::{DecodeError, Request, WatchList, opcode};
 use crate::wire::response;
 use crate::wire::zxid::Zxid;
 use std::cell::Cell;
@@ -33,6 +33,8 @@ pub struct Reads<'a> {
     pub verdicts: Verdicts,
     /// Work besides the reply and long lists, see `work`.
     pub spent: Cell<u64>,
+    /// Lists and multiReads that take more are given up: see [`After::TooLong`].
+    pub work_max: u64,
     /// The client is one of ClickHouse Keeper's: it has asked what Keeper can do.
     pub of_keeper: bool,
     /// What `/zookeeper/config` holds on this server as long as the ensemble has no list; empty for what is in the tree.
@@ -64,6 +66,8 @@ pub enum After {
     Close,
     /// Open, and the request was refused because of its watches.
     TooManyWatches(TooMany),
+    /// Open, and there is no reply yet: it takes more than `work_max`. The watch that was asked for is set.
+    TooLong,
 }
 
 /// A bound for watches.
@@ -74,6 +78,9 @@ pub struct TooMany {
 }
 
 pub(super) type Answer = Result<(), Code>;
+
+/// How [`After::TooLong`] comes up through the calls. No read is answered with it.
+const TOO_LONG: Code = Code::RUNTIME_INCONSISTENCY;
 
 impl Reads<'_> {
     /// Appends the reply to a request frame's body (and watch events that must precede it) to `out`.
@@ -103,11 +110,18 @@ impl Reads<'_> {
             return After::TooManyWatches(most);
         }
         if let Request::SetWatches(set) | Request::SetWatches2(set) = &request {
-            self.set_watches(set, 0, usize::MAX, out);
+            set.iter().for_each(|(list, path)| self.set_watch(list, &path, set.relative_zxid, out));
         }
         let mark = response::begin_reply(out, xid, zxid, Code::OK);
         match self.body(&request, out) {
             Ok(()) => response::end_frame(out, mark),
+            Err(TOO_LONG) => {
+                out.truncate(mark);
+                if let (Some(path), (1, _)) = (request.path(), registers(&request)) {
+                    self.watches.add(path, self.conn, WatchKind::Child);
+                }
+                return After::TooLong;
+            }
             Err(refused) => {
                 out.truncate(mark);
                 response::reply(out, xid, zxid, refused);
@@ -123,6 +137,15 @@ impl Reads<'_> {
 
     pub(super) fn spend(&self, work: u64) {
         self.spent.set(self.spent.get() + work);
+    }
+
+    /// Whether an answer may go on that has gathered so many bytes.
+    pub(super) fn may_gather(&self, bytes: usize) -> Answer {
+        match self.work(bytes) > self.work_max {
+            true => Err(TOO_LONG),
+            false if bytes > GATHERED_BYTES_MAX => Err(Code::BAD_ARGUMENTS),
+            false => Ok(()),
+        }
     }
 
     /// The bound that the request's watches might go beyond: those that are there already count again. When all connections
@@ -233,9 +256,7 @@ impl Reads<'_> {
             jute::write_i32(out, node.num_children() as i32);
             for name in node.children() {
                 jute::write_string(out, name);
-                if out.len() - mark > GATHERED_BYTES_MAX {
-                    return Err(Code::BAD_ARGUMENTS);
-                }
+                self.may_gather(out.len() - mark)?;
             }
             if LISTED_BYTES.contains(&(out.len() - mark)) {
                 *self.listed = Listed { path: path.into(), pzxid: stat.pzxid, names: out[mark..].to_vec() };
@@ -274,9 +295,9 @@ impl Reads<'_> {
     /// reply too long is an error instead. What was made in vain, or does not show in the reply, has the same bound.
     fn multi_read<'r>(&mut self, ops: impl Iterator<Item = Request<'r>>, out: &mut Vec<u8>) -> Answer {
         let (mark, mut dropped_bytes) = (out.len(), 0);
-        for op in ops {
+        for (done, op) in (0..).zip(ops) {
             let start = out.len();
-            let (kept, in_vain) = (start - mark, self.work(dropped_bytes));
+            let (kept, in_vain) = (start - mark, self.work(dropped_bytes) - done * work::REQUEST);
             // Ordinary requests never get so far that what is asked for must be known before it is done.
             let fits = in_vain <= MULTI_READ_BYTES_MAX as u64
                 && (kept <= SMALL_SHARE as usize || kept + work::reply_bytes(self.state, self.session, &op) <= MULTI_READ_BYTES_MAX);
@@ -294,6 +315,10 @@ impl Reads<'_> {
                 Request::Extension(one) => self.extension(one, false, out),
                 other => unreachable!("the decoder lets only reads into a multiRead, not {other:?}"),
             };
+            self.spend(work::REQUEST);
+            if result == Err(TOO_LONG) || self.work(out.len() - mark) > self.work_max {
+                return Err(TOO_LONG);
+            }
             let fits = out.len() - mark <= MULTI_READ_BYTES_MAX;
             if let Err(refused) = result.and(if fits { Ok(()) } else { Err(Code::BAD_ARGUMENTS) }) {
                 dropped_bytes += out.len() - start;
@@ -316,9 +341,9 @@ impl Reads<'_> {
         // Java's trim takes control characters and spaces of ASCII for white space, and nothing else.
         let all = matches!(prefix.trim_matches(|c| c <= ' '), "" | "/");
         let prefix = if all { "" } else { prefix };
-        let all = self.state.ephemerals(self.session);
-        self.spend(all.len() as u64 * work::CHILD);
-        for path in all.into_iter().filter(|path| path.starts_with(prefix)) {
+        self.spend(work::nodes_owned(self.state, self.session) * work::CHILD);
+        self.may_gather(0)?;
+        for path in self.state.ephemerals(self.session).into_iter().filter(|path| path.starts_with(prefix)) {
             jute::write_string(out, &path);
             count += 1;
         }
@@ -339,6 +364,7 @@ impl Reads<'_> {
     }
 
     fn who_am_i(&self, out: &mut Vec<u8>) -> Answer {
+        self.spend(self.ids.list().len() as u64 * work::NAME);
         jute::write_i32(out, self.ids.list().len() as i32);
         for id in self.ids.list() {
             jute::write_string(out, &id.scheme);
@@ -354,6 +380,7 @@ impl Reads<'_> {
             1 => WatchKind::PersistentRecursive,
             _ => return Err(Code::MARSHALLING_ERROR),
         };
+        self.spend(work::WATCH);
         self.watches.add(path, self.conn, kind);
         jute::write_i32(out, Code::OK.0);
         Ok(())
@@ -366,23 +393,14 @@ impl Reads<'_> {
 
     fn remove_watches(&mut self, path: &str, kind: i32) -> Answer {
         let kind = WatcherType::from_wire(kind).ok_or(Code::MARSHALLING_ERROR)?;
+        self.spend(work::WATCH);
         if self.watches.remove(path, self.conn, kind) { Ok(()) } else { Err(Code::NO_WATCHER) }
     }
 
-    /// After a reconnect: what changed meanwhile is told at once, everything else is watched again. Of the paths in all lists
-    /// it takes up to `most`, from the one at `from` on, so that a long request can be done in pieces. Returns how many it took.
-    pub fn set_watches(&mut self, set: &SetWatches<'_>, from: usize, most: usize, out: &mut Vec<u8>) -> usize {
-        let mut count = 0;
-        for (list, path) in set.iter().skip(from).take(most) {
-            self.set_watch(list, &path, set.relative_zxid, out);
-            self.spend(work::WATCH);
-            count += 1;
-        }
-        count
-    }
-
+    /// After a reconnect: what changed meanwhile is told at once, everything else is watched again.
     /// Who may not read a node is not told that it changed, as with every other event, and the watch is gone. ZooKeeper tells.
-    fn set_watch(&mut self, list: WatchList, path: &str, seen: i64, out: &mut Vec<u8>) {
+    pub fn set_watch(&mut self, list: WatchList, path: &str, seen: i64, out: &mut Vec<u8>) {
+        self.spend(work::WATCH + path.len() as u64 * work::WATCH_BYTE);
         let (kind, changed) = match list {
             WatchList::Data => (WatchKind::Data, event::NODE_DATA_CHANGED),
             WatchList::Exist => (WatchKind::Data, event::NODE_CREATED),
@@ -418,9 +436,7 @@ pub(super) fn registers(request: &Request<'_>) -> (usize, usize) {
         | Request::GetChildren { path, watch: true }
         | Request::GetChildren2 { path, watch: true }
         | Request::AddWatch { path, .. } => (1, watch_bytes(path.len())),
-        Request::SetWatches(set) | Request::SetWatches2(set) => {
-            set.iter().fold((0, 0), |(count, bytes), (_, path)| (count + 1, bytes + watch_bytes(path.len())))
-        }
+        Request::SetWatches(set) | Request::SetWatches2(set) => (set.len(), set.len() * watch_bytes(0) + set.path_bytes()),
         Request::Extension(extension) if extension.watches() => (1, watch_bytes(extension.path().len())),
         _ => (0, 0),
     }
@@ -450,6 +466,7 @@ mod tests {
             ids: &ids,
             verdicts: Verdicts::default(),
             spent: Cell::new(0),
+            work_max: u64::MAX,
             of_keeper: false,
             membership: "",
         };

@@ -25,8 +25,9 @@ pub const LEVEL: u64 = 100;
 pub const CHILD: u64 = 300;
 /// Writing the name of a child into a list.
 pub const NAME: u64 = 100;
-/// Watching one path again.
+/// Setting or removing one watch, and hashing and keeping each byte of its path.
 pub const WATCH: u64 = 500;
+pub const WATCH_BYTE: u64 = 3;
 /// Telling one watcher of a change.
 pub const EVENT: u64 = 250;
 /// Comparing one entry of an access control list.
@@ -122,7 +123,8 @@ pub fn nodes_removed_by(state: &View, batch: &Batch) -> u64 {
     batch.txns().map(of_txn).sum()
 }
 
-fn nodes_owned(state: &View, session: i64) -> u64 {
+/// The session's ephemeral nodes.
+pub fn nodes_owned(state: &View, session: i64) -> u64 {
     state.session(session).map_or(0, |session| session.ephemeral_count() as u64)
 }
 

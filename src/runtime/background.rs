@@ -1,9 +1,13 @@
-//! The plain threads for work that blocks, one for each lane of `server::work`. What is done is posted to the pipeline's core.
+//! The plain threads for work that blocks, one for each lane of `server::work`, and one for the long reads of each shard.
+//! What is done is posted to the core that has asked.
 //! Refuses to decide what is due, and to go on with a disk that cannot be relied on.
 
-use super::core::{PipelineMail, Server};
+use super::core::{Mail, PipelineMail, Server};
+use super::core_thread::AbortOnPanic;
 use super::files::FileDisk;
 use super::pipeline::die;
+use super::sys;
+use crate::pipeline::replica::LongRead;
 use crate::server::work::{Lane, Task, Worker};
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -24,6 +28,17 @@ impl Background {
     pub fn send(&self, task: Task) {
         self.threads[task.lane() as usize].send(task).expect("the background threads end after the cores");
     }
+}
+
+/// Starts the thread that answers the long reads of one shard. It ends when the sender is gone.
+pub fn long_reads(server: Arc<Server>, core: usize) -> std::io::Result<mpsc::Sender<LongRead>> {
+    let (sender, reads) = mpsc::channel::<LongRead>();
+    thread::Builder::new().name(format!("reads-{core}")).spawn(move || {
+        let _abort = AbortOnPanic;
+        sys::give_way();
+        reads.iter().for_each(|read| server.cores[core].post(Mail::LongReply(read.answer())));
+    })?;
+    Ok(sender)
 }
 
 fn spawn(lane: Lane, disk: Arc<FileDisk>, server: Arc<Server>) -> std::io::Result<mpsc::Sender<Task>> {

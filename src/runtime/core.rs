@@ -15,13 +15,14 @@ use crate::admin::{ConnectionStats, Lists, Log, Replication};
 use crate::pipeline::message::ConnId;
 use crate::pipeline::node::Waits;
 use crate::pipeline::rates::Rates;
-use crate::pipeline::replica::{ShardFigures, SomeWatch, Watcher};
+use crate::pipeline::replica::{LongReply, ShardFigures, SomeWatch, WatchPage, Watcher};
 use crate::pipeline::sampler::{Sample, SlowRequest};
 use crate::server::work::Done;
 use crate::server::{BackupSource, Now, Order};
 use crate::timing::Times;
 use crate::tls::Acceptor;
 use crate::tree::View;
+use crate::watch::WatchPlace;
 use crate::wire::record::Id;
 use crate::wire::zxid::Zxid;
 use crate::zookeeper::election::Leader;
@@ -44,18 +45,42 @@ pub enum Mail {
     Adopt(OwnedFd, Port),
     /// The text for a four-letter word.
     Answer(ConnId, String),
+    LongReply(LongReply),
     /// What came of a client's token.
     Kerberos(kerberos::Answer),
     /// Say how you are, with the details that one four-letter word needs.
-    Report { to: mpsc::Sender<CoreReport>, word: [u8; 4] },
+    Report {
+        to: mpsc::Sender<CoreReport>,
+        word: [u8; 4],
+    },
     /// A connection from within this process, for somebody at `peer` who has shown to be these.
-    Admit { socket: OwnedFd, peer: SocketAddr, ids: Vec<Id> },
+    Admit {
+        socket: OwnedFd,
+        peer: SocketAddr,
+        ids: Vec<Id>,
+    },
     /// Answer this read for an operator who has shown to be these.
-    Look { frame: Vec<u8>, ids: Vec<Id>, to: oneshot::Sender<Vec<u8>> },
+    Look {
+        frame: Vec<u8>,
+        ids: Vec<Id>,
+        to: oneshot::Sender<Vec<u8>>,
+    },
     /// Say who hears of this node, up to so many, and how many there are.
-    Watchers { path: String, most: usize, to: mpsc::Sender<(Vec<Watcher>, usize)> },
+    Watchers {
+        path: String,
+        most: usize,
+        to: mpsc::Sender<(Vec<Watcher>, usize)>,
+    },
+    /// List some data watches with their sessions, and say where the next ones begin.
+    DataWatches {
+        from: WatchPlace,
+        to: mpsc::Sender<WatchPage>,
+    },
     /// Close so many of a hundred client connections, and say how many these were.
-    Shed { percentage: usize, to: oneshot::Sender<usize> },
+    Shed {
+        percentage: usize,
+        to: oneshot::Sender<usize>,
+    },
     /// Give the tree as it is now.
     View(oneshot::Sender<Arc<View>>),
     /// Of the pipeline, for every core.
@@ -210,6 +235,8 @@ pub struct Server {
     leader: Mutex<Option<Leader>>,
     /// Requests in progress on all shards; kept only while there is a limit.
     pub outstanding: AtomicU64,
+    /// See [`crate::pipeline::replica::ReplicaConfig::dear_until_us`].
+    pub dear_until_us: Arc<AtomicU64>,
     rates: Mutex<Arc<Rates>>,
     started: Instant,
 }
@@ -229,6 +256,7 @@ impl Server {
             expects_learners: learners,
             leader: Mutex::default(),
             outstanding: AtomicU64::new(0),
+            dear_until_us: Arc::default(),
             rates: Mutex::default(),
             started: Instant::now(),
         })

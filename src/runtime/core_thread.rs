@@ -1,6 +1,7 @@
 //! One core's thread, hosted by a glommio executor for its name and place, or by nobody where there is no io_uring. It builds the brains
 //! and then belongs to the loop. The pipeline's loads the State before that; the others wait for their view of it. Refuses to survive a panic: half a server is worse than none.
 
+use super::core::Server;
 use super::core_loop::CoreLoop;
 use super::files::FileDisk;
 use super::head_start::{HeadStart, replay_log};
@@ -12,8 +13,8 @@ use super::start::{Milestone, StartError};
 use super::sys;
 use crate::admin::{Loading, fourletter};
 use crate::config::{Config, EnsembleConfig};
-use crate::limits::LARGE_STEP_NODES;
 use crate::limits::SEGMENT_BYTES;
+use crate::limits::{LARGE_STEP_NODES, READ_WORK_MAX};
 use crate::log::recovery::Recovered;
 use crate::log::{Journal, LogConfig};
 use crate::members::Members;
@@ -210,7 +211,7 @@ fn build(seed: CoreSeed) -> Result<Option<CoreLoop>, StartError> {
     let pipeline = pipeline.transpose()?;
     let Ok(view) = first_view.recv() else { return Ok(None) };
     let audit = server.audit.as_ref().map(|audit| audit.user().to_owned());
-    let replica = Replica::new(ReplicaConfig { audit, ..replica_config(&config, boot, core, server.shards) }, view);
+    let replica = Replica::new(ReplicaConfig { audit, ..replica_config(&config, boot, core, &server) }, view);
     let shard = Shard::new(links, replica, tick_ms, config.client.requests_outstanding_max > 0);
     Ok(Some(CoreLoop::new(server, core, ring, shard, pipeline)))
 }
@@ -368,7 +369,7 @@ fn bounds(config: &Config, shards: usize) -> Bounds {
     }
 }
 
-fn replica_config(config: &Config, boot: u32, core: usize, shards: usize) -> ReplicaConfig {
+fn replica_config(config: &Config, boot: u32, core: usize, server: &Server) -> ReplicaConfig {
     let mut hash_key = [0; 16];
     getrandom::fill(&mut hash_key).expect("the kernel has random numbers");
     ReplicaConfig {
@@ -381,7 +382,9 @@ fn replica_config(config: &Config, boot: u32, core: usize, shards: usize) -> Rep
         connections_per_address_max: config.client.connections_per_address_max as usize,
         loopback_exempt: !config.client.limit_loopback,
         connections_max: config.client.connections_max as usize,
-        bounds: bounds(config, shards),
+        bounds: bounds(config, server.shards),
+        read_work_max: READ_WORK_MAX,
+        dear_until_us: Some(server.dear_until_us.clone()),
         handshake_timeout_ms: config.limits.handshake_timeout_ms,
         // A word that is refused anyway is not waited for.
         word_argument: match config.admin.four_letter_words.allows(*b"stmk") {

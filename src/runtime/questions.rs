@@ -22,6 +22,7 @@ use crate::pipeline::replica::{self, ShardFigures, SomeWatch};
 use crate::pipeline::sampler::{Sample, SlowRequest};
 use crate::timing::{Sizes, Stage, Times};
 use crate::tree::View;
+use crate::watch::WatchPlace;
 use crate::wire::operation::Operation;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -134,7 +135,17 @@ impl Desk {
         if word == fourletter::WATCHERS {
             stats.watchers = self.watchers(fourletter::path_of(argument));
         }
+        if matches!(&word, b"wchc" | b"wchp") {
+            stats.lists.watches = self.server.cores[..self.server.shards].iter().flat_map(|core| self.data_watches(core)).collect();
+        }
+        stats.lists.session_expiries.sort_unstable();
         stats
+    }
+
+    /// Those of one core, which serves its clients between any two pages.
+    fn data_watches(&self, core: &Core) -> impl Iterator<Item = (i64, String)> {
+        let page = move |from| self.ask(std::slice::from_ref(core), |to| Mail::DataWatches { from, to }).pop();
+        std::iter::successors(page(WatchPlace::default()), move |last| page(last.next?)).flat_map(|page| page.watches)
     }
 
     /// Takes in what the cores have to tell since the last tick.
@@ -245,7 +256,6 @@ impl Desk {
     fn lists(&self, reports: &[CoreReport], pipeline: &CoreReport) -> Lists {
         Lists {
             sessionless: reports.iter().flat_map(|r| r.lists.sessionless.iter().copied()).collect(),
-            watches: reports.iter().flat_map(|r| r.lists.watches.iter().cloned()).collect(),
             ephemerals: pipeline.view.as_deref().map(ephemerals).unwrap_or_default(),
             expiry_step_ms: i64::from(self.settings.tick_time_ms),
             ..pipeline.lists.clone()

@@ -16,10 +16,8 @@ pub fn of(core: usize, replica: &Replica, shields: &Shields, word: [u8; 4], now:
     let data = watches.data_watches();
     let lists_connections = matches!(&word, b"stat" | b"cons" | b"dump") || word == SESSIONS;
     let mut lists = Lists { digest: state.digest(), ..Lists::default() };
-    match &word {
-        b"dump" => lists.sessionless = sessionless(replica, now),
-        b"wchc" | b"wchp" => lists.watches = watch_list(replica),
-        _ => {}
+    if word == *b"dump" {
+        lists.sessionless = sessionless(replica, now);
     }
     CoreReport {
         core,
@@ -52,13 +50,6 @@ pub fn of(core: usize, replica: &Replica, shields: &Shields, word: [u8; 4], now:
 fn sessionless(replica: &Replica, now: Now) -> Vec<(std::net::SocketAddr, i64)> {
     let ends = |conn: &Conn| now.wall_ms + (conn.established_ms + replica.handshake_timeout_ms()) as i64 - now.ms as i64;
     replica.conns().filter(|conn| conn.phase != Phase::Open).map(|conn| (conn.peer, ends(conn))).collect()
-}
-
-fn watch_list(replica: &Replica) -> Vec<(i64, String)> {
-    let sessions: std::collections::BTreeMap<_, _> = replica.conns().map(|conn| (conn.id, conn.session)).collect();
-    let mut list = Vec::new();
-    replica.watches().for_each_data(|conn, path| list.push((sessions.get(&conn).copied().unwrap_or(0), path.to_owned())));
-    list
 }
 
 /// A connection as `cons` shows it.

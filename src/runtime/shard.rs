@@ -14,7 +14,7 @@ use super::shields::{Opened, Port, Shields};
 use super::sockets::{Gone, Sockets};
 use crate::pipeline::committed::Committed;
 use crate::pipeline::message::{ConnId, Down};
-use crate::pipeline::replica::{Action, Replica};
+use crate::pipeline::replica::{Action, LongRead, Replica};
 use crate::server::{Now, Order};
 use std::net::SocketAddr;
 use std::os::fd::{OwnedFd, RawFd};
@@ -35,6 +35,7 @@ pub struct ShardEnds {
     pub downs: SlotConsumer<Down>,
     pub up: ByteProducer,
     pub questions: mpsc::Sender<Question>,
+    pub long_reads: mpsc::Sender<LongRead>,
     /// None: clients cannot use Kerberos.
     pub kerberos: Option<mpsc::Sender<kerberos::Token>>,
 }
@@ -259,7 +260,8 @@ impl Shard {
                 self.accept(ring);
             }
             Mail::Adopt(socket, port) => self.adopt(ring, socket, port),
-            Mail::Answer(conn, text) => self.replica.four_letter_answer(conn, &text),
+            Mail::Answer(conn, text) => self.replica.four_letter_answer(conn, text),
+            Mail::LongReply(reply) => self.replica.long_reply(reply),
             Mail::Kerberos(Answer { conn, step, exchange }) => {
                 if self.replica.kerberos_step(conn, step) {
                     self.exchanges.keep(conn, exchange);
@@ -268,6 +270,7 @@ impl Shard {
             // Who has gone away meanwhile needs no answer.
             Mail::Look { frame, ids, to } => drop(to.send(self.replica.look(&frame, ids))),
             Mail::Watchers { path, most, to } => drop(to.send(self.replica.watchers(&path, most))),
+            Mail::DataWatches { from, to } => drop(to.send(self.replica.data_watches(from))),
             Mail::Shed { percentage, to } => drop(to.send(self.replica.shed(percentage))),
             Mail::View(to) => drop(to.send(self.replica.state().clone())),
             Mail::Admit { socket, peer, ids } => {
@@ -345,6 +348,9 @@ impl Shard {
                 break;
             }
             gone.into_iter().for_each(|gone| self.forget(gone));
+        }
+        if let Some(read) = self.replica.next_long_read() {
+            self.links.long_reads.send(read).expect("that thread ends after this one");
         }
         if self.parting && self.sockets.have_said_all() {
             self.parting = false;

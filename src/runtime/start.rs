@@ -3,7 +3,7 @@
 //! Refuses to serve anything half: a core that cannot start, or dies, takes the process with it.
 
 use super::audit::AuditLog;
-use super::background::Background;
+use super::background::{self, Background};
 use super::certificates::{self, Certificates, CertificatesError};
 use super::commit_ring::commit_ring;
 use super::core::{Mail, PipelineMail, Server};
@@ -50,6 +50,9 @@ const RESOLVE_EVERY: Duration = Duration::from_millis(500);
 /// How long stopping waits for answers to clients, and then for the log before it leaves without a mark: nothing acknowledged depends
 /// on that.
 const STOP_WAIT: Duration = Duration::from_millis(server::ANSWERS_MS + 700);
+
+/// Each takes the kernel 8 bytes.
+const DESCRIPTORS_RESERVED: u64 = 1 << 18;
 
 /// Why the server did not start. Displays as one line with what to do.
 #[derive(Debug, thiserror::Error)]
@@ -126,7 +129,7 @@ pub enum Milestone {
 /// Runs a server until SIGTERM or SIGINT. Returns Ok after a clean stop. `reload` reads the settings again, at SIGHUP; it says
 /// itself what is wrong with them. `is_new`: an operator says that nobody in the ensemble has any data.
 pub fn serve(config: Config, is_new: bool, reload: impl Fn() -> Option<Config>) -> Result<(), StartError> {
-    sys::raise_open_files();
+    sys::reserve_descriptors(sys::raise_open_files().min(DESCRIPTORS_RESERVED));
     sys::use_small_pages();
     let placements = Placements::of(&config.threads, config.server.id);
     if placements.shards > SHARDS_MAX {
@@ -295,8 +298,8 @@ impl Running {
         handle_signals(sender.clone(), watcher)?;
         let mut cores = Vec::new();
         for (core, (((commits, up), downs), first_view)) in readers.into_iter().zip(up_ends).zip(down_ends).zip(first_views).enumerate() {
-            let links =
-                ShardEnds { server: server.clone(), core, commits, downs, up, questions: questions.clone(), kerberos: kerberos.clone() };
+            let (questions, kerberos, long_reads) = (questions.clone(), kerberos.clone(), background::long_reads(server.clone(), core)?);
+            let links = ShardEnds { server: server.clone(), core, commits, downs, up, questions, long_reads, kerberos };
             if core == placements.cores().len() {
                 let doors = learners.take().expect("there is one core more only for them");
                 let (config, progress, milestones) = (config.clone(), progress.clone(), sender.clone());

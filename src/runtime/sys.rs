@@ -109,6 +109,12 @@ pub fn raise_open_files() -> u64 {
     if failed { soft } else { hard }
 }
 
+/// Lets the kernel make room for so many descriptors now. Once a process has threads, each doubling of that table stops the thread that
+/// accepts a connection for tens of milliseconds. Should this fail, that is all that happens.
+pub fn reserve_descriptors(count: u64) {
+    drop(rustix::io::fcntl_dupfd_cloexec(io::stderr(), count as RawFd - 1));
+}
+
 /// Whether this process is exempt from the limit of locked memory (CAP_IPC_LOCK).
 pub fn may_lock_memory() -> bool {
     const CAP_IPC_LOCK: u64 = 1 << 14;

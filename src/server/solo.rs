@@ -294,6 +294,12 @@ impl Server {
                 self.see_to(shard, action);
             }
             self.shards[shard].resume();
+            if self.stalled.is_none()
+                && let Some(read) = self.shards[shard].next_long_read()
+            {
+                acted = true;
+                self.shards[shard].long_reply(read.answer());
+            }
             let (all, each) = self.shards[shard].ordered_work();
             assert_eq!(all, each, "work that is with the pipeline");
         }
@@ -350,12 +356,12 @@ impl Server {
                 self.shards[shard].sent(conn, bytes);
             }
             Action::Close(conn) => {
-                let bytes = self.shards[shard].take_output(conn);
+                let bytes = self.shards[shard].take_last_output(conn);
                 self.received.entry(client(conn)).or_default().extend_from_slice(&bytes);
                 self.hang_up(client(conn));
             }
             Action::Kerberos(conn) => self.tokens.push_back((client(conn), self.shards[shard].kerberos_token(conn))),
-            Action::FourLetter(conn, ..) => self.shards[shard].four_letter_answer(conn, "imok"),
+            Action::FourLetter(conn, ..) => self.shards[shard].four_letter_answer(conn, "imok".into()),
             Action::Pause(conn) => {
                 self.paused.insert(client(conn));
             }

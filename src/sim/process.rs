@@ -5,7 +5,7 @@
 use super::disk::SimDisk;
 use super::links::PeerLinks;
 use super::model::access::{self, SUPER};
-use crate::limits::{COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, PEER_WINDOW_BYTES};
+use crate::limits::{COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, PEER_WINDOW_BYTES, READ_WORK_MAX};
 use crate::log::recovery::Recovered;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{Frame, Journal, LogConfig, OpId};
@@ -15,7 +15,7 @@ use crate::pipeline::committed::Committed;
 use crate::pipeline::message::{ConnId, Down, next_record};
 use crate::pipeline::node::{LocalConfig, MembersConfig, Node, NodeConfig, WaitingConfig};
 use crate::pipeline::prepare::PrepareConfig;
-use crate::pipeline::replica::{Action, Replica, ReplicaConfig};
+use crate::pipeline::replica::{Action, LongRead, Replica, ReplicaConfig};
 use crate::server::work::{Done, Lane, Task, Worker};
 use crate::server::{Arrivals, Effect, LoadError, Now, Order, PeerNews, Pipeline, PipelineConfig, Tiding, Tree, load_state};
 use crate::tree::View;
@@ -122,6 +122,8 @@ pub struct Shard {
     applied: usize,
     answers: VecDeque<Down>,
     orders: VecDeque<Order>,
+    /// Is answered in the next turn, behind what has been committed by then.
+    long_read: Option<LongRead>,
     /// What clients sent, by connection.
     pub inbox: VecDeque<(ConnId, Vec<u8>)>,
     next_tick_ms: u64,
@@ -202,6 +204,7 @@ impl Process {
             applied: 0,
             answers: VecDeque::new(),
             orders: VecDeque::new(),
+            long_read: None,
             inbox: VecDeque::new(),
             next_tick_ms: 0,
             parting: false,
@@ -283,7 +286,7 @@ impl Process {
     /// Whether something waits for a shard's turn.
     pub fn has_news(&self, k: usize) -> bool {
         let shard = &self.shards[k];
-        shard.applied < self.published.len() || !shard.answers.is_empty() || !shard.orders.is_empty()
+        shard.applied < self.published.len() || !shard.answers.is_empty() || !shard.orders.is_empty() || shard.long_read.is_some()
     }
 
     /// One turn of a shard. True: the pipeline has news.
@@ -296,12 +299,15 @@ impl Process {
         while let Some((conn, bytes)) = shard.inbox.pop_front() {
             shard.replica.receive(conn, &bytes);
         }
+        if let Some(read) = shard.long_read.take() {
+            shard.replica.long_reply(read.answer());
+        }
         if now_ms >= shard.next_tick_ms {
             shard.next_tick_ms = now_ms + TICK_MS;
             shard.replica.tick();
         }
         self.act(k);
-        !self.requests[k].is_empty() || !self.notices.is_empty() || self.pipeline.tiding().is_some()
+        !self.requests[k].is_empty() || !self.notices.is_empty() || self.pipeline.tiding().is_some() || self.shards[k].long_read.is_some()
     }
 
     fn obey(&mut self, k: usize, order: Order) {
@@ -330,7 +336,7 @@ impl Process {
                 Action::Close(conn) => (conn, true),
                 Action::Pause(_) | Action::Resume(_) | Action::FourLetter(..) | Action::Kerberos(_) => continue,
             };
-            let bytes = shard.replica.take_output(conn);
+            let bytes = if close { shard.replica.take_last_output(conn) } else { shard.replica.take_output(conn) };
             self.outs.push(Out::Client { shard: k, conn, bytes: bytes.clone(), close });
             shard.replica.sent(conn, bytes);
             if close {
@@ -338,6 +344,7 @@ impl Process {
             }
             shard.submit(requests);
         }
+        shard.long_read = shard.long_read.take().or_else(|| shard.replica.next_long_read());
         if shard.replica.conns().next().is_none() && std::mem::take(&mut shard.parting) {
             self.notices.push_back(Notice::Answered);
         }
@@ -446,7 +453,18 @@ fn log_config(settings: &Settings) -> LogConfig {
 fn replica_config(settings: &Settings, shard: u16, boot: u32) -> ReplicaConfig {
     let alone = settings.members.is_none();
     let Settings { server, linearizable_reads, local_sessions, .. } = *settings;
-    ReplicaConfig { server, shard, boot, alone, auth: auth_config(), linearizable_reads, local_sessions, ..ReplicaConfig::default() }
+    let read_work_max = if settings.offloads { 0 } else { READ_WORK_MAX };
+    ReplicaConfig {
+        server,
+        shard,
+        boot,
+        alone,
+        read_work_max,
+        auth: auth_config(),
+        linearizable_reads,
+        local_sessions,
+        ..ReplicaConfig::default()
+    }
 }
 
 /// See [`Settings::tight`].

@@ -162,7 +162,10 @@ fn compare(watches: &Watches, model: &Model) {
     assert_eq!(watches.conns.len(), conns(&[data, child]).len());
     assert_eq!(watches.is_empty(), data.is_empty() && child.is_empty());
     let mut listed = BTreeSet::new();
-    watches.for_each_data(|conn, path| assert!(listed.insert((path.to_owned(), conn.0))));
+    let mut next = Some(super::WatchPlace::default());
+    while let Some(from) = next {
+        next = watches.for_each_data(from, 250, |conn, path| assert!(listed.insert((path.to_owned(), conn.0))));
+    }
     let expected = data.iter().flat_map(|(p, w)| w.keys().map(|c| (p.clone(), *c))).collect();
     assert_eq!(listed, expected);
     for (path, conn, kind) in PATHS.iter().flat_map(|p| (1..6).flat_map(move |c| (1..6).map(move |k| (p, c, k)))) {

@@ -440,6 +440,31 @@ impl<'a> Create<'a> {
     }
 }
 
+/// A place among the paths of a setWatches, so that a long one is decoded once however often it is taken up again.
+pub struct WatchCursor {
+    pub relative_zxid: i64,
+    /// Of all lists.
+    pub paths: usize,
+    /// How many paths of each list are still to come.
+    left: Box<[(WatchList, u32); 5]>,
+    /// Of the paths before this place, with their lengths.
+    read_bytes: usize,
+}
+
+impl WatchCursor {
+    /// The next path of `record`, with the list that it stands in.
+    pub fn next<'a>(&mut self, record: &'a [u8]) -> Option<(WatchList, Cow<'a, str>)> {
+        let (nth, (list, left)) = self.left.iter_mut().enumerate().find(|(_, (_, left))| *left > 0)?;
+        // Behind the zxid, and the counts of this list and of those before it.
+        let rest = &record[8 + 4 * (nth + 1) + self.read_bytes..];
+        let mut reader = Reader::new(rest);
+        let path = reader.required().expect("the record was decoded before");
+        *left -= 1;
+        self.read_bytes += rest.len() - reader.rest().len();
+        Some((*list, path))
+    }
+}
+
 impl<'a> SetWatches<'a> {
     fn read(r: &mut Reader<'a>, persistent: bool) -> Result<SetWatches<'a>, Malformed> {
         Ok(SetWatches {
@@ -466,6 +491,17 @@ impl<'a> SetWatches<'a> {
     /// Every path with the list that it stands in.
     pub fn iter(&self) -> impl Iterator<Item = (WatchList, Cow<'a, str>)> + use<'a> {
         self.lists().into_iter().flat_map(|(list, paths)| paths.iter().map(move |path| (list, path)))
+    }
+
+    /// Before the first path of the record that this was decoded from.
+    pub fn cursor(&self) -> WatchCursor {
+        let left = self.lists().map(|(list, paths)| (list, paths.len() as u32));
+        WatchCursor { relative_zxid: self.relative_zxid, paths: self.len(), left: Box::new(left), read_bytes: 0 }
+    }
+
+    /// Of all paths together.
+    pub fn path_bytes(&self) -> usize {
+        self.lists().iter().map(|(_, paths)| paths.raw.len() - 4 - 4 * paths.len()).sum()
     }
 
     /// How many paths there are.

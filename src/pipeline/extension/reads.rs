@@ -68,20 +68,19 @@ impl Reads<'_> {
         let node = self.readable(path)?;
         let Columns { stats, data } = columns.unwrap_or(Columns { stats: false, data: false });
         let tells_more = filter != Filter::All || stats || data;
-        let mut shown: Vec<NodeRef<'_>> = Vec::with_capacity(node.num_children() as usize);
+        let mut shown: Vec<NodeRef<'_>> = Vec::new();
         let mut bytes = 0;
         self.spend(u64::from(node.num_children()) * work::CHILD);
         if self.spent.get() > GATHERED_BYTES_MAX as u64 {
             return Err(Code::BAD_ARGUMENTS);
         }
+        self.may_gather(0)?;
         for child in node.child_nodes().filter(|child| passes(filter, child)) {
             if tells_more && !self.may_read(child) {
                 return Err(Code::NO_AUTH);
             }
             bytes += 4 + child.name().len() + if stats { 68 } else { 0 } + if data { 4 + child.data_bytes() } else { 0 };
-            if bytes > GATHERED_BYTES_MAX {
-                return Err(Code::BAD_ARGUMENTS);
-            }
+            self.may_gather(bytes)?;
             shown.push(child);
         }
         jute::write_i32(out, shown.len() as i32);
@@ -117,6 +116,7 @@ impl Reads<'_> {
             count += 1;
         }
         out[mark..mark + 4].copy_from_slice(&(count as i32).to_be_bytes());
+        self.spend(work::CHILD + count as u64 * work::NAME);
         jute::write_bool(out, more);
         node.stat().encode(out);
         Ok(())

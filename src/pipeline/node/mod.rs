@@ -406,12 +406,10 @@ impl Node {
         self.zab.deadline_ms()
     }
 
-    /// Sessions with the time (of `now_ms`) at which they expire unless they are heard from, by id. Of those that all servers know only a
+    /// Sessions with the time (of `now_ms`) at which they expire unless they are heard from. Of those that all servers know only a
     /// leader can say.
-    pub fn session_expiries(&self) -> Vec<(i64, u64)> {
-        let mut all: Vec<_> = self.deadlines.all().chain(self.local.expiries()).collect();
-        all.sort_unstable();
-        all
+    pub fn session_expiries(&self) -> impl Iterator<Item = (i64, u64)> {
+        self.deadlines.all().chain(self.local.expiries())
     }
 
     // ---- inputs

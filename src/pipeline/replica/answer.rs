@@ -8,16 +8,31 @@ use super::super::work;
 use super::notices::Limit;
 use super::shares::Wait;
 use super::{Replica, split_header};
+use crate::limits::TURN_WORK_MAX;
 use crate::wire::code::Code;
 use crate::wire::request::{Request, opcode};
 use crate::wire::response;
 use std::cell::Cell;
+use std::rc::Rc;
 
 /// Answers that must not wait may be so many times as long as those that may.
 const OUTGROWN: usize = 4;
-/// A setWatches beyond this length takes so many paths per turn.
+/// A setWatches beyond this length is done in pieces.
 const PIECE_BYTES: usize = 128 << 10;
-const PIECE_PATHS: usize = 4000;
+
+/// What became of a read.
+#[derive(Clone, Copy)]
+pub(super) struct Outcome {
+    reply_bytes: usize,
+    work: u64,
+    is_forbidden: bool,
+}
+
+impl Outcome {
+    pub(super) fn of(reply: &[u8], work: u64) -> Outcome {
+        Outcome { reply_bytes: reply.len(), work, is_forbidden: response::error_of(reply) == Some(Code::NO_AUTH) }
+    }
+}
 
 impl Replica {
     pub(super) fn read(&mut self, conn: &mut Conn, op: i32, frame: &[u8]) -> Result<(), Wait> {
@@ -38,30 +53,36 @@ impl Replica {
     /// when its path's turn comes.
     fn watch_in_pieces(&mut self, conn: &mut Conn, frame: &[u8]) -> Result<(), Wait> {
         let Some((xid, op, body)) = split_header(frame) else { unreachable!("it was split before") };
-        let Ok(request @ (Request::SetWatches(set) | Request::SetWatches2(set))) = &Request::decode(op, body) else {
-            self.local(conn, frame);
-            return Ok(());
-        };
         if !conn.pending.is_empty() {
             return Err(Wait::Turn);
         }
         let ids = conn.ids.clone();
         let mut reads = self.reads(conn, &ids);
-        if conn.watches_set == 0 && reads.too_many_watches(request).is_some() {
+        let begin = || match &Request::decode(op, body) {
+            Ok(request @ (Request::SetWatches(set) | Request::SetWatches2(set))) if reads.too_many_watches(request).is_none() => {
+                Some(set.cursor())
+            }
+            _ => None,
+        };
+        let Some(mut cursor) = conn.watches_set.take().or_else(begin) else {
+            // It is refused.
             self.local(conn, frame);
             return Ok(());
+        };
+        while reads.work(0) < TURN_WORK_MAX
+            && let Some((list, path)) = cursor.next(body)
+        {
+            reads.set_watch(list, &path, cursor.relative_zxid, &mut conn.output);
         }
-        let before = conn.output.len();
-        conn.watches_set += reads.set_watches(set, conn.watches_set, PIECE_PATHS, &mut conn.output);
-        let work = reads.work(conn.output.len() - before);
+        let work = reads.work(0);
         self.charge(conn, work);
-        if conn.watches_set < set.len() {
+        if work >= TURN_WORK_MAX {
+            conn.watches_set = Some(cursor);
             return Err(Wait::Turn);
         }
-        conn.watches_set = 0;
         response::reply(&mut conn.output, xid, self.state.applied(), Code::OK);
         self.answered(conn, xid, op, self.now_us);
-        self.sample(conn, &ids, frame, 0, set.len() as u64 * work::WATCH, self.now_us);
+        self.sample(conn, &ids, frame, 0, cursor.paths as u64 * work::WATCH, self.now_us);
         Ok(())
     }
 
@@ -77,6 +98,7 @@ impl Replica {
             ids,
             verdicts: Verdicts::default(),
             spent: Cell::new(0),
+            work_max: self.config.read_work_max,
             of_keeper: conn.of_keeper,
             membership: &self.config.membership,
         }
@@ -95,24 +117,21 @@ impl Replica {
         }
     }
 
-    fn answer(&mut self, conn: &mut Conn, frame: &[u8], ids: &Identities, at_us: u64) {
+    fn answer(&mut self, conn: &mut Conn, frame: &[u8], ids: &Rc<Identities>, at_us: u64) {
         let Some((xid, op, body)) = split_header(frame) else { unreachable!("a held frame has its header") };
-        self.answered(conn, xid, op, at_us);
         let mut reads = self.reads(conn, ids);
         let before = conn.output.len();
         let after = reads.answer(xid, op, body, &mut conn.output);
-        let reply_bytes = conn.output.len() - before;
-        let work = reads.work(reply_bytes);
+        let reply = &conn.output[before..];
+        let outcome = Outcome::of(reply, reads.work(reply.len()));
         conn.of_keeper = reads.of_keeper;
-        self.charge(conn, work);
-        if let Some(audit) = &mut self.audit
-            && response::error_of(&conn.output[before..]) == Some(Code::NO_AUTH)
-        {
-            audit.refuses_read(conn, op, body);
+        if after != After::TooLong {
+            self.charge(conn, outcome.work);
+            self.account(conn, frame, ids, at_us, outcome);
         }
-        self.sample(conn, ids, frame, reply_bytes, work, at_us);
         match after {
             After::Open => {}
+            After::TooLong => self.answer_elsewhere(conn, frame, ids.clone(), at_us),
             After::Close => self.close(conn),
             After::TooManyWatches(TooMany { most, what }) => {
                 self.figures.watches_refused += 1;
@@ -121,20 +140,39 @@ impl Replica {
         }
     }
 
+    /// What operators hear of a read that is answered.
+    #[inline]
+    pub(super) fn account(&mut self, conn: &mut Conn, frame: &[u8], ids: &Identities, at_us: u64, outcome: Outcome) {
+        let Some((xid, op, body)) = split_header(frame) else { unreachable!("it was split before") };
+        self.answered(conn, xid, op, at_us);
+        if let Some(audit) = self.audit.as_mut().filter(|_| outcome.is_forbidden) {
+            audit.refuses_read(conn, op, body);
+        }
+        self.sample(conn, ids, frame, outcome.reply_bytes, outcome.work, at_us);
+    }
+
+    /// Before one more answer that cannot wait: what the connection reads may have grown since it asked.
+    pub(super) fn close_if_outgrown(&mut self, conn: &mut Conn) -> bool {
+        let bytes = conn.unsent();
+        let is_outgrown = bytes > self.config.bounds.output_bytes_max.saturating_mul(OUTGROWN);
+        if is_outgrown {
+            self.figures.readers_closed += 1;
+            self.notice(Limit::Queued, conn.peer, || format!("has not read {bytes} bytes, and waits for more between writes, closed"));
+            self.close(conn);
+        }
+        is_outgrown
+    }
+
     /// Answers held requests up to the next submit: now, so that they see no write behind them. Where there is none they can
     /// wait until the client has read what it has.
     pub(super) fn answer_held(&mut self, conn: &mut Conn) {
         let most = self.config.bounds.output_bytes_max;
         loop {
-            if conn.unsent() >= most && conn.ordered_work == 0 {
+            if (conn.unsent() >= most || conn.backlog.awaits()) && conn.ordered_work == 0 {
                 return;
             }
-            if conn.unsent() > most.saturating_mul(OUTGROWN) {
-                // Others have written what it reads since it asked.
-                let bytes = conn.unsent();
-                self.figures.readers_closed += 1;
-                self.notice(Limit::Queued, conn.peer, || format!("has not read {bytes} bytes, and waits for more between writes, closed"));
-                return self.close(conn);
+            if self.close_if_outgrown(conn) {
+                return;
             }
             let Some((frame, ids, at_us)) = conn.next_held() else { return };
             self.figures.outstanding -= 1;

@@ -5,6 +5,7 @@ use super::super::committed::{BatchTimes, Committed, Step};
 use super::super::conn::{Conn, Pending, Phase, Submitted};
 use super::super::message::{Answer, ConnId, Down, Terms, op::BARRIER};
 use super::super::sampler::shortened;
+use super::deliver::Telling;
 use super::{Deferred, Replica};
 use crate::tree::{OpResult, Session, View, path};
 use crate::wire::code::Code;
@@ -20,7 +21,11 @@ impl Replica {
     /// Answers that were sent before the batch was published must have been given to `down` already: some belong between its
     /// transactions.
     pub fn apply(&mut self, committed: &Committed) {
+        let mut telling = Telling::default();
         for (txn, step) in committed.steps() {
+            if step.before.is_some() || !matches!(txn.op, ArchivedOp::Change(_) | ArchivedOp::Multi(_)) {
+                self.tell(&mut telling);
+            }
             if let Some(view) = &step.before {
                 self.move_on(view);
             }
@@ -34,7 +39,10 @@ impl Replica {
                 }
                 _ => {}
             }
-            let told = if self.watches.is_empty() { 0 } else { self.fire(committed, step) };
+            let told = if self.watches.is_empty() { 0 } else { self.fire(committed, step, &mut telling) };
+            if asker.is_some_and(|id| telling.concerns(id)) || self.deferred.front().is_some_and(|next| next.after <= self.applied) {
+                self.tell(&mut telling);
+            }
             if let Some(audit) = &mut self.audit {
                 if own {
                     audit.settled(ConnId(txn.origin.conn.to_native()), txn.origin.sequence.to_native(), &txn.op);
@@ -55,6 +63,7 @@ impl Replica {
             }
             self.release_deferred();
         }
+        self.tell(&mut telling);
         if let Some(times) = committed.times() {
             self.meter.passed(times, self.now_us);
         }

@@ -1,6 +1,7 @@
 //! The connections of a shard: how they come and go, who borrows one, what they hold all together.
 //! Refuses to look at requests.
 
+use super::super::backlog::PIECE_BYTES;
 use super::super::conn::{Conn, Phase};
 use super::super::message::{ConnId, Up};
 use super::super::meter::COUNTS;
@@ -13,6 +14,8 @@ use std::net::SocketAddr;
 const WATCHES_DROPPED_PER_TURN: usize = 5000;
 /// Connections that hear of changes in one turn. Each takes the kernel some 10 us, and others wait for their answers meanwhile.
 const TOLD_PER_TURN: usize = 200;
+/// So many bytes take as long as one more connection.
+const BYTES_PER_TOLD: usize = 8 << 10;
 
 impl Replica {
     /// A new socket. None: too many connections; close it.
@@ -73,6 +76,9 @@ impl Replica {
         self.drop_watches();
         self.figures.outstanding -= conn.pending.len() as u64;
         self.orphan(conn);
+        if conn.backlog.awaits() {
+            self.long_reads.forget(conn.id);
+        }
     }
 
     /// Of connections that are gone, as many as this turn has time for.
@@ -107,7 +113,7 @@ impl Replica {
 
     /// Closes a connection that waits for nothing any more, so that its client goes to another server.
     pub(super) fn part_if_answered(&mut self, conn: &mut Conn) {
-        if conn.pending.is_empty() && !conn.waits && conn.phase != Phase::FourLetter {
+        if conn.pending.is_empty() && !conn.waits && !conn.backlog.awaits() && conn.phase != Phase::FourLetter {
             self.close(conn);
         }
     }
@@ -158,10 +164,10 @@ impl Replica {
 
     /// Who waits for an answer comes before those who only have something to hear.
     fn queue_flush(&mut self, conn: &mut Conn) {
-        if conn.output.is_empty() || conn.in_flight > 0 || conn.flush_queued {
+        if !conn.wants_flush() {
             return;
         }
-        if conn.event_bytes < conn.output.len() {
+        if conn.backlog.is_empty() && conn.event_bytes < conn.output.len() {
             conn.flush_queued = true;
             self.actions.push_back(Action::Flush(conn.id));
         } else if !std::mem::replace(&mut conn.hears_later, true) {
@@ -177,8 +183,9 @@ impl Replica {
             let Some(conn) = self.conn_mut(id) else { continue };
             conn.hears_later = false;
             // It may have heard it with an answer.
-            if !conn.output.is_empty() && conn.in_flight == 0 && !conn.flush_queued {
-                self.told += 1;
+            if conn.wants_flush() {
+                let bytes = conn.unsent().min(PIECE_BYTES);
+                self.told += 1 + bytes / BYTES_PER_TOLD;
                 return Some(Action::Flush(id));
             }
         }
@@ -186,18 +193,21 @@ impl Replica {
         None
     }
 
-    /// Takes the bytes to send, in order. Nothing more is given out for this connection until `sent`.
+    /// Takes the next bytes to send, in order. Nothing more is given out for this connection until `sent`.
     pub fn take_output(&mut self, id: ConnId) -> Vec<u8> {
         let Some(conn) = self.conn_mut(id) else { return Vec::new() };
-        conn.flush_queued = false;
-        conn.event_bytes = 0;
-        let output = std::mem::take(&mut conn.output);
-        conn.in_flight = output.len();
+        let (before, output, after) = (conn.unsent(), conn.take_output(), conn.unsent());
+        self.figures.queued_bytes = self.figures.queued_bytes + after as u64 - before as u64;
         if COUNTS && !output.is_empty() {
             self.figures.response_bytes += output.len() as u64;
             self.figures.response_sizes.record(output.len() as u64);
         }
         output
+    }
+
+    /// All that a closing connection has left to send, for a host whose sockets take everything at once.
+    pub fn take_last_output(&mut self, id: ConnId) -> Vec<u8> {
+        std::iter::repeat_with(|| self.take_output(id)).take_while(|piece| !piece.is_empty()).flatten().collect()
     }
 
     /// The bytes of `take_output` are with the kernel; their buffer comes back.

@@ -7,6 +7,8 @@ use super::super::message::{ConnId, goes_up};
 use super::super::reads::{self, Reads};
 use super::super::sampler::shortened;
 use super::{Replica, split_header};
+use crate::limits::PAGE_BYTES_MAX;
+use crate::watch::WatchPlace;
 use crate::wire::code::Code;
 use crate::wire::record::Id;
 use crate::wire::request::Request;
@@ -34,6 +36,12 @@ pub struct SomeWatch {
     pub path: String,
 }
 
+/// Some data watches, each a session and a path, and where the next ones begin.
+pub struct WatchPage {
+    pub watches: Vec<(i64, String)>,
+    pub next: Option<WatchPlace>,
+}
+
 /// Watches of one shard that are looked at.
 const WATCHES_MAX: usize = 2000;
 
@@ -58,6 +66,7 @@ impl Replica {
             ids: &Identities::new(ids),
             verdicts: Verdicts::default(),
             spent: Cell::new(0),
+            work_max: u64::MAX,
             of_keeper: false,
             membership: &self.config.membership,
         };
@@ -74,6 +83,13 @@ impl Replica {
             Some(SomeWatch { stands_for, address, session, identity: shortened(&conn.ids.name()), path: shortened(path) })
         });
         known.collect()
+    }
+
+    /// As many as one turn has time for.
+    pub fn data_watches(&self, from: WatchPlace) -> WatchPage {
+        let mut watches = Vec::new();
+        let list = |id, path: &str| watches.push((self.conn(id).map_or(0, |conn| conn.session), path.to_owned()));
+        WatchPage { next: self.watches.for_each_data(from, PAGE_BYTES_MAX, list), watches }
     }
 
     fn conn(&self, id: ConnId) -> Option<&Conn> {

@@ -9,6 +9,7 @@ mod connections;
 mod deliver;
 mod figures;
 mod identify;
+mod long;
 mod look;
 mod notices;
 mod readers;
@@ -18,7 +19,9 @@ mod shares;
 
 use crate::wire::zxid::Zxid;
 pub use figures::ShardFigures;
-pub use look::{SomeWatch, Watcher};
+use long::LongReads;
+pub use long::{LongRead, LongReply};
+pub use look::{SomeWatch, WatchPage, Watcher};
 use notices::{Limit, Notices};
 use session::Founders;
 use shares::{Shares, Wait};
@@ -34,7 +37,7 @@ use super::rates::Rates;
 use super::reads::Listed;
 use super::sampler::Sampler;
 use super::work;
-use crate::limits::{HANDSHAKE_TIMEOUT_MS, SUBMITS_BYTES_MAX};
+use crate::limits::{HANDSHAKE_TIMEOUT_MS, READ_WORK_MAX, SUBMITS_BYTES_MAX, WRITE_WORK_MAX};
 use crate::tree::{PREFETCHED_TOGETHER, View};
 use crate::watch::Watches;
 use crate::wire::code::Code;
@@ -45,6 +48,7 @@ use crate::wire::response;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// Settings of a shard. By default those of a server of its own, without limits on connections.
 #[derive(Clone, Debug)]
@@ -61,6 +65,10 @@ pub struct ReplicaConfig {
     /// Connections of the whole server, 0 for no limit.
     pub connections_max: usize,
     pub bounds: Bounds,
+    /// A list or a multiRead that takes more is answered by another thread.
+    pub read_work_max: u64,
+    /// Common to the shards of a server: until when, in us, the pipeline is given to dear writes. None: they do not take turns.
+    pub dear_until_us: Option<Arc<AtomicU64>>,
     /// A connection without a session is closed after this.
     pub handshake_timeout_ms: u64,
     pub word_argument: WordArgument,
@@ -95,6 +103,8 @@ impl Default for ReplicaConfig {
             loopback_exempt: true,
             connections_max: 0,
             bounds: Bounds::default(),
+            read_work_max: READ_WORK_MAX,
+            dear_until_us: None,
             handshake_timeout_ms: HANDSHAKE_TIMEOUT_MS,
             word_argument: |_, _| None,
             requests_outstanding_max: 0,
@@ -145,13 +155,14 @@ struct Deferred {
 
 /// One core's brain. See the module heading.
 pub struct Replica {
-    config: ReplicaConfig,
+    config: Arc<ReplicaConfig>,
     /// The tree as of the last batch, or of a place in the middle of the one being applied.
     state: Arc<View>,
     /// The last transaction applied.
     applied: Zxid,
     watches: Watches,
     listed: Listed,
+    long_reads: LongReads,
     conns: Vec<Option<Box<Conn>>>,
     free: Vec<u32>,
     generations: Vec<u32>,
@@ -193,7 +204,6 @@ pub struct Replica {
     told: usize,
     submits: Vec<u8>,
     spare_outputs: Vec<Vec<u8>>,
-    event_frame: Vec<u8>,
     now_ms: u64,
     /// The same moment.
     now_us: u64,
@@ -216,8 +226,9 @@ impl Replica {
             open: config.alone,
             watches: Watches::new(config.hash_key),
             listed: Listed::default(),
+            long_reads: LongReads::default(),
             audit: config.audit.clone().map(|user| Box::new(Audit::new(user))),
-            config,
+            config: Arc::new(config),
             state,
             conns: Vec::new(),
             free: Vec::new(),
@@ -246,7 +257,6 @@ impl Replica {
             told: 0,
             submits: Vec::new(),
             spare_outputs: Vec::new(),
-            event_frame: Vec::new(),
             now_ms: 0,
             now_us: 0,
             turn: 0,
@@ -494,8 +504,8 @@ impl Replica {
 
     /// A write goes up if it parses; what does not is answered here, in its turn.
     fn write(&mut self, conn: &mut Conn, xid: i32, op: i32, body: &[u8], frame: &[u8]) -> Result<(), Wait> {
-        // Who ends a session has to know what was made of it.
-        if self.config.local_sessions && op == opcode::CLOSE_SESSION && !conn.pending.is_empty() {
+        // Who ends a session has to know what was made of it, and no reply is waited for behind its end.
+        if op == opcode::CLOSE_SESSION && (self.config.local_sessions && !conn.pending.is_empty() || self.may_read_long(conn)) {
             return Err(Wait::Turn);
         }
         // What has waited before is not looked at again and again.
@@ -511,7 +521,7 @@ impl Replica {
         };
         // A list of all its identities is as long as they are.
         let price = work::of_write(&self.state, conn.session, &request, body.len() + conn.ids.encoded().len());
-        let price = price + conn.told as u64 * work::EVENT;
+        let price = (price + conn.told as u64 * work::EVENT).min(WRITE_WORK_MAX);
         if !self.may_order(conn, price) {
             conn.next_price = price;
             return Err(Wait::Turn);

@@ -178,9 +178,9 @@ impl Replica {
     }
 
     /// The text for a four-letter word; the connection closes behind it.
-    pub fn four_letter_answer(&mut self, id: ConnId, text: &str) {
+    pub fn four_letter_answer(&mut self, id: ConnId, text: String) {
         self.with_conn(id, |replica, conn| {
-            conn.output.extend_from_slice(text.as_bytes());
+            conn.append(Some(text.into_bytes().into()));
             replica.figures.sent_besides += 1;
             replica.close(conn);
         });

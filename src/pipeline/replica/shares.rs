@@ -12,6 +12,7 @@ use super::notices::Limit;
 use crate::limits::{ORDERED_WORK_MAX, SMALL_SHARE, SUBMITS_BYTES_MAX, TURN_WORK_MAX};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// When memory has been short for longer, who holds most of it is closed; then again after as long.
 const SHORT_MS: u64 = 1000;
@@ -40,6 +41,8 @@ pub(super) struct Shares {
     ordered_work: u64,
     /// The part of it whose connections are gone: until when it is done (in ns), and how much it is.
     orphaned: VecDeque<(u64, u64)>,
+    /// When it is this shard's turn for a dear write, if one waits.
+    dear_from_us: Option<u64>,
     waiting: VecDeque<ConnId>,
     /// Handshakes with a session to take up again, and without.
     returning: VecDeque<ConnId>,
@@ -96,17 +99,30 @@ impl Replica {
         if turn < TURN_WORK_MAX && queued < bounds.queued_bytes_max as u64 {
             return true;
         }
+        // To find its price would take more than its share.
+        if turn >= TURN_WORK_MAX && frame.len() as u64 > SMALL_SHARE {
+            return false;
+        }
         let price = work::held_reply_bytes(&self.state, conn.session, frame, 0) as u64;
         let own = if conn.round == self.shares.round { conn.turn_work } else { 0 };
         may_take(turn, TURN_WORK_MAX, own, price) && may_take(queued, bounds.queued_bytes_max as u64, conn.queued() as u64, price)
     }
 
     /// Whether the pipeline has time for a write of this price.
-    pub(super) fn may_order(&self, conn: &Conn, price: u64) -> bool {
-        may_take(self.shares.ordered_work, ORDERED_WORK_MAX, conn.ordered_work, price)
+    pub(super) fn may_order(&mut self, conn: &Conn, price: u64) -> bool {
+        may_take(self.shares.ordered_work, ORDERED_WORK_MAX, conn.ordered_work, price) && (price < ORDERED_WORK_MAX || self.has_turn(price))
+    }
+
+    /// A write that takes a shard's whole share is a dear one. For these the shards take turns, each as long as its price, so that
+    /// a small write waits for one of them and not for one of every shard.
+    fn has_turn(&mut self, price: u64) -> bool {
+        let (Some(until_us), now_us) = (&self.config.dear_until_us, self.now_us) else { return true };
+        let reserve = || until_us.update(Relaxed, Relaxed, |until_us| until_us.max(now_us) + price / 1000);
+        *self.shares.dear_from_us.get_or_insert_with(reserve) <= now_us
     }
 
     pub(super) fn ordered(&mut self, conn: &mut Conn, price: u64) {
+        self.shares.dear_from_us.take_if(|_| price >= ORDERED_WORK_MAX);
         conn.ordered_work += price;
         self.shares.ordered_work += price;
     }
@@ -221,7 +237,8 @@ impl Replica {
 
     /// Who waits here is alive as far as anybody knows: its signs of life may stand behind what waits.
     pub(super) fn touch_waiting(&mut self) {
-        let ids: Vec<ConnId> = self.shares.waiting.iter().copied().chain(self.shares.later.iter().map(|(_, id)| *id)).collect();
+        let later = self.shares.later.iter().map(|(_, id)| *id);
+        let ids: Vec<ConnId> = self.shares.waiting.iter().copied().chain(later).chain(self.long_reads.askers()).collect();
         for id in ids {
             self.with_conn(id, |replica, conn| {
                 if conn.phase == Phase::Open {

@@ -316,3 +316,29 @@ fn a_session_owns_no_more_than_can_go_in_one_step() {
     server.call(one, &Request::CloseSession);
     assert_eq!(server.shards[1].state().ephemeral_count(), 1);
 }
+
+#[test]
+fn shards_take_turns_with_dear_writes() {
+    let replica = ReplicaConfig { dear_until_us: Some(Default::default()), ..ReplicaConfig::default() };
+    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let (dear, small) = ([server.session(0), server.session(1)], server.session(1));
+    let raw = MultiOps::encode_ops(&vec![set("/", -1); 6000]);
+    dear.iter().for_each(|client| server.send(*client, 1, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())));
+    assert_eq!(server.err(small, &set("/", 6000)), Code::OK);
+    server.wait(20);
+    assert_eq!(server.err(small, &get("/", false)), Code::OK);
+    assert_eq!(dear.map(|client| server.frames(client).len()), [1, 1]);
+}
+
+#[test]
+fn a_write_that_only_seems_endless_does_not_keep_large_ones_out_when_its_client_is_gone() {
+    let mut server = Server::new();
+    let (one, other) = (server.session(0), server.session(0));
+    server.call(one, &create("/t"));
+    (0..500).for_each(|n| drop(server.call(one, &create(&format!("/t/{n}")))));
+    let raw = MultiOps::encode_ops(&vec![Request::Extension(Extension::RemoveRecursive { path: "/t".into(), nodes_max: 1000 }); 20_000]);
+    server.send(one, 1, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
+    server.hang_up(one);
+    server.wait(500);
+    assert_eq!(server.err(other, &set_large("/t", &LARGE)), Code::OK);
+}

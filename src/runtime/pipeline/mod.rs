@@ -231,7 +231,7 @@ impl Pipeline {
     /// When each session expires, wall time.
     pub fn session_expiries(&self, now: Now) -> Vec<(i64, i64)> {
         let wall = |at_ms: u64| now.wall_ms + at_ms as i64 - now.ms as i64;
-        self.brain.node().session_expiries().into_iter().map(|(session, at_ms)| (session, wall(at_ms))).collect()
+        self.brain.node().session_expiries().map(|(session, at_ms)| (session, wall(at_ms))).collect()
     }
 
     /// How long the log and the other servers took, and what this server has for all.

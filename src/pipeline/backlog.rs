@@ -1,0 +1,101 @@
+//! Output of a connection that is not in its buffer and comes before it: a long reply, the place of one that another thread still
+//! makes, events that many connections share. It leaves in pieces, so that no turn copies or encrypts much of it.
+//! Refuses to give out anything behind a reply that is missing.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+/// What is given out at a time.
+pub const PIECE_BYTES: usize = 256 << 10;
+
+/// Bytes to send. None: they are awaited.
+pub type Part = Option<Rc<Vec<u8>>>;
+
+/// See the module heading.
+#[derive(Default)]
+pub struct Backlog {
+    parts: VecDeque<Part>,
+    /// Of the first part.
+    taken_bytes: usize,
+    /// Of all parts; each counts in full until all of it is taken, since its memory stays as long.
+    bytes: usize,
+    awaited: usize,
+}
+
+impl Backlog {
+    pub fn is_empty(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether a reply is missing.
+    pub fn awaits(&self) -> bool {
+        self.awaited > 0
+    }
+
+    /// Whether [`Backlog::take`] has something.
+    pub fn is_ready(&self) -> bool {
+        matches!(self.parts.front(), Some(Some(_)))
+    }
+
+    pub fn push(&mut self, part: Part) {
+        match &part {
+            Some(bytes) if bytes.is_empty() => return,
+            Some(bytes) => self.bytes += bytes.len(),
+            None => self.awaited += 1,
+        }
+        self.parts.push_back(part);
+    }
+
+    /// The first reply that was missing.
+    pub fn fill(&mut self, reply: Vec<u8>) {
+        (self.awaited, self.bytes) = (self.awaited - 1, self.bytes + reply.len());
+        *self.parts.iter_mut().find(|part| part.is_none()).expect("it was awaited") = Some(Rc::new(reply));
+    }
+
+    /// Missing replies will not come: everything from the first of them on is dropped.
+    pub fn cut(&mut self) {
+        while self.awaits() {
+            match self.parts.pop_back().expect("one is awaited") {
+                Some(bytes) => self.bytes -= bytes.len(),
+                None => self.awaited -= 1,
+            }
+        }
+    }
+
+    /// The next piece.
+    pub fn take(&mut self) -> Vec<u8> {
+        let mut piece = Vec::with_capacity((self.bytes - self.taken_bytes).min(PIECE_BYTES));
+        while piece.len() < PIECE_BYTES
+            && let Some(Some(part)) = self.parts.front()
+        {
+            let end = part.len().min(self.taken_bytes + PIECE_BYTES - piece.len());
+            piece.extend_from_slice(&part[self.taken_bytes..end]);
+            self.taken_bytes = end;
+            if end == part.len() {
+                (self.taken_bytes, self.bytes) = (0, self.bytes - end);
+                self.parts.pop_front();
+            }
+        }
+        piece
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_come_in_order_and_end_at_what_is_missing() {
+        let (mut backlog, part) = (Backlog::default(), |byte| Some(Rc::new(vec![byte])));
+        [part(1), None, part(3), None, part(5)].into_iter().for_each(|part| backlog.push(part));
+        assert_eq!((backlog.take(), backlog.take(), backlog.is_ready()), (vec![1], vec![], false));
+        backlog.fill(vec![2; PIECE_BYTES + 1]);
+        assert_eq!((backlog.take().len(), backlog.bytes()), (PIECE_BYTES, PIECE_BYTES + 3));
+        backlog.cut();
+        assert_eq!((backlog.take(), backlog.bytes(), backlog.is_empty()), (vec![2, 3], 0, true));
+    }
+}
