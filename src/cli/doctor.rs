@@ -4,8 +4,9 @@
 
 use super::Exit;
 use super::output::print;
+use crate::config::Config;
 use crate::limits::BLOCK_BYTES;
-use crate::runtime::{EPOLL_COST, locked_memory, open_files, probe};
+use crate::runtime::{EPOLL_COST, Placements, Topology, locked_memory, open_files, probe};
 use crate::wire::aligned::AlignedBuf;
 use clap::Args;
 use hdrhistogram::Histogram;
@@ -88,12 +89,15 @@ fn kernel_file(path: &str) -> Option<String> {
 }
 
 fn machine() -> Vec<Finding> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let (topology, defaults) = (Topology::of_this_machine(), Config::default());
+    let placements = Placements::on(&topology, &defaults.threads, defaults.server.id);
+    let cores = placements.cores().len();
     let release = kernel_file("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut found = vec![match probe(cores) {
         Ok(()) => good(format!("Linux {release}: io_uring has what the server needs on {cores} cores")),
         Err(error) => advice(format!("the server will run on epoll, which {EPOLL_COST}: {error}")),
     }];
+    found.extend([good(format!("processors: {topology}")), good(format!("threads by default: {placements}"))]);
     found.push(match locked_memory().soft {
         u64::MAX => good("locked memory: no limit"),
         soft => good(format!("locked memory: {} MiB", soft >> 20)),

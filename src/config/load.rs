@@ -6,7 +6,7 @@ use super::error::{ConfigError, Place};
 use super::jaas::Logins;
 use super::secret::Secret;
 use super::settings::{Given, SETTINGS, Setting};
-use super::{Client, Config, Pinning, Pipeline, Tls, toml_file, zoo};
+use super::{Client, Config, Pinning, Tls, toml_file, zoo};
 use crate::pipeline::rates::Rate;
 use crate::tls::Clients;
 use std::collections::{BTreeMap, BTreeSet};
@@ -481,7 +481,7 @@ impl Draft {
     /// An explicit list of cores says how many threads there are, or at least has room for them.
     fn count_threads(&mut self) -> Result<(), ConfigError> {
         let Pinning::Cpus(cpus) = &self.config.threads.pinning else { return Ok(()) };
-        let pipeline = usize::from(self.config.threads.pipeline == Pipeline::Dedicated);
+        let pipeline = usize::from(self.config.threads.is_dedicated(cpus.len()));
         let shards = self.config.threads.shards.unwrap_or(cpus.len().saturating_sub(pipeline).max(1));
         if shards + pipeline > cpus.len() {
             let what = format!("{} lists {} cores for {} threads", self.named("threads.pinning"), cpus.len(), shards + pipeline);

@@ -78,11 +78,23 @@ pub struct Server {
 /// Which threads run, and where.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Threads {
-    /// Client cores, each with a view of the tree; `None`: one per core this process may use.
+    /// Client cores, each with a view of the tree; `None`: as many as are of use here.
     pub shards: Option<usize>,
     pub pinning: Pinning,
     pub pipeline: Pipeline,
     pub runtime: Runtime,
+}
+
+impl Threads {
+    /// Whether the pipeline has a thread of its own where there are so many CPUs. Unless somebody has said so: if one is left for it
+    /// beside three shards or more, so that it takes a quarter of the cores at most.
+    pub fn is_dedicated(&self, cpus: usize) -> bool {
+        match self.pipeline {
+            Pipeline::Auto => (3..cpus).contains(&self.shards.unwrap_or(cpus.saturating_sub(1))),
+            Pipeline::Shared => false,
+            Pipeline::Dedicated => true,
+        }
+    }
 }
 
 /// By which of the kernel's interfaces the threads work.
@@ -108,6 +120,8 @@ pub enum Pinning {
 /// Where writes are prepared and logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pipeline {
+    /// See [`Threads::is_dedicated`].
+    Auto,
     /// On the first shard's thread.
     Shared,
     /// On a thread of its own, which serves no clients.
@@ -472,7 +486,7 @@ impl Config {
     fn falconer() -> Config {
         Config {
             server: Server { id: 0 },
-            threads: Threads { shards: None, pinning: Pinning::Auto, pipeline: Pipeline::Shared, runtime: Runtime::Auto },
+            threads: Threads { shards: None, pinning: Pinning::Auto, pipeline: Pipeline::Auto, runtime: Runtime::Auto },
             client: Client {
                 address: IpAddr::V4(Ipv4Addr::LOCALHOST),
                 port: 2181,

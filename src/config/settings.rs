@@ -244,7 +244,7 @@ pub static SETTINGS: &[Setting] = &[
     number_setting(
         "threads.shards",
         "",
-        "Threads that serve clients, each with its own view of the tree. 0: one per core the process may use, or as many as the container has time for.",
+        "Threads that serve clients, each with its own view of the tree. 0: one per core the process may use, or as many as the container has time for; 16 at most.",
         (0, SHARDS_MAX as u64),
         |c, n| c.threads.shards = if n == 0 { None } else { Some(n as usize) },
         |c| c.threads.shards.unwrap_or(0) as u64,
@@ -260,14 +260,15 @@ pub static SETTINGS: &[Setting] = &[
     text_setting(
         "threads.pipeline",
         "",
-        "Whether writes are prepared and logged on the first client thread or on a thread of their own.",
-        "\"shared\" or \"dedicated\"",
+        "Whether writes are prepared and logged on the first client thread or on a thread of their own. auto: their own if a core is left beside three shards or more.",
+        "\"auto\", \"shared\" or \"dedicated\"",
         |c, text| match text {
+            "auto" => (c.threads.pipeline = Pipeline::Auto, true).1,
             "shared" => (c.threads.pipeline = Pipeline::Shared, true).1,
             "dedicated" => (c.threads.pipeline = Pipeline::Dedicated, true).1,
             _ => false,
         },
-        |c| Some(if c.threads.pipeline == Pipeline::Shared { "shared" } else { "dedicated" }.into()),
+        |c| Some(format!("{:?}", c.threads.pipeline).to_lowercase()),
     ),
     text_setting(
         "threads.runtime",

@@ -43,8 +43,11 @@ mod shields;
 mod sockets;
 mod start;
 mod sys;
+mod topology;
 
 pub use core_thread::hash_seed;
+pub use placement::Placements;
 pub use probe::{EPOLL_COST, ProbeError, probe};
 pub use start::{StartError, serve};
 pub use sys::{Bell, Limit, die_with_parent, locked_memory, open_files, raise_open_files, send_signal};
+pub use topology::Topology;

@@ -1,10 +1,14 @@
-//! How many threads there are and on which cores. By default one shard per core that this process may use, each pinned;
-//! the first core is chosen by server number, so that servers that share a machine put their pipelines apart. A container that may
+//! How many threads there are and on which CPUs. By default one per CPU that this process may use, up to [`SHARDS_BY_DEFAULT_MAX`] shards
+//! and the pipeline, each pinned, in the order of [`Topology::best_first`]; the pipeline gets the best. A container that may
 //! use two cores' time on a machine of 64 gets two shards, wherever the kernel likes, because others have the same cores.
-//! Refuses to pin more threads than there are cores: then none is.
+//! Refuses to pin more threads than there are CPUs: then none is.
 
-use super::sys;
-use crate::config::{Pinning, Pipeline, Threads};
+use super::topology::{Topology, counted, cpu_list};
+use crate::config::{Pinning, Threads};
+use std::fmt;
+
+/// Every shard passes every write, and so many answer more reads than a network card of 25 Gbit/s carries.
+const SHARDS_BY_DEFAULT_MAX: usize = 16;
 
 /// See the module heading.
 pub struct Placements {
@@ -14,26 +18,19 @@ pub struct Placements {
 }
 
 impl Placements {
-    /// For the settings, on this machine.
-    pub fn of(threads: &Threads, server: u16) -> Placements {
-        let allowed = sys::allowed_cpus();
-        // This knows the limits of control groups, too.
-        let time = std::thread::available_parallelism().map_or(allowed.len(), usize::from);
-        Placements::on(&allowed, time, threads, server)
-    }
-
-    /// On these cores, of which all together may be used for as long as `time` of them.
-    fn on(allowed: &[usize], time: usize, threads: &Threads, server: u16) -> Placements {
-        let extra = usize::from(threads.pipeline == Pipeline::Dedicated);
-        let shards = threads.shards.unwrap_or_else(|| allowed.len().min(time).saturating_sub(extra).max(1));
+    /// For the settings of the server with this number.
+    pub fn on(machine: &Topology, threads: &Threads, server: u16) -> Placements {
+        let usable = if let Pinning::Cpus(cpus) = &threads.pinning { cpus.len() } else { machine.cpus.len().min(machine.time) };
+        let extra = usize::from(threads.is_dedicated(usable));
+        let shards = threads.shards.unwrap_or(usable.saturating_sub(extra).clamp(1, SHARDS_BY_DEFAULT_MAX));
         let count = shards + extra;
         let cpus: Vec<usize> = match &threads.pinning {
             Pinning::None => Vec::new(),
             Pinning::Cpus(cpus) => cpus.clone(),
-            Pinning::Auto if time < allowed.len() => Vec::new(),
+            Pinning::Auto if usable < machine.cpus.len() || usable < count => Vec::new(),
             Pinning::Auto => {
-                let mut cpus = allowed.to_vec();
-                cpus.rotate_left(usize::from(server) % allowed.len().max(1));
+                let mut cpus = machine.best_first(server.into());
+                cpus[..count].rotate_left(extra);
                 cpus
             }
         };
@@ -52,10 +49,25 @@ impl Placements {
     }
 }
 
+impl fmt::Display for Placements {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shards = counted(self.shards, "shard");
+        let pipeline = if self.dedicated() { "has a thread of its own" } else { "shares the thread of the first" };
+        match self.cores.iter().copied().collect::<Option<Vec<usize>>>() {
+            None => write!(f, "{shards}, not pinned; the pipeline {pipeline}"),
+            Some(cpus) => {
+                write!(f, "{shards} on {}; the pipeline {pipeline}", cpu_list(&cpus[..self.shards]))?;
+                cpus.get(self.shards).map_or(Ok(()), |cpu| write!(f, " on CPU {cpu}"))
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use super::super::topology::tests::machine;
     use super::*;
-    use crate::config::Runtime;
+    use crate::config::{Pipeline, Runtime};
 
     fn threads(shards: Option<usize>, pinning: Pinning, pipeline: Pipeline) -> Threads {
         Threads { shards, pinning, pipeline, runtime: Runtime::Auto }
@@ -63,29 +75,41 @@ mod tests {
 
     #[test]
     fn one_pinned_shard_per_core_and_servers_spread() {
-        let auto = threads(None, Pinning::Auto, Pipeline::Shared);
-        assert_eq!(Placements::on(&[2, 3, 5], 3, &auto, 0).cores(), [Some(2), Some(3), Some(5)]);
-        assert_eq!(Placements::on(&[2, 3, 5], 3, &auto, 4).cores(), [Some(3), Some(5), Some(2)]);
-        assert_eq!(Placements::on(&[], 0, &auto, 4).cores(), [None]);
+        let auto = threads(None, Pinning::Auto, Pipeline::Auto);
+        assert_eq!(Placements::on(&machine(1, 3, 3), &auto, 0).cores(), [Some(0), Some(1), Some(2)]);
+        assert_eq!(
+            Placements::on(&machine(1, 3, 3), &auto, 4).to_string(),
+            "3 shards on CPUs 1-2,0; the pipeline shares the thread of the first"
+        );
+        assert_eq!(Placements::on(&machine(1, 1, 0), &auto, 4).cores(), [None]);
+    }
+
+    #[test]
+    fn from_four_cores_on_the_pipeline_has_one_and_a_large_machine_is_not_filled() {
+        let on = |cores, cpus, shards| Placements::on(&machine(1, cores, cpus), &threads(shards, Pinning::Auto, Pipeline::Auto), 0);
+        assert_eq!(on(4, 4, None).to_string(), "3 shards on CPUs 1-3; the pipeline has a thread of its own on CPU 0");
+        assert_eq!(on(64, 128, None).to_string(), "16 shards on CPUs 1-16; the pipeline has a thread of its own on CPU 0");
+        assert_eq!([1, 2, 3, 7, 8].map(|shards| on(8, 8, Some(shards)).dedicated()), [false, false, true, true, false]);
     }
 
     #[test]
     fn a_share_of_the_cores_is_neither_a_thread_for_each_nor_a_pin() {
-        let auto = threads(None, Pinning::Auto, Pipeline::Shared);
-        let share = Placements::on(&[0, 1, 2, 3], 2, &auto, 1);
+        let container = Topology { time: 2, ..machine(1, 4, 4) };
+        let share = Placements::on(&container, &threads(None, Pinning::Auto, Pipeline::Auto), 1);
         assert_eq!((share.cores(), share.shards), (&[None, None][..], 2));
         let chosen = threads(Some(1), Pinning::Cpus(vec![3]), Pipeline::Shared);
-        assert_eq!(Placements::on(&[0, 1, 2, 3], 2, &chosen, 1).cores(), [Some(3)]);
+        assert_eq!(Placements::on(&container, &chosen, 1).cores(), [Some(3)]);
     }
 
     #[test]
     fn more_threads_than_cores_are_not_pinned() {
-        let many = Placements::on(&[0, 1], 2, &threads(Some(2), Pinning::Auto, Pipeline::Dedicated), 1);
+        let two = machine(1, 2, 2);
+        let many = Placements::on(&two, &threads(Some(2), Pinning::Auto, Pipeline::Dedicated), 1);
         assert_eq!((many.cores(), many.shards, many.dedicated()), (&[None; 3][..], 2, true));
-        let own = Placements::on(&[0, 1], 2, &threads(None, Pinning::Auto, Pipeline::Dedicated), 1);
-        assert_eq!((own.cores(), own.shards), (&[Some(1), Some(0)][..], 1));
-        let listed = Placements::on(&[0, 1], 2, &threads(Some(1), Pinning::Cpus(vec![1]), Pipeline::Shared), 7);
+        let own = Placements::on(&two, &threads(None, Pinning::Auto, Pipeline::Dedicated), 1);
+        assert_eq!((own.cores(), own.shards), (&[Some(0), Some(1)][..], 1));
+        let listed = Placements::on(&two, &threads(Some(1), Pinning::Cpus(vec![1]), Pipeline::Shared), 7);
         assert_eq!((listed.cores(), listed.dedicated()), (&[Some(1)][..], false));
-        assert_eq!(Placements::on(&[0, 1], 2, &threads(Some(1), Pinning::None, Pipeline::Shared), 0).cores(), [None]);
+        assert_eq!(Placements::on(&two, &threads(Some(1), Pinning::None, Pipeline::Shared), 0).cores(), [None]);
     }
 }

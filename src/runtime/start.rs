@@ -25,6 +25,7 @@ use super::readiness;
 use super::ring::Host;
 use super::shard::ShardEnds;
 use super::sys;
+use super::topology::Topology;
 use crate::config::{self, Config};
 use crate::limits::{COMMIT_RING_SLOTS, DOWN_RING_SLOTS, SEGMENT_BYTES, SHARDS_MAX, SUBMIT_RING_BYTES};
 use crate::log::mend;
@@ -131,7 +132,7 @@ pub enum Milestone {
 pub fn serve(config: Config, is_new: bool, reload: impl Fn() -> Option<Config>) -> Result<(), StartError> {
     sys::reserve_descriptors(sys::raise_open_files().min(DESCRIPTORS_RESERVED));
     sys::use_small_pages();
-    let placements = Placements::of(&config.threads, config.server.id);
+    let placements = Placements::on(&Topology::of_this_machine(), &config.threads, config.server.id);
     if placements.shards > SHARDS_MAX {
         return Err(StartError::Shards(placements.shards));
     }
@@ -142,6 +143,7 @@ pub fn serve(config: Config, is_new: bool, reload: impl Fn() -> Option<Config>) 
     let (loaded_bytes, mut head_start) = (Arc::new(AtomicU64::new(0)), None);
     let settled = || head_start = HeadStart::begin(disk.clone(), loaded_bytes.clone()).ok();
     let recovered = recover(&disk, &config, is_new, settled)?;
+    tracing::info!("{placements}");
     let cores = placements.cores().len() + usize::from(learners.is_some());
     let progress = Progress::new(cores, recovered.bytes_to_load(), loaded_bytes);
     let data = Data { disk, recovered, head_start, progress };

@@ -1,0 +1,141 @@
+//! The CPUs that this process may use: which of them share a physical core, on which socket they are, and where the interrupts of
+//! disks and network cards arrive. Refuses to fail: where the kernel does not say, each CPU is a core of the only socket.
+
+use super::sys;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// One hardware thread.
+#[derive(Clone, Copy, Debug)]
+pub struct Cpu {
+    pub number: usize,
+    /// Its physical core, counted over all sockets.
+    pub core: usize,
+    pub socket: usize,
+    /// Of devices, since the machine has started.
+    pub interrupts: u64,
+}
+
+/// See the module heading.
+pub struct Topology {
+    pub cpus: Vec<Cpu>,
+    /// All of them together may be used for as long as so many: fewer in a control group with a limit.
+    pub time: usize,
+}
+
+impl Topology {
+    pub fn of_this_machine() -> Topology {
+        let online = glommio::CpuSet::online().ok();
+        let interrupts = device_interrupts(&std::fs::read_to_string("/proc/interrupts").unwrap_or_default());
+        let cpu = |number| {
+            let known = online.as_ref().and_then(|online| online.iter().find(|known| known.cpu == number));
+            let (core, socket) = known.map_or((number, 0), |known| (known.core, known.package));
+            Cpu { number, core, socket, interrupts: interrupts.get(&number).copied().unwrap_or(0) }
+        };
+        let cpus: Vec<Cpu> = sys::allowed_cpus().into_iter().map(cpu).collect();
+        Topology { time: std::thread::available_parallelism().map_or(cpus.len(), usize::from), cpus }
+    }
+
+    fn interrupts_where(&self, is: impl Fn(&Cpu) -> bool) -> u64 {
+        self.cpus.iter().filter(|cpu| is(cpu)).map(|cpu| cpu.interrupts).sum()
+    }
+
+    fn count(&self, of: fn(&Cpu) -> usize) -> usize {
+        self.cpus.iter().map(of).collect::<BTreeSet<_>>().len()
+    }
+
+    /// Whether its core takes more than twice an even share of the interrupts.
+    fn is_interrupted(&self, cpu: &Cpu) -> bool {
+        self.interrupts_where(|other| other.core == cpu.core) * self.count(|cpu| cpu.core) as u64 > 2 * self.interrupts_where(|_| true)
+    }
+
+    /// The numbers of all CPUs, the best first:
+    /// 1. one of each physical core before any sibling, and the siblings of the very first last;
+    /// 2. socket by socket, first that with the most interrupts, to which the devices are nearest;
+    /// 3. within a socket, cores that are busy with interrupts last.
+    ///
+    /// Of those that are best the `nth` comes first, so that servers which share a machine begin at different ones.
+    pub fn best_first(&self, nth: usize) -> Vec<usize> {
+        let rank = |cpu: &Cpu| {
+            let siblings_before = self.cpus.iter().filter(|other| other.core == cpu.core && other.number < cpu.number).count();
+            (siblings_before, Reverse(self.interrupts_where(|other| other.socket == cpu.socket)), cpu.socket, self.is_interrupted(cpu))
+        };
+        let mut ranked: Vec<_> = self.cpus.iter().map(|cpu| (rank(cpu), cpu)).collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        let Some(best) = ranked.chunk_by_mut(|(one, _), (next, _)| one == next).next() else { return Vec::new() };
+        best.rotate_left(nth % best.len());
+        let first_core = best[0].1.core;
+        ranked[1..].sort_by_key(|(_, cpu)| cpu.core == first_core);
+        ranked.into_iter().map(|(_, cpu)| cpu.number).collect()
+    }
+}
+
+impl fmt::Display for Topology {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (cores, sockets) = (counted(self.count(|cpu| cpu.core), "physical core"), counted(self.count(|cpu| cpu.socket), "socket"));
+        write!(f, "{} on {cores} in {sockets}", counted(self.cpus.len(), "CPU"))?;
+        if self.time < self.cpus.len() {
+            write!(f, ", with time for {}", self.time)?;
+        }
+        let interrupted: Vec<usize> = self.cpus.iter().filter(|cpu| self.is_interrupted(cpu)).map(|cpu| cpu.number).collect();
+        if interrupted.is_empty() { Ok(()) } else { write!(f, "; busy with interrupts: {}", cpu_list(&interrupted)) }
+    }
+}
+
+/// "1 shard", "2 shards".
+pub fn counted(count: usize, what: &str) -> String {
+    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+}
+
+/// "CPU 3", "CPUs 0,2,4-7".
+pub fn cpu_list(cpus: &[usize]) -> String {
+    let show = |run: &[usize]| if let [first, .., last] = run { format!("{first}-{last}") } else { run[0].to_string() };
+    let runs: Vec<String> = cpus.chunk_by(|one, next| one + 1 == *next).map(show).collect();
+    format!("{} {}", if cpus.len() == 1 { "CPU" } else { "CPUs" }, runs.join(","))
+}
+
+/// By CPU, from the text of /proc/interrupts. Lines of devices begin with a number; on some machines those of timers do, too.
+fn device_interrupts(text: &str) -> BTreeMap<usize, u64> {
+    let mut lines = text.lines();
+    let columns = lines.next().unwrap_or_default().split_whitespace().filter_map(|name| name.strip_prefix("CPU")?.parse().ok());
+    let mut sums: BTreeMap<usize, u64> = columns.map(|cpu| (cpu, 0)).collect();
+    for (name, counts) in lines.filter_map(|line| line.split_once(':')) {
+        if name.trim().parse::<u32>().is_ok() && !counts.contains("timer") {
+            sums.values_mut().zip(counts.split_whitespace()).for_each(|(sum, count)| *sum += count.parse().unwrap_or(0));
+        }
+    }
+    sums
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    /// Numbered as many servers are: the sockets alternate, and siblings come behind all cores.
+    pub fn machine(sockets: usize, cores: usize, cpus: usize) -> Topology {
+        let cpu = |number| Cpu { number, core: number % cores, socket: number % sockets, interrupts: 10 };
+        Topology { cpus: (0..cpus).map(cpu).collect(), time: cpus }
+    }
+
+    #[test]
+    fn cores_before_siblings_and_one_socket_before_the_next() {
+        assert_eq!(machine(2, 6, 12).best_first(0), [0, 2, 4, 1, 3, 5, 8, 10, 7, 9, 11, 6]);
+        assert_eq!(machine(2, 6, 12).best_first(4), [2, 4, 0, 1, 3, 5, 6, 10, 7, 9, 11, 8]);
+    }
+
+    #[test]
+    fn threads_go_near_the_interrupts_and_not_onto_them() {
+        let mut machine = machine(2, 6, 12);
+        machine.cpus[7].interrupts = 1000;
+        assert_eq!(machine.best_first(0)[..6], [3, 5, 1, 0, 2, 4]);
+        assert_eq!(machine.to_string(), "12 CPUs on 6 physical cores in 2 sockets; busy with interrupts: CPUs 1,7");
+    }
+
+    #[test]
+    fn only_interrupts_of_devices_count() {
+        let text = "  CPU0 CPU2\n 11: 90 90 GICv3 arch_timer\n 36: 1 30 PCI-MSIX-0000:00:02.0 nvme0q1\n 41: 4 0 PCI eth0\nLOC: 70 70 Local\nERR: 0";
+        assert_eq!(device_interrupts(text), BTreeMap::from([(0, 5), (2, 30)]));
+        assert!(device_interrupts("").is_empty());
+    }
+}
