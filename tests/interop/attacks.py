@@ -305,6 +305,29 @@ def a_crowd_that_watches_one_node(port, base):
     return crowd
 
 
+@attack
+def a_crowd_that_hears_of_a_long_multi(port, base):
+    """Two and a half million events in one step."""
+    writer = wire.open_session(port, timeout_ms=40000)
+    writer.create(base)
+    crowd = [wire.open_session(port, timeout_ms=40000) for _ in range(500)]
+    for client in crowd:
+        client.ok(ADD_WATCH, path_version(base, 1))
+    writer.multi(*[(SET_DATA, set_data_record(base, b""))] * 5000)
+    time.sleep(SECONDS)
+    return crowd
+
+
+@attack
+def lists_of_many_watches(port, base):
+    client = wire.open_session(port, timeout_ms=40000)
+    client.send_raw(framed(SET_WATCHES, set_watches_record(2**62, exist=[f"{base}/{n}" for n in range(300_000)]), xid=-8))
+    assert client.receive_reply().err == OK
+    with wire.connect(port) as sock:
+        sock.sendall(b"wchc")
+        assert sock.makefile("rb").read().count(base.encode()) == 300_000
+
+
 # ---- sessions and connections
 
 
@@ -560,8 +583,24 @@ def a_subtree_of_a_hundred_thousand_nodes(port, base):
 
 
 @attack
+def a_subtree_that_changes_as_it_goes(port, base):
+    """Something is proposed in it, so each of its hundred thousand nodes is looked at before."""
+    grow(port, base, 99_999)
+    client = wire.open_session(port, timeout_ms=40000)
+    ops = (SET_DATA, set_data_record(f"{base}/0", b"")), (REMOVE_RECURSIVE, string(base) + i32(100_000))
+    client.ok(MULTI, multi_record(*ops))
+    client.create(base)
+
+
+@attack
+def long_lists_between_writes(port, base):
+    grow(port, base, 100_000)
+    insist(port, framed(SET_DATA, set_data_record(base, b"")) + framed(GET_CHILDREN, path_watch(base)), clients=50)
+
+
+@attack
 def a_list_that_is_long(port, base):
-    grow(port, base, 300_000)
+    grow(port, base, 1_000_000)
     insist(port, framed(GET_CHILDREN2, path_watch(base)), clients=4)
 
 

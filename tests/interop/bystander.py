@@ -1,5 +1,6 @@
 """An innocent client in a process of its own, so that the test's own work does not show in its figures: reads and writes
 in turn on one connection for a while, checks every reply, then prints the latencies' p50, p99 and maximum in ms as JSON.
+Two more connections only read, so that no read is hidden behind a write that waits: `read_max` is their longest.
     python bystander.py PORT|tls:PORT [SECONDS]      # without SECONDS: until standard input ends
 """
 
@@ -8,7 +9,9 @@ import json
 import os
 import select
 import sys
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import wire
 
@@ -31,10 +34,30 @@ def measure(port, seconds):
     return {"calls": len(took_ms), "p50": took_ms[len(took_ms) // 2], "p99": took_ms[len(took_ms) * 99 // 100], "max": took_ms[-1]}
 
 
+def longest_read_ms(connection, over):
+    longest = 0
+    while not over.wait(0.003):
+        begin = time.perf_counter()
+        connection.get_data("/zookeeper")
+        longest = max(longest, time.perf_counter() - begin)
+    return longest * 1000
+
+
+def measure_with_readers(port, seconds):
+    over = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        try:
+            readers = [pool.submit(longest_read_ms, wire.open_session(port, timeout_ms=30000), over) for _ in range(2)]
+            figures = measure(port, seconds)
+        finally:
+            over.set()
+    return {**figures, "read_max": max(reader.result() for reader in readers)}
+
+
 if __name__ == "__main__":
     # As if it had a machine of its own: what it waits for is the server. Only root may say so.
     with contextlib.suppress(PermissionError):
         os.nice(-10)
     number = sys.argv[1].removeprefix("tls:")
     port = int(number) if number == sys.argv[1] else wire.SecurePort(number)
-    print(json.dumps(measure(port, float(sys.argv[2]) if len(sys.argv) > 2 else None)))
+    print(json.dumps(measure_with_readers(port, float(sys.argv[2]) if len(sys.argv) > 2 else None)))

@@ -85,8 +85,9 @@ def test_nobody_holds_up_the_others(attacked, attack, way):
     assert bystander.returncode == 0, "the bystander was not served"
     noticed, resident = json.loads(out), attacked.resident_mib()
     del held
-    print(f"{attack.__name__}, {way}: worst {noticed['max']:.0f} ms in {noticed['calls']}, newcomer {newcomer_s * 1000:.0f} ms, {resident:.0f} MiB")
-    assert noticed["max"] <= WORST_MS_MAX
+    worst = f"worst read {noticed['read_max']:.0f} ms, write {noticed['max']:.0f} ms in {noticed['calls']}"
+    print(f"{attack.__name__}, {way}: {worst}, newcomer {newcomer_s * 1000:.0f} ms, {resident:.0f} MiB")
+    assert max(noticed["max"], noticed["read_max"]) <= WORST_MS_MAX
     assert newcomer_s <= NEWCOMER_S_MAX
     assert resident <= RESIDENT_MIB_MAX
 
