@@ -4,6 +4,7 @@
 //! Refuses to know what is in the files.
 
 mod read_only;
+mod removal;
 
 pub use read_only::ReadOnly;
 
@@ -278,7 +279,7 @@ impl Disk for FileDisk {
     }
 
     fn remove(&self, name: &str) -> Result<(), Errno> {
-        match std::fs::remove_file(self.full_path(name)) {
+        match removal::remove(&self.full_path(name)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(errno(error)),
             _ => Ok(()),
         }

@@ -1,8 +1,25 @@
-//! What memory this process has and may have: the machine's, or less in a container or a service with a limit.
+//! What memory this process has, gives back and may have: the machine's, or less in a container or a service with a limit.
 //! Refuses to guess: what the kernel does not say is 0.
 
-use std::fs;
+use super::sys;
 use std::path::Path;
+use std::time::Duration;
+use std::{fs, io, thread};
+
+/// Less than the second after which mimalloc leaves it to whichever thread comes by.
+const RELEASE_EVERY: Duration = Duration::from_millis(750);
+
+/// Starts the thread that gives free memory back to the system. Without it a core does, and its clients wait; and an idle
+/// server keeps all of it.
+pub fn release_regularly() -> io::Result<()> {
+    let release = || {
+        loop {
+            thread::sleep(RELEASE_EVERY);
+            sys::release_free_memory();
+        }
+    };
+    thread::Builder::new().name("memory".into()).spawn(release).map(drop)
+}
 
 /// Of the machine, or of the narrowest control group around this process.
 pub fn total_bytes() -> u64 {

@@ -16,6 +16,7 @@ use super::kerberos::{self, KerberosError};
 use super::learners;
 use super::links::{Current, Identity, Links, LinksConfig, LinksError, PeerAddress, Standing};
 use super::listener::ListenError;
+use super::memory;
 use super::mesh::{byte_ring, slot_ring};
 use super::pipeline::{EXIT_DISK_FAILED, Ends};
 use super::placement::Placements;
@@ -132,6 +133,7 @@ pub enum Milestone {
 pub fn serve(config: Config, is_new: bool, reload: impl Fn() -> Option<Config>) -> Result<(), StartError> {
     sys::reserve_descriptors(sys::raise_open_files().min(DESCRIPTORS_RESERVED));
     sys::use_small_pages();
+    memory::release_regularly()?;
     let placements = Placements::on(&Topology::of_this_machine(), &config.threads, config.server.id);
     if placements.shards > SHARDS_MAX {
         return Err(StartError::Shards(placements.shards));

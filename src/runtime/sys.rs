@@ -110,7 +110,7 @@ pub fn raise_open_files() -> u64 {
 }
 
 /// Lets the kernel make room for so many descriptors now. Once a process has threads, each doubling of that table stops the thread that
-/// accepts a connection for tens of milliseconds. Should this fail, that is all that happens.
+/// accepts a connection until all CPUs have let go of the old one. Should this fail, that is all that happens.
 pub fn reserve_descriptors(count: u64) {
     drop(rustix::io::fcntl_dupfd_cloexec(io::stderr(), count as RawFd - 1));
 }
@@ -130,6 +130,19 @@ pub fn drop_page_cache(file: &std::fs::File) -> io::Result<()> {
         0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(code)),
     }
+}
+
+/// Whether no other descriptor of any process has the file open: only then the kernel grants a lease. False where there are no leases.
+pub fn is_open_once(file: &std::fs::File) -> bool {
+    // SAFETY: a plain system call without pointers, on a descriptor that is open.
+    let lease = |kind: i32| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) } == 0;
+    lease(libc::F_WRLCK) && lease(libc::F_UNLCK)
+}
+
+/// The allocator gives what all threads have freed back to the system.
+pub fn release_free_memory() {
+    // SAFETY: takes no pointers, and may be called by any thread at any time.
+    unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
 /// The process that `command` starts is killed when the thread that starts it ends, however that comes about.
