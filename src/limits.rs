@@ -92,7 +92,7 @@ pub const QUEUED_BYTES_MAX: usize = 1 << 30;
 /// What each connection may have of anything when all together have too much of it: bytes, or work (see `pipeline::work`).
 pub const SMALL_SHARE: u64 = 64 << 10;
 /// Work of a turn of a client thread beyond which only small requests are answered; the others go on in the next one.
-pub const TURN_WORK_MAX: u64 = 4_000_000;
+pub const TURN_WORK_MAX: u64 = 2_000_000;
 /// Work of a list or a multiRead beyond which a background thread answers it: some 18,000 names.
 pub const READ_WORK_MAX: u64 = 2_000_000;
 /// The highest price of a write. One that seems dearer, such as a multi that removes a subtree again and again, meets another bound first.

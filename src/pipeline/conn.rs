@@ -100,6 +100,8 @@ pub struct Submitted {
     pub echo_bytes: usize,
     /// See `work`.
     pub price: u64,
+    /// Changes of nodes that its shard had passed when the price was found.
+    pub changes_before: u64,
 }
 
 /// Figures of one connection, for `cons`. What is said of the last reply means nothing while there are no answers.

@@ -109,7 +109,7 @@ pub struct Overlay {
 }
 
 /// A path and what the overlay said of it before.
-type Undo = (u64, Box<str>, Option<Entry>);
+type Undo = (u64, Box<str>, Option<Box<(Zxid, Option<NodeView>)>>);
 
 impl Overlay {
     pub fn new(key: u64) -> Overlay {
@@ -148,8 +148,9 @@ impl Overlay {
         self.order.push_back(Step { zxid, hash, session });
         if let Some(entry) = self.table.find_mut(hash, |e| e.hash == hash && *e.path == *path) {
             let (old_zxid, old_node) = (std::mem::replace(&mut entry.zxid, zxid), std::mem::replace(&mut entry.node, node));
-            if let Some(undo) = &mut self.undo {
-                undo.push((hash, path.into(), Some(Entry { hash, path: path.into(), zxid: old_zxid, node: old_node })));
+            // What the same multi has set before is taken back with that.
+            if let Some(undo) = self.undo.as_mut().filter(|_| old_zxid != zxid) {
+                undo.push((hash, path.into(), Some(Box::new((old_zxid, old_node)))));
             }
             return;
         }
@@ -196,7 +197,7 @@ impl Overlay {
             let found = self.table.find_entry(hash, |e| e.hash == hash && *e.path == *path);
             let Ok(mut found) = found else { unreachable!("what was set is there") };
             match old {
-                Some(old) => *found.get_mut() = old,
+                Some(old) => (found.get_mut().zxid, found.get_mut().node) = *old,
                 None => {
                     found.remove();
                     self.sorted.as_mut().map(|sorted| sorted.remove(&path));

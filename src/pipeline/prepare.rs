@@ -371,7 +371,7 @@ impl Prepare {
     }
 
     /// Records a deletion: the node goes and its parent has one child less.
-    fn remove(&mut self, asker: &Asker<'_>, hash: u64, path: &str) {
+    pub(super) fn remove(&mut self, asker: &Asker<'_>, hash: u64, path: &str) {
         self.shrink(asker, hash, path);
         self.leave_parent(asker, path);
         self.overlay.set(hash, path, asker.zxid, None);

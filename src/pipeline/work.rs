@@ -19,6 +19,8 @@ pub const REQUEST: u64 = 200;
 pub const WRITE: u64 = 2000;
 /// Each byte of a write: it is copied, summed, sent to other servers and written by a disk.
 pub const BYTE_WRITTEN: u64 = 6;
+/// Each byte of a write, for its shard: a multi is decoded to be checked, and again to be priced.
+pub const BYTE_DECODED: u64 = 2;
 /// Looking for watches and quotas on one level of a path.
 pub const LEVEL: u64 = 100;
 /// Looking at one child of a node, or one node of a session, besides its name.

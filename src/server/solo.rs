@@ -300,8 +300,8 @@ impl Server {
                 acted = true;
                 self.shards[shard].long_reply(read.answer());
             }
-            let (all, each) = self.shards[shard].ordered_work();
-            assert_eq!(all, each, "work that is with the pipeline");
+            acted |= !self.shards[shard].submits().is_empty();
+            self.shards[shard].check_accounts();
         }
         acted
     }

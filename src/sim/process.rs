@@ -348,8 +348,7 @@ impl Process {
         if shard.replica.conns().next().is_none() && std::mem::take(&mut shard.parting) {
             self.notices.push_back(Notice::Answered);
         }
-        let (all, each) = shard.replica.ordered_work();
-        assert_eq!(all, each, "what is counted for all is what is counted for each");
+        shard.replica.check_accounts();
     }
 
     // ---- the pipeline

@@ -309,13 +309,20 @@ impl<'t> Step<'_, '_, 't> {
         let above = path::parent(&siblings[0]).unwrap_or_else(|| self.bug(&siblings[0], "the root was deleted"));
         let (parent, above) = (self.find(above), Hashed::of(above));
         self.state.before(parent, above);
+        let are_all = siblings.len() > 1 && siblings.len() == self.state.node(parent.handle).num_children() as usize;
         for path in siblings {
             next(self.state);
             let spot = self.find(path);
             if self.state.node(spot.handle).num_children() > 0 {
                 self.bug(path, "deleted with children");
             }
-            self.take_out(path, spot, true);
+            self.take_out(path, spot, !are_all);
+        }
+        let mut parent = self.found_again(parent, above.path);
+        if are_all {
+            let (heap, root) = self.state.parts();
+            let number = root.nodes.number(heap, &mut parent);
+            root.nodes.leave_all(heap, number, self.zxid);
         }
         self.state.after(parent, above);
     }
@@ -341,10 +348,10 @@ impl<'t> Step<'_, '_, 't> {
             ahead.step(self.state);
             self.take_out(path, self.found_again(*spot, path), below == 0);
         }
-        self.state.after(parent, above);
+        self.state.after(self.found_again(parent, above.path), above);
     }
 
-    /// The node goes, of whose children nothing is left. `leaves`: its parent stays; what that means to the parent's stat is the
+    /// The node goes, of whose children nothing is left. `leaves`: it leaves its parent by itself; what that means to the parent's stat is the
     /// caller's to say.
     #[expect(clippy::ptr_arg, reason = "a copy of it still borrows from the transaction")]
     fn take_out(&mut self, path: &Cow<'t, str>, spot: Spot, leaves: bool) {

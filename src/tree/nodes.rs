@@ -518,6 +518,15 @@ impl Nodes {
         });
     }
 
+    /// All children of a parent leave it at once.
+    pub(super) fn leave_all(&mut self, heap: &mut Heap, parent: u32, zxid: Zxid) {
+        let Extra { mut children, descendants, bytes_below, .. } = Extra::read(self.extras.get(heap.mem(), parent));
+        children.clear(heap);
+        self.change_family(heap, parent, -(descendants as i32), -(bytes_below as i64), |extra| {
+            (extra.children, extra.count, extra.pzxid) = (children, 0, extra.pzxid.max(zxid));
+        });
+    }
+
     /// Takes a node out that has left its parent, or goes with it. Nothing of what was below it is left.
     pub(super) fn remove(&mut self, heap: &mut Heap, spot: Spot) {
         let number = Node::at(heap.mem(), spot.handle).number();

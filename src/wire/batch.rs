@@ -12,7 +12,7 @@
 
 use super::aligned::AlignedBuf;
 use super::archived::{self, Scratch};
-use super::txn::{ArchivedOp, ArchivedTxn, Txn};
+use super::txn::{ArchivedOp, ArchivedTxn, Change, Op, Txn};
 use super::zxid::Zxid;
 use crate::limits::{BATCH_BYTES_POOLED, BATCH_TXNS_MAX, BLOCK_BYTES, TXN_BYTES_MAX};
 use xxhash_rust::xxh3::Xxh3;
@@ -182,11 +182,14 @@ impl BatchBuilder {
     /// Appends a transaction; its zxid must follow the last one. An empty builder grows to take one large transaction.
     pub fn push(&mut self, txn: &Txn<'_>) -> Result<(), Full> {
         assert!(self.is_empty() || txn.zxid == self.last_zxid.next(), "zxids in a batch are consecutive");
+        // A long multi is not written again and again until it fits.
+        let bytes_min = if let Op::Multi(changes) = &txn.op { changes.iter().map(Change::archived_bytes).sum() } else { 0 };
         loop {
             let table_bytes = (self.offsets.len() + 1) * 8 + 8;
             let limit = self.buf.len().saturating_sub(table_bytes);
             let room = if self.end < limit { &mut self.buf[self.end..limit] } else { &mut [] };
             if self.offsets.len() < BATCH_TXNS_MAX
+                && bytes_min <= room.len()
                 && let Some(len) = archived::write(txn, room, &mut self.scratch)
             {
                 self.accept(txn.zxid, len);
@@ -195,7 +198,8 @@ impl BatchBuilder {
             if !self.is_empty() || self.buf.len() > TXN_BYTES_MAX {
                 return Err(Full);
             }
-            self.buf = AlignedBuf::with_capacity((self.buf.len() * 4).min(TXN_BYTES_MAX + BLOCK_BYTES));
+            let bytes = if bytes_min > self.buf.len() { bytes_min + bytes_min / 8 } else { self.buf.len() * 4 };
+            self.buf = AlignedBuf::with_capacity(bytes.min(TXN_BYTES_MAX + BLOCK_BYTES));
         }
     }
 

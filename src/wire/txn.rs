@@ -170,3 +170,18 @@ pub struct AclRef<'a> {
     #[rkyv(with = InlineAsBox)]
     pub id: &'a str,
 }
+
+impl Change<'_> {
+    /// What it takes in a multi, but for padding.
+    pub(super) fn archived_bytes(&self) -> usize {
+        let of_entry = |entry: &AclRef<'_>| size_of::<ArchivedAclRef<'_>>() + entry.scheme.len() + entry.id.len();
+        let (path, data, acl) = match self {
+            Change::Create { path, data, acl, .. } => (*path, *data, acl),
+            Change::SetData { path, data, .. } => (*path, *data, &None),
+            Change::SetAcl { path, acl, .. } => (*path, None, acl),
+            Change::Delete { path, .. } | Change::DeleteTree { path, .. } | Change::CreateSkipped { path } => (*path, None, &None),
+            Change::Check | Change::DeleteSkipped => ("", None, &None),
+        };
+        size_of::<ArchivedChange<'_>>() + path.len() + data.map_or(0, <[u8]>::len) + acl.iter().flatten().map(of_entry).sum::<usize>()
+    }
+}

@@ -61,8 +61,12 @@ impl Prepare {
 
     /// NOTEMPTY when there is more than the request or the server takes at once: clients then go one by one.
     fn remove_recursive<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, nodes_max: u32) -> Result<Planned<'r>, Code> {
-        let (hash, _) = self.deletable(asker, path)?;
+        let (hash, node) = self.deletable(asker, path)?;
         let nodes_max = (nodes_max as usize).clamp(1, REMOVE_NODES_MAX.saturating_sub(self.nodes_removed).max(1));
+        if node.num_children == 0 {
+            self.remove(asker, hash, path);
+            return Ok(Planned::DeleteTree { path: path.clone(), hash, nodes: 1 });
+        }
         let known = asker.state.find(path);
         let nodes = match known {
             Some(top) if !self.bounded(asker) && !self.overlay.may_touch(path) => self.removable(asker, top, nodes_max)?,

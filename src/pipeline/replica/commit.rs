@@ -61,6 +61,7 @@ impl Replica {
             if matches!(txn.op, ArchivedOp::Replace) && step.results[0] == OpResult::Checked {
                 self.begin_anew();
             }
+            self.shares.changes += step.changes.len() as u64;
             self.release_deferred();
         }
         self.tell(&mut telling);
@@ -112,6 +113,7 @@ impl Replica {
     fn complete(&mut self, conn: &mut Conn, txn: &ArchivedTxn<'_>, step: &Step, times: Option<&BatchTimes>) {
         let Some(submitted) = self.take_submitted(conn, txn.origin.sequence.to_native()) else { return };
         let Submitted { xid, opcode: op, at_us, price, .. } = submitted;
+        self.compare_with_price(&submitted, step.changes.len());
         if let Some(times) = times {
             self.meter.written(times.ordered_us.saturating_sub(at_us));
         }

@@ -509,9 +509,10 @@ impl Replica {
             return Err(Wait::Turn);
         }
         // What has waited before is not looked at again and again.
-        if !self.may_order(conn, conn.next_price.max(body.len() as u64)) {
+        if !self.may_decode(frame) || !self.may_order(conn, conn.next_price.max(body.len() as u64)) {
             return Err(Wait::Turn);
         }
+        self.charge(conn, body.len() as u64 * work::BYTE_DECODED);
         let request = match Request::decode(op, body) {
             Ok(request) => request,
             Err(DecodeError::Malformed | DecodeError::Unimplemented) => {
@@ -546,7 +547,8 @@ impl Replica {
         }
         Up::Submit(submit).encode(&mut self.submits);
         conn.write_bytes_max = if conn.ordered_work == 0 { body.len() } else { conn.write_bytes_max.max(body.len()) };
-        let submitted = Submitted { sequence, xid, opcode: op, at_us: self.now_us, echo_bytes: echo.len(), price };
+        let (at_us, changes_before) = (self.now_us, self.shares.changes);
+        let submitted = Submitted { sequence, xid, opcode: op, at_us, echo_bytes: echo.len(), price, changes_before };
         conn.submitted(submitted, echo);
         self.ordered(conn, price);
         self.figures.outstanding += 1;

@@ -3,7 +3,7 @@
 //! have just sent something, so that neither keep the others from their turn.
 //! Refuses to let memory stay short: when it does, the connection that holds most of it has to go.
 
-use super::super::conn::{Conn, Phase};
+use super::super::conn::{Conn, Phase, Submitted};
 use super::super::message::ConnId;
 use super::super::rates::Rates;
 use super::super::work::{self, may_take};
@@ -49,6 +49,10 @@ pub(super) struct Shares {
     founding: VecDeque<ConnId>,
     later: BTreeSet<(u64, ConnId)>,
     memory_short_since_ms: Option<u64>,
+    /// Changes of nodes that this shard has passed.
+    pub changes: u64,
+    /// Writes that have done more than they were charged for.
+    undercharged: u64,
 }
 
 impl Shares {
@@ -99,8 +103,7 @@ impl Replica {
         if turn < TURN_WORK_MAX && queued < bounds.queued_bytes_max as u64 {
             return true;
         }
-        // To find its price would take more than its share.
-        if turn >= TURN_WORK_MAX && frame.len() as u64 > SMALL_SHARE {
+        if !self.may_decode(frame) {
             return false;
         }
         let price = work::held_reply_bytes(&self.state, conn.session, frame, 0) as u64;
@@ -108,16 +111,21 @@ impl Replica {
         may_take(turn, TURN_WORK_MAX, own, price) && may_take(queued, bounds.queued_bytes_max as u64, conn.queued() as u64, price)
     }
 
+    /// Whether this turn has time to find the price of a request.
+    pub(super) fn may_decode(&self, frame: &[u8]) -> bool {
+        may_take(self.shares.turn_work, TURN_WORK_MAX, 0, frame.len() as u64)
+    }
+
     /// Whether the pipeline has time for a write of this price.
     pub(super) fn may_order(&mut self, conn: &Conn, price: u64) -> bool {
         may_take(self.shares.ordered_work, ORDERED_WORK_MAX, conn.ordered_work, price) && (price < ORDERED_WORK_MAX || self.has_turn(price))
     }
 
-    /// A write that takes a shard's whole share is a dear one. For these the shards take turns, each as long as its price, so that
-    /// a small write waits for one of them and not for one of every shard.
+    /// A write that takes a shard's whole share is a dear one. For these the shards take turns, each twice as long as its price, so
+    /// that a small write waits for one of them and not for one of every shard, and half of the time for none.
     fn has_turn(&mut self, price: u64) -> bool {
         let (Some(until_us), now_us) = (&self.config.dear_until_us, self.now_us) else { return true };
-        let reserve = || until_us.update(Relaxed, Relaxed, |until_us| until_us.max(now_us) + price / 1000);
+        let reserve = || until_us.update(Relaxed, Relaxed, |until_us| until_us.max(now_us) + 2 * price / 1000);
         *self.shares.dear_from_us.get_or_insert_with(reserve) <= now_us
     }
 
@@ -133,11 +141,20 @@ impl Replica {
         self.shares.ordered_work -= price;
     }
 
-    /// The work that is with the pipeline, as counted for all, and as counted for each: whoever checks the accounts compares them.
-    pub fn ordered_work(&self) -> (u64, u64) {
-        let own: u64 = self.conns().map(|conn| conn.ordered_work).sum();
+    /// A write has changed so many nodes. Those that have come since its price was found were paid for by whoever made them.
+    pub(super) fn compare_with_price(&mut self, submitted: &Submitted, nodes: usize) {
+        let paid = submitted.price / work::NODE + (self.shares.changes - submitted.changes_before);
+        self.shares.undercharged += u64::from(nodes as u64 > paid);
+    }
+
+    /// For the simulator, fuzz targets and tests: panics unless every write was charged for what it did, and what is counted for all is
+    /// what is counted for each.
+    pub fn check_accounts(&self) {
+        let sum = |of: fn(&Conn) -> u64| self.conns().map(of).sum::<u64>();
         let orphaned: u64 = self.shares.orphaned.iter().map(|(_, work)| work).sum();
-        (self.shares.ordered_work, own + orphaned)
+        assert_eq!(self.shares.ordered_work, sum(|conn| conn.ordered_work) + orphaned, "work that is with the pipeline");
+        assert_eq!(self.figures.queued_bytes, sum(|conn| conn.queued() as u64), "bytes that are queued");
+        assert_eq!(self.shares.undercharged, 0, "writes that have done more than they were charged for");
     }
 
     /// The connection will not hear of its writes any more.

@@ -79,3 +79,15 @@ fn writes_in_flight_count() {
     assert_eq!(server.err(one, &create("/q/e")), Code::QUOTA_EXCEEDED);
     assert_eq!(stats(&mut server, one), "count=3,bytes=2");
 }
+
+/// The node with the sums is made anew whenever they change, also while it is somebody's parent.
+#[test]
+fn the_sums_of_a_quota_may_have_children_that_they_count() {
+    let mut server = Server::new();
+    let one = server.session(0);
+    let paths = ["", "/zookeeper_limits", "/zookeeper_stats", "/zookeeper_stats/a"].map(|end| format!("/zookeeper/quota/zookeeper{end}"));
+    let removal = Request::Extension(crate::wire::extension::Extension::RemoveRecursive { path: paths[3].as_str().into(), nodes_max: 9 });
+    let ops: Vec<_> = paths.iter().map(|path| create(path)).chain([delete(&paths[3]), create(&paths[3]), removal]).collect();
+    assert_eq!(server.err(one, &Request::Multi(MultiOps::from_encoded(&MultiOps::encode_ops(&ops)).unwrap())), Code::OK);
+    assert_eq!([2, 3].map(|at| server.err(one, &get(&paths[at], false))), [Code::OK, Code::NO_NODE]);
+}

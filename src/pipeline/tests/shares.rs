@@ -325,7 +325,7 @@ fn shards_take_turns_with_dear_writes() {
     let raw = MultiOps::encode_ops(&vec![set("/", -1); 6000]);
     dear.iter().for_each(|client| server.send(*client, 1, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())));
     assert_eq!(server.err(small, &set("/", 6000)), Code::OK);
-    server.wait(20);
+    server.wait(40);
     assert_eq!(server.err(small, &get("/", false)), Code::OK);
     assert_eq!(dear.map(|client| server.frames(client).len()), [1, 1]);
 }
