@@ -77,8 +77,8 @@ class Client:
         self._send(struct.pack(">ii", 1, opcode) + body)
         return struct.unpack(">iqi", self._frame()[:16])[2]
 
-    def read(self, path):
-        return self.call(GET_DATA, _string(path) + b"\0")
+    def read(self, path, watch=False):
+        return self.call(GET_DATA, _string(path) + bytes([watch]))
 
     def sync(self):
         return self.call(SYNC, _string("/"))

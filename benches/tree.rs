@@ -1,4 +1,4 @@
-//! What the in-memory state costs: bytes per znode, time per change and per look-up, the longest single change, and
+//! What the in-memory state costs: bytes per znode, time per change and per look-up, the longest single change and batch, and
 //! how long a snapshot and its loading take. Tiny under `cargo test --benches`, real under `cargo bench`;
 //! `NODES=10000000 cargo bench --bench tree` for more. Prints, asserts only the promised bytes per znode.
 
@@ -15,6 +15,7 @@ use std::time::Instant;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const FANOUT: usize = 1000;
+const BATCH_TXNS: usize = 200;
 /// What one znode with 100 bytes of data and a 24-byte name may cost.
 const ZNODE_BYTES_MAX: usize = 240;
 
@@ -31,17 +32,26 @@ struct Driver {
     zxid: Zxid,
     /// Nanoseconds of each transaction since the last report.
     took_ns: Vec<u32>,
+    /// And of each batch, with tidying and publishing.
+    batches_ns: Vec<u32>,
 }
 
 impl Driver {
     fn new() -> Driver {
         let spare = Some(AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
-        Driver { state: State::new(false), builder: BatchBuilder::default(), spare, zxid: Zxid::begin(1), took_ns: Vec::new() }
+        Driver {
+            state: State::new(false),
+            builder: BatchBuilder::default(),
+            spare,
+            zxid: Zxid::begin(1),
+            took_ns: Vec::new(),
+            batches_ns: Vec::new(),
+        }
     }
 
     fn push(&mut self, change: Change<'_>) {
         let txn = Txn { zxid: self.zxid.next(), time_ms: 1, session: 1, origin: Origin::default(), op: Op::Change(change) };
-        if self.builder.count() == 512 || self.builder.push(&txn).is_err() {
+        if self.builder.count() == BATCH_TXNS || self.builder.push(&txn).is_err() {
             self.flush();
             self.builder.push(&txn).expect("it fits an empty batch");
         }
@@ -53,13 +63,16 @@ impl Driver {
             return;
         }
         let batch: Batch = self.builder.close(1, Zxid::ZERO, 0, self.spare.take().expect("given back"));
-        let mut applied = Applied::default();
+        let (mut applied, mut ahead, begin) = (Applied::default(), State::ahead(batch.txns()), Instant::now());
+        self.state.tidy(2);
         for txn in batch.txns() {
             let start = Instant::now();
+            ahead.step(&self.state);
             self.state.apply(txn, &mut applied, Want { results: true, paths: false });
             self.took_ns.push(start.elapsed().as_nanos() as u32);
         }
-        drop(applied);
+        drop((applied, ahead, self.state.publish()));
+        self.batches_ns.push(begin.elapsed().as_nanos() as u32);
         self.spare = Some(batch.into_buffer());
     }
 
@@ -76,6 +89,10 @@ impl Driver {
         let micros = |at: usize| f64::from(took[at]) / 1000.0;
         let (p99, p9999) = (micros(count * 99 / 100), micros(count * 9999 / 10_000));
         println!("{what:<40} {mean:>6} ns   p99 {p99:>7.1} us   p99.99 {p9999:>7.1} us   max {:>8.1} us   ({count})", micros(count - 1));
+        self.batches_ns.sort_unstable();
+        let batches = std::mem::take(&mut self.batches_ns);
+        let [p50, p999, max] = [500, 999, 1000].map(|of_1000| f64::from(batches[(batches.len() - 1) * of_1000 / 1000]) / 1e6);
+        println!("    batches of {BATCH_TXNS}: p50 {p50:.2} ms   p99.9 {p999:.2} ms   max {max:.2} ms");
         self.took_ns = Vec::new();
     }
 }
@@ -98,7 +115,13 @@ fn grow(driver: &mut Driver, nodes: usize, data: impl Fn(usize) -> Option<&'stat
     driver.create(&second, None, 1);
     (0..FANOUT).for_each(|i| driver.create(&directory(i), None, i as u32 + 1));
     driver.report("create directories");
+    driver.took_ns.reserve(nodes);
+    // As if snapshots were written, each while a tenth of the nodes come.
+    let mut held = driver.state.publish();
     for i in 0..nodes {
+        if driver.state.node_count() > held.node_count() + nodes / 10 {
+            held = driver.state.publish();
+        }
         driver.create(&leaf(i), data(i), (i / FANOUT) as u32 + 1);
     }
     driver.report("create");
