@@ -169,6 +169,8 @@ pub struct World {
     /// Everything is in order: sessions must live, and nobody else may lead.
     quiet: bool,
     digests: BTreeMap<Zxid, u128>,
+    /// The newest version with which anybody has led.
+    version_led: u16,
     faults_over: bool,
     /// New leaders are cut off until then; the last epoch whose leader was.
     usurped_until_us: u64,
@@ -208,6 +210,7 @@ impl World {
             checker: Checker::new(checker_settings(&plan)),
             quiet: false,
             digests: BTreeMap::new(),
+            version_led: 0,
             faults_over: false,
             usurped_until_us: 0,
             usurped_epoch: 0,
@@ -553,8 +556,13 @@ impl World {
         });
     }
 
-    /// A leader uses only what every server of the list reads (V2). None of them ever goes back to an older release.
-    fn check_version(&self, server: u16, version: u16) {
+    /// An ensemble goes over only to what every server of the list reads (V2). Later an operator may still list one with an older
+    /// release, of which no leader can know: it is refused until it is upgraded.
+    fn check_version(&mut self, server: u16, version: u16) {
+        if version <= self.version_led {
+            return;
+        }
+        self.version_led = version;
         let behind = self.ghost.ensemble().servers().find(|member| self.reads(*member) < version);
         assert!(behind.is_none(), "V2: server {server} leads with version {version}, which server {behind:?} does not read");
     }
