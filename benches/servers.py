@@ -24,6 +24,7 @@ OPEN_ACL = struct.pack(">ii", 1, 31) + struct.pack(">i", 5) + b"world" + struct.
 
 CREATE, GET_DATA, SET_DATA, SYNC = 1, 4, 5, 9
 NO_NODE, NODE_EXISTS = -101, -110
+SO_TIMESTAMP = 29
 
 
 # ---- the protocol, as much as is needed to see that a server answers
@@ -67,6 +68,16 @@ class Client:
 
     def reply(self):
         return self._frame()
+
+    def note_arrivals(self):
+        self.sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMP, 1)
+
+    def arrival(self):
+        """Takes the next frame, and returns when it came, as `time.time` would."""
+        _, [(_, _, stamp)], _, _ = self.sock.recvmsg(1, 64, socket.MSG_PEEK)
+        self._frame()
+        seconds, microseconds = struct.unpack("ll", stamp)
+        return seconds + microseconds / 1e6
 
     def ask_write(self, path, data):
         """Sets a node's data, and leaves the reply for later."""

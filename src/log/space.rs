@@ -21,6 +21,8 @@ use xxhash_rust::xxh3::xxh3_64;
 const READY_SLOTS: usize = 2;
 /// A log of many small, padded frames is cut short when it is this many times longer than its payload may be.
 const PADDING_FACTOR: u64 = 8;
+/// A snapshot up to this length may be longer than the log that it makes superfluous.
+const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
 
 /// What a user may choose. Sizes of segments are fixed when the directory is formatted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,7 +39,7 @@ pub struct LogConfig {
     pub write_bytes_max: u64,
     /// A snapshot is due after this much payload, or as much as the last snapshot is long, whichever is more.
     pub snapshot_payload_bytes: u64,
-    /// A snapshot is also due after this many transactions, as long as snapshots are shorter than the bytes above.
+    /// A snapshot is also due after this many transactions, if snapshots are small or shorter than their payload.
     pub snapshot_txns: u64,
     /// Complete snapshots to keep, at least 1.
     pub snapshots_retained: usize,
@@ -253,7 +255,7 @@ impl Space {
         }
         let last_bytes = self.superblock.snapshot.map_or(0, |s| s.bytes);
         let due_bytes = self.config.snapshot_payload_bytes.max(last_bytes);
-        let small = last_bytes <= self.config.snapshot_payload_bytes;
+        let small = last_bytes <= self.config.snapshot_payload_bytes.min(SMALL_SNAPSHOT_BYTES.max(self.since.payload_bytes));
         self.overdue
             || self.since.payload_bytes >= due_bytes
             || self.since.frame_bytes / PADDING_FACTOR >= due_bytes

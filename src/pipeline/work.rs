@@ -21,8 +21,8 @@ pub const WRITE: u64 = 2000;
 pub const BYTE_WRITTEN: u64 = 6;
 /// Each byte of a write, for its shard: a multi is decoded to be checked, and again to be priced.
 pub const BYTE_DECODED: u64 = 2;
-/// Looking for watches and quotas on one level of a path.
-pub const LEVEL: u64 = 100;
+/// One level of a path: comparing its name, counting below it, looking for its watches and quotas.
+pub const LEVEL: u64 = 250;
 /// Looking at one child of a node, or one node of a session, besides its name.
 pub const CHILD: u64 = 300;
 /// Writing the name of a child into a list.

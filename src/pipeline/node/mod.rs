@@ -703,7 +703,7 @@ impl Node {
     /// Every shard has passed the batch and the log is done with it: its buffer is used again.
     pub fn recycle(&mut self, batch: Batch) {
         let buffer = batch.into_buffer();
-        if buffer.len() == BATCH_BYTES_POOLED && self.spares.len() < 64 {
+        if buffer.len() == BATCH_BYTES_POOLED && self.spares.len() < 16 {
             self.spares.push(buffer);
         }
     }

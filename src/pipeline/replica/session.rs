@@ -122,6 +122,8 @@ impl Replica {
         self.end_attaching(conn);
         let read_only = conn.read_only_field.then_some(conn.reader_heard_ms.is_some());
         response::connect(&mut conn.output, timeout_ms, session, &password, read_only);
+        // Many sessions never write.
+        conn.pending.shrink_to_fit();
         conn.session = session;
         conn.timeout_ms = timeout_ms;
         conn.phase = Phase::Open;
