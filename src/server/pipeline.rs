@@ -23,6 +23,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Requests taken from one shard in one turn: preparing one takes about a microsecond.
 const REQUESTS_PER_TURN: usize = 256;
+/// An idle server frees a million nodes in some three seconds.
+const TIDY_EVERY_MS: u64 = 5;
 
 /// What a pipeline must know of its server.
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +68,8 @@ pub struct Pipeline {
     pub(super) unapplied: VecDeque<Arc<Batch>>,
     timeline: Timeline,
     next_tick_ms: u64,
+    /// Where the tree was when it was last tidied in a tick.
+    tidied_at: Zxid,
     /// Every core has its view of the tree.
     begun: bool,
     pub(super) stage: Stage,
@@ -88,6 +92,7 @@ impl Pipeline {
             unapplied: VecDeque::new(),
             timeline: Timeline::default(),
             next_tick_ms: 0,
+            tidied_at: Zxid::ZERO,
             begun: false,
             stage: Stage::Running,
             cores_answered: 0,
@@ -233,9 +238,17 @@ impl Pipeline {
             self.next_tick_ms = now.ms + self.config.tick_ms;
             self.node.tick(self.tree.state(), now.ms, now.wall_ms);
             if self.installing.is_none() && self.tidings.is_empty() {
-                let tidied = self.tree.tidy().map(|committed| Tiding::Batch(Arc::new(committed)));
-                self.tidings.extend(tidied);
+                self.tidy(now);
             }
+        }
+    }
+
+    /// Gives memory back. While batches come, each does a part of that; without them the next tick comes sooner.
+    fn tidy(&mut self, now: Now) {
+        let Some(committed) = self.tree.tidy() else { return };
+        self.tidings.push_back(Tiding::Batch(Arc::new(committed)));
+        if std::mem::replace(&mut self.tidied_at, self.tree.position().zxid) == self.tidied_at {
+            self.next_tick_ms = self.next_tick_ms.min(now.ms + TIDY_EVERY_MS);
         }
     }
 

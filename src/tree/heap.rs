@@ -38,6 +38,8 @@ const STEP_CHUNKS: usize = 64;
 const SPARE_CHUNKS: usize = 64;
 /// Objects that are freed at most when a version is published, beyond as many as it has given up itself.
 const FREED_PER_VERSION: usize = 2048;
+/// So much may wait to be freed for as long as nothing is written.
+const GARBAGE_WORDS: usize = 8 * CHUNK_WORDS;
 /// Chunks are emptied when at least so much was freed since the last time.
 const MOVED_FOR_WORDS: usize = 64 * CHUNK_WORDS;
 /// And when so large a part of all memory is free in them: emptying them takes a walk through everything.
@@ -287,6 +289,8 @@ pub(super) struct Heap {
     /// Not reached by anybody any more.
     doomed: Vec<Handle>,
     used_words: usize,
+    /// Of the payloads of objects that are given up and not freed.
+    garbage_words: usize,
     /// Words freed since chunks were last closed.
     freed_words: usize,
 }
@@ -316,6 +320,7 @@ impl Heap {
             versions: Versions::new(),
             doomed: Vec::new(),
             used_words: 0,
+            garbage_words: 0,
             freed_words: 0,
         }
     }
@@ -338,7 +343,7 @@ impl Heap {
 
     /// Whether objects wait to be freed, beyond the few that every version leaves behind.
     pub(super) fn has_garbage(&self) -> bool {
-        self.doomed.len() + self.versions.waiting() > FREED_PER_VERSION
+        self.garbage_words > GARBAGE_WORDS
     }
 
     /// Bytes of all chunks with memory.
@@ -488,6 +493,7 @@ impl Heap {
         if self.is_new(handle) {
             return self.free(handle);
         }
+        self.garbage_words += self.mem().words(handle).len();
         self.versions.give_up(handle);
     }
 
@@ -553,6 +559,7 @@ impl Heap {
         self.versions.reclaim(|handle| mem.born(*handle), &mut self.doomed);
         for _ in 0..given_up + FREED_PER_VERSION {
             let Some(handle) = self.doomed.pop() else { break };
+            self.garbage_words -= self.mem().words(handle).len();
             self.free(handle);
         }
         reader

@@ -52,11 +52,6 @@ impl<V, T> Versions<V, T> {
         self.published.back().map_or(0, |last| last.given_up.len())
     }
 
-    /// How much all versions together are the last to reach.
-    pub(super) fn waiting(&self) -> usize {
-        self.published.iter().map(|version| version.given_up.len()).sum()
-    }
-
     /// Finds versions that nobody reads any more. What they alone reached is doomed; the rest is up to the version before.
     /// `born`: the version that was the first to reach something.
     pub(super) fn reclaim(&mut self, born: impl Fn(&T) -> u64, doomed: &mut Vec<T>) {

@@ -342,3 +342,13 @@ fn a_write_that_only_seems_endless_does_not_keep_large_ones_out_when_its_client_
     server.wait(500);
     assert_eq!(server.err(other, &set_large("/t", &LARGE)), Code::OK);
 }
+
+#[test]
+fn a_few_large_nodes_that_were_removed_make_room_without_another_write() {
+    let mut server = Server::with(Setup { tree_bytes_max: 1_500_000, ..Setup::default() });
+    let one = server.session(0);
+    ["/a", "/b"].into_iter().for_each(|path| create_large(&mut server, one, path, 1_000_000));
+    assert_eq!((server.err(one, &create("/c")), server.err(one, &delete("/b"))), (Code::SYSTEM_ERROR, Code::OK));
+    server.wait(10);
+    assert_eq!(server.err(one, &create("/c")), Code::OK);
+}
