@@ -478,7 +478,7 @@ pub static SETTINGS: &[Setting] = &[
     number_setting(
         "data.snapshot_txns",
         "snapCount",
-        "Transactions after which a snapshot is due.",
+        "Transactions after which a snapshot is due. One of more than 8 MiB is due when the log since it is as long as it is.",
         (2, u32::MAX as u64),
         |c, n| c.data.snapshot_txns = n as u32,
         |c| u64::from(c.data.snapshot_txns),

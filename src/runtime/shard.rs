@@ -26,6 +26,8 @@ use std::time::{Duration, Instant};
 const HANDSHAKES: Duration = Duration::from_millis(1);
 /// What did not fit into the ring is tried again after this.
 const RETRY_MS: u64 = 1;
+/// At a stop, clients that do not read their answers, or wait for a turn, are not waited for any longer.
+const READERS_MS: u64 = 400;
 
 /// The ends of the rings that belong to one core, and what it reaches others by.
 pub struct ShardEnds {
@@ -57,8 +59,8 @@ pub struct Shard {
     doors: Vec<Door>,
     /// No new client is taken any more.
     closed: bool,
-    /// The pipeline waits for this shard's clients to have every answer.
-    parting: bool,
+    /// The pipeline waits for this shard's clients to have every answer, since then.
+    parting_ms: Option<u64>,
     /// The ring to the pipeline had no room for everything.
     stuck: bool,
     next_tick_ms: u64,
@@ -78,7 +80,7 @@ impl Shard {
             exchanges: Exchanges::default(),
             doors: Vec::new(),
             closed: false,
-            parting: false,
+            parting_ms: None,
             stuck: false,
             next_tick_ms: 0,
             tick_ms,
@@ -290,7 +292,7 @@ impl Shard {
             Mail::Stop => {
                 self.stop_accepting(ring);
                 self.replica.leave();
-                self.parting = true;
+                self.parting_ms = Some(self.links.server.now().ms);
             }
             Mail::Report { .. } | Mail::Pipeline(_) | Mail::Exit => unreachable!("the loop keeps these"),
         }
@@ -352,8 +354,9 @@ impl Shard {
         if let Some(read) = self.replica.next_long_read() {
             self.links.long_reads.send(read).expect("that thread ends after this one");
         }
-        if self.parting && self.sockets.have_said_all() {
-            self.parting = false;
+        let is_over = |since_ms| now.ms >= since_ms + READERS_MS && !self.replica.has_writes_under_way();
+        if self.parting_ms.is_some_and(|since_ms| self.sockets.have_said_all() || is_over(since_ms)) {
+            self.parting_ms = None;
             self.links.server.post_pipeline(PipelineMail::Answered);
         }
         let watching = !self.replica.watches().is_empty();
@@ -414,7 +417,7 @@ impl Shard {
         if self.shields.are_waiting() || self.replica.has_more() {
             return 0;
         }
-        if self.stuck {
+        if self.stuck || self.parting_ms.is_some() {
             return RETRY_MS;
         }
         let wake_ms = self.replica.wake_ms().unwrap_or(u64::MAX);

@@ -32,8 +32,11 @@ CHOSEN = chosen(ATTACKS, QUICK)
 CASES = [(attack, "port") for attack in CHOSEN] + [(attack, "secure") for attack in chosen(ATTACKS + TLS_ATTACKS, QUICK_WITH_TLS)]
 
 # What is under way when the server is told to end.
-STOPPED = ["long_lists_between_writes", "large_writes", "a_crowd_that_watches_one_node", "many_watches_at_once"]
-STOPPED += ["removals_that_are_not", "long_multis", "replies_that_nobody_reads", "the_same_node_a_thousand_times", "watches_that_go_with_their_connection"]
+STOPPED = [
+    "removals_that_are_not", "long_multis", "large_writes", "replies_that_nobody_reads", "the_same_node_a_thousand_times",
+    "reads_behind_a_write_that_makes_them_long", "long_lists_between_writes", "a_crowd_that_watches_one_node", "many_watches_at_once",
+    "watches_that_go_with_their_connection",
+]
 
 # The worst request of the bystander, and what a newcomer needs for a session, a write and a read.
 WORST_MS_MAX, NEWCOMER_S_MAX = 3000, 5

@@ -135,6 +135,11 @@ impl Replica {
         self.shares.ordered_work += price;
     }
 
+    /// Whether the pipeline has any of this shard's.
+    pub fn has_writes_under_way(&self) -> bool {
+        self.shares.ordered_work > 0
+    }
+
     /// A write has come back.
     pub(super) fn done(&mut self, conn: &mut Conn, price: u64) {
         conn.ordered_work -= price;
