@@ -393,7 +393,7 @@ impl Shard {
     fn flush(&mut self, ring: &mut Ring, conn: ConnId) {
         if self.sockets.may_send(conn) {
             let mut output = self.replica.take_output(conn);
-            let last = self.sockets.is_flushing(conn);
+            let last = self.sockets.is_flushing(conn) && !self.replica.has_output(conn);
             if !self.shields.is_plain(conn) {
                 output = self.shields.seal(conn, output, last);
             }

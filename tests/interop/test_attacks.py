@@ -21,7 +21,7 @@ from test_tls import tls_settings
 pytestmark = pytest.mark.falconer_only("ZooKeeper can be held up by most of these")
 
 QUICK = ["checks_under_a_long_list", "reads_behind_a_write_that_makes_them_long", "removals_that_are_refused", "long_multis", "many_watches_at_once"]
-QUICK_WITH_TLS = ["reads_behind_a_write_that_makes_them_long", "requests_byte_by_byte", "a_flood_of_hellos", "half_a_handshake", "renegotiations"]
+QUICK_WITH_TLS = ["reads_behind_a_write_that_makes_them_long", "requests_byte_by_byte", "a_flood_of_hellos", "half_a_handshake", "renegotiations", "lists_of_many_watches"]
 
 
 def chosen(attacks, quick):

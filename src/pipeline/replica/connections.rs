@@ -205,6 +205,11 @@ impl Replica {
         output
     }
 
+    /// Whether anything is left behind what was taken.
+    pub fn has_output(&self, id: ConnId) -> bool {
+        self.conn(id).is_some_and(|conn| conn.unsent() > conn.in_flight)
+    }
+
     /// All that a closing connection has left to send, for a host whose sockets take everything at once.
     pub fn take_last_output(&mut self, id: ConnId) -> Vec<u8> {
         std::iter::repeat_with(|| self.take_output(id)).take_while(|piece| !piece.is_empty()).flatten().collect()

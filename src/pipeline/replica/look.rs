@@ -92,7 +92,7 @@ impl Replica {
         WatchPage { next: self.watches.for_each_data(from, PAGE_BYTES_MAX, list), watches }
     }
 
-    fn conn(&self, id: ConnId) -> Option<&Conn> {
+    pub(super) fn conn(&self, id: ConnId) -> Option<&Conn> {
         self.conns.get(id.slot())?.as_deref().filter(|conn| conn.id == id)
     }
 
