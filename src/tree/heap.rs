@@ -527,6 +527,11 @@ impl Heap {
         }
         if !chunk.listed && !chunk.closed {
             chunk.listed = true;
+            // One that was kept though it is empty is not the only one any more.
+            let is_kept = |last: &mut u32| self.chunks[*last as usize].used == 0 && self.chunks[*last as usize].stride as usize == stride;
+            if let Some(kept) = self.room[list].pop_if(is_kept) {
+                self.put_aside(kept);
+            }
             self.room[list].push(at as u32);
         }
     }

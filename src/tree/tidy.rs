@@ -63,6 +63,15 @@ mod tests {
         format!("/{}/node-{i:08}", i % 7)
     }
 
+    #[test]
+    fn chunks_that_are_emptied_one_after_the_other_go_back() {
+        let mut heap = super::super::heap::Heap::new();
+        let objects: Vec<_> = (0..10_000).map(|_| heap.alloc(400)).collect();
+        let full_bytes = heap.resident_bytes();
+        objects.into_iter().for_each(|object| heap.give_up(object));
+        assert!(heap.resident_bytes() < full_bytes / 4, "{} of {full_bytes}", heap.resident_bytes());
+    }
+
     /// Many nodes of different sizes, some of them a session's; then all but a few go.
     #[test]
     fn memory_of_deleted_nodes_comes_back_and_nothing_else_changes() {
