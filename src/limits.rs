@@ -43,6 +43,10 @@ pub const FORWARDED_BYTES_MAX: usize = 8 << 20;
 pub const PARKED_BYTES_MAX: usize = 8 << 20;
 /// Watch events for one connection that were not handed to its socket yet; it is closed beyond them.
 pub const EVENT_BYTES_MAX: usize = 16 << 20;
+/// Watch events of one shard that there was no time to deliver yet, each counted once.
+pub const ARREARS_BYTES_MAX: usize = 64 << 20;
+/// Work of a turn up to which such events are delivered for the sake of answers that cannot wait.
+pub const URGENT_EVENT_WORK_MAX: u64 = 30_000_000;
 /// The encoded identities of one connection (what `addauth` adds up to).
 pub const IDENTITIES_BYTES_MAX: usize = 64 << 10;
 /// A token of SASL. Those of Kerberos hold what a directory says of a user, and a large one says much.

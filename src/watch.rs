@@ -7,14 +7,18 @@
 //! with a secret key, because clients choose them: nobody can make many that collide.
 //! Refuses to know permissions: the caller filters what fired, and what it filters stays consumed.
 
+mod arrears;
 #[cfg(test)]
 mod model;
 
+use arrears::Arrears;
+pub use arrears::Event;
+
 use crate::pipeline::message::ConnId;
 use crate::tree::index::Index;
-use crate::tree::path;
 use crate::tree::slab::Slab;
 use crate::wire::record::event;
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
 
@@ -65,13 +69,14 @@ impl WatcherType {
     }
 }
 
-/// A connection to be told of an event.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Fired {
-    pub conn: ConnId,
-    /// One of [`crate::wire::record::event`]. NODE_CHILDREN_CHANGED is about the changed node's parent (its path and its
-    /// ACL), everything else about the node itself.
-    pub kind: i32,
+/// Whom an event may concern. Valid until a watch changes.
+#[derive(Default)]
+pub struct Audience {
+    /// Watched paths, each with the modes that fire.
+    paths: SmallVec<[(u32, u8); 2]>,
+    /// Their watchers in whatever mode, and those of them with a watch that stays.
+    pub all: usize,
+    pub persistent: usize,
 }
 
 /// Ways in which one connection watches one path.
@@ -79,6 +84,7 @@ const DATA: u8 = 1;
 const CHILD: u8 = 2;
 const PERSISTENT: u8 = 4;
 const RECURSIVE: u8 = 8;
+const ONE_SHOT: u8 = DATA | CHILD;
 /// ZooKeeper keeps two tables; these modes stand in the one that getData registers in, ...
 const DATA_TABLE: u8 = DATA | PERSISTENT | RECURSIVE;
 /// ... and these in the one of getChildren.
@@ -125,6 +131,21 @@ impl Watchers {
         matches!(self, Watchers::One(_, 0))
     }
 
+    fn len(&self) -> usize {
+        match self {
+            Watchers::One(..) => 1,
+            Watchers::Many(many) => many.len(),
+        }
+    }
+
+    /// The first connection that does not come before this one.
+    fn first_from(&self, conn: u64) -> Option<u64> {
+        match self {
+            Watchers::One(one, _) => (*one >= conn).then_some(*one),
+            Watchers::Many(many) => many.range(conn..).next().map(|(conn, _)| *conn),
+        }
+    }
+
     /// Appends the connections with any of `modes`, in their order. Returns all modes that any of them has.
     fn collect(&self, modes: u8, out: &mut Vec<u64>) -> u8 {
         let mut all = 0;
@@ -148,6 +169,8 @@ struct Watched {
     hash: u64,
     /// Connections of the data table.
     data: u32,
+    /// Connections with a watch that stays.
+    persistent: u32,
     watchers: Watchers,
 }
 
@@ -158,6 +181,8 @@ struct Watching {
     data: u32,
     /// See [`watch_bytes`].
     bytes: usize,
+    /// Kept events up to this number do not concern it any more.
+    heard: u64,
 }
 
 /// What a watch of one connection takes in memory, as if nobody else watched the path.
@@ -193,8 +218,7 @@ pub struct Watches {
     bytes: usize,
     /// Lengths of the paths with recursive watches, and how many connections hold one of that length.
     recursive: BTreeMap<usize, usize>,
-    /// Connections that the trigger at work has found.
-    found: Vec<u64>,
+    arrears: Arrears,
 }
 
 impl Watches {
@@ -211,7 +235,7 @@ impl Watches {
             child_watches: 0,
             bytes: 0,
             recursive: BTreeMap::new(),
-            found: Vec::new(),
+            arrears: Arrears::default(),
         }
     }
 
@@ -253,64 +277,55 @@ impl Watches {
         most
     }
 
-    /// The node was created. Appends who is told what.
-    pub fn created(&mut self, path: &str, out: &mut Vec<Fired>) {
-        self.fire_data(path, event::NODE_CREATED, out);
-        self.fire_child(path::parent(path).unwrap_or(path::ROOT), event::NODE_CHILDREN_CHANGED, &[], out);
-    }
-
-    /// The node was deleted. Appends who is told what: nobody hears of the deletion twice.
-    pub fn deleted(&mut self, path: &str, out: &mut Vec<Fired>) {
-        let from = out.len();
-        self.fire_data(path, event::NODE_DELETED, out);
-        let told: Vec<u64> = out[from..].iter().map(|fired| fired.conn.0).collect();
-        self.fire_child(path, event::NODE_DELETED, &told, out);
-        self.fire_child(path::parent(path).unwrap_or(path::ROOT), event::NODE_CHILDREN_CHANGED, &[], out);
-    }
-
-    /// The node's data was set. Appends who is told.
-    pub fn data_changed(&mut self, path: &str, out: &mut Vec<Fired>) {
-        self.fire_data(path, event::NODE_DATA_CHANGED, out);
-    }
-
-    /// Data watches at `path` and recursive ones above it; the one-shot ones are used up.
-    fn fire_data(&mut self, path: &str, kind: i32, out: &mut Vec<Fired>) {
-        let mut found = std::mem::take(&mut self.found);
+    /// Of an event of this `kind` (see [`event`]) about the node at `path`. Takes no time per watcher.
+    pub fn audience(&self, kind: i32, path: &str) -> Audience {
+        let modes = match kind {
+            event::NODE_CHILDREN_CHANGED => CHILD_TABLE,
+            event::NODE_DELETED => DATA_TABLE | CHILD_TABLE,
+            _ => DATA_TABLE,
+        };
+        let mut audience = Audience::default();
+        let mut add = |at, modes| {
+            let watched = self.paths.get(at);
+            if watched.persistent > 0 || modes != RECURSIVE {
+                audience.paths.push((at, modes));
+                audience.all += watched.watchers.len();
+                audience.persistent += watched.persistent as usize;
+            }
+        };
         if let Some(at) = self.find(path) {
-            self.consume(at, DATA_TABLE, DATA, &mut found);
+            add(at, modes);
         }
-        self.find_recursive_above(path, &mut found);
-        out.extend(found.drain(..).map(|conn| Fired { conn: ConnId(conn), kind }));
-        self.found = found;
+        if modes & RECURSIVE != 0 {
+            self.find_recursive_above(path, |at| add(at, RECURSIVE));
+        }
+        audience
     }
 
-    /// Child watches at `path`; the one-shot ones are used up even for those in `told` (sorted), who hear nothing.
-    fn fire_child(&mut self, path: &str, kind: i32, told: &[u64], out: &mut Vec<Fired>) {
-        let Some(at) = self.find(path) else { return };
-        let mut found = std::mem::take(&mut self.found);
-        self.consume(at, CHILD_TABLE, CHILD, &mut found);
-        found.retain(|conn| told.binary_search(conn).is_err());
-        out.extend(found.drain(..).map(|conn| Fired { conn: ConnId(conn), kind }));
-        self.found = found;
-    }
-
-    fn consume(&mut self, at: u32, table: u8, one_shot: u8, found: &mut Vec<u64>) {
-        if self.paths.get(at).watchers.collect(table, found) & one_shot == 0 {
-            return;
-        }
-        for conn in found.iter() {
-            // The last connection to go takes the path with it.
-            let have = if self.paths.contains(at) { self.paths.get(at).watchers.get(*conn) } else { 0 };
-            if have & one_shot != 0 && !crate::mutant!(OneShotWatchesStay) {
-                self.set(at, *conn, have & !one_shot);
+    /// Fills `fired`, which is empty, with the connections that hear the event, in order and once each. One-shot watches are used up.
+    pub fn fire(&mut self, audience: &Audience, fired: &mut Vec<u64>) {
+        debug_assert!(fired.is_empty() && self.arrears_bytes() == 0);
+        for &(at, modes) in &audience.paths {
+            let from = fired.len();
+            let used_up = self.paths.get(at).watchers.collect(modes, fired) & modes & ONE_SHOT;
+            if used_up != 0 && !crate::mutant!(OneShotWatchesStay) {
+                fired[from..].iter().for_each(|conn| self.set(at, *conn, self.paths.get(at).watchers.get(*conn) & !used_up));
             }
         }
+        if audience.paths.len() > 1 {
+            fired.sort_unstable();
+            fired.dedup();
+        }
+    }
+
+    /// In place of [`Watches::fire`], for an audience that is not empty: each hears it by [`Watches::catch_up`].
+    pub fn keep(&mut self, audience: &Audience, event: Event) {
+        self.arrears.keep(event, &audience.paths);
     }
 
     /// Only prefixes as long as some recursive watch are looked up, and all of them are hashed in one go. Nothing is below the
     /// empty path, which can be watched too.
-    fn find_recursive_above(&self, path: &str, found: &mut Vec<u64>) {
-        let at_node = found.len();
+    fn find_recursive_above(&self, path: &str, mut found: impl FnMut(u32)) {
         let (mut hasher, mut hashed) = (self.keyed.clone(), 0);
         for len in self.recursive.keys().copied().filter(|len| *len > 0).take_while(|len| *len < path.len()) {
             if len != 1 && path.as_bytes()[len] != b'/' {
@@ -322,12 +337,8 @@ impl Watches {
             // made with a key that nobody knows, does not happen; if it did, somebody would hear of a change that he did not watch.
             let hash = hasher.finish();
             if let Some(at) = self.index.find(hash as u32, |at| (self.paths.get(at).hash, self.paths.get(at).path.len()) == (hash, len)) {
-                self.paths.get(at).watchers.collect(RECURSIVE, found);
+                found(at);
             }
-        }
-        if found.len() > at_node {
-            found.sort_unstable();
-            found.dedup();
         }
     }
 
@@ -344,7 +355,7 @@ impl Watches {
 
     fn add_path(&mut self, path: &str) -> u32 {
         let hash = self.hash(path);
-        let at = self.paths.insert(Watched { path: path.into(), hash, data: 0, watchers: Watchers::default() });
+        let at = self.paths.insert(Watched { path: path.into(), hash, ..Watched::default() });
         self.index.insert(hash as u32, at, |at| self.paths.get(at).hash as u32);
         at
     }
@@ -367,11 +378,14 @@ impl Watches {
         if self.paths.get(at).watchers.is_empty() {
             let watched = self.paths.remove(at);
             self.index.remove(watched.hash as u32, at);
+            self.arrears.forget(at, u64::MAX);
         }
     }
 
     fn count(&mut self, at: u32, conn: u64, old: u8, new: u8) {
-        let (watched, watching) = (self.paths.get_mut(at), self.conns.entry(conn).or_default());
+        let watching = self.conns.entry(conn).or_insert_with(|| Watching { heard: self.arrears.last, ..Watching::default() });
+        let watched = self.paths.get_mut(at);
+        watched.persistent = watched.persistent + u32::from(new & !ONE_SHOT != 0) - u32::from(old & !ONE_SHOT != 0);
         match (old & DATA_TABLE != 0, new & DATA_TABLE != 0) {
             (false, true) => {
                 self.data.watches += 1;
@@ -410,7 +424,7 @@ impl Watches {
             self.paths.get(at).watchers.collect(DATA_TABLE | CHILD_TABLE, &mut own);
         }
         let mut all = own.clone();
-        self.find_recursive_above(path, &mut all);
+        self.find_recursive_above(path, |at| _ = self.paths.get(at).watchers.collect(RECURSIVE, &mut all));
         all.sort_unstable();
         all.dedup();
         all.into_iter().map(|conn| (ConnId(conn), own.binary_search(&conn).is_err())).collect()

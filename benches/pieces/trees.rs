@@ -11,6 +11,7 @@ use falconer::watch::{WatchKind, Watches};
 use falconer::wire::aligned::AlignedBuf;
 use falconer::wire::batch::BatchBuilder;
 use falconer::wire::create_mode::CreateMode;
+use falconer::wire::record::event;
 use falconer::wire::request::{Create, OPEN_ACL, Request};
 use falconer::wire::txn::{Change, Op, Origin, Txn};
 use falconer::wire::zxid::Zxid;
@@ -150,7 +151,7 @@ pub fn watch_fan_out() -> Work {
     Box::new(move || {
         (0..1000).for_each(|conn| watches.add(&path, ConnId::new(conn, 1), WatchKind::Data));
         fired.clear();
-        watches.data_changed(&path, &mut fired);
+        watches.fire(&watches.audience(event::NODE_DATA_CHANGED, &path), &mut fired);
         fired.len()
     })
 }

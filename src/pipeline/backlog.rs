@@ -1,15 +1,14 @@
 //! Output of a connection that is not in its buffer and comes before it: a long reply, the place of one that another thread still
-//! makes, events that many connections share. It leaves in pieces, so that no turn copies or encrypts much of it.
+//! makes, many events. It leaves in pieces, so that no turn copies or encrypts much of it.
 //! Refuses to give out anything behind a reply that is missing.
 
 use std::collections::VecDeque;
-use std::rc::Rc;
 
 /// What is given out at a time.
 pub const PIECE_BYTES: usize = 256 << 10;
 
 /// Bytes to send. None: they are awaited.
-pub type Part = Option<Rc<Vec<u8>>>;
+pub type Part = Option<Vec<u8>>;
 
 /// See the module heading.
 #[derive(Default)]
@@ -53,7 +52,7 @@ impl Backlog {
     /// The first reply that was missing.
     pub fn fill(&mut self, reply: Vec<u8>) {
         (self.awaited, self.bytes) = (self.awaited - 1, self.bytes + reply.len());
-        *self.parts.iter_mut().find(|part| part.is_none()).expect("it was awaited") = Some(Rc::new(reply));
+        *self.parts.iter_mut().find(|part| part.is_none()).expect("it was awaited") = Some(reply);
     }
 
     /// Missing replies will not come: everything from the first of them on is dropped.
@@ -90,7 +89,7 @@ mod tests {
 
     #[test]
     fn pieces_come_in_order_and_end_at_what_is_missing() {
-        let (mut backlog, part) = (Backlog::default(), |byte| Some(Rc::new(vec![byte])));
+        let (mut backlog, part) = (Backlog::default(), |byte| Some(vec![byte]));
         [part(1), None, part(3), None, part(5)].into_iter().for_each(|part| backlog.push(part));
         assert_eq!((backlog.take(), backlog.take(), backlog.is_ready()), (vec![1], vec![], false));
         backlog.fill(vec![2; PIECE_BYTES + 1]);

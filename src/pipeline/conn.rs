@@ -2,7 +2,7 @@
 //! handshake's phases and its own bounds, nothing of trees or sockets. Refuses to hold more than its limits: the
 //! Replica asks `may_execute` before every frame and the loop stops receiving when told to.
 
-use super::backlog::{Backlog, Part};
+use super::backlog::{Backlog, PIECE_BYTES, Part};
 use super::bounds::Bounds;
 use super::identities::Identities;
 use super::input::Input;
@@ -311,8 +311,27 @@ impl Conn {
 
     /// Puts a part behind all output so far, without copying it.
     pub fn append(&mut self, part: Part) {
-        self.backlog.push(Some(Rc::new(std::mem::take(&mut self.output))));
+        self.backlog.push(Some(std::mem::take(&mut self.output)));
         self.backlog.push(part);
+    }
+
+    /// Many events leave in pieces.
+    pub fn add_event(&mut self, frame: &[u8]) {
+        if self.output.len() + frame.len() > PIECE_BYTES {
+            self.backlog.push(Some(std::mem::take(&mut self.output)));
+        }
+        self.output.extend_from_slice(frame);
+        self.event_bytes += frame.len();
+    }
+
+    /// Whether the next request to be answered is a held one.
+    pub fn reads_next(&self) -> bool {
+        matches!(self.pending.front(), Some(Pending::Held { .. }))
+    }
+
+    /// Whether it is the end of the session.
+    pub fn ends_next(&self) -> bool {
+        matches!(self.pending.front(), Some(Pending::Submitted(Submitted { opcode: opcode::CLOSE_SESSION, .. })))
     }
 
     /// Whether there is something that its socket can take now and was not told of.

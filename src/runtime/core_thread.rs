@@ -14,7 +14,7 @@ use super::sys;
 use crate::admin::{Loading, fourletter};
 use crate::config::{Config, EnsembleConfig};
 use crate::limits::SEGMENT_BYTES;
-use crate::limits::{LARGE_STEP_NODES, READ_WORK_MAX};
+use crate::limits::{LARGE_STEP_NODES, READ_WORK_MAX, TURN_WORK_MAX};
 use crate::log::recovery::Recovered;
 use crate::log::{Journal, LogConfig};
 use crate::members::Members;
@@ -384,6 +384,7 @@ fn replica_config(config: &Config, boot: u32, core: usize, server: &Server) -> R
         connections_max: config.client.connections_max as usize,
         bounds: bounds(config, server.shards),
         read_work_max: READ_WORK_MAX,
+        event_work_max: TURN_WORK_MAX,
         dear_until_us: Some(server.dear_until_us.clone()),
         handshake_timeout_ms: config.limits.handshake_timeout_ms,
         // A word that is refused anyway is not waited for.

@@ -293,6 +293,7 @@ impl Server {
                 acted = true;
                 self.see_to(shard, action);
             }
+            acted |= self.shards[shard].has_arrears();
             self.shards[shard].resume();
             if self.stalled.is_none()
                 && let Some(read) = self.shards[shard].next_long_read()

@@ -40,6 +40,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("ReplacedSegmentsComeBack", "segments of a replaced log come back"),
     ("OneShotWatchesStay", "one-shot watches that stay"),
     ("DeletionsUnwatched", "no event for a deletion"),
+    ("RepliesOvertakeEvents", "a reply leaves before events that there was no time for"),
     ("ReadsOvertakeWrites", "reads overtake the connection's own writes"),
     ("TakesWordForEarlierTry", "takes a leader's word for an earlier try to follow"),
     ("SequenceFromChildCount", "sequence numbers from the count of children"),

@@ -113,7 +113,7 @@ pub struct Plan {
     /// The log takes one batch at a time, so that others wait for it.
     #[serde(default)]
     pub small_writes: bool,
-    /// Small removals and short lists go to background threads, as large ones do on a real server.
+    /// Small removals and short lists go to background threads and all events are kept, as large and many are on a real server.
     #[serde(default)]
     pub offloads: bool,
     /// Every read waits for a leader's proof that it misses nothing.

@@ -5,7 +5,7 @@
 use super::disk::SimDisk;
 use super::links::PeerLinks;
 use super::model::access::{self, SUPER};
-use crate::limits::{COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, PEER_WINDOW_BYTES, READ_WORK_MAX};
+use crate::limits::{COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX};
 use crate::log::recovery::Recovered;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{Frame, Journal, LogConfig, OpId};
@@ -452,13 +452,14 @@ fn log_config(settings: &Settings) -> LogConfig {
 fn replica_config(settings: &Settings, shard: u16, boot: u32) -> ReplicaConfig {
     let alone = settings.members.is_none();
     let Settings { server, linearizable_reads, local_sessions, .. } = *settings;
-    let read_work_max = if settings.offloads { 0 } else { READ_WORK_MAX };
+    let (read_work_max, event_work_max) = if settings.offloads { (0, 0) } else { (READ_WORK_MAX, TURN_WORK_MAX) };
     ReplicaConfig {
         server,
         shard,
         boot,
         alone,
         read_work_max,
+        event_work_max,
         auth: auth_config(),
         linearizable_reads,
         local_sessions,

@@ -1,6 +1,7 @@
 //! A naive pair of watch tables, written as ZooKeeper's rules read, to compare with. For tests only.
 
 use super::*;
+use crate::tree::path;
 use proptest::prelude::*;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -9,6 +10,9 @@ enum Mode {
     Persistent,
     Recursive,
 }
+
+/// A connection and the kind of event that it hears.
+type Fired = (u64, i32);
 
 /// path -> connection -> modes.
 #[derive(Default)]
@@ -106,16 +110,17 @@ impl Model {
 
     fn fire(&mut self, path: &str, change: usize) -> Vec<Fired> {
         let parent = path::parent(path).unwrap_or("/");
-        let kind = [event::NODE_CREATED, event::NODE_DELETED, event::NODE_DATA_CHANGED][change];
+        let kind = CHANGES[change];
         let told = self.data.trigger(path);
-        let mut fired: Vec<(u64, i32)> = told.iter().map(|c| (*c, kind)).collect();
+        let mut fired: Vec<Fired> = told.iter().map(|c| (*c, kind)).collect();
         if kind == event::NODE_DELETED {
             fired.extend(self.child.trigger(path).difference(&told).map(|c| (*c, kind)));
+            fired.sort_unstable();
         }
         if kind != event::NODE_DATA_CHANGED {
             fired.extend(self.child.trigger(parent).iter().map(|c| (*c, event::NODE_CHILDREN_CHANGED)));
         }
-        fired.into_iter().map(|(conn, kind)| Fired { conn: ConnId(conn), kind }).collect()
+        fired
     }
 }
 
@@ -129,6 +134,7 @@ enum Step {
 
 /// The last two name no node, but can be watched.
 const PATHS: [&str; 10] = ["/", "/a", "/ab", "/a/b", "/a/b/c", "/a/c", "/ä/b", "/ä", "nonsense", ""];
+const CHANGES: [i32; 3] = [event::NODE_CREATED, event::NODE_DELETED, event::NODE_DATA_CHANGED];
 const KINDS: [WatchKind; 4] = [WatchKind::Data, WatchKind::Child, WatchKind::Persistent, WatchKind::PersistentRecursive];
 
 fn step() -> impl Strategy<Value = Step> {
@@ -140,14 +146,58 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// The events of a change.
+fn events(path: &str, change: usize) -> impl Iterator<Item = (i32, &str)> {
+    let both = [(CHANGES[change], path), (event::NODE_CHILDREN_CHANGED, path::parent(path).unwrap_or("/"))];
+    both.into_iter().take(if CHANGES[change] == event::NODE_DATA_CHANGED { 1 } else { 2 })
+}
+
 fn fire(watches: &mut Watches, path: &str, change: usize) -> Vec<Fired> {
-    let mut out = Vec::new();
-    match change {
-        0 => watches.created(path, &mut out),
-        1 => watches.deleted(path, &mut out),
-        _ => watches.data_changed(path, &mut out),
+    let hearers = |(kind, path)| {
+        let mut fired = Vec::new();
+        watches.fire(&watches.audience(kind, path), &mut fired);
+        fired.into_iter().map(move |conn| (conn, kind))
+    };
+    events(path, change).flat_map(hearers).collect()
+}
+
+fn take(step: Step, watches: &mut Watches, model: &mut Model) {
+    match step {
+        Step::Add(path, conn, kind) => {
+            watches.add(PATHS[path], ConnId(conn), KINDS[kind]);
+            model.add(PATHS[path], conn, KINDS[kind]);
+        }
+        Step::Remove(path, conn, kind) => {
+            let kind = WatcherType::from_wire(kind as i32).unwrap();
+            assert_eq!(watches.remove(PATHS[path], ConnId(conn), kind), model.remove(PATHS[path], conn, kind));
+        }
+        Step::Change(path, change) => assert_eq!(fire(watches, PATHS[path], change), model.fire(PATHS[path], change)),
+        Step::DropConn(conn) => {
+            watches.drop_conn(ConnId(conn), usize::MAX);
+            model.drop_conn(conn);
+        }
     }
-    out
+}
+
+/// By connection: the kinds of events that it has yet to hear, and the steps that caused them.
+#[derive(Default)]
+struct Due([std::collections::VecDeque<(i32, u8)>; 6]);
+
+impl Due {
+    fn catch_up(&mut self, watches: &mut Watches, conn: ConnId, work_max: u64) {
+        let due = &mut self.0[conn.0 as usize];
+        watches.catch_up(conn, work_max, |_, event| {
+            assert_eq!(due.pop_front(), Some((event.kind, event.frame[0])));
+            0
+        });
+        assert!(due.is_empty() || watches.search_work(conn) > 0);
+    }
+
+    fn go_round(&mut self, watches: &mut Watches) {
+        if let (Some(conn), _) = watches.next_behind() {
+            self.catch_up(watches, conn, 0);
+        }
+    }
 }
 
 fn compare(watches: &Watches, model: &Model) {
@@ -181,23 +231,37 @@ proptest! {
     fn watches_agree_with_the_model(steps in prop::collection::vec(step(), 1..120)) {
         let (mut watches, mut model) = (Watches::new([0; 16]), Model::default());
         for step in steps {
-            match step {
-                Step::Add(path, conn, kind) => {
-                    watches.add(PATHS[path], ConnId(conn), KINDS[kind]);
-                    model.add(PATHS[path], conn, KINDS[kind]);
-                }
-                Step::Remove(path, conn, kind) => {
-                    let kind = WatcherType::from_wire(kind as i32).unwrap();
-                    prop_assert_eq!(watches.remove(PATHS[path], ConnId(conn), kind), model.remove(PATHS[path], conn, kind));
-                }
-                Step::Change(path, change) => prop_assert_eq!(fire(&mut watches, PATHS[path], change), model.fire(PATHS[path], change)),
-                Step::DropConn(conn) => {
-                    watches.drop_conn(ConnId(conn), usize::MAX);
-                    model.drop_conn(conn);
-                }
-            }
+            take(step, &mut watches, &mut model);
             compare(&watches, &model);
         }
+    }
+
+    #[test]
+    fn kept_events_are_those_that_would_have_fired(steps in prop::collection::vec((step(), 0..8), 1..120)) {
+        let (mut watches, mut model, mut due) = (Watches::new([0; 16]), Model::default(), Due::default());
+        for (number, (step, turns)) in (0..).zip(steps) {
+            match step {
+                Step::Change(path, change) => {
+                    model.fire(PATHS[path], change).into_iter().for_each(|(conn, kind)| due.0[conn as usize].push_back((kind, number)));
+                    for (kind, path) in events(PATHS[path], change) {
+                        let audience = watches.audience(kind, path);
+                        if audience.all > 0 {
+                            watches.keep(&audience, Event { kind, frame: vec![number], acl: None });
+                        }
+                    }
+                }
+                Step::Add(_, conn, _) | Step::Remove(_, conn, _) | Step::DropConn(conn) => {
+                    due.catch_up(&mut watches, ConnId(conn), u64::MAX);
+                    take(step, &mut watches, &mut model);
+                }
+            }
+            (0..turns).for_each(|_| due.go_round(&mut watches));
+        }
+        while watches.arrears_bytes() > 0 {
+            due.go_round(&mut watches);
+        }
+        prop_assert!(due.0.iter().all(|events| events.is_empty()));
+        compare(&watches, &model);
     }
 }
 
@@ -209,10 +273,9 @@ fn a_deletion_is_told_once_and_uses_up_both_watches() {
     }
     watches.add("/a", ConnId(1), WatchKind::Child);
     watches.add("/a", ConnId(2), WatchKind::PersistentRecursive);
-    let event = |conn, kind| Fired { conn: ConnId(conn), kind };
-    let told = [event(1, event::NODE_DELETED), event(2, event::NODE_DELETED), event(1, event::NODE_CHILDREN_CHANGED)];
+    let told = [(1, event::NODE_DELETED), (2, event::NODE_DELETED), (1, event::NODE_CHILDREN_CHANGED)];
     assert_eq!(fire(&mut watches, "/a/b", 1), told);
-    assert_eq!(fire(&mut watches, "/a/b", 1), [event(2, event::NODE_DELETED)]);
+    assert_eq!(fire(&mut watches, "/a/b", 1), [(2, event::NODE_DELETED)]);
     watches.drop_conn(ConnId(2), usize::MAX);
     assert!(watches.is_empty() && watches.recursive.is_empty() && watches.paths.len() == 0);
 }

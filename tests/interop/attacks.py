@@ -263,6 +263,13 @@ def syncs(port, base):
 # ---- watches
 
 
+def watchers_of(port, path):
+    crowd = [wire.open_session(port, timeout_ms=40000) for _ in range(500)]
+    for client in crowd:
+        client.ok(ADD_WATCH, path_version(path, 1))
+    return crowd
+
+
 @attack
 def many_watches_at_once(port, base):
     paths = [f"{base}/{number:040}" for number in range(200_000)]
@@ -298,9 +305,7 @@ def watches_on_thousands_of_levels(port, base):
 @attack
 def a_crowd_that_watches_one_node(port, base):
     wire.open_session(port).create(base)
-    crowd = [wire.open_session(port, timeout_ms=40000) for _ in range(500)]
-    for client in crowd:
-        client.ok(ADD_WATCH, path_version(base, 1))
+    crowd = watchers_of(port, base)
     insist(port, framed(SET_DATA, set_data_record(base, b"")))
     return crowd
 
@@ -310,10 +315,32 @@ def a_crowd_that_hears_of_a_long_multi(port, base):
     """Two and a half million events in one step."""
     writer = wire.open_session(port, timeout_ms=40000)
     writer.create(base)
-    crowd = [wire.open_session(port, timeout_ms=40000) for _ in range(500)]
-    for client in crowd:
-        client.ok(ADD_WATCH, path_version(base, 1))
+    crowd = watchers_of(port, base)
     writer.multi(*[(SET_DATA, set_data_record(base, b""))] * 5000)
+    time.sleep(SECONDS)
+    return crowd
+
+
+@attack
+def two_crowds_that_hear_in_turn_and_write(port, base):
+    grow(port, base, 2)
+    crowd = watchers_of(port, f"{base}/0") + watchers_of(port, f"{base}/1")
+    crowd[0].send(MULTI, multi_record(*[(SET_DATA, set_data_record(f"{base}/{n % 2}", b"")) for n in range(8000)]))
+    for client in crowd:
+        client.send(SET_DATA, set_data_record(base, b""))
+    time.sleep(SECONDS)
+    return crowd
+
+
+@attack
+def a_million_watches_that_fire_in_one_step(port, base):
+    grow(port, base, 5000)
+    watches = framed(SET_WATCHES, set_watches_record(2**62, [f"{base}/{n}" for n in range(5000)]), xid=-8)
+    crowd = [wire.open_session(port, timeout_ms=40000) for _ in range(200)]
+    for client in crowd:
+        client.send_raw(watches)
+        assert client.receive_reply().err == OK
+    wire.open_session(port).ok(REMOVE_RECURSIVE, string(base) + i32(100_000))
     time.sleep(SECONDS)
     return crowd
 

@@ -166,6 +166,11 @@ impl Replica {
     /// Answers held requests up to the next submit: now, so that they see no write behind them. Where there is none they can
     /// wait until the client has read what it has.
     pub(super) fn answer_held(&mut self, conn: &mut Conn) {
+        if conn.ordered_work > 0 && conn.reads_next() {
+            self.catch_up_urgently(conn);
+        } else if !self.catches_up(conn) {
+            return;
+        }
         let most = self.config.bounds.output_bytes_max;
         loop {
             if (conn.unsent() >= most || conn.backlog.awaits()) && conn.ordered_work == 0 {

@@ -5,7 +5,6 @@ use super::super::committed::{BatchTimes, Committed, Step};
 use super::super::conn::{Conn, Pending, Phase, Submitted};
 use super::super::message::{Answer, ConnId, Down, Terms, op::BARRIER};
 use super::super::sampler::shortened;
-use super::deliver::Telling;
 use super::{Deferred, Replica};
 use crate::tree::{OpResult, Session, View, path};
 use crate::wire::code::Code;
@@ -21,11 +20,7 @@ impl Replica {
     /// Answers that were sent before the batch was published must have been given to `down` already: some belong between its
     /// transactions.
     pub fn apply(&mut self, committed: &Committed) {
-        let mut telling = Telling::default();
         for (txn, step) in committed.steps() {
-            if step.before.is_some() || !matches!(txn.op, ArchivedOp::Change(_) | ArchivedOp::Multi(_)) {
-                self.tell(&mut telling);
-            }
             if let Some(view) = &step.before {
                 self.move_on(view);
             }
@@ -39,10 +34,7 @@ impl Replica {
                 }
                 _ => {}
             }
-            let told = if self.watches.is_empty() { 0 } else { self.fire(committed, step, &mut telling) };
-            if asker.is_some_and(|id| telling.concerns(id)) || self.deferred.front().is_some_and(|next| next.after <= self.applied) {
-                self.tell(&mut telling);
-            }
+            let told = if self.watches.is_empty() { 0 } else { self.fire(committed, step) };
             if let Some(audit) = &mut self.audit {
                 if own {
                     audit.settled(ConnId(txn.origin.conn.to_native()), txn.origin.sequence.to_native(), &txn.op);
@@ -55,7 +47,7 @@ impl Replica {
                 let id = ConnId(txn.origin.conn.to_native());
                 self.with_conn(id, |replica, conn| {
                     conn.told = told;
-                    replica.complete(conn, txn, step, committed.times());
+                    replica.behind_events(conn, |replica, conn| replica.complete(conn, txn, step, committed.times()));
                 });
             }
             if matches!(txn.op, ArchivedOp::Replace) && step.results[0] == OpResult::Checked {
@@ -64,7 +56,6 @@ impl Replica {
             self.shares.changes += step.changes.len() as u64;
             self.release_deferred();
         }
-        self.tell(&mut telling);
         if let Some(times) = committed.times() {
             self.meter.passed(times, self.now_us);
         }
@@ -233,10 +224,10 @@ impl Replica {
 
     /// Gives an answer that is due, unless reads before it wait for the view of the tree to move on.
     fn release(&mut self, message: Deferred) {
-        if self.conn_mut(message.conn).is_some_and(|conn| matches!(conn.pending.front(), Some(Pending::Held { .. }))) {
+        if self.conn_mut(message.conn).is_some_and(|conn| conn.reads_next()) {
             return self.behind_reads.push_back(message);
         }
-        self.with_conn(message.conn, |replica, conn| replica.answer_down(conn, &message));
+        self.with_conn(message.conn, |replica, conn| replica.behind_events(conn, |replica, conn| replica.answer_down(conn, &message)));
     }
 
     fn answer_down(&mut self, conn: &mut Conn, message: &Deferred) {

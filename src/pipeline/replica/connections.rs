@@ -72,6 +72,7 @@ impl Replica {
         if self.sessions.get(&conn.session) == Some(&conn.id) {
             self.sessions.remove(&conn.session);
         }
+        self.delivery.withheld.remove(&conn.id);
         self.departed.push_back(conn.id);
         self.drop_watches();
         self.figures.outstanding -= conn.pending.len() as u64;

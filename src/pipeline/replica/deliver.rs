@@ -1,114 +1,189 @@
-//! Watch events: who is told about what a transaction changed, each event encoded once, and only to those who may read
-//! the node. Refuses to remember: what a connection may not see is gone, and its one-shot watch with it (T10).
+//! Watch events: who is told about what a transaction changed, each event encoded once, and only to those who may read the node.
+//! Those for which a turn has no time are kept (`watch::arrears`), and a connection hears its own before anything that came later.
+//! Refuses to remember what a connection may not see: that is gone, and its one-shot watch with it (T10).
 
 use super::super::auth::perm;
-use super::super::backlog::PIECE_BYTES;
 use super::super::committed::{Committed, Step};
 use super::super::conn::{Conn, Phase};
 use super::super::identities::Verdicts;
 use super::super::message::ConnId;
-use super::Replica;
+use super::super::work;
 use super::notices::Limit;
-use crate::limits::SMALL_SHARE;
+use super::shares::Wait;
+use super::{Replica, ReplicaConfig, ShardFigures};
+use crate::limits::{ARREARS_BYTES_MAX, SMALL_SHARE, TURN_WORK_MAX, URGENT_EVENT_WORK_MAX};
 use crate::tree::{ChangeKind, path};
-use crate::watch::Fired;
+use crate::watch::Event;
 use crate::wire::record::{Acl, event};
 use crate::wire::response;
-use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
-/// Events of so many bytes are not copied for each connection: these share them.
-const SHARED_BYTES: usize = 4 << 10;
+/// What a connection may take for its events in a turn that has no time left: some fifty of them.
+const FEW_EVENTS_WORK: u64 = SMALL_SHARE / 8;
 
-/// Events in a row that are for the same connections, and about nodes with the same list. They are delivered together.
+/// What a shard needs to deliver events.
 #[derive(Default)]
-pub(super) struct Telling<'c> {
-    /// In order.
-    conns: Vec<ConnId>,
-    acl: Option<&'c [Acl]>,
-    frames: Vec<u8>,
-    /// How many there are of each kind.
-    counts: [u64; 4],
-    /// Thousands of nodes with the same long list may have changed.
-    verdicts: BTreeMap<ConnId, Verdicts>,
-}
-
-impl Telling<'_> {
-    /// Whether events wait for this connection.
-    pub(super) fn concerns(&self, conn: ConnId) -> bool {
-        self.conns.binary_search_by_key(&conn.0, |conn| conn.0).is_ok()
-    }
-
-    fn goes_on_with(&self, fired: &[Fired], acl: Option<&[Acl]>) -> bool {
-        let same_conns = self.conns.len() == fired.len() && self.conns.iter().zip(fired).all(|(conn, one)| *conn == one.conn);
-        same_conns && self.acl.map(<[Acl]>::as_ptr) == acl.map(<[Acl]>::as_ptr) && self.frames.len() < PIECE_BYTES
-    }
+pub(super) struct Delivery {
+    /// Of the events that were delivered at once in this turn.
+    pub work: u64,
+    /// Replies that wait for events, each with the number of the last one before it.
+    pub withheld: BTreeMap<ConnId, VecDeque<(u64, Vec<u8>)>>,
+    /// Buffers that are used again.
+    frame: Vec<u8>,
+    fired: Vec<u64>,
 }
 
 impl Replica {
-    /// Finds who watches what the transaction changed. Returns how many events that makes; the last ones wait in `telling`.
-    pub(super) fn fire<'c>(&mut self, committed: &Committed, step: &'c Step, telling: &mut Telling<'c>) -> usize {
-        let (mut fired, mut told) = (Vec::<Fired>::new(), 0);
+    /// Tells who watches what the transaction changed. Returns about how many events that makes.
+    pub(super) fn fire(&mut self, committed: &Committed, step: &Step) -> usize {
+        let mut told = 0;
         for change in &step.changes {
             let changed = committed.path(change);
-            fired.clear();
-            match change.kind {
-                ChangeKind::Created => self.watches.created(changed, &mut fired),
-                ChangeKind::Deleted if crate::mutant!(DeletionsUnwatched) => {}
-                ChangeKind::Deleted => self.watches.deleted(changed, &mut fired),
-                ChangeKind::DataChanged => self.watches.data_changed(changed, &mut fired),
-            }
-            told += fired.len();
-            for alike in fired.chunk_by(|one, next| one.kind == next.kind && one.conn.0 < next.conn.0) {
-                let kind = alike[0].kind;
-                let (path, acl) = match kind {
-                    event::NODE_CHILDREN_CHANGED => (path::parent(changed).unwrap_or(path::ROOT), change.parent_acl.as_deref()),
-                    _ => (changed, change.acl.as_deref()),
-                };
-                if !telling.goes_on_with(alike, acl) {
-                    self.deliver(telling);
-                    telling.conns.extend(alike.iter().map(|one| one.conn));
-                    telling.acl = acl;
-                }
-                response::watch_event(&mut telling.frames, self.applied, kind, path);
-                // They are numbered from 1.
-                telling.counts[(kind - 1) as usize % 4] += 1;
+            let kind = match change.kind {
+                ChangeKind::Created => event::NODE_CREATED,
+                ChangeKind::Deleted if crate::mutant!(DeletionsUnwatched) => continue,
+                ChangeKind::Deleted => event::NODE_DELETED,
+                ChangeKind::DataChanged => event::NODE_DATA_CHANGED,
+            };
+            told += self.announce(kind, changed, &change.acl);
+            if kind != event::NODE_DATA_CHANGED {
+                told += self.announce(event::NODE_CHILDREN_CHANGED, path::parent(changed).unwrap_or(path::ROOT), &change.parent_acl);
             }
         }
         told
     }
 
-    /// Delivers what waits. Comes before any of these connections is told anything else or goes on, perhaps as somebody else.
-    pub(super) fn tell(&mut self, telling: &mut Telling<'_>) {
-        if !telling.conns.is_empty() {
-            self.deliver(telling);
-            telling.verdicts.clear();
+    /// Delivers one event now if this turn has time for everybody whom it may concern, else keeps it.
+    fn announce(&mut self, kind: i32, path: &str, acl: &Option<Arc<[Acl]>>) -> usize {
+        let audience = self.watches.audience(kind, path);
+        if audience.all == 0 {
+            return 0;
+        }
+        let mut event = Event { kind, frame: std::mem::take(&mut self.delivery.frame), acl: acl.clone() };
+        event.frame.clear();
+        response::watch_event(&mut event.frame, self.applied, kind, path);
+        let price = work::EVENT + path.len() as u64 + acl.as_ref().map_or(0, |acl| acl.len() as u64 * work::ACL_ENTRY);
+        self.delivery.work += audience.all as u64 * price;
+        let mut fired = std::mem::take(&mut self.delivery.fired);
+        let told = if self.has_arrears() || self.delivery.work > self.config.event_work_max {
+            self.watches.keep(&audience, event.clone());
+            audience.persistent
+        } else {
+            self.watches.fire(&audience, &mut fired);
+            fired.len()
+        };
+        for id in fired.drain(..) {
+            self.with_conn(ConnId(id), |replica, conn| {
+                hear(conn, &event, &Verdicts::default(), &replica.config, &mut replica.figures);
+                replica.bound_events(conn);
+            });
+        }
+        (self.delivery.frame, self.delivery.fired) = (event.frame, fired);
+        told
+    }
+
+    /// Whether any connection may have to catch up.
+    pub fn has_arrears(&self) -> bool {
+        self.watches.arrears_bytes() > 0 || !self.delivery.withheld.is_empty()
+    }
+
+    /// Lets connections catch up that do not ask for anything, until the turn's time is over. While kept events take too much memory,
+    /// who needs more than a few of them has to go.
+    pub(super) fn deliver_arrears(&mut self) {
+        while self.watches.arrears_bytes() > 0 && self.shares.turn_work < TURN_WORK_MAX {
+            let (behind, work) = self.watches.next_behind();
+            self.shares.turn_work += work;
+            let Some(id) = behind else { continue };
+            if self.conn(id).is_none_or(|conn| conn.phase != Phase::Open) {
+                self.watches.skip(id);
+            } else if self.watches.arrears_bytes() > ARREARS_BYTES_MAX {
+                self.with_conn(id, |replica, conn| replica.catch_up_or_close(conn, SMALL_SHARE));
+            } else {
+                self.with_conn(id, |replica, conn| _ = replica.catch_up(conn, replica.config.event_work_max));
+            }
         }
     }
 
-    fn deliver(&mut self, telling: &mut Telling<'_>) {
-        let Telling { conns, acl, frames, counts, verdicts } = telling;
-        let (shared, mut heard) = ((frames.len() >= SHARED_BYTES).then(|| Rc::new(frames.clone())), 0);
-        for id in conns.drain(..) {
-            self.with_conn(id, |replica, conn| {
-                let open = acl.is_none_or(|acl| verdicts.entry(id).or_default().permits(&replica.config.auth, acl, perm::READ, &conn.ids));
-                if open && conn.phase == Phase::Open {
-                    match &shared {
-                        Some(_) => conn.append(shared.clone()),
-                        None => conn.output.extend_from_slice(frames),
-                    }
-                    conn.event_bytes += frames.len();
-                    heard += 1;
-                    replica.bound_events(conn);
-                }
-            });
+    /// Whether the connection has all its events, now at the latest. If not, it waits for its turn.
+    #[inline]
+    pub(super) fn catches_up(&mut self, conn: &mut Conn) -> bool {
+        !self.has_arrears() || conn.phase != Phase::Open || self.catch_up_or_wait(conn)
+    }
+
+    fn catch_up_or_wait(&mut self, conn: &mut Conn) -> bool {
+        let has_all = if self.shares.turn_work < TURN_WORK_MAX {
+            self.catch_up(conn, self.config.event_work_max)
+        } else {
+            let search = self.watches.search_work(conn.id);
+            (search == 0 || self.turn_work_of(conn) + search <= SMALL_SHARE) && self.catch_up(conn, FEW_EVENTS_WORK)
+        };
+        if !has_all {
+            self.wait(conn, Wait::Turn);
         }
-        self.figures.watch_bytes += heard * frames.len() as u64;
-        for (all, count) in self.figures.events.iter_mut().zip(std::mem::take(counts)) {
-            *all += heard * count;
-            self.figures.sent_besides += heard * count;
+        has_all
+    }
+
+    /// Before an answer that cannot wait.
+    pub(super) fn catch_up_urgently(&mut self, conn: &mut Conn) {
+        if !self.catches_up(conn) {
+            match URGENT_EVENT_WORK_MAX.checked_sub(self.shares.turn_work) {
+                Some(work_max) => self.catch_up_or_close(conn, work_max),
+                None => self.close_behind(conn),
+            }
         }
-        frames.clear();
+    }
+
+    fn catch_up_or_close(&mut self, conn: &mut Conn, work_max: u64) {
+        if !self.catch_up(conn, work_max) {
+            self.close_behind(conn);
+        }
+    }
+
+    fn close_behind(&mut self, conn: &mut Conn) {
+        self.figures.watchers_closed += 1;
+        self.notice(Limit::Events, conn.peer, || "has more watch events than can be delivered in time, closed".into());
+        self.close(conn);
+    }
+
+    /// Puts kept events into the output, and withheld replies between them. True: nothing is left to do for it.
+    fn catch_up(&mut self, conn: &mut Conn, work_max: u64) -> bool {
+        let Replica { watches, delivery, config, figures, .. } = self;
+        let (mut replies, verdicts) = (delivery.withheld.remove(&conn.id).unwrap_or_default(), Verdicts::default());
+        let search = watches.search_work(conn.id);
+        let work = watches.catch_up(conn.id, work_max, |number, event| {
+            while let Some((_, reply)) = replies.pop_front_if(|(after, _)| *after < number) {
+                conn.output.extend(reply);
+            }
+            let compared = verdicts.compared();
+            hear(conn, event, &verdicts, config, figures);
+            event.frame.len() as u64 + (verdicts.compared() - compared) as u64 * work::ACL_ENTRY
+        });
+        let has_all = watches.search_work(conn.id) == 0;
+        if has_all {
+            replies.into_iter().for_each(|(_, reply)| conn.output.extend(reply));
+        } else if !replies.is_empty() {
+            delivery.withheld.insert(conn.id, replies);
+        }
+        self.charge(conn, search + work);
+        self.bound_events(conn);
+        has_all || conn.phase == Phase::Closing
+    }
+
+    /// What `answer` puts into the output leaves behind all events so far.
+    pub(super) fn behind_events(&mut self, conn: &mut Conn, answer: impl FnOnce(&mut Replica, &mut Conn)) {
+        if self.has_arrears() && conn.ends_next() {
+            self.catch_up_urgently(conn);
+        }
+        let (has_all, before) = (self.catches_up(conn), conn.output.len());
+        answer(self, conn);
+        if has_all || conn.output.len() <= before || crate::mutant!(RepliesOvertakeEvents) {
+            return;
+        }
+        let reply = conn.output.split_off(before);
+        if conn.phase != Phase::Closing {
+            self.delivery.withheld.entry(conn.id).or_default().push_back((self.watches.last_kept(), reply));
+        }
     }
 
     /// A client cannot be kept from causing events by not reading from it: who does not read them has to go.
@@ -117,10 +192,21 @@ impl Replica {
         let squeezed = all > self.config.bounds.queued_bytes_max as u64;
         let most = if squeezed { SMALL_SHARE as usize } else { self.config.bounds.event_bytes_max };
         let bytes = conn.event_bytes;
-        if bytes > most {
+        if bytes > most && conn.phase == Phase::Open {
             self.figures.watchers_closed += 1;
             self.notice(Limit::Events, conn.peer, || format!("has not read {bytes} bytes of watch events (at most {most}), closed"));
             self.close(conn);
         }
+    }
+}
+
+/// Puts the event into the connection's output, if it may see it.
+fn hear(conn: &mut Conn, event: &Event, verdicts: &Verdicts, config: &ReplicaConfig, figures: &mut ShardFigures) {
+    if conn.phase == Phase::Open && event.acl.as_ref().is_none_or(|acl| verdicts.permits(&config.auth, acl, perm::READ, &conn.ids)) {
+        conn.add_event(&event.frame);
+        figures.watch_bytes += event.frame.len() as u64;
+        // They are numbered from 1.
+        figures.events[(event.kind - 1) as usize % 4] += 1;
+        figures.sent_besides += 1;
     }
 }

@@ -18,6 +18,7 @@ mod session;
 mod shares;
 
 use crate::wire::zxid::Zxid;
+use deliver::Delivery;
 pub use figures::ShardFigures;
 use long::LongReads;
 pub use long::{LongRead, LongReply};
@@ -37,7 +38,7 @@ use super::rates::Rates;
 use super::reads::Listed;
 use super::sampler::Sampler;
 use super::work;
-use crate::limits::{HANDSHAKE_TIMEOUT_MS, READ_WORK_MAX, SUBMITS_BYTES_MAX, WRITE_WORK_MAX};
+use crate::limits::{HANDSHAKE_TIMEOUT_MS, READ_WORK_MAX, SUBMITS_BYTES_MAX, TURN_WORK_MAX, WRITE_WORK_MAX};
 use crate::tree::{PREFETCHED_TOGETHER, View};
 use crate::watch::Watches;
 use crate::wire::code::Code;
@@ -67,6 +68,8 @@ pub struct ReplicaConfig {
     pub bounds: Bounds,
     /// A list or a multiRead that takes more is answered by another thread.
     pub read_work_max: u64,
+    /// Watch events that take more, in one turn, are kept for later ones.
+    pub event_work_max: u64,
     /// Common to the shards of a server: until when, in us, the pipeline is given to dear writes. None: they do not take turns.
     pub dear_until_us: Option<Arc<AtomicU64>>,
     /// A connection without a session is closed after this.
@@ -104,6 +107,7 @@ impl Default for ReplicaConfig {
             connections_max: 0,
             bounds: Bounds::default(),
             read_work_max: READ_WORK_MAX,
+            event_work_max: TURN_WORK_MAX,
             dear_until_us: None,
             handshake_timeout_ms: HANDSHAKE_TIMEOUT_MS,
             word_argument: |_, _| None,
@@ -161,6 +165,7 @@ pub struct Replica {
     /// The last transaction applied.
     applied: Zxid,
     watches: Watches,
+    delivery: Delivery,
     listed: Listed,
     long_reads: LongReads,
     conns: Vec<Option<Box<Conn>>>,
@@ -225,6 +230,7 @@ impl Replica {
             // Among others there may be a leader or not: the Node says.
             open: config.alone,
             watches: Watches::new(config.hash_key),
+            delivery: Delivery::default(),
             listed: Listed::default(),
             long_reads: LongReads::default(),
             audit: config.audit.clone().map(|user| Box::new(Audit::new(user))),
@@ -273,7 +279,7 @@ impl Replica {
         (self.now_us, self.now_ms) = (now_us, now_us / 1000);
         self.turn += 1;
         self.begin_shares();
-        self.watches_dropped = 0;
+        (self.watches_dropped, self.delivery.work) = (0, 0);
         self.drop_watches();
     }
 
@@ -375,6 +381,9 @@ impl Replica {
     fn execute(&mut self, conn: &mut Conn, bytes: &[u8]) -> usize {
         let (mut used, before) = (0, conn.figures.received);
         self.lend_output(conn);
+        if !self.catches_up(conn) {
+            return 0;
+        }
         let mut prefetched = 0;
         while self.may_execute(conn) {
             match conn.frame(&bytes[used..], &self.config.bounds, self.config.word_argument) {

@@ -182,7 +182,7 @@ impl Replica {
     /// The text for a four-letter word; the connection closes behind it.
     pub fn four_letter_answer(&mut self, id: ConnId, text: String) {
         self.with_conn(id, |replica, conn| {
-            conn.append(Some(text.into_bytes().into()));
+            conn.append(Some(text.into_bytes()));
             replica.figures.sent_besides += 1;
             replica.close(conn);
         });

@@ -36,7 +36,7 @@ pub(super) enum Wait {
 pub(super) struct Shares {
     /// Counts stretches of work: each begins with nothing taken.
     round: u64,
-    turn_work: u64,
+    pub turn_work: u64,
     /// Of writes that are with the pipeline.
     ordered_work: u64,
     /// The part of it whose connections are gone: until when it is done (in ns), and how much it is.
@@ -90,10 +90,12 @@ impl Replica {
 
     /// Counts work that was done for the connection.
     pub(super) fn charge(&mut self, conn: &mut Conn, work: u64) {
-        let round = self.shares.round;
-        conn.turn_work = work + if conn.round == round { conn.turn_work } else { 0 };
-        conn.round = round;
+        (conn.turn_work, conn.round) = (self.turn_work_of(conn) + work, self.shares.round);
         self.shares.turn_work += work;
+    }
+
+    pub(super) fn turn_work_of(&self, conn: &Conn) -> u64 {
+        if conn.round == self.shares.round { conn.turn_work } else { 0 }
     }
 
     /// Whether what is answered here may be answered now: there is time for it, and memory for its reply.
@@ -107,7 +109,7 @@ impl Replica {
             return false;
         }
         let price = work::held_reply_bytes(&self.state, conn.session, frame, 0) as u64;
-        let own = if conn.round == self.shares.round { conn.turn_work } else { 0 };
+        let own = self.turn_work_of(conn);
         may_take(turn, TURN_WORK_MAX, own, price) && may_take(queued, bounds.queued_bytes_max as u64, conn.queued() as u64, price)
     }
 
@@ -208,6 +210,10 @@ impl Replica {
     pub fn resume(&mut self) {
         self.shares.wake(self.now_ms);
         self.resume_handshakes();
+        if self.has_arrears() {
+            self.shares.begin_round();
+            self.deliver_arrears();
+        }
         if self.shares.waiting.is_empty() {
             return;
         }
@@ -249,7 +255,8 @@ impl Replica {
 
     /// Whether there is something left to do for which this turn had no time.
     pub fn has_more(&self) -> bool {
-        self.is_stalled() && self.shares.turn_work >= TURN_WORK_MAX || !self.departed.is_empty() || !self.hearing.is_empty()
+        let has_events = self.watches.arrears_bytes() > 0 || !self.hearing.is_empty();
+        self.is_stalled() && self.shares.turn_work >= TURN_WORK_MAX || !self.departed.is_empty() || has_events
     }
 
     /// When somebody who has to wait until then goes on, in ms.

@@ -84,16 +84,64 @@ fn who_leaves_before_a_long_list_is_made_leaves_nothing_behind() {
     assert!(shard.next_long_read().is_none() && shard.watches().is_empty() && shard.figures().queued_bytes == 0);
 }
 
-#[test]
-fn events_that_are_shared_reach_everybody_and_come_before_the_reply() {
+/// A crowd that hears of every change of `/a`, and somebody who watches another node, all of one shard. `/a` is about to change so often.
+fn before_many_events(changes: usize) -> (Server, Vec<Client>, Client) {
     let mut server = Server::new();
-    let crowd = [server.session(0), server.session(0), server.session(0)];
-    server.call(crowd[0], &create("/a"));
+    let (crowd, other): (Vec<Client>, _) = ((0..30).map(|_| server.session(0)).collect(), server.session(0));
+    server.call(other, &create("/a"));
+    server.call(other, &get("/zookeeper", true));
     crowd.iter().for_each(|client| drop(server.call(*client, &Request::AddWatch { path: "/".into(), mode: 1 })));
-    let raw = MultiOps::encode_ops(&vec![set("/a", -1); 10_000]);
-    server.send(crowd[1], 7, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
+    let raw = MultiOps::encode_ops(&vec![set("/a", -1); changes]);
+    server.send(other, 1, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
+    server.pass(1);
+    (server, crowd, other)
+}
+
+#[test]
+fn many_events_take_many_turns_and_only_those_wait_whom_they_concern() {
+    let (mut server, crowd, other) = before_many_events(10_000);
+    crowd[..20].iter().for_each(|client| server.send(*client, 7, &set("/a", -1)));
+    server.prepare();
+    server.commit();
+    crowd.iter().chain([&other]).for_each(|client| server.send(*client, 8, &get("/a", false)));
+    server.act();
+    assert_eq!(xids(&server.frames(other)), [1, 8]);
+    assert!(server.shards[0].figures().events.iter().sum::<u64>() < 100_000);
     server.settle();
-    let events = vec![-1; 10_000];
-    assert_eq!(crowd.map(|client| xids(&server.frames(client))), [events.clone(), [&events[..], &[7]].concat(), events]);
+    for (at, client) in crowd.into_iter().enumerate() {
+        let mut expected = [vec![-1; 10_020], vec![8]].concat();
+        if at < 20 {
+            expected.insert(10_001 + at, 7);
+        }
+        assert!(xids(&server.frames(client)) == expected, "client {at}");
+    }
     assert_eq!(server.shards[0].figures().queued_bytes, 0);
+}
+
+#[test]
+fn who_reads_between_writes_has_all_events_first_or_is_closed() {
+    let (mut server, crowd, _) = before_many_events(20_000);
+    for client in &crowd {
+        (1..).zip([delete("/none"), get("/a", false), delete("/none")]).for_each(|(xid, request)| server.send(*client, xid, &request));
+    }
+    server.settle();
+    let (first, last) = (crowd[0], crowd[29]);
+    assert!(xids(&server.frames(first)) == [vec![-1; 20_000], vec![1, 2, 3]].concat());
+    assert!(server.is_closed(last) && xids(&server.frames(last)).iter().all(|xid| *xid == -1));
+}
+
+#[test]
+fn events_that_come_faster_than_they_go_end_their_watchers() {
+    let (mut server, crowd, other) = before_many_events(1);
+    let long = format!("/{}", "x".repeat(1_000_000));
+    server.send(other, 2, &create(&long));
+    server.settle();
+    while server.shards[0].watches().arrears_bytes() <= crate::limits::ARREARS_BYTES_MAX {
+        server.pass(0);
+        server.send(other, 1, &set(&long, -1));
+        server.prepare();
+        server.commit();
+    }
+    server.settle();
+    assert!(crowd.iter().all(|client| server.is_closed(*client)) && !server.is_closed(other));
 }
