@@ -1,6 +1,8 @@
 """An innocent client in a process of its own, so that the test's own work does not show in its figures: reads and writes
 in turn on one connection for a while, checks every reply, then prints the latencies' p50, p99 and maximum in ms as JSON.
 Two more connections only read, so that no read is hidden behind a write that waits: `read_max` is their longest.
+Beside them it measures the machine, which may stop every program: `cpu_stall` is the longest that a thread of the highest priority woke late,
+`disk_stall` the longest synchronous write to a file of its own.
     python bystander.py PORT|tls:PORT [SECONDS]      # without SECONDS: until standard input ends
 """
 
@@ -9,10 +11,12 @@ import json
 import os
 import select
 import sys
+import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import servers
 import wire
 
 
@@ -34,24 +38,43 @@ def measure(port, seconds):
     return {"calls": len(took_ms), "p50": took_ms[len(took_ms) // 2], "p99": took_ms[len(took_ms) * 99 // 100], "max": took_ms[-1]}
 
 
-def longest_read_ms(connection, over):
+def longest_ms(call, over, pause_s):
     longest = 0
-    while not over.wait(0.003):
+    while not over.wait(pause_s):
         begin = time.perf_counter()
-        connection.get_data("/zookeeper")
+        call()
         longest = max(longest, time.perf_counter() - begin)
     return longest * 1000
 
 
+def longest_read_ms(connection, over):
+    return longest_ms(lambda: connection.get_data("/zookeeper"), over, 0.003)
+
+
+def longest_cpu_stall_ms(cpu, over):
+    os.sched_setaffinity(0, [cpu])
+    with contextlib.suppress(PermissionError):
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+    return max(0, longest_ms(lambda: time.sleep(0.003), over, 0) - 3)
+
+
+def longest_disk_stall_ms(over):
+    with tempfile.TemporaryFile(dir=servers.ROOT / "target" / "tmp") as file:
+        return longest_ms(lambda: os.pwritev(file.fileno(), [bytes(4096)], 0, os.RWF_DSYNC), over, 0.005)
+
+
 def measure_with_readers(port, seconds):
     over = threading.Event()
-    with ThreadPoolExecutor() as pool:
+    with ThreadPoolExecutor(os.cpu_count() + 3) as pool:
         try:
             readers = [pool.submit(longest_read_ms, wire.open_session(port, timeout_ms=30000), over) for _ in range(2)]
+            cpus = [pool.submit(longest_cpu_stall_ms, cpu, over) for cpu in os.sched_getaffinity(0)]
+            disk = pool.submit(longest_disk_stall_ms, over)
             figures = measure(port, seconds)
         finally:
             over.set()
-    return {**figures, "read_max": max(reader.result() for reader in readers)}
+    found = {"read_max": readers, "cpu_stall": cpus, "disk_stall": [disk]}
+    return figures | {name: max(thread.result() for thread in threads) for name, threads in found.items()}
 
 
 if __name__ == "__main__":

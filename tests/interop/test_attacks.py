@@ -90,7 +90,8 @@ def test_nobody_holds_up_the_others(attacked, attack, way):
     noticed, resident = json.loads(out), attacked.resident_mib()
     del held
     worst = f"worst read {noticed['read_max']:.0f} ms, write {noticed['max']:.0f} ms in {noticed['calls']}"
-    print(f"{attack.__name__}, {way}: {worst}, newcomer {newcomer_s * 1000:.0f} ms, {resident:.0f} MiB")
+    stalls = f"stalls of a core {noticed['cpu_stall']:.0f} ms, of the disk {noticed['disk_stall']:.0f} ms"
+    print(f"{attack.__name__}, {way}: {worst}, newcomer {newcomer_s * 1000:.0f} ms, {resident:.0f} MiB; {stalls}")
     assert max(noticed["max"], noticed["read_max"]) <= WORST_MS_MAX
     assert newcomer_s <= NEWCOMER_S_MAX
     assert resident <= RESIDENT_MIB_MAX
