@@ -6,6 +6,7 @@ use super::auth::{self, AuthConfig, BadAcl, perm};
 use super::identities::{Identities, Verdicts};
 use super::overlay::{AclView, NodeView, Overlay};
 use super::quota::{Freed, Growth, Quotas};
+use super::work;
 use crate::limits::{EPHEMERALS_PER_SESSION_MAX, REMOVE_NODES_MAX, TXN_BYTES_MAX};
 use crate::tree::owner::{Owner, TTL_MS_MAX};
 use crate::tree::{AclId, State, path as paths};
@@ -116,7 +117,7 @@ impl Planned<'_> {
             }
     }
 
-    /// How many nodes a recursive removal takes: applying it costs as much as so many deletes.
+    /// The [`work::weight`] of what a recursive removal takes: applying it costs as much as so many deletes.
     fn nodes_removed(&self) -> usize {
         if let Planned::DeleteTree { nodes, .. } = self { *nodes } else { 0 }
     }
@@ -306,7 +307,7 @@ impl Prepare {
         if is_ephemeral(parent.owner) {
             return Err(Code::NO_CHILDREN_FOR_EPHEMERALS);
         }
-        if create.mode.is_ephemeral() && self.owns_enough(asker) {
+        if create.mode.is_ephemeral() && self.owns_enough(asker, parent_path) {
             self.warn(asker, "it owns as many nodes as can go in one step, another one is refused");
             return Err(Code::SYSTEM_ERROR);
         }
@@ -340,9 +341,10 @@ impl Prepare {
         Ok(Planned::Create { path, hash, data: create.data, acl, owner, parent_creates, with_stat })
     }
 
-    /// Whether the session has so many ephemeral nodes that there may be no more.
-    fn owns_enough(&self, asker: &Asker<'_>) -> bool {
-        let is_enough = |applied: usize, proposed: usize| applied + proposed >= EPHEMERALS_PER_SESSION_MAX;
+    /// Whether the session has so many ephemeral nodes that there may be no more below this parent.
+    fn owns_enough(&self, asker: &Asker<'_>, parent_path: &str) -> bool {
+        let is_enough =
+            |applied: usize, proposed: usize| (applied + proposed) * work::weight(parent_path.len()) >= EPHEMERALS_PER_SESSION_MAX;
         let own = || asker.state.session(asker.session).map_or(0, |session| session.ephemeral_count());
         is_enough(asker.state.ephemeral_count(), self.overlay.len()) && is_enough(own(), self.overlay.changes_owned_by(asker.session))
     }

@@ -39,6 +39,11 @@ pub const IDENTITIES_BYTE: u64 = 8;
 /// Removing one node of a subtree or of a session, for the leader and for every server.
 pub const NODE: u64 = 1000;
 
+/// As how many nodes a child counts among those that go in one step. The tree keeps only its name, and the step spells out its whole path.
+pub fn weight(parent_path_bytes: usize) -> usize {
+    1 + parent_path_bytes / 256
+}
+
 /// Whether somebody who has `own` of something that all have in common may take `price` more. As long as all together have less
 /// than `most`, everybody may; beyond it each has a small share, so that small requests always go on.
 pub fn may_take(all: u64, most: u64, own: u64, price: u64) -> bool {
@@ -107,13 +112,15 @@ pub fn held_reply_bytes(state: &View, session: i64, frame: &[u8], written_bytes:
 fn nodes_removed(state: &View, request: &Request<'_>) -> u64 {
     let Request::Extension(Extension::RemoveRecursive { path, nodes_max }) = request else { return 0 };
     let nodes = state.find(path).map_or(0, |node| node.descendants()).min(*nodes_max);
-    u64::from(nodes).min(REMOVE_NODES_MAX as u64)
+    (nodes as usize * weight(path.len())).min(REMOVE_NODES_MAX) as u64
 }
 
 /// About how many of these nodes a batch removes with subtrees and sessions: the work in it that its length does not show.
 pub fn nodes_removed_by(state: &View, batch: &Batch) -> u64 {
     let of_change = |change: &ArchivedChange<'_>| match change {
-        ArchivedChange::DeleteTree { path, .. } => state.find(path).map_or(0, |node| 1 + u64::from(node.descendants())),
+        ArchivedChange::DeleteTree { path, .. } => {
+            state.find(path).map_or(0, |node| 1 + u64::from(node.descendants()) * weight(path.len()) as u64)
+        }
         _ => 0,
     };
     let of_txn = |txn: &ArchivedTxn<'_>| match &txn.op {

@@ -620,6 +620,16 @@ def a_subtree_that_changes_as_it_goes(port, base):
 
 
 @attack
+def a_subtree_below_a_long_path(port, base):
+    """The tree keeps the long name once; the paths together are 500 MB."""
+    client, long = wire.open_session(port, timeout_ms=40000), base + "x" * 100_000
+    client.create(long)
+    for number in range(5000):
+        client.create(f"{long}/{number}")
+    client.call(REMOVE_RECURSIVE, string(long) + i32(100_000))
+
+
+@attack
 def long_lists_between_writes(port, base):
     grow(port, base, 100_000)
     insist(port, framed(SET_DATA, set_data_record(base, b"")) + framed(GET_CHILDREN, path_watch(base)), clients=50)

@@ -5,6 +5,7 @@ use super::super::auth::perm;
 use super::super::overlay::AclView;
 use super::super::prepare::{Asker, Planned, Prepare, parent_of};
 use super::super::quota::Freed;
+use super::super::work;
 use super::stat_matches;
 use crate::limits::REMOVE_NODES_MAX;
 use crate::tree::{NodeRef, path as paths};
@@ -62,14 +63,14 @@ impl Prepare {
     /// NOTEMPTY when there is more than the request or the server takes at once: clients then go one by one.
     fn remove_recursive<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, nodes_max: u32) -> Result<Planned<'r>, Code> {
         let (hash, node) = self.deletable(asker, path)?;
-        let nodes_max = (nodes_max as usize).clamp(1, REMOVE_NODES_MAX.saturating_sub(self.nodes_removed).max(1));
+        let nodes_max = (nodes_max as usize).clamp(1, self.weight_left());
         if node.num_children == 0 {
             self.remove(asker, hash, path);
             return Ok(Planned::DeleteTree { path: path.clone(), hash, nodes: 1 });
         }
         let known = asker.state.find(path);
         let nodes = match known {
-            Some(top) if !self.bounded(asker) && !self.overlay.may_touch(path) => self.removable(asker, top, nodes_max)?,
+            Some(top) if !self.bounded(asker) && !self.overlay.may_touch(path) => self.removable(asker, top, path.len(), nodes_max)?,
             _ => self.remove_each(asker, path, nodes_max)?,
         };
         self.leave_parent(asker, path);
@@ -77,20 +78,26 @@ impl Prepare {
         Ok(Planned::DeleteTree { path: path.clone(), hash, nodes })
     }
 
-    /// How many nodes go with `top`, of which nothing is proposed: then only those are looked at that have children.
-    fn removable(&self, asker: &Asker<'_>, top: NodeRef<'_>, nodes_max: usize) -> Result<usize, Code> {
-        let nodes = top.descendants() as usize + 1;
-        if nodes > nodes_max {
+    /// What removals may weigh from here on, see [`work::weight`].
+    fn weight_left(&self) -> usize {
+        REMOVE_NODES_MAX.saturating_sub(self.nodes_removed).max(1)
+    }
+
+    /// The weight of what goes with `top`, of which nothing is proposed: then only those are looked at that have children.
+    fn removable(&self, asker: &Asker<'_>, top: NodeRef<'_>, path_bytes: usize, nodes_max: usize) -> Result<usize, Code> {
+        if top.descendants() as usize >= nodes_max {
             return Err(Code::NOT_EMPTY);
         }
-        let mut parents = vec![top];
-        while let Some(node) = parents.pop().filter(|node| node.num_children() > 0) {
+        let (mut parents, mut weight) = (vec![(top, path_bytes)], 1);
+        while let Some((node, path_bytes)) = parents.pop().filter(|(node, _)| node.num_children() > 0) {
+            weight += node.num_children() as usize * work::weight(path_bytes);
             self.require_of(asker, &AclView::Interned(node.acl_id()), perm::DELETE)?;
             if node.descendants() > node.num_children() {
-                parents.extend(node.child_nodes().filter(|child| child.num_children() > 0));
+                let below = node.child_nodes().filter(|child| child.num_children() > 0);
+                parents.extend(below.map(|child| (child, path_bytes + 1 + child.name().len())));
             }
         }
-        Ok(nodes)
+        if weight > self.weight_left() { Err(Code::NOT_EMPTY) } else { Ok(weight) }
     }
 
     /// The same where something is proposed, or counted by a quota. Of far too many nodes none is looked at.
@@ -101,40 +108,41 @@ impl Prepare {
             return Err(Code::NOT_EMPTY);
         }
         let proposed = self.overlay.subtree(top);
-        let (mut nodes, mut allowed, mut freed) = (0, Ok(()), Freed::default());
+        let (mut nodes, mut weight, mut allowed, mut freed) = (0, 1, Ok(()), Freed::default());
         let mut goes = |path: &str, children: u32, acl: &AclView, data_bytes: usize| {
-            nodes += 1;
+            (nodes, weight) = (nodes + 1, weight + children as usize * work::weight(path.len()));
             if children > 0 && allowed.is_ok() {
                 allowed = self.require_of(asker, acl, perm::DELETE);
             }
             if self.bounded(asker) {
                 freed.add(asker.state, path, || data_bytes);
             }
+            weight <= self.weight_left()
         };
         for path in &proposed {
             let node = self.view(asker, paths::hash(path), path).expect("just seen");
-            goes(path, node.num_children, &node.acl, node.data_bytes);
+            if !goes(path, node.num_children, &node.acl, node.data_bytes) {
+                return Err(Code::NOT_EMPTY);
+            }
         }
         self.for_each_unchanged(asker, top, |path, node| {
             goes(path, node.num_children(), &AclView::Interned(node.acl_id()), node.data_bytes())
         });
-        if nodes > nodes_max {
+        if nodes > nodes_max || weight > self.weight_left() {
             return Err(Code::NOT_EMPTY);
         }
         allowed?;
         self.quotas.free(asker, freed);
-        Ok(nodes)
+        Ok(weight)
     }
 
-    /// The State's nodes from `top` down of which nothing is proposed, with their paths.
-    fn for_each_unchanged(&self, asker: &Asker<'_>, top: &str, mut visit: impl FnMut(&str, NodeRef<'_>)) {
+    /// The State's nodes from `top` down of which nothing is proposed, with their paths. `visit` says whether to go on below the node.
+    fn for_each_unchanged(&self, asker: &Asker<'_>, top: &str, mut visit: impl FnMut(&str, NodeRef<'_>) -> bool) {
         // Whether anything may be left of what the State has below it.
         let mut look_at = |path: &str, node: NodeRef<'_>| {
             let proposed = self.overlay.get(paths::hash(path), path);
-            if proposed.is_none() && !self.overlay.goes_with_session(node.owner()) {
-                visit(path, node);
-            }
-            node.num_children() > 0 && !matches!(proposed, Some(None))
+            let goes_on = proposed.is_some() || self.overlay.goes_with_session(node.owner()) || visit(path, node);
+            goes_on && node.num_children() > 0 && !matches!(proposed, Some(None))
         };
         let mut parents = Vec::from_iter(asker.state.find(top).filter(|node| look_at(top, *node)));
         while let Some(parent) = parents.pop() {

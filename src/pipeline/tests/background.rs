@@ -33,6 +33,23 @@ fn reads_go_on_while_many_nodes_are_removed() {
     }
 }
 
+#[test]
+fn nodes_below_a_long_path_count_as_many() {
+    let mut server = Server::new();
+    let (client, long) = (server.session(0), format!("/d/{}", "x".repeat(256_000)));
+    ["/d", &long].into_iter().for_each(|path| drop(server.call(client, &create(path))));
+    let mut creates = (0..200).map(|n| server.err(client, &create_as(&format!("{long}/{n}"), CreateMode::Ephemeral)));
+    assert_eq!(creates.position(|code| code == Code::SYSTEM_ERROR), Some(100));
+    let removal = Request::Extension(Extension::RemoveRecursive { path: "/d".into(), nodes_max: 1000 });
+    assert_eq!(server.err(client, &removal), Code::NOT_EMPTY);
+    server.send(client, 1, &set("/d", -1));
+    server.send(client, 2, &removal);
+    server.settle();
+    assert_eq!(server.frames(client)[1].0.err, Code::NOT_EMPTY, "also where something is proposed");
+    server.call(client, &delete(&format!("{long}/0")));
+    assert_eq!(server.err(client, &removal), Code::OK);
+}
+
 /// A server for which `/d` has a long list, and two clients of one shard.
 fn with_long_list() -> (Server, Client, Client) {
     let mut server = Server::with(Setup { replica: ReplicaConfig { read_work_max: 5000, ..ReplicaConfig::default() }, ..Setup::default() });
