@@ -89,8 +89,6 @@ pub enum Mail {
     Rates(Arc<Rates>),
     /// For the pipeline.
     Pipeline(PipelineMail),
-    /// Take nothing new; answer what is under way.
-    Stop,
     /// Leave the loop.
     Exit,
 }
@@ -107,7 +105,9 @@ pub enum PipelineMail {
     Done(Done),
     /// A core has closed its client connections.
     Evicted,
-    /// A core's clients have every answer, after [`Mail::Stop`].
+    /// The server is told to stop.
+    Stop,
+    /// A core's clients have every answer, after [`Order::Leave`].
     Answered,
     /// A core has taken its view of the new tree.
     Swapped,

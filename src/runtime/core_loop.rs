@@ -94,12 +94,6 @@ impl CoreLoop {
                     let pipeline = pipeline.as_mut().expect("only the pipeline's core gets these");
                     pipeline.mail(&mut self.ring, mail, now);
                 }
-                (Mail::Stop, pipeline) => {
-                    self.shard.mail(&mut self.ring, Mail::Stop);
-                    if let Some(pipeline) = pipeline {
-                        pipeline.stop(now);
-                    }
-                }
                 (Mail::Report { to, word }, pipeline) => {
                     let mut report = self.shard.report(word, now);
                     if let Some(pipeline) = pipeline {

@@ -213,7 +213,7 @@ impl Shard {
 
     fn accept_ended(&mut self, listener: RawFd, errno: i32) {
         self.door(listener).accepting = false;
-        // At a stop the listener is closed, on some cores before they have heard of it.
+        // At a stop the listener is closed, before the cores hear of it.
         if !matches!(errno, libc::ECANCELED | libc::EINVAL) {
             // Armed again at the next tick: most of these (no descriptors, no memory) need a moment.
             let error = std::io::Error::from_raw_os_error(errno);
@@ -289,7 +289,7 @@ impl Shard {
                 self.links.server.post_pipeline(PipelineMail::Swapped);
             }
             Mail::Rates(rates) => self.replica.set_rates(rates),
-            Mail::Stop => {
+            Mail::Order(Order::Leave) => {
                 self.stop_accepting(ring);
                 self.replica.leave();
                 self.parting_ms = Some(self.links.server.now().ms);
@@ -354,7 +354,8 @@ impl Shard {
         if let Some(read) = self.replica.next_long_read() {
             self.links.long_reads.send(read).expect("that thread ends after this one");
         }
-        let is_over = |since_ms| now.ms >= since_ms + READERS_MS && !self.replica.has_writes_under_way();
+        let is_over =
+            |since_ms| now.ms >= since_ms + READERS_MS && self.replica.has_dismissed_all() && !self.replica.has_writes_under_way();
         if self.parting_ms.is_some_and(|since_ms| self.sockets.have_said_all() || is_over(since_ms)) {
             self.parting_ms = None;
             self.links.server.post_pipeline(PipelineMail::Answered);

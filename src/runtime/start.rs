@@ -419,11 +419,11 @@ impl Running {
         Ok(())
     }
 
-    /// Nobody new is let in, clients get their answers and are closed, the log is marked complete, the threads end.
+    /// Nobody new is let in, a leader hands over, clients get their answers and are closed, the log is marked complete, the threads end.
     fn stop(self) {
         readiness::notify("STOPPING=1");
         self.doors.shut();
-        self.server.post_all(|| Mail::Stop);
+        self.server.post_pipeline(PipelineMail::Stop);
         let deadline = Instant::now() + STOP_WAIT;
         while let Ok(milestone) = self.milestones.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             if matches!(milestone, Milestone::Settled) {

@@ -88,6 +88,8 @@ pub enum Order {
     Evict,
     /// This is the tree now. Then have [`Pipeline::swapped`] called.
     Swap(Arc<View>),
+    /// The server stops: take nothing new, answer what is under way, close. Then have [`Pipeline::answered`] called.
+    Leave,
 }
 
 /// What has become of links with other servers, and what came on them.

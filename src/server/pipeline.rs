@@ -73,8 +73,6 @@ pub struct Pipeline {
     /// Every core has its view of the tree.
     begun: bool,
     pub(super) stage: Stage,
-    /// Cores whose clients have every answer, since the server is told to stop.
-    pub(super) cores_answered: usize,
 }
 
 impl Pipeline {
@@ -95,7 +93,6 @@ impl Pipeline {
             tidied_at: Zxid::ZERO,
             begun: false,
             stage: Stage::Running,
-            cores_answered: 0,
         }
     }
 
@@ -172,7 +169,7 @@ impl Pipeline {
         }
         self.node.applied(self.tree.state(), now.ms, now.wall_ms);
         self.take_news(arrivals, now);
-        self.leave_when_answered(now);
+        self.go_on_stopping(now);
         if self.stage != Stage::Leaving {
             self.take_requests(arrivals, now);
         }

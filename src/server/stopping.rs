@@ -1,42 +1,61 @@
-//! How a server stops that was told to. While its clients are answered it is the server that it was: it orders, forwards and commits.
-//! Then it takes nothing on any more, a leader hands over, and the log says that everything was durable.
+//! How a server stops that was told to. A leader hands over first, while everything is calm: once its clients are closed they all come to the
+//! other servers, and an election would wait behind them. While its clients are answered it is a server like any other: it orders or forwards, and
+//! commits. Then it takes nothing on any more, and the log says that everything was durable.
 //!
 //! ```text
-//! Running ── stop ──> Answering ── every core has answered its clients, or ANSWERS_MS ──> Leaving ── settled
+//! Running ── stop ──> HandingOver ── it follows, or HAND_OVER_MS ──> Answering ── every core has answered, or ANSWERS_MS ──> Leaving ── settled
+//!    └────── stop, and nobody to hand over to ─────────────────────────^
 //! ```
 //! Refuses to wait for long: without a leader there may be no answer.
 
-use super::{Now, Pipeline};
+use super::{Effect, Now, Order, Pipeline};
+use crate::zab::Standing;
 
-/// How long clients are answered before the server leaves all the same: long enough for an election and what waits for it.
+/// How long after the stop clients are answered before the server leaves all the same: long enough for an election and what waits for it.
 pub const ANSWERS_MS: u64 = 2000;
+/// How long of that they stay for the sake of a hand-over. The others may be stopping, too.
+const HAND_OVER_MS: u64 = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
     Running,
-    Answering { until_ms: u64 },
+    HandingOver { stopped_ms: u64 },
+    Answering { stopped_ms: u64, cores_left: usize },
     Leaving,
 }
 
 impl Pipeline {
-    /// Clients ask for nothing new any more. Each core says [`Pipeline::answered`] when its clients have every answer.
+    /// The cores will get [`Order::Leave`].
     pub fn stop(&mut self, now: Now) {
-        self.stage = Stage::Answering { until_ms: now.ms + ANSWERS_MS };
-        self.leave_when_answered(now);
+        if self.node.make_way() {
+            self.stage = Stage::HandingOver { stopped_ms: now.ms };
+        } else {
+            self.dismiss_clients(now.ms);
+        }
     }
 
-    /// A core has given its clients every answer, and closed their connections. It may have heard of the stop first.
+    fn dismiss_clients(&mut self, stopped_ms: u64) {
+        self.stage = Stage::Answering { stopped_ms, cores_left: self.config.cores };
+        self.effects.push_back(Effect::TellAll(Order::Leave));
+    }
+
+    /// A core has given its clients every answer, and closed their connections.
     pub fn answered(&mut self, now: Now) {
-        self.cores_answered += 1;
-        self.leave_when_answered(now);
+        if let Stage::Answering { cores_left, .. } = &mut self.stage {
+            *cores_left -= 1;
+        }
+        self.go_on_stopping(now);
     }
 
-    pub(super) fn leave_when_answered(&mut self, now: Now) {
-        if let Stage::Answering { until_ms } = self.stage
-            && (self.cores_answered == self.config.cores || now.ms >= until_ms)
-        {
-            self.stage = Stage::Leaving;
-            self.node.leave();
+    pub(super) fn go_on_stopping(&mut self, now: Now) {
+        let follows = || matches!(self.node.standing(), Standing::Following { serving: true, .. });
+        match self.stage {
+            Stage::HandingOver { stopped_ms } if follows() || now.ms >= stopped_ms + HAND_OVER_MS => self.dismiss_clients(stopped_ms),
+            Stage::Answering { stopped_ms, cores_left } if cores_left == 0 || now.ms >= stopped_ms + ANSWERS_MS => {
+                self.stage = Stage::Leaving;
+                self.node.leave();
+            }
+            _ => {}
         }
     }
 

@@ -257,14 +257,11 @@ impl Process {
         self.threads.get_mut(&lane).expect("every lane has one")
     }
 
-    /// SIGTERM: clients get their answers, then the pipeline settles. The host looks when that is.
+    /// SIGTERM: a leader hands over, clients get their answers, then the pipeline settles. The host looks when that is.
     pub fn stop(&mut self, now: Now) {
         self.stops = true;
-        for shard in &mut self.shards {
-            shard.parting = true;
-            shard.replica.leave();
-        }
         self.pipeline.stop(now);
+        self.carry_out();
     }
 
     // ---- a shard
@@ -316,6 +313,10 @@ impl Process {
             Order::Evict => {
                 shard.replica.evict();
                 self.notices.push_back(Notice::Evicted);
+            }
+            Order::Leave => {
+                shard.parting = true;
+                shard.replica.leave();
             }
             Order::Swap(view) => {
                 shard.replica.replace_state(view);

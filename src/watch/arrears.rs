@@ -142,11 +142,12 @@ impl Watches {
             if fired & ONE_SHOT != 0 {
                 source.modes &= !(fired & ONE_SHOT);
                 used_up.push((source.at, source.modes));
-                work += 10 * STEP;
+                work += 20 * STEP;
             }
             (source.next, seen, work) = (source.next + 1, number, work + STEP);
             merged.extend(source.key(index));
         }
+        work += sources.len() as u64 * 4 * STEP;
         self.set_heard(conn, if merged.is_empty() { self.arrears.last } else { seen });
         used_up.into_iter().for_each(|(at, modes)| self.set(at, conn, modes));
         work

@@ -228,6 +228,17 @@ def test_who_is_told_to_stop_answers_what_it_has(ensemble):
         ensemble.wait_until_serving(stopped)
 
 
+def test_a_leader_hands_over_before_its_clients_go_a_few_at_a_time(ensemble):
+    leader = ensemble.leader()
+    clients = [wire.open_session(leader.port, timeout_ms=20000) for _ in range(900)]
+    epoch = clients[-1].set_data("/", b"").mzxid >> 32
+    leader.child.terminate()
+    assert clients[0].sock.recv(1) == b""
+    assert clients[-1].set_data("/", b"").mzxid >> 32 > epoch
+    assert all(client.sock.recv(1) == b"" for client in clients)
+    assert leader.child.wait(3) == 0
+
+
 @pytest.mark.time_limit(60)
 def test_a_name_that_has_no_address_yet():
     """As in a cluster whose name server learns of a server when it runs: it says so and goes on looking."""

@@ -414,6 +414,11 @@ impl Node {
 
     // ---- inputs
 
+    /// See [`Zab::make_way`].
+    pub fn make_way(&mut self) -> bool {
+        self.zab.make_way()
+    }
+
     /// The server is about to stop. Proposes nothing more; once everything proposed is committed a leader of others says
     /// farewell, so that they need not wait until they miss it.
     pub fn leave(&mut self) {

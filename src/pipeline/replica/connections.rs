@@ -20,7 +20,7 @@ const BYTES_PER_TOLD: usize = 8 << 10;
 impl Replica {
     /// A new socket. None: too many connections; close it.
     pub fn accept(&mut self, peer: SocketAddr, census: Census, entropy: [u8; 16]) -> Option<ConnId> {
-        if self.leaving {
+        if self.leaving.is_some() {
             return None;
         }
         if let Some(why) = self.refusal(peer, census) {
@@ -99,23 +99,6 @@ impl Replica {
             conn.drop_requests();
             conn.phase = Phase::Closing;
             self.actions.push_back(Action::Close(conn.id));
-        }
-    }
-
-    /// The server stops. Requests that have come are answered, the rest of what clients send is not read, so it never happens.
-    pub fn leave(&mut self) {
-        self.leaving = true;
-        let all: Vec<ConnId> = self.conns().map(|conn| conn.id).collect();
-        for id in all {
-            self.actions.push_back(Action::Pause(id));
-            self.with_conn(id, |replica, conn| replica.run(conn));
-        }
-    }
-
-    /// Closes a connection that waits for nothing any more, so that its client goes to another server.
-    pub(super) fn part_if_answered(&mut self, conn: &mut Conn) {
-        if conn.pending.is_empty() && !conn.waits && !conn.backlog.awaits() && conn.phase != Phase::FourLetter {
-            self.close(conn);
         }
     }
 

@@ -116,7 +116,7 @@ impl Replica {
             self.catch_up(conn, self.config.event_work_max)
         } else {
             let search = self.watches.search_work(conn.id);
-            (search == 0 || self.turn_work_of(conn) + search <= SMALL_SHARE) && self.catch_up(conn, FEW_EVENTS_WORK)
+            (search == 0 || self.has_time(conn, search)) && self.catch_up(conn, FEW_EVENTS_WORK)
         };
         if !has_all {
             self.wait(conn, Wait::Turn);

@@ -9,6 +9,7 @@ mod connections;
 mod deliver;
 mod figures;
 mod identify;
+mod leaving;
 mod long;
 mod look;
 mod notices;
@@ -20,6 +21,7 @@ mod shares;
 use crate::wire::zxid::Zxid;
 use deliver::Delivery;
 pub use figures::ShardFigures;
+use leaving::Leaving;
 use long::LongReads;
 pub use long::{LongRead, LongReply};
 pub use look::{SomeWatch, WatchPage, Watcher};
@@ -201,8 +203,8 @@ pub struct Replica {
     tokens_asked: usize,
     /// Of passwords of super users.
     guesses: Guesses,
-    /// The server stops: nothing more is read, and who has every answer is closed.
-    leaving: bool,
+    /// The server stops.
+    leaving: Option<Leaving>,
     actions: VecDeque<Action>,
     /// Connections that have nothing but watch events to hear, and how many have heard in this turn.
     hearing: VecDeque<ConnId>,
@@ -257,7 +259,7 @@ impl Replica {
             route: 0,
             tokens_asked: 0,
             guesses: Guesses::default(),
-            leaving: false,
+            leaving: None,
             actions: VecDeque::new(),
             hearing: VecDeque::new(),
             told: 0,
@@ -361,7 +363,7 @@ impl Replica {
             input.advance(used);
             conn.input = input;
         }
-        if self.leaving {
+        if self.is_dismissed(conn) {
             return self.part_if_answered(conn);
         }
         let may_execute = self.may_execute(conn);

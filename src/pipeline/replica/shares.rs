@@ -20,6 +20,9 @@ const SHORT_MS: u64 = 1000;
 /// Connections that are asked in one turn whether they can go on now.
 const RESUMED_PER_TURN: usize = 256;
 
+/// What is this many times smaller than a small share is done however long the turn has been.
+const OVERDUE_MAX: u64 = 8;
+
 /// Why a request is not executed now. Nothing has happened then, and it comes again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Wait {
@@ -94,7 +97,7 @@ impl Replica {
         self.shares.turn_work += work;
     }
 
-    pub(super) fn turn_work_of(&self, conn: &Conn) -> u64 {
+    fn turn_work_of(&self, conn: &Conn) -> u64 {
         if conn.round == self.shares.round { conn.turn_work } else { 0 }
     }
 
@@ -109,8 +112,14 @@ impl Replica {
             return false;
         }
         let price = work::held_reply_bytes(&self.state, conn.session, frame, 0) as u64;
-        let own = self.turn_work_of(conn);
-        may_take(turn, TURN_WORK_MAX, own, price) && may_take(queued, bounds.queued_bytes_max as u64, conn.queued() as u64, price)
+        self.has_time(conn, price) && may_take(queued, bounds.queued_bytes_max as u64, conn.queued() as u64, price)
+    }
+
+    /// Whether this turn has time for so much more of the connection's. The longer it is overdue the less counts as small: the small shares of
+    /// a crowd add up.
+    pub(super) fn has_time(&self, conn: &Conn, price: u64) -> bool {
+        let overdue = (self.shares.turn_work / TURN_WORK_MAX).min(OVERDUE_MAX);
+        may_take(self.shares.turn_work, TURN_WORK_MAX, overdue * self.turn_work_of(conn), overdue * price)
     }
 
     /// Whether this turn has time to find the price of a request.
@@ -208,6 +217,7 @@ impl Replica {
 
     /// Continues connections that had to wait, as far as there is time in this turn. Call after moving submits into the ring.
     pub fn resume(&mut self) {
+        self.dismiss();
         self.shares.wake(self.now_ms);
         self.resume_handshakes();
         if self.has_arrears() {

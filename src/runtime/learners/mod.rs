@@ -255,7 +255,7 @@ impl Host {
         for mail in server.cores[self.ends.core].take_mail() {
             match mail {
                 Mail::Exit => self.leaving = true,
-                Mail::Stop => {
+                Mail::Order(Order::Leave) => {
                     self.doors.shut();
                     self.brain.leave();
                     self.parting = true;

@@ -250,6 +250,7 @@ impl Pipeline {
             PipelineMail::Begin => self.brain.begin(now),
             PipelineMail::Done(done) => self.brain.done(done, now),
             PipelineMail::Evicted => self.brain.evicted(),
+            PipelineMail::Stop => self.brain.stop(now),
             PipelineMail::Answered => self.brain.answered(now),
             PipelineMail::Swapped => self.brain.swapped(now),
             // Who has gone away meanwhile needs none.
@@ -268,11 +269,6 @@ impl Pipeline {
             },
         }
         self.carry_out(ring);
-    }
-
-    /// Clients ask for nothing new any more.
-    pub fn stop(&mut self, now: Now) {
-        self.brain.stop(now);
     }
 
     /// Whether requests wait in the rings, or news of peers.

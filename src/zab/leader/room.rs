@@ -79,6 +79,15 @@ impl Zab {
         HandOver::Begun
     }
 
+    /// This server is going to stop. False: it does not lead, or the others are too few to go on without it.
+    pub fn make_way(&mut self) -> bool {
+        let (now_ms, heir, could) = (self.now_ms, self.heir(), self.others_could(Zxid::begin(self.epoch())));
+        let Some(leader) = self.leader().filter(|leader| leader.established && could && heir > 0) else { return false };
+        leader.yielding_since_ms.get_or_insert(now_ms);
+        leader.successor = heir;
+        true
+    }
+
     /// A leader whose disk is full lets one of the others lead, if enough of them have room: otherwise who leads next would be
     /// no better off. So does one that is no voter any more, whatever its disk.
     pub(super) fn consider_yielding(&mut self) {
