@@ -32,7 +32,7 @@ struct Driver {
     zxid: Zxid,
     /// Nanoseconds of each transaction since the last report.
     took_ns: Vec<u32>,
-    /// And of each batch, with tidying and publishing.
+    /// Of all batches, with tidying and publishing.
     batches_ns: Vec<u32>,
 }
 
@@ -89,10 +89,6 @@ impl Driver {
         let micros = |at: usize| f64::from(took[at]) / 1000.0;
         let (p99, p9999) = (micros(count * 99 / 100), micros(count * 9999 / 10_000));
         println!("{what:<40} {mean:>6} ns   p99 {p99:>7.1} us   p99.99 {p9999:>7.1} us   max {:>8.1} us   ({count})", micros(count - 1));
-        self.batches_ns.sort_unstable();
-        let batches = std::mem::take(&mut self.batches_ns);
-        let [p50, p999, max] = [500, 999, 1000].map(|of_1000| f64::from(batches[(batches.len() - 1) * of_1000 / 1000]) / 1e6);
-        println!("    batches of {BATCH_TXNS}: p50 {p50:.2} ms   p99.9 {p999:.2} ms   max {max:.2} ms");
         self.took_ns = Vec::new();
     }
 }
@@ -108,7 +104,8 @@ fn leaf(i: usize) -> String {
     format!("{}/{scattered:0>24x}", directory(i % FANOUT))
 }
 
-fn grow(driver: &mut Driver, nodes: usize, data: impl Fn(usize) -> Option<&'static [u8]>) {
+/// `held_for`: a view is held while so many nodes come, as for a snapshot.
+fn grow(driver: &mut Driver, nodes: usize, held_for: usize, data: impl Fn(usize) -> Option<&'static [u8]>) {
     let parts: Vec<String> = directory(0).split('/').skip(1).map(String::from).collect();
     let (first, second) = (format!("/{}", parts[0]), format!("/{}/{}", parts[0], parts[1]));
     driver.create(&first, None, 1);
@@ -116,21 +113,20 @@ fn grow(driver: &mut Driver, nodes: usize, data: impl Fn(usize) -> Option<&'stat
     (0..FANOUT).for_each(|i| driver.create(&directory(i), None, i as u32 + 1));
     driver.report("create directories");
     driver.took_ns.reserve(nodes);
-    // As if snapshots were written, each while a tenth of the nodes come.
     let mut held = driver.state.publish();
     for i in 0..nodes {
-        if driver.state.node_count() > held.node_count() + nodes / 10 {
+        if driver.state.node_count() > held.node_count() + held_for {
             held = driver.state.publish();
         }
         driver.create(&leaf(i), data(i), (i / FANOUT) as u32 + 1);
     }
-    driver.report("create");
+    driver.report(if held_for > 0 { "create beside snapshots" } else { "create" });
 }
 
 fn measure(what: &str, nodes: usize, data: impl Fn(usize) -> Option<&'static [u8]>) -> (Driver, usize) {
     let mut driver = Driver::new();
     let before = resident_bytes();
-    grow(&mut driver, nodes, data);
+    grow(&mut driver, nodes, 0, data);
     let each = (resident_bytes() - before) / nodes;
     println!("{what:<40} {each:>6} bytes per znode");
     (driver, each)
@@ -189,6 +185,22 @@ fn one_directory(nodes: usize) {
     driver.report("create in one directory, ascending");
 }
 
+/// A growth beside snapshots, three times. What a batch takes every time comes from the tree, the rest from the machine.
+fn pauses(nodes: usize) {
+    let run = || {
+        let mut driver = Driver::new();
+        grow(&mut driver, nodes, nodes / 10, |_| Some(&[9; 100]));
+        driver.batches_ns
+    };
+    let first = run();
+    let least = first.iter().zip(run()).zip(run()).map(|((first, second), third)| second.min(third).min(*first)).collect();
+    for (what, mut batches) in [("one run", first), ("least of three", least)] {
+        batches.sort_unstable();
+        let [p50, p999, max] = [500, 999, 1000].map(|of_1000| f64::from(batches[(batches.len() - 1) * of_1000 / 1000]) / 1e6);
+        println!("batches of {BATCH_TXNS}, {what:<24} p50 {p50:.2} ms   p99.9 {p999:.2} ms   max {max:.2} ms");
+    }
+}
+
 fn main() {
     let real = std::env::args().any(|arg| arg == "--bench");
     let wanted = std::env::var("NODES").ok().and_then(|n| n.parse().ok());
@@ -202,4 +214,5 @@ fn main() {
     change_and_read(&mut driver, nodes);
     drop(driver);
     one_directory(nodes);
+    pauses(nodes);
 }

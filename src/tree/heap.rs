@@ -286,7 +286,7 @@ pub(super) struct Heap {
     /// The version being built.
     building: u64,
     versions: Versions<Arc<Region>, Handle>,
-    /// Not reached by anybody any more.
+    /// Not reached by anybody any more. Empty between versions.
     doomed: Vec<Handle>,
     used_words: usize,
     /// Of the payloads of objects that are given up and not freed.
@@ -561,9 +561,8 @@ impl Heap {
         let reader = Reader { base: self.region.base, _version: self.versions.publish(self.building, self.region.clone()) };
         self.building += 1;
         let mem = Mem { base: self.region.base, life: PhantomData };
-        self.versions.reclaim(|handle| mem.born(*handle), &mut self.doomed);
-        for _ in 0..given_up + FREED_PER_VERSION {
-            let Some(handle) = self.doomed.pop() else { break };
+        self.versions.reclaim(given_up + FREED_PER_VERSION, |handle| mem.born(*handle), &mut self.doomed);
+        while let Some(handle) = self.doomed.pop() {
             self.garbage_words -= self.mem().words(handle).len();
             self.free(handle);
         }
@@ -647,12 +646,12 @@ mod tests {
             });
             versions.give_up(1);
             drop(versions.publish(3, ()));
-            versions.reclaim(|born| *born, &mut doomed);
+            versions.reclaim(9, |born| *born, &mut doomed);
             if !doomed.is_empty() {
                 place.0.with_mut(|_| ());
             }
             readers.into_iter().for_each(|reader| reader.join().expect("it only reads"));
-            versions.reclaim(|born| *born, &mut doomed);
+            versions.reclaim(9, |born| *born, &mut doomed);
             assert_eq!(doomed, [1]);
             place.0.with_mut(|_| ());
         });

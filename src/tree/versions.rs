@@ -21,7 +21,36 @@ struct Published<V, T> {
     number: u64,
     version: Held<V>,
     /// What it reaches and the version after it does not.
-    given_up: Vec<T>,
+    given_up: Pile<T>,
+}
+
+/// A stack in blocks. A version that is held while a snapshot is written gathers millions, and growing must not copy them.
+struct Pile<T> {
+    full: Vec<Vec<T>>,
+    top: Vec<T>,
+}
+
+impl<T> Pile<T> {
+    const BLOCK: usize = 4096;
+
+    fn len(&self) -> usize {
+        self.full.len() * Self::BLOCK + self.top.len()
+    }
+
+    fn push(&mut self, what: T) {
+        if self.top.len() == Self::BLOCK {
+            self.full.push(std::mem::replace(&mut self.top, Vec::with_capacity(Self::BLOCK)));
+        }
+        self.top.push(what);
+    }
+
+    /// Up to `most` of the topmost block.
+    fn take(&mut self, most: usize) -> std::vec::Drain<'_, T> {
+        if self.top.is_empty() {
+            self.top = self.full.pop().unwrap_or_default();
+        }
+        self.top.drain(self.top.len().saturating_sub(most)..)
+    }
 }
 
 /// See the module heading.
@@ -38,7 +67,7 @@ impl<V, T> Versions<V, T> {
     pub(super) fn publish(&mut self, number: u64, version: V) -> Held<V> {
         debug_assert!(self.published.back().is_none_or(|last| last.number < number), "versions are published in order");
         let version = Arc::new(version);
-        self.published.push_back(Published { number, version: version.clone(), given_up: Vec::new() });
+        self.published.push_back(Published { number, version: version.clone(), given_up: Pile { full: Vec::new(), top: Vec::new() } });
         version
     }
 
@@ -53,24 +82,28 @@ impl<V, T> Versions<V, T> {
     }
 
     /// Finds versions that nobody reads any more. What they alone reached is doomed; the rest is up to the version before.
-    /// `born`: the version that was the first to reach something.
-    pub(super) fn reclaim(&mut self, born: impl Fn(&T) -> u64, doomed: &mut Vec<T>) {
+    /// `born`: the version that was the first to reach something. Looks at `most` things; the next call goes on.
+    pub(super) fn reclaim(&mut self, mut most: usize, born: impl Fn(&T) -> u64, doomed: &mut Vec<T>) {
         let (mut at, mut gone_count) = (0, 0);
-        while at + 1 < self.published.len() && at < HELD_LOOKED_AT && gone_count < GONE_PER_VERSION {
+        while most > 0 && at + 1 < self.published.len() && at < HELD_LOOKED_AT && gone_count < GONE_PER_VERSION {
             // Ordered after everything that the last of its readers did.
             if Arc::get_mut(&mut self.published[at].version).is_none() {
                 at += 1;
                 continue;
             }
-            let gone = self.published.remove(at).expect("just seen");
-            gone_count += 1;
-            let Some(before) = at.checked_sub(1) else {
-                doomed.extend(gone.given_up);
-                continue;
-            };
-            let before = &mut self.published[before];
-            for what in gone.given_up {
-                if born(&what) <= before.number { before.given_up.push(what) } else { doomed.push(what) }
+            let mut older = self.published.range_mut(..=at).rev();
+            let (gone, before) = (older.next().expect("just seen"), older.next());
+            let part = gone.given_up.take(most);
+            most -= part.len();
+            match before {
+                None => doomed.extend(part),
+                Some(before) => {
+                    part.for_each(|what| if born(&what) <= before.number { before.given_up.push(what) } else { doomed.push(what) });
+                }
+            }
+            if gone.given_up.len() == 0 {
+                self.published.remove(at);
+                gone_count += 1;
             }
         }
     }
@@ -90,10 +123,24 @@ mod tests {
         versions.give_up((2, 'c'));
         let _third = versions.publish(3, ());
         drop(second);
-        versions.reclaim(|what| what.0, &mut doomed);
+        versions.reclaim(9, |what| what.0, &mut doomed);
         assert_eq!(doomed, [(2, 'c')], "the first version still reaches b");
         drop(first);
-        versions.reclaim(|what| what.0, &mut doomed);
+        versions.reclaim(9, |what| what.0, &mut doomed);
         assert_eq!(doomed, [(2, 'c'), (1, 'a'), (1, 'b')]);
+    }
+
+    #[test]
+    fn what_a_version_has_gathered_goes_a_part_at_a_time() {
+        let (mut versions, mut doomed) = (Versions::<(), u64>::new(), Vec::new());
+        versions.publish(1, ());
+        (0..9000).for_each(|what| versions.give_up(what));
+        versions.publish(2, ());
+        for count in [5000, 9000] {
+            versions.reclaim(5000, |_| 1, &mut doomed);
+            assert_eq!(doomed.len(), count);
+        }
+        doomed.sort_unstable();
+        assert!(doomed.into_iter().eq(0..9000) && versions.published.len() == 1);
     }
 }
