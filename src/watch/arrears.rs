@@ -126,7 +126,7 @@ impl Watches {
     /// Gives the connection's events to `hear` in order, with their numbers, until their work is beyond `work_max`; `hear` returns its own.
     /// Returns the work, without that of [`Watches::search_work`].
     pub fn catch_up(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, &Event) -> u64) -> u64 {
-        let mut sources = self.sources(conn);
+        let mut sources = self.sources(conn, usize::MAX);
         let mut merged: BinaryHeap<_> = sources.iter().enumerate().filter_map(|(index, source)| source.key(index)).collect();
         let (mut work, mut seen, mut told, mut used_up) = (0, 0, 0, Vec::new());
         // An event may come by several paths: never stop between these.
@@ -153,8 +153,13 @@ impl Watches {
         work
     }
 
-    /// The connection's paths that have kept events, found from the side that has fewer.
-    fn sources(&self, conn: u64) -> Vec<Source<'_>> {
+    /// Whether fewer than so many of the connection's paths have kept events.
+    pub fn owes_on_fewer(&self, conn: ConnId, paths: usize) -> bool {
+        self.sources(conn.0, paths).len() < paths
+    }
+
+    /// Up to `most` of these, found from the side that has fewer paths.
+    fn sources(&self, conn: u64, most: usize) -> Vec<Source<'_>> {
         let Some(watching) = self.conns.get(&conn).filter(|watching| watching.heard < self.arrears.last) else { return Vec::new() };
         let owed = &self.arrears.paths;
         let source = |&at: &u32| {
@@ -163,9 +168,9 @@ impl Watches {
             Some(Source { at, modes: self.paths.get(at).watchers.get(conn), events, next })
         };
         if watching.paths.len() < owed.len() {
-            watching.paths.iter().filter_map(source).collect()
+            watching.paths.iter().filter_map(source).take(most).collect()
         } else {
-            owed.keys().filter(|at| watching.paths.contains(at)).filter_map(source).collect()
+            owed.keys().filter(|at| watching.paths.contains(at)).filter_map(source).take(most).collect()
         }
     }
 }

@@ -19,8 +19,9 @@ use crate::wire::response;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// What a connection may take for its events in a turn that has no time left: some fifty of them.
+/// What a connection may take for its events in a turn that has no time left: some fifty of them, of a few watched paths.
 const FEW_EVENTS_WORK: u64 = SMALL_SHARE / 8;
+const FEW_PATHS: usize = 8;
 
 /// What a shard needs to deliver events.
 #[derive(Default)]
@@ -126,11 +127,14 @@ impl Replica {
 
     /// Before an answer that cannot wait.
     pub(super) fn catch_up_urgently(&mut self, conn: &mut Conn) {
-        if !self.catches_up(conn) {
-            match URGENT_EVENT_WORK_MAX.checked_sub(self.shares.turn_work) {
-                Some(work_max) => self.catch_up_or_close(conn, work_max),
-                None => self.close_behind(conn),
-            }
+        if self.catches_up(conn) {
+            return;
+        }
+        let work_left = URGENT_EVENT_WORK_MAX.saturating_sub(self.shares.turn_work);
+        if work_left > 0 || self.watches.owes_on_fewer(conn.id, FEW_PATHS) {
+            self.catch_up_or_close(conn, work_left + FEW_EVENTS_WORK);
+        } else {
+            self.close_behind(conn);
         }
     }
 

@@ -123,7 +123,7 @@ fn many_events_take_many_turns_and_only_those_wait_whom_they_concern() {
     crowd.iter().chain([&other]).for_each(|client| server.send(*client, 8, &get("/a", false)));
     server.act();
     assert_eq!(xids(&server.frames(other)), [1, 8]);
-    assert!(server.shards[0].figures().events.iter().sum::<u64>() < 100_000);
+    assert!(server.shards[0].figures().events.iter().sum::<u64>() < 150_000, "of 300,000");
     server.settle();
     for (at, client) in crowd.into_iter().enumerate() {
         let mut expected = [vec![-1; 10_020], vec![8]].concat();
@@ -137,28 +137,30 @@ fn many_events_take_many_turns_and_only_those_wait_whom_they_concern() {
 
 #[test]
 fn who_reads_between_writes_has_all_events_first_or_is_closed() {
-    let (mut server, crowd, _) = before_many_events(20_000);
-    for client in &crowd {
+    let (mut server, crowd, other) = before_many_events(20_000);
+    for client in crowd.iter().chain([&other]) {
         (1..).zip([delete("/none"), get("/a", false), delete("/none")]).for_each(|(xid, request)| server.send(*client, xid, &request));
     }
     server.settle();
     let (first, last) = (crowd[0], crowd[29]);
     assert!(xids(&server.frames(first)) == [vec![-1; 20_000], vec![1, 2, 3]].concat());
     assert!(server.is_closed(last) && xids(&server.frames(last)).iter().all(|xid| *xid == -1));
+    assert_eq!(xids(&server.frames(other)), [1, 1, 2, 3]);
 }
 
 #[test]
 fn events_that_come_faster_than_they_go_end_their_watchers() {
     let (mut server, crowd, other) = before_many_events(1);
     let long = format!("/{}", "x".repeat(1_000_000));
-    server.send(other, 2, &create(&long));
-    server.settle();
-    while server.shards[0].watches().arrears_bytes() <= crate::limits::ARREARS_BYTES_MAX {
+    let writer = server.session(0);
+    server.call(writer, &create(&long));
+    for _ in 0..=crate::limits::ARREARS_BYTES_MAX / long.len() {
         server.pass(0);
-        server.send(other, 1, &set(&long, -1));
+        server.send(writer, 1, &set(&long, -1));
         server.prepare();
         server.commit();
     }
+    assert!(server.shards[0].watches().arrears_bytes() > crate::limits::ARREARS_BYTES_MAX);
     server.settle();
     assert!(crowd.iter().all(|client| server.is_closed(*client)) && !server.is_closed(other));
 }
