@@ -65,7 +65,7 @@ pub const MULTI_OPS_MAX: usize = 100_000;
 pub const REMOVE_NODES_MAX: usize = 100_000;
 /// Ephemeral nodes of one session, at most: they go in one step.
 pub const EPHEMERALS_PER_SESSION_MAX: usize = 100_000;
-/// A batch that removes so many nodes is not applied on a core that serves clients.
+/// A batch that changes so many nodes is not applied on a core that serves clients.
 pub const LARGE_STEP_NODES: u64 = 5000;
 /// Nodes of sessions that expire in one turn of the pipeline, at most, but for those of one session.
 pub const EXPIRED_NODES_PER_TURN: usize = 2000;

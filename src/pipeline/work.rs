@@ -115,8 +115,8 @@ fn nodes_removed(state: &View, request: &Request<'_>) -> u64 {
     (nodes as usize * weight(path.len())).min(REMOVE_NODES_MAX) as u64
 }
 
-/// About how many of these nodes a batch removes with subtrees and sessions: the work in it that its length does not show.
-pub fn nodes_removed_by(state: &View, batch: &Batch) -> u64 {
+/// About how many nodes a batch changes by multis, or removes with subtrees and sessions: the work that its count of transactions does not show.
+pub fn nodes_of_steps(state: &View, batch: &Batch) -> u64 {
     let of_change = |change: &ArchivedChange<'_>| match change {
         ArchivedChange::DeleteTree { path, .. } => {
             state.find(path).map_or(0, |node| 1 + u64::from(node.descendants()) * weight(path.len()) as u64)
@@ -125,7 +125,7 @@ pub fn nodes_removed_by(state: &View, batch: &Batch) -> u64 {
     };
     let of_txn = |txn: &ArchivedTxn<'_>| match &txn.op {
         ArchivedOp::Change(change) => of_change(change),
-        ArchivedOp::Multi(changes) => changes.iter().map(of_change).sum(),
+        ArchivedOp::Multi(changes) => changes.iter().map(|change| of_change(change).max(1)).sum(),
         ArchivedOp::CloseSession => nodes_owned(state, txn.session.to_native()),
         _ => 0,
     };

@@ -1,4 +1,4 @@
-//! Committed batches on their way into the State. Nearly all are applied at once. One that removes very many nodes would keep the clients
+//! Committed batches on their way into the State. Nearly all are applied at once. One that changes very many nodes would keep the clients
 //! of the pipeline's core from reading, so the State goes to a background thread for it. Until it is back the pipeline has no turns, as
 //! if it did that work itself, and the shard on its core goes on.
 //! Refuses to let a batch overtake another.
@@ -6,12 +6,12 @@
 use super::work::Task;
 use super::{Effect, Pipeline, PipelineConfig, Tiding};
 use crate::pipeline::committed::{BatchTimes, Committed};
-use crate::pipeline::work::nodes_removed_by;
+use crate::pipeline::work::nodes_of_steps;
 use crate::tree::State;
 use crate::wire::batch::Batch;
 use std::sync::Arc;
 
-/// A batch that removes very many nodes, and the State before it.
+/// A batch that changes very many nodes, and the State before it.
 pub struct LargeStep {
     state: Box<State>,
     batch: Arc<Batch>,
@@ -34,7 +34,7 @@ impl Pipeline {
             self.unapplied.push_back(batch);
         } else if batch.replaces_tree() {
             self.begin_replacement(batch);
-        } else if self.config.large_step_nodes.is_some_and(|nodes| nodes_removed_by(self.tree.state(), &batch) >= nodes) {
+        } else if self.config.large_step_nodes.is_some_and(|nodes| nodes_of_steps(self.tree.state(), &batch) >= nodes) {
             let step = LargeStep { state: self.tree.lend(), batch, times, config: self.config };
             self.effects.push_back(Effect::Work(Task::Apply(step)));
         } else {

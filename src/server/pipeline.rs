@@ -40,7 +40,7 @@ pub struct PipelineConfig {
     pub tick_ms: u64,
     /// A secret for [`crate::tree::State::with_seed`].
     pub hash_seed: u64,
-    /// A batch that removes so many nodes is applied by a background thread. None: this core has no clients that would wait.
+    /// A batch that changes so many nodes is applied by a background thread. None: this core has no clients that would wait.
     pub large_step_nodes: Option<u64>,
 }
 

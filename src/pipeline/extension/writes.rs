@@ -108,9 +108,9 @@ impl Prepare {
             return Err(Code::NOT_EMPTY);
         }
         let proposed = self.overlay.subtree(top);
-        let (mut nodes, mut weight, mut allowed, mut freed) = (0, 1, Ok(()), Freed::default());
+        let (mut nodes, mut weight, mut allowed, mut freed) = (1, 1, Ok(()), Freed::default());
         let mut goes = |path: &str, children: u32, acl: &AclView, data_bytes: usize| {
-            (nodes, weight) = (nodes + 1, weight + children as usize * work::weight(path.len()));
+            (nodes, weight) = (nodes + children as usize, weight + children as usize * work::weight(path.len()));
             if children > 0 && allowed.is_ok() {
                 allowed = self.require_of(asker, acl, perm::DELETE);
             }
@@ -136,19 +136,22 @@ impl Prepare {
         Ok(weight)
     }
 
-    /// The State's nodes from `top` down of which nothing is proposed, with their paths. `visit` says whether to go on below the node.
+    /// The State's nodes from `top` down of which nothing is proposed, with their paths. Those without children are left out unless a quota
+    /// counts them. `visit` says whether to go on below the node.
     fn for_each_unchanged(&self, asker: &Asker<'_>, top: &str, mut visit: impl FnMut(&str, NodeRef<'_>) -> bool) {
+        let with_leaves = self.bounded(asker);
         // Whether anything may be left of what the State has below it.
         let mut look_at = |path: &str, node: NodeRef<'_>| {
             let proposed = self.overlay.get(paths::hash(path), path);
             let goes_on = proposed.is_some() || self.overlay.goes_with_session(node.owner()) || visit(path, node);
-            goes_on && node.num_children() > 0 && !matches!(proposed, Some(None))
+            let left_out = if with_leaves { 0 } else { node.num_children() };
+            goes_on && node.descendants() > left_out && !matches!(proposed, Some(None))
         };
         let mut parents = Vec::from_iter(asker.state.find(top).filter(|node| look_at(top, *node)));
         while let Some(parent) = parents.pop() {
             let mut path = parent.path() + "/";
             let name_at = path.len();
-            parents.extend(parent.child_nodes().filter(|child| {
+            parents.extend(parent.child_nodes().filter(|child| with_leaves || child.num_children() > 0).filter(|child| {
                 path.replace_range(name_at.., child.name());
                 look_at(&path, *child)
             }));
