@@ -170,10 +170,25 @@ impl State {
         self.view.root.digest = self.view.root.digest.map(change);
     }
 
-    pub(super) fn digest_data(&mut self, spot: Spot, path: Hashed<'_>, fold: fn(u128, u128) -> u128) {
+    /// The node has got its data.
+    pub(super) fn digest_data(&mut self, spot: Spot, path: Hashed<'_>) {
         if self.digest().is_some() {
-            let item = self.node(spot.handle).data_item(path);
-            self.digest_with(|all| fold(all, item));
+            let node = self.node(spot.handle);
+            let item = node.data_item(path);
+            if node.data_bytes() >= digest::LONG_DATA_BYTES {
+                self.long_data.insert((spot.key, path.hash), item);
+            }
+            self.digest_with(|all| all.wrapping_add(item));
+        }
+    }
+
+    /// It is about to lose them.
+    fn undigest_data(&mut self, spot: Spot, path: Hashed<'_>) {
+        if self.digest().is_some() {
+            let is_long = self.node(spot.handle).data_bytes() >= digest::LONG_DATA_BYTES;
+            let known = if is_long { self.long_data.remove(&(spot.key, path.hash)) } else { None };
+            let item = known.unwrap_or_else(|| self.node(spot.handle).data_item(path));
+            self.digest_with(|all| all.wrapping_sub(item));
         }
     }
 }
@@ -279,7 +294,7 @@ impl<'t> Step<'_, '_, 't> {
         }
         self.state.after(parent, above);
         self.state.after(spot, hashed);
-        self.state.digest_data(spot, hashed, u128::wrapping_add);
+        self.state.digest_data(spot, hashed);
         self.own(spot, owner, true);
         self.state.quotas.node_created(path);
         self.notice(ChangeKind::Created, &Cow::Borrowed(path), spot);
@@ -359,7 +374,7 @@ impl<'t> Step<'_, '_, 't> {
         let (owner, acl, data_bytes) = (node.owner(), node.acl_id(), node.data_bytes());
         self.notice(ChangeKind::Deleted, path, spot);
         self.state.before(spot, hashed);
-        self.state.digest_data(spot, hashed, u128::wrapping_sub);
+        self.state.undigest_data(spot, hashed);
         self.own(spot, owner, false);
         let zxid = self.zxid;
         let (heap, root) = self.state.parts();
@@ -377,14 +392,14 @@ impl<'t> Step<'_, '_, 't> {
         let path = &*shown;
         let (hashed, mut spot) = (Hashed::of(path), self.find(path));
         self.state.before(spot, hashed);
-        self.state.digest_data(spot, hashed, u128::wrapping_sub);
+        self.state.undigest_data(spot, hashed);
         let node = self.state.node(spot.handle).node();
         let (old_bytes, new_bytes) = (u64::from(node.data_bytes()), data.map_or(0, <[u8]>::len) as u64);
         let fields = Head { mzxid: self.zxid, mtime_ms: self.time_ms, version, ..node.fields() };
         let (heap, root) = self.state.parts();
         root.nodes.rewrite(heap, &mut spot, &fields, Some(data));
         root.data_bytes = root.data_bytes - old_bytes + new_bytes;
-        self.state.digest_data(spot, hashed, u128::wrapping_add);
+        self.state.digest_data(spot, hashed);
         self.state.after(spot, hashed);
         self.notice(ChangeKind::DataChanged, &shown, spot);
         self.state.count_in_quota(path, 0, new_bytes as i64 - old_bytes as i64);
@@ -434,7 +449,10 @@ impl<'t> Step<'_, '_, 't> {
         session.nodes.clear(heap);
         let doomed: Vec<Cow<'t, str>> = doomed.into_iter().map(Cow::Owned).collect();
         let mut ahead = Ahead::new(doomed.iter().map(|path| Some(&**path)));
-        for siblings in doomed.chunk_by(|one, next| path::parent(one) == path::parent(next)) {
+        let families: Vec<_> = doomed.chunk_by(|one, next| path::parent(one) == path::parent(next)).collect();
+        let mut parents = Ahead::new(families.iter().map(|siblings| path::parent(&siblings[0])));
+        for siblings in &families {
+            parents.step(self.state);
             self.delete(siblings, |state| ahead.step(state));
         }
     }

@@ -7,6 +7,9 @@ use super::nodes::{Extra, Head};
 use super::session::Session;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+/// The item of data from this length on is kept, so that a short request that removes gigabytes does not have to read them.
+pub(super) const LONG_DATA_BYTES: usize = 4096;
+
 const STAT: u8 = 1;
 const DATA_NULL: u8 = 2;
 const DATA: u8 = 3;

@@ -55,6 +55,7 @@ use nodes::{Birth, Head, Nodes};
 use quota::Quotas;
 use reap::ReapIndex;
 use session::Sessions;
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 use view::Root;
@@ -67,6 +68,8 @@ pub struct State {
     acls: AclTable,
     reap: ReapIndex,
     quotas: Quotas,
+    /// See [`digest::LONG_DATA_BYTES`]. By the secret and the public hash of the path.
+    long_data: BTreeMap<(u64, u64), u128>,
     /// Where the emptying of chunks has come to, while it goes on.
     tidying: Option<tidy::Next>,
 }
@@ -136,7 +139,7 @@ impl State {
             data_bytes: 0,
         };
         let view = View { reader: heap.own_reader(), acls, root };
-        State { heap, view, acls: table, reap: ReapIndex::default(), quotas: Quotas::default(), tidying: None }
+        State { heap, view, acls: table, reap: ReapIndex::default(), quotas: Quotas::default(), long_data: BTreeMap::new(), tidying: None }
     }
 
     /// The state as it is now, for any thread and for as long as it is held. Costs next to nothing, but what is changed later

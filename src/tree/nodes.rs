@@ -214,7 +214,7 @@ pub(super) struct Birth<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Spot {
     pub(super) handle: Handle,
-    key: u64,
+    pub(super) key: u64,
 }
 
 impl Spot {

@@ -391,6 +391,6 @@ impl Loader {
             });
         }
         self.state.after(level.node, path);
-        self.state.digest_data(level.node, path, u128::wrapping_add);
+        self.state.digest_data(level.node, path);
     }
 }
