@@ -5,7 +5,7 @@
 use super::disk::SimDisk;
 use super::links::PeerLinks;
 use super::model::access::{self, SUPER};
-use crate::limits::{COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX};
+use crate::limits::{COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, LARGE_STEP_NODES, PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX};
 use crate::log::recovery::Recovered;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{Frame, Journal, LogConfig, OpId};
@@ -502,6 +502,7 @@ fn node_config(settings: &Settings, boot: u32, known: Option<Members>) -> NodeCo
     NodeConfig {
         boot,
         counter_max: settings.counter_max,
+        large_step_nodes: if settings.offloads { 1 } else { LARGE_STEP_NODES },
         waiting: waiting_config(settings.tight),
         local: LocalConfig { enabled: settings.local_sessions, upgrading: true, sessions_max: 0 },
         prepare: PrepareConfig { auth: auth_config(), extended_types_enabled: true, lists_members, ..PrepareConfig::default() },

@@ -630,6 +630,23 @@ def a_subtree_below_a_long_path(port, base):
 
 
 @attack
+def a_gigabyte_that_goes_in_one_step(port, base):
+    client = wire.open_session(port, timeout_ms=40000)
+    for number in range(1000):
+        client.create(f"{base}-{number}", bytes(1_000_000), flags=EPHEMERAL)
+    client.ok(CLOSE_SESSION)
+
+
+@attack
+def a_session_with_a_node_in_each_of_many_folders(port, base):
+    grow(port, base, 100_000)
+    client = wire.open_session(port, timeout_ms=40000)
+    for begin in range(0, 100_000, 2000):
+        client.multi(*((CREATE, create_record(f"{base}/{begin + n}/e", flags=EPHEMERAL)) for n in range(2000)))
+    client.ok(CLOSE_SESSION)
+
+
+@attack
 def long_lists_between_writes(port, base):
     grow(port, base, 100_000)
     insist(port, framed(SET_DATA, set_data_record(base, b"")) + framed(GET_CHILDREN, path_watch(base)), clients=50)

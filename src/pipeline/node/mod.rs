@@ -18,7 +18,9 @@ pub use members::MembersConfig;
 use super::deadlines::{Deadlines, Holder};
 use super::message::{Answer, ConnId, Down, Submit, Up};
 use super::prepare::{Prepare, PrepareConfig};
-use crate::limits::{BATCH_BYTES_POOLED, EXPIRED_NODES_PER_TURN, FORWARDED_BYTES_MAX, PARKED_BYTES_MAX, PROPOSED_BYTES_MAX};
+use crate::limits::{
+    BATCH_BYTES_POOLED, EXPIRED_NODES_PER_TURN, FORWARDED_BYTES_MAX, LARGE_STEP_NODES, PARKED_BYTES_MAX, PROPOSED_BYTES_MAX,
+};
 use crate::log::Promise;
 use crate::log::mend::Missing;
 use crate::log::snapshot::SnapshotPointer;
@@ -55,6 +57,8 @@ pub struct NodeConfig {
     pub waiting: WaitingConfig,
     /// What the tree may take of memory; beyond it, what would make it grow is refused.
     pub tree_bytes_max: usize,
+    /// Behind the end of a session with so many nodes nothing is proposed until it is applied.
+    pub large_step_nodes: u64,
     /// New sessions get the passwords that a ZooKeeper would give them, whatever their connection has drawn.
     pub zookeeper_passwords: bool,
     pub members: MembersConfig,
@@ -78,6 +82,7 @@ impl NodeConfig {
             counter_max: COUNTER_MAX,
             waiting: WaitingConfig::default(),
             tree_bytes_max: usize::MAX,
+            large_step_nodes: LARGE_STEP_NODES,
             zookeeper_passwords: false,
             members: MembersConfig::default(),
             local: LocalConfig::default(),
@@ -219,6 +224,8 @@ pub struct Node {
     changing: Option<Changing>,
     /// The zxid at which another tree takes the place of everything.
     replacing: Option<Zxid>,
+    /// The end of a session with very many nodes, of which the overlay knows nothing.
+    large_close: Option<Zxid>,
     /// Who asked that another server shall lead, while this one makes way.
     making_way: Option<Origin>,
     /// This leader has not looked yet whether its ensemble has a list.
@@ -273,6 +280,7 @@ impl Node {
             clients: Clients::default(),
             changing: None,
             replacing: None,
+            large_close: None,
             making_way: None,
             list_due: false,
             has_new_state: false,
@@ -435,6 +443,7 @@ impl Node {
     pub fn applied(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
         let zxid = state.applied();
         self.prepare.applied(zxid);
+        self.large_close.take_if(|at| *at <= zxid);
         self.settle_replacement(state, now_ms);
         if std::mem::take(&mut self.has_new_state) {
             self.take_list_of(state);
@@ -525,7 +534,7 @@ impl Node {
         }
         self.expire(state, now_ms, wall_ms);
         self.admit_servers(wall_ms);
-        if now_ms >= self.next_reap_ms {
+        if now_ms >= self.next_reap_ms && self.large_close.is_none() {
             self.next_reap_ms = now_ms + self.config.reap.interval_ms;
             self.reap(state, wall_ms);
         }
@@ -537,7 +546,7 @@ impl Node {
         let ours_ms = self.deadlines.turn(now_ms);
         let mut nodes = 0;
         while let Some(session) = self.deadlines.due(ours_ms, |server| self.zab.is_followed_by(server)) {
-            if nodes >= EXPIRED_NODES_PER_TURN {
+            if nodes >= EXPIRED_NODES_PER_TURN || self.large_close.is_some() {
                 self.expires_more = true;
                 return;
             }
@@ -565,6 +574,7 @@ impl Node {
             && !self.zab.is_yielding()
             && (self.changing.is_none() || mutant!(TwoChangesAtOnce))
             && (self.replacing.is_none() || mutant!(JudgesByReplacedTree))
+            && self.large_close.is_none()
             // One that was voted out is about to hand over.
             && self.zab.is_voter()
             && !self.leaving
@@ -592,6 +602,7 @@ impl Node {
         self.proposed.clear();
         self.proposed_bytes = 0;
         self.closing.clear();
+        self.large_close = None;
         self.moved.clear();
         self.prepare.reset();
     }

@@ -5,6 +5,7 @@ use super::super::auth::same_secret;
 use super::super::identities::Identities;
 use super::super::message::{Local, Terms, op};
 use super::super::prepare::{Asker, Planned};
+use super::super::work::nodes_owned;
 use super::*;
 use crate::wire::code::Code;
 use crate::wire::extension::opcode::{LEAD, REMOVE_RECURSIVE, REPLACE, TRY_REMOVE};
@@ -181,7 +182,12 @@ impl Node {
             return self.propose(zxid, wall_ms, session, &origin, Op::Error { code: Code::SESSION_EXPIRED });
         }
         self.clients.forget(session);
-        self.prepare.close_session(&Asker::new(state, session, &Identities::default(), zxid, wall_ms));
+        // Later writes wait for so large a step anyway, and going through its nodes here would make reads wait, too.
+        if nodes_owned(state, session) >= self.config.large_step_nodes {
+            self.large_close = Some(zxid);
+        } else {
+            self.prepare.close_session(&Asker::new(state, session, &Identities::default(), zxid, wall_ms));
+        }
         self.closing.insert(session, zxid);
         self.propose(zxid, wall_ms, session, &origin, Op::CloseSession);
     }

@@ -22,8 +22,8 @@ fn reads_go_on_while_many_nodes_are_removed() {
         grow(&mut server, one, LARGE_STEP_NODES, CreateMode::Ephemeral);
         server.without_background(|server| {
             server.send(one, 1, &request);
-            server.settle();
             server.send(writer, 1, &set("/d/7", -1));
+            server.settle();
             assert_eq!(server.err(reader, &get("/d/7", true)), Code::OK);
             assert!(server.frames(one).is_empty() && server.frames(writer).is_empty());
         });
