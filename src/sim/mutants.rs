@@ -93,4 +93,5 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("AppendsToReplacedLog", 154),
     ("NewDiskAdmitsItself", 41),
     ("VotesByApplied", 17),
+    ("RepliesOvertakeEvents", 35),
 ];
