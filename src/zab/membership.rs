@@ -21,6 +21,11 @@ impl Zab {
         !self.promise.member && !self.admitted
     }
 
+    /// Whether this server has a vote that does not count yet.
+    pub fn awaits_vote(&self) -> bool {
+        self.is_voter() && !self.promise.member
+    }
+
     /// Names this server's disk.
     pub fn incarnation(&self) -> u128 {
         self.incarnation

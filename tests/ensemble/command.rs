@@ -114,8 +114,8 @@ pub async fn one_command() {
     let line = first.wait_for(|line| line.contains("has ended (killed by signal 9)"));
     assert!(line.contains("the other 2 go on. To start it again: falconer serve "), "{line}");
     let deadline = Instant::now() + PATIENCE;
-    while client.set_data("/kept", b"as it is", None).await.is_err() {
-        assert!(Instant::now() < deadline, "two of three are enough");
+    while let Err(error) = client.set_data("/kept", b"as it is", None).await {
+        assert!(Instant::now() < deadline, "two of three are enough: {error}\n{}", first.said.lock().unwrap());
     }
     drop(client);
     first.signal("-TERM", first.child.id());

@@ -314,6 +314,11 @@ impl Node {
         self.serves() && !self.shut
     }
 
+    /// Whether its start is over: it serves, and the ensemble can rely on it when another server fails.
+    pub fn has_started(&self) -> bool {
+        self.takes_clients() && !self.zab.awaits_vote()
+    }
+
     /// Whether this server has a vote in its ensemble.
     pub fn votes(&self) -> bool {
         self.zab.is_voter()

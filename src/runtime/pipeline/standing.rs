@@ -19,7 +19,7 @@ const EXPLAIN_EVERY_MS: u64 = 30_000;
 #[derive(Default)]
 pub(super) struct Record {
     said: Option<Standing>,
-    served_once: bool,
+    started: bool,
     /// As other threads know it.
     leader: Option<Leader>,
     /// Whether there is a leader, this server or another, and since when that has been so.
@@ -57,7 +57,8 @@ impl Pipeline {
         if serves != self.server.is_serving() {
             self.server.serving.store(serves, Ordering::Release);
         }
-        if serves && !std::mem::replace(&mut self.record.served_once, true) {
+        if !self.record.started && self.brain.node().has_started() {
+            self.record.started = true;
             // The starting thread waits for this unless it has given up.
             let _ = self.milestones.send(Milestone::Serving);
         }
