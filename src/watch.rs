@@ -10,6 +10,7 @@
 mod arrears;
 #[cfg(test)]
 mod model;
+mod recursive;
 
 use arrears::Arrears;
 pub use arrears::Event;
@@ -77,6 +78,16 @@ pub struct Audience {
     /// Their watchers in whatever mode, and those of them with a watch that stays.
     pub all: usize,
     pub persistent: usize,
+    /// Levels on which recursive watches were looked for.
+    pub lookups: u64,
+}
+
+/// How far recursive watches are looked for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Search {
+    Complete,
+    /// On a few levels at most. Only for events that are kept.
+    Bounded,
 }
 
 /// Ways in which one connection watches one path.
@@ -84,6 +95,8 @@ const DATA: u8 = 1;
 const CHILD: u8 = 2;
 const PERSISTENT: u8 = 4;
 const RECURSIVE: u8 = 8;
+/// Not a watch: the connection has recursive ones further down. See [`recursive`].
+const ANCHOR: u8 = 16;
 const ONE_SHOT: u8 = DATA | CHILD;
 /// ZooKeeper keeps two tables; these modes stand in the one that getData registers in, ...
 const DATA_TABLE: u8 = DATA | PERSISTENT | RECURSIVE;
@@ -216,8 +229,10 @@ pub struct Watches {
     data: DataWatches,
     child_watches: usize,
     bytes: usize,
-    /// Lengths of the paths with recursive watches, and how many connections hold one of that length.
+    /// How many recursive watches there are, by level of the tree, ...
     recursive: BTreeMap<usize, usize>,
+    /// ... and by connection and anchor.
+    anchored: BTreeMap<(u64, u32), u32>,
     arrears: Arrears,
 }
 
@@ -235,6 +250,7 @@ impl Watches {
             child_watches: 0,
             bytes: 0,
             recursive: BTreeMap::new(),
+            anchored: BTreeMap::new(),
             arrears: Arrears::default(),
         }
     }
@@ -247,25 +263,31 @@ impl Watches {
             WatchKind::Persistent => PERSISTENT,
             WatchKind::PersistentRecursive => RECURSIVE,
         };
-        let at = self.find(path).unwrap_or_else(|| self.add_path(path));
-        let have = self.paths.get(at).watchers.get(conn.0);
+        let at = self.find_or_add(path);
+        let have = self.modes(at, conn.0);
         self.set(at, conn.0, have | modes);
+        if modes & !have & RECURSIVE != 0 {
+            self.add_anchor(path, conn.0);
+        }
     }
 
     /// Forgets what `kind` names. False if there was nothing of the kind.
     pub fn remove(&mut self, path: &str, conn: ConnId, kind: WatcherType) -> bool {
         let Some(at) = self.find(path) else { return false };
-        let have = self.paths.get(at).watchers.get(conn.0);
+        let have = self.modes(at, conn.0);
         if have & kind.modes() == 0 {
             return false;
         }
         self.set(at, conn.0, have & !kind.modes());
+        if have & kind.modes() & RECURSIVE != 0 {
+            self.remove_anchor(path, conn.0);
+        }
         true
     }
 
     /// Whether the connection has a watch of this kind.
     pub fn check(&self, path: &str, conn: ConnId, kind: WatcherType) -> bool {
-        self.find(path).is_some_and(|at| self.paths.get(at).watchers.get(conn.0) & kind.modes() != 0)
+        self.find(path).is_some_and(|at| self.modes(at, conn.0) & kind.modes() != 0)
     }
 
     /// Forgets what a connection that is gone has watched, up to `most` paths. Returns how many those were.
@@ -278,7 +300,7 @@ impl Watches {
     }
 
     /// Of an event of this `kind` (see [`event`]) about the node at `path`. Takes no time per watcher.
-    pub fn audience(&self, kind: i32, path: &str) -> Audience {
+    pub fn audience(&self, kind: i32, path: &str, search: Search) -> Audience {
         let modes = match kind {
             event::NODE_CHILDREN_CHANGED => CHILD_TABLE,
             event::NODE_DELETED => DATA_TABLE | CHILD_TABLE,
@@ -287,7 +309,7 @@ impl Watches {
         let mut audience = Audience::default();
         let mut add = |at, modes| {
             let watched = self.paths.get(at);
-            if watched.persistent > 0 || modes != RECURSIVE {
+            if watched.persistent > 0 || modes & ONE_SHOT != 0 {
                 audience.paths.push((at, modes));
                 audience.all += watched.watchers.len();
                 audience.persistent += watched.persistent as usize;
@@ -296,8 +318,13 @@ impl Watches {
         if let Some(at) = self.find(path) {
             add(at, modes);
         }
-        if modes & RECURSIVE != 0 {
-            self.find_recursive_above(path, |at| add(at, RECURSIVE));
+        if modes & RECURSIVE != 0 && !self.recursive.is_empty() {
+            let anchor = if search == Search::Bounded { self.shortcut(path) } else { None };
+            let ancestors = self.ancestors(anchor.unwrap_or(path).as_bytes());
+            ancestors.inspect(|_| audience.lookups += 1).flatten().for_each(|at| add(at, RECURSIVE));
+            if let Some(at) = anchor.and_then(|anchor| self.find(anchor)) {
+                add(at, RECURSIVE | ANCHOR);
+            }
         }
         audience
     }
@@ -309,7 +336,7 @@ impl Watches {
             let from = fired.len();
             let used_up = self.paths.get(at).watchers.collect(modes, fired) & modes & ONE_SHOT;
             if used_up != 0 && !crate::mutant!(OneShotWatchesStay) {
-                fired[from..].iter().for_each(|conn| self.set(at, *conn, self.paths.get(at).watchers.get(*conn) & !used_up));
+                fired[from..].iter().for_each(|conn| self.set(at, *conn, self.modes(at, *conn) & !used_up));
             }
         }
         if audience.paths.len() > 1 {
@@ -319,27 +346,12 @@ impl Watches {
     }
 
     /// In place of [`Watches::fire`], for an audience that is not empty: each hears it by [`Watches::catch_up`].
-    pub fn keep(&mut self, audience: &Audience, event: Event) {
+    pub fn keep(&mut self, audience: &Audience, event: Event<'_>) {
         self.arrears.keep(event, &audience.paths);
     }
 
-    /// Only prefixes as long as some recursive watch are looked up, and all of them are hashed in one go. Nothing is below the
-    /// empty path, which can be watched too.
-    fn find_recursive_above(&self, path: &str, mut found: impl FnMut(u32)) {
-        let (mut hasher, mut hashed) = (self.keyed.clone(), 0);
-        for len in self.recursive.keys().copied().filter(|len| *len > 0).take_while(|len| *len < path.len()) {
-            if len != 1 && path.as_bytes()[len] != b'/' {
-                continue;
-            }
-            hasher.write(&path.as_bytes()[hashed..len]);
-            hashed = len;
-            // Comparing every prefix would take the square of a long path's length. That two paths of one length have the same 64 bits,
-            // made with a key that nobody knows, does not happen; if it did, somebody would hear of a change that he did not watch.
-            let hash = hasher.finish();
-            if let Some(at) = self.index.find(hash as u32, |at| (self.paths.get(at).hash, self.paths.get(at).path.len()) == (hash, len)) {
-                found(at);
-            }
-        }
+    fn modes(&self, at: u32, conn: u64) -> u8 {
+        self.paths.get(at).watchers.get(conn)
     }
 
     fn hash(&self, path: &str) -> u64 {
@@ -349,12 +361,18 @@ impl Watches {
     }
 
     fn find(&self, path: &str) -> Option<u32> {
-        let hash = self.hash(path);
+        self.find_hashed(path, self.hash(path))
+    }
+
+    fn find_hashed(&self, path: &str, hash: u64) -> Option<u32> {
         self.index.find(hash as u32, |at| self.paths.get(at).hash == hash && *self.paths.get(at).path == *path)
     }
 
-    fn add_path(&mut self, path: &str) -> u32 {
+    fn find_or_add(&mut self, path: &str) -> u32 {
         let hash = self.hash(path);
+        if let Some(at) = self.find_hashed(path, hash) {
+            return at;
+        }
         let at = self.paths.insert(Watched { path: path.into(), hash, ..Watched::default() });
         self.index.insert(hash as u32, at, |at| self.paths.get(at).hash as u32);
         at
@@ -404,12 +422,15 @@ impl Watches {
         self.child_watches += usize::from(new & CHILD_TABLE != 0);
         self.child_watches -= usize::from(old & CHILD_TABLE != 0);
         if (old ^ new) & RECURSIVE != 0 {
-            let len = watched.path.len();
-            let held = self.recursive.entry(len).or_default();
+            let level = recursive::level(&watched.path);
+            let held = self.recursive.entry(level).or_default();
             *held = if new & RECURSIVE != 0 { *held + 1 } else { *held - 1 };
             if *held == 0 {
-                self.recursive.remove(&len);
+                self.recursive.remove(&level);
             }
+        }
+        if old & !new & ANCHOR != 0 {
+            self.anchored.remove(&(conn, at));
         }
     }
 
@@ -424,7 +445,7 @@ impl Watches {
             self.paths.get(at).watchers.collect(DATA_TABLE | CHILD_TABLE, &mut own);
         }
         let mut all = own.clone();
-        self.find_recursive_above(path, |at| _ = self.paths.get(at).watchers.collect(RECURSIVE, &mut all));
+        self.ancestors(path.as_bytes()).flatten().for_each(|at| _ = self.paths.get(at).watchers.collect(RECURSIVE, &mut all));
         all.sort_unstable();
         all.dedup();
         all.into_iter().map(|conn| (ConnId(conn), own.binary_search(&conn).is_err())).collect()
@@ -435,7 +456,7 @@ impl Watches {
         self.data.watches + self.child_watches
     }
 
-    /// Paths that this connection watches, in whatever way.
+    /// Paths that this connection watches, in whatever way; anchors are among them.
     pub fn watched_by(&self, conn: ConnId) -> usize {
         self.conns.get(&conn.0).map_or(0, |watching| watching.paths.len())
     }

@@ -7,7 +7,7 @@ use falconer::pipeline::message::ConnId;
 use falconer::pipeline::prepare::{Asker, Planned, Prepare};
 use falconer::tree::snapshot::Walk;
 use falconer::tree::{Applied, State, Want, path};
-use falconer::watch::{WatchKind, Watches};
+use falconer::watch::{Search, WatchKind, Watches};
 use falconer::wire::aligned::AlignedBuf;
 use falconer::wire::batch::BatchBuilder;
 use falconer::wire::create_mode::CreateMode;
@@ -151,7 +151,7 @@ pub fn watch_fan_out() -> Work {
     Box::new(move || {
         (0..1000).for_each(|conn| watches.add(&path, ConnId::new(conn, 1), WatchKind::Data));
         fired.clear();
-        watches.fire(&watches.audience(event::NODE_DATA_CHANGED, &path), &mut fired);
+        watches.fire(&watches.audience(event::NODE_DATA_CHANGED, &path, Search::Complete), &mut fired);
         fired.len()
     })
 }

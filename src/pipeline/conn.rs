@@ -156,6 +156,8 @@ pub struct Conn {
     pub output: Vec<u8>,
     /// Of both, watch events: a client cannot be kept from causing them by not reading from it.
     pub event_bytes: usize,
+    /// Of replies that wait for earlier watch events.
+    pub withheld_bytes: usize,
     /// Bytes handed to the socket and not yet reported as sent.
     pub in_flight: usize,
     pub flush_queued: bool,
@@ -210,6 +212,7 @@ impl Conn {
             backlog: Backlog::default(),
             output: Vec::new(),
             event_bytes: 0,
+            withheld_bytes: 0,
             in_flight: 0,
             flush_queued: false,
             hears_later: false,
@@ -282,18 +285,25 @@ impl Conn {
         self.input.waiting().len()
     }
 
-    /// Bytes of output and of requests that wait.
+    /// Bytes of output, and of replies and requests that wait.
     pub fn queued(&self) -> usize {
-        self.unsent() + self.held()
+        self.unsent() + self.withheld_bytes + self.held()
     }
 
-    /// Those of requests that wait.
+    /// A reply that was withheld goes into the output.
+    pub fn release(&mut self, reply: &[u8]) {
+        self.withheld_bytes -= reply.len();
+        self.output.extend_from_slice(reply);
+    }
+
+    /// Bytes of requests that wait.
     pub fn held(&self) -> usize {
         self.held.len()
     }
 
     /// Nothing of what the client has sent will be executed or answered any more.
     pub fn drop_requests(&mut self) {
+        self.withheld_bytes = 0;
         self.pending.clear();
         self.ordered_work = 0;
         self.held = VecDeque::new();

@@ -118,7 +118,7 @@ impl Planned<'_> {
     }
 
     /// The [`work::weight`] of what a recursive removal takes: applying it costs as much as so many deletes.
-    fn nodes_removed(&self) -> usize {
+    fn weight_removed(&self) -> usize {
         if let Planned::DeleteTree { nodes, .. } = self { *nodes } else { 0 }
     }
 
@@ -177,7 +177,7 @@ pub struct Prepare {
     pub overlay: Overlay,
     pub quotas: Quotas,
     /// By recursive removals of the multi at work.
-    pub(super) nodes_removed: usize,
+    pub(super) weight_removed: usize,
     /// When the next line about a limit may be logged.
     pub(super) next_warning_ms: i64,
 }
@@ -475,7 +475,7 @@ impl Prepare {
             match self.change(asker, &as_in_multi(request)) {
                 Ok(change) => {
                     bytes += change.bytes_max();
-                    self.nodes_removed += change.nodes_removed();
+                    self.weight_removed += change.weight_removed();
                     planned.push(change);
                     // Many small operations, or one list of identities in each, take more room than their frame.
                     if bytes > MULTI_BYTES_MAX {
@@ -483,14 +483,14 @@ impl Prepare {
                     }
                     codes.push(match () {
                         _ if bytes > MULTI_BYTES_MAX => Code::BAD_ARGUMENTS,
-                        _ if self.nodes_removed > REMOVE_NODES_MAX => Code::NOT_EMPTY,
+                        _ if self.weight_removed > REMOVE_NODES_MAX => Code::NOT_EMPTY,
                         _ => Code::OK,
                     });
                 }
                 Err(refused) => codes.push(refused),
             }
         }
-        self.nodes_removed = 0;
+        self.weight_removed = 0;
         if codes.iter().all(|&c| c == Code::OK) {
             self.overlay.keep();
             return Ok(planned);

@@ -30,6 +30,8 @@ pub const NAME: u64 = 100;
 /// Setting or removing one watch, and hashing and keeping each byte of its path.
 pub const WATCH: u64 = 500;
 pub const WATCH_BYTE: u64 = 3;
+/// Looking for recursive watches on one level.
+pub const LOOKUP: u64 = 50;
 /// Telling one watcher of a change.
 pub const EVENT: u64 = 250;
 /// Comparing one entry of an access control list.
@@ -64,7 +66,7 @@ fn step(state: &View, session: i64, request: &Request<'_>) -> u64 {
     let levels = request.path().map_or(0, |path| path.bytes().filter(|byte| *byte == b'/').count() as u64);
     let nodes = match request {
         Request::CloseSession => nodes_owned(state, session) * NODE,
-        other => nodes_removed(state, other) * NODE,
+        other => weight_removed(state, other) * NODE,
     };
     levels * LEVEL + nodes
 }
@@ -109,7 +111,7 @@ pub fn held_reply_bytes(state: &View, session: i64, frame: &[u8], written_bytes:
     }
 }
 
-fn nodes_removed(state: &View, request: &Request<'_>) -> u64 {
+fn weight_removed(state: &View, request: &Request<'_>) -> u64 {
     let Request::Extension(Extension::RemoveRecursive { path, nodes_max }) = request else { return 0 };
     let nodes = state.find(path).map_or(0, |node| node.descendants()).min(*nodes_max);
     (nodes as usize * weight(path.len())).min(REMOVE_NODES_MAX) as u64

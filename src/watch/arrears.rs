@@ -4,7 +4,7 @@
 //! Invariant: the watches of a connection change only when it has caught up. So it hears exactly what it would have heard at once.
 //! Refuses to let an event overtake another: while any is kept, all are.
 
-use super::{ONE_SHOT, Watches};
+use super::{ANCHOR, ONE_SHOT, Watches};
 use crate::pipeline::message::ConnId;
 use crate::wire::record::Acl;
 use std::cmp::Reverse;
@@ -16,18 +16,39 @@ use std::sync::Arc;
 const STEP: u64 = 50;
 
 /// What watchers hear.
-#[derive(Clone, Default)]
-pub struct Event {
+#[derive(Clone, Copy)]
+pub struct Event<'a> {
     /// One of [`crate::wire::record::event`].
     pub kind: i32,
-    pub frame: Vec<u8>,
+    /// Ends with the path.
+    pub frame: &'a [u8],
+    pub path_bytes: u32,
     /// Who may hear it. None: everybody.
-    pub acl: Option<Arc<[Acl]>>,
+    pub acl: Option<&'a Arc<[Acl]>>,
 }
 
-impl Event {
+struct OwnedEvent {
+    kind: i32,
+    frame: Box<[u8]>,
+    path_bytes: u32,
+    acl: Option<Arc<[Acl]>>,
+}
+
+impl OwnedEvent {
+    fn of(Event { kind, frame, path_bytes, acl }: Event<'_>) -> OwnedEvent {
+        OwnedEvent { kind, frame: frame.into(), path_bytes, acl: acl.cloned() }
+    }
+
+    fn borrowed(&self) -> Event<'_> {
+        Event { kind: self.kind, frame: &self.frame, path_bytes: self.path_bytes, acl: self.acl.as_ref() }
+    }
+
+    fn path(&self) -> &[u8] {
+        &self.frame[self.frame.len() - self.path_bytes as usize..]
+    }
+
     fn bytes(&self) -> usize {
-        size_of::<Event>() + self.frame.len()
+        size_of::<OwnedEvent>() + self.frame.len()
     }
 }
 
@@ -35,7 +56,7 @@ impl Event {
 struct Kept {
     number: u64,
     modes: u8,
-    event: Rc<Event>,
+    event: Rc<OwnedEvent>,
 }
 
 /// The events of one watched path. Its watchers take turns in rounds; what was there when a round began is forgotten when it ends.
@@ -59,10 +80,10 @@ pub(super) struct Arrears {
 
 impl Arrears {
     /// `paths`: each with the modes in which it is concerned.
-    pub fn keep(&mut self, event: Event, paths: &[(u32, u8)]) {
+    pub fn keep(&mut self, event: Event<'_>, paths: &[(u32, u8)]) {
+        let event = Rc::new(OwnedEvent::of(event));
         self.last += 1;
         self.bytes += event.bytes() + paths.len() * size_of::<Kept>();
-        let event = Rc::new(event);
         for &(at, modes) in paths {
             self.paths.entry(at).or_default().events.push_back(Kept { number: self.last, modes, event: event.clone() });
         }
@@ -125,7 +146,7 @@ impl Watches {
 
     /// Gives the connection's events to `hear` in order, with their numbers, until their work is beyond `work_max`; `hear` returns its own.
     /// Returns the work, without that of [`Watches::search_work`].
-    pub fn catch_up(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, &Event) -> u64) -> u64 {
+    pub fn catch_up(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
         let mut sources = self.sources(conn, usize::MAX);
         let mut merged: BinaryHeap<_> = sources.iter().enumerate().filter_map(|(index, source)| source.key(index)).collect();
         let (mut work, mut seen, mut told, mut used_up) = (0, 0, 0, Vec::new());
@@ -136,8 +157,13 @@ impl Watches {
             let source = &mut sources[index];
             let kept = &source.events[source.next];
             let fired = source.modes & kept.modes;
-            if fired != 0 && std::mem::replace(&mut told, number) != number {
-                work += hear(number, &kept.event);
+            let mut hears = fired != 0 && told != number;
+            if hears && fired == ANCHOR {
+                let (found, lookups) = self.watches_above(kept.event.path(), conn);
+                (hears, work) = (found, work + lookups * STEP + u64::from(kept.event.path_bytes));
+            }
+            if hears {
+                (told, work) = (number, work + hear(number, kept.event.borrowed()));
             }
             if fired & ONE_SHOT != 0 {
                 source.modes &= !(fired & ONE_SHOT);
@@ -165,7 +191,7 @@ impl Watches {
         let source = |&at: &u32| {
             let events = &owed.get(&at)?.events;
             let next = events.partition_point(|kept| kept.number <= watching.heard);
-            Some(Source { at, modes: self.paths.get(at).watchers.get(conn), events, next })
+            Some(Source { at, modes: self.modes(at, conn), events, next })
         };
         if watching.paths.len() < owed.len() {
             watching.paths.iter().filter_map(source).take(most).collect()

@@ -133,7 +133,23 @@ enum Step {
 }
 
 /// The last two name no node, but can be watched.
-const PATHS: [&str; 10] = ["/", "/a", "/ab", "/a/b", "/a/b/c", "/a/c", "/ä/b", "/ä", "nonsense", ""];
+const PATHS: [&str; 15] = [
+    "/",
+    "/a",
+    "/ab",
+    "/a/b",
+    "/a/b/c",
+    "/a/b/c/d",
+    "/a/b/c/d/e",
+    "/a/b/c/d/e/f",
+    "/a/b/c/x",
+    "/a/b/c/x/y/z",
+    "/a/c",
+    "/ä/b",
+    "/ä",
+    "nonsense",
+    "",
+];
 const CHANGES: [i32; 3] = [event::NODE_CREATED, event::NODE_DELETED, event::NODE_DATA_CHANGED];
 const KINDS: [WatchKind; 4] = [WatchKind::Data, WatchKind::Child, WatchKind::Persistent, WatchKind::PersistentRecursive];
 
@@ -155,7 +171,7 @@ fn events(path: &str, change: usize) -> impl Iterator<Item = (i32, &str)> {
 fn fire(watches: &mut Watches, path: &str, change: usize) -> Vec<Fired> {
     let hearers = |(kind, path)| {
         let mut fired = Vec::new();
-        watches.fire(&watches.audience(kind, path), &mut fired);
+        watches.fire(&watches.audience(kind, path, Search::Complete), &mut fired);
         fired.into_iter().map(move |conn| (conn, kind))
     };
     events(path, change).flat_map(hearers).collect()
@@ -208,7 +224,9 @@ fn compare(watches: &Watches, model: &Model) {
     let counts = DataWatches { conns: conns(&[data]).len(), paths: data.len(), watches: model.data.size() };
     assert_eq!(watches.data_watches(), counts);
     assert_eq!(watches.watch_count(), counts.watches + model.child.size());
-    assert_eq!(watches.paths.len(), data.keys().chain(child.keys()).collect::<BTreeSet<_>>().len());
+    let recursive = data.iter().filter(|(_, conns)| conns.values().any(|modes| modes.contains(&Mode::Recursive)));
+    let anchors = recursive.filter_map(|(path, _)| recursive::anchor(path));
+    assert_eq!(watches.paths.len(), data.keys().chain(child.keys()).map(String::as_str).chain(anchors).collect::<BTreeSet<_>>().len());
     assert_eq!(watches.conns.len(), conns(&[data, child]).len());
     assert_eq!(watches.is_empty(), data.is_empty() && child.is_empty());
     let mut listed = BTreeSet::new();
@@ -244,9 +262,10 @@ proptest! {
                 Step::Change(path, change) => {
                     model.fire(PATHS[path], change).into_iter().for_each(|(conn, kind)| due.0[conn as usize].push_back((kind, number)));
                     for (kind, path) in events(PATHS[path], change) {
-                        let audience = watches.audience(kind, path);
+                        let audience = watches.audience(kind, path, Search::Bounded);
+let frame = [&[number], path.as_bytes()].concat();
                         if audience.all > 0 {
-                            watches.keep(&audience, Event { kind, frame: vec![number], acl: None });
+                            watches.keep(&audience, Event { kind, frame: &frame, path_bytes: path.len() as u32, acl: None });
                         }
                     }
                 }
@@ -263,6 +282,27 @@ proptest! {
         prop_assert!(due.0.iter().all(|events| events.is_empty()));
         compare(&watches, &model);
     }
+}
+
+#[test]
+fn a_bounded_search_leaves_deep_watches_to_their_connections() {
+    let mut watches = Watches::new([0; 16]);
+    (1..=500).for_each(|level| watches.add(&"/d".repeat(level), ConnId(level as u64), WatchKind::PersistentRecursive));
+    let path = "/d".repeat(300) + "/x";
+    assert_eq!(watches.audience(event::NODE_CREATED, &path, Search::Complete).lookups, 300);
+    let audience = watches.audience(event::NODE_CREATED, &path, Search::Bounded);
+    assert_eq!((audience.lookups, audience.paths.len()), (2, 3));
+    watches.keep(&audience, Event { kind: event::NODE_CREATED, frame: path.as_bytes(), path_bytes: path.len() as u32, acl: None });
+    let mut heard = Vec::new();
+    for conn in 1..=500 {
+        watches.catch_up(ConnId(conn), u64::MAX, |_, _| {
+            heard.push(conn);
+            0
+        });
+        watches.drop_conn(ConnId(conn), usize::MAX);
+    }
+    assert_eq!(heard, Vec::from_iter(1..=300));
+    assert!(watches.anchored.is_empty() && watches.paths.len() == 0 && watches.arrears_bytes() == 0);
 }
 
 #[test]

@@ -61,12 +61,12 @@ def insist(port, requests, clients=4, reads=True, seconds=SECONDS, prepare=lambd
     return senders
 
 
-def grow(port, base, count, data=b""):
+def grow(port, base, count, data=b"", at_once=5_000):
     """A folder with so many children."""
     client = wire.open_session(port, timeout_ms=40000)
     client.create(base)
-    for begin in range(0, count, 5_000):  # no request may be longer than 1 MiB
-        names = range(begin, min(begin + 5_000, count))
+    for begin in range(0, count, at_once):  # no request may be longer than 1 MiB
+        names = range(begin, min(begin + at_once, count))
         client.multi(*((CREATE, create_record(f"{base}/{name}", data)) for name in names))
     client.ok(CLOSE_SESSION)
     client.close()
@@ -288,18 +288,38 @@ def long_paths_that_are_watched(port, base):
         number += 300
 
 
+def make_levels(port, base, count):
+    """Nodes below each other. Returns their paths."""
+    client, paths = wire.open_session(port), [base + "/d" * level for level in range(count)]
+    for begin in range(0, count, 100):
+        client.multi(*((CREATE, create_record(path)) for path in paths[begin : begin + 100]))
+    return paths
+
+
+def recursive_watcher(port, paths):
+    client = wire.open_session(port, timeout_ms=40000)
+    client.send_raw(framed(SET_WATCHES2, set_watches_record(2**62, (), (), (), (), paths), xid=-8))
+    assert client.receive_reply().err == OK
+    return client
+
+
 @attack
 def watches_on_thousands_of_levels(port, base):
-    client = wire.open_session(port, timeout_ms=40000)
-    path, paths = base, [base]
-    for _ in range(2000):
-        path += "/d"
-        paths.append(path)
-    for begin in range(0, len(paths), 100):
-        client.multi(*((CREATE, create_record(path)) for path in paths[begin : begin + 100]))
-    client.send_raw(framed(SET_WATCHES2, set_watches_record(2**62, (), (), (), (), paths), xid=-8))
-    client.receive_reply()
-    insist(port, framed(SET_DATA, set_data_record(path, b"")))
+    """One writer after the other, so that some are on another thread than the watcher, and do not wait for that one."""
+    paths = make_levels(port, base, 2000)
+    watcher, write = recursive_watcher(port, paths), framed(SET_DATA, set_data_record(paths[-1], b""))
+    return watcher, [insist(port, write, clients=1, seconds=SECONDS / 4) for _ in range(4)]
+
+
+@attack
+def a_removal_below_watches_on_every_level(port, base):
+    paths = make_levels(port, base, 90)
+    folder = paths[-1] + "/f"
+    grow(port, folder, 99_000, at_once=2500)
+    watcher = recursive_watcher(port, paths)
+    wire.open_session(port).ok(REMOVE_RECURSIVE, string(folder) + i32(100_000))
+    time.sleep(SECONDS)
+    return watcher
 
 
 @attack

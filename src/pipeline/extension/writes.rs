@@ -80,7 +80,7 @@ impl Prepare {
 
     /// What removals may weigh from here on, see [`work::weight`].
     fn weight_left(&self) -> usize {
-        REMOVE_NODES_MAX.saturating_sub(self.nodes_removed).max(1)
+        REMOVE_NODES_MAX.saturating_sub(self.weight_removed).max(1)
     }
 
     /// The weight of what goes with `top`, of which nothing is proposed: then only those are looked at that have children.

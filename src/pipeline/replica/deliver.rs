@@ -9,24 +9,24 @@ use super::super::identities::Verdicts;
 use super::super::message::ConnId;
 use super::super::work;
 use super::notices::Limit;
-use super::shares::Wait;
+use super::shares::{OVERDUE_MAX, Wait};
 use super::{Replica, ReplicaConfig, ShardFigures};
 use crate::limits::{ARREARS_BYTES_MAX, SMALL_SHARE, TURN_WORK_MAX, URGENT_EVENT_WORK_MAX};
 use crate::tree::{ChangeKind, path};
-use crate::watch::Event;
+use crate::watch::{Event, Search};
 use crate::wire::record::{Acl, event};
 use crate::wire::response;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// What a connection may take for its events in a turn that has no time left: some fifty of them, of a few watched paths.
-const FEW_EVENTS_WORK: u64 = SMALL_SHARE / 8;
+const FEW_EVENTS_WORK: u64 = SMALL_SHARE / OVERDUE_MAX;
 const FEW_PATHS: usize = 8;
 
 /// What a shard needs to deliver events.
 #[derive(Default)]
 pub(super) struct Delivery {
-    /// Of the events that were delivered at once in this turn.
+    /// Of finding the watchers of the events of this turn, and of telling them.
     pub work: u64,
     /// Replies that wait for events, each with the number of the last one before it.
     pub withheld: BTreeMap<ConnId, VecDeque<(u64, Vec<u8>)>>,
@@ -57,18 +57,21 @@ impl Replica {
 
     /// Delivers one event now if this turn has time for everybody whom it may concern, else keeps it.
     fn announce(&mut self, kind: i32, path: &str, acl: &Option<Arc<[Acl]>>) -> usize {
-        let audience = self.watches.audience(kind, path);
+        let search = if self.delivery.work > self.config.event_work_max { Search::Bounded } else { Search::Complete };
+        let audience = self.watches.audience(kind, path, search);
+        self.delivery.work += audience.lookups * work::LOOKUP;
         if audience.all == 0 {
             return 0;
         }
-        let mut event = Event { kind, frame: std::mem::take(&mut self.delivery.frame), acl: acl.clone() };
-        event.frame.clear();
-        response::watch_event(&mut event.frame, self.applied, kind, path);
+        let mut frame = std::mem::take(&mut self.delivery.frame);
+        frame.clear();
+        response::watch_event(&mut frame, self.applied, kind, path);
+        let event = Event { kind, frame: &frame, path_bytes: path.len() as u32, acl: acl.as_ref() };
         let price = work::EVENT + path.len() as u64 + acl.as_ref().map_or(0, |acl| acl.len() as u64 * work::ACL_ENTRY);
         self.delivery.work += audience.all as u64 * price;
         let mut fired = std::mem::take(&mut self.delivery.fired);
         let told = if self.has_arrears() || self.delivery.work > self.config.event_work_max {
-            self.watches.keep(&audience, event.clone());
+            self.watches.keep(&audience, event);
             audience.persistent
         } else {
             self.watches.fire(&audience, &mut fired);
@@ -76,11 +79,11 @@ impl Replica {
         };
         for id in fired.drain(..) {
             self.with_conn(ConnId(id), |replica, conn| {
-                hear(conn, &event, &Verdicts::default(), &replica.config, &mut replica.figures);
+                hear(conn, event, &Verdicts::default(), &replica.config, &mut replica.figures);
                 replica.bound_events(conn);
             });
         }
-        (self.delivery.frame, self.delivery.fired) = (event.frame, fired);
+        (self.delivery.frame, self.delivery.fired) = (frame, fired);
         told
     }
 
@@ -157,7 +160,7 @@ impl Replica {
         let search = watches.search_work(conn.id);
         let work = watches.catch_up(conn.id, work_max, |number, event| {
             while let Some((_, reply)) = replies.pop_front_if(|(after, _)| *after < number) {
-                conn.output.extend(reply);
+                conn.release(&reply);
             }
             let compared = verdicts.compared();
             hear(conn, event, &verdicts, config, figures);
@@ -165,7 +168,7 @@ impl Replica {
         });
         let has_all = watches.search_work(conn.id) == 0;
         if has_all {
-            replies.into_iter().for_each(|(_, reply)| conn.output.extend(reply));
+            replies.into_iter().for_each(|(_, reply)| conn.release(&reply));
         } else if !replies.is_empty() {
             delivery.withheld.insert(conn.id, replies);
         }
@@ -186,6 +189,7 @@ impl Replica {
         }
         let reply = conn.output.split_off(before);
         if conn.phase != Phase::Closing {
+            conn.withheld_bytes += reply.len();
             self.delivery.withheld.entry(conn.id).or_default().push_back((self.watches.last_kept(), reply));
         }
     }
@@ -205,9 +209,9 @@ impl Replica {
 }
 
 /// Puts the event into the connection's output, if it may see it.
-fn hear(conn: &mut Conn, event: &Event, verdicts: &Verdicts, config: &ReplicaConfig, figures: &mut ShardFigures) {
-    if conn.phase == Phase::Open && event.acl.as_ref().is_none_or(|acl| verdicts.permits(&config.auth, acl, perm::READ, &conn.ids)) {
-        conn.add_event(&event.frame);
+fn hear(conn: &mut Conn, event: Event<'_>, verdicts: &Verdicts, config: &ReplicaConfig, figures: &mut ShardFigures) {
+    if conn.phase == Phase::Open && event.acl.is_none_or(|acl| verdicts.permits(&config.auth, acl, perm::READ, &conn.ids)) {
+        conn.add_event(event.frame);
         figures.watch_bytes += event.frame.len() as u64;
         // They are numbered from 1.
         figures.events[(event.kind - 1) as usize % 4] += 1;

@@ -21,7 +21,7 @@ const SHORT_MS: u64 = 1000;
 const RESUMED_PER_TURN: usize = 256;
 
 /// What is this many times smaller than a small share is done however long the turn has been.
-const OVERDUE_MAX: u64 = 8;
+pub(super) const OVERDUE_MAX: u64 = 8;
 
 /// Why a request is not executed now. Nothing has happened then, and it comes again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
