@@ -87,11 +87,11 @@ pub enum Planned<'r> {
         aversion: i32,
     },
     Check,
-    /// With how many nodes go.
+    /// With the weight of what goes.
     DeleteTree {
         path: Cow<'r, str>,
         hash: u64,
-        nodes: usize,
+        weight: usize,
     },
     CreateSkipped {
         path: Cow<'r, str>,
@@ -117,9 +117,9 @@ impl Planned<'_> {
             }
     }
 
-    /// The [`work::weight`] of what a recursive removal takes: applying it costs as much as so many deletes.
+    /// The [`paths::weight`] of what a recursive removal takes: applying it costs as much as so many deletes.
     fn weight_removed(&self) -> usize {
-        if let Planned::DeleteTree { nodes, .. } = self { *nodes } else { 0 }
+        if let Planned::DeleteTree { weight, .. } = self { *weight } else { 0 }
     }
 
     /// The change as the transaction carries it.
@@ -307,7 +307,7 @@ impl Prepare {
         if is_ephemeral(parent.owner) {
             return Err(Code::NO_CHILDREN_FOR_EPHEMERALS);
         }
-        if create.mode.is_ephemeral() && self.owns_enough(asker, parent_path) {
+        if create.mode.is_ephemeral() && self.owns_enough(asker, &path) {
             self.warn(asker, "it owns as many nodes as can go in one step, another one is refused");
             return Err(Code::SYSTEM_ERROR);
         }
@@ -341,12 +341,10 @@ impl Prepare {
         Ok(Planned::Create { path, hash, data: create.data, acl, owner, parent_creates, with_stat })
     }
 
-    /// Whether the session has so many ephemeral nodes that there may be no more below this parent.
-    fn owns_enough(&self, asker: &Asker<'_>, parent_path: &str) -> bool {
-        let is_enough =
-            |applied: usize, proposed: usize| (applied + proposed) * work::weight(parent_path.len()) >= EPHEMERALS_PER_SESSION_MAX;
-        let own = || asker.state.session(asker.session).map_or(0, |session| session.ephemeral_count());
-        is_enough(asker.state.ephemeral_count(), self.overlay.len()) && is_enough(own(), self.overlay.changes_owned_by(asker.session))
+    /// Whether the session's ephemeral nodes would weigh too much with this one. Those that are only proposed are taken to be like it.
+    fn owns_enough(&self, asker: &Asker<'_>, path: &str) -> bool {
+        let coming = (1 + self.overlay.changes_owned_by(asker.session)) * paths::weight(path) as usize;
+        work::weight_owned(asker.state, asker.session) as usize + coming > EPHEMERALS_PER_SESSION_MAX
     }
 
     pub(super) fn delete<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, version: i32) -> Result<Planned<'r>, Code> {

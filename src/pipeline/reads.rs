@@ -341,7 +341,7 @@ impl Reads<'_> {
         // Java's trim takes control characters and spaces of ASCII for white space, and nothing else.
         let all = matches!(prefix.trim_matches(|c| c <= ' '), "" | "/");
         let prefix = if all { "" } else { prefix };
-        self.spend(work::nodes_owned(self.state, self.session) * work::CHILD);
+        self.spend(work::weight_owned(self.state, self.session) * work::CHILD);
         self.may_gather(0)?;
         for path in self.state.ephemerals(self.session).into_iter().filter(|path| path.starts_with(prefix)) {
             jute::write_string(out, &path);

@@ -7,7 +7,7 @@
 
 use super::auth;
 use crate::limits::{GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, PAGE_BYTES_MAX, REMOVE_NODES_MAX, SMALL_SHARE};
-use crate::tree::View;
+use crate::tree::{NodeRef, View, path};
 use crate::wire::batch::Batch;
 use crate::wire::extension::Extension;
 use crate::wire::request::Request;
@@ -41,11 +41,6 @@ pub const IDENTITIES_BYTE: u64 = 8;
 /// Removing one node of a subtree or of a session, for the leader and for every server.
 pub const NODE: u64 = 1000;
 
-/// As how many nodes a child counts among those that go in one step. The tree keeps only its name, and the step spells out its whole path.
-pub fn weight(parent_path_bytes: usize) -> usize {
-    1 + parent_path_bytes / 256
-}
-
 /// Whether somebody who has `own` of something that all have in common may take `price` more. As long as all together have less
 /// than `most`, everybody may; beyond it each has a small share, so that small requests always go on.
 pub fn may_take(all: u64, most: u64, own: u64, price: u64) -> bool {
@@ -63,9 +58,9 @@ pub fn of_write(state: &View, session: i64, request: &Request<'_>, bytes: usize)
 
 /// What one change costs besides.
 fn step(state: &View, session: i64, request: &Request<'_>) -> u64 {
-    let levels = request.path().map_or(0, |path| path.bytes().filter(|byte| *byte == b'/').count() as u64);
+    let levels = request.path().map_or(0, path::levels) as u64;
     let nodes = match request {
-        Request::CloseSession => nodes_owned(state, session) * NODE,
+        Request::CloseSession => weight_owned(state, session) * NODE,
         other => weight_removed(state, other) * NODE,
     };
     levels * LEVEL + nodes
@@ -113,30 +108,29 @@ pub fn held_reply_bytes(state: &View, session: i64, frame: &[u8], written_bytes:
 
 fn weight_removed(state: &View, request: &Request<'_>) -> u64 {
     let Request::Extension(Extension::RemoveRecursive { path, nodes_max }) = request else { return 0 };
-    let nodes = state.find(path).map_or(0, |node| node.descendants()).min(*nodes_max);
-    (nodes as usize * weight(path.len())).min(REMOVE_NODES_MAX) as u64
+    // What is too large now may shrink before its turn.
+    let weight = |node: NodeRef<'_>| if node.descendants() < *nodes_max { node.weight_below() } else { *nodes_max as usize };
+    state.find(path).map_or(0, weight).min(REMOVE_NODES_MAX) as u64
 }
 
 /// About how many nodes a batch changes by multis, or removes with subtrees and sessions: the work that its count of transactions does not show.
 pub fn nodes_of_steps(state: &View, batch: &Batch) -> u64 {
     let of_change = |change: &ArchivedChange<'_>| match change {
-        ArchivedChange::DeleteTree { path, .. } => {
-            state.find(path).map_or(0, |node| 1 + u64::from(node.descendants()) * weight(path.len()) as u64)
-        }
+        ArchivedChange::DeleteTree { path, .. } => state.find(path).map_or(0, |node| 1 + node.weight_below() as u64),
         _ => 0,
     };
     let of_txn = |txn: &ArchivedTxn<'_>| match &txn.op {
         ArchivedOp::Change(change) => of_change(change),
         ArchivedOp::Multi(changes) => changes.iter().map(|change| of_change(change).max(1)).sum(),
-        ArchivedOp::CloseSession => nodes_owned(state, txn.session.to_native()),
+        ArchivedOp::CloseSession => weight_owned(state, txn.session.to_native()),
         _ => 0,
     };
     batch.txns().map(of_txn).sum()
 }
 
-/// The session's ephemeral nodes.
-pub fn nodes_owned(state: &View, session: i64) -> u64 {
-    state.session(session).map_or(0, |session| session.ephemeral_count() as u64)
+/// Of the session's ephemeral nodes, see [`path::weight`].
+pub fn weight_owned(state: &View, session: i64) -> u64 {
+    state.session(session).map_or(0, |session| session.ephemeral_weight() as u64)
 }
 
 #[cfg(test)]

@@ -287,7 +287,7 @@ impl<'t> Step<'_, '_, 't> {
         let data_bytes = data.map_or(0, <[u8]>::len);
         let head = Head::of(self.zxid, self.time_ms, acl.0, parent_number);
         let (heap, root) = self.state.parts();
-        let creates = root.nodes.create(heap, &mut spot, &Birth { head, owner, name: path::name(path), data });
+        let creates = root.nodes.create(heap, &mut spot, &Birth { head, owner, path, data });
         root.data_bytes += (path.len() + data_bytes) as u64;
         if parent_creates != creates.wrapping_add(1) {
             self.bug(path, "the parent's count of creates skips");
@@ -295,7 +295,7 @@ impl<'t> Step<'_, '_, 't> {
         self.state.after(parent, above);
         self.state.after(spot, hashed);
         self.state.digest_data(spot, hashed);
-        self.own(spot, owner, true);
+        self.own(spot, path, owner, true);
         self.state.quotas.node_created(path);
         self.notice(ChangeKind::Created, &Cow::Borrowed(path), spot);
         self.state.recount(spot, path);
@@ -309,12 +309,12 @@ impl<'t> Step<'_, '_, 't> {
     }
 
     /// The node belongs to its session from now on, or not any more.
-    fn own(&mut self, spot: Spot, owner: i64, owns: bool) {
+    fn own(&mut self, spot: Spot, path: &str, owner: i64, owns: bool) {
         let Owner::Session(id) = Owner::of(owner) else { return };
         let number = self.state.node(spot.handle).node().number();
         let (heap, root) = self.state.parts();
         root.ephemeral_count = if owns { root.ephemeral_count + 1 } else { root.ephemeral_count - 1 };
-        if !root.sessions.own(heap, id, number, owns) && owns {
+        if !root.sessions.own(heap, id, number, path, owns) && owns {
             panic!("transaction {}: an ephemeral node was created for session {id:#x}, which is not there", self.zxid);
         }
     }
@@ -375,11 +375,11 @@ impl<'t> Step<'_, '_, 't> {
         self.notice(ChangeKind::Deleted, path, spot);
         self.state.before(spot, hashed);
         self.state.undigest_data(spot, hashed);
-        self.own(spot, owner, false);
+        self.own(spot, path, owner, false);
         let zxid = self.zxid;
         let (heap, root) = self.state.parts();
         if leaves {
-            root.nodes.leave(heap, spot, zxid);
+            root.nodes.leave(heap, spot, path, zxid);
         }
         root.nodes.remove(heap, spot);
         root.data_bytes -= (path.len() + data_bytes) as u64;

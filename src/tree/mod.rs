@@ -104,7 +104,7 @@ impl State {
         let mut parent = nodes::ROOT;
         for path in ["/zookeeper", "/zookeeper/quota", "/zookeeper/config"] {
             let acl = if path == "/zookeeper/config" { read_only } else { state.acls.add_ref(AclId::OPEN) };
-            let birth = Birth { head: Head::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, name: path::name(path), data: Some(b"") };
+            let birth = Birth { head: Head::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, path, data: Some(b"") };
             let (heap, root) = state.parts();
             let mut spot = root.nodes.locate(heap.mem(), path);
             root.nodes.create(heap, &mut spot, &birth);

@@ -254,6 +254,7 @@ impl Model {
 
     /// As [`Model::assert_equals`], for what a published view has.
     pub(super) fn assert_shows(&self, state: &View) {
+        let weight = |path: &str| super::path::weight(path) as usize;
         assert_eq!((state.node_count(), state.session_count()), (self.nodes.len(), self.sessions.len()));
         for (path, node) in &self.nodes {
             let found = state.find(path).unwrap_or_else(|| panic!("{path} is missing"));
@@ -262,6 +263,7 @@ impl Model {
             let prefix = if path == "/" { "/".into() } else { format!("{path}/") };
             let below: Vec<&str> = self.nodes.keys().filter(|p| p.len() > prefix.len()).filter_map(|p| p.strip_prefix(&prefix)).collect();
             assert_eq!(found.descendants() as usize, below.len());
+            assert_eq!(found.weight_below(), below.iter().map(|rest| weight(&format!("{prefix}{rest}"))).sum::<usize>());
             let within = self.nodes.iter().filter(|(other, _)| super::path::is_within(other, path));
             assert_eq!(found.subtree_bytes(), within.map(|(_, node)| node.stat.data_length as u64).sum::<u64>(), "{path}");
             assert!(found.children().eq(below.iter().copied().filter(|p| !p.contains('/'))), "{path}");
@@ -270,6 +272,7 @@ impl Model {
             let session = state.session(*id).unwrap();
             assert_eq!((session.timeout_ms, session.owner, session.password), (*timeout_ms, *owner, PASSWORD));
             assert_eq!(state.ephemerals(*id), self.ephemerals(*id));
+            assert_eq!(session.ephemeral_weight(), self.ephemerals(*id).iter().map(|path| weight(path)).sum::<usize>());
         }
         let bytes: usize = self.nodes.iter().map(|(p, n)| p.len() + n.data.as_ref().map_or(0, Vec::len)).sum();
         let ephemerals = self.nodes.values().filter(|n| matches!(Owner::of(n.owner), Owner::Session(_))).count();

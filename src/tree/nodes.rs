@@ -10,6 +10,7 @@
 
 use super::heap::{Handle, Heap, Mem, bytes, bytes_mut};
 use super::ordered::{Iter, Ordered};
+use super::path;
 use super::table::{RECORD_WORDS, Table};
 use super::trie::{NODE_LINES, TOGETHER, Trie};
 use crate::wire::zxid::Zxid;
@@ -151,6 +152,33 @@ impl<'a> Node<'a> {
     }
 }
 
+/// Of some nodes. They wrap, so that nodes are taken away by adding [`Sums::negated`].
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sums {
+    pub(super) nodes: u32,
+    /// See [`path::weight`].
+    pub(super) weight: u32,
+    pub(super) data_bytes: u64,
+}
+
+impl Sums {
+    pub(super) fn of_node(path: &str, data_bytes: usize) -> Sums {
+        Sums { nodes: 1, weight: path::weight(path), data_bytes: data_bytes as u64 }
+    }
+
+    pub(super) fn plus(self, other: Sums) -> Sums {
+        Sums {
+            nodes: self.nodes.wrapping_add(other.nodes),
+            weight: self.weight.wrapping_add(other.weight),
+            data_bytes: self.data_bytes.wrapping_add(other.data_bytes),
+        }
+    }
+
+    fn negated(self) -> Sums {
+        Sums { nodes: self.nodes.wrapping_neg(), weight: self.weight.wrapping_neg(), data_bytes: self.data_bytes.wrapping_neg() }
+    }
+}
+
 /// What most nodes do without.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Extra {
@@ -162,9 +190,8 @@ pub(super) struct Extra {
     pub(super) aversion: i32,
     /// Children now.
     pub(super) count: u32,
-    /// All nodes below now, and the bytes of their data.
-    pub(super) descendants: u32,
-    pub(super) bytes_below: u64,
+    /// All nodes below now.
+    pub(super) below: Sums,
     /// Names of the children.
     pub(super) children: Ordered<false>,
     /// The block, and the parent's number.
@@ -180,11 +207,10 @@ impl Extra {
             creates: words[2] as u32,
             aversion: (words[2] >> 32) as i32,
             count: words[3] as u32,
-            descendants: (words[3] >> 32) as u32,
+            below: Sums { nodes: (words[3] >> 32) as u32, weight: (words[6] >> 32) as u32, data_bytes: words[7] },
             children: Ordered { top: Handle::of(words[4]) },
             node: Handle::of(words[5]),
             parent: words[6] as u32,
-            bytes_below: words[7],
         }
     }
 
@@ -193,11 +219,11 @@ impl Extra {
             self.pzxid.0,
             self.owner as u64,
             u64::from(self.creates) | u64::from(self.aversion as u32) << 32,
-            u64::from(self.count) | u64::from(self.descendants) << 32,
+            u64::from(self.count) | u64::from(self.below.nodes) << 32,
             self.children.top.bits(),
             self.node.bits(),
-            u64::from(self.parent),
-            self.bytes_below,
+            u64::from(self.parent) | u64::from(self.below.weight) << 32,
+            self.below.data_bytes,
         ]
     }
 }
@@ -206,7 +232,7 @@ impl Extra {
 pub(super) struct Birth<'a> {
     pub(super) head: Head,
     pub(super) owner: i64,
-    pub(super) name: &'a str,
+    pub(super) path: &'a str,
     pub(super) data: Option<&'a [u8]>,
 }
 
@@ -394,8 +420,8 @@ impl Nodes {
     /// Adds a node where `locate` has found none, and to its parent, which has a number. `creates`: how many children that has
     /// had before.
     pub(super) fn create(&mut self, heap: &mut Heap, spot: &mut Spot, birth: &Birth<'_>) -> u32 {
-        let Birth { head, owner, name, data } = birth;
-        let (parent, mut number) = (head.parent, NONE);
+        let Birth { head, owner, path, data } = birth;
+        let (name, parent, mut number) = (path::name(path), head.parent, NONE);
         if *owner != 0 {
             number = self.add_extra(heap, Handle::NONE, head);
         }
@@ -408,18 +434,17 @@ impl Nodes {
         let mut children = Extra::read(self.extras.get(heap.mem(), parent)).children;
         children.insert(heap, name.as_bytes(), 0);
         let mut creates = 0;
-        self.change_family(heap, parent, 1, data.map_or(0, <[u8]>::len) as i64, |extra| {
+        self.change_family(heap, parent, Sums::of_node(path, data.map_or(0, <[u8]>::len)), |extra| {
             (extra.children, extra.count, extra.pzxid) = (children, extra.count + 1, head.czxid);
             (extra.creates, creates) = (extra.creates.wrapping_add(1), extra.creates);
         });
         creates
     }
 
-    /// Changes the record of a parent. It and everything above it have so many more `nodes` and `bytes` below them.
-    fn change_family(&mut self, heap: &mut Heap, parent: u32, nodes: i32, bytes: i64, change: impl FnOnce(&mut Extra)) {
+    /// Changes the record of a parent. It and everything above it have so much `more` below them.
+    fn change_family(&mut self, heap: &mut Heap, parent: u32, more: Sums, change: impl FnOnce(&mut Extra)) {
         let grow = |extra: &mut Extra| {
-            extra.descendants = extra.descendants.strict_add_signed(nodes);
-            extra.bytes_below = extra.bytes_below.strict_add_signed(bytes);
+            extra.below = extra.below.plus(more);
             extra.parent
         };
         let (mut number, mut next) = (parent, ROOT);
@@ -469,7 +494,7 @@ impl Nodes {
             self.change_extra(heap, fields.number, |extra| extra.node = handle);
         }
         if grown_bytes != 0 && fields.number != ROOT {
-            self.change_family(heap, fields.parent, 0, grown_bytes, |_| ());
+            self.change_family(heap, fields.parent, Sums { data_bytes: grown_bytes as u64, ..Sums::default() }, |_| ());
         }
         heap.give_up(old);
         spot.handle = handle;
@@ -505,24 +530,23 @@ impl Nodes {
     }
 
     /// A node leaves its parent, with all that was below it. `zxid` is that of the deletion.
-    pub(super) fn leave(&mut self, heap: &mut Heap, spot: Spot, zxid: Zxid) {
+    pub(super) fn leave(&mut self, heap: &mut Heap, spot: Spot, path: &str, zxid: Zxid) {
         let node = Node::at(heap.mem(), spot.handle);
         let own = self.extra(heap.mem(), node.number()).unwrap_or_default();
-        let (parent, nodes, bytes) = (node.parent(), 1 + own.descendants, u64::from(node.data_bytes()) + own.bytes_below);
+        let (parent, gone) = (node.parent(), own.below.plus(Sums::of_node(path, node.data_bytes() as usize)));
         assert!(node.number() != ROOT, "the root has no parent");
-        let name: SmallVec<[u8; 64]> = node.name_bytes().into();
         let mut children = Extra::read(self.extras.get(heap.mem(), parent)).children;
-        children.remove(heap, &name);
-        self.change_family(heap, parent, -(nodes as i32), -(bytes as i64), |extra| {
+        children.remove(heap, path::name(path).as_bytes());
+        self.change_family(heap, parent, gone.negated(), |extra| {
             (extra.children, extra.count, extra.pzxid) = (children, extra.count - 1, extra.pzxid.max(zxid));
         });
     }
 
     /// All children of a parent leave it at once.
     pub(super) fn leave_all(&mut self, heap: &mut Heap, parent: u32, zxid: Zxid) {
-        let Extra { mut children, descendants, bytes_below, .. } = Extra::read(self.extras.get(heap.mem(), parent));
+        let Extra { mut children, below, .. } = Extra::read(self.extras.get(heap.mem(), parent));
         children.clear(heap);
-        self.change_family(heap, parent, -(descendants as i32), -(bytes_below as i64), |extra| {
+        self.change_family(heap, parent, below.negated(), |extra| {
             (extra.children, extra.count, extra.pzxid) = (children, 0, extra.pzxid.max(zxid));
         });
     }

@@ -4,6 +4,7 @@
 
 use super::heap::{Handle, Heap, Mem};
 use super::ordered::Ordered;
+use super::path;
 use crate::wire::txn::{ArchivedOrigin, Origin};
 
 const WORDS: usize = 8;
@@ -20,16 +21,22 @@ pub struct Session {
     /// Numbers of its ephemeral nodes.
     pub(super) nodes: Ordered<false>,
     pub(super) node_count: u32,
+    pub(super) weight: u32,
 }
 
 impl Session {
     pub fn new(timeout_ms: i32, password: [u8; 16], owner: Origin) -> Session {
-        Session { timeout_ms, password, owner, nodes: Ordered::default(), node_count: 0 }
+        Session { timeout_ms, password, owner, nodes: Ordered::default(), node_count: 0, weight: 0 }
     }
 
     /// How many ephemeral nodes it owns.
     pub fn ephemeral_count(&self) -> usize {
         self.node_count as usize
+    }
+
+    /// Their [`path::weight`].
+    pub fn ephemeral_weight(&self) -> usize {
+        self.weight as usize
     }
 
     fn read(words: &[u64]) -> Session {
@@ -39,7 +46,14 @@ impl Session {
         password[8..].copy_from_slice(&high);
         let (sequence, boot) = (words[4] as u32, (words[4] >> 32) as u32);
         let owner = Origin { conn: words[3], sequence, boot, server: words[5] as u16, shard: (words[5] >> 16) as u16 };
-        Session { timeout_ms: words[0] as i32, password, owner, nodes: Ordered { top: Handle::of(words[6]) }, node_count: words[7] as u32 }
+        Session {
+            timeout_ms: words[0] as i32,
+            password,
+            owner,
+            nodes: Ordered { top: Handle::of(words[6]) },
+            node_count: words[7] as u32,
+            weight: (words[7] >> 32) as u32,
+        }
     }
 
     fn words(&self) -> [u64; WORDS] {
@@ -53,7 +67,7 @@ impl Session {
             u64::from(sequence) | u64::from(boot) << 32,
             u64::from(server) | u64::from(shard) << 16,
             self.nodes.top.bits(),
-            u64::from(self.node_count),
+            u64::from(self.node_count) | u64::from(self.weight) << 32,
         ]
     }
 }
@@ -133,14 +147,16 @@ impl Sessions {
     }
 
     /// The node with this number belongs to the session from now on, or not any more. False if there is no such session.
-    pub(super) fn own(&mut self, heap: &mut Heap, id: i64, number: u32, owns: bool) -> bool {
+    pub(super) fn own(&mut self, heap: &mut Heap, id: i64, number: u32, path: &str, owns: bool) -> bool {
         let Some(mut session) = self.get(heap.mem(), id) else { return false };
         if owns {
             session.nodes.insert(heap, &number.to_be_bytes(), 0);
             session.node_count += 1;
+            session.weight = session.weight.wrapping_add(path::weight(path));
         } else {
             session.nodes.remove(heap, &number.to_be_bytes());
             session.node_count -= 1;
+            session.weight = session.weight.wrapping_sub(path::weight(path));
         }
         self.put(heap, id, &session);
         true

@@ -234,12 +234,17 @@ impl<'a> NodeRef<'a> {
 
     /// All nodes below.
     pub fn descendants(&self) -> u32 {
-        self.extra().map_or(0, |e| e.descendants)
+        self.extra().map_or(0, |e| e.below.nodes)
+    }
+
+    /// Their [`super::path::weight`].
+    pub fn weight_below(&self) -> usize {
+        self.extra().map_or(0, |e| e.below.weight as usize)
     }
 
     /// Bytes of its own data and of that of all nodes below.
     pub fn subtree_bytes(&self) -> u64 {
-        self.data_bytes() as u64 + self.extra().map_or(0, |e| e.bytes_below)
+        self.data_bytes() as u64 + self.extra().map_or(0, |e| e.below.data_bytes)
     }
 
     /// The raw owner field; [`Owner::of`] reads it.

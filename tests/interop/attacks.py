@@ -61,12 +61,12 @@ def insist(port, requests, clients=4, reads=True, seconds=SECONDS, prepare=lambd
     return senders
 
 
-def grow(port, base, count, data=b"", at_once=5_000):
+def grow(port, base, count, data=b""):
     """A folder with so many children."""
     client = wire.open_session(port, timeout_ms=40000)
     client.create(base)
-    for begin in range(0, count, at_once):  # no request may be longer than 1 MiB
-        names = range(begin, min(begin + at_once, count))
+    for begin in range(0, count, 5_000):  # no request may be longer than 1 MiB
+        names = range(begin, min(begin + 5_000, count))
         client.multi(*((CREATE, create_record(f"{base}/{name}", data)) for name in names))
     client.ok(CLOSE_SESSION)
     client.close()
@@ -313,9 +313,10 @@ def watches_on_thousands_of_levels(port, base):
 
 @attack
 def a_removal_below_watches_on_every_level(port, base):
-    paths = make_levels(port, base, 90)
+    """As deep as so many nodes may be that go in one step."""
+    paths = make_levels(port, base, 9)
     folder = paths[-1] + "/f"
-    grow(port, folder, 99_000, at_once=2500)
+    grow(port, folder, 99_000)
     watcher = recursive_watcher(port, paths)
     wire.open_session(port).ok(REMOVE_RECURSIVE, string(folder) + i32(100_000))
     time.sleep(SECONDS)
@@ -664,6 +665,25 @@ def a_session_with_a_node_in_each_of_many_folders(port, base):
     for begin in range(0, 100_000, 2000):
         client.multi(*((CREATE, create_record(f"{base}/{begin + n}/e", flags=EPHEMERAL)) for n in range(2000)))
     client.ok(CLOSE_SESSION)
+
+
+def own_and_close(port, prefix, most, at_once):
+    """A session makes ephemeral nodes until they are refused, beside one that stays, and ends."""
+    client = wire.open_session(port, timeout_ms=40000)
+    client.create(prefix)
+    for _ in range(0, most, at_once):
+        client.call(MULTI, multi_record(*[(CREATE, create_record(prefix, flags=EPHEMERAL | SEQUENTIAL))] * at_once))
+    client.ok(CLOSE_SESSION)
+
+
+@attack
+def a_session_with_nodes_far_down(port, base):
+    own_and_close(port, make_levels(port, base, 100)[-1] + "/e", 100_000, 1000)
+
+
+@attack
+def a_session_with_long_names(port, base):
+    own_and_close(port, base + "x" * 100_000, 4000, 10)
 
 
 @attack

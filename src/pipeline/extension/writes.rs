@@ -5,7 +5,6 @@ use super::super::auth::perm;
 use super::super::overlay::AclView;
 use super::super::prepare::{Asker, Planned, Prepare, parent_of};
 use super::super::quota::Freed;
-use super::super::work;
 use super::stat_matches;
 use crate::limits::REMOVE_NODES_MAX;
 use crate::tree::{NodeRef, path as paths};
@@ -66,58 +65,60 @@ impl Prepare {
         let nodes_max = (nodes_max as usize).clamp(1, self.weight_left());
         if node.num_children == 0 {
             self.remove(asker, hash, path);
-            return Ok(Planned::DeleteTree { path: path.clone(), hash, nodes: 1 });
+            return Ok(Planned::DeleteTree { path: path.clone(), hash, weight: 1 });
         }
         let known = asker.state.find(path);
-        let nodes = match known {
-            Some(top) if !self.bounded(asker) && !self.overlay.may_touch(path) => self.removable(asker, top, path.len(), nodes_max)?,
+        let weight = match known {
+            Some(top) if !self.bounded(asker) && !self.overlay.may_touch(path) => self.removable(asker, top, nodes_max)?,
             _ => self.remove_each(asker, path, nodes_max)?,
         };
         self.leave_parent(asker, path);
         self.overlay.remove_subtree(hash, path, asker.zxid, known.map_or(0, |node| node.descendants() as usize + 1));
-        Ok(Planned::DeleteTree { path: path.clone(), hash, nodes })
+        Ok(Planned::DeleteTree { path: path.clone(), hash, weight })
     }
 
-    /// What removals may weigh from here on, see [`work::weight`].
+    /// What removals may weigh from here on, see [`paths::weight`].
     fn weight_left(&self) -> usize {
         REMOVE_NODES_MAX.saturating_sub(self.weight_removed).max(1)
     }
 
     /// The weight of what goes with `top`, of which nothing is proposed: then only those are looked at that have children.
-    fn removable(&self, asker: &Asker<'_>, top: NodeRef<'_>, path_bytes: usize, nodes_max: usize) -> Result<usize, Code> {
-        if top.descendants() as usize >= nodes_max {
+    fn removable(&self, asker: &Asker<'_>, top: NodeRef<'_>, nodes_max: usize) -> Result<usize, Code> {
+        if top.descendants() as usize >= nodes_max || top.weight_below() >= self.weight_left() {
             return Err(Code::NOT_EMPTY);
         }
-        let (mut parents, mut weight) = (vec![(top, path_bytes)], 1);
-        while let Some((node, path_bytes)) = parents.pop().filter(|(node, _)| node.num_children() > 0) {
-            weight += node.num_children() as usize * work::weight(path_bytes);
+        let mut parents = vec![top];
+        while let Some(node) = parents.pop().filter(|node| node.num_children() > 0) {
             self.require_of(asker, &AclView::Interned(node.acl_id()), perm::DELETE)?;
             if node.descendants() > node.num_children() {
-                let below = node.child_nodes().filter(|child| child.num_children() > 0);
-                parents.extend(below.map(|child| (child, path_bytes + 1 + child.name().len())));
+                parents.extend(node.child_nodes().filter(|child| child.num_children() > 0));
             }
         }
-        if weight > self.weight_left() { Err(Code::NOT_EMPTY) } else { Ok(weight) }
+        Ok(1 + top.weight_below())
     }
 
     /// The same where something is proposed, or counted by a quota. Of far too many nodes none is looked at.
     fn remove_each(&mut self, asker: &Asker<'_>, top: &str, nodes_max: usize) -> Result<usize, Code> {
+        let (known, known_weight) = asker.state.find(top).map_or((0, 0), |node| (node.descendants() as usize, node.weight_below()));
         // So many may be proposed to be deleted.
-        let slack = 2 * self.overlay.len();
-        if asker.state.find(top).is_some_and(|node| node.descendants() as usize >= nodes_max + slack) {
+        if known >= nodes_max + 2 * self.overlay.len() {
             return Err(Code::NOT_EMPTY);
         }
+        // What nodes weigh beyond 1 each. That of the State's counts until their deletion is applied.
         let proposed = self.overlay.subtree(top);
-        let (mut nodes, mut weight, mut allowed, mut freed) = (1, 1, Ok(()), Freed::default());
+        let new = proposed.iter().filter(|path| paths::weight(path) > 1 && asker.state.find(path).is_none());
+        let surplus = known_weight.saturating_sub(known) + new.map(|path| paths::weight(path) as usize - 1).sum::<usize>();
+        let nodes_max = nodes_max.min(self.weight_left().saturating_sub(surplus));
+        let (mut nodes, mut allowed, mut freed) = (1, Ok(()), Freed::default());
         let mut goes = |path: &str, children: u32, acl: &AclView, data_bytes: usize| {
-            (nodes, weight) = (nodes + children as usize, weight + children as usize * work::weight(path.len()));
+            nodes += children as usize;
             if children > 0 && allowed.is_ok() {
                 allowed = self.require_of(asker, acl, perm::DELETE);
             }
             if self.bounded(asker) {
                 freed.add(asker.state, path, || data_bytes);
             }
-            weight <= self.weight_left()
+            nodes <= nodes_max
         };
         for path in &proposed {
             let node = self.view(asker, paths::hash(path), path).expect("just seen");
@@ -128,12 +129,12 @@ impl Prepare {
         self.for_each_unchanged(asker, top, |path, node| {
             goes(path, node.num_children(), &AclView::Interned(node.acl_id()), node.data_bytes())
         });
-        if nodes > nodes_max || weight > self.weight_left() {
+        if nodes > nodes_max {
             return Err(Code::NOT_EMPTY);
         }
         allowed?;
         self.quotas.free(asker, freed);
-        Ok(weight)
+        Ok(nodes + surplus)
     }
 
     /// The State's nodes from `top` down of which nothing is proposed, with their paths. Those without children are left out unless a quota

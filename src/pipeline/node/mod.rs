@@ -555,7 +555,7 @@ impl Node {
                 self.expires_more = true;
                 return;
             }
-            nodes += 1 + state.session(session).map_or(0, |session| session.ephemeral_count());
+            nodes += 1 + state.session(session).map_or(0, |session| session.ephemeral_weight());
             self.deadlines.remove(session);
             self.expired += 1;
             self.close_session(session, Origin::default(), state, wall_ms);

@@ -5,7 +5,7 @@ use super::super::auth::same_secret;
 use super::super::identities::Identities;
 use super::super::message::{Local, Terms, op};
 use super::super::prepare::{Asker, Planned};
-use super::super::work::nodes_owned;
+use super::super::work::weight_owned;
 use super::*;
 use crate::wire::code::Code;
 use crate::wire::extension::opcode::{LEAD, REMOVE_RECURSIVE, REPLACE, TRY_REMOVE};
@@ -183,7 +183,7 @@ impl Node {
         }
         self.clients.forget(session);
         // Later writes wait for so large a step anyway, and going through its nodes here would make reads wait, too.
-        if nodes_owned(state, session) >= self.config.large_step_nodes {
+        if weight_owned(state, session) >= self.config.large_step_nodes {
             self.large_close = Some(zxid);
         } else {
             self.prepare.close_session(&Asker::new(state, session, &Identities::default(), zxid, wall_ms));

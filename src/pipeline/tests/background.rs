@@ -34,20 +34,24 @@ fn reads_go_on_while_many_nodes_are_removed() {
 }
 
 #[test]
-fn nodes_below_a_long_path_count_as_many() {
-    let mut server = Server::new();
-    let (client, long) = (server.session(0), format!("/d/{}", "x".repeat(256_000)));
-    ["/d", &long].into_iter().for_each(|path| drop(server.call(client, &create(path))));
-    let mut creates = (0..200).map(|n| server.err(client, &create_as(&format!("{long}/{n}"), CreateMode::Ephemeral)));
-    assert_eq!(creates.position(|code| code == Code::SYSTEM_ERROR), Some(100));
-    let removal = Request::Extension(Extension::RemoveRecursive { path: "/d".into(), nodes_max: 1000 });
-    assert_eq!(server.err(client, &removal), Code::NOT_EMPTY);
-    server.send(client, 1, &set("/d", -1));
-    server.send(client, 2, &removal);
-    server.settle();
-    assert_eq!(server.frames(client)[1].0.err, Code::NOT_EMPTY, "also where something is proposed");
-    server.call(client, &delete(&format!("{long}/0")));
-    assert_eq!(server.err(client, &removal), Code::OK);
+fn nodes_with_long_or_deep_paths_count_as_many() {
+    let long = "x".repeat(256_000);
+    for (levels, folder, name, most) in [(1, &*long, "", 99), (1, "f", &*long, 99), (1000, "f", "", 1408)] {
+        let mut server = Server::new();
+        let (client, folder) = (server.session(0), format!("{}/{folder}", "/d".repeat(levels)));
+        (1..=levels).map(|level| "/d".repeat(level)).chain([folder.clone()]).for_each(|path| drop(server.call(client, &create(&path))));
+        let path = |n| format!("{folder}/{name}{n}");
+        let mut creates = (0..2000).map(|n| server.err(client, &create_as(&path(n), CreateMode::Ephemeral)));
+        assert_eq!(creates.position(|code| code == Code::SYSTEM_ERROR), Some(most));
+        let removal = Request::Extension(Extension::RemoveRecursive { path: folder.clone().into(), nodes_max: 2000 });
+        server.send(client, 1, &create(&path(most)));
+        server.send(client, 2, &removal);
+        server.settle();
+        assert_eq!(server.frames(client)[1].0.err, Code::NOT_EMPTY, "while one more is proposed");
+        assert_eq!(server.err(client, &removal), Code::NOT_EMPTY);
+        server.call(client, &delete(&path(0)));
+        assert_eq!(server.err(client, &removal), Code::OK);
+    }
 }
 
 /// A server for which `/d` has a long list, and two clients of one shard.

@@ -4,7 +4,7 @@
 
 use super::{ACL, END, HEAD, NODE, NULL, SESSION, VERSION};
 use crate::tree::heap::Handle;
-use crate::tree::nodes::{Head, NONE, Node, Nodes, ROOT, Spot};
+use crate::tree::nodes::{Head, NONE, Node, Nodes, ROOT, Spot, Sums};
 use crate::tree::ordered::Ordered;
 use crate::tree::owner::Owner;
 use crate::tree::path::Hashed;
@@ -107,10 +107,8 @@ struct Level {
     left: Range<usize>,
     children: Ordered<false>,
     count: u32,
-    /// Nodes linked before any of its own.
-    seen: u32,
-    /// Of the data of all that is linked below it so far.
-    bytes_below: u64,
+    /// What is linked below it so far.
+    below: Sums,
 }
 
 /// The first bytes of a name, as a number that is ordered as they are.
@@ -319,19 +317,20 @@ impl Loader {
         };
         let (mut path, mut seen) = (String::new(), 1);
         self.sort(&mut placed[children(ROOT)])?;
-        let mut stack = vec![self.arrive(root, ROOT, path::ROOT, children(ROOT), seen)?];
+        let mut stack = vec![self.arrive(root, ROOT, path::ROOT, children(ROOT))?];
         while let Some(level) = stack.last_mut() {
             path.truncate(level.path_len);
             let Some(at) = level.left.next() else {
                 let level = stack.pop().expect("just seen");
-                self.leave(&level, if path.is_empty() { path::ROOT } else { &path }, seen);
+                self.leave(&level, if path.is_empty() { path::ROOT } else { &path });
                 if let Some(above) = stack.last_mut() {
-                    above.bytes_below += level.bytes_below + self.state.node(level.node.handle).data_bytes() as u64;
+                    let own = Sums::of_node(&path, self.state.node(level.node.handle).data_bytes());
+                    above.below = above.below.plus(level.below).plus(own);
                 }
                 continue;
             };
             seen += 1;
-            if seen as usize > placed.len() + 1 {
+            if seen > placed.len() + 1 {
                 return Err("two nodes have the same slot");
             }
             let (heap, _) = self.state.parts();
@@ -343,10 +342,10 @@ impl Loader {
             level.count += 1;
             let (number, below) = (level.number, children(placed[at].slot));
             self.sort(&mut placed[below.clone()])?;
-            let level = self.arrive(node, number, &path, below, seen)?;
+            let level = self.arrive(node, number, &path, below)?;
             stack.push(level);
         }
-        if seen as usize == placed.len() + 1 { Ok(()) } else { Err("nodes are not connected to the root") }
+        if seen == placed.len() + 1 { Ok(()) } else { Err("nodes are not connected to the root") }
     }
 
     /// Makes all nodes findable. In the order of their hashes each stands beside the one before it, in memory that is at hand.
@@ -358,7 +357,7 @@ impl Loader {
     }
 
     /// Gives a node its path, and makes it its parent's child.
-    fn arrive(&mut self, node: Handle, parent: u32, path: &str, left: Range<usize>, seen: u32) -> Checked<Level> {
+    fn arrive(&mut self, node: Handle, parent: u32, path: &str, left: Range<usize>) -> Checked<Level> {
         let (heap, root) = self.state.parts();
         let number = root.nodes.adopt(heap, node, parent, !left.is_empty());
         let spot = root.nodes.spot(node, path);
@@ -370,24 +369,23 @@ impl Loader {
             if !left.is_empty() {
                 return Err("an ephemeral node has children");
             }
-            if !root.sessions.own(heap, id, number, true) {
+            if !root.sessions.own(heap, id, number, path, true) {
                 return Err("an ephemeral node's session is not there");
             }
             root.ephemeral_count += 1;
         }
         self.state.quotas.node_created(path);
         let path_len = if path == path::ROOT { 0 } else { path.len() };
-        Ok(Level { node: spot, number, path_len, left, children: Ordered::default(), count: 0, seen, bytes_below: 0 })
+        Ok(Level { node: spot, number, path_len, left, children: Ordered::default(), count: 0, below: Sums::default() })
     }
 
     /// Everything below a node is there.
-    fn leave(&mut self, level: &Level, path: &str, seen: u32) {
+    fn leave(&mut self, level: &Level, path: &str) {
         let path = Hashed::of(path);
         let (heap, root) = self.state.parts();
         if level.count > 0 {
             root.nodes.change_extra(heap, level.number, |extra| {
-                (extra.children, extra.count, extra.descendants) = (level.children, level.count, seen - level.seen);
-                extra.bytes_below = level.bytes_below;
+                (extra.children, extra.count, extra.below) = (level.children, level.count, level.below);
             });
         }
         self.state.after(level.node, path);
