@@ -36,6 +36,8 @@ pub const LOOKUP: u64 = 50;
 pub const EVENT: u64 = 250;
 /// Comparing one entry of an access control list.
 pub const ACL_ENTRY: u64 = 150;
+/// Setting a node's list, at least: writes before it may be making the node large.
+const ACL_SET_MIN: u64 = 20_000;
 /// Copying and sorting identities when there is one more, for each byte of them.
 pub const IDENTITIES_BYTE: u64 = 8;
 /// Removing one node of a subtree or of a session, for the leader and for every server.
@@ -61,6 +63,8 @@ fn step(state: &View, session: i64, request: &Request<'_>) -> u64 {
     let levels = request.path().map_or(0, path::levels) as u64;
     let nodes = match request {
         Request::CloseSession => weight_owned(state, session) * NODE,
+        // The node is copied with its data.
+        Request::SetAcl { path, .. } => state.find(path).map_or(0, |node| node.data_bytes() as u64).max(ACL_SET_MIN),
         other => weight_removed(state, other) * NODE,
     };
     levels * LEVEL + nodes

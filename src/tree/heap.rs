@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! object   header: version that made it << 10 | words with the header (0: large)   payload
-//! large    header   address   words      the payload is an allocation of its own, from 4 KiB on
+//! large    header   address   words      the payload is an allocation of its own, always from 4 KiB on
 //! free     EMPTY    next free place in its chunk
 //! ```
 //! All `unsafe` code of the tree is here. It rests on three rules, the first two of which are checked on every access:
@@ -158,7 +158,7 @@ impl Large {
     }
 
     fn new(words: usize) -> Large {
-        // SAFETY: the layout is not empty: large objects are long.
+        // SAFETY: the layout is not empty: `alloc_large` has checked that.
         let at = unsafe { alloc(Large::layout(words)) }.cast::<u64>();
         if at.is_null() {
             handle_alloc_error(Large::layout(words));
@@ -396,7 +396,9 @@ impl Heap {
         handle
     }
 
-    fn alloc_large(&mut self, words: usize) -> Handle {
+    /// As [`Heap::alloc_zeroed`], in an allocation of its own, which is never [closed](Heap::is_closed).
+    pub(super) fn alloc_large(&mut self, words: usize) -> Handle {
+        assert!(words > 0, "an allocation is not empty");
         let handle = self.take(LARGE_WORDS, true);
         let large = Large::new(words);
         self.used_words += words;

@@ -501,21 +501,23 @@ impl Nodes {
     }
 
     /// Makes anew what stands in chunks that are being emptied, in the part of the tree that begins at `at`. Returns the numbers
-    /// of its nodes, and where the next part begins; None behind the last.
-    pub(super) fn renew_part(&mut self, heap: &mut Heap, at: u64) -> (SmallVec<[u32; 32]>, Option<u64>) {
+    /// of its nodes, and where the next part begins; None behind the last. Adds the names and paths that it has read to `read_bytes`.
+    pub(super) fn renew_part(&mut self, heap: &mut Heap, at: u64, read_bytes: &mut usize) -> (SmallVec<[u32; 32]>, Option<u64>) {
         self.index.renew(heap, at);
         let (nodes, next) = self.index.nodes_around(heap.mem(), at);
         let nodes: SmallVec<[Handle; 32]> = nodes.collect();
-        (nodes.into_iter().map(|node| self.renew(heap, node)).collect(), next)
+        (nodes.into_iter().map(|node| self.renew(heap, node, read_bytes)).collect(), next)
     }
 
     /// The node's block, its record, and its name among its siblings.
-    fn renew(&mut self, heap: &mut Heap, handle: Handle) -> u32 {
+    fn renew(&mut self, heap: &mut Heap, handle: Handle, read_bytes: &mut usize) -> u32 {
         let node = Node::at(heap.mem(), handle);
         let (fields, name) = (node.fields(), SmallVec::<[u8; 64]>::from_slice(node.name_bytes()));
+        *read_bytes += name.len();
         if heap.is_closed(handle) {
             let mut path = String::new();
             self.push_path(heap.mem(), node, &mut path);
+            *read_bytes += path.len();
             self.rewrite(heap, &mut Spot { handle, key: self.key(&path) }, &fields, None);
         }
         if fields.number != NONE && self.extras.passes(heap.mem(), fields.number, |block| heap.is_closed(block)) {

@@ -4,16 +4,24 @@
 //!
 //! ```text
 //! block   level << 56 | offset of the last entry << 28 | bytes of all entries   entries
-//! entry   length u8 (255: a u32 with the length follows)   key   word, if there is one
+//! entry   length u8   key                               word, if there is one
+//!         255         length u32, handle of the key     word, if there is one
 //! ```
+//! A long key is an object of its own, which belongs to its entry: no change copies the keys of others. Tidying never has to move it.
 //! The first key of an upper block is never compared: whatever is less than the second one is below it.
 //! Refuses to merge blocks that are half empty; empty ones go.
 
 use super::heap::{Handle, Heap, Mem, bytes, bytes_mut};
 use smallvec::SmallVec;
 
-/// A block of more than one entry is split when it would become longer.
+/// A block is split when it would become longer, ...
 const BLOCK_BYTES: usize = 240;
+/// ... unless it has fewer entries: the height must be the logarithm of the number of keys, whatever their length.
+const SPLIT_ENTRIES_MIN: usize = 8;
+/// Keys are long from this length on.
+const LONG: u8 = 255;
+/// What stands in a block for one of these.
+const LONG_BYTES: usize = 1 + 4 + 8;
 const OFFSET_BITS: u32 = 28;
 
 /// The map; `VALUED`: entries have a word each. As a word, it is the handle of its topmost block.
@@ -26,12 +34,15 @@ pub(super) struct Ordered<const VALUED: bool> {
 #[derive(Clone, Copy)]
 struct Entry<'a> {
     key: &'a [u8],
+    /// Of a long key.
+    object: Handle,
     value: u64,
     next: usize,
 }
 
 #[derive(Clone, Copy)]
 struct Block<'a> {
+    mem: Mem<'a>,
     entries: &'a [u8],
     last: usize,
     level: u8,
@@ -50,21 +61,30 @@ fn block_words(len: usize) -> usize {
 }
 
 fn entry_bytes(key: &[u8], valued: bool) -> usize {
-    key.len() + if key.len() < 255 { 1 } else { 5 } + if valued { 8 } else { 0 }
+    (if key.len() < LONG as usize { 1 + key.len() } else { LONG_BYTES }) + if valued { 8 } else { 0 }
 }
 
-fn put(out: &mut [u8], key: &[u8], value: Option<u64>) {
-    let start = if key.len() < 255 {
+fn store_if_long(heap: &mut Heap, key: &[u8]) -> Handle {
+    if key.len() < LONG as usize {
+        return Handle::NONE;
+    }
+    let object = heap.alloc_large(key.len().div_ceil(8));
+    bytes_mut(heap.words_mut(object))[..key.len()].copy_from_slice(key);
+    object
+}
+
+fn put(out: &mut [u8], key: &[u8], object: Handle, value: Option<u64>) {
+    let end = entry_bytes(key, false);
+    if object.is_none() {
         out[0] = key.len() as u8;
-        1
+        out[1..end].copy_from_slice(key);
     } else {
-        out[0] = 255;
+        out[0] = LONG;
         out[1..5].copy_from_slice(&(key.len() as u32).to_le_bytes());
-        5
-    };
-    out[start..start + key.len()].copy_from_slice(key);
+        out[5..end].copy_from_slice(&object.bits().to_le_bytes());
+    }
     if let Some(value) = value {
-        out[start + key.len()..start + key.len() + 8].copy_from_slice(&value.to_le_bytes());
+        out[end..end + 8].copy_from_slice(&value.to_le_bytes());
     }
 }
 
@@ -84,22 +104,37 @@ impl<'a> Block<'a> {
         let mask = (1 << OFFSET_BITS) - 1;
         let (level, len) = ((words[0] >> (2 * OFFSET_BITS)) as u8, (words[0] & mask) as usize);
         let last = (words[0] >> OFFSET_BITS & mask) as usize;
-        Block { entries: &bytes(&words[1..])[..len], last, level, valued: VALUED || level > 0 }
+        Block { mem, entries: &bytes(&words[1..])[..len], last, level, valued: VALUED || level > 0 }
     }
 
     #[inline(always)]
     fn entry(&self, at: usize) -> Entry<'a> {
         let rest = &self.entries[at..];
-        let (start, len) = match rest[0] {
-            255 => (5, u32::from_le_bytes(rest[1..5].try_into().expect("four bytes")) as usize),
-            len => (1, len as usize),
+        let word = |at: usize| u64::from_le_bytes(rest[at..at + 8].try_into().expect("eight bytes"));
+        let (key, object, end) = match rest[0] {
+            LONG => {
+                let (len, object) = (word(1) as u32, Handle::of(word(5)));
+                (&bytes(self.mem.words(object))[..len as usize], object, LONG_BYTES)
+            }
+            len => (&rest[1..1 + len as usize], Handle::NONE, 1 + len as usize),
         };
-        let (key, end) = (&rest[start..start + len], start + len);
-        if !self.valued {
-            return Entry { key, value: 0, next: at + end };
+        if self.valued {
+            Entry { key, object, value: word(end), next: at + end + 8 }
+        } else {
+            Entry { key, object, value: 0, next: at + end }
         }
-        let value = u64::from_le_bytes(rest[end..end + 8].try_into().expect("eight bytes"));
-        Entry { key, value, next: at + end + 8 }
+    }
+
+    /// Where the entries begin.
+    fn starts(&self) -> impl Iterator<Item = usize> {
+        let first = (!self.entries.is_empty()).then_some(0);
+        std::iter::successors(first, |at| (*at < self.last).then(|| self.entry(*at).next))
+    }
+
+    /// What separates the keys below this block from those below the next one. Between leaves it is no longer than it has to be.
+    fn border(&self, next: &Block<'a>) -> &'a [u8] {
+        let (last, first) = (self.entry(self.last).key, next.entry(0).key);
+        if self.level > 0 { first } else { &first[..=last.iter().zip(first).take_while(|(a, b)| a == b).count()] }
     }
 
     /// The first entry that is not less than `key`; the end if there is none.
@@ -135,14 +170,10 @@ impl<'a> Block<'a> {
 
     /// Where a full block is cut: in the middle, or behind everything if the new entry comes there and more may follow.
     fn cut(&self, new: usize, ascending: bool) -> usize {
-        if new == self.entries.len() && (ascending || self.last == 0) {
+        if new == self.entries.len() && ascending {
             return new;
         }
-        let mut at = 0;
-        while at < self.entries.len() / 2 {
-            at = self.entry(at).next;
-        }
-        at.min(self.last)
+        self.starts().nth(self.starts().count().div_ceil(2)).expect("a full block has several entries")
     }
 
     fn last_of(&self, range: std::ops::Range<usize>) -> usize {
@@ -249,7 +280,7 @@ impl<const VALUED: bool> Ordered<VALUED> {
                 break;
             }
             let only = Handle::of(block.entry(0).value);
-            heap.give_up(self.top);
+            give_up::<VALUED>(heap, self.top);
             self.top = only;
         }
     }
@@ -259,13 +290,10 @@ impl<const VALUED: bool> Ordered<VALUED> {
         let mut left: Vec<Handle> = Some(self.top).filter(|top| !top.is_none()).into_iter().collect();
         while let Some(handle) = left.pop() {
             let block = Block::read::<VALUED>(heap.mem(), handle);
-            let mut at = 0;
-            while block.level > 0 && at < block.entries.len() {
-                let entry = block.entry(at);
-                left.push(Handle::of(entry.value));
-                at = entry.next;
+            if block.level > 0 {
+                left.extend(block.starts().map(|at| Handle::of(block.entry(at).value)));
             }
-            heap.give_up(handle);
+            give_up::<VALUED>(heap, handle);
         }
         self.top = Handle::NONE;
     }
@@ -343,6 +371,13 @@ fn make(heap: &mut Heap, level: u8, entries: &[u8], last: usize) -> Handle {
     handle
 }
 
+/// A block goes with its long keys.
+fn give_up<const VALUED: bool>(heap: &mut Heap, handle: Handle) {
+    let block = Block::read::<VALUED>(heap.mem(), handle);
+    let keys: Vec<Handle> = block.starts().map(|at| block.entry(at).object).filter(|key| !key.is_none()).collect();
+    keys.into_iter().chain([handle]).for_each(|object| heap.give_up(object));
+}
+
 /// Replaces the word that ends at `end`.
 fn set_value(heap: &mut Heap, block: Handle, end: usize, value: u64) {
     bytes_mut(&mut heap.words_mut(block)[1..])[end - 8..end].copy_from_slice(&value.to_le_bytes());
@@ -372,7 +407,7 @@ fn insert<const VALUED: bool>(heap: &mut Heap, handle: Handle, new: New<'_>) -> 
 fn add<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: New<'_>) -> (Handle, Right) {
     let block = Block::read::<VALUED>(heap.mem(), handle);
     let len = block.entries.len();
-    if len + entry_bytes(new.key, new.value.is_some()) <= BLOCK_BYTES || len == 0 {
+    if len + entry_bytes(new.key, new.value.is_some()) <= BLOCK_BYTES || block.starts().nth(SPLIT_ENTRIES_MIN - 1).is_none() {
         return (place::<VALUED>(heap, handle, at, new), None);
     }
     let cut = block.cut(at, new.rightmost);
@@ -388,7 +423,7 @@ fn add<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: New<
     } else {
         right = place::<VALUED>(heap, right, at - cut, new);
     }
-    let border = SmallVec::from_slice(Block::read::<VALUED>(heap.mem(), right).entry(0).key);
+    let border = SmallVec::from_slice(Block::read::<VALUED>(heap.mem(), left).border(&Block::read::<VALUED>(heap.mem(), right)));
     (left, Some((border, right)))
 }
 
@@ -398,12 +433,12 @@ fn place<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: Ne
     let (len, size) = (block.entries.len(), entry_bytes(new.key, new.value.is_some()));
     let last = if at == len { at } else { block.last + size };
     let head = head(block.level, last, len + size);
-    let handle = heap.own(handle, block_words(len + size));
+    let (handle, object) = (heap.own(handle, block_words(len + size)), store_if_long(heap, new.key));
     let words = heap.words_mut(handle);
     words[0] = head;
     let entries = bytes_mut(&mut words[1..]);
     entries.copy_within(at..len, at + size);
-    put(&mut entries[at..], new.key, new.value);
+    put(&mut entries[at..], new.key, object, new.value);
     handle
 }
 
@@ -412,7 +447,7 @@ fn remove<const VALUED: bool>(heap: &mut Heap, handle: Handle, key: &[u8]) -> Ha
     let block = Block::read::<VALUED>(heap.mem(), handle);
     let at = if block.level > 0 { block.below(key) } else { block.seek(key) };
     assert!(at < block.entries.len() && (block.level > 0 || block.entry(at).key == key), "only what is there can be taken out");
-    let Entry { value: old, next, .. } = block.entry(at);
+    let Entry { value: old, next, object, .. } = block.entry(at);
     if block.level > 0 {
         let child = remove::<VALUED>(heap, Handle::of(old), key);
         if !child.is_none() {
@@ -426,7 +461,7 @@ fn remove<const VALUED: bool>(heap: &mut Heap, handle: Handle, key: &[u8]) -> Ha
     let block = Block::read::<VALUED>(heap.mem(), handle);
     let len = block.entries.len();
     if next - at == len {
-        heap.give_up(handle);
+        give_up::<VALUED>(heap, handle);
         return Handle::NONE;
     }
     let last = match block.last {
@@ -434,6 +469,9 @@ fn remove<const VALUED: bool>(heap: &mut Heap, handle: Handle, key: &[u8]) -> Ha
         last => last - (next - at),
     };
     let (level, kept) = (block.level, len - (next - at));
+    if !object.is_none() {
+        heap.give_up(object);
+    }
     let handle = heap.own(handle, 0);
     let words = heap.words_mut(handle);
     words[0] = head(level, last, kept);
@@ -454,8 +492,8 @@ mod tests {
 
     fn key(pick: u32) -> Vec<u8> {
         match pick % 10 {
-            0 => vec![b'k'; pick as usize % 700],
-            1..5 => format!("n-{pick:010}").into_bytes(),
+            0..3 => vec![b'k'; pick as usize % 700],
+            3..6 => format!("n-{pick:010}").into_bytes(),
             _ => pick.to_be_bytes()[pick as usize % 4..].to_vec(),
         }
     }
@@ -496,6 +534,22 @@ mod tests {
             drop(old);
             (0..3).for_each(|_| drop(heap.publish()));
             prop_assert_eq!(heap.used_bytes(), 0);
+        }
+    }
+
+    #[test]
+    fn height_and_memory_are_in_proportion_for_keys_of_any_length() {
+        const KEYS: usize = 2000;
+        for (bytes, stride) in [60, 120, 254, 255, 5000].into_iter().flat_map(|bytes| [1, KEYS - 1, 777].map(|stride| (bytes, stride))) {
+            let (mut heap, mut names) = (Heap::new(), Ordered::<false>::default());
+            let keys = (0..KEYS).map(|i| format!("{:0bytes$}", i * stride % KEYS));
+            for key in keys.clone() {
+                names.insert(&mut heap, key.as_bytes(), 0);
+                assert!(Block::read::<false>(heap.mem(), names.top).level <= 5, "keys of {bytes} bytes");
+            }
+            assert!(heap.used_bytes() < 3 * KEYS * bytes, "{} bytes for keys of {bytes}", heap.used_bytes());
+            keys.for_each(|key| names.remove(&mut heap, key.as_bytes()));
+            assert_eq!(heap.used_bytes(), 0);
         }
     }
 

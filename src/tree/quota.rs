@@ -14,6 +14,8 @@ use std::fmt;
 const HOME: &str = "/zookeeper/quota";
 const LIMITS: &str = "/zookeeper_limits";
 const STATS: &str = "/zookeeper_stats";
+/// Their text is read for every write that the quota counts. The longest that ZooKeeper's tools write has half as much.
+const TEXT_BYTES_MAX: usize = 256;
 
 /// The subtree whose quota node `path` is, if its last component is `name` (with its slash). None for `/` as a whole.
 fn subtree<'a>(path: &'a str, name: &str) -> Option<&'a str> {
@@ -39,8 +41,11 @@ impl Track {
     const NONE: Track = Track { count: -1, bytes: -1, count_hard: -1, bytes_hard: -1 };
 
     /// Reads `count=1,bytes=2`, with or without ZooKeeper's `=;byteHardLimit=3;countHardLimit=4`. Unknown names are skipped; a
-    /// number that is none makes the text unreadable.
+    /// number that is none makes the text unreadable, and so does its length.
     pub fn parse(text: &[u8]) -> Option<Track> {
+        if text.len() > TEXT_BYTES_MAX {
+            return None;
+        }
         let mut track = Track::NONE;
         for pair in std::str::from_utf8(text).ok()?.split([',', ';']).filter(|pair| !pair.is_empty()) {
             let mut parts = pair.split('=');

@@ -5,6 +5,9 @@
 use super::State;
 use super::owner::Owner;
 
+/// Where the names and paths of parts are longer, fewer are taken at a time.
+const PART_BYTES: usize = 8 << 10;
+
 /// Where a round goes on.
 #[derive(Clone, Copy)]
 pub(super) enum Next {
@@ -22,10 +25,11 @@ impl State {
             self.tidying = Some(Next::Nodes(0));
         }
         let goes_on = self.tidying.is_some();
+        let mut read_bytes = 0;
         for _ in 0..parts {
-            let Some(next) = self.tidying else { break };
+            let Some(next) = self.tidying.filter(|_| read_bytes < parts * PART_BYTES) else { break };
             self.tidying = match next {
-                Next::Nodes(at) => Some(self.tidy_nodes(at).map_or(Next::Sessions(None), Next::Nodes)),
+                Next::Nodes(at) => Some(self.tidy_nodes(at, &mut read_bytes).map_or(Next::Sessions(None), Next::Nodes)),
                 Next::Sessions(after) => {
                     let (heap, root) = self.parts();
                     root.sessions.renew_next(heap, after).map(|id| Next::Sessions(Some(id)))
@@ -35,9 +39,9 @@ impl State {
         goes_on
     }
 
-    fn tidy_nodes(&mut self, at: u64) -> Option<u64> {
+    fn tidy_nodes(&mut self, at: u64, read_bytes: &mut usize) -> Option<u64> {
         let (heap, root) = self.parts();
-        let (nodes, next) = root.nodes.renew_part(heap, at);
+        let (nodes, next) = root.nodes.renew_part(heap, at, read_bytes);
         for number in nodes {
             let owner = root.nodes.extra(heap.mem(), number).map_or(0, |extra| extra.owner);
             if let Owner::Session(id) = Owner::of(owner) {

@@ -28,6 +28,7 @@ pub struct Event<'a> {
 }
 
 struct OwnedEvent {
+    number: u64,
     kind: i32,
     frame: Box<[u8]>,
     path_bytes: u32,
@@ -35,8 +36,8 @@ struct OwnedEvent {
 }
 
 impl OwnedEvent {
-    fn of(Event { kind, frame, path_bytes, acl }: Event<'_>) -> OwnedEvent {
-        OwnedEvent { kind, frame: frame.into(), path_bytes, acl: acl.cloned() }
+    fn of(number: u64, Event { kind, frame, path_bytes, acl }: Event<'_>) -> OwnedEvent {
+        OwnedEvent { number, kind, frame: frame.into(), path_bytes, acl: acl.cloned() }
     }
 
     fn borrowed(&self) -> Event<'_> {
@@ -54,7 +55,6 @@ impl OwnedEvent {
 
 /// An event, for those who watch one path in any of these modes.
 struct Kept {
-    number: u64,
     modes: u8,
     event: Rc<OwnedEvent>,
 }
@@ -81,18 +81,18 @@ pub(super) struct Arrears {
 impl Arrears {
     /// `paths`: each with the modes in which it is concerned.
     pub fn keep(&mut self, event: Event<'_>, paths: &[(u32, u8)]) {
-        let event = Rc::new(OwnedEvent::of(event));
         self.last += 1;
+        let event = Rc::new(OwnedEvent::of(self.last, event));
         self.bytes += event.bytes() + paths.len() * size_of::<Kept>();
         for &(at, modes) in paths {
-            self.paths.entry(at).or_default().events.push_back(Kept { number: self.last, modes, event: event.clone() });
+            self.paths.entry(at).or_default().events.push_back(Kept { modes, event: event.clone() });
         }
     }
 
     /// No watcher of the path needs events up to this number any more. Returns how many those were.
     pub fn forget(&mut self, at: u32, until: u64) -> u64 {
         let Some(owed) = self.paths.get_mut(&at) else { return 0 };
-        let count = owed.events.partition_point(|kept| kept.number <= until);
+        let count = owed.events.partition_point(|kept| kept.event.number <= until);
         for kept in owed.events.drain(..count) {
             self.bytes -= size_of::<Kept>() + Rc::into_inner(kept.event).map_or(0, |event| event.bytes());
         }
@@ -190,7 +190,7 @@ impl Watches {
         let owed = &self.arrears.paths;
         let source = |&at: &u32| {
             let events = &owed.get(&at)?.events;
-            let next = events.partition_point(|kept| kept.number <= watching.heard);
+            let next = events.partition_point(|kept| kept.event.number <= watching.heard);
             Some(Source { at, modes: self.modes(at, conn), events, next })
         };
         if watching.paths.len() < owed.len() {
@@ -212,6 +212,6 @@ struct Source<'a> {
 impl Source<'_> {
     /// Its place among all sources, of which it has this index; None at its end.
     fn key(&self, index: usize) -> Option<Reverse<(u64, usize)>> {
-        self.events.get(self.next).filter(|_| self.modes != 0).map(|kept| Reverse((kept.number, index)))
+        self.events.get(self.next).filter(|_| self.modes != 0).map(|kept| Reverse((kept.event.number, index)))
     }
 }

@@ -686,6 +686,53 @@ def a_session_with_long_names(port, base):
     own_and_close(port, base + "x" * 100_000, 4000, 10)
 
 
+def grow_long_names(port, base):
+    client = wire.open_session(port, timeout_ms=40000)
+    client.create(base)
+    for number in range(100):
+        client.create(f"{base}/{'x' * 900_000}{number}")
+
+
+@attack
+def short_names_among_long_ones(port, base):
+    grow_long_names(port, base)
+    insist(port, framed(CREATE, create_record(f"{base}/a")) + framed(DELETE, path_version(f"{base}/a")))
+
+
+@attack
+def lists_that_hide_long_names(port, base):
+    grow_long_names(port, base)
+    insist(port, framed(FILTERED_LIST, path_watch(base) + b"\2"))
+
+
+@attack
+def permissions_of_a_large_node(port, base):
+    wire.open_session(port).create(base, bytes(1_000_000))
+    insist(port, framed(SET_ACL, set_acl_record(base, OPEN)))
+
+
+def set_quota(port, base, stats):
+    client, home = wire.open_session(port), f"/zookeeper/quota{base}"
+    client.create(home)
+    client.create(f"{home}/zookeeper_limits", b"count=1000000")
+    client.create(f"{home}/zookeeper_stats")
+    client.set_data(f"{home}/zookeeper_stats", stats)
+
+
+@attack
+def a_quota_with_a_long_text(port, base):
+    wire.open_session(port).create(base)
+    set_quota(port, base, b"count=1," * 10_000 + b"bytes=none")
+    insist(port, framed(SET_DATA, set_data_record(base, b"")))
+
+
+@attack
+def a_subtree_that_a_quota_counts(port, base):
+    grow(port, base, 99_000)
+    set_quota(port, base, b"count=99001,bytes=0")
+    wire.open_session(port).ok(REMOVE_RECURSIVE, string(base) + i32(100_000))
+
+
 @attack
 def long_lists_between_writes(port, base):
     grow(port, base, 100_000)

@@ -75,7 +75,13 @@ impl Reads<'_> {
             return Err(Code::BAD_ARGUMENTS);
         }
         self.may_gather(0)?;
-        for child in node.child_nodes().filter(|child| passes(filter, child)) {
+        for child in node.child_nodes() {
+            // It was found by its whole path.
+            self.spend((path.len() + child.name().len()) as u64 / 1024 * work::CHILD);
+            if !passes(filter, &child) {
+                self.may_gather(bytes)?;
+                continue;
+            }
             if tells_more && !self.may_read(child) {
                 return Err(Code::NO_AUTH);
             }

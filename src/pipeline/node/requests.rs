@@ -7,6 +7,7 @@ use super::super::message::{Local, Terms, op};
 use super::super::prepare::{Asker, Planned};
 use super::super::work::weight_owned;
 use super::*;
+use crate::tree::path;
 use crate::wire::code::Code;
 use crate::wire::extension::opcode::{LEAD, REMOVE_RECURSIVE, REPLACE, TRY_REMOVE};
 use crate::wire::request::{Request, opcode};
@@ -247,12 +248,16 @@ impl Node {
         let most = (per_minute_max as u64 * interval_ms / 60_000).max(1) as usize;
         let unused_before_ms = if never_used_ms > 0 { wall_ms - never_used_ms } else { i64::MIN };
         let candidates = state.idle_containers().chain(state.unused_containers(unused_before_ms)).chain(state.expired_ttl(wall_ms));
-        let paths: Vec<String> = candidates.take(most).map(|node| node.path()).collect();
-        for path in &paths {
+        let mut weight = 0;
+        for path in candidates.map(|node| node.path()) {
             let zxid = self.next_zxid();
             let nobody = Identities::default();
-            if let Some(planned) = self.prepare.reap(&Asker::new(state, 0, &nobody, zxid, wall_ms), path) {
+            if let Some(planned) = self.prepare.reap(&Asker::new(state, 0, &nobody, zxid, wall_ms), &path) {
                 self.propose(zxid, wall_ms, 0, &Origin::default(), Op::Change(planned.change()));
+            }
+            weight += path::weight(&path) as usize;
+            if weight >= most {
+                return;
             }
         }
     }
