@@ -1,6 +1,5 @@
-//! Access control lists, each kept once and named by a small number. Numbers are a function of the history: every
-//! replica gives the same list the same number. A list that nobody refers to stays readable until the next
-//! transaction, because events about a deleted node are filtered by its list.
+//! Access control lists, each kept once and named by a small number, which means nothing outside its State. A list that nobody refers
+//! to stays readable at least until the next transaction, because events about a deleted node are filtered by its list.
 //! Refuses to judge: who may do what is decided where requests are prepared and answered.
 
 use super::index::keyed;
@@ -78,8 +77,19 @@ pub(super) struct AclTable {
     /// By the keyed hashes of their contents.
     by_content: HashTable<u32>,
     key: u64,
-    /// Lists that lost their last reference in the current transaction.
+    /// Lists that have lost their last reference, and may have got another since.
     unused: Vec<u32>,
+    /// Of all lists, see [`list_bytes`].
+    bytes: usize,
+    /// So much may be freed now. It grows by what is made, so that freeing keeps up.
+    allowance_bytes: isize,
+}
+
+/// About what a list takes in memory.
+fn list_bytes(list: &[Acl]) -> usize {
+    const TABLES: usize = 64;
+    TABLES
+        + list.iter().map(|acl| size_of::<Acl>() + acl.scheme.len().next_multiple_of(8) + acl.id.len().next_multiple_of(8)).sum::<usize>()
 }
 
 fn world(perms: i32) -> Acl {
@@ -110,7 +120,7 @@ fn content_hash<'a>(entries: impl Iterator<Item = Entry<'a>>) -> u64 {
 impl AclTable {
     /// `key`: a secret, see [`keyed`].
     pub(super) fn new(lists: &mut AclLists, key: u64) -> AclTable {
-        let mut table = AclTable { refs: Slab::new(), by_content: HashTable::new(), key, unused: Vec::new() };
+        let mut table = AclTable { refs: Slab::new(), by_content: HashTable::new(), key, unused: Vec::new(), bytes: 0, allowance_bytes: 0 };
         let open = table.intern(lists, [(PERMS_ALL, "world", "anyone")].into_iter());
         assert_eq!(open, AclId::OPEN);
         table
@@ -133,7 +143,9 @@ impl AclTable {
     }
 
     fn list(&mut self, lists: &mut AclLists, id: u32, listed: Listed) {
-        let (hash, key) = (listed.hash, self.key);
+        let (hash, key, bytes) = (listed.hash, self.key, list_bytes(&listed.list));
+        self.bytes += bytes;
+        self.allowance_bytes += bytes as isize;
         lists.set(id, Some(listed));
         self.by_content.insert_unique(keyed(hash, key), id, |id| keyed(lists.listed(*id).hash, key));
     }
@@ -172,17 +184,31 @@ impl AclTable {
         }
     }
 
-    /// Frees what the last transaction left without references. Called between transactions.
-    pub(super) fn free_unused(&mut self, lists: &mut AclLists) {
-        while let Some(id) = self.unused.pop() {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Frees about so many `bytes` of lists without references: one step may have left gigabytes of them. Called between transactions.
+    /// False: there were none.
+    pub(super) fn free_unused(&mut self, lists: &mut AclLists, bytes: usize) -> bool {
+        if self.unused.is_empty() {
+            self.allowance_bytes = 0;
+            return false;
+        }
+        self.allowance_bytes += bytes as isize;
+        while let Some(id) = self.unused.pop_if(|_| self.allowance_bytes > 0) {
             if !self.refs.contains(id) || *self.refs.get(id) > 0 {
                 continue;
             }
             self.refs.remove(id);
-            let hash = keyed(lists.listed(id).hash, self.key);
-            self.by_content.find_entry(hash, |i| *i == id).expect("every list is indexed").remove();
+            let Listed { list, hash } = lists.listed(id);
+            let freed = list_bytes(list);
+            self.bytes -= freed;
+            self.allowance_bytes -= freed as isize;
+            self.by_content.find_entry(keyed(*hash, self.key), |i| *i == id).expect("every list is indexed").remove();
             lists.set(id, None);
         }
+        true
     }
 
     /// The list of `/zookeeper/config`.
@@ -206,11 +232,11 @@ mod tests {
         assert_eq!(table.intern(&mut lists, [(31, "world", "anyone")].into_iter()), AclId::OPEN);
         assert_eq!(table.intern(&mut lists, [(31, "digest", "bo"), (1, "ip", "b:x")].into_iter()), AclId(2));
         table.drop_ref(id);
-        table.free_unused(&mut lists);
+        table.free_unused(&mut lists, 1000);
         assert_eq!(lists.get(id)[0].id, "bob:x");
         table.drop_ref(id);
         assert_eq!(lists.get(id)[0].id, "bob:x");
-        table.free_unused(&mut lists);
+        table.free_unused(&mut lists, 1000);
         assert!(!table.contains(id));
         assert_eq!(table.intern(&mut lists, [(1, "ip", "10.0.0.1")].into_iter()), id);
     }
@@ -222,8 +248,20 @@ mod tests {
         let id = table.intern(&mut lists, [(31, "digest", "bob:x")].into_iter());
         table.drop_ref(id);
         assert_eq!(table.intern(&mut lists, [(31, "digest", "bob:x")].into_iter()), id);
-        table.free_unused(&mut lists);
+        table.free_unused(&mut lists, 1000);
         assert!(table.contains(id));
+    }
+
+    #[test]
+    fn memory_is_counted_and_goes_a_little_at_a_time() {
+        let mut lists = AclLists::default();
+        let mut table = AclTable::new(&mut lists, 0);
+        let (empty, long) = (table.bytes(), "x".repeat(10_000));
+        let ids: Vec<AclId> = (0..100).map(|perms| table.intern(&mut lists, [(perms, "digest", &*long)].into_iter())).collect();
+        assert!(!table.free_unused(&mut lists, 0) && table.bytes() > 1_000_000);
+        ids.into_iter().for_each(|id| table.drop_ref(id));
+        let steps = (0..).take_while(|_| table.free_unused(&mut lists, 105_000)).count();
+        assert_eq!((steps, table.bytes()), (10, empty));
     }
 
     #[test]

@@ -21,6 +21,9 @@ use rkyv::option::ArchivedOption;
 use rkyv::vec::ArchivedVec;
 use std::borrow::Cow;
 
+/// Of lists that nobody needs any more, so much is freed before each transaction.
+const ACL_BYTES_PER_TXN: usize = 4 << 10;
+
 /// What the caller of [`State::apply`] is interested in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Want {
@@ -94,7 +97,7 @@ impl State {
         assert!(zxid > self.applied(), "transaction {zxid} comes after {}", self.applied());
         applied.results.clear();
         applied.changes.clear();
-        self.acls.free_unused(&mut self.view.acls);
+        self.acls.free_unused(&mut self.view.acls, ACL_BYTES_PER_TXN);
         let session = txn.session.to_native();
         let mut step = Step { state: self, out: applied, want, zxid, time_ms: txn.time_ms.to_native() };
         match &txn.op {

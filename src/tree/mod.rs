@@ -148,9 +148,9 @@ impl State {
         Arc::new(View { reader: self.heap.publish(), acls: self.view.acls.clone(), root: self.view.root })
     }
 
-    /// Bytes of memory that nodes and sessions take, those included that only older views reach.
+    /// Bytes of memory that nodes, sessions, access control lists and quotas take; nodes included that only older views reach.
     pub fn memory_bytes(&self) -> usize {
-        self.heap.used_bytes()
+        self.heap.used_bytes() + self.acls.bytes() + self.quotas.bytes
     }
 
     /// Whether much is still to be freed when the next versions are published.

@@ -92,6 +92,13 @@ pub(super) struct Quotas {
     by_top: BTreeMap<Box<str>, Root>,
     /// Lengths of the tops, and how many have that length: few in practice, and only prefixes of these are looked up.
     lengths: BTreeMap<usize, usize>,
+    /// About what all of them take in memory.
+    pub(super) bytes: usize,
+}
+
+/// Three paths, and their place in the table.
+fn root_bytes(limits: &str) -> usize {
+    3 * limits.len() + 64
 }
 
 impl Quotas {
@@ -105,6 +112,7 @@ impl Quotas {
         let stats = format!("{HOME}{top}{STATS}");
         let root = Root { limits: limits.into(), stats: stats.into() };
         self.by_top.insert(top.into(), root);
+        self.bytes += root_bytes(limits);
         *self.lengths.entry(top.len()).or_default() += 1;
     }
 
@@ -112,6 +120,7 @@ impl Quotas {
     pub(super) fn node_deleted(&mut self, limits: &str) {
         let Some(top) = subtree(limits, LIMITS) else { return };
         if self.by_top.remove(top).is_some() {
+            self.bytes -= root_bytes(limits);
             let held = self.lengths.get_mut(&top.len()).expect("every top is counted");
             *held -= 1;
             if *held == 0 {

@@ -190,6 +190,7 @@ fn texts_are_read_as_zookeeper_writes_them() {
         assert_eq!(Track::parse(text.as_bytes()), read, "{text}");
     }
     assert_eq!(Track::parse(b"\xff"), None);
+    assert_eq!(Track::parse(&b"count=1,".repeat(33)), None);
 }
 
 #[test]

@@ -7,6 +7,8 @@ use super::owner::Owner;
 
 /// Where the names and paths of parts are longer, fewer are taken at a time.
 const PART_BYTES: usize = 8 << 10;
+/// Freeing so much of access control lists takes about as long as a part.
+const ACL_BYTES_PER_PART: usize = 64 << 10;
 
 /// Where a round goes on.
 #[derive(Clone, Copy)]
@@ -24,7 +26,7 @@ impl State {
         if self.tidying.is_none() && self.heap.close_sparse_chunks() {
             self.tidying = Some(Next::Nodes(0));
         }
-        let goes_on = self.tidying.is_some();
+        let goes_on = self.acls.free_unused(&mut self.view.acls, parts * ACL_BYTES_PER_PART) || self.tidying.is_some();
         let mut read_bytes = 0;
         for _ in 0..parts {
             let Some(next) = self.tidying.filter(|_| read_bytes < parts * PART_BYTES) else { break };

@@ -711,6 +711,17 @@ def permissions_of_a_large_node(port, base):
     insist(port, framed(SET_ACL, set_acl_record(base, OPEN)))
 
 
+@attack
+def lists_that_go_in_one_step(port, base):
+    """Six million entries, each list a little different."""
+    client, same = wire.open_session(port, timeout_ms=40000), acl_list(long_list(999))[4:]
+    for number in range(6000):
+        acl = i32(1000) + acl_list([(1, "digest", f"own{number}:x")])[4:] + same
+        client.ok(CREATE, string(f"{base}-{number}") + buffer(b"") + acl + i32(EPHEMERAL))
+    client.ok(CLOSE_SESSION)
+    time.sleep(SECONDS)
+
+
 def set_quota(port, base, stats):
     client, home = wire.open_session(port), f"/zookeeper/quota{base}"
     client.create(home)
