@@ -5,7 +5,8 @@
 use super::error::{ConfigError, Place};
 use super::jaas::{self, Logins, Service};
 use super::load::{Draft, read};
-use super::settings::{Given, SETTINGS};
+use super::setting::Given;
+use super::settings::SETTINGS;
 use super::tls::Password;
 use crate::pipeline::principals::Naming;
 use crate::pipeline::sasl::Users;

@@ -3,7 +3,8 @@
 
 use super::error::{ConfigError, Place};
 use super::load::{Draft, nearest};
-use super::settings::{Given, SETTINGS};
+use super::setting::Given;
+use super::settings::SETTINGS;
 use super::{toml_rates, toml_servers};
 use std::path::Path;
 use toml::de::{DeTable, DeValue};
