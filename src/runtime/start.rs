@@ -118,7 +118,7 @@ pub enum Milestone {
     /// One more core has its view of the tree.
     Loaded,
     Failed(StartError),
-    /// This run's epoch is committed.
+    /// This run's epoch is committed, and this server's vote counts.
     Serving,
     /// Somebody asked the process to stop.
     Stopping,

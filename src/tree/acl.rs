@@ -2,10 +2,9 @@
 //! to stays readable at least until the next transaction, because events about a deleted node are filtered by its list.
 //! Refuses to judge: who may do what is decided where requests are prepared and answered.
 
-use super::index::keyed;
+use super::index::{Index, keyed};
 use super::slab::Slab;
 use crate::wire::record::Acl;
-use hashbrown::HashTable;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -75,7 +74,7 @@ pub(super) struct AclTable {
     /// How many nodes refer to each.
     refs: Slab<u32>,
     /// By the keyed hashes of their contents.
-    by_content: HashTable<u32>,
+    by_content: Index,
     key: u64,
     /// Lists that have lost their last reference, and may have got another since.
     unused: Vec<u32>,
@@ -120,7 +119,7 @@ fn content_hash<'a>(entries: impl Iterator<Item = Entry<'a>>) -> u64 {
 impl AclTable {
     /// `key`: a secret, see [`keyed`].
     pub(super) fn new(lists: &mut AclLists, key: u64) -> AclTable {
-        let mut table = AclTable { refs: Slab::new(), by_content: HashTable::new(), key, unused: Vec::new(), bytes: 0, allowance_bytes: 0 };
+        let mut table = AclTable { refs: Slab::new(), by_content: Index::new(), key, unused: Vec::new(), bytes: 0, allowance_bytes: 0 };
         let open = table.intern(lists, [(PERMS_ALL, "world", "anyone")].into_iter());
         assert_eq!(open, AclId::OPEN);
         table
@@ -129,8 +128,8 @@ impl AclTable {
     /// The number of this list with one more reference.
     pub(super) fn intern<'a>(&mut self, lists: &mut AclLists, entries: impl Iterator<Item = Entry<'a>> + Clone) -> AclId {
         let hash = content_hash(entries.clone());
-        let same = |id: &u32| lists.listed(*id).hash == hash && is_list(lists.get(AclId(*id)), entries.clone());
-        let id = match self.by_content.find(keyed(hash, self.key), same).copied() {
+        let same = |id| lists.listed(id).hash == hash && is_list(lists.get(AclId(id)), entries.clone());
+        let id = match self.by_content.find(keyed(hash, self.key) as u32, same) {
             Some(id) => id,
             None => {
                 let list = entries.map(|(perms, scheme, id)| Acl { perms, scheme: scheme.into(), id: id.into() }).collect();
@@ -147,13 +146,13 @@ impl AclTable {
         self.bytes += bytes;
         self.allowance_bytes += bytes as isize;
         lists.set(id, Some(listed));
-        self.by_content.insert_unique(keyed(hash, key), id, |id| keyed(lists.listed(*id).hash, key));
+        self.by_content.insert(keyed(hash, key) as u32, id, |id| keyed(lists.listed(id).hash, key) as u32);
     }
 
     /// Puts a list where a snapshot says it stands, without references. False if the number or the list is taken.
     pub(super) fn define(&mut self, lists: &mut AclLists, id: AclId, list: Vec<Acl>) -> bool {
         let hash = content_hash(list.iter().map(entry));
-        if self.contains(id) || self.by_content.find(keyed(hash, self.key), |id| *lists.get(AclId(*id)) == *list).is_some() {
+        if self.contains(id) || self.by_content.find(keyed(hash, self.key) as u32, |id| *lists.get(AclId(id)) == *list).is_some() {
             return false;
         }
         self.refs.insert_at(id.0, 0);
@@ -167,7 +166,7 @@ impl AclTable {
 
     /// Whether some node refers to each list.
     pub(super) fn all_used(&self) -> bool {
-        self.by_content.iter().all(|id| *self.refs.get(*id) > 0)
+        self.by_content.slots().all(|id| *self.refs.get(id) > 0)
     }
 
     pub(super) fn add_ref(&mut self, id: AclId) -> AclId {
@@ -205,7 +204,7 @@ impl AclTable {
             let freed = list_bytes(list);
             self.bytes -= freed;
             self.allowance_bytes -= freed as isize;
-            self.by_content.find_entry(keyed(*hash, self.key), |i| *i == id).expect("every list is indexed").remove();
+            self.by_content.remove(keyed(*hash, self.key) as u32, id);
             lists.set(id, None);
         }
         true

@@ -1,6 +1,6 @@
-//! Finds node slots by path hash: extendible hashing over small tables of slots, so that growth is paid in splits of
+//! Finds slots by the hash of their content: extendible hashing over small tables of slots, so that growth is paid in splits of
 //! one small table (at most [`PART_ENTRIES_MAX`] entries: 60-80 us measured) and never in one rehash of everything.
-//! Keeps no paths and no hashes: the caller compares, and tells the hash of a slot when a table grows.
+//! Keeps no contents and no hashes: the caller compares, and tells the hash of a slot when a table grows.
 //! Refuses to notice duplicates: whoever inserts has looked first.
 
 use hashbrown::HashTable;
@@ -47,6 +47,11 @@ impl Index {
     /// The slot under `hash` that `is_it` accepts.
     pub(crate) fn find(&self, hash: u32, mut is_it: impl FnMut(u32) -> bool) -> Option<u32> {
         self.parts[self.part(hash)].table.find(spread(hash), |slot| is_it(*slot)).copied()
+    }
+
+    /// All of them, in no order.
+    pub(super) fn slots(&self) -> impl Iterator<Item = u32> {
+        self.parts.iter().flat_map(|part| part.table.iter().copied())
     }
 
     /// Adds `slot`, which is not in here; `hash_of` tells the hash of slots that are.

@@ -38,7 +38,8 @@ pub(super) struct Delivery {
 impl Replica {
     /// Tells who watches what the transaction changed. Returns about how many events that makes.
     pub(super) fn fire(&mut self, committed: &Committed, step: &Step) -> usize {
-        let mut told = 0;
+        // `settled`: a parent whose watches are all used up by this step.
+        let (mut told, mut settled) = (0, None);
         for change in &step.changes {
             let changed = committed.path(change);
             let kind = match change.kind {
@@ -48,14 +49,18 @@ impl Replica {
                 ChangeKind::DataChanged => event::NODE_DATA_CHANGED,
             };
             told += self.announce(kind, changed, &change.acl);
-            if kind != event::NODE_DATA_CHANGED {
-                told += self.announce(event::NODE_CHILDREN_CHANGED, path::parent(changed).unwrap_or(path::ROOT), &change.parent_acl);
+            if kind != event::NODE_DATA_CHANGED
+                && let Some(parent) = path::parent(changed).filter(|parent| settled != Some(*parent))
+            {
+                let watchers = self.announce(event::NODE_CHILDREN_CHANGED, parent, &change.parent_acl);
+                (told, settled) = (told + watchers, (watchers == 0).then_some(parent));
             }
         }
         told
     }
 
-    /// Delivers one event now if this turn has time for everybody whom it may concern, else keeps it.
+    /// Delivers one event now if this turn has time for everybody whom it may concern, else keeps it. Returns about how many hear it;
+    /// 0 only if none of them has a watch that stays.
     fn announce(&mut self, kind: i32, path: &str, acl: &Option<Arc<[Acl]>>) -> usize {
         let search = if self.delivery.work > self.config.event_work_max { Search::Bounded } else { Search::Complete };
         let audience = self.watches.audience(kind, path, search);
