@@ -62,7 +62,8 @@ pub fn of_write(state: &View, session: i64, request: &Request<'_>, bytes: usize)
 fn step(state: &View, session: i64, request: &Request<'_>) -> u64 {
     let levels = request.path().map_or(0, path::levels) as u64;
     let nodes = match request {
-        Request::CloseSession => weight_owned(state, session) * NODE,
+        // Each may have a parent of its own, which changes, too.
+        Request::CloseSession => 2 * weight_owned(state, session) * NODE,
         // The node is copied with its data.
         Request::SetAcl { path, .. } => state.find(path).map_or(0, |node| node.data_bytes() as u64).max(ACL_SET_MIN),
         other => weight_removed(state, other) * NODE,

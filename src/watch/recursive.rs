@@ -4,6 +4,7 @@
 //! Refuses to look at levels without a recursive watch.
 
 use super::{ANCHOR, RECURSIVE, Watches};
+use crate::tree::path::{ROOT, levels};
 use std::hash::Hasher;
 
 /// The root is on level 0.
@@ -11,12 +12,11 @@ const ANCHOR_LEVEL: usize = 3;
 
 /// Where the path's ancestors end, by level.
 fn ancestor_ends(path: &[u8]) -> impl Iterator<Item = usize> {
-    let slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/');
-    slashes.map(|(at, _)| at.max(1)).filter(|end| *end < path.len())
+    memchr::memchr_iter(b'/', path).map(|at| at.max(1)).filter(|end| *end < path.len())
 }
 
 pub(super) fn level(path: &str) -> usize {
-    ancestor_ends(path.as_bytes()).count()
+    if path == ROOT { 0 } else { levels(path) }
 }
 
 pub(super) fn anchor(path: &str) -> Option<&str> {
@@ -40,8 +40,8 @@ impl Watches {
 
     /// The node's anchor, if a search that ends there takes fewer lookups.
     pub(super) fn shortcut<'a>(&self, path: &'a str) -> Option<&'a str> {
-        let level = self.recursive.keys().nth(ANCHOR_LEVEL + 1)?;
-        ancestor_ends(path.as_bytes()).nth(*level).and(anchor(path))
+        let first_too_many = *self.recursive.keys().nth(ANCHOR_LEVEL + 1)?;
+        if first_too_many < level(path) { anchor(path) } else { None }
     }
 
     /// Whether the connection has a recursive watch above the node, and how many lookups that took.

@@ -667,6 +667,42 @@ def a_session_with_a_node_in_each_of_many_folders(port, base):
     client.ok(CLOSE_SESSION)
 
 
+def large_sessions(port, base, timeout_ms):
+    clients = [wire.open_session(port, timeout_ms=timeout_ms) for _ in range(5)]
+    clients[0].create(base)
+    creates = multi_record(*[(CREATE, create_record(f"{base}/e", flags=EPHEMERAL | SEQUENTIAL))] * 2000)
+    for client in clients * 40:
+        client.ok(MULTI, creates)
+    return clients
+
+
+@attack
+def large_sessions_that_close_together(port, base):
+    clients = large_sessions(port, base, 40000)
+    for client in clients:
+        client.send(CLOSE_SESSION)
+    for client in clients:
+        client.receive_reply()
+
+
+@attack
+def large_sessions_that_expire_together(port, base):
+    large_sessions(port, base, 4000)
+    client = wire.open_session(port)
+    wire.eventually(lambda: client.ok(GET_ALL_CHILDREN_NUMBER, string(base)).i32() == 0, within_s=30)
+
+
+@attack
+def large_removals_one_after_the_other(port, base):
+    clients = [wire.open_session(port, timeout_ms=40000) for _ in range(4)]
+    for number in range(4):
+        grow(port, f"{base}-{number}", 99_000)
+    for number, client in enumerate(clients):
+        client.send(REMOVE_RECURSIVE, string(f"{base}-{number}") + i32(100_000))
+    for client in clients:
+        assert client.receive_reply().err == OK
+
+
 def own_and_close(port, prefix, most, at_once):
     """A session makes ephemeral nodes until they are refused, beside one that stays, and ends."""
     client = wire.open_session(port, timeout_ms=40000)

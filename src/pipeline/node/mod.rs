@@ -37,6 +37,7 @@ use clients::Clients;
 use local::LocalSessions;
 use members::Changing;
 use replication::{Pending, Promised, Touches};
+use requests::LargeClose;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -225,7 +226,9 @@ pub struct Node {
     /// The zxid at which another tree takes the place of everything.
     replacing: Option<Zxid>,
     /// The end of a session with very many nodes, of which the overlay knows nothing.
-    large_close: Option<Zxid>,
+    large_close: Option<LargeClose>,
+    /// No session expires before this time.
+    next_expiry_ms: u64,
     /// Who asked that another server shall lead, while this one makes way.
     making_way: Option<Origin>,
     /// This leader has not looked yet whether its ensemble has a list.
@@ -281,6 +284,7 @@ impl Node {
             changing: None,
             replacing: None,
             large_close: None,
+            next_expiry_ms: 0,
             making_way: None,
             list_due: false,
             has_new_state: false,
@@ -448,7 +452,9 @@ impl Node {
     pub fn applied(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
         let zxid = state.applied();
         self.prepare.applied(zxid);
-        self.large_close.take_if(|at| *at <= zxid);
+        if let Some(close) = self.large_close.take_if(|close| close.zxid <= zxid) {
+            self.next_expiry_ms = now_ms + close.pause_ms;
+        }
         self.settle_replacement(state, now_ms);
         if std::mem::take(&mut self.has_new_state) {
             self.take_list_of(state);
@@ -550,7 +556,9 @@ impl Node {
     fn expire(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
         let ours_ms = self.deadlines.turn(now_ms);
         let mut nodes = 0;
-        while let Some(session) = self.deadlines.due(ours_ms, |server| self.zab.is_followed_by(server)) {
+        while now_ms >= self.next_expiry_ms
+            && let Some(session) = self.deadlines.due(ours_ms, |server| self.zab.is_followed_by(server))
+        {
             if nodes >= EXPIRED_NODES_PER_TURN || self.large_close.is_some() {
                 self.expires_more = true;
                 return;

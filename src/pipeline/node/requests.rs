@@ -5,7 +5,7 @@ use super::super::auth::same_secret;
 use super::super::identities::Identities;
 use super::super::message::{Local, Terms, op};
 use super::super::prepare::{Asker, Planned};
-use super::super::work::weight_owned;
+use super::super::work;
 use super::*;
 use crate::tree::path;
 use crate::wire::code::Code;
@@ -15,6 +15,13 @@ use crate::wire::txn::Change;
 use crate::wire::version;
 use crate::wire::zxid::Zxid;
 use crate::zookeeper;
+
+/// The end of a session with very many nodes.
+pub(super) struct LargeClose {
+    pub zxid: Zxid,
+    /// How long after it is applied the writes that have waited go on, before another session may expire.
+    pub pause_ms: u64,
+}
 
 impl Node {
     /// A request that came up from a shard of ours.
@@ -184,8 +191,11 @@ impl Node {
         }
         self.clients.forget(session);
         // Later writes wait for so large a step anyway, and going through its nodes here would make reads wait, too.
-        if weight_owned(state, session) >= self.config.large_step_nodes {
-            self.large_close = Some(zxid);
+        let weight = work::weight_owned(state, session);
+        if weight >= self.config.large_step_nodes {
+            // Earlier writes need not wait for it.
+            self.close_open_batch();
+            self.large_close = Some(LargeClose { zxid, pause_ms: weight * work::NODE / 1_000_000 });
         } else {
             self.prepare.close_session(&Asker::new(state, session, &Identities::default(), zxid, wall_ms));
         }

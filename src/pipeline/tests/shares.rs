@@ -318,6 +318,22 @@ fn a_session_owns_no_more_than_can_go_in_one_step() {
 }
 
 #[test]
+fn others_write_between_the_ends_of_large_sessions() {
+    let mut server = Server::new();
+    let ops = MultiOps::encode_ops(&vec![create_as("/e", CreateMode::EphemeralSequential); 6000]);
+    for owner in [server.session(0), server.session(0)] {
+        server.call(owner, &Request::Multi(MultiOps::from_encoded(&ops).unwrap()));
+    }
+    let (other, mut between) = (server.session(1), 0);
+    while server.shards[1].state().ephemeral_count() > 0 {
+        server.pass(1);
+        assert_eq!(server.err(other, &set("/", -1)), Code::OK);
+        between += usize::from(server.shards[1].state().ephemeral_count() == 6000);
+    }
+    assert!(between >= 5, "{between}");
+}
+
+#[test]
 fn shards_take_turns_with_dear_writes() {
     let replica = ReplicaConfig { dear_until_us: Some(Default::default()), ..ReplicaConfig::default() };
     let mut server = Server::with(Setup { replica, ..Setup::default() });
