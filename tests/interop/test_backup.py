@@ -114,8 +114,8 @@ def test_a_backup_is_one_moment_while_clients_write(backed, make_server, folder)
     client.create("/one")
     client.create("/two")
     client.create("/secret", b"s", acl=[make_digest_acl("ann", "a", all=True)])
-    for number in range(2000):
-        client.create(f"/filler-{number}", b"x" * 500)
+    for created in [client.create_async(f"/filler-{number}", b"x" * 500) for number in range(2000)]:
+        created.get()
     stop = threading.Event()
 
     def write():

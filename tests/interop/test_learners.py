@@ -166,6 +166,7 @@ def test_clients_of_old_addresses(followed):
         ours.ok(wire.SET_DATA, wire.set_data_record("/all", b"%d" % count))
         client.ok(wire.SYNC, wire.string("/"))
         assert client.get_data("/all")[0] == b"%d" % count
+        stranger.exists("/")  # keeps its short session alive
     ours.create("/all/seen")
     assert client.next_event().path == "/all/seen"
     # A session goes there and back, and its old connections have lost it.
