@@ -152,7 +152,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Of some nodes. They wrap, so that nodes are taken away by adding [`Sums::negated`].
+/// Of some nodes. Only the weight may wrap.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sums {
     pub(super) nodes: u32,
@@ -168,14 +168,18 @@ impl Sums {
 
     pub(super) fn plus(self, other: Sums) -> Sums {
         Sums {
-            nodes: self.nodes.wrapping_add(other.nodes),
+            nodes: self.nodes.strict_add(other.nodes),
             weight: self.weight.wrapping_add(other.weight),
-            data_bytes: self.data_bytes.wrapping_add(other.data_bytes),
+            data_bytes: self.data_bytes.strict_add(other.data_bytes),
         }
     }
 
-    fn negated(self) -> Sums {
-        Sums { nodes: self.nodes.wrapping_neg(), weight: self.weight.wrapping_neg(), data_bytes: self.data_bytes.wrapping_neg() }
+    fn minus(self, other: Sums) -> Sums {
+        Sums {
+            nodes: self.nodes.strict_sub(other.nodes),
+            weight: self.weight.wrapping_sub(other.weight),
+            data_bytes: self.data_bytes.strict_sub(other.data_bytes),
+        }
     }
 }
 
@@ -241,12 +245,6 @@ pub(super) struct Birth<'a> {
 pub(super) struct Spot {
     pub(super) handle: Handle,
     pub(super) key: u64,
-}
-
-impl Spot {
-    pub(super) fn key(&self) -> u64 {
-        self.key
-    }
 }
 
 /// The tree's root. A copy of it is the tree as it is now, if the version is published.
@@ -434,17 +432,19 @@ impl Nodes {
         let mut children = Extra::read(self.extras.get(heap.mem(), parent)).children;
         children.insert(heap, name.as_bytes(), 0);
         let mut creates = 0;
-        self.change_family(heap, parent, Sums::of_node(path, data.map_or(0, <[u8]>::len)), |extra| {
+        let new = Sums::of_node(path, data.map_or(0, <[u8]>::len));
+        let recount = |below: Sums| below.plus(new);
+        self.change_family(heap, parent, recount, |extra| {
             (extra.children, extra.count, extra.pzxid) = (children, extra.count + 1, head.czxid);
             (extra.creates, creates) = (extra.creates.wrapping_add(1), extra.creates);
         });
         creates
     }
 
-    /// Changes the record of a parent. It and everything above it have so much `more` below them.
-    fn change_family(&mut self, heap: &mut Heap, parent: u32, more: Sums, change: impl FnOnce(&mut Extra)) {
+    /// Changes the record of a parent, and by `recount` the sums below it and below everything above it.
+    fn change_family(&mut self, heap: &mut Heap, parent: u32, recount: impl Fn(Sums) -> Sums, change: impl FnOnce(&mut Extra)) {
         let grow = |extra: &mut Extra| {
-            extra.below = extra.below.plus(more);
+            extra.below = recount(extra.below);
             extra.parent
         };
         let (mut number, mut next) = (parent, ROOT);
@@ -494,7 +494,8 @@ impl Nodes {
             self.change_extra(heap, fields.number, |extra| extra.node = handle);
         }
         if grown_bytes != 0 && fields.number != ROOT {
-            self.change_family(heap, fields.parent, Sums { data_bytes: grown_bytes as u64, ..Sums::default() }, |_| ());
+            let recount = |below: Sums| Sums { data_bytes: below.data_bytes.strict_add_signed(grown_bytes), ..below };
+            self.change_family(heap, fields.parent, recount, |_| ());
         }
         heap.give_up(old);
         spot.handle = handle;
@@ -539,16 +540,18 @@ impl Nodes {
         assert!(node.number() != ROOT, "the root has no parent");
         let mut children = Extra::read(self.extras.get(heap.mem(), parent)).children;
         children.remove(heap, path::name(path).as_bytes());
-        self.change_family(heap, parent, gone.negated(), |extra| {
+        let recount = |below: Sums| below.minus(gone);
+        self.change_family(heap, parent, recount, |extra| {
             (extra.children, extra.count, extra.pzxid) = (children, extra.count - 1, extra.pzxid.max(zxid));
         });
     }
 
     /// All children of a parent leave it at once.
     pub(super) fn leave_all(&mut self, heap: &mut Heap, parent: u32, zxid: Zxid) {
-        let Extra { mut children, below, .. } = Extra::read(self.extras.get(heap.mem(), parent));
+        let Extra { mut children, below: gone, .. } = Extra::read(self.extras.get(heap.mem(), parent));
         children.clear(heap);
-        self.change_family(heap, parent, below.negated(), |extra| {
+        let recount = |below: Sums| below.minus(gone);
+        self.change_family(heap, parent, recount, |extra| {
             (extra.children, extra.count, extra.pzxid) = (children, 0, extra.pzxid.max(zxid));
         });
     }

@@ -7,7 +7,7 @@
 //! entry   length u8   key                               word, if there is one
 //!         255         length u32, handle of the key     word, if there is one
 //! ```
-//! A long key is an object of its own, which belongs to its entry: no change copies the keys of others. Tidying never has to move it.
+//! A long key is an object of its own, which belongs to its entry: it is not copied with its block. Tidying never has to move it.
 //! The first key of an upper block is never compared: whatever is less than the second one is below it.
 //! Refuses to merge blocks that are half empty; empty ones go.
 

@@ -379,6 +379,13 @@ def lists_of_many_watches(port, base):
 # ---- sessions and connections
 
 
+def close_together(clients):
+    for client in clients:
+        client.send(CLOSE_SESSION)
+    for client in clients:
+        client.receive_reply()
+
+
 @attack
 def sessions_that_end_together(port, base):
     wire.open_session(port).create(base)
@@ -387,10 +394,7 @@ def sessions_that_end_together(port, base):
         client.send(MULTI, multi_record(*[(CREATE, create_record(f"{base}/e", flags=EPHEMERAL | SEQUENTIAL))] * 10))
     for client in crowd:
         client.receive_reply()
-    for client in crowd:
-        client.send(CLOSE_SESSION)
-    for client in crowd:
-        client.receive_reply()
+    close_together(crowd)
 
 
 @attack
@@ -678,11 +682,7 @@ def large_sessions(port, base, timeout_ms):
 
 @attack
 def large_sessions_that_close_together(port, base):
-    clients = large_sessions(port, base, 40000)
-    for client in clients:
-        client.send(CLOSE_SESSION)
-    for client in clients:
-        client.receive_reply()
+    close_together(large_sessions(port, base, 40000))
 
 
 @attack

@@ -563,7 +563,7 @@ impl Node {
                 self.expires_more = true;
                 return;
             }
-            nodes += 1 + state.session(session).map_or(0, |session| session.ephemeral_weight());
+            nodes += 1 + super::work::weight_owned(state, session) as usize;
             self.deadlines.remove(session);
             self.expired += 1;
             self.close_session(session, Origin::default(), state, wall_ms);

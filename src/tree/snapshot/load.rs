@@ -351,7 +351,7 @@ impl Loader {
     /// Makes all nodes findable. In the order of their hashes each stands beside the one before it, in memory that is at hand.
     fn index(&mut self) {
         let mut arrived = std::mem::take(&mut self.arrived);
-        arrived.sort_unstable_by_key(Spot::key);
+        arrived.sort_unstable_by_key(|spot| spot.key);
         let (heap, root) = self.state.parts();
         arrived.into_iter().for_each(|spot| root.nodes.index(heap, spot));
     }
