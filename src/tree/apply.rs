@@ -3,12 +3,13 @@
 //! Applying cannot fail. Refuses (panics, naming zxid and path) what cannot happen: a change of a node that is not there.
 
 use super::ahead::{Ahead, path_of};
-use super::heap::Heap;
+use super::heap::{Handle, Heap};
 use super::nodes::Extra;
 use super::nodes::{Birth, Head, Spot};
 use super::owner::Owner;
 use super::path::Hashed;
 use super::reap::Due;
+use super::removal::Removal;
 use super::session::{Session, native};
 use super::view::LISTED;
 use super::view::Root;
@@ -82,11 +83,11 @@ pub struct Changed<'t> {
 type AclList<'t> = ArchivedOption<ArchivedVec<ArchivedAclRef<'t>>>;
 
 /// One transaction at work.
-struct Step<'s, 'o, 't> {
-    state: &'s mut State,
-    out: &'o mut Applied<'t>,
-    want: Want,
-    zxid: Zxid,
+pub(super) struct Step<'s, 'o, 't> {
+    pub state: &'s mut State,
+    pub out: &'o mut Applied<'t>,
+    pub want: Want,
+    pub zxid: Zxid,
     time_ms: i64,
 }
 
@@ -145,8 +146,8 @@ impl State {
     }
 
     /// Before the node's stat changes: what is derived from it forgets it.
-    fn before(&mut self, spot: Spot, path: Hashed<'_>) {
-        let (sum, due) = self.derived(spot, path);
+    pub(super) fn before(&mut self, node: Handle, path: Hashed<'_>) {
+        let (sum, due) = self.derived(node, path);
         self.digest_with(|all| all.wrapping_sub(sum));
         if let Some((number, due)) = due {
             self.reap.remove(number, due);
@@ -154,8 +155,8 @@ impl State {
     }
 
     /// After the node's stat changed: the reverse of [`State::before`].
-    pub(super) fn after(&mut self, spot: Spot, path: Hashed<'_>) {
-        let (sum, due) = self.derived(spot, path);
+    pub(super) fn after(&mut self, node: Handle, path: Hashed<'_>) {
+        let (sum, due) = self.derived(node, path);
         self.digest_with(|all| all.wrapping_add(sum));
         if let Some((number, due)) = due {
             self.reap.insert(number, due);
@@ -163,8 +164,8 @@ impl State {
     }
 
     /// What the stat adds to the digest, if there is one, and where the node stands in the reap index.
-    fn derived(&self, spot: Spot, path: Hashed<'_>) -> (u128, Option<(u32, Due)>) {
-        let node = self.node(spot.handle);
+    fn derived(&self, node: Handle, path: Hashed<'_>) -> (u128, Option<(u32, Due)>) {
+        let node = self.node(node);
         let extra = node.extra();
         (self.digest().map_or(0, |_| node.stat_item(path, extra.as_ref())), extra.and_then(|extra| due(&node, &extra)))
     }
@@ -186,7 +187,7 @@ impl State {
     }
 
     /// It is about to lose them.
-    fn undigest_data(&mut self, spot: Spot, path: Hashed<'_>) {
+    pub(super) fn undigest_data(&mut self, spot: Spot, path: Hashed<'_>) {
         if self.digest().is_some() {
             let is_long = self.node(spot.handle).data_bytes() >= digest::LONG_DATA_BYTES;
             let known = if is_long { self.long_data.remove(&(spot.key, path.hash)) } else { None };
@@ -223,7 +224,7 @@ impl<'t> Step<'_, '_, 't> {
                 self.result(|state| OpResult::Created { stat: with_stat.then(|| state.node(spot.handle).stat()) });
             }
             ArchivedChange::Delete { path, .. } => {
-                self.delete(&[Cow::Borrowed(path)], |_| ());
+                Removal::new(self).node(path);
                 self.result(|_| OpResult::Deleted);
             }
             ArchivedChange::SetData { path, data, version, .. } => {
@@ -236,7 +237,7 @@ impl<'t> Step<'_, '_, 't> {
                 self.result(|state| OpResult::AclSet { stat: state.node(spot.handle).stat() });
             }
             ArchivedChange::DeleteTree { path, .. } => {
-                self.delete_tree(path);
+                Removal::new(self).subtree(path);
                 self.result(|_| OpResult::Deleted);
             }
             ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => {
@@ -260,11 +261,11 @@ impl<'t> Step<'_, '_, 't> {
         }
     }
 
-    fn bug(&self, path: &str, what: &str) -> ! {
+    pub(super) fn bug(&self, path: &str, what: &str) -> ! {
         panic!("transaction {}: {path}: {what}", self.zxid)
     }
 
-    fn find(&self, path: &str) -> Spot {
+    pub(super) fn find(&self, path: &str) -> Spot {
         self.state.spot(path).unwrap_or_else(|| self.bug(path, "there is no such node"))
     }
 
@@ -286,7 +287,7 @@ impl<'t> Step<'_, '_, 't> {
         if !spot.handle.is_none() {
             self.bug(path, "created twice");
         }
-        self.state.before(parent, above);
+        self.state.before(parent.handle, above);
         let data_bytes = data.map_or(0, <[u8]>::len);
         let head = Head::of(self.zxid, self.time_ms, acl.0, parent_number);
         let (heap, root) = self.state.parts();
@@ -295,10 +296,10 @@ impl<'t> Step<'_, '_, 't> {
         if parent_creates != creates.wrapping_add(1) {
             self.bug(path, "the parent's count of creates skips");
         }
-        self.state.after(parent, above);
-        self.state.after(spot, hashed);
+        self.state.after(parent.handle, above);
+        self.state.after(spot.handle, hashed);
         self.state.digest_data(spot, hashed);
-        self.own(spot, path, owner, true);
+        self.own(spot, path, owner);
         self.state.quotas.node_created(path);
         self.notice(ChangeKind::Created, &Cow::Borrowed(path), spot);
         self.state.recount(spot, path);
@@ -311,90 +312,21 @@ impl<'t> Step<'_, '_, 't> {
         if super::quota::is_stats(path) { self.find(path) } else { spot }
     }
 
-    /// The node belongs to its session from now on, or not any more.
-    fn own(&mut self, spot: Spot, path: &str, owner: i64, owns: bool) {
+    /// The node belongs to its session from now on.
+    fn own(&mut self, spot: Spot, path: &str, owner: i64) {
         let Owner::Session(id) = Owner::of(owner) else { return };
         let number = self.state.node(spot.handle).node().number();
         let (heap, root) = self.state.parts();
-        root.ephemeral_count = if owns { root.ephemeral_count + 1 } else { root.ephemeral_count - 1 };
-        if !root.sessions.own(heap, id, number, path, owns) && owns {
+        root.ephemeral_count += 1;
+        if !root.sessions.own(heap, id, number, path) {
             panic!("transaction {}: an ephemeral node was created for session {id:#x}, which is not there", self.zxid);
         }
-    }
-
-    /// Siblings without children, one after the other; they leave their parent together. `next` comes before each.
-    fn delete(&mut self, siblings: &[Cow<'t, str>], mut next: impl FnMut(&State)) {
-        let above = path::parent(&siblings[0]).unwrap_or_else(|| self.bug(&siblings[0], "the root was deleted"));
-        let (parent, above) = (self.find(above), Hashed::of(above));
-        self.state.before(parent, above);
-        let are_all = siblings.len() > 1 && siblings.len() == self.state.node(parent.handle).num_children() as usize;
-        for path in siblings {
-            next(self.state);
-            let spot = self.find(path);
-            if self.state.node(spot.handle).num_children() > 0 {
-                self.bug(path, "deleted with children");
-            }
-            self.take_out(path, spot, !are_all);
-        }
-        let mut parent = self.found_again(parent, above.path);
-        if are_all {
-            let (heap, root) = self.state.parts();
-            let number = root.nodes.number(heap, &mut parent);
-            root.nodes.leave_all(heap, number, self.zxid);
-        }
-        self.state.after(parent, above);
-    }
-
-    /// Children go before their parents and in name order, so that events come in the same order everywhere. A tree may
-    /// be as deep as a path is long: no recursion.
-    fn delete_tree(&mut self, top: &str) {
-        let above = path::parent(top).unwrap_or_else(|| self.bug(top, "the root was deleted"));
-        let (parent, above) = (self.find(above), Hashed::of(above));
-        let (nodes, mem) = (self.state.view.root.nodes, self.state.heap.mem());
-        let (mut left, mut doomed) = (vec![(top.to_owned(), self.find(top))], Vec::new());
-        while let Some((path, spot)) = left.pop() {
-            let node = self.state.node(spot.handle);
-            if node.num_children() > 0 {
-                let below = nodes.spots(mem, node.node().number(), path.clone());
-                left.extend(below.map(|(name, spot)| ([&path, "/", name].concat(), spot)));
-            }
-            doomed.push((Cow::<str>::Owned(path), spot));
-        }
-        self.state.before(parent, above);
-        let mut ahead = Ahead::new(doomed.iter().rev().map(|(path, _)| Some(&**path)));
-        for (below, (path, spot)) in doomed.iter().enumerate().rev() {
-            ahead.step(self.state);
-            self.take_out(path, self.found_again(*spot, path), below == 0);
-        }
-        self.state.after(self.found_again(parent, above.path), above);
-    }
-
-    /// The node goes, of whose children nothing is left. `leaves`: it leaves its parent by itself; what that means to the parent's stat is the
-    /// caller's to say.
-    #[expect(clippy::ptr_arg, reason = "a copy of it still borrows from the transaction")]
-    fn take_out(&mut self, path: &Cow<'t, str>, spot: Spot, leaves: bool) {
-        let (hashed, node) = (Hashed::of(path), self.state.node(spot.handle));
-        let (owner, acl, data_bytes) = (node.owner(), node.acl_id(), node.data_bytes());
-        self.notice(ChangeKind::Deleted, path, spot);
-        self.state.before(spot, hashed);
-        self.state.undigest_data(spot, hashed);
-        self.own(spot, path, owner, false);
-        let zxid = self.zxid;
-        let (heap, root) = self.state.parts();
-        if leaves {
-            root.nodes.leave(heap, spot, path, zxid);
-        }
-        root.nodes.remove(heap, spot);
-        root.data_bytes -= (path.len() + data_bytes) as u64;
-        self.state.acls.drop_ref(acl);
-        self.state.quotas.node_deleted(path);
-        self.state.count_in_quota(path, -1, -(data_bytes as i64));
     }
 
     fn set_data(&mut self, shown: Cow<'t, str>, data: Option<&[u8]>, version: i32) -> Spot {
         let path = &*shown;
         let (hashed, mut spot) = (Hashed::of(path), self.find(path));
-        self.state.before(spot, hashed);
+        self.state.before(spot.handle, hashed);
         self.state.undigest_data(spot, hashed);
         let node = self.state.node(spot.handle).node();
         let (old_bytes, new_bytes) = (u64::from(node.data_bytes()), data.map_or(0, <[u8]>::len) as u64);
@@ -403,7 +335,7 @@ impl<'t> Step<'_, '_, 't> {
         root.nodes.rewrite(heap, &mut spot, &fields, Some(data));
         root.data_bytes = root.data_bytes - old_bytes + new_bytes;
         self.state.digest_data(spot, hashed);
-        self.state.after(spot, hashed);
+        self.state.after(spot.handle, hashed);
         self.notice(ChangeKind::DataChanged, &shown, spot);
         self.state.count_in_quota(path, 0, new_bytes as i64 - old_bytes as i64);
         self.found_again(spot, path)
@@ -411,14 +343,14 @@ impl<'t> Step<'_, '_, 't> {
 
     fn set_acl(&mut self, path: &'t str, acl: AclId, aversion: i32) -> Spot {
         let (hashed, mut spot) = (Hashed::of(path), self.find(path));
-        self.state.before(spot, hashed);
+        self.state.before(spot.handle, hashed);
         let (heap, root) = self.state.parts();
         let number = root.nodes.number(heap, &mut spot);
         root.nodes.change_extra(heap, number, |extra| extra.aversion = aversion);
         let fields = self.state.node(spot.handle).node().fields();
         let (heap, root) = self.state.parts();
         root.nodes.rewrite(heap, &mut spot, &Head { acl: acl.0, ..fields }, None);
-        self.state.after(spot, hashed);
+        self.state.after(spot.handle, hashed);
         self.state.acls.drop_ref(AclId(fields.acl));
         spot
     }
@@ -441,22 +373,15 @@ impl<'t> Step<'_, '_, 't> {
         root.sessions.put(heap, id, session);
     }
 
-    /// The session goes with its ephemerals, in path order, so that events come in the same order everywhere.
+    /// The session goes with its ephemerals.
     fn close_session(&mut self, id: i64) {
         let mut session = self.known_session(id);
         self.state.digest_with(|all| all.wrapping_sub(digest::session_item(id, &session)));
-        let mut doomed = self.state.ephemerals(id);
-        doomed.truncate(if crate::mutant!(EphemeralsStay) { 0 } else { doomed.len() });
+        if !crate::mutant!(EphemeralsStay) {
+            Removal::new(self).ephemerals(id, session.ephemeral_count());
+        }
         let (heap, root) = self.state.parts();
         root.sessions.remove(heap, id);
         session.nodes.clear(heap);
-        let doomed: Vec<Cow<'t, str>> = doomed.into_iter().map(Cow::Owned).collect();
-        let mut ahead = Ahead::new(doomed.iter().map(|path| Some(&**path)));
-        let families: Vec<_> = doomed.chunk_by(|one, next| path::parent(one) == path::parent(next)).collect();
-        let mut parents = Ahead::new(families.iter().map(|siblings| path::parent(&siblings[0])));
-        for siblings in &families {
-            parents.step(self.state);
-            self.delete(siblings, |state| ahead.step(state));
-        }
     }
 }

@@ -431,7 +431,7 @@ impl Heap {
                     chunk.used += 1;
                     if chunk.free != NOWHERE {
                         let next = Handle((start + chunk.free as usize) as u64);
-                        self.mem().prefetch(next, 3);
+                        self.mem().prefetch(next, (stride / LINE_WORDS + 1).min(5));
                     }
                     return handle;
                 }
@@ -451,19 +451,20 @@ impl Heap {
     #[cold]
     fn add_chunk(&mut self, stride: usize, large: bool) {
         let chunk = Chunk { stride: stride as u16, used: 0, fresh: 0, free: NOWHERE, listed: true, closed: false, large };
+        let has_memory = !self.spare.is_empty();
         let at = self.spare.pop_back().or_else(|| self.bare.pop()).unwrap_or(self.chunks.len() as u32);
         if at as usize == self.chunks.len() {
             if self.chunks.len() == 1 || self.chunks.len().is_multiple_of(STEP_CHUNKS) {
                 self.region.open(self.chunks.len() / STEP_CHUNKS * STEP_CHUNKS);
             }
             self.chunks.push(chunk);
-            // A tree that is not small will fill it. One system call is cheaper than a fault for each page.
-            if at as usize >= STEP_CHUNKS {
-                self.advise(at, libc::MADV_POPULATE_WRITE);
-            }
         } else {
             self.chunks[at as usize] = chunk;
             shadow::show(self.at(Handle(u64::from(at) << CHUNK_BITS)), CHUNK_WORDS);
+        }
+        // A tree that is not small will fill it. One system call is cheaper than a fault for each page.
+        if !has_memory && at as usize >= STEP_CHUNKS {
+            self.advise(at, libc::MADV_POPULATE_WRITE);
         }
         self.room[if large { 0 } else { stride }].push(at);
     }
@@ -481,6 +482,8 @@ impl Heap {
         if self.is_new(handle) && (words == 0 || self.mem().words(handle).len() >= words) { handle } else { self.copy(handle, words) }
     }
 
+    /// Out of line, so that [`Heap::own`] is small enough to stand in its callers.
+    #[inline(never)]
     fn copy(&mut self, handle: Handle, words: usize) -> Handle {
         let len = self.mem().words(handle).len();
         let new = self.alloc(words.max(len));

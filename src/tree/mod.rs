@@ -29,6 +29,7 @@ mod quota;
 #[cfg(test)]
 mod quota_tests;
 mod reap;
+mod removal;
 pub mod replacement;
 mod search;
 mod session;

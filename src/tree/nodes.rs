@@ -281,11 +281,36 @@ impl Nodes {
         self.index.prefetch(mem, keys);
     }
 
+    /// The same, and for their records and ancestors.
+    pub(super) fn prefetch_families(self, mem: Mem<'_>, keys: &[u64]) {
+        self.prefetch(mem, keys);
+        let nodes = keys.iter().filter_map(|key| self.index.find(mem, *key, |_| true)).map(|handle| Node::at(mem, handle));
+        self.prefetch_lineages(mem, nodes.map(|node| if node.number() == NONE { node.parent() } else { node.number() }).collect());
+    }
+
+    /// Asks for the records, blocks and first names of up to [`TOGETHER`] nodes with numbers, and of their ancestors as far as these differ.
+    pub(super) fn prefetch_lineages(self, mem: Mem<'_>, mut numbers: SmallVec<[u32; TOGETHER]>) {
+        numbers.dedup();
+        while numbers.len() > 1 {
+            self.extras.prefetch(mem, &numbers);
+            for number in &mut numbers {
+                let extra = Extra::read(self.extras.get(mem, *number));
+                mem.prefetch(extra.node, 2);
+                if extra.count > 0 {
+                    mem.prefetch(extra.children.top, 1);
+                }
+                *number = extra.parent;
+            }
+            numbers.dedup();
+        }
+    }
+
     /// The hash of a path under the key of this tree.
     pub(super) fn key(self, path: impl AsRef<[u8]>) -> u64 {
         xxh3_64_with_seed(path.as_ref(), self.seed)
     }
 
+    #[inline]
     pub(super) fn extra(self, mem: Mem<'_>, number: u32) -> Option<Extra> {
         (number != NONE).then(|| Extra::read(self.extras.get(mem, number)))
     }
@@ -321,11 +346,19 @@ impl Nodes {
             self.prefetch(mem, &part.iter().map(|(_, key)| *key).collect::<SmallVec<[u64; TOGETHER]>>());
             (!part.is_empty()).then_some(part)
         });
-        let is_child = move |node: Node<'_>, name: &str| node.parent() == parent && node.name_bytes() == name.as_bytes();
-        parts.flatten().map(move |(name, key)| {
-            let handle = self.index.find(mem, key, |handle| is_child(Node::at(mem, handle), name)).expect("a child is a node");
-            (name, Spot { handle, key })
-        })
+        parts.flatten().map(move |(name, key)| (name, self.child(mem, parent, name, key)))
+    }
+
+    /// Where a child is that this parent has. `key` is that of its path.
+    pub(super) fn child(self, mem: Mem<'_>, parent: u32, name: &str, key: u64) -> Spot {
+        let is_it = |node: Node<'_>| node.parent() == parent && node.name_bytes() == name.as_bytes();
+        Spot { handle: self.index.find(mem, key, |handle| is_it(Node::at(mem, handle))).expect("a child is a node"), key }
+    }
+
+    /// The block of the node with this number.
+    #[inline]
+    pub(super) fn numbered(self, mem: Mem<'_>, number: u32) -> Handle {
+        Extra::read(self.extras.get(mem, number)).node
     }
 
     /// Where a node of this path is, or would be: then without a handle.
@@ -337,7 +370,7 @@ impl Nodes {
     }
 
     fn parent_node<'a>(self, mem: Mem<'a>, node: Node<'a>) -> Node<'a> {
-        Node::at(mem, Extra::read(self.extras.get(mem, node.parent())).node)
+        Node::at(mem, self.numbered(mem, node.parent()))
     }
 
     /// Compares name by name from the end; the root's is empty, and it is its own parent.
@@ -532,31 +565,29 @@ impl Nodes {
         fields.number
     }
 
-    /// A node leaves its parent, with all that was below it. `zxid` is that of the deletion.
-    pub(super) fn leave(&mut self, heap: &mut Heap, spot: Spot, path: &str, zxid: Zxid) {
-        let node = Node::at(heap.mem(), spot.handle);
-        let own = self.extra(heap.mem(), node.number()).unwrap_or_default();
-        let (parent, gone) = (node.parent(), own.below.plus(Sums::of_node(path, node.data_bytes() as usize)));
-        assert!(node.number() != ROOT, "the root has no parent");
-        let mut children = Extra::read(self.extras.get(heap.mem(), parent)).children;
-        children.remove(heap, path::name(path).as_bytes());
+    /// Children leave their parent, best in the order of their names. `gone`: they, and all that was below them. `zxid` is that of the deletion.
+    pub(super) fn leave<'n>(
+        &mut self,
+        heap: &mut Heap,
+        parent: u32,
+        names: impl ExactSizeIterator<Item = &'n str>,
+        gone: Sums,
+        zxid: Zxid,
+    ) {
+        let Extra { mut children, count, .. } = Extra::read(self.extras.get(heap.mem(), parent));
+        let count = count - names.len() as u32;
+        if count == 0 {
+            children.clear(heap);
+        } else {
+            children.remove(heap, names);
+        }
         let recount = |below: Sums| below.minus(gone);
         self.change_family(heap, parent, recount, |extra| {
-            (extra.children, extra.count, extra.pzxid) = (children, extra.count - 1, extra.pzxid.max(zxid));
+            (extra.children, extra.count, extra.pzxid) = (children, count, extra.pzxid.max(zxid));
         });
     }
 
-    /// All children of a parent leave it at once.
-    pub(super) fn leave_all(&mut self, heap: &mut Heap, parent: u32, zxid: Zxid) {
-        let Extra { mut children, below: gone, .. } = Extra::read(self.extras.get(heap.mem(), parent));
-        children.clear(heap);
-        let recount = |below: Sums| below.minus(gone);
-        self.change_family(heap, parent, recount, |extra| {
-            (extra.children, extra.count, extra.pzxid) = (children, 0, extra.pzxid.max(zxid));
-        });
-    }
-
-    /// Takes a node out that has left its parent, or goes with it. Nothing of what was below it is left.
+    /// Takes a node out that will leave its parent, or go with it. Nothing of what was below it is left.
     pub(super) fn remove(&mut self, heap: &mut Heap, spot: Spot) {
         let number = Node::at(heap.mem(), spot.handle).number();
         if let Some(Extra { mut children, .. }) = self.extra(heap.mem(), number) {

@@ -271,9 +271,12 @@ impl<const VALUED: bool> Ordered<VALUED> {
         set_value(heap, handle, next, value);
     }
 
-    /// Takes `key` out, which is in here.
-    pub(super) fn remove(&mut self, heap: &mut Heap, key: &[u8]) {
-        self.top = remove::<VALUED>(heap, self.top, key);
+    /// Takes keys out that are in here. Neighbours that come in their order share the way to their block.
+    pub(super) fn remove(&mut self, heap: &mut Heap, keys: impl IntoIterator<Item: AsRef<[u8]>>) {
+        let mut keys = keys.into_iter().peekable();
+        while let Some(key) = keys.next() {
+            self.top = remove::<VALUED>(heap, self.top, key.as_ref(), &mut |next| keys.next_if(|key| key.as_ref() == next).is_some());
+        }
         while !self.top.is_none() {
             let block = Block::read::<VALUED>(heap.mem(), self.top);
             if block.level == 0 || block.last > 0 {
@@ -287,7 +290,7 @@ impl<const VALUED: bool> Ordered<VALUED> {
 
     /// Gives up every block of the map.
     pub(super) fn clear(&mut self, heap: &mut Heap) {
-        let mut left: Vec<Handle> = Some(self.top).filter(|top| !top.is_none()).into_iter().collect();
+        let mut left: SmallVec<[Handle; 4]> = Some(self.top).filter(|top| !top.is_none()).into_iter().collect();
         while let Some(handle) = left.pop() {
             let block = Block::read::<VALUED>(heap.mem(), handle);
             if block.level > 0 {
@@ -442,14 +445,17 @@ fn place<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: Ne
     handle
 }
 
-/// Takes a key out of what is below `handle`; none if nothing is left.
-fn remove<const VALUED: bool>(heap: &mut Heap, handle: Handle, key: &[u8]) -> Handle {
+/// Takes a key out of what is below `handle`, and the short keys behind it in its block as long as each `goes_too`. None if nothing is left.
+fn remove<const VALUED: bool>(heap: &mut Heap, handle: Handle, key: &[u8], goes_too: &mut dyn FnMut(&[u8]) -> bool) -> Handle {
     let block = Block::read::<VALUED>(heap.mem(), handle);
     let at = if block.level > 0 { block.below(key) } else { block.seek(key) };
     assert!(at < block.entries.len() && (block.level > 0 || block.entry(at).key == key), "only what is there can be taken out");
-    let Entry { value: old, next, object, .. } = block.entry(at);
+    let Entry { value: old, mut next, object, .. } = block.entry(at);
+    while block.level == 0 && block.entries.get(next).is_some_and(|len| *len != LONG) && goes_too(block.entry(next).key) {
+        next = block.entry(next).next;
+    }
     if block.level > 0 {
-        let child = remove::<VALUED>(heap, Handle::of(old), key);
+        let child = remove::<VALUED>(heap, Handle::of(old), key, goes_too);
         if !child.is_none() {
             let handle = if child.bits() == old { handle } else { heap.own(handle, 0) };
             if child.bits() != old {
@@ -464,10 +470,7 @@ fn remove<const VALUED: bool>(heap: &mut Heap, handle: Handle, key: &[u8]) -> Ha
         give_up::<VALUED>(heap, handle);
         return Handle::NONE;
     }
-    let last = match block.last {
-        last if last == at => block.last_of(0..at),
-        last => last - (next - at),
-    };
+    let last = if next == len { block.last_of(0..at) } else { block.last - (next - at) };
     let (level, kept) = (block.level, len - (next - at));
     if !object.is_none() {
         heap.give_up(object);
@@ -505,14 +508,18 @@ mod tests {
     proptest! {
         #[test]
         fn it_is_a_map_and_old_versions_of_it_stay(steps in prop::collection::vec((any::<bool>(), 0..400u32), 1..1500)) {
-            let (mut heap, mut map, mut model) = (Heap::new(), Ordered::<true>::default(), BTreeMap::new());
+            let (mut heap, mut map, mut model) = (Heap::new(), Ordered::<true>::default(), BTreeMap::<Vec<u8>, u64>::new());
             let mut old = Vec::new();
             for (nth, (adds, pick)) in steps.into_iter().enumerate() {
                 let (key, value) = (key(pick), nth as u64);
                 prop_assert_eq!(map.get(heap.mem(), &key), model.get(&key).copied());
                 match model.contains_key(&key) {
                     true if adds => map.set(&mut heap, &key, value),
-                    true => map.remove(&mut heap, &key),
+                    true => {
+                        let behind: Vec<_> = model.range(key.clone()..).map(|(key, _)| key.clone()).step_by(1 + nth % 2).take(1 + nth % 5).collect();
+                        map.remove(&mut heap, &behind);
+                        behind[1..].iter().for_each(|key| _ = model.remove(key));
+                    }
                     false => map.insert(&mut heap, &key, value),
                 }
                 if model.remove(&key).is_none() || adds {
@@ -548,7 +555,7 @@ mod tests {
                 assert!(Block::read::<false>(heap.mem(), names.top).level <= 5, "keys of {bytes} bytes");
             }
             assert!(heap.used_bytes() < 3 * KEYS * bytes, "{} bytes for keys of {bytes}", heap.used_bytes());
-            keys.for_each(|key| names.remove(&mut heap, key.as_bytes()));
+            names.remove(&mut heap, keys);
             assert_eq!(heap.used_bytes(), 0);
         }
     }

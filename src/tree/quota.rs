@@ -9,6 +9,7 @@ use super::State;
 use super::nodes::Spot;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 /// Below this stand the limits and the sums.
 const HOME: &str = "/zookeeper/quota";
@@ -83,7 +84,15 @@ pub struct Quota<'a> {
 /// Where a quota's two nodes are.
 struct Root {
     limits: Box<str>,
-    stats: Box<str>,
+    stats: Arc<str>,
+}
+
+/// Changes that a quota has not counted yet.
+#[derive(Default)]
+pub(super) struct Uncounted {
+    stats: Option<Arc<str>>,
+    nodes: i64,
+    bytes: i64,
 }
 
 /// The subtrees with limits, by their tops.
@@ -161,8 +170,26 @@ impl State {
 
     /// The node was created, deleted or changed by so much: the innermost quota over it counts that.
     pub(super) fn count_in_quota(&mut self, path: &str, nodes: i64, bytes: i64) {
+        if let Some((_, root)) = self.quotas.over(path) {
+            self.count_now(&mut Uncounted { stats: Some(root.stats.clone()), nodes, bytes });
+        }
+    }
+
+    /// The same for one of many nodes: those in a row that have the same quota are counted together.
+    pub(super) fn count_later(&mut self, uncounted: &mut Uncounted, path: &str, nodes: i64, bytes: i64) {
         let Some((_, root)) = self.quotas.over(path) else { return };
-        let Some(spot) = self.spot(&root.stats) else { return };
+        if !uncounted.stats.as_ref().is_some_and(|stats| Arc::ptr_eq(stats, &root.stats)) {
+            let stats = root.stats.clone();
+            self.count_now(uncounted);
+            uncounted.stats = Some(stats);
+        }
+        (uncounted.nodes, uncounted.bytes) = (uncounted.nodes + nodes, uncounted.bytes + bytes);
+    }
+
+    /// Writes the stats node, which moves it.
+    pub(super) fn count_now(&mut self, uncounted: &mut Uncounted) {
+        let Uncounted { stats, nodes, bytes } = std::mem::take(uncounted);
+        let Some(spot) = stats.and_then(|stats| self.spot(&stats)) else { return };
         let Some(mut sums) = self.node(spot.handle).data().and_then(Track::parse) else { return };
         // Clients may write any number there.
         sums.count = sums.count.wrapping_add(nodes);

@@ -118,7 +118,7 @@ impl Sessions {
     pub(super) fn remove(&mut self, heap: &mut Heap, id: i64) -> Option<Session> {
         let record = Handle::of(self.by_id.get(heap.mem(), &key(id))?);
         let session = Session::read(heap.mem().words(record));
-        self.by_id.remove(heap, &key(id));
+        self.by_id.remove(heap, [key(id)]);
         heap.give_up(record);
         self.len -= 1;
         Some(session)
@@ -146,21 +146,34 @@ impl Sessions {
         }
     }
 
-    /// The node with this number belongs to the session from now on, or not any more. False if there is no such session.
-    pub(super) fn own(&mut self, heap: &mut Heap, id: i64, number: u32, path: &str, owns: bool) -> bool {
+    /// The node with this number belongs to the session from now on. False if there is no such session.
+    pub(super) fn own(&mut self, heap: &mut Heap, id: i64, number: u32, path: &str) -> bool {
         let Some(mut session) = self.get(heap.mem(), id) else { return false };
-        if owns {
-            session.nodes.insert(heap, &number.to_be_bytes(), 0);
-            session.node_count += 1;
-            session.weight = session.weight.wrapping_add(path::weight(path));
-        } else {
-            session.nodes.remove(heap, &number.to_be_bytes());
-            session.node_count -= 1;
-            session.weight = session.weight.wrapping_sub(path::weight(path));
-        }
+        session.nodes.insert(heap, &number.to_be_bytes(), 0);
+        session.node_count += 1;
+        session.weight = session.weight.wrapping_add(path::weight(path));
         self.put(heap, id, &session);
         true
     }
+
+    /// These nodes are gone.
+    pub(super) fn disown(&mut self, heap: &mut Heap, nodes: &mut [Owned]) {
+        nodes.sort_unstable_by_key(|node| (node.session, node.number));
+        for nodes in nodes.chunk_by(|one, next| one.session == next.session) {
+            let Some(mut session) = self.get(heap.mem(), nodes[0].session) else { continue };
+            session.nodes.remove(heap, nodes.iter().map(|node| node.number.to_be_bytes()));
+            session.node_count -= nodes.len() as u32;
+            session.weight = nodes.iter().fold(session.weight, |weight, node| weight.wrapping_sub(node.weight));
+            self.put(heap, nodes[0].session, &session);
+        }
+    }
+}
+
+/// An ephemeral node, as its session counts it.
+pub(super) struct Owned {
+    pub session: i64,
+    pub number: u32,
+    pub weight: u32,
 }
 
 pub(super) fn native(origin: &ArchivedOrigin) -> Origin {

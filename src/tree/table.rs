@@ -2,11 +2,14 @@
 //! Refuses to know what is in a record.
 
 use super::heap::{Handle, Heap, Mem};
+use super::trie::TOGETHER;
 
 /// Words of one record.
 pub(super) const RECORD_WORDS: usize = 8;
 const LEAF_BITS: u32 = 2;
 const LEAF_WORDS: usize = RECORD_WORDS << LEAF_BITS;
+/// Cache lines of a leaf with its header.
+const LEAF_LINES: usize = 5;
 const WAY_BITS: u32 = 5;
 const INNER_WORDS: usize = 1 << WAY_BITS;
 
@@ -35,6 +38,20 @@ impl Table {
             at = Handle::of(mem.words(at)[way(number, shift)]);
         }
         &mem.words(at)[leaf_range(number)]
+    }
+
+    /// Asks the processor for the leaves of up to [`TOGETHER`] records. All ways are followed level by level, so that their waits overlap.
+    pub(super) fn prefetch(self, mem: Mem<'_>, numbers: &[u32]) {
+        let (mut blocks, mut shift) = ([self.root; TOGETHER], LEAF_BITS + self.height * WAY_BITS);
+        while shift > LEAF_BITS {
+            shift -= WAY_BITS;
+            for (block, number) in blocks.iter_mut().zip(numbers) {
+                *block = Handle::of(mem.words(*block)[way(*number, shift)]);
+                if shift == LEAF_BITS {
+                    mem.prefetch(*block, LEAF_LINES);
+                }
+            }
+        }
     }
 
     /// Whether `is` accepts one of the blocks on the way to the record.

@@ -8,6 +8,7 @@ use super::nodes::{Extra, NONE, Node, Nodes};
 use super::owner::Owner;
 use super::path::Hashed;
 use super::session::{Session, Sessions};
+use super::trie::TOGETHER;
 use super::{AclId, digest, path, quota};
 use crate::wire::record::{Acl, Stat};
 use crate::wire::zxid::Zxid;
@@ -67,7 +68,7 @@ impl View {
 
     /// The node with this number, which must be in use.
     pub(super) fn numbered(&self, number: u32) -> NodeRef<'_> {
-        self.node(self.root.nodes.extra(self.reader.mem(), number).expect("a number").node)
+        self.node(self.root.nodes.numbered(self.reader.mem(), number))
     }
 
     /// The nodes of one small part of the tree, in no order that means anything, and where the next part begins; None behind
@@ -105,10 +106,16 @@ impl View {
 
     /// The same paths in no order that means anything.
     pub fn for_each_ephemeral(&self, session: i64, mut visit: impl FnMut(&str)) {
+        self.for_each_owned(session, |path, _| visit(path));
+    }
+
+    /// Each with its parent's number.
+    pub(super) fn for_each_owned(&self, session: i64, mut visit: impl FnMut(&str, u32)) {
         let Some(session) = self.session(session) else { return };
+        let numbers: Vec<u32> = session.nodes.iter(self.reader.mem()).map(|(key, _)| number(key)).collect();
+        let prefetch = |some: &&[u32]| self.root.nodes.prefetch_lineages(self.reader.mem(), (*some).into());
         let (mut path, mut parent, mut name_at) = (String::new(), NONE, 0);
-        for (key, _) in session.nodes.iter(self.reader.mem()) {
-            let node = self.numbered(number(key));
+        for node in numbers.chunks(TOGETHER).inspect(prefetch).flatten().map(|number| self.numbered(*number)) {
             if std::mem::replace(&mut parent, node.node.parent()) == parent {
                 path.truncate(name_at);
                 path.push_str(node.name());
@@ -117,7 +124,7 @@ impl View {
                 node.push_path(&mut path);
                 name_at = path.len() - node.name().len();
             }
-            visit(&path);
+            visit(&path, parent);
         }
     }
 

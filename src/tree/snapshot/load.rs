@@ -369,7 +369,7 @@ impl Loader {
             if !left.is_empty() {
                 return Err("an ephemeral node has children");
             }
-            if !root.sessions.own(heap, id, number, path, true) {
+            if !root.sessions.own(heap, id, number, path) {
                 return Err("an ephemeral node's session is not there");
             }
             root.ephemeral_count += 1;
@@ -388,7 +388,7 @@ impl Loader {
                 (extra.children, extra.count, extra.below) = (level.children, level.count, level.below);
             });
         }
-        self.state.after(level.node, path);
+        self.state.after(level.node.handle, path);
         self.state.digest_data(level.node, path);
     }
 }
