@@ -14,6 +14,7 @@ mod recursive;
 
 use arrears::Arrears;
 pub use arrears::Event;
+use recursive::LastSearch;
 
 use crate::pipeline::message::ConnId;
 use crate::tree::index::Index;
@@ -71,15 +72,25 @@ impl WatcherType {
 }
 
 /// Whom an event may concern. Valid until a watch changes.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Audience {
     /// Watched paths, each with the modes that fire.
-    paths: SmallVec<[(u32, u8); 2]>,
+    paths: SmallVec<[(u32, u8); 6]>,
     /// Their watchers in whatever mode, and those of them with a watch that stays.
     pub all: usize,
     pub persistent: usize,
     /// Levels on which recursive watches were looked for.
     pub lookups: u64,
+}
+
+impl Audience {
+    fn add(&mut self, at: u32, watched: &Watched, modes: u8) {
+        if watched.persistent > 0 || modes & ONE_SHOT != 0 {
+            self.paths.push((at, modes));
+            self.all += watched.watchers.len();
+            self.persistent += watched.persistent as usize;
+        }
+    }
 }
 
 /// How far recursive watches are looked for.
@@ -233,6 +244,7 @@ pub struct Watches {
     recursive: BTreeMap<usize, usize>,
     /// ... and by connection and anchor.
     anchored: BTreeMap<(u64, u32), u32>,
+    last_search: LastSearch,
     arrears: Arrears,
 }
 
@@ -251,6 +263,7 @@ impl Watches {
             bytes: 0,
             recursive: BTreeMap::new(),
             anchored: BTreeMap::new(),
+            last_search: LastSearch::default(),
             arrears: Arrears::default(),
         }
     }
@@ -300,31 +313,20 @@ impl Watches {
     }
 
     /// Of an event of this `kind` (see [`event`]) about the node at `path`. Takes no time per watcher.
-    pub fn audience(&self, kind: i32, path: &str, search: Search) -> Audience {
+    pub fn audience(&mut self, kind: i32, path: &str, search: Search) -> Audience {
         let modes = match kind {
+            event::NODE_CHILDREN_CHANGED if self.child_watches == 0 => return Audience::default(),
             event::NODE_CHILDREN_CHANGED => CHILD_TABLE,
             event::NODE_DELETED => DATA_TABLE | CHILD_TABLE,
             _ => DATA_TABLE,
         };
-        let mut audience = Audience::default();
-        let mut add = |at, modes| {
-            let watched = self.paths.get(at);
-            if watched.persistent > 0 || modes & ONE_SHOT != 0 {
-                audience.paths.push((at, modes));
-                audience.all += watched.watchers.len();
-                audience.persistent += watched.persistent as usize;
-            }
+        let mut audience = match search {
+            _ if modes & RECURSIVE == 0 || self.recursive.is_empty() => Audience::default(),
+            Search::Complete => self.audience_above(path),
+            Search::Bounded => self.bounded_audience_above(path),
         };
         if let Some(at) = self.find(path) {
-            add(at, modes);
-        }
-        if modes & RECURSIVE != 0 && !self.recursive.is_empty() {
-            let anchor = if search == Search::Bounded { self.shortcut(path) } else { None };
-            let ancestors = self.ancestors(anchor.unwrap_or(path).as_bytes());
-            ancestors.inspect(|_| audience.lookups += 1).flatten().for_each(|at| add(at, RECURSIVE));
-            if let Some(at) = anchor.and_then(|anchor| self.find(anchor)) {
-                add(at, RECURSIVE | ANCHOR);
-            }
+            audience.add(at, self.paths.get(at), modes);
         }
         audience
     }
@@ -380,6 +382,7 @@ impl Watches {
 
     /// The one place where a watch changes: keeps both directions and all counts together.
     fn set(&mut self, at: u32, conn: u64, modes: u8) {
+        self.last_search.forget();
         let watched = self.paths.get_mut(at);
         let (old, bytes) = (watched.watchers.get(conn), watch_bytes(watched.path.len()));
         watched.watchers.set(conn, modes);

@@ -151,7 +151,8 @@ pub fn watch_fan_out() -> Work {
     Box::new(move || {
         (0..1000).for_each(|conn| watches.add(&path, ConnId::new(conn, 1), WatchKind::Data));
         fired.clear();
-        watches.fire(&watches.audience(event::NODE_DATA_CHANGED, &path, Search::Complete), &mut fired);
+        let audience = watches.audience(event::NODE_DATA_CHANGED, &path, Search::Complete);
+        watches.fire(&audience, &mut fired);
         fired.len()
     })
 }

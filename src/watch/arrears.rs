@@ -8,8 +8,9 @@ use super::{ANCHOR, ONE_SHOT, Watches};
 use crate::pipeline::message::ConnId;
 use crate::wire::record::Acl;
 use std::cmp::Reverse;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
-use std::rc::Rc;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Work, in ns, of looking at one watched path or one kept event.
@@ -27,36 +28,76 @@ pub struct Event<'a> {
     pub acl: Option<&'a Arc<[Acl]>>,
 }
 
-struct OwnedEvent {
-    number: u64,
+impl<'a> Event<'a> {
+    fn path(self) -> &'a [u8] {
+        &self.frame[self.frame.len() - self.path_bytes as usize..]
+    }
+}
+
+/// Events are stored in blocks, so that keeping one seldom allocates. Its number is that of its block times this, plus its place there.
+const BLOCK_EVENTS: u64 = u64::BITS as u64;
+/// Of a block's frames, unless one is longer by itself.
+const BLOCK_BYTES: usize = 4096;
+
+struct Stored {
     kind: i32,
-    frame: Box<[u8]>,
+    frame: Range<u32>,
     path_bytes: u32,
     acl: Option<Arc<[Acl]>>,
 }
 
-impl OwnedEvent {
-    fn of(number: u64, Event { kind, frame, path_bytes, acl }: Event<'_>) -> OwnedEvent {
-        OwnedEvent { number, kind, frame: frame.into(), path_bytes, acl: acl.cloned() }
+struct Block {
+    events: Vec<Stored>,
+    frames: Vec<u8>,
+    /// How many [`Kept`] name it.
+    users: usize,
+}
+
+impl Block {
+    /// With room for events like this one.
+    fn for_events_like(event: Event<'_>) -> Block {
+        let events = (BLOCK_BYTES / event.frame.len().max(1)).clamp(1, BLOCK_EVENTS as usize);
+        Block { events: Vec::with_capacity(events), frames: Vec::with_capacity(events * event.frame.len()), users: 0 }
     }
 
-    fn borrowed(&self) -> Event<'_> {
-        Event { kind: self.kind, frame: &self.frame, path_bytes: self.path_bytes, acl: self.acl.as_ref() }
+    fn has_room(&self, event: Event<'_>) -> bool {
+        self.events.len() < self.events.capacity() && self.frames.len() + event.frame.len() <= self.frames.capacity()
     }
 
-    fn path(&self) -> &[u8] {
-        &self.frame[self.frame.len() - self.path_bytes as usize..]
+    fn push(&mut self, Event { kind, frame, path_bytes, acl }: Event<'_>) {
+        let start = self.frames.len() as u32;
+        self.frames.extend_from_slice(frame);
+        self.events.push(Stored { kind, frame: start..self.frames.len() as u32, path_bytes, acl: acl.cloned() });
+    }
+
+    fn event(&self, number: u64) -> Event<'_> {
+        let Stored { kind, frame, path_bytes, acl } = &self.events[(number % BLOCK_EVENTS) as usize];
+        Event { kind: *kind, frame: &self.frames[frame.start as usize..frame.end as usize], path_bytes: *path_bytes, acl: acl.as_ref() }
     }
 
     fn bytes(&self) -> usize {
-        size_of::<OwnedEvent>() + self.frame.len()
+        size_of::<Block>() + self.events.capacity() * size_of::<Stored>() + self.frames.capacity()
     }
 }
 
-/// An event, for those who watch one path in any of these modes.
+/// Events of one block, for those who watch one path in any of these modes.
 struct Kept {
     modes: u8,
-    event: Rc<OwnedEvent>,
+    block: u64,
+    /// A bit for each event.
+    places: u64,
+}
+
+impl Kept {
+    fn last(&self) -> u64 {
+        self.block * BLOCK_EVENTS + u64::from(self.places.ilog2())
+    }
+
+    /// The first of these events behind `number`, which is less than the last.
+    fn after(&self, number: u64) -> u64 {
+        let from = (number + 1).max(self.block * BLOCK_EVENTS);
+        from + u64::from((self.places >> (from % BLOCK_EVENTS)).trailing_zeros())
+    }
 }
 
 /// The events of one watched path. Its watchers take turns in rounds; what was there when a round began is forgotten when it ends.
@@ -70,6 +111,7 @@ struct Owed {
 /// See the module heading.
 #[derive(Default)]
 pub(super) struct Arrears {
+    blocks: BTreeMap<u64, Block>,
     paths: BTreeMap<u32, Owed>,
     /// Paths take turns, too, so that a lone watcher does not wait for a crowd.
     next_path: u32,
@@ -81,20 +123,34 @@ pub(super) struct Arrears {
 impl Arrears {
     /// `paths`: each with the modes in which it is concerned.
     pub fn keep(&mut self, event: Event<'_>, paths: &[(u32, u8)]) {
-        self.last += 1;
-        let event = Rc::new(OwnedEvent::of(self.last, event));
-        self.bytes += event.bytes() + paths.len() * size_of::<Kept>();
+        if self.blocks.last_key_value().is_some_and(|(number, block)| *number == self.last / BLOCK_EVENTS && block.has_room(event)) {
+            self.last += 1;
+        } else {
+            let block = Block::for_events_like(event);
+            (self.last, self.bytes) = ((self.last + 1).next_multiple_of(BLOCK_EVENTS), self.bytes + block.bytes());
+            self.blocks.insert(self.last / BLOCK_EVENTS, block);
+        }
+        let ((&number, block), place) = (self.blocks.iter_mut().next_back().expect("one has room"), 1 << (self.last % BLOCK_EVENTS));
+        block.push(event);
         for &(at, modes) in paths {
-            self.paths.entry(at).or_default().events.push_back(Kept { modes, event: event.clone() });
+            let events = &mut self.paths.entry(at).or_default().events;
+            if let Some(kept) = events.back_mut().filter(|kept| (kept.block, kept.modes) == (number, modes)) {
+                kept.places |= place;
+            } else {
+                events.push_back(Kept { modes, block: number, places: place });
+                (block.users, self.bytes) = (block.users + 1, self.bytes + size_of::<Kept>());
+            }
         }
     }
 
-    /// No watcher of the path needs events up to this number any more. Returns how many those were.
+    /// No watcher of the path needs events up to this number any more. Returns how many steps that took.
     pub fn forget(&mut self, at: u32, until: u64) -> u64 {
         let Some(owed) = self.paths.get_mut(&at) else { return 0 };
-        let count = owed.events.partition_point(|kept| kept.event.number <= until);
+        let count = owed.events.partition_point(|kept| kept.last() <= until);
         for kept in owed.events.drain(..count) {
-            self.bytes -= size_of::<Kept>() + Rc::into_inner(kept.event).map_or(0, |event| event.bytes());
+            let Entry::Occupied(mut block) = self.blocks.entry(kept.block) else { unreachable!("a block stays while it has users") };
+            block.get_mut().users -= 1;
+            self.bytes -= size_of::<Kept>() + if block.get().users == 0 { block.remove().bytes() } else { 0 };
         }
         (owed.round_until, owed.next_conn) = (None, 0);
         if owed.events.is_empty() {
@@ -110,7 +166,7 @@ impl Watches {
         self.arrears.bytes
     }
 
-    /// Kept events are numbered, from 1.
+    /// Kept events have ascending numbers, all above 0.
     pub fn last_kept(&self) -> u64 {
         self.arrears.last
     }
@@ -156,21 +212,23 @@ impl Watches {
         {
             let source = &mut sources[index];
             let kept = &source.events[source.next];
+            let event = || self.arrears.blocks[&kept.block].event(number);
             let fired = source.modes & kept.modes;
             let mut hears = fired != 0 && told != number;
             if hears && fired == ANCHOR {
-                let (found, lookups) = self.watches_above(kept.event.path(), conn);
-                (hears, work) = (found, work + lookups * STEP + u64::from(kept.event.path_bytes));
+                let (found, lookups) = self.watches_above(event().path(), conn);
+                (hears, work) = (found, work + lookups * STEP + u64::from(event().path_bytes));
             }
             if hears {
-                (told, work) = (number, work + hear(number, kept.event.borrowed()));
+                (told, work) = (number, work + hear(number, event()));
             }
             if fired & ONE_SHOT != 0 {
                 source.modes &= !(fired & ONE_SHOT);
                 used_up.push((source.at, source.modes));
                 work += 20 * STEP;
             }
-            (source.next, seen, work) = (source.next + 1, number, work + STEP);
+            (source.next, source.heard) = (source.next + usize::from(number == kept.last()), number);
+            (seen, work) = (number, work + STEP);
             merged.extend(source.key(index));
         }
         work += sources.len() as u64 * 4 * STEP;
@@ -190,8 +248,8 @@ impl Watches {
         let owed = &self.arrears.paths;
         let source = |&at: &u32| {
             let events = &owed.get(&at)?.events;
-            let next = events.partition_point(|kept| kept.event.number <= watching.heard);
-            Some(Source { at, modes: self.modes(at, conn), events, next })
+            let next = events.partition_point(|kept| kept.last() <= watching.heard);
+            Some(Source { at, modes: self.modes(at, conn), events, next, heard: watching.heard })
         };
         if watching.paths.len() < owed.len() {
             watching.paths.iter().filter_map(source).take(most).collect()
@@ -207,11 +265,12 @@ struct Source<'a> {
     modes: u8,
     events: &'a VecDeque<Kept>,
     next: usize,
+    heard: u64,
 }
 
 impl Source<'_> {
     /// Its place among all sources, of which it has this index; None at its end.
     fn key(&self, index: usize) -> Option<Reverse<(u64, usize)>> {
-        self.events.get(self.next).filter(|_| self.modes != 0).map(|kept| Reverse((kept.event.number, index)))
+        self.events.get(self.next).filter(|_| self.modes != 0).map(|kept| Reverse((kept.after(self.heard), index)))
     }
 }

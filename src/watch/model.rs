@@ -170,8 +170,8 @@ fn events(path: &str, change: usize) -> impl Iterator<Item = (i32, &str)> {
 
 fn fire(watches: &mut Watches, path: &str, change: usize) -> Vec<Fired> {
     let hearers = |(kind, path)| {
-        let mut fired = Vec::new();
-        watches.fire(&watches.audience(kind, path, Search::Complete), &mut fired);
+        let (audience, mut fired) = (watches.audience(kind, path, Search::Complete), Vec::new());
+        watches.fire(&audience, &mut fired);
         fired.into_iter().map(move |conn| (conn, kind))
     };
     events(path, change).flat_map(hearers).collect()

@@ -3,7 +3,7 @@
 //! *anchor*, and the search ends there. Connections with that anchor do the rest of it when they catch up, in their own time.
 //! Refuses to look at levels without a recursive watch.
 
-use super::{ANCHOR, RECURSIVE, Watches};
+use super::{ANCHOR, Audience, RECURSIVE, Watches};
 use crate::tree::path::{ROOT, levels};
 use std::hash::Hasher;
 
@@ -23,6 +23,21 @@ pub(super) fn anchor(path: &str) -> Option<&str> {
     ancestor_ends(path.as_bytes()).nth(ANCHOR_LEVEL).map(|end| &path[..end])
 }
 
+/// The result of the last bounded search. It holds for all nodes on this level whose paths begin alike, as most of a large step's do.
+#[derive(Default)]
+pub(super) struct LastSearch {
+    level: Option<usize>,
+    prefix: String,
+    audience: Audience,
+}
+
+impl LastSearch {
+    /// A watch has changed.
+    pub fn forget(&mut self) {
+        self.level = None;
+    }
+}
+
 impl Watches {
     /// One item for each level above the node that has recursive watches: its ancestor there, if that is watched in any way.
     pub(super) fn ancestors(&self, path: &[u8]) -> impl Iterator<Item = Option<u32>> {
@@ -38,10 +53,33 @@ impl Watches {
         })
     }
 
-    /// The node's anchor, if a search that ends there takes fewer lookups.
-    pub(super) fn shortcut<'a>(&self, path: &'a str) -> Option<&'a str> {
-        let first_too_many = *self.recursive.keys().nth(ANCHOR_LEVEL + 1)?;
-        if first_too_many < level(path) { anchor(path) } else { None }
+    /// Who watches the node's ancestors recursively.
+    pub(super) fn audience_above(&self, path: &str) -> Audience {
+        let mut audience = Audience::default();
+        for found in self.ancestors(path.as_bytes()) {
+            audience.lookups += 1;
+            found.into_iter().for_each(|at| audience.add(at, self.paths.get(at), RECURSIVE));
+        }
+        audience
+    }
+
+    /// The same, but the search ends at the node's anchor if that takes fewer lookups.
+    pub(super) fn bounded_audience_above(&mut self, path: &str) -> Audience {
+        let (own_level, last) = (level(path), &self.last_search);
+        if last.level == Some(own_level) && path.starts_with(&last.prefix) {
+            return Audience { lookups: 0, ..last.audience.clone() };
+        }
+        let levels = || self.recursive.range(..own_level).map(|(level, _)| *level);
+        let anchor = levels().nth(ANCHOR_LEVEL + 1).and_then(|_| anchor(path));
+        let mut audience = self.audience_above(anchor.unwrap_or(path));
+        if let Some(at) = anchor.and_then(|anchor| self.find(anchor)) {
+            audience.add(at, self.paths.get(at), RECURSIVE | ANCHOR);
+        }
+        let deepest = if anchor.is_some() { ANCHOR_LEVEL } else { levels().next_back().unwrap_or(0) };
+        let slash = memchr::memchr_iter(b'/', path.as_bytes()).nth(deepest).expect("that level is above the node, or the root's");
+        path[..=slash].clone_into(&mut self.last_search.prefix);
+        (self.last_search.level, self.last_search.audience) = (Some(own_level), audience.clone());
+        audience
     }
 
     /// Whether the connection has a recursive watch above the node, and how many lookups that took.
