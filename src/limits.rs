@@ -103,6 +103,8 @@ pub const READ_WORK_MAX: u64 = 2_000_000;
 pub const WRITE_WORK_MAX: u64 = 400_000_000;
 /// Work of one thread's clients that is with the pipeline, beyond which only small writes follow.
 pub const ORDERED_WORK_MAX: u64 = 10_000_000;
+/// The same for the clients of all threads together, without their small writes.
+pub const LENT_WORK_MAX: u64 = 15_000_000;
 /// Sessions of one server, at most.
 pub const SESSIONS_MAX: usize = 1_000_000;
 /// Of these, made from one address: half, so that there are always some for others.

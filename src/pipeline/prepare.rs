@@ -13,7 +13,7 @@ use crate::tree::{AclId, State, path as paths};
 use crate::wire::code::Code;
 use crate::wire::create_mode::CreateMode;
 use crate::wire::request::{self as wire, AclList, Request, opcode};
-use crate::wire::txn::{AclRef, Change};
+use crate::wire::txn::{AclRef, Change, Op};
 use crate::wire::zxid::Zxid;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -147,6 +147,33 @@ impl Planned<'_> {
     }
 }
 
+/// What becomes of a write.
+pub enum Decision<'r> {
+    Change(Result<Planned<'r>, Code>),
+    /// Err carries one code per operation.
+    Multi(Result<Vec<Planned<'r>>, Vec<Code>>),
+}
+
+impl Decision<'_> {
+    /// As the transaction carries it.
+    pub fn op(&self) -> Op<'_> {
+        match self {
+            Decision::Change(Ok(planned)) => Op::Change(planned.change()),
+            Decision::Change(Err(code)) => Op::Error { code: *code },
+            Decision::Multi(Ok(planned)) => Op::Multi(planned.iter().map(Planned::change).collect()),
+            Decision::Multi(Err(codes)) => Op::MultiError { codes: codes.clone() },
+        }
+    }
+
+    /// See [`work::nodes_of_steps`].
+    pub fn nodes(&self) -> u64 {
+        match self {
+            Decision::Change(planned) => planned.as_ref().map_or(0, Planned::weight_removed) as u64,
+            Decision::Multi(planned) => planned.iter().flatten().map(|change| change.weight_removed().max(1) as u64).sum(),
+        }
+    }
+}
+
 /// ZooKeeper's rule for counters of versions: -1 means "any" in requests, so it is skipped.
 fn next_version(current: i32) -> i32 {
     match current.wrapping_add(1) {
@@ -262,6 +289,19 @@ impl Prepare {
     pub fn applied(&mut self, zxid: Zxid) {
         self.overlay.applied(zxid);
         self.quotas.applied(zxid);
+    }
+
+    /// Leaves settings and figures behind, and nothing that is proposed.
+    pub fn take(&mut self) -> Prepare {
+        std::mem::replace(self, Prepare { quotas: self.quotas.figures_alone(), ..Prepare::new(self.config.clone()) })
+    }
+
+    /// Checks a change or a multi, and records in the overlay what is to happen.
+    pub fn decide<'r>(&mut self, asker: &Asker<'r>, request: &Request<'r>) -> Decision<'r> {
+        match request {
+            Request::Multi(ops) => Decision::Multi(self.multi(asker, ops)),
+            other => Decision::Change(self.change(asker, other)),
+        }
     }
 
     /// Checks one change and records it in the overlay, or says why not.
@@ -458,14 +498,14 @@ impl Prepare {
         Ok((hash, node))
     }
 
-    /// A multi: all changes or none. Err carries one code per operation.
-    pub fn multi<'r>(&mut self, asker: &Asker<'r>, ops: impl Iterator<Item = Request<'r>>) -> Result<Vec<Planned<'r>>, Vec<Code>> {
+    /// A multi: all changes or none.
+    fn multi<'r>(&mut self, asker: &Asker<'r>, ops: &wire::MultiOps<'r>) -> Result<Vec<Planned<'r>>, Vec<Code>> {
         self.overlay.begin();
         self.quotas.begin();
-        let mut planned = Vec::new();
-        let mut codes = Vec::new();
+        let mut planned = Vec::with_capacity(ops.count);
+        let mut codes = Vec::with_capacity(ops.count);
         let mut bytes = 0;
-        for request in ops {
+        for request in ops.iter() {
             if codes.last().is_some_and(|&c| c != Code::OK) {
                 codes.push(Code::RUNTIME_INCONSISTENCY); // never tried
                 continue;

@@ -56,6 +56,11 @@ impl<'s> Freed<'s> {
 }
 
 impl Quotas {
+    /// A copy in which nothing is proposed.
+    pub fn figures_alone(&self) -> Quotas {
+        Quotas { refused: self.refused.clone(), ..Quotas::default() }
+    }
+
     /// QUOTAEXCEEDED if `growth` at `path` goes beyond a hard limit; beyond a soft one it is logged. As in ZooKeeper a hard
     /// limit replaces the soft one, and a change of the data that leaves the subtree beyond its limit is refused even if it
     /// shrinks.

@@ -115,6 +115,18 @@ impl Server {
         frames.remove(0)
     }
 
+    /// Time passes until the request has had its turn, and the pause behind it is over.
+    fn large_step(&mut self, client: Client, request: &Request<'_>) -> Frame {
+        self.send(client, 1, request);
+        let reply = (0..100).find_map(|_| {
+            self.settle();
+            let reply = self.frames(client).pop();
+            self.wait(100);
+            reply
+        });
+        reply.expect("it is answered")
+    }
+
     fn err(&mut self, client: Client, request: &Request<'_>) -> Code {
         self.call(client, request).0.err
     }

@@ -111,6 +111,16 @@ pub fn held_reply_bytes(state: &View, session: i64, frame: &[u8], written_bytes:
     }
 }
 
+/// As [`nodes_of_steps`], for a request of this session.
+pub fn nodes_asked(state: &View, session: i64, request: &Request<'_>) -> u64 {
+    match request {
+        Request::CloseSession => weight_owned(state, session),
+        Request::Multi(ops) if ops.removes_subtree => ops.iter().map(|op| weight_removed(state, &op).max(1)).sum(),
+        Request::Multi(ops) => ops.count as u64,
+        other => weight_removed(state, other),
+    }
+}
+
 fn weight_removed(state: &View, request: &Request<'_>) -> u64 {
     let Request::Extension(Extension::RemoveRecursive { path, nodes_max }) = request else { return 0 };
     // What is too large now may shrink before its turn.

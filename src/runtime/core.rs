@@ -15,7 +15,7 @@ use crate::admin::{ConnectionStats, Lists, Log, Replication};
 use crate::pipeline::message::ConnId;
 use crate::pipeline::node::Waits;
 use crate::pipeline::rates::Rates;
-use crate::pipeline::replica::{LongReply, ShardFigures, SomeWatch, WatchPage, Watcher};
+use crate::pipeline::replica::{CreditPool, LongReply, ShardFigures, SomeWatch, WatchPage, Watcher};
 use crate::pipeline::sampler::{Sample, SlowRequest};
 use crate::server::work::Done;
 use crate::server::{BackupSource, Now, Order};
@@ -235,8 +235,7 @@ pub struct Server {
     leader: Mutex<Option<Leader>>,
     /// Requests in progress on all shards; kept only while there is a limit.
     pub outstanding: AtomicU64,
-    /// See [`crate::pipeline::replica::ReplicaConfig::dear_until_us`].
-    pub dear_until_us: Arc<AtomicU64>,
+    pub credit_pool: Arc<CreditPool>,
     rates: Mutex<Arc<Rates>>,
     started: Instant,
 }
@@ -256,7 +255,7 @@ impl Server {
             expects_learners: learners,
             leader: Mutex::default(),
             outstanding: AtomicU64::new(0),
-            dear_until_us: Arc::default(),
+            credit_pool: Arc::default(),
             rates: Mutex::default(),
             started: Instant::now(),
         })

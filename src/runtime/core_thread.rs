@@ -385,7 +385,7 @@ fn replica_config(config: &Config, boot: u32, core: usize, server: &Server) -> R
         bounds: bounds(config, server.shards),
         read_work_max: READ_WORK_MAX,
         event_work_max: TURN_WORK_MAX,
-        dear_until_us: Some(server.dear_until_us.clone()),
+        credit_pool: server.credit_pool.clone(),
         handshake_timeout_ms: config.limits.handshake_timeout_ms,
         // A word that is refused anyway is not waited for.
         word_argument: match config.admin.four_letter_words.allows(*b"stmk") {

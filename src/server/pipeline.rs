@@ -40,7 +40,8 @@ pub struct PipelineConfig {
     pub tick_ms: u64,
     /// A secret for [`crate::tree::State::with_seed`].
     pub hash_seed: u64,
-    /// A batch that changes so many nodes is applied by a background thread. None: this core has no clients that would wait.
+    /// A batch that changes so many nodes is applied by a background thread, which checks long requests, too.
+    /// None: this core has no clients that would wait.
     pub large_step_nodes: Option<u64>,
 }
 
@@ -64,7 +65,7 @@ pub struct Pipeline {
     writing: Option<Writing>,
     /// A peer's snapshot is taking the place of what this server has.
     pub(super) installing: Option<Installing>,
-    /// Committed batches that wait for a large step, or until another tree is made as the first of them says.
+    /// Committed batches that wait for a background thread: for a check, or for the first of them, a large step or another tree.
     pub(super) unapplied: VecDeque<Arc<Batch>>,
     timeline: Timeline,
     next_tick_ms: u64,
@@ -175,6 +176,7 @@ impl Pipeline {
         }
         self.tick(now);
         self.settle(now);
+        self.check_long_request();
         self.append(now);
         self.node.flush(now.ms);
         self.settle(now);
@@ -227,9 +229,13 @@ impl Pipeline {
         }
     }
 
+    fn tick_due_ms(&self) -> u64 {
+        self.next_tick_ms.min(self.node.pause_end_ms())
+    }
+
     fn tick(&mut self, now: Now) {
         // A server of its own has nobody to keep in step with: its session clocks do.
-        let due = now.ms >= self.next_tick_ms || self.node.has_more() || !self.config.alone && now.ms >= self.node.deadline_ms();
+        let due = now.ms >= self.tick_due_ms() || self.node.has_more() || !self.config.alone && now.ms >= self.node.deadline_ms();
         let stopped = self.stage == Stage::Leaving && self.config.alone;
         if due && self.begun && !stopped {
             self.next_tick_ms = now.ms + self.config.tick_ms;
@@ -407,6 +413,7 @@ impl Pipeline {
             Done::PieceRead { peer, pointer, offset, bytes } => self.node.snapshot_read(peer, pointer, offset, bytes.as_deref(), now.ms),
             Done::Loaded(state) => self.loaded(state),
             Done::Applied((state, committed)) => self.applied(state, committed),
+            Done::Checked(done) => self.checked(done.0, done.1),
             Done::Replaced(made) => self.replaced(made),
             Done::Fed { token, batches } => self.node.fed(token, batches, now.ms),
             Done::Found { peer, missing, batch } => self.node.found(peer, missing, batch, now.ms),
@@ -430,7 +437,7 @@ impl Pipeline {
         }
         let later = |ms: u64| if ms > now.ms { ms } else { now.ms + patience_ms };
         // Until every core has its view of the tree there is nothing to look at; somebody says when.
-        let tick_ms = if self.begun { self.next_tick_ms } else { now.ms + self.config.tick_ms };
+        let tick_ms = if self.begun { self.tick_due_ms() } else { now.ms + self.config.tick_ms };
         let node_ms = (!self.config.alone && self.begun).then(|| later(self.node.deadline_ms()));
         let first = [node_ms, self.journal.deadline_ms().map(later)].into_iter().flatten().min();
         first.map_or(tick_ms, |ms| ms.min(tick_ms))

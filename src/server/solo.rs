@@ -127,6 +127,7 @@ fn forget(task: Task) -> Done {
     match task {
         Task::Job(_) => Done::Job(Ok(())),
         Task::Snapshot(cut) => Done::SnapshotWritten(Ok(SnapshotPointer { position: cut.position, bytes: 0, digest: 0 })),
+        Task::Check(check) => check.run(),
         Task::Apply(step) => Done::Applied(step.apply()),
         Task::Replace(replacement) => Done::Replaced(replacement.make()),
         _ => unreachable!("an ensemble of one has no peers"),
@@ -248,8 +249,19 @@ impl Server {
         if let (Some(learners), Some(submitted)) = (&mut self.learners, self.submitted.last_mut()) {
             submitted.records.append(learners.submits());
         }
-        self.pipeline.turn(&mut &mut self.submitted[..], self.now);
-        self.carry_out();
+        self.turn();
+    }
+
+    /// A State that comes back from a background thread is reason for another one.
+    fn turn(&mut self) {
+        loop {
+            self.pipeline.turn(&mut &mut self.submitted[..], self.now);
+            let was_busy = self.pipeline.is_busy();
+            self.carry_out();
+            if !was_busy || self.pipeline.is_busy() {
+                return;
+            }
+        }
     }
 
     /// What is ordered becomes durable and is published. Returns whether anything was.
@@ -258,8 +270,7 @@ impl Server {
         while let Some(op) = self.write.take() {
             self.pipeline.written(op, Ok(()), self.now);
             self.carry_out();
-            self.pipeline.turn(&mut &mut self.submitted[..], self.now);
-            self.carry_out();
+            self.turn();
         }
         had_write
     }

@@ -42,7 +42,7 @@ impl Tree {
         self.state.as_ref().map_or(self.lent_bytes, |state| state.memory_bytes())
     }
 
-    /// Another thread applies the next batch. View and position stay those before it.
+    /// Another thread checks a request or applies the next batch. View and position stay as they are.
     pub(super) fn lend(&mut self) -> Box<State> {
         self.lent_bytes = self.memory_bytes();
         self.state.take().expect("it is lent to one at a time")
@@ -52,9 +52,12 @@ impl Tree {
         self.state.is_none()
     }
 
-    pub(super) fn take_back(&mut self, state: Box<State>, committed: &Committed) {
-        self.position = committed.batch().expect("it was lent for one").position();
-        (self.state, self.view) = (Some(state), committed.view().clone());
+    /// `committed`: what it has applied meanwhile.
+    pub(super) fn take_back(&mut self, state: Box<State>, committed: Option<&Committed>) {
+        self.state = Some(state);
+        if let Some(committed) = committed {
+            (self.position, self.view) = (committed.batch().expect("it was lent for one").position(), committed.view().clone());
+        }
     }
 
     pub fn view(&self) -> &Arc<View> {

@@ -3,7 +3,7 @@
 //! tasks of one [`Lane`] one after the other; what the pipeline has to know of each comes back as [`Done`].
 //! Refuses to decide what is due, and to go on with a disk that cannot be relied on.
 
-use super::apply::LargeStep;
+use super::apply::{LargeStep, LongCheck};
 use super::load::{LoadError, load_snapshot};
 use super::replacement::Replacement;
 use crate::limits::{FEED_BYTES, SNAPSHOT_CHUNK_BYTES};
@@ -15,6 +15,7 @@ use crate::log::outgoing::OutgoingSnapshots;
 use crate::log::snapshot::{BadSnapshot, SnapshotFile, SnapshotPointer};
 use crate::log::{Failure, Job};
 use crate::pipeline::committed::Committed;
+use crate::pipeline::node::Checked;
 use crate::tree::snapshot::{BadSnapshot as BadTree, Walk};
 use crate::tree::{State, View};
 use crate::wire::batch::{Batch, Position};
@@ -43,6 +44,7 @@ pub enum Task {
         cluster: u128,
         hash_seed: u64,
     },
+    Check(Box<LongCheck>),
     Apply(LargeStep),
     /// Make another tree of what lies in this one.
     Replace(Replacement),
@@ -96,6 +98,7 @@ pub enum Done {
     /// A peer's snapshot is complete and verified.
     SnapshotReceived(SnapshotPointer),
     Loaded(Box<State>),
+    Checked(Box<(Box<State>, Checked)>),
     Applied((Box<State>, Committed)),
     Replaced(Result<Box<State>, BadTree>),
     /// None: the log does not hold this position (any more), the peer needs a snapshot.
@@ -147,7 +150,7 @@ impl Task {
         match self {
             Task::Job(_) | Task::Fill { .. } => Lane::Journal,
             Task::Feed { .. } | Task::ReadPiece { .. } | Task::Find { .. } => Lane::Peers,
-            Task::Apply(_) => Lane::Tree,
+            Task::Check(_) | Task::Apply(_) => Lane::Tree,
             _ => Lane::Snapshots,
         }
     }
@@ -191,6 +194,7 @@ impl<D: Disk + Clone> Worker<D> {
                 let loaded = load_snapshot(&self.disk, &pointer, cluster, hash_seed, |_| ());
                 Done::Loaded(Box::new(loaded.map_err(|error| Unreliable::Load { path: self.disk.path(&pointer.file_name()), error })?))
             }
+            Task::Check(check) => check.run(),
             Task::Apply(step) => Done::Applied(step.apply()),
             Task::Replace(replacement) => Done::Replaced(replacement.make()),
             Task::Feed { log, after, token } => Done::Fed { token, batches: self.feed(&log, after)? },

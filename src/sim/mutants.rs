@@ -41,6 +41,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("OneShotWatchesStay", "one-shot watches that stay"),
     ("DeletionsUnwatched", "no event for a deletion"),
     ("RepliesOvertakeEvents", "a reply leaves before events that there was no time for"),
+    ("RequestsPassTheirSession", "requests pass a large step of their own session that was set aside"),
     ("ReadsOvertakeWrites", "reads overtake the connection's own writes"),
     ("TakesWordForEarlierTry", "takes a leader's word for an earlier try to follow"),
     ("SequenceFromChildCount", "sequence numbers from the count of children"),
@@ -67,7 +68,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
 /// Bugs that few seeds notice, each with a seed that does: its first hunt begins there. After a change of the server another seed may be
 /// the one that notices it; then the hunt takes longer, and the seed here is to be renewed.
 pub const NOTICED_BY: &[(&str, u64)] = &[
-    ("AcksEpochWhileWriting", 87),
+    ("AcksEpochWhileWriting", 99),
     ("VotesForShorterHistory", 8),
     ("GoesOnAfterFailedWrite", 12),
     ("CutsWhoIsAhead", 14),
@@ -77,8 +78,8 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("DamagedServersFound", 449),
     ("TrustsPageCache", 12),
     ("SyncWithoutQuorum", 783),
-    ("TakesCommitForDivergedLog", 38),
-    ("ProposesWhileRenewing", 62),
+    ("TakesCommitForDivergedLog", 50),
+    ("ProposesWhileRenewing", 79),
     ("ForgetsForwardedOnRenewal", 62),
     ("ReplacedSegmentsComeBack", 310),
     ("TakesWordForEarlierTry", 37),
@@ -90,8 +91,9 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("JudgesByReplacedTree", 136),
     ("LostAcksVote", 64),
     ("ForgetsWhatItSaw", 64),
-    ("AppendsToReplacedLog", 154),
+    ("AppendsToReplacedLog", 162),
     ("NewDiskAdmitsItself", 41),
     ("VotesByApplied", 17),
     ("RepliesOvertakeEvents", 35),
+    ("RequestsPassTheirSession", 50),
 ];

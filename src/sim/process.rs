@@ -20,6 +20,7 @@ use crate::server::work::{Done, Lane, Task, Worker};
 use crate::server::{Arrivals, Effect, LoadError, Now, Order, PeerNews, Pipeline, PipelineConfig, Tiding, Tree, load_state};
 use crate::tree::View;
 use crate::wire::batch::{Batch, Position};
+use crate::wire::zxid::Zxid;
 use crate::zab::message::Outgoing;
 use crate::zab::positions::Positions;
 use crate::zab::{Start, ZabConfig};
@@ -143,6 +144,8 @@ pub struct Process {
     published: Vec<Arc<Committed>>,
     /// Batches that a shard may be behind.
     ring_slots: usize,
+    /// Of the last [`Out::Published`].
+    reported: Zxid,
     /// Requests on their way to the pipeline, by shard.
     requests: Vec<VecDeque<Vec<u8>>>,
     pub write: Option<Write>,
@@ -199,8 +202,9 @@ impl Process {
         let known = found.positions().iter().copied().chain(found.snapshot.map(|s| s.position));
         let position = known.into_iter().find(|p| p.zxid == committed).expect("what is committed is a batch end");
         let tree = Tree::new(load_state(disk, found, committed, HASH_SEED, |_| ())?, position);
+        let replica = replica_config(settings, boot);
         let shard = |k| Shard {
-            replica: Replica::new(replica_config(settings, k as u16, boot), tree.view().clone()),
+            replica: Replica::new(ReplicaConfig { shard: k as u16, ..replica.clone() }, tree.view().clone()),
             applied: 0,
             answers: VecDeque::new(),
             orders: VecDeque::new(),
@@ -235,6 +239,7 @@ impl Process {
             shards,
             pipeline: Pipeline::new(pipeline_config(settings, boot), tree, node, journal),
             published: Vec::new(),
+            reported: Zxid::ZERO,
             ring_slots: if settings.tight { 4 } else { COMMIT_RING_SLOTS },
             requests: vec![VecDeque::new(); settings.shards],
             write: None,
@@ -400,6 +405,13 @@ impl Process {
                 Effect::Fatal(_) => self.outs.push(Out::Died),
             }
         }
+        // The log may say that a batch is committed before it is applied.
+        for batch in self.pipeline.untold() {
+            if batch.position().zxid > self.reported {
+                self.reported = batch.position().zxid;
+                self.outs.push(Out::Published(batch.clone()));
+            }
+        }
         while let Some(tiding) = self.pipeline.tiding() {
             match tiding {
                 Tiding::Answer { shard, message } => self.shards[usize::from(*shard)].answers.push_back(*message),
@@ -409,7 +421,6 @@ impl Process {
                         return;
                     }
                     self.published.push(committed.clone());
-                    self.outs.extend(committed.batch().cloned().map(Out::Published));
                 }
             }
             self.pipeline.told();
@@ -450,13 +461,12 @@ fn log_config(settings: &Settings) -> LogConfig {
     }
 }
 
-fn replica_config(settings: &Settings, shard: u16, boot: u32) -> ReplicaConfig {
+fn replica_config(settings: &Settings, boot: u32) -> ReplicaConfig {
     let alone = settings.members.is_none();
     let Settings { server, linearizable_reads, local_sessions, .. } = *settings;
     let (read_work_max, event_work_max) = if settings.offloads { (0, 0) } else { (READ_WORK_MAX, TURN_WORK_MAX) };
     ReplicaConfig {
         server,
-        shard,
         boot,
         alone,
         read_work_max,

@@ -707,8 +707,9 @@ mod tests {
     use crate::sim::plan::Focus;
 
     /// The paths that are rare, and that a run of these seeds must have taken.
-    const RARE: [&str; 26] = [
+    const RARE: [&str; 27] = [
         "a batch is sent ahead of the leader's own log",
+        "a request is set aside behind a large step",
         "a batch waits for answers that come another way",
         "a damaged log is whole again",
         "a disk has lost what it had acknowledged",

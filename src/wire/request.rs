@@ -643,19 +643,23 @@ impl<'a> StringList<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct MultiOps<'a> {
     raw: &'a [u8],
+    pub count: usize,
+    /// Whether a recursive removal is among them.
+    pub removes_subtree: bool,
 }
 
 impl<'a> MultiOps<'a> {
     fn read(r: &mut Reader<'a>, allowed: fn(i32) -> bool) -> Result<MultiOps<'a>, Malformed> {
         let start = *r;
-        let mut count = 0;
+        let (mut count, mut removes_subtree) = (0, false);
         while let Some(op) = MultiOps::read_op(r)? {
+            removes_subtree |= matches!(op, Request::Extension(Extension::RemoveRecursive { .. }));
             count += 1;
             if !allowed(op.opcode()) || count > MULTI_OPS_MAX || !mode_is_known(&op) {
                 return Err(Malformed);
             }
         }
-        Ok(MultiOps { raw: between(start, *r) })
+        Ok(MultiOps { raw: between(start, *r), count, removes_subtree })
     }
 
     /// One header and its record; None at the end marker.

@@ -671,6 +671,45 @@ def a_session_with_a_node_in_each_of_many_folders(port, base):
     client.ok(CLOSE_SESSION)
 
 
+@attack
+def a_subtree_of_ephemeral_nodes(port, base):
+    owners = [wire.open_session(port, timeout_ms=40000) for _ in range(9)]
+    owners[0].create(base)
+    for owner in owners * 11:
+        owner.multi(*[(CREATE, create_record(f"{base}/e", flags=EPHEMERAL | SEQUENTIAL))] * 1000)
+    owners[0].ok(REMOVE_RECURSIVE, string(base) + i32(100_000))
+
+
+@attack
+def a_subtree_of_many_folders_that_is_watched(port, base):
+    """Every folder has to be checked, and needs a search for recursive watches of its own."""
+    grow(port, base, 49_000)
+    client = wire.open_session(port, timeout_ms=40000)
+    for begin in range(0, 49_000, 1000):
+        client.multi(*((CREATE, create_record(f"{base}/{begin + n}/e")) for n in range(1000)))
+    watcher = recursive_watcher(port, [base, f"{base}/0"])
+    client.ok(REMOVE_RECURSIVE, string(base) + i32(100_000))
+    time.sleep(SECONDS)
+    return watcher
+
+
+@attack
+def a_crowd_with_multis_that_are_not_quite_long(port, base):
+    wire.open_session(port).create(base)
+    ops = [(CREATE, create_record(f"{base}/x")), (DELETE, path_version(f"{base}/x"))] * 1500
+    insist(port, framed(MULTI, multi_record(*ops)), clients=32)
+
+
+@attack
+def the_longest_multis_that_fit_a_request(port, base):
+    """With short paths, of nodes that are all over the tree's memory."""
+    client = wire.open_session(port, timeout_ms=40000)
+    paths = [f"/{number:x}" for number in range(45_000)]
+    for begin in range(0, len(paths), 19_000):
+        client.multi(*((CREATE, create_record(path)) for path in paths[begin : begin + 19_000]))
+    client.multi(*((DELETE, path_version(path)) for path in paths))
+
+
 def large_sessions(port, base, timeout_ms):
     clients = [wire.open_session(port, timeout_ms=timeout_ms) for _ in range(5)]
     clients[0].create(base)

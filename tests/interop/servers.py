@@ -106,7 +106,7 @@ class Server:
             command += ["--client-port", str(self.port), "--data-dir", str(self.data_dir)]
         else:
             command.append(str(self.write_config(self.settings)))
-        return command + ["--shards", "2", *self.flags]
+        return command + ([] if "--shards" in self.flags else ["--shards", "2"]) + list(self.flags)
 
     def apache_command(self):
         config = self.write_config({"tickTime": 2000, **(self.settings or {})})

@@ -38,6 +38,9 @@ STOPPED = [
     "watches_that_go_with_their_connection",
 ]
 
+# Writes of several connections, for all of which there is one pipeline.
+ADDING_UP = ["large_writes", "a_crowd_with_multis_that_are_not_quite_long", "large_sessions_that_close_together", "large_removals_one_after_the_other"]
+
 # The worst request of the bystander, and what a newcomer needs for a session, a write and a read.
 WORST_MS_MAX, NEWCOMER_S_MAX = 3000, 5
 # All unread replies and unfinished requests together, and what the trees of the attacks take.
@@ -72,7 +75,22 @@ def like_another_machine(attack, *args):
 @pytest.mark.time_limit(60)
 @pytest.mark.parametrize("attack, way", CASES, ids=lambda part: getattr(part, "__name__", part))
 def test_nobody_holds_up_the_others(attacked, attack, way):
-    """The bystander and the newcomer come the same way as the attack."""
+    watch_attack(attacked, attack, way)
+
+
+@pytest.mark.time_limit(60)
+@pytest.mark.parametrize("attack", [attack for attack in CHOSEN if attack.__name__ in ADDING_UP], ids=lambda attack: attack.__name__)
+def test_the_writes_of_many_shards_do_not_add_up(attack):
+    server = servers.Server(settings=SETTINGS, flags=["--shards", "16"]).start()
+    try:
+        server.wide = server.port
+        watch_attack(server, attack, "wide")
+    finally:
+        server.remove()
+
+
+def watch_attack(attacked, attack, way):
+    """`way`: the server's attribute with the port. The bystander and the newcomer come the same way as the attack."""
     port, base = getattr(attacked, way), f"/{attack.__name__}-{way}"
     program = Path(__file__).with_name("bystander.py")
     command = [sys.executable, program, f"tls:{port}" if way == "secure" else str(port)]

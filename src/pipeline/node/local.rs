@@ -237,7 +237,8 @@ impl Node {
     /// Who speaks of local sessions as of some transaction knows which of them that has made everybody's.
     pub(super) fn forget_upgraded(&mut self, server: u16, submit: &Submit<'_>) {
         if let Some(Local { as_of, .. }) = submit.local {
-            self.upgraded.retain(|_, (from, at)| *from != server || *at > as_of);
+            // A request that was set aside is older.
+            self.upgraded.retain(|session, (from, at)| *from != server || *at > as_of || self.parked.has_aside(*session));
         }
     }
 }

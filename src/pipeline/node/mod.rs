@@ -4,14 +4,17 @@
 //! Without a leader requests wait here, within a bound. Replication itself is `zab`'s; an ensemble of one is no exception.
 //! Refuses to touch the log, the mesh and the clock: its effects are values.
 
+mod check;
 mod clients;
 mod local;
 mod members;
+mod pace;
 mod replacement;
 mod replication;
 mod requests;
 mod waiting;
 
+pub use check::{Check, Checked};
 pub use local::LocalConfig;
 pub use members::MembersConfig;
 
@@ -33,11 +36,12 @@ use crate::wire::txn::{Op, Origin, Txn};
 use crate::wire::zxid::Zxid;
 use crate::zab::quorum::Ensemble;
 use crate::zab::{self, LearnerFigures, Standing, Start, Zab, ZabConfig};
+use check::Checking;
 use clients::Clients;
 use local::LocalSessions;
 use members::Changing;
+use pace::Pace;
 use replication::{Pending, Promised, Touches};
-use requests::LargeClose;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -58,7 +62,7 @@ pub struct NodeConfig {
     pub waiting: WaitingConfig,
     /// What the tree may take of memory; beyond it, what would make it grow is refused.
     pub tree_bytes_max: usize,
-    /// Behind the end of a session with so many nodes nothing is proposed until it is applied.
+    /// A transaction that changes so many nodes is a large step: see `pace`.
     pub large_step_nodes: u64,
     /// New sessions get the passwords that a ZooKeeper would give them, whatever their connection has drawn.
     pub zookeeper_passwords: bool,
@@ -225,10 +229,10 @@ pub struct Node {
     changing: Option<Changing>,
     /// The zxid at which another tree takes the place of everything.
     replacing: Option<Zxid>,
-    /// The end of a session with very many nodes, of which the overlay knows nothing.
-    large_close: Option<LargeClose>,
-    /// No session expires before this time.
-    next_expiry_ms: u64,
+    checking: Option<Checking>,
+    pace: Pace,
+    /// A session is due to expire when the next large step may be proposed.
+    expiry_waits: bool,
     /// Who asked that another server shall lead, while this one makes way.
     making_way: Option<Origin>,
     /// This leader has not looked yet whether its ensemble has a list.
@@ -283,8 +287,9 @@ impl Node {
             clients: Clients::default(),
             changing: None,
             replacing: None,
-            large_close: None,
-            next_expiry_ms: 0,
+            checking: None,
+            pace: Pace::Free,
+            expiry_waits: false,
             making_way: None,
             list_due: false,
             has_new_state: false,
@@ -356,9 +361,14 @@ impl Node {
         self.zab.committed()
     }
 
+    /// Whether a request has got a zxid of which replication does not know yet.
+    fn holds_proposals(&self) -> bool {
+        self.checking.is_some() || !self.builder.is_empty() || !self.closed.is_empty()
+    }
+
     /// Whether everything that was proposed is in the log and committed.
     fn is_settled(&self) -> bool {
-        let idle = self.builder.is_empty() && self.closed.is_empty() && self.ahead.is_empty() && self.changing.is_none();
+        let idle = !self.holds_proposals() && self.ahead.is_empty() && self.changing.is_none();
         idle && self.zab.appended().zxid == self.zab.committed()
     }
 
@@ -452,9 +462,7 @@ impl Node {
     pub fn applied(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
         let zxid = state.applied();
         self.prepare.applied(zxid);
-        if let Some(close) = self.large_close.take_if(|close| close.zxid <= zxid) {
-            self.next_expiry_ms = now_ms + close.pause_ms;
-        }
+        self.pause_if_applied(zxid, now_ms);
         self.settle_replacement(state, now_ms);
         if std::mem::take(&mut self.has_new_state) {
             self.take_list_of(state);
@@ -539,16 +547,21 @@ impl Node {
         self.collect(now_ms);
         self.shut_if_useless(now_ms);
         self.expire_locally(now_ms);
-        self.expires_more = false;
+        (self.expires_more, self.expiry_waits) = (false, false);
+        if now_ms >= self.pause_end_ms() {
+            self.allow_large_step();
+        }
         if !self.proposes() {
             return;
         }
         self.expire(state, now_ms, wall_ms);
         self.admit_servers(wall_ms);
-        if now_ms >= self.next_reap_ms && self.large_close.is_none() {
+        if now_ms >= self.next_reap_ms && !self.ends_large_session() {
             self.next_reap_ms = now_ms + self.config.reap.interval_ms;
             self.reap(state, wall_ms);
         }
+        // Last, so that large steps of clients cannot keep a large session from expiring.
+        self.unpark(state, now_ms, wall_ms);
     }
 
     /// Ends sessions that are due, up to so many nodes of theirs in one go: many may be due at once, and the rest can wait for
@@ -556,14 +569,17 @@ impl Node {
     fn expire(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
         let ours_ms = self.deadlines.turn(now_ms);
         let mut nodes = 0;
-        while now_ms >= self.next_expiry_ms
-            && let Some(session) = self.deadlines.due(ours_ms, |server| self.zab.is_followed_by(server))
-        {
-            if nodes >= EXPIRED_NODES_PER_TURN || self.large_close.is_some() {
+        while let Some(session) = self.deadlines.due(ours_ms, |server| self.zab.is_followed_by(server)) {
+            let weight = super::work::weight_owned(state, session);
+            if self.ends_large_session() || self.pace != Pace::Free && weight >= self.config.large_step_nodes {
+                self.expiry_waits = true;
+                return;
+            }
+            if nodes >= EXPIRED_NODES_PER_TURN {
                 self.expires_more = true;
                 return;
             }
-            nodes += 1 + super::work::weight_owned(state, session) as usize;
+            nodes += 1 + weight as usize;
             self.deadlines.remove(session);
             self.expired += 1;
             self.close_session(session, Origin::default(), state, wall_ms);
@@ -585,9 +601,12 @@ impl Node {
             && matches!(self.leading, Some((_, applied)) if applied || mutant!(ProposesBeforeApplied))
             && !self.zab.wants_renewal()
             && !self.zab.is_yielding()
+            // Who has asked for that is answered first.
+            && self.making_way.is_none()
             && (self.changing.is_none() || mutant!(TwoChangesAtOnce))
             && (self.replacing.is_none() || mutant!(JudgesByReplacedTree))
-            && self.large_close.is_none()
+            && !self.ends_large_session()
+&& self.checking.is_none()
             // One that was voted out is about to hand over.
             && self.zab.is_voter()
             && !self.leaving
@@ -615,7 +634,8 @@ impl Node {
         self.proposed.clear();
         self.proposed_bytes = 0;
         self.closing.clear();
-        self.large_close = None;
+        self.checking = None;
+        self.allow_large_step();
         self.moved.clear();
         self.prepare.reset();
     }

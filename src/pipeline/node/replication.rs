@@ -135,11 +135,11 @@ impl Node {
         match message {
             Message::Forward { boot, shard, submit: record, .. } => {
                 let Some(submit) = Submit::from_peer(record) else { return self.bad_peer(peer, &"a request") };
-                if self.proposes() && self.parked.is_empty() && self.has_room() {
+                if self.orders_at_once() {
                     let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot: *boot, server: peer, shard: *shard };
                     self.submit(&origin, &submit, state, now_ms, wall_ms);
                 } else if self.parked.bytes_of(peer) <= self.config.waiting.forwarded_bytes_max {
-                    self.parked.push(peer, *boot, *shard, record.to_vec());
+                    self.park(ParkedRequest::new(peer, *boot, *shard, record.to_vec()), state, now_ms, wall_ms);
                 } else {
                     // It keeps to a window of its own, so these are requests of several tries to follow.
                     let why = "it forwards more than a leader holds for it";
@@ -180,8 +180,8 @@ impl Node {
             if !self.forwards_more() || !forwards && !orders {
                 return;
             }
-            let Some(ParkedRequest { server, boot, shard, record }) = self.parked.pop() else { return };
-            let Up::Submit(submit) = Up::decode(&record) else { unreachable!("only submits are parked") };
+            let Some(request) = self.parked.pop().and_then(|request| self.keep_pace(request, state)) else { continue };
+            let (&ParkedRequest { server, boot, shard, .. }, submit) = (&request, request.submit());
             match (forwards, server == self.server()) {
                 (true, true) => self.forward(shard, &submit, state),
                 (true, false) => {}
@@ -253,7 +253,7 @@ impl Node {
 
     /// The end of a turn: commits, heartbeats, acknowledgements and reports go out.
     pub fn flush(&mut self, now_ms: u64) {
-        if self.zab.wants_renewal() && self.builder.is_empty() && self.closed.is_empty() {
+        if self.zab.wants_renewal() && !self.holds_proposals() {
             self.zab.renew(now_ms);
         }
         let leads = matches!(self.zab.standing(), Standing::Leading { .. });

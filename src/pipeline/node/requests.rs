@@ -4,24 +4,18 @@
 use super::super::auth::same_secret;
 use super::super::identities::Identities;
 use super::super::message::{Local, Terms, op};
-use super::super::prepare::{Asker, Planned};
+use super::super::prepare::Asker;
 use super::super::work;
+use super::check::LongRequest;
+use super::waiting::ParkedRequest;
 use super::*;
 use crate::tree::path;
 use crate::wire::code::Code;
 use crate::wire::extension::opcode::{LEAD, REMOVE_RECURSIVE, REPLACE, TRY_REMOVE};
 use crate::wire::request::{Request, opcode};
-use crate::wire::txn::Change;
 use crate::wire::version;
 use crate::wire::zxid::Zxid;
 use crate::zookeeper;
-
-/// The end of a session with very many nodes.
-pub(super) struct LargeClose {
-    pub zxid: Zxid,
-    /// How long after it is applied the writes that have waited go on, before another session may expire.
-    pub pause_ms: u64,
-}
 
 impl Node {
     /// A request that came up from a shard of ours.
@@ -29,7 +23,7 @@ impl Node {
         if self.config.local.enabled && self.settle_locally(&self.origin(shard, submit), submit, state, now_ms) {
             return;
         }
-        if self.proposes() && self.parked.is_empty() && self.has_room() && self.forwards_more() {
+        if self.orders_at_once() && self.forwards_more() {
             return self.order_own(shard, submit, state, now_ms, wall_ms);
         }
         if let Standing::Following { serving: true, .. } = self.zab.standing()
@@ -38,7 +32,20 @@ impl Node {
             self.forward(shard, submit, state);
             return self.collect(now_ms);
         }
-        self.parked.push(self.server(), self.config.boot, shard, submit.record());
+        self.park(ParkedRequest::new(self.server(), self.config.boot, shard, submit.record()), state, now_ms, wall_ms);
+    }
+
+    /// Whether this leader orders the next request, whatever it is.
+    pub(super) fn orders_at_once(&self) -> bool {
+        self.proposes() && self.parked.is_empty() && self.has_room() && self.pace == Pace::Free
+    }
+
+    /// The request goes behind those that wait, and on from there if it may pass them.
+    pub(super) fn park(&mut self, request: ParkedRequest, state: &State, now_ms: u64, wall_ms: i64) {
+        self.parked.push(request);
+        if self.pace != Pace::Free {
+            self.unpark(state, now_ms, wall_ms);
+        }
     }
 
     /// Where a request of a shard of ours comes from.
@@ -191,12 +198,7 @@ impl Node {
         }
         self.clients.forget(session);
         // Later writes wait for so large a step anyway, and going through its nodes here would make reads wait, too.
-        let weight = work::weight_owned(state, session);
-        if weight >= self.config.large_step_nodes {
-            // Earlier writes need not wait for it.
-            self.close_open_batch();
-            self.large_close = Some(LargeClose { zxid, pause_ms: weight * work::NODE / 1_000_000 });
-        } else {
+        if !self.begin_step(zxid, work::weight_owned(state, session), true) {
             self.prepare.close_session(&Asker::new(state, session, &Identities::default(), zxid, wall_ms));
         }
         self.closing.insert(session, zxid);
@@ -228,20 +230,14 @@ impl Node {
                 Err(code) => self.propose(zxid, wall_ms, submit.session, origin, Op::Error { code }),
             };
         }
-        if let Request::Multi(ops) = &request {
-            match self.prepare.multi(&asker, ops.iter()) {
-                Ok(planned) => {
-                    let changes: Vec<Change<'_>> = planned.iter().map(Planned::change).collect();
-                    self.propose(zxid, wall_ms, submit.session, origin, Op::Multi(changes));
-                }
-                Err(codes) => self.propose(zxid, wall_ms, submit.session, origin, Op::MultiError { codes }),
-            }
+        let &Submit { session, opcode, body, .. } = submit;
+        if work::nodes_asked(state, session, &request) >= self.config.large_step_nodes {
+            let (origin, ids, owns_nothing, body) = (*origin, ids.clone(), asker.owns_nothing, body.to_vec());
+            self.checking = Some(Checking::Waits(LongRequest { zxid, time_ms: wall_ms, session, origin, ids, owns_nothing, opcode, body }));
             return;
         }
-        match self.prepare.change(&asker, &request) {
-            Ok(planned) => self.propose(zxid, wall_ms, submit.session, origin, Op::Change(planned.change())),
-            Err(code) => self.propose(zxid, wall_ms, submit.session, origin, Op::Error { code }),
-        }
+        let decision = self.prepare.decide(&asker, &request);
+        self.propose(zxid, wall_ms, session, origin, decision.op());
     }
 
     /// Whoever looks at the history can see who it was.

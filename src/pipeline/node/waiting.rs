@@ -5,7 +5,7 @@ use super::super::identities::Identities;
 use super::super::message::{Submit, Up, op};
 use crate::wire::extension::opcode::LEAD;
 use crate::wire::version::RELAYS;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
@@ -13,6 +13,8 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(super) struct Parked {
     requests: VecDeque<ParkedRequest>,
+    aside: Aside,
+    /// Of both.
     bytes: usize,
     by_server: BTreeMap<u16, usize>,
 }
@@ -22,14 +24,60 @@ pub(super) struct ParkedRequest {
     pub server: u16,
     pub boot: u32,
     pub shard: u16,
-    pub record: Vec<u8>,
+    record: Vec<u8>,
+    /// It is known to ask for a large step.
+    pub is_large: bool,
+}
+
+impl ParkedRequest {
+    pub fn new(server: u16, boot: u32, shard: u16, record: Vec<u8>) -> ParkedRequest {
+        ParkedRequest { server, boot, shard, record, is_large: false }
+    }
+
+    pub fn submit(&self) -> Submit<'_> {
+        let Up::Submit(submit) = Up::decode(&self.record) else { unreachable!("only submits are parked") };
+        submit
+    }
+}
+
+/// Requests that let others pass, see `pace`.
+#[derive(Default)]
+struct Aside {
+    requests: Vec<ParkedRequest>,
+    sessions: BTreeSet<i64>,
+    bytes: usize,
 }
 
 impl Parked {
-    pub fn push(&mut self, server: u16, boot: u32, shard: u16, record: Vec<u8>) {
-        self.bytes += record.len();
-        *self.by_server.entry(server).or_default() += record.len();
-        self.requests.push_back(ParkedRequest { server, boot, shard, record });
+    fn count(&mut self, request: &ParkedRequest) {
+        self.bytes += request.record.len();
+        *self.by_server.entry(request.server).or_default() += request.record.len();
+    }
+
+    pub fn push(&mut self, request: ParkedRequest) {
+        self.count(&request);
+        self.requests.push_back(request);
+    }
+
+    /// The request that was popped last stays, but does not come up again before [`Parked::recall`].
+    pub fn set_aside(&mut self, request: ParkedRequest) {
+        self.count(&request);
+        self.aside.bytes += request.record.len();
+        self.aside.sessions.insert(request.submit().session);
+        self.aside.requests.push(request);
+    }
+
+    /// What was set aside is first in line again.
+    pub fn recall(&mut self) {
+        std::mem::take(&mut self.aside).requests.into_iter().rev().for_each(|request| self.requests.push_front(request));
+    }
+
+    pub fn has_aside(&self, session: i64) -> bool {
+        self.aside.sessions.contains(&session)
+    }
+
+    pub fn aside_bytes(&self) -> usize {
+        self.aside.bytes
     }
 
     pub fn pop(&mut self) -> Option<ParkedRequest> {
@@ -42,8 +90,7 @@ impl Parked {
     /// Goes before everything that waits already. In the order in which it came.
     pub fn push_front(&mut self, requests: Vec<ParkedRequest>) {
         for request in requests.into_iter().rev() {
-            self.bytes += request.record.len();
-            *self.by_server.entry(request.server).or_default() += request.record.len();
+            self.count(&request);
             self.requests.push_front(request);
         }
     }
@@ -54,6 +101,7 @@ impl Parked {
 
     /// Only what came from this server is left: the others see to theirs.
     pub fn keep_only(&mut self, server: u16) {
+        self.recall();
         self.requests.retain(|request| request.server == server);
         self.by_server.retain(|other, _| *other == server);
         self.bytes = self.bytes_of(server);
@@ -62,11 +110,13 @@ impl Parked {
     /// What came from a server whose connection is gone: it sees to that itself.
     pub fn forget(&mut self, server: u16) {
         if let Some(bytes) = self.by_server.remove(&server).filter(|bytes| *bytes > 0) {
+            self.recall();
             self.requests.retain(|request| request.server != server);
             self.bytes -= bytes;
         }
     }
 
+    /// But for what is set aside.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
@@ -197,7 +247,7 @@ impl Undecided {
         let requests = self.by_conn.drain().flat_map(|((shard, _), requests)| requests.into_iter().map(move |sent| (shard, sent)));
         let mut requests: Vec<(u16, Sent)> = requests.collect();
         requests.sort_unstable_by_key(|(_, sent)| sent.number);
-        requests.into_iter().map(|(shard, sent)| ParkedRequest { server, boot, shard, record: sent.told_again(version) }).collect()
+        requests.into_iter().map(|(shard, sent)| ParkedRequest::new(server, boot, shard, sent.told_again(version))).collect()
     }
 }
 
@@ -222,7 +272,9 @@ mod tests {
     #[test]
     fn parked_requests_keep_their_order_and_go_with_their_server() {
         let mut parked = Parked::default();
-        [(1, "one"), (2, "three"), (1, "two")].iter().for_each(|(server, record)| parked.push(*server, 1, 0, record.as_bytes().to_vec()));
+        [(1, "one"), (2, "three"), (1, "two")]
+            .iter()
+            .for_each(|(server, record)| parked.push(ParkedRequest::new(*server, 1, 0, record.as_bytes().to_vec())));
         assert_eq!((parked.bytes(), parked.bytes_of(1)), (11, 6));
         parked.forget(2);
         assert_eq!(parked.bytes(), 6);

@@ -6,6 +6,7 @@ mod answer;
 mod authenticate;
 mod commit;
 mod connections;
+mod credit;
 mod deliver;
 mod figures;
 mod identify;
@@ -19,6 +20,7 @@ mod session;
 mod shares;
 
 use crate::wire::zxid::Zxid;
+pub use credit::CreditPool;
 use deliver::Delivery;
 pub use figures::ShardFigures;
 use leaving::Leaving;
@@ -51,7 +53,6 @@ use crate::wire::response;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 /// Settings of a shard. By default those of a server of its own, without limits on connections.
 #[derive(Clone, Debug)]
@@ -72,8 +73,8 @@ pub struct ReplicaConfig {
     pub read_work_max: u64,
     /// Watch events that take more, in one turn, are kept for later ones.
     pub event_work_max: u64,
-    /// Common to the shards of a server: until when, in us, the pipeline is given to dear writes. None: they do not take turns.
-    pub dear_until_us: Option<Arc<AtomicU64>>,
+    /// Common to the shards of a server.
+    pub credit_pool: Arc<CreditPool>,
     /// A connection without a session is closed after this.
     pub handshake_timeout_ms: u64,
     pub word_argument: WordArgument,
@@ -110,7 +111,7 @@ impl Default for ReplicaConfig {
             bounds: Bounds::default(),
             read_work_max: READ_WORK_MAX,
             event_work_max: TURN_WORK_MAX,
-            dear_until_us: None,
+            credit_pool: Arc::default(),
             handshake_timeout_ms: HANDSHAKE_TIMEOUT_MS,
             word_argument: |_, _| None,
             requests_outstanding_max: 0,
@@ -236,6 +237,7 @@ impl Replica {
             listed: Listed::default(),
             long_reads: LongReads::default(),
             audit: config.audit.clone().map(|user| Box::new(Audit::new(user))),
+            shares: Shares::new(config.credit_pool.clone()),
             config: Arc::new(config),
             state,
             conns: Vec::new(),
@@ -251,7 +253,6 @@ impl Replica {
             parked: Vec::new(),
             readers: Vec::new(),
             touched: Vec::new(),
-            shares: Shares::default(),
             rates: Arc::default(),
             deferred: VecDeque::new(),
             may_go_on: Vec::new(),
@@ -534,7 +535,7 @@ impl Replica {
         // A list of all its identities is as long as they are.
         let price = work::of_write(&self.state, conn.session, &request, body.len() + conn.ids.encoded().len());
         let price = (price + conn.told as u64 * work::EVENT).min(WRITE_WORK_MAX);
-        if !self.may_order(conn, price) {
+        if !self.pay(conn, price) {
             conn.next_price = price;
             return Err(Wait::Turn);
         }

@@ -8,11 +8,11 @@ use super::super::message::ConnId;
 use super::super::rates::Rates;
 use super::super::work::{self, may_take};
 use super::Replica;
+use super::credit::{Credit, CreditPool};
 use super::notices::Limit;
 use crate::limits::{ORDERED_WORK_MAX, SMALL_SHARE, SUBMITS_BYTES_MAX, TURN_WORK_MAX};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// When memory has been short for longer, who holds most of it is closed; then again after as long.
 const SHORT_MS: u64 = 1000;
@@ -44,8 +44,7 @@ pub(super) struct Shares {
     ordered_work: u64,
     /// The part of it whose connections are gone: until when it is done (in ns), and how much it is.
     orphaned: VecDeque<(u64, u64)>,
-    /// When it is this shard's turn for a dear write, if one waits.
-    dear_from_us: Option<u64>,
+    credit: Credit,
     waiting: VecDeque<ConnId>,
     /// Handshakes with a session to take up again, and without.
     returning: VecDeque<ConnId>,
@@ -58,7 +57,21 @@ pub(super) struct Shares {
     undercharged: u64,
 }
 
+/// Whether a write stays within what its connection may always have with the pipeline.
+fn is_small(conn: &Conn, price: u64) -> bool {
+    conn.ordered_work + price <= SMALL_SHARE
+}
+
 impl Shares {
+    pub fn new(pool: Arc<CreditPool>) -> Shares {
+        Shares { credit: Credit::new(pool), ..Shares::default() }
+    }
+
+    fn done(&mut self, work: u64) {
+        self.ordered_work -= work;
+        self.credit.done(work);
+    }
+
     fn begin_round(&mut self) {
         self.round += 1;
         self.turn_work = 0;
@@ -80,7 +93,7 @@ impl Shares {
 
     fn settle_orphaned(&mut self, now_ms: u64) {
         while let Some((_, work)) = self.orphaned.pop_front_if(|(until_ns, _)| *until_ns <= now_ms * 1_000_000) {
-            self.ordered_work -= work;
+            self.done(work);
         }
     }
 }
@@ -129,19 +142,19 @@ impl Replica {
 
     /// Whether the pipeline has time for a write of this price.
     pub(super) fn may_order(&mut self, conn: &Conn, price: u64) -> bool {
-        may_take(self.shares.ordered_work, ORDERED_WORK_MAX, conn.ordered_work, price) && (price < ORDERED_WORK_MAX || self.has_turn(price))
+        is_small(conn, price) || self.shares.ordered_work < ORDERED_WORK_MAX && self.shares.credit.covers(price, self.now_us)
     }
 
-    /// A write that takes a shard's whole share is a dear one. For these the shards take turns, each twice as long as its price, so
-    /// that a small write waits for one of them and not for one of every shard, and half of the time for none.
-    fn has_turn(&mut self, price: u64) -> bool {
-        let (Some(until_us), now_us) = (&self.config.dear_until_us, self.now_us) else { return true };
-        let reserve = || until_us.update(Relaxed, Relaxed, |until_us| until_us.max(now_us) + 2 * price / 1000);
-        *self.shares.dear_from_us.get_or_insert_with(reserve) <= now_us
+    /// The same, and if so the write takes that time.
+    pub(super) fn pay(&mut self, conn: &Conn, price: u64) -> bool {
+        let may = self.may_order(conn, price);
+        if may && !is_small(conn, price) {
+            self.shares.credit.spend(price);
+        }
+        may
     }
 
     pub(super) fn ordered(&mut self, conn: &mut Conn, price: u64) {
-        self.shares.dear_from_us.take_if(|_| price >= ORDERED_WORK_MAX);
         conn.ordered_work += price;
         self.shares.ordered_work += price;
     }
@@ -154,7 +167,7 @@ impl Replica {
     /// A write has come back.
     pub(super) fn done(&mut self, conn: &mut Conn, price: u64) {
         conn.ordered_work -= price;
-        self.shares.ordered_work -= price;
+        self.shares.done(price);
     }
 
     /// A write has changed so many nodes. Those that have come since its price was found were paid for by whoever made them.
@@ -169,6 +182,7 @@ impl Replica {
         let sum = |of: fn(&Conn) -> u64| self.conns().map(of).sum::<u64>();
         let orphaned: u64 = self.shares.orphaned.iter().map(|(_, work)| work).sum();
         assert_eq!(self.shares.ordered_work, sum(|conn| conn.ordered_work) + orphaned, "work that is with the pipeline");
+        assert!(self.shares.credit.under_way() <= self.shares.ordered_work, "credit for work that is done");
         assert_eq!(self.figures.queued_bytes, sum(|conn| conn.queued() as u64), "bytes that are queued");
         assert_eq!(self.shares.undercharged, 0, "writes that have done more than they were charged for");
     }
@@ -224,6 +238,12 @@ impl Replica {
             self.shares.begin_round();
             self.deliver_arrears();
         }
+        self.shares.credit.claim();
+        self.resume_waiting();
+        self.shares.credit.settle();
+    }
+
+    fn resume_waiting(&mut self) {
         if self.shares.waiting.is_empty() {
             return;
         }
@@ -271,7 +291,10 @@ impl Replica {
 
     /// When somebody who has to wait until then goes on, in ms.
     pub fn wake_ms(&self) -> Option<u64> {
-        self.shares.later.first().map(|(at_ms, _)| *at_ms)
+        let Shares { later, credit, orphaned, .. } = &self.shares;
+        // Other shards may be waiting for its credit.
+        let is_needed = credit.is_in_line() || credit.under_way() > 0 && !orphaned.is_empty();
+        if is_needed { Some(self.now_ms + 1) } else { later.first().map(|(at_ms, _)| *at_ms) }
     }
 
     /// Who waits here is alive as far as anybody knows: its signs of life may stand behind what waits.

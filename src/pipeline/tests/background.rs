@@ -10,7 +10,22 @@ fn grow(server: &mut Server, client: Client, children: u64, mode: CreateMode) {
     server.call(client, &create("/d"));
     let paths: Vec<String> = (0..children).map(|n| format!("/d/{n}")).collect();
     let raw = MultiOps::encode_ops(&paths.iter().map(|path| create_as(path, mode)).collect::<Vec<_>>());
-    assert_eq!(server.err(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())), Code::OK);
+    assert_eq!(server.large_step(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())).0.err, Code::OK);
+}
+
+#[test]
+fn reads_go_on_while_a_long_multi_is_checked() {
+    let mut server = Server::new();
+    let (one, other) = (server.session(0), server.session(0));
+    // The last one is refused, so there is nothing to apply.
+    let ops: Vec<_> = (0..LARGE_STEP_NODES as i32).chain([0]).map(|version| set("/", version)).collect();
+    server.without_background(|server| {
+        server.send(one, 1, &Request::Multi(MultiOps::from_encoded(&MultiOps::encode_ops(&ops)).unwrap()));
+        server.settle();
+        assert_eq!(server.err(other, &get("/", false)), Code::OK);
+        assert!(server.frames(one).is_empty());
+    });
+    assert_eq!((server.frames(one).len(), server.err(other, &set("/", 0))), (1, Code::OK));
 }
 
 #[test]
@@ -48,9 +63,9 @@ fn nodes_with_long_or_deep_paths_count_as_many() {
         server.send(client, 2, &removal);
         server.settle();
         assert_eq!(server.frames(client)[1].0.err, Code::NOT_EMPTY, "while one more is proposed");
-        assert_eq!(server.err(client, &removal), Code::NOT_EMPTY);
+        assert_eq!(server.large_step(client, &removal).0.err, Code::NOT_EMPTY);
         server.call(client, &delete(&path(0)));
-        assert_eq!(server.err(client, &removal), Code::OK);
+        assert_eq!(server.large_step(client, &removal).0.err, Code::OK);
     }
 }
 
@@ -146,6 +161,7 @@ fn who_reads_between_writes_has_all_events_first_or_is_closed() {
         (1..).zip([delete("/none"), get("/a", false), delete("/none")]).for_each(|(xid, request)| server.send(*client, xid, &request));
     }
     server.settle();
+    server.wait(1000);
     let (first, last) = (crowd[0], crowd[29]);
     assert!(xids(&server.frames(first)) == [vec![-1; 20_000], vec![1, 2, 3]].concat());
     assert!(server.is_closed(last) && xids(&server.frames(last)).iter().all(|xid| *xid == -1));

@@ -6,6 +6,7 @@ use super::super::identities::Identities;
 use super::super::message::{Answer, ConnId, Down, Local, Submit, Terms, Up, op};
 use super::super::node::{Node, NodeEffect};
 use super::*;
+use crate::limits::LARGE_STEP_NODES;
 use crate::wire::extension::{Extension, opcode::LEAD};
 use crate::wire::record::Id;
 use crate::wire::request::AclList;
@@ -97,6 +98,9 @@ impl Trio {
         let now_ms = self.now_ms;
         let Member { node, state, .. } = self.members.get_mut(&id).unwrap();
         node.applied(state, now_ms, 1_000_000);
+        if let Some(check) = node.next_check() {
+            node.checked(check.run(state));
+        }
         while let Some(batch) = node.next_batch() {
             let batch = Arc::new(batch);
             node.log_took(batch.clone(), now_ms);
@@ -307,4 +311,46 @@ fn a_session_that_was_local_moves_while_it_becomes_everybodys() {
     node.peer_frame(1, &Outgoing::new(&forward).to_frame()[4..], None, state, trio.now_ms, 1_000_000).expect("a message");
     trio.settle();
     assert_eq!(trio.members[&3].state.session(session).map(|session| session.owner.server), Some(1));
+}
+
+/// Each server's client has a large subtree, and all remove theirs at the same time. Only the first one is gone.
+fn three_large_removals() -> (Trio, Vec<(Asker, i64)>) {
+    let (mut trio, mut clients) = (Trio::new(), Vec::new());
+    for server in 1..=3 {
+        let (mut client, child) = (asker(server, 0), format!("/{server}/"));
+        let session = trio.create_session(&mut client);
+        trio.write(&mut client, session, Some("bob"), &create(&child[..2]));
+        let ops = MultiOps::encode_ops(&vec![create_as(&child, CreateMode::PersistentSequential); LARGE_STEP_NODES as usize]);
+        trio.write(&mut client, session, None, &Request::Multi(MultiOps::from_encoded(&ops).unwrap()));
+        trio.wait(10);
+        clients.push((client, session));
+    }
+    for (client, session) in &mut clients {
+        let removal = Extension::RemoveRecursive { path: format!("/{}", client.server).into(), nodes_max: u32::MAX };
+        trio.write(client, *session, None, &Request::Extension(removal));
+    }
+    assert_eq!(subtrees_left(&trio), [false, true, true]);
+    (trio, clients)
+}
+
+fn subtrees_left(trio: &Trio) -> [bool; 3] {
+    ["/1", "/2", "/3"].map(|path| trio.members[&1].state.find(path).is_some())
+}
+
+#[test]
+fn large_steps_of_all_servers_take_turns_and_other_sessions_pass_them() {
+    let (mut trio, mut clients) = three_large_removals();
+    clients.iter_mut().for_each(|(client, session)| trio.write(client, *session, None, &set("/", -1)));
+    assert_eq!((subtrees_left(&trio), trio.version(1, "/")), ([false, true, true], 1));
+    trio.wait(10);
+    assert_eq!((subtrees_left(&trio), trio.version(1, "/")), ([false, false, true], 2));
+    trio.wait(10);
+    assert_eq!((subtrees_left(&trio), trio.version(1, "/")), ([false; 3], 3));
+}
+
+#[test]
+fn a_step_that_was_set_aside_goes_to_the_next_leader() {
+    let (mut trio, _) = three_large_removals();
+    trio.lose_leader(2);
+    assert_eq!(subtrees_left(&trio), [false, false, true]);
 }

@@ -42,7 +42,7 @@ fn stat_of(server: &mut Server, client: Client, path: &str) -> Stat {
 /// (type, error) of every result of a multi; only for results without a record.
 fn multi(server: &mut Server, client: Client, ops: &[Request<'_>]) -> Vec<(i32, Code)> {
     let raw = MultiOps::encode_ops(ops);
-    let (header, body) = server.call(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
+    let (header, body) = server.large_step(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
     assert_eq!(header.err, Code::OK);
     let mut reader = Reader::new(&body);
     let mut results = Vec::new();
@@ -458,7 +458,7 @@ fn a_removal_has_a_bound_and_so_has_a_multi_of_them() {
         }
     }
     // /b: itself, half - 1 children, /b/0 and half - 1 below that.
-    assert_eq!(server.err(one, &remove_recursive("/b", u32::MAX)), Code::OK);
+    assert_eq!(server.large_step(one, &remove_recursive("/b", u32::MAX)).0.err, Code::OK);
     server.call(one, &create("/b"));
     for chunk in (0..half).collect::<Vec<_>>().chunks(10_000) {
         let paths: Vec<String> = chunk.iter().map(|i| format!("/b/{i}")).collect();
@@ -467,7 +467,7 @@ fn a_removal_has_a_bound_and_so_has_a_multi_of_them() {
     let both = [remove_recursive("/a", u32::MAX), remove_recursive("/b", u32::MAX)];
     assert_eq!(multi(&mut server, one, &both), [(-1, Code::OK), (-1, Code::NOT_EMPTY)]);
     server.call(one, &create("/a/b"));
-    assert_eq!(server.err(one, &remove_recursive("/a", half as u32)), Code::NOT_EMPTY);
+    assert_eq!(server.large_step(one, &remove_recursive("/a", half as u32)).0.err, Code::NOT_EMPTY);
     server.call(one, &delete("/b/0"));
     server.call(one, &delete("/a/b"));
     assert_eq!(multi(&mut server, one, &both), [(2, Code::OK); 2]);

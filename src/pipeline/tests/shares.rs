@@ -102,7 +102,7 @@ fn dear_writes_wait_for_each_other_and_nobody_for_them() {
         for part in 0..3 {
             let paths: Vec<String> = (0..8000).map(|n| format!("/t{tree}/{part}{n}")).collect();
             let raw = MultiOps::encode_ops(&paths.iter().map(|path| create(path)).collect::<Vec<_>>());
-            assert_eq!(server.err(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())), Code::OK);
+            assert_eq!(server.large_step(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())).0.err, Code::OK);
         }
     }
     for (tree, client) in clients.iter().enumerate() {
@@ -112,7 +112,7 @@ fn dear_writes_wait_for_each_other_and_nobody_for_them() {
     assert_eq!(server.shards[0].figures().outstanding, 1, "the others wait");
     send_all(&mut server, one, &[create("/small")]);
     assert_eq!(server.shards[0].figures().outstanding, 2);
-    server.settle();
+    (0..3).for_each(|_| server.wait(100));
     assert!(clients.iter().all(|client| server.frames(*client)[0].0.err == Code::OK));
     assert_eq!(server.shards[1].state().node_count(), 5);
 }
@@ -307,7 +307,7 @@ fn a_session_owns_no_more_than_can_go_in_one_step() {
     server.call(one, &create("/e"));
     let ops = MultiOps::encode_ops(&vec![create_as("/e/", CreateMode::EphemeralSequential); EPHEMERALS_PER_SESSION_MAX / 10]);
     for _ in 0..10 {
-        assert_eq!(server.err(one, &Request::Multi(MultiOps::from_encoded(&ops).unwrap())), Code::OK);
+        assert_eq!(server.large_step(one, &Request::Multi(MultiOps::from_encoded(&ops).unwrap())).0.err, Code::OK);
     }
     assert_eq!(server.err(one, &create_as("/e/one-more", CreateMode::Ephemeral)), Code::SYSTEM_ERROR);
     assert_eq!((server.err(other, &create_as("/e/other", CreateMode::Ephemeral)), server.err(one, &create("/mine"))), (Code::OK, Code::OK));
@@ -321,9 +321,12 @@ fn a_session_owns_no_more_than_can_go_in_one_step() {
 fn others_write_between_the_ends_of_large_sessions() {
     let mut server = Server::new();
     let ops = MultiOps::encode_ops(&vec![create_as("/e", CreateMode::EphemeralSequential); 6000]);
-    for owner in [server.session(0), server.session(0)] {
-        server.call(owner, &Request::Multi(MultiOps::from_encoded(&ops).unwrap()));
+    let owners = [server.session(0), server.session(0)];
+    for owner in owners {
+        server.large_step(owner, &Request::Multi(MultiOps::from_encoded(&ops).unwrap()));
     }
+    // Both are last heard from at the same time.
+    owners.into_iter().for_each(|owner| drop(server.call(owner, &get("/", false))));
     let (other, mut between) = (server.session(1), 0);
     while server.shards[1].state().ephemeral_count() > 0 {
         server.pass(1);
@@ -334,9 +337,21 @@ fn others_write_between_the_ends_of_large_sessions() {
 }
 
 #[test]
+fn the_writes_of_all_shards_have_one_budget() {
+    let mut server = Server::new();
+    let (clients, small) = ([0, 0, 1, 1].map(|shard| server.session(shard)), server.session(1));
+    let raw = MultiOps::encode_ops(&vec![set("/", -1); 4000]);
+    for client in clients {
+        server.pass(0);
+        server.send(client, 1, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
+    }
+    assert_eq!(server.err(small, &set("/", 8000)), Code::OK);
+    assert_eq!(clients.map(|client| server.frames(client).len()), [1; 4]);
+}
+
+#[test]
 fn shards_take_turns_with_dear_writes() {
-    let replica = ReplicaConfig { dear_until_us: Some(Default::default()), ..ReplicaConfig::default() };
-    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let mut server = Server::new();
     let (dear, small) = ([server.session(0), server.session(1)], server.session(1));
     let raw = MultiOps::encode_ops(&vec![set("/", -1); 6000]);
     dear.iter().for_each(|client| server.send(*client, 1, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())));
