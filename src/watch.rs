@@ -93,6 +93,14 @@ impl Audience {
     }
 }
 
+/// What the watches of one connection on one path are about.
+#[derive(Clone, Copy)]
+pub enum Interest {
+    Node,
+    NodeAndChildren,
+    Subtree,
+}
+
 /// How far recursive watches are looked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Search {
@@ -113,6 +121,14 @@ const ONE_SHOT: u8 = DATA | CHILD;
 const DATA_TABLE: u8 = DATA | PERSISTENT | RECURSIVE;
 /// ... and these in the one of getChildren.
 const CHILD_TABLE: u8 = CHILD | PERSISTENT;
+
+fn modes_fired_by(kind: i32) -> u8 {
+    match kind {
+        event::NODE_CHILDREN_CHANGED => CHILD_TABLE,
+        event::NODE_DELETED => DATA_TABLE | CHILD_TABLE,
+        _ => DATA_TABLE,
+    }
+}
 
 /// Connections that watch one path, with their modes. Most paths have one.
 #[derive(Clone)]
@@ -314,12 +330,10 @@ impl Watches {
 
     /// Of an event of this `kind` (see [`event`]) about the node at `path`. Takes no time per watcher.
     pub fn audience(&mut self, kind: i32, path: &str, search: Search) -> Audience {
-        let modes = match kind {
-            event::NODE_CHILDREN_CHANGED if self.child_watches == 0 => return Audience::default(),
-            event::NODE_CHILDREN_CHANGED => CHILD_TABLE,
-            event::NODE_DELETED => DATA_TABLE | CHILD_TABLE,
-            _ => DATA_TABLE,
-        };
+        let modes = modes_fired_by(kind);
+        if modes == CHILD_TABLE && self.child_watches == 0 {
+            return Audience::default();
+        }
         let mut audience = match search {
             _ if modes & RECURSIVE == 0 || self.recursive.is_empty() => Audience::default(),
             Search::Complete => self.audience_above(path),
@@ -347,9 +361,10 @@ impl Watches {
         }
     }
 
-    /// In place of [`Watches::fire`], for an audience that is not empty: each hears it by [`Watches::catch_up`].
-    pub fn keep(&mut self, audience: &Audience, event: Event<'_>) {
-        self.arrears.keep(event, &audience.paths);
+    /// In place of [`Watches::fire`], for an audience that is not empty: each hears it by [`Watches::catch_up`]. Events come in the order
+    /// of their numbers, see [`Watches::number_events`].
+    pub fn keep(&mut self, audience: &Audience, number: u64, event: Event<'_>) {
+        self.arrears.keep(number, event, &audience.paths);
     }
 
     fn modes(&self, at: u32, conn: u64) -> u8 {
@@ -462,6 +477,16 @@ impl Watches {
     /// Paths that this connection watches, in whatever way; anchors are among them.
     pub fn watched_by(&self, conn: ConnId) -> usize {
         self.conns.get(&conn.0).map_or(0, |watching| watching.paths.len())
+    }
+
+    /// Those paths.
+    pub fn interests(&self, ConnId(conn): ConnId) -> impl Iterator<Item = (&str, Interest)> {
+        let interest = move |at| match self.modes(at, conn) {
+            DATA => Interest::Node,
+            modes if modes & (RECURSIVE | ANCHOR) == 0 => Interest::NodeAndChildren,
+            _ => Interest::Subtree,
+        };
+        self.conns.get(&conn).into_iter().flat_map(|watching| &watching.paths).map(move |&at| (&*self.paths.get(at).path, interest(at)))
     }
 
     /// About `most` of all watched paths with who watches them, evenly chosen, and for how many each stands. Looks at all: a million takes

@@ -304,7 +304,7 @@ impl Member {
         match effect {
             NodeEffect::Publish(batch) => {
                 self.published = batch.position();
-                self.shard.apply(&Committed::new(&mut self.state, batch, 1, ME));
+                self.shard.apply(&Arc::new(Committed::new(&mut self.state, batch, 1, ME)));
             }
             NodeEffect::Down { message, .. } => self.shard.down(message),
             NodeEffect::Members(_) => {}

@@ -143,6 +143,10 @@ impl Committed {
         self.batch.iter().flat_map(|batch| batch.txns()).zip(&self.steps)
     }
 
+    pub fn step(&self, index: usize) -> &Step {
+        &self.steps[index]
+    }
+
     /// The path of a change of this batch.
     pub fn path<'a>(&'a self, change: &'a Change) -> &'a str {
         match &change.path {

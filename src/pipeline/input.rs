@@ -2,6 +2,9 @@
 //! byte is moved once on average, however few are taken at a time.
 //! Refuses to know where a request ends.
 
+/// Moving more than this holds up a turn, so there is room for the longest setWatches at once. Pages come with their first use.
+const LONG_BYTES: usize = 2 << 20;
+
 /// See the module heading.
 #[derive(Default)]
 pub struct Input {
@@ -20,6 +23,9 @@ impl Input {
     }
 
     pub fn add(&mut self, bytes: &[u8]) {
+        if self.bytes.len() > LONG_BYTES && bytes.len() > self.bytes.spare_capacity_mut().len() {
+            self.bytes.reserve(8 * LONG_BYTES);
+        }
         self.bytes.extend_from_slice(bytes);
     }
 

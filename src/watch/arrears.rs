@@ -4,7 +4,7 @@
 //! Invariant: the watches of a connection change only when it has caught up. So it hears exactly what it would have heard at once.
 //! Refuses to let an event overtake another: while any is kept, all are.
 
-use super::{ANCHOR, ONE_SHOT, Watches};
+use super::{ANCHOR, ONE_SHOT, RECURSIVE, Watches, modes_fired_by};
 use crate::pipeline::message::ConnId;
 use crate::wire::record::Acl;
 use std::cmp::Reverse;
@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 /// Work, in ns, of looking at one watched path or one kept event.
 const STEP: u64 = 50;
+/// Merging begins anew in every turn, which for more paths would take longer than a turn.
+const MERGED_PATHS_MAX: usize = 4096;
 
 /// What watchers hear.
 #[derive(Clone, Copy)]
@@ -34,7 +36,8 @@ impl<'a> Event<'a> {
     }
 }
 
-/// Events are stored in blocks, so that keeping one seldom allocates. Its number is that of its block times this, plus its place there.
+/// Events are stored in blocks, so that keeping one seldom allocates. A block is named by the number of its first event, and has places
+/// for so many numbers.
 const BLOCK_EVENTS: u64 = u64::BITS as u64;
 /// Of a block's frames, unless one is longer by itself.
 const BLOCK_BYTES: usize = 4096;
@@ -47,6 +50,8 @@ struct Stored {
 }
 
 struct Block {
+    /// A bit for each place that has an event.
+    places: u64,
     events: Vec<Stored>,
     frames: Vec<u8>,
     /// How many [`Kept`] name it.
@@ -57,7 +62,7 @@ impl Block {
     /// With room for events like this one.
     fn for_events_like(event: Event<'_>) -> Block {
         let events = (BLOCK_BYTES / event.frame.len().max(1)).clamp(1, BLOCK_EVENTS as usize);
-        Block { events: Vec::with_capacity(events), frames: Vec::with_capacity(events * event.frame.len()), users: 0 }
+        Block { places: 0, events: Vec::with_capacity(events), frames: Vec::with_capacity(events * event.frame.len()), users: 0 }
     }
 
     fn has_room(&self, event: Event<'_>) -> bool {
@@ -70,8 +75,8 @@ impl Block {
         self.events.push(Stored { kind, frame: start..self.frames.len() as u32, path_bytes, acl: acl.cloned() });
     }
 
-    fn event(&self, number: u64) -> Event<'_> {
-        let Stored { kind, frame, path_bytes, acl } = &self.events[(number % BLOCK_EVENTS) as usize];
+    fn event(&self, place: u64) -> Event<'_> {
+        let Stored { kind, frame, path_bytes, acl } = &self.events[(self.places & ((1 << place) - 1)).count_ones() as usize];
         Event { kind: *kind, frame: &self.frames[frame.start as usize..frame.end as usize], path_bytes: *path_bytes, acl: acl.as_ref() }
     }
 
@@ -90,13 +95,13 @@ struct Kept {
 
 impl Kept {
     fn last(&self) -> u64 {
-        self.block * BLOCK_EVENTS + u64::from(self.places.ilog2())
+        self.block + u64::from(self.places.ilog2())
     }
 
     /// The first of these events behind `number`, which is less than the last.
     fn after(&self, number: u64) -> u64 {
-        let from = (number + 1).max(self.block * BLOCK_EVENTS);
-        from + u64::from((self.places >> (from % BLOCK_EVENTS)).trailing_zeros())
+        let from = (number + 1).max(self.block);
+        from + u64::from((self.places >> (from - self.block)).trailing_zeros())
     }
 }
 
@@ -115,32 +120,40 @@ pub(super) struct Arrears {
     paths: BTreeMap<u32, Owed>,
     /// Paths take turns, too, so that a lone watcher does not wait for a crowd.
     next_path: u32,
-    /// The number of the last event that was kept.
+    /// The last number that an event has got.
     pub last: u64,
     bytes: usize,
 }
 
 impl Arrears {
     /// `paths`: each with the modes in which it is concerned.
-    pub fn keep(&mut self, event: Event<'_>, paths: &[(u32, u8)]) {
-        if self.blocks.last_key_value().is_some_and(|(number, block)| *number == self.last / BLOCK_EVENTS && block.has_room(event)) {
-            self.last += 1;
-        } else {
+    pub fn keep(&mut self, number: u64, event: Event<'_>, paths: &[(u32, u8)]) {
+        if !self.blocks.last_key_value().is_some_and(|(first, block)| number - first < BLOCK_EVENTS && block.has_room(event)) {
             let block = Block::for_events_like(event);
-            (self.last, self.bytes) = ((self.last + 1).next_multiple_of(BLOCK_EVENTS), self.bytes + block.bytes());
-            self.blocks.insert(self.last / BLOCK_EVENTS, block);
+            self.bytes += block.bytes();
+            self.blocks.insert(number, block);
         }
-        let ((&number, block), place) = (self.blocks.iter_mut().next_back().expect("one has room"), 1 << (self.last % BLOCK_EVENTS));
+        let (&first, block) = self.blocks.iter_mut().next_back().expect("one has room");
+        let place = 1 << (number - first);
+        block.places |= place;
         block.push(event);
         for &(at, modes) in paths {
             let events = &mut self.paths.entry(at).or_default().events;
-            if let Some(kept) = events.back_mut().filter(|kept| (kept.block, kept.modes) == (number, modes)) {
+            if let Some(kept) = events.back_mut().filter(|kept| (kept.block, kept.modes) == (first, modes)) {
                 kept.places |= place;
             } else {
-                events.push_back(Kept { modes, block: number, places: place });
+                events.push_back(Kept { modes, block: first, places: place });
                 (block.users, self.bytes) = (block.users + 1, self.bytes + size_of::<Kept>());
             }
         }
+    }
+
+    /// The first event behind this number, and its own.
+    fn after(&self, number: u64) -> Option<(u64, Event<'_>)> {
+        self.blocks.range(number.saturating_sub(BLOCK_EVENTS)..).find_map(|(&first, block)| {
+            let all = Kept { modes: 0, block: first, places: block.places };
+            (all.last() > number).then(|| all.after(number)).map(|next| (next, block.event(next - first)))
+        })
     }
 
     /// No watcher of the path needs events up to this number any more. Returns how many steps that took.
@@ -171,10 +184,22 @@ impl Watches {
         self.arrears.last
     }
 
+    /// The first of so many numbers for events, which need not all be used. Until those that are have been kept, nobody whom they may
+    /// concern must catch up.
+    pub fn number_events(&mut self, count: u64) -> u64 {
+        self.arrears.last += count;
+        self.arrears.last + 1 - count
+    }
+
+    /// Whether the connection has watches, and events have got numbers since it has caught up.
+    pub fn is_behind(&self, conn: ConnId) -> bool {
+        self.conns.get(&conn.0).is_some_and(|watching| watching.heard < self.arrears.last)
+    }
+
     /// The work of finding out what the connection has to hear. 0: it has caught up.
     pub fn search_work(&self, conn: ConnId) -> u64 {
         let behind = self.conns.get(&conn.0).filter(|watching| watching.heard < self.arrears.last);
-        behind.map_or(0, |watching| watching.paths.len().min(self.arrears.paths.len()) as u64 * STEP)
+        behind.map_or(0, |watching| watching.paths.len().min(self.arrears.paths.len()).min(MERGED_PATHS_MAX) as u64 * STEP)
     }
 
     /// One step of the rounds, while events are kept: the connection that is to catch up next, if the step has found one, and its work.
@@ -202,7 +227,37 @@ impl Watches {
 
     /// Gives the connection's events to `hear` in order, with their numbers, until their work is beyond `work_max`; `hear` returns its own.
     /// Returns the work, without that of [`Watches::search_work`].
-    pub fn catch_up(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
+    pub fn catch_up(&mut self, conn: ConnId, work_max: u64, hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
+        let paths = self.watched_by(conn).min(self.arrears.paths.len());
+        if paths > MERGED_PATHS_MAX { self.scan(conn, work_max, hear) } else { self.merge(conn, work_max, hear) }
+    }
+
+    /// Catches up by going through all kept events.
+    pub(super) fn scan(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
+        let (mut work, mut heard) = (0, self.conns.get(&conn).map_or(self.arrears.last, |watching| watching.heard));
+        while work <= work_max {
+            let Some((number, event)) = self.arrears.after(heard) else {
+                heard = self.arrears.last;
+                break;
+            };
+            let modes = modes_fired_by(event.kind);
+            let own = self.find(std::str::from_utf8(event.path()).expect("paths are text")).filter(|at| self.modes(*at, conn) & modes != 0);
+            let (above, lookups) = if modes & RECURSIVE != 0 { self.watches_above(event.path(), conn) } else { (false, 0) };
+            (heard, work) = (number, work + (3 + lookups) * STEP + u64::from(event.path_bytes));
+            if own.is_some() || above {
+                work += hear(number, event);
+            }
+            if let Some(at) = own {
+                self.set(at, conn, self.modes(at, conn) & !(modes & ONE_SHOT));
+                work += 20 * STEP;
+            }
+        }
+        self.set_heard(conn, heard);
+        work
+    }
+
+    /// Catches up by merging the events of the connection's paths.
+    fn merge(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
         let mut sources = self.sources(conn, usize::MAX);
         let mut merged: BinaryHeap<_> = sources.iter().enumerate().filter_map(|(index, source)| source.key(index)).collect();
         let (mut work, mut seen, mut told, mut used_up) = (0, 0, 0, Vec::new());
@@ -212,7 +267,7 @@ impl Watches {
         {
             let source = &mut sources[index];
             let kept = &source.events[source.next];
-            let event = || self.arrears.blocks[&kept.block].event(number);
+            let event = || self.arrears.blocks[&kept.block].event(number - kept.block);
             let fired = source.modes & kept.modes;
             let mut hears = fired != 0 && told != number;
             if hears && fired == ANCHOR {

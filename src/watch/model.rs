@@ -202,10 +202,12 @@ struct Due([std::collections::VecDeque<(i32, u8)>; 6]);
 impl Due {
     fn catch_up(&mut self, watches: &mut Watches, conn: ConnId, work_max: u64) {
         let due = &mut self.0[conn.0 as usize];
-        watches.catch_up(conn, work_max, |_, event| {
+        let scans = (due.len() as u64 + conn.0).is_multiple_of(3);
+        let hear = |_, event: Event<'_>| {
             assert_eq!(due.pop_front(), Some((event.kind, event.frame[0])));
             0
-        });
+        };
+        _ = if scans { watches.scan(conn, work_max, hear) } else { watches.catch_up(conn, work_max, hear) };
         assert!(due.is_empty() || watches.search_work(conn) > 0);
     }
 
@@ -263,9 +265,10 @@ proptest! {
                     model.fire(PATHS[path], change).into_iter().for_each(|(conn, kind)| due.0[conn as usize].push_back((kind, number)));
                     for (kind, path) in events(PATHS[path], change) {
                         let audience = watches.audience(kind, path, Search::Bounded);
-let frame = [&[number], path.as_bytes()].concat();
+                        let frame = [&[number], path.as_bytes()].concat();
                         if audience.all > 0 {
-                            watches.keep(&audience, Event { kind, frame: &frame, path_bytes: path.len() as u32, acl: None });
+                            let first = watches.number_events(1 + u64::from(number % 5) * 7);
+                            watches.keep(&audience, first, Event { kind, frame: &frame, path_bytes: path.len() as u32, acl: None });
                         }
                     }
                 }
@@ -292,7 +295,8 @@ fn a_bounded_search_leaves_deep_watches_to_their_connections() {
     assert_eq!(watches.audience(event::NODE_CREATED, &path, Search::Complete).lookups, 300);
     let audience = watches.audience(event::NODE_CREATED, &path, Search::Bounded);
     assert_eq!((audience.lookups, audience.paths.len()), (2, 3));
-    watches.keep(&audience, Event { kind: event::NODE_CREATED, frame: path.as_bytes(), path_bytes: path.len() as u32, acl: None });
+    let number = watches.number_events(1);
+    watches.keep(&audience, number, Event { kind: event::NODE_CREATED, frame: path.as_bytes(), path_bytes: path.len() as u32, acl: None });
     let mut heard = Vec::new();
     for conn in 1..=500 {
         watches.catch_up(ConnId(conn), u64::MAX, |_, _| {

@@ -710,6 +710,18 @@ def the_longest_multis_that_fit_a_request(port, base):
     client.multi(*((DELETE, path_version(path)) for path in paths))
 
 
+@attack
+def a_subtree_with_a_watch_on_every_node(port, base):
+    grow(port, base, 99_000)
+    watchers = [wire.open_session(port, timeout_ms=40000) for _ in range(2)]
+    for watcher in watchers:
+        watcher.send_raw(framed(SET_WATCHES, set_watches_record(2**62, data=[f"{base}/{n}" for n in range(99_000)]), xid=-8))
+        assert watcher.receive_reply().err == OK
+    wire.open_session(port).ok(REMOVE_RECURSIVE, string(base) + i32(100_000))
+    time.sleep(SECONDS)
+    return watchers
+
+
 def large_sessions(port, base, timeout_ms):
     clients = [wire.open_session(port, timeout_ms=timeout_ms) for _ in range(5)]
     clients[0].create(base)

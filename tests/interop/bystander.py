@@ -1,6 +1,6 @@
 """An innocent client in a process of its own, so that the test's own work does not show in its figures: reads and writes
 in turn on one connection for a while, checks every reply, then prints the latencies' p50, p99 and maximum in ms as JSON.
-Two more connections only read, so that no read is hidden behind a write that waits: `read_max` is their longest.
+Two more connections only read a node that they watch, so that no read is hidden behind a write that waits: `read_max` is their longest.
 Beside them it measures the machine, which may stop every program: `cpu_stall` is the longest that a thread of the highest priority woke late,
 `disk_stall` the longest synchronous write to a file of its own.
     python bystander.py PORT|tls:PORT [SECONDS]      # without SECONDS: until standard input ends
@@ -48,6 +48,7 @@ def longest_ms(call, over, pause_s):
 
 
 def longest_read_ms(connection, over):
+    connection.get_data("/zookeeper", watch=True)
     return longest_ms(lambda: connection.get_data("/zookeeper"), over, 0.003)
 
 

@@ -19,8 +19,8 @@ impl Replica {
     /// Passes a committed batch: watch events, replies, in this order for every transaction, then the view of the tree moves on.
     /// Answers that were sent before the batch was published must have been given to `down` already: some belong between its
     /// transactions.
-    pub fn apply(&mut self, committed: &Committed) {
-        for (txn, step) in committed.steps() {
+    pub fn apply(&mut self, committed: &Arc<Committed>) {
+        for (index, (txn, step)) in committed.steps().enumerate() {
             if let Some(view) = &step.before {
                 self.move_on(view);
             }
@@ -34,7 +34,7 @@ impl Replica {
                 }
                 _ => {}
             }
-            let told = if self.watches.is_empty() { 0 } else { self.fire(committed, step) };
+            let told = if self.watches.is_empty() { 0 } else { self.fire(committed, index) };
             if let Some(audit) = &mut self.audit {
                 if own {
                     audit.settled(ConnId(txn.origin.conn.to_native()), txn.origin.sequence.to_native(), &txn.op);

@@ -3,19 +3,21 @@
 //! Refuses to remember what a connection may not see: that is gone, and its one-shot watch with it (T10).
 
 use super::super::auth::perm;
-use super::super::committed::{Committed, Step};
+use super::super::committed::Committed;
 use super::super::conn::{Conn, Phase};
 use super::super::identities::Verdicts;
 use super::super::message::ConnId;
 use super::super::work;
 use super::notices::Limit;
 use super::shares::{OVERDUE_MAX, Wait};
+use super::unmatched::{Changes, EVENTS_PER_CHANGE, Unmatched};
 use super::{Replica, ReplicaConfig, ShardFigures};
 use crate::limits::{ARREARS_BYTES_MAX, SMALL_SHARE, TURN_WORK_MAX, URGENT_EVENT_WORK_MAX};
 use crate::tree::{ChangeKind, path};
 use crate::watch::{Event, Search};
 use crate::wire::record::{Acl, event};
 use crate::wire::response;
+use crate::wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -30,17 +32,19 @@ pub(super) struct Delivery {
     pub work: u64,
     /// Replies that wait for events, each with the number of the last one before it.
     pub withheld: BTreeMap<ConnId, VecDeque<(u64, Vec<u8>)>>,
+    pub unmatched: VecDeque<Unmatched>,
     /// Buffers that are used again.
     frame: Vec<u8>,
     fired: Vec<u64>,
 }
 
 impl Replica {
-    /// Tells who watches what the transaction changed. Returns about how many events that makes.
-    pub(super) fn fire(&mut self, committed: &Committed, step: &Step) -> usize {
+    /// Tells who watches these changes. Returns about how many events that makes. Events that have numbers, from `first_event` on, are kept.
+    pub(super) fn announce_changes(&mut self, committed: &Committed, changes: Changes, first_event: Option<u64>) -> usize {
         // `settled`: a parent whose watches are all used up by this step.
         let (mut told, mut settled) = (0, None);
-        for change in &step.changes {
+        for (nth, change) in (0..).zip(&committed.step(changes.step).changes[changes.range]) {
+            let number = |which| first_event.map(|first| first + nth * EVENTS_PER_CHANGE + which);
             let changed = committed.path(change);
             let kind = match change.kind {
                 ChangeKind::Created => event::NODE_CREATED,
@@ -48,11 +52,11 @@ impl Replica {
                 ChangeKind::Deleted => event::NODE_DELETED,
                 ChangeKind::DataChanged => event::NODE_DATA_CHANGED,
             };
-            told += self.announce(kind, changed, &change.acl);
+            told += self.announce(kind, changed, &change.acl, changes.zxid, number(0));
             if kind != event::NODE_DATA_CHANGED
                 && let Some(parent) = path::parent(changed).filter(|parent| settled != Some(*parent))
             {
-                let watchers = self.announce(event::NODE_CHILDREN_CHANGED, parent, &change.parent_acl);
+                let watchers = self.announce(event::NODE_CHILDREN_CHANGED, parent, &change.parent_acl, changes.zxid, number(1));
                 (told, settled) = (told + watchers, (watchers == 0).then_some(parent));
             }
         }
@@ -61,8 +65,8 @@ impl Replica {
 
     /// Delivers one event now if this turn has time for everybody whom it may concern, else keeps it. Returns about how many hear it;
     /// 0 only if none of them has a watch that stays.
-    fn announce(&mut self, kind: i32, path: &str, acl: &Option<Arc<[Acl]>>) -> usize {
-        let search = if self.delivery.work > self.config.event_work_max { Search::Bounded } else { Search::Complete };
+    fn announce(&mut self, kind: i32, path: &str, acl: &Option<Arc<[Acl]>>, zxid: Zxid, number: Option<u64>) -> usize {
+        let search = if number.is_some() || self.delivery.work > self.config.event_work_max { Search::Bounded } else { Search::Complete };
         let audience = self.watches.audience(kind, path, search);
         self.delivery.work += audience.lookups * work::LOOKUP;
         if audience.all == 0 {
@@ -70,13 +74,14 @@ impl Replica {
         }
         let mut frame = std::mem::take(&mut self.delivery.frame);
         frame.clear();
-        response::watch_event(&mut frame, self.applied, kind, path);
+        response::watch_event(&mut frame, zxid, kind, path);
         let event = Event { kind, frame: &frame, path_bytes: path.len() as u32, acl: acl.as_ref() };
         let price = work::EVENT + path.len() as u64 + acl.as_ref().map_or(0, |acl| acl.len() as u64 * work::ACL_ENTRY);
         self.delivery.work += audience.all as u64 * price;
         let mut fired = std::mem::take(&mut self.delivery.fired);
-        let told = if self.has_arrears() || self.delivery.work > self.config.event_work_max {
-            self.watches.keep(&audience, event);
+        let told = if number.is_some() || self.has_arrears() || self.delivery.work > self.config.event_work_max {
+            let number = number.unwrap_or_else(|| self.watches.number_events(1));
+            self.watches.keep(&audience, number, event);
             audience.persistent
         } else {
             self.watches.fire(&audience, &mut fired);
@@ -94,13 +99,14 @@ impl Replica {
 
     /// Whether any connection may have to catch up.
     pub fn has_arrears(&self) -> bool {
-        self.watches.arrears_bytes() > 0 || !self.delivery.withheld.is_empty()
+        self.watches.arrears_bytes() > 0 || !self.delivery.withheld.is_empty() || !self.delivery.unmatched.is_empty()
     }
 
     /// Lets connections catch up that do not ask for anything, until the turn's time is over. While kept events take too much memory,
     /// who needs more than a few of them has to go.
     pub(super) fn deliver_arrears(&mut self) {
-        while self.watches.arrears_bytes() > 0 && self.shares.turn_work < TURN_WORK_MAX {
+        self.match_changes(self.changes_per_turn().max(1));
+        while self.delivery.unmatched.is_empty() && self.watches.arrears_bytes() > 0 && self.shares.turn_work < TURN_WORK_MAX {
             let (behind, work) = self.watches.next_behind();
             self.shares.turn_work += work;
             let Some(id) = behind else { continue };
@@ -121,7 +127,9 @@ impl Replica {
     }
 
     fn catch_up_or_wait(&mut self, conn: &mut Conn) -> bool {
-        let has_all = if self.shares.turn_work < TURN_WORK_MAX {
+        let has_all = if self.awaits_matching(conn) {
+            false
+        } else if self.shares.turn_work < TURN_WORK_MAX {
             self.catch_up(conn, self.config.event_work_max)
         } else {
             let search = self.watches.search_work(conn.id);
@@ -138,6 +146,7 @@ impl Replica {
         if self.catches_up(conn) {
             return;
         }
+        self.match_changes(usize::MAX);
         let work_left = URGENT_EVENT_WORK_MAX.saturating_sub(self.shares.turn_work);
         if work_left > 0 || self.watches.owes_on_fewer(conn.id, FEW_PATHS) {
             self.catch_up_or_close(conn, work_left + FEW_EVENTS_WORK);

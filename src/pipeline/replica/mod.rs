@@ -18,6 +18,7 @@ mod readers;
 mod route;
 mod session;
 mod shares;
+mod unmatched;
 
 use crate::wire::zxid::Zxid;
 pub use credit::CreditPool;

@@ -285,7 +285,7 @@ impl Replica {
 
     /// Whether there is something left to do for which this turn had no time.
     pub fn has_more(&self) -> bool {
-        let has_events = self.watches.arrears_bytes() > 0 || !self.hearing.is_empty();
+        let has_events = self.watches.arrears_bytes() > 0 || !self.delivery.unmatched.is_empty() || !self.hearing.is_empty();
         self.is_stalled() && self.shares.turn_work >= TURN_WORK_MAX || !self.departed.is_empty() || has_events
     }
 

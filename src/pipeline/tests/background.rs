@@ -184,3 +184,24 @@ fn events_that_come_faster_than_they_go_end_their_watchers() {
     server.settle();
     assert!(crowd.iter().all(|client| server.is_closed(*client)) && !server.is_closed(other));
 }
+
+#[test]
+fn the_changes_of_a_large_step_are_matched_in_many_turns_and_others_read_meanwhile() {
+    let mut server = Server::new();
+    let [one, concerned, other, late] = [0; 4].map(|shard| server.session(shard));
+    server.call(one, &create("/d"));
+    let raw = MultiOps::encode_ops(&vec![create_as("/d/", CreateMode::PersistentSequential); 10_000]);
+    (0..4).for_each(|_| drop(server.large_step(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()))));
+    server.call(concerned, &get("/d", true));
+    server.call(other, &get("/zookeeper", true));
+    server.send(one, 1, &Request::Extension(Extension::RemoveRecursive { path: "/d".into(), nodes_max: 100_000 }));
+    server.prepare();
+    server.commit();
+    let readers = [concerned, other, late];
+    readers.iter().for_each(|client| server.send(*client, 2, &Request::Exists { path: "/d".into(), watch: true }));
+    server.act();
+    let codes = readers.map(|client| server.frames(client).pop().map(|reply| reply.0.err));
+    assert_eq!(codes, [None, Some(Code::NO_NODE), Some(Code::NO_NODE)]);
+    server.settle();
+    assert_eq!(readers.map(|client| xids(&server.frames(client))), [vec![-1, 2], vec![], vec![]]);
+}
