@@ -111,6 +111,7 @@ fn survey<D: Disk>(disk: &D, damage: &Corruption) -> Result<Option<Recovered>, R
     let superblock = Superblock { boot: superblock.boot + 1, ..superblock.successor() };
     superblock.write(disk, spare).map_err(|errno| io(disk, superblock::FILE_NAME, 0, errno))?;
     Ok(Some(Recovered {
+        salt: 0,
         superblock,
         // None of them is loaded.
         first_segment: segments.len(),

@@ -89,6 +89,7 @@ impl std::fmt::Display for Corruption {
 pub struct Recovered {
     /// As it is on disk now; after [`open`] its `boot` is this start's number.
     pub superblock: Superblock,
+    pub(super) salt: u64,
     /// The end of the history: the last batch in the log. A server with peers learns from them how much of it counts.
     pub tail: Position,
     /// Everything up to this zxid is known to be committed: the snapshot's, or the highest watermark in the log.
@@ -148,6 +149,7 @@ impl Recovered {
             seen: Default::default(),
         };
         Recovered {
+            salt: 0,
             superblock,
             tail,
             committed: tail.zxid,
@@ -171,13 +173,18 @@ impl Recovered {
         }
     }
 
+    /// Whoever starts a server draws a number for the name of its run: an old copy of the disk counts the same starts once more.
+    pub fn salted(self, salt: u64) -> Recovered {
+        Recovered { salt, ..self }
+    }
+
     /// Names this run of this data directory in the origins of transactions: two runs never have the same name, not even
     /// when the disk was replaced in between and starts are counted from one again.
     pub fn run(&self) -> u32 {
         let mut bytes = [0; 20];
         bytes[..16].copy_from_slice(&self.superblock.incarnation.to_le_bytes());
         bytes[16..].copy_from_slice(&self.superblock.boot.to_le_bytes());
-        if crate::mutant!(RunsShareName) { self.superblock.boot } else { xxhash_rust::xxh3::xxh3_64(&bytes) as u32 }
+        if crate::mutant!(RunsShareName) { self.superblock.boot } else { xxhash_rust::xxh3::xxh3_64_with_seed(&bytes, self.salt) as u32 }
     }
 
     /// Whether there is no history.
@@ -276,6 +283,7 @@ pub fn inspect<D: Disk>(disk: &D) -> Result<Recovered, RecoveryError> {
     blank.sort_unstable();
     let known = superblock.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
     Ok(Recovered {
+        salt: 0,
         superblock,
         tail: log.tail,
         committed: log.committed.max(known).min(log.tail.zxid),

@@ -144,7 +144,7 @@ pub fn serve(config: Config, is_new: bool, reload: impl Fn() -> Option<Config>) 
     let learners = learners::Doors::bind(&config.learners)?;
     let (loaded_bytes, mut head_start) = (Arc::new(AtomicU64::new(0)), None);
     let settled = || head_start = HeadStart::begin(disk.clone(), loaded_bytes.clone()).ok();
-    let recovered = recover(&disk, &config, is_new, settled)?;
+    let recovered = recover(&disk, &config, is_new, settled)?.salted(random()? as u64);
     tracing::info!("{placements}");
     let cores = placements.cores().len() + usize::from(learners.is_some());
     let progress = Progress::new(cores, recovered.bytes_to_load(), loaded_bytes);

@@ -204,6 +204,7 @@ impl World {
     fn put_back(&mut self, server: u16, copy: SimDisk) {
         let machine = self.machine(server);
         (machine.disk, machine.put_back) = (Rc::new(copy), true);
+        machine.salt += 1;
         self.ghost.put_back(server);
     }
 
@@ -467,6 +468,7 @@ impl World {
         let incarnation = machine.next_incarnation;
         let opened = if settings.members.is_some() { mend::open(&machine.disk, false, || ()) } else { recovery::open(&machine.disk) };
         let started = opened
+            .map(|found| found.salted(machine.salt))
             .map_err(LoadError::from)
             .and_then(|found| Ok((Process::start(&settings, &machine.disk, &found, incarnation, now)?, found)));
         let read_failed = !machine.disk.spare_reads() && fails.is_some();
