@@ -94,6 +94,7 @@ const UNSAFE_ALLOWED: &[&str] = &[
     "src/tree/heap.rs",
     "src/wire/aligned.rs",
     "src/wire/archived.rs",
+    "src/wire/text.rs",
     "src/runtime/ring/epoll.rs",
     "src/runtime/ring/uring.rs",
     "src/runtime/ring/uring/provided.rs",

@@ -7,6 +7,7 @@
 //! Refuses to write down data, passwords and their hashes, and characters that would let somebody forge a line.
 
 use super::conn::Conn;
+use super::id_map::IdMap;
 use super::identities::Identities;
 use super::message::{ConnId, Submit};
 use crate::wire::create_mode::CreateMode;
@@ -16,9 +17,7 @@ use crate::wire::operation::Operation;
 use crate::wire::record::Id;
 use crate::wire::request::{AclList, MultiOps, Request};
 use crate::wire::txn::{ArchivedChange, ArchivedOp};
-use std::collections::HashMap;
 use std::fmt::Write;
-use std::hash::{BuildHasherDefault, DefaultHasher};
 
 /// Nobody hears any more of a request that has no answer after this: its leader was lost.
 const UNANSWERED_MS: u64 = 60_000;
@@ -43,7 +42,7 @@ struct Asked {
 /// See the module heading.
 pub struct Audit {
     /// By connection and place in its FIFO.
-    asked: HashMap<(ConnId, u32), Asked, BuildHasherDefault<DefaultHasher>>,
+    asked: IdMap<(ConnId, u32), Asked>,
     next_look_ms: u64,
     lines: String,
     /// As whom the server runs.
@@ -52,7 +51,7 @@ pub struct Audit {
 
 impl Audit {
     pub fn new(server_user: String) -> Audit {
-        Audit { asked: HashMap::default(), next_look_ms: 0, lines: String::new(), server_user }
+        Audit { asked: IdMap::default(), next_look_ms: 0, lines: String::new(), server_user }
     }
 
     /// The lines since the last time, each with its end.

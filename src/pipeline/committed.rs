@@ -9,9 +9,9 @@
 use crate::tree::{Applied, ChangeKind, Changed, OpResult, Session, State, View, Want};
 use crate::wire::batch::Batch;
 use crate::wire::record::Acl;
+use crate::wire::text;
 use crate::wire::txn::{ArchivedOp, ArchivedTxn, Origin};
 use crate::wire::zxid::Zxid;
-use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,7 +19,10 @@ use std::sync::Arc;
 /// See the module heading.
 pub struct Committed {
     batch: Option<Arc<Batch>>,
-    steps: Vec<Step>,
+    steps: Vec<Entry>,
+    /// Of all steps, one after the other.
+    results: Vec<OpResult>,
+    changes: Vec<Change>,
     view: Arc<View>,
     times: Option<BatchTimes>,
 }
@@ -46,15 +49,24 @@ impl BatchTimes {
 }
 
 /// What one transaction did.
-pub struct Step {
+#[derive(Clone, Copy)]
+pub struct Step<'a> {
     /// The tree before it, if it stands behind reads of its connection.
-    pub before: Option<Arc<View>>,
+    pub before: Option<&'a Arc<View>>,
     /// One per change, if a connection of this server asked or the change is another tree.
-    pub results: SmallVec<[OpResult; 1]>,
+    pub results: &'a [OpResult],
     /// What watches may want to know.
-    pub changes: SmallVec<[Change; 1]>,
+    pub changes: &'a [Change],
     /// The session that a connection of this server has from here on.
-    pub session: Option<Session>,
+    pub session: Option<&'a Session>,
+}
+
+/// How a [`Step`] is kept.
+struct Entry {
+    before: Option<Arc<View>>,
+    results: Range<usize>,
+    changes: Range<usize>,
+    session: Option<Box<Session>>,
 }
 
 /// A change of one node. The lists are None where everybody may do everything.
@@ -89,7 +101,8 @@ impl Change {
 impl Committed {
     /// Applies `batch`, the next one of the history. `boot` and `server` are those of this run, as origins name them.
     pub fn new(state: &mut State, batch: Arc<Batch>, boot: u32, server: u16) -> Committed {
-        let mut steps = Vec::with_capacity(batch.header().count as usize);
+        let count = batch.header().count as usize;
+        let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(count), Vec::with_capacity(count));
         let (mut applied, mut ahead) = (Applied::default(), State::ahead(batch.txns()));
         for txn in batch.txns() {
             ahead.step(state);
@@ -97,26 +110,28 @@ impl Committed {
             let behind_reads = own && txn.origin.sequence.to_native() & Origin::BEHIND_READS != 0;
             let before = behind_reads.then(|| state.publish());
             // Whether there is another tree concerns everybody.
-            let results = own || matches!(txn.op, ArchivedOp::Replace);
-            state.apply(txn, &mut applied, Want { results, paths: true });
-            let changes = applied.changes.drain(..).map(|changed| Change::of(state, &batch, changed)).collect();
+            let wants_results = own || matches!(txn.op, ArchivedOp::Replace);
+            state.apply(txn, &mut applied, Want { results: wants_results, paths: true });
+            let (first_result, first_change) = (results.len(), changes.len());
+            results.extend_from_slice(&applied.results);
+            changes.extend(applied.changes.drain(..).map(|changed| Change::of(state, &batch, changed)));
             let attaches = matches!(txn.op, ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. });
-            let session = if own && attaches { state.session(txn.session.to_native()) } else { None };
-            steps.push(Step { before, results: applied.results.drain(..).collect(), changes, session });
+            let session = if own && attaches { state.session(txn.session.to_native()).map(Box::new) } else { None };
+            steps.push(Entry { before, results: first_result..results.len(), changes: first_change..changes.len(), session });
         }
         drop((applied, ahead));
-        Committed { steps, view: state.publish(), batch: Some(batch), times: None }
+        Committed { steps, results, changes, view: state.publish(), batch: Some(batch), times: None }
     }
 
     /// `state` has taken the place of everything that `before` shows, as `batch` says, if `result` does not refuse it.
     pub fn replaced(state: &mut State, before: Arc<View>, batch: Arc<Batch>, result: OpResult) -> Committed {
-        let step = Step { before: Some(before), results: SmallVec::from([result]), changes: SmallVec::new(), session: None };
-        Committed { steps: vec![step], view: state.publish(), batch: Some(batch), times: None }
+        let step = Entry { before: Some(before), results: 0..1, changes: 0..0, session: None };
+        Committed { steps: vec![step], results: vec![result], batch: Some(batch), ..Committed::nothing(state.publish()) }
     }
 
     /// Nothing was committed, but cores that go on with this view let go of memory that nobody else needs.
     pub fn nothing(view: Arc<View>) -> Committed {
-        Committed { batch: None, steps: Vec::new(), view, times: None }
+        Committed { batch: None, steps: Vec::new(), results: Vec::new(), changes: Vec::new(), view, times: None }
     }
 
     /// The same, with when its batch got how far.
@@ -139,12 +154,15 @@ impl Committed {
     }
 
     /// The transactions in order, with what they did.
-    pub fn steps(&self) -> impl Iterator<Item = (&ArchivedTxn<'_>, &Step)> {
-        self.batch.iter().flat_map(|batch| batch.txns()).zip(&self.steps)
+    pub fn steps(&self) -> impl Iterator<Item = (&ArchivedTxn<'_>, Step<'_>)> {
+        self.batch.iter().flat_map(|batch| batch.txns()).enumerate().map(|(index, txn)| (txn, self.step(index)))
     }
 
-    pub fn step(&self, index: usize) -> &Step {
-        &self.steps[index]
+    #[inline]
+    pub fn step(&self, index: usize) -> Step<'_> {
+        let Entry { before, results, changes, session } = &self.steps[index];
+        let (results, changes) = (&self.results[results.clone()], &self.changes[changes.clone()]);
+        Step { before: before.as_ref(), results, changes, session: session.as_deref() }
     }
 
     /// The path of a change of this batch.
@@ -152,7 +170,7 @@ impl Committed {
         match &change.path {
             Place::There(range) => {
                 let batch = self.batch.as_ref().expect("changes have one");
-                std::str::from_utf8(&batch.bytes()[range.clone()]).expect("paths are text")
+                text::of(&batch.bytes()[range.clone()]).expect("paths are text")
             }
             Place::Here(path) => path,
         }

@@ -2,8 +2,8 @@
 //! machine) does not count against anybody, and a session expires only when its shard has reported that it drained its
 //! sockets after the deadline. Refuses to close anything: it names the sessions that are due.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use super::id_map::IdMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Who holds a session's connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,7 +26,7 @@ struct Timer {
 
 /// Deadlines of all sessions of the ensemble, kept by the leader.
 pub struct Deadlines {
-    timers: HashMap<i64, Timer, BuildHasherDefault<DefaultHasher>>,
+    timers: IdMap<i64, Timer>,
     queue: BTreeSet<(u64, i64)>,
     /// Per shard: up to when it has drained its sockets, in our time.
     reported_ms: Vec<u64>,
@@ -42,7 +42,7 @@ impl Deadlines {
     /// `gap_ms`: a pause of the loop longer than this restarts nobody's clock (ZooKeeper's tickTime is a good value).
     pub fn new(shards: usize, gap_ms: u64) -> Deadlines {
         Deadlines {
-            timers: HashMap::default(),
+            timers: IdMap::default(),
             queue: BTreeSet::new(),
             reported_ms: vec![0; shards],
             servers_reported_ms: BTreeMap::new(),

@@ -10,6 +10,7 @@
 //! Refuses to answer for another leader: all links end with a leadership, and their servers look for the next one.
 
 use super::committed::{Committed, Step};
+use super::id_map::IdMap;
 use super::identities::Identities;
 use super::message::{Answer, ConnId, Down, Local, Submit, Terms, Up, op};
 use crate::limits::FRAME_BYTES_CEILING;
@@ -21,8 +22,7 @@ use crate::wire::txn::{ArchivedOp, ArchivedTxn, Origin};
 use crate::wire::zxid::Zxid;
 use crate::zookeeper::packet::{self, Said};
 use crate::zookeeper::{self, password};
-use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// Servers that may follow at once.
@@ -101,7 +101,7 @@ struct Link {
     waiting: VecDeque<(u32, Wanted)>,
     next_sequence: u32,
     /// Who the clients of its sessions are, as the leader was told.
-    told: HashMap<i64, Vec<u8>, BuildHasherDefault<DefaultHasher>>,
+    told: IdMap<i64, Vec<u8>>,
     output: Vec<u8>,
     since_ms: u64,
     heard_ms: u64,
@@ -250,7 +250,7 @@ impl Learners {
             observes: false,
             waiting: VecDeque::new(),
             next_sequence: 0,
-            told: HashMap::default(),
+            told: IdMap::default(),
             output: Vec::new(),
             since_ms: self.now_ms,
             heard_ms: self.now_ms,
@@ -413,7 +413,7 @@ impl Learners {
         self.view = committed.view().clone();
     }
 
-    fn tell(&mut self, committed: &Committed, txn: &ArchivedTxn<'_>, step: &Step) {
+    fn tell(&mut self, committed: &Committed, txn: &ArchivedTxn<'_>, step: Step<'_>) {
         let deleted = step.changes.iter().filter(|change| change.kind == ChangeKind::Deleted).map(|change| committed.path(change));
         let Some(entry) = zookeeper::entry(txn, deleted) else { return self.close_all("it needs a new copy of the tree") };
         let (asker, wanted) = self.asked(txn).unzip();

@@ -203,15 +203,17 @@ impl<'a> Up<'a> {
                 let (kind, local_bytes) = if s.local.is_some() { (LOCAL_SUBMIT, LOCAL_BYTES) } else { (SUBMIT, 0) };
                 let len = SUBMIT_HEADER + local_bytes + ids.len() + s.body.len();
                 out.reserve(4 + len);
-                out.extend_from_slice(&(len as u32).to_le_bytes());
-                out.extend_from_slice(&kind.to_le_bytes());
-                out.extend_from_slice(&s.conn.0.to_le_bytes());
-                out.extend_from_slice(&s.sequence.to_le_bytes());
-                out.extend_from_slice(&s.route.to_le_bytes());
-                out.extend_from_slice(&s.opcode.to_le_bytes());
-                out.extend_from_slice(&s.session.to_le_bytes());
-                out.extend_from_slice(&s.ids.map_or(AS_BEFORE, |ids| ids.len() as u32).to_le_bytes());
-                out.extend_from_slice(&(s.body.len() as u32).to_le_bytes());
+                let mut head = [0; 4 + SUBMIT_HEADER];
+                head[0..4].copy_from_slice(&(len as u32).to_le_bytes());
+                head[4..8].copy_from_slice(&kind.to_le_bytes());
+                head[8..16].copy_from_slice(&s.conn.0.to_le_bytes());
+                head[16..20].copy_from_slice(&s.sequence.to_le_bytes());
+                head[20..24].copy_from_slice(&s.route.to_le_bytes());
+                head[24..28].copy_from_slice(&s.opcode.to_le_bytes());
+                head[28..36].copy_from_slice(&s.session.to_le_bytes());
+                head[36..40].copy_from_slice(&s.ids.map_or(AS_BEFORE, |ids| ids.len() as u32).to_le_bytes());
+                head[40..44].copy_from_slice(&(s.body.len() as u32).to_le_bytes());
+                out.extend_from_slice(&head);
                 if let Some(Local { terms, as_of }) = s.local {
                     out.extend_from_slice(&terms.encode());
                     out.extend_from_slice(&as_of.0.to_le_bytes());

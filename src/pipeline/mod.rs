@@ -12,6 +12,7 @@ pub mod deadlines;
 pub mod digest;
 mod extension;
 pub mod guesses;
+mod id_map;
 pub mod identities;
 mod input;
 pub mod kerberos;

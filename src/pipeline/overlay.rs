@@ -1,6 +1,7 @@
 //! What has been proposed but not yet applied here: the nodes that prepare must see differently from the State.
-//! An entry lives until this core's State has applied its last change. Refuses to read or change the State.
+//! A step stays until the State has applied it. Refuses to read or change the State.
 
+use super::id_map::IdMap;
 use super::removals::Removals;
 use crate::tree::index::keyed;
 use crate::tree::owner::Owner;
@@ -9,8 +10,7 @@ use crate::tree::{AclId, State};
 use crate::wire::record::{Acl, Stat};
 use crate::wire::zxid::Zxid;
 use hashbrown::HashTable;
-use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
@@ -73,43 +73,71 @@ impl NodeView {
     }
 }
 
-struct Entry {
-    hash: u64,
-    path: Box<str>,
-    /// The last transaction that touched it.
+/// What a transaction makes of one node.
+struct Step {
     zxid: Zxid,
+    hash: u64,
+    /// Only the newest step of a path has it.
+    path: Option<Box<str>>,
+    /// The number of the step that was the newest of this path before.
+    before: Option<u64>,
     /// None: deleted.
     node: Option<NodeView>,
 }
 
-/// What was set in one step.
-struct Step {
-    zxid: Zxid,
-    hash: u64,
-    /// The session whose node it is, or 0.
-    session: i64,
+impl Step {
+    /// The session whose node it is.
+    fn session(&self) -> Option<i64> {
+        if let Owner::Session(session) = Owner::of(self.node.as_ref()?.owner) { Some(session) } else { None }
+    }
 }
+
+/// Steps in the order of their zxids, numbered from the first one ever. They come and go at the ends, where memory is at hand.
+#[derive(Default)]
+struct Steps {
+    queue: VecDeque<Step>,
+    first: u64,
+}
+
+impl Steps {
+    fn next_number(&self) -> u64 {
+        self.first + self.queue.len() as u64
+    }
+
+    fn get(&self, number: u64) -> &Step {
+        &self.queue[(number - self.first) as usize]
+    }
+
+    fn get_mut(&mut self, number: u64) -> &mut Step {
+        &mut self.queue[(number - self.first) as usize]
+    }
+
+    fn is_of(&self, number: u64, hash: u64, path: &str) -> bool {
+        let step = self.get(number);
+        step.hash == hash && step.path.as_deref() == Some(path)
+    }
+}
+
+/// Room for more steps than this is given back when there are none.
+const STEPS_KEPT: usize = 4096;
 
 /// Proposed changes by path.
 #[derive(Default)]
 pub struct Overlay {
     /// A secret, see [`keyed`].
     key: u64,
-    table: HashTable<Entry>,
-    /// Which entries may go once a zxid is applied, in zxid order.
-    order: VecDeque<Step>,
-    /// The steps of `order` that set nodes of a session, by their hashes.
-    owned: HashMap<i64, VecDeque<u64>, BuildHasherDefault<DefaultHasher>>,
+    steps: Steps,
+    /// The number of the newest step of each path.
+    newest: HashTable<u64>,
+    /// The numbers of the steps that set nodes of a session.
+    owned: IdMap<i64, VecDeque<u64>>,
     /// What goes as a whole.
     removals: Removals,
-    /// All paths in their order, with their hashes: made when a subtree is asked for, and kept until nothing is proposed any more.
-    sorted: Option<BTreeMap<Box<str>, u64>>,
-    /// While a multi is prepared: how to take back what it changed.
-    undo: Option<Vec<Undo>>,
+    /// All paths in their order: made when a subtree is asked for, and kept until nothing is proposed any more.
+    sorted: Option<BTreeSet<Box<str>>>,
+    /// While a multi is prepared: the number of its first step.
+    multi_from: Option<u64>,
 }
-
-/// A path and what the overlay said of it before.
-type Undo = (u64, Box<str>, Option<Box<(Zxid, Option<NodeView>)>>);
 
 impl Overlay {
     pub fn new(key: u64) -> Overlay {
@@ -119,9 +147,9 @@ impl Overlay {
     /// None: the overlay says nothing. Some(None): proposed to be deleted.
     pub fn get(&self, hash: u64, path: &str) -> Option<Option<&NodeView>> {
         let hash = keyed(hash, self.key);
-        match self.table.find(hash, |e| e.hash == hash && *e.path == *path) {
+        match self.newest.find(hash, |number| self.steps.is_of(*number, hash, path)) {
             _ if crate::mutant!(PreparesAgainstStateAlone) => None,
-            Some(entry) => Some(entry.node.as_ref()),
+            Some(number) => Some(self.steps.get(*number).node.as_ref()),
             None => self.removals.cover(path).then_some(None),
         }
     }
@@ -132,35 +160,24 @@ impl Overlay {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.table.is_empty()
+        self.newest.is_empty()
     }
 
     /// Sets what `path` will be once `zxid` is applied.
     pub fn set(&mut self, hash: u64, path: &str, zxid: Zxid, node: Option<NodeView>) {
-        let hash = keyed(hash, self.key);
-        let session = match node.as_ref().map(|node| Owner::of(node.owner)) {
-            Some(Owner::Session(session)) => session,
-            _ => 0,
-        };
-        if session != 0 {
-            self.owned.entry(session).or_default().push_back(hash);
+        let Overlay { key, steps, newest, sorted, .. } = self;
+        let (hash, number) = (keyed(hash, *key), steps.next_number());
+        let before = newest.find_mut(hash, |other| steps.is_of(*other, hash, path)).map(|other| std::mem::replace(other, number));
+        let path = before.and_then(|before| steps.get_mut(before).path.take()).unwrap_or_else(|| {
+            newest.insert_unique(hash, number, |other| steps.get(*other).hash);
+            sorted.as_mut().map(|sorted| sorted.insert(path.into()));
+            path.into()
+        });
+        let step = Step { zxid, hash, path: Some(path), before, node };
+        if let Some(session) = step.session() {
+            self.owned.entry(session).or_default().push_back(number);
         }
-        self.order.push_back(Step { zxid, hash, session });
-        if let Some(entry) = self.table.find_mut(hash, |e| e.hash == hash && *e.path == *path) {
-            let (old_zxid, old_node) = (std::mem::replace(&mut entry.zxid, zxid), std::mem::replace(&mut entry.node, node));
-            // What the same multi has set before is taken back with that.
-            if let Some(undo) = self.undo.as_mut().filter(|_| old_zxid != zxid) {
-                undo.push((hash, path.into(), Some(Box::new((old_zxid, old_node)))));
-            }
-            return;
-        }
-        if let Some(undo) = &mut self.undo {
-            undo.push((hash, path.into(), None));
-        }
-        if let Some(sorted) = &mut self.sorted {
-            sorted.insert(path.into(), hash);
-        }
-        self.table.insert_unique(hash, Entry { hash, path: path.into(), zxid, node }, |e| e.hash);
+        steps.queue.push_back(step);
     }
 
     /// The node and all below it are gone once `zxid` is applied. `nodes`: how many of them the State has, at most.
@@ -179,84 +196,91 @@ impl Overlay {
 
     /// From here on changes can be taken back.
     pub fn begin(&mut self) {
-        assert!(self.undo.is_none(), "one multi at a time");
-        self.undo = Some(Vec::new());
+        assert!(self.multi_from.is_none(), "one multi at a time");
+        self.multi_from = Some(self.steps.next_number());
         self.removals.begin();
     }
 
     /// Keeps what was set since `begin`.
     pub fn keep(&mut self) {
-        self.undo.take().expect("keep follows begin");
+        self.multi_from.take().expect("keep follows begin");
         self.removals.keep();
     }
 
     /// Takes back what was set since `begin`.
     pub fn take_back(&mut self) {
         self.removals.take_back();
-        for (hash, path, old) in self.undo.take().expect("take_back follows begin").into_iter().rev() {
-            let found = self.table.find_entry(hash, |e| e.hash == hash && *e.path == *path);
-            let Ok(mut found) = found else { unreachable!("what was set is there") };
-            match old {
-                Some(old) => (found.get_mut().zxid, found.get_mut().node) = *old,
-                None => {
-                    found.remove();
-                    self.sorted.as_mut().map(|sorted| sorted.remove(&path));
-                }
-            }
+        for number in (self.multi_from.take().expect("take_back follows begin")..self.steps.next_number()).rev() {
+            let step = self.steps.queue.pop_back().expect("counted");
+            self.forget_owned(&step, VecDeque::pop_back);
+            let Some(before) = step.before else {
+                self.forget_path(&step, number);
+                continue;
+            };
+            *self.newest.find_mut(step.hash, |newest| *newest == number).expect("no step came behind it") = before;
+            self.steps.get_mut(before).path = step.path;
         }
     }
 
-    /// Forgets entries whose last change is applied.
+    /// Forgets the steps that are applied.
     pub fn applied(&mut self, zxid: Zxid) {
-        while let Some(Step { hash, session, .. }) = self.order.pop_front_if(|step| step.zxid <= zxid) {
-            if session != 0 {
-                self.forget_owned(session);
-            }
-            while let Ok(found) = self.table.find_entry(hash, |e| e.hash == hash && e.zxid <= zxid) {
-                let (entry, _) = found.remove();
-                self.sorted.as_mut().map(|sorted| sorted.remove(&entry.path));
-            }
+        while let Some(step) = self.steps.queue.pop_front_if(|step| step.zxid <= zxid) {
+            self.forget_owned(&step, VecDeque::pop_front);
+            self.forget_path(&step, self.steps.first);
+            self.steps.first += 1;
         }
         self.removals.applied(zxid);
-        if self.table.is_empty() {
+        if self.is_empty() {
             self.sorted = None;
+            if self.steps.queue.capacity() > STEPS_KEPT {
+                (self.steps.queue, self.newest) = Default::default();
+            }
         }
     }
 
-    /// The oldest step of a session is applied.
-    fn forget_owned(&mut self, session: i64) {
-        let steps = self.owned.get_mut(&session).expect("every step of a session is counted");
-        steps.pop_front();
-        if steps.is_empty() {
+    /// The step with this number is gone, and if it was the newest of its path, so is the path.
+    fn forget_path(&mut self, step: &Step, number: u64) {
+        if let Some(path) = &step.path {
+            self.newest.find_entry(step.hash, |newest| *newest == number).expect("it has the path").remove();
+            self.sorted.as_mut().map(|sorted| sorted.remove(path));
+        }
+    }
+
+    /// The step is gone. `pop` takes it from the end of its session's steps at which it stands.
+    fn forget_owned(&mut self, step: &Step, pop: fn(&mut VecDeque<u64>) -> Option<u64>) {
+        let Some(session) = step.session() else { return };
+        let numbers = self.owned.get_mut(&session).expect("every step of a session is counted");
+        pop(numbers);
+        if numbers.is_empty() {
             self.owned.remove(&session);
         }
     }
 
     /// Paths that it says something of, and nodes of the State that it says are gone, at most.
     pub fn len(&self) -> usize {
-        self.table.len() + self.removals.nodes()
+        self.newest.len() + self.removals.nodes()
     }
 
-    /// Paths that it says something of, among `root` and what is below it, in their order, with their hashes.
-    fn within(&mut self, root: &str) -> impl Iterator<Item = (&str, u64)> {
-        let Overlay { table, sorted, .. } = self;
-        let sorted = sorted.get_or_insert_with(|| table.iter().map(|entry| (entry.path.clone(), entry.hash)).collect());
+    /// Paths that it says something of, among `root` and what is below it, in their order.
+    fn within(&mut self, root: &str) -> impl Iterator<Item = &str> {
+        let Overlay { steps, sorted, .. } = self;
+        let sorted = sorted.get_or_insert_with(|| steps.queue.iter().filter_map(|step| step.path.clone()).collect());
         // '0' comes right after '/'.
         let (from, to) = (format!("{root}/"), format!("{root}0"));
         let below = sorted.range::<str, _>((Included(from.as_str()), Excluded(to.as_str())));
-        sorted.get_key_value(root).into_iter().chain(below).map(|(path, hash)| (&**path, *hash))
+        sorted.get(root).into_iter().chain(below).map(|path| &**path)
     }
 
     /// Whether `root` and what is below it may be others than the State has. What goes as a whole has changed its parent, too.
     pub fn may_touch(&mut self, root: &str) -> bool {
-        !self.table.is_empty() && self.within(root).next().is_some()
+        !self.is_empty() && self.within(root).next().is_some()
     }
 
     /// Paths of the proposed nodes among `root` and what is below it, in their order. Takes time by what is found.
     pub fn subtree(&mut self, root: &str) -> Vec<String> {
-        let within: Vec<(String, u64)> = self.within(root).map(|(path, hash)| (path.to_owned(), hash)).collect();
-        let there = |path: &str, hash| self.table.find(hash, |e| *e.path == *path).is_some_and(|e| e.node.is_some());
-        within.into_iter().filter(|(path, hash)| there(path, *hash)).map(|(path, _)| path).collect()
+        let mut paths: Vec<String> = self.within(root).map(str::to_owned).collect();
+        paths.retain(|path| matches!(self.get(path::hash(path), path), Some(Some(_))));
+        paths
     }
 
     /// How many changes of nodes of one session are proposed.
@@ -266,12 +290,9 @@ impl Overlay {
 
     /// Proposed nodes of one session, by path. Takes time by their number.
     pub fn owned_by(&self, session: i64) -> Vec<String> {
-        let hashes = self.owned.get(&session).into_iter().flatten();
-        let entries = hashes.flat_map(|hash| self.table.iter_hash(*hash));
-        let owned = entries.filter(|entry| entry.node.as_ref().is_some_and(|node| node.owner == session));
-        let mut paths: Vec<String> = owned.map(|entry| entry.path.to_string()).collect();
+        let steps = self.owned.get(&session).into_iter().flatten().map(|number| self.steps.get(*number));
+        let mut paths: Vec<String> = steps.filter_map(|step| step.path.as_deref().map(str::to_owned)).collect();
         paths.sort_unstable();
-        paths.dedup();
         paths
     }
 }
@@ -319,16 +340,26 @@ mod tests {
     fn what_a_session_owns_and_what_is_below_a_node() {
         let mut overlay = Overlay::default();
         let paths = ["/a", "/a/b", "/a/b/c", "/a-", "/a0", "/ab"];
-        (1..).zip(paths).for_each(|(hash, path)| overlay.set(hash, path, Zxid(hash), node(1)));
+        (1..).zip(paths).for_each(|(zxid, path)| overlay.set(path::hash(path), path, Zxid(zxid), node(1)));
         assert_eq!((overlay.owned_by(7).len(), overlay.owned_by(8).len()), (6, 0));
         assert_eq!(overlay.subtree("/a"), ["/a", "/a/b", "/a/b/c"]);
-        overlay.set(2, "/a/b", Zxid(7), None);
-        overlay.set(9, "/a/d", Zxid(8), node(1));
+        overlay.set(path::hash("/a/b"), "/a/b", Zxid(7), None);
+        overlay.set(path::hash("/a/d"), "/a/d", Zxid(8), node(1));
         assert_eq!(overlay.subtree("/a"), ["/a", "/a/b/c", "/a/d"]);
         overlay.applied(Zxid(5));
         assert_eq!((overlay.subtree("/a"), overlay.owned_by(7)), (vec!["/a/d".to_owned()], vec!["/a/d".to_owned(), "/ab".to_owned()]));
         overlay.applied(Zxid(8));
         assert!(overlay.is_empty() && overlay.owned.is_empty() && overlay.sorted.is_none());
+    }
+
+    #[test]
+    fn the_room_of_a_long_multi_is_given_back() {
+        let mut overlay = Overlay::default();
+        (0..3 * STEPS_KEPT).map(|n| format!("/{n}")).for_each(|path| overlay.set(path::hash(&path), &path, Zxid(1), node(1)));
+        overlay.applied(Zxid(1));
+        assert!(overlay.steps.queue.capacity().max(overlay.newest.capacity()) <= STEPS_KEPT);
+        overlay.set(1, "/a", Zxid(2), node(3));
+        assert_eq!(version(&overlay, "/a"), Some(Some(3)));
     }
 
     #[test]
@@ -341,7 +372,7 @@ mod tests {
         overlay.set(1, "/b", Zxid(11), node(2));
         overlay.take_back();
         assert_eq!((version(&overlay, "/a"), version(&overlay, "/b")), (Some(Some(1)), None));
-        assert_eq!(overlay.owned_by(7), ["/a"]);
+        assert_eq!((overlay.owned_by(7), overlay.changes_owned_by(7)), (vec!["/a".to_owned()], 1));
         overlay.begin();
         overlay.set(1, "/a", Zxid(11), None);
         overlay.keep();

@@ -489,11 +489,10 @@ impl Prepare {
     }
 
     pub(super) fn existing(&self, asker: &Asker<'_>, path: &str, need: i32) -> Result<(u64, NodeView), Code> {
-        if !paths::validate(path) {
-            return Err(Code::BAD_ARGUMENTS);
-        }
         let hash = paths::hash(path);
-        let node = self.view(asker, hash, path).ok_or(Code::NO_NODE)?;
+        // The path of a node that is there is a valid one.
+        let missing = || if paths::validate(path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };
+        let node = self.view(asker, hash, path).ok_or_else(missing)?;
         self.require(asker, &node, need)?;
         Ok((hash, node))
     }

@@ -6,8 +6,7 @@ use super::prepare::Asker;
 use crate::tree::State;
 use crate::wire::code::Code;
 use crate::wire::zxid::Zxid;
-use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::collections::{BTreeMap, VecDeque};
 
 /// A soft limit that is exceeded is logged at most this often, whichever it is.
 const WARN_EVERY_MS: i64 = 1000;
@@ -32,7 +31,7 @@ impl Growth {
 /// Growth of bounded subtrees that is proposed and not applied, and the checks against it.
 #[derive(Default)]
 pub struct Quotas {
-    sums: HashMap<Box<str>, Growth, BuildHasherDefault<DefaultHasher>>,
+    sums: BTreeMap<Box<str>, Growth>,
     /// By zxid.
     order: VecDeque<(Zxid, Box<str>, Growth)>,
     /// How long `order` was when the multi at work began.

@@ -3,9 +3,9 @@
 //! was proposed besides stands in the overlay, which is asked first.
 //! Refuses to know which nodes those are.
 
+use super::id_map::IdMap;
 use crate::wire::zxid::Zxid;
-use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
 #[derive(Clone, Copy)]
@@ -21,7 +21,7 @@ pub struct Removals {
     /// By their tops, with a slash behind each. None is within another.
     subtrees: BTreeMap<Box<str>, Removal>,
     nodes: usize,
-    sessions: HashMap<i64, Zxid, BuildHasherDefault<DefaultHasher>>,
+    sessions: IdMap<i64, Zxid>,
     /// While a multi is prepared: what the tops that it has changed stood for before.
     undo: Option<Vec<(Box<str>, Option<Removal>)>>,
 }

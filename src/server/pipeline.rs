@@ -69,7 +69,7 @@ pub struct Pipeline {
     pub(super) unapplied: VecDeque<Arc<Batch>>,
     timeline: Timeline,
     next_tick_ms: u64,
-    /// Where the tree was when it was last tidied in a tick.
+    /// Where the tree was at the last tick.
     tidied_at: Zxid,
     /// Every core has its view of the tree.
     begun: bool,
@@ -212,8 +212,7 @@ impl Pipeline {
             if !node.admits() {
                 return;
             }
-            if node.proposes() {
-                let mut prefetch = tree.state().prefetch();
+            if let Some(mut prefetch) = tree.state().prefetch().filter(|_| node.proposes()) {
                 arrivals.peek(shard, REQUESTS_PER_TURN, |record| {
                     if let Up::Submit(submit) = Up::decode(record)
                         && let Some(path) = leading_path(submit.opcode, submit.body)
@@ -248,10 +247,15 @@ impl Pipeline {
 
     /// Gives memory back. While batches come, each does a part of that; without them the next tick comes sooner.
     fn tidy(&mut self, now: Now) {
-        let Some(committed) = self.tree.tidy() else { return };
-        self.tidings.push_back(Tiding::Batch(Arc::new(committed)));
-        if std::mem::replace(&mut self.tidied_at, self.tree.position().zxid) == self.tidied_at {
-            self.next_tick_ms = self.next_tick_ms.min(now.ms + TIDY_EVERY_MS);
+        let is_idle = std::mem::replace(&mut self.tidied_at, self.tree.position().zxid) == self.tidied_at;
+        if let Some(committed) = self.tree.tidy() {
+            self.tidings.push_back(Tiding::Batch(Arc::new(committed)));
+            if is_idle {
+                self.next_tick_ms = self.next_tick_ms.min(now.ms + TIDY_EVERY_MS);
+            }
+        } else if is_idle {
+            self.tree.state_mut().drop_spares();
+            self.node.drop_spares();
         }
     }
 

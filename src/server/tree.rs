@@ -33,7 +33,7 @@ impl Tree {
         self.state.as_ref().expect("nobody asks while it is lent")
     }
 
-    fn state_mut(&mut self) -> &mut State {
+    pub(super) fn state_mut(&mut self) -> &mut State {
         self.state.as_mut().expect("nothing is applied while it is lent")
     }
 

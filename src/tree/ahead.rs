@@ -6,6 +6,9 @@ use super::trie::TOGETHER;
 use super::{State, View};
 use crate::wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 
+/// A smaller tree stays in the caches of a core.
+const NODES_MIN: usize = 2000;
+
 /// Collects paths that are about to be looked up. They are asked for in groups, the last one when this is dropped.
 pub struct Prefetch<'v> {
     view: &'v View,
@@ -14,13 +17,15 @@ pub struct Prefetch<'v> {
 }
 
 impl View {
-    pub fn prefetch(&self) -> Prefetch<'_> {
-        Prefetch { view: self, keys: [0; TOGETHER], len: 0 }
+    /// None: it would gain nothing.
+    pub fn prefetch(&self) -> Option<Prefetch<'_>> {
+        (self.node_count() >= NODES_MIN).then(|| Prefetch { view: self, keys: [0; TOGETHER], len: 0 })
     }
 }
 
 impl Prefetch<'_> {
     /// Any bytes will do.
+    #[inline]
     pub fn add(&mut self, path: &[u8]) {
         self.keys[self.len] = self.view.root.nodes.key(path);
         self.len += 1;
@@ -65,8 +70,11 @@ impl<'p, I: Iterator<Item = Option<&'p str>>> Ahead<I> {
     /// Comes before each change.
     pub fn step(&mut self, state: &State) {
         if self.turn.is_multiple_of(TOGETHER) {
-            let mut prefetch = state.prefetch();
-            self.coming.by_ref().take(TOGETHER).flatten().for_each(|path| prefetch.add(path.as_bytes()));
+            let paths = self.coming.by_ref().take(TOGETHER).flatten();
+            match state.prefetch() {
+                Some(mut prefetch) => paths.for_each(|path| prefetch.add(path.as_bytes())),
+                None => paths.for_each(drop),
+            }
         }
         self.turn += 1;
     }

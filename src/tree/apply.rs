@@ -82,6 +82,16 @@ pub struct Changed<'t> {
 
 type AclList<'t> = ArchivedOption<ArchivedVec<ArchivedAclRef<'t>>>;
 
+/// The parent of the last node created, for as long as no other Stat has changed. Siblings are mostly created one after the other.
+#[derive(Default)]
+pub(super) struct LastParent {
+    /// Empty: there is none.
+    path: String,
+    number: u32,
+    /// What its Stat adds to the digest.
+    item: u128,
+}
+
 /// One transaction at work.
 pub(super) struct Step<'s, 'o, 't> {
     pub state: &'s mut State,
@@ -147,6 +157,7 @@ impl State {
 
     /// Before the node's stat changes: what is derived from it forgets it.
     pub(super) fn before(&mut self, node: Handle, path: Hashed<'_>) {
+        self.last_parent.path.clear();
         let (sum, due) = self.derived(node, path);
         self.digest_with(|all| all.wrapping_sub(sum));
         if let Some((number, due)) = due {
@@ -154,16 +165,18 @@ impl State {
         }
     }
 
-    /// After the node's stat changed: the reverse of [`State::before`].
-    pub(super) fn after(&mut self, node: Handle, path: Hashed<'_>) {
+    /// After the node's stat changed: the reverse of [`State::before`]. Returns what it adds to the digest.
+    pub(super) fn after(&mut self, node: Handle, path: Hashed<'_>) -> u128 {
         let (sum, due) = self.derived(node, path);
         self.digest_with(|all| all.wrapping_add(sum));
         if let Some((number, due)) = due {
             self.reap.insert(number, due);
         }
+        sum
     }
 
     /// What the stat adds to the digest, if there is one, and where the node stands in the reap index.
+    #[inline]
     fn derived(&self, node: Handle, path: Hashed<'_>) -> (u128, Option<(u32, Due)>) {
         let node = self.node(node);
         let extra = node.extra();
@@ -280,23 +293,21 @@ impl<'t> Step<'_, '_, 't> {
     fn create(&mut self, path: &'t str, data: Option<&[u8]>, acl: AclId, owner: i64, parent_creates: u32) -> Spot {
         let parent_path = path::parent(path).unwrap_or_else(|| self.bug(path, "created without a parent"));
         let (hashed, above) = (Hashed::of(path), Hashed::of(parent_path));
-        let mut parent = self.find(parent_path);
-        let (heap, root) = self.state.parts();
-        let mut spot = root.nodes.locate(heap.mem(), path);
-        let parent_number = root.nodes.number(heap, &mut parent);
+        let parent_number = self.before_child(above);
+        let mut spot = self.state.view.root.nodes.locate(self.state.heap.mem(), path);
         if !spot.handle.is_none() {
             self.bug(path, "created twice");
         }
-        self.state.before(parent.handle, above);
         let data_bytes = data.map_or(0, <[u8]>::len);
         let head = Head::of(self.zxid, self.time_ms, acl.0, parent_number);
         let (heap, root) = self.state.parts();
         let creates = root.nodes.create(heap, &mut spot, &Birth { head, owner, path, data });
         root.data_bytes += (path.len() + data_bytes) as u64;
+        let parent = root.nodes.numbered(heap.mem(), parent_number);
         if parent_creates != creates.wrapping_add(1) {
             self.bug(path, "the parent's count of creates skips");
         }
-        self.state.after(parent.handle, above);
+        self.state.last_parent.item = self.state.after(parent, above);
         self.state.after(spot.handle, hashed);
         self.state.digest_data(spot, hashed);
         self.own(spot, path, owner);
@@ -305,6 +316,23 @@ impl<'t> Step<'_, '_, 't> {
         self.state.recount(spot, path);
         self.state.count_in_quota(path, 1, data_bytes as i64);
         self.found_again(spot, path)
+    }
+
+    /// As [`State::before`], for a node that is about to get a child. Returns its number.
+    fn before_child(&mut self, parent: Hashed<'_>) -> u32 {
+        let LastParent { ref path, number, item } = self.state.last_parent;
+        if path == parent.path {
+            // It has children, so it is not in the reap index.
+            self.state.digest_with(|all| all.wrapping_sub(item));
+            return number;
+        }
+        let mut spot = self.find(parent.path);
+        let (heap, root) = self.state.parts();
+        let number = root.nodes.number(heap, &mut spot);
+        self.state.before(spot.handle, parent);
+        self.state.last_parent.path.push_str(parent.path);
+        self.state.last_parent.number = number;
+        number
     }
 
     /// After quotas were counted: the sums of a quota may stand in this very node, which has moved then.

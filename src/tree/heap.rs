@@ -46,6 +46,10 @@ const MOVED_FOR_WORDS: usize = 64 * CHUNK_WORDS;
 const MOVED_FOR_ONE_IN: usize = 32;
 /// Words of a cache line.
 const LINE_WORDS: usize = 8;
+/// While a longer object is copied the processor fetches ahead by itself.
+const PREFETCHED_WORDS_MAX: usize = 256;
+/// So many objects ahead are prefetched while they are freed.
+const FREED_AHEAD: usize = 12;
 /// No free place.
 const NOWHERE: u16 = u16::MAX;
 
@@ -208,6 +212,16 @@ impl<'a> Mem<'a> {
     #[inline]
     pub(super) fn prefetch(self, handle: Handle, lines: usize) {
         (0..lines).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
+    }
+
+    /// The same for the lines that come behind the first `lines`. Waits for the first.
+    #[inline]
+    pub(super) fn prefetch_rest(self, handle: Handle, lines: usize) {
+        let words = self.words(handle).len();
+        if words <= PREFETCHED_WORDS_MAX {
+            (lines..=words / LINE_WORDS).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
+            self.prefetch_word(handle, words);
+        }
     }
 
     /// The same for one word of it; the header is word 0.
@@ -546,7 +560,12 @@ impl Heap {
         let chunk = &mut self.chunks[at as usize];
         (chunk.stride, chunk.listed, chunk.closed) = (0, false, false);
         self.spare.push_back(at);
-        if self.spare.len() > SPARE_CHUNKS {
+        self.keep_spare(SPARE_CHUNKS);
+    }
+
+    /// The memory of all but so many chunks without objects goes back to the system.
+    pub(super) fn keep_spare(&mut self, chunks: usize) {
+        while self.spare.len() > chunks {
             let at = self.spare.pop_front().expect("more than none");
             self.advise(at, libc::MADV_DONTNEED);
             self.bare.push(at);
@@ -568,6 +587,9 @@ impl Heap {
         let mem = Mem { base: self.region.base, life: PhantomData };
         self.versions.reclaim(given_up + FREED_PER_VERSION, |handle| mem.born(*handle), &mut self.doomed);
         while let Some(handle) = self.doomed.pop() {
+            if let Some(ahead) = self.doomed.len().checked_sub(FREED_AHEAD) {
+                self.mem().prefetch(self.doomed[ahead], 1);
+            }
             self.garbage_words -= self.mem().words(handle).len();
             self.free(handle);
         }

@@ -73,6 +73,7 @@ pub struct State {
     long_data: BTreeMap<(u64, u64), u128>,
     /// Where the emptying of chunks has come to, while it goes on.
     tidying: Option<tidy::Next>,
+    last_parent: apply::LastParent,
 }
 
 impl Deref for State {
@@ -140,7 +141,8 @@ impl State {
             data_bytes: 0,
         };
         let view = View { reader: heap.own_reader(), acls, root };
-        State { heap, view, acls: table, reap: ReapIndex::default(), quotas: Quotas::default(), long_data: BTreeMap::new(), tidying: None }
+        let (reap, quotas, long_data, last_parent) = Default::default();
+        State { heap, view, acls: table, reap, quotas, long_data, tidying: None, last_parent }
     }
 
     /// The state as it is now, for any thread and for as long as it is held. Costs next to nothing, but what is changed later

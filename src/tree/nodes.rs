@@ -13,6 +13,7 @@ use super::ordered::{Iter, Ordered};
 use super::path;
 use super::table::{RECORD_WORDS, Table};
 use super::trie::{NODE_LINES, TOGETHER, Trie};
+use crate::wire::text;
 use crate::wire::zxid::Zxid;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -123,6 +124,7 @@ impl<'a> Node<'a> {
     }
 
     /// Where the name is in `rest`.
+    #[inline]
     fn name_range(self) -> std::ops::Range<usize> {
         let rest = self.rest();
         match rest[0] {
@@ -138,9 +140,10 @@ impl<'a> Node<'a> {
     }
 
     pub(super) fn name(self) -> &'a str {
-        std::str::from_utf8(self.name_bytes()).expect("names come from strings")
+        text::of(self.name_bytes()).expect("names come from strings")
     }
 
+    #[inline]
     pub(super) fn data(self) -> Option<&'a [u8]> {
         let (len, start) = (self.words[3] as u32, self.name_range().end);
         (len != NULL).then(|| &self.rest()[start..start + len as usize])
@@ -149,6 +152,16 @@ impl<'a> Node<'a> {
     /// Bytes of data; 0 for null.
     pub(super) fn data_bytes(self) -> u32 {
         if self.words[3] as u32 == NULL { 0 } else { self.words[3] as u32 }
+    }
+}
+
+/// Compares names of one length. Most are short, and a call would take longer than that.
+#[inline(always)]
+fn is_same(one: &[u8], other: &[u8]) -> bool {
+    match one.len() {
+        4..8 => one.first_chunk::<4>() == other.first_chunk() && one.last_chunk::<4>() == other.last_chunk(),
+        8..=16 => one.first_chunk::<8>() == other.first_chunk() && one.last_chunk::<8>() == other.last_chunk(),
+        _ => one == other,
     }
 }
 
@@ -316,6 +329,7 @@ impl Nodes {
     }
 
     /// Changes the record of a node that has a number.
+    #[inline]
     pub(super) fn change_extra(&mut self, heap: &mut Heap, number: u32, change: impl FnOnce(&mut Extra)) {
         let words = self.extras.get_mut(heap, number);
         let mut extra = Extra::read(words);
@@ -336,7 +350,7 @@ impl Nodes {
         }
         let above = path.len();
         let mut names = self.children(mem, parent, None).into_iter().flatten().map(move |(name, _)| {
-            let name = std::str::from_utf8(name).expect("names come from strings");
+            let name = text::of(name).expect("names come from strings");
             path.truncate(above);
             path.push_str(name);
             (name, self.key(&path))
@@ -369,6 +383,7 @@ impl Nodes {
         Spot { handle: found.unwrap_or(Handle::NONE), key }
     }
 
+    #[inline(always)]
     fn parent_node<'a>(self, mem: Mem<'a>, node: Node<'a>) -> Node<'a> {
         Node::at(mem, self.numbered(mem, node.parent()))
     }
@@ -380,7 +395,7 @@ impl Nodes {
         loop {
             let name = node.name_bytes();
             let Some(slash) = rest.len().checked_sub(name.len() + 1) else { return false };
-            if rest[slash] != b'/' || &rest[slash + 1..] != name {
+            if rest[slash] != b'/' || !is_same(&rest[slash + 1..], name) {
                 return false;
             }
             if node.parent() == ROOT {

@@ -41,6 +41,11 @@ impl State {
         goes_on
     }
 
+    /// Nothing is written: memory is not kept for that.
+    pub fn drop_spares(&mut self) {
+        self.heap.keep_spare(0);
+    }
+
     fn tidy_nodes(&mut self, at: u64, read_bytes: &mut usize) -> Option<u64> {
         let (heap, root) = self.parts();
         let (nodes, next) = root.nodes.renew_part(heap, at, read_bytes);

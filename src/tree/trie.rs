@@ -145,9 +145,12 @@ impl Trie {
             }
             taken += BITS;
         }
-        for (link, hash) in links.iter().zip(hashes) {
-            like(mem.words(Handle::of(link ^ BUCKET)), *hash).for_each(|node| mem.prefetch(node, NODE_LINES));
+        let (mut nodes, mut count) = ([Handle::NONE; TOGETHER], 0);
+        for node in links.iter().zip(hashes).filter_map(|(link, hash)| like(mem.words(Handle::of(link ^ BUCKET)), *hash).next()) {
+            mem.prefetch(node, NODE_LINES);
+            (nodes[count], count) = (node, count + 1);
         }
+        nodes[..count].iter().for_each(|node| mem.prefetch_rest(*node, NODE_LINES));
     }
 
     /// The nodes of the bucket in which `hash` would be, and the first hash beyond it; None behind the last.

@@ -11,6 +11,7 @@ use super::session::{Session, Sessions};
 use super::trie::TOGETHER;
 use super::{AclId, digest, path, quota};
 use crate::wire::record::{Acl, Stat};
+use crate::wire::text;
 use crate::wire::zxid::Zxid;
 use std::sync::Arc;
 
@@ -129,6 +130,7 @@ impl View {
     }
 
     /// As [`View::acl`], to keep. None is [`AclId::OPEN`]'s.
+    #[inline]
     pub fn closed_acl(&self, id: AclId) -> Option<Arc<[Acl]>> {
         (id != AclId::OPEN).then(|| self.acls.share(id))
     }
@@ -189,6 +191,7 @@ impl<'a> NodeRef<'a> {
         Some(self.node.number()).filter(|number| *number != NONE)
     }
 
+    #[inline(always)]
     pub(super) fn extra(&self) -> Option<Extra> {
         self.view.root.nodes.extra(self.view.reader.mem(), self.node.number())
     }
@@ -288,7 +291,7 @@ impl<'a> NodeRef<'a> {
 
     fn names(&self, after: Option<&str>) -> impl Iterator<Item = &'a str> + use<'a> {
         let names = self.view.root.nodes.children(self.view.reader.mem(), self.node.number(), after);
-        names.into_iter().flatten().map(|(name, _)| std::str::from_utf8(name).expect("names come from strings"))
+        names.into_iter().flatten().map(|(name, _)| text::of(name).expect("names come from strings"))
     }
 
     /// Names of the children, ordered by their bytes.

@@ -2,6 +2,7 @@
 //! Reads from a slice without copying, writes by appending. One error: [`Malformed`].
 //! Refuses to allocate by a length or count that came from the wire.
 
+use super::text;
 use std::borrow::Cow;
 
 /// The bytes do not hold what they should.
@@ -61,19 +62,20 @@ impl<'a> Reader<'a> {
     }
 
     /// A string; malformed UTF-8 becomes U+FFFD, as Java's `new String(bytes, UTF_8)` does.
+    #[inline]
     pub fn string(&mut self) -> Result<Option<Cow<'a, str>>, Malformed> {
-        // The strict check is the faster one.
-        Ok(self.buffer()?.map(|bytes| std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)))
+        Ok(self.buffer()?.map(|bytes| text::of(bytes).map_or_else(|| String::from_utf8_lossy(bytes), Cow::Borrowed)))
     }
 
     /// A string that must be there.
+    #[inline]
     pub fn required(&mut self) -> Result<Cow<'a, str>, Malformed> {
         self.string()?.ok_or(Malformed)
     }
 
     /// A string that must be there and be UTF-8, without a copy.
     pub fn utf8(&mut self) -> Result<&'a str, Malformed> {
-        std::str::from_utf8(self.buffer()?.ok_or(Malformed)?).map_err(|_| Malformed)
+        self.buffer()?.and_then(text::of).ok_or(Malformed)
     }
 
     /// The count of a vector whose elements take at least `element_bytes_min` each; None is null, which has count -1.

@@ -14,6 +14,7 @@ pub mod raw_batch;
 pub mod record;
 pub mod request;
 pub mod response;
+pub mod text;
 pub mod txn;
 pub mod version;
 pub mod zxid;

@@ -4,23 +4,23 @@
 //! Refuses to guess: a request of somebody whose identities were forgotten is not judged, the connection closes and the next one
 //! tells them again.
 
+use super::super::id_map::IdMap;
 use super::super::identities::Identities;
 use crate::limits::IDENTITIES_ALL_BYTES_MAX;
 use crate::wire::txn::Origin;
-use std::collections::{BTreeSet, HashMap};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// See the module heading.
 #[derive(Default)]
 pub(super) struct Clients {
-    by_session: HashMap<i64, Client, BuildHasherDefault<DefaultHasher>>,
+    by_session: IdMap<i64, Client>,
     /// The same sessions by the length of what is known: all have a budget in common, and the longest go first.
     by_bytes: BTreeSet<(usize, i64)>,
     bytes: usize,
     /// By session, connections that are about to close: one of their requests was made by somebody who was forgotten. What they have asked
     /// for after it must not happen either.
-    dropped: HashMap<i64, Origin, BuildHasherDefault<DefaultHasher>>,
+    dropped: IdMap<i64, Origin>,
     /// Counts leaders that this server has followed.
     leader: u32,
 }

@@ -32,7 +32,7 @@ struct Session {
 
 /// The local sessions of this server.
 pub(super) struct LocalSessions {
-    by_id: HashMap<i64, Session, FixedHash>,
+    by_id: IdMap<i64, Session>,
     deadlines: Deadlines,
     /// How many there were in this run.
     begun: u32,
@@ -45,7 +45,7 @@ const MARK: i64 = 0xff << 48;
 
 impl LocalSessions {
     pub fn new(shards: usize, gap_ms: u64) -> LocalSessions {
-        LocalSessions { by_id: HashMap::default(), deadlines: Deadlines::new(shards, gap_ms), begun: 0, as_of: Zxid::ZERO }
+        LocalSessions { by_id: IdMap::default(), deadlines: Deadlines::new(shards, gap_ms), begun: 0, as_of: Zxid::ZERO }
     }
 
     pub fn len(&self) -> usize {

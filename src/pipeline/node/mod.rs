@@ -19,6 +19,7 @@ pub use local::LocalConfig;
 pub use members::MembersConfig;
 
 use super::deadlines::{Deadlines, Holder};
+use super::id_map::IdMap;
 use super::message::{Answer, ConnId, Down, Submit, Up};
 use super::prepare::{Prepare, PrepareConfig};
 use crate::limits::{
@@ -42,8 +43,8 @@ use local::LocalSessions;
 use members::Changing;
 use pace::Pace;
 use replication::{Pending, Promised, Touches};
-use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use waiting::{Forwarded, Parked, Undecided};
 
@@ -171,8 +172,6 @@ pub struct NodeFigures {
     pub learners: Vec<LearnerFigures>,
 }
 
-type FixedHash = BuildHasherDefault<DefaultHasher>;
-
 /// A session that begins, or goes to another connection, by the transaction `at`.
 struct Moved {
     at: Zxid,
@@ -220,11 +219,13 @@ pub struct Node {
     /// Whether client connections were closed because requests would not be answered here.
     shut: bool,
     /// Sessions that end, or begin or move, by a transaction not yet applied here.
-    closing: HashMap<i64, Zxid, FixedHash>,
-    moved: HashMap<i64, Moved, FixedHash>,
+    closing: IdMap<i64, Zxid>,
+    moved: IdMap<i64, Moved>,
+    /// The session that was last looked up in the State, as of which zxid, and its connection: requests come in runs.
+    last_owner: Cell<Option<((i64, Zxid), Origin)>>,
     local: LocalSessions,
     /// Sessions that were local to another server until a transaction, which that server may not have seen yet.
-    upgraded: HashMap<i64, (u16, Zxid), FixedHash>,
+    upgraded: IdMap<i64, (u16, Zxid)>,
     clients: Clients,
     changing: Option<Changing>,
     /// The zxid at which another tree takes the place of everything.
@@ -280,10 +281,11 @@ impl Node {
             leaderless_since_ms: Some(now_ms),
             // One that has never had a leader is no better than one without for long.
             shut: !zab.is_alone() || config.members.configured.is_some(),
-            closing: HashMap::default(),
-            moved: HashMap::default(),
+            closing: IdMap::default(),
+            moved: IdMap::default(),
+            last_owner: Cell::new(None),
             local: LocalSessions::new(config.shards, config.tick_ms),
-            upgraded: HashMap::default(),
+            upgraded: IdMap::default(),
             clients: Clients::default(),
             changing: None,
             replacing: None,
@@ -606,7 +608,7 @@ impl Node {
             && (self.changing.is_none() || mutant!(TwoChangesAtOnce))
             && (self.replacing.is_none() || mutant!(JudgesByReplacedTree))
             && !self.ends_large_session()
-&& self.checking.is_none()
+            && self.checking.is_none()
             // One that was voted out is about to hand over.
             && self.zab.is_voter()
             && !self.leaving
@@ -755,6 +757,11 @@ impl Node {
         if buffer.len() == BATCH_BYTES_POOLED && self.spares.len() < 16 {
             self.spares.push(buffer);
         }
+    }
+
+    /// Nothing is written: buffers are not kept for that.
+    pub fn drop_spares(&mut self) {
+        self.spares.clear();
     }
 
     pub fn next_effect(&mut self) -> Option<NodeEffect> {

@@ -142,10 +142,12 @@ impl Node {
 
     /// The connection that has a session which all servers know, as proposed so far.
     fn owner(&self, session: i64, state: &State) -> Option<Origin> {
-        match self.moved.get(&session) {
-            Some(moved) => Some(moved.owner),
-            None => state.session(session).map(|s| s.owner),
+        if let Some(moved) = self.moved.get(&session) {
+            return Some(moved.owner);
         }
+        let asked = (session, state.applied());
+        let known = self.last_owner.get().filter(|(last, _)| *last == asked).map(|(_, owner)| owner);
+        known.or_else(|| state.session(session).map(|s| s.owner).inspect(|owner| self.last_owner.set(Some((asked, *owner)))))
     }
 
     /// Whether the session is known, to all or to the server that this comes from, and this connection is its owner.

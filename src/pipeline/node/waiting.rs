@@ -1,12 +1,12 @@
 //! Requests that wait: for a leader, for what a leader makes of them, or for what the next leader's history says of them. All of it
 //! is counted, so that it can be bounded. Refuses to hold anybody up: the Node asks for the bytes and decides.
 
+use super::super::id_map::IdMap;
 use super::super::identities::Identities;
 use super::super::message::{Submit, Up, op};
 use crate::wire::extension::opcode::LEAD;
 use crate::wire::version::RELAYS;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Requests that wait for a leader, or for this one to begin or to have room, in the order in which they came.
@@ -131,8 +131,6 @@ impl Parked {
     }
 }
 
-type FixedHash = BuildHasherDefault<DefaultHasher>;
-
 /// A request of ours that is with a leader.
 struct Sent {
     /// Rises from one to the next.
@@ -160,7 +158,7 @@ impl Sent {
 /// Requests of ours that are with the leader, this server or another one: neither a transaction nor an answer has come back.
 #[derive(Default)]
 pub(super) struct Forwarded {
-    requests: HashMap<(u16, u64, u32), Sent, FixedHash>,
+    requests: IdMap<(u16, u64, u32), Sent>,
     next_number: u64,
     bytes: usize,
 }
@@ -208,7 +206,7 @@ impl Forwarded {
 #[derive(Default)]
 pub(super) struct Undecided {
     /// By shard and connection, oldest first.
-    by_conn: HashMap<(u16, u64), VecDeque<Sent>, FixedHash>,
+    by_conn: IdMap<(u16, u64), VecDeque<Sent>>,
 }
 
 impl Undecided {

@@ -21,7 +21,7 @@ impl Replica {
     /// transactions.
     pub fn apply(&mut self, committed: &Arc<Committed>) {
         for (index, (txn, step)) in committed.steps().enumerate() {
-            if let Some(view) = &step.before {
+            if let Some(view) = step.before {
                 self.move_on(view);
             }
             let asker = self.is_own(&txn.origin).then(|| ConnId(txn.origin.conn.to_native()));
@@ -101,7 +101,7 @@ impl Replica {
     }
 
     /// Answers the request whose transaction was just applied, then what was waiting behind it.
-    fn complete(&mut self, conn: &mut Conn, txn: &ArchivedTxn<'_>, step: &Step, times: Option<&BatchTimes>) {
+    fn complete(&mut self, conn: &mut Conn, txn: &ArchivedTxn<'_>, step: Step<'_>, times: Option<&BatchTimes>) {
         let Some(submitted) = self.take_submitted(conn, txn.origin.sequence.to_native()) else { return };
         let Submitted { xid, opcode: op, at_us, price, .. } = submitted;
         self.compare_with_price(&submitted, step.changes.len());
@@ -115,7 +115,7 @@ impl Replica {
             ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. } if conn.phase == Phase::Attaching => {
                 self.figures.sessions_resumed += u64::from(conn.session != 0);
                 match step.session {
-                    Some(Session { timeout_ms, password, .. }) => {
+                    Some(&Session { timeout_ms, password, .. }) => {
                         self.attached(conn, txn.session.to_native(), Terms { timeout_ms, password });
                     }
                     None => self.refuse_session(conn),
@@ -133,7 +133,7 @@ impl Replica {
             }
             ArchivedOp::Multi(changes) => {
                 let mark = response::begin_reply(out, xid, zxid, Code::OK);
-                for (change, result) in changes.iter().zip(&step.results) {
+                for (change, result) in changes.iter().zip(step.results) {
                     response::multi_header(out, multi_kind(change), false, Code::OK.0);
                     result_body(out, change, result);
                 }

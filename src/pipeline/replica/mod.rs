@@ -20,6 +20,7 @@ mod session;
 mod shares;
 mod unmatched;
 
+use super::id_map::IdMap;
 use crate::wire::zxid::Zxid;
 pub use credit::CreditPool;
 use deliver::Delivery;
@@ -51,8 +52,7 @@ use crate::wire::jute;
 use crate::wire::record::ConnectRequest;
 use crate::wire::request::{DecodeError, Request, leading_path, opcode};
 use crate::wire::response;
-use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Settings of a shard. By default those of a server of its own, without limits on connections.
@@ -151,8 +151,6 @@ pub enum Action {
     Kerberos(ConnId),
 }
 
-type FixedHash = BuildHasherDefault<DefaultHasher>;
-
 /// An answer that waits for transactions before it: see [`Down::Answer`].
 struct Deferred {
     conn: ConnId,
@@ -179,7 +177,7 @@ pub struct Replica {
     departed: VecDeque<ConnId>,
     /// In this turn.
     watches_dropped: usize,
-    sessions: HashMap<i64, ConnId, FixedHash>,
+    sessions: IdMap<i64, ConnId>,
     founders: Founders,
     /// Handshakes that the pipeline is asked about, and those of them that take a session up again.
     attaching: usize,
@@ -246,7 +244,7 @@ impl Replica {
             generations: Vec::new(),
             departed: VecDeque::new(),
             watches_dropped: 0,
-            sessions: HashMap::default(),
+            sessions: IdMap::default(),
             founders: Founders::default(),
             attaching: 0,
             resuming: 0,
@@ -423,7 +421,8 @@ impl Replica {
 
     /// Asks the processor for the nodes that the next few frames read; returns how many bytes these take.
     fn prefetch(&self, bytes: &[u8]) -> usize {
-        let (mut frames, mut prefetch) = (jute::Reader::new(bytes), self.state.prefetch());
+        let Some(mut prefetch) = self.state.prefetch() else { return bytes.len() };
+        let mut frames = jute::Reader::new(bytes);
         let requests = std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
         requests.filter(|(_, op, _)| !goes_up(*op)).filter_map(|(_, op, body)| leading_path(op, body)).for_each(|path| prefetch.add(path));
         bytes.len() - frames.rest().len()

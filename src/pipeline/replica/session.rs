@@ -3,20 +3,21 @@
 
 use super::super::auth::same_secret;
 use super::super::conn::{Conn, Connect, Phase};
+use super::super::id_map::IdMap;
 use super::super::message::{ConnId, Terms, Up, op};
 use super::super::work;
+use super::Replica;
 use super::notices::Limit;
-use super::{FixedHash, Replica};
 use crate::wire::response;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// From which addresses the sessions have come that are there, as far as they have come to this shard. They stay when their
 /// connections go, so that nobody has more than his share by leaving.
 #[derive(Default)]
 pub(super) struct Founders {
-    addresses: HashMap<i64, IpAddr, FixedHash>,
-    counts: HashMap<IpAddr, usize, FixedHash>,
+    addresses: IdMap<i64, IpAddr>,
+    counts: BTreeMap<IpAddr, usize>,
 }
 
 impl Founders {

@@ -13,6 +13,7 @@ use crate::tree::slab::SLOTS_MAX;
 use crate::tree::trie::NODE_LINES;
 use crate::tree::{AclId, State, digest, path};
 use crate::wire::record::Acl;
+use crate::wire::text;
 use crate::wire::txn::Origin;
 use crate::wire::zxid::Zxid;
 use std::ops::Range;
@@ -59,7 +60,7 @@ impl<'a> Fields<'a> {
     }
 
     fn text(&mut self, len: u32) -> Checked<&'a str> {
-        std::str::from_utf8(self.bytes(len as usize)?).map_err(|_| "text that is not UTF-8")
+        text::of(self.bytes(len as usize)?).ok_or("text that is not UTF-8")
     }
 
     fn end(&self) -> Checked<()> {

@@ -1,0 +1,35 @@
+//! Bytes as text. Nearly all paths and names are short and ASCII, and the standard library looks at short ones byte by byte.
+//! Refuses what is not UTF-8.
+
+/// None: not UTF-8.
+#[inline]
+pub fn of(bytes: &[u8]) -> Option<&str> {
+    if is_ascii(bytes) {
+        // SAFETY: ASCII is UTF-8.
+        return Some(unsafe { std::str::from_utf8_unchecked(bytes) });
+    }
+    std::str::from_utf8(bytes).ok()
+}
+
+/// A word at a time. The last word overlaps the one before it.
+#[inline]
+fn is_ascii(bytes: &[u8]) -> bool {
+    let Some(last) = bytes.last_chunk() else { return bytes.is_ascii() };
+    let all = bytes.as_chunks().0.iter().fold(u64::from_ne_bytes(*last), |all, word| all | u64::from_ne_bytes(*word));
+    all & u64::from_ne_bytes([0x80; 8]) == 0
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_byte_that_is_not_ascii_is_noticed_in_every_place() {
+        for (len, at) in (1..40).flat_map(|len| (0..len).map(move |at| (len, at))) {
+            let mut bytes = vec![b'a'; len];
+            assert_eq!(super::of(&bytes), Some(&*"a".repeat(len)));
+            bytes[at] = 0xc3;
+            assert_eq!(super::of(&bytes), None);
+            bytes.insert(at + 1, 0xa4);
+            assert!(super::of(&bytes).is_some_and(|text| text.contains('ä')));
+        }
+    }
+}
