@@ -78,7 +78,7 @@ impl NewDataDir {
         let format = Format { cluster, server, incarnation, segment_bytes, member: true, after_damage: false, founds: false };
         let mut file = SnapshotFile::create(disk, cluster, position)?;
         write(&mut file)?;
-        let snapshot = file.finish().map_err(LoadError::File)?;
+        let snapshot = file.finish()?;
         load_snapshot(&disk, &snapshot, cluster, hash_seed(), |_| ())?;
         Ok(Stored { format, epoch, snapshot })
     }

@@ -24,9 +24,10 @@ const END_BYTES: usize = 64;
 const CHUNK_HEADER_BYTES: usize = 16;
 /// The largest payload of one chunk.
 pub const CHUNK_BYTES_MAX: usize = 256 << 20;
-/// Bytes handed to the disk in one write, and at most that many dirty before a sync: a write of the log may have to wait for them.
-const WRITE_BYTES: usize = 1 << 20;
-const SYNC_BYTES: u64 = 2 << 20;
+/// Bytes that are written and synced in one go: a write of the log may have to wait for them.
+const WRITE_BYTES: usize = 2 << 20;
+/// And read back.
+const READ_BACK_BYTES: usize = 64 << 10;
 
 /// Names one complete snapshot and proves that a file is it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,13 +77,6 @@ pub enum BadSnapshot {
     Misplaced(u64),
     #[error(transparent)]
     Io(#[from] Errno),
-}
-
-impl BadSnapshot {
-    /// As an error of the disk: a file that reads back differently is as bad as one that cannot be read.
-    pub fn errno(self) -> Errno {
-        if let BadSnapshot::Io(errno) = self { errno } else { Errno::EIO }
-    }
 }
 
 fn get<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
@@ -136,7 +130,7 @@ impl Encoder {
     }
 
     /// Appends the trailer.
-    pub fn finish(mut self, out: &mut Vec<u8>) -> SnapshotPointer {
+    pub fn finish(&mut self, out: &mut Vec<u8>) -> SnapshotPointer {
         let digest = self.hash.digest128();
         let mut trailer = [0; END_BYTES];
         trailer[0..4].copy_from_slice(&TRAILER_MAGIC.to_le_bytes());
@@ -156,11 +150,9 @@ pub struct SnapshotFile<D: Disk> {
     disk: D,
     file: D::File,
     name: String,
-    cluster: u128,
     encoder: Encoder,
     pending: Vec<u8>,
     written: u64,
-    synced: u64,
 }
 
 impl<D: Disk> SnapshotFile<D> {
@@ -170,7 +162,7 @@ impl<D: Disk> SnapshotFile<D> {
         let file = disk.create(&name)?;
         let mut pending = Vec::with_capacity(2 * WRITE_BYTES);
         let encoder = Encoder::new(cluster, position, &mut pending);
-        Ok(SnapshotFile { disk, file, name, cluster, encoder, pending, written: 0, synced: 0 })
+        Ok(SnapshotFile { disk, file, name, encoder, pending, written: 0 })
     }
 
     /// Bytes of the file so far, for a rate limit.
@@ -181,33 +173,32 @@ impl<D: Disk> SnapshotFile<D> {
     /// Adds one chunk.
     pub fn push(&mut self, payload: &[u8]) -> Result<(), Errno> {
         self.encoder.chunk(payload, &mut self.pending);
-        if self.pending.len() < WRITE_BYTES {
-            return Ok(());
-        }
-        self.flush()?;
-        if self.written - self.synced >= SYNC_BYTES {
-            self.disk.sync(&self.file)?;
-            self.synced = self.written;
-        }
-        Ok(())
+        if self.pending.len() < WRITE_BYTES { Ok(()) } else { self.flush() }
     }
 
+    /// Writes, syncs and reads back what is pending. Then the page cache may forget it: a snapshot is as large as the tree, seldom
+    /// read, and the same few pages are cheaper than new ones for all of it.
     fn flush(&mut self) -> Result<(), Errno> {
         self.disk.write_at(&self.file, self.written, &self.pending)?;
-        self.written += self.pending.len() as u64;
+        self.disk.sync(&self.file)?;
+        let mut read = vec![0; READ_BACK_BYTES];
+        for piece in self.pending.chunks(READ_BACK_BYTES) {
+            self.disk.read_at(&self.file, self.written, &mut read[..piece.len()])?;
+            if read[..piece.len()] != *piece {
+                return Err(Errno::EIO);
+            }
+            self.written += piece.len() as u64;
+        }
         self.pending.clear();
-        Ok(())
+        self.disk.forget_cache(&self.file)
     }
 
-    /// Writes the end, syncs file and name, and reads everything back. Only after this may the journal be told.
-    pub fn finish(self) -> Result<SnapshotPointer, BadSnapshot> {
-        let SnapshotFile { disk, file, name, cluster, encoder, mut pending, written, .. } = self;
-        let pointer = encoder.finish(&mut pending);
-        disk.write_at(&file, written, &pending)?;
-        disk.sync(&file)?;
-        disk.sync_names()?;
-        let read = read(&disk, &name, cluster, |_| (), |_| ())?;
-        if read == pointer { Ok(pointer) } else { Err(BadSnapshot::Other) }
+    /// Writes the end, and syncs the name. Only after this may the journal be told.
+    pub fn finish(mut self) -> Result<SnapshotPointer, Errno> {
+        let pointer = self.encoder.finish(&mut self.pending);
+        self.flush()?;
+        self.disk.sync_names()?;
+        Ok(pointer)
     }
 
     /// Removes what was written so far.
@@ -448,6 +439,14 @@ mod tests {
             assert!(read(&copy, &pointer.file_name(), 5, |_| (), |_| ()).is_err(), "length {len}");
         }
         assert!(read(&disk, &pointer.file_name(), 5, |_| (), |_| ()).is_ok());
+    }
+
+    #[test]
+    fn a_piece_that_cannot_be_read_back_fails_at_once() {
+        let disk = SimDisk::new(1);
+        let mut file = SnapshotFile::create(&disk, 5, Position { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
+        disk.strike_read((WRITE_BYTES / READ_BACK_BYTES) as u64);
+        assert_eq!(file.push(&vec![3; WRITE_BYTES]), Err(Errno::EIO));
     }
 
     #[test]

@@ -230,7 +230,7 @@ impl<D: Disk + Clone> Worker<D> {
         }
         // The tree can free what only this snapshot has kept.
         drop(walk);
-        Done::SnapshotWritten(file.finish().map_err(BadSnapshot::errno))
+        Done::SnapshotWritten(file.finish())
     }
 
     // ---- a peer's snapshot

@@ -323,7 +323,7 @@ impl<'d> Follower<'d> {
             }
             return Ok(());
         };
-        let result = write_snapshot(self.disk, position).map_err(|bad| bad.errno());
+        let result = write_snapshot(self.disk, position);
         model.tally.snapshots += u32::from(result.is_ok());
         let now_ms = self.now_ms;
         self.call(model, |journal, out| journal.snapshot_written(result, now_ms, out))
@@ -382,7 +382,8 @@ impl<'d> Follower<'d> {
         match receive(self.disk, &leader, pointer) {
             Ok(()) => {}
             Err(BadSnapshot::Io(errno)) if errno.is_full() => return Ok(()),
-            Err(bad) => return Err(fatal(bad.errno())),
+            Err(BadSnapshot::Io(errno)) => return Err(fatal(errno)),
+            Err(_) => return Err(fatal(Errno::EIO)),
         }
         let acked = history.len();
         let truth = Truth { history, acked };

@@ -6,7 +6,7 @@ use crate::limits::BLOCK_BYTES;
 use crate::log::disk::{Disk, Errno};
 use crate::log::recovery::{Format, Recovered, RecoveryError};
 use crate::log::segment::file_name;
-use crate::log::snapshot::{BadSnapshot, SnapshotFile};
+use crate::log::snapshot::SnapshotFile;
 use crate::log::{Effect, Failure, Job, Journal, LogConfig};
 use crate::sim::random::Dice;
 use crate::wire::aligned::AlignedBuf;
@@ -216,7 +216,7 @@ impl<'d, D: Disk> Server<'d, D> {
         };
         let result = write_snapshot(self.disk, position);
         let mut effects = Vec::new();
-        self.journal.snapshot_written(result.map_err(|bad| bad.errno()), self.now_ms, &mut effects);
+        self.journal.snapshot_written(result, self.now_ms, &mut effects);
         self.execute(model, effects)
     }
 
@@ -249,7 +249,7 @@ pub fn write<D: Disk>(disk: &D, slot: u32, offset: u64, bytes: &[u8]) -> Result<
     disk.sync(&file)
 }
 
-pub fn write_snapshot<D: Disk>(disk: &D, position: Position) -> Result<crate::log::snapshot::SnapshotPointer, BadSnapshot> {
+pub fn write_snapshot<D: Disk>(disk: &D, position: Position) -> Result<crate::log::snapshot::SnapshotPointer, Errno> {
     let mut file = SnapshotFile::create(disk, CLUSTER, position)?;
     let state = snapshot_of(position);
     let (first, rest) = state.split_at(50);
@@ -258,7 +258,7 @@ pub fn write_snapshot<D: Disk>(disk: &D, position: Position) -> Result<crate::lo
         Ok(()) => file.finish(),
         Err(errno) => {
             file.abandon()?;
-            Err(BadSnapshot::Io(errno))
+            Err(errno)
         }
     }
 }

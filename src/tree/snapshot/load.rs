@@ -312,8 +312,10 @@ impl Loader {
             let start = families.last().map_or(0, |(_, before)| before.end);
             families.push((siblings[0].parent, start..start + siblings.len()));
         }
+        // Our own snapshots give parents the lowest slots.
+        let parents = families.last().map_or(0, |(parent, _)| parent + 1);
         let children = |slot: u32| {
-            let found = families.binary_search_by_key(&slot, |(parent, _)| *parent);
+            let found = if slot < parents { families.binary_search_by_key(&slot, |(parent, _)| *parent).ok() } else { None };
             found.map_or(0..0, |family| families[family].1.clone())
         };
         let (mut path, mut seen) = (String::new(), 1);
