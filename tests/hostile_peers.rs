@@ -12,7 +12,7 @@ const SCRIPTS: u64 = 1500;
 
 #[test]
 fn what_others_say_ends_no_server() {
-    let (mut led, mut followed, mut had_history) = (0, 0, 0);
+    let (mut led, mut followed, mut had_history, mut skipped, mut grew) = (0, 0, 0, 0, 0);
     for seed in 0..SCRIPTS {
         let mut dice = Dice::new(seed);
         let (mut member, mut left) = (Member::default(), 200 + dice.below(5000));
@@ -24,7 +24,12 @@ fn what_others_say_ends_no_server() {
         led += u64::from(matches!(standing, Standing::Leading { .. }));
         followed += u64::from(matches!(standing, Standing::Following { .. }));
         had_history += u64::from(has_history);
+        let tree = member.checked_tree();
+        skipped += u64::from(tree.skipped_changes() > 0);
+        grew += u64::from(tree.find("/a").is_some());
     }
     println!("of {SCRIPTS} scripts {led} end as a leader, {followed} as a follower, {had_history} with a history");
+    println!("{skipped} have skipped a change that did not fit, {grew} have a node that was made up");
+    assert!(skipped > SCRIPTS / 100 && grew > SCRIPTS / 100);
     assert!(led > SCRIPTS / 100 && followed > SCRIPTS / 100 && had_history > SCRIPTS / 100);
 }

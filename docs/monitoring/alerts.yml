@@ -72,3 +72,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} needs a new certificate"
           description: "The one it shows to clients ends within two weeks, or the new one cannot be used: its log says why. No restart is needed."
+      - alert: FalconerSkipsChanges
+        expr: digest_mismatches_count{job="falconer"} > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has skipped committed changes that do not fit its tree"
+          description: "A leader was wrong, or the memory of this server is. See docs/troubleshooting.md."

@@ -9,5 +9,7 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
     let mut input = Input(data);
-    Member::default().live(|n| (!input.is_empty()).then(|| usize::from(if n > 256 { input.u16() } else { input.u8().into() }) % n));
+    let mut member = Member::default();
+    member.live(|n| (!input.is_empty()).then(|| usize::from(if n > 256 { input.u16() } else { input.u8().into() }) % n));
+    member.checked_tree();
 });

@@ -9,7 +9,8 @@ use falconer::pipeline::message::{ConnId, Up, next_record};
 use falconer::pipeline::node::{Node, NodeConfig, NodeEffect};
 use falconer::pipeline::replica::{Action, Census, Replica, ReplicaConfig};
 use falconer::sim::lies::{self, Known};
-use falconer::tree::State;
+use falconer::tree::snapshot::{Loader, Walk};
+use falconer::tree::{State, View};
 use falconer::wire::aligned::AlignedBuf;
 use falconer::wire::batch::{Batch, BatchBuilder, Position};
 use falconer::wire::create_mode::CreateMode;
@@ -59,7 +60,7 @@ impl Default for Member {
         let ensemble = Ensemble::majority(1..=3, [4]);
         let config = NodeConfig { zab: ZabConfig::new(ME, ensemble), ..NodeConfig::alone(ME, 1) };
         let replica = ReplicaConfig { server: ME, alone: false, ..ReplicaConfig::default() };
-        let mut state = State::new(false);
+        let mut state = State::new(true);
         let mut member = Member {
             shard: Replica::new(replica, state.publish()),
             state,
@@ -131,7 +132,7 @@ impl Member {
     /// What happens to it, as `choose` says with numbers below the given ones; None: that was all.
     pub fn live(&mut self, mut choose: impl FnMut(usize) -> Option<usize>) {
         for _ in 0..STEPS_MAX {
-            let Some(step) = choose(16) else { return };
+            let Some(step) = choose(18) else { return };
             match step {
                 0 => self.time_passes(choose(256).unwrap_or(0) as u64 * 2),
                 1 => self.time_passes(20),
@@ -142,6 +143,12 @@ impl Member {
                 8..=11 => {
                     if let Some((peer, answer)) = self.honest.pop_front() {
                         self.hears(peer, &answer);
+                    }
+                }
+                16.. => {
+                    if let (Standing::Following { leader, .. }, Some(last)) = (self.node.standing(), self.log.last()) {
+                        let frame = lies::invent_history(&self.known, last.position(), &mut |n| choose(n).unwrap_or(0));
+                        self.hears(leader, &frame);
                     }
                 }
                 _ => {
@@ -156,6 +163,15 @@ impl Member {
     /// What it is, and whether it has a history: how far a script has got.
     pub fn standing(&self) -> (Standing, bool) {
         (self.node.standing(), self.published.zxid > Zxid::ZERO)
+    }
+
+    /// Its tree, of which a snapshot can be written and loaded whatever was committed.
+    pub fn checked_tree(&mut self) -> Arc<View> {
+        let (view, mut records, mut loader) = (self.state.publish(), Vec::new(), Loader::new(true));
+        Walk::new(view.clone()).write(usize::MAX, &mut records);
+        loader.push(&records);
+        assert_eq!(loader.finish().expect("its own snapshot").digest(), view.digest());
+        view
     }
 
     fn wall_ms(&self) -> i64 {

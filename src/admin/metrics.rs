@@ -13,14 +13,13 @@ use std::fmt::Write;
 pub const OWN_PREFIX: &str = "falconer_";
 
 /// What ZooKeeper counts and what cannot happen here: dashboards and alerts ask for it.
-const NEVER: [&str; 15] = [
+const NEVER: [&str; 14] = [
     "connection_drop_count",
     "response_packet_cache_hits",
     "response_packet_cache_misses",
     "response_packet_get_children_cache_hits",
     "response_packet_get_children_cache_misses",
     "unrecoverable_error_count",
-    "digest_mismatches_count",
     "quit_leading_due_to_disloyal_voter",
     "dead_watchers_queued",
     "dead_watchers_cleared",
@@ -129,6 +128,7 @@ impl List {
             ("sessionless_connections_expired", traffic.sessionless_expired),
             ("watch_bytes", traffic.watch_bytes),
             ("large_requests_rejected", stats.limits.large_requests_rejected),
+            ("digest_mismatches_count", stats.skipped_changes),
         ]);
         NEVER.into_iter().for_each(|name| self.add(name, Value::Counter(0)));
         self.gauges([("local_sessions", stats.local_session_count), ("outstanding_tls_handshake", 0)]);

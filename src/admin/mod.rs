@@ -83,6 +83,8 @@ pub struct ServerStats {
     pub zxid: Zxid,
     pub node_count: u64,
     pub ephemeral_count: u64,
+    /// Committed changes that did not fit the tree.
+    pub skipped_changes: u64,
     /// Bytes of all paths and data.
     pub data_bytes: u64,
     /// Sessions that all servers know, and those that only this one does.

@@ -59,6 +59,8 @@ pub struct Step<'a> {
     pub changes: &'a [Change],
     /// The session that a connection of this server has from here on.
     pub session: Option<&'a Session>,
+    /// See [`Applied::has_skipped`].
+    pub has_skipped: bool,
 }
 
 /// How a [`Step`] is kept.
@@ -67,6 +69,7 @@ struct Entry {
     results: Range<usize>,
     changes: Range<usize>,
     session: Option<Box<Session>>,
+    has_skipped: bool,
 }
 
 /// A change of one node. The lists are None where everybody may do everything.
@@ -117,7 +120,8 @@ impl Committed {
             changes.extend(applied.changes.drain(..).map(|changed| Change::of(state, &batch, changed)));
             let attaches = matches!(txn.op, ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. });
             let session = if own && attaches { state.session(txn.session.to_native()).map(Box::new) } else { None };
-            steps.push(Entry { before, results: first_result..results.len(), changes: first_change..changes.len(), session });
+            let (results, changes) = (first_result..results.len(), first_change..changes.len());
+            steps.push(Entry { before, results, changes, session, has_skipped: applied.has_skipped });
         }
         drop((applied, ahead));
         Committed { steps, results, changes, view: state.publish(), batch: Some(batch), times: None }
@@ -125,7 +129,7 @@ impl Committed {
 
     /// `state` has taken the place of everything that `before` shows, as `batch` says, if `result` does not refuse it.
     pub fn replaced(state: &mut State, before: Arc<View>, batch: Arc<Batch>, result: OpResult) -> Committed {
-        let step = Entry { before: Some(before), results: 0..1, changes: 0..0, session: None };
+        let step = Entry { before: Some(before), results: 0..1, changes: 0..0, session: None, has_skipped: false };
         Committed { steps: vec![step], results: vec![result], batch: Some(batch), ..Committed::nothing(state.publish()) }
     }
 
@@ -160,9 +164,9 @@ impl Committed {
 
     #[inline]
     pub fn step(&self, index: usize) -> Step<'_> {
-        let Entry { before, results, changes, session } = &self.steps[index];
+        let Entry { before, results, changes, session, has_skipped } = &self.steps[index];
         let (results, changes) = (&self.results[results.clone()], &self.changes[changes.clone()]);
-        Step { before: before.as_ref(), results, changes, session: session.as_deref() }
+        Step { before: before.as_ref(), results, changes, session: session.as_deref(), has_skipped: *has_skipped }
     }
 
     /// The path of a change of this batch.

@@ -415,7 +415,9 @@ impl Learners {
 
     fn tell(&mut self, committed: &Committed, txn: &ArchivedTxn<'_>, step: Step<'_>) {
         let deleted = step.changes.iter().filter(|change| change.kind == ChangeKind::Deleted).map(|change| committed.path(change));
-        let Some(entry) = zookeeper::entry(txn, deleted) else { return self.close_all("it needs a new copy of the tree") };
+        let Some(entry) = zookeeper::entry(txn, deleted).filter(|_| !step.has_skipped) else {
+            return self.close_all("it needs a new copy of the tree");
+        };
         let (asker, wanted) = self.asked(txn).unzip();
         if matches!(txn.op, ArchivedOp::CloseSession | ArchivedOp::AttachSession { .. }) {
             self.links.values_mut().for_each(|link| drop(link.told.remove(&txn.session.to_native())));

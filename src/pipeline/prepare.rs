@@ -193,10 +193,6 @@ pub(super) fn parent_of(path: &str) -> Result<&str, Code> {
     parent.filter(|_| !path.contains('\0')).ok_or(Code::BAD_ARGUMENTS)
 }
 
-fn is_special(path: &str) -> bool {
-    matches!(path, paths::ROOT | "/zookeeper" | "/zookeeper/quota" | paths::CONFIG)
-}
-
 /// Prepare: settings, and what is proposed and not applied yet.
 #[derive(Default)]
 pub struct Prepare {
@@ -400,7 +396,7 @@ impl Prepare {
     /// The node, if the asker may delete it as far as its path and its parent go.
     pub(super) fn deletable(&self, asker: &Asker<'_>, path: &str) -> Result<(u64, NodeView), Code> {
         let parent_path = parent_of(path)?;
-        if is_special(path) {
+        if paths::is_special(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
         let parent = self.view(asker, paths::hash(parent_path), parent_path).ok_or(Code::NO_NODE)?;

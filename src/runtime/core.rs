@@ -123,6 +123,7 @@ pub struct CoreReport {
     pub zxid: Zxid,
     pub nodes: u64,
     pub ephemerals: u64,
+    pub skipped_changes: u64,
     pub data_bytes: u64,
     pub sessions: u64,
     pub local_sessions: u64,

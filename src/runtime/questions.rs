@@ -189,6 +189,7 @@ impl Desk {
             zxid: pipeline.zxid,
             node_count: pipeline.nodes,
             ephemeral_count: pipeline.ephemerals,
+            skipped_changes: pipeline.skipped_changes,
             data_bytes: pipeline.data_bytes,
             session_count: pipeline.sessions,
             local_session_count: pipeline.local_sessions,

@@ -25,6 +25,7 @@ pub fn of(core: usize, replica: &Replica, shields: &Shields, word: [u8; 4], now:
         zxid: state.applied(),
         nodes: state.node_count() as u64,
         ephemerals: state.ephemeral_count() as u64,
+        skipped_changes: state.skipped_changes(),
         data_bytes: state.data_bytes(),
         sessions: state.session_count() as u64,
         watches: watches.watch_count() as u64,

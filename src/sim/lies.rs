@@ -1,14 +1,13 @@
 //! What a server may say that has proved who it is and is wrong all the same: one with a bug, or of a release to come. Messages
 //! of every kind whose fields are nearly right, and now and then bytes that are no message.
-//! Refuses to make up transactions that contradict each other: what a leader has committed is the history. Refuses also to claim
-//! that it knows newer servers than the others: they would have to believe that.
+//! Refuses to claim that it knows newer servers than the others: they would have to believe that.
 
 use crate::log::snapshot::SnapshotPointer;
 use crate::wire::aligned::AlignedBuf;
 use crate::wire::batch::{BatchBuilder, Position};
 use crate::wire::code::Code;
 use crate::wire::raw_batch::RawBatch;
-use crate::wire::txn::{Op, Origin, Txn};
+use crate::wire::txn::{AclRef, Change, Op, Origin, Txn};
 use crate::wire::zxid::Zxid;
 use crate::zab::message::{AnswerCode, Message, Sync, Term};
 use crate::zab::witness::Seen;
@@ -40,6 +39,16 @@ pub fn invent(known: &Known, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> 
         false if liar.one_in(20) => frame[4] = 50 + liar.below(200) as u8,
         false => {}
     }
+    frame
+}
+
+/// A leader's message that continues a log which ends with `after`, and commits transactions that fit its tree only by chance.
+pub fn invent_history(known: &Known, after: Position, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> {
+    let (mut liar, mut frame) = (Liar { known, choose }, Vec::new());
+    let count = 1 + liar.below(3) as u64;
+    let batch = Some(liar.batch_of(after, after.zxid.0.wrapping_add(1), count));
+    let committed = Zxid(after.zxid.0.saturating_add(count));
+    Message::Append { epoch: known.epoch, committed, round: liar.number(), batch }.encode(&mut frame);
     frame
 }
 
@@ -111,15 +120,59 @@ impl Liar<'_, '_> {
         let after = self.position();
         let epoch = self.epoch();
         let first = if self.one_in(3) { Zxid::begin(epoch).0 } else { after.zxid.0.wrapping_add(1) };
+        let count = 1 + self.below(3) as u64;
+        self.batch_of(after, first, count)
+    }
+
+    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())]
+    }
+
+    /// Of a few, or none.
+    fn session(&mut self) -> i64 {
+        self.one_of(&[1 << 56 | 1, 1 << 56 | 1, 1 << 56 | 2, 0, i64::MIN, -1])
+    }
+
+    fn change(&mut self) -> Change<'static> {
+        let odd = ["", "/", "a", "/a/", "//a", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
+        let path = if self.one_in(4) { self.one_of(&odd) } else { self.one_of(&["/a", "/a", "/a/b", "/c"]) };
+        let (path_hash, data, version) = (0, self.one_of(&[None, Some(&b"x"[..])]), self.one_of(&[-1, 1, i32::MAX]));
+        let acl = self.one_in(3).then(|| vec![AclRef { perms: u32::MAX, scheme: "", id: "" }; self.below(3)]);
+        match self.below(10) {
+            0..=4 => {
+                let (owner, parent_creates) = (if self.one_in(2) { self.session() } else { 0 }, self.one_of(&[1, 1, 2, 3, 0]));
+                Change::Create { path, path_hash, data, acl, owner, parent_creates, with_stat: self.one_in(2) }
+            }
+            5 => Change::Delete { path, path_hash },
+            6 => Change::DeleteTree { path, path_hash },
+            7 => Change::SetData { path, path_hash, data, version },
+            8 => Change::SetAcl { path, path_hash, acl, aversion: version },
+            _ => Change::CreateSkipped { path },
+        }
+    }
+
+    fn op(&mut self) -> Op<'static> {
+        let timeout_ms = self.one_of(&[0, -1, 4000, i32::MAX]);
+        match self.below(20) {
+            0 => Op::NewEpoch { leader: u16::MAX },
+            1..=3 => Op::CreateSession { timeout_ms, password: [0; 16] },
+            4 => Op::AttachSession { timeout_ms },
+            5 => Op::CloseSession,
+            6 => Op::MultiError { codes: vec![Code::OK; self.below(3)] },
+            7 => Op::Error { code: Code(-(self.below(120) as i32)) },
+            8 if self.one_in(2) => Op::Members { text: self.one_of(&["", "server.x"]) },
+            8 => Op::Replace,
+            9 if self.one_in(2) => Op::MembersSettled,
+            9 => Op::Admit { server: self.one_of(&[0, 2, u16::MAX]), incarnation: [1; 16] },
+            10..=13 => Op::Multi((0..self.below(6)).map(|_| self.change()).collect()),
+            _ => Op::Change(self.change()),
+        }
+    }
+
+    fn batch_of(&mut self, after: Position, first: u64, count: u64) -> RawBatch {
         let mut builder = BatchBuilder::default();
-        for zxid in (0..1 + self.below(3) as u64).filter_map(|more| first.checked_add(more)) {
-            let (origin, session) = (self.origin(), 1 << 56 | (zxid & 0x00ff_ffff_ffff_ffff) as i64);
-            let op = match self.below(5) {
-                0 => Op::NewEpoch { leader: u16::MAX },
-                1 => Op::CreateSession { timeout_ms: [0, -1, 4000, i32::MAX][self.below(4)], password: [0; 16] },
-                2 => Op::MultiError { codes: vec![Code::OK; self.below(3)] },
-                _ => Op::Error { code: Code(-(self.below(120) as i32)) },
-            };
+        for zxid in (0..count).filter_map(|more| first.checked_add(more)) {
+            let (origin, session, op) = (self.origin(), self.session(), self.op());
             builder.push(&Txn { zxid: Zxid(zxid), time_ms: i64::MIN, session, origin, op }).expect("a few small ones");
         }
         let (cluster, committed) = (self.known.cluster, Zxid(self.number()));

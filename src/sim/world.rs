@@ -686,6 +686,7 @@ fn checker_settings(plan: &Plan) -> CheckerSettings {
 
 /// Equal zxids, equal states.
 fn agree(digests: &mut BTreeMap<Zxid, u128>, state: &View) {
+    assert_eq!(state.skipped_changes(), 0, "B4: a change up to zxid {} does not fit the tree", state.applied());
     let digest = state.digest().expect("the simulator keeps digests");
     let known = *digests.entry(state.applied()).or_insert(digest);
     assert_eq!(known, digest, "B4: two states at zxid {} differ", state.applied());

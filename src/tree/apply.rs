@@ -1,6 +1,7 @@
 //! Applying transactions: the only way the state changes. What prepare decided is carried out and nothing is checked
 //! for permission; results and change notices are collected for whoever asked for them.
-//! Applying cannot fail. Refuses (panics, naming zxid and path) what cannot happen: a change of a node that is not there.
+//! Refuses a change that does not fit, such as that of a node which is not there. Only a leader that is wrong commits one. Every server
+//! skips it alike, now and whenever it reads its log again: to end the process would end the ensemble for good.
 
 use super::ahead::{Ahead, path_of};
 use super::heap::{Handle, Heap};
@@ -40,7 +41,12 @@ pub struct Applied<'t> {
     /// One per change of the transaction; one per code of a refused multi. None for sessions and epochs.
     pub results: Vec<OpResult>,
     pub changes: Vec<Changed<'t>>,
+    /// It did not fit, or a change of it did not.
+    pub has_skipped: bool,
 }
+
+/// Why a change does not fit the state. Nothing has changed then.
+pub(super) type Fit<T> = Result<T, &'static str>;
 
 /// The outcome of one change, as of right after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,6 +98,12 @@ pub(super) struct LastParent {
     item: u128,
 }
 
+impl LastParent {
+    fn is(&self, path: &str) -> bool {
+        !path.is_empty() && self.path == path
+    }
+}
+
 /// One transaction at work.
 pub(super) struct Step<'s, 'o, 't> {
     pub state: &'s mut State,
@@ -108,29 +120,11 @@ impl State {
         assert!(zxid > self.applied(), "transaction {zxid} comes after {}", self.applied());
         applied.results.clear();
         applied.changes.clear();
+        applied.has_skipped = false;
         self.acls.free_unused(&mut self.view.acls, ACL_BYTES_PER_TXN);
-        let session = txn.session.to_native();
         let mut step = Step { state: self, out: applied, want, zxid, time_ms: txn.time_ms.to_native() };
-        match &txn.op {
-            ArchivedOp::Change(change) => step.change(change),
-            ArchivedOp::Multi(changes) => step.multi(changes),
-            ArchivedOp::Error { code } => step.result(|_| OpResult::Error(code.to_native())),
-            ArchivedOp::MultiError { codes } => codes.iter().for_each(|code| step.result(|_| OpResult::Error(code.to_native()))),
-            ArchivedOp::CreateSession { timeout_ms, password } => {
-                step.create_session(session, &Session::new(timeout_ms.to_native(), *password, native(&txn.origin)));
-            }
-            ArchivedOp::AttachSession { timeout_ms } => {
-                let before = step.known_session(session);
-                step.put_session(session, &Session { timeout_ms: timeout_ms.to_native(), owner: native(&txn.origin), ..before });
-            }
-            ArchivedOp::CloseSession => step.close_session(session),
-            ArchivedOp::Members { text } => drop(step.set_data(Cow::Owned(path::CONFIG.into()), Some(text.as_bytes()), LISTED)),
-            ArchivedOp::Replace => {
-                let made = step.state.view.replacement(session, zxid, step.time_ms);
-                let result = step.state.take_on(made, zxid);
-                step.result(|_| result);
-            }
-            ArchivedOp::NewEpoch { .. } | ArchivedOp::Admit { .. } | ArchivedOp::MembersSettled | ArchivedOp::Identify { .. } => {}
+        if let Err(why) = step.txn(txn) {
+            step.skip(why);
         }
         self.view.root.applied = zxid;
     }
@@ -138,11 +132,11 @@ impl State {
     /// Another history has led to this state, which becomes the one behind `zxid`: no session has been there, and the servers are
     /// those of `before`.
     pub(super) fn go_on_after(&mut self, before: &View, zxid: Zxid, time_ms: i64) {
-        let sessions: Vec<i64> = self.sessions().map(|(id, _)| id).collect();
+        let sessions: Vec<(i64, Session)> = self.sessions().collect();
         let mut step = Step { state: self, out: &mut Applied::default(), want: Want::default(), zxid, time_ms };
-        sessions.into_iter().for_each(|id| step.close_session(id));
+        sessions.into_iter().for_each(|(id, session)| step.close_session(id, session));
         let list = before.find(path::CONFIG).expect("nobody can delete it");
-        step.set_data(Cow::Borrowed(path::CONFIG), list.data(), list.version());
+        step.set_data(Cow::Borrowed(path::CONFIG), list.data(), list.version()).expect("every tree has it");
         self.view.root.applied = zxid;
     }
 
@@ -220,43 +214,86 @@ fn due(node: &NodeRef<'_>, extra: &Extra) -> Option<(u32, Due)> {
 }
 
 impl<'t> Step<'_, '_, 't> {
+    fn txn(&mut self, txn: &'t ArchivedTxn<'t>) -> Fit<()> {
+        let id = txn.session.to_native();
+        match &txn.op {
+            ArchivedOp::Change(change) => self.change(change)?,
+            ArchivedOp::Multi(changes) => self.multi(changes),
+            ArchivedOp::Error { code } => self.result(|_| OpResult::Error(code.to_native())),
+            ArchivedOp::MultiError { codes } => codes.iter().for_each(|code| self.result(|_| OpResult::Error(code.to_native()))),
+            ArchivedOp::CreateSession { timeout_ms, password } => {
+                if !matches!(Owner::of(id), Owner::Session(_)) || self.state.session(id).is_some() {
+                    return Err("the id of a new session is taken, or is none");
+                }
+                self.put_session(id, &Session::new(timeout_ms.to_native(), *password, native(&txn.origin)));
+            }
+            ArchivedOp::AttachSession { timeout_ms } => {
+                let before = self.session(id)?;
+                self.put_session(id, &Session { timeout_ms: timeout_ms.to_native(), owner: native(&txn.origin), ..before });
+            }
+            ArchivedOp::CloseSession => self.close_session(id, self.session(id)?),
+            ArchivedOp::Members { text } => drop(self.set_data(Cow::Owned(path::CONFIG.into()), Some(text.as_bytes()), LISTED)?),
+            ArchivedOp::Replace => {
+                let made = self.state.view.replacement(id, self.zxid, self.time_ms);
+                let result = self.state.take_on(made, self.zxid);
+                self.result(|_| result);
+            }
+            ArchivedOp::NewEpoch { .. } | ArchivedOp::Admit { .. } | ArchivedOp::MembersSettled | ArchivedOp::Identify { .. } => {}
+        }
+        Ok(())
+    }
+
     fn multi(&mut self, changes: &'t [ArchivedChange<'t>]) {
         let mut ahead = Ahead::new(changes.iter().map(path_of));
         for change in changes {
             ahead.step(self.state);
-            self.change(change);
+            if let Err(why) = self.change(change) {
+                self.skip(why);
+            }
         }
     }
 
-    fn change(&mut self, change: &'t ArchivedChange<'t>) {
+    #[cold]
+    fn skip(&mut self, why: &str) {
+        self.out.has_skipped = true;
+        self.result(|_| OpResult::Error(Code::RUNTIME_INCONSISTENCY));
+        let skipped = &mut self.state.view.root.skipped;
+        *skipped += 1;
+        if skipped.is_power_of_two() {
+            tracing::error!("a change of transaction {} does not fit the tree and is skipped: {why} ({skipped} so far)", self.zxid);
+        }
+    }
+
+    fn change(&mut self, change: &'t ArchivedChange<'t>) -> Fit<()> {
         match change {
             ArchivedChange::Create { path, data, acl, owner, parent_creates, with_stat, .. } => {
-                let acl = self.intern(acl);
-                let data = data.as_ref().map(|d| &**d);
-                let spot = self.create(path, data, acl, owner.to_native(), parent_creates.to_native());
+                let spot = self.create(path, data.as_ref().map(|d| &**d), acl, owner.to_native(), parent_creates.to_native())?;
                 self.result(|state| OpResult::Created { stat: with_stat.then(|| state.node(spot.handle).stat()) });
             }
             ArchivedChange::Delete { path, .. } => {
-                Removal::new(self).node(path);
+                Removal::new(self).node(path)?;
                 self.result(|_| OpResult::Deleted);
             }
             ArchivedChange::SetData { path, data, version, .. } => {
-                let spot = self.set_data(Cow::Borrowed(path), data.as_ref().map(|d| &**d), version.to_native());
+                if *version == LISTED && &**path == path::CONFIG {
+                    return Err("data are set as if they were the list of servers");
+                }
+                let spot = self.set_data(Cow::Borrowed(path), data.as_ref().map(|d| &**d), version.to_native())?;
                 self.result(|state| OpResult::DataSet { stat: state.node(spot.handle).stat() });
             }
             ArchivedChange::SetAcl { path, acl, aversion, .. } => {
-                let acl = self.intern(acl);
-                let spot = self.set_acl(path, acl, aversion.to_native());
+                let spot = self.set_acl(path, acl, aversion.to_native())?;
                 self.result(|state| OpResult::AclSet { stat: state.node(spot.handle).stat() });
             }
             ArchivedChange::DeleteTree { path, .. } => {
-                Removal::new(self).subtree(path);
+                Removal::new(self).subtree(path)?;
                 self.result(|_| OpResult::Deleted);
             }
             ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => {
                 self.result(|_| OpResult::Checked);
             }
         }
+        Ok(())
     }
 
     fn result(&mut self, result: impl FnOnce(&State) -> OpResult) {
@@ -274,12 +311,8 @@ impl<'t> Step<'_, '_, 't> {
         }
     }
 
-    pub(super) fn bug(&self, path: &str, what: &str) -> ! {
-        panic!("transaction {}: {path}: {what}", self.zxid)
-    }
-
-    pub(super) fn find(&self, path: &str) -> Spot {
-        self.state.spot(path).unwrap_or_else(|| self.bug(path, "there is no such node"))
+    pub(super) fn find(&self, path: &str) -> Fit<Spot> {
+        self.state.spot(path).ok_or("there is no such node")
     }
 
     fn intern(&mut self, acl: &AclList<'t>) -> AclId {
@@ -290,23 +323,21 @@ impl<'t> Step<'_, '_, 't> {
         }
     }
 
-    fn create(&mut self, path: &'t str, data: Option<&[u8]>, acl: AclId, owner: i64, parent_creates: u32) -> Spot {
-        let parent_path = path::parent(path).unwrap_or_else(|| self.bug(path, "created without a parent"));
+    fn create(&mut self, path: &'t str, data: Option<&[u8]>, acl: &AclList<'t>, owner: i64, parent_creates: u32) -> Fit<Spot> {
+        let parent_path = path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")).ok_or("that is no path")?;
         let (hashed, above) = (Hashed::of(path), Hashed::of(parent_path));
-        let parent_number = self.before_child(above);
-        let mut spot = self.state.view.root.nodes.locate(self.state.heap.mem(), path);
-        if !spot.handle.is_none() {
-            self.bug(path, "created twice");
+        let parent_number = self.parent_number(parent_path)?;
+        let mut spot = self.vacant_spot(path, parent_number, parent_creates)?;
+        if let Owner::Session(id) = Owner::of(owner) {
+            self.session(id)?;
         }
+        self.before_child(parent_number, above);
         let data_bytes = data.map_or(0, <[u8]>::len);
-        let head = Head::of(self.zxid, self.time_ms, acl.0, parent_number);
+        let head = Head::of(self.zxid, self.time_ms, self.intern(acl).0, parent_number);
         let (heap, root) = self.state.parts();
-        let creates = root.nodes.create(heap, &mut spot, &Birth { head, owner, path, data });
+        root.nodes.create(heap, &mut spot, &Birth { head, owner, path, data });
         root.data_bytes += (path.len() + data_bytes) as u64;
         let parent = root.nodes.numbered(heap.mem(), parent_number);
-        if parent_creates != creates.wrapping_add(1) {
-            self.bug(path, "the parent's count of creates skips");
-        }
         self.state.last_parent.item = self.state.after(parent, above);
         self.state.after(spot.handle, hashed);
         self.state.digest_data(spot, hashed);
@@ -318,26 +349,44 @@ impl<'t> Step<'_, '_, 't> {
         self.found_again(spot, path)
     }
 
-    /// As [`State::before`], for a node that is about to get a child. Returns its number.
-    fn before_child(&mut self, parent: Hashed<'_>) -> u32 {
-        let LastParent { ref path, number, item } = self.state.last_parent;
-        if path == parent.path {
-            // It has children, so it is not in the reap index.
-            self.state.digest_with(|all| all.wrapping_sub(item));
-            return number;
+    /// It gets one if it has none, which nobody can see.
+    fn parent_number(&mut self, path: &str) -> Fit<u32> {
+        if self.state.last_parent.is(path) {
+            return Ok(self.state.last_parent.number);
         }
-        let mut spot = self.find(parent.path);
+        let mut spot = self.find(path)?;
         let (heap, root) = self.state.parts();
-        let number = root.nodes.number(heap, &mut spot);
-        self.state.before(spot.handle, parent);
-        self.state.last_parent.path.push_str(parent.path);
-        self.state.last_parent.number = number;
-        number
+        Ok(root.nodes.number(heap, &mut spot))
+    }
+
+    /// Where a new node goes. `creates`: how many children its parent has had, this one included.
+    fn vacant_spot(&self, path: &str, parent: u32, creates: u32) -> Fit<Spot> {
+        let (nodes, mem) = (self.state.view.root.nodes, self.state.heap.mem());
+        let (spot, parent) = (nodes.locate(mem, path), nodes.extra(mem, parent).expect("it has a number"));
+        match Owner::of(parent.owner) {
+            _ if !spot.handle.is_none() => Err("the node is there already"),
+            Owner::Session(_) => Err("the parent is ephemeral"),
+            _ if creates != parent.creates.wrapping_add(1) => Err("the parent has had another number of children"),
+            _ => Ok(spot),
+        }
+    }
+
+    /// As [`State::before`], for a node that is about to get a child.
+    fn before_child(&mut self, number: u32, parent: Hashed<'_>) {
+        let state = &mut *self.state;
+        if state.last_parent.is(parent.path) {
+            // It has children, so it is not in the reap index.
+            let item = state.last_parent.item;
+            return state.digest_with(|all| all.wrapping_sub(item));
+        }
+        state.before(state.view.root.nodes.numbered(state.heap.mem(), number), parent);
+        state.last_parent.path.push_str(parent.path);
+        state.last_parent.number = number;
     }
 
     /// After quotas were counted: the sums of a quota may stand in this very node, which has moved then.
-    fn found_again(&self, spot: Spot, path: &str) -> Spot {
-        if super::quota::is_stats(path) { self.find(path) } else { spot }
+    fn found_again(&self, spot: Spot, path: &str) -> Fit<Spot> {
+        if super::quota::is_stats(path) { self.find(path) } else { Ok(spot) }
     }
 
     /// The node belongs to its session from now on.
@@ -346,14 +395,12 @@ impl<'t> Step<'_, '_, 't> {
         let number = self.state.node(spot.handle).node().number();
         let (heap, root) = self.state.parts();
         root.ephemeral_count += 1;
-        if !root.sessions.own(heap, id, number, path) {
-            panic!("transaction {}: an ephemeral node was created for session {id:#x}, which is not there", self.zxid);
-        }
+        assert!(root.sessions.own(heap, id, number, path), "its session was just seen");
     }
 
-    fn set_data(&mut self, shown: Cow<'t, str>, data: Option<&[u8]>, version: i32) -> Spot {
+    fn set_data(&mut self, shown: Cow<'t, str>, data: Option<&[u8]>, version: i32) -> Fit<Spot> {
         let path = &*shown;
-        let (hashed, mut spot) = (Hashed::of(path), self.find(path));
+        let (hashed, mut spot) = (Hashed::of(path), self.find(path)?);
         self.state.before(spot.handle, hashed);
         self.state.undigest_data(spot, hashed);
         let node = self.state.node(spot.handle).node();
@@ -369,8 +416,9 @@ impl<'t> Step<'_, '_, 't> {
         self.found_again(spot, path)
     }
 
-    fn set_acl(&mut self, path: &'t str, acl: AclId, aversion: i32) -> Spot {
-        let (hashed, mut spot) = (Hashed::of(path), self.find(path));
+    fn set_acl(&mut self, path: &'t str, acl: &AclList<'t>, aversion: i32) -> Fit<Spot> {
+        let (hashed, mut spot) = (Hashed::of(path), self.find(path)?);
+        let acl = self.intern(acl);
         self.state.before(spot.handle, hashed);
         let (heap, root) = self.state.parts();
         let number = root.nodes.number(heap, &mut spot);
@@ -380,17 +428,11 @@ impl<'t> Step<'_, '_, 't> {
         root.nodes.rewrite(heap, &mut spot, &Head { acl: acl.0, ..fields }, None);
         self.state.after(spot.handle, hashed);
         self.state.acls.drop_ref(AclId(fields.acl));
-        spot
+        Ok(spot)
     }
 
-    fn create_session(&mut self, id: i64, session: &Session) {
-        assert!(matches!(Owner::of(id), Owner::Session(_)), "transaction {}: {id:#x} is no session id", self.zxid);
-        assert!(self.state.session(id).is_none(), "transaction {}: session {id:#x} was created twice", self.zxid);
-        self.put_session(id, session);
-    }
-
-    fn known_session(&self, id: i64) -> Session {
-        self.state.session(id).unwrap_or_else(|| panic!("transaction {}: there is no session {id:#x}", self.zxid))
+    fn session(&self, id: i64) -> Fit<Session> {
+        self.state.session(id).ok_or("there is no such session")
     }
 
     /// Adds or replaces a session.
@@ -402,8 +444,7 @@ impl<'t> Step<'_, '_, 't> {
     }
 
     /// The session goes with its ephemerals.
-    fn close_session(&mut self, id: i64) {
-        let mut session = self.known_session(id);
+    fn close_session(&mut self, id: i64, mut session: Session) {
         self.state.digest_with(|all| all.wrapping_sub(digest::session_item(id, &session)));
         if !crate::mutant!(EphemeralsStay) {
             Removal::new(self).ephemerals(id, session.ephemeral_count());
@@ -411,5 +452,52 @@ impl<'t> Step<'_, '_, 't> {
         let (heap, root) = self.state.parts();
         root.sessions.remove(heap, id);
         session.nodes.clear(heap);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::model::{OwnedChange, OwnedOp, batch_of};
+    use super::*;
+
+    /// Whether something was skipped.
+    fn apply(state: &mut State, op: OwnedOp) -> bool {
+        let (batch, mut applied) = (batch_of(state.applied().max(Zxid::begin(1)).next(), &op), Applied::default());
+        batch.txns().for_each(|txn| state.apply(txn, &mut applied, Want::default()));
+        assert_eq!(state.digest(), Some(state.compute_digest()));
+        applied.has_skipped
+    }
+
+    fn create(path: &str, owner: i64, parent_creates: u32) -> OwnedChange {
+        OwnedChange::Create { path: path.into(), data: None, acl: 0, owner, parent_creates }
+    }
+
+    #[test]
+    fn what_does_not_fit_changes_nothing() {
+        let mut state = State::new(true);
+        assert!(!apply(&mut state, OwnedOp::CreateSession(7)));
+        assert!(!apply(&mut state, OwnedOp::Multi(vec![create("/a", 0, 1), create("/a/e", 7, 1)])));
+        let delete = |path: &str| OwnedChange::Delete { path: path.into() };
+        let set = |path: &str, version| OwnedChange::SetData { path: path.into(), data: None, version };
+        let creates = [("/a/e", 0, 2), ("/b/c", 0, 1), ("/a/e/f", 0, 1), ("/a/f", 8, 2), ("/a/f", 0, 3), ("/a/", 0, 2), ("//f", 0, 2)];
+        let others = [delete("/a"), delete("/b"), delete("/"), delete("/zookeeper/quota"), set("/b", 1), set(path::CONFIG, LISTED)];
+        let changes = creates.map(|(path, owner, creates)| create(path, owner, creates)).into_iter().chain(others);
+        let sessions = [OwnedOp::CreateSession(7), OwnedOp::CreateSession(0), OwnedOp::Close(8)];
+        let digest = state.digest();
+        for (count, op) in (1..).zip(changes.map(|change| OwnedOp::Multi(vec![change])).chain(sessions)) {
+            assert!(apply(&mut state, op), "number {count}");
+            assert_eq!((state.digest(), state.skipped_changes()), (digest, count));
+        }
+        assert!(!apply(&mut state, OwnedOp::Multi(vec![create("/a/f", 7, 2)])));
+    }
+
+    #[test]
+    fn a_parent_may_change_or_go_between_two_of_its_children() {
+        let mut state = State::new(true);
+        let set = OwnedChange::SetData { path: "/a".into(), data: None, version: 1 };
+        let gone = ["/a/1", "/a/2", "/a/3", "/a"].map(|path| OwnedChange::Delete { path: path.into() });
+        let first = [create("/a", 0, 1), create("/a/1", 0, 1), create("/a/2", 0, 2), set, create("/a/3", 0, 3)];
+        assert!(!apply(&mut state, OwnedOp::Multi(first.into_iter().chain(gone).collect())));
+        assert!(apply(&mut state, OwnedOp::Multi(vec![create("/a/4", 0, 4)])));
     }
 }

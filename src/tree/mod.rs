@@ -10,8 +10,8 @@
 //!  └── AclLists           all of it in the Heap, and what did not change is shared between versions
 //! State = its newest View + what only the writer needs: AclTable, ReapIndex, Quotas
 //! ```
-//! No clock, no I/O, no randomness. Applying cannot fail: prepare has decided everything, so what does not fit is our
-//! own bug and panics. Refuses to check permissions, versions or quotas; it counts for the last.
+//! No clock, no I/O, no randomness. Applying cannot fail: prepare has decided everything, and what does not fit all the same
+//! is skipped. Refuses to check permissions, versions or quotas; it counts for the last.
 
 mod acl;
 mod ahead;
@@ -139,6 +139,7 @@ impl State {
             applied: Zxid::ZERO,
             ephemeral_count: 0,
             data_bytes: 0,
+            skipped: 0,
         };
         let view = View { reader: heap.own_reader(), acls, root };
         let (reap, quotas, long_data, last_parent) = Default::default();

@@ -463,9 +463,8 @@ impl Nodes {
         self.len += 1;
     }
 
-    /// Adds a node where `locate` has found none, and to its parent, which has a number. `creates`: how many children that has
-    /// had before.
-    pub(super) fn create(&mut self, heap: &mut Heap, spot: &mut Spot, birth: &Birth<'_>) -> u32 {
+    /// Adds a node where `locate` has found none, and to its parent, which has a number.
+    pub(super) fn create(&mut self, heap: &mut Heap, spot: &mut Spot, birth: &Birth<'_>) {
         let Birth { head, owner, path, data } = birth;
         let (name, parent, mut number) = (path::name(path), head.parent, NONE);
         if *owner != 0 {
@@ -479,14 +478,12 @@ impl Nodes {
         self.index(heap, *spot);
         let mut children = Extra::read(self.extras.get(heap.mem(), parent)).children;
         children.insert(heap, name.as_bytes(), 0);
-        let mut creates = 0;
         let new = Sums::of_node(path, data.map_or(0, <[u8]>::len));
         let recount = |below: Sums| below.plus(new);
         self.change_family(heap, parent, recount, |extra| {
             (extra.children, extra.count, extra.pzxid) = (children, extra.count + 1, head.czxid);
-            (extra.creates, creates) = (extra.creates.wrapping_add(1), extra.creates);
+            extra.creates = extra.creates.wrapping_add(1);
         });
-        creates
     }
 
     /// Changes the record of a parent, and by `recount` the sums below it and below everything above it.

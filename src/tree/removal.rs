@@ -2,7 +2,7 @@
 //! is done once: siblings leave their parent together, and sessions and quotas hear of many nodes at a time.
 //! Refuses to depend on where nodes stand in memory: they go in the order of their paths, so events come in the same order everywhere.
 
-use super::apply::{ChangeKind, Changed, Step};
+use super::apply::{ChangeKind, Changed, Fit, Step};
 use super::nodes::{Spot, Sums};
 use super::owner::Owner;
 use super::path::{self, Hashed};
@@ -44,16 +44,20 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     }
 
     /// Removes a node without children.
-    pub(super) fn node(mut self, path: &'t str) {
-        let (spot, parent) = self.find(path);
-        let gone = self.take_leaf_out(Cow::Borrowed(path), spot);
+    pub(super) fn node(mut self, path: &'t str) -> Fit<()> {
+        let (spot, parent) = self.find(path)?;
+        if self.step.state.node(spot.handle).num_children() > 0 {
+            return Err("the node has children");
+        }
+        let gone = self.take_out(Cow::Borrowed(path), spot);
         self.leave(parent, 1, gone);
         self.finish();
+        Ok(())
     }
 
     /// Children go before their parents. A tree may be as deep as a path is long: no recursion.
-    pub(super) fn subtree(mut self, top: &str) {
-        let (spot, parent) = self.find(top);
+    pub(super) fn subtree(mut self, top: &str) -> Fit<()> {
+        let (spot, parent) = self.find(top)?;
         self.step.out.changes.reserve(1 + self.step.state.node(spot.handle).descendants() as usize);
         self.doomed.push(Doomed { path: top.into(), parent, progress: Progress::Prefetched });
         let mut gone = Sums::default();
@@ -72,6 +76,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         }
         self.leave(parent, 1, gone);
         self.finish();
+        Ok(())
     }
 
     /// Removes the `count` nodes of a session that ends, which goes on listing them.
@@ -86,7 +91,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         self.doomed.sort_by(|one, other| other.path.cmp(&one.path));
         let (mut siblings, mut gone) = (0, Sums::default());
         while let Some((Doomed { path, parent, .. }, spot)) = self.next() {
-            (siblings, gone) = (siblings + 1, gone.plus(self.take_leaf_out(Cow::Owned(path), spot)));
+            (siblings, gone) = (siblings + 1, gone.plus(self.take_out(Cow::Owned(path), spot)));
             if self.doomed.last().is_none_or(|next| next.parent != parent) {
                 self.leave(parent, std::mem::take(&mut siblings), std::mem::take(&mut gone));
             }
@@ -95,12 +100,12 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     }
 
     /// A node that a transaction names, and its parent's number.
-    fn find(&self, path: &str) -> (Spot, u32) {
-        if path == path::ROOT {
-            self.step.bug(path, "the root was deleted");
+    fn find(&self, path: &str) -> Fit<(Spot, u32)> {
+        if path::is_special(path) {
+            return Err("every tree has this node");
         }
-        let spot = self.step.find(path);
-        (spot, self.step.state.node(spot.handle).node().parent())
+        let spot = self.step.find(path)?;
+        Ok((spot, self.step.state.node(spot.handle).node().parent()))
     }
 
     fn next(&mut self) -> Option<(Doomed, Spot)> {
@@ -124,13 +129,6 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
             keys.push(nodes.key(&doomed.path));
         }
         nodes.prefetch_families(mem, &keys);
-    }
-
-    fn take_leaf_out(&mut self, path: Cow<'t, str>, spot: Spot) -> Sums {
-        if self.step.state.node(spot.handle).num_children() > 0 {
-            self.step.bug(&path, "deleted with children");
-        }
-        self.take_out(path, spot)
     }
 
     /// The node goes, of whose children nothing is left. Its parent does not know yet.

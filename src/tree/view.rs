@@ -29,6 +29,7 @@ pub(super) struct Root {
     pub(super) ephemeral_count: usize,
     /// Bytes of all paths and data.
     pub(super) data_bytes: u64,
+    pub(super) skipped: u64,
 }
 
 /// The tree as of [`View::applied`]. See the module heading.
@@ -152,6 +153,11 @@ impl View {
     /// Bytes of all paths and data: ZooKeeper's approximate data size.
     pub fn data_bytes(&self) -> u64 {
         self.root.data_bytes
+    }
+
+    /// Changes that did not fit, since this tree was made or loaded.
+    pub fn skipped_changes(&self) -> u64 {
+        self.root.skipped
     }
 
     /// The sum of all items, kept up to date. None without `with_digest`.

@@ -323,6 +323,11 @@ impl Batch {
         self.txns().next().is_some_and(|txn| matches!(txn.op, ArchivedOp::Replace))
     }
 
+    /// Whether it has several transactions, and among them a list of servers or another tree.
+    pub fn mixes_what_stands_alone(&self) -> bool {
+        self.header.count > 1 && self.txns().any(|txn| matches!(txn.op, ArchivedOp::Members { .. } | ArchivedOp::Replace))
+    }
+
     /// What is sent to peers: header, transactions and table.
     pub fn bytes(&self) -> &[u8] {
         &self.buf[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + self.header.bytes as usize]

@@ -298,6 +298,9 @@ impl Zab {
         if header.prev_chain != last.chain || !follows || !known {
             return Err("a batch that does not continue our log");
         }
+        if batch.mixes_what_stands_alone() {
+            return Err("a transaction among others that must be alone in its batch");
+        }
         if electorate::is_bad(&batch) {
             return Err("a list of servers by which nobody could vote");
         }

@@ -21,6 +21,7 @@ tests:
       - { series: 'falconer_sessions_refused{job="falconer",instance="b"}', values: "0x30" }
       - { series: 'falconer_watches_refused{job="falconer",instance="b"}', values: "0x30" }
       - { series: 'falconer_certificate_days_left{job="falconer",instance="b"}', values: "9x30" }
+      - { series: 'digest_mismatches_count{job="falconer",instance="b"}', values: "1x30" }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 25m
@@ -35,3 +36,4 @@ tests:
           - { labels: '{alertname="FalconerSlowWrites"}', value: 1 }
           - { labels: '{alertname="FalconerRefusesClients"}', value: 1 }
           - { labels: '{alertname="FalconerCertificateEnds"}', value: 1 }
+          - { labels: '{alertname="FalconerSkipsChanges"}', value: 1 }

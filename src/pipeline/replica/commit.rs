@@ -112,6 +112,7 @@ impl Replica {
         self.lend_output(conn);
         let out = &mut conn.output;
         match &txn.op {
+            _ if step.has_skipped => return self.astray(conn),
             ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. } if conn.phase == Phase::Attaching => {
                 self.figures.sessions_resumed += u64::from(conn.session != 0);
                 match step.session {
