@@ -24,9 +24,10 @@ pub use uring::Uring;
 
 /// Events handled in one turn, at most.
 pub const EVENTS_MAX: usize = 512;
-/// Receive buffers of a core that serves clients, and the size of each: what one turn can take in.
+/// Receive buffers of a core that serves clients, and the size of each: what one turn can take in. That is copied before
+/// its price is known, into new pages perhaps, so it is no more than a turn has time for.
 pub const RECEIVE_BUFFERS: u16 = 256;
-pub const RECEIVE_BUFFER_BYTES: u32 = 16 << 10;
+pub const RECEIVE_BUFFER_BYTES: u32 = 4 << 10;
 /// Log writes in flight, at most.
 pub const WRITES_MAX: usize = 4;
 /// Pieces in one send on a link, at most: the kernel takes 1024.
