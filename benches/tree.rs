@@ -1,6 +1,6 @@
 //! What the in-memory state costs: bytes per znode, time per change and per look-up, the longest single change and batch, and
 //! how long a snapshot and its loading take. Tiny under `cargo test --benches`, real under `cargo bench`;
-//! `NODES=10000000 cargo bench --bench tree` for more. Prints, asserts only the promised bytes per znode.
+//! `NODES=10000000 cargo bench --bench tree` for more, with `-- pauses` only the longest batches. Prints, asserts only the promised bytes per znode.
 
 use falconer::limits::BATCH_BYTES_POOLED;
 use falconer::tree::snapshot::{Loader, Walk};
@@ -205,6 +205,9 @@ fn main() {
     let real = std::env::args().any(|arg| arg == "--bench");
     let wanted = std::env::var("NODES").ok().and_then(|n| n.parse().ok());
     let nodes = wanted.unwrap_or(if real { 1_000_000 } else { 2_000 });
+    if std::env::args().any(|arg| arg == "pauses") {
+        return pauses(nodes);
+    }
     // Both stay until both are measured: freed memory would count for nothing the second time.
     let typical = measure("46.5 B on average, 43 % empty", nodes, |i| if i % 100 < 43 { Some(b"") } else { Some(&[9; 82]) });
     let (mut driver, each) = measure("100 B of data, 115 B paths", nodes, |_| Some(&[9; 100]));

@@ -84,7 +84,7 @@ impl std::fmt::Display for Corruption {
     }
 }
 
-/// What the data directory holds. Each shard may load its own State from it, on its own thread.
+/// What the data directory holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
     /// As it is on disk now; after [`open`] its `boot` is this start's number.

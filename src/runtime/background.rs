@@ -47,6 +47,7 @@ fn spawn(lane: Lane, disk: Arc<FileDisk>, server: Arc<Server>) -> std::io::Resul
         let mut worker = Worker::new(disk);
         for task in tasks {
             server.post_pipeline(PipelineMail::Done(worker.run(task).unwrap_or_else(|unreliable| die(&unreliable))));
+            sys::release_own_pages();
         }
     })?;
     Ok(sender)

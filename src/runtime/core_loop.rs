@@ -10,12 +10,16 @@ use super::core::{Mail, Server};
 use super::pipeline::Pipeline;
 use super::ring::{EVENTS_MAX, Event, Ring};
 use super::shard::Shard;
+use super::sys;
 use crate::server::Now;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Sleeps are never longer, so that a lost wake-up would be a delay and not a hang.
 const SLEEP_MS_MAX: u64 = 500;
+
+/// How often the allocator takes back this thread's empty pages. By itself it does so only while the thread allocates.
+const RELEASE_EVERY_MS: u64 = 1000;
 
 /// See the module heading.
 pub struct CoreLoop {
@@ -26,18 +30,23 @@ pub struct CoreLoop {
     pipeline: Option<Pipeline>,
     events: Vec<Event>,
     leaving: bool,
+    next_release_ms: u64,
 }
 
 impl CoreLoop {
     /// `pipeline`: on the one core that has it.
     pub fn new(server: Arc<Server>, core: usize, ring: Ring, shard: Shard, pipeline: Option<Pipeline>) -> CoreLoop {
-        CoreLoop { server, core, ring, shard, pipeline, events: Vec::with_capacity(EVENTS_MAX), leaving: false }
+        CoreLoop { server, core, ring, shard, pipeline, events: Vec::with_capacity(EVENTS_MAX), leaving: false, next_release_ms: 0 }
     }
 
     /// Runs until it is told to leave. What was to be sent is with the kernel then.
     pub fn run(mut self) {
         while !self.leaving {
             let now = self.turn();
+            if now.ms >= self.next_release_ms {
+                self.next_release_ms = now.ms + RELEASE_EVERY_MS;
+                sys::release_own_pages();
+            }
             self.sleep(now);
         }
         self.turn();

@@ -145,6 +145,12 @@ pub fn release_free_memory() {
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
+/// The pages that this thread has allocated from and that are empty now become free for [`release_free_memory`].
+pub fn release_own_pages() {
+    // SAFETY: as above.
+    unsafe { libmimalloc_sys::mi_collect(false) }
+}
+
 /// The process that `command` starts is killed when the thread that starts it ends, however that comes about.
 pub fn die_with_parent(command: &mut Command) {
     let parent = std::process::id();

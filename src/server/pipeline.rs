@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Requests taken from one shard in one turn: preparing one takes about a microsecond.
 const REQUESTS_PER_TURN: usize = 256;
 /// An idle server frees a million nodes in some three seconds.
-const TIDY_EVERY_MS: u64 = 5;
+const TIDY_EVERY_MS: u64 = 3;
 
 /// What a pipeline must know of its server.
 #[derive(Clone, Copy, Debug)]

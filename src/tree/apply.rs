@@ -328,9 +328,7 @@ impl<'t> Step<'_, '_, 't> {
         let (hashed, above) = (Hashed::of(path), Hashed::of(parent_path));
         let parent_number = self.parent_number(parent_path)?;
         let mut spot = self.vacant_spot(path, parent_number, parent_creates)?;
-        if let Owner::Session(id) = Owner::of(owner) {
-            self.session(id)?;
-        }
+        let session = if let Owner::Session(id) = Owner::of(owner) { Some(self.session(id)?) } else { None };
         self.before_child(parent_number, above);
         let data_bytes = data.map_or(0, <[u8]>::len);
         let head = Head::of(self.zxid, self.time_ms, self.intern(acl).0, parent_number);
@@ -341,7 +339,9 @@ impl<'t> Step<'_, '_, 't> {
         self.state.last_parent.item = self.state.after(parent, above);
         self.state.after(spot.handle, hashed);
         self.state.digest_data(spot, hashed);
-        self.own(spot, path, owner);
+        if let Some(session) = session {
+            self.own(spot, path, owner, session);
+        }
         self.state.quotas.node_created(path);
         self.notice(ChangeKind::Created, &Cow::Borrowed(path), spot);
         self.state.recount(spot, path);
@@ -390,12 +390,11 @@ impl<'t> Step<'_, '_, 't> {
     }
 
     /// The node belongs to its session from now on.
-    fn own(&mut self, spot: Spot, path: &str, owner: i64) {
-        let Owner::Session(id) = Owner::of(owner) else { return };
+    fn own(&mut self, spot: Spot, path: &str, id: i64, session: Session) {
         let number = self.state.node(spot.handle).node().number();
         let (heap, root) = self.state.parts();
         root.ephemeral_count += 1;
-        assert!(root.sessions.own(heap, id, number, path), "its session was just seen");
+        root.sessions.own(heap, id, session, number, path);
     }
 
     fn set_data(&mut self, shown: Cow<'t, str>, data: Option<&[u8]>, version: i32) -> Fit<Spot> {

@@ -36,8 +36,10 @@ const EMPTY: u64 = 1;
 const STEP_CHUNKS: usize = 64;
 /// Chunks without objects that keep their memory; that of others goes back to the system.
 const SPARE_CHUNKS: usize = 64;
+/// So many go back when a version is published, each by a system call. Chunks that are being emptied all become empty at the end.
+const RELEASED_PER_VERSION: usize = 16;
 /// Objects that are freed at most when a version is published, beyond as many as it has given up itself.
-const FREED_PER_VERSION: usize = 2048;
+const FREED_PER_VERSION: usize = 1024;
 /// So much may wait to be freed for as long as nothing is written.
 const GARBAGE_WORDS: usize = 8 * CHUNK_WORDS;
 /// Chunks are emptied when at least so much was freed since the last time.
@@ -355,9 +357,9 @@ impl Heap {
         self.used_words * 8
     }
 
-    /// Whether objects wait to be freed, beyond the few that every version leaves behind.
+    /// Whether objects or chunks wait to be freed, beyond the few that every version leaves behind.
     pub(super) fn has_garbage(&self) -> bool {
-        self.garbage_words > GARBAGE_WORDS
+        self.garbage_words > GARBAGE_WORDS || self.spare.len() > SPARE_CHUNKS
     }
 
     /// Bytes of all chunks with memory.
@@ -560,12 +562,11 @@ impl Heap {
         let chunk = &mut self.chunks[at as usize];
         (chunk.stride, chunk.listed, chunk.closed) = (0, false, false);
         self.spare.push_back(at);
-        self.keep_spare(SPARE_CHUNKS);
     }
 
-    /// The memory of all but so many chunks without objects goes back to the system.
-    pub(super) fn keep_spare(&mut self, chunks: usize) {
-        while self.spare.len() > chunks {
+    /// Some chunks without objects give their memory back to the system, if there are more than `kept`.
+    pub(super) fn release_spare(&mut self, kept: usize) {
+        for _ in 0..self.spare.len().saturating_sub(kept).min(RELEASED_PER_VERSION) {
             let at = self.spare.pop_front().expect("more than none");
             self.advise(at, libc::MADV_DONTNEED);
             self.bare.push(at);
@@ -593,6 +594,7 @@ impl Heap {
             self.garbage_words -= self.mem().words(handle).len();
             self.free(handle);
         }
+        self.release_spare(SPARE_CHUNKS);
         reader
     }
 }

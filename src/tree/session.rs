@@ -146,14 +146,12 @@ impl Sessions {
         }
     }
 
-    /// The node with this number belongs to the session from now on. False if there is no such session.
-    pub(super) fn own(&mut self, heap: &mut Heap, id: i64, number: u32, path: &str) -> bool {
-        let Some(mut session) = self.get(heap.mem(), id) else { return false };
+    /// The node with this number belongs to the session from now on.
+    pub(super) fn own(&mut self, heap: &mut Heap, id: i64, mut session: Session, number: u32, path: &str) {
         session.nodes.insert(heap, &number.to_be_bytes(), 0);
         session.node_count += 1;
         session.weight = session.weight.wrapping_add(path::weight(path));
         self.put(heap, id, &session);
-        true
     }
 
     /// These nodes are gone.

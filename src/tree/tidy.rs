@@ -43,7 +43,7 @@ impl State {
 
     /// Nothing is written: memory is not kept for that.
     pub fn drop_spares(&mut self) {
-        self.heap.keep_spare(0);
+        self.heap.release_spare(0);
     }
 
     fn tidy_nodes(&mut self, at: u64, read_bytes: &mut usize) -> Option<u64> {
@@ -80,7 +80,14 @@ mod tests {
         let objects: Vec<_> = (0..10_000).map(|_| heap.alloc(400)).collect();
         let full_bytes = heap.resident_bytes();
         objects.into_iter().for_each(|object| heap.give_up(object));
+        heap.publish();
+        assert!(heap.resident_bytes() > full_bytes / 10 * 9, "not all in one go");
+        while heap.has_garbage() {
+            heap.publish();
+        }
         assert!(heap.resident_bytes() < full_bytes / 4, "{} of {full_bytes}", heap.resident_bytes());
+        (0..4).for_each(|_| heap.release_spare(0));
+        assert!(heap.resident_bytes() <= 128 << 10, "{} bytes without any object", heap.resident_bytes());
     }
 
     /// Many nodes of different sizes, some of them a session's; then all but a few go.

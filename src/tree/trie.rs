@@ -17,13 +17,15 @@ const WAYS: usize = 1 << BITS;
 const BUCKET: u64 = 1 << 63;
 /// Entries of a bucket when it splits.
 const BUCKET_MAX: usize = 30;
+/// The same if it needs another inner block for that, which takes as much memory as 33 entries.
+const LAST_BUCKET_MAX: usize = 46;
 /// Past 2^24 buckets (400 million nodes) they grow instead of splitting: the entries know no more of the hash.
 const SPLIT_BITS_MAX: u32 = 24;
 const TAG_BITS: u32 = 64 - Handle::BITS;
 /// Look-ups that are prefetched in one go: about as many misses as a processor keeps under way.
 pub const TOGETHER: usize = 16;
-/// Cache lines of a full bucket, and of a node with 100 bytes of data.
-const BUCKET_LINES: usize = 4;
+/// Cache lines of most buckets, and of a node with 100 bytes of data.
+const BUCKET_LINES: usize = 5;
 pub(super) const NODE_LINES: usize = 3;
 
 /// The index. A copy of it is the index as it is now, if the version is published.
@@ -205,7 +207,8 @@ impl Trie {
             let place = self.reach(heap, hash);
             let words = heap.mem().words(place.bucket);
             let (len, bits) = (entries(words).len(), bits(words));
-            if len + more <= BUCKET_MAX || bits == SPLIT_BITS_MAX {
+            let most = if bits == place.taken { LAST_BUCKET_MAX } else { BUCKET_MAX };
+            if len + more <= most || bits == SPLIT_BITS_MAX {
                 let bucket = heap.own(place.bucket, bucket_words(len + more));
                 if bucket != place.bucket {
                     Trie::lead(heap, place, hash, bits, bucket);
@@ -225,7 +228,7 @@ impl Trie {
     /// By the next bit of the hashes.
     fn split(heap: &mut Heap, place: Place, hash: u64, bits: u32) {
         let next = 1 << (63 - bits);
-        let entries: SmallVec<[u64; BUCKET_MAX]> = SmallVec::from_slice(entries(heap.mem().words(place.bucket)));
+        let entries: SmallVec<[u64; LAST_BUCKET_MAX]> = SmallVec::from_slice(entries(heap.mem().words(place.bucket)));
         let (low, high) = entries.split_at(entries.partition_point(|entry| entry & next == 0));
         for (half, entries) in [(0, low), (next, high)] {
             let bucket = make(heap, bits + 1, entries);

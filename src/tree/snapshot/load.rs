@@ -372,9 +372,8 @@ impl Loader {
             if !left.is_empty() {
                 return Err("an ephemeral node has children");
             }
-            if !root.sessions.own(heap, id, number, path) {
-                return Err("an ephemeral node's session is not there");
-            }
+            let session = root.sessions.get(heap.mem(), id).ok_or("an ephemeral node's session is not there")?;
+            root.sessions.own(heap, id, session, number, path);
             root.ephemeral_count += 1;
         }
         self.state.quotas.node_created(path);
