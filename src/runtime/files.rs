@@ -372,6 +372,17 @@ mod tests {
     }
 
     #[test]
+    fn links_in_the_directory_are_not_followed() {
+        let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&elsewhere, "precious").unwrap();
+        [PROBE, LOCK].iter().for_each(|name| std::os::unix::fs::symlink(&elsewhere, dir.path().join(name)).unwrap());
+        assert!(FileDisk::open(dir.path(), dir.path()).is_err());
+        std::fs::remove_file(dir.path().join(LOCK)).unwrap();
+        FileDisk::open(dir.path(), dir.path()).unwrap();
+        assert_eq!(std::fs::read(&elsewhere).unwrap(), b"precious");
+    }
+
+    #[test]
     fn a_second_process_is_told_who_is_there() {
         let dir = tempfile::tempdir().unwrap();
         let _first = FileDisk::open(dir.path(), dir.path()).unwrap();

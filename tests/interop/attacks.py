@@ -15,12 +15,18 @@ from wire import *  # noqa: F403
 
 SECONDS = 1.0
 REMOVE_RECURSIVE, FILTERED_LIST, LIST_WITH_STATS_AND_DATA, CHILDREN_PAGE = 503, 500, 506, 2000
-ATTACKS, TLS_ATTACKS = [], []
+ATTACKS, TLS_ATTACKS, LARGE_STEPS = [], [], []
 
 
 def attack(function):
     ATTACKS.append(function)
     return function
+
+
+def large_step(function):
+    """An attack that changes tens of thousands of nodes in one atomic step, for which every write has to wait."""
+    LARGE_STEPS.append(function)
+    return attack(function)
 
 
 def tls_attack(function):
@@ -311,7 +317,7 @@ def watches_on_thousands_of_levels(port, base):
     return watcher, [insist(port, write, clients=1, seconds=SECONDS / 4) for _ in range(4)]
 
 
-@attack
+@large_step
 def a_removal_below_watches_on_every_level(port, base):
     """As deep as so many nodes may be that go in one step."""
     paths = make_levels(port, base, 9)
@@ -617,7 +623,7 @@ def watches_that_go_with_their_connection(port, base):
     time.sleep(SECONDS)
 
 
-@attack
+@large_step
 def a_session_that_owns_a_hundred_thousand_nodes(port, base):
     wire.open_session(port).create(base)
     client = wire.open_session(port, timeout_ms=40000)
@@ -627,14 +633,14 @@ def a_session_that_owns_a_hundred_thousand_nodes(port, base):
     assert not wire.open_session(port).children(base)[0]
 
 
-@attack
+@large_step
 def a_subtree_of_a_hundred_thousand_nodes(port, base):
     grow(port, base, 99_999)
     client = wire.open_session(port, timeout_ms=40000)
     client.ok(REMOVE_RECURSIVE, string(base) + i32(100_000))
 
 
-@attack
+@large_step
 def a_subtree_that_changes_as_it_goes(port, base):
     """Something is proposed in it, so each of its hundred thousand nodes is looked at before."""
     grow(port, base, 99_999)
@@ -662,7 +668,7 @@ def a_gigabyte_that_goes_in_one_step(port, base):
     client.ok(CLOSE_SESSION)
 
 
-@attack
+@large_step
 def a_session_with_a_node_in_each_of_many_folders(port, base):
     grow(port, base, 100_000)
     client = wire.open_session(port, timeout_ms=40000)
@@ -671,7 +677,7 @@ def a_session_with_a_node_in_each_of_many_folders(port, base):
     client.ok(CLOSE_SESSION)
 
 
-@attack
+@large_step
 def a_subtree_of_ephemeral_nodes(port, base):
     owners = [wire.open_session(port, timeout_ms=40000) for _ in range(9)]
     owners[0].create(base)
@@ -680,7 +686,7 @@ def a_subtree_of_ephemeral_nodes(port, base):
     owners[0].ok(REMOVE_RECURSIVE, string(base) + i32(100_000))
 
 
-@attack
+@large_step
 def a_subtree_of_many_folders_that_is_watched(port, base):
     """Every folder has to be checked, and needs a search for recursive watches of its own."""
     grow(port, base, 49_000)
@@ -700,7 +706,7 @@ def a_crowd_with_multis_that_are_not_quite_long(port, base):
     insist(port, framed(MULTI, multi_record(*ops)), clients=32)
 
 
-@attack
+@large_step
 def the_longest_multis_that_fit_a_request(port, base):
     """With short paths, of nodes that are all over the tree's memory."""
     client = wire.open_session(port, timeout_ms=40000)
@@ -710,7 +716,7 @@ def the_longest_multis_that_fit_a_request(port, base):
     client.multi(*((DELETE, path_version(path)) for path in paths))
 
 
-@attack
+@large_step
 def a_subtree_with_a_watch_on_every_node(port, base):
     grow(port, base, 99_000)
     watchers = [wire.open_session(port, timeout_ms=40000) for _ in range(2)]
@@ -731,19 +737,19 @@ def large_sessions(port, base, timeout_ms):
     return clients
 
 
-@attack
+@large_step
 def large_sessions_that_close_together(port, base):
     close_together(large_sessions(port, base, 40000))
 
 
-@attack
+@large_step
 def large_sessions_that_expire_together(port, base):
     large_sessions(port, base, 4000)
     client = wire.open_session(port)
     wire.eventually(lambda: client.ok(GET_ALL_CHILDREN_NUMBER, string(base)).i32() == 0, within_s=30)
 
 
-@attack
+@large_step
 def large_removals_one_after_the_other(port, base):
     clients = [wire.open_session(port, timeout_ms=40000) for _ in range(4)]
     for number in range(4):
@@ -763,12 +769,12 @@ def own_and_close(port, prefix, most, at_once):
     client.ok(CLOSE_SESSION)
 
 
-@attack
+@large_step
 def a_session_with_nodes_far_down(port, base):
     own_and_close(port, make_levels(port, base, 100)[-1] + "/e", 100_000, 1000)
 
 
-@attack
+@large_step
 def a_session_with_long_names(port, base):
     own_and_close(port, base + "x" * 100_000, 4000, 10)
 
@@ -824,7 +830,7 @@ def a_quota_with_a_long_text(port, base):
     insist(port, framed(SET_DATA, set_data_record(base, b"")))
 
 
-@attack
+@large_step
 def a_subtree_that_a_quota_counts(port, base):
     grow(port, base, 99_000)
     set_quota(port, base, b"count=99001,bytes=0")

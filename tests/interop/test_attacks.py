@@ -1,7 +1,9 @@
 """Nobody can hold up the others: whatever one client does, another one's small reads and writes go on, a newcomer is served, and
-the server's memory stays within its budgets. What goes wrong here takes seconds or gigabytes, so the bounds are wide: shared
-machines are slow. The attacks themselves are in attacks.py, and go through TLS, too. By default only a few quick ones run; ATTACKS=all runs
-all of them, as `.ci/long attacks` does.
+the server's memory stays within its budgets. The attacks themselves are in attacks.py, and go through TLS, too.
+
+By default a few quick ones run, beside other tests, against bounds that only a freeze breaks. ATTACKS=all, as in `.ci/long attacks`, runs all of them
+against the bounds of docs/operating.md, and wants the machine for itself. Since any machine stalls now and then, an attack that is over a bound is
+repeated: what comes from the server comes every time.
 """
 
 import json
@@ -15,7 +17,7 @@ from pathlib import Path
 import pytest
 import servers
 import wire
-from attacks import ATTACKS, TLS_ATTACKS
+from attacks import ATTACKS, LARGE_STEPS, TLS_ATTACKS
 from test_tls import tls_settings
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper can be held up by most of these")
@@ -24,8 +26,11 @@ QUICK = ["checks_under_a_long_list", "reads_behind_a_write_that_makes_them_long"
 QUICK_WITH_TLS = ["reads_behind_a_write_that_makes_them_long", "requests_byte_by_byte", "a_flood_of_hellos", "half_a_handshake", "renegotiations", "lists_of_many_watches"]
 
 
+ALL = os.environ.get("ATTACKS") == "all"
+
+
 def chosen(attacks, quick):
-    return attacks if os.environ.get("ATTACKS") == "all" else [attack for attack in attacks if attack.__name__ in quick]
+    return attacks if ALL else [attack for attack in attacks if attack.__name__ in quick]
 
 
 CHOSEN = chosen(ATTACKS, QUICK)
@@ -41,13 +46,20 @@ STOPPED = [
 # Writes of several connections, for all of which there is one pipeline.
 ADDING_UP = ["large_writes", "a_crowd_with_multis_that_are_not_quite_long", "large_sessions_that_close_together", "large_removals_one_after_the_other"]
 
-# The worst request of the bystander, and what a newcomer needs for a session, a write and a read.
-WORST_MS_MAX, NEWCOMER_S_MAX = 3000, 5
+# What a leader checks, or what travels between servers.
+IN_AN_ENSEMBLE = [
+    "checks_under_a_long_list", "long_identities_with_every_write", "lists_of_repeated_entries", "removals_that_are_refused", "long_multis", "syncs",
+    "statistics_of_a_quota_again_and_again", "sessions_that_end_together", "a_subtree_of_a_hundred_thousand_nodes",
+]
+
+# The longest request of the bystander, and its longest write behind a large step.
+REQUEST_MS_MAX, BEHIND_LARGE_STEP_MS_MAX = (50, 200) if ALL else (3000, 3000)
+TRIES = 3 if ALL else 1
+# What a newcomer needs for a session, a write and a read.
+NEWCOMER_S_MAX = 1 if ALL else 5
 # All unread replies and unfinished requests together, and what the trees of the attacks take.
 RESIDENT_MIB_MAX = 2500
-# A second on a machine that has time.
-END_S_MAX = 3
-
+END_S_MAX = 1 if ALL else 3
 
 SETTINGS = {
     "tickTime": 2000,
@@ -72,32 +84,61 @@ def like_another_machine(attack, *args):
         return pool.submit(attack, *args).result()
 
 
-@pytest.mark.time_limit(60)
+def named(names):
+    return pytest.mark.parametrize("attack", [attack for attack in CHOSEN if attack.__name__ in names], ids=lambda attack: attack.__name__)
+
+
+@pytest.mark.time_limit(60 * TRIES)
 @pytest.mark.parametrize("attack, way", CASES, ids=lambda part: getattr(part, "__name__", part))
 def test_nobody_holds_up_the_others(attacked, attack, way):
-    watch_attack(attacked, attack, way)
+    port = getattr(attacked, way)
+    check_attack(attack, way, attacked, port, port)
 
 
-@pytest.mark.time_limit(60)
-@pytest.mark.parametrize("attack", [attack for attack in CHOSEN if attack.__name__ in ADDING_UP], ids=lambda attack: attack.__name__)
+@pytest.mark.time_limit(60 * TRIES)
+@named(ADDING_UP)
 def test_the_writes_of_many_shards_do_not_add_up(attack):
     server = servers.Server(settings=SETTINGS, flags=["--shards", "16"]).start()
     try:
-        server.wide = server.port
-        watch_attack(server, attack, "wide")
+        check_attack(attack, "wide", server, server.port, server.port)
     finally:
         server.remove()
 
 
-def watch_attack(attacked, attack, way):
-    """`way`: the server's attribute with the port. The bystander and the newcomer come the same way as the attack."""
-    port, base = getattr(attacked, way), f"/{attack.__name__}-{way}"
+@pytest.mark.time_limit(60 * TRIES)
+@named(IN_AN_ENSEMBLE if ALL else [])
+def test_nobody_holds_up_the_clients_of_another_server(attack):
+    ensemble = servers.Ensemble(3, {**servers.QUICK, **SETTINGS})
+    try:
+        leader = ensemble.start().leader()
+        one, other = (server for server in ensemble.servers if server is not leader)
+        check_attack(attack, "three", leader, one.port, other.port)
+    finally:
+        ensemble.remove()
+
+
+def check_attack(attack, way, server, attacked_port, port):
+    """`port`: where the bystander and the newcomer come. `server`: whose memory is looked at."""
+    write_ms_max = BEHIND_LARGE_STEP_MS_MAX if attack in LARGE_STEPS else REQUEST_MS_MAX
+    for number in range(TRIES):
+        noticed, newcomer_s, resident = watch_attack(attack, f"/{attack.__name__}-{way}{number or ''}", server, attacked_port, port)
+        worst = f"worst read {noticed['read_max']:.0f} ms, write {noticed['max']:.0f} ms of {write_ms_max} in {noticed['calls']}"
+        stalls = f"stalls of a core {noticed['cpu_stall']:.0f} ms, of the disk {noticed['disk_stall']:.0f} ms"
+        print(f"{attack.__name__}, {way}, try {number + 1}: {worst}, newcomer {newcomer_s * 1000:.0f} ms, {resident:.0f} MiB; {stalls}")
+        assert resident <= RESIDENT_MIB_MAX
+        if noticed["read_max"] <= REQUEST_MS_MAX and noticed["max"] <= write_ms_max and newcomer_s <= NEWCOMER_S_MAX:
+            return
+    pytest.fail(f"over a bound in each of {TRIES} tries")
+
+
+def watch_attack(attack, base, server, attacked_port, port):
+    """What the bystander has noticed, the seconds that a newcomer needs, and the MiB of the server."""
     program = Path(__file__).with_name("bystander.py")
-    command = [sys.executable, program, f"tls:{port}" if way == "secure" else str(port)]
+    command = [sys.executable, program, f"tls:{port}" if isinstance(port, wire.SecurePort) else str(port)]
     # It goes on until its standard input ends, also when this test fails.
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as bystander:
         time.sleep(0.2)
-        held = like_another_machine(attack, port, base)
+        held = like_another_machine(attack, attacked_port, base)
         began = time.monotonic()
         newcomer = wire.open_session(port)
         newcomer.create(base + "-newcomer", b"new")
@@ -105,17 +146,12 @@ def watch_attack(attacked, attack, way):
         newcomer_s = time.monotonic() - began
         out, _ = bystander.communicate()
     assert bystander.returncode == 0, "the bystander was not served"
-    noticed, resident = json.loads(out), attacked.resident_mib()
+    noticed, resident = json.loads(out), server.resident_mib()
     del held
-    worst = f"worst read {noticed['read_max']:.0f} ms, write {noticed['max']:.0f} ms in {noticed['calls']}"
-    stalls = f"stalls of a core {noticed['cpu_stall']:.0f} ms, of the disk {noticed['disk_stall']:.0f} ms"
-    print(f"{attack.__name__}, {way}: {worst}, newcomer {newcomer_s * 1000:.0f} ms, {resident:.0f} MiB; {stalls}")
-    assert max(noticed["max"], noticed["read_max"]) <= WORST_MS_MAX
-    assert newcomer_s <= NEWCOMER_S_MAX
-    assert resident <= RESIDENT_MIB_MAX
+    return noticed, newcomer_s, resident
 
 
-@pytest.mark.parametrize("attack", [attack for attack in CHOSEN if attack.__name__ in STOPPED], ids=lambda attack: attack.__name__)
+@named(STOPPED)
 def test_nobody_keeps_the_server_from_ending(attack):
     server = servers.Server(settings=SETTINGS).start()
     with ThreadPoolExecutor() as pool:
