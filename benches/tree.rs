@@ -202,6 +202,7 @@ fn pauses(nodes: usize) {
 }
 
 fn main() {
+    falconer::runtime::use_small_pages();
     let real = std::env::args().any(|arg| arg == "--bench");
     let wanted = std::env::var("NODES").ok().and_then(|n| n.parse().ok());
     let nodes = wanted.unwrap_or(if real { 1_000_000 } else { 2_000 });

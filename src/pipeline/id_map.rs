@@ -1,7 +1,6 @@
 //! Tables by the ids of sessions, connections and requests. Every write looks into some, so the hash is one multiplication.
 //! Refuses to resist collisions: servers choose the ids, not clients.
 
-use crate::tree::index::keyed;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -27,7 +26,8 @@ impl Hasher for IdHasher {
     }
 
     fn write_u64(&mut self, id: u64) {
-        self.0 = keyed(self.0 ^ id, MULTIPLIER);
+        let product = u128::from(self.0 ^ id) * u128::from(MULTIPLIER);
+        self.0 = (product >> 64) as u64 ^ product as u64;
     }
 
     fn finish(&self) -> u64 {

@@ -3,9 +3,7 @@
 
 use super::id_map::IdMap;
 use super::removals::Removals;
-use crate::tree::index::keyed;
 use crate::tree::owner::Owner;
-use crate::tree::path;
 use crate::tree::{AclId, State};
 use crate::wire::record::{Acl, Stat};
 use crate::wire::zxid::Zxid;
@@ -13,6 +11,7 @@ use hashbrown::HashTable;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The access control list of a node that may not be applied yet.
 #[derive(Clone, Debug)]
@@ -124,7 +123,7 @@ const STEPS_KEPT: usize = 4096;
 /// Proposed changes by path.
 #[derive(Default)]
 pub struct Overlay {
-    /// A secret, see [`keyed`].
+    /// A secret that goes into the hashes of paths: clients can find any number with the same [`crate::tree::path::hash`].
     key: u64,
     steps: Steps,
     /// The number of the newest step of each path.
@@ -144,9 +143,13 @@ impl Overlay {
         Overlay { key, ..Overlay::default() }
     }
 
+    fn hash(&self, path: &str) -> u64 {
+        xxh3_64_with_seed(path.as_bytes(), self.key)
+    }
+
     /// None: the overlay says nothing. Some(None): proposed to be deleted.
-    pub fn get(&self, hash: u64, path: &str) -> Option<Option<&NodeView>> {
-        let hash = keyed(hash, self.key);
+    pub fn get(&self, path: &str) -> Option<Option<&NodeView>> {
+        let hash = self.hash(path);
         match self.newest.find(hash, |number| self.steps.is_of(*number, hash, path)) {
             _ if crate::mutant!(PreparesAgainstStateAlone) => None,
             Some(number) => Some(self.steps.get(*number).node.as_ref()),
@@ -164,9 +167,9 @@ impl Overlay {
     }
 
     /// Sets what `path` will be once `zxid` is applied.
-    pub fn set(&mut self, hash: u64, path: &str, zxid: Zxid, node: Option<NodeView>) {
-        let Overlay { key, steps, newest, sorted, .. } = self;
-        let (hash, number) = (keyed(hash, *key), steps.next_number());
+    pub fn set(&mut self, path: &str, zxid: Zxid, node: Option<NodeView>) {
+        let (hash, number) = (self.hash(path), self.steps.next_number());
+        let Overlay { steps, newest, sorted, .. } = self;
         let before = newest.find_mut(hash, |other| steps.is_of(*other, hash, path)).map(|other| std::mem::replace(other, number));
         let path = before.and_then(|before| steps.get_mut(before).path.take()).unwrap_or_else(|| {
             newest.insert_unique(hash, number, |other| steps.get(*other).hash);
@@ -181,11 +184,11 @@ impl Overlay {
     }
 
     /// The node and all below it are gone once `zxid` is applied. `nodes`: how many of them the State has, at most.
-    pub fn remove_subtree(&mut self, hash: u64, top: &str, zxid: Zxid, nodes: usize) {
+    pub fn remove_subtree(&mut self, top: &str, zxid: Zxid, nodes: usize) {
         for proposed in self.subtree(top) {
-            self.set(path::hash(&proposed), &proposed, zxid, None);
+            self.set(&proposed, zxid, None);
         }
-        self.set(hash, top, zxid, None);
+        self.set(top, zxid, None);
         self.removals.remove_below(top, zxid, nodes);
     }
 
@@ -279,7 +282,7 @@ impl Overlay {
     /// Paths of the proposed nodes among `root` and what is below it, in their order. Takes time by what is found.
     pub fn subtree(&mut self, root: &str) -> Vec<String> {
         let mut paths: Vec<String> = self.within(root).map(str::to_owned).collect();
-        paths.retain(|path| matches!(self.get(path::hash(path), path), Some(Some(_))));
+        paths.retain(|path| matches!(self.get(path), Some(Some(_))));
         paths
     }
 
@@ -321,15 +324,15 @@ mod tests {
     }
 
     fn version(overlay: &Overlay, path: &str) -> Option<Option<i32>> {
-        overlay.get(1, path).map(|n| n.map(|n| n.version))
+        overlay.get(path).map(|n| n.map(|n| n.version))
     }
 
     #[test]
     fn entries_go_only_when_their_last_change_is_applied() {
         let mut overlay = Overlay::default();
-        overlay.set(1, "/a", Zxid(10), node(1));
-        overlay.set(1, "/b", Zxid(11), node(2));
-        overlay.set(1, "/a", Zxid(12), None);
+        overlay.set("/a", Zxid(10), node(1));
+        overlay.set("/b", Zxid(11), node(2));
+        overlay.set("/a", Zxid(12), None);
         overlay.applied(Zxid(11));
         assert_eq!((version(&overlay, "/a"), version(&overlay, "/b")), (Some(None), None));
         overlay.applied(Zxid(12));
@@ -340,11 +343,11 @@ mod tests {
     fn what_a_session_owns_and_what_is_below_a_node() {
         let mut overlay = Overlay::default();
         let paths = ["/a", "/a/b", "/a/b/c", "/a-", "/a0", "/ab"];
-        (1..).zip(paths).for_each(|(zxid, path)| overlay.set(path::hash(path), path, Zxid(zxid), node(1)));
+        (1..).zip(paths).for_each(|(zxid, path)| overlay.set(path, Zxid(zxid), node(1)));
         assert_eq!((overlay.owned_by(7).len(), overlay.owned_by(8).len()), (6, 0));
         assert_eq!(overlay.subtree("/a"), ["/a", "/a/b", "/a/b/c"]);
-        overlay.set(path::hash("/a/b"), "/a/b", Zxid(7), None);
-        overlay.set(path::hash("/a/d"), "/a/d", Zxid(8), node(1));
+        overlay.set("/a/b", Zxid(7), None);
+        overlay.set("/a/d", Zxid(8), node(1));
         assert_eq!(overlay.subtree("/a"), ["/a", "/a/b/c", "/a/d"]);
         overlay.applied(Zxid(5));
         assert_eq!((overlay.subtree("/a"), overlay.owned_by(7)), (vec!["/a/d".to_owned()], vec!["/a/d".to_owned(), "/ab".to_owned()]));
@@ -355,26 +358,26 @@ mod tests {
     #[test]
     fn the_room_of_a_long_multi_is_given_back() {
         let mut overlay = Overlay::default();
-        (0..3 * STEPS_KEPT).map(|n| format!("/{n}")).for_each(|path| overlay.set(path::hash(&path), &path, Zxid(1), node(1)));
+        (0..3 * STEPS_KEPT).map(|n| format!("/{n}")).for_each(|path| overlay.set(&path, Zxid(1), node(1)));
         overlay.applied(Zxid(1));
         assert!(overlay.steps.queue.capacity().max(overlay.newest.capacity()) <= STEPS_KEPT);
-        overlay.set(1, "/a", Zxid(2), node(3));
+        overlay.set("/a", Zxid(2), node(3));
         assert_eq!(version(&overlay, "/a"), Some(Some(3)));
     }
 
     #[test]
     fn a_refused_multi_leaves_no_trace() {
         let mut overlay = Overlay::default();
-        overlay.set(1, "/a", Zxid(10), node(1));
+        overlay.set("/a", Zxid(10), node(1));
         overlay.begin();
-        overlay.set(1, "/a", Zxid(11), None);
-        overlay.set(1, "/b", Zxid(11), node(1));
-        overlay.set(1, "/b", Zxid(11), node(2));
+        overlay.set("/a", Zxid(11), None);
+        overlay.set("/b", Zxid(11), node(1));
+        overlay.set("/b", Zxid(11), node(2));
         overlay.take_back();
         assert_eq!((version(&overlay, "/a"), version(&overlay, "/b")), (Some(Some(1)), None));
         assert_eq!((overlay.owned_by(7), overlay.changes_owned_by(7)), (vec!["/a".to_owned()], 1));
         overlay.begin();
-        overlay.set(1, "/a", Zxid(11), None);
+        overlay.set("/a", Zxid(11), None);
         overlay.keep();
         assert_eq!(version(&overlay, "/a"), Some(None));
         overlay.applied(Zxid(11));

@@ -63,7 +63,6 @@ impl<'a> Asker<'a> {
 pub enum Planned<'r> {
     Create {
         path: Cow<'r, str>,
-        hash: u64,
         data: Option<&'r [u8]>,
         acl: StoredAcl<'r>,
         owner: i64,
@@ -72,17 +71,14 @@ pub enum Planned<'r> {
     },
     Delete {
         path: Cow<'r, str>,
-        hash: u64,
     },
     SetData {
         path: Cow<'r, str>,
-        hash: u64,
         data: Option<&'r [u8]>,
         version: i32,
     },
     SetAcl {
         path: Cow<'r, str>,
-        hash: u64,
         acl: StoredAcl<'r>,
         aversion: i32,
     },
@@ -90,7 +86,6 @@ pub enum Planned<'r> {
     /// With the weight of what goes.
     DeleteTree {
         path: Cow<'r, str>,
-        hash: u64,
         weight: usize,
     },
     CreateSkipped {
@@ -125,22 +120,24 @@ impl Planned<'_> {
     /// The change as the transaction carries it.
     pub fn change(&self) -> Change<'_> {
         match self {
-            Planned::Create { path, hash, data, acl, owner, parent_creates, with_stat } => Change::Create {
+            Planned::Create { path, data, acl, owner, parent_creates, with_stat } => Change::Create {
                 path,
-                path_hash: *hash,
+                path_hash: paths::hash(path),
                 data: *data,
                 acl: acl.clone(),
                 owner: *owner,
                 parent_creates: *parent_creates,
                 with_stat: *with_stat,
             },
-            Planned::Delete { path, hash } => Change::Delete { path, path_hash: *hash },
-            Planned::SetData { path, hash, data, version } => Change::SetData { path, path_hash: *hash, data: *data, version: *version },
-            Planned::SetAcl { path, hash, acl, aversion } => {
-                Change::SetAcl { path, path_hash: *hash, acl: acl.clone(), aversion: *aversion }
+            Planned::Delete { path } => Change::Delete { path, path_hash: paths::hash(path) },
+            Planned::SetData { path, data, version } => {
+                Change::SetData { path, path_hash: paths::hash(path), data: *data, version: *version }
+            }
+            Planned::SetAcl { path, acl, aversion } => {
+                Change::SetAcl { path, path_hash: paths::hash(path), acl: acl.clone(), aversion: *aversion }
             }
             Planned::Check => Change::Check,
-            Planned::DeleteTree { path, hash, .. } => Change::DeleteTree { path, path_hash: *hash },
+            Planned::DeleteTree { path, .. } => Change::DeleteTree { path, path_hash: paths::hash(path) },
             Planned::CreateSkipped { path } => Change::CreateSkipped { path },
             Planned::DeleteSkipped => Change::DeleteSkipped,
         }
@@ -210,8 +207,8 @@ impl Prepare {
         Prepare { overlay: Overlay::new(config.hash_key), config, ..Prepare::default() }
     }
 
-    pub(super) fn view(&self, asker: &Asker<'_>, hash: u64, path: &str) -> Option<NodeView> {
-        if let Some(proposed) = self.overlay.get(hash, path) {
+    pub(super) fn view(&self, asker: &Asker<'_>, path: &str) -> Option<NodeView> {
+        if let Some(proposed) = self.overlay.get(path) {
             return proposed.cloned();
         }
         let known = asker.state.find(path).map(|node| NodeView {
@@ -246,7 +243,7 @@ impl Prepare {
 
     /// Whether the list of `/` trusts the asker with everything, by name.
     pub(super) fn is_owner(&self, asker: &Asker<'_>) -> bool {
-        let root = self.view(asker, paths::hash(paths::ROOT), paths::ROOT).expect("it is always there");
+        let root = self.view(asker, paths::ROOT).expect("it is always there");
         auth::is_owner(root.acl.list(asker.state), asker.ids)
     }
 
@@ -325,8 +322,7 @@ impl Prepare {
         let requested = &create.path;
         let parent_path = parent_of(requested)?;
         let acl = self.fix_acl(asker, &create.acl)?;
-        let parent_hash = paths::hash(parent_path);
-        let mut parent = self.view(asker, parent_hash, parent_path).ok_or(Code::NO_NODE)?;
+        let mut parent = self.view(asker, parent_path).ok_or(Code::NO_NODE)?;
         self.require(asker, &parent, perm::CREATE)?;
         let path = match create.mode.is_sequential() {
             true if parent.creates > SEQUENCE_MAX => return Err(Code::SYSTEM_ERROR),
@@ -336,8 +332,7 @@ impl Prepare {
         if !paths::validate(&path) {
             return Err(Code::BAD_ARGUMENTS);
         }
-        let hash = paths::hash(&path);
-        if self.view(asker, hash, &path).is_some() {
+        if self.view(asker, &path).is_some() {
             return Err(Code::NODE_EXISTS);
         }
         if is_ephemeral(parent.owner) {
@@ -356,7 +351,7 @@ impl Prepare {
         parent.num_children += 1;
         parent.pzxid = asker.zxid;
         let parent_creates = parent.creates;
-        self.overlay.set(parent_hash, parent_path, asker.zxid, Some(parent));
+        self.overlay.set(parent_path, asker.zxid, Some(parent));
         let acl_view = proposed_acl(&acl);
         let node = NodeView {
             version: 0,
@@ -372,9 +367,9 @@ impl Prepare {
             data_bytes,
             acl: acl_view,
         };
-        self.overlay.set(hash, &path, asker.zxid, Some(node));
+        self.overlay.set(&path, asker.zxid, Some(node));
         let with_stat = op != opcode::CREATE;
-        Ok(Planned::Create { path, hash, data: create.data, acl, owner, parent_creates, with_stat })
+        Ok(Planned::Create { path, data: create.data, acl, owner, parent_creates, with_stat })
     }
 
     /// Whether the session's ephemeral nodes would weigh too much with this one. Those that are only proposed are taken to be like it.
@@ -384,33 +379,31 @@ impl Prepare {
     }
 
     pub(super) fn delete<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, version: i32) -> Result<Planned<'r>, Code> {
-        let (hash, node) = self.deletable(asker, path)?;
+        let node = self.deletable(asker, path)?;
         check_version(node.version, version)?;
         if node.num_children > 0 {
             return Err(Code::NOT_EMPTY);
         }
-        self.remove(asker, hash, path);
-        Ok(Planned::Delete { path: path.clone(), hash })
+        self.remove(asker, path);
+        Ok(Planned::Delete { path: path.clone() })
     }
 
     /// The node, if the asker may delete it as far as its path and its parent go.
-    pub(super) fn deletable(&self, asker: &Asker<'_>, path: &str) -> Result<(u64, NodeView), Code> {
+    pub(super) fn deletable(&self, asker: &Asker<'_>, path: &str) -> Result<NodeView, Code> {
         let parent_path = parent_of(path)?;
         if paths::is_special(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
-        let parent = self.view(asker, paths::hash(parent_path), parent_path).ok_or(Code::NO_NODE)?;
+        let parent = self.view(asker, parent_path).ok_or(Code::NO_NODE)?;
         self.require(asker, &parent, perm::DELETE)?;
-        let hash = paths::hash(path);
-        let node = self.view(asker, hash, path).ok_or(Code::NO_NODE)?;
-        Ok((hash, node))
+        self.view(asker, path).ok_or(Code::NO_NODE)
     }
 
     /// Records a deletion: the node goes and its parent has one child less.
-    pub(super) fn remove(&mut self, asker: &Asker<'_>, hash: u64, path: &str) {
-        self.shrink(asker, hash, path);
+    pub(super) fn remove(&mut self, asker: &Asker<'_>, path: &str) {
+        self.shrink(asker, path);
         self.leave_parent(asker, path);
-        self.overlay.set(hash, path, asker.zxid, None);
+        self.overlay.set(path, asker.zxid, None);
     }
 
     /// The node's parent has one child less.
@@ -419,23 +412,22 @@ impl Prepare {
     }
 
     fn lose_children(&mut self, asker: &Asker<'_>, path: &str, children: u32) {
-        let hash = paths::hash(path);
-        let mut parent = self.view(asker, hash, path).expect("a node's parent exists");
+        let mut parent = self.view(asker, path).expect("a node's parent exists");
         parent.num_children -= children;
         parent.pzxid = parent.pzxid.max(asker.zxid);
-        self.overlay.set(hash, path, asker.zxid, Some(parent));
+        self.overlay.set(path, asker.zxid, Some(parent));
     }
 
     /// What bounds the node's subtree has room for one more.
-    fn shrink(&mut self, asker: &Asker<'_>, hash: u64, path: &str) {
+    fn shrink(&mut self, asker: &Asker<'_>, path: &str) {
         if self.bounded(asker) {
-            let bytes = self.view(asker, hash, path).map_or(0, |node| node.data_bytes as i64);
+            let bytes = self.view(asker, path).map_or(0, |node| node.data_bytes as i64);
             self.grow(asker, path, Growth { nodes: -1, bytes: -bytes });
         }
     }
 
     fn set_data<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, data: Option<&'r [u8]>, version: i32) -> Result<Planned<'r>, Code> {
-        let (hash, mut node) = self.existing(asker, path, perm::WRITE)?;
+        let mut node = self.existing(asker, path, perm::WRITE)?;
         if self.config.lists_members && path == paths::CONFIG {
             return Err(Code::BAD_ARGUMENTS);
         }
@@ -446,8 +438,8 @@ impl Prepare {
         self.grow(asker, path, growth);
         (node.mzxid, node.mtime_ms, node.data_bytes) = (asker.zxid, asker.time_ms, data_bytes);
         let version = node.version;
-        self.overlay.set(hash, path, asker.zxid, Some(node));
-        Ok(Planned::SetData { path: path.clone(), hash, data, version })
+        self.overlay.set(path, asker.zxid, Some(node));
+        Ok(Planned::SetData { path: path.clone(), data, version })
     }
 
     /// Whether quotas matter at all: mostly they do not.
@@ -470,27 +462,26 @@ impl Prepare {
             return Err(Code::BAD_ARGUMENTS);
         }
         let acl = self.fix_acl(asker, acl)?;
-        let (hash, mut node) = self.existing(asker, path, perm::ADMIN)?;
+        let mut node = self.existing(asker, path, perm::ADMIN)?;
         node.aversion = check_version(node.aversion, version)?;
         node.acl = proposed_acl(&acl);
         let aversion = node.aversion;
-        self.overlay.set(hash, path, asker.zxid, Some(node));
-        Ok(Planned::SetAcl { path: path.clone(), hash, acl, aversion })
+        self.overlay.set(path, asker.zxid, Some(node));
+        Ok(Planned::SetAcl { path: path.clone(), acl, aversion })
     }
 
     fn check<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, version: i32) -> Result<Planned<'r>, Code> {
-        let (_, node) = self.existing(asker, path, perm::READ)?;
+        let node = self.existing(asker, path, perm::READ)?;
         check_version(node.version, version)?;
         Ok(Planned::Check)
     }
 
-    pub(super) fn existing(&self, asker: &Asker<'_>, path: &str, need: i32) -> Result<(u64, NodeView), Code> {
-        let hash = paths::hash(path);
+    pub(super) fn existing(&self, asker: &Asker<'_>, path: &str, need: i32) -> Result<NodeView, Code> {
         // The path of a node that is there is a valid one.
         let missing = || if paths::validate(path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };
-        let node = self.view(asker, hash, path).ok_or_else(missing)?;
+        let node = self.view(asker, path).ok_or_else(missing)?;
         self.require(asker, &node, need)?;
-        Ok((hash, node))
+        Ok(node)
     }
 
     /// A multi: all changes or none.
@@ -545,12 +536,12 @@ impl Prepare {
                 _ => families.push((parent.to_owned(), 1)),
             }
             if self.bounded(asker) {
-                freed.add(asker.state, path, || self.view(asker, paths::hash(path), path).map_or(0, |node| node.data_bytes));
+                freed.add(asker.state, path, || self.view(asker, path).map_or(0, |node| node.data_bytes));
             }
         };
         proposed.iter().for_each(|path| goes(path));
         asker.state.for_each_ephemeral(asker.session, |path| {
-            if self.overlay.get(paths::hash(path), path).is_none() {
+            if self.overlay.get(path).is_none() {
                 goes(path);
             }
         });
@@ -559,14 +550,13 @@ impl Prepare {
         }
         families.into_iter().for_each(|(parent, children)| self.lose_children(asker, &parent, children));
         self.quotas.free(asker, freed);
-        proposed.iter().for_each(|path| self.overlay.set(paths::hash(path), path, asker.zxid, None));
+        proposed.iter().for_each(|path| self.overlay.set(path, asker.zxid, None));
         self.overlay.end_session(asker.session, asker.zxid);
     }
 
     /// The server removes a container or TTL node that nobody used for long enough. None when something proposed keeps it.
     pub fn reap<'r>(&mut self, asker: &Asker<'r>, path: &'r str) -> Option<Planned<'r>> {
-        let hash = paths::hash(path);
-        let node = self.view(asker, hash, path)?;
+        let node = self.view(asker, path)?;
         let due = match Owner::of(node.owner) {
             Owner::None | Owner::Session(_) => false,
             Owner::Container => true,
@@ -575,8 +565,8 @@ impl Prepare {
         if !due || node.num_children > 0 {
             return None;
         }
-        self.remove(asker, hash, path);
-        Some(Planned::Delete { path: Cow::Borrowed(path), hash })
+        self.remove(asker, path);
+        Some(Planned::Delete { path: Cow::Borrowed(path) })
     }
 }
 

@@ -49,5 +49,5 @@ pub use core_thread::hash_seed;
 pub use placement::Placements;
 pub use probe::{EPOLL_COST, ProbeError, probe};
 pub use start::{StartError, serve};
-pub use sys::{Bell, Limit, die_with_parent, locked_memory, open_files, raise_open_files, send_signal};
+pub use sys::{Bell, Limit, die_with_parent, locked_memory, open_files, raise_open_files, send_signal, use_small_pages};
 pub use topology::Topology;

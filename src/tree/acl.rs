@@ -2,7 +2,7 @@
 //! to stays readable at least until the next transaction, because events about a deleted node are filtered by its list.
 //! Refuses to judge: who may do what is decided where requests are prepared and answered.
 
-use super::index::{Index, keyed};
+use super::index::Index;
 use super::slab::Slab;
 use crate::wire::record::Acl;
 use std::sync::Arc;
@@ -30,7 +30,10 @@ type Part = [Option<Listed>; PART];
 #[derive(Clone)]
 struct Listed {
     list: Arc<[Acl]>,
+    /// For the digest: the same on every server, so clients can find any number of lists with one.
     hash: u64,
+    /// For the index.
+    keyed_hash: u32,
 }
 
 /// The lists by number. A clone costs nothing and stays as it is: versions of the tree share what did not change.
@@ -104,8 +107,8 @@ fn is_list<'a>(list: &[Acl], entries: impl Iterator<Item = Entry<'a>>) -> bool {
     entries.into_iter().all(|wanted| rest.next().is_some_and(|acl| entry(acl) == wanted)) && rest.next().is_none()
 }
 
-fn content_hash<'a>(entries: impl Iterator<Item = Entry<'a>>) -> u64 {
-    let mut hash = Xxh3::new();
+fn content_hash<'a>(entries: impl Iterator<Item = Entry<'a>>, key: u64) -> u64 {
+    let mut hash = Xxh3::with_seed(key);
     for (perms, scheme, id) in entries {
         hash.update(&perms.to_le_bytes());
         for text in [scheme, id] {
@@ -117,7 +120,7 @@ fn content_hash<'a>(entries: impl Iterator<Item = Entry<'a>>) -> u64 {
 }
 
 impl AclTable {
-    /// `key`: a secret, see [`keyed`].
+    /// `key`: a secret random number.
     pub(super) fn new(lists: &mut AclLists, key: u64) -> AclTable {
         let mut table = AclTable { refs: Slab::new(), by_content: Index::new(), key, unused: Vec::new(), bytes: 0, allowance_bytes: 0 };
         let open = table.intern(lists, [(PERMS_ALL, "world", "anyone")].into_iter());
@@ -127,36 +130,36 @@ impl AclTable {
 
     /// The number of this list with one more reference.
     pub(super) fn intern<'a>(&mut self, lists: &mut AclLists, entries: impl Iterator<Item = Entry<'a>> + Clone) -> AclId {
-        let hash = content_hash(entries.clone());
-        let same = |id| lists.listed(id).hash == hash && is_list(lists.get(AclId(id)), entries.clone());
-        let id = match self.by_content.find(keyed(hash, self.key) as u32, same) {
+        let keyed_hash = content_hash(entries.clone(), self.key) as u32;
+        let same = |id| lists.listed(id).keyed_hash == keyed_hash && is_list(lists.get(AclId(id)), entries.clone());
+        let id = match self.by_content.find(keyed_hash, same) {
             Some(id) => id,
             None => {
                 let list = entries.map(|(perms, scheme, id)| Acl { perms, scheme: scheme.into(), id: id.into() }).collect();
                 let id = self.refs.insert(0);
-                self.list(lists, id, Listed { list, hash });
+                self.list(lists, id, list, keyed_hash);
                 id
             }
         };
         self.add_ref(AclId(id))
     }
 
-    fn list(&mut self, lists: &mut AclLists, id: u32, listed: Listed) {
-        let (hash, key, bytes) = (listed.hash, self.key, list_bytes(&listed.list));
+    fn list(&mut self, lists: &mut AclLists, id: u32, list: Arc<[Acl]>, keyed_hash: u32) {
+        let (hash, bytes) = (content_hash(list.iter().map(entry), 0), list_bytes(&list));
         self.bytes += bytes;
         self.allowance_bytes += bytes as isize;
-        lists.set(id, Some(listed));
-        self.by_content.insert(keyed(hash, key) as u32, id, |id| keyed(lists.listed(id).hash, key) as u32);
+        lists.set(id, Some(Listed { list, hash, keyed_hash }));
+        self.by_content.insert(keyed_hash, id, |id| lists.listed(id).keyed_hash);
     }
 
     /// Puts a list where a snapshot says it stands, without references. False if the number or the list is taken.
     pub(super) fn define(&mut self, lists: &mut AclLists, id: AclId, list: Vec<Acl>) -> bool {
-        let hash = content_hash(list.iter().map(entry));
-        if self.contains(id) || self.by_content.find(keyed(hash, self.key) as u32, |id| *lists.get(AclId(id)) == *list).is_some() {
+        let keyed_hash = content_hash(list.iter().map(entry), self.key) as u32;
+        if self.contains(id) || self.by_content.find(keyed_hash, |id| *lists.get(AclId(id)) == *list).is_some() {
             return false;
         }
         self.refs.insert_at(id.0, 0);
-        self.list(lists, id.0, Listed { list: list.into(), hash });
+        self.list(lists, id.0, list.into(), keyed_hash);
         true
     }
 
@@ -200,11 +203,11 @@ impl AclTable {
                 continue;
             }
             self.refs.remove(id);
-            let Listed { list, hash } = lists.listed(id);
+            let Listed { list, keyed_hash, .. } = lists.listed(id);
             let freed = list_bytes(list);
             self.bytes -= freed;
             self.allowance_bytes -= freed as isize;
-            self.by_content.remove(keyed(*hash, self.key) as u32, id);
+            self.by_content.remove(*keyed_hash, id);
             lists.set(id, None);
         }
         true

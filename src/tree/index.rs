@@ -28,13 +28,6 @@ fn spread(hash: u32) -> u64 {
     u64::from(hash).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
-/// Makes of a hash that everybody can compute one that nobody can who does not know `key`. Clients choose names, and could choose
-/// such as all stand in one place of a table.
-pub(crate) fn keyed(hash: u64, key: u64) -> u64 {
-    let product = u128::from(hash ^ key) * u128::from(key | 1);
-    (product >> 64) as u64 ^ product as u64
-}
-
 impl Index {
     pub(crate) fn new() -> Index {
         Index { directory: vec![0], bits: 0, parts: vec![Part { bits: 0, table: HashTable::new() }] }
@@ -111,15 +104,6 @@ fn table_of(entries: &[(u64, u32)]) -> HashTable<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// In a table of a million 20 bits choose the place, and 7 more are compared first.
-    #[test]
-    fn names_that_would_share_a_place_do_not() {
-        let place = |hash: u64| (hash & 0xf_ffff, hash >> 57);
-        let places = (0..10_000u64).map(|n| place(keyed(n << 20 | 0x1234, 0x5bd1_e995_7f4a_7c15)));
-        assert!(places.collect::<std::collections::BTreeSet<_>>().len() > 9_900);
-        assert_eq!(keyed(0x1234, 0), 0x1234);
-    }
 
     #[test]
     fn slots_are_found_through_all_splits() {

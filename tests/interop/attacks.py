@@ -4,6 +4,9 @@ A port that is a wire.SecurePort is attacked through TLS, and TLS_ATTACKS are ab
 Refuses to judge: test_attacks.py watches what others notice.
 """
 
+import functools
+import itertools
+import random
 import select
 import socket
 import ssl
@@ -382,6 +385,62 @@ def lists_of_many_watches(port, base):
         assert sock.makefile("rb").read().count(base.encode()) == 300_000
 
 
+# ---- names that collide
+
+XXH3_SECRET = bytes.fromhex(
+    "b8fe6c3923a44bbe7c01812cf721ad1cded46de9839097db7240a4a4b7b3671fcb79e64eccc0e578825ad07dccff7221b8084674f743248ee03590e6813a264c"
+    "3c2852bb91c300cb88d0658b1b532ea371644897a20df94e3819ef46a9deacd8"
+    "a8fa763fe39c343ff9dcbbc7c70b4f1d8a51e04bcdb45931c89f7ec9d9787364"
+)
+LETTERS = bytes(set(range(ord("!"), ord("~") + 1)) - set(b"/:"))
+
+
+def words_in_ratio(secret, dice):
+    """Two words of eight letters that are as 1021 to 1023, once `secret` is added without carries."""
+    secret = int.from_bytes(secret, "little")
+    while True:
+        part = (int.from_bytes(bytes(dice.choices(LETTERS, k=8)), "little") ^ secret) // 1023
+        words = [(part * times ^ secret).to_bytes(8, "little") for times in (1021, 1023)]
+        if not b"".join(words).translate(None, LETTERS):
+            return words
+
+
+@functools.cache
+def colliding_ends():
+    """4,096 texts that all give one XXH3 behind the same 32 bytes, unless that has a seed. It sums a product for every 16 of 240 bytes."""
+    dice, choices = random.Random(1), []
+    for at in (*range(32, 128, 16), *range(3, 99, 16)):
+        (a, b), (c, d) = words_in_ratio(XXH3_SECRET[at : at + 8], dice), words_in_ratio(XXH3_SECRET[at + 8 : at + 16], dice)
+        choices.append((a + d, b + c))
+    return [b"".join(parts).decode() + "x" * 16 for parts in itertools.product(*choices)]
+
+
+def colliding_paths(base):
+    return ["/" + base[1:][-31:].rjust(31, "x") + end for end in colliding_ends()]
+
+
+@attack
+def watches_whose_paths_collide(port, base):
+    insist(port, framed(SET_WATCHES, set_watches_record(2**62, exist=colliding_paths(base)), xid=-8))
+
+
+@attack
+def nodes_whose_paths_collide(port, base):
+    paths = colliding_paths(base)[:3400]
+    multis = ([(CREATE, create_record(path)) for path in paths], [(DELETE, path_version(path)) for path in paths])
+    insist(port, b"".join(framed(MULTI, multi_record(*ops)) for ops in multis), clients=1)
+
+
+@attack
+def lists_that_collide(port, base):
+    """Permissions, the scheme and two lengths are the first 26 bytes that are hashed."""
+    client = wire.open_session(port, timeout_ms=40000)
+    creates = [(CREATE, create_record(f"{base}-", acl=[(31, "digest", "user:x" + end)], flags=EPHEMERAL | SEQUENTIAL)) for end in colliding_ends()]
+    for begin in (0, 2048) * 3:
+        client.multi(*creates[begin : begin + 2048])
+    client.ok(CLOSE_SESSION)
+
+
 # ---- sessions and connections
 
 
@@ -465,6 +524,20 @@ def clients_that_vanish(port, base):
     time.sleep(5.5)
     left, _ = wire.open_session(port).children(base)
     assert not left, f"{len(left)} nodes of sessions that are gone"
+
+
+@attack
+def eight_thousand_clients_that_fall_silent(port, base):
+    """Their connections stay, so the server has to close them, too. Fewer through TLS."""
+    client = wire.open_session(port, timeout_ms=40000)
+    client.create(base)
+    crowd = [wire.open_session(port, timeout_ms=12000) for _ in range(8000 if crowd_of(port) == 1000 else 1000)]
+    creates = multi_record(*[(CREATE, create_record(f"{base}/e", flags=EPHEMERAL | SEQUENTIAL))] * 10)
+    for member in crowd:
+        member.ok(MULTI, creates)
+    for member in crowd:
+        member.send(PING)
+    wire.eventually(lambda: client.ok(GET_ALL_CHILDREN_NUMBER, string(base)).i32() == 0, within_s=14)
 
 
 @attack

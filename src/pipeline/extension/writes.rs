@@ -33,14 +33,14 @@ impl Prepare {
 
     fn check_not_exists<'r>(&self, asker: &Asker<'r>, path: &str, version: i32) -> Result<Planned<'r>, Code> {
         match self.existing(asker, path, perm::READ) {
-            Ok((_, node)) if version == -1 || version == node.version => Err(Code::NODE_EXISTS),
+            Ok(node) if version == -1 || version == node.version => Err(Code::NODE_EXISTS),
             Ok(_) | Err(Code::NO_NODE) => Ok(Planned::Check),
             Err(refused) => Err(refused),
         }
     }
 
     fn check_stat<'r>(&self, asker: &Asker<'r>, path: &str, version: i32, wanted: &Stat) -> Result<Planned<'r>, Code> {
-        let (_, node) = self.existing(asker, path, perm::READ)?;
+        let node = self.existing(asker, path, perm::READ)?;
         let held = (version == -1 || version == node.version) && stat_matches(&node.stat(), wanted);
         if held { Ok(Planned::Check) } else { Err(Code::BAD_VERSION) }
     }
@@ -51,9 +51,9 @@ impl Prepare {
             return Err(Code::BAD_ARGUMENTS);
         }
         let parent_path = parent_of(&create.path)?;
-        let parent = self.view(asker, paths::hash(parent_path), parent_path).ok_or(Code::NO_NODE)?;
+        let parent = self.view(asker, parent_path).ok_or(Code::NO_NODE)?;
         self.require(asker, &parent, perm::CREATE)?;
-        if self.view(asker, paths::hash(&create.path), &create.path).is_some() {
+        if self.view(asker, &create.path).is_some() {
             return Ok(Planned::CreateSkipped { path: create.path.clone() });
         }
         self.create(asker, opcode::CREATE, create, -1)
@@ -61,11 +61,11 @@ impl Prepare {
 
     /// NOTEMPTY when there is more than the request or the server takes at once: clients then go one by one.
     fn remove_recursive<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, nodes_max: u32) -> Result<Planned<'r>, Code> {
-        let (hash, node) = self.deletable(asker, path)?;
+        let node = self.deletable(asker, path)?;
         let nodes_max = (nodes_max as usize).clamp(1, self.weight_left());
         if node.num_children == 0 {
-            self.remove(asker, hash, path);
-            return Ok(Planned::DeleteTree { path: path.clone(), hash, weight: 1 });
+            self.remove(asker, path);
+            return Ok(Planned::DeleteTree { path: path.clone(), weight: 1 });
         }
         let known = asker.state.find(path);
         let weight = match known {
@@ -73,8 +73,8 @@ impl Prepare {
             _ => self.remove_each(asker, path, nodes_max)?,
         };
         self.leave_parent(asker, path);
-        self.overlay.remove_subtree(hash, path, asker.zxid, known.map_or(0, |node| node.descendants() as usize + 1));
-        Ok(Planned::DeleteTree { path: path.clone(), hash, weight })
+        self.overlay.remove_subtree(path, asker.zxid, known.map_or(0, |node| node.descendants() as usize + 1));
+        Ok(Planned::DeleteTree { path: path.clone(), weight })
     }
 
     /// What removals may weigh from here on, see [`paths::weight`].
@@ -121,7 +121,7 @@ impl Prepare {
             nodes <= nodes_max
         };
         for path in &proposed {
-            let node = self.view(asker, paths::hash(path), path).expect("just seen");
+            let node = self.view(asker, path).expect("just seen");
             if !goes(path, node.num_children, &node.acl, node.data_bytes) {
                 return Err(Code::NOT_EMPTY);
             }
@@ -143,7 +143,7 @@ impl Prepare {
         let with_leaves = self.bounded(asker);
         // Whether anything may be left of what the State has below it.
         let mut look_at = |path: &str, node: NodeRef<'_>| {
-            let proposed = self.overlay.get(paths::hash(path), path);
+            let proposed = self.overlay.get(path);
             let goes_on = proposed.is_some() || self.overlay.goes_with_session(node.owner()) || visit(path, node);
             let left_out = if with_leaves { 0 } else { node.num_children() };
             goes_on && node.descendants() > left_out && !matches!(proposed, Some(None))
