@@ -22,7 +22,7 @@ PROBE_TIMEOUT_S = 1  # a server that is still loading may take a connection and 
 FIRST_PORT, LAST_PORT = 20000, 32000  # below the ports that clients get, so that nobody is given one meanwhile
 OPEN_ACL = struct.pack(">ii", 1, 31) + struct.pack(">i", 5) + b"world" + struct.pack(">i", 6) + b"anyone"
 
-CREATE, GET_DATA, SET_DATA, SYNC = 1, 4, 5, 9
+CREATE, EXISTS, GET_DATA, SET_DATA, SYNC = 1, 3, 4, 5, 9
 NO_NODE, NODE_EXISTS = -101, -110
 SO_TIMESTAMP = 29
 
@@ -90,6 +90,9 @@ class Client:
 
     def read(self, path, watch=False):
         return self.call(GET_DATA, _string(path) + bytes([watch]))
+
+    def exists(self, path, watch=False):
+        return self.call(EXISTS, _string(path) + bytes([watch]))
 
     def sync(self):
         return self.call(SYNC, _string("/"))
