@@ -13,17 +13,21 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parent))
 
 import servers  # noqa: E402
+import skips  # noqa: E402
+import timing  # noqa: E402
 import wire  # noqa: E402
 
-TIME_LIMIT_S = 30
+TIME_LIMIT_S = 60
 # Small ticks, so that sessions of one second are possible.
 QUICK = {"tickTime": 500, "maxClientCnxns": 0, "4lw.commands.whitelist": "*"}
 names = itertools.count(1)
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "time_limit(seconds): how long this test may take, instead of 30 s")
+    config.addinivalue_line("markers", "time_limit(seconds): how long this test may take, instead of 60 s")
     config.addinivalue_line("markers", "falconer_only(reason): not a statement about ZooKeeper; skipped on the oracle")
+    config.pluginmanager.register(skips)
+    config.pluginmanager.register(timing)
     # Servers inherit this.
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -4,6 +4,7 @@ Apache ZooKeeper when ZOOKEEPER_ORACLE=1 (ZOOKEEPER_CLASSPATH names the folder o
 Refuses to touch a process that it has not started.
 """
 
+import collections
 import itertools
 import os
 import random
@@ -34,17 +35,24 @@ def ports_of_this_process():
 
 
 PORTS = ports_of_this_process()
+# A bound UDP port claims the TCP port with the same number against other test processes, also while the server is down.
+CLAIMS = collections.deque()
+CLAIMS_MAX = 128
 
 
 def free_port():
     """A port that nobody listens on at this moment, and that nobody else is given soon."""
     for port in PORTS:
-        with socket.socket() as probe:
+        with socket.socket() as probe, socket.socket(type=socket.SOCK_DGRAM) as claim:
             try:
+                claim.bind(("127.0.0.1", port))
                 probe.bind(("127.0.0.1", port))
-                return port
             except OSError:
                 continue
+            CLAIMS.append(claim.dup())
+        if len(CLAIMS) > CLAIMS_MAX:
+            CLAIMS.popleft().close()
+        return port
 
 
 def fresh_dir():
@@ -224,7 +232,8 @@ class Ensemble:
 
     def wait_until_serving(self, server):
         deadline = time.monotonic() + START_LIMIT_S
-        while mode(server) not in ("leader", "follower"):
+        # Falconer answers clients before its vote counts, and prints its ready line after that. Only then may another server fail.
+        while mode(server) not in ("leader", "follower") or not (server.apache or server.serves()):
             assert server.alive(), f"the server ended with {server.child.returncode}:\n{server.log()}"
             assert time.monotonic() < deadline, f"{server.home} does not serve:\n{self.logs()}"
             time.sleep(0.02)

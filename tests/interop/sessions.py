@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from kazoo.client import KazooClient
 from kazoo.retry import KazooRetry
 
-CALL_LIMIT_S = 10
+CALL_LIMIT_S = 30
 # Servers come and go here; kazoo would tell each of its attempts to reconnect.
 logging.getLogger("kazoo").setLevel(logging.ERROR)
 

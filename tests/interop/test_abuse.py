@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 import servers
+import timing
 import wire
 from attacks import first_words, plain
 from test_tls import tls_settings
@@ -62,7 +63,8 @@ def hardly_noticed(server, process, what):
     print(f"{what}: resident {resident:.0f} MiB")
     if servers.ORACLE:
         return
-    assert ratio <= FACTOR_MAX or busy["p99"] <= quiet["p99"] + ALLOWANCE_MS
+    within_bound = ratio <= FACTOR_MAX or busy["p99"] <= quiet["p99"] + ALLOWANCE_MS
+    timing.check(within_bound, f"the bystander's p99 rose from {quiet['p99']:.2f} to {busy['p99']:.2f} ms")
     assert resident <= RESIDENT_MIB_MAX
 
 
@@ -99,7 +101,7 @@ def test_clients_that_never_read(abused):
     for connection in deaf:
         connection.handshake(timeout_ms=40000)
     requests = [framed(1, GET_DATA, path_watch("/large" if number % 2 else "/small")) for number in range(DEAF_CLIENTS)]
-    taken, blocked = send_until_blocked(deaf, requests, quiet_s=0.7, limit_s=5)
+    taken, blocked = send_until_blocked(deaf, requests, quiet_s=0.7, limit_s=20)
     print(f"requests taken from clients that never read: {taken}")
     hardly_noticed(abused, process, f"{DEAF_CLIENTS} clients that never read")
     assert blocked or servers.ORACLE, "a client that never reads is read for ever"

@@ -6,6 +6,7 @@ against the bounds of docs/operating.md, and wants the machine for itself. Since
 repeated: what comes from the server comes every time.
 """
 
+import itertools
 import json
 import os
 import subprocess
@@ -16,6 +17,7 @@ from pathlib import Path
 
 import pytest
 import servers
+import timing
 import wire
 from attacks import ATTACKS, LARGE_STEPS, TLS_ATTACKS
 from test_tls import tls_settings
@@ -54,7 +56,8 @@ IN_AN_ENSEMBLE = [
 
 # The longest request of the bystander, and its longest write behind a large step.
 REQUEST_MS_MAX, BEHIND_LARGE_STEP_MS_MAX = (50, 200) if ALL else (3000, 3000)
-TRIES = 3 if ALL else 1
+# A retry meets the same server, so each run needs its own path.
+RUNS = itertools.count()
 # What a newcomer needs for a session, a write and a read.
 NEWCOMER_S_MAX = 1 if ALL else 5
 # All unread replies and unfinished requests together, and what the trees of the attacks take.
@@ -88,14 +91,14 @@ def named(names):
     return pytest.mark.parametrize("attack", [attack for attack in CHOSEN if attack.__name__ in names], ids=lambda attack: attack.__name__)
 
 
-@pytest.mark.time_limit(60 * TRIES)
+@pytest.mark.time_limit(180 if ALL else 90)
 @pytest.mark.parametrize("attack, way", CASES, ids=lambda part: getattr(part, "__name__", part))
 def test_nobody_holds_up_the_others(attacked, attack, way):
     port = getattr(attacked, way)
     check_attack(attack, way, attacked, port, port)
 
 
-@pytest.mark.time_limit(60 * TRIES)
+@pytest.mark.time_limit(180 if ALL else 90)
 @named(ADDING_UP)
 def test_the_writes_of_many_shards_do_not_add_up(attack):
     server = servers.Server(settings=SETTINGS, flags=["--shards", "16"]).start()
@@ -105,7 +108,7 @@ def test_the_writes_of_many_shards_do_not_add_up(attack):
         server.remove()
 
 
-@pytest.mark.time_limit(60 * TRIES)
+@pytest.mark.time_limit(180 if ALL else 90)
 @named(IN_AN_ENSEMBLE if ALL else [])
 def test_nobody_holds_up_the_clients_of_another_server(attack):
     ensemble = servers.Ensemble(3, {**servers.QUICK, **SETTINGS})
@@ -120,15 +123,13 @@ def test_nobody_holds_up_the_clients_of_another_server(attack):
 def check_attack(attack, way, server, attacked_port, port):
     """`port`: where the bystander and the newcomer come. `server`: whose memory is looked at."""
     write_ms_max = BEHIND_LARGE_STEP_MS_MAX if attack in LARGE_STEPS else REQUEST_MS_MAX
-    for number in range(TRIES):
-        noticed, newcomer_s, resident = watch_attack(attack, f"/{attack.__name__}-{way}{number or ''}", server, attacked_port, port)
-        worst = f"worst read {noticed['read_max']:.0f} ms, write {noticed['max']:.0f} ms of {write_ms_max} in {noticed['calls']}"
-        stalls = f"stalls of a core {noticed['cpu_stall']:.0f} ms, of the disk {noticed['disk_stall']:.0f} ms"
-        print(f"{attack.__name__}, {way}, try {number + 1}: {worst}, newcomer {newcomer_s * 1000:.0f} ms, {resident:.0f} MiB; {stalls}")
-        assert resident <= RESIDENT_MIB_MAX
-        if noticed["read_max"] <= REQUEST_MS_MAX and noticed["max"] <= write_ms_max and newcomer_s <= NEWCOMER_S_MAX:
-            return
-    pytest.fail(f"over a bound in each of {TRIES} tries")
+    noticed, newcomer_s, resident = watch_attack(attack, f"/{attack.__name__}-{way}{next(RUNS)}", server, attacked_port, port)
+    worst = f"worst read {noticed['read_max']:.0f} ms, write {noticed['max']:.0f} ms of {write_ms_max} in {noticed['calls']}"
+    stalls = f"stalls of a core {noticed['cpu_stall']:.0f} ms, of the disk {noticed['disk_stall']:.0f} ms"
+    measured = f"{attack.__name__}, {way}: {worst}, newcomer {newcomer_s * 1000:.0f} ms, {resident:.0f} MiB; {stalls}"
+    print(measured)
+    assert resident <= RESIDENT_MIB_MAX
+    timing.check(noticed["read_max"] <= REQUEST_MS_MAX and noticed["max"] <= write_ms_max and newcomer_s <= NEWCOMER_S_MAX, measured)
 
 
 def watch_attack(attack, base, server, attacked_port, port):
@@ -164,4 +165,5 @@ def test_nobody_keeps_the_server_from_ending(attack):
         # It has lost its connections in the middle of something.
         attacker.exception()
     print(f"{attack.__name__}: ended within {took_s * 1000:.0f} ms")
-    assert (code, took_s <= END_S_MAX) == (0, True)
+    assert code == 0
+    timing.check(took_s <= END_S_MAX, f"shutdown took {took_s:.2f} s")

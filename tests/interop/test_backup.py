@@ -22,7 +22,7 @@ from kazoo.exceptions import NoAuthError
 from kazoo.security import make_acl, make_digest_acl
 from pages import examples
 from test_admin import wait_for
-from wire import eventually
+from wire import CLOSE_SESSION, eventually, open_session
 
 pytestmark = pytest.mark.falconer_only("these are Falconer's own commands")
 SETTINGS = {"tickTime": 500, "4lw.commands.whitelist": "*"}
@@ -374,6 +374,11 @@ def ensemble_for_operators():
     return ensemble, urls
 
 
+def catch_up(server):
+    """A backup holds what its server has applied. Opening a session is a write, so it waits for all earlier ones."""
+    open_session(server.port).ok(CLOSE_SESSION)
+
+
 @pytest.mark.time_limit(120)
 def test_everything_in_a_running_ensemble_goes_back_in_one_step(folder):
     ensemble, urls = ensemble_for_operators()
@@ -386,6 +391,7 @@ def test_everything_in_a_running_ensemble_goes_back_in_one_step(folder):
             client.create(f"/app/{number}", b"x" * 1000)
         client.create("/lock", ephemeral=True)
         before = client.get("/app/db")
+        catch_up(ensemble.servers[0])
         run("backup", folder / "b", "--http", urls[0])
         client.set("/app/db", b"later")
         client.delete("/app", recursive=True)
@@ -453,6 +459,7 @@ def test_an_ensemble_begins_again_with_a_backup(folder):
         client.start()
         client.create("/app", b"saved")
         nobody = f"http://127.0.0.1:{servers.free_port()}"
+        catch_up(ensemble.servers[0])
         run("backup", folder / "b", "--http", ",".join([nobody, *urls]))
         client.set("/app", b"later")
         for server in ensemble.servers:

@@ -10,6 +10,7 @@ import pytest
 
 pytestmark = [
     pytest.mark.falconer_only("KeeperMap needs operations of ClickHouse Keeper"),
+    pytest.mark.may_skip("runs in .ci/long clickhouse"),
     pytest.mark.skipif(importlib.util.find_spec("chdb") is None, reason="chdb-core is not installed: .ci/install clickhouse"),
 ]
 

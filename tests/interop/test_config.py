@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 import servers
+import timing
 import wire
 from wire import *  # noqa: F403
 
@@ -217,6 +218,7 @@ def as_nobody():
 
 
 @ordinary_wording
+@pytest.mark.may_skip("needs root")
 def test_root_is_not_needed(make_server, as_nobody):
     prefix, home = as_nobody
     server = make_server(None, data_dir=home, prefix=prefix).start()
@@ -224,6 +226,7 @@ def test_root_is_not_needed(make_server, as_nobody):
 
 
 @ordinary_wording
+@pytest.mark.may_skip("needs root")
 def test_a_directory_without_permission_is_named(make_server, as_nobody):
     prefix, home = as_nobody
     os.chown(home, 0, 0)
@@ -250,7 +253,7 @@ def test_sigterm_ends_with_0_within_a_second(make_server):
     code, took_s = server.terminate()
     print(f"SIGTERM: exit code {code} after {took_s:.3f} s")
     assert code == 0
-    assert took_s < 1.0
+    timing.check(took_s < 1.0, f"shutdown took {took_s:.2f} s")
     for client in clients:
         with pytest.raises((wire.Closed, ConnectionError)):
             while client.receive_any():

@@ -20,6 +20,7 @@ from selenium.webdriver.support.ui import WebDriverWait  # noqa: E402
 
 pytestmark = [
     pytest.mark.falconer_only("ZooKeeper has no console"),
+    pytest.mark.may_skip("runs in .ci/long console"),
     pytest.mark.skipif(not shutil.which("chromium") or not shutil.which("chromedriver"), reason="no chromium"),
     pytest.mark.time_limit(120),
 ]

@@ -59,6 +59,7 @@ def fill(client):
 
 
 @pytest.mark.time_limit(90)
+@pytest.mark.may_skip("needs the privilege to mount")
 def test_a_full_disk_refuses_growth_and_recovers(make_server, small_disk):
     server = make_server(data_dir=small_disk / "data").start()
     client = wire.open_session(server.port)

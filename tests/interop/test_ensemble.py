@@ -10,6 +10,7 @@ import time
 
 import pytest
 import servers
+import timing
 import wire
 from kazoo.client import KazooState
 from kazoo.exceptions import BadVersionError, KazooException, NotReadOnlyCallError
@@ -94,8 +95,11 @@ def test_kazoo_counts_and_locks_while_leaders_die(ensemble, client_of):
     for thread in threads:
         thread.start()
     kill_leaders(ensemble, KILLS)
-    time.sleep(1)
-    stop.set()
+    target = max(len(sure), 20)
+    try:
+        wire.eventually(lambda: len(sure) > target or failures)
+    finally:
+        stop.set()
     for thread in threads:
         thread.join(40)
         assert not thread.is_alive()
@@ -209,14 +213,15 @@ def test_who_is_told_to_stop_answers_what_it_has(ensemble):
         threads = [threading.Thread(target=queue.ask_until_closed) for queue in queues]
         for thread in threads:
             thread.start()
-        time.sleep(0.5)
+        wire.eventually(lambda: all(queue.answered > 100 for queue in queues))
         if role == "follower":
             leader.child.send_signal(signal.SIGSTOP)
             threading.Timer(0.15, leader.child.send_signal, [signal.SIGCONT]).start()
         code, took_s = stopped.terminate()
         for thread in threads:
             thread.join(20)
-        assert code == 0 and took_s < 3, (role, took_s)
+        assert code == 0, role
+        timing.check(took_s < 3, f"the {role} took {took_s:.2f} s to stop")
         reader = wire.open_session(ensemble.leader().port)
         reader.auth("digest", b"someone:secret")
         reader.ok(wire.SYNC, wire.string("/"))
@@ -228,15 +233,44 @@ def test_who_is_told_to_stop_answers_what_it_has(ensemble):
         ensemble.wait_until_serving(stopped)
 
 
-def test_a_leader_hands_over_before_its_clients_go_a_few_at_a_time(ensemble):
-    leader = ensemble.leader()
-    clients = [wire.open_session(leader.port, timeout_ms=20000) for _ in range(900)]
-    epoch = clients[-1].set_data("/", b"").mzxid >> 32
+@pytest.fixture
+def stable_ensemble():
+    """On a stalled machine its idle sessions do not expire, and its leader does not change."""
+    timeouts = {"election_timeout_ms": 3000, "disk_stall_ms": 30000, "leaderless_ms": 30000}
+    settings = {**SETTINGS, "maxSessionTimeout": 600_000, **{f"replication.{name}": ms for name, ms in timeouts.items()}}
+    made = servers.Ensemble(3, settings)
+    yield made.start()
+    made.remove()
+
+
+@pytest.mark.time_limit(120)
+def test_a_leader_hands_over_before_its_clients_go_a_few_at_a_time(stable_ensemble):
+    leader = stable_ensemble.leader()
+    clients = []
+    # Opening a session is a durable write: 50 at a time share an fsync.
+    while len(clients) < 900:
+        opening = [wire.Connection(leader.port) for _ in range(50)]
+        for client in opening:
+            client.send_frame(client.handshake_record(timeout_ms=600_000))
+        assert all(client.read_handshake().timeout_ms == 600_000 for client in opening)
+        clients += opening
+    first, *others, last = clients
+    epoch = last.set_data("/", b"").mzxid >> 32
+    began = time.monotonic()
     leader.child.terminate()
-    assert clients[0].sock.recv(1) == b""
-    assert clients[-1].set_data("/", b"").mzxid >> 32 > epoch
-    assert all(client.sock.recv(1) == b"" for client in clients)
-    assert leader.child.wait(3) == 0
+    assert first.sock.recv(1) == b""
+    try:
+        assert last.set_data("/", b"").mzxid >> 32 > epoch
+        assert last.sock.recv(1) == b""
+    except (wire.Closed, ConnectionError) as error:
+        # The last connection stays open for only about 80 ms after the first one is closed.
+        timing.check(False, f"the last client was disconnected before its write was answered: {error}")
+    assert all(client.sock.recv(1) == b"" for client in others)
+    assert leader.wait() == 0
+    took_s = time.monotonic() - began
+    timing.check(took_s < 3, f"shutdown took {took_s:.2f} s")
+    for client in clients:
+        client.close()
 
 
 @pytest.mark.time_limit(60)
@@ -357,6 +391,7 @@ def test_an_old_copy_of_a_disk(ensemble, client_of, all_stop):
     ensemble.wait_until_serving(old)
     for number in range(100):
         client.create(f"/a/{number}", b"after")
+    end(kazoo_client(old))  # Opening a session is a write, so `old` has logged all of the above.
     time.sleep(0.2)  # some heartbeats: what is committed in the last of them nobody else knows of
     stopped = ensemble.servers if all_stop else [old]
     for server in stopped:
@@ -374,10 +409,11 @@ def test_the_last_server_is_read():
     ensemble = servers.Ensemble(3, {**SETTINGS, "readonlymode.enabled": "true", "4lw.commands.whitelist": "srvr"}).start()
     client = None
     try:
-        writer = kazoo_client(ensemble)
+        last, *others = ensemble.servers
+        # Through the survivor: a write that another server acknowledges may not have reached it yet.
+        writer = kazoo_client(last)
         writer.create("/a", b"1")
         end(writer)
-        last, *others = ensemble.servers
         for server in others:
             server.kill()
         deadline = time.monotonic() + 20

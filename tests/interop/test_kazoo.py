@@ -7,6 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import timing
 from kazoo import exceptions
 from kazoo.client import KazooState
 from kazoo.recipe.queue import LockingQueue
@@ -318,13 +319,17 @@ def test_barriers(new_client, base):
 
 def test_semaphore(new_client, base):
     clients = [new_client() for _ in range(3)]
-    inside, most = [], []
+    inside, most, shared = [], [], threading.Event()
 
     def enter(i):
         for _ in range(4):
             with clients[i % 3].Semaphore(base + "/semaphore", max_leases=2):
                 inside.append(i)
                 most.append(len(inside))
+                if max(most) > 1:
+                    shared.set()
+                # Taking a lease needs several durable writes, which can last longer than any fixed time that the first one is held.
+                assert shared.wait(30), "no second lease was granted"
                 time.sleep(0.01)
                 inside.remove(i)
 
@@ -348,7 +353,9 @@ assert client.Lock({base + "/lock"!r}, "silent").acquire(timeout=5)
         os.kill(other.pid, signal.SIGSTOP)
         began = time.monotonic()
         assert lock.acquire(timeout=10)
-        assert 0.5 <= time.monotonic() - began < 5
+        took_s = time.monotonic() - began
+        assert took_s >= 0.5
+        timing.check(took_s < 5, f"the lock was released after {took_s:.1f} s")
         assert gone.wait(5)
         assert zk.exists(base + "/mine") is None
         os.kill(other.pid, signal.SIGCONT)

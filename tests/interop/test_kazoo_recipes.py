@@ -53,10 +53,16 @@ def killed_after(server, seconds):
 def test_a_lease_is_one_holders_until_it_ends(server, clients_of, base):
     first, second = clients_of(server), clients_of(server)
     duration = datetime.timedelta(seconds=1)
-    assert NonBlockingLease(first, base + "/lease", duration, identifier="first")
-    assert not NonBlockingLease(second, base + "/lease", duration, identifier="second")
-    assert NonBlockingLease(first, base + "/lease", duration, identifier="first"), "the holder may renew it"
-    eventually(lambda: bool(NonBlockingLease(second, base + "/lease", duration, identifier="second")))
+    # The recipe truncates the end of a lease to whole seconds, so on the real clock this one could end at once.
+    start = datetime.datetime(2026, 1, 1)
+
+    def acquire(client, name, now):
+        return bool(NonBlockingLease(client, base + "/lease", duration, identifier=name, utcnow=lambda: now))
+
+    assert acquire(first, "first", start)
+    assert not acquire(second, "second", start)
+    assert acquire(first, "first", start), "the holder may renew it"
+    assert acquire(second, "second", start + 2 * duration)
     slots = [MultiNonBlockingLease(first, 2, base + "/many", datetime.timedelta(hours=1), identifier=f"h{i}") for i in range(3)]
     assert [bool(slot) for slot in slots] == [True, True, False]
 
@@ -171,8 +177,8 @@ def test_a_queue_loses_nothing_through_a_kill(own):
             eventually(lambda: putting.connected)
     killer.join(30)
     consumer = taking.LockingQueue("/queue")
-    while (item := consumer.get(timeout=1)) is not None:
-        taken.append(item)
+    while len(consumer):
+        taken.append(consumer.get(timeout=20))
         consumer.consume()
     # An entry whose answer was lost may be there, and twice when the client tried again.
     assert set(acknowledged) <= set(taken) <= set(attempted)

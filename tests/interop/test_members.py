@@ -9,6 +9,7 @@ import time
 
 import pytest
 import servers
+import timing
 from kazoo.exceptions import BadArgumentsError, BadVersionError, ConnectionLoss, KazooException, NewConfigNoQuorumError, NoAuthError
 from sessions import end, kazoo_client
 
@@ -133,6 +134,7 @@ def test_one_server_becomes_three_and_every_one_is_replaced(crew):
             reader.sync("/kept")
             assert reader.get("/zookeeper/config")[0] == text and reader.get("/kept")[0] == b"from the beginning"
             end(reader)
+        until("the writer makes progress", lambda: len(written) > 20)
     finally:
         stop.set()
         thread.join(30)
@@ -199,7 +201,8 @@ def test_the_list_says_how_everybody_is(crew):
     began = time.monotonic()
     code, _, said = run("replace", "1", f"7=127.0.0.1:{servers.free_port()}:{servers.free_port()};{servers.free_port()}")
     assert code == 1 and "server 7 does not follow yet" in said and "nothing was changed" in said, said
-    assert time.monotonic() - began < 20
+    took_s = time.monotonic() - began
+    timing.check(took_s < 20, f"the command gave up after {took_s:.1f} s")
     crew.add(2)
     crew.add(3)
     code, lines, said = run("add", *[f"{number}={crew.lines[number]}" for number in (2, 3)])

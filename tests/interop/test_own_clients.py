@@ -47,7 +47,8 @@ def test_a_server_without_a_majority_is_read(connect):
     made = ensemble({"readonlymode.enabled": "true"})
     try:
         last, *others = made.start().servers
-        with connect(made.hosts) as writer:
+        # Through the survivor: a write that another server acknowledges may not have reached it yet.
+        with connect(last.hosts) as writer:
             assert writer.await_state(CONNECTED).create("/a") == 0
             assert writer.set("/a", "1") == 0
         for server in others:

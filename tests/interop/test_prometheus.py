@@ -106,8 +106,10 @@ def test_prometheus_answers_the_dashboard(monitored):
             client.get_data("/app")
         time.sleep(0.05)
         unanswered = [query for query in unanswered if not prometheus.values(query)]
-    scraped = prometheus.get("targets")["activeTargets"]
-    assert [(target["health"], target["lastError"]) for target in scraped] == [("up", "")] * 3
+    # A single scrape may time out on a busy machine.
+    while (scraped := [(one["health"], one["lastError"]) for one in prometheus.get("targets")["activeTargets"]]) != [("up", "")] * 3:
+        assert time.monotonic() < deadline + 20, scraped
+        time.sleep(0.2)
 
 
 @pytest.mark.time_limit(60)

@@ -171,7 +171,9 @@ def test_acknowledged_writes_survive_kill_9_under_load(own):
         thread.start()
     try:
         for _ in range(3):
+            target = len(acknowledged) + 20
             time.sleep(1)
+            eventually(lambda: len(acknowledged) >= target)
             restart(server, "kill")
         time.sleep(0.5)
     finally:

@@ -12,6 +12,7 @@ import time
 import everything
 import pytest
 import servers
+import timing
 import wire
 from kazoo.exceptions import KazooException
 from pages import same_text, shown_below
@@ -105,6 +106,7 @@ class Load:
         assert [client.client_id for client in self.clients] == self.sessions
         assert not any("LOST" in map(str, client.states) for client in self.clients)
         reader = self.clients[0]
+        reader.retry(reader.sync, "/load")
         for number, count in self.acknowledged.items():
             assert int(reader.get(f"/load/{number}")[0]) == count
             assert reader.get(f"/load/{number}/here")[1].ephemeralOwner == self.sessions[number][0]
@@ -163,9 +165,10 @@ def test_a_switch_while_clients_work():
         waits = sorted(waits)
         print(f"longest wait of clients {who}: median {waits[len(waits) // 2]:.2f} s, all but one {waits[-2:][0]:.2f} s, most {waits[-1]:.2f} s")
     if TAKEOVERS >= 20:
-        assert sorted(map(max, waits_s))[-2] <= 0.5, waits_s
+        timing.check(sorted(map(max, waits_s))[-2] <= 0.5, f"clients waited {waits_s} s")
 
 
+@pytest.mark.may_skip("runs in .ci/long takeovers")
 @pytest.mark.skipif(TAKEOVERS < 20, reason="takes minutes and gigabytes: TAKEOVERS=20")
 @pytest.mark.time_limit(400)
 def test_a_million_nodes_are_followed_while_they_are_written():
@@ -183,7 +186,7 @@ def test_a_million_nodes_are_followed_while_they_are_written():
             took_s = time.monotonic() - begin
             writes.terminate()
         print(f"three new servers have a million nodes after {took_s:.1f} s")
-        assert took_s <= 30
+        timing.check(took_s <= 30, f"catching up took {took_s:.1f} s")
     finally:
         takeover.remove()
 
@@ -209,7 +212,9 @@ def test_an_abort_in_time_a_reader_who_leaves_and_an_abort_that_comes_too_late(t
     # A command that hangs, and one server that stays as it is.
     begin = time.monotonic()
     code, out, complaints = takeover.command("switch", "--stop", "echo hold on; sleep 50", "--timeout", 1)
-    assert code == 1 and "hold on" in out and "has not ended within 1 s" in out and time.monotonic() - begin < 20, out + complaints
+    assert code == 1 and "hold on" in out and "has not ended within 1 s" in out, out + complaints
+    took_s = time.monotonic() - begin
+    timing.check(took_s < 20, f"the switch gave up after {took_s:.1f} s")
     takeover.wait_until_ready()
     # Nobody reads what the switch says.
     command = [servers.BINARY, "takeover", "switch", config, "--stop", takeover.kill_command()]

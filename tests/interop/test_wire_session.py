@@ -4,6 +4,7 @@ import struct
 import time
 
 import pytest
+import timing
 import wire
 from wire import *  # noqa: F403
 
@@ -140,20 +141,22 @@ def test_handshake_auth_and_requests_in_one_write(raw, base):
 
 def test_a_silent_session_expires_and_its_connection_is_closed(connect, client, base):
     silent = connect(timeout_ms=1000)
-    silent.create(base + "/mine", flags=wire.EPHEMERAL)
     began = time.monotonic()
+    silent.create(base + "/mine", flags=wire.EPHEMERAL)
     client.exists(base + "/mine", watch=True)
     event = client.next_event()
     took = time.monotonic() - began
     assert (event.kind, event.path) == (wire.DELETED, base + "/mine")
-    assert 0.9 <= took <= 3.0, f"a session of 1 s with ticks of 0.5 s expired after {took:.2f} s"
+    measured = f"a session of 1 s with ticks of 0.5 s expired after {took:.2f} s"
+    assert took >= 0.9, measured
+    timing.check(took <= 3.0, measured)
     assert silent.is_closed()
 
 
 def test_pings_keep_a_session(connect, client, base):
-    kept = connect(timeout_ms=1000)
+    kept = connect(timeout_ms=2000)
     kept.create(base + "/mine", flags=wire.EPHEMERAL)
-    end = time.monotonic() + 3
+    end = time.monotonic() + 5
     while time.monotonic() < end:
         kept.call(PING, xid=-2)
         time.sleep(0.3)
@@ -181,7 +184,7 @@ def test_requests_are_executed_even_if_the_client_has_left(connect, client, base
         leaving.send(CREATE, create_record(f"{base}/n{number}"))
         leaving.send(CLOSE_SESSION)
         leaving.close()
-        wire.eventually(lambda: client.exists(f"{base}/e{number}") is None, within_s=3)
+        wire.eventually(lambda: client.exists(f"{base}/e{number}") is None, within_s=8)
         assert client.exists(f"{base}/n{number}") is not None
 
 

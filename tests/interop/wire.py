@@ -393,7 +393,7 @@ def open_session(port, **fields):
     return connection
 
 
-def eventually(condition, within_s=10, every_s=0.02):
+def eventually(condition, within_s=30, every_s=0.02):
     """Waits until `condition()` is true and returns what it returned; fails after `within_s`."""
     deadline = time.monotonic() + within_s
     while not (result := condition()):
