@@ -1,12 +1,11 @@
-//! How the commands of a takeover talk to the servers that carry it out: questions and answers as JSON, on the port where these servers
-//! will listen for each other. Both sides prove with every message that they know the secret of the new ensemble, and that the message
-//! belongs to this connection. Nothing that is said is secret itself.
+//! Control channel between the `takeover` commands and the shadow servers: JSON requests and responses on the peer port. Each message
+//! carries a MAC keyed by the new ensemble's secret and both nonces, which binds it to this connection. Messages are not encrypted.
 //!
 //! ```text
 //! both ways, first   nonce, 16 bytes
-//! then               length u32, little endian   BLAKE3 of side, number and text, 32 bytes   text
+//! then               length u32, little endian   keyed BLAKE3 of side, sequence number and text, 32 bytes   text
 //! ```
-//! Refuses anything that proves nothing, and longer texts than there are.
+//! Messages that are too long or fail MAC verification are rejected.
 
 use crate::config::Config;
 use serde::Serialize;
@@ -18,18 +17,17 @@ const CONTEXT: &str = "falconer 2026 takeover control";
 const NONCE_BYTES: usize = 16;
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// What those know who may take part.
+/// MAC key derived from the peer secret.
 #[derive(Clone)]
 pub struct Key([u8; 32]);
 
 impl Key {
-    /// Servers on loopback addresses need no secret, here as elsewhere.
+    /// Derives the key from the configuration. As for peer links, servers on loopback addresses need no secret.
     pub fn of(config: &Config) -> Result<Key, String> {
         let secret = config.ensemble.as_ref().and_then(|ensemble| ensemble.secret.as_ref());
         if secret.is_none() && config.links.tls.certificate.is_some() {
             return Err(
-                "taking over needs a secret of the new ensemble beside its certificates: peerSecretFile (replication.peer_secret_file)"
-                    .into(),
+                "takeover requires a peer secret in addition to certificates: set peerSecretFile (replication.peer_secret_file)".into()
             );
         }
         Ok(Key(blake3::derive_key(CONTEXT, secret.map_or(&[], |secret| secret.bytes()))))
@@ -42,7 +40,7 @@ pub enum Side {
     Answering,
 }
 
-/// One connection.
+/// One authenticated control connection.
 pub struct Channel {
     stream: TcpStream,
     side: Side,
@@ -52,7 +50,7 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// The stream has timeouts already.
+    /// Exchanges nonces and derives the connection's key. The caller must set the stream's timeouts.
     pub fn open(mut stream: TcpStream, key: &Key, side: Side) -> io::Result<Channel> {
         let (mut own, mut theirs) = ([0; NONCE_BYTES], [0; NONCE_BYTES]);
         getrandom::fill(&mut own).map_err(Error::other)?;
@@ -79,14 +77,14 @@ impl Channel {
         self.stream.read_exact(&mut proof)?;
         let len = u32::from_le_bytes(len) as usize;
         if len > TEXT_BYTES_MAX {
-            return Err(Error::other("it says something else than a server that takes over"));
+            return Err(Error::other("the peer does not speak the takeover protocol"));
         }
         let mut text = vec![0; len];
         self.stream.read_exact(&mut text)?;
         let other = if self.side == Side::Asking { Side::Answering } else { Side::Asking };
-        // Comparing hashes of this library takes the same time wherever they differ.
+        // `blake3::Hash` compares in constant time.
         if self.proof(other, self.received, &text) != proof {
-            return Err(Error::other("it does not know the secret of this ensemble"));
+            return Err(Error::other("MAC verification failed: the peer secret differs"));
         }
         self.received += 1;
         Ok(serde_json::from_slice(&text)?)

@@ -1,5 +1,5 @@
-//! The connection to the leader of the old ensemble: finds who leads, moves bytes between its peer port and the
-//! [`Follower`], and begins again whenever the link ends. Refuses to decide anything about what is said there.
+//! Connection to the old ensemble's leader. Finds the leader, moves bytes between its peer port and the [`Follower`] state machine, and
+//! reconnects when the connection ends. All protocol decisions are the state machine's.
 
 use super::old::Old;
 use super::standing::Standing;
@@ -13,27 +13,27 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Numbers of voters end at 255. What a server acknowledges counts if its number is one of theirs.
+/// Base of the server ids used towards ZooKeeper. Voter ids end at 255; using one would make this server's acks count towards the quorum.
 const FIRST_NUMBER: i64 = 1 << 32;
-/// A server that does not lead refuses at once, one that hangs accepts and says nothing.
+/// Connect and handshake timeout. A non-leader refuses immediately; a hung server accepts and stays silent.
 const DIAL_PATIENCE: Duration = Duration::from_secs(1);
-/// Between two rounds of asking everybody.
+/// Delay between passes over the old voters.
 const DIAL_PAUSE: Duration = Duration::from_millis(50);
-/// The most for a server that takes connections and does not answer as a leader.
+/// Maximum backoff for a server that accepts connections but does not respond as a leader.
 const DIAL_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// How long a leader may take for the next piece while it sends what is missing, in its ticks.
+/// Read timeout during initial synchronization, in ticks of the old ensemble.
 const CATCH_UP_TICKS: u32 = 20;
-/// It pings every half tick.
+/// Read timeout while following, in ticks. The leader pings every half tick.
 const SILENT_TICKS: u32 = 2;
 
-/// Why there is no link.
+/// Reason why the connection to the leader ended.
 #[derive(Debug, thiserror::Error)]
 enum End {
     #[error(transparent)]
     Broken(#[from] Broken),
-    #[error("it has closed the connection, or says nothing any more")]
+    #[error("the connection was closed or timed out")]
     Gone,
-    #[error("the old ensemble has come to its end")]
+    #[error("the cutover barrier was reached")]
     Barrier,
     #[error(transparent)]
     Io(#[from] Error),
@@ -45,13 +45,13 @@ impl From<Damage> for End {
     }
 }
 
-/// What the link knows, shared with those who ask and those who end it.
+/// Replication state, shared with the threads that serve control requests and relay clients.
 pub struct Link {
     old: Old,
-    /// Of our server.
+    /// Id of this new server.
     server: u16,
     client_port: u16,
-    /// What clients would miss with our server.
+    /// Settings of this server that would break the old ensemble's clients.
     losses: Vec<String>,
     inner: Mutex<Inner>,
     changed: Condvar,
@@ -60,16 +60,16 @@ pub struct Link {
 struct Inner {
     follower: Follower,
     socket: Option<TcpStream>,
-    /// The old server at the other end, or the last one that was.
+    /// The old server that is, or was last, followed.
     leader: Option<u16>,
     heard: Instant,
     trouble: Option<String>,
-    /// What was followed has been handed over.
+    /// True after the replicated state has been handed over; following is paused.
     rests: bool,
 }
 
 impl Link {
-    /// `config`: of our server.
+    /// `config` is the configuration of this new server.
     pub fn new(old: Old, config: &Config) -> Link {
         let inner = Inner { follower: Follower::default(), socket: None, leader: None, heard: Instant::now(), trouble: None, rests: false };
         let (server, client_port, losses) = (config.server.id, config.client.port, old.losses(config));
@@ -77,10 +77,10 @@ impl Link {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("whoever panics ends the process")
+        self.inner.lock().expect("the link lock is not poisoned")
     }
 
-    /// Follows whoever leads, for ever.
+    /// Follows the current leader of the old ensemble. Never returns.
     pub fn run(&self) -> ! {
         let mut doors: Vec<(&Member, Pace)> = self.old.voters().map(|server| (server, Pace::new(Instant::now()))).collect();
         loop {
@@ -89,7 +89,7 @@ impl Link {
                 if !pace.is_due(Instant::now()) {
                     continue;
                 }
-                // One that does not lead refuses, and does not even notice.
+                // A non-leader refuses the connection without logging it.
                 let Ok(socket) = connect(server) else { continue };
                 let Err(end) = self.follow(server, &socket);
                 let has_led = self.leave(server, &end);
@@ -98,32 +98,32 @@ impl Link {
         }
     }
 
-    /// Whether the server has spoken as a leader. At a barrier this stands still until somebody ends the attempt.
+    /// Cleans up after a connection ends, and returns true if the server had acted as leader. After a barrier, blocks until the switch
+    /// attempt is released.
     fn leave(&self, server: &Member, end: &End) -> bool {
         let mut inner = self.lock();
         inner.socket = None;
         let has_led = inner.follower.phase() > Phase::Greeting;
         let name = format!("server {} ({})", server.id, server.host);
         if has_led {
-            tracing::warn!("the link to {name}, which led, has ended: {end}");
+            tracing::warn!(peer = server.id, address = %server.host, error = %end, "connection to the ZooKeeper leader ended");
             inner.trouble = Some(end.to_string());
         } else {
-            inner.trouble =
-                Some(format!("the old {name} takes connections and does not answer, as one does that wants TLS or SASL: {end}"));
+            inner.trouble = Some(format!("old {name} accepts connections but does not respond; it may require TLS or SASL: {end}"));
         }
         if inner.follower.barrier().is_none() {
             inner.follower.hang_up();
         }
         if matches!(end, End::Broken(broken) if broken.needs_new_copy()) {
-            tracing::error!("what was copied is thrown away, a new copy begins");
+            tracing::error!("discarding the replicated data and starting a new copy");
             inner.follower = Follower::default();
         }
         let ended = |inner: &mut Inner| inner.rests || inner.follower.barrier().is_some();
-        drop(self.changed.wait_while(inner, ended).expect("whoever panics ends the process"));
+        drop(self.changed.wait_while(inner, ended).expect("the link lock is not poisoned"));
         has_led
     }
 
-    /// Returns when the link has ended, or has reached a barrier.
+    /// Follows `server` until the connection ends or a barrier is reached.
     fn follow(&self, server: &Member, mut socket: &TcpStream) -> Result<Infallible, End> {
         let mut input = Input::new(socket.try_clone()?);
         let mut inner = self.lock();
@@ -153,7 +153,7 @@ impl Link {
         }
     }
 
-    /// What changes with the phase of a link.
+    /// Updates the read timeout and status after the follower changes phase.
     fn enter(&self, inner: &mut Inner, server: &Member, socket: &TcpStream) -> io::Result<()> {
         let tick = Duration::from_millis(self.old.tick_ms);
         match inner.follower.phase() {
@@ -164,16 +164,16 @@ impl Link {
             Phase::Following => {
                 inner.trouble = None;
                 let (epoch, committed) = (inner.follower.epoch(), inner.follower.committed());
-                tracing::info!("following server {} ({}) in epoch {epoch}, from zxid {committed} on", server.id, server.host);
+                tracing::info!(peer = server.id, address = %server.host, epoch, zxid = %committed, "following the ZooKeeper leader");
                 socket.set_read_timeout(Some(tick * SILENT_TICKS))
             }
             Phase::Apart | Phase::Greeting => Ok(()),
         }
     }
 
-    // ---- for others
+    // ---- Called from other threads
 
-    /// `vow`: what our server has promised.
+    /// Returns this server's status, given its cutover state `vow`.
     pub fn standing(&self, vow: Vow) -> Standing {
         let inner = self.lock();
         let follower = &inner.follower;
@@ -200,24 +200,24 @@ impl Link {
         }
     }
 
-    /// Hands a request to the leader that is followed.
+    /// Sends a marker request to the old leader.
     pub fn request(&self, mark: Mark, attempt: i64) -> Result<(), String> {
         let inner = self.lock();
-        let socket = inner.socket.as_ref().filter(|_| inner.follower.phase() == Phase::Following).ok_or("it follows nobody")?;
+        let socket = inner.socket.as_ref().filter(|_| inner.follower.phase() == Phase::Following).ok_or("not following a leader")?;
         { socket }.write_all(&mark.request(attempt)).map_err(|error| error.to_string())
     }
 
-    /// Hands over what this attempt has ended with. Nothing is followed until [`Link::resume`].
+    /// Hands over the state at this attempt's barrier. Following pauses until [`Link::resume`].
     pub fn take_over(&self, attempt: i64) -> Result<Follower, String> {
         let mut inner = self.lock();
         if inner.follower.barrier().is_none_or(|barrier| barrier.attempt != attempt) {
-            return Err("it has not seen the end of the old ensemble".into());
+            return Err("the cutover barrier has not been received".into());
         }
         inner.rests = true;
         Ok(std::mem::take(&mut inner.follower))
     }
 
-    /// Follows again, whatever attempt there was.
+    /// Ends the current attempt, if any, and resumes following.
     pub fn resume(&self) {
         let mut inner = self.lock();
         inner.follower.end_attempt();
@@ -225,7 +225,7 @@ impl Link {
         self.changed.notify_all();
     }
 
-    /// Where clients of the old ensemble connect, the leader first: it is the last one to be stopped.
+    /// Returns the old servers' client addresses. The leader comes first, because it keeps running until the barrier.
     pub fn client_addresses(&self) -> Vec<(String, u16)> {
         let leader = self.lock().leader;
         let mut servers: Vec<&Member> = self.old.members.servers().iter().collect();
@@ -234,8 +234,7 @@ impl Link {
     }
 }
 
-/// When a server is dialed again. Whatever is said to one that does not answer as a leader leaves lines in its log: each time it has twice as
-/// long to itself.
+/// Exponential backoff for one old server. Each failed handshake adds lines to that server's log, so the delay doubles every time.
 struct Pace {
     pause: Duration,
     next: Instant,
@@ -250,7 +249,7 @@ impl Pace {
         now >= self.next
     }
 
-    /// A connection has ended.
+    /// Schedules the next attempt after a connection has ended.
     fn note(&mut self, has_led: bool, now: Instant) {
         self.pause = if has_led { DIAL_PAUSE } else { (self.pause * 2).min(DIAL_PAUSE_MAX) };
         self.next = now + self.pause;
@@ -260,7 +259,7 @@ impl Pace {
 fn connect(server: &Member) -> io::Result<TcpStream> {
     let address = (server.host.as_str(), server.peer_port).to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
     let socket = TcpStream::connect_timeout(&address, DIAL_PATIENCE)?;
-    // On one machine a connection to a port where nobody listens can meet itself.
+    // On the same machine, connecting to a closed port can result in a TCP self-connect.
     if socket.local_addr()? == socket.peer_addr()? {
         return Err(ErrorKind::ConnectionRefused.into());
     }

@@ -1,6 +1,6 @@
-//! `falconer takeover`: from a running ZooKeeper ensemble to Falconer. Each new server follows the old ensemble (`link`), hands clients on to
-//! it (`relay`), and answers those who ask how it is (`channel`, `standing`). The commands ask all of them (`new`).
-//! Refuses to change anything on the old servers.
+//! `falconer takeover`: migrates from a running ZooKeeper ensemble to Falconer. Each new server follows the old ensemble (`link`), proxies
+//! clients to it (`relay`) and serves control requests (`channel`, `standing`). The other subcommands send those requests to all new
+//! servers (`new`). The old ensemble's data and configuration are never changed.
 
 mod channel;
 mod link;
@@ -27,10 +27,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-/// For each step of asking a server.
+/// Timeout for each step of a control request.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Take over from a running ZooKeeper ensemble.
+/// Migrate from a running ZooKeeper ensemble.
 #[derive(Args, Debug)]
 pub struct Takeover {
     #[command(subcommand)]
@@ -40,32 +40,32 @@ pub struct Takeover {
 #[derive(Subcommand, Debug)]
 enum Step {
     Shadow(shadow::Shadow),
-    /// Show how far the new servers have got, and what is not as it should be.
+    /// Show the replication status of the new servers and any problems.
     Status(New),
-    /// Name everything that is in the way of a switch.
+    /// List everything that prevents a switch.
     Check(New),
     Switch(switch::Switch),
-    /// End a switch that was broken off: the new servers follow the old ensemble again.
+    /// Abort an interrupted switch; the new servers resume following the old ensemble.
     Abort(New),
 }
 
-/// What a new server can be asked for until it serves. The answer is whether it was done, unless another one is named.
+/// A control request to a shadow server. Unless noted otherwise, the response is `Result<(), String>`.
 #[derive(Clone, Copy, Serialize, Deserialize, Debug)]
 enum Question {
-    /// For its [`standing::Standing`].
+    /// Return the server's [`standing::Standing`].
     Standing,
-    /// To take part in this attempt.
+    /// Join this switch attempt.
     Begin { attempt: i64 },
-    /// To request this from the old leader.
+    /// Send this marker request to the old leader.
     Mark { mark: Mark, attempt: i64 },
-    /// To write what this attempt has ended with.
+    /// Write the state at this attempt's barrier to disk.
     Write { attempt: i64 },
-    /// To promise that it will serve. There is no way back once a majority has.
+    /// Durably commit to serving. Once a majority has done so, the switch cannot be undone.
     Seal { attempt: i64 },
-    /// To serve: a majority has promised to.
+    /// Start serving; a majority has committed.
     Open { attempt: i64 },
-    /// To follow the old ensemble again, if it is not too late. For the [`crate::zookeeper::Vow`] that it is left with. `decided`: the
-    /// old ensemble may serve already.
+    /// Leave the attempt and follow the old ensemble again, if still possible. Returns the resulting [`crate::zookeeper::Vow`]. `decided`
+    /// means that the attempt is known to have failed, so even a committed server may leave it.
     Release { attempt: i64, decided: bool },
 }
 
@@ -75,7 +75,7 @@ fn failed(error: impl ToString) -> Failed {
     (Exit::Failed, error.to_string())
 }
 
-/// Exit code 0 of `status` and `check`: nothing is wrong.
+/// Runs a `takeover` subcommand. `status` and `check` exit with 0 only if they find no problems.
 pub fn run(takeover: &Takeover) -> Exit {
     let done = match &takeover.step {
         Step::Shadow(shadow) => shadow.run(),
@@ -90,12 +90,12 @@ pub fn run(takeover: &Takeover) -> Exit {
     })
 }
 
-/// The settings, and in them the new servers.
+/// Loads a new server's configuration and its ensemble section.
 fn load(file: &Path) -> Result<(Config, EnsembleConfig), Failed> {
     let sources = Sources { file: Some(file.to_path_buf()), ..Sources::default() };
     let config = config::load(&sources).map_err(|error| (Exit::Usage, error.to_string()))?.config;
     let ensemble = config.ensemble.clone().ok_or_else(|| {
-        let what = "lists no servers (server.N): a single server takes over as a list of one, with standaloneEnabled=false";
+        let what = "no servers are listed (server.N); for a single server, list it and set standaloneEnabled=false";
         (Exit::Usage, format!("{}: {what}", file.display()))
     })?;
     Ok((config, ensemble))
@@ -136,27 +136,28 @@ impl New {
         if right != Right::Old {
             return Err(failed(no_way_back(right, &new.client_addresses(&found))));
         }
-        print("the new servers follow the old ensemble again: start those of the old servers that were stopped\n", Exit::Clean);
+        print("the new servers are following the old ensemble again; restart any old servers that were stopped\n", Exit::Clean);
         Ok(Exit::Clean)
     }
 }
 
-/// What to tell somebody who wants the old servers back and must not start them. `addresses`: of the new ones.
+/// Explains why the old servers must not be restarted. `addresses` are the new servers' client addresses.
 fn no_way_back(right: Right, addresses: &[String]) -> String {
     let look = status_command(addresses);
     if right == Right::New || is_served(addresses) {
         return format!(
-            "it is too late to go back: the new servers serve clients, or are about to. DO NOT START THE OLD SERVERS, they lack what is \
-             written from now on. How the new ones are: {look}"
+            "too late to roll back: the new servers are serving clients or are about to. DO NOT START THE OLD SERVERS: they \
+             will not have the new writes. Check the new servers with {look}"
         );
     }
     format!(
-        "the new servers may serve yet: too few of them answer, or another switch is under way. DO NOT START THE OLD SERVERS before \
-         `falconer takeover abort` says so, or all new ones are stopped for good. Whether they serve: {look}"
+        "the new servers may still start serving: too few of them respond, or another switch is in progress. DO NOT \
+         START THE OLD SERVERS until `falconer takeover abort` succeeds or all new servers are permanently stopped. \
+         Check the new servers with {look}"
     )
 }
 
-/// How a server is called in messages.
+/// Formats a server's id and peer address for messages.
 fn server_name(server: &Member) -> String {
     format!("server {} ({}:{})", server.id, server.host, server.peer_port)
 }

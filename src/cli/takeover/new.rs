@@ -1,5 +1,7 @@
-//! The new servers, as the configuration of one of them lists them: asks them, tells them, and ends a switch that they take part in.
-//! Refuses to call a switch ended unless none of them will ever serve by it.
+//! Control client for the new servers, as listed in one server's configuration. Queries their status, sends them the steps of a switch, and
+//! ends attempts.
+//!
+//! An attempt is reported as aborted only if no new server can ever start serving because of it.
 
 use super::channel::{Channel, Key, Side};
 use super::standing::{Found, Standing};
@@ -18,13 +20,13 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
-/// A server that is just making its promise durable answers after that.
+/// Timeout for a release request, which may have to wait for a server to make its commitment durable.
 const RELEASE_PATIENCE: Duration = Duration::from_secs(10);
 
-/// On the command line.
+/// Arguments that identify the new servers.
 #[derive(Args, Debug)]
 pub struct New {
-    /// What one of the new servers will be started with: it lists all of them.
+    /// Configuration file of any new server; it must list all of them.
     config: PathBuf,
 }
 
@@ -35,7 +37,7 @@ impl New {
     }
 }
 
-/// The new servers.
+/// Membership and control key of the new ensemble.
 pub struct Servers {
     pub members: Members,
     pub key: Key,
@@ -48,7 +50,7 @@ impl Servers {
         Ok(Servers { members: ensemble.members().with_client_port(own, port), key })
     }
 
-    // ---- asking
+    // ---- Control requests
 
     fn ask<T: DeserializeOwned>(&self, member: &Member, question: &Question, patience: Duration) -> io::Result<T> {
         let address = (member.host.as_str(), member.peer_port).to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
@@ -60,12 +62,12 @@ impl Servers {
         channel.receive()
     }
 
-    /// All at once.
+    /// Sends the request to all servers in parallel.
     fn ask_all<T: DeserializeOwned + Send>(&self, question: &Question, patience: Duration) -> Vec<(&Member, Result<T, String>)> {
         thread::scope(|scope| {
             let ask = |member| scope.spawn(move || (member, self.ask(member, question, patience).map_err(in_words)));
             let asked: Vec<_> = self.members.servers().iter().map(ask).collect();
-            asked.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
+            asked.into_iter().map(|thread| thread.join().expect("the request thread does not panic")).collect()
         })
     }
 
@@ -74,7 +76,7 @@ impl Servers {
         asked.into_iter().map(|(member, standing)| Found { member, standing }).collect()
     }
 
-    /// What can be done or not.
+    /// Sends a request whose response is success or an error message.
     pub fn tell(&self, member: &Member, question: &Question) -> Result<(), String> {
         self.ask::<Result<(), String>>(member, question, PATIENCE).map_err(in_words)?
     }
@@ -84,42 +86,44 @@ impl Servers {
         told.into_iter().map(|(member, answer)| (member, answer.and_then(|done| done))).collect()
     }
 
-    /// Whether it holds for a majority of those that vote.
+    /// Returns true if `holds` is true for a majority of the voters.
     pub fn is_most(&self, holds: impl Fn(&Member) -> bool) -> bool {
         let voters = || self.members.servers().iter().filter(|server| !server.observer);
         voters().filter(|server| holds(server)).count() > voters().count() / 2
     }
 
-    // ---- who serves
+    // ---- Outcome of a switch
 
-    /// Where clients of the new servers connect, as far as that is known.
+    /// Returns the known client addresses of the new servers.
     pub fn client_addresses(&self, found: &[Found<'_>]) -> Vec<String> {
         let port = |found: &Found<'_>| found.standing.as_ref().map_or(found.member.client_port, |standing| Some(standing.client_port));
         found.iter().filter_map(|found| Some(format!("{}:{}", found.member.host, port(found)?))).collect()
     }
 
-    /// What to say if the new servers serve already.
+    /// Returns a message for the user if the switch has already completed.
     pub fn done(&self, found: &[Found<'_>]) -> Option<String> {
         let addresses = self.client_addresses(found);
-        // They may be electing a leader just now.
+        // Any role counts, since the new servers may be electing a leader.
         let is_done = found.iter().any(|found| found.standing.is_err()) && any_server(&addresses, |_| true);
-        is_done.then(|| format!("the switch is done, the new servers serve clients. How they are: {}", status_command(&addresses)))
+        is_done.then(|| {
+            format!("the switch is complete and the new servers are serving clients. Check them with {}", status_command(&addresses))
+        })
     }
 
-    /// Who may serve if nothing more happens, by what these say.
+    /// Determines from the voters' cutover states which ensemble may serve.
     pub fn right<'m>(&self, vows: impl IntoIterator<Item = (&'m Member, Option<Vow>)>) -> Right {
         let voters = self.members.servers().iter().filter(|server| !server.observer).count();
         let vows: Vec<Vow> = vows.into_iter().filter(|(server, _)| !server.observer).filter_map(|(_, vow)| vow).collect();
         Right::of(voters, &vows)
     }
 
-    /// Ends an attempt, or completes it if it is too late for that.
+    /// Aborts an attempt, or completes it if a majority has already committed.
     pub fn end(&self, attempt: i64) -> Right {
         let right = self.release(attempt, false);
         match right {
-            // A few may have promised before the others were released.
+            // A minority may have committed before the others were released.
             Right::Old => drop(self.release(attempt, true)),
-            // Whoever began it may have been interrupted before the last step.
+            // The `switch` command may have been interrupted before its last step.
             Right::New => drop(self.tell_all(&Question::Open { attempt }, PATIENCE)),
             Right::Unknown => {}
         }
@@ -132,12 +136,12 @@ impl Servers {
     }
 }
 
-/// Whether a server of ours serves clients at one of these addresses.
+/// Returns true if a Falconer server is serving clients at any of these addresses.
 pub fn is_served(addresses: &[String]) -> bool {
     any_server(addresses, |status| status.serving)
 }
 
-/// Of ours: a ZooKeeper does not say its number.
+/// Returns true if `holds` is true for any Falconer server. ZooKeeper servers are excluded because they report no id.
 fn any_server(addresses: &[String], holds: impl Fn(&ServerStatus) -> bool) -> bool {
     let found = survey(addresses, &Manner { patience: PATIENCE, tls: None });
     found.servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| status.id > 0 && holds(status))
@@ -149,9 +153,9 @@ pub fn status_command(addresses: &[String]) -> String {
 
 fn in_words(error: io::Error) -> String {
     match error.kind() {
-        ErrorKind::ConnectionRefused => "nothing listens there".into(),
-        ErrorKind::TimedOut | ErrorKind::WouldBlock => "no answer in time".into(),
-        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => "it closes the connection, as a server does that has taken over".into(),
+        ErrorKind::ConnectionRefused => "connection refused".into(),
+        ErrorKind::TimedOut | ErrorKind::WouldBlock => "timed out".into(),
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => "connection closed (the server may have already taken over)".into(),
         _ => error.to_string(),
     }
 }

@@ -1,5 +1,4 @@
-//! The ZooKeeper ensemble that is taken over, as its zoo.cfg describes it. Refuses to look anything up: names are resolved when somebody
-//! connects to them.
+//! The old ZooKeeper ensemble, as described by its zoo.cfg. Host names are resolved only when connecting.
 
 use crate::config::{Config, java_properties};
 use crate::members::{Member, Members};
@@ -7,28 +6,28 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-/// ZooKeeper's own defaults.
+/// ZooKeeper's defaults.
 const TICK_MS: u64 = 3000;
 const FRAME_BYTES_MAX: u64 = 0xf_ffff;
-/// In ticks.
+/// Default maximum session timeout, in ticks.
 const SESSION_MAX: u64 = 20;
 
-/// Its servers, and what it offers to clients.
+/// Membership and client-visible limits of the old ensemble.
 #[derive(Clone, Debug)]
 pub struct Old {
     pub members: Members,
-    /// The unit in which it measures time.
+    /// The old ensemble's `tickTime`.
     pub tick_ms: u64,
-    /// Sessions may be known to one server alone.
+    /// True if `localSessionsEnabled` is set, so a session may exist on one server only.
     local_sessions: bool,
     frame_bytes_max: u64,
     session_ms_max: u64,
 }
 
 impl Old {
-    /// Reads the zoo.cfg of any of its servers, and the file with the list of servers where that is another one.
+    /// Reads the zoo.cfg of any old server, and its dynamic configuration file if it has one.
     pub fn read(file: &Path) -> Result<Old, String> {
-        let text = read(file).map_err(|error| format!("{error}; the zoo.cfg of one of the old servers is wanted"))?;
+        let text = read(file).map_err(|error| format!("{error}; expected the zoo.cfg of one of the old servers"))?;
         let settings = Settings { name: file.display().to_string(), values: java_properties(&text) };
         let members = settings.members(file)?;
         settings.refuse_closed()?;
@@ -46,60 +45,60 @@ impl Old {
         self.members.servers().iter().filter(|server| !server.observer)
     }
 
-    /// What its clients would miss at a server with this configuration, each with what to change.
+    /// Lists what would break for clients on a server with the configuration `new`, each with its remedy.
     pub fn losses(&self, new: &Config) -> Vec<String> {
         let mut losses = Vec::new();
         if self.local_sessions {
             losses.push(
-                "the old servers have sessions of their own, which end with them: set localSessionsEnabled=false there, and start them again \
-                 one after the other"
+                "the old servers use local sessions, which would be lost in the switch: set \
+                 localSessionsEnabled=false on them and do a rolling restart"
                     .into(),
             );
         }
         let (old, new_max) = (self.frame_bytes_max, new.client.frame_bytes_max);
         if old > new_max as u64 {
             losses.push(format!(
-                "requests may have {old} bytes now, and would fail beyond {new_max}: set jute.maxbuffer={old} (client.frame_bytes_max) for every \
-                 new server"
+                "the old servers accept requests of {old} bytes, the new ones only {new_max}: set \
+                 jute.maxbuffer={old} (client.frame_bytes_max) on every new server"
             ));
         }
         let (old, new_max) = (self.session_ms_max, new.session.timeout_ms_max);
         if old > u64::from(new_max) {
             losses.push(format!(
-                "sessions may have a timeout of {old} ms now, and would come back with {new_max}: set maxSessionTimeout={old} \
-                 (session.timeout_ms_max) for every new server"
+                "the old servers allow session timeouts of {old} ms, the new ones only {new_max} ms: set \
+                 maxSessionTimeout={old} (session.timeout_ms_max) on every new server"
             ));
         }
         losses
     }
 }
 
-/// A zoo.cfg.
+/// A parsed zoo.cfg.
 struct Settings {
     name: String,
     values: BTreeMap<String, String>,
 }
 
 impl Settings {
-    /// None: it says nothing, or -1, which is the default.
+    /// Returns `None` if the key is absent or -1, which selects the default.
     fn number(&self, key: &str) -> Result<Option<u64>, String> {
         let Some(value) = self.values.get(key).map(|value| value.trim()).filter(|value| *value != "-1") else { return Ok(None) };
         let number = value.strip_prefix("0x").map_or_else(|| value.parse(), |hex| u64::from_str_radix(hex, 16));
-        number.map(Some).map_err(|_| format!("{}: {key} is no number", self.name))
+        number.map(Some).map_err(|_| format!("{}: {key} is not a number", self.name))
     }
 
     fn is_on(&self, key: &str) -> bool {
         self.values.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
     }
 
-    /// Its servers let nobody follow who cannot do what they ask for.
+    /// Fails if the old servers require TLS or SASL from their followers.
     fn refuse_closed(&self) -> Result<(), String> {
         let closed = match () {
             () if self.is_on("sslQuorum") && !self.is_on("portUnification") => "sslQuorum",
             () if self.is_on("quorum.auth.serverRequireSasl") => "quorum.auth.serverRequireSasl",
             () => return Ok(()),
         };
-        Err(format!("{}: {closed}=true: nobody can follow these servers without it; use `falconer import`", self.name))
+        Err(format!("{}: cannot follow servers with {closed}=true; use `falconer import`", self.name))
     }
 
     fn members(&self, file: &Path) -> Result<Members, String> {
@@ -110,12 +109,12 @@ impl Settings {
         }
         if listed.is_empty() {
             return Err(format!(
-                "{name} lists no servers (server.N): one that runs alone has no port to follow it on; use `falconer import`"
+                "{name} lists no servers (server.N): a standalone ZooKeeper has no peer port to follow; use `falconer import`"
             ));
         }
         let members = Members::parse(&listed.join("\n")).map_err(|error| format!("{name}: {error}"))?;
         Ok(match self.number("clientPort")?.and_then(|port| u16::try_from(port).ok()) {
-            // Nobody says whose zoo.cfg it is.
+            // It is not known which server this zoo.cfg belongs to.
             Some(port) => members.with_client_port(0, port),
             None => members,
         })
@@ -126,7 +125,7 @@ fn read(file: &Path) -> Result<String, String> {
     fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))
 }
 
-/// Of a file that was copied from another machine, with the one that it names.
+/// Reads the file `named` by the zoo.cfg `file`. Also looks next to `file`, in case both were copied from another machine.
 fn read_beside(file: &Path, named: &Path) -> Result<String, String> {
     let dir = file.parent().unwrap_or(Path::new("."));
     let copied = dir.join(named.file_name().unwrap_or_default());

@@ -1,5 +1,5 @@
-//! Hands clients that connect to a new server on to the old ensemble, byte for byte, so that they can have the new addresses long
-//! before the switch. Refuses to look at what they say.
+//! TCP proxy from a new server's client port to the old ensemble, so that clients can move to the new addresses well before the switch.
+//! Forwards bytes without parsing them.
 
 use super::link::Link;
 use std::io;
@@ -12,14 +12,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-/// An old server that does not take a connection by then is passed over.
+/// Connect timeout, after which the next old server is tried.
 const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
-/// Sockets are two for each.
+/// Maximum number of proxied clients. Each uses two sockets.
 const CLIENTS_MAX: usize = 20_000;
-/// After accepting has failed, most often because there are no more files to be had.
+/// Delay after a failed accept, which usually means that file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Starts a thread that takes clients at `address`, until the process ends.
+/// Starts a thread that proxies clients from `address` until the process exits.
 pub fn start(address: SocketAddr, link: Arc<Link>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = runtime.block_on(TcpListener::bind(address))?;
@@ -40,7 +40,7 @@ async fn accept(listener: TcpListener, link: Arc<Link>) {
                 });
             }
             Err(error) => {
-                tracing::warn!("accepting a client failed: {error}");
+                tracing::warn!(%error, "cannot accept a client connection");
                 sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -51,7 +51,7 @@ async fn relay(mut client: TcpStream, addresses: Vec<(String, u16)>) {
     for address in addresses {
         let Ok(Ok(mut server)) = timeout(CONNECT_PATIENCE, TcpStream::connect(address)).await else { continue };
         let (Ok(()), Ok(())) = (client.set_nodelay(true), server.set_nodelay(true)) else { return };
-        // Either end may go at any time: the client connects again.
+        // Either side may disconnect at any time; the client then reconnects.
         let _ = copy_bidirectional(&mut client, &mut server).await;
         return;
     }

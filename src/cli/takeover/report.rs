@@ -1,28 +1,28 @@
-//! What a switch tells while it goes on. A thread of its own writes it, so that nothing waits for a reader who is slow, and nothing ends
-//! because one has gone. Refuses to keep a process alive for longer than it takes to write a few lines.
+//! Progress output of a switch. A separate thread writes it, so that a slow or closed standard output can neither stall nor abort the
+//! switch.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// For the last lines, when everything is done.
+/// Maximum time to wait for the last lines to be written.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 pub struct Report {
     begin: Instant,
     lines: Sender<String>,
-    /// Ends with the thread that writes.
+    /// Disconnects when the writer thread exits.
     writes: Receiver<()>,
 }
 
 impl Report {
-    /// To standard output.
+    /// Starts the thread that writes to standard output.
     pub fn begin() -> Report {
         let (lines, to_write) = mpsc::channel::<String>();
         let (alive, writes) = mpsc::channel::<()>();
         thread::spawn(move || {
-            // What nobody wants to read is thrown away.
+            // Lines that cannot be written are dropped.
             to_write.iter().for_each(|line| drop(io::stdout().write_all(line.as_bytes())));
             drop(alive);
         });
@@ -31,10 +31,10 @@ impl Report {
 
     pub fn say(&self, what: &str) {
         let line = format!("{:7.3} s  {what}\n", self.begin.elapsed().as_secs_f64());
-        self.lines.send(line).expect("the thread takes lines for as long as there may be some");
+        self.lines.send(line).expect("the writer thread outlives the sender");
     }
 
-    /// Waits for a reader, but not for long.
+    /// Waits briefly for the remaining lines to be written.
     pub fn end(self) {
         drop(self.lines);
         let _ = self.writes.recv_timeout(PATIENCE);

@@ -1,5 +1,5 @@
-//! `falconer takeover shadow`: one of the new servers, from the first copy to the moment when it serves. It does what the commands of a
-//! takeover ask for, and becomes `falconer serve` at the end.
+//! `falconer takeover shadow`: runs a new server from its initial copy until the switch. It handles control requests, and finally executes
+//! `falconer serve`.
 
 use super::channel::{Channel, Key, Side};
 use super::link::Link;
@@ -24,14 +24,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 
-/// Connections of those who ask; more are closed.
+/// Maximum number of control connections; further ones are closed.
 const ASKING_MAX: usize = 64;
 
-/// Follow the old ensemble as a server that has no vote there. Holds the same data in memory, and hands clients on to the old servers.
-/// Can be stopped at any time.
+/// Replicate the old ensemble as a non-voting follower.
+///
+/// Keeps a copy of the data in memory and proxies clients to the old servers. Can be stopped at any time.
 #[derive(Args, Debug)]
 pub struct Shadow {
-    /// What this server will be started with once it has taken over.
+    /// Configuration file that this server will use after the switch.
     config: PathBuf,
     /// The zoo.cfg of one of the old servers.
     #[arg(long, value_name = "ZOO_CFG")]
@@ -39,25 +40,25 @@ pub struct Shadow {
 }
 
 impl Shadow {
-    /// Returns only when something is wrong.
+    /// Runs the shadow server. Returns only on error.
     pub fn run(&self) -> Result<Exit, Failed> {
         let (config, ensemble) = load(&self.config)?;
         let new = Servers::of(&config, &ensemble)?;
         let old = Old::read(&self.from).map_err(|text| (Exit::Usage, text))?;
         logging::start(&config).map_err(|text| (Exit::Usage, text))?;
-        // Clients of this server would be handed on to an ensemble that has ended.
+        // After the switch, this server would proxy its clients to an ensemble that has stopped.
         if let Some(done) = new.done(&new.survey()) {
-            return Err(failed(format!("{done}. Start `falconer serve {}` here", self.config.display())));
+            return Err(failed(format!("{done}. Run `falconer serve {}` on this machine", self.config.display())));
         }
         raise_open_files();
         let disk = empty_disk(&config.data.dir, &config.data.log_dir)?;
         let link = Arc::new(Link::new(old, &config));
         let listen = ensemble.listen_places()[0];
-        let listener = TcpListener::bind(listen).map_err(|error| failed(format!("{}:{}: {error}", listen.0, listen.1)))?;
+        let listener = TcpListener::bind(listen).map_err(|error| failed(format!("cannot listen on {}:{}: {error}", listen.0, listen.1)))?;
         if config.client.uses_port() {
             let address = config.client_address();
-            relay::start(address, link.clone()).map_err(|error| failed(format!("{address}: {error}")))?;
-            tracing::info!("clients on {address} are handed on to the old ensemble");
+            relay::start(address, link.clone()).map_err(|error| failed(format!("cannot listen on {address}: {error}")))?;
+            tracing::info!(%address, "proxying clients to the old ensemble");
         }
         let store = Mutex::new(Store { disk, server: config.server.id, written: None });
         let desk = Arc::new(Desk { link: link.clone(), config: self.config.clone(), vow: Mutex::default(), store });
@@ -66,7 +67,7 @@ impl Shadow {
     }
 }
 
-/// Locked, so that no server starts there meanwhile.
+/// Opens and prepares an empty data directory. Locks it so that no server can start on it.
 fn empty_disk(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, Failed> {
     let disk = FileDisk::open(data_dir, log_dir).map_err(failed)?;
     match recovery::inspect(&disk) {
@@ -77,7 +78,9 @@ fn empty_disk(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, Failed> {
         Err(error) => Err(failed(error)),
         Ok(_) => {
             let dir = data_dir.display();
-            Err(failed(format!("{dir} holds data already: start `falconer serve` if this server has taken over, else move it away")))
+            Err(failed(format!(
+                "{dir} already contains data: run `falconer serve` if this server has taken over, otherwise move the data away"
+            )))
         }
     }
 }
@@ -92,30 +95,30 @@ fn answer_all(listener: &TcpListener, key: &Key, desk: &Arc<Desk>) {
         let (key, desk, asking) = (key.clone(), desk.clone(), asking.clone());
         thread::spawn(move || {
             if let Err(error) = desk.answer(stream, &key) {
-                tracing::debug!("a question was not answered: {error}");
+                tracing::debug!(%error, "control request failed");
             }
             asking.fetch_sub(1, Ordering::Relaxed);
         });
     }
 }
 
-/// Does what it is asked for.
+/// Handles control requests.
 struct Desk {
     link: Arc<Link>,
     config: PathBuf,
-    /// Never locked for long: whoever ends an attempt waits for no data.
+    /// Held only briefly, so that a release request never waits for the snapshot to be written.
     vow: Mutex<Vow>,
-    /// Locked before `vow`, where both are.
+    /// Lock order: `store` before `vow`.
     store: Mutex<Store>,
 }
 
 impl Desk {
     fn vow(&self) -> MutexGuard<'_, Vow> {
-        self.vow.lock().expect("whoever panics ends the process")
+        self.vow.lock().expect("the cutover state lock is not poisoned")
     }
 
     fn store(&self) -> MutexGuard<'_, Store> {
-        self.store.lock().expect("whoever panics ends the process")
+        self.store.lock().expect("the store lock is not poisoned")
     }
 
     fn answer(&self, stream: TcpStream, key: &Key) -> io::Result<()> {
@@ -141,7 +144,7 @@ impl Desk {
         }
     }
 
-    /// What is written counts when it is sealed.
+    /// Writes the state at the barrier to disk. It takes effect only with `seal`.
     fn write(&self, attempt: i64) -> Result<(), String> {
         let mut store = self.store();
         self.check(attempt)?;
@@ -150,7 +153,7 @@ impl Desk {
             return Err(doubt.to_string());
         }
         store.write(attempt, &history)?;
-        // Meanwhile it may have ended.
+        // The attempt may have been aborted during the write.
         self.check(attempt)
     }
 
@@ -158,7 +161,7 @@ impl Desk {
         self.vow().serves(attempt).map_err(|refused| refused.to_string())
     }
 
-    /// Whoever wants to know what this server has promised waits until it is durable.
+    /// Commits to serving. Holds the `vow` lock until the commitment is durable, so that status and release requests wait for it.
     fn seal(&self, attempt: i64) -> Result<(), String> {
         let store = self.store();
         let mut vow = self.vow();
@@ -168,7 +171,7 @@ impl Desk {
         Ok(())
     }
 
-    /// A server that has promised nothing begins with an empty directory, and gets everything from the others.
+    /// Prepares to serve. A server that has not committed starts with an empty directory and gets its data from its peers.
     fn make_ready(&self, attempt: i64) -> Result<(), String> {
         let mut store = self.store();
         self.check(attempt)?;
@@ -178,36 +181,36 @@ impl Desk {
     fn release(&self, attempt: i64, decided: bool) -> Vow {
         let mut vow = self.vow();
         if vow.release(attempt, decided) {
-            tracing::info!("a switch has come to nothing, this server follows the old ensemble again");
+            tracing::info!("switch aborted; following the old ensemble again");
             self.link.resume();
         }
         *vow
     }
 
-    /// Waits for what is still being written.
+    /// Removes the data of an aborted attempt, after waiting for any write in progress.
     fn clean_up(&self) {
         let mut store = self.store();
         let is_stale = store.written.as_ref().is_some_and(|(attempt, _)| self.check(*attempt).is_err());
         if is_stale && let Err(error) = store.clear() {
-            tracing::error!("what was written for a switch that came to nothing could not be removed: {error}");
+            tracing::error!(%error, "cannot remove the data of an aborted switch");
         }
     }
 
-    /// Becomes a server. Returns if that fails.
+    /// Replaces this process with `falconer serve`. Returns only if that fails.
     fn serve(&self) -> io::Error {
-        tracing::info!("the old ensemble has ended, this server begins");
+        tracing::info!("the old ensemble has stopped; starting the server");
         let program = std::env::current_exe().unwrap_or_else(|_| "falconer".into());
         let error = Command::new(program).arg("serve").arg(&self.config).exec();
-        tracing::error!("`falconer serve {}` could not be started: {error}", self.config.display());
+        tracing::error!(path = %self.config.display(), %error, "cannot start `falconer serve`");
         error
     }
 }
 
-/// The data directory.
+/// The new server's data directory.
 struct Store {
     disk: FileDisk,
     server: u16,
-    /// What lies there, and for which attempt.
+    /// The attempt whose snapshot is on disk, and that snapshot.
     written: Option<(i64, Stored)>,
 }
 
@@ -215,21 +218,20 @@ impl Store {
     fn write(&mut self, attempt: i64, history: &History) -> Result<(), String> {
         self.clear().map_err(|error| error.to_string())?;
         let (contents, stored) = store(&self.disk, self.server, history).map_err(|error| {
-            let left =
-                take_back(&self.disk).map_or_else(|errno| format!("; what was written could not be removed: {errno}"), |()| String::new());
+            let left = take_back(&self.disk).map_or_else(|errno| format!("; cannot remove the partial data: {errno}"), |()| String::new());
             format!("{error}{left}")
         })?;
         self.written = Some((attempt, stored));
-        tracing::info!("{} nodes and {} sessions are written, up to zxid {}", contents.nodes, contents.sessions, history.last);
+        tracing::info!(nodes = contents.nodes, sessions = contents.sessions, zxid = %history.last, "snapshot written");
         Ok(())
     }
 
     fn seal(&self, attempt: i64) -> Result<(), String> {
         let written = self.written.as_ref().filter(|(of, _)| *of == attempt);
-        written.ok_or("it has written nothing")?.1.seal(&self.disk).map_err(|error| error.to_string())
+        written.ok_or("no snapshot was written for this switch")?.1.seal(&self.disk).map_err(|error| error.to_string())
     }
 
-    /// Makes the directory empty again.
+    /// Removes the written snapshot, if any.
     fn clear(&mut self) -> Result<(), NewDataDirError> {
         if self.written.take().is_some() { take_back(&self.disk) } else { Ok(()) }
     }

@@ -1,4 +1,4 @@
-//! How far each of the new servers has got, in a table, and what is not as it should be, in words. Refuses to ask anybody.
+//! Status of the shadow servers: formats the status table and lists the problems that prevent a switch. Does no I/O.
 
 use super::server_name;
 use crate::members::Member;
@@ -7,42 +7,42 @@ use crate::zookeeper::{Barrier, Checked, Phase, Vow};
 use serde::{Deserialize, Serialize};
 use std::fmt::Write;
 
-/// So many transactions are on their way at any moment while the old ensemble is busy.
+/// Largest acceptable lag, in transactions. A busy ensemble may have this many in flight at any time.
 const BEHIND_MAX: u64 = 1000;
 
-/// One of the new servers, as it says itself.
+/// Status reported by a shadow server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Standing {
     pub vow: Vow,
     pub phase: Phase,
-    /// The old server that it follows, or followed last.
+    /// The old server that it follows or last followed.
     pub leader: Option<u16>,
-    /// Of the old ensemble.
+    /// Epoch of the old ensemble.
     pub epoch: u32,
-    /// The zxid up to which it has everything.
+    /// Last committed zxid that it has applied.
     pub committed: Zxid,
-    /// Transactions that the leader has spoken of and that are not committed here.
+    /// Number of transactions that the leader has announced and that are not yet committed here.
     pub behind: u64,
-    /// Since the leader was heard last.
+    /// Time since the last packet from the leader.
     pub silent_ms: u64,
     pub checked: Checked,
-    /// ZooKeeper's digest of the tree, computed here.
+    /// ZooKeeper's digest of the tree, computed locally.
     pub digest: u64,
     pub nodes: usize,
     pub sessions: usize,
-    /// Why the last link to a leader has ended, as long as there is no new one.
+    /// Why the last connection to a leader ended; `None` while following.
     pub trouble: Option<String>,
-    /// The servers of the old ensemble as the zoo.cfg has them, one a line.
+    /// Membership of the old ensemble according to its zoo.cfg, one server per line.
     pub old: String,
-    /// The same as the leader has them; empty before 3.5.
+    /// Membership of the old ensemble according to its leader; empty before ZooKeeper 3.5.
     pub listed: String,
-    /// Of the old ensemble.
+    /// The old ensemble's `tickTime`.
     pub tick_ms: u64,
-    /// Where clients of the new server connect.
+    /// Client port of the new server.
     pub client_port: u16,
-    /// What clients would miss with this server's settings.
+    /// Settings of this server that would break the old ensemble's clients.
     pub losses: Vec<String>,
-    /// The attempt of which it has seen the proof.
+    /// The attempt whose proof marker it has seen committed.
     pub proof: Option<i64>,
     pub barrier: Option<Barrier>,
 }
@@ -65,33 +65,31 @@ impl Standing {
         }
     }
 
-    /// What keeps it from taking over.
+    /// Returns the reason why this server is not ready for a switch, if any.
     fn obstacle(&self) -> Option<String> {
         match self.phase {
-            _ if self.vow != Vow::Free => {
-                Some("takes part in a switch that is not finished: `falconer takeover abort` ends it, if it was broken off".into())
-            }
+            _ if self.vow != Vow::Free => Some("is in an unfinished switch: if it was interrupted, run `falconer takeover abort`".into()),
             Phase::Apart | Phase::Greeting => {
-                let why = self.trouble.as_ref().map_or(String::new(), |trouble| format!("; the last link: {trouble}"));
-                Some(format!("finds no leader of the old ensemble{why}"))
+                let why = self.trouble.as_ref().map_or(String::new(), |trouble| format!("; last error: {trouble}"));
+                Some(format!("cannot find the leader of the old ensemble{why}"))
             }
-            Phase::CatchingUp => Some("still copies the tree".into()),
+            Phase::CatchingUp => Some("is still copying the tree".into()),
             Phase::Following if self.behind > BEHIND_MAX => Some(format!("is {} transactions behind", self.behind)),
             Phase::Following if self.checked == Checked::NotYet => {
-                Some("has not yet seen a digest of the old ensemble that is equal to that of its own tree; this takes a few writes".into())
+                Some("has not yet matched its tree digest with the old ensemble's; this takes a few writes".into())
             }
             Phase::Following => None,
         }
     }
 }
 
-/// One of the new servers as it was found; if it did not answer, why.
+/// A new server and its status, or the reason why it did not respond.
 pub struct Found<'m> {
     pub member: &'m Member,
     pub standing: Result<Standing, String>,
 }
 
-/// What is not as it should be, one sentence each.
+/// Lists the problems that prevent a switch, one sentence each.
 pub fn obstacles(found: &[Found<'_>]) -> Vec<String> {
     let mut obstacles: Vec<String> = found
         .iter()
@@ -99,7 +97,7 @@ pub fn obstacles(found: &[Found<'_>]) -> Vec<String> {
             let name = server_name(member);
             match standing {
                 Ok(standing) => standing.obstacle().map(|what| format!("{name} {what}")),
-                Err(error) => Some(format!("{name} does not answer: {error}; `falconer takeover shadow` should run there")),
+                Err(error) => Some(format!("{name} does not respond: {error}; check that `falconer takeover shadow` is running there")),
             }
         })
         .collect();
@@ -115,13 +113,13 @@ pub fn obstacles(found: &[Found<'_>]) -> Vec<String> {
     obstacles
 }
 
-/// How far each of them is, for people.
+/// Formats the status table.
 pub fn page(found: &[Found<'_>]) -> String {
     let mut out = String::new();
     let known = found.iter().filter_map(|found| found.standing.as_ref().ok());
     if let Some(best) = known.filter(|standing| standing.phase == Phase::Following).max_by_key(|standing| standing.epoch) {
         let leader = best.leader.map_or(String::new(), |leader| leader.to_string());
-        writeln!(out, "The old ensemble is led by its server {leader}, in epoch {}.\n", best.epoch).expect("a string");
+        writeln!(out, "The leader of the old ensemble is server {leader}, in epoch {}.\n", best.epoch).expect("a string");
     }
     let head = ["SERVER", "STATE", "BEHIND", "ZXID", "NODES", "SESSIONS", "DIGEST"].map(str::to_owned);
     let rows: Vec<[String; 7]> = std::iter::once(head).chain(found.iter().map(row)).collect();
@@ -133,10 +131,10 @@ pub fn page(found: &[Found<'_>]) -> String {
     out
 }
 
-/// Who still follows the old ensemble although the new one serves.
+/// Lists the servers that are still shadowing although the switch has completed.
 pub fn left_behind(found: &[Found<'_>]) -> Vec<String> {
     let left = found.iter().filter(|found| found.standing.is_ok()).map(|found| server_name(found.member));
-    left.map(|name| format!("{name} still follows the old ensemble: stop that, and start `falconer serve` there")).collect()
+    left.map(|name| format!("{name} is still following the old ensemble: stop its shadow process and run `falconer serve` there")).collect()
 }
 
 fn row(found: &Found<'_>) -> [String; 7] {
@@ -188,16 +186,16 @@ mod tests {
         let members = [1, 2, 3].map(|id| Member::new(id, "new".into(), 2888));
         let wrong = [
             Ok(Standing { behind: BEHIND_MAX + 1, ..following() }),
-            Err("nothing listens there".to_string()),
+            Err("connection refused".to_string()),
             Ok(Standing { digest: 98, ..following() }),
         ];
         let found: Vec<Found> = members.iter().zip(wrong).map(|(member, standing)| Found { member, standing }).collect();
         let named = obstacles(&found);
         assert_eq!(named.len(), 3, "{named:?}");
-        assert!(named[0].contains("1001 transactions") && named[1].contains("nothing listens") && named[2].contains("different trees"));
+        assert!(named[0].contains("1001 transactions") && named[1].contains("refused") && named[2].contains("different trees"));
         let fine = [Found { member: &members[0], standing: Ok(following()) }];
         assert_eq!(obstacles(&fine), [""; 0]);
-        let want = "The old ensemble is led by its server 2, in epoch 5.\n\n\
+        let want = "The leader of the old ensemble is server 2, in epoch 5.\n\n\
                     SERVER  STATE      BEHIND  ZXID         NODES  SESSIONS  DIGEST\n\
                     1       following  0       0x500000007  12     1         equal\n";
         assert_eq!(page(&fine), want);

@@ -1,6 +1,6 @@
-//! `falconer takeover switch`: carries out the steps of [`crate::zookeeper::Switch`]. What a step needs is checked before it, and whatever
-//! fails before the new servers promise to serve is undone.
-//! Refuses to depend on anybody who reads what it says.
+//! `falconer takeover switch`: executes the steps of [`crate::zookeeper::Switch`].
+//!
+//! Each step's preconditions are checked first. Any failure before a majority of the new servers has committed to serving is rolled back.
 
 use super::new::{New, Servers, is_served, status_command};
 use super::process::{PAUSE, Sight, look_at, look_at_all, run, watch_until_gone};
@@ -16,75 +16,75 @@ use std::fmt;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// An old server whose command has ended, but whose ports are still open.
+/// Time allowed for an old server's ports to close after the stop command has finished.
 const GONE_PATIENCE: Duration = Duration::from_secs(10);
-/// For the new servers to write what they have. A million nodes take some seconds.
+/// Time allowed for the new servers to write their snapshots. A million nodes take a few seconds.
 const WRITE_PATIENCE: Duration = Duration::from_secs(300);
-/// For the new servers to make a promise durable, which is one small write.
+/// Time allowed for the new servers to commit to serving, which is one small durable write.
 const SEAL_PATIENCE: Duration = Duration::from_secs(10);
-/// For the new servers to elect a leader.
+/// Time allowed for the new servers to elect a leader.
 const SERVE_PATIENCE: Duration = Duration::from_secs(60);
 
-/// Stop the old servers one after the other, in the order in which nothing is lost, and let the new ones serve.
+/// Stop the old servers in an order that loses no writes, then start serving from the new ones.
 #[derive(Args, Debug)]
 pub struct Switch {
     #[command(flatten)]
     new: New,
-    /// Stops an old server and what would start it again, and ends when its process is gone: `ssh $HOST sudo systemctl ...`. The
-    /// environment has its HOST and its number, ID. Without this you are told what to stop, and when.
+    /// Shell command that stops an old server, keeps it from restarting and waits for it to exit, such as `ssh $HOST sudo systemctl ...`.
+    /// HOST and ID identify the server. Without this option, you are prompted to stop each server.
     #[arg(long, value_name = "COMMAND")]
     stop: Option<String>,
-    /// Starts an old server again, if the switch comes to nothing.
+    /// Shell command that restarts an old server if the switch is rolled back.
     #[arg(long, value_name = "COMMAND")]
     start: Option<String>,
-    /// How long either command may take, in seconds. One that takes longer has failed.
+    /// Timeout for each --stop or --start command. A command that exceeds it counts as failed.
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
     timeout: u64,
-    /// Switch although `falconer takeover check` has doubts.
+    /// Switch even if `falconer takeover check` reports warnings.
     #[arg(long)]
     accept_doubts: bool,
 }
 
-/// Who takes part.
+/// The servers involved in a switch.
 pub struct Plan {
     old: Members,
-    /// Of the old ensemble.
+    /// The old ensemble's `tickTime`.
     tick_ms: u64,
     leader: u16,
     followers: Vec<u16>,
     observers: Vec<u16>,
-    /// Where clients of the new servers connect.
+    /// Client addresses of the new servers.
     addresses: Vec<String>,
-    /// What does not prevent a switch, and may not be wanted.
+    /// Warnings that `--accept-doubts` overrides.
     doubts: Vec<String>,
 }
 
-/// What a switch would begin with, or everything that is in its way.
+/// Plans a switch, or returns all the problems that prevent it.
 pub fn plan(found: &[Found<'_>], new: &Servers) -> Result<Plan, Vec<String>> {
     if let Some(done) = new.done(found) {
         return Err(vec![done]);
     }
     let mut wrong = obstacles(found);
     if !new.members.is_plain() {
-        wrong.push("the new servers have weights or groups: give them after the switch".into());
+        wrong.push("the new servers have weights or groups: configure those after the switch".into());
     }
     let standings: Vec<&Standing> = found.iter().filter_map(|found| found.standing.as_ref().ok()).collect();
     let Some(first) = standings.first() else { return Err(wrong) };
     if standings.iter().any(|other| (other.leader, &other.old) != (first.leader, &first.old)) {
-        wrong.push("the new servers follow different old servers, or were started with different lists of them".into());
+        wrong.push("the new servers follow different leaders, or were started with different lists of old servers".into());
     }
-    let old = Members::parse(&first.old).expect("it was checked where it comes from");
+    let old = Members::parse(&first.old).expect("the shadow server validated this membership");
     wrong.extend(misfits(&old, first));
     let Some(leader) = first.leader.filter(|_| wrong.is_empty()) else { return Err(wrong) };
     let sights = look_at_all(old.servers());
     let mut followers: Vec<_> = sights.iter().filter(|(server, _)| !server.observer && server.id != leader).collect();
-    // Stopping those that are down already costs nothing.
+    // Stop the followers that are already down first, since that does not reduce availability.
     followers.sort_by_key(|(_, sight)| *sight == Sight::Runs);
     let losses: BTreeSet<String> = standings.iter().flat_map(|standing| standing.losses.clone()).collect();
     let down = sights
         .iter()
         .filter(|(_, sight)| *sight != Sight::Runs)
-        .map(|(server, _)| format!("the old {} does not run: start it, or see to it that it stays down", server_name(server)));
+        .map(|(server, _)| format!("old {} is not running: start it, or make sure that it stays down", server_name(server)));
     Ok(Plan {
         leader,
         followers: followers.into_iter().map(|(server, _)| server.id).collect(),
@@ -96,20 +96,20 @@ pub fn plan(found: &[Found<'_>], new: &Servers) -> Result<Plan, Vec<String>> {
     })
 }
 
-/// Why these old servers cannot be taken over from, as one of the new ones sees them.
+/// Lists the reasons why the old ensemble's membership does not allow a takeover, as `seen` by one shadow server.
 fn misfits(old: &Members, seen: &Standing) -> Vec<String> {
     let mut wrong = Vec::new();
     if !old.is_plain() {
         wrong.push("the old servers have weights or groups: use `falconer import`".into());
     }
     if Members::parse(&seen.listed).is_ok_and(|listed| !listed.is_same_ensemble(old)) {
-        wrong.push("the old ensemble has other servers than the zoo.cfg that the new ones were started with".into());
+        wrong.push("the old ensemble's membership differs from the zoo.cfg that the new servers were started with".into());
     }
     if old.servers().iter().filter(|server| !server.observer).count() < 2 {
-        wrong.push("one old server votes alone, and commits until it is stopped: use `falconer import`".into());
+        wrong.push("the old ensemble has a single voter, which keeps committing until it is stopped: use `falconer import`".into());
     }
     wrong.extend(old.servers().iter().filter(|server| server.client_port.is_none()).map(|server| {
-        format!("the zoo.cfg does not say where clients of the old server {} connect, by which it is seen that it has stopped", server.id)
+        format!("the zoo.cfg has no client port for old server {}; it is needed to detect that the server has stopped", server.id)
     }));
     wrong
 }
@@ -120,7 +120,7 @@ impl Plan {
     }
 }
 
-/// What will happen, for people.
+/// Formats the warnings and the order in which the old servers will be stopped.
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let order = Steps::new(self.leader, &self.followers, &self.observers).filter_map(|step| match step {
@@ -128,7 +128,7 @@ impl fmt::Display for Plan {
             _ => None,
         });
         self.doubts.iter().try_for_each(|doubt| writeln!(f, "! {doubt}"))?;
-        let way = if self.is_beyond_doubt() { "Nothing is in the way." } else { "A switch needs --accept-doubts." };
+        let way = if self.is_beyond_doubt() { "Ready to switch." } else { "A switch needs --accept-doubts." };
         writeln!(f, "{way} Old servers will be stopped in this order: {}.", order.collect::<Vec<_>>().join(", "))
     }
 }
@@ -136,10 +136,10 @@ impl fmt::Display for Plan {
 impl Switch {
     pub fn run(&self) -> Result<Exit, Failed> {
         let new = self.new.load()?;
-        let refuse = |wrong: &[String]| failed(format!("nothing was begun:\n{}", wrong.join("\n")));
+        let refuse = |wrong: &[String]| failed(format!("the switch was not started:\n{}", wrong.join("\n")));
         let plan = plan(&new.survey(), &new).map_err(|wrong| refuse(&wrong))?;
         if !plan.is_beyond_doubt() && !self.accept_doubts {
-            return Err(refuse(&[plan.doubts.as_slice(), &["with --accept-doubts it is done all the same".into()]].concat()));
+            return Err(refuse(&[plan.doubts.as_slice(), &["use --accept-doubts to switch anyway".into()]].concat()));
         }
         let mut bytes = [0; 8];
         getrandom::fill(&mut bytes).map_err(failed)?;
@@ -173,16 +173,16 @@ impl Attempt<'_> {
             }
         }
         let still_ms = still_since.map_or(0, |since: Instant| since.elapsed().as_millis());
-        self.report.say(&format!("done: clients are served by the new servers; writes stood still for {still_ms} ms"));
+        self.report.say(&format!("done: the new servers are serving clients; writes were paused for {still_ms} ms"));
         Ok(Exit::Clean)
     }
 
-    /// All of them have to know of it before anything else is done: see [`crate::zookeeper::Vow`].
+    /// Registers the attempt with every new server, which must precede all other steps: see [`crate::zookeeper::Vow`].
     fn begin(&self) -> Result<(), Failed> {
         let told = self.new.tell_all(&Question::Begin { attempt: self.id }, PATIENCE);
         let Some((server, why)) = told.into_iter().find_map(|(server, told)| Some((server, told.err()?))) else { return Ok(()) };
         self.new.end(self.id);
-        Err(failed(format!("nothing was begun: the new {} does not take part: {why}", server_name(server))))
+        Err(failed(format!("the switch was not started: new {} did not join it: {why}", server_name(server))))
     }
 
     fn take(&self, step: Step) -> Result<(), String> {
@@ -190,15 +190,15 @@ impl Attempt<'_> {
             Step::Stop(server) => self.stop(self.member(server)),
             Step::Prove => {
                 self.mark(Mark::Proof)?;
-                self.wait_for_most(|standing| standing.proof == Some(self.id)).map_err(|_| "the leader can commit nothing any more")?;
-                self.report.say("every old server that runs follows the same leader");
+                self.wait_for_most(|standing| standing.proof == Some(self.id)).map_err(|_| "the old leader can no longer commit")?;
+                self.report.say("all running old servers follow the same leader");
                 Ok(())
             }
             Step::Barrier => {
                 self.mark(Mark::Barrier)?;
                 self.wait_for_most(|standing| standing.barrier.is_some_and(|barrier| barrier.attempt == self.id))
-                    .map_err(|_| "the leader gave up before it had said everything")?;
-                self.report.say("the new servers have everything that was ever committed");
+                    .map_err(|_| "the old leader stopped leading before the new servers had received everything")?;
+                self.report.say("the new servers have every committed transaction");
                 Ok(())
             }
             Step::Write => self.write(),
@@ -207,10 +207,10 @@ impl Attempt<'_> {
         }
     }
 
-    // ---- the old servers
+    // ---- Old servers
 
     fn member(&self, id: u16) -> &Member {
-        self.plan.old.get(id).expect("the plan was made of this list")
+        self.plan.old.get(id).expect("the plan was built from this membership")
     }
 
     fn stop(&self, server: &Member) -> Result<(), String> {
@@ -218,18 +218,18 @@ impl Attempt<'_> {
         match &self.switch.stop {
             Some(command) => {
                 self.report.say(&format!("stopping {name} ..."));
-                self.run_command(command, server).map_err(|error| format!("{name} was not stopped: {error}"))?;
+                self.run_command(command, server).map_err(|error| format!("cannot stop {name}: {error}"))?;
                 let deadline = Instant::now() + GONE_PATIENCE;
-                // Of a machine that is down the command has to know.
+                // If the machine does not respond, trust the stop command's success.
                 while look_at(server) == Sight::Runs {
                     if Instant::now() > deadline {
-                        return Err(format!("{name} still takes connections after the command to stop it has ended"));
+                        return Err(format!("{name} still accepts connections after the stop command finished"));
                     }
                     thread::sleep(PAUSE);
                 }
             }
             None => {
-                self.report.say(&format!("NOW STOP {name}, and whatever would start it again"));
+                self.report.say(&format!("NOW STOP {name} and anything that would restart it"));
                 watch_until_gone(server);
             }
         }
@@ -243,7 +243,7 @@ impl Attempt<'_> {
         done
     }
 
-    /// What to tell, once everything is as it was before.
+    /// Rolls back the attempt if possible, restarts the stopped servers and returns the error to report.
     fn undo(&self, why: &str, stopped: &[u16]) -> Failed {
         self.report.say(why);
         let right = self.new.end(self.id);
@@ -253,25 +253,25 @@ impl Attempt<'_> {
         let mut left = Vec::new();
         for server in stopped.iter().map(|id| self.member(*id)) {
             match self.switch.start.as_ref().map(|command| self.run_command(command, server)) {
-                Some(Ok(())) => self.report.say(&format!("{} was started again", server_name(server))),
+                Some(Ok(())) => self.report.say(&format!("{} was restarted", server_name(server))),
                 _ => left.push(server_name(server)),
             }
         }
-        let remedy = if left.is_empty() { String::new() } else { format!(". START AGAIN: {}", left.join(", ")) };
-        failed(format!("the old ensemble goes on, nothing is lost{remedy}"))
+        let remedy = if left.is_empty() { String::new() } else { format!(". RESTART: {}", left.join(", ")) };
+        failed(format!("the switch was rolled back to the old ensemble; no data was lost{remedy}"))
     }
 
-    /// With an old server that came back the old leader may have committed more, behind the barrier.
+    /// Fails if an old server is running again, because the old leader may then have committed transactions after the barrier.
     fn refuse_revived(&self) -> Result<(), String> {
         match look_at_all(self.plan.old.servers()).into_iter().find(|(_, sight)| *sight == Sight::Runs) {
-            Some((server, _)) => Err(format!("{} runs again: whatever starts it has to be stopped first", server_name(server))),
+            Some((server, _)) => Err(format!("{} is running again: disable whatever restarts it", server_name(server))),
             None => Ok(()),
         }
     }
 
-    // ---- the new servers
+    // ---- New servers
 
-    /// One of them hands the request to the leader.
+    /// Sends a marker request to the old leader through the first new server that can forward it.
     fn mark(&self, mark: Mark) -> Result<(), String> {
         let question = Question::Mark { mark, attempt: self.id };
         let mut last = String::new();
@@ -284,7 +284,7 @@ impl Attempt<'_> {
         Err(last)
     }
 
-    /// A tick is what a leader takes to notice that it has no majority.
+    /// Waits up to two ticks until `reached` holds for a majority. A leader takes one tick to notice that it has lost its quorum.
     fn wait_for_most(&self, reached: impl Fn(&Standing) -> bool) -> Result<(), ()> {
         let deadline = Instant::now() + Duration::from_millis(2 * self.plan.tick_ms);
         while Instant::now() < deadline {
@@ -298,12 +298,12 @@ impl Attempt<'_> {
         Err(())
     }
 
-    /// Whether a majority has done it; names those that have not.
+    /// Sends the request to all new servers and reports each failure. Returns true if a majority succeeded.
     fn have_most_done(&self, question: &Question, patience: Duration, what: &str) -> bool {
         let told = self.new.tell_all(question, patience);
         for (server, answer) in &told {
             if let Err(error) = answer {
-                self.report.say(&format!("the new {} {what}: {error}", server_name(server)));
+                self.report.say(&format!("new {} {what}: {error}", server_name(server)));
             }
         }
         self.new.is_most(|server| told.iter().any(|(other, answer)| *other == server && answer.is_ok()))
@@ -311,27 +311,23 @@ impl Attempt<'_> {
 
     fn write(&self) -> Result<(), String> {
         self.refuse_revived()?;
-        if !self.have_most_done(&Question::Write { attempt: self.id }, WRITE_PATIENCE, "has written nothing") {
-            return Err("no majority of the new servers has everything on disk".into());
+        if !self.have_most_done(&Question::Write { attempt: self.id }, WRITE_PATIENCE, "did not write its snapshot") {
+            return Err("fewer than a majority of the new servers wrote the data to disk".into());
         }
-        self.report.say("a majority of the new servers has everything on disk");
+        self.report.say("a majority of the new servers wrote the data to disk");
         Ok(())
     }
 
     fn seal(&self) -> Result<(), String> {
-        if !self.have_most_done(&Question::Seal { attempt: self.id }, SEAL_PATIENCE, "does not promise to serve") {
-            return Err("no majority of the new servers promises to serve".into());
+        if !self.have_most_done(&Question::Seal { attempt: self.id }, SEAL_PATIENCE, "did not commit to serving") {
+            return Err("fewer than a majority of the new servers committed to serving".into());
         }
-        self.report.say("a majority of the new servers has promised to serve: there is no way back");
+        self.report.say("a majority of the new servers committed to serving: rollback is no longer possible");
         Ok(())
     }
 
     fn open(&self) -> Result<(), String> {
-        self.have_most_done(
-            &Question::Open { attempt: self.id },
-            PATIENCE,
-            "does not start to serve, `falconer serve` has to be started there",
-        );
+        self.have_most_done(&Question::Open { attempt: self.id }, PATIENCE, "did not start serving; run `falconer serve` there");
         let addresses = &self.plan.addresses;
         let deadline = Instant::now() + SERVE_PATIENCE;
         while Instant::now() < deadline {
@@ -342,8 +338,8 @@ impl Attempt<'_> {
         }
         let look = status_command(addresses);
         Err(format!(
-            "the new servers have everything and were told to serve, but none of them does yet. DO NOT START THE OLD SERVERS: see {look} and \
-             the logs of the new ones"
+            "the new servers have all the data and were told to serve, but none is serving yet. DO NOT START THE \
+             OLD SERVERS: check {look} and the new servers' logs"
         ))
     }
 }
