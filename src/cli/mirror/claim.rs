@@ -1,9 +1,9 @@
-//! What a mirror leaves in the ensemble that it writes to, and nowhere else, so that two mirrors do not write to the same place, none runs in
-//! a circle, and the next one knows what is a copy.
+//! Bookkeeping nodes that a mirror keeps in the target ensemble. They prevent overlapping mirrors and cycles, and tell a restarted mirror
+//! which nodes are copies.
 //!
 //! ```text
-//! /falconer-mirrors/running/%2Fapp    ephemeral: who writes to /app
-//!                  /copies/%2Fapp     what /app is a copy of. Set in every transaction: what is newer was written by somebody else
+//! /falconer-mirrors/running/%2Fapp    ephemeral: the mirror that writes to /app
+//!                  /copies/%2Fapp     the source of /app. Set in every transaction, so newer nodes were written by other clients
 //! ```
 
 use super::side::Pace;
@@ -20,24 +20,24 @@ use serde::{Deserialize, Serialize};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// Left out by every mirror, as is what belongs to the server itself.
+/// Root of the bookkeeping nodes. Like `/zookeeper`, it is never mirrored.
 pub const MIRRORS: &str = "/falconer-mirrors";
 const RUNNING: &str = "/falconer-mirrors/running";
 const COPIES: &str = "/falconer-mirrors/copies";
-/// How much longer than its timeout a session may live whose client is gone.
+/// Extra time beyond the session timeout to wait for a dead mirror's session to expire.
 const EXPIRY_SLACK: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
-/// What a subtree is a copy of.
+/// Records the source of a mirrored subtree.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Copied {
-    /// As it was named on the command line.
+    /// The source as given on the command line.
     pub source: String,
-    /// What the source had when this was written, at least.
+    /// Lower bound on the source's zxid when this record was written.
     pub source_zxid: Zxid,
 }
 
-/// The path of a subtree as the name of a node.
+/// Escapes a subtree's path for use as a node name.
 fn name(top: &str) -> String {
     top.replace('%', "%25").replace('/', "%2F")
 }
@@ -46,7 +46,8 @@ fn top(name: &str) -> String {
     name.replace("%2F", "/").replace("%25", "%")
 }
 
-/// Waits until no other mirror writes to `top`, and keeps others away as long as the session lives. Paths are the server's here.
+/// Locks `top` against other mirrors for the lifetime of the session. Waits long enough for a dead mirror's session to expire. `top`
+/// includes the chroot.
 pub fn lock(to: &mut Connection, top: &str, pace: &Pace) -> Result<(), CliError> {
     let node = child(RUNNING, &name(top));
     create_parents(to, &node)?;
@@ -67,7 +68,7 @@ pub fn lock(to: &mut Connection, top: &str, pace: &Pace) -> Result<(), CliError>
                 }
                 if Instant::now() >= until {
                     let holder = String::from_utf8_lossy(holder.unwrap_or_default()).into_owned();
-                    return Err(CliError::Failed(format!("another mirror writes to {top}: {holder}")));
+                    return Err(CliError::Failed(format!("another mirror is writing to {top}: {holder}")));
                 }
             }
         }
@@ -76,7 +77,7 @@ pub fn lock(to: &mut Connection, top: &str, pace: &Pace) -> Result<(), CliError>
     }
 }
 
-/// The subtrees of this ensemble to which mirrors write now and that have nodes in common with `own`.
+/// Returns the targets of running mirrors in this ensemble that overlap the subtree `own`.
 pub fn written(to: &mut Connection, own: &str) -> Result<Vec<String>, CliError> {
     let names = match to.call(&Request::GetChildren { path: RUNNING.into(), watch: false }, RUNNING) {
         Err(error) if error.is(Code::NO_NODE) => return Ok(Vec::new()),
@@ -85,7 +86,7 @@ pub fn written(to: &mut Connection, own: &str) -> Result<Vec<String>, CliError> 
     Ok(names.into_iter().filter(|other| below(own, other).is_some() || below(other, own).is_some()).collect())
 }
 
-/// What stands there about `top`, and the transaction that wrote it.
+/// Returns the source record of `top` and the zxid that last wrote it.
 pub fn read(to: &mut Connection, top: &str) -> Result<Option<(Copied, i64)>, CliError> {
     let node = node(top);
     match to.call(&Request::GetData { path: node.as_str().into(), watch: false }, &node) {
@@ -99,7 +100,7 @@ pub fn read(to: &mut Connection, top: &str) -> Result<Option<(Copied, i64)>, Cli
     }
 }
 
-/// Says what `top` is a copy of from now on.
+/// Creates or replaces the source record of `top`.
 pub fn write(to: &mut Connection, top: &str, copied: &[u8]) -> Result<(), CliError> {
     let node = node(top);
     create_parents(to, &node)?;
@@ -112,7 +113,7 @@ pub fn write(to: &mut Connection, top: &str, copied: &[u8]) -> Result<(), CliErr
     }
 }
 
-/// The node that says what `top` is a copy of.
+/// Returns the path of the source record of `top`.
 pub fn node(top: &str) -> String {
     child(COPIES, &name(top))
 }

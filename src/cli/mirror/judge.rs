@@ -1,5 +1,6 @@
-//! What a mirror does about each node, decided from what both sides have there. Paths are those below the tops of the two subtrees.
-//! Refuses to touch ephemeral nodes of the target's, which belong to sessions there, and what somebody else has written, unless told to.
+//! Decides what a mirror does with each node by comparing source and target. Paths are relative to the roots of the two subtrees.
+//!
+//! The target's ephemeral nodes are never changed. Nodes that another client wrote in the target are replaced only with `--overwrite`.
 
 use crate::cli::changes::Changes;
 use crate::cli::path::{ROOT, below};
@@ -9,10 +10,10 @@ use crate::wire::record::Stat;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 
-/// A node as it was read.
+/// A node's contents and `Stat`, as read from a server.
 pub type Node = (Entry, Stat);
 
-/// Another one after every change of a node's data or access control list.
+/// Version of a node; changes whenever its data or ACL changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Mark {
     mzxid: i64,
@@ -25,33 +26,33 @@ impl From<&Stat> for Mark {
     }
 }
 
-/// What is known of a node in the target.
+/// Last known state of a node in the target.
 #[derive(Debug)]
 enum Known {
-    /// Both sides were the same when they had these marks.
+    /// Source and target were equal at these versions.
     Equal { source: Mark, target: Mark },
-    /// This mirror has written it since it was read last.
+    /// This mirror has written the node since it was last read.
     Ours,
-    /// Somebody else has.
+    /// Another client has written the node.
     Foreign,
 }
 
-/// Why a node of the target stays as it is although the source has something else.
+/// Reason why a target node that differs from the source cannot be changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Conflict {
-    /// Somebody else has written it.
+    /// Another client has written the node.
     Foreign(String),
-    /// It is ephemeral, or something below it has to stay.
+    /// The node is ephemeral, or has a descendant that must be kept.
     InTheWay(String),
 }
 
-/// What is known of the target.
+/// Tracks which target nodes are copies and which were written by other clients.
 #[derive(Default)]
 pub struct Ledger {
     nodes: HashMap<String, Known>,
-    /// Nodes that are not listed and not newer than this transaction of the target's are copies.
+    /// A node that is not in `nodes` is a copy if it was last modified at or before this zxid of the target.
     copied_until: i64,
-    /// Whatever others write is replaced.
+    /// Replace nodes that other clients have written.
     pub overwrite: bool,
 }
 
@@ -60,23 +61,23 @@ impl Ledger {
         Ledger { overwrite, ..Ledger::default() }
     }
 
-    /// After a connection was lost, and with it the news of what others write: what was written before this transaction is a copy.
+    /// Resets tracking after a reconnect, when watch events may have been missed. Nodes written up to `copied_until` count as copies.
     pub fn resume(&mut self, copied_until: i64) {
         self.copied_until = copied_until;
         self.nodes.retain(|_, known| !matches!(known, Known::Ours));
     }
 
-    /// This mirror is about to write the node.
+    /// Records that this mirror is about to write the node.
     pub fn note_own(&mut self, path: &str) {
         self.nodes.insert(path.into(), Known::Ours);
     }
 
-    /// The node is gone from both sides.
+    /// Forgets a node that no longer exists on either side.
     pub fn forget(&mut self, path: &str) {
         self.nodes.remove(path);
     }
 
-    /// Somebody else has written the node.
+    /// Records that another client has written the node.
     pub fn note_foreign(&mut self, path: &str) {
         self.nodes.insert(path.into(), Known::Foreign);
     }
@@ -86,7 +87,7 @@ impl Ledger {
         matches!(self.nodes.get(path), Some(Known::Equal { source, target }) if (*source, *target) == now)
     }
 
-    /// Whether what the target has there may be replaced.
+    /// Fails unless the mirror may replace the target's node.
     fn check(&self, path: &str, target: &Stat) -> Result<(), Conflict> {
         let is_ours = match self.nodes.get(path) {
             Some(Known::Equal { target: before, .. }) => *before == target.into(),
@@ -97,8 +98,8 @@ impl Ledger {
         if is_ours || self.overwrite { Ok(()) } else { Err(Conflict::Foreign(path.into())) }
     }
 
-    /// Adds what makes the target's node, which is or would be at `place`, the same as the source's. False if that takes a comparison of
-    /// everything below: the node has to go and come again.
+    /// Adds to `changes` the writes that make the target's node at `place` equal to the source's. Returns false if the node types differ:
+    /// the node must then be deleted and recreated, which needs a full comparison.
     pub fn judge(
         &mut self,
         path: &str,
@@ -119,7 +120,7 @@ impl Ledger {
             (Some((entry, _)), None) => changes.create.push(Entry { path: place.into(), ..entry }),
             (Some((wanted, source)), Some((there, target))) => {
                 let (same_data, same_acl) = (wanted.data == there.data, wanted.acl == there.acl);
-                // The root of a tree is what it is.
+                // The type of the root node cannot be changed.
                 let same_kind = wanted.owner == there.owner || place == ROOT;
                 if same_data && same_acl && same_kind {
                     self.nodes.insert(path.into(), Known::Equal { source: (&source).into(), target: (&target).into() });
@@ -145,10 +146,10 @@ fn lasts(owner: Owner) -> bool {
     !matches!(owner, Owner::Session(_))
 }
 
-/// A node of a listing.
+/// A relative path and its `Stat`.
 pub type Listed = (String, Stat);
 
-/// Two listings, each in the order of a walk, side by side. Ends with the first error.
+/// Merges two listings in walk order, pairing nodes with the same path. The caller must stop at the first error.
 pub fn side_by_side<E>(
     source: impl Iterator<Item = Result<Listed, E>>,
     target: impl Iterator<Item = Result<Listed, E>>,
@@ -166,39 +167,39 @@ pub fn side_by_side<E>(
         Some(source.transpose().and_then(|source| Ok((source, target.transpose()?))).map(|found| match found {
             (Some((path, source)), target) => (path, Some(source), target.map(|(_, stat)| stat)),
             (None, Some((path, target))) => (path, None, Some(target)),
-            (None, None) => unreachable!("one of them was there"),
+            (None, None) => unreachable!("at least one listing had an item"),
         }))
     })
 }
 
-/// What a comparison of two listings has found.
+/// Differences between two listings.
 #[derive(Default)]
 pub struct Findings {
-    /// Only the source has them; parents first.
+    /// Nodes that exist only in the source; parents first.
     pub missing: Vec<String>,
-    /// Both have them, and may have something else in them.
+    /// Nodes that exist on both sides and whose data or ACL may differ.
     pub doubtful: Vec<String>,
-    /// Only the target has them, or has another kind of node there; parents first.
+    /// Nodes that exist only in the target or have a different type there; parents first.
     surplus: Vec<(String, Stat)>,
-    /// Nodes under which the next sequential name has a lower number in the target, and by how much.
+    /// Nodes whose sequence counter is lower in the target, with the difference.
     pub behind: Vec<(String, u32)>,
-    /// Nodes that stay, because something below them does.
+    /// Nodes that must be kept because a descendant is ephemeral or excluded.
     stay: HashSet<String>,
-    /// Its place is taken by another kind of node.
+    /// The most recently seen node whose type differs in the target.
     replaced: Option<String>,
-    /// Lasting nodes that the source has.
+    /// Number of non-ephemeral nodes in the source.
     pub nodes: usize,
 }
 
 impl Findings {
-    /// `excluded` are left alone, on both sides.
+    /// Nodes in `excluded` are ignored on both sides.
     pub fn new(excluded: &[String]) -> Findings {
         let mut findings = Findings::default();
         excluded.iter().for_each(|path| findings.keep(path));
         findings
     }
 
-    /// Takes the next pair. `is_root`: the target's node there is the root of its tree.
+    /// Records the next pair of nodes. `is_root` is true if the target's node is the root of the whole tree.
     pub fn take(
         &mut self,
         path: String,
@@ -215,7 +216,7 @@ impl Findings {
             (None, None) => {}
             (source, Some(stat)) if !lasts(owner(&stat)) && (source.is_some() || is_replaced) => return Err(Conflict::InTheWay(path)),
             (None, Some(stat)) if !lasts(owner(&stat)) => self.keep(&path),
-            // They come when what is in their place has gone.
+            // Created in a later pass, after the ancestor of the wrong type has been deleted.
             (Some(_), None) if is_replaced => {}
             (Some(_), None) => self.missing.push(path),
             (Some(source), Some(target)) if !is_replaced && (is_root || owner(&source) == owner(&target)) => {
@@ -246,18 +247,18 @@ impl Findings {
         self.stay.extend(path.match_indices('/').map(|(at, _)| if at == 0 { ROOT } else { &path[..at] }.to_owned()));
     }
 
-    /// Whether some nodes are missing until what is in their place has gone.
+    /// Returns true if a node must be recreated with a different type, which needs another pass.
     pub fn is_replacing(&self) -> bool {
         self.replaced.is_some()
     }
 
-    /// What has to go from the target, children first.
+    /// Returns the nodes to delete from the target, children first.
     pub fn surplus(&self) -> impl Iterator<Item = (&str, &Stat)> {
         self.surplus.iter().rev().filter(|(path, _)| !self.stay.contains(path)).map(|(path, stat)| (path.as_str(), stat))
     }
 }
 
-/// The number that the next sequential node below this one gets: how many were ever created there. What clients see counts deletions, too.
+/// Returns the next sequence number under a node, which is the number of children ever created. `cversion` also counts deletions.
 fn numbers_used(stat: &Stat) -> u32 {
     (stat.cversion as u32).wrapping_add(stat.num_children as u32) / 2
 }
@@ -269,7 +270,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::convert::Infallible;
 
-    /// A tree that refuses what a server refuses.
+    /// A model tree that panics on operations that a server would reject.
     #[derive(Clone, Default, Debug)]
     struct Tree {
         nodes: BTreeMap<String, (Vec<u8>, Stat)>,
@@ -277,7 +278,7 @@ mod tests {
     }
 
     impl Tree {
-        /// From names, data and owners; parents that are missing are made, and nothing is below an ephemeral node.
+        /// Builds a tree from paths, data and owners. Creates missing parents and skips nodes below ephemeral ones.
         fn of(nodes: Vec<(Vec<usize>, u8, i64)>) -> Tree {
             let mut tree = Tree::default();
             tree.put(ROOT, &[], 0);
@@ -341,14 +342,14 @@ mod tests {
             self.nodes.remove(path).unwrap();
         }
 
-        /// What a mirror is to keep equal.
+        /// Returns the non-ephemeral nodes, which a mirror must keep equal.
         fn lasting(&self) -> BTreeMap<&String, (&Vec<u8>, i64)> {
             let nodes = self.nodes.iter().map(|(path, (data, stat))| (path, (data, stat.ephemeral_owner)));
             nodes.filter(|(_, (_, owner))| lasts(Owner::of(*owner))).collect()
         }
     }
 
-    /// One comparison, with what follows from it.
+    /// Runs one comparison and applies the resulting changes.
     fn compare(source: &Tree, target: &mut Tree, ledger: &mut Ledger) -> Result<(), Conflict> {
         let mut findings = Findings::new(&[]);
         for pair in side_by_side(source.list().into_iter(), target.list().into_iter()) {
@@ -375,7 +376,7 @@ mod tests {
         #[test]
         fn any_target_becomes_what_the_source_is(source in tree(), there in tree()) {
             let (mut target, mut ledger) = (there.clone(), Ledger::new(true));
-            // What is another kind of node goes first and comes then.
+            // A node of the wrong type is deleted in the first pass and recreated in the second.
             for _ in 0..2 {
                 match compare(&source, &mut target, &mut ledger) {
                     Ok(()) => {}
@@ -390,13 +391,13 @@ mod tests {
             for (path, node) in &wanted {
                 prop_assert_eq!(got.get(*path), Some(node), "{}", path);
             }
-            // Nothing else but what has ephemeral nodes below it, which are all there.
+            // Any extra node in the target is an ancestor of an ephemeral node, and all ephemeral nodes are kept.
             for path in got.keys().filter(|path| !wanted.contains_key(**path)) {
                 prop_assert!(target.children(path) > 0, "{}", path);
             }
             let ephemeral = |tree: &Tree| tree.nodes.iter().filter(|(_, (_, stat))| stat.ephemeral_owner == 7).map(|(path, _)| path.clone()).collect::<Vec<_>>();
             prop_assert_eq!(ephemeral(&target), ephemeral(&there));
-            // Then there is nothing to do.
+            // A further comparison changes nothing.
             let zxid = target.zxid;
             compare(&source, &mut target, &mut ledger).unwrap();
             prop_assert_eq!(target.zxid, zxid);
@@ -426,14 +427,14 @@ mod tests {
         let mut ledger = Ledger::new(false);
         ledger.resume(10);
         assert_eq!((judge(&mut ledger, node("old", 10)), judge(&mut ledger, node("old", 11))), (Ok(true), foreign.clone()));
-        // Found equal, and changed since.
+        // Equal at first, then changed in the target.
         assert_eq!((judge(&mut ledger, node("new", 11)), judge(&mut ledger, node("old", 12))), (Ok(true), foreign.clone()));
-        // Written by this mirror, then by somebody else.
+        // Written by this mirror, then by another client.
         ledger.note_own("/a");
         assert_eq!(judge(&mut ledger, node("old", 13)), Ok(true));
         ledger.note_foreign("/a");
         assert_eq!(judge(&mut ledger, node("old", 14)), foreign);
-        // After a reconnection the last transaction decides.
+        // After a reconnect, the zxid of the mirror's last transaction decides.
         ledger.note_own("/a");
         ledger.resume(15);
         assert_eq!((judge(&mut ledger, node("old", 15)), judge(&mut ledger, node("old", 16))), (Ok(true), foreign));
@@ -443,7 +444,7 @@ mod tests {
     fn numbers_of_sequential_nodes_go_on_where_they_are() {
         let stat = |cversion, num_children| Some(Stat { cversion, num_children, ..Stat::default() });
         let mut findings = Findings::new(&[]);
-        // Seven created and five of them deleted there, two created here.
+        // The source created seven children and deleted five; the target created two.
         findings.take("/queue".into(), stat(12, 2), stat(2, 2), &Ledger::default(), false).unwrap();
         findings.take("/ahead".into(), stat(2, 2), stat(12, 2), &Ledger::default(), false).unwrap();
         assert_eq!(findings.behind, [("/queue".into(), 5)]);

@@ -1,7 +1,7 @@
-//! `falconer mirror`: a subtree of one ensemble is kept equal to another's, one way, as a client of both.
+//! `falconer mirror`: one-way replication of a subtree between two ensembles, as a client of both.
 //!
 //! ```text
-//! source ── what has changed, listings ──> judge: what differs, whose it is ──> target
+//! source ── watch events, listings ──> judge: differences and conflicts ──> target
 //! ```
 
 mod claim;
@@ -21,50 +21,50 @@ use clap::Args;
 use std::path::PathBuf;
 use work::Work;
 
-/// Keep a subtree of one ensemble equal to another's.
+/// Continuously copy a subtree to another ensemble.
 ///
-/// Copies SOURCE to TARGET, follows every change until it is stopped, and compares everything again after a broken connection and from time to
-/// time. Nothing is ever written to the source. Ephemeral nodes are not copied, and those of the target stay. The general options are for the
-/// target; for the source there are others.
+/// Copies SOURCE to TARGET and then applies every change until stopped. Runs a full comparison periodically and after each reconnect. Never
+/// writes to the source. Ephemeral nodes are not copied, and those in the target are kept. The connection options apply to the target; use
+/// the --source-* options for the source.
 #[derive(Args, Debug)]
 pub struct Mirror {
-    /// /PATH, or HOST:PORT,.../PATH for another server.
+    /// Subtree to copy: /PATH, or HOST:PORT,.../PATH for another server.
     #[arg(value_parser = path::place)]
     source: Place,
-    /// What the copy is to be called; in the same form.
+    /// Path of the copy, in the same form as SOURCE.
     #[arg(value_parser = path::place)]
     target: Place,
-    /// End when a comparison has found both equal.
+    /// Exit as soon as a comparison finds no differences.
     #[arg(long)]
     once: bool,
-    /// Show what differs, and change nothing.
+    /// Show the differences without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Replace what others have written to the target; without it that ends the mirror.
+    /// Overwrite changes that other clients made to the target, instead of failing.
     #[arg(long)]
     overwrite: bool,
-    /// Leave out this path of the source's, with everything below. May be given several times.
+    /// Skip this source path and its descendants. Can be repeated.
     #[arg(long, value_name = "PATH", value_parser = path::node)]
     exclude: Vec<String>,
-    /// Without access control lists: everybody may do everything with the copy.
+    /// Do not copy ACLs; the copies are open to everyone.
     #[arg(long)]
     no_acl: bool,
-    /// Between two comparisons: 600, or 10 if the source is older than ZooKeeper 3.6 and does not tell what changes.
+    /// Interval between full comparisons. Default: 600, or 10 if the source has no persistent watches (before ZooKeeper 3.6).
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     compare_every: Option<u32>,
-    /// Read or write no more nodes in a second than so many.
+    /// Maximum number of nodes to read or write per second.
     #[arg(long, value_name = "NODES", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// One JSON object per line.
+    /// Print one JSON object per line.
     #[arg(long)]
     json: bool,
-    /// As --auth, for the source.
+    /// Like --auth, for the source.
     #[arg(long, value_name = "SCHEME:CREDENTIALS", env = "FALCONER_SOURCE_AUTH", hide_env_values = true)]
     source_auth: Vec<String>,
-    /// As --sasl, for the source.
+    /// Like --sasl, for the source.
     #[arg(long, value_name = "USER:PASSWORD|kerberos", env = "FALCONER_SOURCE_SASL", hide_env_values = true)]
     source_sasl: Option<Login>,
-    /// As --client-config, for the source: without it there is no TLS.
+    /// Like --client-config, for the source. Required for TLS to the source.
     #[arg(long, value_name = "FILE")]
     source_client_config: Option<PathBuf>,
     #[command(flatten)]
@@ -72,7 +72,7 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Without a server of its own the source is where --server points to, and so are its credentials.
+    /// Returns the source's connection settings. If SOURCE names no server, it uses `--server` and the general credentials.
     fn source_access(&self) -> Result<Access, CliError> {
         let Some(server) = self.source.server.clone() else { return self.to.access() };
         let mut access = self.source_client_config.as_deref().map(Access::read).transpose()?.unwrap_or_default();
@@ -87,9 +87,9 @@ impl Mirror {
         Ok(Access { server: self.target.server.clone().unwrap_or(access.server), ..access })
     }
 
-    /// That is no reason to delete anything.
+    /// Builds the error for a missing source, which must never cause the copy to be deleted.
     fn no_source(&self) -> CliError {
-        CliError::Failed(format!("{} does not exist in the source; the copy stays as it is", self.source.path))
+        CliError::Failed(format!("{} does not exist in the source; the copy was left unchanged", self.source.path))
     }
 
     fn work(&self) -> Result<(), CliError> {
@@ -100,7 +100,7 @@ impl Mirror {
     }
 }
 
-/// Mirrors until it is told to end, which is no failure.
+/// Runs the mirror. Without `--once`, being stopped by a signal counts as success.
 pub fn run(mirror: &Mirror) -> Exit {
     match mirror.work() {
         Ok(()) => Exit::Clean,

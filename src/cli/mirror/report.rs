@@ -1,4 +1,4 @@
-//! What a mirror says: a line when something has become different, and now and then how far it is.
+//! Output of a mirror: one line per state change, and periodic progress lines.
 
 use crate::admin::date::log_date;
 use crate::cli::changes::Tally;
@@ -7,17 +7,17 @@ use crate::cli::output::Output;
 use serde::Serialize;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Between two lines about work that goes on.
+/// Interval between progress lines.
 const SAY_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     Copying,
-    /// A comparison has found no difference.
+    /// A comparison found no differences.
     Equal,
     Following,
-    /// There is no connection to one of the two.
+    /// The source or the target is unreachable.
     Waiting,
 }
 
@@ -25,10 +25,10 @@ pub enum State {
 struct Line<'a> {
     time_ms: i64,
     state: State,
-    /// Since the line before.
+    /// Changes since the previous line.
     #[serde(flatten)]
     done: Tally,
-    /// How long the slowest of these changes, or one that is not made yet, was in the source alone.
+    /// Highest replication lag among these changes.
     behind_ms: u64,
     message: &'a str,
 }
@@ -36,7 +36,7 @@ struct Line<'a> {
 pub struct Report {
     pub out: Output,
     done: Tally,
-    /// Since the beginning.
+    /// Changes since the mirror started.
     pub total: Tally,
     behind: Duration,
     said: Instant,
@@ -53,12 +53,12 @@ impl Report {
         self.total += done;
     }
 
-    /// A change was in the source for so long, and is not in the target before now.
+    /// Records the replication lag of a change that has just been applied.
     pub fn note_behind(&mut self, behind: Duration) {
         self.behind = self.behind.max(behind);
     }
 
-    /// A comparison of so many nodes has found no difference.
+    /// Reports that a comparison of `nodes` nodes found no differences.
     pub fn say_equal(&mut self, nodes: usize) -> Result<(), CliError> {
         let done = if self.done == Tally::default() { String::new() } else { format!("; {}", self.done) };
         self.say(State::Equal, &format!("equal: {nodes} nodes{done}"))
@@ -72,7 +72,7 @@ impl Report {
         Ok(())
     }
 
-    /// Says how far it is, if that has not been said for a while and something has happened.
+    /// Prints a progress line if one is due and something has changed.
     pub fn tell_progress(&mut self, state: State) -> Result<(), CliError> {
         if self.said.elapsed() < SAY_EVERY || self.done == Tally::default() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! One of the two ensembles, and how fast it is asked.
+//! The connection to a mirror's source or target, and the rate limiter.
 
 use super::judge::{Listed, Node};
 use crate::cli::access::Access;
@@ -13,22 +13,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// A persistent watch for everything below a node.
+/// The addWatch mode for a persistent recursive watch.
 const RECURSIVE: i32 = 1;
-/// How long a sleep may be that a signal does not end.
+/// Longest sleep between checks for a signal.
 const NAP: Duration = Duration::from_millis(100);
-/// What is due sooner is not slept for.
+/// Shortest delay that is worth sleeping for.
 const TOO_SHORT: Duration = Duration::from_millis(10);
 
 pub struct Side {
-    /// As on the command line.
+    /// Server and path, as shown in messages.
     pub name: String,
     access: Access,
     timeout_s: u32,
     pub connection: Connection,
-    /// The top of the subtree, as the user knows it.
+    /// Root of the subtree, without the chroot.
     pub top: String,
-    /// Whether changes are told as they happen: not before ZooKeeper 3.6.
+    /// True if the server supports persistent recursive watches (ZooKeeper 3.6 and later).
     pub tells: bool,
 }
 
@@ -38,7 +38,7 @@ impl Side {
         Ok(Side { name: format!("{}{}", access.server, top), access, timeout_s, connection, top: top.into(), tells: false })
     }
 
-    /// Connected again, with a new session if the old one is over. What was told before is forgotten.
+    /// Checks that the server responds, opening a new session if the old one has expired. Discards queued events.
     pub fn revive(&mut self) -> Result<(), CliError> {
         if self.connection.is_over() {
             self.connection = Connection::open(&self.access, self.timeout_s)?;
@@ -48,24 +48,24 @@ impl Side {
         Ok(())
     }
 
-    /// The server has everything now that any server of its ensemble has acknowledged.
+    /// Waits until the server has applied every write that its ensemble has acknowledged.
     pub fn sync(&mut self) -> Result<(), CliError> {
         self.connection.call(&Request::Sync { path: self.server_path().into() }, &self.top).map(drop)
     }
 
-    /// The top as the server knows it.
+    /// Returns the root of the subtree, including the chroot.
     pub fn server_path(&self) -> String {
         self.connection.full_path(&self.top)
     }
 
-    /// Has changes told from now on, if the server can do that.
+    /// Sets a persistent recursive watch on the subtree, if the server supports it.
     pub fn watch(&mut self) -> Result<(), CliError> {
         let watch = Request::AddWatch { path: self.server_path().into(), mode: RECURSIVE };
         self.tells = self.connection.knows(&watch)?;
         if self.tells { self.connection.call(&watch, &self.top).map(drop) } else { Ok(()) }
     }
 
-    /// The paths below the top that were told to have changed. `wait_until`: for the first one.
+    /// Drains the watch events and returns their relative paths. Waits until `wait_until` for the first event.
     pub fn changed(&mut self, wait_until: Instant) -> Result<Vec<String>, CliError> {
         let (mut changed, mut until) = (Vec::new(), wait_until);
         while let Some(event) = self.connection.next_event(Some(until)) {
@@ -85,7 +85,7 @@ impl Side {
         read_nodes(&mut self.connection, &places.iter().map(String::as_str).collect::<Vec<_>>(), with_acl)
     }
 
-    /// Everything below the top, in the order of a walk; nothing if the top is missing and `may_be_missing`.
+    /// Lists the subtree in walk order. If `may_be_missing` is true, a missing root yields an empty listing instead of an error.
     pub fn list(&mut self, without: &[String], may_be_missing: bool) -> impl Iterator<Item = Result<Listed, CliError>> {
         let without = without.iter().map(|path| self.connection.full_path(&join(&self.top, path))).collect();
         let mut walk = Walk::from(&self.top).without(without);
@@ -103,12 +103,12 @@ impl Side {
     }
 }
 
-/// Keeps to a number of nodes in a second, and ends the work between two of them when a signal came.
+/// Limits the number of nodes processed per second, and stops the work between nodes when a signal arrives.
 pub struct Pace {
     per_second: u32,
     since: Instant,
     nodes: usize,
-    /// Its number; 0: none.
+    /// Number of the received signal, or 0.
     pub signal: Arc<AtomicUsize>,
 }
 
@@ -124,7 +124,7 @@ impl Pace {
         }
     }
 
-    /// So many nodes more: sleeps until they are due.
+    /// Accounts for `nodes` more nodes and sleeps as long as the rate limit requires.
     pub fn spend(&mut self, nodes: usize) -> Result<(), CliError> {
         self.nodes += nodes;
         loop {
@@ -135,7 +135,7 @@ impl Pace {
                 _ => break,
             }
         }
-        // What was not spent in one second is not spent in the next.
+        // Unused budget does not carry over to the next second.
         if self.since.elapsed() > Duration::from_secs(1) {
             (self.since, self.nodes) = (Instant::now(), 0);
         }

@@ -1,5 +1,5 @@
-//! The work of a mirror: compare both sides, then follow what the source tells. `judge` decides what is done about a node.
-//! Refuses to write to the source.
+//! Main loop of a mirror: compares source and target, then applies changes as the source's watch reports them. `judge` decides what to do
+//! with each node. Never writes to the source.
 
 use super::Mirror;
 use super::claim::{self, Copied, MIRRORS};
@@ -22,38 +22,38 @@ use signal_hook::flag;
 use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
-/// Nodes that go in one transaction.
+/// Maximum number of deletes per transaction.
 const DELETE_AT_ONCE: usize = 1000;
-/// Comparisons until both sides are the same; more means that the source does not rest.
+/// Maximum number of comparisons with `--once`. Needing more means that the source keeps changing.
 const PASSES: usize = 5;
-/// Readings of what has changed, until nothing else changes meanwhile.
+/// Maximum number of attempts to read the changed nodes without a concurrent change.
 const READINGS: usize = 3;
-/// Transactions in a row that may come too late because somebody else was quicker.
+/// Maximum number of consecutive transactions that may fail because of concurrent writes to the target.
 const REFUSALS: usize = 10;
-/// Between two looks at what the target and signals tell.
+/// Interval between checks for signals and for the target's watch events.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
-/// Sequential names under one node that are used up in the target, at most.
+/// Largest gap in a node's sequence counter that the mirror closes.
 const NUMBERS_MAX: u32 = 10_000_000;
-/// Pairs of creation and deletion in one transaction.
+/// Create and delete pairs per transaction when advancing a sequence counter.
 const NUMBERS_AT_ONCE: u32 = 500;
 
-/// Between two comparisons, unless the user says something else.
+/// Default intervals between full comparisons, with and without persistent watches.
 const COMPARE_EVERY: Duration = Duration::from_secs(600);
 const COMPARE_EVERY_WITHOUT_NEWS: Duration = Duration::from_secs(10);
-/// Parts of the time that are not spent with comparisons, for one that is.
+/// Minimum ratio of the pause between comparisons to the time spent listing.
 const REST: u32 = 9;
 
 pub struct Work<'a> {
     arguments: &'a Mirror,
     source: Side,
     target: Side,
-    /// Left alone on both sides; paths below the tops.
+    /// Relative paths that are ignored on both sides.
     excluded: Vec<String>,
     ledger: Ledger,
     report: Report,
     pace: Pace,
-    /// Was told to have changed, and when the first of it was.
+    /// Paths reported as changed, and the time of the oldest report.
     changed: BTreeSet<String>,
     changed_since: Instant,
     compare_at: Instant,
@@ -68,12 +68,12 @@ impl<'a> Work<'a> {
         let mut excluded = Vec::new();
         for path in &arguments.exclude {
             let inside = below(&source.top, path).filter(|path| *path != ROOT);
-            excluded.push(inside.ok_or_else(|| CliError::Usage(format!("--exclude {path}: this is not below {}", source.top)))?.into());
+            excluded.push(inside.ok_or_else(|| CliError::Usage(format!("--exclude {path}: the path is not below {}", source.top)))?.into());
         }
         for side in [&source, &target] {
             for system in [SYSTEM, MIRRORS] {
                 if below(system, &side.server_path()).is_some() {
-                    return Err(CliError::Usage(format!("{system} belongs to its own ensemble")));
+                    return Err(CliError::Usage(format!("cannot mirror from or to {system}: the path is reserved")));
                 }
                 excluded.extend(below(&side.server_path(), system).map(String::from));
             }
@@ -87,7 +87,7 @@ impl<'a> Work<'a> {
         Ok(Work { arguments, source, target, excluded, ledger, report, pace, changed, changed_since: now, compare_at: now, refusals: 0 })
     }
 
-    /// Shows what would be changed.
+    /// Prints the changes that a real run would make.
     pub fn show(&mut self) -> Result<(), CliError> {
         self.ledger.overwrite = true;
         let findings = self.list()?;
@@ -100,7 +100,7 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
-    /// Works until it is told to end, or both sides are equal if that is enough.
+    /// Runs until a signal arrives or, with `--once`, until source and target are equal.
     pub fn run(&mut self) -> Result<(), CliError> {
         loop {
             let done = self.begin().and_then(|()| if self.arguments.once { Ok(()) } else { self.follow() });
@@ -117,7 +117,7 @@ impl<'a> Work<'a> {
         self.target.connection.close();
     }
 
-    /// Claims the target and makes it equal. Watches come first, so that nothing is missed between the comparison and them.
+    /// Locks the target and makes it equal to the source. Sets the watches before comparing, so that no change is missed.
     fn begin(&mut self) -> Result<(), CliError> {
         let top = self.target.server_path();
         claim::lock(&mut self.target.connection, &top, &self.pace)?;
@@ -131,9 +131,9 @@ impl<'a> Work<'a> {
         }
         if !self.source.tells && !self.arguments.once {
             let every = self.compare_every().as_secs();
-            self.report.say(State::Copying, &format!("the source does not tell what changes: it is compared every {every} s"))?;
+            self.report.say(State::Copying, &format!("the source does not support persistent watches; comparing every {every} s"))?;
         }
-        // The second one is enough to follow: what it finds has changed since the first.
+        // Two passes are enough before following: the second finds only what changed since the first.
         for _ in 0..if self.arguments.once { PASSES } else { 2 } {
             if self.compare()? {
                 return Ok(());
@@ -143,42 +143,46 @@ impl<'a> Work<'a> {
         }
         if self.arguments.once {
             return Err(CliError::Failed(format!(
-                "{} has changed during each of {PASSES} comparisons: what writes to it has to rest",
+                "{} changed during each of {PASSES} comparisons: pause its writers and try again",
                 self.source.name
             )));
         }
-        self.report.say(State::Following, "following: the source changes all the time")
+        self.report.say(State::Following, "following: the source is changing continuously")
     }
 
-    /// A mirror whose source is written by a mirror could be its own source. The target's lock is there already: of two that begin at the same
-    /// time one sees the other, and a mirror that copies to a part of its own source sees itself.
+    /// Rejects cycles and overlapping targets. Any source that a mirror writes to could be part of a cycle. The target is already locked,
+    /// so of two mirrors that start together at least one sees the other, and a mirror into its own source sees itself.
     fn check_circle(&mut self, top: &str) -> Result<(), CliError> {
         let (source, own) = (self.source.server_path(), &mut self.source.connection);
         if let Some(written) = claim::written(own, &source)?.first() {
-            let why = format!("a mirror writes to {written} of the source: copy from where that one copies from");
+            let why = format!("a mirror is writing to {written} in the source: copy from that mirror's source instead");
             return Err(CliError::Failed(why));
         }
         let others = claim::written(&mut self.target.connection, top)?;
         match others.iter().find(|other| *other != top) {
-            Some(other) => Err(CliError::Failed(format!("another mirror writes to {other} of the target"))),
+            Some(other) => Err(CliError::Failed(format!("another mirror is writing to {other} in the target"))),
             None => Ok(()),
         }
     }
 
-    /// Whether what is there is a copy of this source. If not, it takes an --overwrite to go on.
+    /// Returns true if the target is a copy of this source. Otherwise fails, or returns false with `--overwrite`.
     fn is_origin(&self, copied: &Copied) -> Result<bool, CliError> {
         let (name, now) = (&self.source.name, Zxid::from(self.source.connection.last_zxid()));
         let why = match copied {
-            Copied { source, .. } if source != name => format!("{} is a copy of {source}, and not of {name}", self.target.name),
+            Copied { source, .. } if source != name => format!("{} is a copy of {source}, not of {name}", self.target.name),
             Copied { source_zxid, .. } if *source_zxid > now => {
-                format!("{name} was at {source_zxid:#x} and is at {now:#x}: it has lost data, or is another ensemble")
+                format!("{name} went back from zxid {source_zxid:#x} to {now:#x}: it has lost data or is a different ensemble")
             }
             _ => return Ok(true),
         };
-        if self.arguments.overwrite { Ok(false) } else { Err(CliError::Failed(format!("{why}. Nothing was changed; --overwrite goes on"))) }
+        if self.arguments.overwrite {
+            Ok(false)
+        } else {
+            Err(CliError::Failed(format!("{why}. Nothing was changed; use --overwrite to continue")))
+        }
     }
 
-    /// Takes possession of a target that no mirror has written to, if nothing would be lost.
+    /// Records the target as a copy of this source. Without `--overwrite`, fails if existing data would be lost.
     fn claim(&mut self, top: &str) -> Result<(), CliError> {
         if !self.arguments.overwrite {
             let findings = self.list()?;
@@ -194,7 +198,7 @@ impl<'a> Work<'a> {
 
     fn copied(&self) -> Vec<u8> {
         let copied = Copied { source: self.source.name.clone(), source_zxid: self.source.connection.last_zxid().into() };
-        serde_json::to_vec(&copied).expect("a record of plain values")
+        serde_json::to_vec(&copied).expect("plain values always serialize")
     }
 
     fn follow(&mut self) -> Result<(), CliError> {
@@ -209,7 +213,7 @@ impl<'a> Work<'a> {
         }
     }
 
-    /// Takes in what has changed. Nobody but this mirror is expected to change the target.
+    /// Collects watch events from both sides. Only this mirror is expected to write to the target.
     fn hear(&mut self, wait_until: Instant) -> Result<(), CliError> {
         let waits = self.changed.is_empty();
         let changed = self.source.changed(wait_until)?;
@@ -225,7 +229,8 @@ impl<'a> Work<'a> {
         self.changed.extend(paths.into_iter().filter(|path| !self.excluded.iter().any(|above| below(above, path).is_some())));
     }
 
-    /// `own`: written by this mirror just now. The target has told of it before it has answered.
+    /// Collects the target's watch events and marks nodes outside `own` as written by other clients. `own` holds the paths that this mirror
+    /// just wrote; their events arrive before the reply.
     fn hear_target(&mut self, own: &HashSet<String>) -> Result<(), CliError> {
         let mut foreign = self.target.changed(Instant::now())?;
         foreign.retain(|path| !own.contains(path));
@@ -234,8 +239,9 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
-    /// Makes what has changed in the source the same in the target. What the source has changed at once comes at once, and in its order: whatever
-    /// is told before a reading ends belongs to it.
+    /// Applies the source's changes to the target. Events that arrive during a read are added to the same batch, so that changes that were
+    /// atomic in the source stay atomic and in order. Falls back to several transactions if too many nodes change or the source never
+    /// pauses.
     fn catch_up(&mut self) -> Result<(), CliError> {
         let since = self.changed_since;
         let mut paths = std::mem::take(&mut self.changed);
@@ -262,7 +268,7 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
-    /// Compares both sides and changes what differs. True if nothing did.
+    /// Runs a full comparison and applies the differences. Returns true if there were none.
     fn compare(&mut self) -> Result<bool, CliError> {
         let (begin, before) = (Instant::now(), (self.report.total, self.refusals));
         let findings = self.list()?;
@@ -291,7 +297,7 @@ impl<'a> Work<'a> {
         }
     }
 
-    /// Both listings, side by side.
+    /// Lists both subtrees and compares the listings.
     fn list(&mut self) -> Result<Findings, CliError> {
         let is_root = self.target.server_path() == ROOT;
         let Work { arguments, source, target, excluded, ledger, pace, .. } = self;
@@ -304,7 +310,7 @@ impl<'a> Work<'a> {
                 pair => pair?,
             };
             if path == ROOT && source.is_none_or(|stat| matches!(Owner::of(stat.ephemeral_owner), Owner::Session(_))) {
-                return Err(CliError::Failed(format!("{} is ephemeral: it belongs to a session", arguments.source.path)));
+                return Err(CliError::Failed(format!("cannot mirror ephemeral node {}", arguments.source.path)));
             }
             pace.spend(1)?;
             let is_root = is_root && path == ROOT;
@@ -319,7 +325,7 @@ impl<'a> Work<'a> {
         }
     }
 
-    /// Reads both sides, unless the target has nothing there, and makes the target the same.
+    /// Reads the nodes and makes the target match the source. Reads the target only if `in_target` is true.
     fn update(&mut self, paths: &[String], in_target: bool) -> Result<(), CliError> {
         let mut gone = Vec::new();
         for paths in paths.chunks(READ_AT_ONCE) {
@@ -334,7 +340,7 @@ impl<'a> Work<'a> {
         self.delete(gone)
     }
 
-    /// What has to be done to these nodes.
+    /// Returns the changes that these nodes need.
     fn judge(&mut self, paths: &[String], source: Vec<Option<Node>>, in_target: bool) -> Result<Changes, CliError> {
         let target = if in_target { self.target.read(paths, !self.arguments.no_acl)? } else { paths.iter().map(|_| None).collect() };
         let mut changes = Changes::default();
@@ -352,7 +358,7 @@ impl<'a> Work<'a> {
         Ok(changes)
     }
 
-    /// Children first.
+    /// Deletes `entries` in batches. They must be ordered children first.
     fn delete(&mut self, mut entries: Vec<Entry>) -> Result<(), CliError> {
         while !entries.is_empty() {
             let rest = entries.split_off(entries.len().min(DELETE_AT_ONCE));
@@ -389,10 +395,13 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
-    /// Somebody else may have been quicker: then another comparison tells what is right.
+    /// Handles a rejected transaction. If a concurrent write may have caused it, schedules a full comparison.
     fn take_refusal(&mut self, refusal: &Refusal, claim: &str) -> Result<(), CliError> {
         if refusal.path == claim {
-            return Err(CliError::Failed(format!("somebody has removed {claim}, and with it the right to write to {}", self.target.name)));
+            return Err(CliError::Failed(format!(
+                "cannot write to {}: another client deleted the mirror's record {claim}",
+                self.target.name
+            )));
         }
         self.refusals += 1;
         if !refusal.is_overtaken() || self.refusals > REFUSALS {
@@ -406,7 +415,7 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
-    /// The next sequential names get the numbers that they would get in the source.
+    /// Advances the target's sequence counters to match the source's.
     fn use_up_numbers(&mut self, behind: &[(String, u32)]) -> Result<(), CliError> {
         for (path, lead) in behind {
             let place = join(&self.target.top, path);
@@ -418,15 +427,15 @@ impl<'a> Work<'a> {
                         continue;
                     }
                 },
-                _ => "too many to make up for".to_owned(),
+                _ => "the gap is too large to close".to_owned(),
             };
-            let what = format!("the numbers of sequential nodes in {place} begin {lead} lower than in the source: {why}");
+            let what = format!("cannot advance the sequence counter of {place}, which is {lead} behind the source: {why}");
             self.report.say(State::Following, &what)?;
         }
         Ok(())
     }
 
-    /// Each creation uses up a number.
+    /// Advances the sequence counter of `parent` by creating and deleting a child `numbers` times.
     fn use_up(&mut self, parent: &str, mut numbers: u32) -> Result<(), CliError> {
         let child = child(parent, "falconer-mirror");
         let node = self.target.connection.full_path(&child);
@@ -446,36 +455,37 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
-    /// The target is not a copy any more if somebody else has written to it: the next mirror has to be told to overwrite that.
+    /// Converts a conflict into an error. After another client's write, also deletes the source record: the target is no longer a copy, so
+    /// the next mirror needs `--overwrite`.
     fn give_up(&mut self, conflict: Conflict) -> CliError {
         let place = |path: &str| join(&self.target.name, path);
         match conflict {
             Conflict::InTheWay(path) => CliError::Failed(format!(
-                "{} is in the way: it is ephemeral, or another kind of node with something below it that has to stay",
+                "cannot replace {}: it is ephemeral, or it has a different node type and a descendant that must be kept",
                 place(&path)
             )),
             Conflict::Foreign(path) => {
                 let what = format!(
-                    "somebody else has written {}, which differs from the source. Nothing of that is replaced without --overwrite; --dry-run \
-                     shows all that differs",
+                    "{} was written by another client and differs from the source: use --overwrite to replace \
+                     it, or --dry-run to list all differences",
                     place(&path)
                 );
                 let node = claim::node(&self.target.server_path());
-                // There may be none, or no connection any more: then the next mirror finds what is newer than its last transaction.
+                // If the delete fails, the next mirror still detects nodes that are newer than the last mirrored transaction.
                 let _ = self.target.connection.call(&Request::Delete { path: node.as_str().into(), version: -1 }, &node);
                 CliError::Failed(what)
             }
         }
     }
 
-    /// Tries until both answer.
+    /// Retries until both sides respond.
     fn reconnect(&mut self) -> Result<(), CliError> {
         let mut told = String::new();
         loop {
             let found = [&mut self.source, &mut self.target].into_iter().find_map(|side| Some((side.name.clone(), side.revive().err()?)));
             match found {
                 None if told.is_empty() => return Ok(()),
-                None => return self.report.say(State::Copying, "both sides answer again"),
+                None => return self.report.say(State::Copying, "reconnected to source and target"),
                 Some((name, error)) if is_interruption(&error) => {
                     if told != name {
                         self.report.say(State::Waiting, &format!("waiting for {name}: {error}"))?;
@@ -502,7 +512,7 @@ fn surplus(target: &Side, findings: &Findings) -> Vec<Entry> {
     findings.surplus().map(entry).collect()
 }
 
-/// Whether a connection has failed, and not what was asked.
+/// Returns true if a connection or session failed, rather than a request.
 fn is_interruption(error: &CliError) -> bool {
     error.is_interruption() || matches!(error, CliError::Expired) || matches!(error, CliError::Io(_)) && !error.is_closed_pipe()
 }
