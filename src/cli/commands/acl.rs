@@ -1,4 +1,4 @@
-//! `getacl` and `setacl`: who may do what.
+//! `getacl` and `setacl`: read and change ACLs.
 
 use super::consent::Consent;
 use super::{Connection, Output, Run};
@@ -15,13 +15,14 @@ use clap::Args;
 use serde::Serialize;
 use std::io::Write;
 
-/// Print who may do what with a node, as `setacl` takes it.
+/// Print the ACL of a node, in the format that `setacl` accepts.
 #[derive(Args, Debug)]
 #[command(alias = "getAcl")]
 pub struct GetAcl {
+    /// Path of the node.
     #[arg(value_parser = path::node)]
     path: String,
-    /// Show the stat too.
+    /// Also print the node's stat.
     #[arg(short)]
     stat: bool,
 }
@@ -49,22 +50,23 @@ impl Run for GetAcl {
     }
 }
 
-/// Say who may do what with a node.
+/// Set the ACL of a node.
 #[derive(Args, Debug)]
 #[command(alias = "setAcl")]
 pub struct SetAcl {
+    /// Path of the node.
     #[arg(value_parser = path::node)]
     path: String,
-    /// As in world:anyone:r,digest:ann:HASH:cdrwa; the letters stand for create, delete, read, write and admin.
+    /// The new ACL, such as world:anyone:r,digest:ann:HASH:cdrwa. The permissions are create, delete, read, write and admin.
     #[arg(value_parser = acl::encoded)]
     acl: acl::Encoded,
-    /// Only if the access control list has this version.
+    /// Fail unless the ACL has this version.
     #[arg(short, long, value_name = "N", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
     version: i32,
-    /// For everything below it too. More than ten nodes, and /, need a yes.
+    /// Apply to all descendants too. Asks for confirmation for / or more than ten nodes.
     #[arg(short = 'R', conflicts_with = "version")]
     recursive: bool,
-    /// Show the stat that comes out.
+    /// Print the resulting stat.
     #[arg(short)]
     stat: bool,
     #[command(flatten)]
@@ -100,7 +102,7 @@ impl SetAcl {
     fn set_subtree(&self, walk: Walk, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
         let path = &self.path;
         let total = walk::count(to, path)?;
-        self.consent.ask(std::slice::from_ref(path), total, "get another access control list", out)?;
+        self.consent.ask(std::slice::from_ref(path), total, "get the new ACL", out)?;
         let mut progress = Progress::new("changed", total);
         self.set_all(walk, to, out, &mut progress).map_err(|error| progress.stopped(error))?;
         let nodes_changed = progress.done();
@@ -109,7 +111,7 @@ impl SetAcl {
 
     fn set_all(&self, mut walk: Walk, to: &mut Connection, out: &mut Output, progress: &mut Progress) -> Result<(), CliError> {
         loop {
-            // Listed before they change, so that a list which takes our own rights away gets everywhere.
+            // List the nodes before changing them, since the new ACL may revoke this client's read permission.
             let nodes = walk.next_nodes(to, WINDOW)?;
             if nodes.is_empty() {
                 return Ok(());
@@ -124,7 +126,7 @@ impl SetAcl {
                             out.stat(&node.path, &answer.reply().stat()?)?;
                         }
                     }
-                    // Somebody has deleted it meanwhile.
+                    // Another client deleted the node.
                     Err(error) if error.is(Code::NO_NODE) => {}
                     Err(error) => refused = Err(error),
                 }

@@ -1,4 +1,4 @@
-//! `cp`, `dump` and `load`: nodes to another place, another server, or a file.
+//! `cp`, `dump` and `load`: copy nodes to another path, another server or a file.
 
 use super::{Connection, Output, Run};
 use crate::cli::error::CliError;
@@ -8,22 +8,22 @@ use crate::cli::transfer::{Entry, Source, Target};
 use clap::Args;
 use std::io::{BufRead, Write};
 
-/// Copy a node, within a server or from one to another.
+/// Copy a node or subtree, also between servers.
 #[derive(Args, Debug)]
 pub struct Cp {
-    /// /PATH, or HOST:PORT,.../PATH for another server.
+    /// Node to copy: /PATH, or HOST:PORT,.../PATH for another server.
     #[arg(value_parser = path::place)]
     source: Place,
-    /// What the copy is to be called; in the same form.
+    /// Path of the copy, in the same form as SOURCE.
     #[arg(value_parser = path::place)]
     target: Place,
-    /// With everything below.
+    /// Copy all descendants too.
     #[arg(short)]
     recursive: bool,
-    /// Nodes that are there get the new data; without it they stop the copying.
+    /// Replace the data of existing nodes instead of failing.
     #[arg(long)]
     overwrite: bool,
-    /// Without access control lists: everybody may do everything with the copy.
+    /// Do not copy ACLs; the copies are open to everyone.
     #[arg(long)]
     no_acl: bool,
 }
@@ -33,7 +33,7 @@ impl Run for Cp {
         let (source, target) = (&self.source, &self.target);
         let is_part = path::below(&source.path, &target.path).is_some_and(|below| self.recursive || below == path::ROOT);
         if source.server == target.server && is_part {
-            return Err(CliError::Usage("the copy would be part of what is copied".into()));
+            return Err(CliError::Usage("cannot copy a node or subtree into itself".into()));
         }
         let mut from = to.another(source.server.as_deref())?;
         let mut elsewhere = target.server.as_deref().map(|server| to.another(Some(server))).transpose()?;
@@ -49,7 +49,7 @@ impl Cp {
         let mut source = Source::new(&self.source.path, self.recursive, !self.no_acl);
         let mut entries = source.next(from)?;
         if entries.is_empty() {
-            return Err(CliError::Failed(format!("an ephemeral node cannot be copied: {}", self.source.path)));
+            return Err(CliError::Failed(format!("cannot copy ephemeral node {}", self.source.path)));
         }
         Target::write(to, &self.target.path, self.overwrite, |target, to| {
             while !entries.is_empty() {
@@ -63,15 +63,16 @@ impl Cp {
     }
 }
 
-/// Write a subtree as lines of JSON, for `load`.
+/// Print a subtree as JSON lines that `load` can read.
 #[derive(Args, Debug)]
 pub struct Dump {
+    /// Root of the subtree.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
-    /// Without access control lists: everybody may do everything with what is loaded.
+    /// Omit ACLs; the loaded nodes are open to everyone.
     #[arg(long)]
     no_acl: bool,
-    /// A binary archive instead of lines: checksummed, and smaller if data is no text.
+    /// Write a checksummed binary archive, which is smaller for binary data.
     #[arg(long)]
     archive: bool,
 }
@@ -79,7 +80,7 @@ pub struct Dump {
 impl Run for Dump {
     fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
         if self.archive && out.terminal {
-            return Err(CliError::Usage("an archive is nothing to look at: dump --archive > FILE".into()));
+            return Err(CliError::Usage("cannot write a binary archive to a terminal: use dump --archive > FILE".into()));
         }
         let mut source = Source::new(&self.path, true, !self.no_acl);
         let mut archive = self.archive.then(ArchiveWriter::new);
@@ -98,13 +99,13 @@ impl Run for Dump {
     }
 }
 
-/// Create the nodes that `dump` has written, read from standard input.
+/// Create nodes from `dump` output on standard input.
 #[derive(Args, Debug)]
 pub struct Load {
-    /// Where the top of the dumped subtree goes.
+    /// Path at which to create the root of the dumped subtree.
     #[arg(value_parser = path::node)]
     path: String,
-    /// Nodes that are there get the new data; without it they stop the loading.
+    /// Replace the data of existing nodes instead of failing.
     #[arg(long)]
     overwrite: bool,
 }

@@ -1,4 +1,4 @@
-//! `create`: a node of any kind, with its parents if need be.
+//! `create`: creates a node of any type, optionally with its parents.
 
 use super::{Connection, Output, Run};
 use crate::cli::error::CliError;
@@ -13,26 +13,27 @@ use clap::Args;
 /// Create a node and print its path.
 #[derive(Args, Debug)]
 pub struct Create {
+    /// Path of the new node.
     #[arg(value_parser = path::new_node)]
     path: String,
     #[command(flatten)]
     input: Input,
-    /// Who may do what, as in world:anyone:r,digest:ann:HASH:cdrwa. Everybody may do everything if it is left out.
+    /// ACL of the node, such as world:anyone:r,digest:ann:HASH:cdrwa. Default: open to everyone.
     #[arg(value_parser = acl::encoded)]
     acl: Option<acl::Encoded>,
     /// Append a ten-digit sequence number to the name.
     #[arg(short)]
     sequential: bool,
-    /// The node goes with the session (in the shell; see also `member`).
+    /// Create an ephemeral node, deleted when the session ends (shell only; see also `member`).
     #[arg(short, conflicts_with_all = ["container", "ttl"])]
     ephemeral: bool,
-    /// A container: removed some time after its last child.
+    /// Create a container node, deleted some time after its last child.
     #[arg(short, conflicts_with_all = ["sequential", "ttl"])]
     container: bool,
-    /// Removed when it has no children and was not set for so long.
+    /// Create a TTL node, deleted once it has no children and has not been modified for this long.
     #[arg(short, long, value_name = "MS")]
     ttl: Option<i64>,
-    /// Create the parents that are missing.
+    /// Create missing parent nodes.
     #[arg(short, long)]
     parents: bool,
 }
@@ -54,7 +55,9 @@ impl Create {
 impl Run for Create {
     fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
         if self.ephemeral && !out.shell {
-            return Err(CliError::Usage("an ephemeral node goes when this command ends: use `falconer member` or the shell".into()));
+            return Err(CliError::Usage(
+                "an ephemeral node would be deleted as soon as this command exits: use `falconer member` or `falconer shell`".into(),
+            ));
         }
         let path = if self.sequential { &self.path } else { self.path.trim_end_matches('/') };
         let path = if path.is_empty() { "/" } else { path };
@@ -93,7 +96,7 @@ pub fn create(
     Ok(to.shown_path(&created).into())
 }
 
-/// Creates what is missing above a node, without data and open to all. The path is the server's.
+/// Creates the missing ancestors of a node, with no data and the open ACL. The path includes the chroot.
 pub fn create_parents(to: &mut Connection, full_path: &str) -> Result<(), CliError> {
     for (at, _) in full_path.match_indices('/').skip(1) {
         let parent = &full_path[..at];

@@ -1,4 +1,4 @@
-//! `delete`: single nodes, or whole subtrees, in one transaction where the server can.
+//! `delete`: deletes nodes or subtrees. A subtree is deleted in one transaction if the server supports it.
 
 use super::consent::Consent;
 use super::{Connection, Output, Run, each};
@@ -13,32 +13,34 @@ use crate::wire::extension::Extension;
 use crate::wire::request::Request;
 use clap::Args;
 
-/// Nodes per transaction where the server has no removal of its own.
+/// Nodes per transaction when the server cannot delete a subtree itself.
 const BATCH: usize = 1000;
-/// How often a subtree is gone through again because others create nodes in it meanwhile.
+/// Maximum number of passes over a subtree in which other clients keep creating nodes.
 const ROUNDS: usize = 3;
-/// Where a server says what it can do beyond ZooKeeper, and the place of the removal of a subtree in its bits.
+/// The node that holds the server's feature flags, and the index of the bit for recursive removal.
 const FEATURES: (&str, usize) = ("/keeper/feature_flags", 4);
 
 /// Delete nodes.
 #[derive(Args, Debug)]
 pub struct Delete {
+    /// Paths of the nodes.
     #[arg(required = true, value_parser = path::node)]
     paths: Vec<String>,
-    /// Only if the node has this version.
+    /// Fail unless the node has this data version.
     #[arg(short, long, value_name = "N", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
     version: i32,
-    /// With everything below. More than ten nodes, and /, need a yes.
+    /// Delete all descendants too. Asks for confirmation for / or more than ten nodes.
     #[arg(short, conflicts_with = "version")]
     recursive: bool,
     #[command(flatten)]
     consent: Consent,
 }
 
-/// The same as delete -r.
+/// Delete subtrees; the same as delete -r.
 #[derive(Args, Debug)]
 #[command(hide = true, alias = "rmr")]
 pub struct DeleteAll {
+    /// Roots of the subtrees.
     #[arg(required = true, value_parser = path::node)]
     paths: Vec<String>,
     #[command(flatten)]
@@ -72,7 +74,7 @@ fn delete_subtrees(to: &mut Connection, paths: &[String], consent: &Consent, out
     let atomic = removes_subtrees(to)?;
     let mut progress = Progress::new("deleted", total);
     let done = each(paths, |path| match path.as_str() {
-        // The root stays, and so does what belongs to the server.
+        // Keep the root and the `/zookeeper` subtree.
         path::ROOT => children_of_root(to)?.iter().try_for_each(|path| delete_subtree(to, path, atomic, &mut progress)),
         path => delete_subtree(to, path, atomic, &mut progress),
     });
@@ -82,16 +84,16 @@ fn delete_subtrees(to: &mut Connection, paths: &[String], consent: &Consent, out
 fn show(to: &mut Connection, path: &str, out: &mut Output) -> Result<(), CliError> {
     let mut walk = Walk::from(path).without_system();
     if path == path::ROOT {
-        // It stays.
+        // Skip the root, which is never deleted.
         walk.next(to)?;
     }
     walk.print(to, out)
 }
 
-/// How many nodes would go with this one.
+/// Counts the nodes that deleting this subtree would remove.
 fn count(to: &mut Connection, path: &str) -> Result<u64, CliError> {
     match walk::count(to, path) {
-        // That is told when its turn comes.
+        // The deletion itself reports the missing node.
         Err(error) if error.is(Code::NO_NODE) => Ok(0),
         nodes => Ok(nodes? - u64::from(path == path::ROOT)),
     }
@@ -104,7 +106,7 @@ fn children_of_root(to: &mut Connection) -> Result<Vec<String>, CliError> {
     Ok(paths.into_iter().filter(|path| to.full_path(path) != SYSTEM).collect())
 }
 
-/// Whether the server removes a subtree in one transaction, as Falconer and ClickHouse Keeper do.
+/// Returns true if the server can delete a subtree in one transaction, as Falconer and ClickHouse Keeper can.
 fn removes_subtrees(to: &mut Connection) -> Result<bool, CliError> {
     let (path, bit) = FEATURES;
     match to.call(&Request::GetData { path: path.into(), watch: false }, path) {
@@ -121,7 +123,7 @@ fn delete_subtree(to: &mut Connection, path: &str, atomic: bool, progress: &mut 
     if atomic {
         let remove = Extension::RemoveRecursive { path: to.full_path(path).into(), nodes_max: REMOVE_NODES_MAX as u32 };
         match to.call(&Request::Extension(remove), path) {
-            // More than one transaction takes.
+            // The subtree is too large for one transaction.
             Err(error) if error.is(Code::NOT_EMPTY) => {}
             done => return done.map(drop),
         }
@@ -135,7 +137,7 @@ fn delete_subtree(to: &mut Connection, path: &str, atomic: bool, progress: &mut 
     delete_by_batch(to, path, progress)
 }
 
-/// Children before their parents.
+/// Deletes a subtree in batches, children before parents.
 fn delete_by_batch(to: &mut Connection, root: &str, progress: &mut Progress) -> Result<(), CliError> {
     let (mut walk, mut batch) = (Walk::from(root), Vec::with_capacity(BATCH));
     loop {
@@ -155,7 +157,7 @@ fn delete_by_batch(to: &mut Connection, root: &str, progress: &mut Progress) -> 
     }
 }
 
-/// In one transaction; if that is refused, because others delete too for example, one by one.
+/// Deletes the nodes in one transaction. If that fails, for example because of concurrent deletes, deletes them one by one.
 fn delete_all(to: &mut Connection, paths: &[String]) -> Result<(), CliError> {
     let requests: Vec<Request<'_>> = paths.iter().map(|path| Request::Delete { path: to.full_path(path).into(), version: -1 }).collect();
     if to.transaction(&requests)?.is_none() {

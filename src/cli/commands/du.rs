@@ -1,4 +1,4 @@
-//! `du`: where the nodes and the bytes are.
+//! `du`: node counts and data sizes per subtree.
 
 use super::{Connection, Output, Run};
 use crate::cli::error::CliError;
@@ -8,12 +8,13 @@ use clap::Args;
 use serde::Serialize;
 use std::io::Write;
 
-/// Show where the nodes and the bytes of data are, largest first.
+/// Show data size and node count per subtree, largest first.
 #[derive(Args, Debug)]
 pub struct Du {
+    /// Root of the subtree.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
-    /// Sums for so many levels below it.
+    /// Number of levels below PATH to show totals for.
     #[arg(short, value_name = "LEVELS", default_value_t = 1)]
     depth: usize,
 }
@@ -28,9 +29,9 @@ struct Sum {
 impl Run for Du {
     fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
         let mut walk = Walk::from(&self.path);
-        // Those the walk is in, down to the depth; what lies deeper counts for the last.
+        // `open` holds the current node's ancestors down to the depth limit. Deeper nodes are added to the last of them.
         let (mut open, mut sums): (Vec<Sum>, Vec<Sum>) = (Vec::new(), Vec::new());
-        // What may not be read does not keep the rest from being shown.
+        // Print the totals even if some nodes are unreadable.
         let end = loop {
             let step = match walk.next(to) {
                 Ok(Some(step)) => step,

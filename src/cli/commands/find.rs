@@ -1,4 +1,4 @@
-//! `find`: nodes by name, kind, size and age; above all the ones that somebody forgot.
+//! `find`: searches for nodes by name, type, size and age.
 
 use super::{Connection, Output, Run};
 use crate::cli::error::CliError;
@@ -8,32 +8,34 @@ use crate::cli::walk::{Found, Step, Walk};
 use clap::{Args, ValueEnum};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// List the nodes below a path that have all these properties.
+/// Find nodes that match all the given conditions.
 #[derive(Args, Debug)]
 pub struct Find {
+    /// Root of the subtree to search.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
-    /// The node's own name; * stands for any characters, ? for one.
+    /// Match the node name; * matches any characters and ? matches one.
     #[arg(short, long, value_name = "PATTERN")]
     name: Option<String>,
+    /// Match the node type.
     #[arg(short, long, value_enum)]
     kind: Option<Kind>,
-    /// Not set for so long, as in 90s, 15m, 12h or 30d.
+    /// Last modified at least this long ago, such as 90s, 15m, 12h or 30d.
     #[arg(long, value_name = "AGE", value_parser = age)]
     older: Option<Duration>,
-    /// Set within the last time.
+    /// Last modified at most this long ago.
     #[arg(long, value_name = "AGE", value_parser = age)]
     newer: Option<Duration>,
-    /// More data than so many bytes.
+    /// Has more than this many bytes of data.
     #[arg(long, value_name = "BYTES")]
     larger: Option<i32>,
-    /// More children than so many.
+    /// Has more than this many children.
     #[arg(long, value_name = "N")]
     wider: Option<i32>,
-    /// Neither data nor children.
+    /// Has no data and no children.
     #[arg(long)]
     empty: bool,
-    /// Show the stat too.
+    /// Also print each node's stat.
     #[arg(short)]
     stat: bool,
 }
@@ -81,7 +83,7 @@ impl Find {
     }
 }
 
-/// Whether the whole name is as the pattern says.
+/// Returns true if the glob `pattern` matches the whole name.
 fn matches(pattern: &str, name: &str) -> bool {
     let mut rest = pattern.chars();
     match rest.next() {
@@ -94,7 +96,7 @@ fn matches(pattern: &str, name: &str) -> bool {
     }
 }
 
-/// Reads a number and its unit; seconds without one.
+/// Parses a number with a unit; the default unit is seconds.
 fn age(text: &str) -> Result<Duration, String> {
     let (number, unit_s) = match text.char_indices().last() {
         Some((at, 's')) => (&text[..at], 1),
@@ -103,7 +105,7 @@ fn age(text: &str) -> Result<Duration, String> {
         Some((at, 'd')) => (&text[..at], 86_400),
         _ => (text, 1),
     };
-    let number: u64 = number.parse().map_err(|_| "a number and s, m, h or d".to_string())?;
+    let number: u64 = number.parse().map_err(|_| "expected a number followed by s, m, h or d".to_string())?;
     Ok(Duration::from_secs(number.saturating_mul(unit_s)))
 }
 

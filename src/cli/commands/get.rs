@@ -1,4 +1,4 @@
-//! `get`: data, byte for byte.
+//! `get`: prints node data.
 
 use super::{Connection, Output, Run, each};
 use crate::cli::error::CliError;
@@ -10,21 +10,22 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use std::io::Write;
 
-/// Print the data of nodes, byte for byte.
+/// Print the data of nodes.
 #[derive(Args, Debug)]
 pub struct Get {
+    /// Paths of the nodes.
     #[arg(required = true, value_parser = path::node)]
     paths: Vec<String>,
-    /// Show the stat too.
+    /// Also print each node's stat.
     #[arg(short)]
     stat: bool,
-    /// In base64.
+    /// Print the data in base64.
     #[arg(short)]
     base64: bool,
-    /// In hex.
+    /// Print the data as a hex dump.
     #[arg(short = 'x', conflicts_with = "base64")]
     hex: bool,
-    /// Tell when it changes next.
+    /// Set a watch and report the next change.
     #[arg(short)]
     watch: bool,
 }

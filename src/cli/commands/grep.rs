@@ -1,4 +1,4 @@
-//! `grep`: nodes by what their data says.
+//! `grep`: searches node data with a regular expression.
 
 use super::{Connection, Output, Run};
 use crate::cli::error::CliError;
@@ -9,20 +9,21 @@ use clap::Args;
 use regex::bytes::{Regex, RegexBuilder};
 use std::io::Write;
 
-/// Nodes whose data is asked for at once: up to a megabyte each.
+/// Number of nodes per pipelined read. Each may hold up to a megabyte.
 const AT_ONCE: usize = 64;
 
-/// Search the data of a subtree.
+/// Search the node data in a subtree.
 #[derive(Args, Debug)]
 pub struct Grep {
-    /// A regular expression.
+    /// Regular expression to search for.
     pattern: String,
+    /// Root of the subtree to search.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
-    /// Capital and small letters are the same.
+    /// Ignore case.
     #[arg(short)]
     ignore_case: bool,
-    /// Only the paths.
+    /// Print only the paths of matching nodes.
     #[arg(short = 'l')]
     paths: bool,
 }
@@ -54,7 +55,7 @@ impl Run for Grep {
     }
 }
 
-/// The lines that match, behind the path.
+/// Prints the matching lines, each prefixed with the path.
 fn show(path: &str, data: &[u8], pattern: &Regex, out: &mut Output) -> Result<(), CliError> {
     let Ok(text) = std::str::from_utf8(data) else { return Ok(writeln!(out, "{path}: binary data matches")?) };
     Ok(text.lines().filter(|line| pattern.is_match(line.as_bytes())).try_for_each(|line| writeln!(out, "{path}: {line}"))?)

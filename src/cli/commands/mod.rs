@@ -1,5 +1,5 @@
-//! What a client can ask of a running server. Each command is a file with its arguments and how it runs; the list below
-//! makes it known, in the order of the help, whose text stands over the arguments.
+//! Client commands that run against a server. Each is a struct of arguments that implements [`Run`]; its doc comments are its help text.
+//! The `commands!` list registers them in help order.
 
 mod acl;
 mod consent;
@@ -33,8 +33,7 @@ pub trait Run {
     fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError>;
 }
 
-/// Does it for each of several things. An error that is about one of them leaves the others their turn; the last one is returned, those before
-/// it are told.
+/// Calls `act` for each item, continuing after errors that affect only that item. Returns the last error and prints the earlier ones.
 pub fn each<T>(things: &[T], mut act: impl FnMut(&T) -> Result<(), CliError>) -> Result<(), CliError> {
     let mut failed = None;
     for thing in things {
@@ -52,7 +51,7 @@ pub fn each<T>(things: &[T], mut act: impl FnMut(&T) -> Result<(), CliError>) ->
 
 macro_rules! commands {
     ($($name:ident: $command:path,)*) => {
-        /// One of the commands.
+        /// A client command.
         #[derive(Subcommand, Debug)]
         pub enum ClientCommand {
             $($name($command),)*

@@ -1,4 +1,4 @@
-//! `setquota`, `listquota` and `delquota`. A quota is two nodes below `/zookeeper/quota`, which clients create and the server
+//! `setquota`, `listquota` and `delquota`. A quota consists of two nodes under `/zookeeper/quota`, which the client creates and the server
 //! reads.
 
 use super::create::create_parents;
@@ -18,22 +18,23 @@ const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";
 const UNLIMITED: Track = Track { count: -1, bytes: -1, count_hard: -1, bytes_hard: -1 };
 
-/// Limit the nodes and bytes below a path.
+/// Set a quota on the node count and data size of a subtree.
 #[derive(Args, Debug)]
 #[group(id = "limits", required = true, multiple = true, args = ["nodes", "bytes", "nodes_hard", "bytes_hard"])]
 pub struct SetQuota {
+    /// Root of the subtree.
     #[arg(value_parser = path::node)]
     path: String,
-    /// Nodes beyond which the server warns.
+    /// Soft limit on the node count; the server logs a warning above it.
     #[arg(short, value_name = "N")]
     nodes: Option<i64>,
-    /// Bytes of data beyond which the server warns.
+    /// Soft limit on the data size in bytes; the server logs a warning above it.
     #[arg(short, value_name = "N")]
     bytes: Option<i64>,
-    /// Nodes beyond which the server refuses.
+    /// Hard limit on the node count; the server rejects writes above it.
     #[arg(short = 'N', value_name = "N")]
     nodes_hard: Option<i64>,
-    /// Bytes of data beyond which the server refuses.
+    /// Hard limit on the data size in bytes; the server rejects writes above it.
     #[arg(short = 'B', value_name = "N")]
     bytes_hard: Option<i64>,
 }
@@ -54,9 +55,10 @@ impl Run for SetQuota {
     }
 }
 
-/// Show limits, and what there is below the path.
+/// Show the quota and current usage of a subtree.
 #[derive(Args, Debug)]
 pub struct ListQuota {
+    /// Root of the subtree.
     #[arg(value_parser = path::node)]
     path: String,
 }
@@ -95,21 +97,22 @@ impl Run for ListQuota {
     }
 }
 
-/// Remove the limits of a path, or some of them.
+/// Remove a quota, or some of its limits.
 #[derive(Args, Debug)]
 pub struct DelQuota {
+    /// Root of the subtree.
     #[arg(value_parser = path::node)]
     path: String,
-    /// Only the number of nodes beyond which the server warns.
+    /// Remove only the soft limit on the node count.
     #[arg(short)]
     nodes: bool,
-    /// Only the bytes beyond which it warns.
+    /// Remove only the soft limit on the data size.
     #[arg(short)]
     bytes: bool,
-    /// Only the number of nodes beyond which it refuses.
+    /// Remove only the hard limit on the node count.
     #[arg(short = 'N')]
     nodes_hard: bool,
-    /// Only the bytes beyond which it refuses.
+    /// Remove only the hard limit on the data size.
     #[arg(short = 'B')]
     bytes_hard: bool,
 }
@@ -137,10 +140,10 @@ impl Run for DelQuota {
 }
 
 fn none(path: &str) -> CliError {
-    CliError::Failed(format!("there is no quota for {path}"))
+    CliError::Failed(format!("no quota is set on {path}"))
 }
 
-/// The server knows full paths only.
+/// Returns the path of the quota node `name` for `path`. Quota paths include the chroot.
 fn place(to: &Connection, path: &str, name: &str) -> String {
     path::child(&format!("{HOME}{}", to.full_path(path).trim_end_matches('/')), name)
 }
@@ -151,14 +154,14 @@ fn read(to: &mut Connection, path: &str, name: &str) -> Result<Option<Track>, Cl
         Ok(answer) => {
             let (data, _) = answer.reply().data_and_stat()?;
             let track = Track::parse(data.unwrap_or_default());
-            track.map(Some).ok_or_else(|| CliError::Failed(format!("{place} does not hold a quota")))
+            track.map(Some).ok_or_else(|| CliError::Failed(format!("{place} does not contain a valid quota")))
         }
         Err(error) if error.is(Code::NO_NODE) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// In the form that older servers read, too, if there are no hard limits.
+/// Writes the limits. Without hard limits, uses the format that older servers also read.
 fn write(to: &mut Connection, path: &str, there: bool, limits: Track) -> Result<(), CliError> {
     let mut text = limits.to_string();
     if limits.count_hard >= 0 || limits.bytes_hard >= 0 {
@@ -170,7 +173,7 @@ fn write(to: &mut Connection, path: &str, there: bool, limits: Track) -> Result<
         return to.call(&request, &place_of_limits).map(drop);
     }
     create_parents(to, &place_of_limits)?;
-    // The server counts what there is when the second one is created.
+    // The server computes the current usage when the stats node is created.
     for (name, text) in [(LIMITS, text.as_str()), (STATS, "count=0,bytes=0")] {
         let place = place(to, path, name);
         let create = Create { path: place.as_str().into(), data: Some(text.as_bytes()), acl: OPEN_ACL, mode: CreateMode::Persistent };
@@ -182,7 +185,7 @@ fn write(to: &mut Connection, path: &str, there: bool, limits: Track) -> Result<
     Ok(())
 }
 
-/// Of nested quotas only the innermost would count: most likely that is not what was meant.
+/// Fails if an ancestor or descendant has a quota. Only the innermost of nested quotas applies, which is rarely intended.
 fn refuse_nested(to: &mut Connection, path: &str) -> Result<(), CliError> {
     let own = place(to, path, "");
     let own = own.trim_end_matches('/');
@@ -200,10 +203,10 @@ fn refuse_nested(to: &mut Connection, path: &str) -> Result<(), CliError> {
 }
 
 fn nested(path: &str, other: &str) -> CliError {
-    CliError::Failed(format!("{other} has a quota already; of nested quotas such as that and {path} only the innermost would count"))
+    CliError::Failed(format!("cannot set a quota on {path}: {other} already has one, and only the innermost of nested quotas applies"))
 }
 
-/// A quota below this node of `/zookeeper/quota`, but not its own.
+/// Finds a quota strictly below `top`, a node under `/zookeeper/quota`.
 fn inner_quota(to: &mut Connection, top: &str) -> Result<Option<String>, CliError> {
     let mut left = vec![top.to_owned()];
     while let Some(node) = left.pop() {

@@ -1,4 +1,4 @@
-//! `config` and `reconfig`: what `members` does, in the words of ZooKeeper's own command line.
+//! `config` and `reconfig`: zkCli-compatible equivalents of `members`.
 
 use super::members::{change, clients, read, show};
 use super::{Connection, Output, Run};
@@ -11,14 +11,14 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long new voters may take to catch up.
+/// Time allowed for new voters to catch up.
 const WAIT: Duration = Duration::from_secs(600);
 
-/// Print the servers of the ensemble as ZooKeeper writes them; see also members.
+/// Print the membership in ZooKeeper's format; see also `members`.
 #[derive(Args, Debug)]
 #[command(hide = true)]
 pub struct Config {
-    /// Only the version, and where clients connect.
+    /// Print only the version and the client addresses.
     #[arg(short)]
     clients: bool,
 }
@@ -37,37 +37,37 @@ impl Run for Config {
     }
 }
 
-/// Change the servers of the ensemble; see also members.
+/// Change the membership of the ensemble; see also `members`.
 #[derive(Args, Debug)]
 #[command(hide = true)]
 #[group(id = "change", required = true, multiple = true, args = ["add", "remove", "members", "file"])]
 pub struct Reconfig {
-    /// New servers, or new addresses of present ones: server.N=HOST:PORT:PORT;CLIENTPORT,...
+    /// Servers to add or update: server.N=HOST:PORT:PORT;CLIENTPORT,...
     #[arg(long, value_name = "SERVERS")]
     add: Option<String>,
-    /// Who leaves, by number: N,...
+    /// IDs of the servers to remove: N,...
     #[arg(long, value_name = "NUMBERS")]
     remove: Option<String>,
-    /// The whole list.
+    /// Replace the whole membership with these servers.
     #[arg(long, value_name = "SERVERS", conflicts_with_all = ["add", "remove", "file"])]
     members: Option<String>,
-    /// The whole list, from a file with lines server.N=...
+    /// Replace the whole membership with the server.N=... lines in this file.
     #[arg(long, conflicts_with_all = ["add", "remove"])]
     file: Option<PathBuf>,
-    /// Only if the list has this version, as config prints it.
+    /// Fail unless the membership has this version, as printed by `config`.
     #[arg(short, value_parser = version)]
     version: Option<u64>,
 }
 
 fn version(text: &str) -> Result<u64, String> {
-    u64::from_str_radix(text, 16).map_err(|_| "a version is a number in hex".into())
+    u64::from_str_radix(text, 16).map_err(|_| "expected a hexadecimal version".into())
 }
 
 impl Run for Reconfig {
     fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
         let now = read(to)?;
         if self.version.is_some_and(|version| version != now.version) {
-            return Err(CliError::Failed(format!("nothing was changed: the list has version {:x}", now.version)));
+            return Err(CliError::Failed(format!("nothing was changed: the current membership version is {:x}", now.version)));
         }
         change(&now, &self.next(&now)?, WAIT, to)?;
         Config { clients: false }.run(to, out)
@@ -75,7 +75,7 @@ impl Run for Reconfig {
 }
 
 impl Reconfig {
-    /// The list as it is to be.
+    /// Returns the requested membership.
     fn next(&self, now: &List) -> Result<List, CliError> {
         let next = match (&self.members, &self.file) {
             (Some(members), _) => List::parse(members),
@@ -90,14 +90,14 @@ impl Reconfig {
     }
 }
 
-/// Long options that have one dash elsewhere: in zkCli, and in everybody's `find`.
+/// Long options that zkCli and Unix `find` spell with one dash, by command.
 const ONE_DASH: [(&str, &[&str]); 2] = [("reconfig", &["-add", "-remove", "-members", "-file"]), ("find", &["-name", "-empty"])];
 
-/// A command line as it is read here: with two dashes before such options.
+/// Rewrites the single-dash long options of `reconfig` and `find` to use two dashes.
 pub fn with_two_dashes(line: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
     let mut options: &[&str] = &[];
     line.enumerate().map(move |(at, word)| {
-        // The program's own name may stand before the command.
+        // The command is the first word in the shell, and the second after the program name.
         if let Some((_, known)) = ONE_DASH.iter().find(|(command, _)| at < 2 && word == *command) {
             options = known;
         }

@@ -1,4 +1,4 @@
-//! Small questions: `whoami`, `ephemerals`, `count`, `sync`, `config`.
+//! Single-request commands: `whoami`, `ephemerals`, `count` and `sync`.
 
 use super::{Connection, Output, Run};
 use crate::cli::error::CliError;
@@ -9,7 +9,7 @@ use clap::Args;
 use serde::Serialize;
 use std::io::Write;
 
-/// Show as whom the server sees you.
+/// Show the identities that this session is authenticated as.
 #[derive(Args, Debug)]
 pub struct WhoAmI {}
 
@@ -34,7 +34,7 @@ impl Run for WhoAmI {
 #[derive(Args, Debug)]
 #[command(alias = "getEphemerals")]
 pub struct Ephemerals {
-    /// Only those whose path begins so.
+    /// List only paths that start with this prefix.
     #[arg(default_value = "/")]
     prefix: String,
 }
@@ -49,10 +49,11 @@ impl Run for Ephemerals {
     }
 }
 
-/// Print how many nodes there are below a node, at all depths.
+/// Count the descendants of a node.
 #[derive(Args, Debug)]
 #[command(alias = "getAllChildrenNumber")]
 pub struct Count {
+    /// Path of the node.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
 }
@@ -75,9 +76,10 @@ impl Run for Count {
     }
 }
 
-/// Wait until the server has everything that was committed before.
+/// Wait until the server has applied all committed writes.
 #[derive(Args, Debug)]
 pub struct Sync {
+    /// Path to send in the sync request.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
 }

@@ -1,4 +1,4 @@
-//! `set`: the data of a node.
+//! `set`: replaces the data of a node.
 
 use super::{Connection, Output, Run};
 use crate::cli::error::CliError;
@@ -10,14 +10,15 @@ use clap::Args;
 /// Set the data of a node.
 #[derive(Args, Debug)]
 pub struct Set {
+    /// Path of the node.
     #[arg(value_parser = path::node)]
     path: String,
     #[command(flatten)]
     input: Input,
-    /// Only if the node has this version.
+    /// Fail unless the node has this data version.
     #[arg(short, long, value_name = "N", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
     version: i32,
-    /// Show the stat that comes out.
+    /// Print the resulting stat.
     #[arg(short)]
     stat: bool,
 }
@@ -25,7 +26,7 @@ pub struct Set {
 impl Run for Set {
     fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
         let Some(data) = self.input.bytes()? else {
-            return Err(CliError::Usage("set what? Give the data, or --stdin; \"\" for none".into()));
+            return Err(CliError::Usage("no data given: pass it as an argument (\"\" for empty data), or use --stdin".into()));
         };
         let request = Request::SetData { path: to.full_path(&self.path).into(), data: Some(&data), version: self.version };
         let answer = to.call(&request, &self.path)?;

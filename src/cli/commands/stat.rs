@@ -1,4 +1,4 @@
-//! `stat`: everything about a node but its data.
+//! `stat`: prints node metadata.
 
 use super::{Connection, Output, Run, each};
 use crate::cli::error::CliError;
@@ -6,12 +6,13 @@ use crate::cli::{path, watch};
 use crate::wire::request::Request;
 use clap::Args;
 
-/// Print the stat of nodes.
+/// Print the stat (metadata) of nodes.
 #[derive(Args, Debug)]
 pub struct Stat {
+    /// Paths of the nodes.
     #[arg(required = true, value_parser = path::node)]
     paths: Vec<String>,
-    /// Tell when it changes next.
+    /// Set a watch and report the next change.
     #[arg(short)]
     watch: bool,
 }

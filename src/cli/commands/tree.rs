@@ -1,4 +1,4 @@
-//! `tree`: a subtree as a drawing.
+//! `tree`: prints a subtree as a diagram.
 
 use super::{Connection, Output, Run};
 use crate::cli::error::CliError;
@@ -7,12 +7,13 @@ use crate::cli::walk::{Step, Walk};
 use clap::Args;
 use std::io::Write;
 
-/// Draw a subtree.
+/// Print a subtree as a tree diagram.
 #[derive(Args, Debug)]
 pub struct Tree {
+    /// Root of the subtree.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
-    /// So many levels only.
+    /// Maximum depth to print.
     #[arg(short = 'L', value_name = "LEVELS")]
     levels: Option<usize>,
 }
@@ -20,7 +21,7 @@ pub struct Tree {
 impl Run for Tree {
     fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
         let mut walk = Walk::from(&self.path).down_to(self.levels.unwrap_or(usize::MAX));
-        // For each level whether more comes below: then its line goes on.
+        // For each level, whether more siblings follow and its vertical line continues.
         let mut goes_on: Vec<bool> = Vec::new();
         while let Some(step) = walk.next(to)? {
             let Step::Node(node) = step else { continue };

@@ -1,4 +1,4 @@
-//! A program that may run only as long as a session and its node live.
+//! Supervises a child process that may run only while a session and its ephemeral node exist.
 
 use super::Program;
 use crate::cli::connection::{Connection, Event};
@@ -12,17 +12,17 @@ use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
-/// Parts of the session's timeout before its end when the program is asked to stop, and when it is killed.
+/// While disconnected, the child gets SIGTERM 1/6 and SIGKILL 1/24 of the session timeout before the session can expire.
 const ASK_BEFORE_END: u32 = 6;
 const KILL_BEFORE_END: u32 = 24;
 
 pub struct Guard {
     child: Child,
-    /// It leads a process group of its own, and what it has started is stopped with it.
+    /// True if the child leads its own process group, so that signals also reach its descendants.
     group: bool,
-    /// The node that has to live; the path as the user knows it.
+    /// The ephemeral node that must exist, without the chroot.
     node: String,
-    /// There is no connection at the moment.
+    /// True while disconnected.
     broken: bool,
 }
 
@@ -31,7 +31,7 @@ impl<const REQUIRED: bool> Program<REQUIRED> {
         !self.words.is_empty()
     }
 
-    /// Its name and arguments, to be started with this environment.
+    /// Builds the command with these additional environment variables.
     pub fn command(&self, environment: &[(&str, &str)]) -> Command {
         let mut command = Command::new(&self.words[0]);
         command.args(&self.words[1..]).envs(environment.iter().copied());
@@ -39,17 +39,17 @@ impl<const REQUIRED: bool> Program<REQUIRED> {
         command
     }
 
-    /// Says why, and returns the exit code with which a shell would.
+    /// Reports a failure to start and returns the exit code that a shell would use.
     pub fn not_started(&self, error: &std::io::Error) -> u8 {
-        tell_line!("{} cannot be started: {error}", self.words[0].to_string_lossy());
+        tell_line!("cannot start {}: {error}", self.words[0].to_string_lossy());
         if error.kind() == ErrorKind::NotFound { 127 } else { 126 }
     }
 
-    /// Runs it to its end, or until the node may be gone. The exit code is its own, as a shell tells it.
-    /// `input` is what it reads from its standard input, if that is not ours.
+    /// Runs the program until it exits or `node` may be lost, and returns its exit code. If `input` is given, the program reads it on
+    /// standard input; otherwise it inherits this process's standard input.
     pub fn run_while(&self, node: &str, to: &mut Connection, environment: &[(&str, &str)], input: Option<&[u8]>) -> Result<u8, CliError> {
         let mut command = self.command(environment);
-        // On a terminal it has to stay in the group that may read from it.
+        // To read from a terminal, the child must stay in the foreground process group.
         let group = input.is_some() || !std::io::stdin().is_terminal();
         if group {
             command.process_group(0);
@@ -62,14 +62,14 @@ impl<const REQUIRED: bool> Program<REQUIRED> {
             Err(error) => return Ok(self.not_started(&error)),
         };
         if let (Some(input), Some(mut stdin)) = (input.map(Vec::from), child.stdin.take()) {
-            // On a thread, because it may read slowly; whether it reads at all is its own business.
+            // Write on a separate thread, since the child may read slowly or not at all.
             std::thread::Builder::new().name("input".into()).spawn(move || drop(stdin.write_all(&input)))?;
         }
         Guard { child, group, node: node.into(), broken: false }.watch(to)
     }
 }
 
-/// As a shell tells it.
+/// Converts an exit status to a shell-style code: 128 plus the signal number if the process was killed.
 pub fn exit_code(status: ExitStatus) -> u8 {
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0)) as u8
 }
@@ -94,7 +94,7 @@ impl Guard {
                     send_signal(&self.child, SIGTERM, self.group);
                 }
                 Some(Event::Signal(SIGCHLD)) => {}
-                // The terminal has sent it to the whole group already.
+                // The terminal has already sent SIGINT to the whole process group.
                 Some(Event::Signal(SIGINT)) if !self.group => {}
                 Some(Event::Signal(number)) => send_signal(&self.child, number, self.group),
                 Some(Event::Broken) => self.broken = true,
@@ -108,7 +108,7 @@ impl Guard {
         }
     }
 
-    /// Whether the node is there and belongs to this session, or nobody can tell; tells of its next change.
+    /// Returns false if the node is known to be deleted or owned by another session. Also sets a watch on it.
     fn is_alive(&mut self, to: &mut Connection) -> bool {
         let answer = to.call(&Request::Exists { path: to.full_path(&self.node).into(), watch: true }, &self.node);
         self.broken = matches!(&answer, Err(error) if error.is_interruption());

@@ -1,5 +1,5 @@
-//! Standing in line: everybody has an ephemeral node with a number, the lowest is first, and each watches only the one
-//! before. The names are Curator's, but who comes with another client's names and numbers stands in the same line.
+//! Wait queue for locks and elections. Each contender creates an ephemeral sequential node and watches only its predecessor; the lowest
+//! number wins. Node names follow Curator's, but any name that ends in a sequence number takes part.
 
 use super::persist;
 use crate::cli::commands::create::create_parents;
@@ -12,16 +12,16 @@ use crate::wire::request::{Create, OPEN_ACL, Request};
 use signal_hook::consts::SIGCHLD;
 use std::time::Instant;
 
-/// Our own node.
+/// This client's node in the queue.
 pub struct Place {
     parent: String,
     pub node: String,
-    /// Grows from holder to holder: the zxid that created the node.
+    /// Fencing token: the zxid that created the node. It increases with each holder.
     pub token: i64,
 }
 
 impl Place {
-    /// Joins the line at `parent`, which is created if it is missing. `kind` ends the name, before the number.
+    /// Joins the queue under `parent`, creating `parent` if needed. `kind` precedes the sequence number in the node's name.
     pub fn join(to: &mut Connection, parent: &str, kind: &str, data: &[u8]) -> Result<Place, CliError> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| CliError::Failed(error.to_string()))?;
@@ -30,7 +30,7 @@ impl Place {
         persist(to, |to| create_parents(to, &to.full_path(&prefix)))?;
         let mut first = true;
         persist(to, |to| {
-            // The answer to an earlier attempt may have been lost: then the name tells that it was made.
+            // An earlier attempt may have succeeded and lost its reply. The random id in the name identifies its node.
             let made =
                 if std::mem::take(&mut first) { None } else { children(to, parent, false)?.into_iter().find(|name| name.contains(&id)) };
             let node = match made {
@@ -47,7 +47,7 @@ impl Place {
         })
     }
 
-    /// Waits to be first. False if that takes longer than until `deadline`.
+    /// Waits until this node is first in the queue. Returns false if `deadline` passes first.
     pub fn wait(&self, to: &mut Connection, deadline: Option<Instant>) -> Result<bool, CliError> {
         loop {
             let mut line: Vec<(u32, String)> =
@@ -67,7 +67,7 @@ impl Place {
     }
 }
 
-/// Waits until a watch fires, or may have been lost. False when `deadline` comes first.
+/// Waits until a watch fires or is lost in a reconnect. Returns false if `deadline` passes first.
 pub fn changed(to: &mut Connection, deadline: Option<Instant>) -> Result<bool, CliError> {
     loop {
         match to.next_event(deadline) {
@@ -80,13 +80,13 @@ pub fn changed(to: &mut Connection, deadline: Option<Instant>) -> Result<bool, C
     }
 }
 
-/// Names, in no order.
+/// Returns the names of a node's children, unsorted.
 pub fn children(to: &mut Connection, path: &str, watch: bool) -> Result<Vec<String>, CliError> {
     let answer = to.call(&Request::GetChildren { path: to.full_path(path).into(), watch }, path)?;
     Ok(answer.reply().children()?.into_iter().map(Into::into).collect())
 }
 
-/// The ten digits that the server has put at the end of a name; None for nodes that do not stand in line.
+/// Parses the ten-digit sequence number at the end of a name. Returns `None` if there is none.
 fn number(name: &str) -> Option<u32> {
     name.get(name.len().checked_sub(10)?..)?.parse().ok()
 }

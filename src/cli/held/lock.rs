@@ -1,4 +1,4 @@
-//! `lock` and `elect`: one holder at a time.
+//! `lock` and `elect`: run a command under mutual exclusion.
 
 use super::line::Place;
 use super::{Hold, Program, own_name, persist};
@@ -12,14 +12,15 @@ use std::time::{Duration, Instant};
 
 /// Run a command while holding a lock.
 ///
-/// Waits for the lock, runs the command and ends with its exit code. The command is stopped before anybody else can have the lock;
-/// the exit code is 75 then. FALCONER_TOKEN in its environment is a number that grows from holder to holder.
+/// Waits for the lock, runs the command and exits with its exit code. If the lock is about to be lost, the command is stopped before
+/// another client can acquire it, and the exit code is 75. The command receives FALCONER_TOKEN, a fencing token that increases with each
+/// holder.
 #[derive(Args, Debug)]
 pub struct Lock {
-    /// The lock: any node; created if it is missing.
+    /// Path of the lock node; created if missing.
     #[arg(value_parser = path::node)]
     path: String,
-    /// Wait no longer for the lock than so many seconds.
+    /// Give up if the lock is not acquired within this time.
     #[arg(long, value_name = "SECONDS")]
     wait: Option<u64>,
     #[command(flatten)]
@@ -37,21 +38,21 @@ impl Hold for Lock {
         let place = Place::join(to, &self.path, "lock", own_name().as_bytes())?;
         let deadline = self.wait.map(|seconds| Instant::now() + Duration::from_secs(seconds));
         if !place.wait(to, deadline)? {
-            return Err(CliError::Failed(format!("somebody else holds {}", self.path)));
+            return Err(CliError::Failed(format!("timed out waiting for the lock {}: another client holds it", self.path)));
         }
         run(&self.program, &place, to)
     }
 }
 
-/// Run a command while being the leader.
+/// Run a command while elected leader.
 ///
-/// As `lock`, and the node holds the name of the leader and its epoch, which grows from leader to leader.
+/// Works like `lock`, and also writes the leader's name and epoch to the election node. The epoch increases with each leader.
 #[derive(Args, Debug)]
 pub struct Elect {
-    /// The election: any node; created if it is missing.
+    /// Path of the election node; created if missing.
     #[arg(value_parser = path::node)]
     path: String,
-    /// Who we are to the others; the host and the process if it is left out.
+    /// Name to publish as the leader. Default: HOSTNAME:PID.
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
@@ -71,7 +72,7 @@ impl Hold for Elect {
         place.wait(to, None)?;
         let announcement = format!("{name} {}", place.token);
         persist(to, |to| {
-            // Only as long as our own node is there: who has been replaced without knowing says nothing.
+            // Check this client's node in the same transaction, so that a deposed leader cannot announce itself.
             let (own, election) = (to.full_path(&place.node), to.full_path(&self.path));
             let set = Request::SetData { path: election.into(), data: Some(announcement.as_bytes()), version: -1 };
             match to.transaction(&[Request::Check { path: own.into(), version: 0 }, set])? {

@@ -1,4 +1,4 @@
-//! `member`: in a group as long as a program runs.
+//! `member`: registers an ephemeral node while a program runs.
 
 use super::line::changed;
 use super::{Hold, Program, persist};
@@ -11,16 +11,16 @@ use crate::wire::create_mode::CreateMode;
 use crate::wire::request::{OPEN_ACL, Request};
 use clap::Args;
 
-/// Run a command and be registered meanwhile.
+/// Run a command while registered as a group member.
 ///
-/// The node is there while the command runs; the server removes it when this machine dies or is cut off. Then the command is
-/// stopped here, too, and the exit code is 75.
+/// Keeps an ephemeral node while the command runs. If this machine fails or is disconnected, the server deletes the node. The command is
+/// then stopped too, and the exit code is 75.
 #[derive(Args, Debug)]
 pub struct Member {
-    /// The member's own node, as in /services/web/10.0.0.5:80. One of that name that is still there is waited for.
+    /// Path of the member's node, such as /services/web/10.0.0.5:80. If it exists, waits until it is deleted.
     #[arg(value_parser = path::node)]
     path: String,
-    /// What the others read there.
+    /// Data to store in the node.
     #[arg(long)]
     data: Option<String>,
     #[command(flatten)]
@@ -45,16 +45,16 @@ impl Hold for Member {
 }
 
 impl Member {
-    /// False if another member has the name: then its end is an event.
+    /// Creates the node. If another session owns it, sets a watch on it and returns false.
     fn join(&self, to: &mut Connection) -> Result<bool, CliError> {
         match create(to, &self.path, self.data.as_ref().map(String::as_bytes), OPEN_ACL, CreateMode::Ephemeral, None) {
             Err(error) if error.is(Code::NODE_EXISTS) => {}
             done => return done.map(|_| true),
         }
         match to.call(&Request::Exists { path: to.full_path(&self.path).into(), watch: true }, &self.path) {
-            // It has gone in this moment.
+            // The node was just deleted.
             Err(error) if error.is(Code::NO_NODE) => self.join(to),
-            // Ours if the answer to an earlier attempt was lost.
+            // This session owns the node if an earlier attempt succeeded and lost its reply.
             answer => Ok(answer?.reply().stat()?.ephemeral_owner == to.session_id()),
         }
     }

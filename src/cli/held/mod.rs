@@ -1,6 +1,6 @@
-//! Commands that hold something while another program runs: a lock, leadership, a place in a group. The program is stopped
-//! before anybody else can hold the same.
-//! Refuses to start it again: that is for whoever started this one.
+//! Commands that hold a lock, leadership, group membership or queue item while a child process runs.
+//!
+//! The child is stopped before another client can acquire the same resource. It is never restarted; that is up to the caller.
 
 mod guard;
 mod line;
@@ -21,13 +21,13 @@ use clap::Args;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use std::process::ExitCode;
 
-/// A command with an exit code of its own, most often that of the program it runs.
+/// A command that chooses its own exit code, usually that of its child process.
 pub trait Hold {
     fn to(&self) -> &To;
     fn hold(&self, to: &mut Connection) -> Result<u8, CliError>;
 }
 
-/// Connects, holds, and lets go at once when it is over.
+/// Connects, runs the command and closes the session, which releases what it held immediately.
 pub fn run(command: &impl Hold) -> ExitCode {
     let done = command.to().open().and_then(|mut connection| {
         connection.take_signals(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM])?;
@@ -46,22 +46,22 @@ pub fn run(command: &impl Hold) -> ExitCode {
     }
 }
 
-/// Which program, behind `--`. There may be none if it is not REQUIRED.
+/// The child command after `--`. Optional unless `REQUIRED` is true.
 #[derive(Args, Debug)]
 pub struct Program<const REQUIRED: bool> {
-    /// What to run, with its arguments.
+    /// Command to run, with its arguments.
     #[arg(last = true, required = REQUIRED, value_name = "COMMAND")]
     words: Vec<std::ffi::OsString>,
 }
 
-/// What people see who ask for the holder.
+/// Returns `HOSTNAME:PID`, which identifies this process as a holder.
 pub fn own_name() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("{}:{}", host.trim(), std::process::id())
 }
 
-/// Tries until there is an answer, as long as the session lives. For requests that may be made twice, or that notice that they
-/// were made.
+/// Retries `attempt` after each reconnect until it gets a reply or the session expires. `attempt` must be idempotent or detect that it has
+/// already succeeded.
 fn persist<T>(to: &mut Connection, mut attempt: impl FnMut(&mut Connection) -> Result<T, CliError>) -> Result<T, CliError> {
     loop {
         match attempt(to) {

@@ -1,5 +1,5 @@
-//! `queue`: items in order, each handled by one taker at a time and removed when it is done. The nodes are those of
-//! docs/recipes/queue.md, so that programs and this command share a queue.
+//! `queue`: a FIFO work queue. Each item is claimed by one consumer at a time and deleted once processed. The node layout follows
+//! docs/recipes/queue.md, so applications can share a queue with this command.
 
 use super::line::{changed, children};
 use super::{Hold, Program, persist};
@@ -14,10 +14,10 @@ use crate::wire::request::{Create, OPEN_ACL, Request};
 use clap::{Args, Subcommand};
 use std::io::Write;
 
-/// Put items into a queue, or take them out and handle them.
+/// Add items to a work queue, or take and process them.
 #[derive(Args, Debug)]
 pub struct Queue {
-    /// One JSON object per line.
+    /// Print one JSON object per line.
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -30,27 +30,29 @@ enum Action {
     Take(Take),
 }
 
-/// Put items at the end of a queue, in one transaction.
+/// Append items to a queue in one transaction.
 #[derive(Args, Debug)]
 struct Put {
-    /// The queue: any node; created if it is missing.
+    /// Path of the queue; created if missing.
     #[arg(value_parser = path::node)]
     path: String,
+    /// Items to append.
     #[arg(required = true)]
     items: Vec<String>,
     #[command(flatten)]
     to: To,
 }
 
-/// Take the oldest item, print it or run a command with it, and remove it.
+/// Take the oldest item, print it or pass it to a command, then delete it.
 ///
-/// The command reads the item from its standard input. If it ends with another exit code than 0, or this machine dies, the item stays in the queue
-/// and somebody else gets it: a command may see an item that was handled in part.
+/// The command reads the item on standard input. If the command fails or this machine goes down, the item stays in the queue for another
+/// consumer. A command may therefore receive an item that was already partly processed.
 #[derive(Args, Debug)]
 struct Take {
+    /// Path of the queue; created if missing.
     #[arg(value_parser = path::node)]
     path: String,
-    /// Go on forever, with one item after the other.
+    /// Keep taking items, one at a time.
     #[arg(short, long)]
     follow: bool,
     #[command(flatten)]
@@ -75,7 +77,7 @@ impl Hold for Queue {
     }
 }
 
-/// The parts of a queue.
+/// Paths of a queue's three child nodes.
 struct Places {
     items: String,
     claims: String,
@@ -96,7 +98,7 @@ impl Places {
 impl Put {
     fn run(&self, to: &mut Connection) -> Result<u8, CliError> {
         let places = Places::prepare(&self.path, to)?;
-        // Its version changes with the items: when an answer is lost it tells whether they are there.
+        // The transaction also bumps the producer node's version, so a retry after a lost reply cannot add the items twice.
         let producer = to.full_path(&path::child(&places.producers, &format!("{:x}", to.session_id())));
         let name = to.full_path(&path::child(&places.items, "item-"));
         persist(to, |to| match to.call(&create(&producer, b"", CreateMode::Ephemeral), &producer) {
@@ -130,7 +132,7 @@ impl Take {
                 claim.print(item, out)?;
                 0
             };
-            // Otherwise the claim goes with the session, and the item to somebody else.
+            // On failure, the claim is deleted with the session and another consumer gets the item.
             if code == 0 {
                 claim.finish(to)?;
             }
@@ -141,18 +143,18 @@ impl Take {
     }
 }
 
-/// An item that nobody else works on.
+/// An item claimed by this session.
 struct Claim {
     item: String,
-    /// Ephemeral: it goes when we do.
+    /// The ephemeral claim node.
     node: String,
 }
 
 impl Places {
-    /// Waits for an item that nobody works on; the oldest comes first.
+    /// Claims the oldest unclaimed item, waiting for one if necessary.
     fn claim_next(&self, to: &mut Connection) -> Result<Claim, CliError> {
         loop {
-            // The watches are set before the lists are used: whatever changes from here on ends the waiting below.
+            // Listing also sets the watches, so any later change ends the wait below.
             let mut items = persist(to, |to| children(to, &self.items, true))?;
             let claims = persist(to, |to| children(to, &self.claims, true))?;
             items.sort_unstable();
@@ -168,7 +170,7 @@ impl Places {
 }
 
 impl Claim {
-    /// Whether the item is ours now. Others may have been faster, or done with it altogether.
+    /// Tries to claim the item. Returns false if another consumer has claimed or finished it.
     fn make(&self, to: &mut Connection) -> Result<bool, CliError> {
         let (item, node) = (to.full_path(&self.item), to.full_path(&self.node));
         let there = Request::Check { path: item.into(), version: 0 };
@@ -176,7 +178,7 @@ impl Claim {
             None => Ok(true),
             Some((0, Code::NO_NODE)) => Ok(false),
             Some((1, Code::NODE_EXISTS)) => {
-                // Ours if the answer to an earlier attempt was lost.
+                // This session owns the claim if an earlier attempt succeeded and lost its reply.
                 match to.call(&Request::Exists { path: node.as_str().into(), watch: false }, &self.node) {
                     Err(error) if error.is(Code::NO_NODE) => Ok(false),
                     answer => Ok(answer?.reply().stat()?.ephemeral_owner == to.session_id()),
@@ -201,7 +203,7 @@ impl Claim {
         let delete = |path: String| Request::Delete { path: path.into(), version: 0 };
         let ops = [delete(to.full_path(&self.node)), delete(to.full_path(&self.item))];
         match persist(to, |to| to.transaction(&ops))? {
-            // While this session lives nobody else removes its claim: it was an earlier attempt whose answer was lost.
+            // Only this session deletes its claim, so a missing claim means that an earlier attempt succeeded and lost its reply.
             None | Some((0, Code::NO_NODE)) => Ok(()),
             Some((_, code)) => Err(CliError::Refused { code, path: self.item.clone() }),
         }

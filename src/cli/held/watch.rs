@@ -1,4 +1,4 @@
-//! `watch`: every change of a node or a subtree, for people or for a program that is run each time.
+//! `watch`: reports each change to a node or subtree, by printing it or by running a program.
 
 use super::guard::exit_code;
 use super::{Hold, Program, persist};
@@ -12,20 +12,21 @@ use signal_hook::consts::SIGCHLD;
 
 /// Print changes as they happen, or run a command for each.
 ///
-/// The command finds FALCONER_EVENT (NodeCreated, NodeDeleted, NodeDataChanged or NodeChildrenChanged) and FALCONER_PATH in its
-/// environment; changes that come while it runs wait for it. After a broken connection there is one event Resumed for the node
-/// itself: something may have been missed.
+/// The command receives FALCONER_EVENT (NodeCreated, NodeDeleted, NodeDataChanged or NodeChildrenChanged) and FALCONER_PATH in its
+/// environment. Changes that occur while it runs are queued. After a reconnect, a Resumed event for the watched path signals that changes
+/// may have been missed.
 #[derive(Args, Debug)]
 pub struct Watch {
+    /// Path of the node to watch.
     #[arg(value_parser = path::node)]
     path: String,
-    /// Everything below it too.
+    /// Watch all descendants too.
     #[arg(short = 'R')]
     recursive: bool,
-    /// End after the first change.
+    /// Exit after the first change.
     #[arg(short = '1', long)]
     once: bool,
-    /// One JSON object per line.
+    /// Print one JSON object per line.
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -67,7 +68,7 @@ impl Watch {
         persist(to, |to| to.call(&Request::AddWatch { path: to.full_path(&self.path).into(), mode }, &self.path).map(drop))
     }
 
-    /// The program's exit code, if there is one.
+    /// Prints the event or runs the program. Returns the program's exit code, or 0 if there is no program.
     fn tell(&self, event: &'static str, path: &str, out: &mut Output) -> Result<u8, CliError> {
         if !self.program.is_given() {
             watch::print(event, path, out)?;

@@ -1,4 +1,4 @@
-//! What the Tab key offers: commands, their options, and paths as the server has them.
+//! Tab completion for the shell: commands, options and node paths from the server.
 
 use super::{Line, Open};
 use crate::cli::commands::names_with;
@@ -10,7 +10,7 @@ use rustyline::hint::Hinter;
 use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 
-/// More names than this are of no help.
+/// Maximum number of names to offer.
 const NAMES_MAX: usize = 200;
 
 pub struct Completion {
@@ -21,7 +21,7 @@ pub struct Completion {
 impl Completion {
     pub fn new(open: Open) -> Completion {
         let mut commands = Line::command();
-        // So that every command has its own --help.
+        // Adds the generated `--help` option to every command.
         commands.build();
         Completion { open, commands }
     }
@@ -38,7 +38,7 @@ impl Completion {
         long.chain(short).filter(|option| option.starts_with(start)).collect()
     }
 
-    /// Children whose name begins with what stands behind the last slash. Errors are for commands to tell.
+    /// Completes the last path component. Ignores errors, which the command itself will report.
     fn paths(&self, start: &str) -> Vec<String> {
         let Some((parent, name)) = start.rsplit_once('/') else { return Vec::new() };
         let parent = if parent.is_empty() { path::ROOT } else { parent };
@@ -46,7 +46,7 @@ impl Completion {
         let Some(session) = open.as_mut() else { return Vec::new() };
         let names = names_with(session, parent, name, NAMES_MAX).unwrap_or_default();
         let mut paths: Vec<String> = names.iter().map(|name| path::child(parent, name)).collect();
-        // The only one is taken: a slash if there is more below it, otherwise on to the next word.
+        // For a unique match, append a slash if the node has children, otherwise a space.
         if let [path] = paths.as_mut_slice() {
             let more = names_with(session, path, "", 1).is_ok_and(|names| !names.is_empty());
             path.push(if more { '/' } else { ' ' });

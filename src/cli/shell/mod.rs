@@ -1,6 +1,5 @@
-//! `falconer shell`: many commands in one session, with completion and history. Read from a file or a pipe, it stops at the
-//! first error.
-//! Refuses to know the client commands: they work here as they do on the command line.
+//! `falconer shell`: runs commands in one session, with completion and history. When reading from a file or pipe, it stops at the first
+//! error. Client commands share their implementation with the command line.
 
 mod completion;
 mod own;
@@ -29,14 +28,14 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Type many commands in one session.
+/// Open an interactive shell that keeps one session.
 #[derive(Args, Debug)]
 pub struct Shell {
     #[command(flatten)]
     to: To,
 }
 
-/// One line.
+/// Commands available in the shell.
 #[derive(Parser, Debug)]
 #[command(name = "", no_binary_name = true, override_usage = "COMMAND [OPTIONS]", max_term_width = 100)]
 struct Line {
@@ -52,16 +51,16 @@ enum Typed {
     Own(OwnCommand),
 }
 
-/// Whether there is another line.
+/// Whether the shell continues after a command.
 #[derive(PartialEq, Eq)]
 enum Next {
     GoOn,
     Quit,
 }
 
-/// The session, while there is one. Completion asks it for names.
+/// The current session, if any. Shared with tab completion.
 type Open = Rc<RefCell<Option<Connection>>>;
-/// Prints a line over the one that is being typed.
+/// Prints a line above the prompt.
 type Printer = Arc<Mutex<dyn FnMut(String) + Send>>;
 
 struct Running {
@@ -70,7 +69,7 @@ struct Running {
     open: Open,
     out: Output,
     printer: Printer,
-    /// Changes of watched nodes are printed.
+    /// True if watch events are printed (`printwatches`).
     tells_changes: Arc<AtomicBool>,
     lines: Vec<String>,
 }
@@ -124,21 +123,21 @@ impl Running {
 
     fn by_hand(&mut self) -> Result<(), CliError> {
         self.connect()?;
-        println!("Connected to {}. `help` lists the commands, Tab completes them and paths, Ctrl-D ends.", self.access.server);
+        println!("Connected to {}. Type `help` for commands, Tab to complete commands and paths, Ctrl-D to exit.", self.access.server);
         let config = Config::builder().completion_type(CompletionType::List).history_ignore_dups(true).map_err(other)?.build();
         let mut editor: Editor<Completion, FileHistory> = Editor::with_config(config).map_err(other)?;
         editor.set_helper(Some(Completion::new(self.open.clone())));
         if let Ok(mut printer) = editor.create_external_printer() {
-            // A terminal that takes no more lines takes no events either.
+            // If the terminal cannot be written to, the event is dropped.
             self.printer = Arc::new(Mutex::new(move |line: String| drop(printer.print(line + "\n"))));
             self.listen();
         }
-        // Ctrl-C ends the command and not the session; a second one, if the first has no effect, ends it all.
+        // Ctrl-C cancels the command but keeps the session. If the command does not react, a second Ctrl-C exits.
         flag::register_conditional_shutdown(SIGINT, 130, self.out.stop.clone())?;
         flag::register(SIGINT, self.out.stop.clone())?;
         let history = history_file();
         if let Some(file) = &history {
-            // There is none before the first time.
+            // The file does not exist on first use.
             let _ = editor.load_history(file);
         }
         loop {
@@ -148,7 +147,7 @@ impl Running {
                     for command in commands.iter().filter(|command| is_worth_keeping(command)) {
                         editor.add_history_entry(command).map_err(other)?;
                         if let Some(file) = &history {
-                            // A read-only home is no reason not to go on.
+                            // Ignore failures, such as a read-only home directory.
                             let _ = editor.append_history(file);
                         }
                     }
@@ -163,7 +162,7 @@ impl Running {
         }
     }
 
-    /// One after the other, also behind one that fails; Ctrl-C ends them all.
+    /// Runs the commands in order, continuing after errors. Ctrl-C cancels the rest.
     fn execute_all(&mut self, commands: &[String]) -> Next {
         for command in commands {
             match self.execute(command) {
@@ -179,7 +178,7 @@ impl Running {
     }
 
     fn execute(&mut self, line: &str) -> Result<Next, CliError> {
-        let words = shlex::split(line).ok_or_else(|| CliError::Usage("a quote is not closed".into()))?;
+        let words = shlex::split(line).ok_or_else(|| CliError::Usage("unterminated quote".into()))?;
         if words.is_empty() {
             return Ok(Next::GoOn);
         }
@@ -207,7 +206,7 @@ impl Running {
         }
     }
 
-    /// Makes sure that there is a session.
+    /// Opens a session unless a live one exists.
     fn connect(&mut self) -> Result<(), CliError> {
         if self.open.borrow().as_ref().is_some_and(|connection| !connection.is_over()) {
             return Ok(());
@@ -225,9 +224,11 @@ impl Running {
                 let line = match event {
                     Event::Watch { .. } if !tells_changes.load(Ordering::Relaxed) => return,
                     Event::Watch { kind, path } => format!("{} {path}", watch::name(*kind)),
-                    Event::Broken => "The connection broke; another one is being sought.".into(),
-                    Event::Resumed => "Connected again, with the same session; its watches are gone.".into(),
-                    Event::Expired => "The session has expired, and its ephemeral nodes with it; the next command opens another.".into(),
+                    Event::Broken => "Connection lost; reconnecting.".into(),
+                    Event::Resumed => "Reconnected with the same session; its watches were lost.".into(),
+                    Event::Expired => {
+                        "The session expired and its ephemeral nodes were deleted; the next command opens a new session.".into()
+                    }
                     Event::Signal(_) => return,
                 };
                 (printer.lock().expect("printing does not panic"))(line);
@@ -240,7 +241,7 @@ fn other(error: ReadlineError) -> CliError {
     CliError::Failed(error.to_string())
 }
 
-/// What was typed, or pasted: a command per line, but for line ends in quotes.
+/// Splits typed or pasted text into commands at newlines outside quotes.
 fn commands(text: &str) -> Vec<String> {
     let (mut commands, mut open) = (Vec::new(), String::new());
     for line in text.split_inclusive('\n') {
@@ -255,13 +256,13 @@ fn commands(text: &str) -> Vec<String> {
     commands
 }
 
-/// Passwords are not for files.
+/// Returns false for blank lines and for `addauth`, whose password must not reach the history file.
 fn is_worth_keeping(line: &str) -> bool {
     let command = line.split_whitespace().next();
     command.is_some_and(|command| !command.eq_ignore_ascii_case("addauth"))
 }
 
-/// Below XDG_STATE_HOME, for this user alone.
+/// Returns the history file under `XDG_STATE_HOME`, creating its directory with mode 0700.
 fn history_file() -> Option<PathBuf> {
     use std::os::unix::fs::DirBuilderExt;
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
@@ -278,7 +279,7 @@ mod tests {
     fn pasted_lines_are_commands_of_their_own() {
         assert_eq!(commands("ls /"), ["ls /"]);
         assert_eq!(commands("create /a 1\ncreate /b 'two\nlines'\nls /\n"), ["create /a 1", "create /b 'two\nlines'", "ls /"]);
-        assert_eq!(commands("create /a 'x\nls /"), ["create /a 'x\nls /"], "which execution complains about");
+        assert_eq!(commands("create /a 'x\nls /"), ["create /a 'x\nls /"], "the unterminated quote is reported on execution");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What can be typed in the shell alone, because it concerns the session or the lines before.
+//! Commands that exist only in the shell, because they act on its session or history.
 
 use super::{Next, Running};
 use crate::cli::error::CliError;
@@ -9,17 +9,17 @@ use std::sync::atomic::Ordering;
 
 #[derive(Subcommand, Debug)]
 pub enum OwnCommand {
-    /// End the session and open one with another server.
+    /// Close the session and connect to another server.
     Connect {
-        /// HOST:PORT,...; the same as before if it is left out.
+        /// HOST:PORT,... Default: the current servers.
         server: Option<String>,
     },
-    /// End the session, and its ephemeral nodes with it.
+    /// Close the session, which deletes its ephemeral nodes.
     Close,
-    /// Authenticate, as in addauth digest user:password.
+    /// Add credentials to the session, for example: addauth digest user:password.
     #[command(alias = "addAuth")]
     Addauth { scheme: String, credentials: String },
-    /// Tell of every change of a node, until the session ends.
+    /// Set a persistent watch on a node, for the rest of the session.
     #[command(alias = "addWatch")]
     Addwatch {
         #[arg(value_parser = path::node)]
@@ -27,22 +27,22 @@ pub enum OwnCommand {
         #[arg(short, long, value_enum, ignore_case = true, default_value = "persistent-recursive")]
         mode: Mode,
     },
-    /// Tell no more of changes of a node.
+    /// Remove all watches from a node.
     #[command(alias = "removeWatches")]
     Removewatches {
         #[arg(value_parser = path::node)]
         path: String,
     },
-    /// Say whether changes of watched nodes are told, or change it.
+    /// Show or set whether watch events are printed.
     #[command(alias = "printWatches")]
     Printwatches { value: Option<Switch> },
-    /// List the lines that were typed.
+    /// List the command history.
     History,
-    /// Do a line of the history again.
+    /// Run a command from the history again.
     Redo { number: usize },
     /// Print the version of this program.
     Version,
-    /// End the session and the shell.
+    /// Close the session and exit.
     #[command(alias = "exit")]
     Quit,
 }
@@ -53,18 +53,18 @@ pub enum Switch {
     Off,
 }
 
-/// In the order of their numbers in the protocol.
+/// Mode of addWatch. The discriminants are the protocol's values.
 #[derive(ValueEnum, Clone, Copy, Debug)]
 pub enum Mode {
-    /// The node and its children.
+    /// Watch the node and its list of children.
     #[value(alias = "PERSISTENT")]
     Persistent,
-    /// The node and everything below it.
+    /// Watch the node and all its descendants.
     #[value(alias = "PERSISTENT_RECURSIVE")]
     PersistentRecursive,
 }
 
-/// Watches of every kind, in removeWatches.
+/// The removeWatches type that matches every watch.
 const ANY: i32 = 3;
 
 impl Running {
@@ -79,7 +79,7 @@ impl Running {
             OwnCommand::Addauth { scheme, credentials } => {
                 let auth = format!("{scheme}:{credentials}");
                 self.with_session(|session| session.authenticate(&auth))?;
-                // For the next session, too.
+                // Also use the credentials for later sessions.
                 self.access.auth.push(auth);
             }
             OwnCommand::Addwatch { path, mode } => self.with_session(|session| {
@@ -98,7 +98,7 @@ impl Running {
                 }
             }
             OwnCommand::Redo { number } => {
-                // Itself would never end.
+                // Remove this `redo` from the history, so that it cannot repeat itself forever.
                 self.lines.pop();
                 let line = self.lines.get(number).cloned();
                 return self.execute(&line.ok_or_else(|| CliError::Usage(format!("the history has no line {number}")))?);
