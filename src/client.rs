@@ -1,6 +1,7 @@
-//! The client's side of one session, without a socket: bytes in, events out, requests numbered and matched with their
-//! replies. For the command line, the simulator and the load generator.
-//! Refuses to reconnect, to wait or to keep time: whoever owns the socket does that, and sends a ping when it is due.
+//! Client side of a ZooKeeper session, without I/O. Encodes requests, assigns xids and matches replies to them. Used by the command line,
+//! the simulator and the load generator.
+//!
+//! The caller owns the socket and the clock: it reconnects, enforces timeouts and sends pings.
 
 use crate::wire::code::Code;
 use crate::wire::jute::{Malformed, Reader};
@@ -10,34 +11,33 @@ use crate::wire::response::ReplyHeader;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-/// The largest reply that is believed; a longer one means that the other side speaks something else. Listing ten
-/// million children fits.
+/// Maximum reply size. A larger length prefix means that the server speaks another protocol. Large enough to list ten million children.
 pub const REPLY_BYTES_MAX: usize = 512 << 20;
-/// Bytes that may be consumed before the rest of the input moves to the front.
+/// Number of consumed bytes above which the input buffer is compacted.
 const CONSUMED_BYTES_MAX: usize = 256 << 10;
 
-/// What makes a session resumable on another connection.
+/// Credentials needed to resume a session on another connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Ticket {
-    /// 0 asks for a new session.
+    /// Session id; 0 requests a new session.
     pub session: i64,
     pub password: [u8; 16],
-    /// A server that has not seen this yet does not accept the connection.
+    /// Highest zxid seen. A server that is behind it rejects the connection.
     pub last_zxid: i64,
 }
 
-/// A request that was sent and not answered.
+/// A request that is waiting for its reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pending {
     pub xid: i32,
     pub opcode: i32,
 }
 
-/// One connection of a session.
+/// Protocol state of one connection of a session.
 #[derive(Debug)]
 pub struct Session {
     ticket: Ticket,
-    /// None until the handshake is answered.
+    /// Negotiated timeout; `None` until the handshake completes.
     timeout_ms: Option<u32>,
     next_xid: i32,
     pending: VecDeque<Pending>,
@@ -46,7 +46,7 @@ pub struct Session {
     output: Vec<u8>,
 }
 
-/// What came from the server.
+/// A message received from the server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event<'a> {
     /// The handshake succeeded.
@@ -55,10 +55,10 @@ pub enum Event<'a> {
         timeout_ms: u32,
         read_only: bool,
     },
-    /// The server does not know the session: it expired, or the password is wrong. Nothing follows.
+    /// The session has expired or the password is wrong. No further events follow.
     Expired,
     Reply(Reply<'a>),
-    /// A watch fired; `kind` as in `wire::record::event`.
+    /// A watch fired; `kind` is a constant from `wire::record::event`.
     Watch {
         kind: i32,
         path: &'a str,
@@ -66,25 +66,25 @@ pub enum Event<'a> {
     },
 }
 
-/// The answer to one request.
+/// The reply to one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Reply<'a> {
     pub to: Pending,
     pub zxid: i64,
-    /// 0, or ZooKeeper's error number; then there is no record.
+    /// 0 on success, otherwise a ZooKeeper error code, in which case `body` is empty.
     pub err: Code,
-    /// The record, in jute.
+    /// The jute-encoded response record.
     pub body: &'a [u8],
 }
 
-/// The server broke the protocol; the connection is of no use any more.
+/// A protocol violation by the server. The connection must be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProtocolError {
-    #[error("a frame claims {0} bytes")]
+    #[error("invalid frame length {0}")]
     Length(i32),
-    #[error("a reply does not parse")]
+    #[error("malformed reply")]
     Malformed,
-    #[error("a reply with number {got} came where {wanted:?} was next")]
+    #[error("reply out of order: got xid {got}, expected {wanted:?}")]
     Order { got: i32, wanted: Option<i32> },
 }
 
@@ -95,8 +95,8 @@ impl From<Malformed> for ProtocolError {
 }
 
 impl Session {
-    /// Starts with the handshake in the output. `ticket` is a default one for a new session, timeouts are what is asked
-    /// for: the server has its own bounds.
+    /// Creates a session with the connect request already queued in the output. Pass a default `ticket` for a new session. The server may
+    /// adjust the requested timeout.
     pub fn new(ticket: Ticket, timeout_ms: u32) -> Session {
         let mut output = Vec::new();
         let timeout_ms = i32::try_from(timeout_ms).unwrap_or(i32::MAX);
@@ -106,7 +106,7 @@ impl Session {
         Session { ticket, timeout_ms: None, next_xid: 1, pending: VecDeque::new(), input: Vec::new(), consumed: 0, output }
     }
 
-    /// What a later connection needs to go on with this session.
+    /// Returns the credentials needed to resume this session on another connection.
     pub fn ticket(&self) -> Ticket {
         self.ticket
     }
@@ -116,13 +116,13 @@ impl Session {
         self.timeout_ms
     }
 
-    /// Requests without an answer, oldest first.
+    /// Returns the requests that are waiting for a reply, oldest first.
     pub fn pending(&self) -> &VecDeque<Pending> {
         &self.pending
     }
 
-    /// Queues a request and returns its number. Pings, authentication and setWatches have the numbers ZooKeeper
-    /// reserves for them, all others count up from 1. May be called before the handshake is answered.
+    /// Queues a request and returns its xid. Ping, auth and setWatches use ZooKeeper's reserved xids; all others count up from 1. May be
+    /// called before the handshake completes.
     pub fn send(&mut self, request: &Request<'_>) -> i32 {
         let number = match request {
             Request::Ping => xid::PING,
@@ -139,12 +139,12 @@ impl Session {
         number
     }
 
-    /// Bytes for the socket; the caller takes them out as it writes them.
+    /// Returns the outgoing bytes. The caller removes them as it writes them to the socket.
     pub fn output(&mut self) -> &mut Vec<u8> {
         &mut self.output
     }
 
-    /// Takes in bytes from the socket.
+    /// Buffers bytes read from the socket.
     pub fn receive(&mut self, bytes: &[u8]) {
         if self.consumed == self.input.len() {
             self.input.clear();
@@ -156,10 +156,10 @@ impl Session {
         self.input.extend_from_slice(bytes);
     }
 
-    /// The next complete event, `None` when more bytes are needed.
+    /// Returns the next complete event, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// The server broke the protocol: close the connection, the session can be resumed elsewhere.
+    /// The server violated the protocol. Close the connection; the session can be resumed on another one.
     pub fn next_event(&mut self) -> Result<Option<Event<'_>>, ProtocolError> {
         let Some((head, _)) = self.input[self.consumed..].split_first_chunk::<4>() else { return Ok(None) };
         let length = i32::from_be_bytes(*head);
@@ -177,7 +177,7 @@ impl Session {
         }
         let mut reader = Reader::new(frame);
         let header = ReplyHeader::decode(&mut reader)?;
-        // Events and error replies tell how far this server is, too, but never a number to go back to.
+        // Watch events and error replies also carry a zxid, but it must never lower `last_zxid`.
         self.ticket.last_zxid = self.ticket.last_zxid.max(header.zxid);
         if header.xid == xid::NOTIFICATION {
             let (kind, _state, path) = (reader.i32()?, reader.i32()?, reader.utf8()?);
@@ -199,54 +199,54 @@ impl Session {
         Ok(Event::Connected { session: response.session, timeout_ms: timeout, read_only: response.read_only == Some(true) })
     }
 
-    /// Finds the request a reply is for: the oldest one, except that authentication may overtake.
+    /// Removes and returns the request that a reply belongs to. Replies arrive in order, except for auth replies.
     fn answered(pending: &mut VecDeque<Pending>, number: i32) -> Result<Pending, ProtocolError> {
         let at = match number {
             xid::AUTH => pending.iter().position(|p| p.xid == xid::AUTH),
-            // An authentication that is still out does not hold up what came after it.
+            // A pending auth request does not block later replies.
             _ => pending.iter().position(|p| p.xid != xid::AUTH).filter(|&at| pending[at].xid == number),
         };
         let wrong = || ProtocolError::Order { got: number, wanted: pending.front().map(|p| p.xid) };
         let at = at.ok_or_else(wrong)?;
-        Ok(pending.remove(at).expect("a position within"))
+        Ok(pending.remove(at).expect("the index is in range"))
     }
 }
 
 impl<'a> Reply<'a> {
-    /// The reply to exists, setData and setACL.
+    /// Decodes the reply to exists, setData or setACL.
     pub fn stat(&self) -> Result<Stat, Malformed> {
         Stat::decode(&mut Reader::new(self.body))
     }
 
-    /// The reply to getData.
+    /// Decodes the reply to getData.
     pub fn data_and_stat(&self) -> Result<(Option<&'a [u8]>, Stat), Malformed> {
         let mut reader = Reader::new(self.body);
         Ok((reader.buffer()?, Stat::decode(&mut reader)?))
     }
 
-    /// The path in the reply to create, create2, createContainer, createTTL and sync.
+    /// Decodes the path in the reply to create, create2, createContainer, createTTL or sync.
     pub fn path(&self) -> Result<Cow<'a, str>, Malformed> {
         Reader::new(self.body).required()
     }
 
-    /// The reply to create2, createContainer and createTTL.
+    /// Decodes the reply to create2, createContainer or createTTL.
     pub fn path_and_stat(&self) -> Result<(Cow<'a, str>, Stat), Malformed> {
         let mut reader = Reader::new(self.body);
         Ok((reader.required()?, Stat::decode(&mut reader)?))
     }
 
-    /// The names in the reply to getChildren and getChildren2, in the order they came.
+    /// Decodes the names in the reply to getChildren or getChildren2, in the server's order.
     pub fn children(&self) -> Result<Vec<Cow<'a, str>>, Malformed> {
         names(&mut Reader::new(self.body))
     }
 
-    /// The reply to getChildren2.
+    /// Decodes the reply to getChildren2.
     pub fn children_and_stat(&self) -> Result<(Vec<Cow<'a, str>>, Stat), Malformed> {
         let mut reader = Reader::new(self.body);
         Ok((names(&mut reader)?, Stat::decode(&mut reader)?))
     }
 
-    /// The reply to a page of children: names in order, whether there are more, and the Stat of the node.
+    /// Decodes a page of children: the sorted names, whether more follow, and the parent's `Stat`.
     pub fn children_page(&self) -> Result<(Vec<Cow<'a, str>>, bool, Stat), Malformed> {
         let mut reader = Reader::new(self.body);
         Ok((names(&mut reader)?, reader.bool()?, Stat::decode(&mut reader)?))
@@ -304,7 +304,7 @@ mod tests {
         response::reply(&mut bytes, 1, Zxid(7), Code::NO_NODE);
         response::watch_event(&mut bytes, Zxid(8), 1, "/a");
         response::reply(&mut bytes, 2, Zxid(8), Code::NO_NODE);
-        // However the bytes are cut.
+        // Feed one byte at a time: decoding must not depend on how the input is split.
         let mut seen = Vec::new();
         for byte in bytes {
             session.receive(&[byte]);

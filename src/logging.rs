@@ -1,5 +1,6 @@
-//! What is logged, to standard error: as text or as JSON, with levels that can be changed while the server runs.
-//! Refuses to guess: a word that is neither a level nor a module that logs something is an error, and not silence.
+//! Logging to standard error, as text or JSON, with a filter that can be changed at run time.
+//!
+//! An unknown level or module in a filter is an error, so that a typo cannot silence the log.
 
 use crate::config::{Config, LogFormat};
 use std::fmt::{Arguments, Display};
@@ -9,16 +10,16 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::reload::Handle;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// All modules that log something, with blanks between.
+/// Space-separated list of all modules that emit log events.
 const MODULES: &str = env!("FALCONER_MODULES");
-/// glommio warns in several lines about its own buffers, which nobody here uses.
+/// Precedes the user's directives. Hides glommio's warnings about its own buffers, which the server does not use.
 const BEFORE: &str = "glommio=error";
-/// What is said by [`say`] and [`say_why`] is logged in any case.
+/// Follows the user's directives, so that [`say`] and [`say_why`] are never filtered out.
 const BEHIND: &str = concat!(module_path!(), "=info");
 
 type Change = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
 
-/// The log of this process.
+/// The process-wide logger.
 struct Log {
     format: LogFormat,
     change: Change,
@@ -26,14 +27,15 @@ struct Log {
 
 static LOG: OnceLock<Log> = OnceLock::new();
 
-/// Begins. FALCONER_LOG wins over the settings, and can name modules: `info,falconer::zab=debug`.
+/// Installs the logger. `FALCONER_LOG` overrides the configured level and may name modules: `info,falconer::zab=debug`.
 pub fn start(config: &Config) -> Result<(), String> {
     let levels = std::env::var("FALCONER_LOG").ok().filter(|levels| !levels.trim().is_empty());
     let filter = match levels {
         Some(levels) => filter(&levels).map_err(|error| format!("FALCONER_LOG: {error}"))?,
         None => filter(&config.log.level)?,
     };
-    // A line that cannot be written is lost. By default that would be told where it cannot be written either, and end the process.
+    // Drop lines that cannot be written. By default the subscriber would report the failure on standard error, and panic when that fails
+    // too.
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
     match config.log.format {
         LogFormat::Text => {
@@ -52,32 +54,31 @@ pub fn start(config: &Config) -> Result<(), String> {
 
 fn keep<S: 'static>(format: LogFormat, handle: Handle<EnvFilter, S>) {
     let change = Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string()));
-    // Only the first of a process counts.
+    // Only the first logger of a process takes effect.
     let _ = LOG.set(Log { format, change });
 }
 
-/// From now on this is logged; written as in FALCONER_LOG.
+/// Replaces the log filter. `levels` uses the syntax of `FALCONER_LOG`.
 pub fn change(levels: &str) -> Result<(), String> {
     let filter = filter(levels)?;
-    let log = LOG.get().ok_or("nothing is logged by this process")?;
+    let log = LOG.get().ok_or("logging is not enabled in this process")?;
     (log.change)(filter)?;
-    say(format_args!("from now on this is logged: {levels}"));
+    say(format_args!("log filter changed to {levels}"));
     Ok(())
 }
 
-/// One line on standard error, whole even when several threads write. What cannot be written there is lost, and the process goes on:
-/// `eprintln!` would end it.
+/// Writes one line to standard error, without interleaving with other threads. Ignores write errors, on which `eprintln!` would panic.
 pub fn tell(what: Arguments<'_>) {
     let _ = std::io::stderr().write_all(format!("falconer: {what}\n").as_bytes());
 }
 
-/// The same, written as `eprintln!` is.
+/// Calls [`tell`] with `eprintln!`-style arguments.
 macro_rules! tell_line {
     ($($what:tt)*) => { $crate::logging::tell(format_args!($($what)*)) };
 }
 pub(crate) use tell_line;
 
-/// One line whatever is logged otherwise: for people, unless the log is for machines.
+/// Prints a message regardless of the log filter: as a plain line, or as an info event if the log format is JSON.
 pub fn say(what: impl Display) {
     match is_for_machines() {
         true => tracing::info!("{what}"),
@@ -85,7 +86,7 @@ pub fn say(what: impl Display) {
     }
 }
 
-/// The same, when it is why the process ends.
+/// Like [`say`], for the error that ends the process.
 pub fn say_why(what: impl Display) {
     match is_for_machines() {
         true => tracing::error!("{what}"),
@@ -100,7 +101,7 @@ fn is_for_machines() -> bool {
 fn filter(levels: &str) -> Result<EnvFilter, String> {
     let directives: Vec<&str> = levels.split(',').map(str::trim).filter(|directive| !directive.is_empty()).collect();
     if directives.is_empty() {
-        return Err(format!("no level is given: {}, or {EXAMPLE}", LEVELS.join(", ")));
+        return Err(format!("no log level given: expected {}, or {EXAMPLE}", LEVELS.join(", ")));
     }
     directives.iter().try_for_each(|directive| check(directive))?;
     EnvFilter::try_new(format!("{BEFORE},{},{BEHIND}", directives.join(","))).map_err(|error| error.to_string())
@@ -108,7 +109,7 @@ fn filter(levels: &str) -> Result<EnvFilter, String> {
 
 const EXAMPLE: &str = "MODULE=LEVEL such as falconer::zab=debug";
 
-/// A level, a module, or both.
+/// Validates one directive: `LEVEL`, `MODULE` or `MODULE=LEVEL`.
 fn check(directive: &str) -> Result<(), String> {
     let (module, level) = match directive.split_once('=') {
         Some((module, level)) => (Some(module), Some(level)),
@@ -116,15 +117,15 @@ fn check(directive: &str) -> Result<(), String> {
         None => (None, Some(directive)),
     };
     if let Some(level) = level.filter(|level| !LEVELS.contains(&level.to_ascii_lowercase().as_str())) {
-        return Err(format!("{level:?} is no level: {}, or {EXAMPLE}", LEVELS.join(", ")));
+        return Err(format!("unknown log level {level:?}: expected {}, or {EXAMPLE}", LEVELS.join(", ")));
     }
     match module.filter(|module| !logs(module)) {
-        Some(module) => Err(format!("{module:?} is no module that logs anything: these are {}", MODULES.replace(' ', ", "))),
+        Some(module) => Err(format!("unknown log module {module:?}: expected one of {}", MODULES.replace(' ', ", "))),
         None => Ok(()),
     }
 }
 
-/// Whether the module, or one below it, logs something.
+/// Returns true if the module or one of its submodules emits log events.
 fn logs(module: &str) -> bool {
     MODULES.split(' ').any(|known| known.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::")))
 }
@@ -139,15 +140,15 @@ mod tests {
             assert!(filter(fine).is_ok(), "{fine}");
         }
         for (wrong, why) in [
-            ("debugg", "is no level"),
-            ("info,falconer::zab=loud", "is no level"),
-            ("5x", "is no level"),
-            ("", "no level is given"),
-            (" ,", "no level is given"),
-            ("falconr=debug", "is no module"),
-            ("falconer:zab=debug", "is no module"),
-            ("falconer::za=debug", "is no module"),
-            ("info falconer=debug", "is no module"),
+            ("debugg", "unknown log level"),
+            ("info,falconer::zab=loud", "unknown log level"),
+            ("5x", "unknown log level"),
+            ("", "no log level given"),
+            (" ,", "no log level given"),
+            ("falconr=debug", "unknown log module"),
+            ("falconer:zab=debug", "unknown log module"),
+            ("falconer::za=debug", "unknown log module"),
+            ("info falconer=debug", "unknown log module"),
         ] {
             let said = filter(wrong).unwrap_err();
             assert!(said.contains(why) && said.contains("falconer::zab"), "{wrong}: {said}");

@@ -1,4 +1,4 @@
-//! The program: arguments, settings, logging, start, exit code. Refuses to decide anything else.
+//! Entry point: parses the arguments, dispatches the command and returns its exit code.
 
 use falconer::cli::{self, Arguments, Command, Exit, Serve};
 use falconer::config;
@@ -6,7 +6,7 @@ use falconer::logging;
 use falconer::runtime::StartError;
 use std::process::ExitCode;
 
-// Sanitizers bring an allocator of their own.
+// Sanitizers provide their own allocator.
 #[cfg(not(asan))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -58,7 +58,7 @@ fn serve(arguments: &Serve) -> ExitCode {
     let reload = || match config::load(&arguments.sources()) {
         Ok(loaded) => Some(loaded.config),
         Err(error) => {
-            tracing::error!("{error}; nothing has changed");
+            tracing::error!(%error, "configuration reload failed; keeping the current settings");
             None
         }
     };

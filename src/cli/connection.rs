@@ -1,6 +1,7 @@
-//! A session for the command line: one request after another, or many on their way at once. A thread of its own reads,
-//! keeps the session alive while nothing is asked, and goes to another server with it when a connection breaks.
-//! Refuses to send anything twice: whoever lost an answer is told so and decides.
+//! Blocking client session for the command line, with optional pipelining. A reader thread receives replies, sends pings while the session
+//! is idle, and resumes the session on another server when the connection breaks.
+//!
+//! The caller's requests are never retried: a lost reply is returned as an error and the caller decides what to do.
 
 use super::access::Access;
 use super::error::CliError;
@@ -23,27 +24,27 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// Requests that are on their way at once, at most; servers hold a connection back beyond a thousand.
+/// Maximum number of requests in flight. Servers throttle a connection above a thousand.
 pub const WINDOW: usize = 256;
-/// Between two rounds through the list of servers.
+/// Delay between passes over the server list.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// How long a goodbye may take.
+/// Timeout for the reply to closeSession.
 const GOODBYE: Duration = Duration::from_secs(1);
 
-/// Which server, and as whom.
+/// Connection and authentication options.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Server")]
 pub struct To {
-    /// The first of these that answers; a path at the end is put before every path. Default: 127.0.0.1:2181.
+    /// Servers to try, in order. A trailing path is used as a chroot. Default: 127.0.0.1:2181.
     #[arg(long, value_name = "HOST:PORT,...", env = "FALCONER_SERVER", hide_env_values = true)]
     server: Option<String>,
-    /// Give up after so many seconds without an answer. The session is to live half as long again without its client.
+    /// Request timeout in seconds. The requested session timeout is 1.5 times this value.
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     timeout: u32,
-    /// Authenticate first, as in digest:user:password. May be given several times.
+    /// Credentials to authenticate with, such as digest:user:password. Can be repeated.
     #[arg(long, value_name = "SCHEME:CREDENTIALS", env = "FALCONER_AUTH", hide_env_values = true)]
     auth: Vec<String>,
-    /// Authenticate by SASL: with a password, or with a ticket of kinit's.
+    /// Authenticate with SASL, using a password or a Kerberos ticket from kinit.
     #[arg(long, value_name = "USER:PASSWORD|kerberos", env = "FALCONER_SASL", hide_env_values = true)]
     sasl: Option<Login>,
     #[command(flatten)]
@@ -51,7 +52,7 @@ pub struct To {
 }
 
 impl To {
-    /// What the options say, and where they say nothing the user's file.
+    /// Returns the connection settings. Options override the user's client configuration file.
     pub fn access(&self) -> Result<Access, CliError> {
         let mut access = self.tls.access()?;
         access.server = self.server.clone().unwrap_or(access.server);
@@ -62,33 +63,33 @@ impl To {
         Ok(access)
     }
 
-    /// How long to wait for an answer, in seconds.
+    /// Returns the request timeout in seconds.
     pub fn timeout_s(&self) -> u32 {
         self.timeout
     }
 
-    /// A session with the first server that answers.
+    /// Opens a session with the first reachable server.
     pub fn open(&self) -> Result<Connection, CliError> {
         Connection::open(&self.access()?, self.timeout)
     }
 }
 
-/// What happens without having been asked for.
+/// An asynchronous session event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// A watch fired; `kind` as in `wire::record::event`.
+    /// A watch fired; `kind` is a constant from `wire::record::event`.
     Watch { kind: i32, path: String },
-    /// The connection broke. The session goes on for a while; another connection is sought.
+    /// The connection was lost. The reader thread tries to resume the session until it times out.
     Broken,
-    /// There is a connection again, with the same session. Watches are gone, and what was not answered stays so.
+    /// The session was resumed on a new connection. Watches and pending replies are lost.
     Resumed,
-    /// The session is over, and with it its ephemeral nodes.
+    /// The session has ended and its ephemeral nodes are deleted.
     Expired,
-    /// This process was sent a signal; only after [`Connection::take_signals`].
+    /// The process received a signal registered with [`Connection::take_signals`].
     Signal(i32),
 }
 
-/// A reply that outlives the next request.
+/// A reply that owns its body.
 pub struct Answer {
     to: Pending,
     err: Code,
@@ -96,17 +97,17 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The reply, to be taken apart.
+    /// Borrows the reply for decoding.
     pub fn reply(&self) -> Reply<'_> {
         Reply { to: self.to, zxid: 0, err: self.err, body: &self.body }
     }
 
-    /// The record in the reply.
+    /// Decodes the response record.
     pub fn response(&self) -> Result<Response<'_>, CliError> {
         Ok(Response::decode(self.to.opcode, &mut crate::wire::jute::Reader::new(&self.body))?)
     }
 
-    /// Itself if the request succeeded; `path` is for the error.
+    /// Converts an error code into an error that names `path`.
     pub fn checked(self, path: &str) -> Result<Answer, CliError> {
         match self.err {
             Code::OK => Ok(self),
@@ -116,38 +117,38 @@ impl Answer {
 }
 
 enum Incoming {
-    /// With the number of the connection that it came over.
+    /// A reply, with the number of the connection that it arrived on.
     Answer(u64, Answer),
-    /// The number of the connection, and why it ended.
+    /// The number of a lost connection, and the cause.
     Broken(u64, CliError),
     Event(Event),
 }
 
-/// One session.
+/// A client session, which may span several TCP connections.
 pub struct Connection {
     link: Arc<Link>,
     incoming: Receiver<Incoming>,
     sender: Sender<Incoming>,
-    /// Those that came while an answer was awaited.
+    /// Events that arrived during a wait for a reply.
     events: VecDeque<Event>,
     has_pages: Option<bool>,
 }
 
-/// Where to connect, and how.
+/// Server addresses and the TLS and SASL settings for connecting to them.
 struct Servers {
     list: Vec<String>,
-    /// None: in plain text.
+    /// `None` for plaintext.
     tls: Option<Arc<ClientConfig>>,
     sasl: Option<Login>,
 }
 
-/// What the reader's thread and the others share.
+/// State shared with the reader thread.
 struct Link {
     access: Access,
     servers: Servers,
-    /// Put before every path; empty or starting with `/`.
+    /// Prefix of every path; empty or starting with `/`.
     chroot: String,
-    /// What is asked for as the session's timeout.
+    /// Requested session timeout.
     timeout_ms: u32,
     patience: Duration,
     state: Mutex<State>,
@@ -155,28 +156,28 @@ struct Link {
 
 struct State {
     session: Session,
-    /// None while another one is sought.
+    /// `None` while reconnecting.
     stream: Option<TcpStream>,
-    /// Counts connections.
+    /// Number of the current connection; increases with each reconnect.
     number: u64,
-    /// When each request without an answer was sent.
+    /// Send times of the pending requests.
     sent: VecDeque<Instant>,
     last_sent: Instant,
-    /// When the last request that has been answered was sent: the server counts the session's timeout from then, or later.
+    /// Send time of the last request that got a reply. The server's session timer started no earlier than this.
     confirmed: Instant,
-    /// Sent again on every connection.
+    /// Schemes and credentials, sent again after each reconnect.
     identities: Vec<(String, String)>,
     closing: bool,
-    /// The server has ended the session, or must have by now.
+    /// True once the server has ended the session or the session timeout has passed.
     over: bool,
-    /// Is told of events as they come, on the reader's thread.
+    /// Called on the reader thread for each event.
     listener: Option<Listener>,
 }
 
 type Listener = Box<dyn FnMut(&Event) + Send>;
 
 impl Connection {
-    /// Connects to the first server of `HOST:PORT,...[/CHROOT]` that answers; a port may be left out.
+    /// Connects to the first reachable server in `HOST:PORT,...[/CHROOT]`. Ports are optional.
     pub fn open(access: &Access, timeout_s: u32) -> Result<Connection, CliError> {
         let (list, chroot) = match access.server.find('/') {
             Some(at) => (&access.server[..at], access.server[at..].trim_end_matches('/')),
@@ -213,7 +214,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// The path as the server knows it.
+    /// Prepends the chroot to `path`.
     pub fn full_path(&self, path: &str) -> String {
         match path {
             "/" if !self.link.chroot.is_empty() => self.link.chroot.clone(),
@@ -221,17 +222,17 @@ impl Connection {
         }
     }
 
-    /// A path of the server's as the user knows it.
+    /// Strips the chroot from `path`.
     pub fn shown_path<'p>(&self, path: &'p str) -> &'p str {
         self.link.shown_path(path)
     }
 
-    /// What `--server` puts before every path.
+    /// Returns the chroot given in `--server`.
     pub fn chroot(&self) -> &str {
         &self.link.chroot
     }
 
-    /// How the servers that `--server` names are, and the others that those name.
+    /// Queries the status of the servers in `--server` and of the other members that they list.
     pub fn survey(&self, patience: Duration) -> Survey {
         let Servers { list, tls, .. } = &self.link.servers;
         survey(list, &Manner { patience, tls: tls.clone() })
@@ -241,28 +242,28 @@ impl Connection {
         self.link.state().session.ticket().session
     }
 
-    /// The last transaction that the servers are known to have applied.
+    /// Returns the highest zxid seen in this session.
     pub fn last_zxid(&self) -> i64 {
         self.link.state().session.ticket().last_zxid
     }
 
-    /// Whether the session has ended, and everything that belonged to it.
+    /// Returns true if the session has ended.
     pub fn is_over(&self) -> bool {
         self.link.state().over
     }
 
-    /// Tells `listener` of events as they come, for a person who may be typing meanwhile.
+    /// Registers a callback for events, so that the shell can print them while it waits for input.
     pub fn listen(&self, listener: impl FnMut(&Event) + Send + 'static) {
         self.link.state().listener = Some(Box::new(listener));
     }
 
-    /// The server keeps the session at least until then, if it hears nothing more.
+    /// Returns the earliest time at which the server may expire the session.
     pub fn alive_until(&self) -> Instant {
         let state = self.link.state();
         state.confirmed + state.timeout()
     }
 
-    /// The timeout that the server has granted.
+    /// Returns the negotiated session timeout.
     pub fn session_timeout(&self) -> Duration {
         self.link.state().timeout()
     }
@@ -270,25 +271,25 @@ impl Connection {
     /// Adds an identity, `scheme:credentials`.
     pub fn authenticate(&mut self, auth: &str) -> Result<(), CliError> {
         let (scheme, credentials) =
-            auth.split_once(':').ok_or_else(|| CliError::Usage(format!("--auth: {auth:?} has no colon after the scheme")))?;
+            auth.split_once(':').ok_or_else(|| CliError::Usage(format!("--auth: expected SCHEME:CREDENTIALS, got {auth:?}")))?;
         let request = Request::Auth { scheme: scheme.into(), credentials: Some(credentials.as_bytes()) };
         self.call(&request, scheme)?;
         self.link.state().identities.push((scheme.into(), credentials.into()));
         Ok(())
     }
 
-    /// Sends one request and waits for its reply; `path` is for the error.
+    /// Sends one request and waits for its reply. `path` is used in error messages.
     pub fn call(&mut self, request: &Request<'_>, path: &str) -> Result<Answer, CliError> {
         let mut answers = self.call_all(std::slice::from_ref(request))?;
-        answers.pop().expect("one answer for one request").checked(path)
+        answers.pop().expect("one reply per request").checked(path)
     }
 
-    /// Does all of it or nothing: then the place of the operation that was refused, and the code.
+    /// Runs `ops` as one multi. If it fails, returns the index and error code of the failing operation.
     pub fn transaction(&mut self, ops: &[Request<'_>]) -> Result<Option<(usize, Code)>, CliError> {
         let encoded = MultiOps::encode_ops(ops);
         let answer = self.call(&Request::Multi(MultiOps::from_encoded(&encoded)?), "the transaction")?;
         let Response::Multi(results) = answer.response()? else { unreachable!("the reply to multi") };
-        // Those before it have 0, those behind it RuntimeInconsistency.
+        // Operations before the failing one report 0; those after it report RuntimeInconsistency.
         let refused = |code: Code| !matches!(code, Code::OK | Code::RUNTIME_INCONSISTENCY);
         Ok(results
             .iter()
@@ -296,15 +297,15 @@ impl Connection {
             .find_map(|(at, result)| result.result.as_ref().err().filter(|code| refused(**code)).map(|code| (at, *code))))
     }
 
-    /// Sends all requests at once, then waits for their replies. At most [`WINDOW`], and not both large requests and large
-    /// replies.
+    /// Pipelines the requests and waits for all replies. The caller must send at most [`WINDOW`] requests, and must not combine large
+    /// requests with large replies.
     pub fn call_all(&mut self, requests: &[Request<'_>]) -> Result<Vec<Answer>, CliError> {
         let (number, xids) = self.link.send(requests)?;
         let mut answers = Vec::with_capacity(xids.len());
         while answers.len() < xids.len() {
             match self.incoming.recv_timeout(self.link.patience) {
                 Ok(Incoming::Answer(over, answer)) if over == number && answer.to.xid == xids[answers.len()] => answers.push(answer),
-                // The late answer to something that was given up.
+                // A late reply to an abandoned request.
                 Ok(Incoming::Answer(..)) => {}
                 Ok(Incoming::Broken(broken, why)) => {
                     self.events.push_back(Event::Broken);
@@ -323,7 +324,7 @@ impl Connection {
         Ok(answers)
     }
 
-    /// The next event; None when there is none until `deadline`.
+    /// Returns the next event, or `None` if `deadline` passes first.
     pub fn next_event(&mut self, deadline: Option<Instant>) -> Option<Event> {
         if let Some(event) = self.events.pop_front() {
             return Some(event);
@@ -339,20 +340,20 @@ impl Connection {
         }
     }
 
-    /// From now on these signals are events, and nothing else.
+    /// Delivers these signals as [`Event::Signal`] instead of running their default action.
     pub fn take_signals(&self, signals: &[i32]) -> Result<(), CliError> {
         let mut signals = Signals::new(signals)?;
         let sender = self.sender.clone();
         std::thread::Builder::new().name("signals".into()).spawn(move || {
             for signal in signals.forever() {
-                // Whoever waited may have gone.
+                // The receiver may have been dropped.
                 let _ = sender.send(Incoming::Event(Event::Signal(signal)));
             }
         })?;
         Ok(())
     }
 
-    /// Another session of the same kind, with another server if one is named.
+    /// Opens a second session with the same settings, on `server` if given.
     pub fn another(&self, server: Option<&str>) -> Result<Connection, CliError> {
         let mut access = self.link.access.clone();
         if let Some(server) = server {
@@ -361,7 +362,7 @@ impl Connection {
         Connection::open(&access, self.link.patience.as_secs() as u32)
     }
 
-    /// Whether the server lists directories by page. Asked once.
+    /// Returns true if the server supports paginated listing of children. The result is cached.
     pub fn has_pages(&mut self) -> bool {
         if self.has_pages.is_none() {
             let page = Page { path: "/".into(), after: "".into(), names_max: 1, bytes_max: 0, watch: false };
@@ -370,7 +371,8 @@ impl Connection {
         self.has_pages == Some(true)
     }
 
-    /// Whether the server knows such a request. Asked over another connection: a server that does not closes the one it came on.
+    /// Returns true if the server implements `request`. Probes on a separate connection, because a server closes the connection after an
+    /// unknown request.
     pub fn knows(&self, request: &Request<'_>) -> Result<bool, CliError> {
         let mut probe = self.another(None)?;
         let answer = probe.call_all(std::slice::from_ref(request))?;
@@ -378,10 +380,10 @@ impl Connection {
         Ok(answer[0].err != Code::UNIMPLEMENTED)
     }
 
-    /// Ends the session, so that the server need not wait for it to expire.
+    /// Closes the session, so that the server does not have to wait for it to expire.
     pub fn close(self) {
         self.link.state().closing = true;
-        // The command is done: a server that cannot say goodbye changes nothing about it.
+        // The command has already finished, so a failure to close does not affect its result.
         if self.link.send(&[Request::CloseSession]).is_ok() {
             let deadline = Instant::now() + GOODBYE;
             while let Ok(incoming) = self.incoming.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
@@ -396,7 +398,7 @@ impl Connection {
 }
 
 impl Drop for Connection {
-    /// Ends the reader's thread; the session lives on unless it was closed.
+    /// Stops the reader thread. Unless it was closed, the session stays open on the server until it expires.
     fn drop(&mut self) {
         let mut state = self.link.state();
         state.closing = true;
@@ -411,7 +413,7 @@ impl State {
         Duration::from_millis(self.session.timeout_ms().unwrap_or(0).into())
     }
 
-    /// Queues a request and returns its number.
+    /// Queues a request and returns its xid.
     fn push(&mut self, request: &Request<'_>) -> i32 {
         self.last_sent = Instant::now();
         self.sent.push_back(self.last_sent);
@@ -427,14 +429,14 @@ impl State {
     fn flush(&mut self) -> Result<(), CliError> {
         let written = self.stream.as_mut().map_or(Err(ErrorKind::NotConnected.into()), |stream| stream.write_all(self.session.output()));
         self.session.output().clear();
-        // The reader's thread finds out what has happened.
+        // The reader thread detects the cause.
         written.map_err(|_| CliError::Closed)
     }
 }
 
 impl Link {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while it holds the lock")
+        self.state.lock().expect("the session lock is not poisoned")
     }
 
     fn shown_path<'p>(&self, path: &'p str) -> &'p str {
@@ -445,25 +447,25 @@ impl Link {
         }
     }
 
-    /// The number of the connection that they went over, and their own.
+    /// Sends the requests. Returns the connection number and their xids.
     fn send(&self, requests: &[Request<'_>]) -> Result<(u64, Vec<i32>), CliError> {
         let mut state = self.state();
         if state.stream.is_none() {
-            return Err(CliError::NoServer("another connection is being sought".into()));
+            return Err(CliError::NoServer("the connection was lost, reconnecting".into()));
         }
         let numbers = requests.iter().map(|request| state.push(request)).collect();
         state.flush()?;
         Ok((state.number, numbers))
     }
 
-    /// Ends a connection that does not answer. The reader's thread goes on with the next one.
+    /// Shuts down an unresponsive connection, which makes the reader thread reconnect.
     fn hang_up(&self) {
         if let Some(stream) = &self.state().stream {
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
 
-    /// Reads and keeps the session alive until it is over.
+    /// Runs the reader thread: receives, pings and reconnects until the session ends.
     fn keep(&self, mut stream: TcpStream, to: &Sender<Incoming>) {
         loop {
             let why = self.read(&mut stream, to);
@@ -487,10 +489,10 @@ impl Link {
         }
     }
 
-    /// Reads until the connection is of no use any more, and says why.
+    /// Reads until the connection fails, and returns the cause.
     fn read(&self, stream: &mut TcpStream, to: &Sender<Incoming>) -> CliError {
         let timeout = self.state().timeout();
-        // Often enough that a ping goes out in time, and silence is noticed in time.
+        // Wake up often enough to send pings and detect a silent server in time.
         if let Err(error) = stream.set_read_timeout(Some(timeout / 12)) {
             return error.into();
         }
@@ -511,7 +513,7 @@ impl Link {
             if let Err(why) = done.and_then(|()| self.keep_alive(timeout)) {
                 return why;
             }
-            // Early enough to go to another server with the session.
+            // Leave a third of the timeout for resuming the session on another server.
             if heard.elapsed() >= timeout * 2 / 3 {
                 return CliError::Timeout(heard.elapsed().as_secs());
             }
@@ -551,20 +553,20 @@ impl Link {
                 }
                 client::Event::Connected { .. } | client::Event::Expired => continue,
             };
-            // Whoever asked may have gone.
+            // The receiver may have been dropped.
             let _ = to.send(incoming);
         }
         Ok(())
     }
 
-    /// Another connection with the same session; None when the session is over, or nobody wants it any more.
+    /// Resumes the session on a new connection. Returns `None` if the session has expired or is being closed.
     fn resume(&self) -> Option<TcpStream> {
         let (ticket, until) = {
             let state = self.state();
             (state.session.ticket(), Instant::now() + state.timeout())
         };
         while Instant::now() < until && !self.state().closing {
-            // Never 0, which is no timeout at all.
+            // A socket timeout must not be zero.
             let now = Instant::now();
             let left = until.saturating_duration_since(now).max(RECONNECT_PAUSE);
             match connect_to_any(&self.servers, ticket, self.timeout_ms, self.patience.min(left)) {
@@ -586,13 +588,13 @@ impl Link {
         for (scheme, credentials) in state.identities.clone() {
             state.push(&Request::Auth { scheme: scheme.into(), credentials: Some(credentials.as_bytes()) });
         }
-        // If it breaks again, the reader notices.
+        // The reader thread detects a failed write.
         let _ = state.flush();
         Some(stream)
     }
 }
 
-/// A connection to the first server that takes the session.
+/// Connects to the first server that accepts the session.
 fn connect_to_any(servers: &Servers, ticket: Ticket, timeout_ms: u32, patience: Duration) -> Result<(TcpStream, Session), CliError> {
     let mut reasons = Vec::new();
     for server in &servers.list {
@@ -602,8 +604,10 @@ fn connect_to_any(servers: &Servers, ticket: Ticket, timeout_ms: u32, patience: 
         });
         match stream {
             Ok(stream) => match greet(stream, ticket, timeout_ms, patience).and_then(|found| show(found, &servers.sasl, server)) {
-                Err(CliError::Closed) => reasons.push(format!("{server}: closes the connection (`falconer status` says why)")),
-                Err(CliError::Timeout(_)) => reasons.push(format!("{server}: accepts, but does not answer")),
+                Err(CliError::Closed) => {
+                    reasons.push(format!("{server}: connection closed by the server (run `falconer status` for the cause)"))
+                }
+                Err(CliError::Timeout(_)) => reasons.push(format!("{server}: connected, but the handshake timed out")),
                 done => return done,
             },
             Err(error) => reasons.push(format!("{server}: {error}")),
@@ -637,13 +641,13 @@ fn greet(mut stream: TcpStream, ticket: Ticket, timeout_ms: u32, patience: Durat
     }
 }
 
-/// Nothing else is on its way on the connection, so the answers can be read here.
+/// Performs the SASL exchange, if configured. No other request is in flight, so it reads the replies directly.
 fn show(mut found: (TcpStream, Session), login: &Option<Login>, server: &str) -> Result<(TcpStream, Session), CliError> {
     login.as_ref().map_or(Ok(()), |login| log_in(login, &mut found.0, server))?;
     Ok(found)
 }
 
-/// A connection that breaks reads as one that is closed.
+/// Converts a handshake I/O error. A connection reset counts as end of file.
 fn unanswered(error: std::io::Error) -> Result<usize, CliError> {
     match error.kind() {
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Err(CliError::Timeout(0)),
@@ -652,13 +656,13 @@ fn unanswered(error: std::io::Error) -> Result<usize, CliError> {
     }
 }
 
-/// Tries every address of a name. Without a port it is ZooKeeper's.
+/// Tries every address that the host name resolves to. The default port is 2181.
 fn dial(server: &str, patience: Duration) -> std::io::Result<TcpStream> {
     let has_port =
         server.rsplit_once(':').is_some_and(|(host, port)| port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']')));
     let bare = server.trim_start_matches('[').trim_end_matches(']');
     let addresses = if has_port { server.to_socket_addrs()? } else { (bare, 2181).to_socket_addrs()? };
-    let mut last = std::io::Error::new(ErrorKind::NotFound, "the name has no address");
+    let mut last = std::io::Error::new(ErrorKind::NotFound, "the host name resolves to no address");
     for address in addresses {
         match TcpStream::connect_timeout(&address, patience) {
             Ok(stream) => return Ok(stream),

@@ -1,6 +1,7 @@
-//! `falconer doctor`: looks at the machine before the server runs on it: kernel, limits, clock, processor, memory pages,
-//! and the disk under the data directory, whose durable writes it times. Each finding is a line, with the remedy where
-//! one is needed. Leaves nothing behind but does write to the disk; refuses to change any setting.
+//! `falconer doctor`: checks whether a machine is suitable for a server. Inspects the kernel, resource limits, clock source, CPU, memory
+//! settings and data disk, and measures the latency of durable writes. Each finding is one line, with a remedy if needed.
+//!
+//! Changes no system setting. The only file it writes is a temporary one, which it removes.
 
 use super::Exit;
 use super::output::print;
@@ -16,24 +17,24 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The trial writes round and round in a file of this size, written beforehand: as the log does.
+/// Size of the test file. Like a log segment, it is filled first and then overwritten in place.
 const TRIAL_BYTES: u64 = 4 << 20;
-/// Open files below this limit the clients.
+/// A lower open file limit restricts the number of clients.
 const OPEN_FILES_WANTED: u64 = 10_000;
-/// Durable writes slower than this (p99) are felt by clients, and by far.
+/// Thresholds for the p99 latency of durable writes: advice above `SLOW`, bad above `VERY_SLOW`.
 const SLOW: Duration = Duration::from_millis(5);
 const VERY_SLOW: Duration = Duration::from_millis(50);
 
-/// Where the server will keep its data, and how long to try the disk.
+/// Arguments of `falconer doctor`.
 #[derive(Args, Debug)]
 pub struct Doctor {
     /// An existing directory on the disk that will hold the log.
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub data_dir: PathBuf,
-    /// Time durable writes for so long; 0 leaves that out.
+    /// Duration of the write latency test; 0 skips it.
     #[arg(long, value_name = "SECONDS", default_value_t = 2, value_parser = clap::value_parser!(u64).range(..=600))]
     pub seconds: u64,
-    /// Print JSON: an object per finding.
+    /// Print one JSON object per finding.
     #[arg(long)]
     pub json: bool,
 }
@@ -41,13 +42,13 @@ pub struct Doctor {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Verdict {
     Good,
-    /// Works, but costs something.
+    /// The server works, but not at its best.
     Advice,
-    /// The server will not start, or not well.
+    /// The server will not start or will be unreliable.
     Bad,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug)]
 struct Finding {
     verdict: Verdict,
@@ -66,7 +67,7 @@ fn bad(text: impl Into<String>) -> Finding {
     Finding { verdict: Verdict::Bad, text: text.into() }
 }
 
-/// Prints to standard output. Exit 0: the server will run; 1: something has to be changed first.
+/// Prints the findings to standard output. Exits with 1 if any finding is bad, otherwise with 0.
 pub fn run(doctor: &Doctor) -> Exit {
     let mut worst = Verdict::Good;
     for finding in machine().into_iter().chain(disk(&doctor.data_dir, Duration::from_secs(doctor.seconds))) {
@@ -83,7 +84,7 @@ pub fn run(doctor: &Doctor) -> Exit {
     if worst == Verdict::Bad { Exit::Failed } else { Exit::Clean }
 }
 
-/// A file of the kernel's, without the end of its line; None if there is none.
+/// Returns the trimmed contents of a `/proc` or `/sys` file, or `None` if it cannot be read.
 fn kernel_file(path: &str) -> Option<String> {
     Some(fs::read_to_string(path).ok()?.trim().to_string())
 }
@@ -94,7 +95,7 @@ fn machine() -> Vec<Finding> {
     let cores = placements.cores().len();
     let release = kernel_file("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut found = vec![match probe(cores) {
-        Ok(()) => good(format!("Linux {release}: io_uring has what the server needs on {cores} cores")),
+        Ok(()) => good(format!("Linux {release}: io_uring supports everything the server needs on {cores} cores")),
         Err(error) => advice(format!("the server will run on epoll, which {EPOLL_COST}: {error}")),
     }];
     found.extend([good(format!("processors: {topology}")), good(format!("threads by default: {placements}"))]);
@@ -121,7 +122,7 @@ fn judge_open_files(hard: u64) -> Finding {
     match hard {
         u64::MAX => good("open files: no limit"),
         hard if hard >= OPEN_FILES_WANTED => good(format!("open files: {hard}")),
-        hard => advice(format!("open files: {hard}, and each client is one: raise `ulimit -Hn`, or LimitNOFILE= of the systemd unit")),
+        hard => advice(format!("open files: {hard}; each client needs one: raise `ulimit -Hn`, or LimitNOFILE= in the systemd unit")),
     }
 }
 
@@ -129,7 +130,7 @@ fn judge_clock(clock: &str) -> Finding {
     match clock {
         "tsc" | "kvm-clock" | "hyperv_clocksource_tsc_page" | "arch_sys_counter" => good(format!("clock source: {clock}")),
         slow => {
-            advice(format!("clock source: {slow} makes each look at the clock a system call: boot with clocksource=tsc if it is stable"))
+            advice(format!("clock source: {slow} needs a system call for each clock read: boot with clocksource=tsc if the TSC is stable"))
         }
     }
 }
@@ -137,35 +138,36 @@ fn judge_clock(clock: &str) -> Finding {
 fn judge_governor(governor: &str) -> Finding {
     match governor {
         "performance" => good("processor governor: performance"),
-        other => advice(format!("processor governor: {other} slows lone requests: `cpupower frequency-set -g performance`")),
+        other => advice(format!("processor governor: {other} adds latency at low load: run `cpupower frequency-set -g performance`")),
     }
 }
 
 fn judge_huge_pages(text: &str) -> Finding {
     let chosen = text.split(['[', ']']).nth(1).unwrap_or(text);
     match chosen {
-        "always" => advice("huge pages: always can stall an allocation: `echo madvise > /sys/kernel/mm/transparent_hugepage/enabled`"),
+        "always" => advice("huge pages: always can stall allocations: run `echo madvise > /sys/kernel/mm/transparent_hugepage/enabled`"),
         other => good(format!("huge pages: {other}")),
     }
 }
 
 fn judge_backlog(somaxconn: u64) -> Finding {
     match somaxconn {
-        small if small < 1024 => advice(format!("accept queue: net.core.somaxconn = {small} cuts client.backlog: raise it to 4096")),
+        small if small < 1024 => advice(format!("accept queue: net.core.somaxconn = {small} caps client.backlog: raise it to 4096")),
         enough => good(format!("accept queue: net.core.somaxconn = {enough}")),
     }
 }
 
 fn judge_swap(swappiness: u64) -> Finding {
     match swappiness {
-        high if high > 10 => advice(format!("swap is on and vm.swappiness = {high}: a node that was paged out is a disk read; set 1")),
+        high if high > 10 => advice(format!("swap is on and vm.swappiness = {high}: reads of swapped-out nodes are slow: set it to 1")),
         low => good(format!("swap is on, vm.swappiness = {low}")),
     }
 }
 
-/// How long a durable write of a block takes in a directory: ns, in a histogram, measured for `length`. Leaves nothing there.
+/// Times durable block writes to a temporary file in `dir` for the duration `length`. Returns whether `O_DIRECT` was used, and the
+/// latencies in nanoseconds.
 pub fn durable_writes(dir: &Path, length: Duration) -> io::Result<(bool, Histogram<u64>)> {
-    // A name that nobody else has: it is removed afterwards.
+    // The process id keeps the name unique, so that removing the file is safe.
     let path = dir.join(format!("falconer-doctor-{}.tmp", std::process::id()));
     let result = time_writes(&path, length);
     match fs::remove_file(&path) {
@@ -174,7 +176,7 @@ pub fn durable_writes(dir: &Path, length: Duration) -> io::Result<(bool, Histogr
     }
 }
 
-/// The disk under a directory: file system, write cache, and how long a durable write takes.
+/// Checks the file system, write cache and durable write latency of the disk that holds `dir`.
 fn disk(dir: &Path, length: Duration) -> Vec<Finding> {
     let metadata = match fs::metadata(dir) {
         Ok(metadata) if metadata.is_dir() => metadata,
@@ -193,20 +195,20 @@ fn disk(dir: &Path, length: Duration) -> Vec<Finding> {
     match durable_writes(dir, length) {
         Ok((direct, latencies)) => {
             found.push(match direct {
-                true => good("O_DIRECT: taken"),
-                false => advice("O_DIRECT: refused by the file system: the log goes through the page cache, which costs time"),
+                true => good("O_DIRECT: supported"),
+                false => advice("O_DIRECT: not supported by the file system: log writes go through the page cache, which is slower"),
             });
             found.push(judge_writes(&latencies));
         }
-        Err(error) => found.push(bad(format!("{}: a trial file: {error}", dir.display()))),
+        Err(error) => found.push(bad(format!("{}: cannot write a test file: {error}", dir.display()))),
     }
     found
 }
 
-/// File system and options of the mount that a path lies on.
+/// Returns the file system type and options of the mount that contains `path`.
 fn mount_of(mounts: &str, path: &Path) -> Option<(String, String)> {
     let fields = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>()).filter(|fields| fields.len() >= 4);
-    // Later mounts cover earlier ones at the same place.
+    // A later mount hides an earlier one at the same mount point.
     let best = fields.filter(|fields| path.starts_with(fields[1])).max_by_key(|fields| fields[1].len())?;
     Some((best[2].to_string(), best[3].to_string()))
 }
@@ -214,29 +216,31 @@ fn mount_of(mounts: &str, path: &Path) -> Option<(String, String)> {
 fn judge_file_system(kind: &str, options: &str) -> Finding {
     let unsafe_option = options.split(',').find(|option| matches!(*option, "nobarrier" | "barrier=0"));
     match (kind, unsafe_option) {
-        (_, Some(option)) => bad(format!("file system: {kind} mounted with {option}: a power cut loses what was acknowledged; remove it")),
-        ("tmpfs" | "ramfs", _) => advice(format!("file system: {kind} is memory: nothing survives a restart of the machine")),
+        (_, Some(option)) => {
+            bad(format!("file system: {kind} mounted with {option}: a power failure can lose acknowledged writes; remove the option"))
+        }
+        ("tmpfs" | "ramfs", _) => advice(format!("file system: {kind} is in memory: all data is lost on reboot")),
         ("nfs" | "nfs4" | "cifs" | "fuse" | "9p", _) => {
-            advice(format!("file system: {kind}: use a local disk; locks and durability depend on others"))
+            advice(format!("file system: {kind} may not guarantee locking and durability: use a local disk"))
         }
         ("ext4" | "xfs", _) => good(format!("file system: {kind}")),
-        (other, _) => good(format!("file system: {other} (ext4 and xfs are the ones tried most)")),
+        (other, _) => good(format!("file system: {other} (ext4 and xfs are the best tested)")),
     }
 }
 
-/// Whether the disk says that it holds writes in a volatile cache.
+/// Reports whether the disk declares a volatile write cache.
 fn write_cache(device: u64) -> Option<Finding> {
     let (major, minor) = (libc::major(device), libc::minor(device));
     let base = format!("/sys/dev/block/{major}:{minor}");
-    // A partition's queue is that of its disk.
+    // For a partition, the queue settings belong to the parent disk.
     let text = kernel_file(&format!("{base}/queue/write_cache")).or_else(|| kernel_file(&format!("{base}/../queue/write_cache")))?;
     Some(match text.as_str() {
-        "write through" => good("write cache: write through: what the disk has acknowledged is durable"),
+        "write through" => good("write cache: write through: completed writes are durable"),
         other => good(format!("write cache: {other}: every durable write flushes it")),
     })
 }
 
-/// Writes blocks in turn to a new file, each durable before the next. Whether O_DIRECT was taken, and the times in ns.
+/// Writes blocks to a new file one at a time with `O_DSYNC`. Returns whether `O_DIRECT` was used, and the latencies in nanoseconds.
 fn time_writes(path: &Path, length: Duration) -> io::Result<(bool, Histogram<u64>)> {
     let (file, direct) = open_trial(path)?;
     let block = AlignedBuf::with_capacity(BLOCK_BYTES);
@@ -254,7 +258,7 @@ fn time_writes(path: &Path, length: Duration) -> io::Result<(bool, Histogram<u64
     Ok((direct, latencies))
 }
 
-/// A new file whose writes are durable, past the page cache if the file system lets it.
+/// Creates the test file with `O_DSYNC`, and with `O_DIRECT` if the file system supports it. Returns whether it does.
 fn open_trial(path: &Path) -> io::Result<(File, bool)> {
     let open = |flags| OpenOptions::new().write(true).create_new(true).mode(0o600).custom_flags(flags).open(path);
     match open(libc::O_DSYNC | libc::O_DIRECT) {
@@ -275,10 +279,12 @@ fn open_trial(path: &Path) -> io::Result<(File, bool)> {
 fn judge_writes(latencies: &Histogram<u64>) -> Finding {
     let at = |quantile| Duration::from_nanos(latencies.value_at_quantile(quantile));
     let (p50, p99, max) = (at(0.5), at(0.99), Duration::from_nanos(latencies.max()));
-    let text = format!("durable 4 KiB writes, one at a time: {} of them, p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}", latencies.len());
+    let text = format!("durable 4 KiB writes, one at a time: {} writes, p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}", latencies.len());
     match p99 {
-        p99 if p99 > VERY_SLOW => bad(format!("{text}: clients will lose their sessions; use another disk, or see who else writes to it")),
-        p99 if p99 > SLOW => advice(format!("{text}: every write of a client waits for one; a disk with protected cache takes some 50 us")),
+        p99 if p99 > VERY_SLOW => bad(format!("{text}: clients will lose their sessions; use a faster disk, or check for other writers")),
+        p99 if p99 > SLOW => {
+            advice(format!("{text}: each client write waits this long; a disk with power-loss protection takes about 50 us"))
+        }
         _ => good(text),
     }
 }
@@ -324,7 +330,7 @@ mod tests {
         let (begin, length) = (Instant::now(), Duration::from_millis(100));
         let (_, latencies) = time_writes(&dir.path().join("trial"), length).unwrap();
         let sum = latencies.mean() * latencies.len() as f64;
-        // Nearly all of the time was spent writing, the preparation aside.
+        // Apart from preparing the file, nearly all the time is spent in timed writes.
         assert!(sum > 50e6 && sum < begin.elapsed().as_nanos() as f64 * 1.01, "{sum} ns in {:?}", begin.elapsed());
     }
 

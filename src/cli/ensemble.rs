@@ -1,6 +1,7 @@
-//! `falconer ensemble`: a whole ensemble on this machine, for trying things out and for tests. One process per server, each
-//! with its own directory and configuration; their log lines come out here, marked with the server's number.
-//! Refuses to be a supervisor: a server that dies by itself is named and stays down until somebody starts it.
+//! `falconer ensemble`: runs a local ensemble for development and testing. Each server is a child process with its own directory and
+//! configuration. Its log lines are forwarded, prefixed with its id.
+//!
+//! A server that exits is reported but not restarted.
 
 use super::Exit;
 use super::ensemble_files::{Member, Plan};
@@ -16,35 +17,35 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
-/// A server stops within a second; one that does not in this time is stuck.
+/// Time that servers get to stop before they are killed. A healthy server stops within a second.
 const STOP_WAIT: Duration = Duration::from_secs(10);
-/// How a server says that it serves, whatever its lines look like.
+/// Marks the line that a server prints when it is ready, in every log format.
 const SERVES: &str = "serving clients on ";
 
-/// What kind of ensemble.
+/// Arguments of `falconer ensemble`.
 #[derive(Args, Debug)]
 pub struct Ensemble {
-    /// Servers that vote.
+    /// Number of voting servers.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=15))]
     pub servers: u16,
-    /// Servers that follow without a vote, on top of them.
+    /// Number of observers, in addition to the voting servers.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=15))]
     pub observers: u16,
-    /// Everything lies below it; an ensemble that is there already goes on with its data and its configuration.
+    /// Directory for all data and configuration. An existing ensemble in it is restarted.
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// The first server's port for clients; the others follow, and the ports between servers from 100 above it.
+    /// Client port of the first server. The other servers use the following ports; peer ports start 100 higher.
     #[arg(long, value_name = "P", default_value_t = 2181, value_parser = clap::value_parser!(u16).range(1..=65_400))]
     pub base_port: u16,
-    /// TLS everywhere, with server.pem and ca.pem in this directory, as `falconer certs` makes them.
+    /// Enable TLS on all ports, using server.pem and ca.pem from this directory (see `falconer certs`).
     #[arg(long, value_name = "DIR")]
     pub certs: Option<PathBuf>,
-    /// Threads per server that serve clients.
+    /// Number of client-serving threads per server.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub shards: u16,
 }
 
-/// Runs the ensemble until it is stopped, or until the last server has ended.
+/// Runs the ensemble until it is stopped or the last server exits.
 pub fn run(arguments: &Ensemble) -> Exit {
     let members = match Plan::of(arguments).and_then(|plan| plan.write(&arguments.data_dir)) {
         Ok(members) => members,
@@ -55,32 +56,32 @@ pub fn run(arguments: &Ensemble) -> Exit {
     };
     for Member { id, client_port, peer_port, directory, observer, .. } in &members {
         let role = if *observer { " (an observer)" } else { "" };
-        tell_line!("server {id}{role}: clients on 127.0.0.1:{client_port}, servers on 127.0.0.1:{peer_port}, in {}", directory.display());
+        tell_line!("server {id}{role}: clients on 127.0.0.1:{client_port}, peers on 127.0.0.1:{peer_port}, in {}", directory.display());
     }
     match Running::start(members) {
         Ok(running) => running.wait_for_all(),
         Err(error) => {
-            tell_line!("the servers cannot be started: {error}");
+            tell_line!("cannot start the servers: {error}");
             Exit::Failed
         }
     }
 }
 
 enum Event {
-    /// The server of this index serves clients.
+    /// The server at this index is serving clients.
     Serves(usize),
-    /// It closed its standard error: it has ended.
+    /// The server at this index closed its standard error, so it has exited.
     Ended(usize),
     Stop,
 }
 
 struct Running {
     members: Vec<Member>,
-    /// `None`: it has ended.
+    /// `None` for a server that has exited.
     children: Vec<Option<Child>>,
     serving: Vec<bool>,
     events: Receiver<Event>,
-    /// When somebody asked for the end of it all.
+    /// Time at which shutdown was requested.
     stopping: Option<Instant>,
     announced: bool,
     died: bool,
@@ -93,7 +94,7 @@ impl Running {
         let on_signal = sender.clone();
         std::thread::Builder::new().name("signals".into()).spawn(move || {
             for _ in signals.forever() {
-                // The main thread is alive as long as the process.
+                // The receiver lives until the process exits.
                 let _ = on_signal.send(Event::Stop);
             }
         })?;
@@ -121,7 +122,7 @@ impl Running {
                 Ok(Event::Ended(index)) => self.ended(index),
                 Ok(Event::Stop) => self.stop(),
                 Err(RecvTimeoutError::Timeout) => self.kill(),
-                Err(RecvTimeoutError::Disconnected) => unreachable!("the thread for signals has a sender"),
+                Err(RecvTimeoutError::Disconnected) => unreachable!("the signal thread holds a sender"),
             }
         }
         if self.died { Exit::Failed } else { Exit::Clean }
@@ -149,14 +150,14 @@ impl Running {
         let left = self.children.iter().flatten().count();
         let rest = match (left, self.stopping.is_some()) {
             (0, _) | (_, true) => String::new(),
-            (1, false) => "; the other one goes on. ".into(),
-            (_, false) => format!("; the other {left} go on. "),
+            (1, false) => "; 1 server is still running. ".into(),
+            (_, false) => format!("; {left} servers are still running. "),
         };
-        let again = if rest.is_empty() { String::new() } else { format!("To start it again: {}", member.command_line()) };
-        tell_line!("server {} has ended ({how}){rest}{again}", member.id);
+        let again = if rest.is_empty() { String::new() } else { format!("To restart it: {}", member.command_line()) };
+        tell_line!("server {} exited ({how}){rest}{again}", member.id);
     }
 
-    /// Asks every server to stop; a second time makes them stop at once.
+    /// Sends SIGTERM to every server. A second SIGTERM makes a server exit immediately.
     fn stop(&mut self) {
         self.stopping.get_or_insert_with(Instant::now);
         for child in self.children.iter().flatten() {
@@ -167,8 +168,8 @@ impl Running {
     fn kill(&mut self) {
         for (child, member) in self.children.iter_mut().zip(&self.members) {
             if let Some(child) = child {
-                tell_line!("server {} does not stop, it is killed", member.id);
-                // One that has ended in this moment cannot be killed any more.
+                tell_line!("server {} did not stop in time; killing it", member.id);
+                // The server may have just exited.
                 let _ = child.kill();
             }
         }
@@ -185,13 +186,13 @@ fn describe(status: ExitStatus) -> String {
     }
 }
 
-/// In a process group of its own: what the keyboard sends goes to this process alone, which passes it on.
+/// Starts a server in its own process group, so that terminal signals reach only this process, which forwards them.
 fn spawn(member: &Member, index: usize, events: Sender<Event>) -> io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(member.arguments()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
     die_with_parent(&mut command);
     let mut child = command.spawn()?;
-    let stderr = child.stderr.take().expect("it is piped");
+    let stderr = child.stderr.take().expect("stderr is piped");
     let id = member.id;
     std::thread::Builder::new().name(format!("log of {id}")).spawn(move || {
         pass_on(stderr, id, |line| {
@@ -204,7 +205,7 @@ fn spawn(member: &Member, index: usize, events: Sender<Event>) -> io::Result<Chi
     Ok(child)
 }
 
-/// Copies lines to standard error with the number of their server in front.
+/// Copies lines to standard error, prefixed with the server id.
 fn pass_on(from: impl Read, id: u16, mut seen: impl FnMut(&[u8])) {
     let mut from = BufReader::new(from);
     let mut line = Vec::new();

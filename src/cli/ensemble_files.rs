@@ -1,5 +1,6 @@
-//! The directory of a local ensemble: for every server a directory with its number, in it `falconer.toml` and `data`.
-//! A configuration is written once and then belongs to the user. Refuses to start something else than what is there.
+//! Directory layout of a local ensemble: one subdirectory per server id, containing `falconer.toml` and `data`.
+//!
+//! Configuration files are written once and never overwritten. Existing files must match the requested numbers of servers and observers.
 
 use super::ensemble::Ensemble;
 use crate::config::{self, Sources};
@@ -11,7 +12,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Ports between servers, and those for operators, lie so far above those for clients.
+/// Offsets of the peer and admin ports from the client port.
 const PEER_PORTS: u16 = 100;
 const ADMIN_PORTS: u16 = 200;
 
@@ -26,12 +27,12 @@ pub struct Member {
 }
 
 impl Member {
-    /// What `falconer` is started with.
+    /// Returns the arguments that start this server.
     pub fn arguments(&self) -> Vec<PathBuf> {
         vec!["serve".into(), self.file(), "--data-dir".into(), self.directory.join("data")]
     }
 
-    /// The same for a person.
+    /// Returns the command that starts this server, for display.
     pub fn command_line(&self) -> String {
         let words: Vec<String> = self.arguments().iter().map(|word| word.display().to_string()).collect();
         format!("falconer {}", words.join(" "))
@@ -42,14 +43,14 @@ impl Member {
     }
 }
 
-/// What the arguments ask for.
+/// The requested layout of the ensemble.
 #[derive(Debug)]
 pub struct Plan {
     servers: u16,
     observers: u16,
     base_port: u16,
     shards: u16,
-    /// The directory with certificates, if there is to be TLS.
+    /// Certificate directory; `None` disables TLS.
     certs: Option<PathBuf>,
 }
 
@@ -58,16 +59,16 @@ impl Plan {
         let Ensemble { servers, observers, base_port, shards, .. } = *arguments;
         let certs = arguments.certs.as_deref().map(|dir| dir.canonicalize().map_err(|error| format!("--certs {}: {error}", dir.display())));
         if servers + observers >= PEER_PORTS || base_port.checked_add(ADMIN_PORTS + servers + observers).is_none() {
-            return Err(format!("--base-port {base_port} leaves no room for the ports of {} servers", servers + observers));
+            return Err(format!("--base-port {base_port} is too high for {} servers", servers + observers));
         }
         Ok(Plan { servers, observers, base_port, shards, certs: certs.transpose()? })
     }
 
-    /// The servers below `root`: those that are there, else new ones.
+    /// Returns the servers under `root`, writing their files first if they do not exist.
     pub fn write(&self, root: &Path) -> Result<Vec<Member>, String> {
         fs::create_dir_all(root).map_err(|error| format!("--data-dir {}: {error}", root.display()))?;
         let root = root.canonicalize().map_err(|error| format!("--data-dir {}: {error}", root.display()))?;
-        // Written last, so it is there when all are.
+        // Server 1's file is written last, so its presence means that all files exist.
         if !root.join("1").join("falconer.toml").exists() {
             let members = self.members(&root);
             let secret = if members.len() > 1 { Some(write_secret(&root)?) } else { None };
@@ -84,7 +85,7 @@ impl Plan {
         self.read(&root)
     }
 
-    /// What is there, whoever wrote it, as long as it is what was asked for.
+    /// Loads the existing configuration files and checks them against the plan.
     fn read(&self, root: &Path) -> Result<Vec<Member>, String> {
         let count = self.servers + self.observers;
         let mut members = Vec::new();
@@ -97,15 +98,15 @@ impl Plan {
             };
             if (listed, observers) != (usize::from(count), usize::from(self.observers)) {
                 return Err(format!(
-                    "{} lists {listed} servers, {observers} of them observers, not {count} and {}: \
-                     ask for those (--servers {} --observers {observers}), or take another directory",
+                    "{} lists {listed} servers ({observers} observers), but {count} ({} observers) were requested: pass \
+                     --servers {} --observers {observers}, or use another directory",
                     member.file().display(),
                     self.observers,
                     listed - observers
                 ));
             }
             if config.server.id != id {
-                return Err(format!("{}: this should be server {id}, not {}", member.file().display(), config.server.id));
+                return Err(format!("{}: expected server id {id}, found {}", member.file().display(), config.server.id));
             }
             member.client_port = config.client.port;
             if let Some(ensemble) = &config.ensemble {
@@ -157,14 +158,13 @@ impl Plan {
     }
 }
 
-/// A new secret for servers to know each other by: without one every user of this machine could join as a server. Returns
-/// where it is.
+/// Generates the peer secret and returns its path. Without a secret, any local user could join the ensemble as a server.
 fn write_secret(root: &Path) -> Result<PathBuf, String> {
     let file = root.join("peer.secret");
     let failed = |error: io::Error| format!("{}: {error}", file.display());
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(|error| failed(io::Error::other(error.to_string())))?;
-    // Left behind by an attempt that failed before anything was started, or put there by somebody else.
+    // Remove a file left by a failed attempt or planted by another user.
     match fs::remove_file(&file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}
@@ -189,16 +189,19 @@ mod tests {
         let members = plan(2, 1, 3000).write(dir.path()).unwrap();
         let ports: Vec<_> = members.iter().map(|m| (m.id, m.client_port, m.peer_port, m.observer)).collect();
         assert_eq!(ports, [(1, 3000, 3100, false), (2, 3001, 3101, false), (3, 3002, 3102, true)]);
-        assert_eq!(plan(2, 1, 4000).write(dir.path()).unwrap(), members, "the ports of the first time");
+        assert_eq!(plan(2, 1, 4000).write(dir.path()).unwrap(), members, "the original ports are kept");
         let config = |id: &str| config::load(&Sources { file: Some(dir.path().join(id).join("falconer.toml")), ..Sources::default() });
         let secret = |id| config(id).unwrap().config.replication.peer_secret_file.unwrap();
         assert_eq!((secret("1"), fs::metadata(secret("3")).unwrap().permissions().mode() & 0o777), (secret("2"), 0o600));
         let text = plan(3, 0, 3000).write(dir.path()).unwrap_err();
-        assert!(text.contains("lists 3 servers, 1 of them observers, not 3 and 0: ask for those (--servers 2 --observers 1)"), "{text}");
+        assert!(
+            text.contains("lists 3 servers (1 observers), but 3 (0 observers) were requested: pass --servers 2 --observers 1"),
+            "{text}"
+        );
         let file = dir.path().join("2").join("falconer.toml");
         let changed = fs::read_to_string(&file).unwrap().replace("port = 3001\n", "port = 3009\n");
         fs::write(&file, changed).unwrap();
-        assert_eq!(plan(2, 1, 3000).write(dir.path()).unwrap()[1].client_port, 3009, "what the user changed holds");
+        assert_eq!(plan(2, 1, 3000).write(dir.path()).unwrap()[1].client_port, 3009, "the user's edit is kept");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Why a command did not do what it was asked, as one line for the user and as an exit code.
+//! Errors of command-line operations, with their messages and exit codes.
 
 use super::Exit;
 use crate::client::ProtocolError;
@@ -11,47 +11,47 @@ use std::io::ErrorKind;
 pub enum CliError {
     #[error("{0}")]
     Usage(String),
-    /// What the user was asked about and did not want.
+    /// The user declined a confirmation prompt.
     #[error("nothing was changed")]
     Declined,
-    #[error("no server answers: {0}")]
+    #[error("cannot connect to any server: {0}")]
     NoServer(String),
-    #[error("the server closed the connection; a change that was under way may have been made or not")]
+    #[error("the server closed the connection; a write in flight may or may not have been applied")]
     Closed,
-    #[error("no answer within {0} s; a change that was under way may be made or not")]
+    #[error("no response within {0} s; a write in flight may or may not be applied")]
     Timeout(u64),
     #[error("the session has expired")]
     Expired,
-    #[error("this is not a ZooKeeper-compatible server: {0}")]
+    #[error("the server is not ZooKeeper-compatible: {0}")]
     Protocol(#[from] ProtocolError),
     #[error("{}", refusal(*.code, .path))]
     Refused { code: Code, path: String },
-    /// Above a node that was to be created.
-    #[error("Node does not exist: {parent} (--parents creates what is missing above {path})")]
+    /// The parent of the node to create does not exist.
+    #[error("Node does not exist: {parent} (use --parents to create the missing parents of {path})")]
     NoParent { parent: String, path: String },
-    #[error("the server has no TTL nodes (extendedTypesEnabled=true allows them): {0}")]
+    #[error("cannot create {0}: TTL nodes are disabled on the server (enable them with extendedTypesEnabled=true)")]
     NoTtl(String),
     #[error("nodes that could not be read: {0}")]
     Unreadable(usize),
-    /// What had been done before it failed.
+    /// The operation failed after it had processed some nodes.
     #[error("{why}; {nodes} nodes were {done}")]
     Partly { why: Box<CliError>, nodes: u64, done: &'static str },
-    /// The part of `--server` behind the ports names no node.
-    #[error("the root that --server names does not exist: {0}")]
+    /// The chroot in `--server` does not exist.
+    #[error("the chroot in --server does not exist: {0}")]
     NoChroot(String),
-    /// A command that depended on the session was stopped.
+    /// A child command was stopped because the session or its ephemeral node was lost.
     #[error("the session or its node was lost; the command was stopped")]
     Lost,
-    /// This process was told to end while it waited.
+    /// The process received a termination signal.
     #[error("stopped by signal {0}")]
     Signal(i32),
-    /// Nothing was found, which is for the exit code alone to say.
+    /// A search had no match. Reported only through the exit code.
     #[error("nothing found")]
     Nothing,
-    /// The server's log has gone on.
+    /// The server no longer retains the requested part of its log.
     #[error("{0}")]
     Gone(String),
-    /// A file that does not hold what it should.
+    /// Stored data is corrupt.
     #[error("{0}")]
     Damaged(String),
     #[error("{0}")]
@@ -67,7 +67,7 @@ impl From<Malformed> for CliError {
 }
 
 impl CliError {
-    /// A server's answer to a request with this opcode.
+    /// Builds the error for a request that the server rejected with `code`.
     pub fn refused(opcode: i32, code: Code, path: &str) -> CliError {
         match (opcode, code) {
             (opcode::CREATE_TTL, Code::UNIMPLEMENTED) => CliError::NoTtl(path.into()),
@@ -75,7 +75,7 @@ impl CliError {
         }
     }
 
-    /// The exit code that goes with it.
+    /// Returns the exit code for this error.
     pub fn exit(&self) -> Exit {
         match self {
             CliError::Partly { why, .. } => why.exit(),
@@ -86,22 +86,22 @@ impl CliError {
         }
     }
 
-    /// Whether whoever read our output has had enough, as `head` has.
+    /// Returns true if the reader of the output closed the pipe, as `head` does.
     pub fn is_closed_pipe(&self) -> bool {
         matches!(self, CliError::Io(error) if error.kind() == ErrorKind::BrokenPipe)
     }
 
-    /// Whether it would be the same with whatever else was asked for: the connection, the output or the user's patience is at its end.
+    /// Returns true if further operations are pointless: the connection or the output failed, or the user interrupted.
     pub fn ends_everything(&self) -> bool {
         self.exit() == Exit::Unavailable || matches!(self, CliError::Io(_) | CliError::Protocol(_) | CliError::Signal(_))
     }
 
-    /// Whether the connection failed and not the request: another one may come, with the same session.
+    /// Returns true if the connection failed rather than the request. The session may still be resumed.
     pub fn is_interruption(&self) -> bool {
         matches!(self, CliError::Closed | CliError::Timeout(_) | CliError::NoServer(_))
     }
 
-    /// Whether the server refused with this code.
+    /// Returns true if the server rejected the request with this code.
     pub fn is(&self, wanted: Code) -> bool {
         match self {
             CliError::Refused { code, .. } => *code == wanted,
@@ -111,7 +111,7 @@ impl CliError {
     }
 }
 
-/// The sentences of ZooKeeper's own command line, where it has one.
+/// Formats a server error, using zkCli's message where it has one.
 fn refusal(code: Code, path: &str) -> String {
     match code {
         Code::NO_NODE => format!("Node does not exist: {path}"),
@@ -123,10 +123,10 @@ fn refusal(code: Code, path: &str) -> String {
         Code::BAD_ARGUMENTS => format!("Not a valid path or argument: {path}"),
         Code::INVALID_ACL => format!("Acl is not valid : {path}"),
         Code::QUOTA_EXCEEDED => format!("Quota has exceeded : {path}"),
-        Code::UNIMPLEMENTED => format!("The server does not do this: {path}"),
+        Code::UNIMPLEMENTED => format!("Operation not supported by the server: {path}"),
         Code::AUTH_FAILED => "Authentication failed".into(),
         Code::SESSION_CLOSED_REQUIRE_AUTH => {
-            "the server wants to know who you are, and what was shown is missing or wrong: see --sasl, --auth and --tls-cert".into()
+            "the server requires authentication, and the credentials are missing or invalid: see --sasl, --auth and --tls-cert".into()
         }
         code => format!("{} ({code}): {path}", code.name()),
     }

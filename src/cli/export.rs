@@ -1,5 +1,6 @@
-//! `falconer export`: the way back. Writes the state of stopped servers as a snapshot that ZooKeeper servers start from. Refuses to
-//! write where a ZooKeeper has data: it would take that instead when anything is wrong with the new one.
+//! `falconer export`: writes the data of stopped servers as a ZooKeeper snapshot, for migrating back to ZooKeeper.
+//!
+//! The target must not contain ZooKeeper data: ZooKeeper would fall back to it if the new snapshot failed to load.
 
 use super::import::contents_lines;
 use super::output::print;
@@ -18,19 +19,19 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
-/// A directory under this name is not complete.
+/// Staging directory, renamed to `version-2` when the snapshot is complete.
 const UNFINISHED_DIR: &str = "version-2.unfinished";
 
-/// From where to where.
+/// Arguments of `falconer export`.
 #[derive(Args, Debug)]
 pub struct Export {
-    /// What `serve` was started with: says where the data is.
+    /// Configuration file of the Falconer server, used to locate its data.
     pub config: Option<PathBuf>,
-    /// Data directories of the ZooKeeper servers that will be started (dataDir).
+    /// Data directories (dataDir) of the ZooKeeper servers to write the snapshot to.
     #[arg(long, value_name = "DATADIR", num_args = 1.., required = true)]
     pub to: Vec<PathBuf>,
-    /// Data directories of our servers, of all if there are several; with a comma and the log's directory where that is another.
-    /// Without this: those that CONFIG names.
+    /// Data directories of all Falconer servers. Append a comma and the log directory if it is separate. Default: the directories in
+    /// CONFIG.
     #[arg(long, value_name = "DIR[,LOGDIR]", num_args = 1..)]
     pub from: Vec<String>,
 }
@@ -46,7 +47,7 @@ pub fn run(export: &Export) -> Exit {
     }
 }
 
-/// A stopped server of ours.
+/// The data directory of a stopped Falconer server.
 struct Source {
     name: String,
     disk: FileDisk,
@@ -54,7 +55,7 @@ struct Source {
 }
 
 impl Source {
-    /// Reads how far it has got. Locks it: nobody may start it meanwhile.
+    /// Opens the directory and finds the end of its log. Locks it so that no server can start on it.
     fn open(name: &str) -> Result<Source, String> {
         let (data, log) = name.split_once(',').unwrap_or((name, name));
         let disk = FileDisk::open_existing(Path::new(data), Path::new(log)).map_err(|error| error.to_string())?;
@@ -68,10 +69,10 @@ impl Export {
         let names = if self.from.is_empty() { vec![self.configured()?] } else { self.from.clone() };
         let sources = names.iter().map(|name| Source::open(name)).collect::<Result<Vec<_>, _>>()?;
         if let Some(other) = sources.iter().find(|source| source.found.superblock.cluster != sources[0].found.superblock.cluster) {
-            return Err(format!("{} and {} do not belong to one ensemble", sources[0].name, other.name));
+            return Err(format!("{} and {} belong to different ensembles", sources[0].name, other.name));
         }
-        // Whatever was acknowledged is in the longest log of a majority.
-        let best = sources.iter().max_by_key(|source| source.found.tail.zxid).expect("there is one at least");
+        // The most recent log among a majority contains every acknowledged write.
+        let best = sources.iter().max_by_key(|source| source.found.tail.zxid).expect("there is at least one source");
         self.to.iter().try_for_each(|dir| refuse_data(dir))?;
         let state = load_state(&best.disk, &best.found, best.found.tail.zxid, hash_seed(), |_| ()).map_err(|error| error.to_string())?;
         let mut contents = Contents::default();
@@ -82,13 +83,14 @@ impl Export {
         Ok(summary(&best.name, &self.to, state.applied(), &contents))
     }
 
-    /// Where the data is as the configuration has it. One server of several does not know what the others have.
+    /// Returns the configured directories. Fails if there are several voters, since one server may lack acknowledged writes.
     fn configured(&self) -> Result<String, String> {
         let serve = Serve { config: self.config.clone(), ..Serve::default() };
         let Config { data, ensemble, .. } = config::load(&serve.sources()).map_err(|error| error.to_string())?.config;
         match ensemble {
             Some(ensemble) if ensemble.servers.iter().filter(|server| !server.observer).count() > 1 => {
-                Err("this server is one of several: name the data directories of all, or of a majority, with --from".to_string())
+                Err("this server is part of an ensemble: pass the data directories of all servers, or of a majority, with --from"
+                    .to_string())
             }
             _ => Ok(format!("{},{}", data.dir.display(), data.log_dir.display())),
         }
@@ -99,12 +101,12 @@ fn refuse_data(dir: &Path) -> Result<(), String> {
     let inner = dir.join(VERSION_DIR);
     if fs::read_dir(&inner).is_ok_and(|mut entries| entries.next().is_some()) {
         let inner = inner.display();
-        return Err(format!("{inner} holds data, which is older. Move it away first: mv {inner} {inner}.old"));
+        return Err(format!("{inner} contains older ZooKeeper data; move it away first: mv {inner} {inner}.old"));
     }
     Ok(())
 }
 
-/// The snapshot appears whole or not at all, and belongs to whom the directory belongs to.
+/// Writes the snapshot atomically, with the same owner as `dir`.
 fn store(dir: &Path, zxid: Zxid, write: impl FnOnce(&File) -> io::Result<Contents>) -> io::Result<Contents> {
     let (unfinished, owner) = (dir.join(UNFINISHED_DIR), fs::metadata(dir)?);
     if unfinished.exists() {
@@ -132,12 +134,13 @@ fn summary(from: &str, to: &[PathBuf], zxid: Zxid, contents: &Contents) -> Strin
         text += &format!("written   {}\n", dir.join(VERSION_DIR).join(snapshot_name(zxid)).display());
     }
     if contents.ttls > 0 {
-        text += "note      start ZooKeeper with extendedTypesEnabled=true, or it deletes the TTL nodes\n";
+        text += "note      start ZooKeeper with extendedTypesEnabled=true, or it will delete the TTL nodes\n";
     }
     if contents.strangers > 0 {
         let ending = contents.strangers;
         text += &format!(
-            "note      sessions that will end, as ZooKeeper does not know their passwords: {ending} (session.zookeeper_passwords)\n"
+            "note      {ending} sessions will expire because ZooKeeper cannot verify their \
+             passwords (see session.zookeeper_passwords)\n"
         );
     }
     text

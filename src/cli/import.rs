@@ -1,5 +1,7 @@
-//! `falconer import`: makes a data directory out of those of a ZooKeeper that was stopped. What the files cannot prove is named,
-//! and nothing is written unless the user accepts it. Refuses to touch ZooKeeper's files: they are the way back.
+//! `falconer import`: creates a data directory from the files of a stopped ZooKeeper ensemble.
+//!
+//! If the data cannot be fully verified, it prints warnings and writes nothing unless the user accepts them. ZooKeeper's files are never
+//! modified, so a rollback remains possible.
 
 use super::import_source::Source;
 use super::imported::store;
@@ -14,27 +16,28 @@ use crate::zookeeper::{Contents, Doubt, History};
 use clap::Args;
 use std::path::PathBuf;
 
-/// From where to where.
+/// Arguments of `falconer import`.
 #[derive(Args, Debug)]
 pub struct Import {
-    /// What `serve` will be started with: says where the data belongs.
+    /// Configuration file of the Falconer server, used to locate its data directory.
     pub config: Option<PathBuf>,
-    /// Data directories of the ZooKeeper servers, of all if there are several; with a comma and the log's directory where dataLogDir
-    /// is set. Without this: those that CONFIG names.
+    /// Data directories of all ZooKeeper servers. Append a comma and the log directory if dataLogDir is set. Default: the directories in
+    /// CONFIG.
     #[arg(long, value_name = "DATADIR[,LOGDIR]", num_args = 1..)]
     pub from: Vec<String>,
-    /// Where the new snapshot and log will lie.
+    /// Directory to write the new snapshot and log to.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// Number of the new server, 0 to 254.
+    /// ID of the new server, 0 to 254.
     #[arg(long, value_name = "N")]
     pub id: Option<u16>,
-    /// Import although not everything can be proven. What is in doubt is shown all the same.
+    /// Import even if the data cannot be fully verified. Warnings are still printed.
     #[arg(long)]
     pub accept_doubts: bool,
 }
 
-/// Prints a summary to standard output. Exit 1: there are doubts; 3: files are damaged; nothing was written then.
+/// Prints a summary to standard output. Exits with 1 if there are unaccepted warnings and with 3 if files are corrupt; in both cases
+/// nothing is written.
 pub fn run(import: &Import) -> Exit {
     match import.run() {
         Ok(()) => Exit::Clean,
@@ -57,14 +60,14 @@ impl Import {
         let serve = Serve { config: self.config.clone(), settings };
         let config = config::load(&serve.sources()).map_err(|error| (Exit::Usage, error.to_string()))?.config;
         let sources = self.sources(&config).map_err(|text| (Exit::Corrupt, text))?;
-        let best = sources.iter().max_by_key(|source| source.rank()).expect("there is one at least");
+        let best = sources.iter().max_by_key(|source| source.rank()).expect("there is at least one source");
         let mut history = best.load().map_err(|text| (Exit::Corrupt, text))?;
         if let Some(voters) = history.voters().filter(|voters| sources.len() <= voters / 2) {
             history.doubts.push(Doubt::Minority { read: sources.len(), voters });
         }
         self.weigh(&history.doubts)?;
         if history.last == Zxid::ZERO {
-            return Err(failed(format!("{}: ZooKeeper has never written anything there: start without an import", best.name)));
+            return Err(failed(format!("{}: ZooKeeper has no transactions to import; start the server without importing", best.name)));
         }
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir).map_err(failed)?;
         prepare(&disk).map_err(failed)?;
@@ -86,15 +89,14 @@ impl Import {
             return Ok(());
         }
         let is_one_of_several = doubts.iter().any(|doubt| matches!(doubt, Doubt::Minority { .. }));
-        let others = if is_one_of_several { "Name copies of the data directories of all servers: --from DIR1 DIR2 DIR3. " } else { "" };
-        Err(failed(format!("nothing was imported. {others}With --accept-doubts it is done all the same")))
+        let others = if is_one_of_several { "Pass copies of all servers' data directories: --from DIR1 DIR2 DIR3. " } else { "" };
+        Err(failed(format!("nothing was imported. {others}Use --accept-doubts to import anyway")))
     }
 }
 
 fn summary(config: &Config, sources: &[Source], best: &Source, history: &History, contents: &Contents) -> String {
-    let furthest = if sources.len() > 1 { format!(", the furthest of {} servers", sources.len()) } else { String::new() };
-    let proof =
-        if history.proven { "equal to ZooKeeper's own digest of the tree" } else { "by seals and sums only; ZooKeeper logged no digest" };
+    let furthest = if sources.len() > 1 { format!(", the most recent of {} servers", sources.len()) } else { String::new() };
+    let proof = if history.proven { "matches ZooKeeper's digest of the tree" } else { "checksums only; ZooKeeper logged no digest" };
     let mut text = format!(
         "read      {}{furthest}\n\
          from      {} and {} transactions after it, up to zxid {}\n\
@@ -103,12 +105,12 @@ fn summary(config: &Config, sources: &[Source], best: &Source, history: &History
     );
     text += &contents_lines(contents);
     if history.orphans > 0 {
-        text += &format!("left out  {} ephemeral, whose sessions had ended\n", history.orphans);
+        text += &format!("left out  {} ephemeral nodes of closed sessions\n", history.orphans);
     }
     text + &format!("written   {}, for server {}\n", config.data.dir.display(), config.server.id)
 }
 
-/// Lines of a summary, here and for `export`.
+/// Formats the node and session counts in the summaries of `import` and `export`.
 pub fn contents_lines(contents: &Contents) -> String {
     let Contents { nodes, data_bytes, ephemerals, containers, ttls, sessions, .. } = contents;
     let persistent = nodes - ephemerals - containers - ttls;

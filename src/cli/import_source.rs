@@ -1,5 +1,5 @@
-//! The data directory of one ZooKeeper server, for `import`: which files it has, how far it has got, and who still writes there.
-//! Refuses to change anything in it.
+//! Read-only access to one ZooKeeper server's data directory, for `import`. Lists its files, finds its last zxid and detects a process that
+//! still has them open.
 
 use crate::logging::tell_line;
 use crate::wire::zxid::Zxid;
@@ -10,22 +10,22 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How often progress is shown.
+/// Interval between progress messages.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// One server's files.
 pub struct Source {
-    /// As it was asked for.
+    /// The directory as given on the command line.
     pub name: String,
     files: Files,
     paths: BTreeMap<String, PathBuf>,
-    /// The epoch that the server was in, where it says so: one without peers does not.
+    /// The server's current epoch. A standalone server has no `currentEpoch` file, so the epoch of its last zxid is used.
     epoch: u32,
     last: Zxid,
 }
 
 impl Source {
-    /// Looks at `DATADIR`, or `DATADIR,LOGDIR`, and finds out how far that server has got.
+    /// Opens `DATADIR` or `DATADIR,LOGDIR` and finds the last zxid.
     pub fn open(name: &str) -> Result<Source, String> {
         let mut source = Source { name: name.into(), files: Files::default(), paths: BTreeMap::new(), epoch: 0, last: Zxid::ZERO };
         for dir in name.split(',').map(Path::new) {
@@ -33,7 +33,7 @@ impl Source {
         }
         source.files = Files::among(source.paths.keys().cloned());
         if source.files.is_empty() {
-            return Err(format!("{name}: there are no files of a ZooKeeper here"));
+            return Err(format!("{name}: no ZooKeeper snapshots or transaction logs found"));
         }
         source.last =
             zookeeper::last_zxid(&source.files, &mut |file| source.read(file, false)).map_err(|failure| source.explain(&failure))?;
@@ -51,17 +51,17 @@ impl Source {
             }
         }
         if let Ok(text) = fs::read_to_string(dir.join("currentEpoch")) {
-            self.epoch = text.trim().parse().map_err(|_| io::Error::other("currentEpoch holds no number"))?;
+            self.epoch = text.trim().parse().map_err(|_| io::Error::other("currentEpoch does not contain a number"))?;
         }
         Ok(())
     }
 
-    /// What elections go by: the server with the highest has everything that was acknowledged, if a majority was asked.
+    /// Returns the key that leader election compares. Among a majority, the highest-ranked server has every acknowledged write.
     pub fn rank(&self) -> (u32, Zxid) {
         (self.epoch, self.last)
     }
 
-    /// The state of the server, and what is in doubt about it.
+    /// Loads the server's state, with any warnings about it.
     pub fn load(&self) -> Result<History, String> {
         let mut history = zookeeper::load(&self.files, &mut |file| self.read(file, true)).map_err(|failure| self.explain(&failure))?;
         history.doubts.extend(self.writer());
@@ -76,11 +76,11 @@ impl Source {
     }
 
     fn explain(&self, failure: &Failure) -> String {
-        let hint = "; if this server is one of several, import from the others";
+        let hint = "; if this server is part of an ensemble, import from the other servers";
         format!("{}: {failure}{hint}", self.name)
     }
 
-    /// A process that has one of the files open. Only what this user may see is found.
+    /// Looks for a process that has one of the files open. Finds only processes that the current user may inspect.
     fn writer(&self) -> Option<Doubt> {
         let paths: Vec<PathBuf> = self.paths.values().filter_map(|path| path.canonicalize().ok()).collect();
         let processes = fs::read_dir("/proc").ok()?.flatten();
@@ -93,13 +93,13 @@ impl Source {
     }
 }
 
-/// Shows how far a long file is.
+/// A file reader that reports its progress.
 struct Progress {
     file: File,
     name: String,
     total: u64,
     done: u64,
-    /// When anything was shown last; None: nothing is to be shown.
+    /// Time of the last report; `None` disables reporting.
     shown: Option<Instant>,
 }
 

@@ -1,5 +1,6 @@
-//! The data directory of a server whose history begins with a state of ZooKeeper's. Servers that begin with the same state are one
-//! ensemble, without knowing of each other. Refuses a directory that holds data.
+//! Initializes an empty data directory from ZooKeeper's state.
+//!
+//! The cluster id is derived from that state, so servers that import the same state form one ensemble without coordinating.
 
 use super::new_data_dir::{EPOCH_JUMP, NewDataDir, NewDataDirError, Stored};
 use crate::runtime::files::FileDisk;
@@ -8,7 +9,7 @@ use crate::zookeeper::{Contents, History, Records};
 use std::convert::Infallible;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-/// Writes the state into a prepared data directory, for the server with this number. It counts once it is sealed.
+/// Writes `history` to a prepared data directory for the given server id. It takes effect with [`Stored::seal`].
 pub fn store(disk: &FileDisk, server: u16, history: &History) -> Result<(Contents, Stored), NewDataDirError> {
     let records = Records { tree: &history.tree, zxid: history.last };
     let mut hash = Xxh3::new();

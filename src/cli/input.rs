@@ -1,4 +1,4 @@
-//! Data that a command is given: as a word, or on standard input.
+//! Node data given as an argument or on standard input.
 
 use super::error::CliError;
 use clap::Args;
@@ -6,18 +6,18 @@ use std::io::Read;
 
 #[derive(Args, Debug)]
 pub struct Input {
-    /// A node may have no data at all.
+    /// Data to store in the node.
     data: Option<String>,
     /// Read the data from standard input.
     #[arg(long, conflicts_with = "data")]
     stdin: bool,
-    /// The data is in base64.
+    /// Decode the data from base64.
     #[arg(short)]
     base64: bool,
 }
 
 impl Input {
-    /// The bytes, None without any.
+    /// Returns the data, or `None` if none was given.
     pub fn bytes(&self) -> Result<Option<Vec<u8>>, CliError> {
         use base64::Engine;
         let given = match (&self.data, self.stdin) {
@@ -33,7 +33,7 @@ impl Input {
             Some(text) if self.base64 => {
                 let text: Vec<u8> = text.into_iter().filter(|byte| !byte.is_ascii_whitespace()).collect();
                 let decoded = base64::engine::general_purpose::STANDARD.decode(text);
-                decoded.map(Some).map_err(|error| CliError::Usage(format!("the data is not base64: {error}")))
+                decoded.map(Some).map_err(|error| CliError::Usage(format!("the data is not valid base64: {error}")))
             }
             given => Ok(given),
         }

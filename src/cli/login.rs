@@ -1,6 +1,6 @@
-//! SASL for clients: with a password (DIGEST-MD5), or with a ticket of Kerberos (GSSAPI). An [`Exchange`] is frames in and frames out, on a
-//! connection that has just been opened, before anything else is asked on it.
-//! Refuses a server that does not prove itself.
+//! Client side of SASL, with a password (DIGEST-MD5) or a Kerberos ticket (GSSAPI).
+//!
+//! Authentication is mutual: the exchange fails unless the server also proves its identity.
 
 use super::error::CliError;
 use super::secured::host;
@@ -15,31 +15,31 @@ use crate::wire::request::opcode;
 use crate::wire::response::{self, ReplyHeader};
 use std::io::{ErrorKind, Read, Write};
 
-/// The header of a reply, and the length of its token.
+/// Size of the reply header, the token's length prefix and the largest token.
 const REPLY_BYTES_MAX: usize = 20 + SASL_TOKEN_BYTES_MAX;
 
-/// What the server's next token is.
+/// The token expected next from the server.
 enum Awaited {
-    /// The question that a password answers.
+    /// The DIGEST-MD5 challenge.
     Challenge { user: String, password: String },
-    /// This, if it knows the password, too.
+    /// This value, which proves that the server knows the password.
     Proof(Vec<u8>),
-    /// Kerberos' own.
+    /// A GSSAPI context token.
     Ticket(Initiator),
-    /// Its offer of protection.
+    /// The GSSAPI security layer offer.
     Offer(Initiator),
-    /// None: it has been told everything.
+    /// No token: only the final reply is outstanding.
     Nothing,
 }
 
-/// See the module heading.
+/// A SASL exchange, without I/O. It must run right after the session handshake, before any other request.
 pub struct Exchange {
     awaited: Awaited,
     xid: i32,
 }
 
 impl Exchange {
-    /// With it comes the first frame for `server`, `HOST` or `HOST:PORT`.
+    /// Starts an exchange with `server` (`HOST` or `HOST:PORT`) and returns the first frame to send.
     pub fn begin(login: &Login, server: &str) -> Result<(Exchange, Vec<u8>), CliError> {
         let (awaited, token) = match login {
             Login::Password { user, password } => (Awaited::Challenge { user: user.clone(), password: password.clone() }, Vec::new()),
@@ -50,7 +50,7 @@ impl Exchange {
         Ok((exchange, first))
     }
 
-    /// Takes a reply without its length, and gives the next frame; `None`: both know each other.
+    /// Processes a reply without its length prefix. Returns the next frame to send, or `None` when authentication is complete.
     pub fn answer(&mut self, reply: &[u8]) -> Result<Option<Vec<u8>>, CliError> {
         let mut reader = Reader::new(reply);
         match ReplyHeader::decode(&mut reader)?.err {
@@ -61,8 +61,8 @@ impl Exchange {
         let (awaited, token) = match std::mem::replace(&mut self.awaited, Awaited::Nothing) {
             Awaited::Challenge { user, password } => respond(said, &user, &password)?,
             Awaited::Proof(proof) if said == proof => return Ok(None),
-            Awaited::Proof(_) => return Err(CliError::Failed("--sasl: the server does not know the password".into())),
-            Awaited::Ticket(_) if said.is_empty() => return Err(by_ticket("the server has no SASL with Kerberos".into())),
+            Awaited::Proof(_) => return Err(CliError::Failed("--sasl: the server failed to prove that it knows the password".into())),
+            Awaited::Ticket(_) if said.is_empty() => return Err(by_ticket("the server does not support Kerberos".into())),
             Awaited::Ticket(initiator) => step(initiator, said)?,
             Awaited::Offer(mut initiator) => (Awaited::Nothing, initiator.choose(said).map_err(by_ticket)?),
             Awaited::Nothing => return Ok(None),
@@ -84,10 +84,11 @@ impl Exchange {
 
 fn respond(challenge: &[u8], user: &str, password: &str) -> Result<(Awaited, Vec<u8>), CliError> {
     let mut entropy = [0; 16];
-    getrandom::fill(&mut entropy).map_err(|error| CliError::Failed(format!("no random bytes: {error}")))?;
+    getrandom::fill(&mut entropy).map_err(|error| CliError::Failed(format!("cannot generate random bytes: {error}")))?;
     let cnonce = format!("{:032x}", u128::from_ne_bytes(entropy));
     let answer = sasl::respond(challenge, user, password, &cnonce);
-    let (response, proof) = answer.ok_or_else(|| CliError::Failed("--sasl: the server has no SASL with passwords".into()))?;
+    let (response, proof) =
+        answer.ok_or_else(|| CliError::Failed("--sasl: the server does not support password authentication (DIGEST-MD5)".into()))?;
     Ok((Awaited::Proof(proof), response))
 }
 
@@ -100,7 +101,7 @@ fn by_ticket(why: String) -> CliError {
     CliError::Failed(format!("--sasl kerberos: {why}"))
 }
 
-/// Says to `server` who we are. It has answered the handshake, and nothing is under way.
+/// Authenticates to `server`. The session handshake must be complete, with no request in flight.
 pub fn log_in(login: &Login, stream: &mut (impl Read + Write), server: &str) -> Result<(), CliError> {
     let (mut exchange, first) = Exchange::begin(login, server)?;
     let mut next = Some(first);
@@ -121,7 +122,7 @@ fn read_reply(stream: &mut impl Read) -> Result<Vec<u8>, CliError> {
     Ok(reply)
 }
 
-/// ZooKeeper just closes when it refuses.
+/// Treats a closed connection as an authentication failure, since that is how ZooKeeper rejects a login.
 fn closed(error: std::io::Error) -> CliError {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => CliError::Refused { code: Code::AUTH_FAILED, path: "--sasl".into() },

@@ -1,4 +1,4 @@
-//! Shell completions and man pages, made from the same definitions as `--help`.
+//! Shell completions and man pages, generated from the same definitions as `--help`.
 
 use super::Exit;
 use super::output::print;
@@ -8,16 +8,17 @@ use clap::{Arg, Args, Command};
 use clap_complete::Shell;
 use std::path::PathBuf;
 
-/// Print what a shell needs to complete commands and options.
+/// Print a shell completion script.
 #[derive(Args, Debug)]
 pub struct Completions {
+    /// Shell to generate the script for.
     shell: Shell,
 }
 
-/// Write the man pages.
+/// Generate the man pages.
 #[derive(Args, Debug)]
 pub struct Man {
-    /// One file for each command, falconer.1 and so on.
+    /// Output directory. Receives falconer.1 and one page per command.
     directory: PathBuf,
 }
 
@@ -27,7 +28,7 @@ pub fn completions(arguments: &Completions) -> Exit {
     print(text, Exit::Clean)
 }
 
-/// A synopsis leaves out the `--` before a program, which the usage line has.
+/// Uses the usage line as the synopsis, because the generated synopsis omits the `--` before a child command.
 fn with_dashes(mut command: Command) -> Command {
     if command.get_positionals().any(Arg::is_last_set) {
         let usage = command.render_usage().to_string();
@@ -39,12 +40,12 @@ fn with_dashes(mut command: Command) -> Command {
 pub fn man(arguments: &Man) -> Exit {
     let directory = &arguments.directory;
     let mut program = definition();
-    // Gives commands the names that their usage begins with.
+    // Computes the full command names that the usage lines start with.
     program.build();
     match std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(with_dashes(program), directory)) {
         Ok(()) => Exit::Clean,
         Err(error) => {
-            tell_line!("{}: {error}", directory.display());
+            tell_line!("cannot write the man pages to {}: {error}", directory.display());
             Exit::Failed
         }
     }

@@ -1,5 +1,6 @@
-//! A data directory that begins with a tree from somewhere else: an import, a backup, one server of an ensemble that was lost. It
-//! counts only once a server could start from it. Refuses directories that hold data.
+//! Initializes an empty data directory with an existing tree, from an import, a backup or a surviving server.
+//!
+//! The directory counts as empty until it is sealed, which is possible only after its snapshot has been loaded successfully.
 
 use crate::limits::SEGMENT_BYTES;
 use crate::log::disk::Errno;
@@ -15,17 +16,17 @@ use crate::wire::batch::{BatchBuilder, Position};
 use crate::wire::txn::{Op, Origin, Txn};
 use crate::wire::zxid::Zxid;
 
-/// Epochs go on so far above the old ones. Clients may have seen later ones than the tree is from, and would be refused; and servers of
-/// the old ensemble that come back by mistake refuse whoever has been here.
+/// Gap between the old epoch and the new one. Clients may have seen later epochs than the tree's, and would be rejected without it. It also
+/// makes old servers that return by mistake reject clients of the new ensemble.
 pub const EPOCH_JUMP: u32 = 4096;
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Who begins, and with what. Servers with the same cluster and position are one ensemble.
+/// Identity and starting position of a new data directory. Servers with the same cluster id and position form one ensemble.
 pub struct NewDataDir {
     pub server: u64,
     pub cluster: u128,
     pub position: Position,
-    /// The first epoch comes after it.
+    /// The first leader's epoch will be higher than this.
     pub epoch: u32,
 }
 
@@ -33,26 +34,26 @@ pub struct NewDataDir {
 pub enum NewDataDirError {
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
-    #[error("writing the snapshot failed: {0}")]
+    #[error("cannot write the snapshot: {0}")]
     Disk(#[from] Errno),
-    #[error("what was written cannot be served: {0}")]
+    #[error("cannot load the snapshot that was written: {0}")]
     Load(#[from] LoadError),
-    #[error("the system has no random numbers: {0}")]
+    #[error("cannot generate random bytes: {0}")]
     Random(#[from] getrandom::Error),
 }
 
-/// Makes the files of the log, which takes longest. Until [`NewDataDir::store`] is done the directory counts as empty.
+/// Preallocates the log segments, which is the slowest step. The directory still counts as empty.
 pub fn prepare(disk: &FileDisk) -> Result<(), RecoveryError> {
     recovery::prepare(disk, SEGMENT_BYTES as u64)
 }
 
-/// Takes back what [`NewDataDir::store`] has written, sealed or not, before any server was started on it.
+/// Undoes [`NewDataDir::store`], whether sealed or not. No server may have been started on the directory.
 pub fn take_back(disk: &FileDisk) -> Result<(), NewDataDirError> {
     recovery::unformat(disk)?;
     Ok(prepare(disk)?)
 }
 
-/// Data that stands in its directory and does not count yet.
+/// A snapshot that has been written but is not yet referenced by the superblock.
 pub struct Stored {
     format: Format,
     epoch: u32,
@@ -60,14 +61,14 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// From here on a server starts from it.
+    /// Writes the superblock, after which a server can start from the directory.
     pub fn seal(&self, disk: &FileDisk) -> Result<(), NewDataDirError> {
         Ok(format_with_snapshot(disk, &self.format, self.epoch, self.snapshot)?)
     }
 }
 
 impl NewDataDir {
-    /// After [`prepare`]. `write` fills the snapshot, which is loaded once as a server would.
+    /// Writes the snapshot with `write` and verifies it by loading it as a server would. Call [`prepare`] first.
     pub fn store(
         &self,
         disk: &FileDisk,
@@ -83,7 +84,7 @@ impl NewDataDir {
         Ok(Stored { format, epoch, snapshot })
     }
 
-    /// [`prepare`], [`NewDataDir::store`] and [`Stored::seal`], with everything that the State holds.
+    /// Runs [`prepare`], [`NewDataDir::store`] and [`Stored::seal`] with the contents of `state`.
     pub fn store_state(&self, disk: &FileDisk, state: &mut State) -> Result<(), NewDataDirError> {
         prepare(disk)?;
         let view = state.publish();
@@ -106,11 +107,11 @@ pub fn random() -> Result<u128, getrandom::Error> {
     Ok(u128::from_le_bytes(bytes))
 }
 
-/// One more step of the history, which nobody has asked for.
+/// Applies `op` to `state` as a transaction that belongs to no session.
 pub fn apply(state: &mut State, time_ms: i64, op: Op<'_>) {
     let mut builder = BatchBuilder::default();
     let txn = Txn { zxid: state.applied().next(), time_ms, session: 0, origin: Origin::default(), op };
-    builder.push(&txn).expect("an empty batch takes any small transaction");
+    builder.push(&txn).expect("a small transaction fits in an empty batch");
     let batch = builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(0));
     batch.txns().for_each(|txn| state.apply(txn, &mut Applied::default(), Want::default()));
 }

@@ -1,6 +1,6 @@
-//! Where results go: text for people, or one JSON object per line. Data is passed on byte for byte, except that a terminal
-//! gets nothing that would confuse it.
-//! Refuses to know time zones: times are UTC, so that two machines print the same.
+//! Command output, as text or as one JSON object per line.
+//!
+//! Node data is written unchanged, except that binary data is shown in hex on a terminal. Times are always in UTC.
 
 use super::Exit;
 use super::error::CliError;
@@ -16,7 +16,7 @@ use std::io::{self, BufRead, BufWriter, IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Prints text that is whole; the exit code that comes of it. A reader that has had enough, such as `head`, is no reason to complain.
+/// Prints `text` and returns `exit`, or a failure if the write fails. A closed pipe, as with `head`, is not a failure.
 pub fn print(text: impl AsRef<[u8]>, exit: Exit) -> Exit {
     let mut out = io::stdout();
     match out.write_all(text.as_ref()).and_then(|()| out.flush()) {
@@ -28,16 +28,16 @@ pub fn print(text: impl AsRef<[u8]>, exit: Exit) -> Exit {
     }
 }
 
-/// Standard output, and what the user wants it to look like.
+/// Buffered standard output and its format.
 pub struct Output {
     out: BufWriter<io::Stdout>,
-    /// JSON instead of text.
+    /// Print JSON instead of text.
     pub json: bool,
-    /// A person reads it.
+    /// True if standard output is a terminal.
     pub terminal: bool,
-    /// The session goes on after this command.
+    /// True in the shell, where the session outlives the command.
     pub shell: bool,
-    /// Set when the user has had enough.
+    /// Set by Ctrl-C; makes further writes fail.
     pub stop: Arc<AtomicBool>,
 }
 
@@ -61,13 +61,13 @@ impl Output {
         Output { out: BufWriter::with_capacity(64 << 10, stdout), json, terminal, shell, stop: Arc::default() }
     }
 
-    /// One line of JSON.
+    /// Writes one line of JSON.
     pub fn record(&mut self, record: &impl Serialize) -> Result<(), CliError> {
         serde_json::to_writer(&mut *self, record).map_err(io::Error::from)?;
         Ok(self.write_all(b"\n")?)
     }
 
-    /// What came out: a line for people, or an object. Somebody may be waiting for it.
+    /// Writes `record` in JSON mode, otherwise `line`, and flushes.
     pub fn result(&mut self, record: &impl Serialize, line: impl Display) -> Result<(), CliError> {
         match self.json {
             true => self.record(record)?,
@@ -76,7 +76,7 @@ impl Output {
         Ok(self.flush()?)
     }
 
-    /// One path on a line.
+    /// Writes a path on its own line.
     pub fn path(&mut self, path: &str) -> Result<(), CliError> {
         if self.json {
             return self.record(&Node { path, ..Node::default() });
@@ -84,7 +84,7 @@ impl Output {
         Ok(writeln!(self, "{path}")?)
     }
 
-    /// The eleven lines of a Stat, as ZooKeeper's own command line prints them.
+    /// Writes a `Stat` in zkCli's eleven-line format, or as JSON.
     pub fn stat(&mut self, path: &str, stat: &Stat) -> Result<(), CliError> {
         if self.json {
             return self.record(&Node { path, stat: Some(stat.into()), ..Node::default() });
@@ -92,7 +92,7 @@ impl Output {
         Ok(self.out.write_all(stat_lines(stat).as_bytes())?)
     }
 
-    /// The bytes as they are. On a terminal the line is ended, and what is not text is shown in hex.
+    /// Writes node data unchanged. On a terminal, ends text with a newline and shows binary data in hex.
     pub fn data(&mut self, data: &[u8]) -> Result<(), CliError> {
         if !self.terminal {
             return Ok(self.out.write_all(data)?);
@@ -106,7 +106,7 @@ impl Output {
         }
     }
 
-    /// Ends the line that data without an end of line has begun.
+    /// Writes a newline unless `data` ends with one.
     pub fn end_line(&mut self, data: &[u8]) -> Result<(), CliError> {
         if !data.ends_with(b"\n") {
             self.out.write_all(b"\n")?;
@@ -114,13 +114,13 @@ impl Output {
         Ok(())
     }
 
-    /// Asks before something that cannot be undone. Without a terminal nobody is there to ask, so `--yes` has to have been said.
+    /// Asks the user to confirm an irreversible operation. Without a terminal, fails with a hint to pass `--yes`.
     pub fn confirm(&mut self, what: &str) -> Result<(), CliError> {
         if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-            return Err(CliError::Usage(format!("{what}: add --yes to do it, or --dry-run to see it")));
+            return Err(CliError::Usage(format!("{what}: use --yes to confirm, or --dry-run to preview")));
         }
         self.flush()?;
-        eprint!("{what}. Go on? [y/N] ");
+        eprint!("{what}. Continue? [y/N] ");
         let mut answer = String::new();
         io::stdin().lock().read_line(&mut answer)?;
         match answer.trim() {
@@ -130,7 +130,7 @@ impl Output {
     }
 }
 
-/// Rows of a table as lines, their cells below each other.
+/// Formats table rows as lines with aligned columns.
 pub fn aligned(rows: &[Vec<String>]) -> Vec<String> {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column| rows.iter().filter_map(|row| row.get(column)).map(|cell: &String| cell.chars().count()).max().unwrap_or(0);
@@ -139,7 +139,7 @@ pub fn aligned(rows: &[Vec<String>]) -> Vec<String> {
     rows.iter().map(|row| line(row).trim_end().to_owned()).collect()
 }
 
-/// A node in JSON, as far as it was asked for. `dump` writes it and `load` reads it.
+/// JSON form of a node, with only the requested fields.
 #[derive(Serialize, Default)]
 pub struct Node<'a> {
     pub path: &'a str,
@@ -149,7 +149,7 @@ pub struct Node<'a> {
     pub stat: Option<StatRecord>,
 }
 
-/// Text as it is, everything else in base64.
+/// Node data in JSON: a string if it is valid UTF-8, otherwise base64.
 #[derive(Serialize)]
 pub enum Data<'a> {
     #[serde(rename = "data")]
@@ -168,7 +168,7 @@ impl<'a> Data<'a> {
     }
 }
 
-/// A Stat in JSON, with ZooKeeper's names. Numbers that name something are text, as in the lines for people.
+/// JSON form of a `Stat`, with ZooKeeper's field names. Zxids and session ids are hex strings, as in the text output.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StatRecord {
@@ -221,7 +221,7 @@ fn stat_lines(stat: &Stat) -> String {
     )
 }
 
-/// Sixteen bytes per line: where, in hex, and as text.
+/// Formats a hex dump with sixteen bytes per line: offset, hex and ASCII.
 pub fn hex_lines(data: &[u8]) -> String {
     let mut lines = String::new();
     for (number, bytes) in data.chunks(16).enumerate() {
@@ -232,7 +232,7 @@ pub fn hex_lines(data: &[u8]) -> String {
     lines
 }
 
-/// What kind of node it is, in one word.
+/// Returns the name of the node's type.
 pub fn kind(stat: &Stat) -> &'static str {
     match Owner::of(stat.ephemeral_owner) {
         Owner::None => "persistent",

@@ -1,11 +1,10 @@
-//! Paths as people type them: a slash at the end means nothing, everything else that no server would take is refused
-//! before connecting.
+//! Parsing and manipulation of node paths. Trailing slashes are ignored; otherwise invalid paths are rejected before connecting.
 
 pub use crate::tree::path::ROOT;
 
 use crate::tree::path::validate;
 
-/// Reads the path of a node.
+/// Parses a node path.
 pub fn node(text: &str) -> Result<String, String> {
     let path = match text.trim_end_matches('/') {
         "" if !text.is_empty() => ROOT,
@@ -15,25 +14,25 @@ pub fn node(text: &str) -> Result<String, String> {
         return Ok(path.into());
     }
     Err(match path.strip_prefix('/') {
-        None => "a path starts with /".into(),
-        Some(rest) if rest.split('/').any(str::is_empty) => "a name in the path is empty".into(),
-        Some(rest) if rest.split('/').any(|name| matches!(name, "." | "..")) => "paths are absolute, without . and ..".into(),
-        Some(_) => "ZooKeeper does not allow a character in it".into(),
+        None => "the path must start with /".into(),
+        Some(rest) if rest.split('/').any(str::is_empty) => "the path contains an empty component".into(),
+        Some(rest) if rest.split('/').any(|name| matches!(name, "." | "..")) => "the path must be absolute, without . or ..".into(),
+        Some(_) => "the path contains a character that ZooKeeper does not allow".into(),
     })
 }
 
-/// Reads the path of a node that is to be created. Behind a slash at the end a sequence number may stand alone, so it stays.
+/// Parses the path of a node to create. Keeps a trailing slash, because a sequential node's name may be just its number.
 pub fn new_node(text: &str) -> Result<String, String> {
     let path = node(text)?;
     Ok(if text.ends_with('/') && path != ROOT { path + "/" } else { path })
 }
 
-/// The path of a child.
+/// Returns the path of the child `name` of `parent`.
 pub fn child(parent: &str, name: &str) -> String {
     format!("{}/{name}", parent.trim_end_matches('/'))
 }
 
-/// A path as it is below `top`, which itself is `/`. None if it is not there.
+/// Returns `path` relative to `top`, where `top` itself is `/`. Returns `None` if `path` is outside that subtree.
 pub fn below<'p>(top: &str, path: &'p str) -> Option<&'p str> {
     match path.strip_prefix(top.trim_end_matches('/'))? {
         "" => Some(ROOT),
@@ -41,7 +40,7 @@ pub fn below<'p>(top: &str, path: &'p str) -> Option<&'p str> {
     }
 }
 
-/// The path of what [`below`] calls so.
+/// The inverse of [`below`]: appends a relative path to `top`.
 pub fn join(top: &str, below: &str) -> String {
     match (top, below) {
         (top, ROOT) => top.into(),
@@ -49,21 +48,21 @@ pub fn join(top: &str, below: &str) -> String {
     }
 }
 
-/// A path, and on which server if it is another one.
+/// A path with an optional server address that overrides `--server`.
 #[derive(Clone, Debug)]
 pub struct Place {
     pub server: Option<String>,
     pub path: String,
 }
 
-/// Reads `/PATH` or `HOST:PORT,.../PATH`.
+/// Parses `/PATH` or `HOST:PORT,.../PATH`.
 pub fn place(text: &str) -> Result<Place, String> {
-    let at = text.find('/').ok_or("a path starts with /")?;
+    let at = text.find('/').ok_or("the path must start with /")?;
     let server = (at > 0).then(|| text[..at].to_owned());
     Ok(Place { server, path: node(&text[at..])? })
 }
 
-/// The last name of a path; the root has none.
+/// Returns the last component of a path; empty for the root.
 pub fn name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
@@ -77,7 +76,7 @@ mod tests {
         for (typed, meant) in [("/", "/"), ("//", "/"), ("/a/", "/a"), ("/a/b//", "/a/b")] {
             assert_eq!(node(typed).unwrap(), meant);
         }
-        for (typed, word) in [("", "starts"), ("a", "starts"), ("/a//b", "empty"), ("/a/../b", "absolute"), ("/a\u{1}", "character")] {
+        for (typed, word) in [("", "start"), ("a", "start"), ("/a//b", "empty"), ("/a/../b", "absolute"), ("/a\u{1}", "character")] {
             assert!(node(typed).unwrap_err().contains(word), "{typed:?}");
         }
         assert_eq!((new_node("/a/").unwrap(), new_node("/a").unwrap(), new_node("/").unwrap()), ("/a/".into(), "/a".into(), "/".into()));

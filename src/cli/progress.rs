@@ -1,4 +1,4 @@
-//! Long work: how far it is, on standard error if that is a terminal, and whether the user wants it to stop.
+//! Progress reporting and Ctrl-C handling for long operations. Progress goes to standard error if that is a terminal.
 
 use super::error::CliError;
 use signal_hook::consts::SIGINT;
@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 const SHOW_EVERY: Duration = Duration::from_millis(200);
 
-/// Counts nodes. While it exists, Ctrl-C ends the work between two steps instead of anywhere.
+/// Counts processed nodes. While it exists, Ctrl-C stops the operation only between steps.
 pub struct Progress {
-    /// As in "deleted".
+    /// Past participle for messages, such as "deleted".
     done_what: &'static str,
     done: u64,
-    /// 0 if nobody knows.
+    /// 0 if unknown.
     total: u64,
     terminal: bool,
     shown: Option<Instant>,
@@ -27,13 +27,13 @@ pub struct Progress {
 impl Progress {
     pub fn new(done_what: &'static str, total: u64) -> Progress {
         let stop = Arc::new(AtomicBool::new(false));
-        // Without it Ctrl-C ends the process at once, which is no worse than not starting.
+        // If registration fails, Ctrl-C just ends the process immediately.
         let signal = flag::register(SIGINT, stop.clone()).ok();
         let terminal = std::io::stderr().is_terminal();
         Progress { done_what, done: 0, total, terminal, shown: None, started: Instant::now(), stop, signal }
     }
 
-    /// So many more nodes are done. Fails when the user wants to stop.
+    /// Adds to the count of processed nodes. Fails if the user has pressed Ctrl-C.
     pub fn add(&mut self, nodes: usize) -> Result<(), CliError> {
         self.done += nodes as u64;
         if self.stop.load(Ordering::Relaxed) {
@@ -43,7 +43,7 @@ impl Progress {
         if self.terminal && since.elapsed() >= SHOW_EVERY {
             self.shown = Some(Instant::now());
             let of = if self.total > 0 { format!(" of {}", self.total) } else { String::new() };
-            // Who closed it does not want to know.
+            // Progress output is best effort.
             let _ = write!(std::io::stderr(), "\r{}{of} nodes {} ", self.done, self.done_what);
         }
         Ok(())
@@ -53,7 +53,7 @@ impl Progress {
         self.done
     }
 
-    /// Why the work ends early, and what stays of it.
+    /// Adds the number of nodes processed so far to an error.
     pub fn stopped(&self, why: CliError) -> CliError {
         match self.done {
             0 => why,
@@ -73,7 +73,7 @@ impl Drop for Progress {
     }
 }
 
-/// Counts bytes of long work that nobody needs to be asked about.
+/// Counts processed bytes. Does not handle Ctrl-C.
 pub struct Bytes {
     done_what: &'static str,
     done: u64,
@@ -83,7 +83,7 @@ pub struct Bytes {
 }
 
 impl Bytes {
-    /// `show`: on a terminal.
+    /// Progress is displayed only if `show` is true and standard error is a terminal.
     pub fn new(done_what: &'static str, show: bool) -> Bytes {
         let terminal = show && std::io::stderr().is_terminal();
         Bytes { done_what, done: 0, terminal, shown: Instant::now(), has_shown: false }
@@ -93,7 +93,7 @@ impl Bytes {
         self.done += bytes;
         if self.terminal && self.shown.elapsed() >= SHOW_EVERY {
             (self.shown, self.has_shown) = (Instant::now(), true);
-            // Who closed it does not want to know.
+            // Progress output is best effort.
             let _ = write!(std::io::stderr(), "\r{} MiB {} ", self.done >> 20, self.done_what);
         }
     }

@@ -1,5 +1,5 @@
-//! `falconer recover`: what a data directory holds, and what would be lost behind damage, for the moment after a server has refused to
-//! start; and a new ensemble out of one server (`survivor`). Refuses to change the directory.
+//! `falconer recover`: inspects the data directory of a server that fails to start, and reports what corruption would lose. Can also create
+//! a new ensemble from the directory (see `survivor`). Never modifies the directory.
 
 use super::output::print;
 use super::{Exit, survivor};
@@ -10,25 +10,25 @@ use crate::runtime::files::FileDisk;
 use clap::Args;
 use std::path::PathBuf;
 
-/// Which directory to look at.
+/// Arguments of `falconer recover`.
 #[derive(Args, Debug)]
 pub struct Recover {
-    /// Where snapshots and the log lie. No server may be running on it.
+    /// Data directory to inspect. No server may be running on it.
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// Where the log lies, if it is elsewhere (dataLogDir).
+    /// Log directory, if it is separate (dataLogDir).
     #[arg(long, value_name = "DIR")]
     pub log_dir: Option<PathBuf>,
-    /// Show what is there and what would be lost.
+    /// Show what the directory contains and what would be lost.
     #[arg(long, required_unless_present = "from_this_server")]
     pub show: bool,
-    /// Make a new ensemble out of this server alone, in a new directory, because a majority of the old one is gone for good. What was
-    /// acknowledged without this server is lost.
+    /// Create a new single-server ensemble in NEW_DIR from this server's data. Use it only if a majority of the servers is permanently
+    /// lost. Acknowledged writes that did not reach this server are lost.
     #[arg(long, value_name = "NEW_DIR", conflicts_with = "show")]
     pub from_this_server: Option<PathBuf>,
 }
 
-/// Prints to standard output. Exit 0: the directory is sound, or empty; 3: it is damaged.
+/// Prints to standard output. Exits with 0 if the directory is intact (or, with `--show`, empty) and with 3 if it is corrupt.
 pub fn run(recover: &Recover) -> Exit {
     let log_dir = recover.log_dir.as_ref().unwrap_or(&recover.data_dir);
     let disk = match FileDisk::open_existing(&recover.data_dir, log_dir) {
@@ -40,7 +40,7 @@ pub fn run(recover: &Recover) -> Exit {
     };
     let (text, exit) = match describe_loss(&disk) {
         Ok(Ok(sound)) if recover.from_this_server.is_some() => {
-            let new = recover.from_this_server.as_ref().expect("just seen");
+            let new = recover.from_this_server.as_ref().expect("checked by the match guard");
             match survivor::start_over(&disk, &sound, new) {
                 Ok(text) => (text, Exit::Clean),
                 Err(error) => {
@@ -63,9 +63,12 @@ fn describe(found: &Recovered) -> String {
         None => "no snapshot".to_string(),
     };
     let torn = match &found.cut {
-        Some((file, offset)) => format!("\n{file}: a write was torn at byte {offset}; nobody was told of it, the next start cuts it"),
+        Some((file, offset)) => {
+            format!("\n{file}: torn write at byte {offset}; it was never acknowledged and will be truncated at the next start")
+        }
         None => String::new(),
     };
-    let missing = found.missing().map(|zxid| format!("\nother servers have acknowledged everything up to zxid {zxid}, which is not here"));
+    let missing =
+        found.missing().map(|zxid| format!("\nother servers acknowledged transactions up to zxid {zxid}, which this server does not have"));
     format!("sound: {snapshot} and the log up to zxid {}{torn}{}", found.tail.zxid, missing.unwrap_or_default())
 }

@@ -1,49 +1,49 @@
-//! What `falconer serve` can be told on the command line, and which settings that means.
+//! Arguments of `falconer serve` and their mapping to settings.
 
 use crate::config::{Config, Flag, Sources};
 use clap::Args;
 use std::path::PathBuf;
 
-/// Which settings to serve with.
+/// Arguments of `falconer serve`.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
 pub struct Serve {
-    /// TOML, or a zoo.cfg as it stands. Without one: standalone on 127.0.0.1:2181, data in ./falconer-data.
+    /// Configuration file: TOML or an unmodified zoo.cfg. Default: a standalone server on 127.0.0.1:2181 with data in ./falconer-data.
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub settings: Settings,
 }
 
-/// Settings that need no file.
+/// Server settings available as flags.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// default, throughput, latency, small, paranoid, or a TOML file.
+    /// Settings profile: default, throughput, latency, small, paranoid, or a TOML file.
     #[arg(long, value_name = "NAME|FILE")]
     pub profile: Option<String>,
-    /// Port for clients; 0 takes any free one.
+    /// Client port; 0 picks a free port.
     #[arg(long, value_name = "N")]
     pub client_port: Option<u16>,
-    /// Where snapshots and the log lie.
+    /// Directory for snapshots and the transaction log.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// Threads that serve clients; 0 means one per core.
+    /// Number of client-serving threads; 0 means one per core.
     #[arg(long, value_name = "N")]
     pub shards: Option<usize>,
-    /// What the threads work with. auto: io_uring, or epoll where it cannot be had.
+    /// I/O backend; auto uses io_uring if available, otherwise epoll.
     #[arg(long, value_name = "NAME", env = "FALCONER_RUNTIME", hide_env_values = true, value_parser = ["auto", "uring", "epoll"])]
     pub runtime: Option<String>,
-    /// Number of this server, 0 to 254.
+    /// ID of this server, 0 to 254.
     #[arg(long, value_name = "N")]
     pub id: Option<u16>,
-    /// The ensemble is new: its history begins as soon as a majority is there. Only for the first start, with an empty directory.
+    /// Bootstrap a new ensemble once a majority is up. Use it only on the first start, with an empty data directory.
     #[arg(long)]
     pub new: bool,
-    /// Validate, print the effective settings and exit.
+    /// Validate the configuration, print the effective settings and exit.
     #[arg(long)]
     pub check: bool,
 }
 
 impl Serve {
-    /// Where the settings come from.
+    /// Returns the configuration sources: profile, file and flags.
     pub fn sources(&self) -> Sources {
         let flags = [
             ("--client-port", "client.port", self.settings.client_port.map(|n| n.to_string())),
@@ -56,7 +56,8 @@ impl Serve {
         Sources { profile: self.settings.profile.clone(), file: self.config.clone(), flags }
     }
 
-    /// What to type when a ZooKeeper's data is where this server's should be. One server of several does not know what the others have.
+    /// Returns the `import` command to suggest when the data directory holds ZooKeeper data. With several voters it asks for all their
+    /// directories, since one server may lack acknowledged writes.
     pub fn import_command(&self, config: &Config) -> String {
         let mut command = "falconer import".to_string();
         let words = [

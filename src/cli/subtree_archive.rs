@@ -1,6 +1,8 @@
-//! A subtree as a binary archive: batches as the log and the `.changes` of a backup have them, in which every transaction creates one node, and
-//! its data stands byte for byte. Each batch is summed and names the sum of the one before it; the last one says that everything up to its
-//! end is committed, so that an archive that was cut off is noticed.
+//! Binary archive of a subtree. It uses the batch format of the log and of a backup's `.changes` files; each transaction creates one node
+//! and holds its data verbatim.
+//!
+//! Each batch is checksummed and includes the previous batch's checksum. Only the last batch is marked committed, so truncation is
+//! detected.
 
 use super::backup::read_batch;
 use super::error::CliError;
@@ -16,17 +18,17 @@ use crate::wire::zxid::Zxid;
 use std::io::{Read, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Whether what begins so is an archive. The first byte is enough: lines of JSON begin with a brace.
+/// Returns true if input that starts with these bytes is an archive. One byte is enough, since JSON lines start with a brace.
 pub fn is_archive(beginning: &[u8]) -> bool {
     beginning.first() == MAGIC.to_le_bytes().first()
 }
 
-/// An archive that is being written.
+/// Writes an archive entry by entry.
 pub struct ArchiveWriter {
     builder: BatchBuilder,
-    /// Of what is written.
+    /// Chain hash of the batches written so far.
     chain: u128,
-    /// Of the last entry.
+    /// Zxid of the last entry.
     zxid: Zxid,
     time_ms: i64,
 }
@@ -56,7 +58,7 @@ impl ArchiveWriter {
         Ok(())
     }
 
-    /// Without this it counts as cut off.
+    /// Writes the final batch. Without it, the archive reads as truncated.
     pub fn finish(mut self, out: &mut impl Write) -> Result<(), CliError> {
         self.close(self.zxid, out)
     }
@@ -71,21 +73,21 @@ impl ArchiveWriter {
     }
 }
 
-/// Hands out the entries of an archive. Those of a batch are good when they come; whether the whole is, is known only at the end.
+/// Calls `take` for each entry. Each batch is verified before its entries are passed on, but truncation is detected only at the end.
 pub fn read_archive(source: &mut impl Read, mut take: impl FnMut(Entry) -> Result<(), CliError>) -> Result<(), CliError> {
-    let damaged = |what: &dyn std::fmt::Display| CliError::Damaged(format!("the archive is damaged: {what}"));
+    let damaged = |what: &dyn std::fmt::Display| CliError::Damaged(format!("the archive is corrupt: {what}"));
     let (mut at, mut is_whole) = (Position::default(), false);
     while let Some(batch) = read_batch(source).map_err(|bad| damaged(&bad))? {
         if batch.header().prev_chain != at.chain {
-            return Err(damaged(&"a part is missing"));
+            return Err(damaged(&"a batch is missing"));
         }
         for txn in batch.txns() {
-            take(entry(txn).ok_or_else(|| CliError::Failed("this was not written by `dump`".into()))?)?;
+            take(entry(txn).ok_or_else(|| CliError::Failed("the archive was not written by `falconer dump`".into()))?)?;
         }
         at = batch.position();
         is_whole = batch.header().committed == at.zxid;
     }
-    if is_whole { Ok(()) } else { Err(damaged(&"its end is missing")) }
+    if is_whole { Ok(()) } else { Err(damaged(&"it is truncated")) }
 }
 
 fn entry(txn: &ArchivedTxn<'_>) -> Option<Entry> {
@@ -102,7 +104,7 @@ fn entry(txn: &ArchivedTxn<'_>) -> Option<Entry> {
 mod tests {
     use super::*;
 
-    /// As lines of JSON, which say everything about an entry.
+    /// Test entries as JSON lines, which cover every archived field.
     const LINES: [&str; 4] = [
         r#"{"path":"/"}"#,
         r#"{"path":"/a","data":""}"#,
@@ -151,7 +153,7 @@ mod tests {
         }
         let parts = archive(3);
         let first = read_batch(&mut parts.as_slice()).unwrap().unwrap().bytes().len();
-        assert!(read(&parts[..first]).unwrap_err().to_string().contains("its end is missing"));
-        assert!(read(&parts[first..]).unwrap_err().to_string().contains("a part is missing"));
+        assert!(read(&parts[..first]).unwrap_err().to_string().contains("it is truncated"));
+        assert!(read(&parts[first..]).unwrap_err().to_string().contains("a batch is missing"));
     }
 }

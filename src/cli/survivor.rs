@@ -1,7 +1,7 @@
-//! `falconer recover --from-this-server`: a new ensemble out of one server, for when a majority of the old one is gone for good. It takes
-//! everything that the server has, whether or not the others had it too, and a list of servers with this one alone. The new ensemble has
-//! an identity of its own, so servers of the old one that come back are refused until they have been emptied.
-//! Refuses to change the old directory.
+//! `falconer recover --from-this-server`: creates a new ensemble from one server after a majority is permanently lost.
+//!
+//! The new directory gets the server's whole log, committed or not, and a membership of this server alone. It has a new cluster id, so the
+//! other old servers are rejected until they are wiped. The old directory is not modified.
 
 use super::new_data_dir::{EPOCH_JUMP, NewDataDir, NewDataDirError, apply, random};
 use crate::log::recovery::Recovered;
@@ -15,7 +15,7 @@ use crate::wire::txn::Op;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// ZooKeeper's.
+/// ZooKeeper's conventional peer port.
 const PEER_PORT: u16 = 2888;
 
 #[derive(Debug, thiserror::Error)]
@@ -26,18 +26,18 @@ pub enum SurvivorError {
     Load(#[from] LoadError),
     #[error(transparent)]
     Begin(#[from] NewDataDirError),
-    #[error("this server is in no ensemble: it starts by itself")]
+    #[error("this server is standalone and can start without other servers")]
     Alone,
     #[error("{0}")]
     System(String),
 }
 
-/// Makes the directory `new` out of what was `found` on `old`. Returns what to tell the user.
+/// Creates the data directory `new` from the data `found` on `old`. Returns instructions for the user.
 pub fn start_over(old: &FileDisk, found: &Recovered, new: &Path) -> Result<String, SurvivorError> {
     let mut state = load_state(old, found, found.tail.zxid, hash_seed(), |_| ())?;
     let server = found.superblock.server;
     let list = state.members().and_then(|text| Members::parse(text).ok()).ok_or(SurvivorError::Alone)?;
-    // It may have joined without being taken in: then any address will do, since nobody looks for it.
+    // The server may never have been added to the membership. Any address will do then, since no peer connects to it.
     let own = list.get(server as u16).cloned().unwrap_or_else(|| Member::new(server as u16, "localhost".into(), PEER_PORT));
     list_alone(&mut state, own);
     let disk = FileDisk::open(new, new)?;
@@ -45,13 +45,13 @@ pub fn start_over(old: &FileDisk, found: &Recovered, new: &Path) -> Result<Strin
     let position = Position { zxid: state.applied(), chain: random()? };
     let epoch = found.superblock.promised_epoch.saturating_add(EPOCH_JUMP);
     NewDataDir { server, cluster: random()?, position, epoch }.store_state(&disk, &mut state)?;
-    // As in a directory of ZooKeeper's: a zoo.cfg does not say which server this is.
+    // A zoo.cfg does not contain the server id, so write `myid` as ZooKeeper expects.
     std::fs::write(new.join("myid"), format!("{server}\n"))
         .map_err(|error| SurvivorError::System(format!("{}: {error}", new.display())))?;
     Ok(summary(found, new))
 }
 
-/// From here on the ensemble is this server.
+/// Replaces the membership with `own` as the only voter.
 fn list_alone(state: &mut State, own: Member) {
     let zxid = state.applied().next();
     let own = Member { observer: false, weight: 1, group: 0, ..own };
@@ -63,17 +63,17 @@ fn list_alone(state: &mut State, own: Member) {
 fn summary(found: &Recovered, new: &Path) -> String {
     let (server, last, committed, new) = (found.superblock.server, found.tail.zxid, found.committed, new.display());
     let unsure =
-        if last > committed { format!(", of which what follows {committed} may never have been acknowledged") } else { String::new() };
+        if last > committed { format!(" (transactions after {committed} may never have been acknowledged)") } else { String::new() };
     let lost = match found.missing() {
-        Some(zxid) => format!("The others have acknowledged transactions up to {zxid}: what came after {last} is lost."),
-        None => "What the others acknowledged without this server is lost: it knows of nothing.".into(),
+        Some(zxid) => format!("Other servers acknowledged transactions up to {zxid}: those after {last} are lost."),
+        None => "Any writes acknowledged without this server are lost; it has no record of such writes.".into(),
     };
     format!(
-        "{new} holds everything that server {server} had, up to zxid {last}{unsure}.\n\
+        "{new} contains all data of server {server}, up to zxid {last}{unsure}.\n\
          {lost}\n\
-         1. Start server {server} with --data-dir {new}: it is an ensemble of one.\n\
-         2. Give every other server an empty data directory, and start it.\n\
-         3. Take them in again: falconer members add N=HOST:PORT:PORT;CLIENTPORT"
+         1. Start server {server} with --data-dir {new}. It runs as a single-server ensemble.\n\
+         2. Start every other server with an empty data directory.\n\
+         3. Add each of them: falconer members add N=HOST:PORT:PORT;CLIENTPORT"
     )
 }
 
@@ -86,9 +86,9 @@ mod tests {
     #[test]
     fn what_the_others_had_is_said() {
         let mut found = Recovered::nothing(7, 2, Position { zxid: Zxid::new(3, 9), chain: 1 });
-        assert!(summary(&found, Path::new("new")).contains("it knows of nothing"));
+        assert!(summary(&found, Path::new("new")).contains("no record of such writes"));
         found.superblock.seen[1] = Seen { server: 1, incarnation: 5, zxid: Zxid::new(3, 12) };
         let said = summary(&found, Path::new("new"));
-        assert!(said.contains("up to 0x30000000c: what came after 0x300000009 is lost"), "{said}");
+        assert!(said.contains("up to 0x30000000c: those after 0x300000009 are lost"), "{said}");
     }
 }

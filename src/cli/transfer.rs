@@ -1,5 +1,5 @@
-//! Nodes on their way from one place to another: read with everything that makes them what they are, written in
-//! transactions as large as servers take. Ephemeral nodes stay where they are, because they belong to a session.
+//! Reads and writes subtrees for `cp`, `dump` and `load`. Preserves data, ACLs and node types, and batches writes into multi transactions.
+//! Ephemeral nodes are skipped because they belong to a session.
 
 use super::commands::create::create_parents;
 use super::connection::{Connection, WINDOW};
@@ -20,26 +20,26 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-/// Nodes in one transaction, at most.
+/// Maximum number of nodes per transaction.
 const BATCH_NODES: usize = 1000;
-/// Data in one transaction, in bytes, beyond which no other node is added: half of what servers take by default.
+/// Maximum bytes of paths and data in a transaction with several nodes: half of the servers' default request size limit.
 const BATCH_BYTES: usize = 512 << 10;
-/// Nodes that are read at once.
+/// Number of nodes per pipelined read.
 pub const READ_AT_ONCE: usize = 64;
 
-/// A node without a place: its path starts at the top of what is copied, which itself is `/`.
+/// A node being copied. Its path is relative to the root of the subtree, which is `/`.
 pub struct Entry {
     pub path: String,
     pub data: Option<Vec<u8>>,
-    /// None if everybody may do everything.
+    /// `None` for the open ACL.
     pub acl: Option<Encoded>,
     pub owner: Owner,
-    /// Of data and list where it was read; -1: any.
+    /// Data and ACL versions when the node was read; -1 matches any version.
     pub version: i32,
     pub aversion: i32,
 }
 
-/// An entry as a line of JSON.
+/// JSON form of an [`Entry`].
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
@@ -70,18 +70,18 @@ impl Entry {
             container: self.owner == Owner::Container,
             ttl_ms: if let Owner::Ttl(ttl_ms) = self.owner { Some(ttl_ms) } else { None },
         };
-        serde_json::to_string(&line).expect("a record of plain values")
+        serde_json::to_string(&line).expect("plain values always serialize")
     }
 
     pub fn from_json(text: &str) -> Result<Entry, String> {
         let line: Line = serde_json::from_str(text).map_err(|error| error.to_string())?;
         let data = match (line.data, line.data_base64) {
-            (Some(_), Some(_)) => return Err("both data and data_base64".into()),
+            (Some(_), Some(_)) => return Err("data and data_base64 cannot both be set".into()),
             (text, None) => text.map(String::into_bytes),
             (None, Some(text)) => Some(STANDARD.decode(text).map_err(|error| format!("data_base64: {error}"))?),
         };
         let owner = match (line.container, line.ttl_ms) {
-            (true, Some(_)) => return Err("a container has no ttl_ms".into()),
+            (true, Some(_)) => return Err("a container cannot have ttl_ms".into()),
             (true, None) => Owner::Container,
             (false, ttl_ms) => ttl_ms.map_or(Owner::None, Owner::Ttl),
         };
@@ -101,25 +101,25 @@ pub struct Source {
     walk: Walk,
     root: String,
     with_acl: bool,
-    /// Those that were left out.
+    /// Number of ephemeral nodes skipped.
     ephemeral: u64,
 }
 
 impl Source {
-    /// Without access control lists everything is open to all.
+    /// If `with_acl` is false, every entry gets the open ACL.
     pub fn new(root: &str, recursive: bool, with_acl: bool) -> Source {
         let depth = if recursive { usize::MAX } else { 0 };
         Source { walk: Walk::from(root).without_system().down_to(depth), root: root.into(), with_acl, ephemeral: 0 }
     }
 
-    /// On standard error, at the end.
+    /// Reports the number of skipped ephemeral nodes on standard error.
     pub fn tell_what_is_missing(&self) {
         if self.ephemeral > 0 {
-            tell_line!("left out: {} ephemeral nodes, which belong to sessions", self.ephemeral);
+            tell_line!("skipped {} ephemeral nodes", self.ephemeral);
         }
     }
 
-    /// The next entries; none at the end.
+    /// Returns the next entries, or an empty vector at the end.
     pub fn next(&mut self, from: &mut Connection) -> Result<Vec<Entry>, CliError> {
         loop {
             let found = self.walk.next_nodes(from, READ_AT_ONCE)?;
@@ -154,7 +154,7 @@ impl Source {
     }
 }
 
-/// Nodes with everything that makes them what they are, under the paths that the user knows; None for those that are not there.
+/// Reads each node's data, type and optionally ACL. Paths exclude the chroot. Yields `None` for a node that does not exist.
 pub fn read_nodes(from: &mut Connection, paths: &[&str], with_acl: bool) -> Result<Vec<Option<(Entry, Stat)>>, CliError> {
     let mut requests: Vec<Request<'_>> =
         paths.iter().map(|path| Request::GetData { path: from.full_path(path).into(), watch: false }).collect();
@@ -182,23 +182,21 @@ pub fn read_nodes(from: &mut Connection, paths: &[&str], with_acl: bool) -> Resu
     Ok(nodes)
 }
 
-/// What a reply to getACL says; None if everybody may do everything.
+/// Extracts the ACL from a getACL response. Returns `None` for the open ACL.
 fn access(response: &Response<'_>, path: &str) -> Result<Option<Encoded>, CliError> {
     let Response::Acl(list, _) = response else { unreachable!("the reply to getACL") };
-    // To those who may not change the list the server shows x in place of a password's hash.
+    // The server replaces password hashes with `x` for clients that lack the admin permission.
     if list.iter().any(|entry| entry.scheme == "digest" && entry.id.ends_with(":x")) {
-        let what = format!(
-            "the access control list of {path} cannot be read whole: authenticate as somebody with the permission a, or use --no-acl"
-        );
+        let what = format!("cannot read the full ACL of {path}: authenticate with the admin permission, or use --no-acl");
         return Err(CliError::Failed(what));
     }
     Ok((!list.is_open()).then(|| Encoded::of(list)))
 }
 
-/// Where entries are written: below a path.
+/// Writes entries below a root path.
 pub struct Target {
     root: String,
-    /// Whether nodes that are there get the new data, or stop the work.
+    /// If true, existing nodes get the new data; otherwise they cause an error.
     overwrite: bool,
     waiting: Vec<Entry>,
     bytes: usize,
@@ -206,7 +204,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Writes what `fill` adds. Parents that are missing are created. An error says what stays.
+    /// Creates any missing parents of `root` and writes the entries that `fill` adds. An error reports how many nodes were written.
     pub fn write(
         to: &mut Connection,
         root: &str,
@@ -221,7 +219,7 @@ impl Target {
     }
 
     pub fn add(&mut self, to: &mut Connection, entry: Entry) -> Result<(), CliError> {
-        // The root of a tree is always there, and is no reason to stop.
+        // The root node always exists, so it is not a conflict.
         if !self.overwrite && path::join(&self.root, &entry.path) == path::ROOT {
             return Ok(());
         }
@@ -249,7 +247,7 @@ impl Target {
         let there = if self.overwrite { exist(to, &paths)? } else { vec![false; paths.len()] };
         let requests: Vec<Request<'_>> =
             entries.iter().zip(&paths).zip(there).map(|((entry, path), there)| request(entry, to.full_path(path), there)).collect();
-        // Alone a node may be as large as the server allows.
+        // Send a single node without a multi wrapper, so that it can use the full request size limit.
         if let [request] = requests.as_slice() {
             return to.call(request, &paths[0]).map(drop);
         }
@@ -269,7 +267,7 @@ fn exist(to: &mut Connection, paths: &[String]) -> Result<Vec<bool>, CliError> {
     Ok(there)
 }
 
-/// What makes a node as the entry says, or sets its data if it is there.
+/// Builds the request that creates the node, or that sets its data if `there` is true.
 pub fn request(entry: &Entry, path: String, there: bool) -> Request<'_> {
     let data = entry.data.as_deref();
     if there {

@@ -1,6 +1,7 @@
-//! A subtree, node by node in the order of names, parents first. Lists that will be needed soon are asked for together, so
-//! that a distant server costs one round trip for hundreds of nodes.
-//! Refuses to hold data; whoever wants it asks for many nodes at once, too ([`data_of`]).
+//! Depth-first traversal of a subtree, parents first and siblings sorted by name. Listings are prefetched, so that hundreds of nodes cost
+//! one round trip.
+//!
+//! The walk does not read node data; use [`data_of`] to fetch it in batches.
 
 use super::connection::{Connection, WINDOW};
 use super::error::CliError;
@@ -13,22 +14,22 @@ use crate::wire::record::Stat;
 use crate::wire::request::Request;
 use crate::wire::response::Response;
 
-/// What belongs to the server itself.
+/// Root of the server's reserved subtree.
 pub const SYSTEM: &str = "/zookeeper";
 
-/// A node as it was when its turn was near.
+/// A visited node, with its `Stat` at the time it was listed.
 pub struct Found {
     pub path: String,
     /// 0 for the root of the walk.
     pub depth: usize,
-    /// Nobody comes behind it below the same parent.
+    /// True for the last child of its parent.
     pub last: bool,
     pub stat: Stat,
 }
 
 pub enum Step {
     Node(Found),
-    /// Everything below this path, and the node itself, has had its turn.
+    /// This node and all its descendants have been visited.
     Left(String),
 }
 
@@ -49,14 +50,14 @@ enum Todo {
     Leave(String),
 }
 
-/// The way through one subtree.
+/// State of one traversal.
 pub struct Walk {
-    /// The next is the last one.
+    /// Stack of pending steps.
     todo: Vec<Todo>,
     depth_max: usize,
-    /// Left out, with everything below; as the server knows them.
+    /// Subtrees to skip, as paths that include the chroot.
     without: Vec<String>,
-    /// Nodes that we may not read.
+    /// Number of nodes skipped for lack of read permission.
     refused: usize,
 }
 
@@ -66,25 +67,25 @@ impl Walk {
         Walk { todo: vec![Todo::Enter(first)], depth_max: usize::MAX, without: Vec::new(), refused: 0 }
     }
 
-    /// Leaves out what belongs to the server itself.
+    /// Skips the `/zookeeper` subtree.
     pub fn without_system(self) -> Walk {
         self.without(vec![SYSTEM.into()])
     }
 
-    /// Leaves out these paths, as the server knows them, and everything below.
+    /// Skips these subtrees. The paths include the chroot.
     pub fn without(mut self, paths: Vec<String>) -> Walk {
         self.without = paths;
         self
     }
 
-    /// Goes no deeper than so many levels below the root.
+    /// Limits the walk to `levels` levels below the root.
     pub fn down_to(mut self, levels: usize) -> Walk {
         self.depth_max = levels;
         self
     }
 
-    /// The next step; None at the end. A node that vanishes meanwhile is left out, unless it is the root. Those that may
-    /// not be read are named on standard error, and make an error of the end.
+    /// Returns the next step, or `None` at the end. Nodes deleted during the walk are skipped, except for the root. Unreadable nodes are
+    /// reported on standard error, and the walk then ends with an error.
     pub fn next(&mut self, to: &mut Connection) -> Result<Option<Step>, CliError> {
         loop {
             match self.todo.last() {
@@ -93,7 +94,7 @@ impl Walk {
                 Some(Todo::Enter(Ahead { listing: None, .. })) => self.look_ahead(to)?,
                 Some(_) => {}
             }
-            match self.todo.pop().expect("there is one") {
+            match self.todo.pop().expect("the stack is not empty") {
                 Todo::Leave(path) => return Ok(Some(Step::Left(path))),
                 Todo::Enter(Ahead { path, depth, last, listing: Some(Listing::Here(names, stat)) }) => {
                     self.todo.push(Todo::Leave(path.clone()));
@@ -107,7 +108,7 @@ impl Walk {
         }
     }
 
-    /// The next nodes, `count` at most; none at the end.
+    /// Returns up to `count` nodes, or an empty vector at the end.
     pub fn next_nodes(&mut self, to: &mut Connection, count: usize) -> Result<Vec<Found>, CliError> {
         let mut nodes = Vec::new();
         while nodes.len() < count {
@@ -120,7 +121,7 @@ impl Walk {
         Ok(nodes)
     }
 
-    /// Prints the paths that are left, one on a line.
+    /// Prints the remaining paths, one per line.
     pub fn print(mut self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
         while let Some(step) = self.next(to)? {
             if let Step::Node(node) = step {
@@ -141,7 +142,7 @@ impl Walk {
         }
     }
 
-    /// Lists the next nodes that were not listed yet.
+    /// Prefetches the listings of the next [`WINDOW`] nodes that have none yet.
     fn look_ahead(&mut self, to: &mut Connection) -> Result<(), CliError> {
         let next = self.todo.iter_mut().rev().filter_map(|todo| match todo {
             Todo::Enter(ahead) if ahead.listing.is_none() => Some(ahead),
@@ -171,7 +172,7 @@ impl Walk {
     }
 }
 
-/// How many nodes there are at `root` and below, without what belongs to the server itself.
+/// Counts `root` and its descendants, excluding the `/zookeeper` subtree.
 pub fn count(to: &mut Connection, root: &str) -> Result<u64, CliError> {
     let full = to.full_path(root);
     let mut nodes = |full: &str| {
@@ -182,7 +183,7 @@ pub fn count(to: &mut Connection, root: &str) -> Result<u64, CliError> {
     Ok(nodes(&full)? - if full == path::ROOT { nodes(SYSTEM)? } else { 0 })
 }
 
-/// Calls `each` with every node and the reply to getData. What has vanished meanwhile is left out.
+/// Calls `each` with every node and its getData reply. Skips nodes that have been deleted.
 pub fn data_of(
     to: &mut Connection,
     nodes: &[Found],

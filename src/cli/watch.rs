@@ -1,4 +1,4 @@
-//! Watches: how they are set, and their events as text, under ZooKeeper's names.
+//! Waits for watch events and prints them under ZooKeeper's event names.
 
 use super::connection::{Connection, Event};
 use super::error::CliError;
@@ -7,7 +7,7 @@ use crate::wire::record::event;
 use serde::Serialize;
 use std::io::Write;
 
-/// What can become of a node.
+/// Returns ZooKeeper's name for a watch event type.
 pub fn name(kind: i32) -> &'static str {
     match kind {
         event::NODE_CREATED => "NodeCreated",
@@ -24,17 +24,17 @@ struct Record<'a> {
     path: &'a str,
 }
 
-/// One line for one event.
+/// Prints one event on one line.
 pub fn print(event: &'static str, path: &str, out: &mut Output) -> Result<(), CliError> {
     match out.json {
         true => out.record(&Record { event, path })?,
         false => writeln!(out, "{event} {path}")?,
     }
-    // Somebody waits for it.
+    // Flush so that the reader sees the event immediately.
     Ok(out.flush()?)
 }
 
-/// Waits for what a one-shot watch has to tell. In the shell it comes by itself, later.
+/// Waits for a one-shot watch to fire and prints the event. Returns immediately in the shell, which prints events asynchronously.
 pub fn wait(to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
     if out.shell {
         return Ok(());
