@@ -224,7 +224,7 @@ fn a_damaged_directory_is_named_and_what_is_lost_is_shown() {
 /// The files are those of a real ZooKeeper, see tests/interop/capture_files.py.
 #[test]
 fn an_import_says_what_the_guide_shows() {
-    let guide = include_str!("../docs/from-zookeeper.md");
+    let guide = include_str!("../docs/operating/migrate-by-import.md");
     let (options, rest) = guide.split_once("$ falconer import").unwrap().1.split_once('\n').unwrap();
     let want: String =
         rest.lines().take_while(|line| !line.is_empty()).map(|line| format!("{}\n", line.strip_prefix("       ").unwrap())).collect();

@@ -1,5 +1,5 @@
 //! Settings, from files as users write them to the one struct, and every way to get them wrong.
-//! `UPDATE=1 cargo test --test config` rewrites the table in docs/operating.md.
+//! `UPDATE=1 cargo test --test config` rewrites the table in docs/reference/settings.md.
 
 use falconer::config::{Config, ConfigError, Flag, Loaded, LogFormat, Metrics, Pinning, Pipeline, SETTINGS, Sources, load, settings_table};
 use falconer::pipeline::rates::Whose;
@@ -492,7 +492,7 @@ fn rates_say_whom_they_are_about() {
 fn the_table_in_the_docs_is_this_one() {
     const START: &str = "<!-- settings: written by a test -->\n";
     const END: &str = "<!-- end of settings -->\n";
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operating.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/settings.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (head, rest) = page.split_once(START).expect("the start mark");
     let (table, tail) = rest.split_once(END).expect("the end mark");
@@ -506,8 +506,7 @@ fn the_table_in_the_docs_is_this_one() {
 /// The table of limits names every setting of a limit and every figure that counts how often one was met.
 #[test]
 fn every_limit_is_in_the_table_of_limits() {
-    let page = include_str!("../docs/operating.md");
-    let table = page.split("\n## Limits\n").nth(1).and_then(|rest| rest.split("\n## ").next()).expect("a section for limits");
+    let table = include_str!("../docs/reference/limits.md");
     let keys =
         SETTINGS.iter().map(|s| s.key).filter(|key| key.starts_with("limits.") || key.starts_with("client.") && key.ends_with("_max"));
     let missing: Vec<&str> = keys.filter(|key| !table.contains(&format!("`{key}`"))).collect();

@@ -204,7 +204,7 @@ fn troubleshooting_quotes_what_programs_say() {
     let sources: String = all().into_iter().filter(|(file, _)| file.starts_with("src/")).map(|(_, text)| code(&text).to_owned()).collect();
     // A text may go on in the next line.
     let said: String = sources.split("\\\n").map(str::trim_start).collect();
-    let page = include_str!("../docs/troubleshooting.md");
+    let page = include_str!("../docs/operating/troubleshooting.md");
     let quotes: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
     assert!(quotes.len() > 15);
     for quote in quotes {

@@ -2,7 +2,7 @@
 the server's memory stays within its budgets. The attacks themselves are in attacks.py, and go through TLS, too.
 
 By default a few quick ones run, beside other tests, against bounds that only a freeze breaks. ATTACKS=all, as in `.ci/long attacks`, runs all of them
-against the bounds of docs/operating.md, and wants the machine for itself. Since any machine stalls now and then, an attack that is over a bound is
+against the bounds of docs/reference/limits.md, and wants the machine for itself. Since any machine stalls now and then, an attack that is over a bound is
 repeated: what comes from the server comes every time.
 """
 

@@ -101,7 +101,7 @@ def test_the_page_tells_the_truth(backed, folder):
     (folder / "bin" / "falconer").symlink_to(servers.BINARY)
     path = f"{folder}/bin:{os.environ['PATH']}"
     environment = {**os.environ, "PATH": path, "FALCONER_SERVER": source.server.hosts, "FALCONER_HTTP": source.url}
-    shown = list(examples("docs/backup.md"))
+    shown = list(examples("docs/operating/back-up-and-restore.md"))
     assert len(shown) > 8
     for line, expected in shown:
         done = subprocess.run(line, shell=True, cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=30)

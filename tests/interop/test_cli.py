@@ -1,5 +1,5 @@
 """The client commands, as people and scripts run them, against Falconer and, where there is one, a real Apache ZooKeeper. The
-examples of docs/cli.md and README.md are among them. Refuses to look at anything but what the commands print and how they end.
+examples of docs/reference/cli.md and docs/getting-started/one-machine.md are among them. Refuses to look at anything but what the commands print and how they end.
 """
 
 import json
@@ -53,7 +53,7 @@ class Cli:
 
 @pytest.mark.time_limit(90)
 def test_the_manual_tells_the_truth(cli):
-    shown = list(examples("docs/cli.md"))
+    shown = list(examples("docs/reference/cli.md"))
     assert len(shown) > 30
     for line, expected in shown:
         text, _ = cli.run(line)
@@ -64,7 +64,7 @@ def test_the_first_session_is_as_the_readme_shows_it(make_server, tmp_path):
     cli = Cli(make_server().start(), tmp_path)
     # The others start an ensemble on the usual ports, or need one.
     alone = re.compile("falconer (certs .*|ls /|.* /greeting.*)")
-    shown = [(line, expected) for line, expected in examples("README.md") if alone.fullmatch(line)]
+    shown = [(line, expected) for line, expected in examples("docs/getting-started/one-machine.md") if alone.fullmatch(line)]
     assert len(shown) == 8
     for line, expected in shown:
         text, code = cli.run(line)
@@ -75,7 +75,7 @@ def test_the_first_session_is_as_the_readme_shows_it(make_server, tmp_path):
 def test_the_readmes_ensemble_goes_on_without_its_leader(tmp_path):
     """With other ports, and with the number of the server that leads."""
     port = servers.free_port()
-    shown = [line for line, _ in examples("README.md") if "three" in line or "/here" in line or line == "falconer status"]
+    shown = [line for line, _ in examples("docs/getting-started/one-machine.md") if "three" in line or "/here" in line or line == "falconer status"]
     start, create, status, kill, get = shown
     here = Cli(SimpleNamespace(hosts=",".join(f"127.0.0.1:{port + n}" for n in range(3))), tmp_path)
     with here.start(f"exec {start.replace('/tmp/three', f'{tmp_path}/three')} --base-port {port}") as ensemble:

@@ -32,7 +32,7 @@ def takeover():
 
 def shown(step):
     """What the guide shows of a step."""
-    return same_text(shown_below("docs/from-zookeeper.md", f"falconer takeover {step}"))
+    return same_text(shown_below("docs/operating/migrate-by-takeover.md", f"falconer takeover {step}"))
 
 
 class Everywhere:

@@ -1,4 +1,4 @@
-"""docs/troubleshooting.md explains messages: here it is seen that the program has each of them, and that the most frequent ones come when
+"""docs/operating/troubleshooting.md explains messages: here it is seen that the program has each of them, and that the most frequent ones come when
 the page says so.
 """
 
@@ -9,7 +9,7 @@ import pytest
 import servers
 
 pytestmark = pytest.mark.falconer_only("these are Falconer's own messages")
-PAGE = (servers.ROOT / "docs" / "troubleshooting.md").read_text()
+PAGE = (servers.ROOT / "docs" / "operating" / "troubleshooting.md").read_text()
 
 
 def explained():
