@@ -1,139 +1,140 @@
-//! Every bound of the server, with its unit in the name, asserted against the others at compile time.
-//! A bound that a user may change is a default here and a key in `config`.
-//! Uses nothing and computes nothing: it refuses to hold anything that is not a number.
+//! All server limits, with the unit in each name and the relations between them asserted at compile time.
+//!
+//! A configurable limit has its default here and its key in `config`. "Work" is an estimate of CPU time in nanoseconds (see
+//! `pipeline::work`). This module holds only constants and has no dependencies.
 
-/// One disk block: the unit of log writes, of padding and of alignment.
+/// Disk block size: the unit of log writes, padding and alignment.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// The largest client frame by default: ZooKeeper's `jute.maxbuffer`, 0xfffff.
+/// Default maximum size of a client frame: ZooKeeper's `jute.maxbuffer`, 0xfffff.
 pub const FRAME_BYTES_MAX: usize = 0xfffff;
-/// The largest value that `jute.maxbuffer` may be set to.
+/// Largest accepted value of `jute.maxbuffer`.
 pub const FRAME_BYTES_CEILING: usize = 8 << 20;
-/// The largest frame before a session exists: a ConnectRequest is 45 bytes.
+/// Maximum frame size before a session exists. A `ConnectRequest` is 45 bytes.
 pub const HANDSHAKE_BYTES_MAX: usize = 4096;
-/// A connection without a session is closed after this, as in ZooKeeper (`zookeeper.nio.sessionlessCnxnTimeout`).
+/// Time after which a connection without a session is closed, as in ZooKeeper (`zookeeper.nio.sessionlessCnxnTimeout`).
 pub const HANDSHAKE_TIMEOUT_MS: u64 = 10_000;
-/// `setWatches` frames may be longer than other requests: the C client never splits them.
+/// Maximum size of a `setWatches` frame. It exceeds that of other requests because the C client never splits these frames.
 pub const SET_WATCHES_BYTES_MAX: usize = 16 << 20;
 
-/// A batch up to this size, local header included, lives in a pooled buffer.
+/// Size of a pooled batch buffer, including the local header.
 pub const BATCH_BYTES_POOLED: usize = 256 << 10;
-/// The largest transaction, alone in a batch of its own.
+/// Maximum transaction size. A transaction too large for a pooled buffer gets a batch of its own.
 pub const TXN_BYTES_MAX: usize = 12 << 20;
-/// The most transactions in one batch.
+/// Maximum number of transactions in a batch.
 pub const BATCH_TXNS_MAX: usize = 8192;
-/// One log segment.
+/// Size of a log segment.
 pub const SEGMENT_BYTES: usize = 64 << 20;
 
-/// Requests of one connection that wait for a transaction, at most.
+/// Maximum number of requests per connection that wait for a transaction.
 pub const PENDING_REQUESTS_MAX: usize = 1000;
-/// Frames of one connection that wait for a transaction, in bytes; one more frame may be taken in below it.
+/// Maximum size of the frames per connection that wait for a transaction. The last accepted frame may overshoot it.
 pub const HELD_BYTES_MAX: usize = 256 << 10;
-/// Unparsed input of one connection beyond one frame, at most.
+/// Maximum unparsed input per connection, in addition to one frame.
 pub const INPUT_SLACK_BYTES: usize = 64 << 10;
-/// Unsent output of one connection beyond which its requests are not executed.
+/// Unsent output per connection above which its requests are not executed.
 pub const OUTPUT_BYTES_MAX: usize = 4 << 20;
-/// Proposed but not yet durable bytes beyond which no request is admitted.
+/// Bytes proposed but not yet durable above which no request is admitted.
 pub const PROPOSED_BYTES_MAX: usize = 64 << 20;
-/// Batches that a leader's own disk has not confirmed yet, beyond which it hands over leadership.
+/// Bytes of batches not yet synced to the leader's own disk above which it transfers leadership.
 pub const DISK_LAG_BYTES_MAX: usize = 64 << 20;
-/// Requests of one server that are on their way to the leader, beyond which its rings are left alone.
+/// Bytes of requests in flight to the leader above which a server stops reading its submit rings.
 pub const FORWARDED_BYTES_MAX: usize = 8 << 20;
-/// Requests that wait on a server for a leader, beyond which the rings are left alone.
+/// Bytes of requests waiting for a leader above which a server stops reading its submit rings.
 pub const PARKED_BYTES_MAX: usize = 8 << 20;
-/// Watch events for one connection that were not handed to its socket yet; it is closed beyond them.
+/// Bytes of unsent watch events above which a connection is closed.
 pub const EVENT_BYTES_MAX: usize = 16 << 20;
-/// Watch events of one shard that there was no time to deliver yet, each counted once.
+/// Maximum size of a shard's backlog of undelivered watch events. Each event counts once, however many watchers it has.
 pub const ARREARS_BYTES_MAX: usize = 64 << 20;
-/// Work of a turn up to which such events are delivered for the sake of answers that cannot wait.
+/// Work per loop iteration for delivering backlogged events that hold up an urgent response.
 pub const URGENT_EVENT_WORK_MAX: u64 = 30_000_000;
-/// The encoded identities of one connection (what `addauth` adds up to).
+/// Maximum encoded size of the identities that one connection accumulates with `addauth`.
 pub const IDENTITIES_BYTES_MAX: usize = 64 << 10;
-/// A token of SASL. Those of Kerberos hold what a directory says of a user, and a large one says much.
+/// Maximum size of a SASL token. Kerberos tokens carry the user's directory attributes and can be large.
 pub const SASL_TOKEN_BYTES_MAX: usize = 64 << 10;
-/// Tokens of Kerberos of one shard that are being looked at, at most; others wait.
+/// Maximum number of Kerberos tokens being verified per shard. Further tokens wait.
 pub const KERBEROS_TOKENS_MAX: usize = 256;
-/// The encoded identities of all sessions that a leader keeps. Ordinary ones have some 30 bytes, so every session has room.
+/// Maximum encoded size of all session identities on a leader. At a typical 30 bytes each, every session fits.
 pub const IDENTITIES_ALL_BYTES_MAX: usize = 128 << 20;
-/// Different entries in one access control list.
+/// Maximum number of distinct entries in an ACL.
 pub const ACL_ENTRIES_MAX: usize = 1000;
-/// An access control list as stored, when `auth` has become all identities.
+/// Maximum stored size of an ACL, after `auth` has been expanded to the client's identities.
 pub const ACL_BYTES_MAX: usize = 1 << 20;
-/// Operations in one multi, at most.
+/// Maximum number of operations in a multi.
 pub const MULTI_OPS_MAX: usize = 100_000;
-/// Nodes that a recursive removal takes, at most; all removals of a multi together.
+/// Maximum number of nodes deleted by a recursive removal, or by all the recursive removals of one multi.
 pub const REMOVE_NODES_MAX: usize = 100_000;
-/// Ephemeral nodes of one session, at most: they go in one step.
+/// Maximum number of ephemeral nodes per session. Closing the session deletes them all in one transaction.
 pub const EPHEMERALS_PER_SESSION_MAX: usize = 100_000;
-/// A batch that changes so many nodes is not applied on a core that serves clients.
+/// Number of changed nodes from which a batch is applied on a background thread instead of a core that serves clients.
 pub const LARGE_STEP_NODES: u64 = 5000;
-/// Nodes of sessions that expire in one turn of the pipeline, at most, but for those of one session.
+/// Maximum number of ephemeral nodes expired per pipeline loop iteration. A single session may exceed it.
 pub const EXPIRED_NODES_PER_TURN: usize = 2000;
-/// What one reply gathers from the children of a node, at most: their names, Stats and data.
+/// Maximum size of the child names, stats and data gathered into one response.
 pub const GATHERED_BYTES_MAX: usize = 32 << 20;
-/// Results of one multiRead, at most: eight times what stock clients take by default. Together they are copied in one turn.
+/// Maximum size of the results of a multiRead, which are copied in one loop iteration. Eight times the default limit of stock clients.
 pub const MULTI_READ_BYTES_MAX: usize = 8 << 20;
-/// Names in one page of children, encoded, at most: below the reply bound of every client by default.
+/// Maximum encoded size of the names in a page of children. It is below every client's default response limit.
 pub const PAGE_BYTES_MAX: usize = 512 << 10;
-/// Shards (client cores) of one server, at most.
+/// Maximum number of shards (cores that serve clients) per server.
 pub const SHARDS_MAX: usize = 256;
-/// Batches that are durable but not yet applied by the slowest shard, at most (slots of the commit ring).
+/// Slots in the commit ring: the maximum number of durable batches that the slowest shard has not applied.
 pub const COMMIT_RING_SLOTS: usize = 4096;
-/// Submits of one shard that its ring has not taken yet, beyond which it executes no request.
+/// Bytes of submits waiting for space in a shard's ring above which the shard stops executing requests.
 pub const SUBMITS_BYTES_MAX: usize = 1 << 20;
-/// Watches of one shard, at most.
+/// Maximum number of watches per shard.
 pub const WATCHES_PER_SHARD_MAX: usize = 10_000_000;
-/// Watches of one connection, at most.
+/// Maximum number of watches per connection.
 pub const WATCHES_PER_CONNECTION_MAX: usize = 1_000_000;
-/// What the watches of one connection take in memory, at most.
+/// Maximum memory used by the watches of one connection.
 pub const WATCH_BYTES_PER_CONNECTION_MAX: usize = 256 << 20;
-/// What the watches of all connections take, at most.
+/// Maximum memory used by the watches of all connections.
 pub const WATCH_BYTES_MAX: usize = 2 << 30;
-/// Input of all connections that is not a whole request yet, on the whole server.
+/// Maximum total size of partially received requests on a server.
 pub const UNPARSED_BYTES_MAX: usize = 256 << 20;
-/// Output and held requests of all connections, on the whole server, beyond which each has little of its own.
+/// Total size of output and held requests on a server above which each connection is limited to a small budget.
 pub const QUEUED_BYTES_MAX: usize = 1 << 30;
-/// What each connection may have of anything when all together have too much of it: bytes, or work (see `pipeline::work`).
+/// Per-connection budget, in bytes or work, that applies while a limit shared by all connections is exceeded.
 pub const SMALL_SHARE: u64 = 64 << 10;
-/// Work of a turn of a client thread beyond which only small requests are answered; the others go on in the next one.
+/// Work per shard loop iteration above which only small requests are served. The others continue in the next iteration.
 pub const TURN_WORK_MAX: u64 = 2_000_000;
-/// Work of a list or a multiRead beyond which a background thread answers it: some 18,000 names.
+/// Work above which a child listing or a multiRead runs on a background thread: about 18,000 names.
 pub const READ_WORK_MAX: u64 = 2_000_000;
-/// The highest price of a write. One that seems dearer, such as a multi that removes a subtree again and again, meets another bound first.
+/// Cap on the estimated cost of a write. A costlier one, such as a multi that removes a subtree repeatedly, hits another limit first.
 pub const WRITE_WORK_MAX: u64 = 400_000_000;
-/// Work of one thread's clients that is with the pipeline, beyond which only small writes follow.
+/// Work in flight from one shard to the pipeline above which the shard submits only small writes.
 pub const ORDERED_WORK_MAX: u64 = 10_000_000;
-/// The same for the clients of all threads together, without their small writes.
+/// Work in flight from all shards together, excluding small writes, above which only small writes are submitted.
 pub const LENT_WORK_MAX: u64 = 15_000_000;
-/// Sessions of one server, at most.
+/// Maximum number of sessions per server.
 pub const SESSIONS_MAX: usize = 1_000_000;
-/// Of these, made from one address: half, so that there are always some for others.
+/// Maximum number of sessions created from one address: half the total, so that one address cannot exhaust them.
 pub const SESSIONS_PER_ADDRESS_MAX: usize = SESSIONS_MAX / 2;
-/// Bytes of the ring that carries requests from one shard to the pipeline.
+/// Size of the ring that carries requests from a shard to the pipeline.
 pub const SUBMIT_RING_BYTES: usize = 4 << 20;
-/// Messages in the ring from the pipeline to one shard.
+/// Slots in the ring that carries messages from the pipeline to a shard.
 pub const DOWN_RING_SLOTS: usize = 8192;
-/// Bytes of a snapshot in one message between servers.
+/// Size of the snapshot chunk in one peer message.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
-/// The largest message between servers: one batch and a few fields.
+/// Maximum size of a peer message: one batch and a few fields.
 pub const PEER_FRAME_BYTES_MAX: usize = TXN_BYTES_MAX + BATCH_BYTES_POOLED + BLOCK_BYTES;
-/// Batches that were sent to a peer and not acknowledged, beyond which it is fed from the log instead.
+/// Unacknowledged bytes sent to a peer above which further batches are replicated from the log.
 pub const PEER_WINDOW_BYTES: usize = 8 << 20;
-/// Batches that a peer gets from the log in one go.
+/// Bytes of batches read from the log at a time for a lagging peer.
 pub const FEED_BYTES: usize = 1 << 20;
-/// Messages that are queued for one peer, beyond which its link is closed.
+/// Bytes queued for a peer above which its link is closed.
 pub const PEER_QUEUE_BYTES_MAX: usize = 64 << 20;
-/// What is read from a link in one go beyond what has a place already.
+/// Bytes read from a peer link in addition to those that already have a destination buffer.
 pub const PEER_READ_AHEAD_BYTES: usize = 16 << 10;
-/// What is read in one go from a link that speaks TLS.
+/// Size of one read from a TLS peer link.
 pub const PEER_RECORDS_BYTES: usize = 64 << 10;
-/// Handshakes of servers under way, at most.
+/// Maximum number of peer handshakes in flight.
 pub const PEER_HANDSHAKES_MAX: usize = 64;
-/// Of these from one address.
+/// Maximum number of peer handshakes in flight from one address.
 pub const PEER_HANDSHAKES_PER_ADDRESS_MAX: usize = 8;
 
 const _: () = assert!(FRAME_BYTES_MAX < FRAME_BYTES_CEILING);
-// A peer's window, one batch beyond it, what it is fed and what was forwarded to it fit its queue.
+// A peer's queue must hold its window, one more batch, one read from the log and the requests forwarded to it.
 const _: () = assert!(PEER_WINDOW_BYTES + PEER_FRAME_BYTES_MAX + FEED_BYTES + PARKED_BYTES_MAX < PEER_QUEUE_BYTES_MAX);
 const _: () = assert!(FRAME_BYTES_CEILING + ACL_BYTES_MAX + (1 << 20) < TXN_BYTES_MAX);
 const _: () = assert!(TXN_BYTES_MAX + 2 * BLOCK_BYTES < SEGMENT_BYTES / 4);

@@ -1,8 +1,9 @@
-//! Two switches for tests, in builds with debug assertions; a release build has neither. `mark!` notes that a rare path was
-//! taken, so that a run can say which ones it never saw; `mutant!` brings one known bug back, chosen at run time, so that the
-//! simulator can be asked whether it would notice.
+//! Test instrumentation, active only in builds with debug assertions.
+//!
+//! `mark!` records that a rare code path ran, so that the simulator can report the paths it never reached. `mutant!` enables one known bug,
+//! selected at run time, to verify that the simulator detects it.
 
-/// Notes that this line was reached. The name is what a report shows.
+/// Records that this line was reached. Reports list it under the given name.
 #[macro_export]
 macro_rules! mark {
     ($name:literal) => {
@@ -10,7 +11,7 @@ macro_rules! mark {
     };
 }
 
-/// Whether the bug with this name is active on this thread. `sim::mutants` lists them.
+/// Returns whether the named bug is enabled on this thread. `sim::mutants` lists the names.
 #[macro_export]
 macro_rules! mutant {
     ($name:ident) => {
@@ -25,7 +26,7 @@ mod switches {
     use std::cell::{Cell, RefCell};
     use std::collections::BTreeMap;
 
-    /// Whether this build has marks and mutants.
+    /// True if this build has marks and mutants.
     pub const PRESENT: bool = true;
 
     thread_local! {
@@ -33,22 +34,22 @@ mod switches {
         static ACTIVE: Cell<Option<&'static str>> = const { Cell::new(None) };
     }
 
-    /// See the macro `mark`.
+    /// Counts one hit of a mark. Called by `mark!`.
     pub fn hit(name: &'static str) {
         HITS.with_borrow_mut(|hits| *hits.entry(name).or_default() += 1);
     }
 
-    /// What this thread has hit so far, and how often; starts again from nothing.
+    /// Returns this thread's hit count for each mark and resets the counts.
     pub fn take_hits() -> BTreeMap<&'static str, u64> {
         HITS.take()
     }
 
-    /// Activates one mutant on this thread, or none.
+    /// Enables one mutant on this thread. `None` disables all.
     pub fn activate(name: Option<&'static str>) {
         ACTIVE.set(name);
     }
 
-    /// Whether it is the active one of this thread.
+    /// Returns whether the named mutant is enabled on this thread.
     pub fn is_active(name: &str) -> bool {
         ACTIVE.get() == Some(name)
     }

@@ -1,12 +1,13 @@
-//! How long things take, and how large they are: least, most and sum where ZooKeeper shows those, and distributions of times
-//! in microseconds. Refuses to look at a clock and to keep single values.
+//! Latency and size statistics: minimum, maximum and sum where ZooKeeper reports those, and latency histograms in microseconds.
+//!
+//! Callers supply the measurements. This module reads no clock and stores no individual samples.
 
 use hdrhistogram::Histogram;
 
-/// Whole milliseconds.
+/// Latency summary in whole milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Latency {
-    /// 0 while nothing was recorded.
+    /// 0 if there are no samples.
     pub min_ms: u64,
     pub max_ms: u64,
     pub sum_ms: u64,
@@ -21,7 +22,7 @@ impl Latency {
         self.count += 1;
     }
 
-    /// Takes in what was recorded elsewhere.
+    /// Adds the samples of `other`.
     pub fn merge(&mut self, other: Latency) {
         self.min_ms = match (self.count, other.count) {
             (0, _) => other.min_ms,
@@ -33,13 +34,13 @@ impl Latency {
         self.count += other.count;
     }
 
-    /// 0 while nothing was recorded.
+    /// Returns the mean, or 0 if there are no samples.
     pub fn average_ms(&self) -> f64 {
         if self.count == 0 { 0.0 } else { self.sum_ms as f64 / self.count as f64 }
     }
 }
 
-/// How many answers there were, and how long they took. Nearly every read takes less than a millisecond: of these only the number is kept.
+/// Count and latency of responses. Responses faster than a millisecond, which include nearly all reads, are only counted.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Answers {
     count: u64,
@@ -69,7 +70,7 @@ impl Answers {
     }
 }
 
-/// Bytes of the last thing of a kind, the smallest and the largest; 0 before the first.
+/// Last, smallest and largest recorded size in bytes. All are 0 before the first sample.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Sizes {
     pub last: u64,
@@ -78,7 +79,7 @@ pub struct Sizes {
 }
 
 impl Sizes {
-    /// Takes in what was recorded elsewhere.
+    /// Adds the samples of `other`.
     pub fn merge(&mut self, other: Sizes) {
         self.last = if other.last > 0 { other.last } else { self.last };
         self.min = if self.min == 0 || other.min == 0 { self.min.max(other.min) } else { self.min.min(other.min) };
@@ -92,23 +93,23 @@ impl Sizes {
     }
 }
 
-/// What a write does from its arrival until its answer leaves.
+/// A stage of a write, between the arrival of the request and the sending of the response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
-    /// Goes to the leader, is checked, and waits until the log takes it.
+    /// The request is forwarded to the leader, validated and queued for the log.
     Queue,
-    /// Becomes durable here, ...
+    /// The transaction becomes durable on this server.
     Log,
-    /// ... and on a quorum.
+    /// The transaction becomes durable on a quorum.
     Quorum,
-    /// Changes the tree, and comes to the thread that serves its client.
+    /// The transaction is applied to the tree and reaches the client's shard.
     Apply,
-    /// That thread answers.
+    /// The shard sends the response.
     Send,
 }
 
 impl Stage {
-    /// By number, which is their order.
+    /// All stages in order, indexed by discriminant.
     pub const ALL: [Stage; 5] = [Stage::Queue, Stage::Log, Stage::Quorum, Stage::Apply, Stage::Send];
 
     pub fn name(self) -> &'static str {
@@ -122,15 +123,15 @@ impl Stage {
     }
 }
 
-/// What takes longer counts as this.
+/// Longer durations are clamped to this value.
 const LONGEST_US: u64 = 60_000_000;
 
-/// A distribution of times. Quantiles are off by 6 % at most: what is recorded for every request has to be small.
+/// A latency histogram. It is updated for every request, so it trades precision for size: quantiles are accurate to 6%.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Times {
     counts: Histogram<u64>,
     sum_us: u64,
-    /// Exact, as the two in [`Latency`].
+    /// Exact minimum and maximum, as in [`Latency`].
     shortest_us: u64,
     longest_us: u64,
 }
@@ -151,7 +152,7 @@ impl Times {
         self.record_n(us, 1);
     }
 
-    /// The same time for so many.
+    /// Records `count` samples of the same duration.
     pub fn record_n(&mut self, us: u64, count: u64) {
         if count == 0 {
             return;
@@ -171,12 +172,12 @@ impl Times {
         self.sum_us
     }
 
-    /// 0 while nothing was recorded. `quantile`: from 0 to 1, where 1 is the longest.
+    /// Returns the given quantile (0 to 1, where 1 is the maximum), or 0 if there are no samples.
     pub fn quantile_us(&self, quantile: f64) -> u64 {
         if self.count() == 0 { 0 } else { self.counts.value_at_quantile(quantile) }
     }
 
-    /// How many took no longer than each of `bounds_us`, which rise.
+    /// Returns the number of samples at or below each of `bounds_us`, which must be ascending.
     pub fn counts_up_to<const N: usize>(&self, bounds_us: [u64; N]) -> [u64; N] {
         let mut counts = [0; N];
         for step in self.counts.iter_recorded() {
@@ -186,13 +187,13 @@ impl Times {
         counts
     }
 
-    /// In whole milliseconds, rounded down.
+    /// Returns a summary in whole milliseconds, rounded down.
     pub fn latency(&self) -> Latency {
         let min_ms = if self.count() == 0 { 0 } else { self.shortest_us / 1000 };
         Latency { min_ms, max_ms: self.longest_us / 1000, sum_ms: self.sum_us / 1000, count: self.count() }
     }
 
-    /// Takes in what was recorded elsewhere.
+    /// Adds the samples of `other`.
     pub fn merge(&mut self, other: &Times) {
         self.counts.add(&other.counts).expect("both have the same bounds");
         self.sum_us += other.sum_us;
@@ -200,8 +201,8 @@ impl Times {
         self.longest_us = self.longest_us.max(other.longest_us);
     }
 
-    /// What was recorded since `earlier`, a copy of this from then; all if it was reset meanwhile. The shortest and the longest
-    /// stay those of all.
+    /// Returns the samples recorded since the copy `earlier` was taken, or all samples if the histogram was reset in between. The minimum
+    /// and maximum still cover all samples.
     pub fn since(&self, earlier: &Times) -> Times {
         let mut counts = self.counts.clone();
         match counts.subtract(&earlier.counts) {
@@ -250,7 +251,7 @@ mod tests {
         let window = times.since(&earlier);
         assert_eq!((window.count(), window.sum_us()), (10, 50_000_000));
         assert!(window.quantile_us(0.5) > 4_700_000);
-        assert_eq!(earlier.since(&times), earlier, "after a reset all is new");
+        assert_eq!(earlier.since(&times), earlier, "after a reset every sample is new");
         assert_eq!(times.counts_up_to([100_000, 10_000_000]), [1000, 1010]);
         times.record(u64::MAX / 2);
         assert!(times.quantile_us(1.0) >= LONGEST_US);

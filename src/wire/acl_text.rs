@@ -1,12 +1,12 @@
-//! Access control lists as text: `scheme:id:permissions` with commas in between, as ZooKeeper's own command line takes them.
+//! ACLs in the text format of ZooKeeper's command line: comma-separated `scheme:id:permissions` entries.
 
 use super::jute::{write_i32, write_string};
 use super::request::AclList;
 
-/// The letters and what they stand for, in ZooKeeper's order.
+/// Permission letters and their bits, in ZooKeeper's order.
 const PERMISSIONS: [(char, u32); 5] = [('c', 4), ('d', 8), ('r', 1), ('w', 2), ('a', 16)];
 
-/// A list as it goes over the wire.
+/// An ACL in wire format.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Encoded(Vec<u8>);
 
@@ -28,27 +28,27 @@ impl Encoded {
     }
 
     pub fn list(&self) -> AclList<'_> {
-        AclList::from_encoded(&self.0).expect("it was written here")
+        AclList::from_encoded(&self.0).expect("`write` produces a valid ACL")
     }
 }
 
-/// Reads a list.
+/// Parses an ACL.
 pub fn encoded(text: &str) -> Result<Encoded, String> {
     text.split(',').map(entry).collect::<Result<Vec<_>, _>>().map(|entries| Encoded::write(&entries))
 }
 
-/// An id may hold colons: the scheme stands before the first, the permissions behind the last.
+/// Parses one entry. The id may contain colons: the scheme ends at the first colon and the permissions follow the last.
 fn entry(text: &str) -> Result<(u32, &str, &str), String> {
     let parts = text.split_once(':').and_then(|(scheme, rest)| rest.rsplit_once(':').map(|(id, letters)| (scheme, id, letters)));
-    let (scheme, id, letters) = parts.ok_or_else(|| format!("{text:?} is not SCHEME:ID:PERMISSIONS"))?;
+    let (scheme, id, letters) = parts.ok_or_else(|| format!("invalid ACL entry {text:?}: expected SCHEME:ID:PERMISSIONS"))?;
     let bit = |letter| PERMISSIONS.iter().find(|(known, _)| *known == letter).map(|(_, bit)| *bit);
     let permissions = letters.chars().try_fold(0, |sum, letter| Some(sum | bit(letter)?));
-    let permissions =
-        permissions.ok_or_else(|| format!("{letters:?}: permissions are letters of cdrwa: create, delete, read, write, admin"))?;
+    let permissions = permissions
+        .ok_or_else(|| format!("invalid permissions {letters:?}: expected letters of cdrwa (create, delete, read, write, admin)"))?;
     Ok((permissions, scheme, id))
 }
 
-/// The text for a list, as [`encoded`] reads it.
+/// Formats each entry in the syntax that [`encoded`] parses.
 pub fn text(list: &AclList<'_>) -> Vec<String> {
     list.iter().map(|entry| entry_text(entry.perms, entry.scheme, entry.id)).collect()
 }

@@ -1,23 +1,22 @@
-//! A buffer aligned to 4 KiB, so that O_DIRECT can write what prepare built without a copy.
-//! Allocates and hands out slices; refuses to grow on its own.
+//! A fixed-size buffer aligned to 4 KiB, so that a prepared batch can be written with `O_DIRECT` without a copy.
 
 use crate::limits::BLOCK_BYTES;
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::ops::{Deref, DerefMut};
 
-/// Zeroed at birth; its length is its capacity, always a multiple of [`BLOCK_BYTES`].
+/// A zero-initialized buffer. Its length equals its capacity and is a multiple of [`BLOCK_BYTES`].
 pub struct AlignedBuf {
     ptr: std::ptr::NonNull<u8>,
     len: usize,
 }
 
-// SAFETY: the buffer owns its memory alone, like a Box<[u8]>.
+// SAFETY: the buffer is the sole owner of its memory, like a `Box<[u8]>`.
 unsafe impl Send for AlignedBuf {}
-// SAFETY: shared access is only to plain bytes.
+// SAFETY: a shared reference only allows reading plain bytes.
 unsafe impl Sync for AlignedBuf {}
 
 impl AlignedBuf {
-    /// Room for at least `bytes` (rounded up to whole blocks, at least one).
+    /// Allocates at least `bytes`, rounded up to one or more whole blocks.
     pub fn with_capacity(bytes: usize) -> AlignedBuf {
         let len = bytes.max(1).next_multiple_of(BLOCK_BYTES);
         let layout = Self::layout(len);
@@ -34,7 +33,7 @@ impl AlignedBuf {
 
 impl Drop for AlignedBuf {
     fn drop(&mut self) {
-        // SAFETY: allocated in `with_capacity` with the same layout, and never handed out.
+        // SAFETY: `with_capacity` allocated the memory with the same layout, and ownership is never transferred.
         unsafe { dealloc(self.ptr.as_ptr(), Self::layout(self.len)) }
     }
 }

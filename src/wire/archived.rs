@@ -1,6 +1,7 @@
-//! Transactions as bytes: written once by prepare, read in place by everybody after that.
-//! The only place that touches rkyv's unchecked access. Refuses bytes that were not checked where they entered
-//! the process: a batch is either built here or passed through [`check`] first.
+//! Serialization of transactions, which are written once by prepare and then read in place.
+//!
+//! This is the only module that uses rkyv's unchecked access. It is sound because every transaction was either serialized by this process
+//! or validated by [`check`] on entry.
 
 use super::txn::{ArchivedTxn, Txn};
 use rkyv::api::low::LowSerializer;
@@ -9,7 +10,7 @@ use rkyv::ser::allocator::{Arena, ArenaHandle};
 use rkyv::ser::{Positional, Serializer, writer::Buffer};
 use rkyv::{Serialize, api::serialize_using};
 
-/// Scratch memory for serialisation, kept between calls.
+/// Scratch memory for serialization, reused between calls.
 pub struct Scratch(Arena);
 
 impl Default for Scratch {
@@ -18,7 +19,7 @@ impl Default for Scratch {
     }
 }
 
-/// Archives `txn` at the start of `room`, which must be 8-aligned. Returns its length in bytes, or None if it does not fit.
+/// Serializes `txn` at the start of `room`, which must be 8-byte aligned. Returns the length in bytes, or `None` if it does not fit.
 pub fn write(txn: &Txn<'_>, room: &mut [u8], scratch: &mut Scratch) -> Option<usize> {
     debug_assert!(room.as_ptr().addr().is_multiple_of(8));
     let mut serializer = Serializer::new(Buffer::from(room), scratch.0.acquire(), ());
@@ -33,17 +34,17 @@ where
     serialize_using::<_, Failure>(txn, serializer).ok().map(|_| ())
 }
 
-/// Whether `bytes` are a well-formed archive: every pointer inside, every string UTF-8, every tag known.
+/// Returns whether `bytes` are a valid archive: all pointers are in bounds, all strings are UTF-8 and all tags are known.
 pub fn check(bytes: &[u8]) -> bool {
     bytes.as_ptr().addr().is_multiple_of(8) && rkyv::access::<ArchivedTxn<'_>, Failure>(bytes).is_ok()
 }
 
 /// Reads a transaction in place.
 ///
-/// Only for bytes that [`write`] made in this process or that [`check`] accepted; `Batch` guarantees that.
+/// `bytes` must have been produced by [`write`] in this process or accepted by [`check`]. `Batch` guarantees this.
 pub(super) fn access(bytes: &[u8]) -> &ArchivedTxn<'_> {
     assert!(bytes.len() >= size_of::<ArchivedTxn<'_>>());
-    // SAFETY: `Batch` hands in only ranges that `write` filled or that passed `check`, at 8-aligned offsets.
+    // SAFETY: `Batch` passes only 8-byte aligned ranges that `write` filled or `check` accepted.
     unsafe { rkyv::access_unchecked::<ArchivedTxn<'_>>(bytes) }
 }
 
@@ -55,8 +56,8 @@ mod tests {
     use crate::wire::txn::{AclRef, ArchivedChange, ArchivedOp, Change, Op, Origin};
     use crate::wire::zxid::Zxid;
 
-    /// Servers of two releases read the same log, and releases read each other's. Other bytes for what is there mean something else to
-    /// them, so a new kind comes last, and has a version of its own ([`crate::wire::version`]).
+    /// Different releases read each other's logs, so the encoding of an existing variant must never change. A new variant goes last and
+    /// gets a new protocol version ([`crate::wire::version`]).
     #[test]
     fn every_kind_keeps_its_bytes() {
         let ops = [

@@ -1,14 +1,15 @@
-//! The batch: the only unit of replication, durability, commit, hash chain and repair. Immutable bytes, the same on
-//! every server, in the log, on the wire and in memory, in one 4 KiB-aligned buffer:
+//! The batch: the unit of replication, durability, commit, hash chaining and repair.
+//!
+//! A batch is one 4 KiB-aligned buffer. It has the same bytes on every server, in the log, on the wire and in memory:
 //!
 //! ```text
-//!   0   local header   64   what is true of one disk only; stamped by the log, never sent
+//!   0   local header   64   specific to one disk; filled in by the log, never sent
 //!  64   header        128   see `Header`
 //! 192   transactions        each an rkyv archive at an 8-aligned offset
 //!       offset table        count x (start u32, end u32), relative to the buffer
 //!       zeros               to the next multiple of 4096, never sent
 //! ```
-//! All integers are little endian. Refuses to split, merge or change a batch once closed.
+//! All integers are little-endian. A closed batch is never split, merged or modified.
 
 use super::aligned::AlignedBuf;
 use super::archived::{self, Scratch};
@@ -17,18 +18,18 @@ use super::zxid::Zxid;
 use crate::limits::{BATCH_BYTES_POOLED, BATCH_TXNS_MAX, BLOCK_BYTES, TXN_BYTES_MAX};
 use xxhash_rust::xxh3::Xxh3;
 
-/// Bytes in front of the header, for what belongs to one server's disk.
+/// Size of the local header, which precedes the batch header and is specific to one server's disk.
 pub const LOCAL_HEADER_BYTES: usize = 64;
-/// Bytes of the header proper.
+/// Size of the batch header.
 pub const HEADER_BYTES: usize = 128;
-/// Where the first transaction starts.
+/// Offset of the first transaction.
 pub const BODY_START: usize = LOCAL_HEADER_BYTES + HEADER_BYTES;
 /// "FBAT", little endian.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"FBAT");
-/// The newest format this code writes, and the oldest it reads.
+/// The only batch format that this code reads and writes.
 pub const FORMAT: u16 = 1;
 
-/// A place in the history: the last zxid of a batch and the chain hash that covers everything up to it.
+/// A position in the history: the last zxid of a batch and the chain hash of everything up to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Position {
     pub zxid: Zxid,
@@ -57,28 +58,28 @@ pub struct Header {
     pub chain: u128,
 }
 
-/// Why bytes are not a batch.
+/// The reason why bytes are not a valid batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadBatch {
-    #[error("not the start of a batch")]
+    #[error("invalid batch magic number")]
     Magic,
     #[error("written by a newer version (format {0})")]
     Format(u16),
-    #[error("lengths or counts do not add up")]
+    #[error("inconsistent batch lengths or counts")]
     Shape,
-    #[error("the chain hash does not match the bytes")]
+    #[error("chain hash mismatch")]
     Chain,
     #[error("transaction {0} is malformed")]
     Txn(u32),
 }
 
-/// Little-endian fields at fixed offsets; callers have checked the length.
+/// Returns the `N` bytes at offset `at`. The caller has checked the length.
 fn get<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes[at..at + N].try_into().expect("a fixed-size range")
 }
 
 impl Header {
-    /// Reads the header from `bytes`, which start at the header, and checks what can be checked without the body.
+    /// Decodes the header at the start of `bytes` and runs the checks that do not need the body.
     pub fn decode(bytes: &[u8]) -> Result<Header, BadBatch> {
         if bytes.len() < HEADER_BYTES || u32::from_le_bytes(get(bytes, 0)) != MAGIC {
             return Err(BadBatch::Magic);
@@ -110,7 +111,7 @@ impl Header {
             && table >= BODY_START
             && table.is_multiple_of(8)
             && table + count * 8 == LOCAL_HEADER_BYTES + bytes;
-        // Only a count that fits may be reckoned with: the header is not covered by a sum yet.
+        // Evaluated only once `count` is known to be in range, because no checksum has verified the header yet.
         let zxids = || self.first_zxid.epoch() == self.epoch && self.last_zxid.since(self.first_zxid) == Some(u64::from(self.count) - 1);
         if fits && zxids() { Ok(()) } else { Err(BadBatch::Shape) }
     }
@@ -132,7 +133,7 @@ impl Header {
     }
 }
 
-/// The chain hash: xxh3-128 over the previous hash and everything sent, with the chain field itself read as zero.
+/// Computes the chain hash: xxh3-128 of the replicated bytes, which include the previous hash, with the chain field taken as zero.
 fn chain_hash(buf: &[u8], bytes: usize) -> u128 {
     let all = &buf[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + bytes];
     let mut hash = Xxh3::new();
@@ -142,7 +143,7 @@ fn chain_hash(buf: &[u8], bytes: usize) -> u128 {
     hash.digest128()
 }
 
-/// A batch that is still growing on the pipeline core.
+/// An open batch, to which the pipeline appends transactions.
 pub struct BatchBuilder {
     buf: AlignedBuf,
     end: usize,
@@ -152,7 +153,7 @@ pub struct BatchBuilder {
     scratch: Scratch,
 }
 
-/// A transaction did not fit the open batch: close it and try again, or give it a batch of its own.
+/// The transaction does not fit in the open batch. Close the batch and retry; an empty builder grows as needed, up to the size limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Full;
 
@@ -174,7 +175,7 @@ impl BatchBuilder {
         self.offsets.is_empty()
     }
 
-    /// Transactions in it so far.
+    /// Returns the number of transactions in the open batch.
     pub fn count(&self) -> usize {
         self.offsets.len()
     }
@@ -182,7 +183,7 @@ impl BatchBuilder {
     /// Appends a transaction; its zxid must follow the last one. An empty builder grows to take one large transaction.
     pub fn push(&mut self, txn: &Txn<'_>) -> Result<(), Full> {
         assert!(self.is_empty() || txn.zxid == self.last_zxid.next(), "zxids in a batch are consecutive");
-        // A long multi is not written again and again until it fits.
+        // Estimate the size of a multi first, to avoid serializing it repeatedly into buffers that are too small.
         let bytes_min = if let Op::Multi(changes) = &txn.op { changes.iter().map(Change::archived_bytes).sum() } else { 0 };
         loop {
             let table_bytes = (self.offsets.len() + 1) * 8 + 8;
@@ -203,7 +204,7 @@ impl BatchBuilder {
         }
     }
 
-    /// Forgets what was pushed: the leader that proposed it is none any more.
+    /// Discards the open batch, after the server that proposed it has lost leadership.
     pub fn clear(&mut self) {
         self.offsets.clear();
         self.end = BODY_START;
@@ -251,15 +252,15 @@ impl BatchBuilder {
     }
 }
 
-/// A closed batch, checked or built here: reading it needs no further checks.
+/// A closed batch. It was either validated or built by this process, so reading it needs no further checks.
 pub struct Batch {
     buf: AlignedBuf,
     header: Header,
 }
 
 impl Batch {
-    /// Takes bytes that came from a disk or a peer. `buf` has the local header's 64 bytes in front. Checks the header,
-    /// the chain hash, the offset table and every transaction.
+    /// Validates a batch from disk or from a peer: the header, the chain hash, the offset table and every transaction. `buf` starts with
+    /// the 64-byte local header.
     pub fn check(buf: AlignedBuf) -> Result<Batch, BadBatch> {
         let header = Header::decode(buf.get(LOCAL_HEADER_BYTES..).unwrap_or(&[]))?;
         if LOCAL_HEADER_BYTES + header.bytes as usize > buf.len() {
@@ -302,7 +303,7 @@ impl Batch {
         Position { zxid: self.header.last_zxid, chain: self.header.chain }
     }
 
-    /// The same batch in another buffer, for a second owner. `buffer` is used if it is large enough.
+    /// Copies the batch, reusing `buffer` if it is large enough.
     pub fn copy(&self, buffer: AlignedBuf) -> Batch {
         let frame = self.frame();
         let mut buf = if frame.len() <= buffer.len() { buffer } else { AlignedBuf::with_capacity(frame.len()) };
@@ -310,7 +311,7 @@ impl Batch {
         Batch { buf, header: self.header }
     }
 
-    /// The transactions in order, read in place.
+    /// Returns the transactions in order, read in place.
     pub fn txns(&self) -> impl ExactSizeIterator<Item = &ArchivedTxn<'_>> {
         (0..self.header.count as usize).map(|i| {
             let (start, end) = self.range(i as u32);
@@ -318,32 +319,32 @@ impl Batch {
         })
     }
 
-    /// Whether it puts another tree in the place of everything.
+    /// Returns whether the batch replaces the whole tree.
     pub fn replaces_tree(&self) -> bool {
         self.txns().next().is_some_and(|txn| matches!(txn.op, ArchivedOp::Replace))
     }
 
-    /// Whether it has several transactions, and among them a list of servers or another tree.
+    /// Returns whether a membership change or tree replacement, which must be alone in its batch, shares it with other transactions.
     pub fn mixes_what_stands_alone(&self) -> bool {
         self.header.count > 1 && self.txns().any(|txn| matches!(txn.op, ArchivedOp::Members { .. } | ArchivedOp::Replace))
     }
 
-    /// What is sent to peers: header, transactions and table.
+    /// Returns the bytes sent to peers: header, transactions and offset table.
     pub fn bytes(&self) -> &[u8] {
         &self.buf[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + self.header.bytes as usize]
     }
 
-    /// What is written to the log: local header, [`Batch::bytes`] and zeros up to a whole block.
+    /// Returns the bytes written to the log: local header, [`Batch::bytes`] and zero padding to a whole block.
     pub fn frame(&self) -> &[u8] {
         &self.buf[..(LOCAL_HEADER_BYTES + self.header.bytes as usize).next_multiple_of(BLOCK_BYTES)]
     }
 
-    /// The slot for the local header, for the log to stamp before the batch is shared.
+    /// Returns the local header, which the log fills in before the batch is shared.
     pub fn local_header_mut(&mut self) -> &mut [u8] {
         &mut self.buf[..LOCAL_HEADER_BYTES]
     }
 
-    /// Gives the buffer back for reuse.
+    /// Returns the buffer for reuse.
     pub fn into_buffer(self) -> AlignedBuf {
         self.buf
     }

@@ -1,10 +1,12 @@
-//! How a request went, as ZooKeeper numbers it (KeeperException.Code). A number from another server that has no name here stays
-//! what it is. Refuses to have names that ZooKeeper does not know: its Java client throws on such a number.
+//! ZooKeeper result codes (`KeeperException.Code`).
+//!
+//! An unknown code from another server is preserved. Only codes that ZooKeeper defines may be added here, because its Java client throws on
+//! any other.
 
 use rkyv::{Archive, Serialize};
 use std::fmt;
 
-/// See the module heading.
+/// The result code of a request.
 #[derive(Archive, Serialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Code(pub i32);
 
@@ -26,16 +28,16 @@ impl Code {
     pub const SESSION_EXPIRED: Code = Code(-112);
     pub const INVALID_ACL: Code = Code(-114);
     pub const AUTH_FAILED: Code = Code(-115);
-    /// A write, to a server in read-only mode.
+    /// A write was sent to a server in read-only mode.
     pub const NOT_READ_ONLY: Code = Code(-119);
     pub const EPHEMERAL_ON_LOCAL_SESSION: Code = Code(-120);
     pub const NO_WATCHER: Code = Code(-121);
     pub const RECONFIG_DISABLED: Code = Code(-123);
-    /// SESSIONCLOSEDREQUIRESASLAUTH, sent whatever the scheme is that was required.
+    /// SESSIONCLOSEDREQUIRESASLAUTH. Sent for any required authentication scheme, not only SASL.
     pub const SESSION_CLOSED_REQUIRE_AUTH: Code = Code(-124);
     pub const QUOTA_EXCEEDED: Code = Code(-125);
 
-    /// The name that ZooKeeper's documentation uses.
+    /// Returns the name used in ZooKeeper's documentation.
     pub fn name(self) -> &'static str {
         match self {
             Code::OK => "OK",
@@ -71,7 +73,7 @@ impl ArchivedCode {
     }
 }
 
-/// The number.
+/// Formats the numeric code.
 impl fmt::Display for Code {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
@@ -82,7 +84,7 @@ impl fmt::Display for Code {
 mod tests {
     #[test]
     fn no_code_is_invented() {
-        // What ZooKeeper's own server sends; its Java client throws on a number that it does not know.
+        // The codes that ZooKeeper's server sends. Its Java client throws on an unknown code.
         let theirs = [
             0, -1, -2, -5, -6, -8, -13, -14, -101, -102, -103, -108, -110, -111, -112, -114, -115, -119, -120, -121, -123, -124, -125, -127,
         ];

@@ -1,7 +1,8 @@
-//! What kind of node a create asks for: ZooKeeper's CreateMode, whose numbers stand in requests only. Refuses to say what an opcode
-//! makes of it, and to lose a number that nobody knows: whoever decides about the request has to refuse it.
+//! ZooKeeper's `CreateMode`, whose numeric values appear only in requests.
+//!
+//! Decoding preserves unknown values. The code that validates the request rejects them, and decides which modes each opcode allows.
 
-/// See the module heading.
+/// The kind of node that a create request asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CreateMode {
     Persistent,
@@ -15,17 +16,17 @@ pub enum CreateMode {
 }
 
 impl CreateMode {
-    /// Whether the node goes with its session.
+    /// Returns whether the node is deleted when its session ends.
     pub fn is_ephemeral(self) -> bool {
         matches!(self, CreateMode::Ephemeral | CreateMode::EphemeralSequential)
     }
 
-    /// Whether its name gets a number.
+    /// Returns whether a sequence number is appended to the node's name.
     pub fn is_sequential(self) -> bool {
         matches!(self, CreateMode::PersistentSequential | CreateMode::EphemeralSequential | CreateMode::TtlSequential)
     }
 
-    /// Whether it goes when it has not been set for a while.
+    /// Returns whether the node expires after a period without modification.
     pub fn has_ttl(self) -> bool {
         matches!(self, CreateMode::Ttl | CreateMode::TtlSequential)
     }

@@ -1,13 +1,14 @@
-//! Requests beyond ZooKeeper's: what ClickHouse Keeper adds to the protocol (opcodes 500 to 506, whose records are read
-//! and written as its clients do) and pages of children (2000), another leader (2001) and another tree (2002), Falconer's own. `docs/extensions.md` has every byte.
-//! Refuses the opcodes of Keeper that are not here, as any unknown one.
+//! Extensions to the ZooKeeper protocol. `docs/extensions.md` specifies the encoding.
+//!
+//! Opcodes 500 to 506 come from ClickHouse Keeper and are encoded as its clients expect. Paged child listing (2000), leadership transfer
+//! (2001) and tree replacement (2002) are specific to Falconer. Other Keeper opcodes are rejected like any unknown opcode.
 
 use super::jute::{Malformed, Reader, write_bool, write_i32, write_string};
 use super::record::Stat;
 use super::request::Create;
 use std::borrow::Cow;
 
-/// Numbers far from ZooKeeper's, so that no stock client ever sends one.
+/// Extension opcodes. They are far from ZooKeeper's range, so no stock client sends one.
 pub mod opcode {
     pub const FILTERED_LIST: i32 = 500;
     pub const CHECK_NOT_EXISTS: i32 = 501;
@@ -20,23 +21,23 @@ pub mod opcode {
     pub const LEAD: i32 = 2001;
     pub const REPLACE: i32 = 2002;
 
-    /// Those that the leader orders; the others are answered where they arrive.
+    /// Returns whether the leader orders this request. Other requests are handled by the server that receives them.
     pub fn is_write(op: i32) -> bool {
         matches!(op, CREATE_IF_NOT_EXISTS | REMOVE_RECURSIVE | TRY_REMOVE | REPLACE)
     }
 
-    /// Those that may stand in a multi: the writes, and the checks.
+    /// Returns whether the request is allowed in a multi.
     pub fn in_multi(op: i32) -> bool {
         matches!(op, CREATE_IF_NOT_EXISTS | REMOVE_RECURSIVE | TRY_REMOVE | CHECK_NOT_EXISTS | CHECK_STAT)
     }
 
-    /// Those that may stand in a multiRead.
+    /// Returns whether the request is allowed in a multiRead.
     pub fn in_multi_read(op: i32) -> bool {
         matches!(op, FILTERED_LIST | LIST_WITH_STATS_AND_DATA)
     }
 }
 
-/// Which children a list shows.
+/// Selects the children that a listing returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Filter {
     All,
@@ -44,7 +45,7 @@ pub enum Filter {
     Ephemeral,
 }
 
-/// One request of the extensions, borrowed from its frame.
+/// An extension request, borrowed from its frame.
 #[derive(Clone, Debug)]
 pub enum Extension<'a> {
     FilteredList {
@@ -52,24 +53,24 @@ pub enum Extension<'a> {
         watch: bool,
         filter: Filter,
     },
-    /// Holds if there is no such node, or one of another version than this (-1: any).
+    /// Succeeds if the node does not exist or has a different version. Version -1 matches any version.
     CheckNotExists {
         path: Cow<'a, str>,
         version: i32,
     },
     CreateIfNotExists(Create<'a>),
-    /// Removes the node and all below it, unless these are more than `nodes_max` in all.
+    /// Removes the node and its descendants, unless they number more than `nodes_max`.
     RemoveRecursive {
         path: Cow<'a, str>,
         nodes_max: u32,
     },
-    /// Holds if the node has this version and every field of the Stat that is not -1.
+    /// Succeeds if the node has this version and matches every field of `stat` that is not -1.
     CheckStat {
         path: Cow<'a, str>,
         version: i32,
         stat: Stat,
     },
-    /// As delete, but what is not there, has another version or has children is left alone without an error.
+    /// Like delete, but succeeds without effect if the node is missing, has a different version or has children.
     TryRemove {
         path: Cow<'a, str>,
         version: i32,
@@ -82,25 +83,25 @@ pub enum Extension<'a> {
         data: bool,
     },
     ChildrenPage(Page<'a>),
-    /// This server shall lead the ensemble.
+    /// Transfers leadership to `server`.
     Lead {
         server: i32,
     },
-    /// The tree becomes what this session has laid down below `/zookeeper/restore`, and every session ends.
+    /// Replaces the tree with the data that this session staged under `/zookeeper/restore`, and closes all sessions.
     Replace,
 }
 
-/// Asks for children by name order, from the first name greater than `after` on.
+/// A request for children in name order, starting at the first name greater than `after`.
 #[derive(Clone, Debug)]
 pub struct Page<'a> {
     pub path: Cow<'a, str>,
     /// Empty for the first page.
     pub after: Cow<'a, str>,
-    /// Names, at most; 0 for as many as the server gives.
+    /// Maximum number of names. 0 selects the server's limit.
     pub names_max: i32,
-    /// Bytes of the encoded names, at most; 0 for as many as the server gives. One name is always given.
+    /// Maximum encoded size of the names. 0 selects the server's limit. The first name is returned even if it is larger.
     pub bytes_max: i32,
-    /// Leave a one-shot child watch, as getChildren does.
+    /// Sets a one-shot child watch, as getChildren does.
     pub watch: bool,
 }
 
@@ -116,7 +117,7 @@ impl Filter {
 }
 
 impl<'a> Extension<'a> {
-    /// Reads the record of an extension; None for an opcode that is none.
+    /// Decodes the record of an extension request. Returns `None` if `op` is not an extension opcode.
     pub(super) fn decode(op: i32, r: &mut Reader<'a>) -> Result<Option<Extension<'a>>, Malformed> {
         Ok(Some(match op {
             opcode::FILTERED_LIST => Extension::FilteredList { path: r.required()?, watch: r.bool()?, filter: Filter::read(r)? },
@@ -145,7 +146,7 @@ impl<'a> Extension<'a> {
         }))
     }
 
-    /// The opcode that carries this request.
+    /// Returns the request's opcode.
     pub fn opcode(&self) -> i32 {
         match self {
             Extension::FilteredList { .. } => opcode::FILTERED_LIST,
@@ -161,7 +162,7 @@ impl<'a> Extension<'a> {
         }
     }
 
-    /// The path that it is about; empty for none.
+    /// Returns the request's path, or an empty string if it has none.
     pub fn path(&self) -> &str {
         match self {
             Extension::FilteredList { path, .. }
@@ -176,7 +177,7 @@ impl<'a> Extension<'a> {
         }
     }
 
-    /// Whether the request leaves a watch behind.
+    /// Returns whether the request sets a watch.
     pub fn watches(&self) -> bool {
         match self {
             Extension::FilteredList { watch, .. } | Extension::ListWithStatsAndData { watch, .. } => *watch,
@@ -264,7 +265,7 @@ mod tests {
             assert_eq!(format!("{again:?}"), format!("Extension({extension:?})"));
             assert_eq!(again.opcode(), op);
             for end in 0..body.len() {
-                assert_eq!(Request::decode(op, &body[..end]).unwrap_err(), DecodeError::Malformed, "{op} cut at {end}");
+                assert_eq!(Request::decode(op, &body[..end]).unwrap_err(), DecodeError::Malformed, "{op} truncated at {end}");
             }
         }
     }

@@ -1,11 +1,12 @@
-//! Jute, ZooKeeper's encoding: big-endian integers, length-prefixed buffers and strings (-1 is null), counted vectors.
-//! Reads from a slice without copying, writes by appending. One error: [`Malformed`].
-//! Refuses to allocate by a length or count that came from the wire.
+//! Jute, ZooKeeper's encoding: big-endian integers, length-prefixed buffers and strings (-1 is null), and counted vectors.
+//!
+//! Reading borrows from a slice and fails only with [`Malformed`]. Writing appends to a vector. A length or count from the wire is never
+//! trusted as an allocation size.
 
 use super::text;
 use std::borrow::Cow;
 
-/// The bytes do not hold what they should.
+/// The bytes are not a valid record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("malformed record")]
 pub struct Malformed;
@@ -21,7 +22,7 @@ impl<'a> Reader<'a> {
         Reader { rest: bytes }
     }
 
-    /// What was not read yet.
+    /// Returns the unread bytes.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -44,12 +45,12 @@ impl<'a> Reader<'a> {
         self.array().map(i64::from_be_bytes)
     }
 
-    /// Any byte but zero is true, as Java's readBoolean.
+    /// Reads a boolean. Any non-zero byte is true, as in Java's `readBoolean`.
     pub fn bool(&mut self) -> Result<bool, Malformed> {
         self.array().map(|[b]| b != 0)
     }
 
-    /// A buffer; None is null, which has length -1.
+    /// Reads a buffer. Returns `None` for null (length -1).
     pub fn buffer(&mut self) -> Result<Option<&'a [u8]>, Malformed> {
         let len = self.i32()?;
         if len == -1 {
@@ -61,25 +62,25 @@ impl<'a> Reader<'a> {
         Ok(Some(bytes))
     }
 
-    /// A string; malformed UTF-8 becomes U+FFFD, as Java's `new String(bytes, UTF_8)` does.
+    /// Reads a string. Invalid UTF-8 becomes U+FFFD, as in Java's `new String(bytes, UTF_8)`.
     #[inline]
     pub fn string(&mut self) -> Result<Option<Cow<'a, str>>, Malformed> {
         Ok(self.buffer()?.map(|bytes| text::of(bytes).map_or_else(|| String::from_utf8_lossy(bytes), Cow::Borrowed)))
     }
 
-    /// A string that must be there.
+    /// Reads a non-null string.
     #[inline]
     pub fn required(&mut self) -> Result<Cow<'a, str>, Malformed> {
         self.string()?.ok_or(Malformed)
     }
 
-    /// A string that must be there and be UTF-8, without a copy.
+    /// Reads a non-null string that must be valid UTF-8, without copying.
     pub fn utf8(&mut self) -> Result<&'a str, Malformed> {
         self.buffer()?.and_then(text::of).ok_or(Malformed)
     }
 
-    /// The count of a vector whose elements take at least `element_bytes_min` each; None is null, which has count -1.
-    /// Every other negative count is an empty vector, as in Java.
+    /// Reads the count of a vector whose elements take at least `element_bytes_min` each. Returns `None` for null (count -1). Any other
+    /// negative count is an empty vector, as in Java.
     pub fn vector(&mut self, element_bytes_min: usize) -> Result<Option<usize>, Malformed> {
         let count = self.i32()?;
         if count == -1 {
@@ -105,7 +106,7 @@ pub fn write_bool(out: &mut Vec<u8>, value: bool) {
     out.push(u8::from(value));
 }
 
-/// A buffer, None as null.
+/// Writes a buffer, or null for `None`.
 pub fn write_buffer(out: &mut Vec<u8>, value: Option<&[u8]>) {
     match value {
         None => write_i32(out, -1),

@@ -1,5 +1,6 @@
-//! Which bytes exist on sockets and in the log: jute primitives, client records, requests and responses,
-//! the transaction and the batch. Buffers in, buffers out. Refuses to know what any of it does.
+//! Wire and log formats: jute primitives, client records, requests, responses, transactions and batches.
+//!
+//! This module only encodes and decodes buffers. It does no I/O and executes no requests.
 
 pub mod acl_text;
 pub mod aligned;

@@ -1,9 +1,9 @@
-//! Kinds of requests as operators see them: opcodes that do the same are one. Refuses to know what they do.
+//! Request categories for metrics and reports. Equivalent opcodes share a category.
 
 use super::extension::opcode as more;
 use super::request::opcode;
 
-/// One kind.
+/// A request category.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Operation {
     Create,
@@ -12,7 +12,7 @@ pub enum Operation {
     SetAcl,
     Multi,
     Sync,
-    /// A session that begins, or comes to this server.
+    /// A session is created or moves to this server.
     OpenSession,
     CloseSession,
     Exists,
@@ -20,13 +20,13 @@ pub enum Operation {
     GetAcl,
     GetChildren,
     MultiRead,
-    /// Watches are added, removed or set again.
+    /// Watches are added, checked, removed or restored after a reconnect.
     Watches,
     Ping,
     Other,
 }
 
-/// Of each of the first opcodes, which are nearly all that are seen.
+/// Lookup table for the low opcodes, which cover nearly all traffic.
 const SMALL: [Operation; 32] = {
     let (mut small, mut op) = ([Operation::Other; 32], 0);
     while op < small.len() {
@@ -37,7 +37,7 @@ const SMALL: [Operation; 32] = {
 };
 
 impl Operation {
-    /// By number; those that wait for a transaction, or for a leader, first.
+    /// All categories, indexed by discriminant. Those that wait for a transaction or a leader come first.
     pub const ALL: [Operation; 16] = [
         Operation::Create,
         Operation::Delete,
@@ -89,7 +89,7 @@ impl Operation {
         }
     }
 
-    /// As ZooKeeper counts them, `op_count_...`.
+    /// Returns the name used in ZooKeeper's `op_count_...` metrics.
     pub fn name(self) -> &'static str {
         match self {
             Operation::Create => "create",
@@ -111,7 +111,7 @@ impl Operation {
         }
     }
 
-    /// Whether it waits for a transaction, or for a leader.
+    /// Returns whether the request waits for a transaction or a leader.
     pub fn is_write(self) -> bool {
         self <= Operation::CloseSession
     }

@@ -1,24 +1,25 @@
-//! A batch on its way in from another server: header and body in the buffer that the log will write, behind room for the
-//! local header, so that nothing is copied between a socket and a disk. Nothing in it is believed: [`RawBatch::check`]
-//! makes a [`Batch`] of it or refuses. Refuses to be read as anything else.
+//! Receive buffer for a batch from a peer.
+//!
+//! The buffer reserves space for the local header, so the log can write it without a copy. Its contents are untrusted until
+//! [`RawBatch::check`] turns it into a [`Batch`].
 
 use super::aligned::AlignedBuf;
 use super::batch::{BadBatch, Batch, HEADER_BYTES, LOCAL_HEADER_BYTES};
 
-/// See the module heading.
+/// A received batch that has not been validated.
 pub struct RawBatch {
-    /// Zeros behind the batch: the log writes whole blocks.
+    /// Zero-padded after the batch, because the log writes whole blocks.
     buf: AlignedBuf,
     bytes: usize,
 }
 
 impl RawBatch {
-    /// Room for a batch of so many bytes, header and body.
+    /// Allocates space for a batch of `bytes` (header and body).
     pub fn with_room(bytes: usize) -> RawBatch {
         RawBatch { buf: AlignedBuf::with_capacity(LOCAL_HEADER_BYTES + bytes), bytes }
     }
 
-    /// A batch that arrived in pieces or among other bytes.
+    /// Copies a batch that arrived in chunks or in a buffer shared with other data.
     pub fn copy_of(bytes: &[u8]) -> RawBatch {
         let mut raw = RawBatch::with_room(bytes.len());
         raw.bytes_mut().copy_from_slice(bytes);
@@ -33,7 +34,7 @@ impl RawBatch {
         &mut self.buf[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + self.bytes]
     }
 
-    /// Checks everything, and that the batch is as long as what was received.
+    /// Validates the batch and checks that its declared length matches the received length.
     pub fn check(self) -> Result<Batch, BadBatch> {
         if self.bytes < HEADER_BYTES {
             return Err(BadBatch::Shape);

@@ -1,5 +1,4 @@
-//! Plain records of the client protocol: Stat, Acl, Id, the handshake, and the numbers that have names.
-//! Layouts follow zookeeper.jute. Refuses to give them meaning.
+//! Plain records and constants of the client protocol: `Stat`, `Acl`, `Id` and the handshake. Layouts follow `zookeeper.jute`.
 
 use super::jute::{Malformed, Reader, write_bool, write_buffer, write_i32, write_i64};
 
@@ -93,10 +92,10 @@ pub struct ConnectRequest<'a> {
     pub protocol_version: i32,
     pub last_zxid_seen: i64,
     pub timeout_ms: i32,
-    /// 0 asks for a new session.
+    /// 0 requests a new session.
     pub session: i64,
     pub password: &'a [u8],
-    /// None: a client from before read-only mode, whose reply must not have the flag either.
+    /// `None` for a client that predates read-only mode. The response must then omit the flag too.
     pub read_only: Option<bool>,
 }
 
@@ -127,7 +126,7 @@ impl<'a> ConnectRequest<'a> {
     }
 }
 
-/// The answer to a ConnectRequest; session 0 means that the session is gone.
+/// The response to a [`ConnectRequest`]. Session 0 means that the session has expired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConnectResponse<'a> {
     pub protocol_version: i32,

@@ -1,5 +1,7 @@
-//! Client requests: opcodes, decoding and encoding. A decoded request borrows from its frame; lists are checked once
-//! and then iterated in place. Refuses unknown opcodes and records that do not parse, with the two errors ZooKeeper has.
+//! Client requests: opcodes, decoding and encoding.
+//!
+//! A decoded request borrows from its frame. Lists are validated once and then iterated in place. Unknown opcodes and malformed records
+//! produce the same two errors as in ZooKeeper.
 
 use super::create_mode::CreateMode;
 use super::extension::{self, Extension};
@@ -8,7 +10,7 @@ use super::txn::AclRef;
 use crate::limits::MULTI_OPS_MAX;
 use std::borrow::Cow;
 
-/// ZooDefs.OpCode.
+/// ZooKeeper's `ZooDefs.OpCode`.
 pub mod opcode {
     pub const CREATE: i32 = 1;
     pub const DELETE: i32 = 2;
@@ -32,7 +34,7 @@ pub mod opcode {
     pub const MULTI_READ: i32 = 22;
     pub const AUTH: i32 = 100;
     pub const SET_WATCHES: i32 = 101;
-    /// A step of SASL: a token. Answered on its own, never decoded with the others.
+    /// One token of a SASL exchange. It is handled separately and never decoded as a `Request`.
     pub const SASL: i32 = 102;
     pub const GET_EPHEMERALS: i32 = 103;
     pub const GET_ALL_CHILDREN_NUMBER: i32 = 104;
@@ -41,7 +43,7 @@ pub mod opcode {
     pub const WHO_AM_I: i32 = 107;
     pub const CLOSE_SESSION: i32 = -11;
 
-    /// The name that `cons` shows, four characters but for one. Those of the extensions are shown as what they vary.
+    /// Returns the abbreviation that `cons` prints. An extension uses that of the standard request it extends.
     pub fn short_name(op: i32) -> &'static str {
         use super::super::extension::opcode as more;
         match op {
@@ -73,18 +75,18 @@ pub mod opcode {
     }
 }
 
-/// The path of one of the commonest requests, unchecked and without decoding the rest: a hint for prefetching.
+/// Returns the unvalidated path of a common request without decoding the rest. It is only a prefetch hint.
 pub fn leading_path(op: i32, body: &[u8]) -> Option<&[u8]> {
     use opcode::*;
     matches!(op, GET_DATA | EXISTS | CREATE | CREATE2 | SET_DATA | DELETE).then(|| Reader::new(body).buffer().ok()?)?
 }
 
-/// Why a request is not executed.
+/// The reason why a request cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DecodeError {
-    /// UNIMPLEMENTED, then the connection is closed.
+    /// The server responds with UNIMPLEMENTED and closes the connection.
     Unimplemented,
-    /// MARSHALLINGERROR.
+    /// The server responds with MARSHALLINGERROR.
     Malformed,
 }
 
@@ -114,7 +116,7 @@ pub struct SetWatches<'a> {
     pub persistent_recursive: StringList<'a>,
 }
 
-/// Which list of a setWatches a path stands in.
+/// Identifies one of the path lists in a setWatches request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WatchList {
     Data,
@@ -124,7 +126,7 @@ pub enum WatchList {
     PersistentRecursive,
 }
 
-/// The record of reconfig: who joins and who leaves, or all members; and the version that this is to change, -1 for any.
+/// The record of reconfig: either joining and leaving servers or the full membership, and the expected version (-1 for any).
 #[derive(Clone, Debug)]
 pub struct Reconfig<'a> {
     pub joining: Option<Cow<'a, str>>,
@@ -139,7 +141,7 @@ pub enum Request<'a> {
     Create(Create<'a>),
     Create2(Create<'a>),
     CreateContainer(Create<'a>),
-    /// With the time to live in ms.
+    /// The second field is the TTL in milliseconds.
     CreateTtl(Create<'a>, i64),
     Delete {
         path: Cow<'a, str>,
@@ -212,12 +214,12 @@ pub enum Request<'a> {
     },
     WhoAmI,
     CloseSession,
-    /// What ZooKeeper does not know.
+    /// A request that is not part of ZooKeeper's protocol.
     Extension(Extension<'a>),
 }
 
 impl<'a> Request<'a> {
-    /// Reads the record of a request. Bytes behind it are ignored, as ZooKeeper does.
+    /// Decodes the record of a request. Trailing bytes are ignored, as in ZooKeeper.
     pub fn decode(op: i32, body: &'a [u8]) -> Result<Request<'a>, DecodeError> {
         let mut r = Reader::new(body);
         if let Some(request) = Request::decode_op(op, &mut r)? {
@@ -228,7 +230,7 @@ impl<'a> Request<'a> {
             opcode::CLOSE_SESSION => Request::CloseSession,
             opcode::WHO_AM_I => Request::WhoAmI,
             opcode::GET_ACL => Request::GetAcl { path: r.required()? },
-            // A null path is a bad path to the writes that look at it first, and a bad record to all others.
+            // Writes that validate the path first treat a null path as invalid. All other requests treat it as a malformed record.
             opcode::SET_ACL => Request::SetAcl { path: r.string()?.unwrap_or_default(), acl: AclList::read(&mut r)?, version: r.i32()? },
             opcode::GET_CHILDREN2 => Request::GetChildren2 { path: r.required()?, watch: r.bool()? },
             opcode::SYNC => Request::Sync { path: r.required()? },
@@ -250,12 +252,12 @@ impl<'a> Request<'a> {
             opcode::GET_EPHEMERALS => Request::GetEphemerals { prefix: r.string()?.unwrap_or_default() },
             opcode::GET_ALL_CHILDREN_NUMBER => Request::GetAllChildrenNumber { path: r.required()? },
             opcode::ADD_WATCH => Request::AddWatch { path: r.required()?, mode: r.i32()? },
-            // Outside a multi, check is refused since 3.9.3 (T80).
+            // ZooKeeper rejects check outside a multi since 3.9.3 (T80).
             _ => return Err(DecodeError::Unimplemented),
         })
     }
 
-    /// As [`Request::decode`], for a client of ClickHouse Keeper: these send getChildren2 in a multiRead, which ZooKeeper refuses.
+    /// Like [`Request::decode`], but also accepts getChildren2 in a multiRead. ClickHouse Keeper clients send it; ZooKeeper rejects it.
     pub fn decode_of_keeper(op: i32, body: &'a [u8]) -> Result<Request<'a>, DecodeError> {
         match op {
             opcode::MULTI_READ => Ok(Request::MultiRead(MultiOps::read(&mut Reader::new(body), is_read_of_keeper)?)),
@@ -263,7 +265,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The requests that may also stand inside a multi or a multiRead, and all extensions.
+    /// Decodes the requests that are also allowed in a multi or multiRead, and all extensions.
     fn decode_op(op: i32, r: &mut Reader<'a>) -> Result<Option<Request<'a>>, Malformed> {
         Ok(Some(match op {
             opcode::CREATE => Request::Create(Create::read(r)?),
@@ -279,7 +281,7 @@ impl<'a> Request<'a> {
         }))
     }
 
-    /// Whether it asks for nodes that go with the session, alone or among others. A container is none, whatever its mode says.
+    /// Returns whether the request, or any operation of a multi, creates an ephemeral node. createContainer never does, whatever its mode.
     pub fn makes_ephemeral(&self) -> bool {
         match self {
             Request::Create(create) | Request::Create2(create) | Request::Extension(Extension::CreateIfNotExists(create)) => {
@@ -290,7 +292,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The opcode that carries this request.
+    /// Returns the request's opcode.
     pub fn opcode(&self) -> i32 {
         match self {
             Request::Create(_) => opcode::CREATE,
@@ -325,7 +327,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The one path that the request names, if it names one.
+    /// Returns the request's path, if it has exactly one.
     pub fn path(&self) -> Option<&str> {
         Some(match self {
             Request::Create(create) | Request::Create2(create) | Request::CreateContainer(create) | Request::CreateTtl(create, _) => {
@@ -418,7 +420,7 @@ fn is_write(op: i32) -> bool {
     matches!(op, CREATE | DELETE | SET_DATA | CHECK | CREATE2 | CREATE_CONTAINER | CREATE_TTL) || extension::opcode::in_multi(op)
 }
 
-/// ZooKeeper takes getData and getChildren alone; Keeper's clients send the others, too.
+/// Returns whether `op` is allowed in a multiRead. ZooKeeper accepts only getData and getChildren; Keeper clients send the others.
 fn is_read(op: i32) -> bool {
     matches!(op, opcode::GET_DATA | opcode::GET_CHILDREN | opcode::EXISTS) || extension::opcode::in_multi_read(op)
 }
@@ -440,22 +442,22 @@ impl<'a> Create<'a> {
     }
 }
 
-/// A place among the paths of a setWatches, so that a long one is decoded once however often it is taken up again.
+/// A cursor over the paths of a setWatches request, so that a long request is decoded only once however often processing resumes.
 pub struct WatchCursor {
     pub relative_zxid: i64,
-    /// Of all lists.
+    /// Total number of paths in all lists.
     pub paths: usize,
-    /// How many paths of each list are still to come.
+    /// Number of paths remaining in each list.
     left: Box<[(WatchList, u32); 5]>,
-    /// Of the paths before this place, with their lengths.
+    /// Encoded size of the paths already read, including their length prefixes.
     read_bytes: usize,
 }
 
 impl WatchCursor {
-    /// The next path of `record`, with the list that it stands in.
+    /// Returns the next path of `record` and the list that contains it.
     pub fn next<'a>(&mut self, record: &'a [u8]) -> Option<(WatchList, Cow<'a, str>)> {
         let (nth, (list, left)) = self.left.iter_mut().enumerate().find(|(_, (_, left))| *left > 0)?;
-        // Behind the zxid, and the counts of this list and of those before it.
+        // Skip the zxid and the counts of this list and the preceding lists.
         let rest = &record[8 + 4 * (nth + 1) + self.read_bytes..];
         let mut reader = Reader::new(rest);
         let path = reader.required().expect("the record was decoded before");
@@ -488,23 +490,23 @@ impl<'a> SetWatches<'a> {
         ]
     }
 
-    /// Every path with the list that it stands in.
+    /// Returns every path with the list that contains it.
     pub fn iter(&self) -> impl Iterator<Item = (WatchList, Cow<'a, str>)> + use<'a> {
         self.lists().into_iter().flat_map(|(list, paths)| paths.iter().map(move |path| (list, path)))
     }
 
-    /// Before the first path of the record that this was decoded from.
+    /// Returns a cursor at the first path of the record that `self` was decoded from.
     pub fn cursor(&self) -> WatchCursor {
         let left = self.lists().map(|(list, paths)| (list, paths.len() as u32));
         WatchCursor { relative_zxid: self.relative_zxid, paths: self.len(), left: Box::new(left), read_bytes: 0 }
     }
 
-    /// Of all paths together.
+    /// Returns the total length of all paths.
     pub fn path_bytes(&self) -> usize {
         self.lists().iter().map(|(_, paths)| paths.raw.len() - 4 - 4 * paths.len()).sum()
     }
 
-    /// How many paths there are.
+    /// Returns the number of paths.
     pub fn len(&self) -> usize {
         self.lists().iter().map(|(_, paths)| paths.len()).sum()
     }
@@ -525,13 +527,13 @@ impl<'a> SetWatches<'a> {
     }
 }
 
-/// The bytes between two states of a reader.
+/// Returns the bytes consumed between two states of a reader.
 fn between<'a>(start: Reader<'a>, end: Reader<'a>) -> &'a [u8] {
     let all = start.rest();
     &all[..all.len() - end.rest().len()]
 }
 
-/// A list of access control entries, checked and still in its frame.
+/// A structurally valid ACL, borrowed from its frame.
 #[derive(Clone, Copy, Debug)]
 pub struct AclList<'a> {
     /// The encoded vector, its count included.
@@ -552,18 +554,18 @@ impl<'a> AclList<'a> {
         Ok(AclList { raw: between(start, *r) })
     }
 
-    /// Checks an encoded list, such as one that the caller has just written.
+    /// Validates the structure of an encoded ACL.
     pub fn from_encoded(raw: &'a [u8]) -> Result<AclList<'a>, Malformed> {
         AclList::read(&mut Reader::new(raw))
     }
 
-    /// Whether these are the very bytes of [`OPEN_ACL`], as nearly every client sends them.
+    /// Returns whether the encoding is identical to [`OPEN_ACL`], which nearly every client sends.
     pub fn is_open(&self) -> bool {
         self.raw == OPEN_ACL.raw
     }
 
-    /// How many entries stand before the first whose id is null although its scheme is one that reads it. ZooKeeper
-    /// fails on such an entry with MARSHALLINGERROR instead of INVALIDACL.
+    /// Returns the index of the first entry with a null id and a scheme that needs an id. ZooKeeper rejects such an entry with
+    /// MARSHALLINGERROR instead of INVALIDACL.
     pub fn null_id_at(&self) -> Option<usize> {
         let mut r = Reader::new(self.raw);
         let count = r.vector(12).ok().flatten().unwrap_or(0);
@@ -573,7 +575,7 @@ impl<'a> AclList<'a> {
         })
     }
 
-    /// The entries. What is null or not UTF-8 reads as empty, which no scheme accepts.
+    /// Returns the entries. A null or non-UTF-8 string reads as empty, which no scheme accepts.
     pub fn iter(&self) -> impl Iterator<Item = AclRef<'a>> + use<'a> {
         let mut r = Reader::new(self.raw);
         let count = r.vector(12).ok().flatten().unwrap_or(0);
@@ -585,13 +587,13 @@ impl<'a> AclList<'a> {
     }
 }
 
-/// A string of a checked list; empty if it is null or not UTF-8.
+/// Reads a string of a validated list. A null or non-UTF-8 string reads as empty.
 fn plain<'a>(r: &mut Reader<'a>) -> Option<&'a str> {
     let bytes = r.buffer().ok()?;
     Some(bytes.and_then(|b| std::str::from_utf8(b).ok()).unwrap_or(""))
 }
 
-/// A list of paths, checked and still in its frame.
+/// A validated list of strings, borrowed from its frame.
 #[derive(Clone, Copy, Debug)]
 pub struct StringList<'a> {
     /// The encoded vector, its count included.
@@ -607,19 +609,19 @@ impl Default for StringList<'_> {
 impl<'a> StringList<'a> {
     pub(super) fn read(r: &mut Reader<'a>) -> Result<StringList<'a>, Malformed> {
         let start = *r;
-        // ZooKeeper fails on a null, the list itself or inside, when it comes to use it.
+        // ZooKeeper fails on a null list or a null element when it uses the list.
         for _ in 0..r.vector(4)?.ok_or(Malformed)? {
             r.buffer()?.ok_or(Malformed)?;
         }
         Ok(StringList { raw: between(start, *r) })
     }
 
-    /// Checks an encoded list, such as one that the caller has just written.
+    /// Validates an encoded list.
     pub fn from_encoded(raw: &'a [u8]) -> Result<StringList<'a>, Malformed> {
         StringList::read(&mut Reader::new(raw))
     }
 
-    /// How many there are.
+    /// Returns the number of strings.
     pub fn len(&self) -> usize {
         Reader::new(self.raw).vector(4).ok().flatten().unwrap_or(0)
     }
@@ -639,12 +641,12 @@ impl<'a> StringList<'a> {
     }
 }
 
-/// The operations of a multi or multiRead, checked and still in their frame.
+/// The validated operations of a multi or multiRead, borrowed from their frame.
 #[derive(Clone, Copy, Debug)]
 pub struct MultiOps<'a> {
     raw: &'a [u8],
     pub count: usize,
-    /// Whether a recursive removal is among them.
+    /// True if any operation is a recursive removal.
     pub removes_subtree: bool,
 }
 
@@ -662,7 +664,7 @@ impl<'a> MultiOps<'a> {
         Ok(MultiOps { raw: between(start, *r), count, removes_subtree })
     }
 
-    /// One header and its record; None at the end marker.
+    /// Reads one operation header and its record. Returns `None` at the end marker.
     fn read_op(r: &mut Reader<'a>) -> Result<Option<Request<'a>>, Malformed> {
         let (kind, done, _err) = (r.i32()?, r.bool()?, r.i32()?);
         if done {
@@ -670,7 +672,7 @@ impl<'a> MultiOps<'a> {
         }
         match kind {
             opcode::CHECK => return Ok(Some(Request::Check { path: r.required()?, version: r.i32()? })),
-            // Alone, a null path is a bad one; in here it spoils the whole request.
+            // A null path is an invalid path in a standalone setData, but makes a whole multi malformed.
             opcode::SET_DATA => return Ok(Some(Request::SetData { path: r.required()?, data: r.buffer()?, version: r.i32()? })),
             opcode::GET_CHILDREN2 => return Ok(Some(Request::GetChildren2 { path: r.required()?, watch: r.bool()? })),
             _ => {}
@@ -694,14 +696,14 @@ impl<'a> MultiOps<'a> {
         raw
     }
 
-    /// Checks encoded operations, such as those of [`MultiOps::encode_ops`].
+    /// Validates encoded operations, such as the output of [`MultiOps::encode_ops`].
     pub fn from_encoded(raw: &'a [u8]) -> Result<MultiOps<'a>, Malformed> {
         MultiOps::read(&mut Reader::new(raw), |op| is_write(op) || is_read_of_keeper(op))
     }
 }
 
-/// Inside a multi, a mode that is unknown, or has a TTL where there is none, spoils the whole request (T74). That of createTTL
-/// is judged when it is prepared.
+/// Returns false for an unknown create mode, or a TTL mode without a TTL. Either makes a whole multi malformed (T74). The mode of createTTL
+/// is validated later, by prepare.
 fn mode_is_known(op: &Request<'_>) -> bool {
     match op {
         Request::Create(c) | Request::Create2(c) | Request::CreateContainer(c) => {

@@ -1,5 +1,4 @@
-//! Replies and watch events as whole frames appended to an output buffer, and the same read back for clients.
-//! Nothing is allocated on the way out. Refuses to decide which reply is right.
+//! Encoding and decoding of responses and watch events. Encoding appends whole frames to an output buffer and allocates nothing else.
 
 use super::code::Code;
 use super::extension::opcode as extension;
@@ -9,7 +8,7 @@ use super::request::{AclList, StringList, opcode};
 use super::zxid::Zxid;
 use std::borrow::Cow;
 
-/// Starts a reply frame; what is appended up to `end_frame(out, mark)` is its record.
+/// Starts a response frame and returns its offset. Append the record, then pass the offset to [`end_frame`].
 #[must_use]
 pub fn begin_reply(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: Code) -> usize {
     let mark = out.len();
@@ -21,7 +20,7 @@ pub fn begin_reply(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: Code) -> usize 
     mark
 }
 
-/// The code in the first reply of `frames`.
+/// Returns the result code of the first response in `frames`.
 pub fn error_of(frames: &[u8]) -> Option<Code> {
     frames.get(16..20).map(|err| Code(i32::from_be_bytes(err.try_into().expect("four bytes"))))
 }
@@ -32,18 +31,18 @@ pub fn end_frame(out: &mut [u8], mark: usize) {
     out[mark..mark + 4].copy_from_slice(&len.to_be_bytes());
 }
 
-/// A reply without a record: an error, or an operation that returns nothing.
+/// Appends a response without a record, for an error or an operation that returns nothing.
 pub fn reply(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: Code) {
     let mark = begin_reply(out, xid, zxid, err);
     end_frame(out, mark);
 }
 
-/// The answer to a handshake.
+/// Appends a handshake response.
 pub fn connect(out: &mut Vec<u8>, timeout_ms: i32, session: i64, password: &[u8; 16], read_only: Option<bool>) {
     ConnectResponse { protocol_version: 0, timeout_ms, session, password, read_only }.encode(out);
 }
 
-/// A watch event; `zxid` is the transaction's, or [`Zxid::MAX`] for one that catches up after a reconnect.
+/// Appends a watch event. `zxid` is the transaction's, or [`Zxid::MAX`] for an event missed while the client was disconnected.
 pub fn watch_event(out: &mut Vec<u8>, zxid: Zxid, kind: i32, path: &str) {
     let mark = begin_reply(out, xids::NOTIFICATION, zxid, Code::OK);
     write_i32(out, kind);
@@ -52,14 +51,14 @@ pub fn watch_event(out: &mut Vec<u8>, zxid: Zxid, kind: i32, path: &str) {
     end_frame(out, mark);
 }
 
-/// The header before each result of a multi, and after the last. `err` is -1 where it says nothing.
+/// Appends the header that precedes each result of a multi and follows the last. `err` is -1 where it is unused.
 pub fn multi_header(out: &mut Vec<u8>, kind: i32, done: bool, err: i32) {
     write_i32(out, kind);
     out.push(u8::from(done));
     write_i32(out, err);
 }
 
-/// A failed operation inside a multi or multiRead.
+/// Appends the result of a failed operation in a multi or multiRead.
 pub fn multi_error(out: &mut Vec<u8>, err: Code) {
     multi_header(out, -1, false, err.0);
     write_i32(out, err.0);
@@ -70,7 +69,7 @@ pub fn multi_end(out: &mut Vec<u8>) {
     multi_header(out, -1, true, -1);
 }
 
-/// A refused multi: the reply's own error is 0, every result is an error (T01, T02).
+/// Appends the response to a failed multi: the header's code is 0 and every result is an error (T01, T02).
 pub fn multi_refused(out: &mut Vec<u8>, xid: i32, zxid: Zxid, codes: impl Iterator<Item = Code>) {
     let mark = begin_reply(out, xid, zxid, Code::OK);
     codes.for_each(|code| multi_error(out, code));
@@ -78,7 +77,7 @@ pub fn multi_refused(out: &mut Vec<u8>, xid: i32, zxid: Zxid, codes: impl Iterat
     end_frame(out, mark);
 }
 
-/// The fixed part of every reply and event.
+/// The header of every response and watch event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplyHeader {
     pub xid: i32,
@@ -98,7 +97,7 @@ impl ReplyHeader {
     }
 }
 
-/// What happened to a watched path, as a client reads it behind a header with the xid of notifications.
+/// A watch event as a client decodes it, after a header with the notification xid.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WatchEvent<'a> {
     /// One of [`super::record::event`].
@@ -113,10 +112,10 @@ impl<'a> WatchEvent<'a> {
     }
 }
 
-/// The record behind the header of a reply whose error is 0, borrowed from its frame.
+/// The record of a successful response, borrowed from its frame.
 #[derive(Clone, Debug)]
 pub enum Response<'a> {
-    /// Nothing, whatever was asked: delete, ping, the watch requests, auth, closeSession.
+    /// No record: delete, ping, the watch requests, auth and closeSession.
     Done,
     /// create, createIfNotExists and sync.
     Path(Cow<'a, str>),
@@ -130,13 +129,13 @@ pub enum Response<'a> {
     Names(StringList<'a>),
     /// getChildren2 and the filtered list.
     Children(StringList<'a>, Stat),
-    /// The list with Stats and data; what was not asked for is empty.
+    /// The listing with stats and data. Parts that were not requested are empty.
     Listing { names: StringList<'a>, stat: Stat, stats: Vec<Stat>, data: Vec<Option<&'a [u8]>> },
-    /// A page of children: whether there are more, and the Stat of the node.
+    /// A page of children, whether more follow, and the parent's stat.
     Page(StringList<'a>, bool, Stat),
     /// getACL.
     Acl(AclList<'a>, Stat),
-    /// getAllChildrenNumber; also addWatch, which answers with a second error number.
+    /// getAllChildrenNumber, and addWatch, whose record is a second error code.
     Number(i32),
     /// whoAmI: scheme and user of every identity.
     Identities(Vec<(Cow<'a, str>, Cow<'a, str>)>),
@@ -147,15 +146,15 @@ pub enum Response<'a> {
 /// The result of one operation of a multi or multiRead.
 #[derive(Clone, Debug)]
 pub struct OpResponse<'a> {
-    /// The type that the server gives; all creates that return a Stat are create2.
+    /// The opcode reported by the server. Every create that returns a stat is reported as create2.
     pub kind: i32,
-    /// A failed operation has its error here instead of a record. In a failed multi every operation is one: 0 before
-    /// the one that failed, RUNTIMEINCONSISTENCY after it.
+    /// The record, or the error code. In a failed multi every result is an error: 0 before the failed operation and RUNTIMEINCONSISTENCY
+    /// after it.
     pub result: Result<Response<'a>, Code>,
 }
 
 impl<'a> Response<'a> {
-    /// Reads the record that answers a request with opcode `op`. An opcode that no record is known for reads as `Done`.
+    /// Decodes the response record for opcode `op`. An opcode without a known record decodes as `Done`.
     pub fn decode(op: i32, r: &mut Reader<'a>) -> Result<Response<'a>, Malformed> {
         Ok(match op {
             opcode::CREATE | opcode::SYNC | extension::CREATE_IF_NOT_EXISTS => Response::Path(r.required()?),
@@ -238,7 +237,7 @@ impl<'a> Response<'a> {
 }
 
 impl<'a> OpResponse<'a> {
-    /// One header and its record; None at the end marker.
+    /// Decodes one result header and its record. Returns `None` at the end marker.
     fn decode(r: &mut Reader<'a>) -> Result<Option<OpResponse<'a>>, Malformed> {
         let (kind, done, _err) = (r.i32()?, r.bool()?, r.i32()?);
         let result = match kind {
@@ -247,7 +246,7 @@ impl<'a> OpResponse<'a> {
             opcode::CREATE | opcode::CREATE2 | opcode::SET_DATA | opcode::GET_DATA | opcode::GET_CHILDREN => Ok(Response::decode(kind, r)?),
             opcode::EXISTS | opcode::GET_CHILDREN2 | extension::LIST_WITH_STATS_AND_DATA => Ok(Response::decode(kind, r)?),
             opcode::DELETE | opcode::CHECK => Ok(Response::Done),
-            // Without knowing its record, there is no way to find the next result.
+            // The record's length is unknown, so the next result cannot be located.
             _ => return Err(Malformed),
         };
         Ok(Some(OpResponse { kind, result }))

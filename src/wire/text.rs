@@ -1,7 +1,7 @@
-//! Bytes as text. Nearly all paths and names are short and ASCII, and the standard library looks at short ones byte by byte.
-//! Refuses what is not UTF-8.
+//! UTF-8 validation with a fast path for ASCII. Nearly all paths and names are short ASCII strings, which the standard library validates
+//! byte by byte.
 
-/// None: not UTF-8.
+/// Returns `bytes` as a string, or `None` if they are not valid UTF-8.
 #[inline]
 pub fn of(bytes: &[u8]) -> Option<&str> {
     if is_ascii(bytes) {
@@ -11,7 +11,7 @@ pub fn of(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok()
 }
 
-/// A word at a time. The last word overlaps the one before it.
+/// Checks eight bytes at a time. The last word may overlap the previous one.
 #[inline]
 fn is_ascii(bytes: &[u8]) -> bool {
     let Some(last) = bytes.last_chunk() else { return bytes.is_ascii() };

@@ -1,49 +1,50 @@
-//! The transaction: what prepare decides, the log orders and every replica applies. One rkyv archive each
-//! (little endian, 32-bit pointers, aligned), appended to the open batch straight from the request's bytes.
-//! A refused write is a transaction too ([`Op::Error`]), so no error that rests on uncommitted state is ever seen.
-//! Refuses to decide anything: versions, names and owners in here are results, not requests.
+//! Transactions: produced by prepare, ordered by the log and applied by every server.
+//!
+//! Each is one rkyv archive (little-endian, aligned, 32-bit pointers), serialized into the open batch directly from the request's bytes.
+//! Versions, names and owners are final results, so applying a transaction involves no decisions. A rejected write is also a transaction
+//! ([`Op::Error`]), so a client never sees an error that depends on uncommitted state.
 
 use super::code::Code;
 use super::zxid::Zxid;
 use rkyv::with::{InlineAsBox, Map};
 use rkyv::{Archive, Serialize};
 
-/// Who asked, so that exactly one connection replies when its shard applies the transaction.
+/// Identifies the request behind a transaction, so that exactly one connection responds when its shard applies it.
 #[derive(Archive, Serialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[rkyv(derive(Debug))]
 pub struct Origin {
     /// Connection within the shard: slot in the low 32 bits, generation above.
     pub conn: u64,
-    /// Position in that connection's FIFO of submitted requests, with [`Origin::BEHIND_READS`] or without.
+    /// Position in the connection's FIFO of submitted requests, optionally combined with [`Origin::BEHIND_READS`].
     pub sequence: u32,
-    /// Names the run of that server, so that a reply never reaches a connection of another run.
+    /// Identifies the server process, so that a response never reaches a connection accepted after a restart.
     pub boot: u32,
     pub server: u16,
     pub shard: u16,
 }
 
 impl Origin {
-    /// In `sequence`: requests that only read wait before this one, and must not see what it does.
+    /// Flag in `sequence`: earlier reads on the connection are still waiting and must not observe this write.
     pub const BEHIND_READS: u32 = 1 << 31;
-    /// A `sequence` that no request has: the connection is concerned, and waits for nothing.
+    /// A `sequence` value that matches no request: the transaction affects the connection, but no request waits for it.
     pub const NO_REQUEST: u32 = u32::MAX;
 
-    /// After so many requests a connection counts from 0 again.
+    /// Sequence numbers wrap to 0 after this many requests.
     pub const NUMBERS: u32 = Origin::NO_REQUEST & !Origin::BEHIND_READS;
 
-    /// Whether both requests came on the same connection.
+    /// Returns whether both requests arrived on the same connection.
     pub fn is_connection_of(&self, other: &Origin) -> bool {
         (self.conn, self.boot, self.server, self.shard) == (other.conn, other.boot, other.server, other.shard)
     }
 }
 
-/// One ordered step of the history.
+/// One entry of the ordered history.
 #[derive(Archive, Serialize, Debug)]
 pub struct Txn<'a> {
     pub zxid: Zxid,
-    /// The leader's wall clock when it prepared this, ms since 1970. The only source of ctime and mtime.
+    /// The leader's wall clock at prepare time, in milliseconds since the Unix epoch. The only source of ctime and mtime.
     pub time_ms: i64,
-    /// The session that asked, 0 for the server itself.
+    /// The requesting session, or 0 for the server itself.
     pub session: i64,
     pub origin: Origin,
     pub op: Op<'a>,
@@ -52,59 +53,58 @@ pub struct Txn<'a> {
 #[derive(Archive, Serialize, Debug)]
 pub enum Op<'a> {
     Change(Change<'a>),
-    /// A successful multi, all in one zxid.
+    /// A successful multi. All its changes share one zxid.
     Multi(Vec<Change<'a>>),
-    /// A refused request; the code is ZooKeeper's.
+    /// A rejected request, with ZooKeeper's result code.
     Error {
         code: Code,
     },
-    /// A refused multi: one code per operation (0 before the failing one, -2 after it).
+    /// A rejected multi, with one code per operation: 0 before the failed one and -2 after it.
     MultiError {
         codes: Vec<Code>,
     },
-    /// A session begins, or one that only its server knew is everybody's from now on.
+    /// Creates a session, or upgrades a local session to a global one.
     CreateSession {
         timeout_ms: i32,
         password: [u8; 16],
     },
-    /// A connection took over an existing session: the origin becomes its owner.
+    /// Attaches an existing session to a new connection. The origin becomes its owner.
     AttachSession {
         timeout_ms: i32,
     },
-    /// The session ends and its ephemerals go, in path order, as the state at apply says.
+    /// Closes the session and deletes, in path order, the ephemeral nodes that it owns at apply time.
     CloseSession,
     /// The first record of an epoch, zxid (e,0), alone in its batch.
     NewEpoch {
         leader: u16,
     },
-    /// From here on this server counts again, with the disk that has this incarnation and no other.
+    /// Readmits a server as a voter, only with the disk id `incarnation`.
     Admit {
         server: u16,
         incarnation: [u8; 16],
     },
-    /// From here on these are the servers of the ensemble: the text of `/zookeeper/config`. Alone in its batch.
+    /// Sets the membership to `text`, the content of `/zookeeper/config`. Alone in its batch.
     Members {
         #[rkyv(with = InlineAsBox)]
         text: &'a str,
     },
-    /// The last list is committed. Who has this in its log knows so, whatever becomes of the servers that left: they are needed no
-    /// more. Answers who asked for the change.
+    /// Records that the last membership is committed, so a server with this entry no longer depends on the removed servers. Triggers the
+    /// response to the client that requested the change.
     MembersSettled,
-    /// Who the session's client is, for those who look at the history: where it comes from, and as whom it has shown to be, without
-    /// secrets. Stands before the first request that it makes as such.
+    /// Records the address and authenticated identity of the session's client, without secrets, for readers of the history. Precedes the
+    /// client's first request under that identity.
     Identify {
         #[rkyv(with = InlineAsBox)]
         address: &'a str,
-        /// `scheme:name`; empty: nobody.
+        /// `scheme:name`, or empty for an unauthenticated client.
         #[rkyv(with = InlineAsBox)]
         user: &'a str,
     },
-    /// Another tree takes the place of everything, as far as what the session has laid down for it makes sense
-    /// (`tree::replacement`). Alone in its batch.
+    /// Replaces the whole tree with the data that the session staged, provided it is valid (`tree::replacement`). Alone in its batch.
     Replace,
 }
 
-/// One change of the tree. Hashes are `tree::path::hash` of the full path.
+/// One change to the tree. Each `path_hash` is `tree::path::hash` of the full path.
 #[derive(Archive, Serialize, Debug)]
 pub enum Change<'a> {
     Create {
@@ -113,13 +113,13 @@ pub enum Change<'a> {
         path_hash: u64,
         #[rkyv(with = Map<InlineAsBox>)]
         data: Option<&'a [u8]>,
-        /// None is `world:anyone` with all permissions, by far the most common list.
+        /// `None` means `world:anyone` with all permissions, by far the most common ACL.
         acl: Option<Vec<AclRef<'a>>>,
         /// 0, a session id, `i64::MIN` for a container, or ZooKeeper's TTL encoding.
         owner: i64,
-        /// The parent's count of creates after this one (ZooKeeper's internal cversion).
+        /// The parent's number of child creations, including this one (ZooKeeper's internal cversion).
         parent_creates: u32,
-        /// Whether the reply carries a Stat (create2, createContainer, createTTL).
+        /// True if the response carries a stat (create2, createContainer, createTTL).
         with_stat: bool,
     },
     Delete {
@@ -144,20 +144,20 @@ pub enum Change<'a> {
         /// The ACL version after the change.
         aversion: i32,
     },
-    /// A check that held. Only inside a multi, and only for its place in the reply.
+    /// A successful check. Occurs only in a multi, as a placeholder for its result in the response.
     Check,
-    /// The node and all below it go, children before their parents and in name order, as the state at apply says.
+    /// Deletes the node and the descendants that it has at apply time, in name order with children before their parents.
     DeleteTree {
         #[rkyv(with = InlineAsBox)]
         path: &'a str,
         path_hash: u64,
     },
-    /// A create that found its node there and was content. Nothing changes.
+    /// A createIfNotExists whose node already existed. Has no effect.
     CreateSkipped {
         #[rkyv(with = InlineAsBox)]
         path: &'a str,
     },
-    /// A delete that could not be had and was content. Nothing changes.
+    /// A tolerant delete, such as tryRemove, that succeeded without deleting anything. Has no effect.
     DeleteSkipped,
 }
 
@@ -172,7 +172,7 @@ pub struct AclRef<'a> {
 }
 
 impl Change<'_> {
-    /// What it takes in a multi, but for padding.
+    /// Returns the serialized size of this change in a multi, excluding padding.
     pub(super) fn archived_bytes(&self) -> usize {
         let of_entry = |entry: &AclRef<'_>| size_of::<ArchivedAclRef<'_>>() + entry.scheme.len() + entry.id.len();
         let (path, data, acl) = match self {

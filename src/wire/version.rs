@@ -1,14 +1,16 @@
-//! What servers say to each other and write into their logs has one version, a number for all of it. A release reads every version from
-//! [`OLDEST`] to [`NEWEST`]; an ensemble writes the one that all of its servers read, which never goes back (`zab::upgrade`).
-//! Whoever adds a kind of message or transaction, or a field, raises [`NEWEST`], names here what is new, and has it sent or logged
-//! only from that version on. What is there keeps its bytes.
+//! The protocol version, a single number that covers peer messages and log contents.
+//!
+//! A release reads every version from [`OLDEST`] to [`NEWEST`]. An ensemble writes a version that all its servers read, and never
+//! downgrades (`zab::upgrade`). To add a message, transaction or field, raise [`NEWEST`], add a constant here, and send or log the addition
+//! only from that version on. Existing encodings never change.
 
-/// The oldest version that this release reads, and that a new data directory has.
+/// The oldest version that this release reads. A new data directory starts at this version.
 pub const OLDEST: u16 = 1;
 /// The newest version that this release reads.
 pub const NEWEST: u16 = 2;
 
-/// From here on logs hold `Op::Identify` and `Op::Replace`.
+/// First version whose logs may contain `Op::Identify` and `Op::Replace`.
 pub const IDENTITIES_AND_TREES: u16 = 2;
-/// From here on servers other than the leader feed observers, and say so; and a new leader can be asked whether it is the one that was wanted.
+/// First version in which non-leaders relay batches to observers and announce it, and in which a new leader can be asked whether it was the
+/// target of a leadership transfer.
 pub const RELAYS: u16 = 2;

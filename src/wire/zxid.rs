@@ -1,31 +1,31 @@
-//! Zxids: what transactions are numbered with. The epoch in which a leader proposed one stands in the upper 32 bits, its place
-//! in that epoch in the lower ones, so their order is that of the history. Refuses to be reckoned with like other numbers.
+//! Transaction ids. The upper 32 bits hold the epoch of the proposing leader and the lower 32 a counter within that epoch, so numeric order
+//! is history order. The type deliberately has no general arithmetic.
 
 use rkyv::Archive;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::num::ParseIntError;
 
-/// See the module heading. Its 64 bits are what files and sockets hold.
+/// A transaction id. Files and messages store its 64 bits unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Archive, rkyv::Serialize, Serialize, Deserialize)]
 pub struct Zxid(pub u64);
 
 impl Zxid {
-    /// Before the first transaction of all.
+    /// Precedes every transaction.
     pub const ZERO: Zxid = Zxid(0);
-    /// After every transaction. ZooKeeper reads it as -1 and sends it where there is none.
+    /// Follows every transaction. ZooKeeper reads it as -1 and sends it to mean "no zxid".
     pub const MAX: Zxid = Zxid(u64::MAX);
 
     pub const fn new(epoch: u32, counter: u32) -> Zxid {
         Zxid((epoch as u64) << 32 | counter as u64)
     }
 
-    /// From its digits alone, as in names of files.
+    /// Parses hexadecimal digits without a prefix, as used in file names.
     pub fn from_hex(digits: &str) -> Result<Zxid, ParseIntError> {
         u64::from_str_radix(digits, 16).map(Zxid)
     }
 
-    /// The first one of an epoch.
+    /// Returns the first zxid of an epoch.
     pub const fn begin(epoch: u32) -> Zxid {
         Zxid::new(epoch, 0)
     }
@@ -34,7 +34,7 @@ impl Zxid {
         (self.0 >> 32) as u32
     }
 
-    /// Its place in the epoch, from 0 on.
+    /// Returns the position within the epoch, starting at 0.
     pub const fn counter(self) -> u32 {
         self.0 as u32
     }
@@ -47,13 +47,13 @@ impl Zxid {
         Zxid(self.0 - 1)
     }
 
-    /// How many steps it comes after an earlier one; None if that is later.
+    /// Returns the distance from `earlier`, or `None` if `earlier` is greater.
     pub const fn since(self, earlier: Zxid) -> Option<u64> {
         self.0.checked_sub(earlier.0)
     }
 }
 
-/// ZooKeeper's records have signed numbers.
+/// ZooKeeper's records store zxids as signed integers.
 impl From<i64> for Zxid {
     fn from(number: i64) -> Zxid {
         Zxid(number as u64)
@@ -72,7 +72,7 @@ impl ArchivedZxid {
     }
 }
 
-/// As logs and ZooKeeper's tools write it: 0x300000005.
+/// Formats the zxid as logs and ZooKeeper's tools do: `0x300000005`.
 impl fmt::Display for Zxid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:#x}", self.0)
@@ -85,7 +85,7 @@ impl fmt::Debug for Zxid {
     }
 }
 
-/// The digits alone, as [`Zxid::from_hex`] reads them.
+/// Formats the digits without a prefix, as [`Zxid::from_hex`] parses them.
 impl fmt::LowerHex for Zxid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::LowerHex::fmt(&self.0, f)
