@@ -1,11 +1,12 @@
-//! The watches of one shard's connections: who is told when a node is created, deleted, changed, or gets or loses a
-//! child. The rules are ZooKeeper's: one-shot watches are consumed when they fire, persistent ones stay, a recursive
-//! one fires for everything below it, and a connection hears of one change at most once per event.
+//! Watch tables of one shard: the connections to notify when a node is created, deleted or changed, or gains or loses a child.
 //!
-//! A watch costs its path once per shard plus about 50 bytes per connection; watching a path that does not exist, or
-//! is no path at all, is allowed. Everything is ordered by connection, so equal histories fire in equal order. Paths are hashed
-//! with a secret key, because clients choose them: nobody can make many that collide.
-//! Refuses to know permissions: the caller filters what fired, and what it filters stays consumed.
+//! The rules are ZooKeeper's. A one-shot watch is consumed when it fires, a persistent watch stays, and a recursive watch fires for the
+//! whole subtree. A connection receives each event at most once. A watched path need not exist or even be valid.
+//!
+//! A watch costs one copy of its path per shard plus about 50 bytes per connection. Watchers are ordered by connection, so equal histories
+//! fire in the same order. Clients choose the paths, so the hash uses a secret key to prevent collision attacks.
+//!
+//! The caller checks ACLs after a watch has fired. A one-shot watch is consumed even if the caller then drops the event.
 
 mod arrears;
 #[cfg(test)]
@@ -24,20 +25,20 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
 
-/// What a request registers.
+/// The kind of watch that a request registers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WatchKind {
-    /// One shot, by getData or exists.
+    /// One-shot watch set by getData or exists.
     Data,
-    /// One shot, by getChildren.
+    /// One-shot watch set by getChildren.
     Child,
-    /// Stays, for all events of the node itself.
+    /// Persistent watch for all events of the node itself.
     Persistent,
-    /// Stays, for creation, deletion and data of the node and everything below; never for children.
+    /// Persistent watch for creation, deletion and data changes in the node's subtree. It never fires for child events.
     PersistentRecursive,
 }
 
-/// What checkWatches and removeWatches name.
+/// The watcher type in a checkWatches or removeWatches request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WatcherType {
     Children,
@@ -48,7 +49,7 @@ pub enum WatcherType {
 }
 
 impl WatcherType {
-    /// Reads the number in a request. None is answered with MARSHALLINGERROR.
+    /// Decodes the wire value. The caller responds to `None` with MARSHALLINGERROR.
     pub fn from_wire(kind: i32) -> Option<WatcherType> {
         match kind {
             1 => Some(WatcherType::Children),
@@ -71,15 +72,15 @@ impl WatcherType {
     }
 }
 
-/// Whom an event may concern. Valid until a watch changes.
+/// The watches that an event may fire. Valid until any watch changes.
 #[derive(Clone, Default)]
 pub struct Audience {
     /// Watched paths, each with the modes that fire.
     paths: SmallVec<[(u32, u8); 6]>,
-    /// Their watchers in whatever mode, and those of them with a watch that stays.
+    /// Number of watchers of these paths in any mode, and the number of those with a persistent watch.
     pub all: usize,
     pub persistent: usize,
-    /// Levels on which recursive watches were looked for.
+    /// Number of tree levels searched for recursive watches.
     pub lookups: u64,
 }
 
@@ -93,7 +94,7 @@ impl Audience {
     }
 }
 
-/// What the watches of one connection on one path are about.
+/// The part of the tree that a connection's watches on one path cover.
 #[derive(Clone, Copy)]
 pub enum Interest {
     Node,
@@ -101,25 +102,25 @@ pub enum Interest {
     Subtree,
 }
 
-/// How far recursive watches are looked for.
+/// Depth of the search for recursive watches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Search {
     Complete,
-    /// On a few levels at most. Only for events that are kept.
+    /// Searches only a few levels. Valid only for events that go to the backlog.
     Bounded,
 }
 
-/// Ways in which one connection watches one path.
+/// Mode bits: the ways in which one connection watches one path.
 const DATA: u8 = 1;
 const CHILD: u8 = 2;
 const PERSISTENT: u8 = 4;
 const RECURSIVE: u8 = 8;
-/// Not a watch: the connection has recursive ones further down. See [`recursive`].
+/// Marks that the connection has recursive watches further down. It is not a watch itself; see [`recursive`].
 const ANCHOR: u8 = 16;
 const ONE_SHOT: u8 = DATA | CHILD;
-/// ZooKeeper keeps two tables; these modes stand in the one that getData registers in, ...
+/// Modes in ZooKeeper's data watch table, which getData uses.
 const DATA_TABLE: u8 = DATA | PERSISTENT | RECURSIVE;
-/// ... and these in the one of getChildren.
+/// Modes in ZooKeeper's child watch table, which getChildren uses.
 const CHILD_TABLE: u8 = CHILD | PERSISTENT;
 
 fn modes_fired_by(kind: i32) -> u8 {
@@ -152,7 +153,7 @@ impl Watchers {
         }
     }
 
-    /// Modes 0 take the connection out.
+    /// Sets the connection's modes. 0 removes the connection.
     fn set(&mut self, conn: u64, modes: u8) {
         match self {
             Watchers::One(one, old) if *one == conn || *old == 0 => (*one, *old) = (conn, modes),
@@ -178,7 +179,7 @@ impl Watchers {
         }
     }
 
-    /// The first connection that does not come before this one.
+    /// Returns the first connection whose id is at least `conn`.
     fn first_from(&self, conn: u64) -> Option<u64> {
         match self {
             Watchers::One(one, _) => (*one >= conn).then_some(*one),
@@ -186,7 +187,7 @@ impl Watchers {
         }
     }
 
-    /// Appends the connections with any of `modes`, in their order. Returns all modes that any of them has.
+    /// Appends the connections that have any of `modes`, in id order. Returns the union of their modes.
     fn collect(&self, modes: u8, out: &mut Vec<u64>) -> u8 {
         let mut all = 0;
         let mut add = |conn: u64, have: u8| {
@@ -207,9 +208,9 @@ impl Watchers {
 struct Watched {
     path: Box<str>,
     hash: u64,
-    /// Connections of the data table.
+    /// Number of connections that watch this path in the data table.
     data: u32,
-    /// Connections with a watch that stays.
+    /// Number of connections with a persistent watch on this path.
     persistent: u32,
     watchers: Watchers,
 }
@@ -217,21 +218,21 @@ struct Watched {
 #[derive(Default)]
 struct Watching {
     paths: BTreeSet<u32>,
-    /// Paths it watches in the data table.
+    /// Number of paths that the connection watches in the data table.
     data: u32,
-    /// See [`watch_bytes`].
+    /// Memory used, as estimated by [`watch_bytes`].
     bytes: usize,
-    /// Kept events up to this number do not concern it any more.
+    /// The connection has caught up on backlogged events up to this number.
     heard: u64,
 }
 
-/// What a watch of one connection takes in memory, as if nobody else watched the path.
+/// Estimates the memory used by one watch, assuming that no other connection watches the path.
 pub fn watch_bytes(path_bytes: usize) -> usize {
     const TABLES: usize = 100;
     path_bytes + TABLES
 }
 
-/// Counts of the data table alone: what `wchs` shows.
+/// Counts of the data watch table, as reported by `wchs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DataWatches {
     pub conns: usize,
@@ -239,7 +240,7 @@ pub struct DataWatches {
     pub watches: usize,
 }
 
-/// A place among all watches, which stays valid whatever becomes of them. By default the first.
+/// A cursor over all watches that stays valid when watches change. The default is the start.
 #[derive(Clone, Copy, Default)]
 pub struct WatchPlace {
     conn: u64,
@@ -248,7 +249,7 @@ pub struct WatchPlace {
 
 /// All watches of one shard.
 pub struct Watches {
-    /// Has taken in the key: what follows is the path.
+    /// Hasher seeded with the secret key. Each path is hashed with a clone of it.
     keyed: DefaultHasher,
     paths: Slab<Watched>,
     index: Index,
@@ -256,16 +257,16 @@ pub struct Watches {
     data: DataWatches,
     child_watches: usize,
     bytes: usize,
-    /// How many recursive watches there are, by level of the tree, ...
+    /// Number of recursive watches per tree level.
     recursive: BTreeMap<usize, usize>,
-    /// ... and by connection and anchor.
+    /// Number of recursive watches per connection and anchor.
     anchored: BTreeMap<(u64, u32), u32>,
     last_search: LastSearch,
     arrears: Arrears,
 }
 
 impl Watches {
-    /// `key` is secret and random, or fixed where nobody attacks.
+    /// Creates empty tables. `key` must be random and secret unless all clients are trusted.
     pub fn new(key: [u8; 16]) -> Watches {
         let mut keyed = DefaultHasher::new();
         keyed.write(&key);
@@ -284,7 +285,7 @@ impl Watches {
         }
     }
 
-    /// Registers a watch. Registering the same once more changes nothing.
+    /// Registers a watch. Registering it again has no effect.
     pub fn add(&mut self, path: &str, conn: ConnId, kind: WatchKind) {
         let modes = match kind {
             WatchKind::Data => DATA,
@@ -300,7 +301,7 @@ impl Watches {
         }
     }
 
-    /// Forgets what `kind` names. False if there was nothing of the kind.
+    /// Removes the connection's watches of type `kind` on `path`. Returns false if there were none.
     pub fn remove(&mut self, path: &str, conn: ConnId, kind: WatcherType) -> bool {
         let Some(at) = self.find(path) else { return false };
         let have = self.modes(at, conn.0);
@@ -314,12 +315,12 @@ impl Watches {
         true
     }
 
-    /// Whether the connection has a watch of this kind.
+    /// Returns whether the connection has a watch of type `kind` on `path`.
     pub fn check(&self, path: &str, conn: ConnId, kind: WatcherType) -> bool {
         self.find(path).is_some_and(|at| self.modes(at, conn.0) & kind.modes() != 0)
     }
 
-    /// Forgets what a connection that is gone has watched, up to `most` paths. Returns how many those were.
+    /// Removes a closed connection's watches on up to `most` paths. Returns the number of paths.
     pub fn drop_conn(&mut self, conn: ConnId, most: usize) -> usize {
         for dropped in 0..most {
             let Some(at) = self.conns.get(&conn.0).and_then(|watching| watching.paths.first()) else { return dropped };
@@ -328,7 +329,7 @@ impl Watches {
         most
     }
 
-    /// Of an event of this `kind` (see [`event`]) about the node at `path`. Takes no time per watcher.
+    /// Finds the watches that an event of `kind` (see [`event`]) on `path` may fire. The cost is independent of the number of watchers.
     pub fn audience(&mut self, kind: i32, path: &str, search: Search) -> Audience {
         let modes = modes_fired_by(kind);
         if modes == CHILD_TABLE && self.child_watches == 0 {
@@ -345,7 +346,7 @@ impl Watches {
         audience
     }
 
-    /// Fills `fired`, which is empty, with the connections that hear the event, in order and once each. One-shot watches are used up.
+    /// Fills `fired`, which must be empty, with the connections to notify, sorted and without duplicates. Consumes one-shot watches.
     pub fn fire(&mut self, audience: &Audience, fired: &mut Vec<u64>) {
         debug_assert!(fired.is_empty() && self.arrears_bytes() == 0);
         for &(at, modes) in &audience.paths {
@@ -361,8 +362,8 @@ impl Watches {
         }
     }
 
-    /// In place of [`Watches::fire`], for an audience that is not empty: each hears it by [`Watches::catch_up`]. Events come in the order
-    /// of their numbers, see [`Watches::number_events`].
+    /// Adds an event with a non-empty audience to the backlog, as an alternative to [`Watches::fire`]. Each connection receives it through
+    /// [`Watches::catch_up`]. Events must be added in the order of their numbers; see [`Watches::number_events`].
     pub fn keep(&mut self, audience: &Audience, number: u64, event: Event<'_>) {
         self.arrears.keep(number, event, &audience.paths);
     }
@@ -395,14 +396,14 @@ impl Watches {
         at
     }
 
-    /// The one place where a watch changes: keeps both directions and all counts together.
+    /// Sets a connection's modes on a path. Every watch change goes through here, which keeps both indexes and all counts consistent.
     fn set(&mut self, at: u32, conn: u64, modes: u8) {
         self.last_search.forget();
         let watched = self.paths.get_mut(at);
         let (old, bytes) = (watched.watchers.get(conn), watch_bytes(watched.path.len()));
         watched.watchers.set(conn, modes);
         self.count(at, conn, old, modes);
-        let watching = self.conns.get_mut(&conn).expect("counted a moment ago");
+        let watching = self.conns.get_mut(&conn).expect("`count` inserted the connection");
         if modes == 0 && watching.paths.remove(&at) {
             (watching.bytes, self.bytes) = (watching.bytes - bytes, self.bytes - bytes);
         } else if modes != 0 && watching.paths.insert(at) {
@@ -456,7 +457,7 @@ impl Watches {
         self.conns.is_empty()
     }
 
-    /// Who hears of what happens to the node, in order; true for those that watch it only because they watch all below a node above.
+    /// Returns the connections that watch the node, in id order. The flag is true if only a recursive watch on an ancestor applies.
     pub fn watchers(&self, path: &str) -> Vec<(ConnId, bool)> {
         let mut own = Vec::new();
         if let Some(at) = self.find(path) {
@@ -469,17 +470,17 @@ impl Watches {
         all.into_iter().map(|conn| (ConnId(conn), own.binary_search(&conn).is_err())).collect()
     }
 
-    /// Connections times paths in both tables, as ZooKeeper's `watch_count`: a persistent watch counts twice.
+    /// Returns the number of entries in both tables, like ZooKeeper's `watch_count`. A persistent watch counts twice.
     pub fn watch_count(&self) -> usize {
         self.data.watches + self.child_watches
     }
 
-    /// Paths that this connection watches, in whatever way; anchors are among them.
+    /// Returns the number of paths that the connection watches in any mode, including anchors.
     pub fn watched_by(&self, conn: ConnId) -> usize {
         self.conns.get(&conn.0).map_or(0, |watching| watching.paths.len())
     }
 
-    /// Those paths.
+    /// Returns the paths that the connection watches, including anchors, each with its scope.
     pub fn interests(&self, ConnId(conn): ConnId) -> impl Iterator<Item = (&str, Interest)> {
         let interest = move |at| match self.modes(at, conn) {
             DATA => Interest::Node,
@@ -489,8 +490,7 @@ impl Watches {
         self.conns.get(&conn).into_iter().flat_map(|watching| &watching.paths).map(move |&at| (&*self.paths.get(at).path, interest(at)))
     }
 
-    /// About `most` of all watched paths with who watches them, evenly chosen, and for how many each stands. Looks at all: a million takes
-    /// some milliseconds.
+    /// Returns a sampling interval and about `most` evenly spaced watches. Visits every watch, which takes a few milliseconds per million.
     pub fn sample(&self, most: usize) -> (usize, impl Iterator<Item = (ConnId, &str)>) {
         let all: usize = self.conns.values().map(|watching| watching.paths.len()).sum();
         let every = all.div_ceil(most).max(1);
@@ -498,23 +498,23 @@ impl Watches {
         (every, watched.step_by(every).map(|(conn, at)| (conn, &*self.paths.get(at).path)))
     }
 
-    /// What the watches of all connections take in memory. See [`watch_bytes`].
+    /// Returns the memory used by all watches, as estimated by [`watch_bytes`].
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// And those of this one.
+    /// Returns the memory used by the watches of one connection.
     pub fn bytes_of(&self, conn: ConnId) -> usize {
         self.conns.get(&conn.0).map_or(0, |watching| watching.bytes)
     }
 
-    /// Counts of the data table: what `wchs` shows.
+    /// Returns the counts that `wchs` reports.
     pub fn data_watches(&self) -> DataWatches {
         self.data
     }
 
-    /// Data watches as (connection, path), by connection: what `wchc` and `wchp` show. Looks at watches of about so many `bytes`
-    /// (see [`watch_bytes`]), and returns where the next ones begin.
+    /// Visits data watches in connection order, for `wchc` and `wchp`. Stops after about `bytes` of watches (see [`watch_bytes`]) and
+    /// returns the cursor to resume from, or `None` at the end.
     pub fn for_each_data(&self, from: WatchPlace, mut bytes: usize, mut visit: impl FnMut(ConnId, &str)) -> Option<WatchPlace> {
         for (&conn, watching) in self.conns.range(from.conn..) {
             for &at in watching.paths.range(if conn == from.conn { from.at } else { 0 }..) {

@@ -1,8 +1,12 @@
-//! Events that there was no time to deliver. One step may make millions: changes times watchers. So each is kept once with the watched paths
-//! that it concerns, which takes no time per watcher, and each connection catches up later: before it is answered, or when its turn comes.
+//! Backlog of watch events that could not be delivered immediately.
 //!
-//! Invariant: the watches of a connection change only when it has caught up. So it hears exactly what it would have heard at once.
-//! Refuses to let an event overtake another: while any is kept, all are.
+//! One transaction can produce millions of notifications (changes times watchers). The backlog stores each event once, with the watched
+//! paths that it affects, at a cost independent of the number of watchers. Each connection catches up later: before its next response, or
+//! when the round-robin reaches it.
+//!
+//! Invariants:
+//! * A connection's watches change only after it has caught up, so it receives exactly the events that immediate delivery would give it.
+//! * While the backlog is not empty, every new event goes into it, so events are never reordered.
 
 use super::{ANCHOR, ONE_SHOT, RECURSIVE, Watches, modes_fired_by};
 use crate::pipeline::message::ConnId;
@@ -13,20 +17,20 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Work, in ns, of looking at one watched path or one kept event.
+/// Work, in nanoseconds, of visiting one watched path or one backlogged event.
 const STEP: u64 = 50;
-/// Merging begins anew in every turn, which for more paths would take longer than a turn.
+/// Maximum number of paths to merge. Each loop iteration restarts the merge, and setting up more paths would exceed its budget.
 const MERGED_PATHS_MAX: usize = 4096;
 
-/// What watchers hear.
+/// A watch event as delivered to watchers.
 #[derive(Clone, Copy)]
 pub struct Event<'a> {
     /// One of [`crate::wire::record::event`].
     pub kind: i32,
-    /// Ends with the path.
+    /// The encoded notification, which ends with the path.
     pub frame: &'a [u8],
     pub path_bytes: u32,
-    /// Who may hear it. None: everybody.
+    /// ACL that a watcher must satisfy to receive the event. `None` allows all watchers.
     pub acl: Option<&'a Arc<[Acl]>>,
 }
 
@@ -36,10 +40,9 @@ impl<'a> Event<'a> {
     }
 }
 
-/// Events are stored in blocks, so that keeping one seldom allocates. A block is named by the number of its first event, and has places
-/// for so many numbers.
+/// Event numbers covered by one block. Events are stored in blocks to amortize allocation; a block's key is its first event's number.
 const BLOCK_EVENTS: u64 = u64::BITS as u64;
-/// Of a block's frames, unless one is longer by itself.
+/// Capacity for the frames of one block, unless a single frame is larger.
 const BLOCK_BYTES: usize = 4096;
 
 struct Stored {
@@ -50,16 +53,16 @@ struct Stored {
 }
 
 struct Block {
-    /// A bit for each place that has an event.
+    /// Bitmap of the slots that hold an event.
     places: u64,
     events: Vec<Stored>,
     frames: Vec<u8>,
-    /// How many [`Kept`] name it.
+    /// Number of [`Kept`] entries that refer to this block.
     users: usize,
 }
 
 impl Block {
-    /// With room for events like this one.
+    /// Creates a block sized for events as large as `event`.
     fn for_events_like(event: Event<'_>) -> Block {
         let events = (BLOCK_BYTES / event.frame.len().max(1)).clamp(1, BLOCK_EVENTS as usize);
         Block { places: 0, events: Vec::with_capacity(events), frames: Vec::with_capacity(events * event.frame.len()), users: 0 }
@@ -85,11 +88,11 @@ impl Block {
     }
 }
 
-/// Events of one block, for those who watch one path in any of these modes.
+/// The events of one block that apply to watchers of one path in any of `modes`.
 struct Kept {
     modes: u8,
     block: u64,
-    /// A bit for each event.
+    /// Bitmap of the events' slots in the block.
     places: u64,
 }
 
@@ -98,14 +101,14 @@ impl Kept {
         self.block + u64::from(self.places.ilog2())
     }
 
-    /// The first of these events behind `number`, which is less than the last.
+    /// Returns the first event number after `number`, which must be less than the last one.
     fn after(&self, number: u64) -> u64 {
         let from = (number + 1).max(self.block);
         from + u64::from((self.places >> (from - self.block)).trailing_zeros())
     }
 }
 
-/// The events of one watched path. Its watchers take turns in rounds; what was there when a round began is forgotten when it ends.
+/// Backlog of one watched path. Its watchers catch up in rounds; the end of a round drops the events present at its start.
 #[derive(Default)]
 struct Owed {
     events: VecDeque<Kept>,
@@ -113,27 +116,27 @@ struct Owed {
     next_conn: u64,
 }
 
-/// See the module heading.
+/// The event backlog of one shard.
 #[derive(Default)]
 pub(super) struct Arrears {
     blocks: BTreeMap<u64, Block>,
     paths: BTreeMap<u32, Owed>,
-    /// Paths take turns, too, so that a lone watcher does not wait for a crowd.
+    /// Round-robin cursor over paths, so that a path with one watcher does not wait for a path with many.
     next_path: u32,
-    /// The last number that an event has got.
+    /// Last event number assigned.
     pub last: u64,
     bytes: usize,
 }
 
 impl Arrears {
-    /// `paths`: each with the modes in which it is concerned.
+    /// Stores an event. `paths` lists the affected watched paths, each with the modes that fire.
     pub fn keep(&mut self, number: u64, event: Event<'_>, paths: &[(u32, u8)]) {
         if !self.blocks.last_key_value().is_some_and(|(first, block)| number - first < BLOCK_EVENTS && block.has_room(event)) {
             let block = Block::for_events_like(event);
             self.bytes += block.bytes();
             self.blocks.insert(number, block);
         }
-        let (&first, block) = self.blocks.iter_mut().next_back().expect("one has room");
+        let (&first, block) = self.blocks.iter_mut().next_back().expect("the last block has capacity");
         let place = 1 << (number - first);
         block.places |= place;
         block.push(event);
@@ -148,7 +151,7 @@ impl Arrears {
         }
     }
 
-    /// The first event behind this number, and its own.
+    /// Returns the first event after `number`, with its own number.
     fn after(&self, number: u64) -> Option<(u64, Event<'_>)> {
         self.blocks.range(number.saturating_sub(BLOCK_EVENTS)..).find_map(|(&first, block)| {
             let all = Kept { modes: 0, block: first, places: block.places };
@@ -156,12 +159,12 @@ impl Arrears {
         })
     }
 
-    /// No watcher of the path needs events up to this number any more. Returns how many steps that took.
+    /// Drops the path's events up to `until`, which none of its watchers still needs. Returns the number of steps taken.
     pub fn forget(&mut self, at: u32, until: u64) -> u64 {
         let Some(owed) = self.paths.get_mut(&at) else { return 0 };
         let count = owed.events.partition_point(|kept| kept.last() <= until);
         for kept in owed.events.drain(..count) {
-            let Entry::Occupied(mut block) = self.blocks.entry(kept.block) else { unreachable!("a block stays while it has users") };
+            let Entry::Occupied(mut block) = self.blocks.entry(kept.block) else { unreachable!("a referenced block is never removed") };
             block.get_mut().users -= 1;
             self.bytes -= size_of::<Kept>() + if block.get().users == 0 { block.remove().bytes() } else { 0 };
         }
@@ -174,35 +177,35 @@ impl Arrears {
 }
 
 impl Watches {
-    /// What the kept events take in memory; 0 if there are none.
+    /// Returns the memory used by the backlog, or 0 if it is empty.
     pub fn arrears_bytes(&self) -> usize {
         self.arrears.bytes
     }
 
-    /// Kept events have ascending numbers, all above 0.
+    /// Returns the last event number assigned. Numbers ascend from 1.
     pub fn last_kept(&self) -> u64 {
         self.arrears.last
     }
 
-    /// The first of so many numbers for events, which need not all be used. Until those that are have been kept, nobody whom they may
-    /// concern must catch up.
+    /// Reserves `count` event numbers and returns the first. Some may stay unused. No affected connection may catch up until the events
+    /// that use them are in the backlog.
     pub fn number_events(&mut self, count: u64) -> u64 {
         self.arrears.last += count;
         self.arrears.last + 1 - count
     }
 
-    /// Whether the connection has watches, and events have got numbers since it has caught up.
+    /// Returns whether the connection has watches and event numbers were assigned since it last caught up.
     pub fn is_behind(&self, conn: ConnId) -> bool {
         self.conns.get(&conn.0).is_some_and(|watching| watching.heard < self.arrears.last)
     }
 
-    /// The work of finding out what the connection has to hear. 0: it has caught up.
+    /// Returns the work of finding the connection's pending events, or 0 if it has caught up.
     pub fn search_work(&self, conn: ConnId) -> u64 {
         let behind = self.conns.get(&conn.0).filter(|watching| watching.heard < self.arrears.last);
         behind.map_or(0, |watching| watching.paths.len().min(self.arrears.paths.len()).min(MERGED_PATHS_MAX) as u64 * STEP)
     }
 
-    /// One step of the rounds, while events are kept: the connection that is to catch up next, if the step has found one, and its work.
+    /// Advances the round-robin by one step. Returns the next connection to catch up, if the step found one, and the work done.
     pub fn next_behind(&mut self) -> (Option<ConnId>, u64) {
         let Arrears { paths, next_path, last, .. } = &mut self.arrears;
         let Some((&at, owed)) = paths.range_mut(std::mem::take(next_path)..).next() else { return (None, STEP) };
@@ -216,7 +219,7 @@ impl Watches {
         (None, steps * STEP)
     }
 
-    /// The connection needs none of the events that are kept now.
+    /// Marks the connection as caught up without delivering its pending events.
     pub fn skip(&mut self, conn: ConnId) {
         self.set_heard(conn.0, self.arrears.last);
     }
@@ -225,14 +228,14 @@ impl Watches {
         self.conns.entry(conn).and_modify(|watching| watching.heard = number);
     }
 
-    /// Gives the connection's events to `hear` in order, with their numbers, until their work is beyond `work_max`; `hear` returns its own.
-    /// Returns the work, without that of [`Watches::search_work`].
+    /// Passes the connection's pending events and their numbers to `hear`, in order, until the work exceeds `work_max`. `hear` returns the
+    /// work that it did. Returns the total work, excluding [`Watches::search_work`].
     pub fn catch_up(&mut self, conn: ConnId, work_max: u64, hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
         let paths = self.watched_by(conn).min(self.arrears.paths.len());
         if paths > MERGED_PATHS_MAX { self.scan(conn, work_max, hear) } else { self.merge(conn, work_max, hear) }
     }
 
-    /// Catches up by going through all kept events.
+    /// Catches up by scanning the whole backlog.
     pub(super) fn scan(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
         let (mut work, mut heard) = (0, self.conns.get(&conn).map_or(self.arrears.last, |watching| watching.heard));
         while work <= work_max {
@@ -241,7 +244,8 @@ impl Watches {
                 break;
             };
             let modes = modes_fired_by(event.kind);
-            let own = self.find(std::str::from_utf8(event.path()).expect("paths are text")).filter(|at| self.modes(*at, conn) & modes != 0);
+            let own =
+                self.find(std::str::from_utf8(event.path()).expect("paths are UTF-8")).filter(|at| self.modes(*at, conn) & modes != 0);
             let (above, lookups) = if modes & RECURSIVE != 0 { self.watches_above(event.path(), conn) } else { (false, 0) };
             (heard, work) = (number, work + (3 + lookups) * STEP + u64::from(event.path_bytes));
             if own.is_some() || above {
@@ -261,7 +265,7 @@ impl Watches {
         let mut sources = self.sources(conn, usize::MAX);
         let mut merged: BinaryHeap<_> = sources.iter().enumerate().filter_map(|(index, source)| source.key(index)).collect();
         let (mut work, mut seen, mut told, mut used_up) = (0, 0, 0, Vec::new());
-        // An event may come by several paths: never stop between these.
+        // An event may match several paths. Never stop between its occurrences.
         while merged.peek().is_some_and(|Reverse((number, _))| work <= work_max || *number == seen)
             && let Some(Reverse((number, index))) = merged.pop()
         {
@@ -292,12 +296,12 @@ impl Watches {
         work
     }
 
-    /// Whether fewer than so many of the connection's paths have kept events.
+    /// Returns whether fewer than `paths` of the connection's watched paths have backlogged events.
     pub fn owes_on_fewer(&self, conn: ConnId, paths: usize) -> bool {
         self.sources(conn.0, paths).len() < paths
     }
 
-    /// Up to `most` of these, found from the side that has fewer paths.
+    /// Returns up to `most` of the connection's paths that have backlogged events. Iterates over the smaller of the two sets.
     fn sources(&self, conn: u64, most: usize) -> Vec<Source<'_>> {
         let Some(watching) = self.conns.get(&conn).filter(|watching| watching.heard < self.arrears.last) else { return Vec::new() };
         let owed = &self.arrears.paths;
@@ -314,7 +318,7 @@ impl Watches {
     }
 }
 
-/// How one connection watches one path, and how far it has come in its events.
+/// One input of the merge: a connection's modes on a path and its position in that path's events.
 struct Source<'a> {
     at: u32,
     modes: u8,
@@ -324,7 +328,7 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// Its place among all sources, of which it has this index; None at its end.
+    /// Returns the merge heap key of this source, which is at `index`, or `None` if it is exhausted.
     fn key(&self, index: usize) -> Option<Reverse<(u64, usize)>> {
         self.events.get(self.next).filter(|_| self.modes != 0).map(|kept| Reverse((kept.after(self.heard), index)))
     }

@@ -1,4 +1,4 @@
-//! A naive pair of watch tables, written as ZooKeeper's rules read, to compare with. For tests only.
+//! Tests that compare the watch tables with a naive model of ZooKeeper's rules.
 
 use super::*;
 use crate::tree::path;
@@ -11,10 +11,10 @@ enum Mode {
     Recursive,
 }
 
-/// A connection and the kind of event that it hears.
+/// A notified connection and the event type.
 type Fired = (u64, i32);
 
-/// path -> connection -> modes.
+/// Maps each path to its connections and their modes.
 #[derive(Default)]
 struct Table(BTreeMap<String, BTreeMap<u64, BTreeSet<Mode>>>);
 
@@ -132,7 +132,7 @@ enum Step {
     DropConn(u64),
 }
 
-/// The last two name no node, but can be watched.
+/// The last two are not valid node paths, but can be watched.
 const PATHS: [&str; 15] = [
     "/",
     "/a",
@@ -162,7 +162,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The events of a change.
+/// Returns the events that a change produces.
 fn events(path: &str, change: usize) -> impl Iterator<Item = (i32, &str)> {
     let both = [(CHANGES[change], path), (event::NODE_CHILDREN_CHANGED, path::parent(path).unwrap_or("/"))];
     both.into_iter().take(if CHANGES[change] == event::NODE_DATA_CHANGED { 1 } else { 2 })
@@ -195,7 +195,7 @@ fn take(step: Step, watches: &mut Watches, model: &mut Model) {
     }
 }
 
-/// By connection: the kinds of events that it has yet to hear, and the steps that caused them.
+/// Expected events per connection: the event type and the number of the step that caused it.
 #[derive(Default)]
 struct Due([std::collections::VecDeque<(i32, u8)>; 6]);
 
