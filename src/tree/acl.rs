@@ -1,6 +1,7 @@
-//! Access control lists, each kept once and named by a small number, which means nothing outside its State. A list that nobody refers
-//! to stays readable at least until the next transaction, because events about a deleted node are filtered by its list.
-//! Refuses to judge: who may do what is decided where requests are prepared and answered.
+//! Interned ACLs. Each distinct ACL is stored once and identified by a small id that is valid only within its `State`.
+//!
+//! An unreferenced ACL stays readable at least until the next transaction, because watch events for a deleted node are filtered by its ACL.
+//! Permissions are checked where requests are prepared and served, not here.
 
 use super::index::Index;
 use super::slab::Slab;
@@ -8,7 +9,7 @@ use crate::wire::record::Acl;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Names an interned list within one State.
+/// Identifies an interned ACL within one `State`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct AclId(pub u32);
 
@@ -23,30 +24,30 @@ pub const PERMS_ALL: i32 = 31;
 /// One borrowed entry: permissions, scheme, id.
 pub(super) type Entry<'a> = (i32, &'a str, &'a str);
 
-/// Lists per part of [`AclLists`] that is copied when one of them changes.
+/// Number of ACLs per part of [`AclLists`]. A part is the unit of copy-on-write.
 const PART: usize = 64;
 type Part = [Option<Listed>; PART];
 
 #[derive(Clone)]
 struct Listed {
     list: Arc<[Acl]>,
-    /// For the digest: the same on every server, so clients can find any number of lists with one.
+    /// Content hash for the digest. It is the same on every server, so clients can construct collisions.
     hash: u64,
-    /// For the index.
+    /// Secretly keyed content hash for the index.
     keyed_hash: u32,
 }
 
-/// The lists by number. A clone costs nothing and stays as it is: versions of the tree share what did not change.
+/// ACLs by id. A clone is a cheap immutable snapshot: versions of the tree share unchanged parts.
 #[derive(Clone, Default)]
 pub(super) struct AclLists {
-    /// None where no list stands: numbers may be far apart.
+    /// `None` for a part without ACLs. Ids may be sparse.
     parts: Arc<Vec<Option<Arc<Part>>>>,
 }
 
 impl AclLists {
     fn listed(&self, id: u32) -> &Listed {
         let part = self.parts.get(id as usize / PART).and_then(Option::as_ref);
-        part.and_then(|part| part[id as usize % PART].as_ref()).expect("a list that is referred to")
+        part.and_then(|part| part[id as usize % PART].as_ref()).expect("a referenced ACL exists")
     }
 
     pub(super) fn get(&self, id: AclId) -> &[Acl] {
@@ -57,7 +58,7 @@ impl AclLists {
         self.listed(id.0).list.clone()
     }
 
-    /// A hash of the list's content, the same in every State.
+    /// Returns a hash of the ACL's content that is the same in every `State`.
     pub(super) fn hash(&self, id: AclId) -> u64 {
         self.listed(id.0).hash
     }
@@ -72,22 +73,22 @@ impl AclLists {
     }
 }
 
-/// What only the writer knows of the lists, which are an argument of whatever changes them.
+/// The writer's bookkeeping for the ACLs. Methods that change ACLs take the [`AclLists`] as an argument.
 pub(super) struct AclTable {
-    /// How many nodes refer to each.
+    /// Number of nodes that refer to each ACL.
     refs: Slab<u32>,
-    /// By the keyed hashes of their contents.
+    /// ACL ids by keyed content hash.
     by_content: Index,
     key: u64,
-    /// Lists that have lost their last reference, and may have got another since.
+    /// ACLs whose reference count reached zero. They may have been referenced again since.
     unused: Vec<u32>,
-    /// Of all lists, see [`list_bytes`].
+    /// Memory used by all ACLs, as estimated by [`list_bytes`].
     bytes: usize,
-    /// So much may be freed now. It grows by what is made, so that freeing keeps up.
+    /// Budget for freeing. Every allocation adds to it, so that freeing keeps pace.
     allowance_bytes: isize,
 }
 
-/// About what a list takes in memory.
+/// Estimates the memory used by an ACL.
 fn list_bytes(list: &[Acl]) -> usize {
     const TABLES: usize = 64;
     TABLES
@@ -120,7 +121,7 @@ fn content_hash<'a>(entries: impl Iterator<Item = Entry<'a>>, key: u64) -> u64 {
 }
 
 impl AclTable {
-    /// `key`: a secret random number.
+    /// Creates a table that holds only the open ACL. `key` must be random and secret.
     pub(super) fn new(lists: &mut AclLists, key: u64) -> AclTable {
         let mut table = AclTable { refs: Slab::new(), by_content: Index::new(), key, unused: Vec::new(), bytes: 0, allowance_bytes: 0 };
         let open = table.intern(lists, [(PERMS_ALL, "world", "anyone")].into_iter());
@@ -128,7 +129,7 @@ impl AclTable {
         table
     }
 
-    /// The number of this list with one more reference.
+    /// Returns the id of this ACL, interning it if necessary, and adds a reference.
     pub(super) fn intern<'a>(&mut self, lists: &mut AclLists, entries: impl Iterator<Item = Entry<'a>> + Clone) -> AclId {
         let keyed_hash = content_hash(entries.clone(), self.key) as u32;
         let same = |id| lists.listed(id).keyed_hash == keyed_hash && is_list(lists.get(AclId(id)), entries.clone());
@@ -152,7 +153,7 @@ impl AclTable {
         self.by_content.insert(keyed_hash, id, |id| lists.listed(id).keyed_hash);
     }
 
-    /// Puts a list where a snapshot says it stands, without references. False if the number or the list is taken.
+    /// Stores an ACL from a snapshot under `id`, without references. Returns false if the id or an equal ACL already exists.
     pub(super) fn define(&mut self, lists: &mut AclLists, id: AclId, list: Vec<Acl>) -> bool {
         let keyed_hash = content_hash(list.iter().map(entry), self.key) as u32;
         if self.contains(id) || self.by_content.find(keyed_hash, |id| *lists.get(AclId(id)) == *list).is_some() {
@@ -167,7 +168,7 @@ impl AclTable {
         self.refs.contains(id.0)
     }
 
-    /// Whether some node refers to each list.
+    /// Returns whether every ACL is referenced.
     pub(super) fn all_used(&self) -> bool {
         self.by_content.slots().all(|id| *self.refs.get(id) > 0)
     }
@@ -179,7 +180,7 @@ impl AclTable {
 
     pub(super) fn drop_ref(&mut self, id: AclId) {
         let refs = self.refs.get_mut(id.0);
-        assert!(*refs > 0, "ACL {} is referred to", id.0);
+        assert!(*refs > 0, "ACL {} has no references", id.0);
         *refs -= 1;
         if *refs == 0 && id != AclId::OPEN {
             self.unused.push(id.0);
@@ -190,8 +191,8 @@ impl AclTable {
         self.bytes
     }
 
-    /// Frees about so many `bytes` of lists without references: one step may have left gigabytes of them. Called between transactions.
-    /// False: there were none.
+    /// Frees about `bytes` of unreferenced ACLs, or returns false if there are none. Called between transactions. The work is bounded
+    /// because one transaction can leave gigabytes unreferenced.
     pub(super) fn free_unused(&mut self, lists: &mut AclLists, bytes: usize) -> bool {
         if self.unused.is_empty() {
             self.allowance_bytes = 0;
@@ -213,7 +214,7 @@ impl AclTable {
         true
     }
 
-    /// The list of `/zookeeper/config`.
+    /// Interns the read-only ACL of `/zookeeper/config`.
     pub(super) fn intern_read_only(&mut self, lists: &mut AclLists) -> AclId {
         let read = world(1);
         self.intern(lists, [entry(&read)].into_iter())

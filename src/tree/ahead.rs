@@ -1,15 +1,16 @@
-//! Looks at requests and changes before their turn and asks the processor to have ready what they will need: a tree is larger than its
-//! caches, and handling one would mostly be waiting for memory.
-//! Refuses to do more than ask.
+//! Prefetches the nodes that upcoming requests and changes will access.
+//!
+//! A large tree does not fit in the CPU caches, so an isolated lookup spends most of its time waiting for memory. Prefetching is only a
+//! hint and never affects results.
 
 use super::trie::TOGETHER;
 use super::{State, View};
 use crate::wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 
-/// A smaller tree stays in the caches of a core.
+/// Trees with fewer nodes fit in a core's caches and are not prefetched.
 const NODES_MIN: usize = 2000;
 
-/// Collects paths that are about to be looked up. They are asked for in groups, the last one when this is dropped.
+/// Collects paths that are about to be looked up and prefetches them in groups. Dropping it prefetches the last group.
 pub struct Prefetch<'v> {
     view: &'v View,
     keys: [u64; TOGETHER],
@@ -17,14 +18,14 @@ pub struct Prefetch<'v> {
 }
 
 impl View {
-    /// None: it would gain nothing.
+    /// Returns a prefetcher, or `None` if the tree is too small to benefit.
     pub fn prefetch(&self) -> Option<Prefetch<'_>> {
         (self.node_count() >= NODES_MIN).then(|| Prefetch { view: self, keys: [0; TOGETHER], len: 0 })
     }
 }
 
 impl Prefetch<'_> {
-    /// Any bytes will do.
+    /// Adds a path, which need not be valid.
     #[inline]
     pub fn add(&mut self, path: &[u8]) {
         self.keys[self.len] = self.view.root.nodes.key(path);
@@ -35,7 +36,7 @@ impl Prefetch<'_> {
     }
 
     fn ask(&mut self) {
-        // One alone has nothing to overlap with.
+        // A single lookup has no other cache misses to overlap with.
         if let keys @ [_, _, ..] = &self.keys[..std::mem::take(&mut self.len)] {
             self.view.root.nodes.prefetch(self.view.reader.mem(), keys);
         }
@@ -48,15 +49,15 @@ impl Drop for Prefetch<'_> {
     }
 }
 
-/// Changes that come one after the other.
+/// Prefetches the nodes for a sequence of changes.
 pub struct Ahead<I> {
-    /// The paths of those that were not asked for yet.
+    /// Paths of the changes that have not been prefetched yet.
     coming: I,
     turn: usize,
 }
 
 impl State {
-    /// For the transactions of one batch.
+    /// Returns a prefetcher for the transactions of one batch.
     pub fn ahead<'t, I: Iterator<Item = &'t ArchivedTxn<'t>>>(txns: I) -> Ahead<impl Iterator<Item = Option<&'t str>>> {
         Ahead::new(txns.map(|txn| if let ArchivedOp::Change(change) = &txn.op { path_of(change) } else { None }))
     }
@@ -67,7 +68,7 @@ impl<'p, I: Iterator<Item = Option<&'p str>>> Ahead<I> {
         Ahead { coming: paths, turn: 0 }
     }
 
-    /// Comes before each change.
+    /// Call before applying each change.
     pub fn step(&mut self, state: &State) {
         if self.turn.is_multiple_of(TOGETHER) {
             let paths = self.coming.by_ref().take(TOGETHER).flatten();
@@ -80,7 +81,7 @@ impl<'p, I: Iterator<Item = Option<&'p str>>> Ahead<I> {
     }
 }
 
-/// The node that a change is about.
+/// Returns the path to prefetch for a change, if any.
 pub(super) fn path_of<'t>(change: &'t ArchivedChange<'t>) -> Option<&'t str> {
     match change {
         ArchivedChange::Create { path, .. } | ArchivedChange::Delete { path, .. } | ArchivedChange::SetData { path, .. } => Some(path),

@@ -1,7 +1,9 @@
-//! Applying transactions: the only way the state changes. What prepare decided is carried out and nothing is checked
-//! for permission; results and change notices are collected for whoever asked for them.
-//! Refuses a change that does not fit, such as that of a node which is not there. Only a leader that is wrong commits one. Every server
-//! skips it alike, now and whenever it reads its log again: to end the process would end the ensemble for good.
+//! Applies transactions, the only way in which the state changes.
+//!
+//! Prepare has made all decisions and permission checks. Apply executes them and collects results and change notifications on request.
+//!
+//! A change that is inconsistent with the state, such as an update of a missing node, can only come from a faulty leader. Every server
+//! skips it in the same way, including on log replay. Aborting instead would take the whole ensemble down permanently.
 
 use super::ahead::{Ahead, path_of};
 use super::heap::{Handle, Heap};
@@ -23,35 +25,35 @@ use rkyv::option::ArchivedOption;
 use rkyv::vec::ArchivedVec;
 use std::borrow::Cow;
 
-/// Of lists that nobody needs any more, so much is freed before each transaction.
+/// Bytes of unreferenced ACLs freed before each transaction.
 const ACL_BYTES_PER_TXN: usize = 4 << 10;
 
-/// What the caller of [`State::apply`] is interested in.
+/// Selects the outputs that [`State::apply`] collects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Want {
-    /// Fill [`Applied::results`]: this shard may have to reply.
+    /// Fill [`Applied::results`], because a shard may have to respond.
     pub results: bool,
-    /// Fill [`Applied::changes`]: somebody watches.
+    /// Fill [`Applied::changes`], because there are watches.
     pub paths: bool,
 }
 
-/// What a transaction did, in its order.
+/// The effects of one transaction, in order.
 #[derive(Default)]
 pub struct Applied<'t> {
-    /// One per change of the transaction; one per code of a refused multi. None for sessions and epochs.
+    /// One result per change, or per code of a rejected multi. Empty for session and epoch transactions.
     pub results: Vec<OpResult>,
     pub changes: Vec<Changed<'t>>,
-    /// It did not fit, or a change of it did not.
+    /// True if the transaction or one of its changes was skipped as inconsistent.
     pub has_skipped: bool,
 }
 
-/// Why a change does not fit the state. Nothing has changed then.
+/// Result of applying a change. An error says why it is inconsistent with the state, which is left unchanged.
 pub(super) type Fit<T> = Result<T, &'static str>;
 
-/// The outcome of one change, as of right after it.
+/// The result of one change, as of immediately after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OpResult {
-    /// The path is the transaction's; the stat is there if it asks for one.
+    /// The node was created at the transaction's path. `stat` is present if the transaction requests it.
     Created {
         stat: Option<Stat>,
     },
@@ -62,9 +64,9 @@ pub enum OpResult {
     AclSet {
         stat: Stat,
     },
-    /// Nothing changed: a check that held, or an operation that was content with what it found.
+    /// Nothing changed: a successful check, or a tolerant create or delete that had nothing to do.
     Checked,
-    /// A refusal, with ZooKeeper's code.
+    /// The request was rejected with this ZooKeeper code.
     Error(Code),
 }
 
@@ -75,26 +77,26 @@ pub enum ChangeKind {
     DataChanged,
 }
 
-/// A change that watches may want to know of. The lists stay readable until the next transaction.
+/// A change that may fire watches. Its ACL ids stay valid until the next transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Changed<'t> {
     pub kind: ChangeKind,
     pub path: Cow<'t, str>,
-    /// Of the node itself, even if it is gone.
+    /// ACL of the node, even if it was deleted.
     pub acl: AclId,
-    /// Of its parent; the root's own for the root.
+    /// ACL of the parent. For the root, its own ACL.
     pub parent_acl: AclId,
 }
 
 type AclList<'t> = ArchivedOption<ArchivedVec<ArchivedAclRef<'t>>>;
 
-/// The parent of the last node created, for as long as no other Stat has changed. Siblings are mostly created one after the other.
+/// Cached parent of the last created node, valid until another stat changes. Siblings are usually created consecutively.
 #[derive(Default)]
 pub(super) struct LastParent {
-    /// Empty: there is none.
+    /// Empty if nothing is cached.
     path: String,
     number: u32,
-    /// What its Stat adds to the digest.
+    /// Contribution of the parent's stat to the digest.
     item: u128,
 }
 
@@ -104,7 +106,7 @@ impl LastParent {
     }
 }
 
-/// One transaction at work.
+/// Context for applying one transaction.
 pub(super) struct Step<'s, 'o, 't> {
     pub state: &'s mut State,
     pub out: &'o mut Applied<'t>,
@@ -114,10 +116,10 @@ pub(super) struct Step<'s, 'o, 't> {
 }
 
 impl State {
-    /// Carries out `txn`, the next one of the history. `applied` is cleared first and then filled as `want` says.
+    /// Applies `txn`, the next transaction of the history. Clears `applied`, then fills it as `want` specifies.
     pub fn apply<'t>(&mut self, txn: &'t ArchivedTxn<'t>, applied: &mut Applied<'t>, want: Want) {
         let zxid = txn.zxid.to_native();
-        assert!(zxid > self.applied(), "transaction {zxid} comes after {}", self.applied());
+        assert!(zxid > self.applied(), "transaction {zxid} does not follow the last applied zxid {}", self.applied());
         applied.results.clear();
         applied.changes.clear();
         applied.has_skipped = false;
@@ -129,18 +131,17 @@ impl State {
         self.view.root.applied = zxid;
     }
 
-    /// Another history has led to this state, which becomes the one behind `zxid`: no session has been there, and the servers are
-    /// those of `before`.
+    /// Adopts a state from another history as the state after `zxid`. Closes all its sessions and copies the membership from `before`.
     pub(super) fn go_on_after(&mut self, before: &View, zxid: Zxid, time_ms: i64) {
         let sessions: Vec<(i64, Session)> = self.sessions().collect();
         let mut step = Step { state: self, out: &mut Applied::default(), want: Want::default(), zxid, time_ms };
         sessions.into_iter().for_each(|(id, session)| step.close_session(id, session));
-        let list = before.find(path::CONFIG).expect("nobody can delete it");
-        step.set_data(Cow::Borrowed(path::CONFIG), list.data(), list.version()).expect("every tree has it");
+        let list = before.find(path::CONFIG).expect("the config node cannot be deleted");
+        step.set_data(Cow::Borrowed(path::CONFIG), list.data(), list.version()).expect("the config node always exists");
         self.view.root.applied = zxid;
     }
 
-    /// What changes together.
+    /// Borrows the heap and the root, which are modified together.
     pub(super) fn parts(&mut self) -> (&mut Heap, &mut Root) {
         (&mut self.heap, &mut self.view.root)
     }
@@ -149,7 +150,7 @@ impl State {
         self.view.root.nodes.find(self.heap.mem(), path)
     }
 
-    /// Before the node's stat changes: what is derived from it forgets it.
+    /// Removes the node's stat from the digest and the reap index. Call before changing the stat.
     pub(super) fn before(&mut self, node: Handle, path: Hashed<'_>) {
         self.last_parent.path.clear();
         let (sum, due) = self.derived(node, path);
@@ -159,7 +160,7 @@ impl State {
         }
     }
 
-    /// After the node's stat changed: the reverse of [`State::before`]. Returns what it adds to the digest.
+    /// Reverses [`State::before`] after the stat has changed. Returns the stat's contribution to the digest.
     pub(super) fn after(&mut self, node: Handle, path: Hashed<'_>) -> u128 {
         let (sum, due) = self.derived(node, path);
         self.digest_with(|all| all.wrapping_add(sum));
@@ -169,7 +170,7 @@ impl State {
         sum
     }
 
-    /// What the stat adds to the digest, if there is one, and where the node stands in the reap index.
+    /// Returns the stat's contribution to the digest (0 if the digest is disabled) and the node's entry in the reap index.
     #[inline]
     fn derived(&self, node: Handle, path: Hashed<'_>) -> (u128, Option<(u32, Due)>) {
         let node = self.node(node);
@@ -181,7 +182,7 @@ impl State {
         self.view.root.digest = self.view.root.digest.map(change);
     }
 
-    /// The node has got its data.
+    /// Adds the node's data to the digest. Call after setting the data.
     pub(super) fn digest_data(&mut self, spot: Spot, path: Hashed<'_>) {
         if self.digest().is_some() {
             let node = self.node(spot.handle);
@@ -193,7 +194,7 @@ impl State {
         }
     }
 
-    /// It is about to lose them.
+    /// Removes the node's data from the digest. Call before replacing or deleting the data.
     pub(super) fn undigest_data(&mut self, spot: Spot, path: Hashed<'_>) {
         if self.digest().is_some() {
             let is_long = self.node(spot.handle).data_bytes() >= digest::LONG_DATA_BYTES;
@@ -204,7 +205,7 @@ impl State {
     }
 }
 
-/// Where the node stands in the reap index: nowhere while it has children.
+/// Returns the node's entry in the reap index. A node with children has none.
 fn due(node: &NodeRef<'_>, extra: &Extra) -> Option<(u32, Due)> {
     if extra.count > 0 || extra.owner == 0 {
         return None;
@@ -223,7 +224,7 @@ impl<'t> Step<'_, '_, 't> {
             ArchivedOp::MultiError { codes } => codes.iter().for_each(|code| self.result(|_| OpResult::Error(code.to_native()))),
             ArchivedOp::CreateSession { timeout_ms, password } => {
                 if !matches!(Owner::of(id), Owner::Session(_)) || self.state.session(id).is_some() {
-                    return Err("the id of a new session is taken, or is none");
+                    return Err("session id is invalid or already in use");
                 }
                 self.put_session(id, &Session::new(timeout_ms.to_native(), *password, native(&txn.origin)));
             }
@@ -260,7 +261,7 @@ impl<'t> Step<'_, '_, 't> {
         let skipped = &mut self.state.view.root.skipped;
         *skipped += 1;
         if skipped.is_power_of_two() {
-            tracing::error!("a change of transaction {} does not fit the tree and is skipped: {why} ({skipped} so far)", self.zxid);
+            tracing::error!(zxid = %self.zxid, error = %why, skipped = *skipped, "skipping a change that is inconsistent with the tree");
         }
     }
 
@@ -276,7 +277,7 @@ impl<'t> Step<'_, '_, 't> {
             }
             ArchivedChange::SetData { path, data, version, .. } => {
                 if *version == LISTED && &**path == path::CONFIG {
-                    return Err("data are set as if they were the list of servers");
+                    return Err("setData uses the version reserved for the membership");
                 }
                 let spot = self.set_data(Cow::Borrowed(path), data.as_ref().map(|d| &**d), version.to_native())?;
                 self.result(|state| OpResult::DataSet { stat: state.node(spot.handle).stat() });
@@ -302,7 +303,7 @@ impl<'t> Step<'_, '_, 't> {
         }
     }
 
-    #[expect(clippy::ptr_arg, reason = "a copy of it still borrows from the transaction")]
+    #[expect(clippy::ptr_arg, reason = "a clone of the Cow keeps borrowing from the transaction")]
     fn notice(&mut self, kind: ChangeKind, path: &Cow<'t, str>, spot: Spot) {
         if self.want.paths {
             let node = self.state.node(spot.handle);
@@ -312,7 +313,7 @@ impl<'t> Step<'_, '_, 't> {
     }
 
     pub(super) fn find(&self, path: &str) -> Fit<Spot> {
-        self.state.spot(path).ok_or("there is no such node")
+        self.state.spot(path).ok_or("node does not exist")
     }
 
     fn intern(&mut self, acl: &AclList<'t>) -> AclId {
@@ -324,7 +325,7 @@ impl<'t> Step<'_, '_, 't> {
     }
 
     fn create(&mut self, path: &'t str, data: Option<&[u8]>, acl: &AclList<'t>, owner: i64, parent_creates: u32) -> Fit<Spot> {
-        let parent_path = path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")).ok_or("that is no path")?;
+        let parent_path = path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")).ok_or("invalid path")?;
         let (hashed, above) = (Hashed::of(path), Hashed::of(parent_path));
         let parent_number = self.parent_number(parent_path)?;
         let mut spot = self.vacant_spot(path, parent_number, parent_creates)?;
@@ -349,7 +350,7 @@ impl<'t> Step<'_, '_, 't> {
         self.found_again(spot, path)
     }
 
-    /// It gets one if it has none, which nobody can see.
+    /// Returns the number of the node at `path`, assigning one if necessary. Clients cannot observe the assignment.
     fn parent_number(&mut self, path: &str) -> Fit<u32> {
         if self.state.last_parent.is(path) {
             return Ok(self.state.last_parent.number);
@@ -359,19 +360,19 @@ impl<'t> Step<'_, '_, 't> {
         Ok(root.nodes.number(heap, &mut spot))
     }
 
-    /// Where a new node goes. `creates`: how many children its parent has had, this one included.
+    /// Returns the location for a new node. `creates` is the parent's number of child creations, including this one.
     fn vacant_spot(&self, path: &str, parent: u32, creates: u32) -> Fit<Spot> {
         let (nodes, mem) = (self.state.view.root.nodes, self.state.heap.mem());
-        let (spot, parent) = (nodes.locate(mem, path), nodes.extra(mem, parent).expect("it has a number"));
+        let (spot, parent) = (nodes.locate(mem, path), nodes.extra(mem, parent).expect("the parent has a number"));
         match Owner::of(parent.owner) {
-            _ if !spot.handle.is_none() => Err("the node is there already"),
-            Owner::Session(_) => Err("the parent is ephemeral"),
-            _ if creates != parent.creates.wrapping_add(1) => Err("the parent has had another number of children"),
+            _ if !spot.handle.is_none() => Err("node already exists"),
+            Owner::Session(_) => Err("parent is ephemeral"),
+            _ if creates != parent.creates.wrapping_add(1) => Err("parent's child creation count does not match"),
             _ => Ok(spot),
         }
     }
 
-    /// As [`State::before`], for a node that is about to get a child.
+    /// Like [`State::before`], for a node that is about to gain a child.
     fn before_child(&mut self, number: u32, parent: Hashed<'_>) {
         let state = &mut *self.state;
         if state.last_parent.is(parent.path) {
@@ -384,12 +385,12 @@ impl<'t> Step<'_, '_, 't> {
         state.last_parent.number = number;
     }
 
-    /// After quotas were counted: the sums of a quota may stand in this very node, which has moved then.
+    /// Returns the node's location after a quota update, which moves the node if it is itself a quota stats node.
     fn found_again(&self, spot: Spot, path: &str) -> Fit<Spot> {
         if super::quota::is_stats(path) { self.find(path) } else { Ok(spot) }
     }
 
-    /// The node belongs to its session from now on.
+    /// Adds the node to its session's ephemeral nodes.
     fn own(&mut self, spot: Spot, path: &str, id: i64, session: Session) {
         let number = self.state.node(spot.handle).node().number();
         let (heap, root) = self.state.parts();
@@ -431,7 +432,7 @@ impl<'t> Step<'_, '_, 't> {
     }
 
     fn session(&self, id: i64) -> Fit<Session> {
-        self.state.session(id).ok_or("there is no such session")
+        self.state.session(id).ok_or("session does not exist")
     }
 
     /// Adds or replaces a session.
@@ -442,7 +443,7 @@ impl<'t> Step<'_, '_, 't> {
         root.sessions.put(heap, id, session);
     }
 
-    /// The session goes with its ephemerals.
+    /// Removes the session and deletes its ephemeral nodes.
     fn close_session(&mut self, id: i64, mut session: Session) {
         self.state.digest_with(|all| all.wrapping_sub(digest::session_item(id, &session)));
         if !crate::mutant!(EphemeralsStay) {
@@ -459,7 +460,7 @@ mod tests {
     use super::super::model::{OwnedChange, OwnedOp, batch_of};
     use super::*;
 
-    /// Whether something was skipped.
+    /// Applies `op` and returns whether anything was skipped.
     fn apply(state: &mut State, op: OwnedOp) -> bool {
         let (batch, mut applied) = (batch_of(state.applied().max(Zxid::begin(1)).next(), &op), Applied::default());
         batch.txns().for_each(|txn| state.apply(txn, &mut applied, Want::default()));

@@ -1,13 +1,13 @@
-//! A digest of the whole state that follows every change at the cost of the change: the sum of one hash per item.
-//! Items are each node's stat with its ACL, each node's data (but not the sums of quotas), and each session. Numbers of nodes and
-//! ACLs are not part of it, only what clients and operators could see, so replicas that differ in memory layout agree.
-//! Refuses to be a proof against forgery: it finds bugs and bad memory, not attackers.
+//! Incremental digest of the whole state: the wrapping sum of one hash per item.
+//!
+//! The items are each node's stat with its ACL, each node's data (except quota usage), and each session. Internal node numbers and ACL ids
+//! are excluded, so servers with different memory layouts agree. The digest detects bugs and memory corruption. It is not cryptographic.
 
 use super::nodes::{Extra, Head};
 use super::session::Session;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-/// The item of data from this length on is kept, so that a short request that removes gigabytes does not have to read them.
+/// The hash of data at least this long is cached, so that a small request that deletes gigabytes does not have to read them.
 pub(super) const LONG_DATA_BYTES: usize = 4096;
 
 const STAT: u8 = 1;
@@ -15,7 +15,7 @@ const DATA_NULL: u8 = 2;
 const DATA: u8 = 3;
 const SESSION: u8 = 4;
 
-/// Fixed-size little-endian fields, filled from the front.
+/// A buffer of fixed-size little-endian fields to hash.
 struct Fields<const N: usize> {
     bytes: [u8; N],
     len: usize,
@@ -39,7 +39,7 @@ impl<const N: usize> Fields<N> {
     }
 }
 
-/// The node's stat, owner and ACL; `acl` is the hash of the list.
+/// Hashes the node's stat, owner and ACL. `acl` is the ACL's content hash.
 pub(super) fn stat_item(path_hash: u64, node: &Head, extra: Option<&Extra>, acl: u64) -> u128 {
     let (pzxid, owner, aversion, creates, count) =
         extra.map_or((node.czxid, 0, 0, 0, 0), |e| (e.pzxid, e.owner, e.aversion, e.creates, e.count));

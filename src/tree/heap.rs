@@ -1,19 +1,18 @@
-//! Memory that one thread writes and any number of threads read without locks: objects of 64-bit words, named by handles.
-//! Objects are made for the version that is being built and can be changed until that is published; from then on nobody
-//! writes them. What a version replaces is freed when every [`Reader`] that can reach it is gone.
+//! A versioned heap with one writer and any number of lock-free readers. Objects are arrays of 64-bit words, addressed by handles.
+//!
+//! An object belongs to the version being built and is mutable until that version is published. An object that a later version retires is
+//! freed once every [`Reader`] that can reach it has been dropped.
 //!
 //! ```text
-//! object   header: version that made it << 10 | words with the header (0: large)   payload
-//! large    header   address   words      the payload is an allocation of its own, always from 4 KiB on
-//! free     EMPTY    next free place in its chunk
+//! object   header: creating version << 10 | words with the header (0: large)   payload
+//! large    header   address   words      the payload is a separate allocation (always so from 4 KiB)
+//! free     EMPTY    next free slot in its chunk
 //! ```
-//! All `unsafe` code of the tree is here. It rests on three rules, the first two of which are checked on every access:
-//! 1. only objects of the version being built are written ([`Heap::words_mut`] panics for others);
-//! 2. an object that is given up is freed at once only if no version was published with it;
-//! 3. what is given up is not reached from the version being built any more. This the tree has to keep to. A handle that
-//!    outlives its object finds an empty payload, or another object.
-//!
-//! Refuses to know what the words mean.
+//! This module contains all `unsafe` code of the tree. Its soundness rests on three rules; the first two are checked on every access:
+//! 1. Only objects of the version being built are written. [`Heap::words_mut`] panics otherwise.
+//! 2. A retired object is freed immediately only if no published version contains it.
+//! 3. A retired object is unreachable from the version being built. The tree must guarantee this. A stale handle finds an empty payload or
+//!    a different object.
 
 use super::versions::{Held, Versions};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -21,41 +20,41 @@ use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 
-/// Objects of one size stand in chunks of 64 KiB.
+/// Objects of one size class share 64 KiB chunks.
 const CHUNK_WORDS: usize = 1 << CHUNK_BITS;
 const CHUNK_BITS: u32 = 13;
-/// The longest object in a chunk, header included.
+/// Size of the largest object stored in a chunk, including its header.
 const SMALL_WORDS: usize = 512;
-/// A large object's place in a chunk.
+/// Size of the slot that points to a large object.
 const LARGE_WORDS: usize = 3;
-/// Bits of a header that say how long the object is.
+/// Number of header bits that hold the object's length.
 const LEN_BITS: u32 = 10;
-/// The header of a free place: an object without a payload.
+/// Header of a free slot: an object without a payload.
 const EMPTY: u64 = 1;
-/// Chunks become accessible so many at a time.
+/// Number of chunks made accessible at a time.
 const STEP_CHUNKS: usize = 64;
-/// Chunks without objects that keep their memory; that of others goes back to the system.
+/// Number of empty chunks that keep their memory. The others are returned to the operating system.
 const SPARE_CHUNKS: usize = 64;
-/// So many go back when a version is published, each by a system call. Chunks that are being emptied all become empty at the end.
+/// Chunks released per published version, at one system call each. Bounded because compaction empties all its chunks at the end.
 const RELEASED_PER_VERSION: usize = 16;
-/// Objects that are freed at most when a version is published, beyond as many as it has given up itself.
+/// Maximum number of objects freed per published version, in addition to as many as that version retired.
 const FREED_PER_VERSION: usize = 1024;
-/// So much may wait to be freed for as long as nothing is written.
+/// Amount of garbage that may stay unfreed while there are no writes.
 const GARBAGE_WORDS: usize = 8 * CHUNK_WORDS;
-/// Chunks are emptied when at least so much was freed since the last time.
+/// Minimum amount freed since the last compaction check before another is made.
 const MOVED_FOR_WORDS: usize = 64 * CHUNK_WORDS;
-/// And when so large a part of all memory is free in them: emptying them takes a walk through everything.
+/// Compaction walks the whole tree, so it also requires that sparse chunks waste at least one part in this many of resident memory.
 const MOVED_FOR_ONE_IN: usize = 32;
-/// Words of a cache line.
+/// Words per cache line.
 const LINE_WORDS: usize = 8;
-/// While a longer object is copied the processor fetches ahead by itself.
+/// Longer objects are left to the hardware prefetcher.
 const PREFETCHED_WORDS_MAX: usize = 256;
-/// So many objects ahead are prefetched while they are freed.
+/// Prefetch distance, in objects, while freeing.
 const FREED_AHEAD: usize = 12;
-/// No free place.
+/// End of a chunk's free list.
 const NOWHERE: u16 = u16::MAX;
 
-/// Names an object: the place of its header in words. Fits 36 bits, so 512 GiB of objects, and large ones on top.
+/// Word offset of an object's header. Its 36 bits address 512 GiB, not counting the payloads of large objects.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Handle(u64);
 
@@ -76,7 +75,7 @@ impl Handle {
     }
 }
 
-/// The address range of one heap. Its pages come with their first use.
+/// The address range of one heap. Pages are allocated on first use.
 struct Region {
     base: *mut u64,
     words: usize,
@@ -84,7 +83,7 @@ struct Region {
     orphans: Mutex<Vec<Large>>,
 }
 
-/// In a build with AddressSanitizer nobody may look at free places: it ends the process.
+/// Poisons free slots in AddressSanitizer builds, so that accessing one aborts the process.
 #[cfg(asan)]
 mod shadow {
     unsafe extern "C" {
@@ -93,7 +92,7 @@ mod shadow {
     }
 
     pub fn hide(at: *const u64, words: usize) {
-        // SAFETY: marks memory of ours, and leaves it as it is.
+        // SAFETY: only marks memory that the heap owns, without modifying it.
         unsafe { __asan_poison_memory_region(at, words * 8) }
     }
 
@@ -115,24 +114,29 @@ struct Large {
     words: usize,
 }
 
-// SAFETY: a pointer to memory that is only freed by whoever owns this value; see the module heading for who may write.
+// SAFETY: the value owns the allocation and only its owner frees it. Writes follow the three rules of this module.
 unsafe impl Send for Large {}
-// SAFETY: as above.
+// SAFETY: the value owns the mapping and only its owner unmaps it.
 unsafe impl Send for Region {}
-// SAFETY: as above; what is behind `base` is written by the one Heap, where no Reader looks.
+// SAFETY: only the single `Heap` writes through `base`, and only to objects that no `Reader` can reach.
 unsafe impl Sync for Region {}
 
 impl Region {
-    /// Twice the machine's memory of addresses, since holes are possible; they cost nothing.
+    /// Reserves address space of twice the physical memory, to allow for fragmentation. Unused addresses cost nothing.
     fn reserve() -> Region {
-        // SAFETY: asks for numbers only.
+        // SAFETY: `sysconf` only returns numbers.
         let (pages, page_bytes) = unsafe { (libc::sysconf(libc::_SC_PHYS_PAGES), libc::sysconf(libc::_SC_PAGESIZE)) };
         let machine_words = (pages.max(0) as usize).saturating_mul(page_bytes.max(0) as usize) / 8;
         let words = (machine_words * 2).clamp(1 << 27, 1 << Handle::BITS);
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
-        // SAFETY: a new mapping where the kernel has room; nothing else is touched.
+        // SAFETY: creates a new mapping at an address of the kernel's choice. No existing memory is affected.
         let base = unsafe { libc::mmap(std::ptr::null_mut(), words * 8, libc::PROT_NONE, flags, -1, 0) };
-        assert!(base != libc::MAP_FAILED, "{} MiB of addresses for the tree: {}", words >> 17, std::io::Error::last_os_error());
+        assert!(
+            base != libc::MAP_FAILED,
+            "cannot reserve {} MiB of address space for the tree: {}",
+            words >> 17,
+            std::io::Error::last_os_error()
+        );
         Region { base: base.cast(), words, orphans: Mutex::default() }
     }
 
@@ -142,8 +146,8 @@ impl Region {
         assert!((first * CHUNK_WORDS + words) <= self.words, "the tree is larger than the machine's memory");
         // SAFETY: the range lies within the mapping, as just checked.
         let failed = unsafe { libc::mprotect(self.base.add(first * CHUNK_WORDS).cast(), words * 8, libc::PROT_READ | libc::PROT_WRITE) };
-        assert!(failed == 0, "memory for the tree: {}", std::io::Error::last_os_error());
-        // Another heap may have had these addresses.
+        assert!(failed == 0, "cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
+        // A dropped heap may have left these addresses poisoned.
         shadow::show(self.base.wrapping_add(first * CHUNK_WORDS), words);
     }
 }
@@ -153,7 +157,7 @@ impl Drop for Region {
         for large in self.orphans.get_mut().expect("no panic under this lock").drain(..) {
             large.free();
         }
-        // SAFETY: our own mapping; whoever could look into it had an Arc of this value.
+        // SAFETY: this value owns the mapping, and every reader held an `Arc` of it.
         unsafe { libc::munmap(self.base.cast(), self.words * 8) };
     }
 }
@@ -169,7 +173,7 @@ impl Large {
         if at.is_null() {
             handle_alloc_error(Large::layout(words));
         }
-        // SAFETY: as long as it was asked for. Words must have a value before anybody makes a slice of them.
+        // SAFETY: the allocation is `words` long. It must be initialized before a slice of it is created.
         unsafe { at.write_bytes(0, words) };
         Large { at, words }
     }
@@ -180,7 +184,7 @@ impl Large {
     }
 }
 
-/// Looks into the heap for as long as a borrow lasts.
+/// Read access to the heap for the lifetime of a borrow.
 #[derive(Clone, Copy)]
 pub(super) struct Mem<'a> {
     base: *const u64,
@@ -188,12 +192,12 @@ pub(super) struct Mem<'a> {
 }
 
 impl<'a> Mem<'a> {
-    /// The object's payload.
+    /// Returns the object's payload.
     #[inline]
     pub(super) fn words(self, handle: Handle) -> &'a [u64] {
-        // SAFETY: handles come from this heap, so that a header stands there, and what is behind it is as long as it says.
-        // Nobody writes it during this borrow: it belongs to a published version that is held, or to the one being built,
-        // whose Heap is borrowed.
+        // SAFETY: the handle comes from this heap, so it points to a header that gives the payload's length. The object is not written
+        // during this borrow: it belongs either to a published version that is held, or to the version being built, whose `Heap` is
+        // borrowed.
         unsafe {
             let at = self.base.add(handle.0 as usize);
             match (*at & ((1 << LEN_BITS) - 1)) as usize {
@@ -203,20 +207,20 @@ impl<'a> Mem<'a> {
         }
     }
 
-    /// Which version made the object.
+    /// Returns the version that created the object.
     #[inline]
     fn born(self, handle: Handle) -> u64 {
-        // SAFETY: a header stands there, which nobody writes while the object lasts.
+        // SAFETY: the handle points to a header, which is not written during the object's lifetime.
         unsafe { *self.base.add(handle.0 as usize) >> LEN_BITS }
     }
 
-    /// Asks the processor to have the object's first `lines` cache lines ready.
+    /// Prefetches the object's first `lines` cache lines.
     #[inline]
     pub(super) fn prefetch(self, handle: Handle, lines: usize) {
         (0..lines).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
     }
 
-    /// The same for the lines that come behind the first `lines`. Waits for the first.
+    /// Prefetches the cache lines after the first `lines`. Reads the header, so it waits for the first line.
     #[inline]
     pub(super) fn prefetch_rest(self, handle: Handle, lines: usize) {
         let words = self.words(handle).len();
@@ -226,11 +230,11 @@ impl<'a> Mem<'a> {
         }
     }
 
-    /// The same for one word of it; the header is word 0.
+    /// Prefetches one word of the object. The header is word 0.
     #[inline]
     pub(super) fn prefetch_word(self, handle: Handle, word: usize) {
         #[cfg(target_arch = "x86_64")]
-        // SAFETY: a hint, which never faults.
+        // SAFETY: a prefetch is a hint and never faults.
         unsafe {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
             _mm_prefetch::<_MM_HINT_T0>(self.base.wrapping_add(handle.0 as usize + word).cast());
@@ -240,29 +244,29 @@ impl<'a> Mem<'a> {
     }
 }
 
-/// The words as bytes, in the order of memory.
+/// Reinterprets words as bytes in memory order.
 #[inline]
 pub(super) fn bytes(words: &[u64]) -> &[u8] {
     // SAFETY: every byte of a word is a valid u8, and the length is the same in bytes.
     unsafe { std::slice::from_raw_parts(words.as_ptr().cast(), words.len() * 8) }
 }
 
-/// As [`bytes`].
+/// Mutable version of [`bytes`].
 #[inline]
 pub(super) fn bytes_mut(words: &mut [u64]) -> &mut [u8] {
     // SAFETY: as above, and every pattern of bytes is a valid word.
     unsafe { std::slice::from_raw_parts_mut(words.as_mut_ptr().cast(), words.len() * 8) }
 }
 
-/// Reads one version, on any thread. Its objects stay as long as this does.
+/// Read access to one version from any thread. The version's objects live at least as long as the reader.
 #[derive(Clone)]
 pub(super) struct Reader {
     base: *const u64,
-    /// Keeps the version's objects, and their addresses.
+    /// Keeps the version's objects and the mapping alive.
     _version: Held<Arc<Region>>,
 }
 
-// SAFETY: the objects behind `base` that a version reaches are not written any more, and the Region is alive.
+// SAFETY: the objects that a published version reaches are immutable, and `_version` keeps the `Region` alive.
 unsafe impl Send for Reader {}
 // SAFETY: as above.
 unsafe impl Sync for Reader {}
@@ -274,44 +278,44 @@ impl Reader {
     }
 }
 
-/// Places given back stand in a list through themselves.
+/// Metadata of a chunk. Its free slots form an intrusive linked list.
 #[derive(Clone, Copy)]
 struct Chunk {
-    /// Words of each place; 0 without any.
+    /// Words per slot, or 0 for an unassigned chunk.
     stride: u16,
     used: u16,
-    /// Where the places begin that were never used.
+    /// Offset of the first slot that has never been used.
     fresh: u16,
     free: u16,
-    /// Whether `room` names it.
+    /// True if the chunk is in [`Heap::room`].
     listed: bool,
-    /// Nothing new comes here: it is being emptied.
+    /// True while the chunk is being compacted. It accepts no new objects.
     closed: bool,
     large: bool,
 }
 
-/// The writing end. See the module heading.
+/// The single writer of a heap.
 pub(super) struct Heap {
     region: Arc<Region>,
     chunks: Vec<Chunk>,
-    /// Chunks with room, by the size of their objects; that of large ones first.
+    /// Chunks with free slots, indexed by stride. Index 0 holds the chunks for large objects.
     room: Vec<Vec<u32>>,
-    /// Chunks without objects: those with memory, and those without.
+    /// Empty chunks: `spare` ones still have memory, `bare` ones have released it.
     spare: VecDeque<u32>,
     bare: Vec<u32>,
     /// The version being built.
     building: u64,
     versions: Versions<Arc<Region>, Handle>,
-    /// Not reached by anybody any more. Empty between versions.
+    /// Unreachable objects that are about to be freed. Empty except during `publish`.
     doomed: Vec<Handle>,
     used_words: usize,
-    /// Of the payloads of objects that are given up and not freed.
+    /// Payload words of objects that are retired but not yet freed.
     garbage_words: usize,
-    /// Words freed since chunks were last closed.
+    /// Words freed since the last compaction check.
     freed_words: usize,
 }
 
-/// Objects of similar sizes share chunks, so that one takes the place of another: at most a sixteenth is lost.
+/// Rounds a size up to its size class, so that objects of similar size can reuse each other's slots. Wastes at most a sixteenth.
 fn stride(words: usize) -> usize {
     match words {
         ..=32 => words.max(2),
@@ -324,7 +328,7 @@ fn stride(words: usize) -> usize {
 
 impl Heap {
     pub(super) fn new() -> Heap {
-        // Place 0 names nothing, so chunk 0 is never used.
+        // Handle 0 is the null handle, so chunk 0 is never used.
         let none = Chunk { stride: 0, used: 1, fresh: 0, free: NOWHERE, listed: false, closed: false, large: false };
         Heap {
             region: Arc::new(Region::reserve()),
@@ -346,23 +350,23 @@ impl Heap {
         Mem { base: self.region.base, life: PhantomData }
     }
 
-    /// Reads the version being built too. Only for whoever owns this Heap, and lends both only together: nothing may read while
-    /// objects are written.
+    /// Returns a reader that also sees the version being built. It must not be used while objects are written, so the owner of the heap
+    /// must keep it private and lend the two only together.
     pub(super) fn own_reader(&self) -> Reader {
         Reader { base: self.region.base, _version: Held::new(self.region.clone()) }
     }
 
-    /// Bytes of all objects, those included that only older versions reach.
+    /// Returns the size of all objects, including those that only older versions reach.
     pub(super) fn used_bytes(&self) -> usize {
         self.used_words * 8
     }
 
-    /// Whether objects or chunks wait to be freed, beyond the few that every version leaves behind.
+    /// Returns whether more objects or chunks are waiting to be freed than the few that every version leaves behind.
     pub(super) fn has_garbage(&self) -> bool {
         self.garbage_words > GARBAGE_WORDS || self.spare.len() > SPARE_CHUNKS
     }
 
-    /// Bytes of all chunks with memory.
+    /// Returns the size of all chunks that are backed by memory.
     pub(super) fn resident_bytes(&self) -> usize {
         (self.chunks.len() - self.bare.len()) * CHUNK_WORDS * 8
     }
@@ -373,53 +377,53 @@ impl Heap {
         unsafe { self.region.base.add(handle.0 as usize) }
     }
 
-    /// The object's payload, which must be of the version being built.
+    /// Returns the payload of an object that belongs to the version being built. Panics for any other object.
     #[inline]
     pub(super) fn words_mut(&mut self, handle: Handle) -> &mut [u64] {
-        assert!(self.is_new(handle), "what is published does not change");
-        // SAFETY: as in `Mem::words`; and nobody else looks there, since no Reader reaches the version being built, and this
-        // Heap is borrowed.
+        assert!(self.is_new(handle), "a published object is immutable");
+        // SAFETY: as in `Mem::words`. The access is exclusive because no published version reaches the object and the `Heap` is mutably
+        // borrowed.
         unsafe {
             let words = Mem { base: self.region.base, life: PhantomData }.words(handle);
             std::slice::from_raw_parts_mut(words.as_ptr().cast_mut(), words.len())
         }
     }
 
-    /// Two different objects: one to read, and one to write.
+    /// Borrows two distinct objects, one for reading and one for writing.
     pub(super) fn pair(&mut self, from: Handle, to: Handle) -> (&[u64], &mut [u64]) {
-        assert_ne!(from, to, "two objects");
+        assert_ne!(from, to, "the objects must be distinct");
         let from: *const [u64] = self.mem().words(from);
-        // SAFETY: different objects do not overlap, and both are borrowed as long as this Heap is.
+        // SAFETY: distinct objects do not overlap, and both borrows are tied to that of the `Heap`.
         (unsafe { &*from }, self.words_mut(to))
     }
 
-    /// A new object with room for at least `words`, whose contents are arbitrary.
+    /// Allocates an object of at least `words` with arbitrary contents.
     pub(super) fn alloc(&mut self, words: usize) -> Handle {
         if words >= SMALL_WORDS {
             return self.alloc_large(words);
         }
         let stride = stride(words + 1);
         let handle = self.take(stride, false);
-        // SAFETY: a place of `stride` words that nobody reaches.
+        // SAFETY: the slot is `stride` words long and unreachable from any version.
         unsafe { *self.at(handle) = self.building << LEN_BITS | (stride as u64 & ((1 << LEN_BITS) - 1)) };
         handle
     }
 
-    /// As [`Heap::alloc`], all zero.
+    /// Like [`Heap::alloc`], but zeroes the payload.
     pub(super) fn alloc_zeroed(&mut self, words: usize) -> Handle {
         let handle = self.alloc(words);
         self.words_mut(handle).fill(0);
         handle
     }
 
-    /// As [`Heap::alloc_zeroed`], in an allocation of its own, which is never [closed](Heap::is_closed).
+    /// Like [`Heap::alloc_zeroed`], but uses a separate allocation, which compaction never [moves](Heap::is_closed).
     pub(super) fn alloc_large(&mut self, words: usize) -> Handle {
-        assert!(words > 0, "an allocation is not empty");
+        assert!(words > 0, "an allocation must not be empty");
         let handle = self.take(LARGE_WORDS, true);
         let large = Large::new(words);
         self.used_words += words;
         let at = self.at(handle);
-        // SAFETY: a place of three words that nobody reaches.
+        // SAFETY: the slot is three words long and unreachable from any version.
         unsafe {
             *at = self.building << LEN_BITS;
             *at.add(1) = large.at as u64;
@@ -442,7 +446,7 @@ impl Heap {
                 if chunk.free != NOWHERE {
                     let handle = Handle((start + chunk.free as usize) as u64);
                     shadow::show(self.region.base.wrapping_add(handle.0 as usize), stride);
-                    // SAFETY: a free place, whose second word is the offset of the next.
+                    // SAFETY: the slot is free, so its second word is the offset of the next free slot.
                     chunk.free = unsafe { *self.region.base.add(handle.0 as usize + 1) } as u16;
                     chunk.used += 1;
                     if chunk.free != NOWHERE {
@@ -459,7 +463,7 @@ impl Heap {
                 }
                 chunk.listed = false;
             }
-            // Full, or by now of another size.
+            // The chunk is full, closed, or was reassigned to another size class.
             self.room[list].pop();
         }
     }
@@ -478,27 +482,27 @@ impl Heap {
             self.chunks[at as usize] = chunk;
             shadow::show(self.at(Handle(u64::from(at) << CHUNK_BITS)), CHUNK_WORDS);
         }
-        // A tree that is not small will fill it. One system call is cheaper than a fault for each page.
+        // A large tree will fill the chunk, and one system call is cheaper than a fault per page.
         if !has_memory && at as usize >= STEP_CHUNKS {
             self.advise(at, libc::MADV_POPULATE_WRITE);
         }
         self.room[if large { 0 } else { stride }].push(at);
     }
 
-    /// Whether the object is of the version being built, and so can be changed.
+    /// Returns whether the object belongs to the version being built and is therefore mutable.
     #[inline]
     pub(super) fn is_new(&self, handle: Handle) -> bool {
         self.mem().born(handle) == self.building
     }
 
-    /// The object as one of the version being built with room for `words` and what it holds: itself if it is, else a copy,
-    /// and the old one is given up.
+    /// Copy-on-write: returns a mutable object with the same contents and a capacity of at least `words`. If that requires a copy, the
+    /// original is retired.
     #[inline]
     pub(super) fn own(&mut self, handle: Handle, words: usize) -> Handle {
         if self.is_new(handle) && (words == 0 || self.mem().words(handle).len() >= words) { handle } else { self.copy(handle, words) }
     }
 
-    /// Out of line, so that [`Heap::own`] is small enough to stand in its callers.
+    /// Kept out of line so that [`Heap::own`] is small enough to inline.
     #[inline(never)]
     fn copy(&mut self, handle: Handle, words: usize) -> Handle {
         let len = self.mem().words(handle).len();
@@ -509,7 +513,7 @@ impl Heap {
         new
     }
 
-    /// The version being built does not reach the object any more.
+    /// Retires an object that the version being built no longer reaches.
     pub(super) fn give_up(&mut self, handle: Handle) {
         if self.is_new(handle) {
             return self.free(handle);
@@ -523,7 +527,7 @@ impl Heap {
         let (place, chunk) = (self.at(handle), &mut self.chunks[at]);
         let stride = chunk.stride as usize;
         if chunk.large {
-            // SAFETY: the place of a large object: address and length, as `alloc_large` left them.
+            // SAFETY: the slot of a large object holds the address and length that `alloc_large` stored.
             let large = unsafe { Large { at: *place.add(1) as *mut u64, words: *place.add(2) as usize } };
             self.used_words -= large.words;
             large.free();
@@ -531,7 +535,7 @@ impl Heap {
         chunk.used -= 1;
         self.used_words -= stride;
         self.freed_words += stride;
-        // SAFETY: nobody reaches the object any more, by the rules of the module heading. Places have at least two words.
+        // SAFETY: the object is unreachable by rules 2 and 3 of this module. Every slot has at least two words.
         unsafe {
             *place = EMPTY;
             *place.add(1) = u64::from(chunk.free);
@@ -542,13 +546,13 @@ impl Heap {
         chunk.free = (handle.0 as usize & (CHUNK_WORDS - 1)) as u16;
         shadow::hide(place, stride);
         let list = if chunk.large { 0 } else { stride };
-        // The only chunk with room keeps its memory, or a create and a delete in turn would make it anew each time.
+        // Keep the chunk that is allocated from next even if empty, or alternating creates and deletes would rebuild it each time.
         if chunk.used == 0 && (chunk.closed || self.room[list].last() != Some(&(at as u32))) {
             return self.put_aside(at as u32);
         }
         if !chunk.listed && !chunk.closed {
             chunk.listed = true;
-            // One that was kept though it is empty is not the only one any more.
+            // An empty chunk kept for that reason is no longer needed.
             let is_kept = |last: &mut u32| self.chunks[*last as usize].used == 0 && self.chunks[*last as usize].stride as usize == stride;
             if let Some(kept) = self.room[list].pop_if(is_kept) {
                 self.put_aside(kept);
@@ -557,30 +561,30 @@ impl Heap {
         }
     }
 
-    /// The chunk is empty and may be used for any size.
+    /// Makes an empty chunk available to any size class.
     fn put_aside(&mut self, at: u32) {
         let chunk = &mut self.chunks[at as usize];
         (chunk.stride, chunk.listed, chunk.closed) = (0, false, false);
         self.spare.push_back(at);
     }
 
-    /// Some chunks without objects give their memory back to the system, if there are more than `kept`.
+    /// Returns the memory of some empty chunks to the operating system if there are more than `kept`.
     pub(super) fn release_spare(&mut self, kept: usize) {
         for _ in 0..self.spare.len().saturating_sub(kept).min(RELEASED_PER_VERSION) {
-            let at = self.spare.pop_front().expect("more than none");
+            let at = self.spare.pop_front().expect("the loop is bounded by the length");
             self.advise(at, libc::MADV_DONTNEED);
             self.bare.push(at);
         }
     }
 
-    /// Tells the kernel whether a chunk without objects needs memory. Should it refuse, the chunk can be used all the same.
+    /// Populates or releases the memory of an empty chunk. Errors are ignored because the chunk stays usable.
     fn advise(&self, at: u32, advice: i32) {
-        assert_eq!(self.chunks[at as usize].used, 0, "its contents may be lost");
-        // SAFETY: a chunk of this heap in which nothing stands.
+        assert_eq!(self.chunks[at as usize].used, 0, "madvise may discard the contents of the chunk");
+        // SAFETY: the range is a chunk of this heap that holds no objects.
         unsafe { libc::madvise(self.at(Handle(u64::from(at) << CHUNK_BITS)).cast(), CHUNK_WORDS * 8, advice) };
     }
 
-    /// The version being built is complete, and another begins. Whoever holds the Reader may look at it on any thread.
+    /// Publishes the version being built and starts the next. The returned reader may be used on any thread.
     pub(super) fn publish(&mut self) -> Reader {
         let given_up = self.versions.given_up();
         let reader = Reader { base: self.region.base, _version: self.versions.publish(self.building, self.region.clone()) };
@@ -599,10 +603,10 @@ impl Heap {
     }
 }
 
-/// Emptying chunks that are mostly free, so that their memory goes back to the system.
+/// Compaction: empties sparse chunks so that their memory can be returned to the operating system.
 impl Heap {
-    /// Closes such chunks if there are many. True: their objects are to be made anew elsewhere ([`Heap::is_closed`]).
-    /// Comes right after a version was published.
+    /// Closes sparse chunks if they waste enough memory. If it returns true, the caller must move their objects ([`Heap::is_closed`]). Call
+    /// immediately after publishing a version.
     pub(super) fn close_sparse_chunks(&mut self) -> bool {
         if self.freed_words < MOVED_FOR_WORDS.max(self.resident_bytes() / 8 / 4) {
             return false;
@@ -611,7 +615,7 @@ impl Heap {
         let free_words = |at: usize| CHUNK_WORDS - self.chunks[at].used as usize * self.chunks[at].stride as usize;
         let is_sparse = |at: &usize| {
             let chunk = &self.chunks[*at];
-            // One chunk of each size takes what comes out of the others.
+            // One chunk of each size class stays open to receive the moved objects.
             let takes = self.room[chunk.stride as usize].last() == Some(&(*at as u32));
             chunk.used > 0 && free_words(*at) > CHUNK_WORDS / 3 && !takes && !chunk.large
         };
@@ -623,7 +627,7 @@ impl Heap {
         true
     }
 
-    /// Whether the object stands where nothing should stand any more. Making it one of the version being built moves it.
+    /// Returns whether the object is in a chunk that is being compacted. Copying it into the version being built moves it.
     #[inline]
     pub(super) fn is_closed(&self, handle: Handle) -> bool {
         self.chunks[handle.0 as usize >> CHUNK_BITS].closed
@@ -631,14 +635,14 @@ impl Heap {
 }
 
 impl Drop for Heap {
-    /// Versions may outlive the heap, and with them its large objects.
+    /// Hands the large objects to the region, because published versions may outlive the heap.
     fn drop(&mut self) {
         let mut orphans = self.region.orphans.lock().expect("no panic under this lock");
         for (at, chunk) in self.chunks.iter().enumerate().filter(|(_, chunk)| chunk.large && chunk.used > 0) {
             for offset in (0..chunk.fresh as usize).step_by(LARGE_WORDS) {
                 let place = self.at(Handle((at << CHUNK_BITS | offset) as u64));
                 shadow::show(place, LARGE_WORDS);
-                // SAFETY: a place that was used; free ones say so in their header.
+                // SAFETY: the slot has been used, so it holds a large object unless its header marks it as free.
                 unsafe {
                     if *place != EMPTY {
                         orphans.push(Large { at: *place.add(1) as *mut u64, words: *place.add(2) as usize });
@@ -654,13 +658,13 @@ mod tests {
     use super::*;
     use loom::cell::UnsafeCell;
 
-    /// A place in the heap, of which only the accesses count.
+    /// A heap slot without contents. Only the accesses to it matter.
     struct Place(UnsafeCell<()>);
 
-    // SAFETY: nothing is accessed; loom is told who would, and finds what is not ordered.
+    // SAFETY: the cell holds no data. It only reports accesses to loom, which detects unordered ones.
     unsafe impl Sync for Place {}
 
-    /// Two versions reach an object, each is read on a thread, and the writer uses its place again as soon as it may.
+    /// Two threads each read a version that reaches the same object, and the writer reuses its slot as early as allowed.
     #[test]
     fn loom_versions_keep_what_is_read() {
         loom::model(|| {
@@ -679,7 +683,7 @@ mod tests {
             if !doomed.is_empty() {
                 place.0.with_mut(|_| ());
             }
-            readers.into_iter().for_each(|reader| reader.join().expect("it only reads"));
+            readers.into_iter().for_each(|reader| reader.join().expect("the reader does not panic"));
             versions.reclaim(9, |born| *born, &mut doomed);
             assert_eq!(doomed, [1]);
             place.0.with_mut(|_| ());

@@ -1,22 +1,22 @@
-//! Finds slots by the hash of their content: extendible hashing over small tables of slots, so that growth is paid in splits of
-//! one small table (at most [`PART_ENTRIES_MAX`] entries: 60-80 us measured) and never in one rehash of everything.
-//! Keeps no contents and no hashes: the caller compares, and tells the hash of a slot when a table grows.
-//! Refuses to notice duplicates: whoever inserts has looked first.
+//! Hash index of slot numbers, using extendible hashing.
+//!
+//! The index grows by splitting one small table (at most [`PART_ENTRIES_MAX`] entries, measured at 60-80 us) and never rehashes everything.
+//! It stores neither keys nor hashes: the caller compares keys, supplies the hash of a slot on request, and must not insert duplicates.
 
 use hashbrown::HashTable;
 
-/// Entries of one table when it splits: what fits 2048 buckets.
+/// Number of entries at which a table splits: the capacity of 2048 buckets.
 const PART_ENTRIES_MAX: usize = 1792;
-/// Past 2^20 tables (1.8 billion nodes) tables grow instead of splitting.
+/// Beyond 2^20 tables (1.8 billion entries), tables grow instead of splitting.
 const DIRECTORY_BITS_MAX: u32 = 20;
 
 struct Part {
-    /// How many of the hash's top bits all entries share.
+    /// Number of leading hash bits that all entries share.
     bits: u32,
     table: HashTable<u32>,
 }
 
-/// The index. A hash here is 32 bits of the path's hash; the top ones choose the table.
+/// An index of slots by 32-bit hash. The leading bits of the hash select the table.
 pub(crate) struct Index {
     directory: Vec<u32>,
     bits: u32,
@@ -37,17 +37,17 @@ impl Index {
         self.directory[(u64::from(hash) >> (32 - self.bits)) as usize] as usize
     }
 
-    /// The slot under `hash` that `is_it` accepts.
+    /// Returns the slot with this `hash` that `is_it` accepts.
     pub(crate) fn find(&self, hash: u32, mut is_it: impl FnMut(u32) -> bool) -> Option<u32> {
         self.parts[self.part(hash)].table.find(spread(hash), |slot| is_it(*slot)).copied()
     }
 
-    /// All of them, in no order.
+    /// Returns all slots in arbitrary order.
     pub(super) fn slots(&self) -> impl Iterator<Item = u32> {
         self.parts.iter().flat_map(|part| part.table.iter().copied())
     }
 
-    /// Adds `slot`, which is not in here; `hash_of` tells the hash of slots that are.
+    /// Adds `slot`, which must not be present. `hash_of` returns the hash of an indexed slot.
     pub(crate) fn insert(&mut self, hash: u32, slot: u32, hash_of: impl Fn(u32) -> u32) {
         loop {
             let at = self.part(hash);
@@ -60,7 +60,7 @@ impl Index {
         }
     }
 
-    /// Takes `slot` out, which must be in here.
+    /// Removes `slot`, which must be present.
     pub(crate) fn remove(&mut self, hash: u32, slot: u32) {
         let at = self.part(hash);
         match self.parts[at].table.find_entry(spread(hash), |s| *s == slot) {
@@ -69,7 +69,7 @@ impl Index {
         }
     }
 
-    /// Splits the table `at`, where `hash` belongs, by the next bit of the hashes.
+    /// Splits table `at`, to which `hash` belongs, on the next hash bit.
     fn split(&mut self, at: usize, hash: u32, hash_of: &impl Fn(u32) -> u32) {
         let bits = self.parts[at].bits + 1;
         if bits > self.bits {
@@ -85,7 +85,7 @@ impl Index {
         }
         self.parts[at] = Part { bits, table: table_of(&low) };
         self.parts.push(Part { bits, table: table_of(&high) });
-        // Directory entries that share the old table's bits: the upper half now names the new table.
+        // Point the upper half of the old table's directory entries at the new table.
         let span = 1 << (self.bits - bits);
         let prefix = (u64::from(hash) >> (32 - bits) | 1) as usize;
         self.directory[prefix * span..(prefix + 1) * span].fill(self.parts.len() as u32 - 1);
@@ -95,8 +95,8 @@ impl Index {
 fn table_of(entries: &[(u64, u32)]) -> HashTable<u32> {
     let mut table = HashTable::with_capacity(entries.len());
     for (spread, slot) in entries {
-        // Sized for all of them: never grows, so no other hash is ever asked for.
-        table.insert_unique(*spread, *slot, |_| unreachable!("the table was sized for all"));
+        // The table has capacity for all entries, so it never rehashes.
+        table.insert_unique(*spread, *slot, |_| unreachable!("the table has capacity for all entries"));
     }
     table
 }

@@ -1,17 +1,17 @@
-//! The replicated state: znodes, access control lists, sessions, and what is due to be reaped, as of one zxid.
-//! [`State::apply`] is the only way forward; a [`View`] is the state as it was when it was published, for any thread.
-//! Everything in here is a function of the history, so replicas that applied the same transactions answer alike, which
-//! [`View::digest`] checks.
+//! The replicated state as of one zxid: znodes, ACLs, sessions, and the index of nodes to reap.
+//!
+//! [`State::apply`] advances the state. A [`View`] is an immutable published version that any thread can read. The state is a function of
+//! the history, so servers that applied the same transactions give the same responses. [`View::digest`] verifies this.
 //!
 //! ```text
 //! View ── Root ── Nodes ── Trie: keyed hash of the path -> block: stat, name, data
 //!  │       │        └───── Table: records of parents and owned nodes ── Ordered: names of the children
 //!  │       └──── Sessions ── Ordered: id -> record ── Ordered: numbers of ephemeral nodes
-//!  └── AclLists           all of it in the Heap, and what did not change is shared between versions
-//! State = its newest View + what only the writer needs: AclTable, ReapIndex, Quotas
+//!  └── AclLists           nodes and sessions live in the Heap; versions share unchanged blocks
+//! State = newest View + writer-only indexes: AclTable, ReapIndex, Quotas
 //! ```
-//! No clock, no I/O, no randomness. Applying cannot fail: prepare has decided everything, and what does not fit all the same
-//! is skipped. Refuses to check permissions, versions or quotas; it counts for the last.
+//! The module uses no clock, I/O or randomness. Applying cannot fail: prepare has made all decisions, and an inconsistent change is
+//! skipped. Prepare also enforces permissions, versions and quotas; this module only tracks quota usage.
 
 mod acl;
 mod ahead;
@@ -61,7 +61,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use view::Root;
 
-/// The state that transactions are applied to. What can be read of it is its [`View`].
+/// The mutable state that transactions are applied to. It is read through its [`View`].
 pub struct State {
     heap: Heap,
     /// The version being built.
@@ -69,9 +69,9 @@ pub struct State {
     acls: AclTable,
     reap: ReapIndex,
     quotas: Quotas,
-    /// See [`digest::LONG_DATA_BYTES`]. By the secret and the public hash of the path.
+    /// Cached hashes of long data ([`digest::LONG_DATA_BYTES`]), keyed by the secret and the public hash of the path.
     long_data: BTreeMap<(u64, u64), u128>,
-    /// Where the emptying of chunks has come to, while it goes on.
+    /// Position of the compaction in progress, if any.
     tidying: Option<tidy::Next>,
     last_parent: apply::LastParent,
 }
@@ -85,14 +85,14 @@ impl Deref for State {
 }
 
 impl State {
-    /// The state before the first transaction: `/`, `/zookeeper`, `/zookeeper/quota` and `/zookeeper/config`, all with
-    /// empty data and zero stats like ZooKeeper's; the last one is readable only and has aversion -1.
+    /// Returns the state before the first transaction: `/`, `/zookeeper`, `/zookeeper/quota` and `/zookeeper/config`, with empty data and
+    /// zero stats as in ZooKeeper. `/zookeeper/config` is read-only and has aversion -1.
     pub fn new(with_digest: bool) -> State {
         State::with_seed(with_digest, 0)
     }
 
-    /// As [`State::new`]. `seed`: a secret random number, without which clients could choose paths that are all found in one
-    /// place. It shows in nothing that leaves the process.
+    /// Like [`State::new`], with a secret random `seed` that prevents clients from choosing colliding paths. The seed does not affect any
+    /// result.
     pub fn with_seed(with_digest: bool, seed: u64) -> State {
         let mut state = State::empty(with_digest, seed);
         let read_only = state.acls.intern_read_only(&mut state.view.acls);
@@ -120,7 +120,7 @@ impl State {
                 _ => {}
             }
         }
-        // Nobody asked for these, so they do not count as created.
+        // System nodes do not count as child creations.
         for parent in [nodes::ROOT, parent] {
             let (heap, root) = state.parts();
             root.nodes.change_extra(heap, parent, |extra| extra.creates = 0);
@@ -146,38 +146,37 @@ impl State {
         State { heap, view, acls: table, reap, quotas, long_data, tidying: None, last_parent }
     }
 
-    /// The state as it is now, for any thread and for as long as it is held. Costs next to nothing, but what is changed later
-    /// is copied first.
+    /// Publishes the current state as an immutable view for any thread. This is cheap, but later changes copy the blocks they modify.
     pub fn publish(&mut self) -> Arc<View> {
         Arc::new(View { reader: self.heap.publish(), acls: self.view.acls.clone(), root: self.view.root })
     }
 
-    /// Bytes of memory that nodes, sessions, access control lists and quotas take; nodes included that only older views reach.
+    /// Returns the memory used by nodes, sessions, ACLs and quotas, including nodes that only older views reach.
     pub fn memory_bytes(&self) -> usize {
         self.heap.used_bytes() + self.acls.bytes() + self.quotas.bytes
     }
 
-    /// Whether much is still to be freed when the next versions are published.
+    /// Returns whether publishing more versions would free a significant amount of memory.
     pub fn has_garbage(&self) -> bool {
         self.heap.has_garbage()
     }
 
-    /// Bytes of memory that the heap has from the system: those of objects, and of free places between them.
+    /// Returns the memory that the heap holds from the operating system, including free slots between objects.
     pub fn resident_bytes(&self) -> usize {
         self.heap.resident_bytes()
     }
 
-    /// Containers that have had children and have none now.
+    /// Returns the empty containers that once had children.
     pub fn idle_containers(&self) -> impl Iterator<Item = NodeRef<'_>> {
         self.reap.containers().map(|number| self.numbered(number))
     }
 
-    /// Containers created before `before_ms` (wall clock, ms since 1970) that never had a child, oldest first.
+    /// Returns the containers created before `before_ms` (Unix time) that never had a child, oldest first.
     pub fn unused_containers(&self, before_ms: i64) -> impl Iterator<Item = NodeRef<'_>> {
         self.reap.unused_before(before_ms).map(|number| self.numbered(number))
     }
 
-    /// TTL nodes without children whose time ran out before `now_ms` (wall clock, ms since 1970), oldest first.
+    /// Returns the childless TTL nodes that expired before `now_ms` (Unix time), oldest first.
     pub fn expired_ttl(&self, now_ms: i64) -> impl Iterator<Item = NodeRef<'_>> {
         self.reap.expired_before(now_ms).map(|number| self.numbered(number))
     }

@@ -1,5 +1,5 @@
-//! A naive state to compare with: strings in a map, everything derived on demand, and a prepare that turns arbitrary
-//! wishes into transactions that fit. For tests only; refuses to be fast.
+//! Property tests against a naive model of the state. The model keeps paths in a map, derives everything on demand, and turns random
+//! requests into valid transactions.
 
 use super::*;
 use crate::limits::BATCH_BYTES_POOLED;
@@ -13,7 +13,7 @@ use owner::Owner;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, VecDeque};
 
-/// What a random client wants; numbers pick among what exists.
+/// A random client request. The numbers select among existing nodes, sessions and ACLs.
 #[derive(Clone, Debug)]
 pub(super) enum Wish {
     Create { parent: usize, name: u16, data: Option<Vec<u8>>, acl: usize, owner: usize },
@@ -28,10 +28,10 @@ pub(super) enum Wish {
     Refused,
 }
 
-/// What watches would be told.
+/// A change notification for watches.
 type Notice = (ChangeKind, String);
 
-/// A transaction that owns its strings.
+/// A change that owns its strings.
 #[derive(Clone, Debug)]
 pub(super) enum OwnedChange {
     Create { path: String, data: Option<Vec<u8>>, acl: usize, owner: i64, parent_creates: u32 },
@@ -120,14 +120,14 @@ impl Model {
         node.stat.ephemeral_owner = if let Owner::Session(id) = Owner::of(node.owner) { id } else { 0 };
     }
 
-    /// What goes with a node, in the order in which it goes.
+    /// Returns the paths of a subtree in deletion order.
     fn subtree(&self, root: &str) -> Vec<String> {
         let below = |p: &&String| p.strip_prefix(root).is_some_and(|rest| rest.starts_with('/') && !rest[1..].contains('/'));
         let children: Vec<&String> = self.nodes.keys().filter(below).collect();
         children.into_iter().flat_map(|child| self.subtree(child)).chain([root.to_owned()]).collect()
     }
 
-    /// Decides and carries out a wish; None if it cannot be had.
+    /// Prepares and applies one change. Returns `None` if the request is invalid.
     fn change(&mut self, wish: &Wish) -> Option<(OwnedChange, OpResult, Vec<Notice>)> {
         let (zxid, now) = (self.zxid.next(), time_ms(self.zxid.next()));
         match wish {
@@ -207,7 +207,7 @@ impl Model {
         self.refresh(parent);
     }
 
-    /// Decides and carries out a wish: the transaction, and what applying it should report.
+    /// Prepares and applies a request. Returns the transaction and the results and notifications that applying it should produce.
     pub(super) fn prepare(&mut self, wish: &Wish) -> Option<(OwnedOp, Vec<OpResult>, Vec<Notice>)> {
         let answer = match wish {
             Wish::Multi(wishes) => {
@@ -246,13 +246,13 @@ impl Model {
         self.nodes.iter().filter(|(_, n)| n.owner == session).map(|(p, _)| p.clone()).collect()
     }
 
-    /// Panics unless `state` is the same in everything that can be read.
+    /// Panics unless everything readable in `state` matches the model.
     pub(super) fn assert_equals(&self, state: &State) {
         self.assert_shows(state);
         self.assert_due(state);
     }
 
-    /// As [`Model::assert_equals`], for what a published view has.
+    /// Like [`Model::assert_equals`], for the contents of a published view.
     pub(super) fn assert_shows(&self, state: &View) {
         let weight = |path: &str| super::path::weight(path) as usize;
         assert_eq!((state.node_count(), state.session_count()), (self.nodes.len(), self.sessions.len()));
@@ -312,7 +312,7 @@ fn with_change<R>(change: &OwnedChange, then: impl FnOnce(Change<'_>) -> R) -> R
 }
 
 fn borrow<'a>(change: &'a OwnedChange, list: &'a [Acl]) -> Change<'a> {
-    // The open list travels as None and, now and then, spelled out.
+    // Encode the open ACL sometimes as `None` and sometimes explicitly.
     let refs = |pick: usize| (!pick.is_multiple_of(8)).then(|| acl_refs(list));
     match change {
         OwnedChange::Create { path, data, acl, owner, parent_creates } => Change::Create {
@@ -336,7 +336,7 @@ fn borrow<'a>(change: &'a OwnedChange, list: &'a [Acl]) -> Change<'a> {
     }
 }
 
-/// One transaction in a batch of its own.
+/// Builds a batch that holds one transaction.
 pub(super) fn batch_of(zxid: Zxid, op: &OwnedOp) -> Batch {
     let mut builder = BatchBuilder::default();
     let mut push = |session: i64, op: Op<'_>| {
@@ -360,7 +360,7 @@ pub(super) fn batch_of(zxid: Zxid, op: &OwnedOp) -> Batch {
     builder.close(9, Zxid::ZERO, 7, AlignedBuf::with_capacity(BATCH_BYTES_POOLED))
 }
 
-/// Applies one transaction and compares what it reports.
+/// Applies one transaction and checks its results and notifications.
 pub(super) fn apply_and_compare(state: &mut State, zxid: Zxid, op: &OwnedOp, results: &[OpResult], changes: &[Notice]) {
     let batch = batch_of(zxid, op);
     let mut applied = Applied::default();
@@ -426,7 +426,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
-    /// Views are held for very different times, one of them to the end, while memory is freed and used again.
+    /// Holds views for widely varying times, one until the end, while memory is freed and reused.
     #[test]
     fn old_views_stay_as_they_were(wishes in prop::collection::vec(wish(), 1..400), every in 1..20usize) {
         let (mut model, mut state) = (Model::new(), State::new(true));
@@ -447,7 +447,7 @@ proptest! {
     }
 }
 
-/// A snapshot written in pieces of `budget` times 256 bytes while `wishes` go on being applied; the model as of the cut.
+/// Writes a snapshot in chunks of `budget` * 256 bytes while applying `wishes`. Returns the chunks and the model at the snapshot's zxid.
 fn snapshot_meanwhile(model: &mut Model, state: &mut State, wishes: &[Wish], budget: usize) -> (Vec<Vec<u8>>, Model) {
     let (cut, mut chunks) = (model.clone(), Vec::new());
     let mut walk = snapshot::Walk::new(state.publish());
@@ -502,7 +502,7 @@ proptest! {
         prop_assert_eq!((loaded.digest(), loaded.applied()), (digest, applied));
         prop_assert_eq!(loaded.compute_digest(), digest.unwrap());
         cut.assert_equals(&loaded);
-        // It goes on like a state that never stopped, ACL numbers included.
+        // The loaded state must continue exactly like one that was never reloaded, including its ACL ids.
         let (mut twin, mut twin_model) = (State::new(true), Model::new());
         apply_all(&mut twin_model, &mut twin, &before);
         apply_all(&mut twin_model, &mut twin, &after);

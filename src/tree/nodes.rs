@@ -1,12 +1,14 @@
-//! Znodes in the heap. Each is one immutable block with its stat, name and data, found by a keyed hash of its path and
-//! verified component by component along the parents. Only nodes that have had children, belong to somebody or changed
-//! their ACL have a number and a record in a table; children refer to their parent by it, since blocks move.
+//! Storage of znodes in the heap.
+//!
+//! Each node is one immutable block that holds its stat, name and data. A lookup uses a keyed hash of the path and then verifies each
+//! component along the parents. Only a node that has had children, has an owner or has changed its ACL gets a number and a table record.
+//! Blocks move, so children refer to their parent by number.
 //!
 //! ```text
 //! block   czxid   ctime   parent | number << 32   data length | ACL << 32 | changed << 63
 //!         if changed: mzxid   mtime   version         name length u8 (255: a u32 follows)   name   data
 //! ```
-//! Knows the shape of the tree and nothing of transactions: refuses (panics on) what breaks the shape.
+//! This module knows nothing of transactions. An operation that would break the tree's structure panics.
 
 use super::heap::{Handle, Heap, Mem, bytes, bytes_mut};
 use super::ordered::{Iter, Ordered};
@@ -20,24 +22,24 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The number of `/`.
 pub(super) const ROOT: u32 = 0;
-/// No number, and no record.
+/// The number of a node that has no record.
 pub(super) const NONE: u32 = u32::MAX;
-/// The data length that stands for null data.
+/// Data length that encodes null data.
 const NULL: u32 = u32::MAX;
-/// The node was changed since its creation: the stat has more words.
+/// Flag: the node was modified after creation, so its block has the long header.
 const CHANGED: u64 = 1 << 63;
 const PLAIN_WORDS: usize = 4;
 const CHANGED_WORDS: usize = 7;
-/// ACLs have numbers below this.
+/// Exclusive upper bound of ACL ids.
 const ACLS_MAX: u32 = 1 << 31;
 
-/// A znode as it stands in its block.
+/// A znode's block in the heap.
 #[derive(Clone, Copy)]
 pub(super) struct Node<'a> {
     words: &'a [u64],
 }
 
-/// What a block begins with.
+/// The header fields of a node's block.
 #[derive(Clone, Copy)]
 pub(super) struct Head {
     pub(super) czxid: Zxid,
@@ -48,7 +50,7 @@ pub(super) struct Head {
     pub(super) acl: u32,
     /// The parent's number.
     pub(super) parent: u32,
-    /// Its own, if it has one.
+    /// The node's own number, or [`NONE`].
     pub(super) number: u32,
 }
 
@@ -69,9 +71,9 @@ impl Head {
         if self.is_changed() { CHANGED_WORDS } else { PLAIN_WORDS }
     }
 
-    /// Begins a block, and returns where the name goes, with its length before it, and then the data.
+    /// Writes the header and returns the rest of the block, which holds the length-prefixed name and the data.
     fn write<'o>(&self, out: &'o mut [u64], data: Option<&[u8]>) -> &'o mut [u8] {
-        assert!(self.acl < ACLS_MAX, "more than 2 billion access control lists");
+        assert!(self.acl < ACLS_MAX, "more than 2 billion ACLs");
         let sizes = u64::from(data.map_or(NULL, |d| d.len() as u32)) | u64::from(self.acl) << 32;
         let plain = [self.czxid.0, self.ctime_ms as u64, self.relations(), sizes];
         if !self.is_changed() {
@@ -97,12 +99,12 @@ impl<'a> Node<'a> {
 
     #[inline]
     pub(super) fn fields(self) -> Head {
-        let [czxid, ctime_ms, _, sizes] = *self.words.first_chunk().expect("every block has these");
+        let [czxid, ctime_ms, _, sizes] = *self.words.first_chunk().expect("every block has a header");
         let fields = Head { number: self.number(), ..Head::of(Zxid(czxid), ctime_ms as i64, self.acl(), self.parent()) };
         if sizes & CHANGED == 0 {
             return fields;
         }
-        let [.., mzxid, mtime_ms, version] = *self.words.first_chunk::<CHANGED_WORDS>().expect("it says so");
+        let [.., mzxid, mtime_ms, version] = *self.words.first_chunk::<CHANGED_WORDS>().expect("a modified node has the long header");
         Head { mzxid: Zxid(mzxid), mtime_ms: mtime_ms as i64, version: version as i32, ..fields }
     }
 
@@ -118,12 +120,12 @@ impl<'a> Node<'a> {
         (self.words[3] >> 32) as u32 & (ACLS_MAX - 1)
     }
 
-    /// Name and data, each name with its length before it.
+    /// Returns the bytes after the header: the length-prefixed name and the data.
     fn rest(self) -> &'a [u8] {
         bytes(&self.words[if self.is_changed() { CHANGED_WORDS } else { PLAIN_WORDS }..])
     }
 
-    /// Where the name is in `rest`.
+    /// Returns the range of the name within `rest`.
     #[inline]
     fn name_range(self) -> std::ops::Range<usize> {
         let rest = self.rest();
@@ -140,7 +142,7 @@ impl<'a> Node<'a> {
     }
 
     pub(super) fn name(self) -> &'a str {
-        text::of(self.name_bytes()).expect("names come from strings")
+        text::of(self.name_bytes()).expect("names are UTF-8")
     }
 
     #[inline]
@@ -149,13 +151,13 @@ impl<'a> Node<'a> {
         (len != NULL).then(|| &self.rest()[start..start + len as usize])
     }
 
-    /// Bytes of data; 0 for null.
+    /// Returns the data length, or 0 for null data.
     pub(super) fn data_bytes(self) -> u32 {
         if self.words[3] as u32 == NULL { 0 } else { self.words[3] as u32 }
     }
 }
 
-/// Compares names of one length. Most are short, and a call would take longer than that.
+/// Compares names of equal length. Most names are short enough that calling `memcmp` would cost more than the comparison.
 #[inline(always)]
 fn is_same(one: &[u8], other: &[u8]) -> bool {
     match one.len() {
@@ -165,7 +167,7 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
     }
 }
 
-/// Of some nodes. Only the weight may wrap.
+/// Totals over a set of nodes. Only `weight` may wrap.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sums {
     pub(super) nodes: u32,
@@ -196,22 +198,22 @@ impl Sums {
     }
 }
 
-/// What most nodes do without.
+/// The table record of a numbered node: the fields that most nodes do not need.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Extra {
     pub(super) pzxid: Zxid,
     /// ZooKeeper's encoding, see [`super::owner`].
     pub(super) owner: i64,
-    /// How many children were ever created: ZooKeeper's internal cversion.
+    /// Number of children ever created: ZooKeeper's internal cversion.
     pub(super) creates: u32,
     pub(super) aversion: i32,
-    /// Children now.
+    /// Current number of children.
     pub(super) count: u32,
-    /// All nodes below now.
+    /// Totals over all descendants.
     pub(super) below: Sums,
     /// Names of the children.
     pub(super) children: Ordered<false>,
-    /// The block, and the parent's number.
+    /// The node's block and its parent's number.
     pub(super) node: Handle,
     pub(super) parent: u32,
 }
@@ -245,7 +247,7 @@ impl Extra {
     }
 }
 
-/// What a node is born with.
+/// The initial contents of a node.
 pub(super) struct Birth<'a> {
     pub(super) head: Head,
     pub(super) owner: i64,
@@ -253,20 +255,20 @@ pub(super) struct Birth<'a> {
     pub(super) data: Option<&'a [u8]>,
 }
 
-/// Where a node is now, and the hash of its path under the key of this tree.
+/// A node's current block and the keyed hash of its path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Spot {
     pub(super) handle: Handle,
     pub(super) key: u64,
 }
 
-/// The tree's root. A copy of it is the tree as it is now, if the version is published.
+/// The root of the node storage. A copy taken when a version is published is a snapshot of that version.
 #[derive(Clone, Copy)]
 pub(super) struct Nodes {
     index: Trie,
     extras: Table,
     len: u64,
-    /// Keeps clients from choosing names whose hashes collide.
+    /// Secret hash key that prevents clients from choosing colliding paths.
     seed: u64,
 }
 
@@ -279,29 +281,30 @@ impl Nodes {
         self.seed
     }
 
-    /// Nodes in the tree.
+    /// Returns the number of nodes.
     pub(super) fn len(self) -> usize {
         self.len as usize
     }
 
-    /// All numbers are below this.
+    /// Returns an exclusive upper bound of all node numbers.
     pub(super) fn numbers(self) -> u32 {
         self.extras.numbers()
     }
 
-    /// Asks the processor for the nodes under up to [`TOGETHER`] keys.
+    /// Prefetches the nodes for up to [`TOGETHER`] keys.
     pub(super) fn prefetch(self, mem: Mem<'_>, keys: &[u64]) {
         self.index.prefetch(mem, keys);
     }
 
-    /// The same, and for their records and ancestors.
+    /// Like `prefetch`, but also prefetches the nodes' records and ancestors.
     pub(super) fn prefetch_families(self, mem: Mem<'_>, keys: &[u64]) {
         self.prefetch(mem, keys);
         let nodes = keys.iter().filter_map(|key| self.index.find(mem, *key, |_| true)).map(|handle| Node::at(mem, handle));
         self.prefetch_lineages(mem, nodes.map(|node| if node.number() == NONE { node.parent() } else { node.number() }).collect());
     }
 
-    /// Asks for the records, blocks and first names of up to [`TOGETHER`] nodes with numbers, and of their ancestors as far as these differ.
+    /// Prefetches the records, blocks and first child names of up to [`TOGETHER`] numbered nodes and of their ancestors, until the
+    /// ancestors converge.
     pub(super) fn prefetch_lineages(self, mem: Mem<'_>, mut numbers: SmallVec<[u32; TOGETHER]>) {
         numbers.dedup();
         while numbers.len() > 1 {
@@ -318,7 +321,7 @@ impl Nodes {
         }
     }
 
-    /// The hash of a path under the key of this tree.
+    /// Returns the keyed hash of a path.
     pub(super) fn key(self, path: impl AsRef<[u8]>) -> u64 {
         xxh3_64_with_seed(path.as_ref(), self.seed)
     }
@@ -342,15 +345,15 @@ impl Nodes {
         Some(self.locate(mem, path)).filter(|spot| !spot.handle.is_none())
     }
 
-    /// Where the children are of the node at `path`, with their names, in order of these. They are anywhere in memory: the processor is
-    /// asked for a few at a time.
+    /// Returns the names and locations of the children of the node at `path`, in name order. Children are scattered in memory, so they are
+    /// prefetched in groups.
     pub(super) fn spots<'a>(self, mem: Mem<'a>, parent: u32, mut path: String) -> impl Iterator<Item = (&'a str, Spot)> + use<'a> {
         if path.len() > 1 {
             path.push('/');
         }
         let above = path.len();
         let mut names = self.children(mem, parent, None).into_iter().flatten().map(move |(name, _)| {
-            let name = text::of(name).expect("names come from strings");
+            let name = text::of(name).expect("names are UTF-8");
             path.truncate(above);
             path.push_str(name);
             (name, self.key(&path))
@@ -363,19 +366,19 @@ impl Nodes {
         parts.flatten().map(move |(name, key)| (name, self.child(mem, parent, name, key)))
     }
 
-    /// Where a child is that this parent has. `key` is that of its path.
+    /// Returns the location of a child that is known to exist. `key` is the keyed hash of its path.
     pub(super) fn child(self, mem: Mem<'_>, parent: u32, name: &str, key: u64) -> Spot {
         let is_it = |node: Node<'_>| node.parent() == parent && node.name_bytes() == name.as_bytes();
-        Spot { handle: self.index.find(mem, key, |handle| is_it(Node::at(mem, handle))).expect("a child is a node"), key }
+        Spot { handle: self.index.find(mem, key, |handle| is_it(Node::at(mem, handle))).expect("a listed child is indexed"), key }
     }
 
-    /// The block of the node with this number.
+    /// Returns the block of the node with this number.
     #[inline]
     pub(super) fn numbered(self, mem: Mem<'_>, number: u32) -> Handle {
         Extra::read(self.extras.get(mem, number)).node
     }
 
-    /// Where a node of this path is, or would be: then without a handle.
+    /// Returns the location for `path`. Its handle is null if the node does not exist.
     #[inline]
     pub(super) fn locate(self, mem: Mem<'_>, path: &str) -> Spot {
         let key = self.key(path);
@@ -388,7 +391,7 @@ impl Nodes {
         Node::at(mem, self.numbered(mem, node.parent()))
     }
 
-    /// Compares name by name from the end; the root's is empty, and it is its own parent.
+    /// Returns whether the node has this path, comparing components from last to first. The root has an empty name and is its own parent.
     #[inline]
     fn is_at(self, mem: Mem<'_>, handle: Handle, path: &str) -> bool {
         let (mut node, mut rest) = (Node::at(mem, handle), path.as_bytes());
@@ -422,7 +425,7 @@ impl Nodes {
         }
     }
 
-    /// Stores a node that is nobody's child and not found yet.
+    /// Stores a node's block without linking it to a parent or adding it to the index.
     pub(super) fn store(heap: &mut Heap, fields: &Head, name: &str, data: Option<&[u8]>) -> Handle {
         let data_bytes = data.map_or(0, <[u8]>::len);
         assert!(data_bytes < NULL as usize, "data is far below 4 GiB");
@@ -439,7 +442,7 @@ impl Nodes {
         handle
     }
 
-    /// Tells a stored node, and its record, who its parent is. Returns its number: one of its own if it `needs` one, or has one.
+    /// Sets the parent of a stored node, in its block and its record. Returns the node's number, assigning one first if it `needs` one.
     pub(super) fn adopt(&mut self, heap: &mut Heap, node: Handle, parent: u32, needs: bool) -> u32 {
         let mut fields = Head { parent, ..Node::at(heap.mem(), node).fields() };
         if needs && fields.number == NONE {
@@ -452,18 +455,18 @@ impl Nodes {
         fields.number
     }
 
-    /// A stored node, as `path`.
+    /// Returns the location of a stored node that has this path.
     pub(super) fn spot(&self, handle: Handle, path: &str) -> Spot {
         Spot { handle, key: self.key(path) }
     }
 
-    /// Makes a stored node findable.
+    /// Adds a stored node to the index.
     pub(super) fn index(&mut self, heap: &mut Heap, spot: Spot) {
         self.index.insert(heap, spot.key, spot.handle);
         self.len += 1;
     }
 
-    /// Adds a node where `locate` has found none, and to its parent, which has a number.
+    /// Creates a node at a vacant location from `locate` and adds it to its parent, which must have a number.
     pub(super) fn create(&mut self, heap: &mut Heap, spot: &mut Spot, birth: &Birth<'_>) {
         let Birth { head, owner, path, data } = birth;
         let (name, parent, mut number) = (path::name(path), head.parent, NONE);
@@ -486,7 +489,7 @@ impl Nodes {
         });
     }
 
-    /// Changes the record of a parent, and by `recount` the sums below it and below everything above it.
+    /// Applies `change` to the parent's record, and `recount` to the descendant totals of the parent and all its ancestors.
     fn change_family(&mut self, heap: &mut Heap, parent: u32, recount: impl Fn(Sums) -> Sums, change: impl FnOnce(&mut Extra)) {
         let grow = |extra: &mut Extra| {
             extra.below = recount(extra.below);
@@ -503,7 +506,7 @@ impl Nodes {
         }
     }
 
-    /// The node's number; it gets one if it has none.
+    /// Returns the node's number, assigning one if necessary.
     pub(super) fn number(&mut self, heap: &mut Heap, spot: &mut Spot) -> u32 {
         let fields = Node::at(heap.mem(), spot.handle).fields();
         if fields.number != NONE {
@@ -514,19 +517,19 @@ impl Nodes {
         number
     }
 
-    /// A record for a node, whose block has to say its number then.
+    /// Adds a record for a node and returns its number. The caller must store the number in the node's block.
     pub(super) fn add_extra(&mut self, heap: &mut Heap, node: Handle, fields: &Head) -> u32 {
         self.extras.insert(heap, Extra { pzxid: fields.czxid, node, parent: fields.parent, ..Extra::default() }.words())
     }
 
-    /// Replaces the node's block. `data`: None keeps what it has.
+    /// Replaces the node's block. If `data` is `None`, the existing data is kept.
     pub(super) fn rewrite(&mut self, heap: &mut Heap, spot: &mut Spot, fields: &Head, data: Option<Option<&[u8]>>) {
         let (old, now) = (spot.handle, Node::at(heap.mem(), spot.handle));
         let (room, name_end) = (now.words.len(), now.name_range().end);
         let data_bytes = data.map_or(now.data_bytes() as usize, |data| data.map_or(0, <[u8]>::len));
         let grown_bytes = data_bytes as i64 - i64::from(now.data_bytes());
         let words = fields.words() + (name_end + data_bytes).div_ceil(8);
-        // A block of the same size takes the old one's place some time, so sizes should not wander with the data.
+        // Keep the block size stable under small changes of the data, so that later rewrites can reuse the freed slot.
         let handle = heap.alloc(if words <= room && words > room / 2 { room } else { words });
         let (from, to) = heap.pair(old, handle);
         let from = Node { words: from };
@@ -546,8 +549,8 @@ impl Nodes {
         spot.handle = handle;
     }
 
-    /// Makes anew what stands in chunks that are being emptied, in the part of the tree that begins at `at`. Returns the numbers
-    /// of its nodes, and where the next part begins; None behind the last. Adds the names and paths that it has read to `read_bytes`.
+    /// Compacts the part of the tree that starts at `at`. Returns the numbers of its nodes and the start of the next part, or `None` after
+    /// the last. Adds the length of the names and paths read to `read_bytes`.
     pub(super) fn renew_part(&mut self, heap: &mut Heap, at: u64, read_bytes: &mut usize) -> (SmallVec<[u32; 32]>, Option<u64>) {
         self.index.renew(heap, at);
         let (nodes, next) = self.index.nodes_around(heap.mem(), at);
@@ -555,7 +558,7 @@ impl Nodes {
         (nodes.into_iter().map(|node| self.renew(heap, node, read_bytes)).collect(), next)
     }
 
-    /// The node's block, its record, and its name among its siblings.
+    /// Moves the node's block, its record and its entry in the parent's child list out of closed chunks. Returns its number.
     fn renew(&mut self, heap: &mut Heap, handle: Handle, read_bytes: &mut usize) -> u32 {
         let node = Node::at(heap.mem(), handle);
         let (fields, name) = (node.fields(), SmallVec::<[u8; 64]>::from_slice(node.name_bytes()));
@@ -577,7 +580,8 @@ impl Nodes {
         fields.number
     }
 
-    /// Children leave their parent, best in the order of their names. `gone`: they, and all that was below them. `zxid` is that of the deletion.
+    /// Unlinks children from their parent; this is fastest in name order. `gone` totals the children and their descendants, and `zxid` is
+    /// that of the deletion.
     pub(super) fn leave<'n>(
         &mut self,
         heap: &mut Heap,
@@ -599,7 +603,7 @@ impl Nodes {
         });
     }
 
-    /// Takes a node out that will leave its parent, or go with it. Nothing of what was below it is left.
+    /// Removes a node whose descendants have all been removed. The caller then unlinks it from its parent or removes the parent too.
     pub(super) fn remove(&mut self, heap: &mut Heap, spot: Spot) {
         let number = Node::at(heap.mem(), spot.handle).number();
         if let Some(Extra { mut children, .. }) = self.extra(heap.mem(), number) {
@@ -611,16 +615,16 @@ impl Nodes {
         self.len -= 1;
     }
 
-    /// Names of the children after `name`, or all, in order.
+    /// Returns the child names in order, starting after `after` if it is given.
     pub(super) fn children<'a>(self, mem: Mem<'a>, number: u32, after: Option<&str>) -> Option<Iter<'a, false>> {
         let children = self.extra(mem, number)?.children;
         Some(after.map_or_else(|| children.iter(mem), |name| children.iter_after(mem, name.as_bytes())))
     }
 
-    /// The nodes of one small part of the tree, and where the next part begins; None behind the last. Starts at 0.
+    /// Returns the nodes of the small part of the tree at `at`, and the start of the next part or `None` after the last. Start with 0.
     pub(super) fn part(self, mem: Mem<'_>, at: u64) -> (impl Iterator<Item = Node<'_>> + use<'_>, Option<u64>) {
         let (nodes, next) = self.index.nodes_around(mem, at);
-        // Whoever takes one part takes the next.
+        // Callers iterate over all parts, so prefetch the next one.
         if let Some(next) = next {
             self.index.nodes_around(mem, next).0.for_each(|handle| mem.prefetch(handle, NODE_LINES));
         }

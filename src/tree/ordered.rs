@@ -1,40 +1,41 @@
-//! An ordered map from byte strings to words, or a set of them, as a B+ tree of small blocks in the heap: the names of a
-//! node's children, sessions, a session's nodes. A change copies the blocks on its way if they are part of a published
-//! version. Entries stand packed and in order; blocks are searched from the front.
+//! A copy-on-write B+ tree in the heap: an ordered set of byte strings, or a map from byte strings to words.
+//!
+//! It stores child names, sessions and each session's nodes. A change copies the published blocks on its path. Entries are packed in order
+//! and searched linearly within a block.
 //!
 //! ```text
 //! block   level << 56 | offset of the last entry << 28 | bytes of all entries   entries
-//! entry   length u8   key                               word, if there is one
-//!         255         length u32, handle of the key     word, if there is one
+//! entry   length u8   key                               value (maps and inner blocks)
+//!         255         length u32, handle of the key     value (maps and inner blocks)
 //! ```
-//! A long key is an object of its own, which belongs to its entry: it is not copied with its block. Tidying never has to move it.
-//! The first key of an upper block is never compared: whatever is less than the second one is below it.
-//! Refuses to merge blocks that are half empty; empty ones go.
+//! A long key is a separate object owned by its entry. It is not copied with its block, and compaction never moves it. The first key of an
+//! inner block is never compared: every key less than the second belongs to the first child. Underfull blocks are not merged; empty blocks
+//! are removed.
 
 use super::heap::{Handle, Heap, Mem, bytes, bytes_mut};
 use smallvec::SmallVec;
 
-/// A block is split when it would become longer, ...
+/// A block splits when its entries would exceed this size.
 const BLOCK_BYTES: usize = 240;
-/// ... unless it has fewer entries: the height must be the logarithm of the number of keys, whatever their length.
+/// A block with fewer entries never splits, which keeps the height logarithmic for keys of any length.
 const SPLIT_ENTRIES_MIN: usize = 8;
-/// Keys are long from this length on.
+/// Minimum length of a long key, and the marker byte for one.
 const LONG: u8 = 255;
-/// What stands in a block for one of these.
+/// Bytes that a long key occupies in its block.
 const LONG_BYTES: usize = 1 + 4 + 8;
 const OFFSET_BITS: u32 = 28;
 
-/// The map; `VALUED`: entries have a word each. As a word, it is the handle of its topmost block.
+/// An ordered set, or a map if `VALUED`. It is stored as one word, the handle of its root block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Ordered<const VALUED: bool> {
     pub(super) top: Handle,
 }
 
-/// An entry's parts, and where the next one begins.
+/// A decoded entry and the offset of the next one.
 #[derive(Clone, Copy)]
 struct Entry<'a> {
     key: &'a [u8],
-    /// Of a long key.
+    /// The object that holds a long key, or the null handle.
     object: Handle,
     value: u64,
     next: usize,
@@ -46,7 +47,7 @@ struct Block<'a> {
     entries: &'a [u8],
     last: usize,
     level: u8,
-    /// Entries have a word.
+    /// True if each entry has a value.
     valued: bool,
 }
 
@@ -55,7 +56,7 @@ fn head(level: u8, last: usize, len: usize) -> u64 {
     u64::from(level) << (2 * OFFSET_BITS) | (last as u64) << OFFSET_BITS | len as u64
 }
 
-/// Words of a block with so many bytes of entries: with room for a little more, and without a rest in the heap.
+/// Returns the block size in words for `len` bytes of entries. It leaves some spare capacity and fills a heap slot exactly.
 fn block_words(len: usize) -> usize {
     (len.div_ceil(8) + 2).next_multiple_of(4) - 1
 }
@@ -88,7 +89,7 @@ fn put(out: &mut [u8], key: &[u8], object: Handle, value: Option<u64>) {
     }
 }
 
-/// `one < other`. Most keys differ within eight bytes, which needs no call.
+/// Returns `one < other`. Most keys differ in their first eight bytes, which avoids a call to `memcmp`.
 #[inline]
 fn is_less(one: &[u8], other: &[u8]) -> bool {
     match (one.first_chunk(), other.first_chunk()) {
@@ -125,19 +126,19 @@ impl<'a> Block<'a> {
         }
     }
 
-    /// Where the entries begin.
+    /// Returns the offset of each entry.
     fn starts(&self) -> impl Iterator<Item = usize> {
         let first = (!self.entries.is_empty()).then_some(0);
         std::iter::successors(first, |at| (*at < self.last).then(|| self.entry(*at).next))
     }
 
-    /// What separates the keys below this block from those below the next one. Between leaves it is no longer than it has to be.
+    /// Returns the separator key between this block and the next. For leaves it is the shortest possible.
     fn border(&self, next: &Block<'a>) -> &'a [u8] {
         let (last, first) = (self.entry(self.last).key, next.entry(0).key);
         if self.level > 0 { first } else { &first[..=last.iter().zip(first).take_while(|(a, b)| a == b).count()] }
     }
 
-    /// The first entry that is not less than `key`; the end if there is none.
+    /// Returns the offset of the first entry not less than `key`, or the end of the block.
     fn seek(&self, key: &[u8]) -> usize {
         if self.entries.is_empty() || is_less(self.entry(self.last).key, key) {
             return self.entries.len();
@@ -152,7 +153,7 @@ impl<'a> Block<'a> {
         }
     }
 
-    /// In an upper block: the entry below which `key` belongs.
+    /// Returns the offset of the entry of an inner block whose subtree covers `key`.
     fn below(&self, key: &[u8]) -> usize {
         let last = self.entry(self.last);
         if self.last == 0 || !is_less(key, last.key) {
@@ -168,7 +169,7 @@ impl<'a> Block<'a> {
         }
     }
 
-    /// Where a full block is cut: in the middle, or behind everything if the new entry comes there and more may follow.
+    /// Returns the split offset of a full block: the middle, or the end if keys are being appended in ascending order.
     fn cut(&self, new: usize, ascending: bool) -> usize {
         if new == self.entries.len() && ascending {
             return new;
@@ -185,20 +186,20 @@ impl<'a> Block<'a> {
     }
 }
 
-/// What comes to the right of a block that was split.
+/// The separator key and the new right sibling, if a block was split.
 type Right = Option<(SmallVec<[u8; 64]>, Handle)>;
 
-/// A key on its way into the map.
+/// An entry being inserted.
 #[derive(Clone, Copy)]
 struct New<'k> {
     key: &'k [u8],
     value: Option<u64>,
-    /// Nothing stands to the right of the blocks on the way.
+    /// True if the path so far follows the right edge of the tree.
     rightmost: bool,
 }
 
 impl<const VALUED: bool> Ordered<VALUED> {
-    /// The word of `key`; 0 in a set.
+    /// Returns the value of `key`. All values in a set are 0.
     pub(super) fn get(self, mem: Mem<'_>, key: &[u8]) -> Option<u64> {
         let mut handle = self.top;
         while !handle.is_none() {
@@ -213,7 +214,7 @@ impl<const VALUED: bool> Ordered<VALUED> {
         None
     }
 
-    /// Adds `key`, which is not in here.
+    /// Adds `key`, which must not be present.
     pub(super) fn insert(&mut self, heap: &mut Heap, key: &[u8], value: u64) {
         let new = New { key, value: VALUED.then_some(value), rightmost: true };
         if self.top.is_none() {
@@ -230,7 +231,7 @@ impl<const VALUED: bool> Ordered<VALUED> {
         }
     }
 
-    /// Whether `is` accepts one of the blocks on the way to `key`.
+    /// Returns whether `is` accepts any block on the path to `key`.
     pub(super) fn passes(self, mem: Mem<'_>, key: &[u8], is: impl Fn(Handle) -> bool) -> bool {
         let mut handle = self.top;
         while !handle.is_none() && !is(handle) {
@@ -243,7 +244,7 @@ impl<const VALUED: bool> Ordered<VALUED> {
         !handle.is_none()
     }
 
-    /// Makes the blocks on the way to `key` those of the version being built, and returns the last.
+    /// Makes the blocks on the path to `key` mutable and returns the leaf.
     pub(super) fn own(&mut self, heap: &mut Heap, key: &[u8]) -> Handle {
         self.top = heap.own(self.top, 0);
         let mut handle = self.top;
@@ -261,17 +262,17 @@ impl<const VALUED: bool> Ordered<VALUED> {
         }
     }
 
-    /// Replaces the word of `key`, which is in here.
+    /// Replaces the value of `key`, which must be present.
     pub(super) fn set(&mut self, heap: &mut Heap, key: &[u8], value: u64) {
         let handle = self.own(heap, key);
         let block = Block::read::<VALUED>(heap.mem(), handle);
         let at = block.seek(key);
-        assert!(VALUED && at < block.entries.len() && block.entry(at).key == key, "only what is there has a value");
+        assert!(VALUED && at < block.entries.len() && block.entry(at).key == key, "cannot set the value of a missing key");
         let next = block.entry(at).next;
         set_value(heap, handle, next, value);
     }
 
-    /// Takes keys out that are in here. Neighbours that come in their order share the way to their block.
+    /// Removes keys, which must be present. Adjacent keys given in ascending order share one descent.
     pub(super) fn remove(&mut self, heap: &mut Heap, keys: impl IntoIterator<Item: AsRef<[u8]>>) {
         let mut keys = keys.into_iter().peekable();
         while let Some(key) = keys.next() {
@@ -288,7 +289,7 @@ impl<const VALUED: bool> Ordered<VALUED> {
         }
     }
 
-    /// Gives up every block of the map.
+    /// Retires every block of the map.
     pub(super) fn clear(&mut self, heap: &mut Heap) {
         let mut left: SmallVec<[Handle; 4]> = Some(self.top).filter(|top| !top.is_none()).into_iter().collect();
         while let Some(handle) = left.pop() {
@@ -301,14 +302,14 @@ impl<const VALUED: bool> Ordered<VALUED> {
         self.top = Handle::NONE;
     }
 
-    /// All entries in order.
+    /// Returns all entries in order.
     pub(super) fn iter(self, mem: Mem<'_>) -> Iter<'_, VALUED> {
         let mut iter = Iter { mem, way: SmallVec::new() };
         iter.descend(self.top, |_| 0);
         iter
     }
 
-    /// Entries from the first one on that is greater than `key`.
+    /// Returns the entries whose keys are greater than `key`, in order.
     pub(super) fn iter_after<'a>(self, mem: Mem<'a>, key: &[u8]) -> Iter<'a, VALUED> {
         let mut iter = Iter { mem, way: SmallVec::new() };
         iter.descend(self.top, |block| if block.level > 0 { block.below(key) } else { block.seek(key) });
@@ -322,10 +323,10 @@ impl<const VALUED: bool> Ordered<VALUED> {
     }
 }
 
-/// See [`Ordered::iter`].
+/// Iterator returned by [`Ordered::iter`].
 pub(super) struct Iter<'a, const VALUED: bool> {
     mem: Mem<'a>,
-    /// From the topmost block down: where the next entry is.
+    /// The blocks from the root down, each with the offset of its next entry.
     way: SmallVec<[(Block<'a>, usize); 4]>,
 }
 
@@ -365,7 +366,7 @@ impl<'a, const VALUED: bool> Iterator for Iter<'a, VALUED> {
     }
 }
 
-/// A new block of these entries.
+/// Allocates a block that holds these entries.
 fn make(heap: &mut Heap, level: u8, entries: &[u8], last: usize) -> Handle {
     let handle = heap.alloc(block_words(entries.len()));
     let words = heap.words_mut(handle);
@@ -374,14 +375,14 @@ fn make(heap: &mut Heap, level: u8, entries: &[u8], last: usize) -> Handle {
     handle
 }
 
-/// A block goes with its long keys.
+/// Retires a block and its long keys.
 fn give_up<const VALUED: bool>(heap: &mut Heap, handle: Handle) {
     let block = Block::read::<VALUED>(heap.mem(), handle);
     let keys: Vec<Handle> = block.starts().map(|at| block.entry(at).object).filter(|key| !key.is_none()).collect();
     keys.into_iter().chain([handle]).for_each(|object| heap.give_up(object));
 }
 
-/// Replaces the word that ends at `end`.
+/// Replaces the value that ends at offset `end`.
 fn set_value(heap: &mut Heap, block: Handle, end: usize, value: u64) {
     bytes_mut(&mut heap.words_mut(block)[1..])[end - 8..end].copy_from_slice(&value.to_le_bytes());
 }
@@ -406,7 +407,7 @@ fn insert<const VALUED: bool>(heap: &mut Heap, handle: Handle, new: New<'_>) -> 
     }
 }
 
-/// Puts an entry at `at` of a block, which is split if it is full.
+/// Inserts an entry at offset `at`, splitting the block if it is full.
 fn add<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: New<'_>) -> (Handle, Right) {
     let block = Block::read::<VALUED>(heap.mem(), handle);
     let len = block.entries.len();
@@ -430,7 +431,7 @@ fn add<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: New<
     (left, Some((border, right)))
 }
 
-/// Puts an entry at `at` of a block, however long that becomes.
+/// Inserts an entry at offset `at` without splitting.
 fn place<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: New<'_>) -> Handle {
     let block = Block::read::<VALUED>(heap.mem(), handle);
     let (len, size) = (block.entries.len(), entry_bytes(new.key, new.value.is_some()));
@@ -445,11 +446,12 @@ fn place<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: Ne
     handle
 }
 
-/// Takes a key out of what is below `handle`, and the short keys behind it in its block as long as each `goes_too`. None if nothing is left.
+/// Removes `key` from the subtree at `handle`, and the short keys that follow it in its leaf while `goes_too` accepts them. Returns the
+/// subtree's new root, or the null handle if it is empty.
 fn remove<const VALUED: bool>(heap: &mut Heap, handle: Handle, key: &[u8], goes_too: &mut dyn FnMut(&[u8]) -> bool) -> Handle {
     let block = Block::read::<VALUED>(heap.mem(), handle);
     let at = if block.level > 0 { block.below(key) } else { block.seek(key) };
-    assert!(at < block.entries.len() && (block.level > 0 || block.entry(at).key == key), "only what is there can be taken out");
+    assert!(at < block.entries.len() && (block.level > 0 || block.entry(at).key == key), "cannot remove a missing key");
     let Entry { value: old, mut next, object, .. } = block.entry(at);
     while block.level == 0 && block.entries.get(next).is_some_and(|len| *len != LONG) && goes_too(block.entry(next).key) {
         next = block.entry(next).next;

@@ -1,5 +1,4 @@
-//! What a node's owner field means, in ZooKeeper's encoding.
-//! Refuses ZooKeeper 3.5.3's older TTL encoding.
+//! ZooKeeper's encoding of a node's owner field. The older TTL encoding of ZooKeeper 3.5.3 is not supported.
 
 /// The owner field of a container.
 pub const CONTAINER: i64 = i64::MIN;
@@ -7,21 +6,21 @@ pub const CONTAINER: i64 = i64::MIN;
 pub const TTL_MS_MAX: i64 = 0xff_ffff_ffff;
 const TTL_MARK: i64 = 0xff00_0000_0000_0000_u64 as i64;
 
-/// Who or what a node belongs to.
+/// The decoded owner field, which determines a node's lifetime.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Owner {
-    /// Nobody: the node is persistent.
+    /// A persistent node.
     None,
-    /// A session: the node is ephemeral.
+    /// An ephemeral node of this session.
     Session(i64),
-    /// A container goes when its last child has gone.
+    /// A container, deleted after its last child.
     Container,
-    /// Goes when it has no children and has not been set for so many milliseconds.
+    /// A TTL node, deleted when it has no children and has not been modified for this many milliseconds.
     Ttl(i64),
 }
 
 impl Owner {
-    /// Reads the raw field. What only looks like a TTL (an unknown feature number) counts as a session, as in ZooKeeper.
+    /// Decodes the raw field. An extended type with an unknown feature number is treated as a session, as in ZooKeeper.
     pub fn of(raw: i64) -> Owner {
         match raw {
             0 => Owner::None,
@@ -31,7 +30,7 @@ impl Owner {
         }
     }
 
-    /// The raw field. A TTL must be in 1..=[`TTL_MS_MAX`].
+    /// Encodes the raw field. A TTL must be between 1 and [`TTL_MS_MAX`].
     pub fn raw(self) -> i64 {
         match self {
             Owner::None => 0,

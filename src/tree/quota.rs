@@ -1,9 +1,10 @@
-//! Quotas, as ZooKeeper keeps them: whoever creates `/zookeeper/quota/a/b/zookeeper_limits` bounds the subtree `/a/b`, and the
-//! node `zookeeper_stats` beside it is kept at what the subtree holds. Of nested quotas only the innermost counts a node.
+//! Quota accounting, compatible with ZooKeeper. Prepare enforces the limits.
 //!
-//! The stats node's data is replaced in place: no version, no zxid, no watch, and no part in the digest. It is the one
-//! place where the sums are kept, so a snapshot carries them and every replica has the same.
-//! Refuses to enforce anything (prepare does), and to bound `/` as a whole.
+//! Creating `/zookeeper/quota/a/b/zookeeper_limits` sets a quota on the subtree `/a/b`, and the sibling `zookeeper_stats` tracks the
+//! subtree's usage. With nested quotas, a node counts only towards the innermost. `/` cannot have a quota.
+//!
+//! The stats node's data is updated in place: version and zxid stay the same, no watch fires, and the digest excludes it. Usage is stored
+//! nowhere else, so snapshots carry it and all servers agree on it.
 
 use super::State;
 use super::nodes::Spot;
@@ -11,25 +12,25 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// Below this stand the limits and the sums.
+/// Parent of all limits and stats nodes.
 const HOME: &str = "/zookeeper/quota";
 const LIMITS: &str = "/zookeeper_limits";
 const STATS: &str = "/zookeeper_stats";
-/// Their text is read for every write that the quota counts. The longest that ZooKeeper's tools write has half as much.
+/// Maximum length of a limits or stats text, which is parsed on every counted write. ZooKeeper's tools write at most half as much.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// The subtree whose quota node `path` is, if its last component is `name` (with its slash). None for `/` as a whole.
+/// Returns the subtree that the quota node `path` applies to, if `path` ends in `name` (which includes its slash). `None` for `/`.
 fn subtree<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     let below = path.strip_prefix(HOME)?.strip_suffix(name)?;
     below.starts_with('/').then_some(below)
 }
 
-/// Whether the data of `path` is kept by the server, and so is no part of the digest.
+/// Returns whether `path` is a stats node, whose data the server maintains and the digest excludes.
 pub(super) fn is_stats(path: &str) -> bool {
     subtree(path, STATS).is_some()
 }
 
-/// The text of a limits or stats node: nodes and bytes of data, -1 where there is none.
+/// The contents of a limits or stats node: node count and data bytes. An absent value is -1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Track {
     pub count: i64,
@@ -41,8 +42,8 @@ pub struct Track {
 impl Track {
     const NONE: Track = Track { count: -1, bytes: -1, count_hard: -1, bytes_hard: -1 };
 
-    /// Reads `count=1,bytes=2`, with or without ZooKeeper's `=;byteHardLimit=3;countHardLimit=4`. Unknown names are skipped; a
-    /// number that is none makes the text unreadable, and so does its length.
+    /// Parses `count=1,bytes=2`, optionally followed by ZooKeeper's `=;byteHardLimit=3;countHardLimit=4`. Unknown names are ignored.
+    /// Returns `None` if a number is invalid or the text is too long.
     pub fn parse(text: &[u8]) -> Option<Track> {
         if text.len() > TEXT_BYTES_MAX {
             return None;
@@ -64,30 +65,30 @@ impl Track {
     }
 }
 
-/// The two sums, as a stats node has them.
+/// Formats the usage as it is stored in a stats node.
 impl fmt::Display for Track {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "count={},bytes={}", self.count, self.bytes)
     }
 }
 
-/// The quota that counts a path.
+/// The quota that applies to a path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quota<'a> {
-    /// The top of its subtree.
+    /// Root of the limited subtree.
     pub top: &'a str,
     pub limits: Track,
-    /// What the subtree holds, as applied.
+    /// Usage of the subtree as of the last applied transaction.
     pub used: Track,
 }
 
-/// Where a quota's two nodes are.
+/// Paths of a quota's limits and stats nodes.
 struct Root {
     limits: Box<str>,
     stats: Arc<str>,
 }
 
-/// Changes that a quota has not counted yet.
+/// Usage changes that have not been written to a stats node yet.
 #[derive(Default)]
 pub(super) struct Uncounted {
     stats: Option<Arc<str>>,
@@ -95,17 +96,17 @@ pub(super) struct Uncounted {
     bytes: i64,
 }
 
-/// The subtrees with limits, by their tops.
+/// All quotas, indexed by the root of their subtree.
 #[derive(Default)]
 pub(super) struct Quotas {
     by_top: BTreeMap<Box<str>, Root>,
-    /// Lengths of the tops, and how many have that length: few in practice, and only prefixes of these are looked up.
+    /// Number of quota roots per path length. Only prefixes of these lengths, few in practice, are looked up.
     lengths: BTreeMap<usize, usize>,
-    /// About what all of them take in memory.
+    /// Estimated memory used by all quotas.
     pub(super) bytes: usize,
 }
 
-/// Three paths, and their place in the table.
+/// Estimates the memory used by one quota: three paths and a map entry.
 fn root_bytes(limits: &str) -> usize {
     3 * limits.len() + 64
 }
@@ -115,7 +116,7 @@ impl Quotas {
         self.by_top.is_empty()
     }
 
-    /// A node was created or found in a snapshot: if it is one with limits, its subtree is bounded from here on.
+    /// Registers a quota if the node that was created or loaded from a snapshot is a limits node.
     pub(super) fn node_created(&mut self, limits: &str) {
         let Some(top) = subtree(limits, LIMITS) else { return };
         let stats = format!("{HOME}{top}{STATS}");
@@ -125,12 +126,12 @@ impl Quotas {
         *self.lengths.entry(top.len()).or_default() += 1;
     }
 
-    /// A node was deleted: if it is one with limits, its subtree is free again.
+    /// Removes a quota if the deleted node is a limits node.
     pub(super) fn node_deleted(&mut self, limits: &str) {
         let Some(top) = subtree(limits, LIMITS) else { return };
         if self.by_top.remove(top).is_some() {
             self.bytes -= root_bytes(limits);
-            let held = self.lengths.get_mut(&top.len()).expect("every top is counted");
+            let held = self.lengths.get_mut(&top.len()).expect("every quota root is counted");
             *held -= 1;
             if *held == 0 {
                 self.lengths.remove(&top.len());
@@ -138,7 +139,7 @@ impl Quotas {
         }
     }
 
-    /// The innermost quota over `path`.
+    /// Returns the innermost quota that covers `path`.
     fn over(&self, path: &str) -> Option<(&str, &Root)> {
         if self.is_empty() {
             return None;
@@ -150,7 +151,7 @@ impl Quotas {
 }
 
 impl State {
-    /// The innermost quota over `path`, whether or not that exists. None too when its limits or sums cannot be read.
+    /// Returns the innermost quota that covers `path`, which need not exist. `None` if there is none or its nodes cannot be parsed.
     pub fn quota(&self, path: &str) -> Option<Quota<'_>> {
         let (top, root) = self.quotas.over(path)?;
         let limits = Track::parse(self.find(&root.limits)?.data()?)?;
@@ -158,24 +159,24 @@ impl State {
         Some(Quota { top, limits, used })
     }
 
-    /// The top of the innermost subtree with limits that `path` is in.
+    /// Returns the root of the innermost quota that covers `path`.
     pub fn quota_top(&self, path: &str) -> Option<&str> {
         self.quotas.over(path).map(|(top, _)| top)
     }
 
-    /// Whether any subtree is bounded.
+    /// Returns whether any quota is set.
     pub fn has_quotas(&self) -> bool {
         !self.quotas.is_empty()
     }
 
-    /// The node was created, deleted or changed by so much: the innermost quota over it counts that.
+    /// Adds a change in node count and data bytes at `path` to the usage of the innermost quota.
     pub(super) fn count_in_quota(&mut self, path: &str, nodes: i64, bytes: i64) {
         if let Some((_, root)) = self.quotas.over(path) {
             self.count_now(&mut Uncounted { stats: Some(root.stats.clone()), nodes, bytes });
         }
     }
 
-    /// The same for one of many nodes: those in a row that have the same quota are counted together.
+    /// Like `count_in_quota`, but accumulates consecutive changes under the same quota in `uncounted`.
     pub(super) fn count_later(&mut self, uncounted: &mut Uncounted, path: &str, nodes: i64, bytes: i64) {
         let Some((_, root)) = self.quotas.over(path) else { return };
         if !uncounted.stats.as_ref().is_some_and(|stats| Arc::ptr_eq(stats, &root.stats)) {
@@ -186,18 +187,18 @@ impl State {
         (uncounted.nodes, uncounted.bytes) = (uncounted.nodes + nodes, uncounted.bytes + bytes);
     }
 
-    /// Writes the stats node, which moves it.
+    /// Writes the accumulated changes to the stats node, which moves its block.
     pub(super) fn count_now(&mut self, uncounted: &mut Uncounted) {
         let Uncounted { stats, nodes, bytes } = std::mem::take(uncounted);
         let Some(spot) = stats.and_then(|stats| self.spot(&stats)) else { return };
         let Some(mut sums) = self.node(spot.handle).data().and_then(Track::parse) else { return };
-        // Clients may write any number there.
+        // Clients can write any number to a stats node, so the sums may wrap.
         sums.count = sums.count.wrapping_add(nodes);
         sums.bytes = sums.bytes.wrapping_add(bytes);
         self.set_stats(spot, &sums);
     }
 
-    /// A stats node was created: it starts with what its subtree holds.
+    /// Initializes a newly created stats node with the usage of its subtree. Does nothing for other nodes.
     pub(super) fn recount(&mut self, spot: Spot, stats: &str) {
         let Some(top) = subtree(stats, STATS) else { return };
         let (count, bytes) = self.find(top).map_or((0, 0), |node| (1 + i64::from(node.descendants()), node.subtree_bytes() as i64));

@@ -1,4 +1,4 @@
-//! Quotas against a naive count, through transactions, snapshots and what follows them. For tests only.
+//! Tests that compare quota accounting with a naive model, across transactions and snapshots.
 
 use super::snapshot::{Loader, Walk};
 use super::*;
@@ -10,7 +10,7 @@ use crate::wire::zxid::Zxid;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// One change; paths come from a small set so that everything happens often.
+/// A random change. Paths come from a small set so that every case occurs often.
 #[derive(Clone, Debug)]
 enum Wish {
     Create(String, usize),
@@ -18,7 +18,7 @@ enum Wish {
     SetData(String, usize),
 }
 
-/// What a careful reader of ZooKeeper's rules would write: every node's data length, every quota's sums.
+/// A direct implementation of ZooKeeper's rules that tracks each node's data length and each quota's usage.
 #[derive(Clone, Default)]
 struct Naive {
     nodes: BTreeMap<String, usize>,
@@ -52,7 +52,7 @@ impl Naive {
         }
     }
 
-    /// Carries out a wish and applies its transaction; what cannot be had is left out.
+    /// Applies a change to both the model and `state`. Invalid changes are ignored.
     fn carry_out(&mut self, wish: &Wish, state: &mut State) {
         let parent = |path: &str| path::parent(path).unwrap().to_string();
         let data = [b'x'; 100];
@@ -118,7 +118,7 @@ fn apply(state: &mut State, zxid: Zxid, op: Op<'_>) {
     let batch = builder.close(9, Zxid::ZERO, 7, AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
     let mut applied = Applied::default();
     batch.txns().for_each(|txn| state.apply(txn, &mut applied, Want { results: true, paths: true }));
-    // Keeping sums is no change that anybody hears of.
+    // Updating a stats node produces no watch notification.
     assert!(applied.changes.len() <= 1);
 }
 

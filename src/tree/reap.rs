@@ -1,23 +1,23 @@
-//! Which containers and TTL nodes could be deleted by the server itself: only nodes without children stand in here,
-//! so that finding the due ones never walks over the others.
-//! Refuses to decide: age and emptiness are checked again when the deletion is prepared.
+//! Index of the containers and TTL nodes that the server may delete on its own.
+//!
+//! It holds only childless nodes, so finding the due ones never visits the others. Prepare checks age and emptiness again before deleting.
 
 use super::owner::Owner;
 use std::collections::BTreeSet;
 
-/// Where an empty node stands in the index.
+/// The key of a childless node in the index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Due {
     /// A container that has had children.
     Now,
-    /// A container that never had any: its ctime, ms.
+    /// A container that never had children, with its ctime in milliseconds.
     Unused(i64),
-    /// A TTL node: mtime + TTL, ms.
+    /// A TTL node, with its expiry time (mtime + TTL) in milliseconds.
     At(i64),
 }
 
 impl Due {
-    /// None for nodes that the server never deletes by itself.
+    /// Returns `None` for a node that the server never reaps.
     pub(super) fn of(owner: Owner, creates: u32, ctime_ms: i64, mtime_ms: i64) -> Option<Due> {
         match owner {
             Owner::None | Owner::Session(_) => None,
@@ -42,7 +42,7 @@ impl ReapIndex {
             Due::Unused(ctime_ms) => self.unused.insert((ctime_ms, number)),
             Due::At(deadline_ms) => self.ttl.insert((deadline_ms, number)),
         };
-        assert!(new, "number {number} was not due before");
+        assert!(new, "node {number} is already in the reap index");
     }
 
     pub(super) fn remove(&mut self, number: u32, due: Due) {
@@ -51,19 +51,19 @@ impl ReapIndex {
             Due::Unused(ctime_ms) => self.unused.remove(&(ctime_ms, number)),
             Due::At(deadline_ms) => self.ttl.remove(&(deadline_ms, number)),
         };
-        assert!(there, "number {number} was due");
+        assert!(there, "node {number} is not in the reap index");
     }
 
     pub(super) fn containers(&self) -> impl Iterator<Item = u32> {
         self.containers.iter().copied()
     }
 
-    /// Never used and created before `ms`, oldest first.
+    /// Returns the never-used containers created before `ms`, oldest first.
     pub(super) fn unused_before(&self, ms: i64) -> impl Iterator<Item = u32> {
         self.unused.range(..(ms, 0)).map(|(_, number)| *number)
     }
 
-    /// TTL nodes whose time ran out before `ms`, oldest first.
+    /// Returns the TTL nodes that expired before `ms`, oldest first.
     pub(super) fn expired_before(&self, ms: i64) -> impl Iterator<Item = u32> {
         self.ttl.range(..(ms, 0)).map(|(_, number)| *number)
     }

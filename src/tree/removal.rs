@@ -1,6 +1,8 @@
-//! Applying removals: of one node, of a subtree, of a session's nodes. Every other write waits for such a step, so what its nodes have in common
-//! is done once: siblings leave their parent together, and sessions and quotas hear of many nodes at a time.
-//! Refuses to depend on where nodes stand in memory: they go in the order of their paths, so events come in the same order everywhere.
+//! Deletion of a node, a subtree or a session's ephemeral nodes.
+//!
+//! All other writes wait for a deletion, so shared work is batched: siblings are unlinked from their parent together, and sessions and
+//! quotas are updated once for many nodes. The order of deletion depends only on the paths, never on memory layout, so every server fires
+//! events in the same order.
 
 use super::apply::{ChangeKind, Changed, Fit, Step};
 use super::nodes::{Spot, Sums};
@@ -12,7 +14,7 @@ use super::trie::TOGETHER;
 use smallvec::SmallVec;
 use std::borrow::Cow;
 
-/// A node that is about to go.
+/// A node that is queued for deletion.
 struct Doomed {
     path: String,
     /// The parent's number.
@@ -27,13 +29,13 @@ enum Progress {
     ChildrenDoomed,
 }
 
-/// One removal at work. It lists the nodes that are gone among the step's changes, whether or not these are wanted.
+/// A deletion in progress. It always records deleted nodes in the output's changes, and clears them at the end if they are not wanted.
 pub(super) struct Removal<'a, 's, 'o, 't> {
     step: &'a mut Step<'s, 'o, 't>,
-    /// The last one goes next.
+    /// Stack of nodes to delete.
     doomed: Vec<Doomed>,
     uncounted: Uncounted,
-    /// Nodes that are gone, and that their sessions still list.
+    /// Deleted ephemeral nodes that their sessions still list.
     owned: SmallVec<[Owned; 1]>,
     ends_session: bool,
 }
@@ -47,7 +49,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     pub(super) fn node(mut self, path: &'t str) -> Fit<()> {
         let (spot, parent) = self.find(path)?;
         if self.step.state.node(spot.handle).num_children() > 0 {
-            return Err("the node has children");
+            return Err("node has children");
         }
         let gone = self.take_out(Cow::Borrowed(path), spot);
         self.leave(parent, 1, gone);
@@ -55,7 +57,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         Ok(())
     }
 
-    /// Children go before their parents. A tree may be as deep as a path is long: no recursion.
+    /// Removes a subtree, children before parents. Avoids recursion because only the path length limits the depth.
     pub(super) fn subtree(mut self, top: &str) -> Fit<()> {
         let (spot, parent) = self.find(top)?;
         self.step.out.changes.reserve(1 + self.step.state.node(spot.handle).descendants() as usize);
@@ -79,7 +81,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         Ok(())
     }
 
-    /// Removes the `count` nodes of a session that ends, which goes on listing them.
+    /// Removes the `count` ephemeral nodes of a closing session, without updating the session's own list.
     pub(super) fn ephemerals(mut self, session: i64, count: usize) {
         self.ends_session = true;
         self.step.out.changes.reserve(count);
@@ -87,7 +89,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         self.step.state.for_each_owned(session, |path, parent| {
             self.doomed.push(Doomed { path: path.into(), parent, progress: Progress::Named });
         });
-        // They mostly come in long runs, of which this sort makes use.
+        // The paths mostly arrive in long sorted runs, which the stable sort exploits.
         self.doomed.sort_by(|one, other| other.path.cmp(&one.path));
         let (mut siblings, mut gone) = (0, Sums::default());
         while let Some((Doomed { path, parent, .. }, spot)) = self.next() {
@@ -99,10 +101,10 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         self.finish();
     }
 
-    /// A node that a transaction names, and its parent's number.
+    /// Returns the location and parent number of a node that a transaction deletes.
     fn find(&self, path: &str) -> Fit<(Spot, u32)> {
         if path::is_special(path) {
-            return Err("every tree has this node");
+            return Err("system node cannot be deleted");
         }
         let spot = self.step.find(path)?;
         Ok((spot, self.step.state.node(spot.handle).node().parent()))
@@ -131,7 +133,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         nodes.prefetch_families(mem, &keys);
     }
 
-    /// The node goes, of whose children nothing is left. Its parent does not know yet.
+    /// Removes a node that has no children left, without unlinking it from its parent.
     fn take_out(&mut self, path: Cow<'t, str>, spot: Spot) -> Sums {
         let state = &mut *self.step.state;
         let (hashed, node) = (Hashed::of(&path), state.node(spot.handle));
@@ -155,11 +157,11 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         gone
     }
 
-    /// The last so many nodes that went were children of this parent. `gone`: they, and all that was below them.
+    /// Unlinks the last `siblings` deleted nodes from `parent`. `gone` totals them and their descendants.
     fn leave(&mut self, parent: u32, siblings: usize, gone: Sums) {
         let Step { state, out, zxid, .. } = self.step;
         let siblings = &out.changes[out.changes.len() - siblings..];
-        let above = Hashed::of(path::parent(&siblings[0].path).expect("the root stays"));
+        let above = Hashed::of(path::parent(&siblings[0].path).expect("the root is never deleted"));
         let handle = state.view.root.nodes.numbered(state.heap.mem(), parent);
         state.before(handle, above);
         let (heap, root) = state.parts();

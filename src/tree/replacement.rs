@@ -1,21 +1,22 @@
-//! Another tree takes the place of everything, in one transaction. It is a snapshot ([`super::snapshot`]) in parts: the data of the
-//! nodes below [`PARTS`] that the asking session owns, in the order of their names, cut anywhere. So it gets to every server as any data
-//! does, and goes with its session if nobody asks for it.
+//! Replaces the whole tree in one transaction.
 //!
-//! The list of the ensemble's servers stays what it is. All sessions end: those of now, which know the old tree, and those in the
-//! snapshot. Zxids above the present one, from another ensemble, become the present one.
-//! Refuses what makes no sense: then nothing changes, on any server.
+//! The new tree is a snapshot ([`super::snapshot`]) split at arbitrary offsets. The requesting session stages the parts as ephemeral
+//! children of [`PARTS`], which are concatenated in name order. They replicate like any other data and disappear with the session if the
+//! replacement is never requested.
+//!
+//! The membership is kept. All sessions are closed, both the current ones and those in the snapshot. Zxids above the current one, which
+//! come from another ensemble, are clamped to it. An invalid snapshot changes nothing on any server.
 
 use super::snapshot::{BadSnapshot, Loader};
 use super::{OpResult, State, View, path};
 use crate::wire::code::Code;
 use crate::wire::zxid::Zxid;
 
-/// Where the parts are laid down.
+/// Parent of the staged snapshot parts.
 pub const PARTS: &str = "/zookeeper/restore";
 
 impl View {
-    /// The State behind the transaction `zxid`, in which `session` has asked for it. Takes as long as loading a snapshot.
+    /// Builds the state after transaction `zxid`, in which `session` requested the replacement. Takes as long as loading a snapshot.
     pub fn replacement(&self, session: i64, zxid: Zxid, time_ms: i64) -> Result<State, BadSnapshot> {
         let mut loader = Loader::with_seed(self.digest().is_some(), self.root.nodes.seed()).until(zxid);
         let mut records = Vec::new();
@@ -25,7 +26,7 @@ impl View {
             loader.push(&records[..whole]);
             records.drain(..whole);
         }
-        // What is left is cut off, and the loader says so.
+        // Any remaining bytes are a truncated record, which the loader reports.
         loader.push(&records);
         let mut state = loader.finish()?;
         state.go_on_after(self, zxid, time_ms);
@@ -34,7 +35,7 @@ impl View {
 }
 
 impl State {
-    /// Goes on as what was made for the transaction `zxid`. What makes no sense changes nothing.
+    /// Installs the replacement built for transaction `zxid`. If the snapshot was invalid, only the applied zxid advances.
     pub fn take_on(&mut self, made: Result<State, BadSnapshot>, zxid: Zxid) -> OpResult {
         match made {
             Ok(state) => {
@@ -49,7 +50,7 @@ impl State {
     }
 }
 
-/// Length of the records that have come to their ends.
+/// Returns the length of the complete records at the start of `bytes`.
 fn whole_records(bytes: &[u8]) -> usize {
     let mut end = 0;
     while let Some((len, rest)) = bytes[end..].split_first_chunk::<4>()

@@ -1,21 +1,22 @@
-//! Looking through a whole view: for names, and for how much lies below a node. Takes seconds where there are millions of
-//! nodes, so this is for threads that serve no client.
+//! Full scans of a view: searching by name and summing the size of a subtree.
+//!
+//! A scan takes seconds for millions of nodes, so it must not run on a thread that serves clients.
 
 use super::{NodeRef, View};
 use regex::{RegexBuilder, escape};
 use std::collections::BTreeSet;
 
-/// What a search has found.
+/// The result of a search.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Found {
-    /// The first paths, in their order.
+    /// The first matching paths, sorted.
     pub paths: Vec<String>,
-    /// How many there are in all.
+    /// Total number of matches.
     pub total: u64,
 }
 
 impl View {
-    /// Nodes below `path` with `text` in their names, whatever its case. Names are seen where `may_list` allows the parent.
+    /// Finds the descendants of `path` whose names contain `text`, ignoring case. A node is visible only if `may_list` accepts its parent.
     pub fn search(&self, path: &str, text: &str, most: usize, may_list: impl Fn(NodeRef<'_>) -> bool) -> Found {
         let Ok(wanted) = RegexBuilder::new(&escape(text)).case_insensitive(true).build() else { return Found::default() };
         let above = if path == "/" { "/".to_owned() } else { format!("{path}/") };
@@ -39,7 +40,7 @@ impl View {
 }
 
 impl NodeRef<'_> {
-    /// Bytes of the data of all nodes below.
+    /// Returns the total data size of all descendants.
     pub fn bytes_below(&self) -> u64 {
         let (mut bytes, mut levels) = (0, vec![self.child_nodes()]);
         while let Some(level) = levels.last_mut() {
@@ -66,7 +67,7 @@ mod tests {
     #[test]
     fn names_and_bytes_below() {
         let mut state = State::new(false);
-        // With how many children their parents have had then.
+        // Each path comes with its parent's number of child creations.
         let nodes = [("/a", 1), ("/a/Lock-1", 1), ("/a/lock-2", 2), ("/a/lock-2/locked", 1), ("/b", 2), ("/b/lock-3", 1), ("/lock-", 3)];
         for (at, (path, parent_creates)) in nodes.into_iter().enumerate() {
             let create = OwnedChange::Create { path: path.into(), data: Some(vec![0; at]), acl: 0, owner: 0, parent_creates };

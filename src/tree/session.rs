@@ -1,6 +1,6 @@
-//! Sessions as every replica sees them: who they belong to and which ephemeral nodes they own. In the heap each is a record
-//! of eight words, found by its id.
-//! Refuses to know deadlines: silence is judged by the pipeline, never by a replica.
+//! Replicated session state: the owning connection and the ephemeral nodes. Each session is an eight-word heap record, indexed by id.
+//!
+//! Deadlines are not part of this state. The sequencer decides when a session expires.
 
 use super::heap::{Handle, Heap, Mem};
 use super::ordered::Ordered;
@@ -14,7 +14,7 @@ const WORDS: usize = 8;
 pub struct Session {
     /// The negotiated timeout.
     pub timeout_ms: i32,
-    /// Random bytes that a client must show to take the session over.
+    /// Random bytes that a client must present to resume the session.
     pub password: [u8; 16],
     /// The connection that created the session or attached to it last.
     pub owner: Origin,
@@ -29,12 +29,12 @@ impl Session {
         Session { timeout_ms, password, owner, nodes: Ordered::default(), node_count: 0, weight: 0 }
     }
 
-    /// How many ephemeral nodes it owns.
+    /// Returns the number of ephemeral nodes that the session owns.
     pub fn ephemeral_count(&self) -> usize {
         self.node_count as usize
     }
 
-    /// Their [`path::weight`].
+    /// Returns the total [`path::weight`] of the session's ephemeral nodes.
     pub fn ephemeral_weight(&self) -> usize {
         self.weight as usize
     }
@@ -72,14 +72,14 @@ impl Session {
     }
 }
 
-/// All sessions by id. A copy of it is what it is now, if the version is published.
+/// All sessions by id. A copy taken when a version is published is a snapshot of that version.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sessions {
     by_id: Ordered<true>,
     pub(super) len: usize,
 }
 
-/// Ordered as the ids are.
+/// Encodes an id so that byte order matches signed numeric order.
 fn key(id: i64) -> [u8; 8] {
     (id as u64 ^ 1 << 63).to_be_bytes()
 }
@@ -89,7 +89,7 @@ impl Sessions {
         self.by_id.get(mem, &key(id)).map(|word| Session::read(mem.words(Handle::of(word))))
     }
 
-    /// By id, from the first one greater than `after` on.
+    /// Returns the sessions with ids greater than `after`, in id order.
     pub(super) fn iter(self, mem: Mem<'_>, after: Option<i64>) -> impl Iterator<Item = (i64, Session)> + use<'_> {
         let entries = after.map_or_else(|| self.by_id.iter(mem), |id| self.by_id.iter_after(mem, &key(id)));
         entries.map(move |(key, word)| {
@@ -114,7 +114,7 @@ impl Sessions {
         }
     }
 
-    /// Takes the session out; its nodes' numbers stay readable until the next version.
+    /// Removes a session. Its set of node numbers is not freed; the caller must clear it.
     pub(super) fn remove(&mut self, heap: &mut Heap, id: i64) -> Option<Session> {
         let record = Handle::of(self.by_id.get(heap.mem(), &key(id))?);
         let session = Session::read(heap.mem().words(record));
@@ -124,20 +124,20 @@ impl Sessions {
         Some(session)
     }
 
-    /// Makes the session after this one anew where it stands in chunks that are being emptied. Returns which it was.
+    /// Moves the first session after `after` out of closed chunks and returns its id.
     pub(super) fn renew_next(&mut self, heap: &mut Heap, after: Option<i64>) -> Option<i64> {
         let (id, session) = self.iter(heap.mem(), after).next()?;
         if self.by_id.passes(heap.mem(), &key(id), |block| heap.is_closed(block)) {
             self.by_id.own(heap, &key(id));
         }
-        let record = self.by_id.get(heap.mem(), &key(id)).expect("just seen");
+        let record = self.by_id.get(heap.mem(), &key(id)).expect("the iterator returned this session");
         if heap.is_closed(Handle::of(record)) {
             self.put(heap, id, &session);
         }
         Some(id)
     }
 
-    /// The same for the session's set of nodes, on the way to this one.
+    /// Moves the blocks on the path to `number` in the session's node set out of closed chunks.
     pub(super) fn renew_nodes(&mut self, heap: &mut Heap, id: i64, number: u32) {
         let Some(mut session) = self.get(heap.mem(), id) else { return };
         if session.nodes.passes(heap.mem(), &number.to_be_bytes(), |block| heap.is_closed(block)) {
@@ -146,7 +146,7 @@ impl Sessions {
         }
     }
 
-    /// The node with this number belongs to the session from now on.
+    /// Adds the node with this number to the session's ephemeral nodes.
     pub(super) fn own(&mut self, heap: &mut Heap, id: i64, mut session: Session, number: u32, path: &str) {
         session.nodes.insert(heap, &number.to_be_bytes(), 0);
         session.node_count += 1;
@@ -154,7 +154,7 @@ impl Sessions {
         self.put(heap, id, &session);
     }
 
-    /// These nodes are gone.
+    /// Removes deleted nodes from their sessions.
     pub(super) fn disown(&mut self, heap: &mut Heap, nodes: &mut [Owned]) {
         nodes.sort_unstable_by_key(|node| (node.session, node.number));
         for nodes in nodes.chunk_by(|one, next| one.session == next.session) {
@@ -167,7 +167,7 @@ impl Sessions {
     }
 }
 
-/// An ephemeral node, as its session counts it.
+/// An ephemeral node as its session tracks it.
 pub(super) struct Owned {
     pub session: i64,
     pub number: u32,

@@ -1,15 +1,16 @@
-//! Fixed-size entries addressed by a u32 slot, in chunks, so that growing never moves an entry and an emptied chunk
-//! gives its memory back. The lowest free slot is taken first, so slots depend on what is stored and not on how it
-//! came about: a replica that loaded a snapshot numbers on like one that never stopped.
-//! Refuses to hand out an entry that is not in use (it panics: only our own bugs ask for one).
+//! A slab of fixed-size entries addressed by `u32` slots.
+//!
+//! Entries are stored in chunks, so growth never moves an entry and an emptied chunk frees its memory. Insertion takes the lowest free
+//! slot, so numbering depends only on the current contents: a server that loaded a snapshot assigns the same slots as one that did not.
+//! Accessing a free slot is a bug and may panic.
 
-/// Entries per chunk: with 64 bytes each, a chunk stays just below 32 KiB, where allocators have a size class.
+/// Entries per chunk. With 64-byte entries a chunk stays just below 32 KiB, a common allocator size class.
 pub(crate) const CHUNK_ENTRIES: usize = 508;
 const CHUNK_WORDS: usize = CHUNK_ENTRIES.div_ceil(64);
-/// Slots stay below this, so that larger numbers can mean something else.
+/// Exclusive upper bound of slots. Larger numbers are free for use as sentinels.
 pub(crate) const SLOTS_MAX: u32 = u32::MAX / CHUNK_ENTRIES as u32 * CHUNK_ENTRIES as u32;
 
-/// Which entries of one chunk are taken.
+/// Bitmap of the occupied entries of a chunk.
 #[derive(Default)]
 struct Taken {
     words: [u64; CHUNK_WORDS],
@@ -22,20 +23,20 @@ impl Taken {
     }
 
     fn set(&mut self, at: usize) {
-        assert!(!self.has(at), "entry {at} is free");
+        assert!(!self.has(at), "entry {at} is already occupied");
         self.words[at / 64] |= 1 << (at % 64);
         self.count += 1;
     }
 
     fn clear(&mut self, at: usize) {
-        assert!(self.has(at), "entry {at} is in use");
+        assert!(self.has(at), "entry {at} is already free");
         self.words[at / 64] &= !(1 << (at % 64));
         self.count -= 1;
     }
 
     fn lowest_free(&self) -> usize {
         debug_assert!(!self.is_full());
-        let word = self.words.iter().position(|w| *w != u64::MAX).expect("a chunk with room");
+        let word = self.words.iter().position(|w| *w != u64::MAX).expect("the chunk is not full");
         word * 64 + self.words[word].trailing_ones() as usize
     }
 
@@ -49,11 +50,11 @@ struct Chunk<T> {
     entries: [T; CHUNK_ENTRIES],
 }
 
-/// Which chunks are not full, those without memory included. Finds the lowest from where it was last.
+/// Bitmap of the chunks that are not full, including unallocated ones.
 #[derive(Default)]
 struct Room {
     words: Vec<u64>,
-    /// No word before this one has a bit.
+    /// All words before this index are zero, so searches start here.
     from: usize,
 }
 
@@ -88,7 +89,7 @@ impl<T: Default> Slab<T> {
         Slab { chunks: Vec::new(), room: Room::default() }
     }
 
-    /// Entries in use.
+    /// Returns the number of occupied slots.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.chunks.iter().flatten().map(|chunk| usize::from(chunk.taken.count)).sum()
@@ -104,14 +105,14 @@ impl<T: Default> Slab<T> {
 
     pub(crate) fn get(&self, slot: u32) -> &T {
         let (chunk, at) = split(slot);
-        let chunk = self.chunks[chunk].as_deref().expect("a slot in use has memory");
+        let chunk = self.chunks[chunk].as_deref().expect("the chunk of an occupied slot is allocated");
         debug_assert!(chunk.taken.has(at));
         &chunk.entries[at]
     }
 
     pub(crate) fn get_mut(&mut self, slot: u32) -> &mut T {
         let (chunk, at) = split(slot);
-        let chunk = self.chunks[chunk].as_deref_mut().expect("a slot in use has memory");
+        let chunk = self.chunks[chunk].as_deref_mut().expect("the chunk of an occupied slot is allocated");
         debug_assert!(chunk.taken.has(at));
         &mut chunk.entries[at]
     }
@@ -128,7 +129,7 @@ impl<T: Default> Slab<T> {
         slot
     }
 
-    /// Stores `entry` in `slot`, which must be free and below [`SLOTS_MAX`], whatever lies before it.
+    /// Stores `entry` in `slot`, which must be free and below [`SLOTS_MAX`]. Lower slots may be free.
     pub(crate) fn insert_at(&mut self, slot: u32, entry: T) {
         let (at_chunk, at) = split(slot);
         while self.chunks.len() <= at_chunk {
@@ -142,15 +143,15 @@ impl<T: Default> Slab<T> {
         }
     }
 
-    /// Frees `slot` and hands back what was in it.
+    /// Frees `slot` and returns its entry.
     pub(crate) fn remove(&mut self, slot: u32) -> T {
         let (at_chunk, at) = split(slot);
-        let chunk = self.chunks[at_chunk].as_deref_mut().expect("a slot in use has memory");
+        let chunk = self.chunks[at_chunk].as_deref_mut().expect("the chunk of an occupied slot is allocated");
         chunk.taken.clear(at);
         let entry = std::mem::take(&mut chunk.entries[at]);
         let empty = chunk.taken.count == 0;
         self.room.insert(at_chunk);
-        // The chunk that is filled next keeps its memory, or a create and a delete in turn would allocate each time.
+        // Keep the chunk that is filled next, or alternating inserts and removals would allocate each time.
         if empty && self.room.lowest() != Some(at_chunk) {
             self.chunks[at_chunk] = None;
         }

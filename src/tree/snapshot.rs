@@ -1,5 +1,5 @@
-//! Snapshots of the state as records: little endian, each preceded by its length, none depending on how the writer's
-//! memory was laid out beyond the nodes' slots, which only say who is whose child.
+//! The snapshot format: a sequence of length-prefixed, little-endian records. It is independent of the writer's memory layout, except for
+//! node slots, which only link children to parents.
 //!
 //! ```text
 //! record   length u32 (of what follows)   tag u8   body
@@ -10,9 +10,10 @@
 //! session  id i64   timeout_ms i32   password 16   owner: conn u64   sequence boot u32   server shard u16
 //! end      nodes u64   sessions u64   has digest u8   digest u128
 //! ```
-//! The head comes first, an ACL before the first node that names it, the end last; nodes come in any order.
-//! Checksums belong to the file around it. [`Walk`] writes, [`Loader`] reads.
-//! Refuses to be fuzzy: a snapshot is the state at one zxid, whatever is applied while it is written.
+//! The head comes first and the end last. An ACL precedes the first node that refers to it. Nodes come in any order. The enclosing file
+//! provides the checksums. [`Walk`] writes snapshots and [`Loader`] reads them.
+//!
+//! Unlike ZooKeeper's, a snapshot is never fuzzy: it is the state at one zxid, whatever is applied while it is written.
 
 mod load;
 mod walk;
@@ -26,7 +27,7 @@ use crate::wire::record::Acl;
 use crate::wire::txn::Origin;
 use crate::wire::zxid::Zxid;
 
-/// The version written, and the only one read.
+/// The only format version that this code reads and writes.
 pub const VERSION: u16 = 1;
 
 const HEAD: u8 = 1;
@@ -34,7 +35,7 @@ const ACL: u8 = 2;
 const NODE: u8 = 3;
 const SESSION: u8 = 4;
 const END: u8 = 5;
-/// The data length of null data.
+/// Data length that encodes null data.
 const NULL: u32 = u32::MAX;
 
 /// Appends one record; `body` appends what follows the tag.
@@ -54,7 +55,7 @@ fn put_u64(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
-/// The first record: the snapshot is the state at `zxid`.
+/// Appends the first record, which says that the snapshot is the state at `zxid`.
 pub fn encode_head(out: &mut Vec<u8>, zxid: Zxid) {
     record(out, HEAD, |out| {
         out.extend_from_slice(&VERSION.to_le_bytes());
@@ -62,7 +63,7 @@ pub fn encode_head(out: &mut Vec<u8>, zxid: Zxid) {
     });
 }
 
-/// A list that nodes name by its number. [`AclId::OPEN`] needs no record.
+/// Appends an ACL that nodes refer to by `id`. [`AclId::OPEN`] needs no record.
 pub fn encode_acl(out: &mut Vec<u8>, id: AclId, list: &[Acl]) {
     record(out, ACL, |out| {
         put_u32(out, id.0);
@@ -77,11 +78,11 @@ pub fn encode_acl(out: &mut Vec<u8>, id: AclId, list: &[Acl]) {
     });
 }
 
-/// One node as a record has it.
+/// The snapshot record of a node.
 pub struct NodeRecord<'a> {
-    /// Any number that no other node has; the root's is 0.
+    /// A number unique to this node. The root has slot 0.
     pub slot: u32,
-    /// That of its parent; the root's own for the root.
+    /// The parent's slot. The root is its own parent.
     pub parent: u32,
     pub czxid: Zxid,
     pub mzxid: Zxid,
@@ -153,7 +154,7 @@ pub fn encode_session(out: &mut Vec<u8>, id: i64, session: &Session) {
     });
 }
 
-/// The last record: how many nodes and sessions there were, and [`super::View::digest`] if it is known.
+/// Appends the last record: the node and session counts, and [`super::View::digest`] if it is known.
 pub fn encode_end(out: &mut Vec<u8>, nodes: u64, sessions: u64, digest: Option<u128>) {
     record(out, END, |out| {
         put_u64(out, nodes);

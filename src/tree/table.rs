@@ -1,5 +1,5 @@
-//! Records by number: a radix tree of small blocks in the heap. Numbers are given here, those of removed records first.
-//! Refuses to know what is in a record.
+//! A copy-on-write radix tree in the heap that maps numbers to opaque fixed-size records. It assigns the numbers and reuses freed ones
+//! first.
 
 use super::heap::{Handle, Heap, Mem};
 use super::trie::TOGETHER;
@@ -8,20 +8,20 @@ use super::trie::TOGETHER;
 pub(super) const RECORD_WORDS: usize = 8;
 const LEAF_BITS: u32 = 2;
 const LEAF_WORDS: usize = RECORD_WORDS << LEAF_BITS;
-/// Cache lines of a leaf with its header.
+/// Cache lines occupied by a leaf and its header.
 const LEAF_LINES: usize = 5;
 const WAY_BITS: u32 = 5;
 const INNER_WORDS: usize = 1 << WAY_BITS;
 
-/// The records. A copy of it is the table as it is now, if the version is published.
+/// The root of the table. A copy taken when a version is published is a snapshot of that version.
 #[derive(Clone, Copy)]
 pub(super) struct Table {
     root: Handle,
-    /// Inner blocks above a leaf.
+    /// Number of inner levels above the leaves.
     height: u32,
-    /// Numbers from here on were never given.
+    /// Lowest number that has never been assigned.
     next: u32,
-    /// The number given back last: the first word of its record is the one before it, and so on. `next` or more ends the list.
+    /// Head of the free list, which is linked through the first word of each free record. A value of `next` or more ends the list.
     free: u32,
 }
 
@@ -40,7 +40,7 @@ impl Table {
         &mem.words(at)[leaf_range(number)]
     }
 
-    /// Asks the processor for the leaves of up to [`TOGETHER`] records. All ways are followed level by level, so that their waits overlap.
+    /// Prefetches the leaves of up to [`TOGETHER`] records. All paths descend in lockstep, so their cache misses overlap.
     pub(super) fn prefetch(self, mem: Mem<'_>, numbers: &[u32]) {
         let (mut blocks, mut shift) = ([self.root; TOGETHER], LEAF_BITS + self.height * WAY_BITS);
         while shift > LEAF_BITS {
@@ -54,7 +54,7 @@ impl Table {
         }
     }
 
-    /// Whether `is` accepts one of the blocks on the way to the record.
+    /// Returns whether `is` accepts any block on the path to the record.
     pub(super) fn passes(self, mem: Mem<'_>, number: u32, is: impl Fn(Handle) -> bool) -> bool {
         let (mut at, mut shift) = (self.root, LEAF_BITS + self.height * WAY_BITS);
         while !is(at) {
@@ -67,7 +67,7 @@ impl Table {
         true
     }
 
-    /// The record, to be changed.
+    /// Returns the record for writing, copying the published blocks on its path.
     pub(super) fn get_mut<'h>(&mut self, heap: &'h mut Heap, number: u32) -> &'h mut [u64] {
         self.root = heap.own(self.root, 0);
         let (mut at, mut shift) = (self.root, LEAF_BITS + self.height * WAY_BITS);
@@ -112,7 +112,7 @@ impl Table {
         self.free = number;
     }
 
-    /// All numbers are below this.
+    /// Returns an exclusive upper bound of all assigned numbers.
     pub(super) fn numbers(self) -> u32 {
         self.next
     }

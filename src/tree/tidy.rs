@@ -1,27 +1,28 @@
-//! Gives memory back after many nodes have gone: what is left stands scattered over chunks that are mostly free, and is made anew
-//! in a few that are full. One round passes everything that the tree reaches, a small part at a time, beside other work.
-//! Refuses to change what anybody reads: only places in memory change, and old versions keep theirs.
+//! Heap compaction, which returns memory to the operating system after many nodes have been deleted.
+//!
+//! Live objects are copied out of sparse chunks. One pass visits the whole tree in small parts, interleaved with other work. Only memory
+//! locations change: readers see the same contents, and older versions keep their own copies.
 
 use super::State;
 use super::owner::Owner;
 
-/// Where the names and paths of parts are longer, fewer are taken at a time.
+/// Budget of name and path bytes per part. With longer paths, a call processes fewer parts.
 const PART_BYTES: usize = 8 << 10;
-/// Freeing so much of access control lists takes about as long as a part.
+/// Bytes of ACLs that take about as long to free as one part takes to compact.
 const ACL_BYTES_PER_PART: usize = 64 << 10;
 
-/// Where a round goes on.
+/// The position at which a compaction pass resumes.
 #[derive(Clone, Copy)]
 pub(super) enum Next {
-    /// With the part of the tree that begins here.
+    /// The part of the tree that starts at this position.
     Nodes(u64),
-    /// With the sessions after this one.
+    /// The sessions after this id.
     Sessions(Option<i64>),
 }
 
 impl State {
-    /// Goes on with so many parts of at most some 30 nodes. False: there is nothing to do. What has become free is given back
-    /// when a version is published and the older ones are not read any more.
+    /// Compacts up to `parts` parts of about 30 nodes at most. Returns false if there was nothing to do. The memory is released once a new
+    /// version is published and the older ones are no longer read.
     pub fn tidy(&mut self, parts: usize) -> bool {
         if self.tidying.is_none() && self.heap.close_sparse_chunks() {
             self.tidying = Some(Next::Nodes(0));
@@ -41,7 +42,7 @@ impl State {
         goes_on
     }
 
-    /// Nothing is written: memory is not kept for that.
+    /// Releases the empty chunks that are kept for future writes. Call when the server is idle.
     pub fn drop_spares(&mut self) {
         self.heap.release_spare(0);
     }
@@ -81,7 +82,7 @@ mod tests {
         let full_bytes = heap.resident_bytes();
         objects.into_iter().for_each(|object| heap.give_up(object));
         heap.publish();
-        assert!(heap.resident_bytes() > full_bytes / 10 * 9, "not all in one go");
+        assert!(heap.resident_bytes() > full_bytes / 10 * 9, "chunks are released gradually");
         while heap.has_garbage() {
             heap.publish();
         }
@@ -90,7 +91,7 @@ mod tests {
         assert!(heap.resident_bytes() <= 128 << 10, "{} bytes without any object", heap.resident_bytes());
     }
 
-    /// Many nodes of different sizes, some of them a session's; then all but a few go.
+    /// Creates many nodes of different sizes, some of them ephemeral, then deletes all but a few.
     #[test]
     fn memory_of_deleted_nodes_comes_back_and_nothing_else_changes() {
         const COUNT: u32 = 60_000;
@@ -117,7 +118,7 @@ mod tests {
             state.publish();
             steps += 1;
         }
-        assert!(steps > 10, "there was something to do");
+        assert!(steps > 10, "compaction took several steps");
         let digest = held.digest();
         assert_eq!(Some(held.compute_digest()), digest);
         drop(held);

@@ -1,40 +1,41 @@
-//! Leads from the hash of a path to the node's block: a trie of 32 ways with small buckets at its ends, so that growth is
-//! paid in splits of one bucket, and a version shares with the next everything but the way to what changed.
+//! A copy-on-write hash trie from path hashes to node blocks, with 32-way inner blocks and small buckets as leaves.
+//!
+//! It grows by splitting one bucket at a time. Consecutive versions share everything except the paths to changed entries.
 //!
 //! ```text
 //! inner    32 links: a handle, with the top bit set if it is a bucket's; several may lead to the same bucket
 //! bucket   bits that all entries share << 32 | entries   entries in order: the hash's top 28 bits, the node's handle
 //! ```
-//! Hashes are spread evenly, so an entry stands about where its hash lies between those of its bucket: few are looked at.
-//! Keeps no paths: the caller compares. Refuses to notice duplicates: whoever inserts has looked first.
+//! Hashes are uniform, so a bucket is searched by interpolation and few entries are read. The trie stores no paths: the caller compares
+//! them and must not insert duplicates.
 
 use super::heap::{Handle, Heap, Mem};
 use smallvec::SmallVec;
 
-/// Bits of the hash that one inner block takes.
+/// Hash bits consumed per inner block.
 const BITS: u32 = 5;
 const WAYS: usize = 1 << BITS;
 const BUCKET: u64 = 1 << 63;
-/// Entries of a bucket when it splits.
+/// Number of entries above which a bucket splits.
 const BUCKET_MAX: usize = 30;
-/// The same if it needs another inner block for that, which takes as much memory as 33 entries.
+/// Higher threshold for a split that needs a new inner block, which costs as much memory as 33 entries.
 const LAST_BUCKET_MAX: usize = 46;
-/// Past 2^24 buckets (400 million nodes) they grow instead of splitting: the entries know no more of the hash.
+/// Beyond 2^24 buckets (400 million nodes), buckets grow instead of splitting, because entries store only a prefix of the hash.
 const SPLIT_BITS_MAX: u32 = 24;
 const TAG_BITS: u32 = 64 - Handle::BITS;
-/// Look-ups that are prefetched in one go: about as many misses as a processor keeps under way.
+/// Number of lookups prefetched as a group: about as many cache misses as a CPU keeps in flight.
 pub const TOGETHER: usize = 16;
-/// Cache lines of most buckets, and of a node with 100 bytes of data.
+/// Cache lines occupied by a typical bucket, and by a node with 100 bytes of data.
 const BUCKET_LINES: usize = 5;
 pub(super) const NODE_LINES: usize = 3;
 
-/// The index. A copy of it is the index as it is now, if the version is published.
+/// The root of the trie. A copy taken when a version is published is a snapshot of that version.
 #[derive(Clone, Copy)]
 pub(super) struct Trie {
     root: Handle,
 }
 
-/// The way to a bucket: the inner block above it and how many bits of the hash have led here.
+/// A bucket, its parent block and the number of hash bits consumed to reach it.
 #[derive(Clone, Copy)]
 struct Place {
     inner: Handle,
@@ -68,7 +69,7 @@ fn bits(bucket: &[u64]) -> u32 {
     (bucket[0] >> 32) as u32
 }
 
-/// Where the entries stand that begin as `hash` does, or would.
+/// Returns the index at which entries with this hash prefix start or would be inserted.
 #[inline]
 fn rank(bucket: &[u64], hash: u64) -> usize {
     let (entries, first) = (entries(bucket), entry(hash, Handle::NONE));
@@ -82,14 +83,14 @@ fn rank(bucket: &[u64], hash: u64) -> usize {
     at
 }
 
-/// The nodes whose hashes begin as this one does.
+/// Returns the nodes whose stored hash prefix matches `hash`.
 #[inline]
 fn like(bucket: &[u64], hash: u64) -> impl Iterator<Item = Handle> {
     let from = &entries(bucket)[rank(bucket, hash)..];
     from.iter().take_while(move |entry| (**entry ^ hash) >> Handle::BITS == 0).map(|entry| node(*entry))
 }
 
-/// Words of a bucket: with room for a few more.
+/// Returns the bucket size in words for `len` entries, with some spare capacity.
 fn bucket_words(len: usize) -> usize {
     (len + 2).next_multiple_of(4) - 1
 }
@@ -122,14 +123,14 @@ impl Trie {
         }
     }
 
-    /// The node under `hash` that `is_it` accepts.
+    /// Returns the node with this `hash` that `is_it` accepts.
     #[inline]
     pub(super) fn find(self, mem: Mem<'_>, hash: u64, mut is_it: impl FnMut(Handle) -> bool) -> Option<Handle> {
         like(mem.words(self.bucket(mem, hash)), hash).find(|node| is_it(*node))
     }
 
-    /// Asks the processor for the ways to up to [`TOGETHER`] hashes, and for the nodes that may have them. All ways are followed level by
-    /// level, so that their waits for memory overlap.
+    /// Prefetches the trie paths and candidate nodes of up to [`TOGETHER`] hashes. All paths descend in lockstep, so their cache misses
+    /// overlap.
     pub(super) fn prefetch(self, mem: Mem<'_>, hashes: &[u64]) {
         let mut links = [self.root.bits(); TOGETHER];
         let (mut taken, mut left) = (0, hashes.len());
@@ -155,14 +156,14 @@ impl Trie {
         nodes[..count].iter().for_each(|node| mem.prefetch_rest(*node, NODE_LINES));
     }
 
-    /// The nodes of the bucket in which `hash` would be, and the first hash beyond it; None behind the last.
+    /// Returns the nodes of the bucket that covers `hash`, and the first hash of the next bucket or `None` after the last.
     pub(super) fn nodes_around(self, mem: Mem<'_>, hash: u64) -> (impl Iterator<Item = Handle> + use<'_>, Option<u64>) {
         let bucket = mem.words(self.bucket(mem, hash));
         let span = u64::MAX >> bits(bucket);
         (entries(bucket).iter().map(|entry| node(*entry)), (hash | span).checked_add(1))
     }
 
-    /// Makes the blocks on the way to the bucket those of the version being built.
+    /// Makes the inner blocks on the path to the bucket mutable.
     fn reach(&mut self, heap: &mut Heap, hash: u64) -> Place {
         self.root = heap.own(self.root, 0);
         let (mut inner, mut taken) = (self.root, 0);
@@ -180,7 +181,7 @@ impl Trie {
         }
     }
 
-    /// Makes anew what stands in chunks that are being emptied, on the way to the bucket for `hash`.
+    /// Moves the bucket for `hash` and the blocks on its path out of closed chunks.
     pub(super) fn renew(&mut self, heap: &mut Heap, hash: u64) {
         let (mut at, mut taken) = (self.root, 0);
         while !heap.is_closed(at) {
@@ -194,14 +195,14 @@ impl Trie {
         self.own_bucket(heap, hash, 0);
     }
 
-    /// Lets every link for hashes that share the first `bits` with `hash` lead to `bucket`.
+    /// Points the links for all hashes that share their first `bits` with `hash` at `bucket`.
     fn lead(heap: &mut Heap, place: Place, hash: u64, bits: u32, bucket: Handle) {
         let wide = 1 << (place.taken - bits);
         let first = way(hash, place.taken - BITS) & !(wide - 1);
         heap.words_mut(place.inner)[first..first + wide].fill(bucket.bits() | BUCKET);
     }
 
-    /// The bucket for `hash`, with room for `more` entries, as one of the version being built.
+    /// Returns the bucket for `hash`, mutable and with capacity for `more` additional entries.
     fn own_bucket(&mut self, heap: &mut Heap, hash: u64, more: usize) -> Handle {
         loop {
             let place = self.reach(heap, hash);
@@ -225,7 +226,7 @@ impl Trie {
         }
     }
 
-    /// By the next bit of the hashes.
+    /// Splits a bucket on the next hash bit.
     fn split(heap: &mut Heap, place: Place, hash: u64, bits: u32) {
         let next = 1 << (63 - bits);
         let entries: SmallVec<[u64; LAST_BUCKET_MAX]> = SmallVec::from_slice(entries(heap.mem().words(place.bucket)));
@@ -246,7 +247,7 @@ impl Trie {
         words[0] += 1;
     }
 
-    /// Replaces a node, which must be in here.
+    /// Replaces a node, which must be present.
     pub(super) fn replace(&mut self, heap: &mut Heap, hash: u64, old: Handle, new: Handle) {
         let bucket = self.own_bucket(heap, hash, 0);
         let words = heap.words_mut(bucket);
@@ -254,7 +255,7 @@ impl Trie {
         words[at] = entry(hash, new);
     }
 
-    /// Takes a node out, which must be in here.
+    /// Removes a node, which must be present.
     pub(super) fn remove(&mut self, heap: &mut Heap, hash: u64, node: Handle) {
         let bucket = self.own_bucket(heap, hash, 0);
         let words = heap.words_mut(bucket);

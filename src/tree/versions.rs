@@ -1,7 +1,7 @@
-//! Which versions may still be read, and what has to stay because of them. Whoever reads a version holds its `Arc`; what a version
-//! is the last to reach is doomed as soon as nobody holds that version or an older one that reaches it too.
-//! Readers share nothing with the writer but the count of that `Arc`, and touch it only when they take a version up or drop it.
-//! Refuses to free anything, and to know what is given up.
+//! Tracks the published versions and determines when retired objects become unreachable. The caller frees them.
+//!
+//! A reader holds the `Arc` of its version. A retired object is unreachable once no version that contains it is held. The reference count
+//! is the only state that readers share with the writer, and they touch it only when they acquire or drop a version.
 
 #[cfg(feature = "loom")]
 use loom::sync::Arc;
@@ -9,22 +9,22 @@ use std::collections::VecDeque;
 #[cfg(not(feature = "loom"))]
 use std::sync::Arc;
 
-/// Versions in use that are passed over in the search for such as are not. Few are held for long.
+/// Maximum number of held versions skipped in the search for released ones. Few versions are held for long.
 const HELD_LOOKED_AT: usize = 8;
-/// Versions that are taken apart at most when one is published: after a reader that was far behind there are many.
+/// Maximum number of versions reclaimed per publish. A slow reader can leave many behind.
 const GONE_PER_VERSION: usize = 4;
 
-/// What a reader holds: `V` stays as long.
+/// A reader's reference to a version, which keeps `V` alive.
 pub(super) type Held<V> = Arc<V>;
 
 struct Published<V, T> {
     number: u64,
     version: Held<V>,
-    /// What it reaches and the version after it does not.
+    /// Objects that this version reaches and the next one does not.
     given_up: Pile<T>,
 }
 
-/// A stack in blocks. A version that is held while a snapshot is written gathers millions, and growing must not copy them.
+/// A stack stored in blocks, so that growth never copies. A version held for a snapshot can accumulate millions of objects.
 struct Pile<T> {
     full: Vec<Vec<T>>,
     top: Vec<T>,
@@ -44,7 +44,7 @@ impl<T> Pile<T> {
         self.top.push(what);
     }
 
-    /// Up to `most` of the topmost block.
+    /// Removes up to `most` items from the top block.
     fn take(&mut self, most: usize) -> std::vec::Drain<'_, T> {
         if self.top.is_empty() {
             self.top = self.full.pop().unwrap_or_default();
@@ -53,7 +53,7 @@ impl<T> Pile<T> {
     }
 }
 
-/// See the module heading.
+/// The published versions that have not been reclaimed, oldest first.
 pub(super) struct Versions<V, T> {
     published: VecDeque<Published<V, T>>,
 }
@@ -63,7 +63,7 @@ impl<V, T> Versions<V, T> {
         Versions { published: VecDeque::new() }
     }
 
-    /// Numbers ascend. Returns what readers hold.
+    /// Adds a version and returns the reference for its readers. Numbers must ascend.
     pub(super) fn publish(&mut self, number: u64, version: V) -> Held<V> {
         debug_assert!(self.published.back().is_none_or(|last| last.number < number), "versions are published in order");
         let version = Arc::new(version);
@@ -71,28 +71,28 @@ impl<V, T> Versions<V, T> {
         version
     }
 
-    /// The newest version is the last to reach this.
+    /// Retires an object. The newest published version is the last that reaches it.
     pub(super) fn give_up(&mut self, what: T) {
-        self.published.back_mut().expect("what is older is part of a version").given_up.push(what);
+        self.published.back_mut().expect("a retired object belongs to a published version").given_up.push(what);
     }
 
-    /// How much the newest version is the last to reach.
+    /// Returns the number of retired objects that the newest version is the last to reach.
     pub(super) fn given_up(&self) -> usize {
         self.published.back().map_or(0, |last| last.given_up.len())
     }
 
-    /// Finds versions that nobody reads any more. What they alone reached is doomed; the rest is up to the version before.
-    /// `born`: the version that was the first to reach something. Looks at `most` things; the next call goes on.
+    /// Reclaims versions that are no longer held. Objects that only such a version reached go to `doomed`; the others pass to the preceding
+    /// version. `born` returns the first version that reached an object. Processes at most `most` objects per call.
     pub(super) fn reclaim(&mut self, mut most: usize, born: impl Fn(&T) -> u64, doomed: &mut Vec<T>) {
         let (mut at, mut gone_count) = (0, 0);
         while most > 0 && at + 1 < self.published.len() && at < HELD_LOOKED_AT && gone_count < GONE_PER_VERSION {
-            // Ordered after everything that the last of its readers did.
+            // A successful `get_mut` synchronizes with the last reader's drop, and so with all its reads.
             if Arc::get_mut(&mut self.published[at].version).is_none() {
                 at += 1;
                 continue;
             }
             let mut older = self.published.range_mut(..=at).rev();
-            let (gone, before) = (older.next().expect("just seen"), older.next());
+            let (gone, before) = (older.next().expect("the range includes `at`"), older.next());
             let part = gone.given_up.take(most);
             most -= part.len();
             match before {

@@ -1,6 +1,5 @@
-//! Reading the tree as of one zxid: nodes as clients see them, sessions, lists and counts. A [`View`] that was published can
-//! be read on any thread and stays as it is for as long as somebody holds it.
-//! Refuses to change anything.
+//! Read-only access to the tree as of one zxid: nodes, sessions, ACLs and counts. A published [`View`] is immutable and can be read on any
+//! thread.
 
 use super::acl::AclLists;
 use super::heap::{Handle, Reader};
@@ -15,24 +14,24 @@ use crate::wire::text;
 use crate::wire::zxid::Zxid;
 use std::sync::Arc;
 
-/// The version of `/zookeeper/config` when it holds a list of servers. No client's change gives it that.
+/// The version of `/zookeeper/config` when it holds the membership. No client write can set this version.
 pub(super) const LISTED: i32 = -1;
 
-/// Everything that readers see, in a few words: the rest is reached from here.
+/// The roots and counters of one version. All its nodes and sessions are reachable from here.
 #[derive(Clone, Copy)]
 pub(super) struct Root {
     pub(super) nodes: Nodes,
     pub(super) sessions: Sessions,
-    /// Kept only where somebody asks for it: it costs a few hashes per change.
+    /// `None` if the digest is disabled. Maintaining it costs a few hashes per change.
     pub(super) digest: Option<u128>,
     pub(super) applied: Zxid,
     pub(super) ephemeral_count: usize,
-    /// Bytes of all paths and data.
+    /// Total size of all paths and data.
     pub(super) data_bytes: u64,
     pub(super) skipped: u64,
 }
 
-/// The tree as of [`View::applied`]. See the module heading.
+/// A read-only version of the tree as of [`View::applied`].
 pub struct View {
     pub(super) reader: Reader,
     pub(super) acls: AclLists,
@@ -52,12 +51,12 @@ impl View {
         self.root.applied
     }
 
-    /// The node at `path`. Any string may be asked for: what is not a valid path does not exist.
+    /// Returns the node at `path`. Any string is accepted; an invalid path matches no node.
     pub fn find(&self, path: &str) -> Option<NodeRef<'_>> {
         self.root.nodes.find(self.reader.mem(), path).map(|spot| self.node(spot.handle))
     }
 
-    /// The list of the ensemble's servers, as ZooKeeper writes it; None for a server that is in none, or in one that has only its
+    /// Returns the membership in ZooKeeper's format. `None` for a standalone server, or if the membership comes only from the
     /// configuration.
     pub fn members(&self) -> Option<&str> {
         let node = self.find(path::CONFIG).filter(|node| node.version() == LISTED)?;
@@ -73,8 +72,8 @@ impl View {
         self.node(self.root.nodes.numbered(self.reader.mem(), number))
     }
 
-    /// The nodes of one small part of the tree, in no order that means anything, and where the next part begins; None behind
-    /// the last. Starts at 0.
+    /// Returns the nodes of the small part of the tree at `at` in arbitrary order, and the start of the next part or `None` after the last.
+    /// Start with 0.
     pub(super) fn part(&self, at: u64) -> (impl Iterator<Item = NodeRef<'_>>, Option<u64>) {
         let (nodes, next) = self.root.nodes.part(self.reader.mem(), at);
         (nodes.map(|node| NodeRef { view: self, node }), next)
@@ -84,7 +83,7 @@ impl View {
         self.root.sessions.get(self.reader.mem(), id)
     }
 
-    /// All sessions by id.
+    /// Returns all sessions in id order.
     pub fn sessions(&self) -> impl Iterator<Item = (i64, Session)> {
         self.sessions_after(None)
     }
@@ -97,21 +96,21 @@ impl View {
         self.root.sessions.len
     }
 
-    /// Paths of the session's ephemeral nodes, sorted; none for an unknown session.
+    /// Returns the sorted paths of the session's ephemeral nodes. Empty for an unknown session.
     pub fn ephemerals(&self, session: i64) -> Vec<String> {
         let mut paths = Vec::new();
         self.for_each_ephemeral(session, |path| paths.push(path.to_owned()));
-        // They mostly come in long runs, of which this sort makes use.
+        // The paths mostly arrive in long sorted runs, which the stable sort exploits.
         paths.sort();
         paths
     }
 
-    /// The same paths in no order that means anything.
+    /// Visits the paths of the session's ephemeral nodes in arbitrary order.
     pub fn for_each_ephemeral(&self, session: i64, mut visit: impl FnMut(&str)) {
         self.for_each_owned(session, |path, _| visit(path));
     }
 
-    /// Each with its parent's number.
+    /// Visits the path and parent number of each of the session's ephemeral nodes.
     pub(super) fn for_each_owned(&self, session: i64, mut visit: impl FnMut(&str, u32)) {
         let Some(session) = self.session(session) else { return };
         let numbers: Vec<u32> = session.nodes.iter(self.reader.mem()).map(|(key, _)| number(key)).collect();
@@ -130,18 +129,18 @@ impl View {
         }
     }
 
-    /// As [`View::acl`], to keep. None is [`AclId::OPEN`]'s.
+    /// Like [`View::acl`], but returns an owned reference. Returns `None` for [`AclId::OPEN`].
     #[inline]
     pub fn closed_acl(&self, id: AclId) -> Option<Arc<[Acl]>> {
         (id != AclId::OPEN).then(|| self.acls.share(id))
     }
 
-    /// The list behind a number that a node or a change of the last transaction named.
+    /// Returns the ACL for an id taken from a node or from a change of the last transaction.
     pub fn acl(&self, id: AclId) -> &[Acl] {
         self.acls.get(id)
     }
 
-    /// Znodes, the four system nodes included. ZooKeeper counts its root twice and shows one more.
+    /// Returns the number of znodes, including the four system nodes. ZooKeeper counts its root twice and reports one more.
     pub fn node_count(&self) -> usize {
         self.root.nodes.len()
     }
@@ -150,22 +149,22 @@ impl View {
         self.root.ephemeral_count
     }
 
-    /// Bytes of all paths and data: ZooKeeper's approximate data size.
+    /// Returns the total size of all paths and data: ZooKeeper's approximate data size.
     pub fn data_bytes(&self) -> u64 {
         self.root.data_bytes
     }
 
-    /// Changes that did not fit, since this tree was made or loaded.
+    /// Returns the number of inconsistent changes skipped since this tree was created or loaded.
     pub fn skipped_changes(&self) -> u64 {
         self.root.skipped
     }
 
-    /// The sum of all items, kept up to date. None without `with_digest`.
+    /// Returns the incrementally maintained digest, or `None` if it is disabled.
     pub fn digest(&self) -> Option<u128> {
         self.root.digest
     }
 
-    /// The same sum from scratch: walks everything.
+    /// Computes the digest from scratch by walking the whole tree.
     pub fn compute_digest(&self) -> u128 {
         let (mut sum, mut path, mut next) = (0u128, String::new(), Some(0));
         while let Some(at) = next {
@@ -182,7 +181,7 @@ impl View {
     }
 }
 
-/// The number that a key in a session's set of nodes stands for.
+/// Decodes a key of a session's node set into a node number.
 pub(super) fn number(key: &[u8]) -> u32 {
     u32::from_be_bytes(key.try_into().expect("four bytes"))
 }
@@ -192,7 +191,7 @@ impl<'a> NodeRef<'a> {
         self.node
     }
 
-    /// Its number, if it has one.
+    /// Returns the node's number, if it has one.
     pub(super) fn number(&self) -> Option<u32> {
         Some(self.node.number()).filter(|number| *number != NONE)
     }
@@ -202,12 +201,12 @@ impl<'a> NodeRef<'a> {
         self.view.root.nodes.extra(self.view.reader.mem(), self.node.number())
     }
 
-    /// None is null, which clients tell from empty.
+    /// Returns the data, or `None` for null data, which clients distinguish from empty data.
     pub fn data(&self) -> Option<&'a [u8]> {
         self.node.data()
     }
 
-    /// The Stat as a client sees it: cversion counts creations and deletions of children, and only an ephemeral has an owner.
+    /// Returns the stat as clients see it: cversion counts child creations and deletions, and only an ephemeral node has an owner.
     pub fn stat(&self) -> Stat {
         let (node, extra) = (self.node.fields(), self.extra().unwrap_or_else(|| Extra { pzxid: self.czxid(), ..Extra::default() }));
         let children = extra.count as i32;
@@ -226,7 +225,7 @@ impl<'a> NodeRef<'a> {
         }
     }
 
-    /// Bytes of data; 0 for null.
+    /// Returns the data length, or 0 for null data.
     pub fn data_bytes(&self) -> usize {
         self.node.data_bytes() as usize
     }
@@ -239,7 +238,7 @@ impl<'a> NodeRef<'a> {
         self.extra().map_or(0, |e| e.aversion)
     }
 
-    /// How many children were ever created here: the number of the next sequential child.
+    /// Returns the number of children ever created, which is the suffix of the next sequential child.
     pub fn creates(&self) -> u32 {
         self.extra().map_or(0, |e| e.creates)
     }
@@ -248,22 +247,22 @@ impl<'a> NodeRef<'a> {
         self.extra().map_or(0, |e| e.count)
     }
 
-    /// All nodes below.
+    /// Returns the number of descendants.
     pub fn descendants(&self) -> u32 {
         self.extra().map_or(0, |e| e.below.nodes)
     }
 
-    /// Their [`super::path::weight`].
+    /// Returns the total [`super::path::weight`] of all descendants.
     pub fn weight_below(&self) -> usize {
         self.extra().map_or(0, |e| e.below.weight as usize)
     }
 
-    /// Bytes of its own data and of that of all nodes below.
+    /// Returns the total data size of the node and its descendants.
     pub fn subtree_bytes(&self) -> u64 {
         self.data_bytes() as u64 + self.extra().map_or(0, |e| e.below.data_bytes)
     }
 
-    /// The raw owner field; [`Owner::of`] reads it.
+    /// Returns the raw owner field, which [`Owner::of`] decodes.
     pub fn owner(&self) -> i64 {
         self.extra().map_or(0, |e| e.owner)
     }
@@ -280,32 +279,32 @@ impl<'a> NodeRef<'a> {
         self.node.fields().mzxid
     }
 
-    /// The last change of the set of children, or the node's creation.
+    /// Returns the zxid of the last child creation or deletion, or else that of the node's creation.
     pub fn pzxid(&self) -> Zxid {
         self.extra().map_or_else(|| self.czxid(), |e| e.pzxid)
     }
 
-    /// Wall clock of the creation, ms since 1970.
+    /// Returns the creation time in milliseconds since the Unix epoch.
     pub fn ctime_ms(&self) -> i64 {
         self.node.fields().ctime_ms
     }
 
-    /// Wall clock of the last change of the data, ms since 1970.
+    /// Returns the time of the last data change in milliseconds since the Unix epoch.
     pub fn mtime_ms(&self) -> i64 {
         self.node.fields().mtime_ms
     }
 
     fn names(&self, after: Option<&str>) -> impl Iterator<Item = &'a str> + use<'a> {
         let names = self.view.root.nodes.children(self.view.reader.mem(), self.node.number(), after);
-        names.into_iter().flatten().map(|(name, _)| text::of(name).expect("names come from strings"))
+        names.into_iter().flatten().map(|(name, _)| text::of(name).expect("names are UTF-8"))
     }
 
-    /// Names of the children, ordered by their bytes.
+    /// Returns the child names in byte order.
     pub fn children(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         self.names(None)
     }
 
-    /// As [`NodeRef::children`], from the first name greater than `name` on.
+    /// Like [`NodeRef::children`], but starts at the first name greater than `name`.
     pub fn children_after(&self, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
         self.names(Some(name))
     }
@@ -332,12 +331,12 @@ impl<'a> NodeRef<'a> {
         self.view.root.nodes.push_path(self.view.reader.mem(), self.node, out);
     }
 
-    /// What the node's stat adds to the digest. `extra` is its own.
+    /// Returns the stat's contribution to the digest. `extra` must be this node's record.
     pub(super) fn stat_item(&self, path: Hashed<'_>, extra: Option<&Extra>) -> u128 {
         digest::stat_item(path.hash, &self.node.fields(), extra, self.view.acls.hash(self.acl_id()))
     }
 
-    /// What its data adds: 0 for what the server keeps in place, outside of the history.
+    /// Returns the data's contribution to the digest. It is 0 for quota stats nodes, which the server updates in place.
     pub(super) fn data_item(&self, path: Hashed<'_>) -> u128 {
         if quota::is_stats(path.path) { 0 } else { digest::data_item(path.hash, self.data()) }
     }
@@ -358,7 +357,7 @@ mod tests {
         OwnedChange::Create { path, data: Some(data), acl: 0, owner: 0, parent_creates }
     }
 
-    /// Every version sets some nodes to its own number; others come and go in between, some of them large.
+    /// Builds a version that writes its own number to a fixed set of nodes, and creates or deletes other nodes, some of them large.
     fn next(state: &mut State, version: u32) {
         let mut creates = state.find("/d").map_or(0, |node| node.creates());
         let mut changes: Vec<OwnedChange> = (0..SAME)
@@ -387,17 +386,17 @@ mod tests {
     }
 
     fn assert_whole(view: &View) {
-        let data = |i: u32| view.find(&format!("/d/same-{i}")).and_then(|node| node.data()).expect("it is never deleted");
-        assert!((1..SAME).all(|i| data(i) == data(0)), "a version is there as a whole");
-        let node = view.find("/d").expect("it is never deleted");
+        let data = |i: u32| view.find(&format!("/d/same-{i}")).and_then(|node| node.data()).expect("the node is never deleted");
+        assert!((1..SAME).all(|i| data(i) == data(0)), "all nodes are from the same version");
+        let node = view.find("/d").expect("the node is never deleted");
         assert_eq!((node.children().count(), view.node_count()), (node.num_children() as usize, node.num_children() as usize + 5));
         for child in node.child_nodes() {
-            let bytes = child.data().expect("none is null");
+            let bytes = child.data().expect("no node has null data");
             assert!(child.name().starts_with("same-") || bytes.iter().all(|byte| *byte == bytes[0]), "{}", child.path());
         }
     }
 
-    /// What is freed is overwritten in a build with debug assertions.
+    /// Relies on debug builds overwriting freed memory.
     #[test]
     fn threads_see_whole_versions_while_memory_is_freed_and_used_again() {
         let mut state = State::new(false);
@@ -430,7 +429,7 @@ mod tests {
         });
     }
 
-    /// The test above would notice a version that is freed too early: this one is not held by its reader.
+    /// Shows that the previous test would detect a version freed too early, by reading a version without holding it.
     #[cfg(not(asan))]
     #[test]
     fn a_version_that_nobody_holds_does_not_stay_whole() {
@@ -444,7 +443,7 @@ mod tests {
             next(&mut state, version);
             state.publish();
         });
-        assert!(look(&held).is_ok() && look(&not_held).is_ok(), "one version, held once");
+        assert!(look(&held).is_ok() && look(&not_held).is_ok(), "one holder keeps the version intact for both views");
         drop(held);
         (10..20).for_each(|version| {
             next(&mut state, version);

@@ -1,6 +1,6 @@
-//! Reading a snapshot back: nodes are stored as their records come, in any order, then the tree is linked, counted and
-//! indexed from the root. Every byte is doubted: what does not add up is refused with the offset of the record, never
-//! with a panic.
+//! Loads a snapshot. Nodes are stored as their records arrive, in any order. The tree is then linked, counted and indexed from the root.
+//!
+//! The input is untrusted: a malformed snapshot produces an error with the record's offset, never a panic.
 
 use super::{ACL, END, HEAD, NODE, NULL, SESSION, VERSION};
 use crate::tree::heap::Handle;
@@ -18,11 +18,11 @@ use crate::wire::txn::Origin;
 use crate::wire::zxid::Zxid;
 use std::ops::Range;
 
-/// Why bytes are not a snapshot.
+/// The reason why a snapshot is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("snapshot record at byte {offset}: {what}")]
 pub struct BadSnapshot {
-    /// Where the record starts, counted over everything pushed; the end for what only shows there.
+    /// Offset of the record within all pushed bytes, or the total length for an error detected at the end.
     pub offset: u64,
     pub what: &'static str,
 }
@@ -34,13 +34,13 @@ struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
     fn bytes(&mut self, len: usize) -> Checked<&'a [u8]> {
-        let (head, rest) = self.0.split_at_checked(len).ok_or("shorter than its fields")?;
+        let (head, rest) = self.0.split_at_checked(len).ok_or("record is shorter than its fields")?;
         self.0 = rest;
         Ok(head)
     }
 
     fn array<const N: usize>(&mut self) -> Checked<[u8; N]> {
-        Ok(self.bytes(N)?.try_into().expect("as many bytes as asked for"))
+        Ok(self.bytes(N)?.try_into().expect("the slice has N bytes"))
     }
 
     fn u16(&mut self) -> Checked<u16> {
@@ -60,11 +60,11 @@ impl<'a> Fields<'a> {
     }
 
     fn text(&mut self, len: u32) -> Checked<&'a str> {
-        text::of(self.bytes(len as usize)?).ok_or("text that is not UTF-8")
+        text::of(self.bytes(len as usize)?).ok_or("string is not valid UTF-8")
     }
 
     fn end(&self) -> Checked<()> {
-        if self.0.is_empty() { Ok(()) } else { Err("longer than its fields") }
+        if self.0.is_empty() { Ok(()) } else { Err("record is longer than its fields") }
     }
 }
 
@@ -78,20 +78,20 @@ struct End {
 pub struct Loader {
     state: State,
     offset: u64,
-    /// The first thing that was wrong. What follows is ignored.
+    /// The first error. Later input is ignored.
     bad: Option<BadSnapshot>,
     zxid: Option<Zxid>,
-    /// Later zxids become this one.
+    /// Later zxids are clamped to this one.
     until: Zxid,
     end: Option<End>,
     root: Option<Handle>,
     /// Every node but the root.
     placed: Vec<Placed>,
-    /// Nodes that have their path, and are not found under it yet.
+    /// Nodes that are linked but not yet indexed.
     arrived: Vec<Spot>,
 }
 
-/// A node that is stored and nobody's child yet.
+/// A node that is stored but not yet linked to its parent.
 #[derive(Clone, Copy)]
 struct Placed {
     parent: u32,
@@ -104,15 +104,15 @@ struct Level {
     node: Spot,
     number: u32,
     path_len: usize,
-    /// Those of its children in `placed` that are still to come.
+    /// Range of its children in `placed` that are not yet linked.
     left: Range<usize>,
     children: Ordered<false>,
     count: u32,
-    /// What is linked below it so far.
+    /// Totals over the descendants linked so far.
     below: Sums,
 }
 
-/// The first bytes of a name, as a number that is ordered as they are.
+/// Returns the first eight bytes of a name as an integer with the same ordering.
 fn head(name: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     let len = name.len().min(8);
@@ -121,27 +121,27 @@ fn head(name: &[u8]) -> u64 {
 }
 
 impl Loader {
-    /// `with_digest` as for [`State::new`]; with it the digest is compared, if the snapshot carries one.
+    /// Creates a loader. If `with_digest` is set (see [`State::new`]), it verifies the snapshot's digest if there is one.
     pub fn new(with_digest: bool) -> Loader {
         Loader::with_seed(with_digest, 0)
     }
 
-    /// As [`State::with_seed`].
+    /// Like [`Loader::new`], with a hash seed as in [`State::with_seed`].
     pub fn with_seed(with_digest: bool, seed: u64) -> Loader {
         let mut state = State::empty(with_digest, seed);
         let (heap, root) = state.parts();
-        // The first number is the root's, wherever its record stands.
+        // Reserve the first number for the root, whose record can come at any position.
         let number = root.nodes.add_extra(heap, Handle::NONE, &Head::of(Zxid::ZERO, 0, 0, ROOT));
         assert_eq!(number, ROOT);
         Loader { state, offset: 0, bad: None, zxid: None, until: Zxid::MAX, end: None, root: None, placed: Vec::new(), arrived: Vec::new() }
     }
 
-    /// The snapshot is of another history: what is later than `zxid` there becomes that.
+    /// Clamps later zxids to `zxid`, for a snapshot from another history.
     pub(in crate::tree) fn until(self, zxid: Zxid) -> Loader {
         Loader { until: zxid, ..self }
     }
 
-    /// Takes the next whole records. What is wrong with them is said by [`Loader::finish`].
+    /// Loads the next complete records. [`Loader::finish`] reports any error.
     pub fn push(&mut self, records: &[u8]) {
         let mut rest = Fields(records);
         while !rest.0.is_empty() && self.bad.is_none() {
@@ -154,11 +154,11 @@ impl Loader {
     }
 
     fn one(&mut self, rest: &mut Fields<'_>) -> Checked<()> {
-        let len = rest.u32().map_err(|_| "cut off")?;
-        let mut fields = Fields(rest.bytes(len as usize).map_err(|_| "cut off")?);
+        let len = rest.u32().map_err(|_| "record is truncated")?;
+        let mut fields = Fields(rest.bytes(len as usize).map_err(|_| "record is truncated")?);
         let [tag] = fields.array()?;
         if self.end.is_some() {
-            return Err("follows the end");
+            return Err("record follows the end record");
         }
         match (tag, self.zxid) {
             (HEAD, None) => self.head(&mut fields)?,
@@ -166,15 +166,15 @@ impl Loader {
             (NODE, Some(zxid)) => self.node(&mut fields, zxid)?,
             (SESSION, Some(_)) => self.session(&mut fields)?,
             (END, Some(_)) => self.last(&mut fields)?,
-            (HEAD..=END, _) => return Err("the head is not the first record or not the only one"),
-            _ => return Err("unknown kind"),
+            (HEAD..=END, _) => return Err("head record is missing or duplicated"),
+            _ => return Err("unknown record type"),
         }
         fields.end()
     }
 
     fn head(&mut self, fields: &mut Fields<'_>) -> Checked<()> {
         if fields.u16()? != VERSION {
-            return Err("written in a version that is not known here");
+            return Err("unsupported snapshot version");
         }
         self.zxid = Some(fields.zxid()?);
         Ok(())
@@ -183,7 +183,7 @@ impl Loader {
     fn acl(&mut self, fields: &mut Fields<'_>) -> Checked<()> {
         let (id, count) = (fields.u32()?, fields.u32()?);
         if id >= SLOTS_MAX || count as usize > fields.0.len() / 12 {
-            return Err("an ACL out of bounds");
+            return Err("ACL id or entry count is out of range");
         }
         let mut list = Vec::with_capacity(count as usize);
         for _ in 0..count {
@@ -191,7 +191,7 @@ impl Loader {
             list.push(Acl { perms, scheme: fields.text(scheme_len)?.into(), id: fields.text(id_len)?.into() });
         }
         let State { acls, view, .. } = &mut self.state;
-        if acls.define(&mut view.acls, AclId(id), list) { Ok(()) } else { Err("an ACL that is there already") }
+        if acls.define(&mut view.acls, AclId(id), list) { Ok(()) } else { Err("duplicate ACL") }
     }
 
     fn node(&mut self, fields: &mut Fields<'_>, zxid: Zxid) -> Checked<()> {
@@ -204,13 +204,13 @@ impl Loader {
         let name = fields.text(name_len)?;
         let data = if data_len == NULL { None } else { Some(fields.bytes(data_len as usize)?) };
         if slot >= SLOTS_MAX || parent >= SLOTS_MAX || slot == ROOT && self.root.is_some() {
-            return Err("a node's slot is taken or out of bounds");
+            return Err("node slot is duplicated or out of range");
         }
         if (slot == ROOT) != name.is_empty() || (slot == ROOT) != (slot == parent) || name.contains('/') {
-            return Err("a node's name is not one");
+            return Err("invalid node name");
         }
         if !self.state.acls.contains(AclId(acl)) || czxid.max(mzxid).max(pzxid) > zxid {
-            return Err("a node refers to an ACL or a zxid that is not there");
+            return Err("node refers to an unknown ACL or a zxid after the snapshot");
         }
         self.state.acls.add_ref(AclId(acl));
         let [czxid, mzxid, pzxid] = [czxid, mzxid, pzxid].map(|zxid| zxid.min(self.until));
@@ -240,7 +240,7 @@ impl Loader {
         let (conn, sequence, boot) = (fields.u64()?, fields.u32()?, fields.u32()?);
         let owner = Origin { conn, sequence, boot, server: fields.u16()?, shard: fields.u16()? };
         if !matches!(Owner::of(id), Owner::Session(_)) || self.state.session(id).is_some() {
-            return Err("a session's id is taken or is none");
+            return Err("session id is invalid or duplicated");
         }
         let (heap, root) = self.state.parts();
         root.sessions.put(heap, id, &Session::new(timeout_ms, password, owner));
@@ -254,7 +254,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Links and indexes everything. The state is as of the snapshot's zxid.
+    /// Links and indexes all nodes, and returns the state at the snapshot's zxid.
     pub fn finish(mut self) -> Result<State, BadSnapshot> {
         if let Some(bad) = self.bad {
             return Err(bad);
@@ -264,30 +264,30 @@ impl Loader {
     }
 
     fn complete(&mut self) -> Checked<()> {
-        let (Some(zxid), Some(end)) = (self.zxid, self.end.take()) else { return Err("the snapshot has no end") };
-        let Some(root) = self.root else { return Err("there is no root") };
+        let (Some(zxid), Some(end)) = (self.zxid, self.end.take()) else { return Err("end record is missing") };
+        let Some(root) = self.root else { return Err("root node is missing") };
         if self.placed.len() as u64 + 1 != end.nodes || self.state.session_count() as u64 != end.sessions {
-            return Err("not as many nodes or sessions as were written");
+            return Err("node or session count does not match the end record");
         }
         self.link(root)?;
         self.index();
         if ["/zookeeper", "/zookeeper/quota", path::CONFIG].iter().any(|path| self.state.spot(path).is_none()) {
-            return Err("what every tree has is missing");
+            return Err("a system node is missing");
         }
         if !self.state.acls.all_used() {
-            return Err("an ACL belongs to no node");
+            return Err("ACL is not used by any node");
         }
         let sessions = self.state.sessions().fold(0u128, |sum, (id, session)| sum.wrapping_add(digest::session_item(id, &session)));
         self.state.digest_with(|sum| sum.wrapping_add(sessions));
         if zxid <= self.until && self.state.digest().is_some_and(|sum| end.digest.is_some_and(|written| written != sum)) {
-            return Err("the digest does not match");
+            return Err("digest mismatch");
         }
         self.state.view.root.applied = zxid;
         Ok(())
     }
 
-    /// By name. Their memory lies anywhere, so the processor is asked for all of it first, and comparing begins with bytes that stand
-    /// beside each other: the first in which these names can differ.
+    /// Sorts siblings by name and rejects duplicates. The names are scattered in memory, so it prefetches them and compares a contiguous
+    /// copy of the eight bytes after their common prefix first.
     fn sort(&self, siblings: &mut [Placed]) -> Checked<()> {
         let mem = self.state.heap.mem();
         siblings.iter().for_each(|placed| mem.prefetch(placed.node, NODE_LINES));
@@ -302,17 +302,17 @@ impl Loader {
         if twice { Err("two nodes have the same path") } else { Ok(()) }
     }
 
-    /// Visits every node from the root, with its path. What is not reached hangs in a circle, or on nothing.
+    /// Links all nodes in a depth-first walk from the root. A node that is not reached is in a cycle or has no parent.
     fn link(&mut self, root: Handle) -> Checked<()> {
         let mut placed = std::mem::take(&mut self.placed);
         placed.sort_unstable_by_key(|placed| placed.parent);
-        // Most nodes have no children, which these few tell sooner than all nodes.
+        // Index the parents separately. Most nodes are leaves, and the short list establishes that faster.
         let mut families: Vec<(u32, Range<usize>)> = Vec::new();
         for siblings in placed.chunk_by(|a, b| a.parent == b.parent) {
             let start = families.last().map_or(0, |(_, before)| before.end);
             families.push((siblings[0].parent, start..start + siblings.len()));
         }
-        // Our own snapshots give parents the lowest slots.
+        // Falconer's own snapshots give parents the lowest slots, so most leaves need no search.
         let parents = families.last().map_or(0, |(parent, _)| parent + 1);
         let children = |slot: u32| {
             let found = if slot < parents { families.binary_search_by_key(&slot, |(parent, _)| *parent).ok() } else { None };
@@ -324,7 +324,7 @@ impl Loader {
         while let Some(level) = stack.last_mut() {
             path.truncate(level.path_len);
             let Some(at) = level.left.next() else {
-                let level = stack.pop().expect("just seen");
+                let level = stack.pop().expect("the stack is not empty");
                 self.leave(&level, if path.is_empty() { path::ROOT } else { &path });
                 if let Some(above) = stack.last_mut() {
                     let own = Sums::of_node(&path, self.state.node(level.node.handle).data_bytes());
@@ -351,7 +351,7 @@ impl Loader {
         if seen == placed.len() + 1 { Ok(()) } else { Err("nodes are not connected to the root") }
     }
 
-    /// Makes all nodes findable. In the order of their hashes each stands beside the one before it, in memory that is at hand.
+    /// Adds all nodes to the index, in hash order for cache locality.
     fn index(&mut self) {
         let mut arrived = std::mem::take(&mut self.arrived);
         arrived.sort_unstable_by_key(|spot| spot.key);
@@ -359,7 +359,7 @@ impl Loader {
         arrived.into_iter().for_each(|spot| root.nodes.index(heap, spot));
     }
 
-    /// Gives a node its path, and makes it its parent's child.
+    /// Assigns a node its path and links it to its parent.
     fn arrive(&mut self, node: Handle, parent: u32, path: &str, left: Range<usize>) -> Checked<Level> {
         let (heap, root) = self.state.parts();
         let number = root.nodes.adopt(heap, node, parent, !left.is_empty());
@@ -372,7 +372,7 @@ impl Loader {
             if !left.is_empty() {
                 return Err("an ephemeral node has children");
             }
-            let session = root.sessions.get(heap.mem(), id).ok_or("an ephemeral node's session is not there")?;
+            let session = root.sessions.get(heap.mem(), id).ok_or("the session of an ephemeral node is missing")?;
             root.sessions.own(heap, id, session, number, path);
             root.ephemeral_count += 1;
         }
@@ -381,7 +381,7 @@ impl Loader {
         Ok(Level { node: spot, number, path_len, left, children: Ordered::default(), count: 0, below: Sums::default() })
     }
 
-    /// Everything below a node is there.
+    /// Finishes a node after all its descendants have been linked.
     fn leave(&mut self, level: &Level, path: &str) {
         let path = Hashed::of(path);
         let (heap, root) = self.state.parts();

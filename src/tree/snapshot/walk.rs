@@ -1,15 +1,15 @@
-//! Writing a snapshot of a published view, piece by piece, on any thread, whatever is applied meanwhile.
+//! Encodes a published view as a snapshot, in chunks. It can run on any thread while later transactions are applied.
 
 use super::{encode_acl, encode_end, encode_head, encode_node, encode_session};
 use crate::tree::{AclId, View};
 use std::sync::Arc;
 
-/// Numbers seen so far, one bit each.
+/// A bit set of ids.
 #[derive(Default)]
 struct Seen(Vec<u64>);
 
 impl Seen {
-    /// Whether `at` is new.
+    /// Adds `at` and returns whether it was new.
     fn insert(&mut self, at: u32) -> bool {
         let (word, bit) = (at as usize / 64, 1 << (at % 64));
         if self.0.len() <= word {
@@ -21,22 +21,22 @@ impl Seen {
     }
 }
 
-/// What comes next.
+/// The next records to write.
 #[derive(Clone, Copy)]
 enum Next {
     Head,
-    /// The part of the tree that begins here.
+    /// The part of the tree that starts at this position.
     Nodes(u64),
-    /// Sessions after this one.
+    /// The sessions after this id.
     Sessions(Option<i64>),
     Done,
 }
 
-/// A snapshot at work. Holds its view until it is dropped.
+/// A snapshot encoder. It holds its view until it is dropped.
 pub struct Walk {
     view: Arc<View>,
     next: Next,
-    /// Nodes have a slot each; those without a number get one behind all numbers.
+    /// Slot for the next node without a number. Numbered nodes use their number, so these slots start above all numbers.
     next_slot: u32,
     acls: Seen,
 }
@@ -47,7 +47,7 @@ impl Walk {
         Walk { view, next: Next::Head, next_slot, acls: Seen::default() }
     }
 
-    /// Appends whole records until `out` has `bytes` or a little more. False: the snapshot is complete, and this was its end.
+    /// Appends whole records until `out` holds at least `bytes`. Returns false once the snapshot is complete.
     pub fn write(&mut self, bytes: usize, out: &mut Vec<u8>) -> bool {
         while out.len() < bytes {
             self.next = match self.next {
