@@ -1,11 +1,12 @@
-//! The files of one server as start-up and background jobs see them: a flat set of names, read and written at offsets.
-//! Two implementors: `runtime::files::FileDisk` (real directories) and `sim::disk::SimDisk` (loses what was not synced).
-//! Knows nothing of what is inside a file. Refuses renames: no format here needs one.
+//! The file abstraction used by startup and background jobs: a flat set of named files, read and written at offsets.
+//!
+//! `runtime::files::FileDisk` implements it on real directories, and `sim::disk::SimDisk` on a simulated disk that loses unsynced writes.
+//! There is no rename, because no file format needs one.
 
 use std::fmt;
 use std::ops::Deref;
 
-/// An operating system error number. Everything a disk can say is one of these.
+/// An operating system error number. Every disk error is reported as one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Errno(pub i32);
 
@@ -14,7 +15,7 @@ impl Errno {
     pub const ENOSPC: Errno = Errno(28);
     pub const EDQUOT: Errno = Errno(122);
 
-    /// Whether room is what is missing: the only error that goes away by itself.
+    /// Returns whether the disk is full or over quota, the only errors treated as transient.
     pub fn is_full(self) -> bool {
         self == Errno::ENOSPC || self == Errno::EDQUOT
     }
@@ -28,38 +29,38 @@ impl fmt::Display for Errno {
 
 impl std::error::Error for Errno {}
 
-/// Synchronous access to the data files. Offsets, lengths and buffers for `superblock` and `log.*` are whole blocks
-/// (`limits::BLOCK_BYTES`), because those files may be open with O_DIRECT; `snapshot.*` has no such rule.
+/// Synchronous access to the data files. For `superblock` and `log.*`, offsets, lengths and buffers must be block-aligned
+/// (`limits::BLOCK_BYTES`), because those files may be open with `O_DIRECT`. `snapshot.*` has no such requirement.
 pub trait Disk {
     type File;
 
-    /// All names, in order.
+    /// Returns all file names, sorted.
     fn list(&self) -> Result<Vec<String>, Errno>;
-    /// None if there is no such file.
+    /// Opens a file, or returns `None` if it does not exist.
     fn open(&self, name: &str) -> Result<Option<Self::File>, Errno>;
-    /// A new empty file. A file that had the name is removed first.
+    /// Creates an empty file, first removing any file with that name.
     fn create(&self, name: &str) -> Result<Self::File, Errno>;
     fn len(&self, file: &Self::File) -> Result<u64, Errno>;
-    /// Makes the file `bytes` long; new bytes read as zero. Whether room is reserved depends on the disk.
+    /// Sets the file's length to `bytes`. New bytes read as zero. Whether space is reserved depends on the file system.
     fn allocate(&self, file: &Self::File, bytes: u64) -> Result<(), Errno>;
-    /// Fills `buf` or fails; reading past the end is EIO.
+    /// Fills `buf` or fails. Reading past the end fails with EIO.
     fn read_at(&self, file: &Self::File, offset: u64, buf: &mut [u8]) -> Result<(), Errno>;
-    /// Writes all of `buf` or fails. Volatile until [`Disk::sync`].
+    /// Writes all of `buf` or fails. The data is not durable until [`Disk::sync`].
     fn write_at(&self, file: &Self::File, offset: u64, buf: &[u8]) -> Result<(), Errno>;
-    /// Data, and the length needed to read it, are on the medium when this returns. Never to be retried after an error.
+    /// Makes the file's data and length durable. Never retry after an error.
     fn sync(&self, file: &Self::File) -> Result<(), Errno>;
-    /// What is read next comes from the medium, not from a cache. Call after [`Disk::sync`].
+    /// Drops cached data, so that the next read comes from stable storage. Call after [`Disk::sync`].
     fn forget_cache(&self, file: &Self::File) -> Result<(), Errno>;
-    /// Names created and removed so far are on the medium when this returns.
+    /// Makes all earlier file creations and removals durable.
     fn sync_names(&self) -> Result<(), Errno>;
     fn remove(&self, name: &str) -> Result<(), Errno>;
-    /// The file as a person would name it.
+    /// Returns the file's path, for messages.
     fn path(&self, name: &str) -> String;
-    /// The data directory as a person would name it.
+    /// Returns the data directory's path, for messages.
     fn directory(&self) -> String;
 }
 
-/// Whoever shares a disk, or borrows it, may use it.
+/// References and smart pointers to a disk are disks too.
 impl<P> Disk for P
 where
     P: Deref,

@@ -1,6 +1,7 @@
-//! Batches out of the old log, for a peer that lags behind what is kept in memory. Runs beside the Journal, on another
-//! thread: a [`ReaderMap`] says what the log was when it was made, and reading finds out whether that still holds.
-//! Refuses to hand out what is not durable, or anything of a segment that is another one by now.
+//! Reads batches from the log for a peer that lags behind the in-memory window.
+//!
+//! Reads run on a background thread, concurrently with the `Journal`. A [`ReaderMap`] describes the log when the map was made, and each
+//! read verifies that the description still holds. A read never returns a batch that was not durable or data from a reused segment.
 
 use super::disk::{Disk, Errno};
 use super::load::copy;
@@ -10,7 +11,7 @@ use crate::wire::aligned::AlignedBuf;
 use crate::wire::batch::{Batch, Position};
 use std::sync::Arc;
 
-/// The segments of the log in order, and how far it was durable. Cheap to clone and to send.
+/// The log's segments in order, and its durable position. Cheap to clone and send to another thread.
 #[derive(Clone, Debug)]
 pub struct ReaderMap {
     pub(super) segments: Arc<[Segment]>,
@@ -19,30 +20,30 @@ pub struct ReaderMap {
 }
 
 impl ReaderMap {
-    /// How far [`read`] gets with it.
+    /// Returns the last position that [`read`] can reach with this map.
     pub fn durable(&self) -> Position {
         self.durable
     }
 }
 
-/// Why nothing could be read.
+/// The reason why batches could not be read.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FeedError {
-    /// The position is not in the log, or not any more: the peer needs a snapshot, or the caller a newer map.
-    #[error("the log does not hold this position any more")]
+    /// The position is not in the log. Either the peer needs a snapshot or the caller needs a newer map.
+    #[error("the position is no longer in the log")]
     Gone,
-    #[error("{path}: {errno} at byte {offset}")]
+    #[error("cannot read {path} at byte {offset}: {errno}")]
     Io { path: String, offset: u64, errno: Errno },
-    /// What was durable cannot be read back.
-    #[error("{path}: damaged at byte {offset}")]
+    /// Durable data is corrupt.
+    #[error("{path}: corrupt at byte {offset}")]
     Corrupt { path: String, offset: u64 },
 }
 
-/// The batches that follow `after`, in order, each checked in full: as many as fit into `bytes_max`, but at least one if
-/// there is any. None: `after` is the end of what was durable when the map was made.
+/// Returns the fully validated batches after `after`, in order: as many as fit in `bytes_max`, but at least one. The result is empty if
+/// `after` is the map's durable position.
 ///
-/// A map outlives a truncation: what was read with an old one may have been cut off since. Who cuts the log throws away
-/// what was read before.
+/// A map does not notice a truncation, so it may return batches that have since been truncated. After truncating the log, the caller must
+/// discard the results of earlier reads.
 pub fn read<D: Disk>(disk: &D, map: &ReaderMap, after: Position, bytes_max: usize) -> Result<Vec<Batch>, FeedError> {
     let mut feed = Feed { disk, map, at: after, bytes_max, bytes: 0, batches: Vec::new() };
     if after == map.durable {
@@ -61,7 +62,7 @@ pub fn read<D: Disk>(disk: &D, map: &ReaderMap, after: Position, bytes_max: usiz
 struct Feed<'d, D: Disk> {
     disk: &'d D,
     map: &'d ReaderMap,
-    /// The last batch handed out, or the one to go on from.
+    /// Position of the last batch read, or the starting position.
     at: Position,
     bytes_max: usize,
     bytes: usize,
@@ -69,7 +70,7 @@ struct Feed<'d, D: Disk> {
 }
 
 impl<D: Disk> Feed<'_, D> {
-    /// Reads on to `until`. False: there is no room for more.
+    /// Reads the segment up to `until`. Returns false if `bytes_max` was reached.
     fn segment(&mut self, segment: &Segment, until: Position) -> Result<bool, FeedError> {
         let slot = segment.header.slot;
         let opened = SegmentReader::open(self.disk, slot, self.map.segment_bytes).map_err(|errno| self.io(slot, 0, errno))?;
@@ -78,13 +79,13 @@ impl<D: Disk> Feed<'_, D> {
         let walk = Walk::resume(segment.header, Some(until), segment.seek(self.at.zxid));
         match self.walk(walk, &mut reader, until) {
             Ok(more) => more.ok_or(FeedError::Gone),
-            // It may have been taken into another use meanwhile.
+            // The segment may have been reused during the read.
             Err(fault) => self.in_use(segment, &reader).and(Err(self.fault(slot, fault))),
         }
     }
 
-    /// A segment that was taken into another use has a header of a later generation, because that is written first. Any other
-    /// header than the one that is known is damage.
+    /// Checks that the segment has not been reused. Reuse starts by writing a header with a later generation, so any other unexpected
+    /// header is corruption.
     fn in_use(&self, segment: &Segment, reader: &SegmentReader<'_, D>) -> Result<(), FeedError> {
         let slot = segment.header.slot;
         match reader.header().map_err(|fault| self.fault(slot, fault))? {
@@ -94,9 +95,9 @@ impl<D: Disk> Feed<'_, D> {
         }
     }
 
-    /// None: the position to go on from is not in it.
+    /// Returns `None` if the starting position is not in the segment, and otherwise whether the byte budget allows more.
     fn walk(&mut self, mut walk: Walk, reader: &mut SegmentReader<'_, D>, until: Position) -> Result<Option<bool>, ScanFault> {
-        let ends_too_soon = |offset| ScanFault { offset, kind: FaultKind::Misfit("the log ends too soon") };
+        let ends_too_soon = |offset| ScanFault { offset, kind: FaultKind::Misfit("the log ends prematurely") };
         while walk.position.zxid < self.at.zxid {
             match walk.next(reader)? {
                 Step::Batch(..) => {}

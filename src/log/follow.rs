@@ -1,6 +1,6 @@
-//! Follows the frames of the log from the snapshot to the end and says what is there: where it ends and whether it may end
-//! there. Segments from before the snapshot are read too, for the sake of peers that lag behind; what is damaged in them
-//! is given up, because loading does not need it. Refuses to change anything.
+//! Scans the log from the snapshot to its end and checks that the end is legitimate. Read-only.
+//!
+//! Segments older than the snapshot are also scanned, for lagging peers. Corrupt ones are dropped, because recovery does not need them.
 
 use super::disk::Disk;
 use super::recovery::{RecoveryError, corrupt, io, judge};
@@ -10,7 +10,7 @@ use super::superblock::Superblock;
 use crate::wire::batch::{Header, Position};
 use crate::wire::zxid::Zxid;
 
-/// What has been logged since the snapshot.
+/// Totals of the batches logged since the snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Since {
     pub payload_bytes: u64,
@@ -26,30 +26,29 @@ impl Since {
     }
 }
 
-/// What the log holds from the snapshot on.
+/// The result of scanning the log from the snapshot on.
 pub(super) struct Log {
     pub tail: Position,
-    /// The highest watermark in any batch.
+    /// The highest commit watermark in any batch.
     pub committed: Zxid,
     pub end: u64,
     pub marked: bool,
     pub vouched: Position,
     pub since: Since,
     pub cut: Option<(String, u64)>,
-    /// Offsets in the last segment of frames behind the end of the log.
+    /// Offsets of frames in the last segment that lie beyond the end of the log.
     pub orphans: Vec<u64>,
     pub segments: Vec<Segment>,
-    /// Every batch end, the one that the first segment starts from included.
+    /// Every batch boundary, including the base of the first segment.
     pub positions: Vec<Position>,
 }
 
 pub(super) fn open<'d, D: Disk>(disk: &'d D, superblock: &Superblock, slot: u32) -> Result<SegmentReader<'d, D>, RecoveryError> {
     let opened = SegmentReader::open(disk, slot, superblock.segment_bytes).map_err(|e| io(disk, &file_name(slot), 0, e))?;
-    Ok(opened.expect("its header was just read"))
+    Ok(opened.expect("the segment's header was just read"))
 }
 
-/// Follows checksums and chain from the first segment needed to the end of the last one. `floor`: where the snapshot was
-/// cut, or the beginning.
+/// Verifies checksums and the hash chain across the segments in `run`. `floor` is the snapshot's position, or the start of the history.
 pub(super) fn follow<D: Disk>(disk: &D, superblock: &Superblock, run: &[SegmentHeader], floor: Position) -> Result<Log, RecoveryError> {
     let mut log = Log {
         tail: floor,
@@ -95,7 +94,7 @@ impl Log {
                     if batch.first_zxid > floor.zxid {
                         self.since.add(&batch, frame.len() as u64);
                     } else if batch.last_zxid > floor.zxid {
-                        return Err(corrupt(disk, slot, walk.offset, floor.zxid, "the snapshot was cut inside this batch"));
+                        return Err(corrupt(disk, slot, walk.offset, floor.zxid, "the snapshot's zxid is inside this batch"));
                     }
                     check_floor(disk, header, walk.place(), walk.position, floor)?;
                     self.committed = self.committed.max(batch.committed);
@@ -112,7 +111,7 @@ impl Log {
         Ok(())
     }
 
-    /// Puts segments from before the snapshot in front, as far back as they are good. Returns the slots of the others.
+    /// Prepends segments older than the snapshot, back to the first unreadable one. Returns the slots of the segments left out.
     pub fn reach_back<D: Disk>(&mut self, disk: &D, superblock: &Superblock, older: &[SegmentHeader]) -> Vec<u32> {
         for (index, header) in older.iter().enumerate().rev() {
             let base = self.positions[0];
@@ -126,7 +125,7 @@ impl Log {
     }
 }
 
-/// All batch ends of a segment that loading does not need, its base first, `until` last. None: it cannot be read whole.
+/// Reads a segment older than the snapshot and returns its batch boundaries from its base to `until`, or `None` if it is unreadable.
 fn read_older<D: Disk>(disk: &D, superblock: &Superblock, header: &SegmentHeader, until: Position) -> Option<(Segment, Vec<Position>)> {
     let mut reader = SegmentReader::open(disk, header.slot, superblock.segment_bytes).ok()??;
     let mut walk = Walk::new(*header, Some(until));
@@ -143,16 +142,16 @@ fn read_older<D: Disk>(disk: &D, superblock: &Superblock, header: &SegmentHeader
     }
 }
 
-/// A snapshot is cut at a batch end: the walk must meet it, with the same chain.
+/// Checks that the log has the snapshot's chain hash if it is at the snapshot's zxid.
 fn check_floor<D: Disk>(disk: &D, segment: &SegmentHeader, at: Place, now: Position, floor: Position) -> Result<(), RecoveryError> {
     if now.zxid == floor.zxid && now.chain != floor.chain {
-        return Err(corrupt(disk, segment.slot, at.offset, now.zxid, "the log and the snapshot hold different histories"));
+        return Err(corrupt(disk, segment.slot, at.offset, now.zxid, "the log and the snapshot have different histories"));
     }
     Ok(())
 }
 
-/// Whether frames may end where they do. In the middle of the log the next segment knows; at its end, whatever any frame
-/// beyond calls durable must lie before it. Returns where such frames are.
+/// Checks that a segment's frames may end here. An inner segment must reach the base of the next. In the last segment, no later frame may
+/// record anything beyond this point as durable. Returns the offsets of the later frames.
 fn judge_end<D: Disk>(
     disk: &D,
     reader: &mut SegmentReader<'_, D>,
@@ -166,7 +165,7 @@ fn judge_end<D: Disk>(
         return Ok(Vec::new());
     }
     if in_the_middle {
-        return Err(corrupt(disk, slot, walk.offset, after, "the next segment continues a batch that is not here"));
+        return Err(corrupt(disk, slot, walk.offset, after, "the batch that precedes the next segment is missing"));
     }
     match walk.objection(reader).map_err(|fault: ScanFault| judge(disk, slot, after, fault))? {
         Err(why) => Err(corrupt(disk, slot, walk.offset, after, why)),
@@ -174,8 +173,8 @@ fn judge_end<D: Disk>(
     }
 }
 
-/// A slot whose header is gone is blank if the header was torn while the slot was taken into use: then nothing of that use
-/// is in it. Frames of a later use than that of any segment whose header is known prove damage.
+/// Checks that a slot with an unreadable header is blank. A header torn at the start of reuse has no frames of its generation, so a frame
+/// newer than every known segment proves corruption.
 pub(super) fn refuse_hidden_frames<D: Disk>(
     disk: &D,
     superblock: &Superblock,
@@ -188,7 +187,7 @@ pub(super) fn refuse_hidden_frames<D: Disk>(
     let mut hidden = false;
     any_headers(&mut reader, |local, _| hidden |= local.generation > last).map_err(|fault| judge(disk, slot, tail_zxid, fault))?;
     if hidden {
-        return Err(corrupt(disk, slot, 0, tail_zxid, "the segment's header is unreadable, and there are batches behind it"));
+        return Err(corrupt(disk, slot, 0, tail_zxid, "the segment contains batches but its header is unreadable"));
     }
     Ok(())
 }

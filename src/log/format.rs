@@ -1,5 +1,7 @@
-//! Makes a data directory, empty or with a first snapshot. The superblock comes last: without it, and without traces of use,
-//! formatting did not finish and may begin again. Refuses to touch a directory that holds data, or files that are somebody else's.
+//! Formats a data directory, either empty or with an initial snapshot.
+//!
+//! The superblock is written last. A directory with no superblock and no sign of use is an interrupted format and can be formatted again. A
+//! directory that contains data or foreign files is never modified.
 
 use super::disk::{Disk, Errno};
 use super::recovery::{RecoveryError, io, read_superblock};
@@ -9,10 +11,10 @@ use super::superblock::{self, Superblock};
 use crate::limits::BLOCK_BYTES;
 use crate::wire::version;
 
-/// Segments that exist before the first start may serve.
+/// Number of segments that formatting creates.
 pub const SLOTS_AT_FORMAT: u32 = 2;
 
-/// Present from the first step of formatting on, so that an interrupted format can be told from somebody else's files.
+/// Marker file that exists while formatting is in progress. It distinguishes an interrupted format from foreign files.
 const FORMAT_MARKER: &str = "formatting";
 
 /// Identity and geometry of a new data directory.
@@ -21,43 +23,43 @@ pub struct Format {
     pub cluster: u128,
     pub server: u64,
     pub incarnation: u128,
-    /// Size of a segment, whole blocks. At least [`SEGMENT_BYTES_MIN`]; a server uses `segment::SEGMENT_BYTES_SERVING_MIN`
-    /// or more, so that the largest transaction fits.
+    /// Segment size: a multiple of the block size and at least [`SEGMENT_BYTES_MIN`]. A server needs at least
+    /// `segment::SEGMENT_BYTES_SERVING_MIN`, so that the largest transaction fits.
     pub segment_bytes: u64,
-    /// Whether it counts from the beginning: a server that stands alone, or one of a new ensemble. See `Promise::member`.
+    /// True if the server is a voter from the start: standalone, or part of a new ensemble. See `Promise::member`.
     pub member: bool,
-    /// Whether it takes the place of a directory whose data is damaged. See `Superblock::after_damage`.
+    /// True if the directory replaces a corrupt one. See `Superblock::after_damage`.
     pub after_damage: bool,
     /// See `Superblock::founds`.
     pub founds: bool,
 }
 
-/// Makes an empty data directory. Refuses one that holds data.
+/// Formats an empty data directory. Fails if it already contains data.
 pub fn format<D: Disk>(disk: &D, format: &Format) -> Result<(), RecoveryError> {
     prepare(disk, format.segment_bytes)?;
     finish(disk, format, None, 0)
 }
 
-/// Lets the history of a prepared directory begin with a snapshot that was stored there. Its first epoch comes after `epoch`. Until this is
-/// done no server starts on it, and everything can be done again.
+/// Finishes formatting a prepared directory, with a snapshot stored there as the start of its history. Its first epoch will follow `epoch`.
+/// Until this completes, no server starts on the directory and the whole operation can be repeated.
 pub fn format_with_snapshot<D: Disk>(disk: &D, format: &Format, epoch: u32, snapshot: SnapshotPointer) -> Result<(), RecoveryError> {
     finish(disk, format, Some(snapshot), epoch)
 }
 
-/// Makes a directory empty again that no server has ever been started on.
+/// Reverts the formatting of a directory that no server has ever started on.
 pub fn unformat<D: Disk>(disk: &D) -> Result<(), Errno> {
     claim_names(disk)?;
-    // From here on it is a format that was interrupted.
+    // From here on, a crash looks like an interrupted format.
     Superblock::remove(disk)?;
     let is_data = |name: &&String| slot_of(name).is_some() || snapshot::zxid_of(name).is_some();
     disk.list()?.iter().filter(is_data).try_for_each(|name| disk.remove(name))?;
     disk.remove(FORMAT_MARKER)
 }
 
-/// The first part of formatting, which takes longest: files for the log. Until the rest is done the directory counts as empty.
+/// Creates the log segments, the first and slowest part of formatting. The directory counts as empty until formatting finishes.
 pub fn prepare<D: Disk>(disk: &D, segment_bytes: u64) -> Result<(), RecoveryError> {
     let whole = segment_bytes.is_multiple_of(BLOCK_BYTES as u64);
-    assert!(whole && (SEGMENT_BYTES_MIN..=1 << 31).contains(&segment_bytes), "config checks the segment size");
+    assert!(whole && (SEGMENT_BYTES_MIN..=1 << 31).contains(&segment_bytes), "config validates the segment size");
     match read_superblock(disk) {
         Err(RecoveryError::Unformatted { .. }) => {}
         Err(RecoveryError::Unfinished { .. }) => remove_snapshots(disk)?,
@@ -85,7 +87,7 @@ fn finish<D: Disk>(disk: &D, format: &Format, snapshot: Option<SnapshotPointer>,
         version: version::OLDEST,
         after_damage: format.after_damage,
         founds: format.founds,
-        // A floor says that the snapshot stands without the log that it was cut from.
+        // A nonzero floor records that the snapshot is valid without the log that led up to it.
         log_floor: u64::from(snapshot.is_some()),
         boot: 0,
         segment_bytes: format.segment_bytes,
@@ -102,12 +104,12 @@ fn remove_snapshots<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
     names.iter().filter(|name| snapshot::zxid_of(name).is_some()).try_for_each(|name| disk.remove(name).map_err(|e| io(disk, name, 0, e)))
 }
 
-/// Whether formatting was interrupted, with or without a snapshot.
+/// Returns whether formatting was interrupted, with or without a snapshot.
 pub(super) fn is_unfinished<D: Disk>(disk: &D) -> Result<bool, Errno> {
     Ok(disk.open(FORMAT_MARKER)?.is_some())
 }
 
-/// Files under our names without a superblock are what an interrupted format left, or somebody's: those are not overwritten.
+/// Creates the format marker. Without it or a superblock, files with Falconer's names are foreign and are never overwritten.
 fn claim_names<D: Disk>(disk: &D) -> Result<(), Errno> {
     if disk.open(FORMAT_MARKER)?.is_none() {
         disk.create(FORMAT_MARKER)?;
@@ -121,7 +123,9 @@ fn refuse_foreign_files<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
         return Ok(());
     }
     match names.iter().find(|name| slot_of(name).is_some() || snapshot::zxid_of(name).is_some()) {
-        Some(name) => Err(RecoveryError::Foreign { path: disk.path(name), what: "something else: there is no superblock beside it" }),
+        Some(name) => {
+            Err(RecoveryError::Foreign { path: disk.path(name), what: "an unknown server or program: the directory has no superblock" })
+        }
         None => Ok(()),
     }
 }

@@ -1,15 +1,15 @@
-//! A snapshot on its way in from another server: written under its final name, piece after piece, and verified as a whole.
-//! What counts is the superblock: until `Journal::install` has named it the file is garbage, which the next start removes.
-//! Refuses to become anything but the snapshot that was announced.
+//! Receives a snapshot from a peer. It is written in chunks under its final name and then verified against the announced pointer.
+//!
+//! The file has no effect until `Journal::install` records it in the superblock. If that never happens, the next startup removes it.
 
 use super::disk::{Disk, Errno};
 use super::snapshot::{BadSnapshot, SnapshotPointer, read};
 
-/// At most that many bytes are dirty before a sync.
+/// Amount of unsynced data that triggers an fsync.
 const SYNC_BYTES: u64 = 16 << 20;
 
-/// For the background thread. It can be kept while the link is down and goes on where it was. Dropped unfinished it leaves
-/// a file that counts for nothing; [`IncomingSnapshot::abandon`] removes it.
+/// A snapshot being received on the background thread. It survives a lost link and resumes where it stopped. Dropping it unfinished leaves
+/// an unreferenced file; [`IncomingSnapshot::abandon`] removes the file.
 pub struct IncomingSnapshot<D: Disk> {
     disk: D,
     file: D::File,
@@ -20,23 +20,23 @@ pub struct IncomingSnapshot<D: Disk> {
 }
 
 impl<D: Disk> IncomingSnapshot<D> {
-    /// Starts the file; one of the same name is replaced. Only when `Journal::receivable` allows it.
+    /// Creates the file, replacing any of the same name. Call only if `Journal::receivable` returns true.
     pub fn create(disk: D, cluster: u128, pointer: SnapshotPointer) -> Result<IncomingSnapshot<D>, Errno> {
         let file = disk.create(&pointer.file_name())?;
         Ok(IncomingSnapshot { disk, file, cluster, pointer, received: 0, synced: 0 })
     }
 
-    /// The snapshot that was announced.
+    /// Returns the announced snapshot.
     pub fn pointer(&self) -> SnapshotPointer {
         self.pointer
     }
 
-    /// Bytes that are there: the offset at which the sender is to go on.
+    /// Returns the number of bytes received, which is the offset at which the sender must resume.
     pub fn received(&self) -> u64 {
         self.received
     }
 
-    /// The next piece. One that does not go on where the last one ended, or is too long, changes nothing and is
+    /// Writes the next chunk. A chunk at the wrong offset or past the announced length has no effect and returns
     /// [`BadSnapshot::Misplaced`].
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), BadSnapshot> {
         if offset != self.received || bytes.len() as u64 > self.pointer.bytes - self.received {
@@ -51,13 +51,13 @@ impl<D: Disk> IncomingSnapshot<D> {
         Ok(())
     }
 
-    /// Syncs file and name and reads everything back. Ok: it is the snapshot that was announced, and the Journal may be
-    /// told. Otherwise the file is removed; only [`BadSnapshot::Io`] says that the disk is to blame.
+    /// Syncs the file and its directory, then verifies that it is the announced snapshot. On success, the caller may install it. If
+    /// verification fails, the file is removed. Only [`BadSnapshot::Io`] indicates a problem with the local disk.
     pub fn finish(self) -> Result<SnapshotPointer, BadSnapshot> {
         let checked = self.check();
         match checked {
             Ok(()) => Ok(self.pointer),
-            // A failing disk ends the process: nothing more is asked of it.
+            // A disk failure ends the process, so do not try to remove the file.
             Err(BadSnapshot::Io(errno)) if !errno.is_full() => Err(BadSnapshot::Io(errno)),
             Err(bad) => {
                 self.abandon()?;
@@ -73,7 +73,7 @@ impl<D: Disk> IncomingSnapshot<D> {
         if found == self.pointer { Ok(()) } else { Err(BadSnapshot::Other) }
     }
 
-    /// Removes what was written so far.
+    /// Removes the partial file.
     pub fn abandon(self) -> Result<(), Errno> {
         self.disk.remove(&self.pointer.file_name())?;
         self.disk.sync_names()
@@ -97,7 +97,7 @@ mod tests {
         (disk, pointer)
     }
 
-    /// Sends everything from `offset` on in pieces; returns how many there were.
+    /// Sends the next `pieces` chunks.
     fn send(from: &SimDisk, pointer: &SnapshotPointer, to: &mut IncomingSnapshot<&SimDisk>, pieces: u64) {
         let (mut outgoing, mut buf) = (OutgoingSnapshots::default(), vec![0; 70_000]);
         for _ in 0..pieces {
@@ -140,9 +140,9 @@ mod tests {
         let disk = SimDisk::new(2);
         let mut incoming = IncomingSnapshot::create(&disk, 5, pointer).unwrap();
         send(&from, &pointer, &mut incoming, 3);
-        assert!(incoming.finish().is_err(), "a part of it");
+        assert!(incoming.finish().is_err(), "an incomplete snapshot is rejected");
         let mut incoming = IncomingSnapshot::create(&disk, 6, pointer).unwrap();
         send(&from, &pointer, &mut incoming, pointer.bytes.div_ceil(70_000));
-        assert_eq!(incoming.finish(), Err(BadSnapshot::Header), "another ensemble's");
+        assert_eq!(incoming.finish(), Err(BadSnapshot::Header), "another ensemble's snapshot is rejected");
     }
 }

@@ -1,4 +1,4 @@
-//! Looks into single files for people: what stands there, whether or not it still counts. Refuses to judge and to change anything.
+//! Lists the contents of a segment file for operators, whether or not the segment is still part of the log. Read-only.
 
 use super::disk::{Disk, Errno};
 use super::load::copy;
@@ -7,21 +7,21 @@ use super::segment::{SegmentHeader, file_name};
 use crate::wire::aligned::AlignedBuf;
 use crate::wire::batch::Batch;
 
-/// What is met in a segment, in its order.
+/// An item of a segment, reported in file order.
 pub enum Item<'a> {
     Header(&'a SegmentHeader),
     Batch {
         offset: u64,
         batch: &'a Batch,
     },
-    /// The frames of this use of the file end here.
+    /// The end of the frames of the segment's current generation.
     End {
         offset: u64,
         why: &'static str,
     },
 }
 
-/// Tells of everything in the segment of this slot, up to where its frames end. False: it has no readable header.
+/// Passes each item of the segment in `slot` to `tell`, up to the end of its frames. Returns false if its header is unreadable.
 pub fn segment<D: Disk>(disk: &D, slot: u32, mut tell: impl FnMut(Item<'_>)) -> Result<bool, Errno> {
     let file = disk.open(&file_name(slot))?.ok_or(Errno::EIO)?;
     let bytes = disk.len(&file)?;
@@ -36,7 +36,7 @@ pub fn segment<D: Disk>(disk: &D, slot: u32, mut tell: impl FnMut(Item<'_>)) -> 
                 let offset = walk.offset - frame.len() as u64;
                 match Batch::check(copy(frame, AlignedBuf::with_capacity(0))) {
                     Ok(batch) => tell(Item::Batch { offset, batch: &batch }),
-                    Err(_) => break "a batch with a good checksum makes no sense",
+                    Err(_) => break "a batch with a valid checksum is malformed",
                 }
             }
             Ok(Step::End(End::Clean | End::Continued)) => break "nothing was written behind this",
@@ -45,7 +45,7 @@ pub fn segment<D: Disk>(disk: &D, slot: u32, mut tell: impl FnMut(Item<'_>)) -> 
             Ok(Step::End(End::Garbage)) => break "this is no frame",
             Err(ScanFault { kind: FaultKind::Io(errno), .. }) => return Err(errno),
             Err(ScanFault { kind: FaultKind::Misfit(why), .. }) => break why,
-            Err(ScanFault { kind: FaultKind::Batch(_), .. }) => break "a batch that makes no sense",
+            Err(ScanFault { kind: FaultKind::Batch(_), .. }) => break "a batch is malformed",
         }
     };
     tell(Item::End { offset: walk.offset, why });

@@ -1,5 +1,6 @@
-//! Work of the Journal that may take a while, for a thread of its own: one job at a time, start to end.
-//! A job is short enough for a promise to wait behind it: a segment is prepared in slices. Refuses to decide what is due.
+//! Slow disk work that the `Journal` delegates to a background thread, one job at a time.
+//!
+//! A promise may have to wait for the running job, so jobs are short: a segment is prepared in slices.
 
 use super::disk::{Disk, Errno};
 use super::segment;
@@ -7,10 +8,10 @@ use super::snapshot;
 use super::superblock::{FILE_NAME, Superblock};
 use crate::wire::zxid::Zxid;
 
-/// One piece of background work.
+/// A background job of the `Journal`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Job {
-    /// Write the zeros `from..to` of the file of a new slot that is to be `bytes` long. From 0: make the file.
+    /// Writes zeros to the range `from..to` of a new segment file of length `bytes`. Creates the file if `from` is 0.
     PrepareSegment {
         slot: u32,
         bytes: u64,
@@ -24,7 +25,7 @@ pub enum Job {
 }
 
 impl Job {
-    /// Does it, start to end.
+    /// Runs the job to completion.
     pub fn run<D: Disk>(&self, disk: &D) -> Result<(), Errno> {
         match self {
             Job::PrepareSegment { slot, bytes, from, to } => segment::prepare_slice(disk, *slot, *bytes, *from..*to),

@@ -1,16 +1,17 @@
-//! The Journal: the brain of the log while the server runs. Batches go in, writes come out; completions go in, and only
-//! they make anything durable.
+//! The `Journal`: the state machine of the log in a running server. It turns batches into write effects, and treats a batch as durable only
+//! after its write has completed.
 //!
 //! ```text
 //! append(batches) ── stamps the local headers ──> Write ──> written(Ok) ──> Durable(position)
-//!          └── no room: Write(header of the next segment) ──> written(Ok) ──> Write(the batches)
-//! idle for 5 ms ──> Write(mark): the next start knows that the last batch was durable
-//! snapshot_written ──> Background(WriteSuperblock), once our own log reaches as far ──> older segments may be reused
+//!          └── segment full: Write(header of the next segment) ──> written(Ok) ──> Write(the batches)
+//! idle for 5 ms ──> Write(mark): tells recovery that the last batch was durable
+//! snapshot_written ──> Background(WriteSuperblock), once the local log has reached it ──> older segments may be reused
 //! promise ──> Background(WriteSuperblock) ──> Promised
-//! truncate ── nothing is written: the next append begins a segment that goes on from the cut
-//! install ──> Background(WriteSuperblock): another snapshot and none of the old log ──> Installed
+//! truncate ── nothing is written: the next append starts a segment at the truncation point
+//! install ──> Background(WriteSuperblock): records the new snapshot, invalidates the log ──> Installed
 //! ```
-//! One write is in flight at most; it holds one batch, or several that have waited for it. Refuses to retry anything: a failed write ends the process. Has no clock and reads nothing.
+//! At most one write is in flight. It holds one batch, or several that queued up during the previous write. A failed write is never
+//! retried: it ends the process. The journal reads no clock and does no I/O.
 
 use super::Job;
 use super::disk::Errno;
@@ -28,17 +29,17 @@ use std::sync::Arc;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// Names one write until its completion.
+/// Identifies a write until it completes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OpId(pub u64);
 
-/// Bytes to be written, whole blocks at a block boundary of memory and file.
+/// The bytes of one write: whole blocks, aligned in memory and in the file.
 #[derive(Clone)]
 pub enum Frame {
     Batch(Arc<Batch>),
-    /// One behind the other, and all of their bytes.
+    /// Consecutive batches and their concatenated frames.
     Batches(Arc<[Arc<Batch>]>, Arc<AlignedBuf>),
-    /// A segment header or a mark.
+    /// A segment header or a durability mark.
     Block(Arc<AlignedBuf>),
 }
 
@@ -56,7 +57,7 @@ impl Frame {
         Frame::Batches(batches.into(), Arc::new(bytes))
     }
 
-    /// What it brings into the log.
+    /// Returns the batches that this write adds to the log.
     pub fn batches(&self) -> &[Arc<Batch>] {
         match self {
             Frame::Batch(batch) => std::slice::from_ref(batch),
@@ -73,66 +74,66 @@ impl Frame {
     }
 }
 
-/// A disk operation that failed; the process ends with the exit code for it.
+/// A failed disk operation. The process exits with the corresponding exit code.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{file}: writing at byte {offset} failed: {errno}")]
+#[error("cannot write {file} at byte {offset}: {errno}")]
 pub struct Failure {
     pub file: String,
     pub offset: u64,
     pub errno: Errno,
 }
 
-/// What the loop has to do.
+/// An action for the event loop.
 pub enum Effect {
-    /// Write the frame to the slot's file, durably (O_DSYNC), then call [`Journal::written`]. A short write is an error.
+    /// Write the frame durably (`O_DSYNC`) to the slot's file, then call [`Journal::written`]. A short write is an error.
     Write { op: OpId, slot: u32, offset: u64, frame: Frame },
-    /// Every batch up to this one is on the medium.
+    /// Every batch up to this position is on stable storage.
     Durable(Position),
-    /// Run [`Job::run`] on a thread where nothing slower waits, then call [`Journal::background_done`].
+    /// Call [`Job::run`] on a thread that runs no slower work, then call [`Journal::background_done`].
     Background(Job),
-    /// The promise is on the medium: it may be acted upon.
+    /// The promise is on stable storage, so the server may act on it.
     Promised(Promise),
-    /// The snapshot is this server's history now; [`Journal::appended`] and [`Journal::durable`] are its position.
+    /// The snapshot has replaced this server's history. [`Journal::appended`] and [`Journal::durable`] return its position.
     Installed(SnapshotPointer),
-    /// End the process: nothing that depends on this disk may be said any more.
+    /// End the process. The server must send nothing more that depends on this disk.
     Fatal(Failure),
 }
 
 enum What {
-    /// A segment header; the batches follow.
+    /// A segment header, with the batches to write after it.
     Header(Frame),
     Batches,
     Mark,
 }
 
-/// The write under way.
+/// The write in flight.
 struct Flight {
     op: OpId,
     what: What,
     slot: u32,
     offset: u64,
-    /// The log was cut or replaced meanwhile: what it writes is no part of it.
+    /// True if the log was truncated or replaced after the write was issued, so the write is no longer part of it.
     void: bool,
 }
 
-/// See the module.
+/// The state machine that appends to the log and manages its segments, snapshots and superblock.
 pub struct Journal {
     space: Space,
     config: LogConfig,
-    /// Where the next frame goes in the current segment.
+    /// Offset of the next frame in the current segment.
     end: u64,
     appended: Position,
     durable: Position,
     flight: Option<Flight>,
     next_op: u64,
-    /// Since when the last batch has been durable without any frame saying so.
+    /// Time at which the last batch became durable, while no later frame records that.
     unmarked_since_ms: Option<u64>,
     now_ms: u64,
     failed: bool,
 }
 
 impl Journal {
-    /// `seed`: random bits of this start, never shown to anybody; they salt the segments.
+    /// Creates the journal for a recovered log. `seed` salts the segments; it must be secret and random for each startup.
     pub fn new(recovered: &Recovered, config: LogConfig, seed: u128) -> Journal {
         Journal {
             space: Space::new(recovered, config, seed),
@@ -148,74 +149,75 @@ impl Journal {
         }
     }
 
-    /// The last batch that is on the medium.
+    /// Returns the position of the last batch on stable storage.
     pub fn durable(&self) -> Position {
         self.durable
     }
 
-    /// The last batch given to [`Journal::append`].
+    /// Returns the position of the last batch passed to [`Journal::append`].
     pub fn appended(&self) -> Position {
         self.appended
     }
 
-    /// The superblock on the medium.
+    /// Returns the superblock that is on stable storage.
     pub fn superblock(&self) -> &Superblock {
         self.space.superblock()
     }
 
-    /// Bytes of the largest frame that fits a segment.
+    /// Returns the size of the largest frame that fits in a segment.
     pub fn frame_bytes_max(&self) -> u64 {
         self.space.segment_bytes() - 2 * BLOCK
     }
 
-    /// The oldest position from which [`super::feed::read`] can go on.
+    /// Returns the oldest position that [`super::feed::read`] can start from.
     pub fn log_base(&self) -> Position {
         self.space.base().unwrap_or(self.appended)
     }
 
-    /// The log as it is now, for [`super::feed::read`] on another thread.
+    /// Returns a map of the current log, for [`super::feed::read`] on another thread.
     pub fn reader_map(&self) -> ReaderMap {
         self.space.reader_map(self.durable)
     }
 
-    /// Keeps the batches after this zxid for a peer that lags, as long as no more than `LogConfig::slots_for_peers` segments
-    /// are needed and the disk has room for them. Never stops the log: when there is no other slot, the oldest goes.
+    /// Retains the batches after this zxid for a lagging peer, within `LogConfig::slots_for_peers` segments and the free disk space.
+    /// Retention never blocks appends: if no other slot is available, the oldest segment is reused.
     pub fn retain(&mut self, after: Option<Zxid>) {
         self.space.retain_for_peers(after);
     }
 
-    /// Whether a batch of any size may be appended: no write is in flight, the log is not being replaced, and there is room.
+    /// Returns whether a batch of any size can be appended: no write is in flight, the log is not being replaced, and there is space.
     pub fn ready(&self) -> bool {
         let free = !self.failed && self.flight.is_none() && !self.space.switching();
         free && (self.space.available() > 0 || self.fits(self.frame_bytes_max()))
     }
 
-    /// A frame fits if a mark fits behind it.
+    /// Returns whether a frame, followed by a durability mark, fits in the current segment.
     fn fits(&self, frame_bytes: u64) -> bool {
         self.space.current().is_some() && self.end + frame_bytes + BLOCK <= self.space.segment_bytes()
     }
 
-    /// Whether disk space is short: requests that make the tree grow are to be refused. Goes away by itself.
+    /// Returns whether disk space is low, in which case requests that grow the tree must be rejected. Clears once space is available.
     pub fn space_low(&self) -> bool {
         self.space.low()
     }
 
-    /// When [`Journal::tick`] has something to do, in the caller's clock.
+    /// Returns the time at which [`Journal::tick`] next has work to do, on the caller's clock.
     pub fn deadline_ms(&self) -> Option<u64> {
         let mark = self.unmarked_since_ms.filter(|_| self.flight.is_none()).map(|since| since + self.config.mark_idle_ms);
         [mark, self.space.retry_at_ms(self.now_ms)].into_iter().flatten().min()
     }
 
-    /// Starts a write with this batch, and with those that have waited for it: `next` is asked for the one that follows, whose frame
-    /// must not take more than so many bytes. So a server that is behind, and whose disk takes long for each write, catches up. Call
-    /// only when [`Journal::ready`]; the batches must follow [`Journal::appended`] and each other, and the first frame must not be longer
-    /// than [`Journal::frame_bytes_max`].
+    /// Starts a write of `first` and any batches queued after it. Grouping lets a lagging server with a slow disk catch up. `next` receives
+    /// the remaining byte budget and returns the next batch if its frame fits.
+    ///
+    /// Call only when [`Journal::ready`]. The batches must be consecutive and follow [`Journal::appended`], and the first frame must not
+    /// exceed [`Journal::frame_bytes_max`].
     pub fn append(&mut self, first: Batch, mut next: impl FnMut(u64) -> Option<Batch>, out: &mut Vec<Effect>) -> Vec<Arc<Batch>> {
-        assert!(self.ready(), "the caller waits for a free write slot");
+        assert!(self.ready(), "append called while the journal is not ready");
         let frame_bytes = first.frame().len() as u64;
-        assert!(frame_bytes <= self.frame_bytes_max(), "prepare refuses what does not fit");
+        assert!(frame_bytes <= self.frame_bytes_max(), "the batch is too large for a segment");
         let rotates = !self.fits(frame_bytes);
-        let segment = if rotates { self.rotate() } else { *self.space.current().expect("it fits") };
+        let segment = if rotates { self.rotate() } else { *self.space.current().expect("the frame fits in the current segment") };
         let (start, mut end, mut batches, mut batch) = (self.end, self.end, Vec::new(), Some(first));
         while let Some(one) = batch {
             let one = self.stamp(one, &segment, start, end);
@@ -236,10 +238,10 @@ impl Journal {
         batches
     }
 
-    /// The batch becomes the frame at `offset`. With one write in flight everything before its `start` is durable when it is issued.
+    /// Fills in the batch's local header for `offset`. Only one write is in flight, so everything before its `start` is already durable.
     fn stamp(&mut self, mut batch: Batch, segment: &SegmentHeader, start: u64, offset: u64) -> Arc<Batch> {
         let header = *batch.header();
-        assert_eq!(header.prev_chain, self.appended.chain, "a batch continues the one before it");
+        assert_eq!(header.prev_chain, self.appended.chain, "a batch must continue the hash chain");
         assert!(header.first_zxid > self.appended.zxid && header.cluster == self.space.superblock().cluster);
         let durable_upto = Place { sequence: segment.sequence, offset: start };
         LocalHeader::new(segment, offset, header.bytes, durable_upto).stamp(&mut batch);
@@ -255,7 +257,7 @@ impl Journal {
     }
 
     fn issue(&mut self, what: What, segment: &SegmentHeader, offset: u64, frame: Frame, out: &mut Vec<Effect>) {
-        assert!(self.flight.is_none(), "one write in flight");
+        assert!(self.flight.is_none(), "a write is already in flight");
         let op = OpId(self.next_op);
         self.next_op += 1;
         if offset > 0 {
@@ -267,7 +269,7 @@ impl Journal {
         out.push(Effect::Write { op, slot: segment.slot, offset, frame });
     }
 
-    /// The write `op` ended. Only this makes batches durable.
+    /// Handles the completion of write `op`. This is the only event that makes batches durable.
     pub fn written(&mut self, op: OpId, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<Effect>) {
         self.now_ms = now_ms;
         let Flight { op: expected, what, slot, offset, void } = self.flight.take().expect("a write is in flight");
@@ -281,7 +283,7 @@ impl Journal {
             _ if void => self.space.pump(self.durable.zxid, now_ms, out),
             What::Header(frame) => {
                 self.space.begun();
-                let segment = *self.space.current().expect("it was just begun");
+                let segment = *self.space.current().expect("the segment was just started");
                 self.issue(What::Batches, &segment, self.end, frame, out);
             }
             What::Mark => self.unmarked_since_ms = None,
@@ -294,24 +296,24 @@ impl Journal {
         }
     }
 
-    /// Cuts the log back to the batch end `to`, which is one of this log's and not before the snapshot: batches behind it
-    /// were never committed. Takes effect at once, but on the medium only with the first segment header that is written
-    /// after it: until then a crash brings the longer log back, of which nothing may have been built upon. A write that is
-    /// in flight is waited for, and not reported durable.
+    /// Truncates the log to `to`, discarding uncommitted batches. `to` must be a batch boundary of this log and not before the snapshot.
+    ///
+    /// The truncation takes effect in memory at once, but becomes durable only with the next segment header. Until then a crash restores
+    /// the longer log, so nothing may depend on the truncation yet. A write in flight is awaited but not reported as durable.
     pub fn truncate(&mut self, to: Position, out: &mut Vec<Effect>) {
         assert!(!self.space.switching(), "the log is being replaced");
         if self.failed || to == self.appended {
             return;
         }
-        assert!(to.zxid < self.appended.zxid && to.zxid <= self.durable.zxid, "nothing is cut inside of the write in flight");
-        assert!(to.zxid != self.durable.zxid || to == self.durable, "a batch of this log");
+        assert!(to.zxid < self.appended.zxid && to.zxid <= self.durable.zxid, "cannot truncate inside the write in flight");
+        assert!(to.zxid != self.durable.zxid || to == self.durable, "the truncation point is not in this log");
         self.space.truncate(to);
         (self.appended, self.durable) = (to, to);
         self.abandon_flight();
         self.space.pump(self.durable.zxid, self.now_ms, out);
     }
 
-    /// What is being written belongs to the log no more, and there is no batch that a mark could vouch for.
+    /// Voids the write in flight and cancels the pending durability mark.
     fn abandon_flight(&mut self) {
         self.unmarked_since_ms = None;
         if let Some(flight) = &mut self.flight {
@@ -319,9 +321,11 @@ impl Journal {
         }
     }
 
-    /// Binds this server. Reported by [`Effect::Promised`] when it is on the medium, at once if it is there already; a
-    /// promise that is replaced before its turn came is never reported. The epoch never goes back, and the cluster changes
-    /// only while there is no history: no batch, no snapshot. [`Journal::ready`] is false while it does.
+    /// Persists a promise. [`Effect::Promised`] reports it once it is durable, or immediately if it already is. A promise that is
+    /// superseded before its write starts is never reported.
+    ///
+    /// The epoch must not decrease. The cluster id may change only while there is no batch and no snapshot, and [`Journal::ready`] is false
+    /// during that change.
     pub fn promise(&mut self, promise: Promise, out: &mut Vec<Effect>) {
         if self.failed {
             return;
@@ -333,7 +337,7 @@ impl Journal {
         self.space.pump(self.durable.zxid, self.now_ms, out);
     }
 
-    /// Writes down what was seen of disks, of as many as there is room for.
+    /// Persists the acknowledgement watermarks of as many disks as fit in the superblock.
     pub fn remember(&mut self, disks: &[Seen], out: &mut Vec<Effect>) {
         if !self.failed {
             self.space.remember(disks);
@@ -341,21 +345,22 @@ impl Journal {
         }
     }
 
-    /// Whether the superblock on the medium says all that it is to say.
+    /// Returns whether the watermarks are durable and no superblock write is in flight.
     pub fn is_written_down(&self) -> bool {
         self.space.is_written_down()
     }
 
-    /// Whether the file of this snapshot may be written, as `IncomingSnapshot` does: it is ahead of our own, and no file of
-    /// its name is being removed. Otherwise ask again later, or install the one that is there.
+    /// Returns whether `IncomingSnapshot` may write this snapshot's file: it is newer than the local snapshot, and no file with its name is
+    /// being removed. Otherwise, retry later or install the existing file.
     pub fn receivable(&self, pointer: &SnapshotPointer) -> bool {
         !self.failed && self.space.receivable(pointer)
     }
 
-    /// Makes a snapshot that came from a peer, complete and verified, this server's history, instead of its whole log. In
-    /// one step: the superblock names the snapshot and says that no segment so far counts. Nothing can be appended until
-    /// [`Effect::Installed`], nothing that is in flight is reported durable. It must not be behind what this server knows
-    /// to be committed. A snapshot of our own that is under way ends as usual and is dropped.
+    /// Replaces the whole log with a complete, verified snapshot from a peer. One superblock write atomically records the snapshot and
+    /// invalidates all existing segments.
+    ///
+    /// Nothing can be appended until [`Effect::Installed`], and a write in flight is not reported as durable. The snapshot must not be
+    /// older than what this server knows to be committed. A local snapshot in progress finishes normally and is then discarded.
     pub fn install(&mut self, pointer: SnapshotPointer, out: &mut Vec<Effect>) {
         if self.failed {
             return;
@@ -370,8 +375,8 @@ impl Journal {
         out.push(Effect::Fatal(failure));
     }
 
-    /// Time passes: a mark after a pause, and background work that was refused is tried again. Call once after
-    /// [`Journal::new`] to start the first jobs, then at [`Journal::deadline_ms`].
+    /// Writes a durability mark after an idle period, and retries background work that failed for lack of space. Call once after
+    /// [`Journal::new`] to start the first jobs, then at each [`Journal::deadline_ms`].
     pub fn tick(&mut self, now_ms: u64, out: &mut Vec<Effect>) {
         self.now_ms = now_ms;
         if self.failed {
@@ -380,14 +385,14 @@ impl Journal {
         self.space.pump(self.durable.zxid, now_ms, out);
         let idle = self.unmarked_since_ms.is_some_and(|since| now_ms >= since + self.config.mark_idle_ms);
         if idle && self.flight.is_none() {
-            let segment = *self.space.current().expect("a batch is in it");
+            let segment = *self.space.current().expect("an unmarked batch is in the current segment");
             let here = Place { sequence: segment.sequence, offset: self.end };
             let mark = LocalHeader::new(&segment, self.end, 0, here).mark(self.appended);
             self.issue(What::Mark, &segment, self.end, Frame::Block(Arc::new(mark)), out);
         }
     }
 
-    /// The job of the last [`Effect::Background`] ended.
+    /// Handles the completion of the last [`Effect::Background`] job.
     pub fn background_done(&mut self, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<Effect>) {
         self.now_ms = now_ms;
         let switched = match self.space.job_done(result, now_ms) {
@@ -403,23 +408,22 @@ impl Journal {
         self.space.pump(self.durable.zxid, now_ms, out);
     }
 
-    /// Whether a snapshot is due and none is under way.
+    /// Returns whether a snapshot is due and none is in progress.
     pub fn wants_snapshot(&self) -> bool {
         !self.failed && self.durable.zxid > self.space.floor() && self.space.wants_snapshot(self.now_ms)
     }
 
-    /// A shard has cut its state at a committed batch end that is after [`Journal::superblock`]'s snapshot.
+    /// Records the start of a snapshot, at a committed batch boundary after the snapshot in [`Journal::superblock`].
     pub fn snapshot_started(&mut self) {
         self.space.snapshot_started();
     }
 
-    /// The snapshot under way was broken off and its file removed: the State that was walked is to be replaced.
+    /// Records that the snapshot in progress was cancelled and its file removed, because the state is being replaced.
     pub fn snapshot_cancelled(&mut self) {
         self.space.snapshot_cancelled();
     }
 
-    /// The snapshot's file ended: complete, synced and read back (see `SnapshotFile::finish`), or failed. No room is not
-    /// fatal; anything else is.
+    /// Handles the result of writing a snapshot (see `SnapshotFile::finish`). Every error except a full disk is fatal.
     pub fn snapshot_written(&mut self, result: Result<SnapshotPointer, Errno>, now_ms: u64, out: &mut Vec<Effect>) {
         self.now_ms = now_ms;
         match result {

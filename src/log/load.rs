@@ -1,6 +1,4 @@
-//! Hands the recovered history out: first the snapshot's chunks, then every batch after it. Each shard does this for
-//! itself, on its own thread, from the same [`Recovered`].
-//! Refuses to know what a State is: the caller's closures do.
+//! Reads the recovered history: first the snapshot's chunks, then every later batch. The caller's closures build the state from them.
 
 use super::disk::Disk;
 use super::recovery::{Recovered, RecoveryError, io, judge};
@@ -13,7 +11,7 @@ use crate::wire::batch::Batch;
 use crate::wire::zxid::Zxid;
 
 impl Recovered {
-    /// Bytes that [`Recovered::load_snapshot`] and [`Recovered::replay`] read together.
+    /// Returns the number of bytes that [`Recovered::load_snapshot`] and [`Recovered::replay`] read in total.
     pub fn bytes_to_load(&self) -> u64 {
         let segments = &self.segments[self.first_segment..];
         let log = (segments.len() as u64).saturating_sub(1) * self.superblock.segment_bytes;
@@ -24,8 +22,8 @@ impl Recovered {
         self.snapshot.map_or(0, |s| s.bytes)
     }
 
-    /// Calls `on_chunk` with each chunk of the snapshot, if there is one, and `progress` with bytes done and bytes in all.
-    /// What was handed out counts only if this returns Ok.
+    /// Calls `on_chunk` with each chunk of the snapshot, if there is one, and `progress` with the bytes done and the total. The chunks are
+    /// valid only if this returns `Ok`.
     pub fn load_snapshot<D: Disk>(
         &self,
         disk: &D,
@@ -47,8 +45,8 @@ impl Recovered {
         }
     }
 
-    /// Calls `on_batch` with every batch after the snapshot whose last zxid is not above `until`, in order, each checked in
-    /// full, and `progress` as before. A server without peers passes the tail's zxid.
+    /// Calls `on_batch`, in order, with each fully validated batch after the snapshot whose last zxid is at most `until`. Reports
+    /// `progress` like [`Recovered::load_snapshot`]. A standalone server passes the tail's zxid.
     pub fn replay<D: Disk>(
         &self,
         disk: &D,
@@ -69,8 +67,8 @@ impl Recovered {
         Ok(())
     }
 
-    /// The batches after zxid `after`, a batch end not before the snapshot, up to the tail: what is in the log and not
-    /// known to be committed when `after` is [`Recovered::committed`]. All of them are in memory at once.
+    /// Loads all batches from `after` to the tail into memory. `after` must be a batch boundary and not before the snapshot. With
+    /// [`Recovered::committed`], these are the logged batches that are not known to be committed.
     pub fn pending<D: Disk>(&self, disk: &D, after: Zxid) -> Result<Vec<Batch>, RecoveryError> {
         let reaching = self.segments.iter().rposition(|segment| segment.header.base.zxid <= after).unwrap_or(0).max(self.first_segment);
         let mut batches = Vec::new();
@@ -83,9 +81,9 @@ impl Recovered {
     }
 }
 
-/// Reads batches from one zxid to another, whole batches only.
+/// Reads the whole batches in a range of zxids.
 struct Replay {
-    /// The last zxid that was handed out.
+    /// The last zxid passed to the caller.
     reached: Zxid,
     until: Zxid,
     spare: AlignedBuf,
@@ -96,7 +94,7 @@ impl Replay {
         Replay { reached: after, until, spare: AlignedBuf::with_capacity(BATCH_BYTES_POOLED) }
     }
 
-    /// `take` may give the buffer back. `progress`: bytes of the segments from `first` on that are done.
+    /// Passes each batch to `take`, which may return its buffer for reuse. `progress` receives the bytes done since segment `first`.
     fn run<D: Disk>(
         &mut self,
         found: &Recovered,
@@ -144,7 +142,7 @@ impl Replay {
     }
 }
 
-/// A copy of a frame, in `spare` if it is large enough.
+/// Copies a frame, reusing `spare` if it is large enough.
 pub(super) fn copy(frame: &[u8], spare: AlignedBuf) -> AlignedBuf {
     let mut buf = if frame.len() <= spare.len() { spare } else { AlignedBuf::with_capacity(frame.len()) };
     buf[..frame.len()].copy_from_slice(frame);

@@ -1,5 +1,4 @@
-//! For `falconer recover --show`: what going on without a damaged part of the log would lose. Reads only.
-//! Refuses to repair: it counts what can still be seen behind the damage.
+//! Reports the data that would be lost by discarding the log from its first corruption on, for `falconer recover --show`. Read-only.
 
 use super::disk::Disk;
 use super::recovery::{Corruption, Recovered, RecoveryError, inspect, judge};
@@ -10,32 +9,32 @@ use super::superblock::Superblock;
 use crate::wire::zxid::Zxid;
 use std::fmt;
 
-/// What lies behind the first damage. All counts are minima: what is unreadable cannot be counted.
+/// The data after the first corruption. All counts are lower bounds, because unreadable batches cannot be counted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Loss {
     pub damage: Corruption,
-    /// Batches and transactions after the damage whose headers can still be read.
+    /// Batches and transactions after the corruption whose headers are readable.
     pub batches: u64,
     pub txns: u64,
-    /// The highest zxid seen there.
+    /// The highest zxid found after the corruption.
     pub last_zxid: Zxid,
 }
 
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Corruption { path, offset, after, why, .. } = &self.damage;
-        writeln!(f, "{path}: damaged at byte {offset}: {why}")?;
+        writeln!(f, "{path}: corrupt at byte {offset}: {why}")?;
         writeln!(f, "kept: everything up to zxid {after}")?;
         if self.batches == 0 {
-            return write!(f, "lost: what was logged after that; nothing of it can be read");
+            return write!(f, "lost: everything after that; none of it is readable");
         }
         let Loss { batches, txns, last_zxid, .. } = self;
         write!(f, "lost: everything after that, up to zxid {last_zxid} at least; ")?;
-        write!(f, "behind the damage {batches} batches with {txns} transactions can still be seen")
+        write!(f, "{batches} batches with {txns} transactions are still readable after the corruption")
     }
 }
 
-/// None if the directory is sound; otherwise what would be lost. Other errors are passed on.
+/// Returns the recovered state if the log is intact, or the expected loss if it is corrupt. Other errors are passed on.
 pub fn describe_loss<D: Disk>(disk: &D) -> Result<Result<Box<Recovered>, Loss>, RecoveryError> {
     let damage = match inspect(disk) {
         Ok(found) => return Ok(Ok(Box::new(found))),
@@ -44,11 +43,11 @@ pub fn describe_loss<D: Disk>(disk: &D) -> Result<Result<Box<Recovered>, Loss>, 
     };
     let superblock = match Superblock::read(disk) {
         Ok(Some((superblock, _))) => superblock,
-        // `inspect` has just read it.
+        // Not expected: `inspect` has just read the superblock.
         Ok(None) | Err(_) => return Err(RecoveryError::Unformatted { directory: disk.directory() }),
     };
     let mut loss = Loss { last_zxid: damage.after, damage, batches: 0, txns: 0 };
-    // What was cut off from the log before is no loss. If not even the headers agree, everything may be one.
+    // Segments that were truncated earlier are not a loss. If the headers are inconsistent, count every segment.
     let slots = Slots::read(disk, &superblock).ok();
     for slot in 0..superblock.slots {
         let use_of = match &slots {
@@ -61,7 +60,7 @@ pub fn describe_loss<D: Disk>(disk: &D) -> Result<Result<Box<Recovered>, Loss>, 
     Ok(Err(loss))
 }
 
-/// Counts the batches of one file, of one use of it if that is known.
+/// Counts the batches after the corruption in one segment file, restricted to `generation` if it is known.
 fn count_behind<D: Disk>(
     disk: &D,
     superblock: &Superblock,

@@ -1,11 +1,12 @@
-//! Damage in the middle of the log that other servers make good. Batches are chained by their hashes, so what follows the damage names
-//! the batch that was before it, and that one names the one before. What is got by these names is, byte for byte, what was there, and
-//! a server whose log is whole again is the one that it was: all that it has promised and acknowledged still holds.
+//! Repairs corruption in the middle of the log with batches from peers.
+//!
+//! The hash chain identifies the missing batches: the first intact frame after the corruption names its predecessor, which names its own,
+//! and so on. The fetched batches are byte-identical to the originals, so all earlier promises and acknowledgements remain valid.
 //!
 //! ```text
-//! start -> damage -> `open`: the Hole, and nothing loaded -> others are asked for what is Missing -> `fill` -> start
+//! startup -> corruption -> `open` returns a Hole, loads nothing -> fetch each Missing batch from peers -> `fill` -> startup
 //! ```
-//! Refuses to guess: damage that nothing names is not mended here.
+//! Corruption whose contents the hash chain does not identify is not repaired here.
 
 use super::Failure;
 use super::disk::{Disk, Errno};
@@ -25,7 +26,7 @@ use std::fmt;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// Names a batch by what comes after it: the last one before this zxid, with this chain hash.
+/// Identifies a missing batch: the last one before zxid `before`, with chain hash `chain`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Missing {
     pub before: Zxid,
@@ -37,38 +38,38 @@ impl Missing {
         Missing { before: position.zxid.next(), chain: position.chain }
     }
 
-    /// What comes before a batch.
+    /// Identifies the predecessor of `batch`.
     pub fn before(batch: &Header) -> Missing {
         Missing { before: batch.first_zxid, chain: batch.prev_chain }
     }
 
-    /// Whether it comes after `position`, a batch end of the same log.
+    /// Returns whether the missing batch comes after `position`, a batch boundary of the same log.
     fn is_after(&self, position: Position) -> bool {
         position.zxid < self.before && position.chain != self.chain
     }
 }
 
-/// A part of a segment that was durable and cannot be read.
+/// A range of a segment that was durable and is now corrupt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hole {
     segment: SegmentHeader,
     from: u64,
     to: u64,
-    /// The log goes on at `to`; otherwise it goes on in the next segment, and what is behind the missing batches does not matter.
+    /// True if the log continues at `to`. Otherwise it continues in the next segment, and the rest of this one is irrelevant.
     goes_on: bool,
-    /// The last batch before it.
+    /// The last batch before the range.
     pub after: Position,
-    /// The last batch in it; the one before it if it held none.
+    /// The last batch in the range, or the preceding batch if the range held none.
     pub last: Missing,
 }
 
 impl Hole {
-    /// What the missing batches took in the log, at most.
+    /// Returns an upper bound of the log space that the missing batches occupied.
     pub fn bytes(&self) -> u64 {
         self.to - self.from
     }
 
-    /// It could not be filled.
+    /// Returns the failure to report if writing the repair fails.
     pub fn failure(&self, errno: Errno) -> Failure {
         Failure { file: file_name(self.segment.slot), offset: self.from, errno }
     }
@@ -79,7 +80,7 @@ impl fmt::Display for Hole {
         let Hole { segment, from, after, last, .. } = self;
         write!(
             f,
-            "{} is damaged at byte {from}: what came after zxid {} and before {} is missing",
+            "{} is corrupt at byte {from}: the transactions after zxid {} and before {} are missing",
             file_name(segment.slot),
             after.zxid,
             last.before
@@ -87,8 +88,8 @@ impl fmt::Display for Hole {
     }
 }
 
-/// As [`open_as`], for a server of an ensemble. Damage that the others may make good is no error: what is found then has a
-/// [`Hole`], and no history.
+/// Like [`open_as`], for a member of an ensemble. Corruption that peers can repair is not an error: the result then has a [`Hole`] and no
+/// history.
 pub fn open<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<Recovered, RecoveryError> {
     match open_as(disk, is_new, settled) {
         Err(RecoveryError::Corrupt(damage)) => match survey(disk, &damage)? {
@@ -99,7 +100,7 @@ pub fn open<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<R
     }
 }
 
-/// The log as others may read it, whatever is damaged in it, and the first hole. None: it cannot be mended.
+/// Finds the first corrupt range and indexes the readable parts of the log for peers. Returns `None` if it cannot be repaired.
 fn survey<D: Disk>(disk: &D, damage: &Corruption) -> Result<Option<Recovered>, RecoveryError> {
     let (superblock, spare) = read_superblock(disk)?;
     let Ok(slots) = Slots::read(disk, &superblock) else { return Ok(None) };
@@ -107,13 +108,13 @@ fn survey<D: Disk>(disk: &D, damage: &Corruption) -> Result<Option<Recovered>, R
     let next = slots.run.get(index + 1).map(|next| next.base);
     let Some(hole) = find_hole(disk, &superblock, &slots.run[index], next, damage.offset)? else { return Ok(None) };
     let segments = slots.run.iter().map(|header| readable(disk, &superblock, header)).collect::<Result<Vec<_>, _>>()?;
-    // This is a start, too: no two runs have the same name.
+    // This counts as a startup too, so that no two runs share an id.
     let superblock = Superblock { boot: superblock.boot + 1, ..superblock.successor() };
     superblock.write(disk, spare).map_err(|errno| io(disk, superblock::FILE_NAME, 0, errno))?;
     Ok(Some(Recovered {
         salt: 0,
         superblock,
-        // None of them is loaded.
+        // No segment is loaded.
         first_segment: segments.len(),
         segments,
         blank: slots.blank,
@@ -123,7 +124,7 @@ fn survey<D: Disk>(disk: &D, damage: &Corruption) -> Result<Option<Recovered>, R
     }))
 }
 
-/// The hole that begins at `damaged`. `next`: where the next segment goes on.
+/// Determines the corrupt range that starts at offset `damaged`. `next` is the base of the next segment.
 fn find_hole<D: Disk>(
     disk: &D,
     superblock: &Superblock,
@@ -139,7 +140,7 @@ fn find_hole<D: Disk>(
     if from != damaged {
         return Ok(None);
     }
-    // A batch behind the hole names the last one in it; at the end of the log a mark does.
+    // The first batch after the range identifies the last batch in it. At the end of the log, a durability mark does.
     let (mut behind, mut marked) = (None, None);
     let look = |offset: u64, local: &LocalHeader, frame: &[u8]| {
         if local.length == 0 {
@@ -160,7 +161,7 @@ fn find_hole<D: Disk>(
     Ok(end.filter(is_one).map(|(to, last, goes_on)| Hole { segment: *segment, from, to, goes_on, after, last }))
 }
 
-/// A segment with the places from which reading may start, behind every damage too.
+/// Builds the seek points of a segment, including those after corrupt ranges.
 fn readable<D: Disk>(disk: &D, superblock: &Superblock, header: &SegmentHeader) -> Result<Segment, RecoveryError> {
     let mut reader = follow::open(disk, superblock, header.slot)?;
     let mut segment = Segment::new(*header);
@@ -175,7 +176,7 @@ fn readable<D: Disk>(disk: &D, superblock: &Superblock, header: &SegmentHeader) 
     Ok(segment)
 }
 
-/// Calls `found` with every frame of this use of the segment that is intact and in its place, from `offset` on, until it returns false.
+/// Calls `found` with each intact, correctly placed frame of the segment's generation from `offset` on, until it returns false.
 fn intact_frames<D: Disk>(
     reader: &mut SegmentReader<'_, D>,
     segment: &SegmentHeader,
@@ -199,7 +200,7 @@ fn intact_frames<D: Disk>(
     Ok(())
 }
 
-/// The batch that somebody else misses, if the log has it and it can be read.
+/// Returns the batch that a peer requests for a repair, if it is in the log and intact.
 pub fn find<D: Disk>(disk: &D, map: &ReaderMap, missing: Missing) -> Result<Option<Batch>, FeedError> {
     let Some(segment) = map.segments.iter().rev().find(|segment| missing.is_after(segment.header.base)) else { return Ok(None) };
     let slot = segment.header.slot;
@@ -221,13 +222,13 @@ pub fn find<D: Disk>(disk: &D, map: &ReaderMap, missing: Missing) -> Result<Opti
     }
 }
 
-/// Puts the missing batches in their place, in order, and reads them back. If that is broken off the next start finds what is left of
-/// the hole.
+/// Writes the missing batches in order at their original location and reads them back. If this is interrupted, the next startup finds the
+/// remaining corrupt range.
 pub fn fill<D: Disk>(disk: &D, hole: &Hole, batches: Vec<Batch>) -> Result<(), Errno> {
     let Hole { segment, from, goes_on, after, .. } = hole;
     let batches_bytes: u64 = batches.iter().map(|batch| batch.frame().len() as u64).sum();
     let bytes = if *goes_on { hole.bytes() } else { batches_bytes };
-    assert!(batches_bytes <= bytes, "they were there before");
+    assert!(batches_bytes <= bytes, "the repaired batches must fit in the corrupt range");
     let mut all = AlignedBuf::with_capacity(bytes as usize);
     let (durable_upto, mut offset, mut last) = (Place { sequence: segment.sequence, offset: *from }, *from, *after);
     let mut put = |offset: u64, frame: &[u8]| all[(offset - from) as usize..][..frame.len()].copy_from_slice(frame);
@@ -237,7 +238,7 @@ pub fn fill<D: Disk>(disk: &D, hole: &Hole, batches: Vec<Batch>) -> Result<(), E
         offset += batch.frame().len() as u64;
         last = batch.position();
     }
-    // There were marks between them.
+    // Fill the remaining blocks, which originally held durability marks.
     while offset < from + bytes {
         put(offset, &LocalHeader::new(segment, offset, 0, Place { sequence: segment.sequence, offset }).mark(last));
         offset += BLOCK;

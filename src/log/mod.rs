@@ -1,27 +1,29 @@
-//! What is on disk, and the only code that decides about it. `docs/data-files.md` draws the bytes.
+//! On-disk storage: the superblock, the write-ahead log and snapshot files. `docs/data-files.md` specifies the formats.
 //!
 //! ```text
-//! superblock            who we are, what we promised, the snapshot that counts, how many segments there are
-//! log.0000 .. log.NNNN  segments: fixed files, written in a circle; sequence numbers give their order
-//! snapshot.<zxid>       the state at one batch end
+//! superblock            server identity, promise, current snapshot, number of segments
+//! log.0000 .. log.NNNN  segments: fixed-size files, reused in a ring and ordered by sequence number
+//! snapshot.<zxid>       the state at one batch boundary
 //! ```
-//! Who removes what: segments are never removed, they are reused once they lie wholly before the superblock's snapshot;
-//! snapshots go when enough newer ones are complete; a snapshot that the superblock never named goes at the next start.
-//! The log may be cut back to what a leader has, and may be replaced by a peer's snapshot; neither changes anything in place.
+//! Segments are never removed. One is reused once it lies entirely before the superblock's snapshot. A snapshot is removed when enough
+//! newer ones are complete, or at the next startup if the superblock never referenced it. The log can be truncated to match a leader's or
+//! replaced by a peer's snapshot; neither operation modifies it in place.
 //!
-//! The recovery rule. The log is followed from the newest good snapshot, frame by frame, by checksum, generation and hash
-//! chain. Where no further frame follows, the log ends. That end is
-//! - given, if the next segment goes on from there, whatever is behind;
-//! - clean, if nothing but zeros or frames of an older generation are there;
-//! - torn, if something else is there: the write that was in flight at a crash. It is cut: nobody was told of it;
-//! - damage, if what should be there was durable: some frame of the same generation there or further on says so, even one
-//!   that went astray, or the next segment continues from a later batch. Then a server without peers refuses to start.
+//! Recovery scans the log from the newest valid snapshot, verifying each frame's checksum, generation and hash chain. The point at which no
+//! valid frame follows is classified as:
+//! - continued, if the next segment starts from it. The rest of the segment is ignored.
+//! - clean, if it holds zeros or a frame of an older generation.
+//! - torn, if it holds anything else. This write was in flight during a crash and was never acknowledged, so it is truncated.
+//! - corrupt, if the missing data was durable. The evidence is a frame of the same generation at or after that point, even a misdirected
+//!   one, that says so, or a next segment that starts from a later batch. A standalone server then refuses to start.
 //!
-//! In an ensemble the others have what such damage has destroyed, and `mend` puts it back in its place.
+//! In an ensemble, `mend` repairs corruption with batches from peers.
 //!
-//! One write is in flight at a time. It may hold several frames, of which a crash leaves any: they are cut from the first that is missing. `Journal` runs while the server does, `recovery` and
-//! `load` before; `feed`, `outgoing` and `incoming` serve and are served by other servers, on another thread. Refuses to know what
-//! transactions and snapshots mean.
+//! One write is in flight at a time. It may hold several frames, and a crash may leave any subset of them; recovery truncates at the first
+//! missing one.
+//!
+//! `recovery` and `load` run at startup and `Journal` runs afterwards. `feed`, `outgoing` and `incoming` exchange data with peers on a
+//! background thread. Transactions and snapshot contents are opaque to this module.
 
 pub mod disk;
 pub mod feed;

@@ -1,13 +1,13 @@
-//! Snapshots on their way out to other servers: read piece by piece, and checked as they pass. The last byte of a damaged
-//! chunk never leaves, so that no peer gets a whole file of which a part is not what was written: who receives it would
-//! find that out at the end, ask again, and be sent the same.
-//! Refuses to mend anything: what is damaged here may be needed by the next start, which decides.
+//! Reads snapshots in chunks for sending to peers, verifying them on the way.
+//!
+//! The last byte of a corrupt chunk is never sent. Otherwise the peer would detect the corruption only at the end, request the snapshot
+//! again and receive the same bytes. A corrupt file is left untouched for recovery to handle at the next startup.
 
 use super::disk::{Disk, Errno};
 use super::snapshot::{BadSnapshot, Checker, SnapshotPointer};
 use std::collections::BTreeMap;
 
-/// For the background thread: what each peer fetches, and how far it has come.
+/// The snapshot transfer of each peer and its progress. Used on the background thread.
 #[derive(Default)]
 pub struct OutgoingSnapshots {
     peers: BTreeMap<u16, Outgoing>,
@@ -15,15 +15,15 @@ pub struct OutgoingSnapshots {
 
 struct Outgoing {
     pointer: SnapshotPointer,
-    /// Everything before the next piece has passed it.
+    /// Has verified everything before the next chunk.
     checker: Checker,
-    /// As it was before the last piece, which may be asked for again.
+    /// The checker's state before the last chunk, which the peer may request again.
     before: Checker,
 }
 
 impl OutgoingSnapshots {
-    /// Fills `buf` with the bytes of our snapshot from `offset` on; returns how many there were, 0 at the end.
-    /// [`BadSnapshot::Missing`]: a newer one has replaced it. Any other error: this disk cannot be relied on.
+    /// Fills `buf` with the snapshot's bytes from `offset` on and returns their number, or 0 at the end. [`BadSnapshot::Missing`] means
+    /// that a newer snapshot has replaced this one. Any other error means that the disk is unreliable.
     pub fn read<D: Disk>(
         &mut self,
         disk: &D,
@@ -58,7 +58,7 @@ impl OutgoingSnapshots {
 }
 
 impl Outgoing {
-    /// Gets the checker to `offset`: by reading everything before it again, if it has been elsewhere.
+    /// Moves the checker to `offset`, rereading the file from the start if necessary.
     fn go_to(
         &mut self,
         offset: u64,
@@ -99,14 +99,14 @@ mod tests {
         (disk, pointer)
     }
 
-    /// What a peer gets that asks for pieces of this size.
+    /// Fetches the whole snapshot in chunks of `piece` bytes.
     fn fetch(disk: &SimDisk, pointer: &SnapshotPointer, piece: usize) -> Result<Vec<u8>, BadSnapshot> {
         let (mut outgoing, mut got, mut buf) = (OutgoingSnapshots::default(), Vec::new(), vec![0; piece]);
         while (got.len() as u64) < pointer.bytes {
             let len = outgoing.read(disk, CLUSTER, 2, pointer, got.len() as u64, &mut buf)?;
             got.extend_from_slice(&buf[..len]);
         }
-        assert!(outgoing.peers.is_empty(), "nothing is kept of what is done");
+        assert!(outgoing.peers.is_empty(), "a finished transfer leaves no state");
         Ok(got)
     }
 
@@ -147,7 +147,7 @@ mod tests {
         let (disk, pointer) = disk();
         let file = disk.contents(&pointer.file_name());
         let (mut outgoing, mut buf) = (OutgoingSnapshots::default(), vec![0; 90]);
-        // Again, back, on, and far ahead, as after a new connection or of another sender's pieces.
+        // Requests repeat, go back, continue and skip ahead, as after a reconnect or a change of sender.
         for (peer, offset) in [(2, 0), (2, 0), (3, 0), (2, 90), (3, 90), (2, 90), (2, 30), (3, 400), (4, 77), (2, 120)] {
             let len = outgoing.read(&disk, CLUSTER, peer, &pointer, offset, &mut buf).unwrap();
             assert_eq!(buf[..len], file[offset as usize..][..90], "peer {peer} from {offset}");
@@ -156,6 +156,9 @@ mod tests {
         assert_eq!(outgoing.read(&disk, CLUSTER, 2, &pointer, pointer.bytes, &mut buf), Ok(0));
         assert_eq!(outgoing.read(&disk, CLUSTER, 2, &pointer, pointer.bytes + 4, &mut buf), Ok(0));
         disk.flip(&pointer.file_name(), 70, 1);
-        assert!(outgoing.read(&disk, CLUSTER, 5, &pointer, 300, &mut buf).is_err(), "what lies before was never checked for it");
+        assert!(
+            outgoing.read(&disk, CLUSTER, 5, &pointer, 300, &mut buf).is_err(),
+            "the bytes before the offset are verified for a new peer"
+        );
     }
 }

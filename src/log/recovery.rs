@@ -1,11 +1,13 @@
-//! Start-up: from the files of a data directory to what this server knows and where its log ends. Reads everything that
-//! is needed, judges it by the rule in `log`, and only then changes anything: cuts a torn tail, counts the start.
+//! Recovery at startup: reads a data directory and determines the server's persistent state and the end of its log.
+//!
+//! Everything is read and validated by the rules in `log` before anything is modified. Only then is a torn tail truncated and the boot
+//! counter incremented.
 //!
 //! ```text
-//! inspect: superblock -> slots -> newest usable snapshot -> frames from there to the end -> is the end torn or damaged?
-//! open:    inspect -> sync what was read -> cut -> superblock{boot + 1}
+//! inspect: superblock -> slots -> newest usable snapshot -> frames from there to the end -> torn or corrupt?
+//! open:    sync -> inspect -> truncate the torn tail -> superblock{boot + 1}
 //! ```
-//! Refuses to repair damage and to start behind it: a server without peers has nobody to ask.
+//! Corruption is reported as an error and never skipped. `mend` repairs it for members of an ensemble.
 
 use super::disk::{Disk, Errno};
 use super::follow::{Since, follow, refuse_hidden_frames};
@@ -25,18 +27,18 @@ use std::collections::BTreeSet;
 use super::format::is_unfinished;
 pub use super::format::{Format, SLOTS_AT_FORMAT, format, format_with_snapshot, prepare, unformat};
 
-/// Why the data directory cannot be used as it is. Nothing has been changed.
+/// The reason why the data directory cannot be used. Nothing has been modified.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoveryError {
-    #[error("{directory} holds no data yet")]
+    #[error("{directory} contains no data")]
     Unformatted { directory: String },
     #[error("an import or a takeover into {directory} was interrupted: run it again")]
     Unfinished { directory: String },
-    #[error("{directory} holds data already")]
+    #[error("{directory} already contains data")]
     Formatted { directory: String },
-    #[error("{path}: {bad}, though the directory holds a log or snapshots")]
+    #[error("{path}: {bad}, but the directory contains a log or snapshots")]
     Superblock { path: String, bad: BadSuperblock },
-    #[error("{path}: {errno} at byte {offset}")]
+    #[error("{path}: I/O error at byte {offset}: {errno}")]
     Io { path: String, offset: u64, errno: Errno },
     #[error("{path} belongs to {what}")]
     Foreign { path: String, what: &'static str },
@@ -46,16 +48,16 @@ pub enum RecoveryError {
     Newer { path: String },
     #[error("{0}")]
     Corrupt(Corruption),
-    #[error("{path}: {bad}, and the log does not reach back far enough to do without it")]
+    #[error("{path}: {bad}, and the log does not reach back far enough to recover without it")]
     Snapshot { path: String, bad: BadSnapshot },
 }
 
 impl RecoveryError {
-    /// What is damaged, if that is what is wrong: the disk works, and other servers may have it still.
+    /// Returns a description if the error is corruption, which means that the disk works and peers may still have the data.
     pub fn damage(&self) -> Option<String> {
         match self {
             RecoveryError::Corrupt(Corruption { path, offset, after, why, .. }) => {
-                Some(format!("{path}: damaged at byte {offset}, after zxid {after}: {why}"))
+                Some(format!("{path}: corrupt at byte {offset}, after zxid {after}: {why}"))
             }
             RecoveryError::Superblock { bad: BadSuperblock::Lost | BadSuperblock::Fork(_), .. } => Some(self.to_string()),
             RecoveryError::Snapshot { bad, .. } if !matches!(bad, BadSnapshot::Io(_)) => Some(self.to_string()),
@@ -64,14 +66,14 @@ impl RecoveryError {
     }
 }
 
-/// Durable data that cannot be read back: the place, what is still good, and why.
+/// The location and cause of corruption in durable data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Corruption {
     pub slot: u32,
     pub path: String,
     pub directory: String,
     pub offset: u64,
-    /// The last zxid before the damage.
+    /// The last zxid before the corruption.
     pub after: Zxid,
     pub why: &'static str,
 }
@@ -79,55 +81,55 @@ pub struct Corruption {
 impl std::fmt::Display for Corruption {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Corruption { path, offset, after, why, directory, .. } = self;
-        write!(f, "{path}: damaged at byte {offset}, after zxid {after}: {why}. Nothing was changed. ")?;
-        write!(f, "`falconer recover --data-dir {directory} --show` shows what would be lost by going on without it")
+        write!(f, "{path}: corrupt at byte {offset}, after zxid {after}: {why}. Nothing was changed. ")?;
+        write!(f, "`falconer recover --data-dir {directory} --show` reports the data that would be lost by discarding the corrupt part")
     }
 }
 
-/// What the data directory holds.
+/// The state recovered from a data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
-    /// As it is on disk now; after [`open`] its `boot` is this start's number.
+    /// The superblock on disk. After [`open`], its `boot` is the number of this startup.
     pub superblock: Superblock,
     pub(super) salt: u64,
-    /// The end of the history: the last batch in the log. A server with peers learns from them how much of it counts.
+    /// The last batch in the log. A member of an ensemble learns from its peers how much of the log is committed.
     pub tail: Position,
-    /// Everything up to this zxid is known to be committed: the snapshot's, or the highest watermark in the log.
+    /// The highest zxid known to be committed: the snapshot's, or the highest commit watermark in the log.
     pub committed: Zxid,
-    /// Where loading starts; None: with an empty state.
+    /// The snapshot to load. `None` means starting from an empty state.
     pub snapshot: Option<SnapshotPointer>,
-    /// A torn tail that was cut off: file and offset. Nothing acknowledged was in it.
+    /// File and offset of a torn tail that was truncated. It held nothing acknowledged.
     pub cut: Option<(String, u64)>,
-    /// The superblock's snapshot could not be used, an older one is: what was wrong with it.
+    /// Path and error of the superblock's snapshot, if it was unusable and recovery started from an earlier point.
     pub fell_back: Option<(String, BadSnapshot)>,
-    /// Every segment of the log in order, the one being written last.
+    /// All segments of the log, oldest first.
     pub(super) segments: Vec<Segment>,
     pub(super) positions: Vec<Position>,
-    /// Slots with nothing in them.
+    /// Slots that hold no part of the log.
     pub(super) blank: Vec<u32>,
-    /// The highest generation ever given to a segment.
+    /// The highest generation ever assigned to a segment.
     pub(super) generation: u64,
-    /// Where the log is needed from: index in `segments`.
+    /// Index in `segments` of the first segment needed for replay.
     pub(super) first_segment: usize,
-    /// Where the next frame goes in the last segment.
+    /// Offset of the next frame in the last segment.
     pub(super) end: u64,
-    /// Offsets behind it, of frames that were written together with one that was torn.
+    /// Offsets of frames after `end` that were part of the same write as a torn frame.
     pub(super) orphans: Vec<u64>,
     pub(super) marked: bool,
-    /// Everything up to this batch is known to have been durable: what follows is the last write.
+    /// The last batch that a later frame records as durable. Batches after it belong to the last write.
     pub vouched: Position,
     pub(super) since: Since,
-    /// Snapshots on disk that may serve as a fallback, oldest first, `snapshot` included.
+    /// Snapshots on disk that can serve as a fallback, oldest first, including `snapshot`.
     pub(super) snapshots: Vec<Zxid>,
-    /// Snapshot files that never counted.
+    /// Snapshot files newer than `snapshot`, which are to be removed.
     pub(super) garbage: Vec<Zxid>,
-    /// Some: nothing of the history is loaded before other servers have made this good. See [`super::mend`].
+    /// A corrupt range that peers must repair before any history is loaded. See [`super::mend`].
     pub hole: Option<Hole>,
     pub(super) spare: usize,
 }
 
 impl Recovered {
-    /// An empty log behind `tail`, for a server that keeps nothing: what [`open`] would find in a new directory.
+    /// Returns an empty log at `tail`, as [`open`] would find in a new directory, for a server without storage.
     pub fn nothing(cluster: u128, server: u16, tail: Position) -> Recovered {
         let superblock = Superblock {
             sequence: 1,
@@ -173,13 +175,13 @@ impl Recovered {
         }
     }
 
-    /// Whoever starts a server draws a number for the name of its run: an old copy of the disk counts the same starts once more.
+    /// Mixes a random number into the run id, because an old copy of the disk would repeat earlier boot numbers.
     pub fn salted(self, salt: u64) -> Recovered {
         Recovered { salt, ..self }
     }
 
-    /// Names this run of this data directory in the origins of transactions: two runs never have the same name, not even
-    /// when the disk was replaced in between and starts are counted from one again.
+    /// Returns the id of this run for transaction origins. It differs between runs even if the disk was replaced and the boot counter
+    /// restarted.
     pub fn run(&self) -> u32 {
         let mut bytes = [0; 20];
         bytes[..16].copy_from_slice(&self.superblock.incarnation.to_le_bytes());
@@ -187,35 +189,35 @@ impl Recovered {
         if crate::mutant!(RunsShareName) { self.superblock.boot } else { xxhash_rust::xxh3::xxh3_64_with_seed(&bytes, self.salt) as u32 }
     }
 
-    /// Whether there is no history.
+    /// Returns whether the history is empty.
     pub fn is_empty(&self) -> bool {
         self.tail == Position::default()
     }
 
-    /// What this server has bound itself to.
+    /// Returns the server's durable promise.
     pub fn promise(&self) -> Promise {
         self.superblock.promise()
     }
 
-    /// What this server has seen other disks acknowledge, if it is more than it has itself.
+    /// Returns the highest zxid that this server has seen any disk acknowledge, if it is beyond the local log.
     pub fn missing(&self) -> Option<Zxid> {
         self.superblock.seen.iter().map(|seen| seen.zxid).max().filter(|zxid| *zxid > self.tail.zxid)
     }
 
-    /// Every batch end that the log holds, oldest first; the first is the one that its oldest segment starts from. Goes
-    /// back further than the snapshot where older segments are still there and good.
+    /// Returns every batch boundary in the log, oldest first, starting with the base of the oldest segment. The list reaches back before
+    /// the snapshot if older segments are intact.
     pub fn positions(&self) -> &[Position] {
         &self.positions
     }
 }
 
-/// Reads the directory, makes sure that what was read is on the medium, cuts a torn tail and counts the start.
+/// Syncs and reads the directory, truncates a torn tail and increments the boot counter.
 pub fn open<D: Disk>(disk: &D) -> Result<Recovered, RecoveryError> {
     open_as(disk, false, || ())
 }
 
-/// As [`open`]. `is_new`: an operator says that the ensemble is, which counts as long as there is no history here. `settled` is called as
-/// soon as what is read comes from the medium.
+/// Like [`open`]. `is_new` is the operator's request to bootstrap a new ensemble; it is ignored if the directory has a history or replaces
+/// a corrupt one. `settled` is called once reads are known to come from stable storage.
 pub fn open_as<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<Recovered, RecoveryError> {
     settle(disk)?;
     settled();
@@ -232,8 +234,8 @@ pub fn open_as<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Resul
     Ok(found)
 }
 
-/// Reading proves nothing: a block may sit in a volatile cache, and after a sync that failed the next one says that all is
-/// well though nothing was written. So everything is synced, and then what is read comes from the medium.
+/// Syncs every file and drops its cached pages, so that recovery reads stable storage. A cached block may not be durable, and an fsync that
+/// follows a failed one can succeed without writing anything.
 fn settle<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
     if crate::mutant!(TrustsPageCache) {
         return Ok(());
@@ -248,8 +250,8 @@ fn settle<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
     disk.sync_names().map_err(|e| io(disk, superblock::FILE_NAME, 0, e))
 }
 
-/// The frames of the write that was torn lose their first blocks, so that no later write, torn itself, can complete one, and no later log
-/// runs into one.
+/// Zeroes the first block of each frame of a torn write, so that a later torn write cannot complete one and a later scan cannot run into
+/// one.
 fn cut_tail<D: Disk>(disk: &D, name: &str, torn: &BTreeSet<u64>) -> Result<(), Errno> {
     if torn.is_empty() {
         return Ok(());
@@ -259,13 +261,13 @@ fn cut_tail<D: Disk>(disk: &D, name: &str, torn: &BTreeSet<u64>) -> Result<(), E
     disk.sync(&file)
 }
 
-/// The snapshot that the superblock names, and of which cluster it is. Whether it is good, and counts, is for [`open`] to say.
+/// Returns the superblock's snapshot and cluster id without validating the snapshot. [`open`] validates it.
 pub fn named_snapshot<D: Disk>(disk: &D) -> Option<(SnapshotPointer, u128)> {
     let (superblock, _) = read_superblock(disk).ok()?;
     Some((superblock.snapshot?, superblock.cluster))
 }
 
-/// Reads and judges the directory without changing anything.
+/// Reads and validates the directory without modifying it.
 pub fn inspect<D: Disk>(disk: &D) -> Result<Recovered, RecoveryError> {
     let (superblock, spare) = read_superblock(disk)?;
     let slots = Slots::read(disk, &superblock)?;
@@ -316,13 +318,13 @@ pub(super) fn corrupt<D: Disk>(disk: &D, slot: u32, offset: u64, after: Zxid, wh
     RecoveryError::Corrupt(Corruption { slot, path, directory: disk.directory(), offset, after, why })
 }
 
-/// A fault of a walk, as what it means for the server.
+/// Converts a scan fault into a recovery error.
 pub(super) fn judge<D: Disk>(disk: &D, slot: u32, after: Zxid, fault: ScanFault) -> RecoveryError {
     let path = disk.path(&file_name(slot));
     match fault.kind {
         FaultKind::Io(errno) => RecoveryError::Io { path, offset: fault.offset, errno },
         FaultKind::Batch(BadBatch::Format(_)) => RecoveryError::Newer { path },
-        FaultKind::Batch(_) => corrupt(disk, slot, fault.offset, after, "a batch with a good checksum makes no sense"),
+        FaultKind::Batch(_) => corrupt(disk, slot, fault.offset, after, "a batch with a valid checksum is malformed"),
         FaultKind::Misfit(why) => corrupt(disk, slot, fault.offset, after, why),
     }
 }
@@ -338,7 +340,7 @@ pub(super) fn read_superblock<D: Disk>(disk: &D) -> Result<(Superblock, usize), 
     }
 }
 
-/// Formatting writes the superblock last: without one, and without traces of use, it simply did not finish.
+/// Classifies a directory without a superblock. Formatting writes it last, so a directory with no sign of use is merely unformatted.
 fn without_superblock<D: Disk>(disk: &D) -> Result<RecoveryError, RecoveryError> {
     let (directory, path) = (disk.directory(), disk.path(superblock::FILE_NAME));
     let names = disk.list().map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
@@ -388,8 +390,8 @@ struct Start {
     fell_back: Option<(String, BadSnapshot)>,
 }
 
-/// The newest snapshot that is good and that the log continues: the superblock's, else an older one, else none at all if
-/// the log still reaches back to the beginning.
+/// Chooses the newest valid snapshot that the log continues: the superblock's, else an older one, else none if the log reaches back to the
+/// start of the history.
 fn choose_start<D: Disk>(disk: &D, superblock: &Superblock, slots: &Slots, files: &Snapshots) -> Result<Start, RecoveryError> {
     let Some(pointer) = superblock.snapshot else {
         let start = Start { snapshot: None, first_segment: 0, fell_back: None };
@@ -400,7 +402,7 @@ fn choose_start<D: Disk>(disk: &D, superblock: &Superblock, slots: &Slots, files
     };
     let bad = match verify(disk, superblock, pointer.position.zxid) {
         Ok(found) if found == pointer => {
-            // A snapshot that came from a peer and replaced the whole log has none of its own yet.
+            // After a peer's snapshot has replaced the log, there may be no segment yet.
             let alone = slots.run.is_empty() && superblock.log_floor > 0;
             let reaching = slots.reaching(pointer.position.zxid).or(alone.then_some(0));
             let first_segment = reaching.ok_or_else(|| lost_log(disk, slots, pointer.position.zxid))?;
@@ -440,7 +442,7 @@ fn lost_log<D: Disk>(disk: &D, slots: &Slots, zxid: Zxid) -> RecoveryError {
         Some(first) => gap(disk, slots, first),
         None => {
             let slot = slots.unreadable.first().copied().unwrap_or(0);
-            corrupt(disk, slot, 0, zxid, "the log that the snapshot was cut from is missing or unreadable")
+            corrupt(disk, slot, 0, zxid, "the log at the snapshot's zxid is missing or unreadable")
         }
     }
 }

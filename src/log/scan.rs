@@ -1,6 +1,7 @@
-//! Walks the frames of one segment from its first frame to where they end, and says why they end there.
-//! Used by recovery (checksums and chain) and by replay (which also hands out the batches).
-//! Refuses to decide whether an end is a torn tail or damage: it collects the evidence, `recovery` judges.
+//! Scans the frames of one segment and reports where and why they end.
+//!
+//! Recovery uses it to verify checksums and the hash chain, and replay to read the batches. The scan collects the evidence; `recovery`
+//! decides whether an end is a torn tail or corruption.
 
 use super::disk::{Disk, Errno};
 use super::segment::{FIRST_FRAME, LocalHeader, Place, SegmentHeader, file_name};
@@ -11,10 +12,10 @@ use crate::wire::zxid::Zxid;
 use std::sync::Arc;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// Bytes read at a time: enough for the full speed of a disk.
+/// Read size, large enough to reach a disk's full throughput.
 const READ_BYTES: usize = 1 << 20;
 
-/// A reading that did not work out, at a byte offset of the segment.
+/// A failed scan, with the byte offset in the segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ScanFault {
     pub offset: u64,
@@ -24,12 +25,12 @@ pub(super) struct ScanFault {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum FaultKind {
     Io(Errno),
-    /// A frame whose checksum holds is not what may follow.
+    /// A frame has a valid checksum but is inconsistent with the log.
     Misfit(&'static str),
     Batch(BadBatch),
 }
 
-/// Forward reading of one segment file in large pieces.
+/// A buffered sequential reader of one segment file.
 pub(super) struct SegmentReader<'d, D: Disk> {
     disk: &'d D,
     file: D::File,
@@ -40,7 +41,7 @@ pub(super) struct SegmentReader<'d, D: Disk> {
 }
 
 impl<'d, D: Disk> SegmentReader<'d, D> {
-    /// None if the file is missing or not `bytes` long.
+    /// Opens a segment. Returns `None` if the file is missing or is not `bytes` long.
     pub fn open(disk: &'d D, slot: u32, bytes: u64) -> Result<Option<SegmentReader<'d, D>>, Errno> {
         let Some(file) = disk.open(&file_name(slot))? else { return Ok(None) };
         if disk.len(&file)? != bytes {
@@ -54,7 +55,7 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
         self.bytes
     }
 
-    /// The header as it is in the file now, whatever has been read before.
+    /// Reads the current header from the file, bypassing the buffer.
     pub fn header(&self) -> Result<Option<SegmentHeader>, ScanFault> {
         let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
         let read = self.disk.read_at(&self.file, 0, &mut block);
@@ -62,9 +63,9 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
         Ok(SegmentHeader::decode(&block))
     }
 
-    /// `len` bytes at `offset`, both whole blocks and inside the file.
+    /// Returns `len` bytes at `offset`. The range must be block-aligned and inside the file.
     pub fn view(&mut self, offset: u64, len: usize) -> Result<&[u8], ScanFault> {
-        assert!(offset + len as u64 <= self.bytes, "the caller stays inside the segment");
+        assert!(offset + len as u64 <= self.bytes, "read past the end of the segment");
         let inside = offset >= self.start && offset + len as u64 <= self.start + self.filled as u64;
         if !inside {
             self.fill(offset, len)?;
@@ -86,21 +87,21 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
     }
 }
 
-/// A place in a segment from which a walk may start: the frame at `offset` is the one after the batch `after`.
+/// A seek point: the frame at `offset` follows the batch `after`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Seek {
     pub after: Position,
     pub offset: u64,
 }
 
-/// A segment of the log, and places in it, about [`SEEK_BYTES`] apart and in order, from which reading may start.
+/// A segment of the log with its seek points, in order and about [`SEEK_BYTES`] apart.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Segment {
     pub header: SegmentHeader,
     pub seeks: Arc<Vec<Seek>>,
 }
 
-/// How far apart the places are from which reading may start.
+/// Minimum distance between seek points.
 const SEEK_BYTES: u64 = 1 << 20;
 
 impl Segment {
@@ -108,7 +109,7 @@ impl Segment {
         Segment { header, seeks: Arc::default() }
     }
 
-    /// The frame at `offset` follows the batch `after`; it is behind those told before.
+    /// Records that the frame at `offset` follows the batch `after`. Offsets must ascend.
     pub fn note(&mut self, after: Position, offset: u64) {
         let last = self.seeks.last().map_or(FIRST_FRAME, |seek| seek.offset);
         if offset >= last + SEEK_BYTES {
@@ -116,57 +117,57 @@ impl Segment {
         }
     }
 
-    /// The last place that is not behind the batch `after`.
+    /// Returns the last seek point at or before zxid `after`.
     pub fn seek(&self, after: Zxid) -> Seek {
         let first = Seek { after: self.header.base, offset: FIRST_FRAME };
         self.seeks.iter().copied().take_while(|seek| seek.after.zxid <= after).last().unwrap_or(first)
     }
 }
 
-/// Why a walk ended.
+/// The reason why a scan ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum End {
-    /// The next segment goes on from here. Frames behind this place were cut off by a truncation.
+    /// The next segment continues from here. Any later frames in this segment were truncated.
     Continued,
     /// Zeros, or the end of the file.
     Clean,
-    /// A frame of an earlier use of the file.
+    /// A frame of an earlier generation.
     Stale,
-    /// A frame of this use whose batch is not what was written.
+    /// A frame of this generation whose body fails its checksum.
     Torn,
     /// Anything else.
     Garbage,
 }
 
-/// What a walk found next.
+/// The result of one scan step.
 pub(super) enum Step<'a> {
-    /// A batch: its header, and the whole frame, local header first.
+    /// A batch header and the whole frame, starting with the local header.
     Batch(Header, &'a [u8]),
     End(End),
 }
 
-/// A walk over one segment.
+/// A scan of one segment.
 pub(super) struct Walk {
     segment: SegmentHeader,
-    /// Where the next segment goes on.
+    /// The base of the next segment, where the scan stops.
     until: Option<Position>,
-    /// Where the next frame would start.
+    /// Offset of the next frame.
     pub offset: u64,
-    /// The last batch passed.
+    /// Position of the last batch scanned.
     pub position: Position,
-    /// Whether the last frame passed was a mark.
+    /// False if the last frame scanned was a batch rather than a durability mark.
     pub marked: bool,
-    /// The last batch of which a later frame says that it was durable.
+    /// The last batch that a later frame records as durable.
     pub vouched: Position,
 }
 
 impl Walk {
-    /// From the first frame to the batch at `until`, or to where the frames end.
+    /// Starts a scan at the first frame. It ends at `until`, or where the frames end.
     pub fn new(segment: SegmentHeader, until: Option<Position>) -> Walk {
         Walk { segment, until, offset: FIRST_FRAME, position: segment.base, marked: true, vouched: segment.base }
     }
 
-    /// As [`Walk::new`], but from `seek` on.
+    /// Like [`Walk::new`], but starts at `seek`.
     pub fn resume(segment: SegmentHeader, until: Option<Position>, seek: Seek) -> Walk {
         Walk { offset: seek.offset, position: seek.after, ..Walk::new(segment, until) }
     }
@@ -179,7 +180,7 @@ impl Walk {
         ScanFault { offset: self.offset, kind }
     }
 
-    /// The next batch, marks skipped.
+    /// Returns the next batch, skipping durability marks.
     pub fn next<'a, D: Disk>(&mut self, reader: &'a mut SegmentReader<'_, D>) -> Result<Step<'a>, ScanFault> {
         loop {
             if self.until == Some(self.position) {
@@ -208,7 +209,7 @@ impl Walk {
         }
     }
 
-    /// The local header of an intact frame at the current offset, or why there is none.
+    /// Returns the local header of the intact frame at the current offset, or the reason why there is none.
     fn header_here<D: Disk>(&self, reader: &mut SegmentReader<'_, D>) -> Result<Result<LocalHeader, End>, ScanFault> {
         if self.offset + BLOCK > reader.bytes() {
             return Ok(Err(End::Clean));
@@ -233,13 +234,13 @@ impl Walk {
         let length = (LOCAL_HEADER_BYTES as u64 + u64::from(header.bytes)).next_multiple_of(BLOCK);
         let (last, first) = (self.position.zxid, header.first_zxid);
         if header.cluster != self.segment.cluster {
-            return misfit("a batch of another cluster");
+            return misfit("a batch belongs to another cluster");
         }
         if length != frame_bytes {
             return misfit("a batch and its frame differ in length");
         }
         if header.prev_chain != self.position.chain {
-            return misfit("a batch does not continue the one before it");
+            return misfit("a batch does not continue the hash chain");
         }
         if first != last.next() && first.epoch() <= last.epoch() {
             return misfit("zxids are missing");
@@ -247,20 +248,21 @@ impl Walk {
         Ok(())
     }
 
-    /// What the frames of this use of the segment, from the current offset on, have against the log's ending here: one calls
-    /// something durable that is not before it, or lies where another one should. Such a write went astray, over what was
-    /// there, and what belongs in its own place is not there: a mark over the batch that it vouches for still vouches for it.
-    /// `Ok`: nothing; these frames were written together with the one that is missing here.
+    /// Searches the rest of the segment for evidence that the log cannot end at the current offset. Evidence is a frame of this generation
+    /// that records a later offset as durable, or one at the wrong offset. The latter is a misdirected write, which may have overwritten
+    /// durable data.
+    ///
+    /// If there is no evidence, returns the offsets of the frames that were written together with the missing one.
     pub fn objection<D: Disk>(&self, reader: &mut SegmentReader<'_, D>) -> Result<Result<Vec<u64>, &'static str>, ScanFault> {
         let (mut offset, mut orphans) = (self.offset, Vec::new());
         while offset + BLOCK <= reader.bytes() {
             let block = reader.view(offset, BLOCK_BYTES)?;
             if let Some(local) = LocalHeader::decode(block).filter(|local| local.is_of(&self.segment)) {
                 if local.at.offset != offset {
-                    return Ok(Err("a frame of this segment lies there or behind, and belongs elsewhere in it"));
+                    return Ok(Err("a misdirected write left a frame at the wrong offset, here or later in the segment"));
                 }
                 if local.durable_upto > self.place() {
-                    return Ok(Err("a later frame says that what was here was durable"));
+                    return Ok(Err("a later frame records this data as durable"));
                 }
                 orphans.push(offset);
             }
@@ -270,7 +272,7 @@ impl Walk {
     }
 }
 
-/// Every local header in the file whose own sum holds, whatever use of the segment it is from.
+/// Calls `found` with every intact, correctly placed local header in the file, of any generation.
 pub(super) fn any_headers<D: Disk>(
     reader: &mut SegmentReader<'_, D>,
     mut found: impl FnMut(LocalHeader, Option<Header>),

@@ -1,12 +1,12 @@
-//! The bytes of `log.NNNN`: a header block, then frames. Buffers in, buffers out, plus the one job that makes a new file.
+//! The format of the segment files `log.NNNN`: a header block followed by frames. Also creates new segment files.
 //!
 //! ```text
 //! block 0   segment header at byte 0 and again at byte 2048, see `SegmentHeader`
 //! block 1.. frames, one after the other, each a whole number of blocks:
 //!             batch: local header 64, batch bytes, zeros        mark: local header 64, zeros
-//! then      whatever the file held before: zeros, or frames of an older generation
+//! rest      previous contents of the file: zeros, or frames of an older generation
 //! ```
-//! Refuses to judge: it says what a block is, `scan` says where the log ends and `recovery` what that means.
+//! This module decodes single blocks. `scan` finds the end of the log and `recovery` interprets it.
 
 use super::disk::{Disk, Errno};
 use crate::limits::{BLOCK_BYTES, SEGMENT_BYTES, TXN_BYTES_MAX};
@@ -16,15 +16,15 @@ use crate::wire::zxid::Zxid;
 use crc32c::{crc32c, crc32c_append};
 use std::ops::Range;
 
-/// Where the first frame of every segment starts.
+/// Offset of the first frame in a segment.
 pub const FIRST_FRAME: u64 = BLOCK_BYTES as u64;
-/// The smallest segment that makes sense: header, one frame, one mark, one more frame.
+/// The smallest usable segment: a header, a frame, a durability mark and one more frame.
 pub const SEGMENT_BYTES_MIN: u64 = 4 * BLOCK_BYTES as u64;
-/// The smallest segment a server may be formatted with: the largest transaction fits with its header and a mark.
+/// The smallest segment that a server may use. It holds the largest transaction, the header and a durability mark.
 pub const SEGMENT_BYTES_SERVING_MIN: u64 = 16 << 20;
 const _: () = assert!((TXN_BYTES_MAX + 4 * BLOCK_BYTES) as u64 <= SEGMENT_BYTES_SERVING_MIN);
 const _: () = assert!(SEGMENT_BYTES as u64 >= SEGMENT_BYTES_SERVING_MIN);
-/// File names have four digits.
+/// Maximum number of slots. File names have four digits.
 pub const SLOTS_MAX: u32 = 10_000;
 
 const SEGMENT_MAGIC: u32 = u32::from_le_bytes(*b"FSEG");
@@ -33,25 +33,25 @@ const SEGMENT_FORMAT: u32 = 1;
 const SECOND_COPY: usize = 2048;
 const ZERO_FILL_BYTES: usize = 1 << 20;
 
-/// The name of a slot's file, the same for ever.
+/// Returns the file name of a slot. It never changes.
 pub fn file_name(slot: u32) -> String {
     format!("log.{slot:04}")
 }
 
-/// The slot of a file name, if it is a segment's.
+/// Returns the slot for a segment file name, or `None` for any other name.
 pub fn slot_of(name: &str) -> Option<u32> {
     let digits = name.strip_prefix("log.")?;
     (digits.len() == 4).then(|| digits.parse().ok()).flatten()
 }
 
-/// A place in the log: sequence number of the segment, then byte offset in it.
+/// A location in the log: a segment's sequence number and a byte offset in that segment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Place {
     pub sequence: u64,
     pub offset: u64,
 }
 
-/// Block 0 of a segment. Rewritten, durably, before the first frame of every new use of the file.
+/// Block 0 of a segment. Each time the file is reused, the new header is made durable before the first frame is written.
 ///
 /// ```text
 ///  0 magic u32   4 format u32   8 cluster u128   24 server u64   32 sequence u64   40 generation u64   48 salt u64
@@ -63,14 +63,14 @@ pub struct SegmentHeader {
     pub server: u64,
     /// Position of the segment in the log: 1, 2, 3, ... without gaps.
     pub sequence: u64,
-    /// Raised at every use of any segment, never repeated. The segment with the highest one is the end of the log.
+    /// Increases each time any segment is started, and never repeats. The segment with the highest generation is the end of the log.
     pub generation: u64,
-    /// 64 random bits, so that no client can write something that looks like a frame.
+    /// Random bits that prevent a client from writing data that looks like a frame.
     pub salt: u64,
     /// The last batch before this segment.
     pub base: Position,
-    /// Generation of the segment before, which may have been reused since; 0 if there was none. After a truncation several
-    /// segments of one sequence number may be on disk: this says which of them the log goes back to.
+    /// Generation of the preceding segment, which may have been reused since, or 0 if there was none. After a truncation, several segments
+    /// on disk may share a sequence number; this field identifies the one that belongs to the log.
     pub previous: u64,
     pub slot: u32,
 }
@@ -82,7 +82,7 @@ fn get<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 }
 
 impl SegmentHeader {
-    /// The whole of block 0.
+    /// Encodes block 0, with both copies of the header.
     pub fn block(&self) -> AlignedBuf {
         let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
         let mut out = [0; SEGMENT_HEADER_BYTES];
@@ -104,7 +104,7 @@ impl SegmentHeader {
         block
     }
 
-    /// The newer of the two copies that are intact; a write torn between them leaves the older, which then still holds.
+    /// Decodes the newer of the intact copies. A torn write leaves the older copy, which is then still correct.
     pub fn decode(block: &[u8]) -> Option<SegmentHeader> {
         let copies = [Self::decode_copy(&block[..SECOND_COPY]), Self::decode_copy(&block[SECOND_COPY..])];
         copies.into_iter().flatten().max_by_key(|header| header.generation)
@@ -128,23 +128,23 @@ impl SegmentHeader {
     }
 }
 
-/// What is true of a frame on this disk only; the 64 bytes in front of every batch, or alone in a mark.
+/// The 64 disk-specific bytes that start each frame, in front of a batch or alone in a durability mark.
 ///
 /// ```text
 ///  0 magic u32   4 zero u32   8 generation u64   16 salt u64   24 sequence u64   32 offset u32
 /// 36 length u32 (batch bytes, 0: a mark)   40 durable sequence u64   48 durable offset u32   52 zero u32
 /// 56 crc32c u32 over bytes 0..56 and the batch   60 crc32c u32 over bytes 0..60
 /// ```
-/// The second sum lets a header speak for what was durable before it even if its own batch is torn. A mark says behind its header which
-/// batch is the last before it: zxid u64, chain u128, crc32c u32 over the 88 bytes before.
+/// The second checksum keeps the header's durability record usable even if its batch is torn. In a mark, the header is followed by the
+/// position of the preceding batch: zxid u64, chain u128, and a crc32c u32 over the first 88 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LocalHeader {
     pub generation: u64,
     pub salt: u64,
     pub at: Place,
-    /// Bytes of the batch that follows, 0 for a mark.
+    /// Length of the batch that follows, or 0 for a durability mark.
     pub length: u32,
-    /// Everything before this place was on the medium when the frame was issued.
+    /// Everything before this location was on stable storage when the frame's write was issued.
     pub durable_upto: Place,
     body_crc: u32,
 }
@@ -172,14 +172,14 @@ impl LocalHeader {
         out
     }
 
-    /// Fills the slot in front of `batch`.
+    /// Writes this header into the space reserved in front of `batch`.
     pub fn stamp(&self, batch: &mut Batch) {
         assert_eq!(self.length as usize, batch.bytes().len());
         let bytes = self.encode(batch.bytes());
         batch.local_header_mut().copy_from_slice(&bytes);
     }
 
-    /// A block with this header and no batch. `last`: the batch before it.
+    /// Encodes a durability mark: a block with this header and no batch. `last` is the preceding batch.
     pub fn mark(&self, last: Position) -> AlignedBuf {
         assert_eq!(self.length, 0, "a mark has no batch");
         let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
@@ -191,13 +191,13 @@ impl LocalHeader {
         block
     }
 
-    /// The batch before the mark that `block` is, if it says so.
+    /// Returns the position of the preceding batch that the mark in `block` records, if it is intact.
     pub fn marked(block: &[u8]) -> Option<Position> {
         let last = || Position { zxid: Zxid(u64::from_le_bytes(get(block, 64))), chain: u128::from_le_bytes(get(block, 72)) };
         (u32::from_le_bytes(get(block, 88)) == crc32c(&block[..88])).then(last)
     }
 
-    /// The header at the start of `block`, if its own sum holds.
+    /// Decodes the header at the start of `block`. Returns `None` if its magic number or checksum is wrong.
     pub fn decode(block: &[u8]) -> Option<LocalHeader> {
         let intact = u32::from_le_bytes(get(block, 0)) == FRAME_MAGIC && u32::from_le_bytes(get(block, 60)) == crc32c(&block[..60]);
         intact.then(|| LocalHeader {
@@ -210,36 +210,35 @@ impl LocalHeader {
         })
     }
 
-    /// Whether it was written in this use of the segment, at this offset.
+    /// Returns whether the frame was written for this generation of the segment and for this offset.
     pub fn belongs(&self, segment: &SegmentHeader, offset: u64) -> bool {
         self.is_of(segment) && self.at.offset == offset
     }
 
-    /// Whether it was written in this use of the segment. Where it lies says nothing: a write may have gone astray.
+    /// Returns whether the frame was written for this generation of the segment. Ignores the offset, because writes can be misdirected.
     pub fn is_of(&self, segment: &SegmentHeader) -> bool {
         self.at.sequence == segment.sequence && self.generation == segment.generation && self.salt == segment.salt
     }
 
-    /// Blocks of the whole frame, in bytes.
+    /// Returns the size of the frame, rounded up to whole blocks.
     pub fn frame_bytes(&self) -> u64 {
         (LOCAL_HEADER_BYTES as u64 + u64::from(self.length)).next_multiple_of(BLOCK_BYTES as u64)
     }
 
-    /// Whether `frame`, which starts with this header, holds the batch that was written.
+    /// Returns whether the body of `frame`, which starts with this header, matches its checksum.
     pub fn body_intact(&self, frame: &[u8]) -> bool {
         let body = &frame[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + self.length as usize];
         crc32c_append(crc32c(&frame[..56]), body) == self.body_crc
     }
 }
 
-/// Makes the file of a new slot: zeros written and synced, so that later writes change no metadata. Leaves nothing behind
-/// when the disk is full.
+/// Creates the file of a new slot, zero-filled and synced so that later writes change no metadata. Removes the file if the disk is full.
 pub fn prepare<D: Disk>(disk: &D, slot: u32, bytes: u64) -> Result<(), Errno> {
     prepare_slice(disk, slot, bytes, 0..bytes)
 }
 
-/// One step of [`prepare`]: the zeros of `slice`, which starts where the step before ended. The file exists for good when
-/// the slice that ends at `bytes` is done.
+/// Runs one step of [`prepare`]: zero-fills `slice`, which must start where the previous step ended. The file is durable once the slice
+/// that ends at `bytes` is done.
 pub fn prepare_slice<D: Disk>(disk: &D, slot: u32, bytes: u64, slice: Range<u64>) -> Result<(), Errno> {
     let name = file_name(slot);
     let result = fill(disk, &name, bytes, slice);
@@ -286,7 +285,7 @@ mod tests {
         }
     }
 
-    /// The layout that `docs/data-files.md` promises.
+    /// Checks the layout documented in `docs/data-files.md`.
     #[test]
     fn every_field_has_its_place() {
         let mut expected = [0; SEGMENT_HEADER_BYTES];

@@ -1,7 +1,7 @@
-//! Which of the segment files are the log: reads every slot's header block and follows them from the end backwards.
-//! The header with the highest generation is the end; each names the generation of the one before it. What is not met on
-//! the way is blank: never used, superfluous and out of order, cut off by a truncation, or below the superblock's floor.
-//! Refuses to look at frames: `follow` does.
+//! Determines which segment files make up the log, from their headers alone.
+//!
+//! The header with the highest generation is the end of the log, and each header names the generation of its predecessor. Every slot
+//! outside that chain is blank: never used, disconnected from the chain, truncated, or below the superblock's log floor.
 
 use super::disk::Disk;
 use super::recovery::{RecoveryError, corrupt, io, judge};
@@ -12,21 +12,21 @@ use crate::limits::BLOCK_BYTES;
 use crate::wire::zxid::Zxid;
 use std::collections::BTreeMap;
 
-/// What the header blocks of all slots say.
+/// The classification of all slots by their headers.
 pub(super) struct Slots {
-    /// The segments of the log, oldest first, as far back as they follow each other.
+    /// The longest chain of consecutive segments that leads to the end of the log, oldest first.
     pub run: Vec<SegmentHeader>,
     pub blank: Vec<u32>,
-    /// No intact header, though there is something in the file.
+    /// Slots that are not zeroed but have no intact header.
     pub unreadable: Vec<u32>,
-    /// The highest generation ever given to a segment, as far as is known.
+    /// The highest generation known to have been assigned.
     pub generation: u64,
 }
 
 impl Slots {
     pub fn read<D: Disk>(disk: &D, superblock: &Superblock) -> Result<Slots, RecoveryError> {
         assert!(superblock.slots <= SLOTS_MAX);
-        // Also above every floor there was: the next floor has to be higher.
+        // Start at the log floor, so that the next floor is higher than all earlier ones.
         let generation = superblock.log_floor;
         let mut slots = Slots { run: Vec::new(), blank: Vec::new(), unreadable: Vec::new(), generation };
         let mut headers = BTreeMap::new();
@@ -40,7 +40,7 @@ impl Slots {
         Ok(slots)
     }
 
-    /// The header of a segment that may be a part of the log; everything else is put where it belongs.
+    /// Returns the slot's header if the segment may be part of the log. Otherwise records the slot as blank or unreadable.
     fn read_one<D: Disk>(&mut self, disk: &D, superblock: &Superblock, slot: u32) -> Result<Option<SegmentHeader>, RecoveryError> {
         let name = file_name(slot);
         let opened = SegmentReader::open(disk, slot, superblock.segment_bytes).map_err(|e| io(disk, &name, 0, e))?;
@@ -83,7 +83,7 @@ impl Slots {
         self.blank.extend(headers.into_values().map(|header| header.slot));
     }
 
-    /// The segment in which the batch after `zxid` is, or would be.
+    /// Returns the index of the segment that holds, or would hold, the batch after `zxid`.
     pub fn reaching(&self, zxid: Zxid) -> Option<usize> {
         self.run.iter().rposition(|header| header.base.zxid <= zxid)
     }

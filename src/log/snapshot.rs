@@ -1,5 +1,5 @@
-//! The bytes of `snapshot.<zxid>`: the state at one batch end as a stream of chunks. What is in a chunk is the tree's
-//! business; here it is opaque, summed and counted.
+//! The format of the files `snapshot.<zxid>`: the state at one batch boundary as a sequence of checksummed chunks. The chunk contents are
+//! defined by `tree` and are opaque here.
 //!
 //! ```text
 //! header   64   magic u32   format u32   cluster u128   zxid u64   chain u128   zeros   crc32c u32 (at 60)
@@ -7,8 +7,8 @@
 //!               payload
 //! trailer  64   magic u32   zero u32     chunks u64     payload bytes u64   digest u128 over all before   zeros   crc32c u32 (at 60)
 //! ```
-//! The file is written under its final name: only the superblock makes it count, and without a good trailer it is nothing.
-//! Refuses to hand out a chunk before its sum held; whether the whole is good is known only at the trailer.
+//! A snapshot is written under its final name and takes effect only when the superblock references it. Each chunk is verified before it is
+//! passed on, but the file as a whole is known to be valid only once its trailer has been checked.
 
 use super::disk::{Disk, Errno};
 use crate::wire::batch::Position;
@@ -24,15 +24,15 @@ const END_BYTES: usize = 64;
 const CHUNK_HEADER_BYTES: usize = 16;
 /// The largest payload of one chunk.
 pub const CHUNK_BYTES_MAX: usize = 256 << 20;
-/// Bytes that are written and synced in one go: a write of the log may have to wait for them.
+/// Bytes written per fsync. Kept small because a log write may have to wait for them.
 const WRITE_BYTES: usize = 2 << 20;
-/// And read back.
+/// Read size for verifying written data.
 const READ_BACK_BYTES: usize = 64 << 10;
 
-/// Names one complete snapshot and proves that a file is it.
+/// Identifies a complete snapshot, with the length and digest to verify its file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotPointer {
-    /// The batch end it was cut at.
+    /// The batch boundary at which the snapshot was taken.
     pub position: Position,
     /// Length of the file.
     pub bytes: u64,
@@ -46,34 +46,34 @@ impl SnapshotPointer {
     }
 }
 
-/// The name of the snapshot cut at `zxid`.
+/// Returns the file name of the snapshot at `zxid`.
 pub fn file_name(zxid: Zxid) -> String {
     format!("snapshot.{zxid:016x}")
 }
 
-/// The zxid of a snapshot's file name, if it is one.
+/// Returns the zxid in a snapshot file name, or `None` for any other name.
 pub fn zxid_of(name: &str) -> Option<Zxid> {
     let digits = name.strip_prefix("snapshot.")?;
     (digits.len() == 16).then(|| Zxid::from_hex(digits).ok()).flatten()
 }
 
-/// Why a file is not the snapshot it should be.
+/// The reason why a file is not the expected snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadSnapshot {
-    #[error("there is no such file")]
+    #[error("the snapshot file does not exist")]
     Missing,
-    #[error("its header is not that of this snapshot")]
+    #[error("the snapshot header is corrupt or belongs to another snapshot")]
     Header,
     #[error("written by a newer version (format {0})")]
     Format(u32),
-    #[error("chunk {0} is damaged")]
+    #[error("snapshot chunk {0} is corrupt")]
     Chunk(u32),
-    #[error("its end is missing or does not match the rest")]
+    #[error("the snapshot trailer is missing or does not match the contents")]
     Trailer,
-    #[error("it is not the file the superblock names, or not the one that was announced")]
+    #[error("the file differs from the snapshot that the superblock references or the peer announced")]
     Other,
-    /// A piece of an incoming one: the next must start at this offset.
-    #[error("a piece of it does not go on at byte {0}")]
+    /// A received chunk has the wrong offset or length. The value is the expected offset.
+    #[error("a snapshot chunk is out of order or too long: expected data at byte {0}")]
     Misplaced(u64),
     #[error(transparent)]
     Io(#[from] Errno),
@@ -83,7 +83,7 @@ fn get<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes[at..at + N].try_into().expect("a fixed-size range")
 }
 
-/// Turns chunks into the bytes of the file. Pure: appends to a buffer that the caller empties.
+/// Encodes chunks into the file format. It does no I/O: it appends to a buffer that the caller drains.
 pub struct Encoder {
     position: Position,
     hash: Xxh3,
@@ -114,9 +114,9 @@ impl Encoder {
         out.extend_from_slice(bytes);
     }
 
-    /// Appends one chunk; loading hands out exactly the same slices. At most [`CHUNK_BYTES_MAX`] bytes.
+    /// Appends a chunk of at most [`CHUNK_BYTES_MAX`] bytes. Loading preserves chunk boundaries.
     pub fn chunk(&mut self, payload: &[u8], out: &mut Vec<u8>) {
-        assert!(payload.len() <= CHUNK_BYTES_MAX, "the walk of the tree is cut into slices");
+        assert!(payload.len() <= CHUNK_BYTES_MAX, "the snapshot chunk is too large");
         let mut header = [0; CHUNK_HEADER_BYTES];
         header[0..4].copy_from_slice(&CHUNK_MAGIC.to_le_bytes());
         header[4..8].copy_from_slice(&self.chunks.to_le_bytes());
@@ -144,8 +144,8 @@ impl Encoder {
     }
 }
 
-/// A snapshot file on its way to the disk, for the background thread. Dropped unfinished it leaves a file that counts for
-/// nothing; [`SnapshotFile::abandon`] removes it.
+/// A snapshot file being written on the background thread. Dropping it unfinished leaves an unreferenced file; [`SnapshotFile::abandon`]
+/// removes the file.
 pub struct SnapshotFile<D: Disk> {
     disk: D,
     file: D::File,
@@ -156,7 +156,7 @@ pub struct SnapshotFile<D: Disk> {
 }
 
 impl<D: Disk> SnapshotFile<D> {
-    /// Starts the file of the snapshot at `position`.
+    /// Creates the file for the snapshot at `position`.
     pub fn create(disk: D, cluster: u128, position: Position) -> Result<SnapshotFile<D>, Errno> {
         let name = file_name(position.zxid);
         let file = disk.create(&name)?;
@@ -165,7 +165,7 @@ impl<D: Disk> SnapshotFile<D> {
         Ok(SnapshotFile { disk, file, name, encoder, pending, written: 0 })
     }
 
-    /// Bytes of the file so far, for a rate limit.
+    /// Returns the number of bytes encoded so far, for rate limiting.
     pub fn bytes(&self) -> u64 {
         self.encoder.bytes
     }
@@ -176,8 +176,8 @@ impl<D: Disk> SnapshotFile<D> {
         if self.pending.len() < WRITE_BYTES { Ok(()) } else { self.flush() }
     }
 
-    /// Writes, syncs and reads back what is pending. Then the page cache may forget it: a snapshot is as large as the tree, seldom
-    /// read, and the same few pages are cheaper than new ones for all of it.
+    /// Writes, syncs and reads back the pending bytes, then drops them from the page cache. A snapshot is as large as the tree and rarely
+    /// read, and reusing a few pages is cheaper than allocating pages for all of it.
     fn flush(&mut self) -> Result<(), Errno> {
         self.disk.write_at(&self.file, self.written, &self.pending)?;
         self.disk.sync(&self.file)?;
@@ -193,7 +193,7 @@ impl<D: Disk> SnapshotFile<D> {
         self.disk.forget_cache(&self.file)
     }
 
-    /// Writes the end, and syncs the name. Only after this may the journal be told.
+    /// Writes the trailer and syncs the directory. The journal must not be notified before this succeeds.
     pub fn finish(mut self) -> Result<SnapshotPointer, Errno> {
         let pointer = self.encoder.finish(&mut self.pending);
         self.flush()?;
@@ -201,14 +201,14 @@ impl<D: Disk> SnapshotFile<D> {
         Ok(pointer)
     }
 
-    /// Removes what was written so far.
+    /// Removes the partial file.
     pub fn abandon(self) -> Result<(), Errno> {
         self.disk.remove(&self.name)?;
         self.disk.sync_names()
     }
 }
 
-/// Whose snapshot a file is, and of when, as its header says. Only [`read`] knows whether the rest is good.
+/// Returns the cluster id and position from a snapshot's header. Only [`read`] verifies the rest of the file.
 pub fn describe<D: Disk>(disk: &D, name: &str) -> Result<(u128, Position), BadSnapshot> {
     let file = disk.open(name)?.ok_or(BadSnapshot::Missing)?;
     if disk.len(&file)? < 2 * END_BYTES as u64 {
@@ -220,8 +220,8 @@ pub fn describe<D: Disk>(disk: &D, name: &str) -> Result<(u128, Position), BadSn
     Ok((cluster, decode_header(&header, cluster)?))
 }
 
-/// Reads a snapshot from start to end, handing out each chunk, and says what it was. `progress` is told of every so many
-/// bytes read. The chunks handed out mean nothing unless this returns Ok.
+/// Reads and verifies a snapshot, passes each chunk to `on_chunk` and returns the snapshot's pointer. `progress` receives the size of each
+/// chunk read. The chunks are valid only if this returns `Ok`.
 pub fn read<D: Disk>(
     disk: &D,
     name: &str,
@@ -259,19 +259,19 @@ pub fn read<D: Disk>(
     Ok(SnapshotPointer { position, bytes, digest })
 }
 
-/// Checks the bytes of a snapshot file as they pass, in order and in pieces of any size.
+/// Verifies a snapshot file as a stream of bytes, in slices of any size.
 #[derive(Clone)]
 pub(super) struct Checker {
     cluster: u128,
     pointer: SnapshotPointer,
     passed: u64,
-    /// Over everything before the trailer.
+    /// Hash of everything before the trailer.
     hash: Xxh3,
     chunks: u32,
     payload_bytes: u64,
-    /// The header or trailer that is passing, as far as it has come.
+    /// The bytes seen so far of the current header, chunk header or trailer.
     head: Vec<u8>,
-    /// Of the chunk that is passing: what is to come of its payload, its sum so far, and the sum that it should have.
+    /// Remaining payload bytes, running checksum and expected checksum of the current chunk.
     left: usize,
     crc: u32,
     sum: u32,
@@ -286,12 +286,12 @@ impl Checker {
         Ok(Checker { cluster, pointer, passed: 0, hash, chunks: 0, payload_bytes: 0, head, left: 0, crc: 0, sum: 0 })
     }
 
-    /// Bytes so far.
+    /// Returns the number of bytes processed.
     pub fn passed(&self) -> u64 {
         self.passed
     }
 
-    /// The next bytes. Everything is known to be good once `pointer.bytes` have passed.
+    /// Processes the next bytes. The file is verified once `pointer.bytes` have been processed.
     pub fn pass(&mut self, mut bytes: &[u8]) -> Result<(), BadSnapshot> {
         while !bytes.is_empty() {
             let len = if self.left > 0 { self.payload(bytes)? } else { self.heading(bytes)? };
@@ -311,7 +311,7 @@ impl Checker {
         Ok(part.len())
     }
 
-    /// Does nothing before the last byte of its payload.
+    /// Verifies the chunk's checksum if its whole payload has been processed.
     fn end_chunk(&mut self) -> Result<(), BadSnapshot> {
         if self.left == 0 {
             if self.crc != self.sum {
@@ -340,7 +340,7 @@ impl Checker {
         Ok(part.len())
     }
 
-    /// `room`: how long its payload may be; None: not even its header fits.
+    /// Starts a chunk. `room` is the maximum payload length, or `None` if even the chunk header overlaps the trailer.
     fn begin_chunk(&mut self, head: &[u8], room: Option<u64>) -> Result<(), BadSnapshot> {
         self.left = chunk_len(head, self.chunks, room.ok_or(BadSnapshot::Chunk(self.chunks))?)?;
         self.hash.update(head);
@@ -367,7 +367,7 @@ fn decode_header(header: &[u8], cluster: u128) -> Result<Position, BadSnapshot> 
     }
 }
 
-/// Reads the chunk at `offset` into `chunk`, header first, and checks its sum.
+/// Reads the chunk at `offset`, including its header, into `chunk` and verifies its checksum.
 fn read_chunk<D: Disk>(disk: &D, file: &D::File, index: u32, offset: u64, end: u64, chunk: &mut Vec<u8>) -> Result<(), BadSnapshot> {
     let payload_at = offset + CHUNK_HEADER_BYTES as u64;
     if payload_at > end {

@@ -1,7 +1,7 @@
-//! Where the next frames can go: which slots are blank, which segments the snapshot has made superfluous, when the next
-//! snapshot is due, and the background jobs that keep it so. One job at a time; the loop runs it and says how it ended.
-//! Refuses to reuse a segment before what makes it superfluous is on the medium: a superblock, or the header of the
-//! segment that replaces what was cut off.
+//! Disk space management for the log: slot allocation, segment reuse, snapshot scheduling and the background jobs for them.
+//!
+//! One job runs at a time; the event loop executes it and reports the result. A segment is reused only after the record that makes it
+//! obsolete is on stable storage: a superblock, or the header of the segment that follows a truncation.
 
 use super::disk::Errno;
 use super::feed::ReaderMap;
@@ -17,35 +17,35 @@ use crate::wire::zxid::Zxid;
 use std::collections::{BTreeSet, VecDeque};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Slots that are kept ready for the next rotations.
+/// Number of slots kept ready for rotation.
 const READY_SLOTS: usize = 2;
-/// A log of many small, padded frames is cut short when it is this many times longer than its payload may be.
+/// A snapshot is also due when the log, including frame padding, reaches this multiple of the payload threshold.
 const PADDING_FACTOR: u64 = 8;
-/// A snapshot up to this length may be longer than the log that it makes superfluous.
+/// A snapshot up to this size may be larger than the log that it makes obsolete.
 const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
 
-/// What a user may choose. Sizes of segments are fixed when the directory is formatted.
+/// Tunable settings of the log. The segment size is not among them; it is fixed when the directory is formatted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogConfig {
-    /// Segment files to have in any case; more are made when needed. They hold the history that may be kept.
+    /// Minimum number of segment files. More are created on demand. Surplus segments retain older history.
     pub slots: u32,
-    /// Up to so many segment files are made to keep what lagging peers still need; see `Journal::retain`.
+    /// Maximum number of segment files when retaining batches for lagging peers. See `Journal::retain`.
     pub slots_for_peers: u32,
-    /// Up to so many are made to reach back to the snapshot before the newest, which a start can do with if the newest cannot be read.
+    /// Maximum number of segment files when retaining the log back to the previous snapshot, the fallback if the newest is unreadable.
     pub slots_for_fallback: u32,
-    /// Bytes of a new segment that are written in one job. A promise waits for one job at most.
+    /// Bytes of a new segment zero-filled per job. A promise waits for at most one job.
     pub prepare_bytes: u64,
-    /// Batches that wait are written together up to so many bytes: a disk takes some milliseconds for the default.
+    /// Maximum size of a write that groups queued batches. The default takes a disk a few milliseconds.
     pub write_bytes_max: u64,
-    /// A snapshot is due after this much payload, or as much as the last snapshot is long, whichever is more.
+    /// Logged payload after which a snapshot is due. The size of the last snapshot applies instead if it is larger.
     pub snapshot_payload_bytes: u64,
-    /// A snapshot is also due after this many transactions, if snapshots are small or shorter than their payload.
+    /// Number of transactions after which a snapshot is also due, if snapshots are small or smaller than the logged payload.
     pub snapshot_txns: u64,
-    /// Complete snapshots to keep, at least 1.
+    /// Number of complete snapshots to keep, at least 1.
     pub snapshots_retained: usize,
-    /// Idle time after which a mark says that the last batch is durable.
+    /// Idle time after which a mark is written to record that the last batch is durable.
     pub mark_idle_ms: u64,
-    /// Pause before something that failed for want of room is tried again.
+    /// Delay before retrying an operation that failed because the disk was full.
     pub retry_ms: u64,
 }
 
@@ -66,7 +66,7 @@ impl Default for LogConfig {
     }
 }
 
-/// What a superblock that is on the medium now has changed.
+/// The changes that a completed superblock write has made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Switched {
     pub promised: Option<Promise>,
@@ -76,36 +76,35 @@ pub(super) struct Switched {
 pub(super) struct Space {
     config: LogConfig,
     seed: u128,
-    /// As it is on the medium.
+    /// The superblock on stable storage.
     superblock: Superblock,
-    /// Oldest first; the last one is being written.
+    /// Segments of the log, oldest first. The last is the one being written.
     segments: VecDeque<Segment>,
-    /// The last segment takes no more frames: it was truncated, and what is behind the cut stays.
+    /// True if the last segment was truncated. It accepts no more frames, and the truncated ones stay in the file.
     sealed: bool,
-    /// Slots of segments that were cut off. Until the header of what replaces them is on the medium they are still what a
-    /// start would find, so nothing may touch them.
+    /// Slots of truncated segments. Recovery would still use them until the next segment header is durable, so they must not be reused.
     cut: Vec<u32>,
-    /// Sequence number of the next segment if there is none.
+    /// Sequence number for the next segment if `segments` is empty.
     sequence: u64,
     blank: BTreeSet<u32>,
     generation: u64,
     job: Option<Job>,
-    /// How much of the next slot's file is ready; the superblock does not count it yet.
+    /// Bytes zero-filled so far in the next slot's file, which the superblock does not count yet.
     prepared: u64,
-    /// Asked for and not on the medium yet.
+    /// Superblock updates that were requested but are not yet durable.
     promise: Option<Promise>,
     install: Option<SnapshotPointer>,
     seen: Option<[Seen; SEEN_MAX]>,
-    /// Peers still need the batches after this zxid.
+    /// Lagging peers still need the batches after this zxid.
     retained: Option<Zxid>,
-    /// A complete snapshot of our own that the superblock does not name yet.
+    /// A complete local snapshot that the superblock does not reference yet.
     incoming: Option<SnapshotPointer>,
     snapshots: VecDeque<Zxid>,
     remove: VecDeque<Zxid>,
     since: Since,
-    /// What had been logged when the snapshot that is under way was cut.
+    /// Log growth before the snapshot in progress, restored if that snapshot is cancelled.
     before_cut: Option<Since>,
-    /// The last start had to do without the newest snapshot.
+    /// True if a snapshot is due immediately: recovery could not use the newest one, or the last attempt found the disk full.
     overdue: bool,
     segment_refused: bool,
     snapshot_refused: bool,
@@ -114,7 +113,7 @@ pub(super) struct Space {
 
 impl Space {
     pub fn new(recovered: &Recovered, config: LogConfig, seed: u128) -> Space {
-        assert!(config.snapshots_retained > 0, "config checks it");
+        assert!(config.snapshots_retained > 0, "at least one snapshot must be retained");
         Space {
             config,
             seed,
@@ -151,42 +150,40 @@ impl Space {
         &self.superblock
     }
 
-    /// The segment being written.
+    /// Returns the segment being written.
     pub fn current(&self) -> Option<&SegmentHeader> {
         self.segments.back().filter(|_| !self.sealed).map(|segment| &segment.header)
     }
 
-    /// The last batch before the oldest segment.
+    /// Returns the position at which the oldest segment starts.
     pub fn base(&self) -> Option<Position> {
         self.segments.front().map(|segment| segment.header.base)
     }
 
-    /// Zxid of the superblock's snapshot.
+    /// Returns the zxid of the superblock's snapshot.
     pub fn floor(&self) -> Zxid {
         self.superblock.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid)
     }
 
-    /// Zxid of the snapshot from which loading would begin if the newest one could not be read; zero: it would begin with nothing.
+    /// Returns the zxid that recovery would start from if the newest snapshot were unreadable. Zero means the empty state.
     fn fallback(&self) -> Zxid {
         let before = self.snapshots.iter().rev().nth(1).copied();
-        // A snapshot that has replaced the log has nothing before it.
+        // A snapshot that replaced the log has no fallback.
         before.unwrap_or(if self.superblock.log_floor > 0 { self.floor() } else { Zxid::ZERO })
     }
 
-    /// Slots that may be taken now: blank ones and segments that lie wholly before the snapshot. Counts no further than
-    /// anyone asks.
+    /// Returns the number of usable slots: the blank ones, plus up to `READY_SLOTS` segments that lie entirely before the snapshot.
     pub fn available(&self) -> usize {
         self.before(self.floor())
     }
 
-    /// Blank slots and segments that hold nothing after `zxid`.
+    /// Counts the blank slots, plus up to `READY_SLOTS` segments that hold nothing after `zxid`.
     fn before(&self, zxid: Zxid) -> usize {
         let superfluous = self.segments.iter().skip(1).take(READY_SLOTS).take_while(|next| next.header.base.zxid <= zxid);
         self.blank.len() + superfluous.count()
     }
 
-    /// The next segment: a blank slot, else the oldest that loading does not need, so that history is kept as long as there
-    /// is room.
+    /// Allocates the next segment. It prefers a blank slot to the oldest obsolete segment, to retain as much history as possible.
     pub fn take(&mut self, base: Position) -> SegmentHeader {
         assert!(self.available() > 0, "the journal is not ready");
         let slot = self.blank.pop_first().unwrap_or_else(|| self.segments.pop_front().expect("available").header.slot);
@@ -210,24 +207,27 @@ impl Space {
         header
     }
 
-    /// The header of the segment taken last is on the medium: it is the end of the log now, whatever was cut off before.
+    /// Records that the newest segment's header is durable, which frees the slots of truncated segments.
     pub fn begun(&mut self) {
         self.blank.extend(self.cut.drain(..));
     }
 
-    /// The log ends with the batch `to` from now on.
+    /// Truncates the log so that it ends at `to`.
     pub fn truncate(&mut self, to: Position) {
-        assert!(to.zxid >= self.floor(), "what a snapshot holds was committed");
-        assert!(self.incoming.is_none_or(|pointer| pointer.position.zxid <= to.zxid), "a snapshot holds what was committed");
+        assert!(to.zxid >= self.floor(), "cannot truncate the log before the snapshot");
+        assert!(
+            self.incoming.is_none_or(|pointer| pointer.position.zxid <= to.zxid),
+            "cannot truncate the log before a completed snapshot"
+        );
         while let Some(last) = self.segments.pop_back_if(|last| last.header.base.zxid >= to.zxid) {
-            assert!(last.header.base.zxid > to.zxid || last.header.base == to, "a batch of this log");
+            assert!(last.header.base.zxid > to.zxid || last.header.base == to, "the truncation point is not in this log");
             self.cut.push(last.header.slot);
             self.sequence = last.header.sequence;
         }
         self.sealed = true;
     }
 
-    /// The frame at `offset` of the current segment follows the batch `after`.
+    /// Records that the frame at `offset` of the current segment follows the batch `after`.
     pub fn note(&mut self, after: Position, offset: u64) {
         self.segments.back_mut().expect("a segment is being written").note(after, offset);
     }
@@ -241,12 +241,12 @@ impl Space {
         self.retained = after;
     }
 
-    /// A batch goes into the log.
+    /// Counts an appended batch towards the next snapshot.
     pub fn count(&mut self, batch: &Header, frame_bytes: u64) {
         self.since.add(batch, frame_bytes);
     }
 
-    /// Whether it is time to cut one. Not while files are to be removed: one of them might have the new one's name.
+    /// Returns whether a snapshot is due. None starts while removals are pending, because one might target the new file's name.
     pub fn wants_snapshot(&self, now_ms: u64) -> bool {
         let refused = self.snapshot_refused && now_ms < self.retry_at_ms;
         let removing = !self.remove.is_empty() || matches!(self.job, Some(Job::RemoveSnapshot { .. }));
@@ -264,13 +264,13 @@ impl Space {
     }
 
     pub fn snapshot_started(&mut self) {
-        assert!(self.before_cut.is_none(), "never two snapshots at once");
+        assert!(self.before_cut.is_none(), "a snapshot is already in progress");
         self.before_cut = Some(std::mem::take(&mut self.since));
     }
 
-    /// The file is complete, synced and verified.
+    /// Records that the local snapshot is complete, synced and verified.
     pub fn snapshot_written(&mut self, pointer: SnapshotPointer) {
-        assert!(self.before_cut.is_some() && self.incoming.is_none(), "it was started");
+        assert!(self.before_cut.is_some() && self.incoming.is_none(), "no snapshot is being written");
         self.snapshot_refused = false;
         match self.install {
             None if pointer.position.zxid > self.floor() => self.incoming = Some(pointer),
@@ -278,7 +278,7 @@ impl Space {
         }
     }
 
-    /// A snapshot of our own is of no use any more: a newer one came from a peer.
+    /// Discards a local snapshot that a peer's snapshot has superseded.
     fn overtaken(&mut self, pointer: SnapshotPointer) {
         self.before_cut = None;
         let names = [self.install, self.superblock.snapshot].map(|named| named.map(|p| p.position.zxid));
@@ -296,16 +296,16 @@ impl Space {
 
     /// See `Journal::install`.
     pub fn install(&mut self, pointer: SnapshotPointer) {
-        assert!(self.install.is_none(), "one at a time");
-        assert!(pointer.position.zxid >= self.floor(), "a server never goes back behind its snapshot");
+        assert!(self.install.is_none(), "a snapshot is already being installed");
+        assert!(pointer.position.zxid >= self.floor(), "cannot install a snapshot older than the current one");
         self.install = Some(pointer);
     }
 
-    /// See `Journal::promise`. True: it is on the medium already.
+    /// See `Journal::promise`. Returns true if the promise is already durable.
     pub fn promise(&mut self, promise: Promise, log_is_empty: bool) -> bool {
         let last = self.promise.unwrap_or(self.superblock.promise());
-        assert!(promise.epoch >= last.epoch, "a promise is never taken back");
-        assert!(promise.cluster == last.cluster || log_is_empty, "a history belongs to one ensemble");
+        assert!(promise.epoch >= last.epoch, "the promised epoch must not decrease");
+        assert!(promise.cluster == last.cluster || log_is_empty, "cannot change the cluster id of a non-empty log");
         if self.promise.is_none() && !matches!(self.job, Some(Job::WriteSuperblock(_))) && promise == last {
             return true;
         }
@@ -319,30 +319,30 @@ impl Space {
         seen.iter_mut().zip(disks).for_each(|(seen, disk)| *seen = *disk);
     }
 
-    /// Whether nothing waits for the superblock.
+    /// Returns whether the watermarks are durable and no superblock write is in flight.
     pub fn is_written_down(&self) -> bool {
         self.seen.is_none() && !matches!(self.job, Some(Job::WriteSuperblock(_)))
     }
 
-    /// Whether the log is about to be another one: nothing can be appended meanwhile.
+    /// Returns whether the log is about to be replaced, which blocks appends.
     pub fn switching(&self) -> bool {
         self.install.is_some() || self.promise.is_some_and(|promise| promise.cluster != self.superblock.cluster)
     }
 
-    /// Whether there has never been a snapshot and none is under way.
+    /// Returns whether no snapshot exists or is in progress.
     pub fn without_snapshot(&self) -> bool {
         self.superblock.snapshot.is_none() && self.incoming.is_none() && self.install.is_none() && self.before_cut.is_none()
     }
 
-    /// What the snapshot would have made superfluous is still needed.
+    /// Cancels the snapshot in progress. The log growth before it counts towards the next one again.
     pub fn snapshot_cancelled(&mut self) {
-        let before = self.before_cut.take().expect("it was started");
+        let before = self.before_cut.take().expect("a snapshot is in progress");
         self.since.payload_bytes += before.payload_bytes;
         self.since.frame_bytes += before.frame_bytes;
         self.since.txns += before.txns;
     }
 
-    /// The file could not be written for want of room: the older snapshots give way, and it is tried again later.
+    /// Handles a snapshot that failed because the disk is full: removes all but the newest snapshot and schedules a retry.
     pub fn snapshot_refused(&mut self, now_ms: u64) {
         self.snapshot_cancelled();
         self.overdue = true;
@@ -355,13 +355,13 @@ impl Space {
         self.snapshot_refused || (self.segment_refused && self.available() < READY_SLOTS)
     }
 
-    /// When something that was refused is to be tried again.
+    /// Returns the time of the next retry after a full disk.
     pub fn retry_at_ms(&self, now_ms: u64) -> Option<u64> {
         let waits = (self.segment_refused || self.snapshot_refused) && self.retry_at_ms > now_ms;
         waits.then_some(self.retry_at_ms)
     }
 
-    /// Starts the next job, if one is due and none is under way.
+    /// Starts the next job if one is due and none is running.
     pub fn pump(&mut self, durable_zxid: Zxid, now_ms: u64, out: &mut Vec<Effect>) {
         if self.job.is_none() {
             self.job = self.next_job(durable_zxid, now_ms);
@@ -378,7 +378,7 @@ impl Space {
             let next = self.superblock.successor().promising(self.promise.unwrap_or(self.superblock.promise()));
             let mut log_floor = self.superblock.log_floor;
             if self.switching() {
-                // Above every segment there is, and above every floor there was.
+                // The new floor is above every existing segment and every earlier floor.
                 self.generation += 1;
                 log_floor = if crate::mutant!(SnapshotKeepsOldLog) { log_floor } else { self.generation };
             }
@@ -389,7 +389,7 @@ impl Space {
             return Some(Job::RemoveSnapshot { zxid });
         }
         let slot = self.superblock.slots;
-        // What was cut off is free as soon as a segment begins, for which one slot is needed.
+        // Truncated slots become free only once a new segment starts, which itself needs one free slot.
         let few_before = |zxid| self.before(zxid) == 0 || self.before(zxid) + self.cut.len() < READY_SLOTS;
         let kept = self.retained.map_or(self.floor(), |after| after.min(self.floor()));
         let for_peers = slot < self.config.slots_for_peers && few_before(kept);
@@ -402,9 +402,9 @@ impl Space {
         })
     }
 
-    /// The job under way ended. Err: the process must end.
+    /// Handles the result of the running job. An error is fatal.
     pub fn job_done(&mut self, result: Result<(), Errno>, now_ms: u64) -> Result<Switched, Failure> {
-        let job = self.job.take().expect("a job is under way");
+        let job = self.job.take().expect("a job is running");
         match (&job, result) {
             (Job::PrepareSegment { to, .. }, Ok(())) => {
                 self.segment_refused = false;
@@ -449,7 +449,7 @@ impl Space {
         Switched { promised, installed }
     }
 
-    /// The superblock names a new snapshot.
+    /// Records that the superblock references a new snapshot, and keeps only the newest `count`.
     fn named(&mut self, pointer: SnapshotPointer, count: usize) {
         self.overdue = false;
         self.snapshots.retain(|zxid| *zxid != pointer.position.zxid);
@@ -457,7 +457,7 @@ impl Space {
         self.retain(count);
     }
 
-    /// All segments are below the floor: they are nothing any more.
+    /// Frees all segments after the log floor has risen above them.
     fn discard_log(&mut self) {
         self.blank.extend(self.segments.drain(..).map(|segment| segment.header.slot));
         self.begun();

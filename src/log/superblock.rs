@@ -1,7 +1,8 @@
-//! The files `superblock` and `superblock.copy`: who this server is, what it promised, which snapshot counts, how many segments there
-//! are and from which on they count.
-//! Four copies of one block in each file, rewritten in place, one file after the other with a sync after each: at every moment one of them
-//! is not being written, so no rename is ever needed, and either file may be lost.
+//! The files `superblock` and `superblock.copy`: the server's identity, its promise, the current snapshot, the number of segments and the
+//! log floor.
+//!
+//! Each file holds four copies of one block. The files are overwritten in place, one after the other with an fsync after each. One is
+//! therefore always intact, so no rename is needed and either file may be lost.
 //!
 //! ```text
 //!   0 magic u64   8 version u32  12 zero u32   16 checksum u128 over the first 512 bytes with this field zero
@@ -11,9 +12,8 @@
 //! 168 promised to u64    176 log floor u64       184 member u32          188 after damage u32
 //! 192 founds u32          196 seen, 12 times: server u16, incarnation u128, zxid u64
 //! ```
-//! Everything is in the first 512 bytes, which no disk tears: a torn copy is then either old, new or bad for good, and a
-//! later write, torn in its turn, cannot complete an abandoned one.
-//! Refuses to guess: copies of one sequence that differ, or no good copy at all, are errors.
+//! All fields are in the first 512 bytes, which disks write atomically. After a torn write a copy is old, new or permanently invalid, and a
+//! later torn write cannot complete an abandoned one. Conflicting copies, or no intact copy at all, are errors.
 
 use super::disk::{Disk, Errno};
 use super::snapshot::SnapshotPointer;
@@ -24,56 +24,55 @@ use crate::wire::version;
 use crate::wire::zxid::Zxid;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// The file that is named when something is wrong with both.
+/// The file name used in errors that concern both files.
 pub const FILE_NAME: &str = FILES[0];
-/// Where the copies are.
+/// The names of both files.
 pub const FILES: [&str; 2] = ["superblock", "superblock.copy"];
-/// How many copies each file holds.
+/// Number of copies per file.
 pub const COPIES: usize = 4;
 const SECTOR_BYTES: usize = 512;
 const MAGIC: u64 = u64::from_le_bytes(*b"FALCONER");
 
-/// What a server has bound itself to; never forgotten once it was reported durable.
+/// A server's durable promise to a leader. It survives any crash once it has been reported as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Promise {
-    /// No leader of a lower epoch is followed. Never goes back.
+    /// The server follows no leader of a lower epoch. Never decreases.
     pub epoch: u32,
     /// The server that this epoch was promised to.
     pub to: u64,
-    /// The ensemble. Changes only while there is no history.
+    /// The ensemble's id. It changes only while the history is empty.
     pub cluster: u128,
-    /// Whether this server's promises and acknowledgements count. A new disk is no member before it was admitted.
+    /// True if this server's promises and acknowledgements count towards a quorum. False for a new disk until it is admitted.
     pub member: bool,
-    /// The version ([`version`]) that this epoch, or an earlier one, has used: a release that does not read it refuses this data. Never goes
-    /// back.
+    /// The protocol [`version`] used by this or an earlier epoch. A release that cannot read it rejects the directory. Never decreases.
     pub version: u16,
 }
 
-/// A disk has acknowledged everything up to `zxid`, and that is committed.
+/// An acknowledgement watermark: a disk has acknowledged everything up to `zxid`, which is committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Seen {
-    /// Whose disk; 0: nobody's.
+    /// The server that owns the disk, or 0 for an unused entry.
     pub server: u16,
     pub incarnation: u128,
     pub zxid: Zxid,
 }
 
-/// Of so many disks a server remembers it.
+/// Maximum number of watermarks in the superblock.
 pub const SEEN_MAX: usize = 12;
 const SEEN_BYTES: usize = 26;
 const SEEN_AT: usize = 196;
 const _: () = assert!(SEEN_AT + SEEN_MAX * SEEN_BYTES <= SECTOR_BYTES);
 
-/// One state of the superblock.
+/// The decoded contents of the superblock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
-    /// Counts the writes; the highest intact one is the state of the server.
+    /// Incremented on every write. The intact copy with the highest sequence number is current.
     pub sequence: u64,
-    /// Checksum of the state before this one.
+    /// Checksum of the previous superblock.
     pub parent: u128,
     pub cluster: u128,
     pub server: u64,
-    /// New whenever the data directory is formatted: a wiped server is not the one that made the old promises.
+    /// The disk id. Formatting generates a new one, so a wiped server is not mistaken for the one that made earlier promises.
     pub incarnation: u128,
     pub promised_epoch: u32,
     /// The server that the epoch was promised to.
@@ -82,32 +81,32 @@ pub struct Superblock {
     pub member: bool,
     /// See [`Promise::version`].
     pub version: u16,
-    /// The directory took the place of one whose data was damaged: however empty it is, there is a history.
+    /// True if the directory replaced a corrupt one. The ensemble then has a history, even if this directory is empty.
     pub after_damage: bool,
-    /// An operator has said that the ensemble is new. Means nothing once there is a history.
+    /// True if an operator asked to bootstrap a new ensemble. Ignored once there is a history.
     pub founds: bool,
-    /// Segments of a lower generation do not count: their history was replaced by the snapshot.
+    /// Segments with a lower generation are invalid, because a snapshot replaced their history.
     pub log_floor: u64,
-    /// Counts the starts.
+    /// Number of startups.
     pub boot: u32,
     /// Size of every segment file.
     pub segment_bytes: u64,
-    /// Segment files that exist: `log.0000` up to this number. A missing one is noticed.
+    /// Number of segment files, counted from `log.0000`. Recovery uses it to detect a missing file.
     pub slots: u32,
     /// The newest snapshot that is complete, verified and not ahead of the log.
     pub snapshot: Option<SnapshotPointer>,
-    /// What was seen of the disks of this ensemble, up to some seconds ago.
+    /// Acknowledgement watermarks of the ensemble's disks. They may be a few seconds old.
     pub seen: [Seen; SEEN_MAX],
 }
 
-/// Why the file cannot be used.
+/// The reason why the superblock cannot be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadSuperblock {
-    #[error("no copy is intact")]
+    #[error("no copy of the superblock is intact")]
     Lost,
-    #[error("copies with sequence number {0} differ")]
+    #[error("superblock copies with sequence number {0} conflict")]
     Fork(u64),
-    #[error("written by a release that this one does not know (version {0} of the data)")]
+    #[error("written by an incompatible release (unsupported data version {0})")]
     Version(u32),
     #[error(transparent)]
     Io(#[from] Errno),
@@ -204,24 +203,25 @@ impl Superblock {
         u128::from_le_bytes(get(&block, 16))
     }
 
-    /// The state that may follow this one, equal except for sequence and parent; the caller changes what it wants.
+    /// Returns a copy with the next sequence number and this superblock as its parent, for the caller to modify.
     pub fn successor(&self) -> Superblock {
         Superblock { sequence: self.sequence + 1, parent: self.checksum(), ..*self }
     }
 
-    /// What it says this server has promised.
+    /// Returns the recorded promise.
     pub fn promise(&self) -> Promise {
         let Superblock { promised_epoch: epoch, promised_to: to, cluster, member, version, .. } = *self;
         Promise { epoch, to, cluster, member, version }
     }
 
-    /// The same state with another promise.
+    /// Returns a copy with a different promise.
     pub fn promising(self, promise: Promise) -> Superblock {
         let Promise { epoch, to, cluster, member, version } = promise;
         Superblock { promised_epoch: epoch, promised_to: to, cluster, member, version, ..self }
     }
 
-    /// Reads both files; None if there is neither. The first file that holds the result is second, by its place in [`FILES`].
+    /// Reads both files. Returns the current superblock and the index in [`FILES`] of the first file that holds it, or `None` if neither
+    /// file exists.
     pub fn read<D: Disk>(disk: &D) -> Result<Option<(Superblock, usize)>, BadSuperblock> {
         let (mut copies, mut there) = (Vec::with_capacity(FILES.len() * COPIES), false);
         for (index, name) in FILES.iter().enumerate() {
@@ -251,8 +251,8 @@ impl Superblock {
         Ok(Some((best, index)))
     }
 
-    /// Makes this the state of the server: one file, sync, the other one, sync. `spare` is the file that is overwritten last, so that
-    /// what was read stays until what replaces it is safe. A file that is gone is made again.
+    /// Writes and syncs one file, then the other, recreating a missing file. `spare` is the index of the file written last, which keeps the
+    /// copy that was read until its replacement is durable.
     pub fn write<D: Disk>(&self, disk: &D, spare: usize) -> Result<(), Errno> {
         let mut all = AlignedBuf::with_capacity(COPIES * BLOCK_BYTES);
         all.chunks_exact_mut(BLOCK_BYTES).for_each(|block| self.encode(block));
@@ -272,7 +272,7 @@ impl Superblock {
         Ok(())
     }
 
-    /// Nothing is known of this server any more.
+    /// Removes both files, which erases the server's identity and promise.
     pub fn remove<D: Disk>(disk: &D) -> Result<(), Errno> {
         for name in FILES {
             if disk.open(name)?.is_some() {
@@ -310,7 +310,7 @@ mod tests {
         }
     }
 
-    /// The layout that `docs/data-files.md` promises.
+    /// Checks the layout documented in `docs/data-files.md`.
     #[test]
     fn every_field_has_its_place() {
         let mut block = [0xff; BLOCK_BYTES];
@@ -367,7 +367,7 @@ mod tests {
         second.write(&disk, 0).unwrap();
         assert_eq!(Superblock::read(&disk), Ok(Some((second, 0))));
         (0..8).for_each(|copy| flip(&disk, copy, SECTOR_BYTES));
-        assert_eq!(Superblock::read(&disk), Ok(Some((second, 0))), "nothing counts but the first sector");
+        assert_eq!(Superblock::read(&disk), Ok(Some((second, 0))), "only the first sector is significant");
         (0..7).for_each(|copy| flip(&disk, copy, 100));
         assert_eq!(Superblock::read(&disk), Ok(Some((second, 1))));
         flip(&disk, 7, 500);
@@ -386,13 +386,13 @@ mod tests {
                 } else {
                     disk.cut(name, 9)
                 }
-                let (_, spare) = Superblock::read(&disk).unwrap().expect("the other file has it");
+                let (_, spare) = Superblock::read(&disk).unwrap().expect("the other file is intact");
                 next.write(&disk, spare).unwrap();
                 disk.power_on_worst();
                 for lost in FILES {
                     let half = disk.fork();
                     half.remove(lost).unwrap();
-                    assert_eq!(Superblock::read(&half).unwrap().unwrap().0, next, "{name} was damaged, {lost} is gone");
+                    assert_eq!(Superblock::read(&half).unwrap().unwrap().0, next, "{name} was corrupt, {lost} is missing");
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The power goes at every disk operation of a history, and again while the server starts. Every error at every operation.
+//! Injects a power cut, a process kill or an I/O error at every disk operation of a history, and further power cuts during recovery.
 
 use super::power;
 use super::world::{Model, Server, start};
@@ -9,14 +9,14 @@ use crate::sim::random::Dice;
 const STEPS: u32 = 180;
 const SEEDS: std::ops::Range<u64> = 1..super::histories(3) + 1;
 
-/// Operations of the whole history when nothing goes wrong.
+/// Returns the number of disk operations in a run without faults.
 fn ops(seed: u64) -> u64 {
     let disk = SimDisk::new(seed);
     Server::run(&disk, &mut Model::default(), seed, STEPS).unwrap();
     disk.ops()
 }
 
-/// See [`power::on`]; a start that gets through is checked.
+/// Calls [`power::on`] and checks every startup that succeeds.
 fn power_on(disk: &SimDisk, model: &mut Model, dice: &mut Dice) {
     power::on(disk, dice, |disk| {
         if let Ok(found) = start(disk, model) {

@@ -1,4 +1,4 @@
-//! The medium changes what was durable: that is reported, never dropped in silence. What was not durable is cut.
+//! Corruption tests: corrupt durable data is reported and never silently dropped, and data that was not durable is truncated.
 
 use super::world::{Model, SEGMENT_BYTES, Server, batch_of, start};
 use crate::limits::BLOCK_BYTES;
@@ -8,7 +8,7 @@ use crate::log::recovery::{RecoveryError, inspect, open};
 use crate::log::segment::file_name;
 use crate::sim::disk::SimDisk;
 
-/// A history that ended quietly: everything acknowledged, and a mark that says so.
+/// Builds a history that ends cleanly: every batch is acknowledged and a durability mark follows.
 fn quiet(seed: u64, steps: u32) -> (SimDisk, Model) {
     let (disk, mut model) = (SimDisk::new(seed), Model::default());
     let mut server = Server::run(&disk, &mut model, seed, steps).unwrap();
@@ -17,7 +17,7 @@ fn quiet(seed: u64, steps: u32) -> (SimDisk, Model) {
     (disk, model)
 }
 
-/// Either the start is refused, or nothing is missing.
+/// Asserts that recovery either fails or loses nothing. Returns true if it fails.
 fn refused_or_whole(disk: &SimDisk, model: &Model, what: &str) -> bool {
     match inspect(disk) {
         Err(RecoveryError::Corrupt(corruption)) => {
@@ -27,7 +27,7 @@ fn refused_or_whole(disk: &SimDisk, model: &Model, what: &str) -> bool {
         Err(RecoveryError::Snapshot { .. } | RecoveryError::Foreign { .. }) => true,
         Err(other) => panic!("{what}: {other}"),
         Ok(found) => {
-            assert_eq!(model.check(disk, &found), model.history.len(), "{what}: dropped in silence");
+            assert_eq!(model.check(disk, &found), model.history.len(), "{what}: data was silently dropped");
             false
         }
     }
@@ -63,7 +63,7 @@ fn a_block_that_reads_as_zero_is_found() {
     assert!(refused > 10, "{refused}");
 }
 
-/// Blocks of the log with something in them: slot and offset.
+/// Returns the slot and offset of every non-zero block of the log.
 fn used_blocks(disk: &SimDisk) -> Vec<(u32, u64)> {
     let slots = 0..inspect(disk).unwrap().superblock.slots;
     let offsets = (0..SEGMENT_BYTES).step_by(BLOCK_BYTES);
@@ -75,8 +75,8 @@ fn block_at(disk: &SimDisk, slot: u32, at: u64) -> Vec<u8> {
     disk.contents(&file_name(slot))[at as usize..at as usize + BLOCK_BYTES].to_vec()
 }
 
-/// A disk whose write of the block `from` went to `to` instead: `from` holds zeros as it did before. None: it was written
-/// before `to`, and would have been written over.
+/// Returns a copy of the disk on which the write of block `from` went to `to`, leaving zeros at `from`. Returns `None` if a later write to
+/// `to` would have overwritten it.
 fn misdirected(disk: &SimDisk, from: (u32, u64), to: (u32, u64)) -> Option<SimDisk> {
     let written = |(slot, at): (u32, u64)| disk.written(&file_name(slot), at);
     let copy = disk.fork();
@@ -92,7 +92,7 @@ fn a_mark_over_the_batch_that_it_vouches_for_is_found() {
     assert_eq!(found.vouched, found.tail);
     let (slot, mark) = (found.segments.last().unwrap().header.slot, found.end - BLOCK_BYTES as u64);
     let copy = misdirected(&disk, (slot, mark), (slot, mark - BLOCK_BYTES as u64)).unwrap();
-    assert!(refused_or_whole(&copy, &model, "the mark vouches for what it destroyed"));
+    assert!(refused_or_whole(&copy, &model, "the mark overwrote the batch that it records as durable"));
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn no_single_stray_write_loses_more_than_a_last_batch_without_a_mark() {
             match inspect(&copy) {
                 Ok(found) if found.tail == before.tail => {}
                 Ok(found) => {
-                    assert_ne!(before.vouched, before.tail, "{from:x?} went to {to:x?}: a mark vouches for {:x?}", before.tail);
+                    assert_ne!(before.vouched, before.tail, "{from:x?} went to {to:x?}: a mark records {:x?} as durable", before.tail);
                     assert_eq!(model.count_to(found.tail) + 1, model.history.len(), "{from:x?} went to {to:x?}");
                     lost += 1;
                 }
@@ -138,7 +138,7 @@ fn a_missing_or_short_segment_is_found() {
 fn a_lost_superblock_is_not_an_empty_directory() {
     let (disk, _) = quiet(2, 20);
     disk.remove("superblock").unwrap();
-    assert!(inspect(&disk).is_ok(), "there is another one");
+    assert!(inspect(&disk).is_ok(), "the second file suffices");
     disk.remove("superblock.copy").unwrap();
     assert!(matches!(inspect(&disk), Err(RecoveryError::Superblock { .. })));
 }
@@ -150,9 +150,9 @@ fn damage_that_was_found_says_what_would_be_lost() {
     disk.flip("log.0000", BLOCK_BYTES as u64 + 70, 1);
     let loss = describe_loss(&disk).unwrap().unwrap_err();
     let text = loss.to_string();
-    assert!(text.contains("sim/log.0000: damaged at byte"), "{text}");
+    assert!(text.contains("sim/log.0000: corrupt at byte"), "{text}");
     assert!(loss.batches > 0 && loss.last_zxid == model.tail().zxid, "{text}");
-    assert!(matches!(open(&disk), Err(RecoveryError::Corrupt(_))), "and a start is refused");
+    assert!(matches!(open(&disk), Err(RecoveryError::Corrupt(_))), "startup fails");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn damage_in_a_tail_that_nobody_vouches_for_is_cut() {
     for _ in 0..3 {
         server.append_random(&mut model).unwrap();
     }
-    // The last frame was the one in flight: it was never reported durable.
+    // Treat the last frame as in flight, so that it was never reported as durable.
     model.acked -= 1;
     let end = inspect(&disk).unwrap().end;
     let last = end - (64 + model.history.last().unwrap().1.len() as u64).next_multiple_of(BLOCK_BYTES as u64);
@@ -187,7 +187,7 @@ fn a_frame_that_was_cut_never_comes_back() {
     let torn_at = before.end + 2000;
     disk.flip("log.0000", torn_at, 1);
     assert_eq!(open(&disk).unwrap().cut, Some(("sim/log.0000".to_string(), before.end)));
-    // The next write at this place is torn too, and just the sector that was missing arrives.
+    // The next write at this offset is torn too, and persists exactly the sector that was missing.
     disk.flip("log.0000", torn_at, 1);
     assert_eq!(open(&disk).unwrap().tail, before.tail);
 }
@@ -206,7 +206,7 @@ fn a_bad_snapshot_is_replaced_by_an_older_one_if_the_log_allows() {
                 assert!(found.fell_back.is_some());
                 assert_eq!(model.check(&disk, &found), model.history.len());
                 let server = Server::run(&disk, &mut model, seed, 60).unwrap();
-                assert_ne!(server.journal.superblock().snapshot, found.snapshot, "a new one was made");
+                assert_ne!(server.journal.superblock().snapshot, found.snapshot, "a new snapshot was written");
                 fell_back += 1;
             }
         }

@@ -1,4 +1,4 @@
-//! Feeding lagging peers from old segments: everything that is durable can be read, and nothing else.
+//! Tests of reading old segments for lagging peers: every durable batch is readable, and nothing else is.
 
 use super::follower::{Follower, Model, start};
 use super::straight::{log, run};
@@ -13,7 +13,7 @@ use crate::wire::zxid::Zxid;
 #[test]
 fn every_position_can_be_read_on_from() {
     let disk = SimDisk::new(1);
-    // Segments long enough that reading starts in their middle.
+    // Use segments long enough to have seek points.
     let (mut journal, ends) = log(&disk, 4 << 20, LogConfig { prepare_bytes: 1 << 20, ..CONFIG }, 1000, 10_000);
     for recovered in [false, true] {
         if recovered {
@@ -71,13 +71,13 @@ fn damage_is_told_from_a_slot_in_another_use() {
     assert!(matches!(feed::read(&disk, &map, ends[0], 1 << 20), Err(FeedError::Corrupt { .. })));
     disk.flip(&crate::log::segment::file_name(first), 3 * BLOCK_BYTES as u64 + 100, 1);
     assert_eq!(feed::read(&disk, &map, ends[0], 1 << 20).unwrap().len(), 12);
-    // A header that is gone, and one of another slot, where nothing was taken into another use.
+    // A zeroed header and another slot's header are corruption, not reuse.
     let copy = disk.fork();
     copy.zero(&crate::log::segment::file_name(first), 0, BLOCK_BYTES as u64);
     assert!(matches!(feed::read(&copy, &map, ends[0], 1 << 20), Err(FeedError::Corrupt { .. })));
     copy.overwrite(&crate::log::segment::file_name(first), 0, &map.segments[1].header.block());
     assert!(matches!(feed::read(&copy, &map, ends[0], 1 << 20), Err(FeedError::Corrupt { .. })));
-    // Another history, in the same files.
+    // Reuse the same files for a different history.
     let pointer = world::write_snapshot(&disk, Position { zxid: Zxid::begin(9), chain: 7 }).unwrap();
     run(&disk, &mut journal, |journal, out| journal.install(pointer, out));
     assert_eq!((journal.log_base(), journal.durable()), (pointer.position, pointer.position));
@@ -98,7 +98,7 @@ fn damage_is_told_from_a_slot_in_another_use() {
 fn damage_in_segments_that_only_peers_need_costs_only_them() {
     let (disk, mut model) = (SimDisk::new(3), Model::default());
     let mut seed = 0;
-    // A life in which older segments are still there behind the snapshot.
+    // Find a run that still has segments older than the snapshot.
     let found = loop {
         seed += 1;
         Follower::run(&disk, &mut model, seed, 120).unwrap();
@@ -117,7 +117,7 @@ fn damage_in_segments_that_only_peers_need_costs_only_them() {
     assert!(again.blank.contains(&header.slot));
 }
 
-/// How far back the log reaches after many batches and snapshots, with or without a peer that lags.
+/// Returns the zxid counter of the log's base after many batches and snapshots, with or without a lagging peer.
 fn reach(config: LogConfig, lags: bool) -> u32 {
     let disk = SimDisk::new(1);
     let (mut journal, mut ends) = log(&disk, world::SEGMENT_BYTES, config, 5, 5000);
@@ -141,7 +141,7 @@ fn reach(config: LogConfig, lags: bool) -> u32 {
     base.zxid.counter()
 }
 
-/// However long the log has gone round, a start does without the newest snapshot, also when the next one is due.
+/// However often the log has wrapped, recovery works without the newest snapshot, even just before the next one is due.
 #[test]
 fn the_log_reaches_back_to_the_snapshot_before_the_newest() {
     let starts = |slots_for_fallback: u32| {
@@ -174,14 +174,14 @@ fn the_log_reaches_back_to_the_snapshot_before_the_newest() {
     let (tries, with_room) = starts(60);
     assert!(tries > 5 && with_room == tries, "{with_room} of {tries}");
     let (tries, without) = starts(0);
-    assert!(without < tries, "{without} of {tries}: the log is long enough as it is");
+    assert!(without < tries, "{without} of {tries}: the fallback must depend on the extra slots");
 }
 
 #[test]
 fn what_a_lagging_peer_needs_is_kept_within_the_budget() {
     let large = LogConfig { slots_for_peers: 60, ..CONFIG };
-    assert!(reach(large, false) > 60, "reused as soon as it may be");
-    assert!(reach(large, true) <= 1, "all is kept");
+    assert!(reach(large, false) > 60, "segments are reused as early as allowed");
+    assert!(reach(large, true) <= 1, "all segments are retained");
     let small = reach(LogConfig { slots_for_peers: 8, ..CONFIG }, true);
-    assert!((20..115).contains(&small), "{small}: kept as far as the budget goes");
+    assert!((20..115).contains(&small), "{small}: segments are retained up to the budget");
 }

@@ -1,6 +1,7 @@
-//! The harness for what replication asks of the log: a follower that appends, is cut back, promises, and is given another
-//! history by a snapshot. The model knows what may be on the disk after a crash: the history as it is, and every former one
-//! on which nothing has been confirmed since.
+//! Test harness for the log operations that replication needs: append, truncate, promise and snapshot installation.
+//!
+//! The model tracks every history that may be on disk after a crash: the current one, and each alternative that no durable write has ruled
+//! out yet.
 
 use super::power;
 use super::world::{CLUSTER, CONFIG, FORMAT, batch_of, batch_with, snapshot_of, write, write_snapshot};
@@ -31,29 +32,29 @@ fn end(history: &[Entry], count: usize) -> Position {
     count.checked_sub(1).map_or(Position::default(), |last| history[last].0)
 }
 
-/// One history, and how much of it was reported durable.
+/// A history and the number of its batches that were reported as durable.
 #[derive(Clone, Default)]
 pub struct Truth {
     pub history: Vec<Entry>,
     pub acked: usize,
 }
 
-/// See the module.
+/// The states that recovery is allowed to find.
 #[derive(Clone)]
 pub struct Model {
     pub now: Truth,
     pub former: Vec<Truth>,
-    /// How much of the history is committed. Never cut.
+    /// Number of committed batches. These are never truncated.
     pub committed: usize,
-    /// Reported durable.
+    /// The last promise reported as durable.
     pub promised: Promise,
-    /// Asked for since, in order.
+    /// Promises requested since then, in order.
     pub asked: Vec<Promise>,
     pub formatted: bool,
     pub tally: Tally,
 }
 
-/// What happened, so that a story without a plot is noticed.
+/// Event counts, to detect a scenario that exercises nothing.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Tally {
     pub cuts: u32,
@@ -74,7 +75,7 @@ impl Default for Model {
     }
 }
 
-/// Everything that a start finds, loaded.
+/// Loads the recovered history and returns the snapshot's position and the batches after it.
 fn load<D: Disk>(disk: &D, found: &Recovered) -> (Position, Vec<Entry>) {
     let start = found.snapshot.map_or(Position::default(), |s| s.position);
     let mut chunks = Vec::new();
@@ -89,14 +90,14 @@ fn load<D: Disk>(disk: &D, found: &Recovered) -> (Position, Vec<Entry>) {
 }
 
 impl Truth {
-    /// How many batches of this history are on the disk; None if what is there is not this history, or too little of it.
+    /// Returns the number of this history's batches on disk, or `None` if the disk holds another history or lacks acknowledged batches.
     fn count(&self, found: &Recovered, start: Position, batches: &[Entry]) -> Option<usize> {
         let from = count_to(&self.history, start)?;
         let count = from + batches.len();
         let same = self.history.get(from..count)? == batches && count >= self.acked;
         let ends = found.positions();
         let first = count_to(&self.history, ends[0])?;
-        assert_eq!(first + ends.len() - 1, count, "the positions go on to the tail");
+        assert_eq!(first + ends.len() - 1, count, "the positions reach the tail");
         assert!(!same || ends[1..].iter().zip(&self.history[first..count]).all(|(end, entry)| *end == entry.0));
         same.then_some(count)
     }
@@ -107,25 +108,25 @@ impl Model {
         end(&self.now.history, self.now.history.len())
     }
 
-    /// What a start has found must be allowed; from then on it is what is.
+    /// Asserts that the recovered state is allowed, and adopts it as the current one.
     pub fn restart<D: Disk>(&mut self, disk: &D, found: &Recovered) {
         let (start, batches) = load(disk, found);
         let count = self.now.count(found, start, &batches);
         if count.is_none() {
             let reverted = self.former.iter().find(|truth| truth.count(found, start, &batches).is_some());
-            self.now = reverted.expect("a history that was, or the one that is").clone();
+            self.now = reverted.expect("the disk holds the current or a former history").clone();
             self.tally.reverted += 1;
         }
-        let count = self.now.count(found, start, &batches).expect("it was just found");
+        let count = self.now.count(found, start, &batches).expect("the history was just matched");
         self.now.history.truncate(count);
         self.now.acked = count;
         self.former.clear();
-        let at_snapshot = count_to(&self.now.history, start).expect("it was just found");
-        assert!(self.committed <= count, "what was committed is there");
+        let at_snapshot = count_to(&self.now.history, start).expect("the history was just matched");
+        assert!(self.committed <= count, "all committed batches are recovered");
         assert!(count_to(&self.now.history, end(&self.now.history, count_to_zxid(&self.now.history, found.committed))).is_some());
         self.committed = self.committed.max(at_snapshot);
         let known = count_to_zxid(&self.now.history, found.committed);
-        assert!(known <= self.committed && known >= at_snapshot, "nothing else is believed to be committed");
+        assert!(known <= self.committed && known >= at_snapshot, "the recovered commit point is within bounds");
         assert!(found.promise() == self.promised || self.asked.contains(&found.promise()), "{:?} {:?}", found.promise(), self);
         self.promised = found.promise();
         self.asked.clear();
@@ -138,17 +139,17 @@ impl std::fmt::Debug for Model {
     }
 }
 
-/// Batches up to and including this zxid.
+/// Returns the number of batches up to and including this zxid.
 fn count_to_zxid(history: &[Entry], zxid: Zxid) -> usize {
     history.iter().take_while(|entry| entry.0.zxid <= zxid).count()
 }
 
-/// Opens the directory, formatting it first if need be.
+/// Opens the directory, formatting it first if necessary.
 pub fn start<D: Disk>(disk: &D, model: &mut Model) -> Result<Recovered, RecoveryError> {
     power::open(disk, &FORMAT, &mut model.formatted)
 }
 
-/// A running follower. The simulator's loop around it runs one thing at a time, in random order.
+/// A running follower that performs one operation at a time, in random order.
 pub struct Follower<'d> {
     disk: &'d SimDisk,
     pub journal: Journal,
@@ -182,7 +183,7 @@ impl<'d> Follower<'d> {
         }
     }
 
-    /// A start and `steps` random steps. Err when the process would end.
+    /// Starts a follower and runs `steps` random steps. Returns an error if the process would exit.
     pub fn run(disk: &'d SimDisk, model: &mut Model, seed: u64, steps: u32) -> Result<Follower<'d>, Failure> {
         let failed = |error: RecoveryError| Failure { file: format!("start: {error}"), offset: 0, errno: Errno::EIO };
         let found = start(disk, model).map_err(failed)?;
@@ -209,7 +210,7 @@ impl<'d> Follower<'d> {
         }
     }
 
-    /// Lets everything under way end.
+    /// Completes all writes and jobs in flight.
     pub fn settle(&mut self, model: &mut Model) -> Result<(), Failure> {
         for _ in 0..40 {
             self.complete(model)?;
@@ -235,14 +236,14 @@ impl<'d> Follower<'d> {
                 Effect::Durable(position) => self.durable(model, position),
                 Effect::Promised(promise) => {
                     if promise != model.promised {
-                        let asked = model.asked.iter().position(|asked| *asked == promise).expect("it was asked for");
+                        let asked = model.asked.iter().position(|asked| *asked == promise).expect("the promise was requested");
                         model.asked.drain(..=asked);
                     }
                     model.promised = promise;
                     model.tally.promises += 1;
                 }
                 Effect::Installed(pointer) => {
-                    model.now = self.installing.take().expect("it was asked for");
+                    model.now = self.installing.take().expect("the installation was requested");
                     model.former.clear();
                     model.committed = model.now.history.len();
                     assert_eq!((model.tail(), self.journal.appended()), (pointer.position, self.journal.durable()));
@@ -257,7 +258,7 @@ impl<'d> Follower<'d> {
 
     fn durable(&mut self, model: &mut Model, position: Position) {
         assert!(self.installing.is_none(), "the log is being replaced");
-        model.now.acked = count_to(&model.now.history, position).expect("it was not cut off");
+        model.now.acked = count_to(&model.now.history, position).expect("a durable batch is in the history");
         model.former.clear();
     }
 
@@ -312,7 +313,7 @@ impl<'d> Follower<'d> {
         self.now_ms += ms;
     }
 
-    /// Cuts a snapshot of committed state when one is wanted; writes it at the next call, when the log has gone on.
+    /// Starts a snapshot of the committed state if one is due, and writes it on the next call, after the log has advanced.
     pub fn snapshot(&mut self, model: &mut Model) -> Result<(), Failure> {
         let Some(position) = self.snapshot.take() else {
             let floor = self.journal.superblock().snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
@@ -338,7 +339,7 @@ impl<'d> Follower<'d> {
         self.call(model, |journal, out| journal.promise(promise, out))
     }
 
-    /// Cuts back to some batch end that is not committed, or to all that is.
+    /// Truncates at a random batch boundary at or after the commit point.
     pub fn truncate(&mut self, model: &mut Model) -> Result<(), Failure> {
         let most = if self.write.is_some() { model.now.acked + 1 } else { model.now.history.len() };
         let uncommitted = most.min(model.now.history.len()).saturating_sub(model.committed);
@@ -349,7 +350,7 @@ impl<'d> Follower<'d> {
         self.cut(model, model.committed + keep)
     }
 
-    /// Cuts back to so many batches; whatever comes next is of a new epoch.
+    /// Truncates the log to `count` batches. Later batches use a new epoch.
     pub fn cut(&mut self, model: &mut Model, count: usize) -> Result<(), Failure> {
         let to = end(&model.now.history, count);
         model.tally.cuts += 1;
@@ -363,7 +364,7 @@ impl<'d> Follower<'d> {
         Ok(())
     }
 
-    /// A leader with a history of its own behind what is committed sends its snapshot.
+    /// Installs a snapshot from a leader whose history diverges after the commit point.
     pub fn install(&mut self, model: &mut Model) -> Result<(), Failure> {
         if self.installing.is_some() || self.dice.chance(60) {
             return Ok(());
@@ -378,7 +379,7 @@ impl<'d> Follower<'d> {
         self.epoch += 1;
         let leader = SimDisk::new(1);
         let pointer = write_snapshot(&leader, end(&history, history.len())).unwrap();
-        assert!(self.journal.receivable(&pointer), "nothing of this name was ever here");
+        assert!(self.journal.receivable(&pointer), "no snapshot of this name exists");
         match receive(self.disk, &leader, pointer) {
             Ok(()) => {}
             Err(BadSnapshot::Io(errno)) if errno.is_full() => return Ok(()),
@@ -392,7 +393,7 @@ impl<'d> Follower<'d> {
         self.call(model, |journal, out| journal.install(pointer, out))
     }
 
-    /// Reads the log as a feeding thread does, with a map that may be old. What comes is what was there when it was made.
+    /// Reads the log for a peer with a possibly stale map, and checks the result against the log as of that map.
     pub fn feed(&mut self, model: &mut Model) -> Result<(), Failure> {
         if self.installing.is_none() && (self.maps.is_empty() || self.dice.chance(50)) {
             let acked = model.now.acked;
@@ -419,12 +420,12 @@ impl<'d> Follower<'d> {
                 let read: Vec<Entry> = batches.iter().map(|batch| (batch.position(), batch.bytes().to_vec())).collect();
                 assert_eq!(read, history[from..from + read.len()]);
                 assert!(from == history.len() || !read.is_empty());
-                assert!(room < 1 << 20 || from + read.len() == history.len(), "all of it fits");
+                assert!(room < 1 << 20 || from + read.len() == history.len(), "the whole log fits in the budget");
                 model.tally.fed += 1;
             }
             Err(FeedError::Gone) => {
                 let still = index == newest && map.durable() == self.journal.durable() && self.journal.appended() == model.tail();
-                assert!(!still || after.zxid < base.zxid, "it is in the log");
+                assert!(!still || after.zxid < base.zxid, "a position in the log was reported as gone");
                 model.tally.gone += 1;
             }
             Err(other) => panic!("{other}"),

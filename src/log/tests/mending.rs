@@ -1,4 +1,4 @@
-//! Damage in the log, and another server's disk that has what was lost: afterwards nothing is missing.
+//! Tests of repairing a corrupt log from another server's disk without losing data.
 
 use super::world::{Model, SEGMENT_BYTES, Server};
 use crate::limits::BLOCK_BYTES;
@@ -20,7 +20,7 @@ fn lend(from: &SimDisk, found: &Recovered, missing: Missing) -> Option<Batch> {
     mend::find(from, &journal.reader_map(), missing).unwrap()
 }
 
-/// Mends one hole after the other with what another disk has. False: there is damage that cannot be mended.
+/// Repairs each corrupt range in turn from the other disk. Returns false if one cannot be repaired.
 fn mends(damaged: &SimDisk, other: &SimDisk) -> bool {
     let lender = mend::open(&other.fork(), false, || ()).unwrap();
     for _ in 0..50 {
@@ -34,7 +34,7 @@ fn mends(damaged: &SimDisk, other: &SimDisk) -> bool {
         }
         mend::fill(damaged, &hole, batches).unwrap();
     }
-    panic!("it never ends");
+    panic!("the repair does not terminate");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn what_was_lost_anywhere_in_the_log_comes_back() {
         for slot in 0..inspect(&disk).unwrap().superblock.slots {
             for at in (BLOCK_BYTES as u64..SEGMENT_BYTES).step_by(BLOCK_BYTES) {
                 let copy = disk.fork();
-                // Two blocks, so that batches and what names them go together.
+                // Zero two blocks, so that a batch is lost together with the frame that identifies it.
                 copy.zero(&file_name(slot), at, (2 * BLOCK_BYTES as u64).min(SEGMENT_BYTES - at));
                 if inspect(&copy).is_ok() {
                     continue;
@@ -60,10 +60,10 @@ fn what_was_lost_anywhere_in_the_log_comes_back() {
             }
         }
     }
-    assert!(mended > 50 && lost * 10 < mended, "{mended} mended, {lost} not");
+    assert!(mended > 50 && lost * 10 < mended, "{mended} repaired, {lost} not");
 }
 
-/// Each has what the other one lacks.
+/// Each log has the batches that the other lacks.
 #[test]
 fn two_damaged_logs_mend_each_other() {
     let (first, model) = quiet(3, 12);
@@ -85,7 +85,7 @@ fn two_damaged_logs_mend_each_other() {
     }
 }
 
-/// A log in which the same batch is lost has nothing to lend.
+/// A log that has lost the same batch cannot supply it.
 #[test]
 fn what_is_gone_everywhere_is_not_made_up() {
     let (disk, _) = quiet(2, 3);

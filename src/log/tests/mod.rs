@@ -1,4 +1,4 @@
-//! Stories about the log on a simulated disk: what is promised must be found again, whatever the disk did meanwhile.
+//! Scenario tests of the log on a simulated disk: everything reported as durable is recovered, whatever faults occur.
 
 mod crash;
 mod damage;
@@ -13,7 +13,7 @@ mod straight;
 mod truncation;
 pub(crate) mod world;
 
-/// How many histories a test goes through: one where code is not optimised, all of them in `.ci/long histories`.
+/// Returns the number of histories to test: one in debug builds, and all of them in `.ci/long histories`.
 const fn histories(all: u64) -> u64 {
     if cfg!(debug_assertions) { 1 } else { all }
 }

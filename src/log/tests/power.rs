@@ -1,16 +1,16 @@
-//! What every story does with a disk: open the directory as a start of the server does, and give the power back after a cut,
-//! now and then cutting it again in the middle of the start. Refuses to know what a story checks.
+//! Shared scenario steps: opening the directory as a server does, and restoring power after a cut, sometimes with another cut during
+//! recovery.
 
 use crate::log::disk::Disk;
 use crate::log::recovery::{self, Format, Recovered, RecoveryError};
 use crate::sim::disk::{Fault, SimDisk};
 use crate::sim::random::Dice;
 
-/// Opens the directory, formatting it first if need be. `formatted`: whether that was seen to be done.
+/// Opens the directory, formatting it first if necessary. `formatted` tracks whether formatting is known to have completed.
 pub fn open<D: Disk>(disk: &D, format: &Format, formatted: &mut bool) -> Result<Recovered, RecoveryError> {
     match recovery::open(disk) {
         Err(RecoveryError::Unformatted { .. }) => {
-            assert!(!*formatted, "a formatted directory stays one");
+            assert!(!*formatted, "a formatted directory stays formatted");
             recovery::format(disk, format)?;
             *formatted = true;
             recovery::open(disk)
@@ -29,7 +29,7 @@ fn back(disk: &SimDisk, dice: &mut Dice) {
     }
 }
 
-/// Turns the power on and, one time in two, off again at one of the first operations of the next start.
+/// Restores power. Then, repeatedly and with probability one half, cuts it again early in the next startup.
 pub fn on(disk: &SimDisk, dice: &mut Dice, mut restart: impl FnMut(&SimDisk)) {
     back(disk, dice);
     while dice.below(2) == 0 {

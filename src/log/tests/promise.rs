@@ -1,4 +1,4 @@
-//! Promises, and the other things that only the superblock says: the ensemble, membership, a snapshot in place of the log.
+//! Tests of the state that only the superblock holds: promises, the cluster id, voter status and installed snapshots.
 
 use super::straight::{log, run};
 use super::world::{self, CLUSTER, CONFIG, FORMAT, SEGMENT_BYTES, batch_in, batch_of};
@@ -50,7 +50,7 @@ fn a_promise_waits_for_one_slice_of_a_new_segment_at_most() {
         assert!(to - from <= 512 << 10);
         slices += 1;
         journal.promise(promise(epoch, 3), &mut out);
-        assert!(out.is_empty(), "not before it is on the medium");
+        assert!(out.is_empty(), "a promise is reported only once it is durable");
         Job::PrepareSegment { slot: 2, bytes, from, to }.run(&disk).unwrap();
         journal.background_done(Ok(()), 0, &mut out);
         let write = job(&mut out);
@@ -61,7 +61,7 @@ fn a_promise_waits_for_one_slice_of_a_new_segment_at_most() {
         assert!(out.iter().any(|effect| matches!(effect, Effect::Promised(p) if *p == promise(epoch, 3))));
         out.retain(|effect| matches!(effect, Effect::Background(_)));
     }
-    assert_eq!(slices, 5, "four for the first, and the next has begun");
+    assert_eq!(slices, 5, "four slices for the first segment and one for the next");
     assert_eq!(inspect(&disk).unwrap().superblock.slots, 3);
 }
 
@@ -82,14 +82,14 @@ fn a_promise_that_replaces_another_is_reported_in_its_turn() {
     assert_eq!(promised(&mut out), [first]);
     write.run(&disk).unwrap();
     journal.background_done(Ok(()), 0, &mut out);
-    assert_eq!(promised(&mut out), [third], "the one between was never made");
+    assert_eq!(promised(&mut out), [third], "the superseded promise is never reported");
     journal.promise(third, &mut out);
-    assert_eq!(promised(&mut out), [third], "made already: at once");
+    assert_eq!(promised(&mut out), [third], "a durable promise is reported immediately");
     assert_eq!(open(&disk).unwrap().promise(), third);
 }
 
 #[test]
-#[should_panic(expected = "a promise is never taken back")]
+#[should_panic(expected = "the promised epoch must not decrease")]
 fn an_epoch_that_goes_back_is_refused() {
     let disk = SimDisk::new(1);
     let mut journal = fresh(&disk, FORMAT, CONFIG);
@@ -102,7 +102,7 @@ fn an_empty_disk_joins_another_ensemble() {
     let disk = SimDisk::new(1);
     let mut journal = fresh(&disk, Format { member: false, ..FORMAT }, CONFIG);
     assert!(!journal.superblock().member);
-    // What was written for the old one and given up again is not in the way.
+    // Batches that were written for the old ensemble and then truncated do not prevent the change.
     let batch = batch_of(Position::default(), Zxid::begin(1), &[10]);
     run(&disk, &mut journal, |journal, out| {
         journal.append(batch, |_| None, out);
@@ -111,7 +111,7 @@ fn an_empty_disk_joins_another_ensemble() {
     let other = Promise { epoch: 1, to: 2, cluster: CLUSTER + 1, member: false, version: 2 };
     let mut out = Vec::new();
     journal.promise(other, &mut out);
-    assert!(!journal.ready(), "not in the old one any more, nor in the new one yet");
+    assert!(!journal.ready(), "appends are blocked while the cluster id changes");
     run(&disk, &mut journal, |_, effects| effects.append(&mut out));
     assert!(journal.ready() && journal.superblock().cluster == other.cluster);
     let found = open(&disk).unwrap();
@@ -125,7 +125,7 @@ fn an_empty_disk_joins_another_ensemble() {
 }
 
 #[test]
-#[should_panic(expected = "a history belongs to one ensemble")]
+#[should_panic(expected = "cannot change the cluster id of a non-empty log")]
 fn a_server_with_a_history_stays_where_it_is() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = log(&disk, SEGMENT_BYTES, CONFIG, 1, 10);
@@ -137,7 +137,7 @@ fn a_snapshot_takes_the_place_of_the_log() {
     let disk = SimDisk::new(1);
     let (mut journal, ends) = log(&disk, SEGMENT_BYTES, CONFIG, 20, 5000);
     let leader = SimDisk::new(2);
-    // Behind our own end: what we have beyond it was never committed.
+    // The snapshot is before the local tail. The local batches after it were never committed.
     let at = Position { zxid: ends[10].zxid, chain: 99 };
     let pointer = world::write_snapshot(&leader, at).unwrap();
     assert!(journal.receivable(&pointer));
@@ -155,7 +155,7 @@ fn a_snapshot_takes_the_place_of_the_log() {
     assert_eq!((journal.appended(), journal.durable(), journal.log_base()), (at, at, at));
     let found = open(&disk).unwrap();
     assert_eq!((found.tail, found.committed, found.positions()), (at, at.zxid, &[at][..]));
-    // Once more, after a start: the same one may be installed again.
+    // The same snapshot can be installed again after a restart.
     let mut journal = Journal::new(&found, CONFIG, 3);
     run(&disk, &mut journal, |journal, out| journal.install(pointer, out));
     let batch = batch_of(at, Zxid::begin(2), &[10]);

@@ -1,6 +1,5 @@
-//! What replication relies on, with the power cut, the process killed and the disk failing at every operation: a promise
-//! is never forgotten, what was cut off never comes back over what replaced it, a snapshot that took the place of the log
-//! keeps it.
+//! Tests of the guarantees that replication relies on, with a power cut, process kill or disk error at every operation. A promise is never
+//! lost, truncated batches never override their replacements, and a log replaced by a snapshot never reappears.
 
 use super::follower::{Follower, Model, start};
 use super::power;
@@ -17,7 +16,7 @@ fn ops(seed: u64) -> u64 {
     disk.ops()
 }
 
-/// See [`power::on`]; a start that gets through is checked.
+/// Calls [`power::on`] and checks every startup that succeeds.
 fn power_on(disk: &SimDisk, model: &mut Model, dice: &mut Dice) {
     power::on(disk, dice, |disk| {
         if let Ok(found) = start(disk, model) {
@@ -53,7 +52,7 @@ fn stories(fault: Fault, subsets: u64) {
             reverted += (0..subsets).map(|subset| story(seed, at, fault, subset).tally.reverted).sum::<u32>();
         }
     }
-    assert!(reverted > 0, "no crash came before a cut was confirmed");
+    assert!(reverted > 0, "no crash happened before a truncation became durable");
 }
 
 #[test]
@@ -77,7 +76,7 @@ fn no_room_from_any_operation_on() {
         let (disk, mut model) = (SimDisk::new(at), Model::default());
         disk.strike(at, Fault::Full);
         let Ok(mut follower) = Follower::run(&disk, &mut model, 1, 150) else {
-            assert!(model.now.history.is_empty(), "only formatting may fail for want of room");
+            assert!(model.now.history.is_empty(), "only formatting may fail on a full disk");
             continue;
         };
         disk.free_space();

@@ -1,4 +1,4 @@
-//! A full disk: reads and deletes go on, growth is refused, and everything recovers by itself.
+//! Full-disk tests: deletes can still be logged, growth is rejected, and the log recovers automatically once space is available.
 
 use super::world::{Model, Server, start};
 use crate::sim::disk::{Fault, SimDisk};
@@ -9,7 +9,7 @@ fn no_room_from_any_operation_on() {
         let (disk, mut model) = (SimDisk::new(at), Model::default());
         disk.strike(at, Fault::Full);
         let Ok(mut server) = Server::run(&disk, &mut model, 1, 90) else {
-            assert!(model.history.is_empty(), "only formatting may fail for want of room");
+            assert!(model.history.is_empty(), "only formatting may fail on a full disk");
             disk.free_space();
             Server::run(&disk, &mut model, 1, 90).unwrap();
             continue;
@@ -47,5 +47,5 @@ fn space_is_low_before_it_is_gone() {
         appended_while_low += u32::from(server.journal.space_low() && model.acked > before);
     }
     assert!(!server.journal.ready() && server.journal.space_low());
-    assert!(appended_while_low > 2, "deletes had room: {appended_while_low}");
+    assert!(appended_while_low > 2, "appends while space was low: {appended_while_low}");
 }

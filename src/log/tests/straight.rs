@@ -1,4 +1,4 @@
-//! A Journal all of whose wishes are granted at once, for stories that are told step by step.
+//! A driver that executes the effects of a `Journal` synchronously, for step-by-step tests.
 
 use super::world::{FORMAT, batch_of, write};
 use crate::log::{Effect, Journal, LogConfig, recovery};
@@ -6,7 +6,7 @@ use crate::sim::disk::SimDisk;
 use crate::wire::batch::Position;
 use crate::wire::zxid::Zxid;
 
-/// Runs everything that the Journal asks for at once.
+/// Calls `act` and executes all resulting effects.
 pub fn run(disk: &SimDisk, journal: &mut Journal, act: impl FnOnce(&mut Journal, &mut Vec<Effect>)) {
     let mut effects = Vec::new();
     act(journal, &mut effects);
@@ -23,7 +23,7 @@ pub fn run(disk: &SimDisk, journal: &mut Journal, act: impl FnOnce(&mut Journal,
     }
 }
 
-/// A log with `count` batches of `bytes`, in segments of `segment_bytes`.
+/// Builds a log of `count` batches with `bytes` of data each, in segments of `segment_bytes`.
 pub fn log(disk: &SimDisk, segment_bytes: u64, config: LogConfig, count: u32, bytes: usize) -> (Journal, Vec<Position>) {
     recovery::format(disk, &recovery::Format { segment_bytes, ..FORMAT }).unwrap();
     let found = recovery::open(disk).unwrap();

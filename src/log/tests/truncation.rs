@@ -1,4 +1,4 @@
-//! Cutting the log back, step by step: what is found before and after the cut is on the medium, wherever it is.
+//! Step-by-step truncation tests: the log that recovery finds before and after a truncation is durable, at every position.
 
 use super::follower::{self, Follower};
 use super::straight::{log, run};
@@ -13,10 +13,10 @@ use crate::sim::disk::SimDisk;
 use crate::wire::batch::Position;
 use crate::wire::zxid::Zxid;
 
-/// Room for many segments, so that nothing of the history goes.
+/// A configuration with enough segments that none is reused.
 const ROOMY: LogConfig = LogConfig { slots: 12, snapshot_payload_bytes: 1 << 30, snapshot_txns: 1 << 30, ..CONFIG };
 
-/// Three segments and a bit.
+/// Builds a log of slightly more than three segments.
 fn three_segments(disk: &SimDisk) -> (Journal, Vec<Position>) {
     log(disk, SEGMENT_BYTES, ROOMY, 22, 5000)
 }
@@ -109,11 +109,11 @@ fn nothing_is_cut_where_nothing_is() {
     cut(&disk, &mut journal, &mut ends, 22);
     append(&disk, &mut journal, &mut ends, Zxid::new(1, 23));
     found(&disk, &ends);
-    assert_eq!(inspect(&disk).unwrap().segments.len(), sequence, "the segment goes on");
+    assert_eq!(inspect(&disk).unwrap().segments.len(), sequence, "no new segment is started");
 }
 
 #[test]
-#[should_panic(expected = "what a snapshot holds was committed")]
+#[should_panic(expected = "cannot truncate the log before the snapshot")]
 fn a_cut_behind_the_snapshot_is_refused() {
     let disk = SimDisk::new(1);
     let (mut journal, ends) = log(&disk, SEGMENT_BYTES, LogConfig { snapshot_txns: 10, ..CONFIG }, 10, 50);
@@ -124,7 +124,7 @@ fn a_cut_behind_the_snapshot_is_refused() {
     run(&disk, &mut journal, |journal, out| journal.truncate(ends[7], out));
 }
 
-/// A life with cuts, promises and foreign snapshots, at the end of which everything is confirmed and marked.
+/// Runs truncations, promises and snapshot installations, and ends with every batch acknowledged and marked as durable.
 fn quiet(seed: u64) -> (SimDisk, follower::Model) {
     let (disk, mut model) = (SimDisk::new(seed), follower::Model::default());
     let mut follower = Follower::run(&disk, &mut model, seed, 400).unwrap();
@@ -138,13 +138,13 @@ fn quiet(seed: u64) -> (SimDisk, follower::Model) {
     (disk, model)
 }
 
-/// Either the start is refused or it finds just what is: nothing is missing and nothing that was cut off comes back.
+/// Asserts that recovery either fails or finds exactly the current history. Returns true if it fails.
 fn refused_or_whole(disk: &SimDisk, model: &follower::Model, what: &str) -> bool {
     match inspect(disk) {
         Err(RecoveryError::Corrupt(_) | RecoveryError::Snapshot { .. }) => true,
         Err(other) => panic!("{what}: {other}"),
         Ok(found) => {
-            assert_eq!(found.tail, model.tail(), "{what}: dropped or brought back in silence");
+            assert_eq!(found.tail, model.tail(), "{what}: batches were silently dropped or restored");
             model.clone().restart(disk, &found);
             false
         }
@@ -180,13 +180,13 @@ fn what_was_cut_off_is_no_loss() {
     cut(&disk, &mut journal, &mut ends, 10);
     append(&disk, &mut journal, &mut ends, Zxid::begin(2));
     append(&disk, &mut journal, &mut ends, Zxid::new(2, 1));
-    // The last batch before the cut; the two after it can still be seen.
+    // Corrupt the last batch before the truncation point. The two batches after it stay readable.
     let holder = inspect(&disk).unwrap().segments.iter().rev().nth(1).unwrap().header;
     let inside = ends.iter().filter(|end| end.zxid > holder.base.zxid && end.zxid < Zxid::begin(2)).count() as u64;
     disk.flip(&file_name(holder.slot), (1 + 2 * (inside - 1)) * BLOCK_BYTES as u64 + 200, 1);
     let loss = describe_loss(&disk).unwrap().unwrap_err();
     assert_eq!((loss.damage.after, loss.last_zxid), (ends[9].zxid, ends[12].zxid));
-    // Frames behind the cut in that segment are of the same use: they cannot be told apart from what is lost.
+    // Truncated frames in that segment have the same generation, so they cannot be distinguished from lost ones.
     assert!(loss.batches >= 3, "{loss}");
     let cut_off = disk.list().unwrap().iter().filter(|name| name.starts_with("log.")).count();
     assert!(loss.batches < 8, "{} of {cut_off} files", loss.batches);

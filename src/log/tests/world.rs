@@ -1,5 +1,5 @@
-//! The harness: a model of the history, and a server that runs the shipped Journal and start-up code on a `SimDisk`.
-//! The model knows every batch that was appended and how many of them were reported durable.
+//! Test harness: a model of the history, and a server that runs the real `Journal` and recovery code on a `SimDisk`. The model tracks every
+//! appended batch and how many were reported as durable.
 
 use super::power;
 use crate::limits::BLOCK_BYTES;
@@ -34,11 +34,11 @@ pub const CONFIG: LogConfig = LogConfig {
     retry_ms: 100,
 };
 
-/// Every batch of the history so far: its position and its bytes.
+/// The position and bytes of every batch appended so far.
 #[derive(Clone, Default)]
 pub struct Model {
     pub history: Vec<(Position, Vec<u8>)>,
-    /// How many of them were reported durable.
+    /// Number of batches reported as durable.
     pub acked: usize,
     pub formatted: bool,
 }
@@ -48,7 +48,7 @@ impl Model {
         self.history.last().map_or(Position::default(), |b| b.0)
     }
 
-    /// Batches up to and including `position`.
+    /// Returns the number of batches up to and including `position`.
     pub fn count_to(&self, position: Position) -> usize {
         if position == Position::default() {
             return 0;
@@ -56,7 +56,7 @@ impl Model {
         1 + self.history.iter().position(|b| b.0 == position).expect("a position of the history")
     }
 
-    /// Loads everything and compares: nothing acknowledged is missing, nothing is there that was not appended.
+    /// Loads the history and asserts that it has every acknowledged batch and only appended ones. Returns the number of batches.
     pub fn check<D: Disk>(&self, disk: &D, found: &Recovered) -> usize {
         let start = found.snapshot.map_or(Position::default(), |s| s.position);
         let mut chunks = Vec::new();
@@ -75,7 +75,7 @@ impl Model {
         count
     }
 
-    /// A restart: what was not acknowledged and not found never was.
+    /// Checks the recovered history and drops the unacknowledged batches that did not survive.
     pub fn restart<D: Disk>(&mut self, disk: &D, found: &Recovered) {
         let count = self.check(disk, found);
         self.history.truncate(count);
@@ -83,7 +83,7 @@ impl Model {
     }
 }
 
-/// Stands for the state: what matters is that the right one comes back.
+/// Returns stand-in snapshot contents that identify the position.
 pub fn snapshot_of(position: Position) -> Vec<u8> {
     let mut bytes = position.chain.to_le_bytes().to_vec();
     bytes.resize(100 + (position.zxid.0 % 3000) as usize, position.zxid.0 as u8);
@@ -94,12 +94,12 @@ pub fn batch_of(after: Position, first_zxid: Zxid, sizes: &[usize]) -> Batch {
     batch_with(after, first_zxid, sizes, Zxid::ZERO)
 }
 
-/// A batch that says that everything up to `committed` was committed when it was made.
+/// Builds a batch with the commit watermark `committed`.
 pub fn batch_with(after: Position, first_zxid: Zxid, sizes: &[usize], committed: Zxid) -> Batch {
     batch_in(CLUSTER, after, first_zxid, sizes, committed)
 }
 
-/// A batch of some ensemble.
+/// Builds a batch for the given cluster.
 pub fn batch_in(cluster: u128, after: Position, first_zxid: Zxid, sizes: &[usize], committed: Zxid) -> Batch {
     let mut builder = BatchBuilder::default();
     for (zxid, size) in successors(Some(first_zxid), |zxid| Some(zxid.next())).zip(sizes) {
@@ -111,7 +111,7 @@ pub fn batch_in(cluster: u128, after: Position, first_zxid: Zxid, sizes: &[usize
     builder.close(cluster, committed, after.chain, AlignedBuf::with_capacity(BLOCK_BYTES))
 }
 
-/// Opens the directory, formatting it first if need be, as a start of the server does.
+/// Opens the directory as a server does, formatting it first if necessary.
 pub fn start<D: Disk>(disk: &D, model: &mut Model) -> Result<Recovered, RecoveryError> {
     power::open(disk, &FORMAT, &mut model.formatted)
 }
@@ -132,7 +132,7 @@ impl<'d, D: Disk> Server<'d, D> {
         Server { disk, journal, now_ms: 1000, jobs: Vec::new(), dice: Dice::new(seed), snapshot: None }
     }
 
-    /// A start and `steps` random steps. Err when the process would end.
+    /// Starts a server and runs `steps` random steps. Returns an error if the process would exit.
     pub fn run(disk: &'d D, model: &mut Model, seed: u64, steps: u32) -> Result<Server<'d, D>, Failure> {
         let failed = |error: RecoveryError| Failure { file: format!("start: {error}"), offset: 0, errno: Errno::EIO };
         let found = start(disk, model).map_err(failed)?;
@@ -145,7 +145,7 @@ impl<'d, D: Disk> Server<'d, D> {
         Ok(server)
     }
 
-    /// The record that every start appends first.
+    /// Appends the first record of a new epoch, as every startup does.
     fn new_epoch(&mut self, model: &mut Model) -> Result<(), Failure> {
         let zxid = Zxid::begin(model.tail().zxid.epoch() + 1);
         self.append(model, batch_of(model.tail(), zxid, &[0]))
@@ -196,7 +196,7 @@ impl<'d, D: Disk> Server<'d, D> {
         self.execute(model, effects)
     }
 
-    /// Runs the job that waits, if any.
+    /// Runs the pending job, if any.
     pub fn background(&mut self, model: &mut Model) -> Result<(), Failure> {
         let Some(job) = self.jobs.pop() else { return Ok(()) };
         let result = job.run(self.disk);
@@ -205,7 +205,7 @@ impl<'d, D: Disk> Server<'d, D> {
         self.execute(model, effects)
     }
 
-    /// Cuts a snapshot when one is wanted; writes it at the next call, when the log has gone on.
+    /// Starts a snapshot if one is due, and writes it on the next call, after the log has advanced.
     pub fn snapshot(&mut self, model: &mut Model) -> Result<(), Failure> {
         let Some(position) = self.snapshot.take() else {
             if self.journal.wants_snapshot() {
