@@ -1,20 +1,19 @@
-//! Compressed snapshots (`snapshot.compression.method`): gzip, and the stream format of the Java library that ZooKeeper uses for
-//! snappy, which is not the one of the snappy project:
+//! Decompression of ZooKeeper snapshots (`snapshot.compression.method`): gzip, and the stream format of the Java snappy library that
+//! ZooKeeper uses. The latter differs from the snappy project's framing format:
 //!
 //! ```text
 //! header   16   82 'S' 'N' 'A' 'P' 'P' 'Y' 00   version i32   oldest version that can read it i32
 //! block         length i32   raw snappy
 //! ```
-//! Refuses blocks that are larger than anybody writes.
 
 use flate2::read::GzDecoder;
 use std::io::{Error, ErrorKind, Read, Result};
 
 const MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
-/// The library's blocks hold 32 KiB.
+/// Maximum accepted block size. The Java library writes 32 KiB blocks.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
 
-/// How a snapshot is compressed, as its name says.
+/// The compression of a snapshot, as given by its file name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Compression {
     None,
@@ -23,7 +22,7 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// What `source` holds behind the compression.
+    /// Returns a reader of the decompressed contents of `source`.
     pub fn open<'r>(self, source: impl Read + 'r) -> Box<dyn Read + 'r> {
         match self {
             Compression::None => Box::new(source),
@@ -45,13 +44,13 @@ fn bad(what: &'static str) -> Error {
 }
 
 impl<R: Read> Snappy<R> {
-    /// The next block; empty at the end.
+    /// Decompresses the next block. Leaves `block` empty at the end of the stream.
     fn next_block(&mut self) -> Result<()> {
         if !self.begun {
             let mut header = [0; 16];
             self.source.read_exact(&mut header)?;
             if header[..8] != MAGIC {
-                return Err(bad("it is not compressed with snappy"));
+                return Err(bad("missing snappy header"));
             }
             self.begun = true;
         }
@@ -63,14 +62,14 @@ impl<R: Read> Snappy<R> {
         self.source.read_exact(&mut len[1..])?;
         let len = u32::from_be_bytes(len) as usize;
         if len > BLOCK_BYTES_MAX {
-            return Err(bad("a snappy block that is too large"));
+            return Err(bad("snappy block is too large"));
         }
         let mut packed = vec![0; len];
         self.source.read_exact(&mut packed)?;
         if snap::raw::decompress_len(&packed).map_or(true, |len| len > BLOCK_BYTES_MAX) {
-            return Err(bad("a snappy block that makes no sense"));
+            return Err(bad("malformed snappy block"));
         }
-        self.block = snap::raw::Decoder::new().decompress_vec(&packed).map_err(|_| bad("a snappy block that makes no sense"))?;
+        self.block = snap::raw::Decoder::new().decompress_vec(&packed).map_err(|_| bad("malformed snappy block"))?;
         Ok(())
     }
 }

@@ -1,11 +1,13 @@
-//! How a server of a ZooKeeper finds its leader: it asks every server that votes, on its election port, and follows whom a majority names.
-//! Ours take no part in that election: they tell who leads here.
+//! ZooKeeper's leader election protocol, as far as needed to direct ZooKeeper servers to a Falconer leader.
+//!
+//! A ZooKeeper server queries every voter on its election port and follows the leader that a majority reports. Falconer servers take no
+//! part in that election; they only report their own leader.
 //!
 //! ```text
-//! greeting      version i64 = -65536   server i64   "host:port" where its own election port is
+//! greeting      version i64 = -65536   server i64   "host:port" of the sender's election port
 //! notification  len i32   state i32   leader i64   zxid i64   round i64   epoch i64   version i32
 //! ```
-//! Between two servers the connection counts that the one with the higher number has made.
+//! Of the connections between two servers, only the one opened by the server with the higher id is used.
 
 use super::Damage;
 use super::input::Input;
@@ -14,38 +16,39 @@ use crate::wire::zxid::Zxid;
 use std::io::Read;
 
 const VERSION: i64 = -65536;
-/// Without the list of servers that later versions add: it would take the place of theirs.
+/// Version 1 has no membership field. A later version's membership would replace the receiver's own.
 const NOTIFICATION_VERSION: i32 = 1;
-/// No address is longer, and no notification with a list of servers.
+/// Maximum size of an address or a notification, including any membership.
 const TEXT_BYTES_MAX: usize = 64 << 10;
 
-/// What a server says that has nobody to follow.
+/// State of a server that has no leader.
 const LOOKING: i32 = 0;
 const FOLLOWING: i32 = 1;
 const LEADING: i32 = 2;
 
-/// Who leads here, and in which epoch.
+/// The Falconer leader and its epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leader {
     pub server: u16,
     pub epoch: u32,
 }
 
-/// Who is there.
+/// The first message on an election connection, which identifies the sender.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Greeting {
     pub server: i64,
-    /// Where it can be reached, as `host:port`.
+    /// The sender's election address, as `host:port`.
     pub address: String,
 }
 
 impl Greeting {
     pub fn read<R: Read>(input: &mut Input<R>) -> Result<Greeting, Damage> {
         let first = input.i64()?;
-        let server = if first < 0 { input.i64()? } else { return Err(input.damage("a greeting from before ZooKeeper 3.4.6")) };
+        let server =
+            if first < 0 { input.i64()? } else { return Err(input.damage("unsupported election handshake from before ZooKeeper 3.4.6")) };
         let text = read_text(input)?;
-        let text = String::from_utf8(text).map_err(|_| input.damage("an address that is no text"))?;
-        // One that has several addresses names them all.
+        let text = String::from_utf8(text).map_err(|_| input.damage("address is not valid UTF-8"))?;
+        // A server with several addresses lists them all.
         let address = text.split('|').next().unwrap_or_default().to_owned();
         Ok(Greeting { server, address })
     }
@@ -58,7 +61,7 @@ impl Greeting {
         out
     }
 
-    /// Whether our server `own` has to make the connection.
+    /// Returns whether the local server `own` must open the connection, because its id is higher.
     pub fn awaits_call(&self, own: u16) -> bool {
         self.server < i64::from(own)
     }
@@ -68,24 +71,24 @@ fn read_text<R: Read>(input: &mut Input<R>) -> Result<Vec<u8>, Damage> {
     let (len, mut text) = (input.i32()?, Vec::new());
     match usize::try_from(len) {
         Ok(len) if len <= TEXT_BYTES_MAX => input.bytes(len, &mut text)?,
-        _ => return Err(input.damage("a length that makes no sense")),
+        _ => return Err(input.damage("invalid length")),
     }
     Ok(text)
 }
 
-/// Reads a notification: whether who sends it looks for a leader.
+/// Reads a notification and returns whether its sender is looking for a leader.
 pub fn read_notification<R: Read>(input: &mut Input<R>) -> Result<bool, Damage> {
     let frame = read_text(input)?;
-    jute::Reader::new(&frame).i32().map(|state| state == LOOKING).map_err(|_| input.damage("a notification without a state"))
+    jute::Reader::new(&frame).i32().map(|state| state == LOOKING).map_err(|_| input.damage("notification has no state"))
 }
 
-/// What our server `own` tells.
+/// Encodes the notification in which server `own` reports `leader`.
 pub fn notification(own: u16, leader: Leader) -> Vec<u8> {
     let mut frame = Vec::new();
     jute::write_i32(&mut frame, if leader.server == own { LEADING } else { FOLLOWING });
     jute::write_i64(&mut frame, leader.server.into());
     jute::write_i64(&mut frame, Zxid::begin(leader.epoch).into());
-    // Rounds are not counted here. All of our servers have to say the same.
+    // Falconer has no election rounds. All its servers must report the same round, so use the epoch.
     jute::write_i64(&mut frame, leader.epoch.into());
     jute::write_i64(&mut frame, leader.epoch.into());
     jute::write_i32(&mut frame, NOTIFICATION_VERSION);

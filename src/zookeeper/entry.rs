@@ -1,6 +1,7 @@
-//! A transaction of ours as ZooKeeper logs it and its leaders pass it on: what `txn` reads. What ZooKeeper has no words for is said in
-//! those that it has: a subtree goes as one multi of deletes, and what changes nothing is a refused request, since every zxid must be there.
-//! Refuses what begins an epoch or replaces everything: whoever follows needs a new copy then.
+//! Encodes Falconer transactions in ZooKeeper's log and replication format, which `txn` decodes.
+//!
+//! A recursive removal becomes a multi of deletes. A transaction without a ZooKeeper equivalent becomes an error transaction, because zxids
+//! must have no gaps. A new epoch or a tree replacement cannot be encoded; the follower then needs a new snapshot.
 
 use super::txn::kind;
 use crate::tree::PERMS_ALL;
@@ -11,16 +12,16 @@ use crate::wire::txn::{ArchivedAclRef, ArchivedChange, ArchivedOp, ArchivedTxn};
 use rkyv::option::ArchivedOption;
 use rkyv::vec::ArchivedVec;
 
-/// Where the number stands that a client has given to its request. It is 0 in what [`entry`] gives.
+/// Byte range of the client's request id (cxid). [`entry`] sets it to 0.
 const CXID: std::ops::Range<usize> = 8..12;
 
-/// One change, or what has become of it.
+/// The type and record of one ZooKeeper transaction or multi operation.
 struct Item {
     kind: i32,
     record: Vec<u8>,
 }
 
-/// The entry of `txn`. `deleted`: the paths of all nodes that went with it, in order. None: it cannot be told.
+/// Encodes `txn`, or returns `None` if it cannot be encoded. `deleted` yields the paths of all nodes that it deleted, in order.
 pub fn entry<'d>(txn: &ArchivedTxn<'_>, deleted: impl IntoIterator<Item = &'d str>) -> Option<Vec<u8>> {
     let mut deleted = deleted.into_iter();
     let item = match &txn.op {
@@ -36,12 +37,12 @@ pub fn entry<'d>(txn: &ArchivedTxn<'_>, deleted: impl IntoIterator<Item = &'d st
             let items: Vec<Item> = codes.iter().map(|code| Item::error(code.to_native())).collect();
             Item::multi(&items)
         }
-        // Whoever takes a session up may have asked for another timeout.
+        // A client that resumes a session may have negotiated a different timeout.
         ArchivedOp::CreateSession { timeout_ms, .. } | ArchivedOp::AttachSession { timeout_ms } => {
             Item { kind: kind::CREATE_SESSION, record: timeout_ms.to_native().to_be_bytes().into() }
         }
         ArchivedOp::CloseSession => Item::close_session(&mut deleted),
-        // Its servers have lists of their own.
+        // ZooKeeper servers keep their own membership.
         ArchivedOp::Members { .. } | ArchivedOp::MembersSettled | ArchivedOp::Admit { .. } | ArchivedOp::Identify { .. } => Item::nothing(),
         ArchivedOp::NewEpoch { .. } | ArchivedOp::Replace => return None,
     };
@@ -55,14 +56,14 @@ pub fn entry<'d>(txn: &ArchivedTxn<'_>, deleted: impl IntoIterator<Item = &'d st
     Some(out)
 }
 
-/// The same entry for the server whose client has asked for it, by the number that it knows the request by.
+/// Returns a copy of `entry` with `cxid` set, for the server whose client sent the request.
 pub fn answer(entry: &[u8], cxid: i32) -> Vec<u8> {
     let mut entry = entry.to_vec();
     entry[CXID].copy_from_slice(&cxid.to_be_bytes());
     entry
 }
 
-/// Says that a request was refused, in the place of the transaction `entry`.
+/// Returns an error transaction for a rejected request, with the zxid and time of `entry`.
 pub fn refusal(entry: &[u8], session: i64, cxid: i32, code: Code) -> Vec<u8> {
     const KIND: usize = 28;
     let mut refusal = answer(&entry[..KIND], cxid);
@@ -107,7 +108,7 @@ impl Item {
         Item { kind: kind::DELETE, record }
     }
 
-    /// As it stands in a multi. Takes from `deleted` what goes with it.
+    /// Encodes a change as operations of a multi, consuming the paths that it deleted from `deleted`.
     fn of<'d>(change: &ArchivedChange<'_>, deleted: &mut impl Iterator<Item = &'d str>) -> Vec<Item> {
         let mut record = Vec::new();
         let kind = match change {
@@ -137,7 +138,7 @@ impl Item {
             }
             ArchivedChange::DeleteTree { path, .. } => {
                 let mut items = Vec::new();
-                // Children go before their parents, so its own path is the last one.
+                // Children are deleted before their parents, so the subtree's root comes last.
                 for below in deleted {
                     items.push(Item::delete(below));
                     if *below == **path {
@@ -158,7 +159,7 @@ impl Item {
                 jute::write_i32(&mut record, aversion.to_native());
                 kind::SET_ACL
             }
-            // Nobody looks at the path and the version any more.
+            // ZooKeeper ignores the path and version of a check when it applies it.
             ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => {
                 jute::write_string(&mut record, "/");
                 jute::write_i32(&mut record, -1);

@@ -1,6 +1,7 @@
-//! A View as the snapshot that every ZooKeeper since 3.4 starts from, or takes from the leader that it follows; `snapshot` draws the bytes.
-//! The digest of the tree is left out: servers that keep none could not read it, and the others make their own.
-//! Refuses to be fuzzy: it does not change meanwhile.
+//! Exports a `View` as a ZooKeeper snapshot, for a file or for sending to a follower. `snapshot` documents the format.
+//!
+//! Every ZooKeeper since 3.4 can load the result, and it is never fuzzy. The tree digest is omitted, because servers without digests could
+//! not read it and the others compute their own.
 
 use super::records::Contents;
 use super::{FILE_VERSION, password, snapshot};
@@ -11,10 +12,10 @@ use simd_adler32::Adler32;
 use std::collections::BTreeSet;
 use std::io::{Result, Write};
 
-/// Bytes that are handed on in one go.
+/// Buffered bytes above which the output is flushed.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// The name of the snapshot at `zxid`.
+/// Returns the file name of the snapshot at `zxid`.
 pub fn snapshot_name(zxid: Zxid) -> String {
     format!("snapshot.{zxid:x}")
 }
@@ -34,7 +35,7 @@ impl<W: Write> Sealed<W> {
     }
 }
 
-/// Writes the snapshot and says what is in it.
+/// Writes a snapshot file and returns a summary of its contents.
 pub fn write_snapshot(view: &View, into: impl Write) -> Result<Contents> {
     let mut file = Sealed { into, sum: Adler32::new(), pending: Vec::new() };
     file.pending.extend(snapshot::MAGIC.to_be_bytes());
@@ -48,7 +49,7 @@ pub fn write_snapshot(view: &View, into: impl Write) -> Result<Contents> {
     Ok(contents)
 }
 
-/// Writes the tree as a leader sends it: what [`super::read_streamed`] reads.
+/// Writes the tree as a leader streams it, the format that [`super::read_streamed`] reads.
 pub fn write_streamed(view: &View, into: impl Write) -> Result<()> {
     let mut stream = Sealed { into, sum: Adler32::new(), pending: Vec::new() };
     write_contents(view, &mut stream)?;
@@ -56,7 +57,7 @@ pub fn write_streamed(view: &View, into: impl Write) -> Result<()> {
     stream.flush()
 }
 
-/// What is between the header and the seal.
+/// Writes the sessions, ACLs and nodes: everything between the header and the checksum.
 fn write_contents(view: &View, file: &mut Sealed<impl Write>) -> Result<Contents> {
     let mut contents = Contents::default();
     let out = &mut file.pending;
@@ -98,7 +99,7 @@ fn write_acls(view: &View, out: &mut Vec<u8>) {
         ids.insert(node.acl_id());
         Ok(())
     }) else {
-        unreachable!("nothing is written");
+        unreachable!("the visitor never fails");
     };
     ids.remove(&AclId::OPEN);
     jute::write_i32(out, ids.len() as i32);

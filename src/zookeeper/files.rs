@@ -1,13 +1,13 @@
-//! Which files of a ZooKeeper's data directory are what: they lie in `version-2`, and their names say up to where, or from where on,
-//! they reach. Refuses to look into them.
+//! Classifies the files in a ZooKeeper `version-2` directory by name. A snapshot's name gives the zxid that it covers, and a log's name
+//! gives its first zxid.
 
 use super::compressed::Compression;
 use crate::wire::zxid::Zxid;
 
-/// Below the data directory, and below that of the log.
+/// Subdirectory of ZooKeeper's data and log directories that holds the files.
 pub const VERSION_DIR: &str = "version-2";
 
-/// A snapshot by its name.
+/// A parsed snapshot file name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotName {
     pub name: String,
@@ -15,7 +15,7 @@ pub struct SnapshotName {
     pub compression: Compression,
 }
 
-/// A transaction log by its name.
+/// A parsed transaction log file name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogName {
     pub name: String,
@@ -23,7 +23,7 @@ pub struct LogName {
     pub first: Zxid,
 }
 
-/// What one server has, oldest first.
+/// The snapshots and logs of one server, oldest first.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Files {
     pub snapshots: Vec<SnapshotName>,
@@ -31,7 +31,7 @@ pub struct Files {
 }
 
 impl Files {
-    /// Picks them out of all names.
+    /// Selects the snapshots and logs from a directory listing.
     pub fn among(names: impl IntoIterator<Item = String>) -> Files {
         let mut files = Files::default();
         for name in names {
@@ -50,7 +50,7 @@ impl Files {
         self.snapshots.is_empty() && self.logs.is_empty()
     }
 
-    /// The logs in which transactions after `zxid` can be.
+    /// Returns the logs that may contain transactions after `zxid`.
     pub fn logs_after(&self, zxid: Zxid) -> &[LogName] {
         let behind = self.logs.partition_point(|log| log.first <= zxid || log.first == zxid.next());
         &self.logs[behind.saturating_sub(1)..]

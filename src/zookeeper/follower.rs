@@ -1,13 +1,13 @@
-//! Follows the leader of a running ZooKeeper ensemble as a server that has no vote there: holds the ensemble's tree, and notices the
-//! barrier after which that ensemble can commit nothing any more.
+//! Follows the leader of a running ZooKeeper ensemble as a non-voting server. It keeps a copy of the tree and detects the barrier after
+//! which that ensemble can no longer commit.
 //!
 //! ```text
 //! dial ──> greeting ── LEADERINFO ──> catching up: DIFF or SNAP, proposals ── NEWLEADER, UPTODATE ──> following
 //!   ^                                                                                                    │
-//!   └──────────── the link ends, for whatever reason: proposals without a commit are forgotten <─────────┘
+//!   └──────────── the link closes for any reason: all uncommitted proposals are dropped <────────────────┘
 //! ```
-//! A proposal waits for its commit, which applies it; then ZooKeeper's digest of the tree, where it sends one, must be equal to ours.
-//! Nothing is written to disk: the old ensemble has all of it until the switch. Refuses a leader of an epoch that is over.
+//! A proposal is applied when its commit arrives. If ZooKeeper sends a tree digest, it must then match the local one. Nothing is written to
+//! disk, because the old ensemble holds all data until the switch. A leader of an earlier epoch is rejected.
 
 use super::history::{Checked, Doubt, Failure, History, Replay};
 use super::packet::{self, Packet};
@@ -20,32 +20,32 @@ use crate::wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// Where transactions come from, in messages.
+/// Name of the transactions' source in error messages.
 const LEADER: &str = "the leader";
-/// ZooKeeper's request to delete a node.
+/// ZooKeeper's opcode for delete.
 const DELETE: i32 = 2;
-/// The numbers of requests that clients make begin at 1 and do not get here.
+/// First cxid of marker requests. Client cxids start at 1 and do not reach it.
 const MARK_CXID: i32 = 0x4d41_524b;
 
-/// Why a link is of no more use.
+/// The reason why a link to the leader must be closed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Broken {
     #[error(transparent)]
     Damage(#[from] Damage),
-    #[error("it leads in epoch {epoch}, which is over")]
+    #[error("the leader's epoch {epoch} is stale")]
     OldLeader { epoch: u32 },
-    #[error("it says something that does not belong here: {0}")]
+    #[error("unexpected packet from the leader: {0}")]
     Unexpected(&'static str),
-    #[error("it commits {zxid}, which was not proposed next")]
+    #[error("the leader committed {zxid}, which is not the next proposal")]
     Order { zxid: Zxid },
-    #[error("it lacks transactions that were committed")]
+    #[error("the leader is missing committed transactions")]
     Fork,
     #[error("{0}")]
     Differs(Doubt),
 }
 
 impl Broken {
-    /// The tree here is not the one of the ensemble: dialing again does not help, a new copy does.
+    /// Returns whether the local tree has diverged from the ensemble's. That needs a new snapshot, not just a reconnect.
     pub fn needs_new_copy(&self) -> bool {
         matches!(self, Broken::Fork | Broken::Differs(_))
     }
@@ -53,32 +53,32 @@ impl Broken {
 
 impl From<Malformed> for Broken {
     fn from(_: Malformed) -> Broken {
-        Broken::Damage(Damage { offset: 0, fault: Fault::Wrong("a transaction that makes no sense") })
+        Broken::Damage(Damage { offset: 0, fault: Fault::Wrong("malformed transaction") })
     }
 }
 
-/// How far a link has got.
+/// The state of the link to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Phase {
-    /// There is none.
+    /// Not connected.
     Apart,
     Greeting,
     CatchingUp,
     Following,
 }
 
-/// Requests that change nothing, made to see what becomes of them. They delete a node for a session that does not exist, so they are
-/// refused; as every refusal is a transaction, it is proposed, and committed if there is still a majority.
+/// A marker request that probes the old ensemble without changing it. It deletes a node for a nonexistent session and is rejected.
+/// ZooKeeper proposes every rejection as a transaction, and commits it if there is still a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Mark {
-    /// Its commit proves that a majority follows this leader.
+    /// A marker whose commit proves that a quorum follows this leader.
     Proof,
-    /// Its proposal ends the history, if the majority was gone when it was requested.
+    /// A marker whose proposal ends the history, provided the quorum was already lost when it was sent.
     Barrier,
 }
 
 impl Mark {
-    /// The packet for a leader. `attempt` tells marks of different attempts apart.
+    /// Encodes the request for the leader. `attempt` distinguishes the markers of different switch attempts.
     pub fn request(self, attempt: i64) -> Vec<u8> {
         let (mut record, mut out) = (Vec::new(), Vec::new());
         jute::write_string(&mut record, "/zookeeper/takeover");
@@ -87,7 +87,7 @@ impl Mark {
         out
     }
 
-    /// Which one a transaction is, and of which attempt.
+    /// Returns the marker and its attempt if `entry` is a marker transaction.
     fn of(entry: &[u8]) -> Result<Option<(Mark, i64)>, Malformed> {
         const REFUSED: i32 = -1;
         let mut reader = Reader::new(entry);
@@ -97,38 +97,38 @@ impl Mark {
     }
 }
 
-/// The end of the ensemble's history, if the majority was gone when it was requested.
+/// The end of the old ensemble's history, provided the quorum was already lost when the barrier was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Barrier {
     pub attempt: i64,
     pub zxid: Zxid,
 }
 
-/// A proposal whose commit has not come.
+/// A proposal that is waiting for its commit.
 struct Proposal {
     entry: Vec<u8>,
     zxid: Zxid,
 }
 
-/// A copy of the ensemble's state, and the link that keeps it up to date.
+/// A copy of a ZooKeeper ensemble's state, and the protocol state that keeps it current.
 pub struct Follower {
     replay: Replay,
     proposals: VecDeque<Proposal>,
     phase: Phase,
     epoch: u32,
-    /// The leader has said what its epoch begins with: from here on each proposal is acknowledged by itself.
+    /// True after NEWLEADER, from when each proposal is acknowledged individually.
     acknowledges: bool,
-    /// The last zxid that the leader has named.
+    /// The highest zxid that the leader has announced.
     proposed: Zxid,
     members: Vec<u8>,
-    /// The attempt whose [`Mark::Proof`] was committed on this link.
+    /// The attempt whose [`Mark::Proof`] was committed on this link, if any.
     proof: Option<i64>,
     barrier: Option<Barrier>,
     outgoing: Vec<u8>,
 }
 
 impl Default for Follower {
-    /// Has what a ZooKeeper has that nobody has ever written to.
+    /// Starts with the tree of a new ZooKeeper server.
     fn default() -> Follower {
         Follower {
             replay: Replay::new(Snapshot { tree: Tree::fresh(), digest: None }, LEADER, Zxid::ZERO),
@@ -146,7 +146,7 @@ impl Default for Follower {
 }
 
 impl Follower {
-    // ---- what it knows
+    // ---- state
 
     pub fn phase(&self) -> Phase {
         self.phase
@@ -156,12 +156,12 @@ impl Follower {
         self.epoch
     }
 
-    /// The last transaction that is known to be committed.
+    /// Returns the last zxid known to be committed.
     pub fn committed(&self) -> Zxid {
         self.replay.last()
     }
 
-    /// Transactions of this epoch that the leader has spoken of and that are not known to be committed.
+    /// Returns the number of transactions of this epoch that the leader has announced but that are not known to be committed.
     pub fn behind(&self) -> u64 {
         let (committed, proposed) = (self.committed(), self.proposed);
         if committed.epoch() == proposed.epoch() { proposed.since(committed).unwrap_or(0) } else { proposed.counter().into() }
@@ -175,24 +175,24 @@ impl Follower {
         self.replay.tree()
     }
 
-    /// The servers of the ensemble as its leader lists them; empty before 3.5.
+    /// Returns the membership as the leader reports it. Empty before ZooKeeper 3.5.
     pub fn members(&self) -> &[u8] {
         &self.members
     }
 
-    /// The attempt whose [`Mark::Proof`] was committed on this link.
+    /// Returns the attempt whose [`Mark::Proof`] was committed on this link.
     pub fn proof(&self) -> Option<i64> {
         self.proof
     }
 
-    /// Nothing behind it was taken.
+    /// Returns the barrier, if one has arrived. All later proposals are ignored.
     pub fn barrier(&self) -> Option<Barrier> {
         self.barrier
     }
 
-    // ---- the link
+    // ---- link to the leader
 
-    /// A new link, as the server with this number: no voter may have it, or what is acknowledged here would count there.
+    /// Starts a new link with the id `server`. It must not be a voter's id, or the leader would count these acknowledgements.
     pub fn dial(&mut self, server: i64) {
         self.hang_up();
         self.outgoing.clear();
@@ -200,13 +200,13 @@ impl Follower {
         self.phase = Phase::Greeting;
     }
 
-    /// The link is gone, and with it what only its leader could say. What was proposed and is committed all the same comes again.
+    /// Resets the link's state. Uncommitted proposals are dropped; the next leader resends those that were committed.
     pub fn hang_up(&mut self) {
         self.proposals.clear();
         (self.phase, self.acknowledges, self.proof, self.barrier) = (Phase::Apart, false, None, None);
     }
 
-    /// No barrier counts any more that belongs to an attempt so far. Whoever stands at one has to dial again.
+    /// Ends the current attempt and invalidates its proof. If its barrier has arrived, closes the link so that the caller reconnects.
     pub fn end_attempt(&mut self) {
         self.proof = None;
         if self.barrier.is_some() {
@@ -214,16 +214,16 @@ impl Follower {
         }
     }
 
-    /// What has to be sent to the leader now.
+    /// Returns and clears the bytes to send to the leader.
     pub fn outgoing(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.outgoing)
     }
 
-    /// Takes what the leader says. The zxid of a snapshot: the tree follows on the link, for [`Follower::install`].
+    /// Handles a packet from the leader. If it returns a zxid, a snapshot follows on the link; pass it to [`Follower::install`].
     pub fn take(&mut self, packet: Packet) -> Result<Option<Zxid>, Broken> {
         match (self.phase, packet) {
             (Phase::Greeting, Packet::LeaderInfo { epoch }) => self.greet(epoch)?,
-            (Phase::Apart | Phase::Greeting, _) => return Err(Broken::Unexpected("anything before its epoch")),
+            (Phase::Apart | Phase::Greeting, _) => return Err(Broken::Unexpected("expected LEADERINFO first")),
             (Phase::CatchingUp, Packet::Diff) => {}
             (Phase::CatchingUp, Packet::Trunc) => return Err(Broken::Fork),
             (Phase::CatchingUp, Packet::Snap { zxid }) => return Ok(Some(zxid)),
@@ -242,7 +242,7 @@ impl Follower {
                 packet::pong(zxid, &mut self.outgoing);
             }
             (_, Packet::Other) => {}
-            (Phase::CatchingUp | Phase::Following, _) => return Err(Broken::Unexpected("a greeting in the middle")),
+            (Phase::CatchingUp | Phase::Following, _) => return Err(Broken::Unexpected("synchronization packet out of order")),
         }
         Ok(None)
     }
@@ -280,7 +280,7 @@ impl Follower {
     }
 
     fn commit(&mut self, zxid: Zxid) -> Result<(), Broken> {
-        // It was in the snapshot already, or it is too late.
+        // The transaction is already in the snapshot, or the barrier has arrived.
         if zxid <= self.committed() || self.barrier.is_some() {
             return Ok(());
         }
@@ -298,16 +298,16 @@ impl Follower {
         self.replay.doubts().first().map_or(Ok(()), |doubt| Err(Broken::Differs(doubt.clone())))
     }
 
-    /// Takes over the leader's whole tree, which holds everything up to `zxid` and may be newer.
+    /// Replaces the tree with the leader's snapshot, which contains everything up to `zxid` and possibly later changes.
     pub fn install(&mut self, tree: Tree, zxid: Zxid) {
         self.replay = Replay::new(Snapshot { tree, digest: None }, LEADER, zxid);
         self.proposals.clear();
         self.proposed = self.proposed.max(zxid);
     }
 
-    // ---- the end
+    // ---- takeover
 
-    /// The state that the ensemble has ended with.
+    /// Returns the old ensemble's final state, with all proposals up to the barrier applied.
     pub fn take_over(mut self) -> Result<History, TakeOver> {
         let Barrier { zxid, .. } = self.barrier.ok_or(TakeOver::NoBarrier)?;
         while let Some(proposal) = self.proposals.pop_front_if(|first| first.zxid <= zxid) {
@@ -317,7 +317,7 @@ impl Follower {
     }
 }
 
-/// Why there is nothing to take over.
+/// The reason why a takeover is not possible.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TakeOver {
     #[error("the old ensemble can still commit transactions")]

@@ -1,8 +1,8 @@
-//! From the files of one server to its last state: the newest snapshot that is whole, if there ever was one, and every transaction after it.
+//! Rebuilds a ZooKeeper server's final state from its newest valid snapshot, if any, and all later transactions.
 //!
-//! What proves the outcome: every seal and sum, zxids without a gap, and the digest of the tree that ZooKeeper logs with each
-//! transaction since 3.6. While a snapshot is made whole digests differ; from the first that is equal on all must be.
-//! Refuses to hide what is open: it is in [`History::doubts`], and the caller decides.
+//! The result is verified by the file checksums, by gapless zxids, and by the tree digest that ZooKeeper logs with each transaction since
+//! 3.6. Digests may differ while replay repairs a fuzzy snapshot, but after the first match all must match. Anything that cannot be
+//! verified is listed in [`History::doubts`] for the caller to judge.
 
 use super::files::Files;
 use super::snapshot::{self, Snapshot};
@@ -15,62 +15,62 @@ use crate::wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read};
 
-/// Opens a file by its name.
+/// A callback that opens a file by name.
 pub type Open<'o> = dyn FnMut(&str) -> io::Result<Box<dyn Read>> + 'o;
 
-/// Why there is no state to be had.
+/// The reason why a state cannot be rebuilt.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Failure {
     #[error("{file}: {damage}")]
     Damaged { file: String, damage: Damage },
-    #[error("{snapshot} was written while the tree changed, and the log ends at zxid {last}, before {needed}, where it is whole")]
+    #[error("{snapshot} is a fuzzy snapshot that needs the log up to zxid {needed}, but the log ends at {last}")]
     Incomplete { snapshot: String, last: Zxid, needed: Zxid },
-    #[error("{snapshot} and the log do not fit together: {path} has no {what}")]
+    #[error("{snapshot} and the log are inconsistent: {path} has no {what}")]
     Misfit { snapshot: String, path: String, what: &'static str },
 }
 
-/// What adds up and still may not be all, or not be right.
+/// A warning that the rebuilt state may be incomplete or wrong, although the files are well-formed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Doubt {
-    #[error("no log reaches up to {snapshot}: what was written after it would be missing")]
+    #[error("no log reaches {snapshot}: any later writes would be missing")]
     NoLog { snapshot: String },
     #[error("{file}: zxid {next} follows {last}: transactions between them are missing")]
     Gap { file: String, last: Zxid, next: Zxid },
-    #[error("{file}: the tree differs from ZooKeeper's own digest of it at zxid {zxid}")]
+    #[error("{file}: the tree does not match ZooKeeper's digest at zxid {zxid}")]
     Digest { file: String, zxid: Zxid },
-    #[error("{newest} is no good ({damage}), and there are no digests to prove that {used} and the log lead to the same")]
+    #[error("{newest} is unusable ({damage}), and no digest verifies that {used} and the log produce the same state")]
     Older { newest: String, damage: Damage, used: String },
-    #[error("there is no snapshot, and {file} does not begin in the first epoch: what was written before it would be missing")]
+    #[error("there is no snapshot, and {file} does not begin in the first epoch: any earlier writes would be missing")]
     NoSnapshot { file: String },
-    #[error("process {pid} has {file} open: what is still written there would be missing")]
+    #[error("process {pid} has {file} open: any further writes would be missing")]
     Running { file: String, pid: u32 },
-    #[error("{read} of {voters} servers that vote were read: the others may have transactions that {them} not", them = if *read == 1 { "it has" } else { "they have" })]
+    #[error("read the files of only {read} of {voters} voters: the others may have additional transactions")]
     Minority { read: usize, voters: usize },
 }
 
-/// What ZooKeeper's own digests say about a tree.
+/// The result of comparing the tree with ZooKeeper's digests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Checked {
-    /// It was right, and every transaction since then has kept it so.
+    /// A digest has matched. Any later mismatch is reported as a warning.
     Equal,
-    /// It was taken while it changed, and is not whole yet.
+    /// No digest has matched yet, as expected while a fuzzy snapshot is being repaired.
     NotYet,
-    /// There was none so far. Before 3.6 there are none.
+    /// No digest has been seen. ZooKeeper has none before 3.6.
     Never,
 }
 
-/// What the files of one server lead to.
+/// The state rebuilt from the files of one server.
 pub struct History {
     pub tree: Tree,
     /// The zxid of the last transaction.
     pub last: Zxid,
-    /// The file that it begins with.
+    /// Name of the snapshot that replay started from.
     pub snapshot: String,
-    /// Transactions after it.
+    /// Number of transactions replayed.
     pub txns: u64,
-    /// Whether ZooKeeper's digest after the last transaction was equal.
+    /// True if ZooKeeper's digest matched after the last transaction.
     pub proven: bool,
-    /// Ephemeral nodes whose session was gone.
+    /// Number of ephemeral nodes deleted because their session no longer existed.
     pub orphans: usize,
     pub doubts: Vec<Doubt>,
 }
@@ -83,7 +83,7 @@ fn open_file(open: &mut Open<'_>, name: &str) -> Result<Box<dyn Read>, Damage> {
     open(name).map_err(|error| Damage { offset: 0, fault: Fault::Unreadable(error.to_string()) })
 }
 
-/// How far a server has got, without loading its state.
+/// Returns a server's last zxid without loading its state.
 pub fn last_zxid(files: &Files, open: &mut Open<'_>) -> Result<Zxid, Failure> {
     let mut last = files.snapshots.last().map_or(Zxid::ZERO, |snapshot| snapshot.zxid);
     for file in files.logs.iter().rev() {
@@ -100,7 +100,7 @@ pub fn last_zxid(files: &Files, open: &mut Open<'_>) -> Result<Zxid, Failure> {
     Ok(last)
 }
 
-/// Hands out the entries of one log with their zxids.
+/// Calls `entry` with the zxid and bytes of each entry of a log.
 fn read_log(name: &str, open: &mut Open<'_>, mut entry: impl FnMut(Zxid, &[u8]) -> Result<(), Damage>) -> Result<(), Failure> {
     let mut read = || {
         let Some(mut log) = TxnLog::open(open_file(open, name)?)? else { return Ok(()) };
@@ -108,14 +108,14 @@ fn read_log(name: &str, open: &mut Open<'_>, mut entry: impl FnMut(Zxid, &[u8]) 
             let begin = log.offset();
             let Some(bytes) = log.next_entry()? else { return Ok(()) };
             let wrong = |what| Damage { offset: begin, fault: Fault::Wrong(what) };
-            let zxid = zxid_of(bytes).map_err(|_| wrong("an entry without a zxid"))?;
+            let zxid = zxid_of(bytes).map_err(|_| wrong("log entry has no zxid"))?;
             entry(zxid, bytes).map_err(|damage| Damage { offset: begin, ..damage })?;
         }
     };
     read().map_err(damaged(name))
 }
 
-/// Reads the state that a server's files lead to.
+/// Rebuilds the state from a server's files.
 pub fn load(files: &Files, open: &mut Open<'_>) -> Result<History, Failure> {
     let mut newest_is_bad = None;
     for file in files.snapshots.iter().rev() {
@@ -133,45 +133,45 @@ pub fn load(files: &Files, open: &mut Open<'_>) -> Result<History, Failure> {
     }
 }
 
-/// A ZooKeeper 3.4 that has written little has logs and no snapshot.
+/// Replays the logs onto an empty tree. A ZooKeeper 3.4 server with few writes has no snapshot.
 fn from_nothing(files: &Files, open: &mut Open<'_>) -> Result<History, Failure> {
     let tree = Tree::fresh();
     let digest = Some((Zxid::ZERO, tree.digest()));
     let replay = Replay::new(Snapshot { tree, digest }, "an empty tree", Zxid::ZERO);
     let mut history = replay.read_logs(files, open)?.finish(None)?;
-    // The first one is 0 for a server that is alone, and 1 for several.
+    // The first epoch is 0 for a standalone server and 1 for an ensemble.
     if let Some(log) = files.logs.first().filter(|log| log.first.epoch() > 1 && !history.proven) {
         history.doubts.push(Doubt::NoSnapshot { file: log.name.clone() });
     }
     Ok(history)
 }
 
-/// What a snapshot says without anything that came after it, as ZooKeeper's AdminServer hands it out and takes it.
+/// Builds the state from a snapshot without logs, as exchanged by ZooKeeper's AdminServer.
 pub fn alone(snapshot: Snapshot) -> Result<History, Failure> {
     let zxid = snapshot.digest.map_or(Zxid::ZERO, |(zxid, _)| zxid);
     Replay::new(snapshot, "the snapshot", zxid).finish(None)
 }
 
-/// A snapshot, and what has happened since.
+/// A snapshot and the transactions replayed onto it so far.
 pub struct Replay {
     tree: Tree,
     snapshot: String,
-    /// The zxid in its name.
+    /// The zxid in the snapshot's name.
     from: Zxid,
-    /// From where on the tree is whole, and its digest there.
+    /// The zxid from which the fuzzy snapshot is consistent, and the digest at that zxid.
     whole: Option<(Zxid, u64)>,
     last: Zxid,
     txns: u64,
     /// The highest zxid in any log.
     logged: Zxid,
     checked: Checked,
-    /// The last one was.
+    /// True if the digest matched after the last transaction.
     proven: bool,
     doubts: Vec<Doubt>,
 }
 
 impl Replay {
-    /// `zxid`: up to there the snapshot has everything; it may have more.
+    /// Starts a replay. The snapshot contains everything up to `zxid` and possibly later changes.
     pub fn new(snapshot: Snapshot, name: &str, zxid: Zxid) -> Replay {
         let mut replay = Replay {
             tree: snapshot.tree,
@@ -193,7 +193,7 @@ impl Replay {
         &self.tree
     }
 
-    /// The zxid of the last transaction.
+    /// Returns the zxid of the last transaction.
     pub fn last(&self) -> Zxid {
         self.last
     }
@@ -202,12 +202,12 @@ impl Replay {
         self.checked
     }
 
-    /// What has come up so far.
+    /// Returns the warnings so far.
     pub fn doubts(&self) -> &[Doubt] {
         &self.doubts
     }
 
-    /// Applies what is in the files.
+    /// Applies the transactions of the log files.
     fn read_logs(mut self, files: &Files, open: &mut Open<'_>) -> Result<Replay, Failure> {
         for log in files.logs_after(self.from) {
             read_log(&log.name, open, |zxid, entry| self.entry(&log.name, zxid, entry))?;
@@ -215,7 +215,7 @@ impl Replay {
         Ok(self)
     }
 
-    /// Applies one transaction; those that the snapshot has are passed over.
+    /// Applies one transaction, unless it is at or before the snapshot's zxid.
     pub fn entry(&mut self, file: &str, zxid: Zxid, entry: &[u8]) -> Result<(), Damage> {
         let wrong = |what| Damage { offset: 0, fault: Fault::Wrong(what) };
         self.logged = self.logged.max(zxid);
@@ -223,12 +223,12 @@ impl Replay {
             return Ok(());
         }
         if zxid <= self.last {
-            return Err(wrong("a transaction that should stand before others"));
+            return Err(wrong("transaction is out of order"));
         }
         if !follows(self.last, zxid) {
             self.doubts.push(Doubt::Gap { file: file.to_string(), last: self.last, next: zxid });
         }
-        let txn = Txn::decode(entry).map_err(|_| wrong("a transaction that makes no sense"))?;
+        let txn = Txn::decode(entry).map_err(|_| wrong("malformed transaction"))?;
         self.tree.apply(&txn);
         self.last = zxid;
         self.txns += 1;
@@ -236,9 +236,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Compares the tree with what ZooKeeper says it should be, here and at the place where the snapshot is whole. ZooKeeper notes a
-    /// digest after it has changed the tree: a snapshot that ends between the two has one transaction more than its digest, which the
-    /// next transaction heals.
+    /// Compares the tree with the transaction's digest, and with the snapshot's digest at its zxid. ZooKeeper records a digest after
+    /// changing the tree, so a snapshot can be one transaction ahead of its digest. The next transaction resolves that mismatch.
     fn compare(&mut self, file: &str, logged: Option<u64>) {
         let (zxid, found) = (self.last, self.tree.digest());
         let sealed = self.whole.filter(|(whole, _)| *whole == zxid).map(|(_, digest)| digest);
@@ -262,7 +261,7 @@ impl Replay {
         }
     }
 
-    /// Checks that nothing is open, and completes what no transaction says.
+    /// Checks that the replay is complete, then adds the config node, deletes orphaned ephemeral nodes and recounts quotas.
     pub fn finish(mut self, newest_is_bad: Option<(String, Damage)>) -> Result<History, Failure> {
         if let Some((needed, _)) = self.whole.filter(|(whole, _)| *whole > self.last) {
             return Err(Failure::Incomplete { snapshot: self.snapshot, last: self.last, needed });
@@ -286,11 +285,11 @@ impl Replay {
         Ok(History { tree, last, snapshot, txns, proven, orphans, doubts })
     }
 
-    /// A node that replaying should have completed.
+    /// Returns a node that still lacks its ACL or its parent after replay.
     fn misfit(&self) -> Option<(&str, &'static str)> {
         self.tree.nodes().find_map(|(path, node)| {
             if node.acl == AclId::MISSING {
-                return Some((path, "permissions"));
+                return Some((path, "ACL"));
             }
             let parent = path::parent(path)?;
             self.tree.node(parent).is_none().then_some((path, "parent"))
@@ -298,13 +297,13 @@ impl Replay {
     }
 }
 
-/// Every request that changes something takes the next zxid, also one that is refused; a new leader begins at 1.
+/// Returns whether `next` directly follows `last`. Every write takes a zxid, even if rejected, and a new epoch starts at counter 1.
 fn follows(last: Zxid, next: Zxid) -> bool {
     next == last.next() || (next.epoch() > last.epoch() && next.counter() == 1)
 }
 
 impl History {
-    /// How many servers vote in the ensemble, as far as the tree says so (3.5 and later): it is in `/zookeeper/config`.
+    /// Returns the number of voters listed in `/zookeeper/config`, which exists since ZooKeeper 3.5.
     pub fn voters(&self) -> Option<usize> {
         let config = self.tree.node("/zookeeper/config")?.data.as_deref()?;
         let servers = std::str::from_utf8(config).ok()?.lines().filter(|line| line.starts_with("server."));

@@ -1,11 +1,11 @@
-//! A file of ZooKeeper's as a stream of jute fields, with the running Adler-32 over everything that has passed, which is what
-//! snapshots are sealed with. Refuses to reserve memory for a length that the file does not fill.
+//! Reads a ZooKeeper file or connection as a stream of jute fields, and maintains the running Adler-32 checksum that snapshots use. Memory
+//! grows with the bytes actually read, never with a length field.
 
 use super::{Damage, Fault};
 use simd_adler32::Adler32;
 use std::io::{BufReader, ErrorKind, Read};
 
-/// Reads fields. After an error it is of no more use.
+/// A reader of jute fields. It must not be used after an error.
 pub struct Input<R> {
     source: BufReader<R>,
     sum: Adler32,
@@ -17,22 +17,22 @@ impl<R: Read> Input<R> {
         Input { source: BufReader::with_capacity(256 << 10, source), sum: Adler32::new(), offset: 0 }
     }
 
-    /// Bytes so far.
+    /// Returns the number of bytes consumed.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Whether the next read may have to wait for the source.
+    /// Returns whether the buffer is empty, so that the next read may block.
     pub fn is_drained(&self) -> bool {
         self.source.buffer().is_empty()
     }
 
-    /// Adler-32 over all of them.
+    /// Returns the Adler-32 checksum of all bytes consumed.
     pub fn sum(&self) -> i64 {
         i64::from(self.sum.finish())
     }
 
-    /// What is wrong here.
+    /// Returns an error at the current offset.
     pub fn damage(&self, what: &'static str) -> Damage {
         Damage { offset: self.offset, fault: Fault::Wrong(what) }
     }
@@ -42,7 +42,7 @@ impl<R: Read> Input<R> {
         Damage { offset: self.offset, fault: if early { Fault::Early } else { Fault::Unreadable(error.to_string()) } }
     }
 
-    /// Counts bytes that [`Input::rest`] has read.
+    /// Adds bytes returned by [`Input::rest`] to the checksum and the offset.
     pub fn pass(&mut self, bytes: &[u8]) {
         self.sum.write(bytes);
         self.offset += bytes.len() as u64;
@@ -63,7 +63,7 @@ impl<R: Read> Input<R> {
         self.array().map(i64::from_be_bytes)
     }
 
-    /// So many bytes, in `into` instead of what was there; if it ends too early, those that are left.
+    /// Replaces the contents of `into` with the next `len` bytes. If the input ends early, `into` holds the bytes that remained.
     pub fn bytes(&mut self, len: usize, into: &mut Vec<u8>) -> Result<(), Damage> {
         into.clear();
         let read = self.source.by_ref().take(len as u64).read_to_end(into).map_err(|error| self.failed(&error))?;
@@ -74,7 +74,7 @@ impl<R: Read> Input<R> {
         Ok(())
     }
 
-    /// A buffer, in `into` instead of what was there. False: it is null.
+    /// Replaces the contents of `into` with the next buffer. Returns false for null.
     pub fn buffer(&mut self, into: &mut Vec<u8>) -> Result<bool, Damage> {
         match self.i32()? {
             -1 => {
@@ -82,27 +82,27 @@ impl<R: Read> Input<R> {
                 Ok(false)
             }
             len => {
-                let len = usize::try_from(len).map_err(|_| self.damage("a length below zero"))?;
+                let len = usize::try_from(len).map_err(|_| self.damage("negative length"))?;
                 self.bytes(len, into)?;
                 Ok(true)
             }
         }
     }
 
-    /// A string that must be there.
+    /// Reads a non-null string.
     pub fn text(&mut self, into: &mut Vec<u8>) -> Result<String, Damage> {
         if !self.buffer(into)? {
-            return Err(self.damage("a text that is null"));
+            return Err(self.damage("unexpected null string"));
         }
-        std::str::from_utf8(into).map(str::to_string).map_err(|_| self.damage("a text that is not UTF-8"))
+        std::str::from_utf8(into).map(str::to_string).map_err(|_| self.damage("string is not valid UTF-8"))
     }
 
-    /// How many elements follow; a count below zero is none, as in Java.
+    /// Reads a vector's element count. A negative count means empty, as in Java.
     pub fn count(&mut self) -> Result<usize, Damage> {
         self.i32().map(|count| count.max(0) as usize)
     }
 
-    /// Reads to the end. False: there is something else than zeros.
+    /// Consumes the remaining input and returns whether it is all zeros.
     pub fn only_zeros_left(&mut self) -> Result<bool, Damage> {
         let mut piece = [0; 16 << 10];
         loop {
@@ -116,10 +116,10 @@ impl<R: Read> Input<R> {
         }
     }
 
-    /// Reads what is left, which must not be more than `max` bytes, without counting it.
+    /// Reads the remaining input, at most `max` bytes, without updating the checksum or the offset.
     pub fn rest(&mut self, max: usize) -> Result<Vec<u8>, Damage> {
         let mut rest = Vec::new();
         self.source.by_ref().take(max as u64 + 1).read_to_end(&mut rest).map_err(|error| self.failed(&error))?;
-        if rest.len() > max { Err(self.damage("there is more behind its end")) } else { Ok(rest) }
+        if rest.len() > max { Err(self.damage("unexpected trailing data")) } else { Ok(rest) }
     }
 }

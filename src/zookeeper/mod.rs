@@ -1,16 +1,17 @@
-//! ZooKeeper's files: reading what a server of its has left, and writing what one starts from. And taking over from servers that run.
-//! Formats and rules only: bytes come from whoever opens files and connections, and nothing here knows ours but for `records`.
+//! ZooKeeper's file formats and server-to-server protocols, for import, export and taking over from a running ensemble.
+//!
+//! The module defines formats and rules. The caller opens files and connections.
 //!
 //! ```text
-//! files ── names ──> history: snapshot ──> Tree <── apply ── txn <── txn_log      Tree ── records ──> our snapshot
-//!                       │ input: fields and sums      compressed                   State ── export ──> a snapshot of theirs
-//!                       │                                                 a transaction of ours ── entry ──> one of theirs
-//!        follower ──────┴──> History: the tree, how far it goes, what is proven, what is in doubt
-//!           │ packet: what a leader says         switch: the order in which an ensemble is brought to its end
-//!                                                vow: who may serve, the old ensemble or the new one
-//! packet, election: what servers say that follow one of ours, and what they are told
+//! files ── names ──> history: snapshot ──> Tree <── apply ── txn <── txn_log      Tree ── records ──> Falconer snapshot
+//!                       │ input: fields, checksums    compressed                   State ── export ──> ZooKeeper snapshot
+//!                       │                                                 Falconer transaction ── entry ──> ZooKeeper transaction
+//!        follower ──────┴──> History: the tree, its last zxid, digest status, warnings
+//!           │ packet: leader's packets           switch: the order in which the old ensemble is shut down
+//!                                                vow: decides whether the old or the new ensemble may serve
+//! packet, election: the protocols for ZooKeeper servers that follow a Falconer leader
 //! ```
-//! Refuses to guess: what does not add up is [`Damage`], what adds up but cannot be proven is a [`Doubt`].
+//! Malformed input is reported as [`Damage`]. Well-formed input that cannot be verified is reported as a [`Doubt`].
 
 mod compressed;
 pub mod election;
@@ -53,10 +54,10 @@ pub use txn::{Op as FileOp, Txn};
 pub use txn_log::TxnLog;
 pub use vow::{Right, Vow};
 
-/// What stands behind the magic number of snapshots and logs.
+/// The format version that follows the magic number in snapshots and logs.
 const FILE_VERSION: i32 = 2;
 
-/// Why a file cannot be read. Offsets are behind any compression.
+/// A read error with its offset in the decompressed data.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{fault} (at byte {offset})")]
 pub struct Damage {
@@ -64,13 +65,13 @@ pub struct Damage {
     pub fault: Fault,
 }
 
-/// See [`Damage`].
+/// The cause of a [`Damage`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Fault {
-    #[error("it ends too early")]
+    #[error("unexpected end of data")]
     Early,
-    /// The disk, or the compression.
-    #[error("it cannot be read: {0}")]
+    /// An I/O or decompression error.
+    #[error("read failed: {0}")]
     Unreadable(String),
     #[error("{0}")]
     Wrong(&'static str),

@@ -1,10 +1,10 @@
-//! What a ZooKeeper that leads and one that follows say to each other on the peer port. Packets have no length in front: they are
-//! read field by field.
+//! ZooKeeper's quorum protocol: the packets between a leader and a follower or observer. Packets have no length prefix and are read field
+//! by field.
 //!
 //! ```text
 //! packet   type i32   zxid i64   data   identities: count i32 (-1: null)   count x (scheme   id)
 //! ```
-//! Refuses types that nobody sends to the side that reads.
+//! A packet type that is not valid in the direction being read is an error.
 
 use super::Damage;
 use super::input::Input;
@@ -12,14 +12,14 @@ use crate::wire::jute;
 use crate::wire::zxid::Zxid;
 use std::io::Read;
 
-/// The version of the protocol, since 3.4.
+/// The protocol version since ZooKeeper 3.4.
 const VERSION: i32 = 0x10000;
-/// Larger than any transaction that a ZooKeeper takes (`jute.maxbuffer` is 1 MiB unless somebody has raised it).
+/// Maximum payload size, above any transaction that ZooKeeper accepts in practice (`jute.maxbuffer` defaults to 1 MiB).
 const DATA_BYTES_MAX: usize = 256 << 20;
-/// No request of anybody has so many.
+/// Maximum number of identities in a packet, far above that of any real request.
 const IDENTITIES_MAX: usize = 1 << 10;
 
-/// Numbers of the types.
+/// Packet type numbers.
 mod kind {
     pub const REQUEST: i32 = 1;
     pub const PROPOSAL: i32 = 2;
@@ -41,49 +41,49 @@ mod kind {
     pub const ACK_EPOCH: i32 = 18;
 }
 
-/// What a leader says.
+/// A packet from a leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Packet {
-    /// First of all: the epoch that it leads in.
+    /// The first packet, with the leader's epoch.
     LeaderInfo {
         epoch: u32,
     },
-    /// We have what it has, up to what follows.
+    /// The follower's history is a prefix of the leader's. The missing transactions follow.
     Diff,
-    /// We have something that it has not.
+    /// The follower has transactions that the leader lacks.
     Trunc,
-    /// The whole tree follows, which has everything up to here and may have more.
+    /// A snapshot follows. It contains everything up to `zxid` and possibly later changes.
     Snap {
         zxid: Zxid,
     },
-    /// A transaction, as the log has it.
+    /// A proposed transaction, in log format.
     Proposal {
         entry: Vec<u8>,
     },
-    /// The first proposal that is not committed yet is.
+    /// Commits the oldest uncommitted proposal.
     Commit {
         zxid: Zxid,
     },
-    /// Nothing more to catch up with, and the list of servers; 3.4 sends none.
+    /// Ends synchronization and carries the membership, which ZooKeeper 3.4 omits.
     NewLeader {
         zxid: Zxid,
         members: Vec<u8>,
     },
-    /// A majority follows it.
+    /// A quorum follows the leader.
     UpToDate,
     Ping {
         zxid: Zxid,
     },
-    /// An answer to a question that we never ask.
+    /// A response to a request that this follower never sends.
     Other,
 }
 
-/// A packet as it stands on the link.
+/// A packet as encoded on the wire.
 struct Raw {
     kind: i32,
     zxid: Zxid,
     data: Vec<u8>,
-    /// A vector of scheme and id, as requests of ours have it.
+    /// A jute vector of scheme and id, as in Falconer's requests.
     identities: Vec<u8>,
 }
 
@@ -92,12 +92,12 @@ impl Raw {
         let (kind, zxid, mut data) = (input.i32()?, Zxid::from(input.i64()?), Vec::new());
         let len = input.i32()?.max(0) as usize;
         if len > DATA_BYTES_MAX {
-            return Err(input.damage("a packet that is too large"));
+            return Err(input.damage("packet is too large"));
         }
         input.bytes(len, &mut data)?;
         let (count, mut text, mut identities) = (input.count()?, Vec::new(), Vec::new());
         if count > IDENTITIES_MAX {
-            return Err(input.damage("a packet with too many identities"));
+            return Err(input.damage("packet has too many identities"));
         }
         jute::write_i32(&mut identities, count as i32);
         for _ in 0..2 * count {
@@ -121,7 +121,7 @@ impl Packet {
             kind::UP_TO_DATE => Packet::UpToDate,
             kind::PING => Packet::Ping { zxid },
             kind::REVALIDATE | kind::SYNC => Packet::Other,
-            _ => return Err(input.damage("a packet that no leader sends to a follower")),
+            _ => return Err(input.damage("unexpected packet type from a leader")),
         })
     }
 }
@@ -130,11 +130,11 @@ fn write(kind: i32, zxid: Zxid, data: Option<&[u8]>, out: &mut Vec<u8>) {
     jute::write_i32(out, kind);
     jute::write_i64(out, zxid.into());
     jute::write_buffer(out, data);
-    // No identities. A leader answers a request in which they are null with an error.
+    // Write an empty identity list. A leader rejects a request whose list is null.
     jute::write_i32(out, 0);
 }
 
-/// The first word: who we are, and the epoch that we have been in.
+/// Appends FOLLOWERINFO, the follower's first packet, with its id and last epoch.
 pub fn follower_info(server: i64, epoch: u32, out: &mut Vec<u8>) {
     let mut data = Vec::new();
     jute::write_i64(&mut data, server);
@@ -143,22 +143,22 @@ pub fn follower_info(server: i64, epoch: u32, out: &mut Vec<u8>) {
     write(kind::FOLLOWER_INFO, Zxid::begin(epoch), Some(&data), out);
 }
 
-/// How far we are. The epoch is left open: we take no part in choosing one.
+/// Appends ACKEPOCH with the last zxid. The epoch is -1, so that this server does not count towards establishing the new one.
 pub fn ack_epoch(last: Zxid, out: &mut Vec<u8>) {
     write(kind::ACK_EPOCH, last, Some(&(-1i32).to_be_bytes()), out);
 }
 
-/// For leaders: everything up to here is on disk. It is not; they do not count on servers without a vote.
+/// Appends an ACK for `zxid`. Nothing is on disk, but leaders do not rely on acknowledgements from non-voters.
 pub fn ack(zxid: Zxid, out: &mut Vec<u8>) {
     write(kind::ACK, zxid, None, out);
 }
 
-/// With the sessions that were heard from: none.
+/// Appends the response to a ping, with an empty list of active sessions.
 pub fn pong(zxid: Zxid, out: &mut Vec<u8>) {
     write(kind::PING, zxid, Some(&[]), out);
 }
 
-/// Hands on the request of a client.
+/// Appends a forwarded client request.
 pub fn request(session: i64, cxid: i32, opcode: i32, record: &[u8], out: &mut Vec<u8>) {
     let mut data = Vec::new();
     jute::write_i64(&mut data, session);
@@ -168,29 +168,29 @@ pub fn request(session: i64, cxid: i32, opcode: i32, record: &[u8], out: &mut Ve
     write(kind::REQUEST, Zxid::MAX, Some(&data), out);
 }
 
-// ---- the other way round
+// ---- leader side
 
-/// What a server says that follows.
+/// A packet from a follower or observer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Said {
-    /// The first word. `epoch`: the last one that it has accepted.
+    /// The first packet. `epoch` is the sender's last accepted epoch.
     Info { server: i64, observes: bool, epoch: u32 },
-    /// It takes the leader's epoch on, and has so much.
+    /// Accepts the leader's epoch and reports the sender's last zxid.
     AckEpoch { last: Zxid },
-    /// It has everything up to some transaction.
+    /// Acknowledges the transactions up to some zxid.
     Ack,
-    /// The answer to a ping: sessions whose clients it has heard.
+    /// The response to a ping, with the sessions whose clients have been active.
     Pong { sessions: Vec<i64> },
-    /// What a client of its own asks for. `identities`: who that has shown to be, a vector of scheme and id.
+    /// A forwarded client request. `identities` is the client's authenticated identities, as a jute vector of scheme and id.
     Request { session: i64, cxid: i32, opcode: i32, identities: Vec<u8>, record: Vec<u8> },
-    /// A client wants to go on there with a session.
+    /// A client wants to resume a session on the sender.
     Revalidate { session: i64, timeout_ms: i32 },
 }
 
 impl Said {
     pub fn read<R: Read>(input: &mut Input<R>) -> Result<Said, Damage> {
         let raw = Raw::read(input)?;
-        Said::of(raw).ok().flatten().ok_or_else(|| input.damage("a packet that no server sends to its leader"))
+        Said::of(raw).ok().flatten().ok_or_else(|| input.damage("unexpected or malformed packet from a follower or observer"))
     }
 
     fn of(raw: Raw) -> Result<Option<Said>, jute::Malformed> {
@@ -220,32 +220,32 @@ impl Said {
     }
 }
 
-/// The first word of a leader.
+/// Appends LEADERINFO, the leader's first packet.
 pub fn leader_info(epoch: u32, out: &mut Vec<u8>) {
     write(kind::LEADER_INFO, Zxid::begin(epoch), Some(&VERSION.to_be_bytes()), out);
 }
 
-/// The tree behind this transaction follows.
+/// Appends SNAP, which announces the snapshot as of `zxid`.
 pub fn snap(zxid: Zxid, out: &mut Vec<u8>) {
     write(kind::SNAP, zxid, None, out);
 }
 
-/// There is nothing more to catch up with. Without a list of servers: each keeps its own.
+/// Appends NEWLEADER, which ends synchronization. It carries no membership, so each server keeps its own.
 pub fn new_leader(epoch: u32, out: &mut Vec<u8>) {
     write(kind::NEW_LEADER, Zxid::begin(epoch), None, out);
 }
 
-/// Clients may be served.
+/// Appends UPTODATE, which allows the receiver to serve clients.
 pub fn up_to_date(out: &mut Vec<u8>) {
     write(kind::UP_TO_DATE, Zxid::MAX, None, out);
 }
 
-/// `zxid`: the last transaction.
+/// Appends a ping. `zxid` is that of the last transaction.
 pub fn ping(zxid: Zxid, out: &mut Vec<u8>) {
     write(kind::PING, zxid, None, out);
 }
 
-/// A committed transaction: observers get it whole, others first the proposal and then the word that it is committed.
+/// Appends a committed transaction: INFORM for an observer, or PROPOSAL and COMMIT for a follower.
 pub fn committed(zxid: Zxid, entry: &[u8], observes: bool, out: &mut Vec<u8>) {
     if observes {
         return write(kind::INFORM, zxid, Some(entry), out);
@@ -254,14 +254,14 @@ pub fn committed(zxid: Zxid, entry: &[u8], observes: bool, out: &mut Vec<u8>) {
     write(kind::COMMIT, zxid, None, out);
 }
 
-/// Whether a client may go on with its session.
+/// Appends the response that says whether a client may resume its session.
 pub fn revalidated(session: i64, is_valid: bool, out: &mut Vec<u8>) {
     let mut data = session.to_be_bytes().to_vec();
     jute::write_bool(&mut data, is_valid);
     write(kind::REVALIDATE, Zxid::MAX, Some(&data), out);
 }
 
-/// Everything is sent that was committed before the first sync that has no such answer.
+/// Appends the response to the oldest pending sync. Everything committed before that sync must have been sent.
 pub fn synced(out: &mut Vec<u8>) {
     write(kind::SYNC, Zxid::ZERO, None, out);
 }

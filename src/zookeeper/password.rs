@@ -1,7 +1,6 @@
-//! The passwords of ZooKeeper's sessions. Refuses to pretend that they are secrets.
+//! ZooKeeper's session passwords, which are derived from the session id and are not secret.
 
-/// What every ZooKeeper gives to the session `id`: 16 bytes of `java.util.Random`, seeded with the id and a constant. Whoever knows the
-/// id knows it.
+/// Returns the password that every ZooKeeper assigns to session `id`: 16 bytes from `java.util.Random`, seeded with the id and a constant.
 pub fn password(id: i64) -> [u8; 16] {
     const SECRET: u64 = 0xb341_5c00;
     const MULTIPLIER: u64 = 0x5_deec_e66d;

@@ -1,5 +1,7 @@
-//! ZooKeeper's tree as the records of our own snapshot. Equal states give equal bytes, whatever files they were read from, so that
-//! servers that import for themselves agree. Refuses to keep the list of servers: those are others now.
+//! Converts a ZooKeeper tree into the records of a Falconer snapshot.
+//!
+//! Equal states produce identical bytes whichever files they came from, so servers that import independently agree. The old ensemble's
+//! membership is dropped.
 
 use super::password;
 use super::tree::{AclId, Node, Tree};
@@ -11,12 +13,12 @@ use crate::wire::zxid::Zxid;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
-/// Records are handed out in pieces of about this size.
+/// Approximate size of each chunk of records.
 const PIECE_BYTES: usize = 1 << 20;
-/// The membership of the ensemble. The server that reads this tree shows its own.
+/// The membership node. Its data is cleared, so that the importing server shows its own membership.
 const CONFIG: &str = "/zookeeper/config";
 
-/// What a tree holds, for people.
+/// Summary of a tree's contents, for reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Contents {
     pub nodes: usize,
@@ -25,7 +27,7 @@ pub struct Contents {
     pub containers: usize,
     pub ttls: usize,
     pub sessions: usize,
-    /// Sessions whose password no ZooKeeper accepts.
+    /// Number of sessions whose password ZooKeeper would not accept.
     pub strangers: usize,
 }
 
@@ -36,7 +38,7 @@ pub struct Records<'t> {
 }
 
 impl Records<'_> {
-    /// Hands out all records, several at a time, and says what they hold. Ends with the first error.
+    /// Passes all records to `take` in chunks and returns a summary. Stops at the first error.
     pub fn write<E>(&self, mut take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<Contents, E> {
         let (mut out, mut contents) = (Vec::new(), Contents::default());
         let mut slots: HashMap<&str, u32, BuildHasherDefault<DefaultHasher>> = HashMap::default();

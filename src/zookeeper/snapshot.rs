@@ -1,4 +1,4 @@
-//! The file `snapshot.<zxid in hex>`, big endian, as every ZooKeeper since 3.4 reads and writes it:
+//! Reads ZooKeeper's `snapshot.<zxid in hex>` files. The format is big-endian and shared by all versions since 3.4:
 //!
 //! ```text
 //! header      magic i32   version i32 = 2   -1 i64
@@ -6,13 +6,12 @@
 //! ACLs        count i32   count x (number i64   count i32   count x (perms i32   scheme   id))
 //! nodes       path   data   ACL number i64 (-1: open)   60 bytes of Stat;   parents first, the root's path is empty
 //! end         the path "/"
-//! seal        Adler-32 of everything before it i64   the text "/"
-//! from 3.6    zxid i64   version i32   digest of the tree i64   seal
-//! from 3.9    zxid i64   seal
+//! checksum    Adler-32 of everything before it i64   the text "/"
+//! from 3.6    zxid i64   version i32   digest of the tree i64   checksum
+//! from 3.9    zxid i64   checksum
 //! ```
-//! Nodes may be newer than the zxid in the name: `tree` says what that means. The digest is that of the moment when the last
-//! node was written, so everything up to its zxid has to be replayed.
-//! Refuses a file in which anything does not add up.
+//! A snapshot is fuzzy: nodes may be newer than the zxid in its name (see `tree`). The digest dates from when the last node was written, so
+//! the log must be replayed up to the digest's zxid.
 
 use super::input::Input;
 use super::tree::{AclId, Node, Persisted, Tree};
@@ -26,32 +25,32 @@ use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::io::Read;
 
 pub const MAGIC: i32 = i32::from_be_bytes(*b"ZKSN");
-/// What follows the number of every seal: the text "/".
+/// The string "/" that follows each checksum.
 const SEAL_END: [u8; 5] = [0, 0, 0, 1, b'/'];
-/// Behind a tree that a leader sends.
+/// The string that ends a tree streamed by a leader.
 pub const STREAM_END: &str = "BenWasHere";
 const SEAL_BYTES: usize = 8 + SEAL_END.len();
 const DIGEST_BYTES: usize = 20;
 const LAST_BYTES: usize = 8;
 
-/// The lists of the file by their numbers in it.
+/// Maps the file's ACL numbers to interned ids.
 type AclIds = HashMap<i64, AclId, BuildHasherDefault<DefaultHasher>>;
 
-/// What a snapshot holds.
+/// The contents of a ZooKeeper snapshot.
 pub struct Snapshot {
     pub tree: Tree,
-    /// Up to where it has to be replayed, and the digest of the tree there. None: before 3.6, or switched off.
+    /// The zxid up to which the log must be replayed, and the tree digest at that zxid. `None` before 3.6 or if digests are disabled.
     pub digest: Option<(Zxid, u64)>,
 }
 
-/// Reads a snapshot, without compression, from start to end.
+/// Reads a whole uncompressed snapshot.
 pub fn read(source: impl Read) -> Result<Snapshot, Damage> {
     let mut input = Input::new(source);
     if input.i32()? != MAGIC {
-        return Err(input.damage("it does not begin like a snapshot"));
+        return Err(input.damage("not a ZooKeeper snapshot: invalid magic number"));
     }
     if input.i32()? != FILE_VERSION {
-        return Err(input.damage("it is written in a version that is not known here"));
+        return Err(input.damage("unsupported snapshot version"));
     }
     input.i64()?;
     let tree = read_contents(&mut input)?;
@@ -60,14 +59,14 @@ pub fn read(source: impl Read) -> Result<Snapshot, Damage> {
     Ok(Snapshot { tree, digest })
 }
 
-/// A tree as a leader sends it to a server that has fallen behind: without header, seal and digest.
+/// Reads a tree that a leader streams to a lagging server. It has no header, checksum or digest.
 pub fn read_streamed<R: Read>(input: &mut Input<R>) -> Result<Tree, Damage> {
     let tree = read_contents(input)?;
     let end = input.text(&mut Vec::new())?;
-    if end == STREAM_END { Ok(tree) } else { Err(input.damage("a tree without an end")) }
+    if end == STREAM_END { Ok(tree) } else { Err(input.damage("the snapshot's end marker is missing")) }
 }
 
-/// What is between the header and the seal.
+/// Reads the sessions, ACLs and nodes: everything between the header and the checksum.
 fn read_contents<R: Read>(input: &mut Input<R>) -> Result<Tree, Damage> {
     let mut tree = Tree::default();
     for _ in 0..input.count()? {
@@ -109,10 +108,10 @@ fn read_nodes<R: Read>(input: &mut Input<R>, tree: &mut Tree, acls: &AclIds) -> 
         };
         let stat = Persisted::decode(&input.array()?);
         if path::parent(path).is_some_and(|parent| tree.node(parent).is_none()) || !path.starts_with('/') {
-            return Err(input.damage("a node without a parent"));
+            return Err(input.damage("node has no parent"));
         }
         if !tree.insert(path, Node { data, acl, stat }) {
-            return Err(input.damage("a node that was there already"));
+            return Err(input.damage("duplicate node"));
         }
     }
 }
@@ -120,12 +119,12 @@ fn read_nodes<R: Read>(input: &mut Input<R>, tree: &mut Tree, acls: &AclIds) -> 
 fn check_seal<R: Read>(input: &mut Input<R>) -> Result<(), Damage> {
     let sum = input.sum();
     if input.i64()? != sum || input.array()? != SEAL_END {
-        return Err(input.damage("its seal is broken"));
+        return Err(input.damage("snapshot checksum mismatch"));
     }
     Ok(())
 }
 
-/// What newer versions put behind the first seal: which it is can be told by the length only.
+/// Reads the sections that newer versions add after the first checksum. Only their total length tells which are present.
 fn read_digest<R: Read>(input: &mut Input<R>) -> Result<Option<(Zxid, u64)>, Damage> {
     const DIGEST: usize = DIGEST_BYTES + SEAL_BYTES;
     const LAST: usize = LAST_BYTES + SEAL_BYTES;
@@ -134,18 +133,18 @@ fn read_digest<R: Read>(input: &mut Input<R>) -> Result<Option<(Zxid, u64)>, Dam
         0 | LAST => rest.split_at(0),
         DIGEST => rest.split_at(DIGEST),
         both if both == DIGEST + LAST => rest.split_at(DIGEST),
-        _ => return Err(input.damage("it ends in the middle of what follows the nodes")),
+        _ => return Err(input.damage("snapshot trailer is truncated")),
     };
     for sealed in [digest, last].into_iter().filter(|part| !part.is_empty()) {
         let (part, seal) = sealed.split_at(sealed.len() - SEAL_BYTES);
         input.pass(part);
         if seal[..8] != input.sum().to_be_bytes() || seal[8..] != SEAL_END {
-            return Err(input.damage("its seal is broken"));
+            return Err(input.damage("snapshot checksum mismatch"));
         }
         input.pass(seal);
     }
     let mut reader = jute::Reader::new(digest);
     let mut read = || Ok::<_, jute::Malformed>((Zxid::from(reader.i64()?), reader.i32()?, reader.i64()? as u64));
-    // A server that has applied nothing since its start knows none, and writes zeros.
+    // A server that has applied nothing since it started has no digest and writes zeros.
     Ok(read().ok().filter(|found| found.0 != Zxid::ZERO && found.1 == DIGEST_VERSION).map(|(zxid, _, digest)| (zxid, digest)))
 }

@@ -1,48 +1,48 @@
-//! The order in which an ensemble is brought to its end so that nothing that it has ever acknowledged is lost.
+//! The sequence of steps that shuts down a ZooKeeper ensemble and starts the new one without losing an acknowledged write.
 //!
 //! ```text
-//! thin      followers are stopped until those that live are a bare majority           clients write on
-//! prove     a request is committed: all of them follow this leader
+//! thin      followers are stopped until a bare majority remains                       writes continue
+//! prove     a request is committed, so all remaining servers follow this leader
 //! cut       one more follower is stopped: from here on nothing can be committed       clients wait
-//! barrier   one more request is proposed: everything ever committed stands before it
+//! barrier   one more request is proposed: every committed transaction precedes it
 //! stop      the leader, then the others
-//! write     a majority of the new servers has it on disk
-//! seal      a majority promises to serve: from here on there is no way back                     see `vow`
-//! open      the new servers take clients
+//! write     a majority of the new servers writes the state to disk
+//! seal      a majority promises to serve: the switch is irreversible                  see `vow`
+//! open      the new servers accept clients
 //! ```
-//! Until `seal` whatever fails is undone by starting what was stopped.
-//! Refuses to stop the leader before the barrier, and to open before a majority has written and promised.
+//! Before `seal`, any failure is rolled back by restarting the stopped servers. The leader is never stopped before the barrier, and the new
+//! servers never open before a majority has written and promised.
 
-/// What is to be done next.
+/// A step of the switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Stop this old server, so that its process is gone and does not come back.
+    /// Stop this old server and make sure that its process is not restarted.
     Stop(u16),
     /// Wait until [`super::Mark::Proof`] is committed.
     Prove,
     /// Wait until [`super::Mark::Barrier`] is proposed, and a majority of the new servers has seen it.
     Barrier,
-    /// Let the new servers write their data directories; a majority has to.
+    /// Have a majority of the new servers write their data directories.
     Write,
-    /// Let them promise to serve; a majority has to.
+    /// Have a majority of the new servers promise to serve.
     Seal,
-    /// Let them serve.
+    /// Have the new servers accept clients.
     Open,
 }
 
-/// One attempt.
+/// The steps of one switch attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Switch {
-    /// The last one first.
+    /// Remaining steps, in reverse order.
     left: Vec<Step>,
-    /// Servers that were told to stop, also if nobody knows whether they did.
+    /// Servers that were told to stop, even if it is unknown whether they did.
     stopped: Vec<u16>,
 }
 
 impl Switch {
-    /// `followers` are all other servers that vote, at least one; they are stopped in this order. `observers` have no vote.
+    /// Plans a switch. `followers` lists all other voters, at least one, in the order to stop them. `observers` are the non-voters.
     pub fn new(leader: u16, followers: &[u16], observers: &[u16]) -> Switch {
-        assert!(!followers.is_empty(), "a leader alone commits whatever it proposes");
+        assert!(!followers.is_empty(), "a switch needs a follower: a lone leader commits every proposal");
         let voters = followers.len() + 1;
         let majority = voters / 2 + 1;
         let (thin, bare) = followers.split_at(voters - majority);
@@ -59,13 +59,13 @@ impl Switch {
         Switch { left: steps, stopped: Vec::new() }
     }
 
-    /// What has been told to stop: to be started again if a step before [`Step::Open`] does not work.
+    /// Returns the servers that were told to stop. They must be restarted if a step before [`Step::Open`] fails.
     pub fn stopped(&self) -> &[u16] {
         &self.stopped
     }
 }
 
-/// The next step is taken when the one before has worked.
+/// Yields the steps. Request the next one only after the previous one has succeeded.
 impl Iterator for Switch {
     type Item = Step;
 
@@ -96,7 +96,7 @@ mod tests {
                         assert!(server != 1 || steps.contains(&Step::Barrier), "the leader is stopped before the barrier");
                         alive -= 1;
                     }
-                    Step::Prove => assert_eq!(alive, majority, "one server less would end the writes"),
+                    Step::Prove => assert_eq!(alive, majority, "exactly a bare majority remains"),
                     Step::Barrier => assert!(steps.contains(&Step::Prove) && alive == majority - 1),
                     Step::Write => assert!(steps.contains(&Step::Barrier) && alive == 0),
                     Step::Seal => assert_eq!(steps.last(), Some(&Step::Write)),

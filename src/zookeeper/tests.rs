@@ -1,4 +1,4 @@
-//! Files of a real ZooKeeper 3.9.3, captured by tests/interop/capture_files.py, and what is left of them after damage.
+//! Tests with intact and corrupted files of a real ZooKeeper 3.9.3, captured by `tests/interop/capture_files.py`.
 
 use super::compressed::Compression;
 use super::history::Replay;
@@ -25,7 +25,7 @@ fn one_log() -> Disk {
     files!("log": "snapshot.0" "log.1")
 }
 
-/// The newest snapshot has some of the transactions after it.
+/// Files whose newest snapshot is fuzzy: it contains some later transactions.
 fn fuzzy() -> Disk {
     files!("fuzzy": "snapshot.0" "snapshot.fb" "snapshot.1cb" "log.1" "log.12f" "log.1fb")
 }
@@ -54,7 +54,7 @@ impl Disk {
     }
 }
 
-/// As a server of ours would load it.
+/// Loads the history as a Falconer server would.
 fn state_of(history: &History) -> State {
     state_of_tree(&history.tree, history.last)
 }
@@ -108,7 +108,7 @@ fn snapshots_of_every_kind() {
         let newest = Files::among(disk.0.keys().cloned()).snapshots.pop().unwrap();
         assert_eq!((history.doubts.as_slice(), history.proven, &history.snapshot), (&[][..], proven, &newest.name));
         let all = state_of(&history);
-        // The same from the beginning, through every log.
+        // Replaying all logs from the first snapshot must give the same state.
         let older =
             disk.0.keys().filter(|name| name.starts_with("snapshot.") && !name.starts_with("snapshot.0")).cloned().collect::<Vec<_>>();
         let first = older.iter().fold(disk.clone(), |disk, name| disk.without(name)).load().unwrap();
@@ -125,7 +125,7 @@ fn a_snapshot_is_not_whole_without_the_log() {
     assert_eq!(cut_off, Some(Failure::Incomplete { snapshot: "snapshot.1cb".into(), last: Zxid(0x1cb), needed: whole }));
 }
 
-/// Nodes are written one after the other while transactions go on: whatever moment each is from, replaying mends it.
+/// Nodes are written one by one while transactions continue. Replay must repair the snapshot whenever each node was captured.
 #[test]
 fn a_snapshot_may_be_of_many_moments() {
     let disk = one_log();
@@ -158,7 +158,7 @@ fn a_snapshot_may_be_of_many_moments() {
     }
 }
 
-/// ZooKeeper applies a transaction and then notes the digest, and a snapshot may end between the two.
+/// ZooKeeper records the digest after applying a transaction, and a snapshot may end between the two.
 #[test]
 fn a_snapshot_may_be_one_transaction_ahead_of_its_digest() {
     let disk = one_log();
@@ -180,7 +180,7 @@ fn a_snapshot_may_be_one_transaction_ahead_of_its_digest() {
         }
         entries[sealed..].iter().zip(sealed as u64 + 1..).for_each(|(entry, zxid)| replay.entry("log.1", Zxid(zxid), entry).unwrap());
         let history = replay.finish(None).unwrap();
-        assert_eq!((history.doubts.as_slice(), history.proven), (&[][..], true), "sealed at {zxid}");
+        assert_eq!((history.doubts.as_slice(), history.proven), (&[][..], true), "digest taken at {zxid}");
     }
     assert!(noticed > 10);
 }
@@ -199,7 +199,7 @@ fn a_crash_may_tear_the_last_entry() {
             let mut disk = disk.clone();
             disk.0.insert("log.1".into(), torn);
             let history = disk.load().unwrap();
-            assert_eq!((history.last, history.proven, history.doubts.len()), (whole.last.previous(), true, 0), "cut at {cut}");
+            assert_eq!((history.last, history.proven, history.doubts.len()), (whole.last.previous(), true, 0), "truncated at {cut}");
         }
     }
 }
@@ -215,7 +215,7 @@ fn no_changed_byte_goes_unnoticed() {
             disk.0.get_mut(name).unwrap()[at] ^= 0x10;
             if let Ok(history) = disk.load() {
                 let unharmed = state_of(&history).digest() == expected;
-                // The last entry looks torn when what ends it is changed.
+                // Corrupting the end of the last entry makes it look torn.
                 let torn = name == "log.1" && at > entries - 100;
                 assert!(unharmed || torn || !history.doubts.is_empty(), "{name}: byte {at}");
             }
@@ -251,7 +251,7 @@ fn logs_without_a_snapshot_lead_to_the_same() {
 #[test]
 fn logs_of_a_later_epoch_need_a_snapshot() {
     let mut log = one_log().0.remove("log.1").unwrap();
-    // The first transaction alone, in epoch 2.
+    // Keep only the first transaction and move it to epoch 2.
     let payload = 16 + 12..16 + 12 + one_log().entries("log.1")[0].len();
     log.truncate(payload.end + 1);
     log[payload.clone()][12..20].copy_from_slice(&Zxid::new(2, 1).0.to_be_bytes());

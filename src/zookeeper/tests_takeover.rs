@@ -1,5 +1,5 @@
-//! An old ensemble as a model, which commits, hangs and elects as ZooKeeper does, and new servers that follow it while it is brought to its
-//! end. Whatever it has ever committed must be there afterwards.
+//! Takeover tests against a model ensemble that commits, hangs and elects like ZooKeeper. New servers follow it during the switch and must
+//! end up with every write that it ever committed.
 
 use super::{Follower, Mark, Packet, Phase, Step, Switch};
 use crate::sim::random::Dice;
@@ -15,7 +15,7 @@ const NEW_SERVERS: usize = 3;
 struct Entry {
     zxid: Zxid,
     bytes: Vec<u8>,
-    /// The number of the write that it is; None: a mark.
+    /// The number of the write, or `None` for a marker.
     write: Option<u32>,
 }
 
@@ -33,7 +33,7 @@ fn path(write: u32) -> String {
     format!("/w{write}")
 }
 
-/// Creates the node of a write.
+/// Builds the transaction that creates the node for a write.
 fn creation(zxid: Zxid, write: u32) -> Entry {
     let mut bytes = header(zxid, 1, 1, 1);
     jute::write_string(&mut bytes, &path(write));
@@ -44,7 +44,7 @@ fn creation(zxid: Zxid, write: u32) -> Entry {
     Entry { zxid, bytes, write: Some(write) }
 }
 
-/// What a leader makes of the request for a mark: session and number of it are in there, and the node does not exist.
+/// Builds the error transaction that a leader proposes for a marker request, with the request's session and cxid.
 fn refusal(zxid: Zxid, mark: Mark) -> Entry {
     let request = mark.request(ATTEMPT);
     let (session, cxid) =
@@ -61,16 +61,16 @@ struct Old {
     hangs: bool,
 }
 
-/// What a leader knows of one follower. Both are lengths of the leader's log.
+/// A leader's view of one follower. `sent` and `acknowledged` are lengths of the leader's log.
 struct Learner {
     server: usize,
     sent: usize,
     acknowledged: usize,
-    /// It still follows.
+    /// True while the server follows this leader.
     listens: bool,
 }
 
-/// A server that leads, or believes so.
+/// A server that believes that it is the leader.
 struct Leader {
     server: usize,
     epoch: u32,
@@ -81,10 +81,10 @@ struct Leader {
 #[derive(Default)]
 struct New {
     follower: Follower,
-    /// The epoch of the leader at the other end.
+    /// The epoch of the connected leader.
     link: Option<u32>,
     packets: VecDeque<Packet>,
-    /// Writes that a server would have which did not wait for the proof: committed, or proposed on this link before the barrier.
+    /// The writes that a server would have without waiting for the proof: those committed, or proposed on this link before the barrier.
     naive: BTreeSet<u32>,
     naive_end: bool,
 }
@@ -92,12 +92,12 @@ struct New {
 struct World {
     dice: Dice,
     old: Vec<Old>,
-    /// The newest one is last.
+    /// Oldest first.
     leaders: Vec<Leader>,
     epoch: u32,
     new: Vec<New>,
     writes: u32,
-    /// Writes that clients can have been told of.
+    /// Writes that may have been acknowledged to clients.
     committed: BTreeSet<u32>,
 }
 
@@ -114,7 +114,7 @@ impl World {
         self.old.len() / 2 + 1
     }
 
-    /// Something happens.
+    /// Performs one random event.
     fn step(&mut self) {
         match self.dice.below(24) {
             0 => self.elect(),
@@ -140,7 +140,7 @@ impl World {
         !self.old[server].dead && !self.old[server].hangs
     }
 
-    /// Those who hear nothing of the newest leader choose another one.
+    /// Elects a new leader among the working servers if the newest leader is unresponsive.
     fn elect(&mut self) {
         if self.leaders.last().is_some_and(|leader| self.works(leader.server)) {
             return;
@@ -169,7 +169,7 @@ impl World {
         self.old[server].hangs ^= self.old[server].hangs || self.dice.chance(30);
     }
 
-    /// At its tick a leader notices that it has no majority. Then it follows a newer one, if there is one; never an older one.
+    /// Lets a leader notice that it has lost its quorum and step down. It then follows a newer leader if there is one, never an older one.
     fn give_up(&mut self) {
         if !self.dice.chance(15) {
             return;
@@ -211,12 +211,12 @@ impl World {
         self.tell(epoch, &Packet::Proposal { entry: entry.bytes.clone() });
     }
 
-    /// Those of the new servers that follow this leader.
+    /// Sends a packet to the new servers that follow the leader of `epoch`.
     fn tell(&mut self, epoch: u32, packet: &Packet) {
         self.new.iter_mut().filter(|new| new.link == Some(epoch)).for_each(|new| new.packets.push_back(packet.clone()));
     }
 
-    /// A follower gets its next proposal, unless it is the leader that hangs: what it has sent before has arrived.
+    /// Delivers the next proposal to a working follower. Delivery continues while the leader hangs, because it has already sent them.
     fn deliver(&mut self) {
         let Some(leader) = self.leaders.last_mut() else { return };
         let Some(place) = (!leader.learners.is_empty()).then(|| self.dice.below(leader.learners.len())) else { return };
@@ -232,7 +232,7 @@ impl World {
         }
     }
 
-    /// A leader reads acknowledgements, also of those that have died or left since, and commits what a majority has.
+    /// Lets a leader read acknowledgements, including those of servers that have since died or left, and commit what a quorum has.
     fn collect(&mut self) {
         let Some(place) = (!self.leaders.is_empty()).then(|| self.dice.below(self.leaders.len())) else { return };
         if !self.works(self.leaders[place].server) {
@@ -254,7 +254,7 @@ impl World {
 
     // ---- the new servers
 
-    /// One of them takes its next packet, or looks for a leader.
+    /// Lets one new server handle its next packet or look for a leader.
     fn follow(&mut self) {
         let place = self.dice.below(NEW_SERVERS);
         let new = &mut self.new[place];
@@ -311,7 +311,7 @@ impl World {
         self.new.iter().filter(|new| are(new)).count() > NEW_SERVERS / 2
     }
 
-    /// Brings the old ensemble to its end. Some(lost): it was taken over without these writes. `proves`: as it should be done.
+    /// Runs the switch and returns the committed writes that were lost, or `None` if it was aborted. `proves` enables the proof step.
     fn switch(&mut self, proves: bool) -> Option<Vec<u32>> {
         let epoch = self.new[0].link.filter(|_| self.new[0].follower.phase() == Phase::Following)?;
         let leader = self.leaders.iter().find(|leader| leader.epoch == epoch)?.server;
@@ -345,7 +345,7 @@ impl World {
         let mut lost = BTreeSet::new();
         for new in std::mem::take(&mut self.new) {
             if proves && new.follower.barrier().is_some() {
-                let history = new.follower.take_over().expect("it has the barrier");
+                let history = new.follower.take_over().expect("the follower has the barrier");
                 lost.extend(self.committed.iter().filter(|write| history.tree.node(&path(**write)).is_none()));
             }
             if !proves && new.naive_end {
@@ -357,7 +357,7 @@ impl World {
 }
 
 impl New {
-    /// What a server would make of a packet that asks for no proof.
+    /// Tracks how a server that skips the proof would handle a packet.
     fn look(&mut self, packet: &Packet) {
         let Packet::Proposal { entry } = packet else { return };
         let barrier = refusal(Zxid::ZERO, Mark::Barrier);
@@ -371,7 +371,7 @@ impl New {
     }
 }
 
-/// What was committed and is lost after a switch; None: it came to nothing.
+/// Runs one scenario and returns the committed writes that were lost, or `None` if the switch was aborted.
 fn switch(seed: u64, proves: bool) -> Option<Vec<u32>> {
     let mut world = World::new(seed);
     world.run_until(600, |_| false);
@@ -390,10 +390,10 @@ fn nothing_that_was_committed_is_lost() {
             }
         }
     }
-    assert!(done > 500 && undone > 100, "{done} switches, {undone} that came to nothing");
+    assert!(done > 500 && undone > 100, "{done} switches, {undone} aborted");
 }
 
-/// Who does not wait until a request is committed can take over from a leader that the others have left.
+/// Without waiting for a commit, the new servers can take over from a leader that has lost its quorum.
 #[test]
 fn without_the_proof_writes_are_lost() {
     assert!((0..3000).any(|seed| switch(seed, false).is_some_and(|lost| !lost.is_empty())));

@@ -1,9 +1,8 @@
-//! ZooKeeper's tree as its files give it: a snapshot, and the transactions that it may or may not hold already.
+//! ZooKeeper's tree, built from a fuzzy snapshot and the transactions that it may already contain.
 //!
-//! A snapshot is taken while writes go on, so parts of it are newer than its name. Replaying what happened meanwhile makes it
-//! whole, with ZooKeeper's rules: a create that finds its node takes over the permissions and counts in the parent, what
-//! should be deleted or changed and is not there is passed over. Whether the outcome is right is for the digest to say.
-//! Refuses to check versions or permissions: transactions are results.
+//! ZooKeeper takes snapshots while writes continue, so parts of one are newer than its zxid. Replay makes it consistent using ZooKeeper's
+//! rules: a create of an existing node updates its ACL and the parent's counters, and a delete or update of a missing node is ignored. The
+//! digest verifies the result. Transactions are final results, so versions and permissions are not checked.
 
 use super::txn::{Op, Txn};
 use crate::tree::owner::Owner;
@@ -14,18 +13,18 @@ use crate::wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Names a list of permissions in one [`Tree`].
+/// Identifies an ACL within one [`Tree`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AclId(u32);
 
 impl AclId {
-    /// Everything for everybody.
+    /// `world:anyone` with all permissions.
     pub const OPEN: AclId = AclId(0);
-    /// The snapshot names a list that it does not have: the node is newer than the lists. Replaying mends it.
+    /// An ACL that the snapshot does not define, because the node is newer than the snapshot's ACL section. Replay repairs it.
     pub const MISSING: AclId = AclId(u32::MAX);
 }
 
-/// What ZooKeeper keeps of a node's Stat.
+/// The stat fields that ZooKeeper persists (`StatPersisted`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Persisted {
     pub czxid: Zxid,
@@ -33,7 +32,7 @@ pub struct Persisted {
     pub ctime_ms: i64,
     pub mtime_ms: i64,
     pub version: i32,
-    /// How many children were ever created: clients see something else.
+    /// Number of children ever created. It differs from the cversion that clients see.
     pub creates: i32,
     pub aversion: i32,
     /// See [`Owner`].
@@ -44,7 +43,7 @@ pub struct Persisted {
 impl Persisted {
     pub const BYTES: usize = 60;
 
-    /// As snapshots have it.
+    /// Decodes the snapshot encoding.
     pub fn decode(bytes: &[u8; Persisted::BYTES]) -> Persisted {
         let mut reader = jute::Reader::new(bytes);
         let mut read = || -> Result<Persisted, jute::Malformed> {
@@ -63,7 +62,7 @@ impl Persisted {
         read().expect("60 bytes are enough")
     }
 
-    /// The order that digests want it in.
+    /// Encodes the fields in the order that the digest uses.
     fn digest_bytes(&self) -> [u8; Persisted::BYTES] {
         let mut bytes = [0; Persisted::BYTES];
         let longs = [self.czxid.0, self.mzxid.0, self.pzxid.0, self.ctime_ms as u64, self.mtime_ms as u64];
@@ -80,21 +79,21 @@ impl Persisted {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
-    /// None is null, which clients tell from empty.
+    /// `None` is null data, which clients distinguish from empty data.
     pub data: Option<Box<[u8]>>,
     pub acl: AclId,
     pub stat: Persisted,
 }
 
-/// Sessions, permissions and nodes.
+/// The sessions, ACLs and nodes of a ZooKeeper server.
 #[derive(Default)]
 pub struct Tree {
-    /// By path, the root as `/`: parents come before their children.
+    /// Nodes by path, with the root as `/`. Parents sort before their children.
     nodes: BTreeMap<Box<str>, Node>,
     ephemerals: BTreeMap<i64, BTreeSet<Box<str>>>,
-    /// Timeouts in ms.
+    /// Session timeouts in milliseconds.
     sessions: BTreeMap<i64, i32>,
-    /// The one with number n stands at n - 1.
+    /// The ACL with id n is at index n - 1.
     acls: Vec<Vec<Acl>>,
     acl_ids: BTreeMap<Vec<u8>, AclId>,
     digest: u64,
@@ -111,24 +110,24 @@ impl Tree {
         self.nodes.get(path)
     }
 
-    /// Ids and timeouts in ms.
+    /// Returns each session's id and timeout in milliseconds.
     pub fn sessions(&self) -> impl ExactSizeIterator<Item = (i64, i32)> {
         self.sessions.iter().map(|(id, timeout_ms)| (*id, *timeout_ms))
     }
 
-    /// Neither [`AclId::OPEN`] nor [`AclId::MISSING`].
+    /// Returns an ACL. `id` must not be [`AclId::OPEN`] or [`AclId::MISSING`].
     pub fn acl(&self, id: AclId) -> &[Acl] {
         &self.acls[id.0 as usize - 1]
     }
 
-    /// ZooKeeper's digest of the tree: the sum over all nodes outside of `/zookeeper/`.
+    /// Returns ZooKeeper's tree digest: the sum over all nodes outside `/zookeeper/`.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
     // ---- building
 
-    /// What a ZooKeeper has that nobody has ever written to.
+    /// Returns the tree of a new ZooKeeper server.
     pub fn fresh() -> Tree {
         let mut tree = Tree::default();
         for path in [path::ROOT, "/zookeeper", "/zookeeper/quota"] {
@@ -138,9 +137,9 @@ impl Tree {
         tree
     }
 
-    /// The number of this list; the same list has the same number.
+    /// Returns the id of this ACL. Equal ACLs share an id.
     pub fn intern(&mut self, list: &[Acl]) -> AclId {
-        // ZooKeeper lets everybody do everything where a list is empty.
+        // ZooKeeper treats an empty ACL as granting all permissions to everyone.
         if list.is_empty() || matches!(list, [Acl { perms: 31, scheme, id }] if scheme == "world" && id == "anyone") {
             return AclId::OPEN;
         }
@@ -161,7 +160,7 @@ impl Tree {
         self.sessions.insert(id, timeout_ms);
     }
 
-    /// Puts a node where there is none. False: there is one.
+    /// Inserts a node. Returns false if the path already exists.
     pub fn insert(&mut self, path: &str, node: Node) -> bool {
         if self.nodes.contains_key(path) {
             return false;
@@ -174,7 +173,7 @@ impl Tree {
         true
     }
 
-    /// Changes a node. False: there is none.
+    /// Modifies a node. Returns false if it does not exist.
     pub fn change(&mut self, path: &str, change: impl FnOnce(&mut Node)) -> bool {
         let Some(node) = self.nodes.get_mut(path) else { return false };
         let before = item(path, node);
@@ -183,7 +182,7 @@ impl Tree {
         true
     }
 
-    /// Takes a node away; its parent notices, also when there was none.
+    /// Deletes a node. The parent's pzxid is updated even if the node does not exist.
     pub fn delete(&mut self, path: &str, zxid: Zxid) {
         if let Some(parent) = path::parent(path) {
             self.change(parent, |parent| parent.stat.pzxid = parent.stat.pzxid.max(zxid));
@@ -200,7 +199,7 @@ impl Tree {
         }
     }
 
-    /// Old servers had no `/zookeeper/config`.
+    /// Adds `/zookeeper/config` if it is missing, as it is on old servers.
     pub fn add_config_node(&mut self) {
         let acl = self.intern(&[Acl { perms: 1, scheme: "world".into(), id: "anyone".into() }]);
         self.insert("/zookeeper/config", Node { data: None, acl, stat: Persisted { aversion: -1, ..Persisted::default() } });
@@ -221,14 +220,14 @@ impl Tree {
         }
     }
 
-    /// The session's nodes go.
+    /// Deletes the session's ephemeral nodes and returns their number.
     fn delete_ephemerals(&mut self, session: i64, zxid: Zxid) -> usize {
         let owned = self.ephemerals.remove(&session).unwrap_or_default();
         owned.iter().for_each(|path| self.delete(path, zxid));
         owned.len()
     }
 
-    /// Nodes whose session is not there go, as when ZooKeeper starts. How many there were.
+    /// Deletes the ephemeral nodes whose session does not exist, as ZooKeeper does at startup. Returns their number.
     pub fn delete_orphans(&mut self, zxid: Zxid) -> usize {
         let gone: Vec<i64> = self.ephemerals.keys().copied().filter(|id| !self.sessions.contains_key(id)).collect();
         gone.iter().map(|id| self.delete_ephemerals(*id, zxid)).sum()
@@ -239,7 +238,7 @@ impl Tree {
             Op::Create { path, data, acl, owner, parent_creates } => {
                 let (acl, zxid, time_ms) = (self.intern(acl), txn.zxid, txn.time_ms);
                 let there = path::parent(path).is_some_and(|parent| self.change(parent, |node| count_create(node, *parent_creates, zxid)));
-                // Created and deleted again with its parent, before the snapshot came by.
+                // The node and its parent were deleted again before the snapshot reached them.
                 if !there {
                     return;
                 }
@@ -273,7 +272,7 @@ impl Tree {
 
     // ---- quotas
 
-    /// Counts again what each quota's subtree holds: ZooKeeper's sums drift while a snapshot is made whole.
+    /// Recomputes the usage of each quota, because ZooKeeper's counts drift during the replay of a fuzzy snapshot.
     pub fn recount_quotas(&mut self) {
         const HOME: &str = "/zookeeper/quota";
         const STATS: &str = "/zookeeper_stats";
@@ -296,7 +295,7 @@ impl Tree {
     }
 }
 
-/// A child was created, or had been when the snapshot came by.
+/// Counts a child creation in the parent, unless the snapshot already reflects it.
 fn count_create(parent: &mut Node, creates: Option<i32>, zxid: Zxid) {
     let creates = creates.unwrap_or(parent.stat.creates.wrapping_add(1));
     if creates > parent.stat.creates {
@@ -304,13 +303,13 @@ fn count_create(parent: &mut Node, creates: Option<i32>, zxid: Zxid) {
     }
 }
 
-/// What a node adds to the digest.
+/// Returns a node's contribution to the digest.
 fn item(path: &str, node: &Node) -> u64 {
     if path.starts_with("/zookeeper/") {
         return 0;
     }
     let mut sum = crc32fast::Hasher::new();
-    // The root's name is empty there.
+    // ZooKeeper's digest uses the empty string as the root's path.
     sum.update(if path == path::ROOT { b"" } else { path.as_bytes() });
     sum.update(node.data.as_deref().unwrap_or_default());
     sum.update(&node.stat.digest_bytes());

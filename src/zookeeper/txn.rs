@@ -1,6 +1,6 @@
-//! One transaction as ZooKeeper logs it: a header, a record that depends on its type, and since 3.6 the digest of the tree
-//! after it. A transaction says what became of a request, so replaying needs no checks.
-//! Refuses types that change something in a way that is not known here.
+//! Decodes ZooKeeper transactions: a header, a type-specific record and, since 3.6, the tree digest after the transaction.
+//!
+//! A transaction is the final result of a request, so replay needs no checks. An unknown type is an error.
 
 use crate::tree::owner::{Owner, TTL_MS_MAX};
 use crate::wire::jute::{Malformed, Reader};
@@ -8,10 +8,10 @@ use crate::wire::record::Acl;
 use crate::wire::zxid::Zxid;
 use std::borrow::Cow;
 
-/// The version of tree digests that is known here, the only one that was ever released.
+/// The supported tree digest version, the only one that ZooKeeper has released.
 pub const DIGEST_VERSION: i32 = 2;
 
-/// ZooKeeper's types of transactions; the numbers are those of the requests.
+/// ZooKeeper's transaction types, which equal the request opcodes.
 pub(super) mod kind {
     pub const CREATE: i32 = 1;
     pub const DELETE: i32 = 2;
@@ -29,7 +29,7 @@ pub(super) mod kind {
     pub const ERROR: i32 = -1;
 }
 
-/// What a transaction does.
+/// The operation of a ZooKeeper transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Op<'a> {
     Create {
@@ -38,7 +38,7 @@ pub enum Op<'a> {
         acl: Vec<Acl>,
         /// See [`Owner`].
         owner: i64,
-        /// The parent's count of creates after this one; None in logs from before 3.4, where it is one more than before.
+        /// The parent's number of child creations, including this one. `None` in logs from before 3.4, which imply an increment.
         parent_creates: Option<i32>,
     },
     Delete {
@@ -57,13 +57,13 @@ pub enum Op<'a> {
     CreateSession {
         timeout_ms: i32,
     },
-    /// With the ephemeral nodes that were there when it was decided, if the log has them.
+    /// Closes a session. `paths` lists its ephemeral nodes at prepare time, if the log records them.
     CloseSession {
         paths: Vec<Cow<'a, str>>,
     },
-    /// All or nothing; one that failed is [`Op::Nothing`].
+    /// A successful multi. A failed one decodes as [`Op::Nothing`].
     Multi(Vec<Op<'a>>),
-    /// A refused request, or a check that held.
+    /// A rejected request or a successful check.
     Nothing,
 }
 
@@ -72,14 +72,14 @@ pub enum Op<'a> {
 pub struct Txn<'a> {
     pub session: i64,
     pub zxid: Zxid,
-    /// Wall clock of the leader, since 1970.
+    /// The leader's wall clock, in milliseconds since the Unix epoch.
     pub time_ms: i64,
     pub op: Op<'a>,
-    /// Of the tree after it.
+    /// The tree digest after this transaction.
     pub digest: Option<u64>,
 }
 
-/// The zxid of an entry, without looking at the rest.
+/// Returns the zxid of an entry without decoding the rest.
 pub fn zxid_of(entry: &[u8]) -> Result<Zxid, Malformed> {
     let mut reader = Reader::new(entry);
     let (_session, _cxid) = (reader.i64()?, reader.i32()?);
@@ -147,13 +147,13 @@ fn multi<'a>(session: i64, reader: &mut Reader<'a>) -> Result<Op<'a>, Malformed>
         let kind = reader.i32()?;
         let mut record = Reader::new(reader.buffer()?.unwrap_or_default());
         failed |= kind == kind::ERROR;
-        // The items before the one that failed still look as if they had been done.
+        // In a failed multi, the operations before the failed one look successful.
         ops.push(operation(kind, session, &mut record)?);
     }
     Ok(if failed { Op::Nothing } else { Op::Multi(ops) })
 }
 
-/// Path, data and permissions of a new node.
+/// Path, data and ACL of a new node.
 type NewNode<'a> = (Cow<'a, str>, Option<&'a [u8]>, Vec<Acl>);
 
 fn node<'a>(reader: &mut Reader<'a>) -> Result<NewNode<'a>, Malformed> {
@@ -164,7 +164,7 @@ fn counted(parent_creates: i32) -> Option<i32> {
     (parent_creates != -1).then_some(parent_creates)
 }
 
-/// A list of permissions; null is an empty one.
+/// Reads an ACL. Null reads as empty.
 pub fn acl(reader: &mut Reader<'_>) -> Result<Vec<Acl>, Malformed> {
     let count = reader.vector(12)?.unwrap_or(0);
     let mut list = Vec::with_capacity(count);
@@ -174,7 +174,7 @@ pub fn acl(reader: &mut Reader<'_>) -> Result<Vec<Acl>, Malformed> {
     Ok(list)
 }
 
-/// The paths, if there are any: old logs have none, and neither have those of servers that were told to leave them out.
+/// Reads a closeSession record. The list of paths is absent in old logs and on servers configured to omit it.
 fn close_session<'a>(reader: &mut Reader<'a>) -> Op<'a> {
     let mut ahead = *reader;
     let listed = paths(&mut ahead).ok().filter(|_| matches!(ahead.rest().len(), 0 | 12));

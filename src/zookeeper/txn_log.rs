@@ -1,12 +1,12 @@
-//! The files `log.<zxid in hex>`: transactions in order, each with a sum of its own. The name is the first one's zxid.
+//! Reads ZooKeeper's `log.<zxid in hex>` files: checksummed transactions in order, named after the first zxid.
 //!
 //! ```text
 //! header   magic i32   version i32 = 2   0 i64
 //! entry    Adler-32 of the payload i64   length i32   payload   'B'
-//! end      zeros: the file is made longer than it has to be
+//! end      zeros: the file is preallocated
 //! ```
-//! A crash may leave an entry in the middle of which the zeros begin. Nobody was told of it, and the next start went on in a new
-//! file, so it ends the file. Any other entry that does not add up is damage; ZooKeeper does not start from that either.
+//! A crash may leave a torn entry that ends in zeros. It was never acknowledged and ZooKeeper restarts with a new file, so it ends the log.
+//! Any other invalid entry is corruption, which ZooKeeper also refuses to start from.
 
 use super::input::Input;
 use super::{Damage, FILE_VERSION, Fault};
@@ -16,50 +16,50 @@ use std::io::Read;
 const MAGIC: i32 = i32::from_be_bytes(*b"ZKLG");
 const ENTRY_END: u8 = b'B';
 
-/// Hands out the entries of one file.
+/// A reader of the entries of one log file.
 pub struct TxnLog<R> {
     input: Input<R>,
     entry: Vec<u8>,
 }
 
 impl<R: Read> TxnLog<R> {
-    /// None: the file was made, and the crash came before there was anything in it.
+    /// Reads the file header. Returns `None` if a crash left the file empty.
     pub fn open(source: R) -> Result<Option<TxnLog<R>>, Damage> {
         let mut input = Input::new(source);
         match unless_ended(input.i32())? {
             Some(MAGIC) => {}
             None => return Ok(None),
             Some(0) if input.only_zeros_left()? => return Ok(None),
-            Some(_) => return Err(input.damage("it does not begin like a log")),
+            Some(_) => return Err(input.damage("not a ZooKeeper transaction log: invalid magic number")),
         }
         if input.i32()? != FILE_VERSION {
-            return Err(input.damage("it is written in a version that is not known here"));
+            return Err(input.damage("unsupported transaction log version"));
         }
         input.i64()?;
         Ok(Some(TxnLog { input, entry: Vec::new() }))
     }
 
-    /// Where the next entry begins.
+    /// Returns the offset of the next entry.
     pub fn offset(&self) -> u64 {
         self.input.offset()
     }
 
-    /// The payload of the next entry; None at the end.
+    /// Returns the payload of the next entry, or `None` at the end.
     pub fn next_entry(&mut self) -> Result<Option<&[u8]>, Damage> {
         let begin = self.input.offset();
         let damage = |what| Err(Damage { offset: begin, fault: Fault::Wrong(what) });
         let Some(sum) = unless_ended(self.input.i64())? else { return Ok(None) };
         let Some(len) = unless_ended(self.input.i32())? else { return Ok(None) };
         if len == 0 {
-            return if self.input.only_zeros_left()? { Ok(None) } else { damage("there is something behind its end") };
+            return if self.input.only_zeros_left()? { Ok(None) } else { damage("unexpected data after the end of the log") };
         }
-        let Ok(len) = usize::try_from(len) else { return damage("an entry with a length below zero") };
+        let Ok(len) = usize::try_from(len) else { return damage("log entry has a negative length") };
         let whole = unless_ended(self.input.bytes(len, &mut self.entry))?.is_some();
         match if whole { unless_ended(self.input.array())? } else { None } {
             Some([ENTRY_END]) if i64::from(adler32(&&*self.entry)) == sum => Ok(Some(&self.entry)),
-            Some([ENTRY_END]) => damage("an entry whose sum does not hold"),
+            Some([ENTRY_END]) => damage("log entry checksum mismatch"),
             None | Some([0]) if self.input.only_zeros_left()? && !holds_entries(&self.entry) => Ok(None),
-            _ => damage("an entry that does not end where it should"),
+            _ => damage("log entry has no end marker at its declared length"),
         }
     }
 }
@@ -72,7 +72,7 @@ fn unless_ended<T>(read: Result<T, Damage>) -> Result<Option<T>, Damage> {
     }
 }
 
-/// Whether a good entry lies somewhere in what looks like a torn one: then it is not torn, its length is wrong.
+/// Returns whether an apparently torn entry contains a valid entry. If so, it is not torn: its length field is corrupt.
 fn holds_entries(bytes: &[u8]) -> bool {
     let entry_at = |at: usize| {
         let (sum, rest) = bytes[at..].split_first_chunk::<8>()?;
@@ -80,6 +80,6 @@ fn holds_entries(bytes: &[u8]) -> bool {
         let len = usize::try_from(i32::from_be_bytes(*len)).ok().filter(|len| *len > 0)?;
         (*rest.get(len)? == ENTRY_END && i64::from(adler32(&&rest[..len])) == i64::from_be_bytes(*sum)).then_some(())
     };
-    // A sum has 32 bits in 64.
+    // The checksum field is 64 bits wide and its upper 32 bits are zero.
     (0..bytes.len()).any(|at| bytes[at..].starts_with(&[0; 4]) && entry_at(at).is_some())
 }

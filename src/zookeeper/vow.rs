@@ -1,4 +1,4 @@
-//! What each of the new servers has promised in a switch, so that of the old ensemble and the new one only one can ever serve.
+//! The state of each new server during a switch. It guarantees that the old and the new ensemble never both serve.
 //!
 //! ```text
 //! Free ── begin ──> Bound to one attempt ── seal ──> Sealed: it will serve
@@ -6,31 +6,33 @@
 //!   ├──── release ────┘                                │
 //!   └── release, once the old ensemble may serve ───────┘
 //! ```
-//! The new servers open when a majority of them is sealed. The old ones may start again when so many of the new ones are free that the others
-//! are no majority. It is never both: an attempt binds all servers before it does anything, and none of them twice, so whoever was released
-//! from it is never sealed for it. Only a seal outlives the process, as the data directory counts from then on.
-//! Refuses everything that is asked for by an attempt which a server is not bound to.
+//! The new servers open once a majority of them is sealed. The old servers may restart once so many new servers are free that the rest
+//! cannot form a majority. Both cannot happen: an attempt binds every server, once, before it does anything else, so a server released from
+//! an attempt is never sealed for it.
+//!
+//! Only `Sealed` survives a restart, because sealing makes the data directory valid. A server rejects every request from an attempt that it
+//! is not bound to.
 
 use serde::{Deserialize, Serialize};
 
-/// What one server has promised.
+/// The state of one new server in a switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Vow {
-    /// To nobody: it follows the old ensemble.
+    /// Not part of any attempt. The server follows the old ensemble.
     #[default]
     Free,
-    /// To do what this attempt asks for.
+    /// Bound to this attempt, whose requests the server executes.
     Bound(i64),
-    /// To serve.
+    /// Committed to serving by this attempt.
     Sealed(i64),
 }
 
-/// Why a server does not do what an attempt asks for.
+/// The reason why a server rejects an attempt's request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refused {
-    #[error("another switch is under way, or was broken off")]
+    #[error("another switch is in progress or was interrupted")]
     Busy,
-    #[error("this switch was aborted, or the server has started again since it began")]
+    #[error("this switch was aborted, or the server has restarted since it began")]
     Ended,
 }
 
@@ -50,17 +52,18 @@ impl Vow {
         Ok(())
     }
 
-    /// Whether this server does what the attempt asks for.
+    /// Checks that this server is bound to or sealed by `attempt`.
     pub fn serves(self, attempt: i64) -> Result<(), Refused> {
         if self.attempt() == Some(attempt) { Ok(()) } else { Err(Refused::Ended) }
     }
 
-    /// What has to hold once the data directory counts.
+    /// Returns the state to adopt once the data directory has become valid.
     pub fn sealed(self, attempt: i64) -> Result<Vow, Refused> {
         self.serves(attempt).map(|()| Vow::Sealed(attempt))
     }
 
-    /// Ends the attempt here, if it is not too late; whether it has ended by this. `decided`: the old ensemble may serve already.
+    /// Releases the server from `attempt` and returns whether it did. A sealed server is released only if `decided`, which means that the
+    /// old ensemble is already allowed to serve.
     pub fn release(&mut self, attempt: i64, decided: bool) -> bool {
         let ends = *self == Vow::Bound(attempt) || decided && *self == Vow::Sealed(attempt);
         if ends {
@@ -70,17 +73,17 @@ impl Vow {
     }
 }
 
-/// Which ensemble may serve.
+/// The ensemble that is allowed to serve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Right {
     Old,
     New,
-    /// Too few have answered, or an attempt is under way.
+    /// Too few servers have responded, or an attempt is in progress.
     Unknown,
 }
 
 impl Right {
-    /// From what those say who answer, of so many that vote.
+    /// Decides from the states `vows` of the servers that responded, out of `voters` in total.
     pub fn of(voters: usize, vows: &[Vow]) -> Right {
         let sealed = vows.iter().filter(|vow| matches!(vow, Vow::Sealed(_))).count();
         let free = vows.iter().filter(|vow| **vow == Vow::Free).count();
@@ -101,14 +104,14 @@ mod tests {
 
     const ATTEMPT: i64 = 7;
 
-    /// Who asks each server once, in any order, and does not get every answer.
+    /// A coordinator that queries each server once, in random order, and loses some responses.
     #[derive(Default)]
     struct Asking {
         asked: Vec<usize>,
         heard: Vec<Vow>,
     }
 
-    /// A switch seals while two others abort it and servers start again. Who may serve, as the switch and these two see it.
+    /// Races a sealing switch against two aborts and server restarts. Returns each coordinator's conclusion about who may serve.
     fn race(dice: &mut Dice, voters: usize) -> [Right; 3] {
         let mut servers = vec![Vow::Bound(ATTEMPT); voters];
         let mut asking: [Asking; 3] = Default::default();
