@@ -1,4 +1,4 @@
-//! docs/compatibility.md promises a row for every trap and a test for every row: here both promises are kept.
+//! docs/reference/compatibility.md promises a row for every trap and a test for every row: here both promises are kept.
 //! Refuses to judge whether a test shows what its row says.
 
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ fn defines(source: &str, test: &str) -> bool {
 
 #[test]
 fn every_trap_has_its_row_and_every_test_exists() {
-    let page = text("docs/compatibility.md");
+    let page = text("docs/reference/compatibility.md");
     let files = files(&page);
     let mut traps = Vec::new();
     for row in page.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| trap") && !line.starts_with("| input")) {
@@ -70,7 +70,7 @@ fn every_trap_has_its_row_and_every_test_exists() {
 
 #[test]
 fn a_test_that_does_not_exist_is_noticed() {
-    let files = files(&text("docs/compatibility.md"));
+    let files = files(&text("docs/reference/compatibility.md"));
     let column = "data `test_the_stat_of_a_new_node`, `no_such_test`, traps `nor_this`, `missing` in src/pipeline/auth.rs";
     assert_eq!(missing(column, &files), ["`no_such_test`", "traps `nor_this`", "`missing` in src/pipeline/auth.rs"]);
 }
