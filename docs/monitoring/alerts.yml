@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. The job is called falconer, as in README.md; `for` keeps restarts one by one silent.
+# Prometheus alert rules for the job "falconer" (see README.md). The `for` durations keep rolling restarts from firing alerts.
 groups:
   - name: falconer
     rules:
@@ -7,74 +7,74 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "The ensemble bears one failure less. See whether the process runs, and its log."
+          summary: "{{ $labels.instance }} is down"
+          description: "The ensemble tolerates one failure fewer. Check whether the process is running, and read its log."
       - alert: FalconerNotServing
         expr: falconer_serving{job="falconer"} == 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not serve clients"
-          description: "It loads its data, or follows no leader. `falconer status` says which."
+          summary: "{{ $labels.instance }} is not serving clients"
+          description: "The server is loading its data or has no leader. Run `falconer status` to see which."
       - alert: FalconerNoLeader
         expr: count(quorum_size{job="falconer"}) > 0 unless count(leader_uptime{job="falconer"}) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "Nobody leads: writes wait"
-          description: "Start servers until a majority runs and reaches each other."
+          summary: "The ensemble has no leader and cannot commit writes"
+          description: "Make sure that a majority of the voters are running and can reach each other."
       - alert: FalconerSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(falconer_log_write_seconds_bucket{job="falconer"}[5m]))) > 0.05
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One log write in a hundred on {{ $labels.instance }} takes longer than 50 ms"
-          description: "Every write of a client waits for it. `falconer doctor` times the disk."
+          summary: "p99 log write latency on {{ $labels.instance }} is above 50 ms"
+          description: "Every client write waits for the log. Run `falconer doctor` to measure the disk."
       - alert: FalconerDiskFull
         expr: falconer_disk_free_bytes{job="falconer"} < 2 * 1024 * 1024 * 1024
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left on its disk"
-          description: "When there is none, writes that need some are refused."
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space"
+          description: "When the disk is full, writes that grow the tree are rejected. Free some space."
       - alert: FalconerBehind
         expr: falconer_behind_txns{job="falconer"} > 10000
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "Server {{ $labels.server }} is {{ $value }} transactions behind the leader"
-          description: "Its disk, or the network to it, is slow."
+          description: "Check that server's disk and its network connection to the leader."
       - alert: FalconerFilesLow
         expr: open_file_descriptor_count{job="falconer"} / max_file_descriptor_count{job="falconer"} > 0.9
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has nearly all files open that it may have"
-          description: "Soon nobody can connect. Raise LimitNOFILE, or see who does not close connections."
+          summary: "{{ $labels.instance }} uses more than 90% of its file descriptors"
+          description: "New connections will fail at the limit. Raise LimitNOFILE, or find the client that leaks connections."
       - alert: FalconerSlowWrites
         expr: histogram_quantile(0.99, sum by (le) (rate(falconer_request_seconds_bucket{job="falconer",operation=~"create|delete|set_.*|multi"}[5m]))) > 1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One write in a hundred takes longer than a second"
-          description: "The dashboard shows in which stage the time goes: a disk, the other servers, or more writes than there is room for."
+          summary: "p99 write latency is above 1 s"
+          description: "The dashboard's write stages show the cause: a slow disk, slow peers or overload."
       - alert: FalconerRefusesClients
         expr: rate(connection_rejected{job="falconer"}[5m]) + rate(falconer_sessions_refused{job="falconer"}[5m]) + rate(falconer_watches_refused{job="falconer"}[5m]) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refuses clients that are too many or want too much"
-          description: "Its log says which limit they meet, `falconer top` who they are."
+          summary: "{{ $labels.instance }} is rejecting connections, sessions or watches"
+          description: "The server's log names the limit, and `falconer top` identifies the clients."
       - alert: FalconerCertificateEnds
         expr: falconer_certificate_days_left{job="falconer"} < 14 or falconer_certificate_stale{job="falconer"} > 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} needs a new certificate"
-          description: "The one it shows to clients ends within two weeks, or the new one cannot be used: its log says why. No restart is needed."
+          description: "The certificate for clients expires within 14 days, or its replacement failed to load (see the log). Replacing it needs no restart."
       - alert: FalconerSkipsChanges
         expr: digest_mismatches_count{job="falconer"} > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has skipped committed changes that do not fit its tree"
-          description: "A leader was wrong, or the memory of this server is. See docs/troubleshooting.md."
+          summary: "{{ $labels.instance }} skipped committed changes that are inconsistent with its tree"
+          description: "A leader proposed an invalid change, or this server's memory is corrupt. See docs/operating/troubleshooting.md."

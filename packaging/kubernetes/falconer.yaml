@@ -1,4 +1,4 @@
-# An ensemble of three. docs/containers.md says what to make first (an image, a secret), and why what stands here does.
+# An ensemble of three servers. docs/operating/kubernetes.md explains this manifest and its prerequisites (an image and a secret).
 # Clients connect to falconer:2181. Needs Kubernetes 1.28 or newer.
 apiVersion: v1
 kind: Service
@@ -12,7 +12,7 @@ spec:
     - name: client
       port: 2181
 ---
-# Gives each server a name of its own, under which the others find it before it serves anybody.
+# Gives each server a stable DNS name that resolves before the pod is ready, so that the servers can form a quorum.
 apiVersion: v1
 kind: Service
 metadata:
@@ -29,7 +29,7 @@ spec:
     - name: server
       port: 2888
 ---
-# A drained node takes one server at a time: two of three are a majority.
+# Node drains evict at most one server at a time, which preserves the quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -52,20 +52,20 @@ data:
     [client]
     address = "0.0.0.0"
     port = 2181
-    # The clients of a whole node may have one address.
+    # No limit per address, because all clients on a node may share one address.
     connections_per_address_max = 0
 
     [data]
     dir = "/var/lib/falconer"
 
-    # /metrics, /readyz and /livez. The endpoint for operators, which shows more, stays on 127.0.0.1:8080.
+    # Serves /metrics, /readyz and /livez. The admin endpoint exposes more and stays on 127.0.0.1:8080.
     [metrics]
     address = "0.0.0.0"
     port = 7000
 
     [replication]
     peer_secret_file = "/run/falconer/peer.secret"
-    # A pod cannot listen on the address that its name will have.
+    # The pod's DNS name may not resolve to its address yet when the server starts.
     listen_on_all_addresses = true
 
     [[ensemble.servers]]
@@ -89,10 +89,10 @@ metadata:
 spec:
   serviceName: falconer-servers
   replicas: 3
-  # The number of a pod is the number of its server, which begins at 1.
+  # The pod ordinal is the server id, and server ids start at 1.
   ordinals:
     start: 1
-  # The first start needs all of them. An update still replaces one after the other.
+  # Bootstrap needs all servers running. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   minReadySeconds: 5
   selector:
@@ -111,7 +111,7 @@ spec:
         runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        # This one forbids io_uring, and the server runs on epoll. With packaging/seccomp.json on every node it can have both:
+        # RuntimeDefault forbids io_uring, so the server uses epoll. To allow io_uring, install packaging/seccomp.json on every node and use:
         # type: Localhost
         # localhostProfile: falconer.json
         seccompProfile:
@@ -149,7 +149,7 @@ spec:
               port: metrics
             periodSeconds: 10
             timeoutSeconds: 5
-          # Memory is what the tree may take, and three quarters of it are for nodes and sessions.
+          # The server reads this memory limit and lets nodes and sessions use three quarters of it.
           resources:
             requests:
               cpu: "1"
