@@ -1,9 +1,9 @@
-//! Shared configuration: lines of KEY=VALUE in one node. Editors never overwrite each other, watchers see every change.
+//! Shared configuration, stored as lines of KEY=VALUE in one node. Watchers always converge on the latest version.
 //!
 //!     cargo run --example configuration -- [ADDRESS] PATH set KEY=VALUE...
 //!     cargo run --example configuration -- [ADDRESS] PATH watch
 //!
-//! Refuses to write over a version that it has not read. See docs/recipes/configuration.md.
+//! Every write is conditional on the version that was read, so concurrent edits are never lost. See docs/recipes/configuration.md.
 
 mod session;
 
@@ -18,15 +18,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let words: Vec<&str> = rest.iter().map(String::as_str).collect();
     match words.as_slice() {
         [path, "watch"] => loop {
-            // Watching owns nothing on the server: when the session is lost, a new one does as well.
+            // A watcher owns no nodes, so it can continue with a new session.
             match watch(&connect(&address).await?, path).await {
-                Error::SessionExpired => eprintln!("configuration: the session has expired, opening another"),
+                Error::SessionExpired => eprintln!("configuration: session expired; opening a new one"),
                 error => return Err(error.into()),
             }
         },
         [path, "set", edits @ ..] if !edits.is_empty() => {
             let edits: Option<Vec<(&str, &str)>> = edits.iter().map(|edit| edit.split_once('=')).collect();
-            let edits = edits.ok_or("every edit is KEY=VALUE")?;
+            let edits = edits.ok_or("each edit must have the form KEY=VALUE")?;
             let client = connect(&address).await?;
             let version = persist(|| edit(&client, path, &edits)).await?;
             println!("version {version}");
@@ -37,8 +37,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 }
 
-/// Reads, changes, and writes if nobody else has written since; the version written. An edit may be repeated, so a lost
-/// answer needs no care.
+/// Applies `edits` with a compare-and-set loop and returns the new version. Edits are idempotent, so the caller can retry after a
+/// lost response.
 async fn edit(client: &zk::Client, path: &str, edits: &[(&str, &str)]) -> Result<i32, Error> {
     client.mkdir(path, &PERSISTENT).await?;
     loop {
@@ -49,17 +49,17 @@ async fn edit(client: &zk::Client, path: &str, edits: &[(&str, &str)]) -> Result
         let changed: String = values.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
         match client.set_data(path, changed.as_bytes(), Some(stat.version)).await {
             Ok(stat) => return Ok(stat.version),
-            Err(Error::BadVersion) => continue, // somebody else was faster: read again
+            Err(Error::BadVersion) => continue, // Another client wrote first: read again.
             Err(error) => return Err(error),
         }
     }
 }
 
-/// Prints the configuration now and after each change, until the session ends. Changes that come faster than they are
-/// printed are printed as one: what is printed last is always the newest.
+/// Prints the configuration at the start and after each change, until the session ends. Quick changes may be coalesced, but the
+/// latest version is always printed.
 async fn watch(client: &zk::Client, path: &str) -> Error {
     loop {
-        // Reading and watching are one request, so no change falls between the two.
+        // One request reads the data and sets the watch, so no change is missed.
         let changed = match persist(|| client.get_and_watch_data(path)).await {
             Ok((data, stat, changed)) => {
                 let text = String::from_utf8_lossy(&data);
@@ -71,7 +71,7 @@ async fn watch(client: &zk::Client, path: &str) -> Error {
                     println!("absent");
                     created
                 }
-                Ok((Some(_), _)) => continue, // created in between
+                Ok((Some(_), _)) => continue, // The node was created between the two requests.
                 Err(error) => return error,
             },
             Err(error) => return error,

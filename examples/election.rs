@@ -1,9 +1,9 @@
-//! One leader among candidates: waits to be elected, says so, leads until Ctrl-C or until leadership may be lost.
+//! Leader election: waits to be elected, then leads until Ctrl-C or until the session may have expired.
 //!
 //!     cargo run --example election -- [ADDRESS] PATH NAME
 //!
-//! The data of PATH are the leader's name and epoch. Refuses to believe in its leadership when the server is out of reach
-//! for too long. See docs/recipes/election.md.
+//! The node PATH holds the leader's name and epoch. A disconnected leader stops leading before its session can expire.
+//! See docs/recipes/election.md.
 
 mod session;
 
@@ -21,12 +21,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             ended = campaign(&client, path, name) => ended,
             pressed = tokio::signal::ctrl_c() => {
                 println!("{name} resigns");
-                close(client).await; // the candidate's node goes with the session, the next in line leads
+                close(client).await; // Deletes this candidate's node, so the next candidate leads.
                 return Ok(pressed?);
             }
         };
         match ended {
-            // Custom: the connection was reset on the way to leadership, and whether the node exists is not known.
+            // `Custom`: the connection was reset during the campaign, so the candidate's node may or may not exist.
             Ok(()) | Err(Error::SessionExpired | Error::RuntimeInconsistent | Error::Custom(_)) => println!("{name} starts over"),
             Err(error) => return Err(error.into()),
         }
@@ -34,19 +34,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 }
 
-/// Waits for leadership and leads until it may be lost.
+/// Waits for leadership, then leads until the session may have expired.
 async fn campaign(client: &zk::Client, path: &str, name: &str) -> Result<(), Error> {
-    // The names that Curator's LeaderLatch uses: Java and Rust programs can be candidates of one election.
+    // Uses the node names of Curator's LeaderLatch, so Java and Rust programs can take part in the same election.
     let prefix = zk::LockPrefix::new_curator(path, "latch-")?;
     let options = zk::LockOptions::new(zk::Acls::anyone_all()).with_ancestor_options(PERSISTENT)?;
     let leadership = client.lock(prefix, name.as_bytes(), options).await?;
 
-    // Later leaders have created their nodes later: czxid serves as an epoch that only grows.
+    // Each leader's node is newer than its predecessor's, so its czxid is an increasing epoch.
     let stat = persist(|| client.check_stat(leadership.lock_path())).await?;
     let epoch = stat.ok_or(Error::RuntimeInconsistent)?.czxid;
 
-    // Written through `leadership`, this fails unless its node still exists at that very moment. Everything that a leader
-    // writes to the tree should go this way: then a leader that has been replaced without knowing it cannot do harm.
+    // A write through `leadership` fails unless the leader's node still exists. Making every write this way fences off a leader
+    // that has been replaced without noticing.
     let announcement = format!("{name} {epoch}");
     persist(|| leadership.set_data(path, announcement.as_bytes(), None)).await?;
     println!("{name} leads, epoch {epoch}");

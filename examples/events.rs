@@ -1,12 +1,12 @@
-//! Events: published once, handled by everybody who wants to know, each of whom may be several processes.
+//! Publish and subscribe: every handler receives every event in order. A handler can run as several processes, of which one is active.
 //!
 //!     cargo run --example events -- [ADDRESS] PATH publish TEXT...
 //!     cargo run --example events -- [ADDRESS] PATH ask HANDLER TEXT
 //!     cargo run --example events -- [ADDRESS] PATH handle HANDLER [COUNT]
 //!     cargo run --example events -- [ADDRESS] PATH trim
 //!
-//! examples/events.py is the same program in Python, and both work with each other. Refuses to lose an event, to publish one
-//! twice, and to let a second handling go unnoticed. See docs/recipes/events.md.
+//! Events are never lost or published twice, and every redelivery is flagged. examples/events.py is an interoperable Python version.
+//! See docs/recipes/events.md.
 
 mod session;
 
@@ -16,7 +16,7 @@ use zookeeper_client as zk;
 
 const NUMBERED: zk::CreateOptions<'static> = zk::CreateMode::PersistentSequential.with_acls(zk::Acls::anyone_all());
 
-/// Events that trim leaves although all have handled them: a publisher may still look for one whose answer was lost.
+/// Number of recent events that `trim` always keeps, because a publisher may still look for one after a lost response.
 const KEPT: usize = 100;
 
 #[tokio::main]
@@ -43,18 +43,18 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         ["handle", name] => Handler::new(&client, path, name).run(u64::MAX).await?,
         ["handle", name, count] => Handler::new(&client, path, name).run(count.parse()?).await?,
         ["trim"] => trim(&client, path).await?,
-        _ => return Err("publish TEXT..., ask HANDLER TEXT, handle HANDLER [COUNT] or trim".into()),
+        _ => return Err("expected publish TEXT..., ask HANDLER TEXT, handle HANDLER [COUNT] or trim".into()),
     }
     close(client).await;
     Ok(())
 }
 
-/// The ten digits that the server has put at the end of the name.
+/// Parses the ten-digit sequence number at the end of a node name.
 fn number(name: &str) -> u64 {
     name.get(name.len().saturating_sub(10)..).and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
-/// Stores the event and returns its number. Events of the kind `ask` are answered.
+/// Stores the event and returns its number. Handlers respond to events of the kind `ask`.
 async fn publish(client: &zk::Client, path: &str, kind: &str, text: &str) -> Result<u64, Error> {
     let mark = format!("{kind}-{:016x}{:016x}", rand::random::<u64>(), rand::random::<u64>());
     let (events, prefix) = (format!("{path}/events"), format!("{path}/events/{mark}-"));
@@ -64,7 +64,7 @@ async fn publish(client: &zk::Client, path: &str, kind: &str, text: &str) -> Res
             Err(Error::ConnectionLoss | Error::Custom(_)) => {}
             Err(error) => return Err(error),
         }
-        // The answer is lost; the mark tells whether the event is.
+        // The response was lost. Look for the unique prefix to see whether the event was stored.
         let names = persist(|| client.list_children(&events)).await?;
         if let Some(name) = names.iter().find(|name| name.starts_with(&mark)) {
             return Ok(number(name));
@@ -72,7 +72,7 @@ async fn publish(client: &zk::Client, path: &str, kind: &str, text: &str) -> Res
     }
 }
 
-/// Waits until the node is there and returns its data.
+/// Waits until the node exists and returns its data.
 async fn wait_for(client: &zk::Client, path: &str) -> Result<String, Error> {
     loop {
         let (there, changed) = persist(|| client.check_and_watch_stat(path)).await?;
@@ -84,7 +84,7 @@ async fn wait_for(client: &zk::Client, path: &str) -> Result<String, Error> {
     }
 }
 
-/// Deletes the events that all handlers are done with, but for the newest.
+/// Deletes the events that all handlers have finished, except the newest [`KEPT`].
 async fn trim(client: &zk::Client, path: &str) -> Result<(), Error> {
     let (handlers, events) = (format!("{path}/handlers"), format!("{path}/events"));
     let mut done = u64::MAX;
@@ -107,13 +107,13 @@ async fn trim(client: &zk::Client, path: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// One process that works for a name. Of several, one is active and the others wait for its end.
+/// One process of a named handler. One process per name is active, and the others are on standby.
 struct Handler<'a> {
     client: &'a zk::Client,
     name: &'a str,
     events: String,
     answers: String,
-    /// `12`: everything before 12 is done. `12 begun`: 12 itself may be, too, but whoever began it has not said so.
+    /// Path of the progress node. Its data `12` means that all events before 12 are finished. `12 begun` adds that event 12 was started.
     position: String,
     active: String,
 }
@@ -138,7 +138,7 @@ impl<'a> Handler<'a> {
         while handled < count {
             match self.handle_next().await {
                 Ok(()) => handled += 1,
-                // This process stood still for so long that another one was sent in. It knows that the event was begun.
+                // This process paused for so long that another one took over. That process sees any event marked as begun.
                 Err(Error::BadVersion) => {
                     eprintln!("another process has taken over");
                     self.become_active().await?;
@@ -149,7 +149,7 @@ impl<'a> Handler<'a> {
         Ok(())
     }
 
-    /// Waits until no other process works for this name.
+    /// Waits until this process is the active one for its handler.
     async fn become_active(&self) -> Result<(), Error> {
         loop {
             match persist(|| self.client.create(&self.active, b"", &EPHEMERAL)).await {
@@ -159,7 +159,7 @@ impl<'a> Handler<'a> {
             }
             let (other, changed) = persist(|| self.client.check_and_watch_stat(&self.active)).await?;
             match other {
-                // Ours: the answer to an earlier attempt was lost.
+                // This session owns the node: an earlier attempt succeeded, but its response was lost.
                 Some(stat) if stat.ephemeral_owner == self.client.session_id().0 => return Ok(()),
                 Some(_) => drop(changed.changed().await),
                 None => {}
@@ -178,12 +178,12 @@ impl<'a> Handler<'a> {
 
         self.step(stat.version, &format!("{number} begun"), None).await?;
         println!("{} {number} {text}", if begun.is_empty() { "handling" } else { "again" });
-        let answer = text.to_uppercase(); // the work belongs here
+        let answer = text.to_uppercase(); // A real handler does its work here.
         let answer = event.starts_with("ask").then(|| (format!("{}/{number}-{}", self.answers, self.name), answer));
         self.step(stat.version + 1, &(number + 1).to_string(), answer).await
     }
 
-    /// Waits for the first event that is not before `after`.
+    /// Waits for the first event whose number is at least `after`.
     async fn next_event(&self, after: u64) -> Result<String, Error> {
         loop {
             let (names, changed) = persist(|| self.client.list_and_watch_children(&self.events)).await?;
@@ -194,7 +194,7 @@ impl<'a> Handler<'a> {
         }
     }
 
-    /// Moves our position, and stores the answer with it. `BadVersion` if another process has done so.
+    /// Atomically updates the position and stores the response, if any. Fails with `BadVersion` if another process has taken over.
     async fn step(&self, version: i32, position: &str, answer: Option<(String, String)>) -> Result<(), Error> {
         loop {
             let mut both = self.client.new_multi_writer();
@@ -208,7 +208,7 @@ impl<'a> Handler<'a> {
                 Err(MultiWriteError::RequestFailed { source: Error::ConnectionLoss | Error::Custom(_) }) => {}
                 Err(error) => return Err(error.into()),
             }
-            // The answer is lost; what stands there tells whether the request is.
+            // The response was lost. The node's data and version show whether the multi was applied.
             let (data, stat) = persist(|| self.client.get_data(&self.position)).await?;
             if (data.as_slice(), stat.version) == (position.as_bytes(), version + 1) {
                 return Ok(());

@@ -1,9 +1,9 @@
-//! A lock for commands, like flock(1) between machines: waits for the lock, runs the command, releases the lock.
+//! A distributed flock(1): waits for the lock, runs a command, and releases the lock.
 //!
 //!     cargo run --example lock -- [ADDRESS] PATH COMMAND [ARGUMENT...]
 //!
-//! The command finds its fencing token (a number that only grows from holder to holder) in `LOCK_TOKEN`. When the lock may
-//! be lost, the command is killed. Refuses to go on without the lock. See docs/recipes/lock.md.
+//! The command receives a fencing token in `LOCK_TOKEN`, which increases with each holder. It is killed if the session may have
+//! expired. See docs/recipes/lock.md.
 
 mod session;
 
@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use tokio::process::Command;
 use zookeeper_client as zk;
 
-/// Tells a lost lock from every exit code that commands use themselves; 75 means "try again" in sysexits.h.
+/// Exit code for a lost lock: `EX_TEMPFAIL` from sysexits.h, which commands rarely use themselves.
 const LOCK_LOST: u8 = 75;
 
 #[tokio::main]
@@ -37,33 +37,32 @@ fn usage() -> Result<ExitCode, Box<dyn std::error::Error>> {
     Ok(ExitCode::from(2))
 }
 
-/// Holds the lock while the command runs; the command's exit code. None: the connection broke on the way to the lock, and a
-/// new session has to queue again.
+/// Runs the command under the lock and returns its exit code. Returns `None` if the connection was reset while acquiring the lock;
+/// the caller must then retry with a new session.
 async fn run_locked(client: &zk::Client, path: &str, command: &[String]) -> Result<Option<ExitCode>, Box<dyn std::error::Error>> {
-    // The names that Curator's InterProcessMutex uses, so that Java and Rust programs can share a lock.
+    // Uses the node names of Curator's InterProcessMutex, so Java and Rust programs can share a lock.
     let prefix = zk::LockPrefix::new_curator(path, "lock-")?;
     let options = zk::LockOptions::new(zk::Acls::anyone_all()).with_ancestor_options(PERSISTENT)?;
     let lock = match client.lock(prefix, command[0].as_bytes(), options).await {
-        // The system's error for a connection that is reset instead of closed. Whether the lock's node exists is not known:
-        // it goes with the session.
+        // The connection was reset, so the lock node may or may not exist. Closing the session deletes it.
         Err(zk::Error::Custom(_)) => return Ok(None),
         lock => lock?,
     };
 
-    // Every holder has created its node later than the holders before it: czxid is a fencing token for free.
+    // Each holder's node is newer than its predecessor's, so its czxid is a fencing token.
     let Some(stat) = persist(|| client.check_stat(lock.lock_path())).await? else {
-        return Err(format!("{} was removed by somebody else", lock.lock_path()).into());
+        return Err(format!("lock node {} was deleted by another client", lock.lock_path()).into());
     };
     let mut child = Command::new(&command[0]).args(&command[1..]).env("LOCK_TOKEN", stat.czxid.to_string()).spawn()?;
     let code = tokio::select! {
         status = child.wait() => status?.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1),
         () = lost(client) => {
             child.kill().await?;
-            eprintln!("lock: the session may be lost, the command was killed");
+            eprintln!("lock: the session may have expired; killed the command");
             LOCK_LOST
         }
     };
-    // Dropping the lock removes its node, which wakes the next in line.
+    // Dropping the lock deletes its node, which wakes the next contender.
     drop(lock);
     Ok(Some(ExitCode::from(code)))
 }

@@ -1,8 +1,8 @@
-//! Who is alive: joins a group under a name and prints the members whenever they change, until Ctrl-C.
+//! Group membership: joins a group under a name and prints the members whenever they change, until Ctrl-C.
 //!
 //!     cargo run --example membership -- [ADDRESS] PATH NAME
 //!
-//! Refuses to share a name: a second member of the same name waits until the first is gone. See docs/recipes/membership.md.
+//! Names are unique: a second member with the same name waits until the first has left. See docs/recipes/membership.md.
 
 mod session;
 
@@ -19,13 +19,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let error = tokio::select! {
             error = take_part(&client, group, name) => error,
             pressed = tokio::signal::ctrl_c() => {
-                close(client).await; // leaves at once: the node goes with the session
+                close(client).await; // Deletes this member's node immediately.
                 return Ok(pressed?);
             }
         };
         match error {
-            // The member's node is gone, for the others this member has left: it has to join again.
-            Error::SessionExpired => eprintln!("membership: the session has expired, joining again"),
+            // The member's node was deleted with the session, so it must join again.
+            Error::SessionExpired => eprintln!("membership: session expired; joining again"),
             error => return Err(error.into()),
         }
     }
@@ -51,10 +51,10 @@ async fn join(client: &zk::Client, group: &str, name: &str) -> Result<(), Error>
         let (stat, changed) = persist(|| client.check_and_watch_stat(&path)).await?;
         match stat.map(|stat| stat.ephemeral_owner) {
             None => {}
-            Some(owner) if owner == client.session_id().0 => return Ok(()), // ours, the answer was lost
+            Some(owner) if owner == client.session_id().0 => return Ok(()), // An earlier attempt succeeded.
             Some(_) => {
-                // Most likely what we were before a crash, whose session has not timed out yet.
-                eprintln!("membership: {name} is taken, waiting for it to go");
+                // The owner is usually this member's own session from before a crash, which has not expired yet.
+                eprintln!("membership: {name} is taken; waiting for its owner to leave");
                 changed.changed().await;
             }
         }

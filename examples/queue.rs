@@ -1,10 +1,10 @@
-//! A queue in the order of its numbers, whose items are worked on by one consumer at a time and leave it only when done.
+//! An ordered work queue. One consumer at a time works on each item, and an item is removed only when it is finished.
 //!
 //!     cargo run --example queue -- [ADDRESS] PATH put ITEM...
 //!     cargo run --example queue -- [ADDRESS] PATH take [COUNT]
 //!
-//! `take` prints `doing ITEM` and `done ITEM`, forever without a count. Refuses to put an item twice or to finish one twice
-//! when an answer is lost. See docs/recipes/queue.md.
+//! `take` prints `doing ITEM` and `done ITEM`, and runs forever without a count. A lost response never causes an item to be added or
+//! finished twice. See docs/recipes/queue.md.
 
 mod session;
 
@@ -28,14 +28,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         ["put", items @ ..] => queue.put(&client, items).await?,
         ["take"] => queue.take(&client, u64::MAX).await?,
         ["take", count] => queue.take(&client, count.parse()?).await?,
-        _ => return Err("put ITEM... or take [COUNT]".into()),
+        _ => return Err("expected put ITEM... or take [COUNT]".into()),
     }
     close(client).await;
     Ok(())
 }
 
-/// The nodes of a queue: numbered items, an ephemeral claim for each item that somebody works on, and an ephemeral node for
-/// each producer whose version counts what it has put.
+/// The directories of a queue. They hold sequential items, an ephemeral claim for each item in progress, and an ephemeral node for
+/// each producer, whose version counts that producer's items.
 struct Queue {
     items: String,
     claims: String,
@@ -54,11 +54,11 @@ impl Queue {
         Ok(())
     }
 
-    /// Puts the items in order and prints each once it is stored.
+    /// Adds the items in order, and prints each once it is stored.
     async fn put(&self, client: &zk::Client, items: &[&str]) -> Result<(), Error> {
         let producer = format!("{}/{}", self.producers, client.session_id());
         match persist(|| client.create(&producer, b"", &EPHEMERAL)).await {
-            Ok(_) | Err(Error::NodeExists) => {} // the name is this session's: what exists is our own, its answer was lost
+            Ok(_) | Err(Error::NodeExists) => {} // The name is unique to this session, so an earlier attempt created the node.
             Err(error) => return Err(error),
         }
         for (count, item) in items.iter().enumerate() {
@@ -68,8 +68,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Puts the item that this producer puts after `count` others. If that has happened already, nothing is done: the
-    /// producer's version tells, as it changes in the same transaction.
+    /// Adds this producer's item number `count`. The same multi increments the version of the producer's node, which makes a retry
+    /// harmless.
     async fn put_one(&self, client: &zk::Client, producer: &str, count: i32, item: &[u8]) -> Result<(), Error> {
         let mut both = client.new_multi_writer();
         both.add_set_data(producer, b"", Some(count))?;
@@ -80,24 +80,24 @@ impl Queue {
         }
     }
 
-    /// Works on items, one at a time, the oldest free one first.
+    /// Processes `count` items, one at a time, always taking the oldest unclaimed one.
     async fn take(&self, client: &zk::Client, count: u64) -> Result<(), Error> {
         for _ in 0..count {
             let name = self.claim_next(client).await?;
             let (data, _) = persist(|| client.get_data(&format!("{}/{name}", self.items))).await?;
             let item = String::from_utf8_lossy(&data);
             println!("doing {item}");
-            // The work belongs here. Should this program die, its claim goes with its session and another takes over.
+            // A real consumer does its work here. If it crashes, its claim expires with its session and another consumer takes over.
             persist(|| self.finish(client, &name)).await?;
             println!("done {item}");
         }
         Ok(())
     }
 
-    /// Waits for an item that nobody works on and claims it; the item's name.
+    /// Waits for an unclaimed item, claims it and returns its name.
     async fn claim_next(&self, client: &zk::Client) -> Result<String, Error> {
         loop {
-            // The watches are set before the lists are used: whatever changes from here on ends the waiting below.
+            // The watches are set together with the reads, so any later change ends the wait below.
             let (mut items, items_changed) = persist(|| client.list_and_watch_children(&self.items)).await?;
             let (claims, claims_changed) = persist(|| client.list_and_watch_children(&self.claims)).await?;
             items.sort_unstable();
@@ -113,7 +113,7 @@ impl Queue {
         }
     }
 
-    /// Whether the item is ours now. Others may have been faster, or done with it altogether.
+    /// Tries to claim the item. Returns false if another consumer has claimed or finished it.
     async fn claim(&self, client: &zk::Client, item: &str) -> Result<bool, Error> {
         let claim = format!("{}/{item}", self.claims);
         let mut both = client.new_multi_writer();
@@ -123,7 +123,7 @@ impl Queue {
             Ok(_) => Ok(true),
             Err(MultiWriteError::OperationFailed { index: 0, source: Error::NoNode }) => Ok(false),
             Err(MultiWriteError::OperationFailed { index: 1, source: Error::NodeExists }) => {
-                // Ours if the answer to an earlier attempt was lost.
+                // This session owns the claim if an earlier attempt succeeded but its response was lost.
                 let owner = client.check_stat(&claim).await?.map(|stat| stat.ephemeral_owner);
                 Ok(owner == Some(client.session_id().0))
             }
@@ -131,13 +131,13 @@ impl Queue {
         }
     }
 
-    /// Removes an item that this session has claimed, and the claim.
+    /// Deletes an item that this session has claimed, together with the claim.
     async fn finish(&self, client: &zk::Client, item: &str) -> Result<(), Error> {
         let mut both = client.new_multi_writer();
         both.add_delete(&format!("{}/{item}", self.claims), Some(0))?;
         both.add_delete(&format!("{}/{item}", self.items), Some(0))?;
         match both.commit().await {
-            // While this session lives nobody else removes its claim: it was an earlier attempt whose answer was lost.
+            // Only this session deletes its claim, so `NoNode` means that an earlier attempt succeeded.
             Ok(_) | Err(MultiWriteError::OperationFailed { index: 0, source: Error::NoNode }) => Ok(()),
             Err(error) => Err(error.into()),
         }
