@@ -1,5 +1,5 @@
-//! The check that every batch passes before it is read in place: its hash is made right first, so that the table and the
-//! archives are what is doubted. Whatever passes can be read to the last byte.
+//! Fuzzes batch validation. The hash is corrected first, so that the input reaches the checks of the offset table and the archived
+//! transactions. Every batch that passes must be fully readable in place.
 #![no_main]
 
 use falconer::limits::BLOCK_BYTES;

@@ -1,4 +1,4 @@
-//! Configuration files: every input is read as a zoo.cfg and as TOML. What loads prints as TOML that loads again.
+//! Parses each input as a zoo.cfg and as TOML. A configuration that loads must print as TOML that loads to the same configuration.
 #![no_main]
 
 use falconer::config::{Sources, load};

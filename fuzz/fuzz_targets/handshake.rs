@@ -1,4 +1,4 @@
-//! The first bytes of a connection: a four-letter word, a ConnectRequest, or nothing we know; and frames of an open one.
+//! Fuzzes connection framing, both before the handshake (four-letter command, ConnectRequest or garbage) and after it.
 #![no_main]
 
 use falconer::admin::fourletter;

@@ -1,5 +1,5 @@
-//! What a client or a server sends to show who it is, before anybody trusts it: TLS records, names of certificates, SASL responses and
-//! challenges, principals; and the key stores, names and rules that operators write. The first byte says which.
+//! Fuzzes authentication input: TLS records, certificate names, SASL challenges and responses, Kerberos principals and rules, and key
+//! stores. The first byte selects the decoder.
 #![no_main]
 
 use falconer::pipeline::principals::{self, Naming};
@@ -28,7 +28,7 @@ static ACCEPTOR: LazyLock<Acceptor> = LazyLock::new(|| {
 static ALICE: LazyLock<Arc<ClientConfig>> =
     LazyLock::new(|| client_config(&TRUSTED, Some(&good(include_bytes!("../../tests/tls/alice.pem")))).expect("good files"));
 
-/// Nobody without a secret gets through: there is no text, and the session ends or waits for more.
+/// Checks that arbitrary bytes never complete a TLS handshake or yield plaintext.
 fn records(data: &[u8]) {
     let (mut session, mut text, mut out) = (Session::new(&ACCEPTOR), Vec::new(), Vec::new());
     for piece in data.to_vec().chunks_mut(97) {
@@ -40,29 +40,30 @@ fn records(data: &[u8]) {
     assert!(text.is_empty() && session.is_handshaking());
 }
 
-/// A client that was let in, and somebody between who changes its bytes: nothing comes out but what it has said. Three bytes are a change.
-fn changed_on_the_way(changes: &[u8]) {
+/// Tampers with an authenticated client's TLS records. The server must decrypt only a prefix of what the client sent. Each three
+/// bytes of `changes` are an offset and an XOR mask.
+fn tampered_records(changes: &[u8]) {
     let mut client = ClientConnection::new(ALICE.clone(), "localhost".try_into().expect("a name")).expect("a good configuration");
     let (mut session, mut text, mut answer) = (Session::new(&ACCEPTOR), Vec::new(), Vec::new());
     let sent_by = |client: &mut ClientConnection| {
         let mut sent = Vec::new();
         while client.wants_write() {
-            client.write_tls(&mut sent).expect("there is memory");
+            client.write_tls(&mut sent).expect("writing to a Vec cannot fail");
         }
         sent
     };
     while client.is_handshaking() || session.is_handshaking() {
-        session.receive(&mut sent_by(&mut client), &mut text).expect("nobody has changed anything yet");
+        session.receive(&mut sent_by(&mut client), &mut text).expect("the handshake is unmodified");
         session.seal(b"", false, &mut answer);
         let mut heard = &answer[..];
         while !heard.is_empty() {
-            client.read_tls(&mut heard).expect("it reads from memory");
-            client.process_new_packets().expect("nobody has changed anything yet");
+            client.read_tls(&mut heard).expect("reading from a slice cannot fail");
+            client.process_new_packets().expect("the handshake is unmodified");
         }
         answer.clear();
     }
     let said: Vec<u8> = (0..3000).map(|number| number as u8).collect();
-    said.chunks(700).for_each(|part| client.writer().write_all(part).expect("there is room"));
+    said.chunks(700).for_each(|part| client.writer().write_all(part).expect("the send buffer has capacity"));
     let mut sent = sent_by(&mut client);
     for change in changes.chunks_exact(3) {
         let at = usize::from(u16::from_le_bytes([change[0], change[1]])) % sent.len();
@@ -72,16 +73,16 @@ fn changed_on_the_way(changes: &[u8]) {
     assert!(said.starts_with(&text) && (is_whole || changes.len() >= 3));
 }
 
-/// Says what it was given, and hears nothing.
-struct Stranger<'a>(&'a [u8]);
+/// A stream that yields fixed bytes and discards writes.
+struct FixedStream<'a>(&'a [u8]);
 
-impl Read for Stranger<'_> {
+impl Read for FixedStream<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.0.read(into)
     }
 }
 
-impl Write for Stranger<'_> {
+impl Write for FixedStream<'_> {
     fn write(&mut self, from: &[u8]) -> io::Result<usize> {
         Ok(from.len())
     }
@@ -91,14 +92,14 @@ impl Write for Stranger<'_> {
     }
 }
 
-/// An id of a principal is one that access control lists may have.
+/// Checks that a principal maps to a valid ACL id.
 fn principal(text: &str) {
     if let Ok(id) = RULES.id(text, "EXAMPLE.COM") {
         assert!(principals::is_id(&id) && id.ends_with(text.rsplit('@').next().unwrap_or_default()), "{id:?} of {text:?}");
     }
 }
 
-/// Rules that somebody may have written, and behind the first line end a principal.
+/// Parses the first line as mapping rules and applies them to the rest as a principal.
 fn rules(text: &str) {
     let (rules, principal) = text.split_once('\n').unwrap_or((text, "hbase/h1@EXAMPLE.COM"));
     match Naming::new(rules).map(|naming| naming.id(principal, "EXAMPLE.COM")) {
@@ -108,7 +109,7 @@ fn rules(text: &str) {
     }
 }
 
-/// What a store holds can be looked at.
+/// Parses a key store and inspects every certificate in it.
 fn store(data: &[u8]) {
     if let Ok(Store { certificates, trusted, .. }) = read_store(data, "changeit") {
         for certificate in certificates.iter().chain(&trusted) {
@@ -123,7 +124,7 @@ fuzz_target!(|data: &[u8]| {
         0 => records(data),
         1 => store(data),
         2 => {
-            // What is written for a name is read as one.
+            // A formatted name must parse as a name.
             if let Some(text) = name::text(data) {
                 assert!(name::is_name(&text) || text.contains("=#") || text.contains('\r'), "{text:?}");
             }
@@ -133,15 +134,15 @@ fuzz_target!(|data: &[u8]| {
             let users = Users(vec![("bob".into(), "bobsecret".into())]);
             assert_eq!(Challenge::new(&[7; 24]).check(&users, data), None);
         }
-        4 => assert!(LINKS.listen().shake_hands(&mut Stranger(data)).is_err()),
+        4 => assert!(LINKS.listen().shake_hands(&mut FixedStream(data)).is_err()),
         5 => principal(&String::from_utf8_lossy(data)),
         6 => rules(&String::from_utf8_lossy(data)),
         7 => {
-            // What answers a challenge can be read by whoever has made it. Servers' have some hundred bytes.
+            // The server must be able to parse the response to any challenge. Real challenges are a few hundred bytes.
             if let Some((response, _)) = respond(&data[..data.len().min(1000)], "bob", "bobsecret", "0123") {
                 assert_eq!(falconer::pipeline::sasl::user_of(&response).as_deref(), Some("bob"));
             }
         }
-        _ => changed_on_the_way(data),
+        _ => tampered_records(data),
     }
 });

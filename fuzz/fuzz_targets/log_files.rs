@@ -1,5 +1,5 @@
-//! Start-up over a damaged data directory: the input says which bytes of which file are overwritten and whether the sums
-//! are made to hold again. Recovery, loading and the report of a loss must end with an answer, whatever it is.
+//! Fuzzes startup on a corrupt data directory. The input selects the bytes to overwrite and whether to correct the checksums.
+//! Recovery, loading and the loss report must each return a result or an error.
 #![no_main]
 
 use falconer::limits::BLOCK_BYTES;
@@ -12,7 +12,7 @@ use falconer_fuzz::{history, sums};
 use libfuzzer_sys::fuzz_target;
 
 thread_local! {
-    static SOUND: SimDisk = history::disk();
+    static INTACT: SimDisk = history::disk();
 }
 
 fn overwrite(disk: &SimDisk, name: &str, bytes: &[u8]) {
@@ -21,10 +21,10 @@ fn overwrite(disk: &SimDisk, name: &str, bytes: &[u8]) {
     disk.sync(&file).expect("no fault");
 }
 
-fn damage(disk: &SimDisk, input: &mut Input<'_>) {
+fn corrupt(disk: &SimDisk, input: &mut Input<'_>) {
     let names = disk.list().expect("no fault");
     let choice = usize::from(input.u8());
-    // Nothing is left when the script has removed every file.
+    // The script may have deleted every file.
     let Some(name) = choice.checked_rem(names.len()).map(|at| &names[at]) else { return };
     let mut bytes = disk.contents(name);
     let how = input.u8();
@@ -51,10 +51,10 @@ fn damage(disk: &SimDisk, input: &mut Input<'_>) {
 }
 
 fuzz_target!(|data: &[u8]| {
-    let disk = SOUND.with(SimDisk::fork);
+    let disk = INTACT.with(SimDisk::fork);
     let mut input = Input(data);
     while !input.is_empty() {
-        damage(&disk, &mut input);
+        corrupt(&disk, &mut input);
     }
     let _ = loss::describe_loss(&disk);
     if let Ok(found) = recovery::open(&disk) {

@@ -1,5 +1,4 @@
-//! Login configurations of Java (JAAS), which operators write and take over from old installations: the server's section, and the client's.
-//! What is read says the same when it is written down again.
+//! Fuzzes the parser of JAAS files, for both the server and the client section. A parsed section must survive a round trip.
 #![no_main]
 
 use falconer::config::Login;
@@ -26,7 +25,8 @@ fuzz_target!(|data: &[u8]| {
                 users.iter().map(|(name, password)| format!("{}={} ", quoted(&format!("user_{name}")), quoted(password))).collect();
             let mut modules = format!("a.DigestLoginModule required {users};");
             if let Some(service) = &found.kerberos {
-                let (keytab, principal) = (service.keytab.to_str().expect("it was text"), service.principal.as_deref().unwrap_or("*"));
+                let (keytab, principal) =
+                    (service.keytab.to_str().expect("parsed from UTF-8"), service.principal.as_deref().unwrap_or("*"));
                 modules += &format!("a.Krb5LoginModule required keyTab={} principal={};", quoted(keytab), quoted(principal));
             }
             assert_eq!(logins(&format!("Server {{ {modules} }};"), "Server").as_ref(), Ok(&found));

@@ -1,6 +1,5 @@
-//! Servers that have proved who they are and then say anything at all, in any state: to a server that looks for a leader, stands,
-//! leads or follows, whose disk is slow or not, and that has a client. It must not end, and must not cut what it has applied.
-//! `tests/hostile_peers.rs` does the same with dice.
+//! Sends arbitrary messages from authenticated peers to a server in any role, with one client and a possibly slow disk. The server
+//! must not crash or truncate applied transactions. `tests/hostile_peers.rs` runs the same harness with random input.
 #![no_main]
 
 use falconer_fuzz::input::Input;

@@ -1,12 +1,12 @@
-//! What arrives on a link, in pieces of any size: as it stands, when nothing may come out, and sealed by a peer that knows
-//! the keys, when what it says is what is read. Whatever decodes as a message encodes to bytes that decode to the same.
+//! Fuzzes peer framing with arbitrary fragmentation. Raw input must yield no frame, and the same input with valid MACs must be
+//! received unchanged. Every message that decodes must survive a round trip.
 #![no_main]
 
 use falconer::peer::{Frame, Handshake, Introduction, Receiver, Secret, SessionKeys, frame_around};
 use falconer::zab::message::Message;
 use libfuzzer_sys::fuzz_target;
 
-/// Keys of both ends of a link.
+/// Performs a handshake and returns the session keys of the dialler and the listener.
 fn session() -> (SessionKeys, SessionKeys) {
     let us = |server| Introduction { server, cluster: 7, has_history: true, incarnation: 9, uses: 1, reads: 2 };
     let mut heard = vec![Vec::new()];
@@ -15,19 +15,19 @@ fn session() -> (SessionKeys, SessionKeys) {
     let mut keys = Vec::new();
     for step in 0..4 {
         let side = if step % 2 == 0 { &mut listens } else { &mut dials };
-        let (mut out, mut said) = (Vec::new(), heard.pop().expect("the other side speaks"));
+        let (mut out, mut said) = (Vec::new(), heard.pop().expect("the other side has sent its message"));
         while !said.is_empty() {
             let rest = said.split_off(side.wanted().min(said.len()));
-            keys.extend(side.receive(&said, &mut out).expect("they agree").map(|established| established.keys));
+            keys.extend(side.receive(&said, &mut out).expect("the handshake succeeds").map(|established| established.keys));
             said = rest;
         }
         heard.push(out);
     }
-    let dialled = keys.pop().expect("both get through");
-    (dialled, keys.pop().expect("both get through"))
+    let dialled = keys.pop().expect("both sides complete the handshake");
+    (dialled, keys.pop().expect("both sides complete the handshake"))
 }
 
-/// What comes out until it is over or something is wrong.
+/// Feeds `bytes` to a receiver, `piece` bytes at a time, and returns the frames received before the end or the first error.
 fn read(mut bytes: &[u8], piece: usize) -> Vec<Frame> {
     let mut receiver = Receiver::new(session().1.receive);
     while !bytes.is_empty() {
@@ -38,7 +38,7 @@ fn read(mut bytes: &[u8], piece: usize) -> Vec<Frame> {
             part[..count].copy_from_slice(&bytes[..count]);
             (bytes, filled) = (&bytes[count..], filled + count);
         }
-        assert!(filled > 0, "there is always room");
+        assert!(filled > 0, "the receiver must always offer buffer space");
         if receiver.filled(room, filled).is_err() {
             break;
         }
@@ -49,12 +49,12 @@ fn read(mut bytes: &[u8], piece: usize) -> Vec<Frame> {
 fuzz_target!(|data: &[u8]| {
     let Some((&[piece, fields, batch], bytes)) = data.split_first_chunk::<3>() else { return };
     let piece = usize::from(piece) + 1;
-    assert!(read(bytes, piece).is_empty(), "nothing unsealed comes out");
+    assert!(read(bytes, piece).is_empty(), "a frame without a valid MAC was accepted");
     let mut keys = session().0;
     let (mut sealed, mut sent, mut rest) = (Vec::new(), Vec::new(), bytes);
     while !rest.is_empty() {
-        let fields = rest.split_off(..(usize::from(fields) + 1).min(rest.len())).expect("it is within");
-        let batch = rest.split_off(..usize::from(batch).min(rest.len())).expect("it is within");
+        let fields = rest.split_off(..(usize::from(fields) + 1).min(rest.len())).expect("the range is in bounds");
+        let batch = rest.split_off(..usize::from(batch).min(rest.len())).expect("the range is in bounds");
         let head = [&((fields.len() + batch.len()) as u32).to_le_bytes(), fields].concat();
         let (before, mac) = frame_around(&mut keys.send, &head, batch);
         sealed.extend([&before, &head[..], batch, &mac].concat());

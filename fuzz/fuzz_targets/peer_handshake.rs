@@ -1,5 +1,5 @@
-//! A stranger on the port for servers, and one where a server dials: whatever it says, it is not let in, little is read of
-//! it, and it is told no more than a Hello and a refusal.
+//! Fuzzes both sides of the peer handshake with a peer that lacks the secret. The handshake must never succeed, and the bytes read
+//! and written must stay within `HANDSHAKE_BYTES_MAX`.
 #![no_main]
 
 use falconer::peer::{HANDSHAKE_BYTES_MAX, Handshake, Introduction, Secret};
@@ -12,7 +12,7 @@ fn meet(mut handshake: Handshake, mut said: &[u8], pieces: usize) {
         (said, read) = (rest, read + next.len());
         match handshake.receive(next, &mut out) {
             Ok(None) => assert!(handshake.wanted() > 0),
-            Ok(Some(_)) => panic!("it does not know the secret"),
+            Ok(Some(_)) => panic!("the handshake succeeded without the secret"),
             Err(_) => break,
         }
     }

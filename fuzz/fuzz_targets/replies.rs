@@ -1,5 +1,5 @@
-//! What a server says, as our own client reads it: the first byte picks the request that is answered, the rest is the
-//! stream. Records decode alone, too, and encode to the same bytes again.
+//! Fuzzes the client's response decoding. The first byte selects the opcode, and the rest is decoded both as one record and as a
+//! stream. A record that decodes must survive a round trip.
 #![no_main]
 
 use falconer::client::{Event, Session, Ticket};
@@ -10,7 +10,7 @@ use falconer::wire::request::Request;
 use falconer::wire::response::{ReplyHeader, Response, WatchEvent};
 use libfuzzer_sys::fuzz_target;
 
-/// The opcodes of replies that have a record, those above a byte last.
+/// Maps a byte to an opcode. The four highest values stand for the extension opcodes whose responses have a body.
 fn opcode(byte: u8) -> i32 {
     match byte {
         252 => opcode::FILTERED_LIST,
@@ -25,7 +25,7 @@ fn record(op: i32, data: &[u8]) {
     let Ok(response) = Response::decode(op, &mut Reader::new(data)) else { return };
     let (mut once, mut twice) = (Vec::new(), Vec::new());
     response.encode(&mut once);
-    Response::decode(op, &mut Reader::new(&once)).expect("what we encode decodes").encode(&mut twice);
+    Response::decode(op, &mut Reader::new(&once)).expect("an encoded response decodes").encode(&mut twice);
     assert_eq!(once, twice);
 }
 

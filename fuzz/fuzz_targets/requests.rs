@@ -1,4 +1,4 @@
-//! Client requests: opcode, then record. Whatever decodes can be walked, encoded, and decoded to the same bytes again.
+//! Decodes the input as an opcode and a request record. A request that decodes must be traversable and survive a round trip.
 #![no_main]
 
 use falconer::wire::extension::Extension;
@@ -26,6 +26,6 @@ fuzz_target!(|data: &[u8]| {
     assert_eq!(request.opcode(), op);
     let (mut once, mut twice) = (Vec::new(), Vec::new());
     request.encode(&mut once);
-    Request::decode(op, &once).expect("what we encode decodes").encode(&mut twice);
+    Request::decode(op, &once).expect("an encoded request decodes").encode(&mut twice);
     assert_eq!(once, twice);
 });

@@ -1,7 +1,6 @@
-//! A whole server under a hostile client: the input is a script of what that client sends, in which pieces and when, over
-//! several connections. The server must not panic, must stay within its bounds (`server::check_bounds`), and bystanders on
-//! both shards must notice nothing: their connections, pings, writes, reads, watches and ephemeral nodes are as if they were
-//! alone.
+//! Runs a whole server against a hostile client. The input scripts what that client sends on several connections, with its timing
+//! and fragmentation. The server must not panic and must stay within its limits (`server::check_bounds`). A bystander client on each
+//! shard must see no effect on its connection, requests, watches or ephemeral nodes.
 #![no_main]
 
 use falconer::server::solo::{Client, Server};
@@ -22,12 +21,12 @@ const OPCODES: &[i32] = &[
 ];
 const PATHS: &[&str] =
     &["/", "/a", "/a/b", "/c", "/c/s-", "/quiet", "/quiet/n", "/quiet/e", "/calm", "/calm/n", "/zookeeper/config", "/a/", "bad", ""];
-/// Steps of one script, at most.
+/// Maximum number of steps in one script.
 const STEPS_MAX: usize = 400;
-/// Who may touch the bystanders' nodes.
+/// Digest credentials that protect the bystanders' nodes.
 const SECRET: &[u8] = b"bystander:4dZ9-kk2Lq-77";
 
-/// A client whose nodes nobody else may touch: one that changes, and an ephemeral one that lives as long as its session.
+/// A well-behaved client with two ACL-protected nodes: one that it updates, and an ephemeral one.
 struct Bystander {
     client: Client,
     changing: String,
@@ -57,7 +56,7 @@ impl Bystander {
     }
 
     fn frames(&mut self, server: &mut Server) -> Vec<(ReplyHeader, Vec<u8>)> {
-        assert!(!server.is_closed(self.client), "the bystander's connection stays");
+        assert!(!server.is_closed(self.client), "the bystander's connection was closed");
         let bytes = server.take_received(self.client);
         let (mut rest, mut frames) = (&bytes[..], Vec::new());
         while let Some((len, tail)) = rest.split_first_chunk::<4>() {
@@ -69,8 +68,8 @@ impl Bystander {
         frames
     }
 
-    /// Ping, watched read, write, read, and a look at the ephemeral node: in this order, with the event before the write's
-    /// reply.
+    /// Sends a ping, a read with a watch, a write, a read, and an exists for the ephemeral node. The responses must arrive in that
+    /// order, with the watch event before the write's response.
     fn check(&mut self, server: &mut Server) {
         let (before, after) = (self.value.to_be_bytes(), (self.value + 1).to_be_bytes());
         let version = self.value as i32;
@@ -92,7 +91,7 @@ impl Bystander {
     }
 }
 
-/// A request that parses, made of few paths so that scripts meet themselves.
+/// Generates a well-formed request. Requests use few paths, so that they often conflict.
 fn plausible(input: &mut Input<'_>, frame: &mut Vec<u8>) {
     let path: Cow<'_, str> = input.pick(PATHS).into();
     let (flag, number) = (input.u8(), i32::from(input.u8() as i8));
@@ -128,7 +127,7 @@ fn plausible(input: &mut Input<'_>, frame: &mut Vec<u8>) {
     request.encode_frame(i32::from(input.u8()), frame);
 }
 
-/// One of the requests that ZooKeeper does not know.
+/// Generates a request from Falconer's protocol extensions.
 fn extension<'a>(which: u8, path: Cow<'a, str>, create: Create<'a>, number: i32, watch: bool) -> Extension<'a> {
     let (version, filter) = (number.clamp(-1, 2), [Filter::All, Filter::Persistent, Filter::Ephemeral][number.rem_euclid(3) as usize]);
     match which % 8 {
@@ -142,7 +141,7 @@ fn extension<'a>(which: u8, path: Cow<'a, str>, create: Create<'a>, number: i32,
     }
 }
 
-/// A multi of writes on the same few paths.
+/// Generates a multi of writes on the same few paths.
 fn multi(input: &mut Input<'_>, frame: &mut Vec<u8>) {
     let mut ops = Vec::new();
     let count = input.u8() % 6;
@@ -163,7 +162,7 @@ fn multi(input: &mut Input<'_>, frame: &mut Vec<u8>) {
     Request::Multi(MultiOps::from_encoded(&raw).expect("a multi of writes")).encode_frame(9, frame);
 }
 
-/// A frame with a known opcode and any record.
+/// Generates a frame with a known opcode and an arbitrary body.
 fn half_known(input: &mut Input<'_>, frame: &mut Vec<u8>) {
     let op = input.pick(OPCODES);
     let len = usize::from(input.u8());

@@ -1,4 +1,4 @@
-//! A snapshot file, its sums made right unless the first byte is odd: reading it ends with chunks or an error.
+//! Reads the input as a snapshot file, which must yield chunks or an error. The checksums are corrected if the first byte is even.
 #![no_main]
 
 use falconer::log::disk::Disk;

@@ -1,4 +1,4 @@
-//! The superblock: four copies, those named by the bits of the first byte with a sum that holds.
+//! Splits the input into superblock copies. The bits of the first byte select the copies whose checksums are corrected.
 #![no_main]
 
 use falconer::limits::BLOCK_BYTES;
@@ -27,7 +27,7 @@ fuzz_target!(|data: &[u8]| {
     }
     if let Ok(Some((superblock, spare))) = Superblock::read(&disk) {
         if superblock.sequence == u64::MAX {
-            return; // no server writes that often: nothing follows
+            return; // No real server reaches this sequence number, and it has no successor.
         }
         superblock.successor().write(&disk, spare).expect("no fault");
         assert_eq!(Superblock::read(&disk).map(|found| found.map(|f| f.0)), Ok(Some(superblock.successor())));

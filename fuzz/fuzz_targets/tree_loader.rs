@@ -1,4 +1,4 @@
-//! The records of a snapshot. What loads is a tree: it can be walked, its counts agree, and written again it loads again.
+//! Loads the input as snapshot records. A tree that loads must be traversable, have consistent counts, and survive a round trip.
 #![no_main]
 
 use falconer::tree::State;
@@ -13,7 +13,7 @@ fn load(records: &[u8]) -> Option<State> {
 }
 
 fn walk(state: &State, path: &str) -> usize {
-    let node = state.find(path).expect("a child that is listed is there");
+    let node = state.find(path).expect("every listed child exists");
     assert_eq!(node.path(), path);
     let children: Vec<&str> = node.children().collect();
     assert_eq!(children.len(), node.num_children() as usize);
@@ -28,6 +28,6 @@ fuzz_target!(|data: &[u8]| {
     let ephemerals: usize = state.sessions().map(|(id, _)| state.ephemerals(id).len()).sum();
     assert_eq!(ephemerals, state.ephemeral_count());
     assert_eq!(state.digest(), Some(state.compute_digest()));
-    let again = load(&history::snapshot_records(&mut state)).expect("what was written loads");
+    let again = load(&history::snapshot_records(&mut state)).expect("a written snapshot loads");
     assert_eq!((again.digest(), again.node_count()), (state.digest(), state.node_count()));
 });

@@ -1,4 +1,4 @@
-//! A snapshot and a log of a ZooKeeper's, with seals and sums that hold. What loads has records, and those end with an answer.
+//! Imports a ZooKeeper snapshot and log with valid checksums. If the converted records load, they must contain every node.
 #![no_main]
 
 use falconer::tree::snapshot::Loader;

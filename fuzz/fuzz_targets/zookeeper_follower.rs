@@ -1,5 +1,5 @@
-//! What a server of a ZooKeeper says that follows ours, behind a correct greeting; and what one says that looks for a leader. Clients of
-//! ours notice nothing of it, but for those whose sessions it takes up.
+//! Fuzzes the messages of a ZooKeeper follower after a valid handshake, and ZooKeeper's election messages. Falconer's own clients must
+//! be unaffected, unless the follower takes over their sessions.
 #![no_main]
 
 use falconer::pipeline::learners::LearnersConfig;
@@ -14,18 +14,18 @@ use falconer_fuzz::server;
 use libfuzzer_sys::fuzz_target;
 
 const CONFIG: LearnersConfig = LearnersConfig { server: 1, shard: 1, boot: 1, ping_ms: 500, greeting_ms: 5000, silence_ms: 3000 };
-/// The session of its only client.
+/// The session of the follower's only client.
 const SESSION: i64 = 5 << 56 | 1;
 const CREATE_SESSION: i32 = -10;
 
 fn say(server: &mut Server, link: ConnId, said: Said) {
-    server.learners.as_mut().expect("it is expected").take(link, said);
+    server.learners.as_mut().expect("learners are enabled").take(link, said);
 }
 
 fn follow(server: &mut Server) -> ConnId {
     server.expect_learners(CONFIG);
     let last = server.shards[0].applied();
-    let learners = server.learners.as_mut().expect("it is expected");
+    let learners = server.learners.as_mut().expect("learners are enabled");
     learners.lead(Some(last.epoch()));
     let link = learners.accept("127.0.0.1:5000".into());
     let record = 4000i32.to_be_bytes().to_vec();
@@ -38,7 +38,7 @@ fn follow(server: &mut Server) -> ConnId {
 }
 
 fuzz_target!(|data: &[u8]| {
-    // Neither reads more than it is given.
+    // Neither parser may read beyond its input.
     let _ = Greeting::read(&mut Input::new(data));
     let _ = read_notification(&mut Input::new(data));
     let mut server = server::start(1, false);
@@ -48,13 +48,13 @@ fuzz_target!(|data: &[u8]| {
     while let Ok(said) = Said::read(&mut input) {
         say(&mut server, link, said);
         server.settle();
-        let _ = server.learners.as_mut().expect("it is expected").take_effects();
+        let _ = server.learners.as_mut().expect("learners are enabled").take_effects();
     }
     if !server.is_closed(client) {
         server.take_received(client);
         let create = Create { path: "/here-".into(), data: None, acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
         server.send(client, 1, &Request::Create(create));
         server.settle();
-        assert!(!server.take_received(client).is_empty(), "others are served");
+        assert!(!server.take_received(client).is_empty(), "the server stopped serving its own client");
     }
 });

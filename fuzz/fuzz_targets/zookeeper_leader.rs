@@ -1,4 +1,4 @@
-//! What the leader of an old ensemble says to a server that follows it, trees included. Nothing is applied that was not committed in order.
+//! Fuzzes the messages and snapshots that a ZooKeeper leader sends during a takeover. The commit position must never decrease.
 #![no_main]
 
 use falconer::zookeeper::{Follower, Input, Packet, read_streamed};

@@ -1,5 +1,5 @@
-//! A data directory with a real history in it: several segments, a snapshot, a torn-off end, all on the simulated disk.
-//! Made once per process and then copied. Refuses randomness: every process has the same one.
+//! Builds a realistic data directory on the simulated disk, with several log segments and a snapshot. The result is deterministic.
+//! Targets build it once per process and copy it for each input.
 
 use crate::server;
 use falconer::limits::BLOCK_BYTES;
@@ -22,7 +22,7 @@ fn config() -> LogConfig {
     LogConfig { slots: 3, snapshot_payload_bytes: 8 << 10, snapshot_txns: 30, snapshots_retained: 2, retry_ms: 100, ..LogConfig::default() }
 }
 
-/// The batches of a short life: a session, many nodes, some changes.
+/// Returns the batches of a short history: one session that creates 40 nodes.
 pub fn batches() -> Vec<Batch> {
     let mut server = server::start(CLUSTER, true);
     let client = server::session(&mut server, 0, [7; 16]);
@@ -36,21 +36,21 @@ pub fn batches() -> Vec<Batch> {
     server.batches().iter().map(|batch| copy(batch.frame())).collect()
 }
 
-/// A batch of its own from the bytes of a frame.
+/// Copies the bytes of a frame into a new batch.
 pub fn copy(frame: &[u8]) -> Batch {
     let mut buf = AlignedBuf::with_capacity(frame.len());
     buf[..frame.len()].copy_from_slice(frame);
-    Batch::check(buf).expect("a copy of a batch is one")
+    Batch::check(buf).expect("a copy of a valid batch is valid")
 }
 
-/// The records of a snapshot of everything in `batches`.
+/// Returns the snapshot records of `state`.
 pub fn snapshot_records(state: &mut State) -> Vec<u8> {
     let mut out = Vec::new();
     Walk::new(state.publish()).write(usize::MAX, &mut out);
     out
 }
 
-/// The state after `batches`.
+/// Returns the state after applying `batches`.
 pub fn state_of(batches: &[Batch]) -> State {
     let mut state = State::new(true);
     batches.iter().for_each(|batch| apply(&mut state, batch));
@@ -62,7 +62,7 @@ fn apply(state: &mut State, batch: &Batch) {
     batch.txns().for_each(|txn| state.apply(txn, &mut applied, Want { results: false, paths: false }));
 }
 
-/// The data directory.
+/// Builds the data directory.
 pub fn disk() -> SimDisk {
     let disk = SimDisk::new(1);
     let format = Format {
@@ -75,7 +75,7 @@ pub fn disk() -> SimDisk {
         founds: false,
     };
     recovery::format(&disk, &format).expect("an empty disk can be formatted");
-    let found = recovery::open(&disk).expect("it was just formatted");
+    let found = recovery::open(&disk).expect("a freshly formatted disk opens");
     let mut journal = Journal::new(&found, config(), 5);
     let mut state = State::new(true);
     let mut now_ms = 0;

@@ -1,4 +1,4 @@
-//! Reads choices from the fuzzer's bytes. What is missing reads as zero, so that every input means something.
+//! Reads choices from the fuzzer's input. Missing bytes read as zero, so every input is a valid script.
 
 /// A cursor over an input.
 pub struct Input<'a>(pub &'a [u8]);
@@ -20,7 +20,7 @@ impl<'a> Input<'a> {
         (u32::from(self.u16()) << 16 | u32::from(self.u16())) as i32
     }
 
-    /// The next bytes, at most `len`.
+    /// Takes up to `len` bytes.
     pub fn bytes(&mut self, len: usize) -> &'a [u8] {
         let (taken, rest) = self.0.split_at(len.min(self.0.len()));
         self.0 = rest;

@@ -1,5 +1,5 @@
-//! What the fuzz targets share: a whole server without sockets and disk, one among others, a log to damage, and checksums that hold again
-//! after the damage, so that the code behind them is reached. Refuses to judge: the targets assert.
+//! Fixtures for the fuzz targets: a standalone server and an ensemble member without I/O, a data directory to corrupt, and checksum
+//! correction, which lets corrupt input reach the decoders.
 
 pub mod history;
 pub mod input;

@@ -1,6 +1,8 @@
-//! One server of an ensemble, with one shard and one client, among others that say whatever the input says: the Node and a
-//! Replica as they ship, a log and a medium that are lists. Keeps the loop's promises, closes a link when it is asked to, and
-//! opens it again at once. Now and then the others answer as they should, so that scripts get far. Refuses to let anybody lie but them.
+//! One ensemble member, with one shard and one client, whose peers send arbitrary messages chosen by the input.
+//!
+//! The sequencer and the shard are the production code, and the log is an in-memory list. The harness behaves like a correct event
+//! loop, so only the peers are faulty. A closed link reopens immediately. Peers sometimes respond correctly, so that scripts reach
+//! deep states.
 
 use falconer::log::Promise;
 use falconer::log::snapshot::SnapshotPointer;
@@ -26,31 +28,31 @@ use falconer::zab::{Effect, Standing, Start, ZabConfig};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The server under test, and the others: the last one is an observer.
+/// The id of the server under test. The last of its peers, `OTHERS`, is an observer.
 const ME: u16 = 2;
 const OTHERS: [u16; 3] = [1, 3, 4];
 const CLUSTER: u128 = 7;
 const WALL_MS: i64 = 1_000_000;
-/// Steps of one script, at most.
+/// Maximum number of steps in one script.
 const STEPS_MAX: usize = 600;
-/// What is remembered of what was said, of each kind.
+/// Number of recent values of each kind that the peers remember.
 const REMEMBERED: usize = 16;
 
-/// See the module.
+/// The server under test, with its simulated log, client and peers.
 pub struct Member {
     state: State,
     shard: Replica,
     node: Node,
     client: Option<ConnId>,
     requests: u32,
-    /// Given to the log, and what of it is not on the medium.
+    /// All appended batches. `writing` has the positions of those that are not yet durable.
     log: Vec<Arc<Batch>>,
     writing: VecDeque<Position>,
     promises: VecDeque<Promise>,
     snapshot: Option<SnapshotPointer>,
     published: Position,
     known: Known,
-    /// What honest servers would answer, and to whom it was said.
+    /// Responses that correct peers would send, each with the id of its sender.
     honest: VecDeque<(u16, Vec<u8>)>,
     now_ms: u64,
 }
@@ -90,7 +92,7 @@ fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
     }
 }
 
-/// What a server without any history says to that, or one that leads and has just begun.
+/// Returns the responses to `message` of a correct peer that has no history or has just become leader.
 fn honest_answers(message: Message<'_>) -> Vec<Vec<u8>> {
     let (last, member, granted) = (Position::default(), true, true);
     let answers = match message {
@@ -104,8 +106,8 @@ fn honest_answers(message: Message<'_>) -> Vec<Vec<u8>> {
             let first = Zxid::begin(epoch);
             let mut builder = BatchBuilder::default();
             let op = Op::NewEpoch { leader: 1 };
-            builder.push(&Txn { zxid: first, time_ms: 0, session: 0, origin: Origin::default(), op }).expect("it is small");
-            let after = table.last().expect("a table has an entry").chain;
+            builder.push(&Txn { zxid: first, time_ms: 0, session: 0, origin: Origin::default(), op }).expect("the record fits");
+            let after = table.last().expect("the epoch table is not empty").chain;
             let batch = builder.close(CLUSTER, Zxid::ZERO, after, AlignedBuf::with_capacity(0));
             let batch = Some(RawBatch::copy_of(batch.bytes()));
             vec![Message::SyncStart { epoch, attempt, sync: Sync::Diff }, Message::Append { epoch, committed: first, round: 1, batch }]
@@ -125,52 +127,52 @@ fn honest_answers(message: Message<'_>) -> Vec<Vec<u8>> {
 }
 
 fn copy(batch: &Batch) -> Batch {
-    RawBatch::copy_of(batch.bytes()).check().expect("it was one")
+    RawBatch::copy_of(batch.bytes()).check().expect("a copy of a valid batch is valid")
 }
 
 impl Member {
-    /// What happens to it, as `choose` says with numbers below the given ones; None: that was all.
+    /// Runs a script. `choose(n)` returns the next choice, which is less than `n`, or `None` at the end of the script.
     pub fn live(&mut self, mut choose: impl FnMut(usize) -> Option<usize>) {
         for _ in 0..STEPS_MAX {
             let Some(step) = choose(18) else { return };
             match step {
-                0 => self.time_passes(choose(256).unwrap_or(0) as u64 * 2),
-                1 => self.time_passes(20),
-                2..=4 => self.disk_catches_up(),
-                5 => self.link_breaks(OTHERS[choose(OTHERS.len()).unwrap_or(0)]),
-                6 => self.client_asks(),
+                0 => self.advance_time(choose(256).unwrap_or(0) as u64 * 2),
+                1 => self.advance_time(20),
+                2..=4 => self.complete_disk_writes(),
+                5 => self.reset_link(OTHERS[choose(OTHERS.len()).unwrap_or(0)]),
+                6 => self.send_client_request(),
                 7 => self.cut_snapshot(),
                 8..=11 => {
                     if let Some((peer, answer)) = self.honest.pop_front() {
-                        self.hears(peer, &answer);
+                        self.on_peer_bytes(peer, &answer);
                     }
                 }
                 16.. => {
                     if let (Standing::Following { leader, .. }, Some(last)) = (self.node.standing(), self.log.last()) {
                         let frame = lies::invent_history(&self.known, last.position(), &mut |n| choose(n).unwrap_or(0));
-                        self.hears(leader, &frame);
+                        self.on_peer_bytes(leader, &frame);
                     }
                 }
                 _ => {
                     let peer = OTHERS[choose(OTHERS.len()).unwrap_or(0)];
                     let frame = lies::invent(&self.known, &mut |n| choose(n).unwrap_or(0));
-                    self.hears(peer, &frame);
+                    self.on_peer_bytes(peer, &frame);
                 }
             }
         }
     }
 
-    /// What it is, and whether it has a history: how far a script has got.
+    /// Returns the server's role and whether it has applied anything. Shows how far a script has progressed.
     pub fn standing(&self) -> (Standing, bool) {
         (self.node.standing(), self.published.zxid > Zxid::ZERO)
     }
 
-    /// Its tree, of which a snapshot can be written and loaded whatever was committed.
+    /// Returns the tree, after checking that a snapshot of it loads with the same digest.
     pub fn checked_tree(&mut self) -> Arc<View> {
         let (view, mut records, mut loader) = (self.state.publish(), Vec::new(), Loader::new(true));
         Walk::new(view.clone()).write(usize::MAX, &mut records);
         loader.push(&records);
-        assert_eq!(loader.finish().expect("its own snapshot").digest(), view.digest());
+        assert_eq!(loader.finish().expect("a written snapshot loads").digest(), view.digest());
         view
     }
 
@@ -178,16 +180,16 @@ impl Member {
         WALL_MS + self.now_ms as i64
     }
 
-    /// Bytes from another server, as they come on a link.
-    fn hears(&mut self, peer: u16, bytes: &[u8]) {
-        if self.takes(peer, bytes).is_none() {
-            self.link_breaks(peer);
+    /// Delivers bytes from a peer, and closes the link if they are malformed.
+    fn on_peer_bytes(&mut self, peer: u16, bytes: &[u8]) {
+        if self.deliver_frames(peer, bytes).is_none() {
+            self.reset_link(peer);
         }
         self.turn();
     }
 
-    /// None: something among it is no message.
-    fn takes(&mut self, peer: u16, mut bytes: &[u8]) -> Option<()> {
+    /// Passes each frame to the sequencer. Returns `None` at the first malformed one.
+    fn deliver_frames(&mut self, peer: u16, mut bytes: &[u8]) -> Option<()> {
         let wall_ms = self.wall_ms();
         while !bytes.is_empty() {
             let (frame, rest) = bytes.split_at(frame_len(bytes).ok()??);
@@ -197,13 +199,13 @@ impl Member {
         Some(())
     }
 
-    /// A new link follows at once.
-    fn link_breaks(&mut self, peer: u16) {
+    /// Closes the link to `peer` and reopens it immediately.
+    fn reset_link(&mut self, peer: u16) {
         self.node.peer_down(peer, self.now_ms);
         self.node.peer_up(peer, version::NEWEST, self.now_ms);
     }
 
-    fn time_passes(&mut self, ms: u64) {
+    fn advance_time(&mut self, ms: u64) {
         self.now_ms += ms;
         self.shard.begin_turn(self.now_ms);
         self.shard.tick();
@@ -212,8 +214,8 @@ impl Member {
         self.turn();
     }
 
-    /// Everything that was given to the disk is on the medium.
-    fn disk_catches_up(&mut self) {
+    /// Completes all pending disk writes.
+    fn complete_disk_writes(&mut self) {
         while let Some(promise) = self.promises.pop_front() {
             self.node.promised(promise, self.now_ms);
             self.turn();
@@ -224,7 +226,7 @@ impl Member {
         }
     }
 
-    /// A snapshot of what is applied.
+    /// Reports a snapshot at the applied position.
     fn cut_snapshot(&mut self) {
         if self.published.zxid > Zxid::ZERO && self.writing.is_empty() {
             self.snapshot = Some(SnapshotPointer { position: self.published, bytes: 900, digest: 1 });
@@ -232,8 +234,8 @@ impl Member {
         }
     }
 
-    /// The client connects, or writes.
-    fn client_asks(&mut self) {
+    /// Connects the client, or sends a write if it is already connected.
+    fn send_client_request(&mut self) {
         let mut frame = Vec::new();
         let client = match self.client {
             Some(client) => {
@@ -333,16 +335,16 @@ impl Member {
         match effect {
             Effect::Send { peer, message } => {
                 let frame = message.to_frame();
-                self.overhear(&frame);
-                let answers = honest_answers(Message::decode(&frame[4..]).expect("servers send messages"));
+                self.record_outgoing(&frame);
+                let answers = honest_answers(Message::decode(&frame[4..]).expect("the server sends valid messages"));
                 self.honest.extend(answers.into_iter().map(|answer| (peer, answer)));
                 self.honest.drain(..self.honest.len().saturating_sub(REMEMBERED));
             }
-            Effect::Disconnect { peer, .. } => self.link_breaks(peer),
+            Effect::Disconnect { peer, .. } => self.reset_link(peer),
             Effect::Promise(promise) => self.promises.push_back(promise),
             Effect::Truncate(to) => {
-                assert!(to == Position::default() || self.log.iter().any(|batch| batch.position() == to), "it is cut where a batch ends");
-                assert!(to.zxid >= self.published.zxid, "what is applied stays");
+                assert!(to == Position::default() || self.log.iter().any(|batch| batch.position() == to), "truncation inside a batch");
+                assert!(to.zxid >= self.published.zxid, "truncation of an applied batch");
                 self.log.retain(|batch| batch.position().zxid <= to.zxid);
                 self.writing.clear();
             }
@@ -354,23 +356,23 @@ impl Member {
                 let bytes = vec![1; 300.min(pointer.bytes - offset) as usize];
                 self.node.snapshot_read(peer, pointer, offset, Some(&bytes), now_ms);
             }
-            // What is whole is not what was announced.
+            // A completed snapshot always fails verification.
             Effect::WriteSnapshot { pointer, offset, bytes, last } => {
                 let end = (!last).then_some(offset + bytes.len() as u64);
                 self.node.snapshot_wrote(pointer, end, now_ms);
             }
-            // It would start again with an empty disk.
+            // A real server would restart with an empty directory after `SetAside`.
             Effect::SetAside | Effect::Remember(_) => {}
             Effect::Find { peer, missing } => self.node.found(peer, missing, None, now_ms),
-            Effect::Fill { .. } => unreachable!("its log is whole"),
-            Effect::Commit(_) | Effect::Change(_) => unreachable!("the Node keeps these"),
+            Effect::Fill { .. } => unreachable!("the log is never corrupt"),
+            Effect::Commit(_) | Effect::Change(_) => unreachable!("the sequencer handles these effects"),
         }
     }
 
-    /// The others know what they are told.
-    fn overhear(&mut self, frame: &[u8]) {
+    /// Records values from an outgoing message, so that the peers can use them in plausible messages.
+    fn record_outgoing(&mut self, frame: &[u8]) {
         let known = &mut self.known;
-        match Message::decode(&frame[4..]).expect("servers send messages") {
+        match Message::decode(&frame[4..]).expect("the server sends valid messages") {
             Message::PreVote { round, last, .. } => {
                 remember(&mut known.numbers, round);
                 remember(&mut known.positions, last);

@@ -1,12 +1,12 @@
-//! Makes damaged bytes plausible: recomputes the sums of every format on disk, so that decoders see the damage itself.
-//! The offsets are those of `docs/data-files.md`. Refuses to touch anything but sums (and the magic where it says so).
+//! Recomputes the checksums of each on-disk format, so that corrupt input passes verification and reaches the decoders.
+//! The offsets are those of `docs/data-files.md`.
 
 use crc32c::{crc32c, crc32c_append};
 use falconer::wire::batch::LOCAL_HEADER_BYTES;
 use simd_adler32::adler32;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-/// The `u32` at `at`, or 0 past the end.
+/// Reads the `u32` at `at`, or 0 if it is out of bounds.
 fn u32_at(bytes: &[u8], at: usize) -> usize {
     bytes.get(at..at + 4).map_or(0, |b| u32::from_le_bytes(b.try_into().expect("four bytes")) as usize)
 }
@@ -17,7 +17,7 @@ fn put(bytes: &mut [u8], at: usize, value: &[u8]) {
     }
 }
 
-/// The chain hash of a batch that has 64 bytes of local header in front; its length is as its header says.
+/// Corrects the chain hash of the batch that follows the 64-byte local header. The batch's own header gives its length.
 pub fn batch(frame: &mut [u8]) {
     let len = u32_at(frame, LOCAL_HEADER_BYTES + 56);
     let Some(all) = frame.get(LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + len).filter(|all| all.len() >= 96) else { return };
@@ -29,7 +29,7 @@ pub fn batch(frame: &mut [u8]) {
     put(frame, LOCAL_HEADER_BYTES + 80, &sum);
 }
 
-/// Both sums of the frame at the start of `bytes`, and the batch in it.
+/// Corrects both checksums of the frame at the start of `bytes`, and the chain hash of its batch.
 pub fn frame(bytes: &mut [u8]) {
     let len = u32_at(bytes, 36);
     batch(bytes);
@@ -40,7 +40,7 @@ pub fn frame(bytes: &mut [u8]) {
     put(bytes, 60, &sum);
 }
 
-/// The first copy of a segment header.
+/// Corrects the checksum of the first copy of a segment header.
 pub fn segment(block: &mut [u8]) {
     if block.len() >= 96 {
         let sum = crc32c(&block[..92]).to_le_bytes();
@@ -48,7 +48,7 @@ pub fn segment(block: &mut [u8]) {
     }
 }
 
-/// One copy of the superblock.
+/// Corrects the magic and the checksum of one superblock copy.
 pub fn superblock(block: &mut [u8]) {
     if block.len() >= 512 {
         put(block, 0, b"FALCONER");
@@ -58,7 +58,7 @@ pub fn superblock(block: &mut [u8]) {
     }
 }
 
-/// Header, chunks and trailer of a snapshot file, as far as the lengths of its chunks lead.
+/// Corrects the header, chunks and trailer of a snapshot file. Skips the remaining chunks after one whose length is out of bounds.
 pub fn snapshot(file: &mut [u8]) {
     const END: usize = 64;
     let Some(end) = file.len().checked_sub(END).filter(|end| *end >= END) else { return };
@@ -82,7 +82,7 @@ pub fn snapshot(file: &mut [u8]) {
     put(file, end + 60, &sum);
 }
 
-/// A snapshot of a ZooKeeper's around sessions, lists and nodes: header, end and seal.
+/// Wraps `body` (sessions, ACLs and nodes) in the header, end marker and checksum of a ZooKeeper snapshot.
 pub fn zookeeper_snapshot(body: &[u8]) -> Vec<u8> {
     let mut file = [b"ZKSN", &2i32.to_be_bytes()[..], &[0; 8], body, &[0, 0, 0, 1, b'/']].concat();
     let seal = i64::from(adler32(&file.as_slice())).to_be_bytes();
@@ -91,7 +91,7 @@ pub fn zookeeper_snapshot(body: &[u8]) -> Vec<u8> {
     file
 }
 
-/// A log of a ZooKeeper's; each entry has its length in front, in two bytes.
+/// Builds a ZooKeeper transaction log from `entries`, each of which has a two-byte length prefix.
 pub fn zookeeper_log(mut entries: &[u8]) -> Vec<u8> {
     let mut file = [b"ZKLG", &2i32.to_be_bytes()[..], &[0; 8]].concat();
     while let Some((len, rest)) = entries.split_first_chunk::<2>() {
