@@ -1,6 +1,5 @@
-//! Tells the library when it was built, for the version that clients see: SOURCE_DATE_EPOCH (seconds since 1970) if it is
-//! set, so that builds can be reproduced, else now. And which of its modules log something.
-//! Refuses to look at anything else.
+//! Passes two values to the library: the build date for the version string, and the list of modules that emit log events.
+//! The date is `SOURCE_DATE_EPOCH` (seconds since 1970) if that is set, for reproducible builds, and otherwise the current time.
 
 use std::fs;
 use std::path::Path;
@@ -21,7 +20,7 @@ fn main() {
     println!("cargo::rustc-env=FALCONER_MODULES={}", modules.join(" "));
 }
 
-/// Of those in `dir`, which belongs to the module `name`: as lines of the log call them.
+/// Returns the log targets of the modules that log under `dir`, which is the directory of the module `name`.
 fn modules_that_log(dir: &Path, name: &str) -> Vec<String> {
     let mut found = Vec::new();
     for path in fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {

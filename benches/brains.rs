@@ -1,5 +1,5 @@
-//! What the brains cost without sockets, rings and disk: a pipelined read, and a write from its frame to its reply.
-//! `cargo bench --bench brains`; under `cargo test --benches` it runs once.
+//! Measures the state machines without I/O: pipelined reads and writes from request frame to response, and peer frame verification.
+//! Run with `cargo bench --bench brains`. Under `cargo test --benches`, each benchmark runs once.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use falconer::peer::{Handshake, Introduction, Receiver, Secret, SessionKeys, frame_around};
@@ -31,7 +31,7 @@ impl Answering {
         Answering { server, client }
     }
 
-    /// Receives, prepares, commits, applies and sends; returns how many bytes were answered.
+    /// Runs `requests` through the whole server and returns the size of the responses in bytes.
     fn answer(&mut self, requests: &[u8]) -> usize {
         self.server.receive(self.client, requests);
         self.server.prepare();
@@ -72,7 +72,7 @@ fn brains(c: &mut Criterion) {
     group.finish();
 }
 
-/// Keys of both ends of a link.
+/// Performs a peer handshake and returns the session keys of both ends.
 fn session() -> Vec<SessionKeys> {
     let us = |server| Introduction { server, cluster: 7, has_history: true, incarnation: 9, uses: 1, reads: 2 };
     let mut said = Vec::new();
@@ -91,7 +91,7 @@ fn session() -> Vec<SessionKeys> {
     keys
 }
 
-/// A frame sealed, copied once as a kernel would, verified and taken apart.
+/// Measures one peer frame: computing its MAC, copying it once as the kernel would, verifying it and parsing it.
 fn links(c: &mut Criterion) {
     let mut group = c.benchmark_group("links");
     for (name, bytes) in [("heartbeat", 0), ("batch of 4 KiB", 4 << 10), ("batch of 256 KiB", 256 << 10)] {
@@ -121,7 +121,7 @@ fn links(c: &mut Criterion) {
                     }
                     receive.filled(room, filled).unwrap();
                 }
-                black_box(receive.next_frame().expect("it is whole"))
+                black_box(receive.next_frame().expect("the frame is complete"))
             });
         });
     }

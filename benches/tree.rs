@@ -1,6 +1,8 @@
-//! What the in-memory state costs: bytes per znode, time per change and per look-up, the longest single change and batch, and
-//! how long a snapshot and its loading take. Tiny under `cargo test --benches`, real under `cargo bench`;
-//! `NODES=10000000 cargo bench --bench tree` for more, with `-- pauses` only the longest batches. Prints, asserts only the promised bytes per znode.
+//! Measures the in-memory tree: bytes per znode, time per change and lookup, the longest change and batch, and the time to write
+//! and load a snapshot. Of these figures, only the bytes per znode are asserted.
+//!
+//! `cargo bench --bench tree` uses a million nodes unless `NODES` is set, and `cargo test --benches` uses 2,000. With `-- pauses`, it
+//! measures only batch times.
 
 use falconer::limits::BATCH_BYTES_POOLED;
 use falconer::tree::snapshot::{Loader, Walk};
@@ -16,23 +18,23 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const FANOUT: usize = 1000;
 const BATCH_TXNS: usize = 200;
-/// What one znode with 100 bytes of data and a 24-byte name may cost.
+/// Memory budget for one znode with 100 bytes of data and a 24-byte name.
 const ZNODE_BYTES_MAX: usize = 240;
 
 fn resident_bytes() -> usize {
-    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux");
+    let statm = std::fs::read_to_string("/proc/self/statm").expect("/proc is mounted");
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number of pages") * 4096
 }
 
-/// Turns changes into batches and applies them, timing only the applying.
+/// Collects changes into batches and applies them. Only the apply step is timed.
 struct Driver {
     state: State,
     builder: BatchBuilder,
     spare: Option<AlignedBuf>,
     zxid: Zxid,
-    /// Nanoseconds of each transaction since the last report.
+    /// Duration of each transaction since the last report.
     took_ns: Vec<u32>,
-    /// Of all batches, with tidying and publishing.
+    /// Duration of each batch, including compaction and publishing.
     batches_ns: Vec<u32>,
 }
 
@@ -53,7 +55,7 @@ impl Driver {
         let txn = Txn { zxid: self.zxid.next(), time_ms: 1, session: 1, origin: Origin::default(), op: Op::Change(change) };
         if self.builder.count() == BATCH_TXNS || self.builder.push(&txn).is_err() {
             self.flush();
-            self.builder.push(&txn).expect("it fits an empty batch");
+            self.builder.push(&txn).expect("the transaction fits an empty batch");
         }
         self.zxid = self.zxid.next();
     }
@@ -62,7 +64,7 @@ impl Driver {
         if self.builder.is_empty() {
             return;
         }
-        let batch: Batch = self.builder.close(1, Zxid::ZERO, 0, self.spare.take().expect("given back"));
+        let batch: Batch = self.builder.close(1, Zxid::ZERO, 0, self.spare.take().expect("the buffer was returned"));
         let (mut applied, mut ahead, begin) = (Applied::default(), State::ahead(batch.txns()), Instant::now());
         self.state.tidy(2);
         for txn in batch.txns() {
@@ -93,18 +95,18 @@ impl Driver {
     }
 }
 
-/// Directories whose paths are 90 bytes, so that with a 24-byte name a path has 115.
+/// Returns a 90-byte directory path. A child with a 24-byte name then has a 115-byte path.
 fn directory(i: usize) -> String {
     format!("/{:0>29}/{:0>29}/{i:0>29}", "tenant", "service")
 }
 
 fn leaf(i: usize) -> String {
-    // Scattered over the directories and not ascending within them.
+    // Spread over the directories, and in random order within each.
     let scattered = i.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20;
     format!("{}/{scattered:0>24x}", directory(i % FANOUT))
 }
 
-/// `held_for`: a view is held while so many nodes come, as for a snapshot.
+/// Creates `nodes` nodes. To imitate snapshots, it holds each view of the tree for `held_for` creates.
 fn grow(driver: &mut Driver, nodes: usize, held_for: usize, data: impl Fn(usize) -> Option<&'static [u8]>) {
     let parts: Vec<String> = directory(0).split('/').skip(1).map(String::from).collect();
     let (first, second) = (format!("/{}", parts[0]), format!("/{}/{}", parts[0], parts[1]));
@@ -146,7 +148,7 @@ fn snapshot(driver: &mut Driver) {
     let (start, mut loader) = (Instant::now(), Loader::new(false));
     chunks.iter().for_each(|chunk| loader.push(chunk));
     let pushed = start.elapsed();
-    let state = loader.finish().expect("our own snapshot");
+    let state = loader.finish().expect("the snapshot is valid");
     println!("load: records {:.3} s, links and index {:.3} s", pushed.as_secs_f64(), (start.elapsed() - pushed).as_secs_f64());
     assert_eq!(state.node_count(), driver.state.node_count());
 }
@@ -185,7 +187,7 @@ fn one_directory(nodes: usize) {
     driver.report("create in one directory, ascending");
 }
 
-/// A growth beside snapshots, three times. What a batch takes every time comes from the tree, the rest from the machine.
+/// Grows a tree three times while holding views. Each batch's minimum over the runs excludes pauses caused by the machine.
 fn pauses(nodes: usize) {
     let run = || {
         let mut driver = Driver::new();
@@ -209,7 +211,7 @@ fn main() {
     if std::env::args().any(|arg| arg == "pauses") {
         return pauses(nodes);
     }
-    // Both stay until both are measured: freed memory would count for nothing the second time.
+    // Keep both trees until both are measured. Otherwise the second would reuse freed memory and appear smaller.
     let typical = measure("46.5 B on average, 43 % empty", nodes, |i| if i % 100 < 43 { Some(b"") } else { Some(&[9; 82]) });
     let (mut driver, each) = measure("100 B of data, 115 B paths", nodes, |_| Some(&[9; 100]));
     drop(typical);

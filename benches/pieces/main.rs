@@ -1,6 +1,8 @@
-//! The pieces of the server alone, each as a small fixed amount of work: codec, tree, prepare, commit ring, log batch, watch
-//! fan-out, snapshot slice. `cargo bench --bench pieces` times them with criterion; under `cargo test` each runs once, so
-//! that it does not rot; `pieces --run NAME COUNT` runs one so many times and nothing else, for benches/instructions.
+//! Microbenchmarks ("pieces") of the server's components, each a small fixed amount of work: codec, tree, write validation, commit
+//! ring, log batch, watch fan-out, snapshot chunk and whole loop iterations.
+//!
+//! `cargo bench --bench pieces` times them with criterion, and `cargo test` runs each once. `pieces --run NAME COUNT` runs only one,
+//! COUNT times, for benches/instructions.
 
 mod trees;
 mod turns;
@@ -9,10 +11,10 @@ mod wires;
 use criterion::Criterion;
 use std::process::ExitCode;
 
-/// One unit of work of a piece; what it returns depends on the work, so that none can be left out.
+/// One iteration of a benchmark. The result depends on the work, so that the compiler cannot remove it.
 type Work = Box<dyn FnMut() -> usize>;
 
-/// Makes a piece ready; that is not measured.
+/// Prepares a benchmark. This is not measured.
 type SetUp = fn() -> Work;
 
 const PIECES: [(&str, SetUp); 17] = [
@@ -35,10 +37,10 @@ const PIECES: [(&str, SetUp); 17] = [
     ("turn/figures-for-operators", turns::figures),
 ];
 
-/// Runs one piece and prints what it returned last.
+/// Runs one benchmark `count` times and prints its last result.
 fn run(name: &str, count: u32) -> ExitCode {
     let Some((_, set_up)) = PIECES.iter().find(|(known, _)| *known == name) else {
-        eprintln!("pieces: no piece {name:?}; --list shows them");
+        eprintln!("pieces: unknown benchmark {name:?}; use --list to see the names");
         return ExitCode::from(2);
     };
     let mut work = set_up();
@@ -57,7 +59,7 @@ fn main() -> ExitCode {
         ["--run", name, count] => match count.parse() {
             Ok(count) => run(name, count),
             Err(error) => {
-                eprintln!("pieces: {count:?}: {error}");
+                eprintln!("pieces: invalid count {count:?}: {error}");
                 ExitCode::from(2)
             }
         },

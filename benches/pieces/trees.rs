@@ -1,4 +1,4 @@
-//! Pieces that need a tree, or watches on one. All use the same tree of 10,000 nodes in ten directories.
+//! Benchmarks of the tree, write validation and watches. All use the same tree of 10,000 nodes in ten directories.
 
 use crate::Work;
 use falconer::limits::BATCH_BYTES_POOLED;
@@ -25,12 +25,12 @@ fn node(i: usize) -> String {
     format!("/tenant-{}/node-{i:010}", i % DIRECTORIES)
 }
 
-/// A hundred nodes spread over the tree.
+/// Returns the paths of 100 nodes spread over the tree.
 fn hundred() -> Vec<String> {
     (0..100).map(|i| node(i * 97 % NODES)).collect()
 }
 
-/// Puts changes into batches and applies them, as a core does.
+/// A populated tree. Collects changes into batches and applies them, as the pipeline does.
 struct Grown {
     state: State,
     builder: BatchBuilder,
@@ -55,7 +55,7 @@ impl Grown {
         let txn = Txn { zxid: self.zxid.next(), time_ms: 1, session: SESSION, origin: Origin::default(), op };
         if self.builder.count() == 512 || self.builder.push(&txn).is_err() {
             self.apply();
-            self.builder.push(&txn).expect("it fits an empty batch");
+            self.builder.push(&txn).expect("the transaction fits an empty batch");
         }
         self.zxid = self.zxid.next();
     }
@@ -69,7 +69,7 @@ impl Grown {
         if self.builder.is_empty() {
             return;
         }
-        let batch = self.builder.close(1, Zxid::ZERO, 0, self.spare.take().expect("given back"));
+        let batch = self.builder.close(1, Zxid::ZERO, 0, self.spare.take().expect("the buffer was returned"));
         let mut applied = Applied::default();
         for txn in batch.txns() {
             self.state.apply(txn, &mut applied, Want { results: true, paths: true });
@@ -82,7 +82,7 @@ impl Grown {
 pub fn read() -> Work {
     let (grown, paths) = (Grown::new(), hundred());
     Box::new(move || {
-        let found = paths.iter().map(|path| grown.state.find(path).expect("it was created"));
+        let found = paths.iter().map(|path| grown.state.find(path).expect("the node exists"));
         found.map(|node| node.stat().version as usize + node.data().map_or(0, <[u8]>::len)).sum()
     })
 }
@@ -103,7 +103,7 @@ pub fn apply_creates_and_deletes() -> Work {
     let paths: Vec<String> = (0..50).map(|i| format!("/tenant-{}/more-{i}", i % DIRECTORIES)).collect();
     let mut creates = (NODES / DIRECTORIES) as u32;
     Box::new(move || {
-        // Five in each of the directories, one after the other.
+        // Five creates per directory, round-robin.
         for (nth, path) in paths.iter().enumerate() {
             grown.create(path, creates + (nth / DIRECTORIES) as u32 + 1);
         }
@@ -114,7 +114,7 @@ pub fn apply_creates_and_deletes() -> Work {
     })
 }
 
-/// Plans `requests` one behind the other, as the leader does, and takes the proposed nodes out again as if they were applied.
+/// Validates 100 `requests` in sequence, as the leader does, then clears the overlay as if they had been applied.
 fn plan(requests: impl Fn(usize) -> Request<'static> + 'static) -> Work {
     let (grown, mut prepare, nobody) = (Grown::new(), Prepare::default(), Identities::default());
     let mut zxid = grown.zxid;
@@ -144,7 +144,7 @@ pub fn prepare_creates() -> Work {
     })
 }
 
-/// A thousand connections watch one node; it changes, all are told, and all watch it again.
+/// Registers 1,000 watches on one node and fires them.
 pub fn watch_fan_out() -> Work {
     let (mut watches, mut fired) = (Watches::new([0; 16]), Vec::new());
     let path = node(5);
@@ -157,7 +157,7 @@ pub fn watch_fan_out() -> Work {
     })
 }
 
-/// A piece of a snapshot, of about 500 nodes; a new snapshot begins when one has ended.
+/// Writes one snapshot chunk of about 500 nodes. Starts a new snapshot when the last one is complete.
 pub fn snapshot_piece() -> Work {
     let (mut grown, mut chunk) = (Grown::new(), Vec::new());
     let mut walk = Walk::new(grown.state.publish());

@@ -1,5 +1,5 @@
-//! Whole turns of a server with one thread: from the bytes of requests to the bytes of their answers, with everything that is counted for
-//! operators. Clocks are read and sockets served by its loop, which is not here.
+//! Benchmarks of whole loop iterations of a single-threaded server, from request bytes to response bytes. They include metrics
+//! collection, but not the clock reads and socket I/O of the event loop.
 
 use crate::Work;
 use falconer::pipeline::node::NodeConfig;
@@ -12,8 +12,8 @@ use falconer::wire::request::{Create, OPEN_ACL, Request};
 const DATA: [u8; 100] = [7; 100];
 const PATH: &str = "/bench";
 const TURN_US: u64 = 20;
-/// Answered by a busy thread between two times that its figures are taken, which is once a second. How many of the requests after that are
-/// kept as samples rests on it. Tests, which are not optimised and measure nothing, are content with fewer.
+/// Requests that a busy shard handles between two stats collections, which are one second apart. This determines the sampling rate
+/// during the benchmark. Debug builds measure nothing and use fewer.
 const ANSWERS_PER_S: usize = if cfg!(debug_assertions) { 1000 } else { 50_000 };
 
 struct Turns {
@@ -23,7 +23,7 @@ struct Turns {
 }
 
 impl Turns {
-    /// A client that sends the same request `count` times in each turn, in the second second of a load like that.
+    /// Sets up a client that sends `request` `count` times per iteration, after one simulated second of warm-up.
     fn of(request: &Request<'_>, count: usize) -> Turns {
         let config = Config {
             cluster: 1,
@@ -52,13 +52,13 @@ impl Turns {
         self.server.shards[0].begin_turn(self.server.now.us);
     }
 
-    /// In the order of `runtime`'s loop. Returns how many bytes were answered.
+    /// Runs one iteration in the order of `runtime`'s event loop. Returns the size of the responses in bytes.
     fn turn(&mut self) -> usize {
         self.begin();
         self.server.receive(self.client, &self.requests);
         self.server.prepare();
         if self.server.publish() {
-            // Writes are answered in the turn after the one in which they came.
+            // A write gets its response in the next iteration.
             self.begin();
             self.server.apply(0);
         }
@@ -69,7 +69,7 @@ impl Turns {
         self.server.take_received(self.client).len()
     }
 
-    /// What a thread hands over for metrics.
+    /// Collects the stats that a shard reports for metrics.
     fn take_figures(&mut self) -> usize {
         let shard = &mut self.server.shards[0];
         let (figures, times, stages) = (shard.figures(), shard.meter().times().to_vec(), shard.meter().stages().to_vec());

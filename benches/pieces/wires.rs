@@ -1,4 +1,4 @@
-//! Pieces that know bytes and no tree: codec, commit ring, log batch.
+//! Benchmarks that need no tree: codec, commit ring and log batch.
 
 use crate::Work;
 use falconer::limits::BATCH_BYTES_POOLED;
@@ -37,7 +37,7 @@ pub fn decode_requests() -> Work {
         .map(|request| {
             let mut frame = Vec::new();
             request.encode_frame(1, &mut frame);
-            // Behind length, xid and opcode.
+            // Skip the length, xid and opcode.
             (request.opcode(), frame[12..].to_vec())
         })
         .collect();
@@ -61,12 +61,12 @@ pub fn encode_replies() -> Work {
     })
 }
 
-/// 64 batches published, passed by two shards, and reclaimed.
+/// Publishes 64 batches, reads them on two shards, and reclaims them.
 pub fn commit_ring_turns() -> Work {
     let (mut producer, mut readers) = commit_ring::<u64>(128, 2);
     let mut batches: Vec<Arc<u64>> = (0..64).map(Arc::new).collect();
     Box::new(move || {
-        batches.drain(..).for_each(|batch| producer.publish(batch).expect("there is room"));
+        batches.drain(..).for_each(|batch| producer.publish(batch).expect("the ring has capacity"));
         let mut sum = 0;
         for reader in &mut readers {
             let published = reader.published();
@@ -77,12 +77,12 @@ pub fn commit_ring_turns() -> Work {
     })
 }
 
-/// A batch of a hundred sets as prepare builds it for the log, its chain hash included.
+/// Builds a batch of 100 sets as the sequencer does, including its chain hash.
 fn build(builder: &mut BatchBuilder, mut zxid: Zxid, buffer: AlignedBuf) -> Batch {
     for _ in 0..100 {
         let change = Change::SetData { path: "/tenant/service/node-0000000007", path_hash: 7, data: Some(&DATA), version: 1 };
         let txn = Txn { zxid, time_ms: 1, session: 1, origin: Origin::default(), op: Op::Change(change) };
-        builder.push(&txn).expect("it fits");
+        builder.push(&txn).expect("the transaction fits the batch");
         zxid = zxid.next();
     }
     builder.close(1, Zxid::ZERO, 0, buffer)
@@ -92,7 +92,7 @@ pub fn log_batch() -> Work {
     let (mut builder, mut spare) = (BatchBuilder::default(), Some(AlignedBuf::with_capacity(BATCH_BYTES_POOLED)));
     let mut zxid = Zxid::begin(1);
     Box::new(move || {
-        let batch = build(&mut builder, zxid.next(), spare.take().expect("given back"));
+        let batch = build(&mut builder, zxid.next(), spare.take().expect("the buffer was returned"));
         zxid = batch.position().zxid;
         let bytes = batch.frame().len();
         spare = Some(batch.into_buffer());
@@ -100,12 +100,12 @@ pub fn log_batch() -> Work {
     })
 }
 
-/// What a follower, and a restart, do with the bytes of a batch before they believe them.
+/// Validates a batch, as a follower does on receipt and a server does during recovery.
 pub fn check_batch() -> Work {
     let batch = build(&mut BatchBuilder::default(), Zxid::new(1, 1), AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
     let mut spare = Some(batch.into_buffer());
     Box::new(move || {
-        let batch = Batch::check(spare.take().expect("given back")).expect("nobody has changed it");
+        let batch = Batch::check(spare.take().expect("the buffer was returned")).expect("the batch is unmodified");
         let count = batch.txns().len();
         spare = Some(batch.into_buffer());
         count

@@ -1,6 +1,7 @@
-//! What the canned server says: from the request alone, without a tree, sessions or a log. A get of a load generator's key
-//! is answered with what that key holds at version 0, a set with the version that stands in its data, so the load
-//! generator finds `read`, `write` and `create` right. Refuses to remember: a get after a set shows version 0 again.
+//! Builds the canned server's responses from the request alone, without a tree, sessions or a log.
+//!
+//! A get returns the load generator's data for that key at version 0, even after a set. A set returns the version encoded in its data.
+//! This is enough to pass the load generator's checks for `read`, `write` and `create`.
 
 use falconer::wire::code::Code;
 use falconer::wire::jute::{Malformed, Reader, write_buffer, write_string};
@@ -10,12 +11,12 @@ use falconer::wire::response;
 use falconer::wire::zxid::Zxid;
 use falconer_loadgen::content::{Content, Sizes};
 
-/// The zxid in all replies.
+/// The zxid in all responses.
 const ZXID: Zxid = Zxid::begin(256);
-/// The longest request; more means that somebody speaks another protocol.
+/// Maximum request size. A larger length prefix indicates a different protocol.
 const FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// Makes replies.
+/// Builds responses.
 pub struct Answers {
     content: Content,
     data: Vec<u8>,
@@ -23,12 +24,13 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Gets are answered with `size` bytes. Session ids count up from `first_session`.
+    /// Gets return `size` bytes. Session ids count up from `first_session`.
     pub fn new(size: u32, first_session: i64) -> Answers {
         Answers { content: Content::new(Sizes::Fixed(size)), data: Vec::new(), next_session: first_session }
     }
 
-    /// Answers every whole frame at the front of `bytes`; returns how many bytes those were. `greeted`: the handshake is over.
+    /// Responds to every complete frame at the start of `bytes` and returns the number of bytes consumed. `greeted` records whether the
+    /// connection has completed its handshake.
     pub fn answer_all(&mut self, bytes: &[u8], greeted: &mut bool, out: &mut Vec<u8>) -> Result<usize, Malformed> {
         let mut rest = bytes;
         while let Some((len, tail)) = rest.split_first_chunk::<4>() {
@@ -60,7 +62,7 @@ impl Answers {
         let err = match op {
             _ if id == xid::PING => Code::OK,
             opcode::GET_DATA | opcode::SET_DATA | opcode::CREATE | opcode::SYNC | opcode::DELETE | opcode::CLOSE_SESSION => Code::OK,
-            // The load generator asks before it begins and tidies when it ends: there is never anything.
+            // The load generator sends these during setup and cleanup, and must find no nodes.
             opcode::EXISTS | opcode::GET_CHILDREN | opcode::GET_CHILDREN2 => Code::NO_NODE,
             _ => Code::UNIMPLEMENTED,
         };
@@ -84,12 +86,12 @@ impl Answers {
     }
 }
 
-/// The number at the end of a key's path; 0 if there is none.
+/// Returns the number at the end of a key's path, or 0 if there is none.
 fn key_of(path: &str) -> u32 {
     path.rsplit_once("/k").and_then(|(_, digits)| digits.parse().ok()).unwrap_or(0)
 }
 
-/// A newer version has a newer mzxid.
+/// Builds a Stat whose mzxid increases with the version.
 fn stat(version: i32, data_bytes: usize) -> Stat {
     Stat { czxid: 1, mzxid: 1 + i64::from(version), version, data_length: data_bytes as i32, pzxid: 1, ..Stat::default() }
 }
@@ -117,7 +119,7 @@ mod tests {
             let taken = answers.answer_all(&bytes[..cut], &mut greeted, &mut out).unwrap();
             let rest = answers.answer_all(&bytes[taken..], &mut greeted, &mut out).unwrap();
             assert_eq!(taken + rest, bytes.len());
-            // Behind the reply to a handshake without the read-only flag: 4 + 36 bytes.
+            // Skip the handshake response, which is 4 + 36 bytes without the read-only flag.
             let mut reader = Reader::new(&out[44..]);
             assert_eq!(ReplyHeader::decode(&mut reader).unwrap(), ReplyHeader { xid: 9, zxid: ZXID.into(), err: Code::OK });
             assert!(Content::new(Sizes::Fixed(100)).matches(7, 0, reader.buffer().unwrap().unwrap()));

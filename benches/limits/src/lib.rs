@@ -1,6 +1,6 @@
-//! What a machine gives at most, as two small programs on the server's own ring: `canned-server` answers every request with
-//! a frame of the right size and knows nothing, `bare-log` makes blocks durable and serves nobody. A server cannot be
-//! cheaper than the first nor faster than the second. Refuses to be a server: nothing that is sent here is kept.
+//! Lower bounds for server cost, as two programs that use the server's I/O ring. `canned-server` returns a response of the correct
+//! size for every request and stores nothing. `bare-log` makes blocks durable and serves no clients. A real server cannot be cheaper
+//! than the first or faster than the second.
 
 pub mod answers;
 pub mod serving;

@@ -1,4 +1,4 @@
-//! One thread of the canned server: accepts, receives, answers and sends on one ring. Refuses to look into frames.
+//! The event loop of one canned server thread: accepts, receives and sends on one I/O ring. `answers` parses the frames.
 
 use crate::answers::Answers;
 use falconer::runtime::Bell;
@@ -10,30 +10,30 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// ENOBUFS: all receive buffers were full for a moment.
+/// ENOBUFS: all receive buffers are temporarily in use.
 const NO_BUFFERS: i32 = 105;
 
 struct Conn {
     socket: TcpStream,
     token: Token,
     greeted: bool,
-    /// A frame that is not whole yet.
+    /// A partially received frame.
     partial: Vec<u8>,
-    /// Replies that were not sent yet, and what the last send left of its buffer.
+    /// Responses that wait to be sent. `spare` is the emptied buffer of the last send.
     out: Vec<u8>,
     spare: Vec<u8>,
     sending: bool,
-    /// The peer is gone; the place is free once nothing is being sent.
+    /// The client has disconnected. The slot is freed once no send is in flight.
     ended: bool,
 }
 
-/// See the module heading.
+/// The state of one event loop.
 pub struct Serving {
     ring: Ring,
     answers: Answers,
     conns: Slab<Conn>,
     accepted: u32,
-    /// Connections with replies that were made in this turn.
+    /// Connections that have new responses in this loop iteration.
     dirty: Vec<usize>,
 }
 
@@ -43,7 +43,7 @@ impl Serving {
         Ok(Serving { ring, answers, conns: Slab::new(), accepted: 0, dirty: Vec::new() })
     }
 
-    /// Serves whoever connects, until the process ends.
+    /// Serves connections until the process exits.
     pub fn run(mut self, listener: &TcpListener) -> io::Result<()> {
         self.ring.accept(listener.as_raw_fd());
         let mut events = Vec::new();
@@ -68,7 +68,7 @@ impl Serving {
                 }
             }
             Event::AcceptEnded { errno, .. } => {
-                eprintln!("canned-server: accepting: {}", io::Error::from_raw_os_error(errno));
+                eprintln!("canned-server: cannot accept a connection: {}", io::Error::from_raw_os_error(errno));
                 std::thread::sleep(Duration::from_millis(10));
                 self.ring.accept(listener.as_raw_fd());
             }
@@ -77,7 +77,7 @@ impl Serving {
             Event::ReceiveEnded { token, .. } => self.ended(token),
             Event::Sent { token, errno, buffer } => self.sent(token, errno, buffer),
             Event::Bell => {}
-            Event::LinkSent { .. } | Event::LinkReceived { .. } => unreachable!("only servers of an ensemble have links"),
+            Event::LinkSent { .. } | Event::LinkReceived { .. } => unreachable!("the canned server has no peer links"),
         }
     }
 
@@ -86,7 +86,7 @@ impl Serving {
         let entry = self.conns.vacant_entry();
         let token = Token { slot: entry.key() as u32, generation: self.accepted & 0x0fff_ffff };
         self.accepted = self.accepted.wrapping_add(1);
-        // A socket that is gone already says so when it is read from.
+        // If the socket is already closed, the first receive reports it.
         let _ = socket.set_nodelay(true);
         entry.insert(Conn {
             socket,
@@ -123,7 +123,7 @@ impl Serving {
             match self.answers.answer_all(bytes, &mut conn.greeted, &mut conn.out) {
                 Ok(taken) if whole => conn.partial.extend_from_slice(&fresh[taken..]),
                 Ok(taken) => drop(conn.partial.drain(..taken)),
-                // The end of the receive follows.
+                // The shutdown ends the receive, which frees the connection.
                 Err(_) => drop(conn.socket.shutdown(Shutdown::Both)),
             }
             self.dirty.push(token.slot as usize);
@@ -145,14 +145,14 @@ impl Serving {
     }
 
     fn sent(&mut self, token: Token, errno: i32, mut buffer: Vec<u8>) {
-        // A place is not used again before its send has ended.
+        // A slot is not reused while its send is in flight.
         let conn = &mut self.conns[token.slot as usize];
         buffer.clear();
         (conn.sending, conn.spare) = (false, buffer);
         match (conn.ended, errno) {
             (true, _) => drop(self.conns.remove(token.slot as usize)),
             (false, 0) => self.dirty.push(token.slot as usize),
-            // The end of the receive follows.
+            // The shutdown ends the receive, which frees the connection.
             (false, _) => drop(conn.socket.shutdown(Shutdown::Both)),
         }
     }

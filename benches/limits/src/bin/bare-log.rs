@@ -1,6 +1,5 @@
-//! `bare-log`: makes blocks durable one after the other, the way the server writes its log (a file written beforehand,
-//! O_DIRECT and O_DSYNC, io_uring), and nothing else. No server that waits for its disk is faster. Prints one line of
-//! JSON. Refuses to leave its file behind.
+//! `bare-log`: appends durable blocks the way the server writes its log, to a preallocated file with `O_DIRECT`, `O_DSYNC` and
+//! io_uring. This bounds the write rate of any durable server. Prints one line of JSON and deletes its file.
 
 use clap::Parser;
 use falconer::log::Frame;
@@ -18,30 +17,30 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// As large as a segment of the log.
+/// The size of a log segment.
 const FILE_BYTES: u64 = 64 << 20;
 const EINVAL: i32 = 22;
 
 #[derive(Parser)]
 #[command(about, version)]
 struct Options {
-    /// A directory on the disk to try.
+    /// A directory on the disk to measure.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Bytes of one append: whole blocks of 4 KiB.
+    /// Size of one append in bytes, rounded up to a multiple of 4 KiB.
     #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u32).range(4096..=4 << 20))]
     bytes: u32,
-    /// Appends under way at once.
+    /// Number of concurrent appends.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=WRITES_MAX as i64))]
     in_flight: u8,
-    /// Work with a thread for the writes instead of io_uring.
+    /// Use the epoll backend, which writes on a thread, instead of io_uring.
     #[arg(long)]
     epoll: bool,
 }
 
-/// What the disk gives.
+/// The result of a measurement.
 #[derive(Serialize)]
 struct Limit {
     bytes: u32,
@@ -55,7 +54,7 @@ struct Limit {
     max_us: f64,
 }
 
-/// A new file full of zeros that are on the medium, and whether its writes pass by the page cache.
+/// Creates a file of zeros, syncs it, and reopens it for synchronous writes. The flag is true if it supports `O_DIRECT`.
 fn make(path: &Path) -> io::Result<(File, bool)> {
     let zeros = AlignedBuf::with_capacity(1 << 20);
     let fresh = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
@@ -97,8 +96,8 @@ fn measure(options: &Options, file: &File, direct: bool) -> io::Result<Limit> {
             if written.errno != 0 {
                 return Err(io::Error::from_raw_os_error(written.errno));
             }
-            let slot = started.iter().position(|entry| entry.is_some_and(|(op, _)| op == written.op)).expect("it was begun");
-            let (_, since) = started[slot].take().expect("just found");
+            let slot = started.iter().position(|entry| entry.is_some_and(|(op, _)| op == written.op)).expect("the write was started");
+            let (_, since) = started[slot].take().expect("the slot is occupied");
             latencies.saturating_record(since.elapsed().as_nanos() as u64);
         }
     }

@@ -1,5 +1,5 @@
-//! `canned-server`: answers every request of the ZooKeeper protocol with a frame of the right size and does nothing else.
-//! What a load generator costs shows against it, and what a server's sockets cost at least. Refuses to keep anything.
+//! `canned-server`: returns a response of the correct size for every ZooKeeper request and stores nothing. It measures the load
+//! generator's own cost and the minimum cost of a server's socket I/O.
 
 use clap::Parser;
 use falconer::runtime::ring::Host;
@@ -11,15 +11,15 @@ use std::net::TcpListener;
 #[derive(Parser)]
 #[command(about, version)]
 struct Options {
-    /// The port on 127.0.0.1; 0 takes one that is free.
+    /// The port to listen on at 127.0.0.1; 0 selects a free port.
     #[arg(long, default_value_t = 0)]
     port: u16,
-    /// Bytes of data in the answer to a get; the load generator's --size.
+    /// Data size of a get response in bytes. Must match the load generator's --size.
     #[arg(long, default_value_t = 100)]
     size: u32,
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
     threads: u8,
-    /// Work with epoll instead of io_uring.
+    /// Use epoll instead of io_uring.
     #[arg(long)]
     epoll: bool,
 }
