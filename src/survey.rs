@@ -63,7 +63,7 @@ pub fn complete(mut servers: Vec<Seen>, manner: &Manner) -> Survey {
 pub fn ask_others<T: DeserializeOwned + Send>(membership: &str, own: u16, port: u16, question: &[u8], manner: &Manner) -> Told<T> {
     let others = membership::servers(membership).into_iter().filter(|server| server.id != own);
     let ask = |address: String| {
-        let answer = four_letters(&address, question, Instant::now() + manner.patience, manner).map_err(|error| in_words(&error))?;
+        let answer = four_letters(&address, question, Instant::now() + manner.patience, manner).map_err(|error| describe_error(&error))?;
         serde_json::from_str(&answer).map_err(|_| answer.lines().next().unwrap_or("it does not know this question").to_owned())
     };
     thread::scope(|scope| {
@@ -87,7 +87,7 @@ fn client_address(server: &ListedServer, port: u16) -> String {
     }
 }
 
-fn port_of(address: &str) -> u16 {
+pub(crate) fn port_of(address: &str) -> u16 {
     address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(CLIENT_PORT)
 }
 
@@ -102,13 +102,13 @@ fn ask(id: u16, address: String, manner: &Manner) -> Seen {
     let answer = status(&address, manner);
     let (status, error) = match answer {
         Ok(status) => (Some(status), None),
-        Err(error) => (None, Some(in_words(&error))),
+        Err(error) => (None, Some(describe_error(&error))),
     };
     let id = status.as_ref().map_or(id, |status| status.id);
     Seen { id, address, status, error }
 }
 
-fn in_words(error: &io::Error) -> String {
+pub(crate) fn describe_error(error: &io::Error) -> String {
     if let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
         return meaning(error);
     }
@@ -119,7 +119,7 @@ fn in_words(error: &io::Error) -> String {
     }
 }
 
-fn status(address: &str, manner: &Manner) -> io::Result<ServerStatus> {
+pub(crate) fn status(address: &str, manner: &Manner) -> io::Result<ServerStatus> {
     let deadline = Instant::now() + manner.patience;
     let own = four_letters(address, b"stts", deadline, manner)?;
     if let Ok(status) = serde_json::from_str(&own) {
@@ -134,14 +134,26 @@ pub fn four_letters(address: &str, question: &[u8], deadline: Instant, manner: &
     let left = || Some(deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero()).ok_or(ErrorKind::TimedOut);
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let full = if has_port { address.to_owned() } else { format!("{address}:{CLIENT_PORT}") };
-    let socket = full.to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
-    let mut stream = TcpStream::connect_timeout(&socket, left()?)?;
+    let mut stream = connect(&full, left()?)?;
     stream.set_write_timeout(Some(left()?))?;
     stream.set_read_timeout(Some(left()?))?;
     let Some(config) = &manner.tls else { return talk(&mut stream, question) };
     let host = full.rsplit_once(':').map_or(&*full, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     talk(&mut StreamOwned::new(ClientConnection::new(config.clone(), name).map_err(io::Error::other)?, stream), question)
+}
+
+/// Connects to the first address of `HOST:PORT` that accepts, within `timeout` for all of them.
+pub(crate) fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
+    let sockets: Vec<_> = address.to_socket_addrs()?.collect();
+    let mut failure = io::Error::new(ErrorKind::NotFound, "the name has no address");
+    for socket in &sockets {
+        match TcpStream::connect_timeout(socket, timeout / sockets.len() as u32) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
 }
 
 fn talk(stream: &mut (impl Read + Write), question: &[u8]) -> io::Result<String> {

@@ -130,6 +130,11 @@ pub struct ServerStats {
     pub settings: Settings,
     /// What the machine is called and what runs on it, for `envi`.
     pub host: Host,
+    /// Random, and new at every start.
+    pub instance_id: u64,
+    /// 0 until the server has joined an ensemble.
+    pub cluster_id: u128,
+    pub admin: status::AdminListener,
 }
 
 impl ServerStats {

@@ -5,6 +5,7 @@
 use super::{Certificate, Learner, MemoryParts, Mode, ServerStats, VERSION};
 use crate::wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
 
 /// One server at one moment. What a server of another version does not say has its default.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -48,6 +49,22 @@ pub struct ServerStatus {
     pub learners: Vec<LearnerStatus>,
     /// All servers as `/zookeeper/config` has them; empty for a server alone.
     pub membership: String,
+    /// Random id of this process, in hex. Clients compare it to check that two ports belong to one server.
+    pub instance_id: Option<String>,
+    /// Id of the ensemble's history, in hex. Ensembles restored from the same backup share it.
+    pub cluster_id: Option<String>,
+    pub admin: Option<AdminListener>,
+}
+
+/// How to reach a server's admin port.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AdminListener {
+    pub enabled: bool,
+    /// The bound address. `None` until the port is open, and if another process occupies it.
+    pub address: Option<SocketAddr>,
+    pub https: bool,
+    pub https_only: bool,
 }
 
 /// Where data or log lie.
@@ -135,6 +152,9 @@ impl ServerStatus {
             recent: stats.windows.minute.recent(),
             learners: replication.learners.iter().map(learner).collect(),
             membership: stats.settings.ensemble.as_ref().map_or(String::new(), |ensemble| ensemble.membership.clone()),
+            instance_id: Some(format!("{:016x}", stats.instance_id)),
+            cluster_id: (stats.cluster_id != 0).then(|| format!("{:032x}", stats.cluster_id)),
+            admin: Some(stats.admin),
         }
     }
 

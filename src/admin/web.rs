@@ -48,6 +48,8 @@ pub enum Page {
     Live,
     /// Whether clients should be sent here.
     Ready,
+    /// The status of this server, as `stts` reports it on the client port.
+    Status,
     Metrics,
     /// From now on this is logged.
     Log {
@@ -176,6 +178,7 @@ impl Page {
             },
             "/livez" => Page::Live,
             "/readyz" => Page::Ready,
+            "/statusz" => Page::Status,
             "/metrics" => Page::Metrics,
             "/log" => Page::Log { levels: parameter(query, "level") },
             _ => return None,
@@ -201,7 +204,7 @@ impl Page {
     /// The four-letter word whose figures the page needs, and what follows that word; None if it needs none.
     pub fn question(&self) -> Option<([u8; 4], Box<[u8]>)> {
         let word = match self {
-            Page::Ready | Page::Ensemble => *b"srvr",
+            Page::Ready | Page::Status | Page::Ensemble => *b"srvr",
             Page::History { .. } => HISTORY,
             Page::Sessions => SESSIONS,
             Page::Top => TOP,
@@ -243,6 +246,7 @@ impl Page {
             }
             Page::Live if silent_ms >= HANGS_MS => Answer::text(503, format!("a core has hung for {} s\n", silent_ms / 1000)),
             Page::Live => Answer::text(200, "ok\n"),
+            Page::Status => Answer::json(json!(super::status::ServerStatus::of(stats, false)).to_string()),
             Page::Ready => match stats.why_not_ready() {
                 None => Answer::text(200, "ok\n"),
                 Some(why) => Answer::text(503, why + "\n"),

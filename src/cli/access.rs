@@ -15,8 +15,10 @@ use std::sync::Arc;
 pub struct Access {
     /// `HOST:PORT,...`, with or without a root at the end.
     pub server: String,
-    /// URLs of the ports for operators.
-    pub http: String,
+    /// True if the file sets `server`.
+    pub(crate) names_server: bool,
+    /// Admin port URLs, separated by commas, if the file sets them.
+    pub http: Option<String>,
     /// Each like `digest:user:password`.
     pub auth: Vec<String>,
     pub sasl: Option<Login>,
@@ -29,7 +31,8 @@ impl Default for Access {
     fn default() -> Access {
         Access {
             server: "127.0.0.1:2181".into(),
-            http: "http://127.0.0.1:8080".into(),
+            names_server: false,
+            http: None,
             auth: Vec::new(),
             sasl: None,
             tls: config::Tls::default(),
@@ -101,8 +104,9 @@ impl Access {
         let here = |path: Option<PathBuf>| path.map(|path| file.parent().unwrap_or(Path::new("")).join(path));
         let mut access =
             Access { auth, sasl: sasl.login(here).map_err(|why| usage(format!("{}: {why}", file.display())))?, ..Access::default() };
+        access.names_server = server.is_some();
         access.server = server.unwrap_or(access.server);
-        access.http = http.unwrap_or(access.http);
+        access.http = http;
         access.tls = config::Tls {
             trust: here(tls.trust),
             trust_password: Password(tls.trust_password.unwrap_or_default()),
@@ -206,7 +210,7 @@ mod tests {
              [sasl]\nuser = 'bob'\npassword_file = 'secret'\n",
         )
         .unwrap();
-        assert_eq!((&*own.server, &*own.http, &own.auth[..]), ("zk1:2281/app", "http://127.0.0.1:8080", &["digest:a:b".to_owned()][..]));
+        assert_eq!((&*own.server, own.http.as_deref(), &own.auth[..]), ("zk1:2281/app", None, &["digest:a:b".to_owned()][..]));
         assert_eq!(own.sasl, Some("bob:from a file".parse().unwrap()));
         let logins = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&logins, "Client { a.DigestLoginModule required username=bob password=\"from a file\"; };").unwrap();

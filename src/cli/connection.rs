@@ -68,6 +68,11 @@ impl To {
         self.timeout
     }
 
+    /// Returns the value of `--server` or `FALCONER_SERVER`.
+    pub(crate) fn server(&self) -> Option<&str> {
+        self.server.as_deref()
+    }
+
     /// Opens a session with the first reachable server.
     pub fn open(&self) -> Result<Connection, CliError> {
         Connection::open(&self.access()?, self.timeout)
@@ -236,6 +241,10 @@ impl Connection {
     pub fn survey(&self, patience: Duration) -> Survey {
         let Servers { list, tls, .. } = &self.link.servers;
         survey(list, &Manner { patience, tls: tls.clone() })
+    }
+
+    pub(crate) fn access(&self) -> &Access {
+        &self.link.access
     }
 
     pub fn session_id(&self) -> i64 {

@@ -2,12 +2,15 @@
 //! Refuses to judge (`admin::findings` does), and to wait longer than a second for anybody.
 
 use super::Exit;
-use super::output::{aligned, print};
+use super::connection::Connection;
+use super::error::CliError;
+use super::output::{Output, aligned, print};
 use super::secured::Tls;
 use crate::admin::findings::{Finding, Seen, Severity, findings, verdict};
+use crate::admin::membership;
 use crate::admin::status::{Disk, LearnerStatus, ServerStatus};
 use crate::logging::tell_line;
-use crate::survey::{Manner, survey};
+use crate::survey::{self, Manner, survey};
 use clap::Args;
 use serde_json::json;
 use std::fmt::Write as _;
@@ -51,7 +54,26 @@ pub fn run(arguments: &Status) -> Exit {
     print(text, if wrong.is_empty() { Exit::Clean } else { Exit::Failed })
 }
 
-// ---- for people
+/// Names an ensemble, its address and its current content, for a prompt.
+pub(crate) fn describe_ensemble(address: &str, status: &ServerStatus) -> String {
+    let members: Vec<String> = membership::servers(&status.membership).into_iter().map(|server| server.peer_address).collect();
+    let kind = if members.is_empty() && status.mode == "standalone" { "standalone server" } else { "ensemble" };
+    let id = status.cluster_id.as_ref().map_or(String::new(), |id| format!(" {}", id.get(..8).unwrap_or(id)));
+    let members = if members.is_empty() { String::new() } else { format!(" with the members {}", members.join(", ")) };
+    format!("{kind}{id} at {address}{members}, which holds {} at zxid {}", counted(status.nodes, "node"), status.zxid)
+}
+
+/// Asks the user to confirm `change`. On a terminal, the prompt names the ensemble that `to` is connected to.
+pub(crate) fn confirm_on(to: &Connection, change: &str, out: &mut Output) -> Result<(), CliError> {
+    if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+        let address = &to.access().server;
+        let manner = Manner { patience: PATIENCE, tls: to.access().tls_config()? };
+        let mut named = address.split('/').next().unwrap_or_default().split(',');
+        let status = named.find_map(|server| survey::status(server.trim(), &manner).ok().filter(|status| status.serving));
+        tell_line!("target: {}", status.map_or_else(|| address.clone(), |status| describe_ensemble(address, &status)));
+    }
+    out.confirm(change)
+}
 
 const BOLD: &str = "\x1b[1m";
 const RED: &str = "\x1b[31m";

@@ -239,6 +239,8 @@ pub struct Server {
     pub credit_pool: Arc<CreditPool>,
     rates: Mutex<Arc<Rates>>,
     started: Instant,
+    /// Set when the admin port is open.
+    pub(crate) admin_address: OnceLock<SocketAddr>,
 }
 
 impl Server {
@@ -259,6 +261,7 @@ impl Server {
             credit_pool: Arc::default(),
             rates: Mutex::default(),
             started: Instant::now(),
+            admin_address: OnceLock::new(),
         })
     }
 

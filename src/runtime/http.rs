@@ -143,6 +143,9 @@ async fn attend(door: Door, desk: Arc<Desk>) {
         Err(error) => return tracing::warn!("no HTTP on {}: {error}; clients are served all the same", door.address),
     };
     if let Ok(address) = listener.local_addr() {
+        if !door.only_metrics {
+            desk.server.admin_address.get_or_init(|| address);
+        }
         let what = if door.only_metrics { "metrics" } else { "for operators" };
         let scheme = if door.https_only { "https" } else { "http" };
         tracing::info!("{what}: {scheme}://{address}{}", if door.only_metrics { "/metrics" } else { "/" });

@@ -119,7 +119,7 @@ impl Identity {
         *self.0.lock().expect("no panic under this lock") = standing;
     }
 
-    fn get(&self) -> Standing {
+    pub(super) fn get(&self) -> Standing {
         *self.0.lock().expect("no panic under this lock")
     }
 }

@@ -5,16 +5,17 @@
 use super::audit::AuditLog;
 use super::core::{Core, CoreReport, Mail, Server, TAKE};
 use super::core_thread::Progress;
+use super::links::Identity;
 use super::{memory, sys};
 use crate::admin::api::{WATCHERS_MAX, Watcher, Watchers};
 use crate::admin::history::{self, History, Totals};
-use crate::admin::status::{Disk, Memory};
+use crate::admin::status::{AdminListener, Disk, Memory};
 use crate::admin::top::{Asked, Heaviest, Slow, Stages};
 use crate::admin::{
     Certificate, Host, LastSnapshot, Latency, LimitFigures, Lists, MemoryParts, Mode, ServerStats, Settings, Traffic, fourletter,
     membership,
 };
-use crate::config::Config;
+use crate::config::{Admin, Config};
 use crate::log::snapshot;
 use crate::pipeline::message::ConnId;
 use crate::pipeline::node::Waits;
@@ -54,10 +55,19 @@ pub struct Question {
 }
 
 /// Starts the answering thread; it ends when the last sender is gone.
-pub fn start(server: Arc<Server>, progress: Arc<Progress>, config: &Config) -> std::io::Result<mpsc::Sender<Question>> {
+pub fn start(
+    server: Arc<Server>,
+    progress: Arc<Progress>,
+    identity: Arc<Identity>,
+    config: &Config,
+) -> std::io::Result<mpsc::Sender<Question>> {
     let (sender, questions) = mpsc::channel::<Question>();
     let read_only_mode = config.replication.read_only_mode;
+    let Admin { enabled, https, https_only, .. } = config.admin;
     let mut desk = Desk {
+        identity,
+        instance_id: getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))?,
+        admin: AdminListener { enabled, address: None, https: https || https_only, https_only },
         server,
         progress,
         // Clients in read-only mode look for a server with a leader by this word.
@@ -100,6 +110,9 @@ pub fn start(server: Arc<Server>, progress: Arc<Progress>, config: &Config) -> s
 }
 
 struct Desk {
+    identity: Arc<Identity>,
+    instance_id: u64,
+    admin: AdminListener,
     server: Arc<Server>,
     progress: Arc<Progress>,
     allowed: fourletter::Whitelist,
@@ -221,6 +234,9 @@ impl Desk {
             last_snapshot: last_snapshot(&self.data_dir),
             settings: self.settings(pipeline.members.as_deref()),
             host: self.host.clone(),
+            instance_id: self.instance_id,
+            cluster_id: self.identity.get().cluster,
+            admin: AdminListener { address: self.server.admin_address.get().copied(), ..self.admin },
         }
     }
 

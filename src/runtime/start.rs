@@ -276,7 +276,7 @@ impl Running {
         let promise = recovered.promise();
         let standing = Standing { cluster: promise.cluster, has_history, version: promise.version };
         let introduction = Arc::new(Identity::new(standing));
-        let questions = questions::start(server.clone(), progress.clone(), &config)?;
+        let questions = questions::start(server.clone(), progress.clone(), introduction.clone(), &config)?;
         let (commits, readers) = commit_ring(COMMIT_RING_SLOTS, count);
         let (waiting, first_views): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
         let (up_ends, ups): (Vec<_>, Vec<_>) = (0..count).map(|_| byte_ring(SUBMIT_RING_BYTES)).unzip();

@@ -398,8 +398,8 @@ def test_everything_in_a_running_ensemble_goes_back_in_one_step(folder):
         client.create("/new")
         servers_now, session = client.get("/zookeeper/config")[0], client.client_id[0]
         restore = ("restore", folder / "b", "--everything")
-        assert "every session ends" in run(*restore, "--dry-run")
-        assert "--yes" in run(*restore, code=2)
+        assert "every session ends" in run(*restore, "--dry-run", "--http", urls[0])
+        assert "--yes" in run(*restore, "--http", urls[0], code=2)
         # Any server will do, with a token of its own.
         token = ensemble.servers[1].data_dir / "token"
         assert "nobody who may" in run(*restore, "--yes", "--http", urls[2], "--token-file", token, code=1)

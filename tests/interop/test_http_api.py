@@ -40,6 +40,7 @@ ASKED = [
     ("delete", "/api/node", {"path": "/a", "below": "true", "nodes_max": 5}, None, 200),
     ("get", "/livez", {}, None, 200),
     ("get", "/readyz", {}, None, 200),
+    ("get", "/statusz", {}, None, 200),
     ("get", "/metrics", {}, None, 200),
     ("post", "/log", {"level": "info"}, b"", 200),
     ("get", "/commands/{command}", {"command": "monitor"}, None, 200),

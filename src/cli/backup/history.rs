@@ -1,8 +1,9 @@
 //! `falconer history` and `falconer diff`: what was changed below a path, by whom, and what it was before. Read from a backup, or from the
 //! log that a running server still has. Refuses to guess: an old value is what the tree held in that moment.
 
+use super::admin_port::HttpArguments;
 use super::archive::{Archive, Past, base_name, changes_name};
-use super::http_client::{Download, HttpArguments, HttpClient};
+use super::http_client::{Download, HttpClient};
 use super::moment::Moment;
 use super::printer::{Event, Held, Origin, Printer};
 use super::steps::steps;
@@ -23,7 +24,7 @@ use tempfile::TempDir;
 #[derive(Args, Debug)]
 pub struct PastOf {
     /// A directory of `backup --follow`. Without it: what the log of the running server still holds.
-    #[arg(long, value_name = "BACKUP")]
+    #[arg(long, value_name = "BACKUP", conflicts_with = "server")]
     from: Option<PathBuf>,
     /// Data of any length.
     #[arg(long)]
@@ -68,22 +69,28 @@ pub struct Diff {
 /// What was read, and where it lies until then.
 struct Source {
     archive: Archive,
+    /// The path that the user gave, with the chroot of `--server` applied.
+    root: String,
     _fetched: Option<TempDir>,
 }
 
 impl PastOf {
-    fn open(&self) -> Result<Source, CliError> {
+    fn open(&self, path: &str) -> Result<Source, CliError> {
         if let Some(backup) = &self.from {
-            return Ok(Source { archive: Archive::open(backup)?, _fetched: None });
+            return Ok(Source { archive: Archive::open(backup)?, root: path.into(), _fetched: None });
         }
         let http = self.server.open()?;
+        let root = if http.chroot().is_empty() { path.to_owned() } else { path::join(http.chroot(), path) };
+        if root != path {
+            tell_line!("showing {root}, because --server has the chroot {}", http.chroot());
+        }
         let dir = TempDir::new()?;
         match fetch(&http, &dir) {
             // The log has gone on between the two questions.
             Err(CliError::Gone(_)) => fetch(&http, &dir)?,
             done => done?,
         }
-        Ok(Source { archive: Archive::open(dir.path())?, _fetched: Some(dir) })
+        Ok(Source { archive: Archive::open(dir.path())?, root, _fetched: Some(dir) })
     }
 }
 
@@ -136,14 +143,14 @@ impl Source {
 
 impl History {
     pub fn run(&self) -> Result<(), CliError> {
-        let source = self.past.open()?;
+        let source = self.past.open(&self.path)?;
         let mut past = source.start(self.since, self.until)?;
         let mut printer = Printer::new(self.past.json, self.past.full);
         let until = self.until.unwrap_or(Moment::Zxid(Zxid::MAX));
         past.forward(until, |state, txn, client| {
             let origin = Origin::of(txn.zxid.to_native(), txn.time_ms.to_native(), txn.session.to_native());
             let origin = Origin { client: client.cloned(), ..origin };
-            Teller { root: &self.path, state, origin, to: &mut printer }.tell(txn)
+            Teller { root: &source.root, state, origin, to: &mut printer }.tell(txn)
         })?;
         Ok(printer.out.flush()?)
     }
@@ -214,12 +221,12 @@ fn below<'v>(view: &'v View, root: &str, mut each: impl FnMut(NodeRef<'v>)) {
 
 impl Diff {
     pub fn run(&self) -> Result<(), CliError> {
-        let source = self.past.open()?;
+        let source = self.past.open(&self.path)?;
         let mut past = source.start(Some(self.since), self.until)?;
         let before = past.state.publish();
         past.forward(self.until.unwrap_or(Moment::Zxid(Zxid::MAX)), |_, _, _| Ok(()))?;
         let mut printer = Printer::new(self.past.json, self.past.full);
-        differences(&before, &past.state, &self.path, |change, path, old, new| {
+        differences(&before, &past.state, &source.root, |change, path, old, new| {
             printer.print(&Event { origin: None, change, path, old, new })
         })?;
         Ok(printer.out.flush()?)

@@ -1,23 +1,27 @@
-//! Downloads from the admin port (HTTP) of a server, and a snapshot that goes there. An answer that broke off is an error, never a short file.
+//! HTTP client for the admin port: downloads, and the upload of a snapshot.
+//!
+//! If client ports were named, each request is preceded by a check that the admin port belongs to their ensemble; credentials are sent
+//! only after it. A truncated response is an error, never a short file.
 
-use crate::cli::access::Access;
+use super::discovery::{AdminPortStatus, ClientPorts, are_peers};
+use super::endpoint::Endpoint;
+use super::token::{self, LocalToken};
+use crate::admin::status::ServerStatus;
 use crate::cli::error::CliError;
-use crate::cli::secured::{Tls, host};
 use crate::tree::View;
 use crate::tree::snapshot::Walk;
-use clap::Args;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Bytes, Frame, Incoming};
 use hyper::client::conn::http1;
 use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use std::cell::Cell;
+use serde_json::Value;
+use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::io::{self, Read};
-use std::net::{IpAddr, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,45 +32,23 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-/// How long the next piece of an answer may take.
-const PATIENCE: Duration = Duration::from_secs(60);
-const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
-/// How long it may take to send a snapshot and to have it put in its place.
-const POST_PATIENCE: Duration = Duration::from_secs(3600);
-const PIECE_BYTES: usize = 256 << 10;
-const TOKEN_FILE: &str = "token";
+/// Timeout for the header and for each chunk of a download.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for uploading a snapshot and installing it.
+const POST_TIMEOUT: Duration = Duration::from_secs(3600);
+const CHUNK_BYTES: usize = 256 << 10;
+/// Limit of an error message or a status document.
+const DOCUMENT_BYTES_MAX: u64 = 16 << 20;
 
-/// Which servers to ask, and how to show that one may have everything.
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Server")]
-pub struct HttpArguments {
-    #[command(flatten)]
-    port: AdminPort,
-    /// The super user, or a digest user who may do everything with /, as in digest:user:password.
-    #[arg(long, value_name = "digest:USER:PASSWORD", env = "FALCONER_AUTH", hide_env_values = true)]
-    auth: Option<String>,
-    #[command(flatten)]
-    tls: Tls,
-}
-
-/// Where servers answer to operators.
-#[derive(Args, Clone, Debug)]
-pub struct AdminPort {
-    /// The admin ports (HTTP) of the servers, with commas between. The first that answers is asked. Default: http://127.0.0.1:8080.
-    #[arg(long, value_name = "URL,...", env = "FALCONER_HTTP", hide_env_values = true)]
-    http: Option<String>,
-    /// The token in the server's data directory. On the server's machine it is found if this user may read it.
-    #[arg(long, value_name = "FILE", env = "FALCONER_TOKEN_FILE")]
-    token_file: Option<PathBuf>,
-}
-
-struct Question<'q> {
-    path: &'q str,
-    /// What a snapshot is made of that goes with it.
+struct AdminRequest<'r> {
+    path: &'r str,
+    /// The tree to upload as a snapshot. `None` makes it a GET.
     view: Option<Arc<View>>,
+    authorization: Option<&'r str>,
+    timeout: Duration,
 }
 
-/// The body of a question: a snapshot, made as it is sent.
+/// Request body that encodes a snapshot while it is sent.
 struct Records(Option<Walk>);
 
 impl Body for Records {
@@ -74,13 +56,13 @@ impl Body for Records {
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         if let Some(walk) = &mut self.0
-            && !walk.write(PIECE_BYTES, &mut piece)
+            && !walk.write(CHUNK_BYTES, &mut chunk)
         {
             self.0 = None;
         }
-        Poll::Ready((!piece.is_empty()).then(|| Ok(Frame::data(piece.into()))))
+        Poll::Ready((!chunk.is_empty()).then(|| Ok(Frame::data(chunk.into()))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -88,188 +70,305 @@ impl Body for Records {
     }
 }
 
-/// Asks the servers of one ensemble. All of them hold the same history, so any of them can go on where another one stopped.
+/// One way to reach an admin port.
+pub(super) enum Route {
+    /// Named by the user. It is an error if it belongs to another ensemble than the client ports.
+    Named(Endpoint),
+    /// Reported by the server at this client address.
+    Discovered(String),
+    /// Skipped if it belongs to another ensemble than the client ports.
+    Fallback(Endpoint),
+}
+
+/// Source of the `Authorization` header. Tokens are read for each request, because a server writes a new one at every start.
+pub(super) enum Credentials {
+    Given(String),
+    TokenFile(PathBuf),
+    /// The token of a server on this host, if there is one.
+    Local(LocalToken),
+}
+
+/// Client of one ensemble. All members hold the same history, so a download can continue on any of them.
 pub struct HttpClient {
     runtime: Runtime,
-    servers: Vec<Server>,
-    /// Index of the one that answered last.
+    routes: Vec<Route>,
+    /// Index of the route that responded last.
     current: Cell<usize>,
+    /// Identify the ensemble. `None` if only admin ports were named.
+    client_ports: Option<ClientPorts>,
+    /// Status of the last server that was found to belong to `client_ports`.
+    verified: RefCell<Option<ServerStatus>>,
     credentials: Credentials,
+    /// For connecting and for status requests.
+    timeout: Duration,
 }
 
-struct Server {
-    url: String,
-    /// HOST:PORT.
-    address: String,
-    tls: Option<Arc<ClientConfig>>,
+/// An admin port with its name resolved, so that consecutive requests reach the same server.
+struct Resolved {
+    endpoint: Endpoint,
+    socket: SocketAddr,
 }
 
-/// The value of the header `Authorization`, if it is known.
-enum Credentials {
-    Given(String),
-    /// A file with the token, read again for each request: a server has a new one after each of its starts.
-    TokenFile(PathBuf),
-    /// The token of a server on this machine.
-    FromDataDir,
-}
-
-impl HttpArguments {
-    pub fn open(&self) -> Result<HttpClient, CliError> {
-        let mut access = self.tls.access()?;
-        if let Some(auth) = &self.auth {
-            access.auth = vec![auth.clone()];
-        }
-        self.port.open(&access)
-    }
-}
-
-impl AdminPort {
-    pub fn open(&self, access: &Access) -> Result<HttpClient, CliError> {
-        let (tls, urls) = (access.tls_config()?, self.http.as_ref().unwrap_or(&access.http));
-        let servers = urls.split(',').map(|url| Server::new(url.trim(), tls.as_ref())).collect::<Result<_, _>>()?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(HttpClient { runtime, servers, current: Cell::new(0), credentials: self.credentials(&access.auth)? })
-    }
-
-    fn credentials(&self, auth: &[String]) -> Result<Credentials, CliError> {
-        match auth.iter().find_map(|auth| auth.strip_prefix("digest:")) {
-            Some(digest) => Ok(Credentials::Given(format!("digest {digest}"))),
-            None if !auth.is_empty() => Err(CliError::Usage("--auth: only digest:USER:PASSWORD works here".into())),
-            None => Ok(self.token_file.clone().map_or(Credentials::FromDataDir, Credentials::TokenFile)),
-        }
-    }
-}
-
-impl Server {
-    fn new(url: &str, tls: Option<&Arc<ClientConfig>>) -> Result<Server, CliError> {
-        let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-        let address = rest.trim_end_matches('/');
-        let (tls, default_port) = match scheme {
-            "http" => (None, 80),
-            "https" => (Some(tls.ok_or_else(|| CliError::Usage("https needs --tls-ca: whom to trust".into()))?.clone()), 443),
-            _ => return Err(CliError::Usage(format!("{url}: not http:// or https://"))),
-        };
-        let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        let address = if has_port { address.to_owned() } else { format!("{address}:{default_port}") };
-        Ok(Server { url: url.into(), address, tls })
-    }
-
-    fn no_answer(&self, error: &dyn std::fmt::Display) -> CliError {
-        CliError::NoServer(format!("{}: {error} (--http says which admin ports to ask)", self.url))
-    }
-
-    fn is_on_this_machine(&self) -> bool {
-        let name = host(&self.address);
-        name == "localhost" || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
-    }
+/// The one server that a destructive request goes to.
+pub(super) struct PinnedServer {
+    port: Resolved,
+    /// For the user: the client ports, if any were named, and the admin port.
+    pub address: String,
+    pub admin: AdminPortStatus,
 }
 
 impl HttpClient {
-    /// The body of the answer to GET, from the first server that has one.
+    pub(super) fn new(
+        routes: Vec<Route>,
+        client_ports: Option<ClientPorts>,
+        credentials: Credentials,
+        timeout: Duration,
+    ) -> Result<HttpClient, CliError> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok(HttpClient { runtime, routes, current: Cell::new(0), client_ports, verified: RefCell::default(), credentials, timeout })
+    }
+
+    /// Returns the chroot of `--server`, or an empty string. The admin port ignores it.
+    pub(super) fn chroot(&self) -> &str {
+        self.client_ports.as_ref().map_or("", ClientPorts::chroot)
+    }
+
+    /// Returns the response body from the first server that has one.
     pub fn get(&self, path: &str) -> Result<Download<'_>, CliError> {
-        self.ask(&Question { path, view: None })
-    }
-
-    /// The body of the answer to POST with a snapshot of the view, from the first server that takes it.
-    pub fn post_snapshot(&self, path: &str, view: Arc<View>) -> Result<Download<'_>, CliError> {
-        // Who may not is told before he has sent everything.
-        self.get("/api/identity")?;
-        self.ask(&Question { path, view: Some(view) })
-    }
-
-    fn ask(&self, question: &Question<'_>) -> Result<Download<'_>, CliError> {
         let (first, mut failure) = (self.current.get(), None);
-        for index in (first..self.servers.len()).chain(0..first) {
-            match self.ask_one(&self.servers[index], question) {
-                // The log of another server may reach further back.
-                Err(error @ (CliError::NoServer(_) | CliError::Gone(_))) => {
-                    if !matches!(failure, Some(CliError::Gone(_))) {
-                        failure = Some(error);
+        for index in (first..self.routes.len()).chain(0..first) {
+            let route = &self.routes[index];
+            let error = match self.resolve(route) {
+                Ok(port) => match self.authorized(&port, path, None) {
+                    // The log of another server may reach further back.
+                    Err(error @ (CliError::NoServer(_) | CliError::Gone(_))) => error,
+                    response => {
+                        self.current.set(index);
+                        return response;
                     }
-                }
-                answer => {
-                    self.current.set(index);
-                    return answer;
-                }
+                },
+                Err(error @ CliError::Usage(_)) => return Err(error),
+                Err(error) => error,
+            };
+            failure = Some(most_useful(failure, error));
+        }
+        Err(failure.expect("there is at least one route"))
+    }
+
+    /// Selects the first server that serves clients. Fails if the routes lead to more than one ensemble.
+    pub(super) fn pin(&self) -> Result<PinnedServer, CliError> {
+        let (mut pinned, mut failure) = (None::<PinnedServer>, None);
+        for route in &self.routes {
+            match (self.describe(route), &pinned) {
+                (Ok(next), None) => pinned = Some(next),
+                (Ok(next), Some(first)) if next.is_same_server(first) || are_peers(&first.admin.status, &next.admin.status) => {}
+                (Ok(next), Some(first)) => return Err(conflict(&first.port.endpoint.url, &next.port.endpoint.url)),
+                (Err(error @ CliError::Usage(_)), _) => return Err(error),
+                (Err(error), _) => failure = Some(most_useful(failure, error)),
             }
         }
-        Err(failure.expect("there is at least one server"))
+        let pinned = pinned.ok_or_else(|| failure.expect("there is at least one route"))?;
+        // Also covers the servers whose own admin port is closed.
+        let servers = self.client_ports.iter().flat_map(|ports| ports.addresses().iter().flat_map(move |address| ports.status(address)));
+        match servers.filter(|server| server.status.serving).find(|server| !server.is_same_ensemble(&pinned.admin)) {
+            Some(other) => Err(conflict(&other.address, &pinned.port.endpoint.url)),
+            None => Ok(pinned),
+        }
     }
 
-    fn ask_one(&self, server: &Server, question: &Question<'_>) -> Result<Download<'_>, CliError> {
+    /// Uploads a snapshot of `view` to `server` and to no other, and returns the response body.
+    pub(super) fn post_snapshot(&self, server: &PinnedServer, path: &str, view: Arc<View>) -> Result<Download<'_>, CliError> {
+        // Another process may have taken the port while the user read the prompt.
+        let (before, now) = (&server.admin.status, self.status(&server.port)?.status);
+        if now.instance_id != before.instance_id || now.uptime_ms < before.uptime_ms {
+            return Err(CliError::Failed(format!("the server at {} has restarted; nothing was changed", server.address)));
+        }
+        // Checks the credentials before the upload starts.
+        self.authorized(&server.port, "/api/identity", None)?;
+        self.authorized(&server.port, path, Some(view))
+    }
+
+    fn describe(&self, route: &Route) -> Result<PinnedServer, CliError> {
+        let port = self.resolve(route)?;
+        let (admin, url) = (self.status(&port)?, &port.endpoint.url);
+        if !admin.status.serving {
+            return Err(CliError::NoServer(format!("{url}: the server is not serving clients")));
+        }
+        let address = match &self.client_ports {
+            Some(ports) => format!("{} (admin port {url})", ports.addresses().join(",")),
+            None => url.clone(),
+        };
+        Ok(PinnedServer { port, address, admin })
+    }
+
+    /// Returns the admin port that `route` leads to, provided it belongs to the ensemble of the client ports.
+    fn resolve(&self, route: &Route) -> Result<Resolved, CliError> {
+        let endpoint = match route {
+            Route::Named(endpoint) | Route::Fallback(endpoint) => endpoint,
+            Route::Discovered(address) => return self.discover(address),
+        };
+        let port = self.locate(endpoint)?;
+        let Some(client_ports) = &self.client_ports else { return Ok(port) };
+        let admin = self.status(&port)?;
+        let verified = self.verified.borrow().as_ref().map(|status| status.instance_id.clone());
+        if verified.as_ref().is_some_and(|id| id.is_some() && *id == admin.status.instance_id) {
+            return Ok(port);
+        }
+        let (mut other, mut failure) = (None, None);
+        for address in client_ports.addresses() {
+            match client_ports.status(address) {
+                Ok(server) if server.is_same_ensemble(&admin) => {
+                    self.verified.replace(Some(admin.status));
+                    return Ok(port);
+                }
+                Ok(server) if server.status.serving && admin.status.serving => other = Some(address),
+                Ok(_) => failure = Some(CliError::NoServer(format!("{address} or {} is not serving clients", endpoint.url))),
+                Err(error) => failure = Some(most_useful(failure, error)),
+            }
+        }
+        match (other, route) {
+            // After a success, a mismatch can be an election or a reconfiguration, which `backup --follow` must outlast.
+            (Some(address), Route::Named(_)) if verified.is_none() => Err(conflict(address, &endpoint.url)),
+            (Some(address), _) => Err(CliError::NoServer(format!("{} is not in the ensemble of {address}", endpoint.url))),
+            (None, _) => Err(failure.expect("there is at least one client port")),
+        }
+    }
+
+    fn discover(&self, address: &str) -> Result<Resolved, CliError> {
+        let client_ports = self.client_ports.as_ref().expect("a discovered route starts at a client port");
+        let server = client_ports.status(address)?;
+        let is_reported = server.status.admin.is_some();
+        let mut reasons = Vec::new();
+        for endpoint in client_ports.admin_ports(&server)? {
+            match self.locate(&endpoint).and_then(|port| Ok((self.status(&port)?, port))) {
+                // A name with several addresses can lead to another member.
+                Ok((admin, port)) if server.is_same_process(&admin) || is_reported && server.is_same_ensemble(&admin) => return Ok(port),
+                Ok(_) => reasons.push(format!("{} belongs to another server", endpoint.url)),
+                Err(CliError::NoServer(reason)) => reasons.push(reason),
+                Err(error) => reasons.push(error.to_string()),
+            }
+        }
+        let release = if is_reported { "" } else { ", which release 0.1.0 does not report" };
+        Err(CliError::NoServer(format!("cannot reach the admin port of {address}{release}: {}; name it with --http", reasons.join("; "))))
+    }
+
+    fn locate(&self, endpoint: &Endpoint) -> Result<Resolved, CliError> {
+        let socket = endpoint.connect(self.timeout)?.peer_addr().map_err(|error| endpoint.unreachable(&error))?;
+        Ok(Resolved { endpoint: endpoint.clone(), socket })
+    }
+
+    fn status(&self, port: &Resolved) -> Result<AdminPortStatus, CliError> {
+        let not_falconer = || CliError::Failed(format!("{} is not the admin port of a Falconer server", port.endpoint.url));
+        let (status, client_port) = match self.document(port, "/statusz")? {
+            Some(status) => (status, None),
+            // Release 0.1.0 reports its own status only among those of all members.
+            None => {
+                let settings = self.document(port, "/commands/configuration")?.ok_or_else(not_falconer)?;
+                let ensemble = self.document(port, "/api/ensemble")?.ok_or_else(not_falconer)?;
+                let own = ensemble["servers"].as_array().into_iter().flatten().find(|server| server["id"] == settings["server_id"]);
+                (own.ok_or_else(not_falconer)?["status"].clone(), settings["client_port"].as_u64().and_then(|port| port.try_into().ok()))
+            }
+        };
+        Ok(AdminPortStatus { status: serde_json::from_value(status).map_err(|_| not_falconer())?, client_port })
+    }
+
+    /// Fetches JSON without credentials. Returns `None` if the route does not exist or is not JSON.
+    fn document(&self, port: &Resolved, path: &str) -> Result<Option<Value>, CliError> {
+        let response = self.send(port, &AdminRequest { path, view: None, authorization: None, timeout: self.timeout })?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        Ok(serde_json::from_str(&read_text(self.body(port, response, false)?, port)?).ok())
+    }
+
+    fn authorized(&self, port: &Resolved, path: &str, view: Option<Arc<View>>) -> Result<Download<'_>, CliError> {
         let bearer = |token: String| format!("Bearer {token}");
         let authorization = match &self.credentials {
             Credentials::Given(value) => Some(value.clone()),
             Credentials::TokenFile(file) => {
-                Some(bearer(read_token(file).map_err(|error| CliError::Usage(format!("{}: {error}", file.display())))?))
+                Some(bearer(token::read(file).map_err(|error| CliError::Usage(format!("cannot read {}: {error}", file.display())))?))
             }
-            Credentials::FromDataDir => self.token_in_data_dir(server).map(bearer),
+            Credentials::Local(local) => self.local_token(port, local).map(bearer),
         };
-        self.request(server, question, authorization.as_deref())
+        let timeout = if view.is_some() { POST_TIMEOUT } else { READ_TIMEOUT };
+        let response = self.send(port, &AdminRequest { path, view, authorization: authorization.as_deref(), timeout })?;
+        self.body(port, response, authorization.is_some())
     }
 
-    fn request(&self, server: &Server, question: &Question<'_>, authorization: Option<&str>) -> Result<Download<'_>, CliError> {
-        let response = self.send(server, question, authorization)?;
+    /// A user who can read the data directory needs no other credentials. With `None`, the server's response says what is missing.
+    fn local_token(&self, port: &Resolved, local: &LocalToken) -> Option<String> {
+        if !port.socket.ip().to_canonical().is_loopback() {
+            return None;
+        }
+        let settings = self.document(port, "/commands/configuration").ok()??;
+        local.find(port.socket, Path::new(settings["data_dir"].as_str()?))
+    }
+
+    /// Returns the body of a successful response, and turns any other into an error.
+    fn body(&self, port: &Resolved, response: Response<Incoming>, sent_credentials: bool) -> Result<Download<'_>, CliError> {
         let status = response.status();
-        let mut body = Download { runtime: &self.runtime, body: response.into_body(), piece: Bytes::new() };
+        let body = Download { runtime: &self.runtime, body: response.into_body(), chunk: Bytes::new() };
         if status == StatusCode::OK {
             return Ok(body);
         }
-        let mut why = String::new();
-        body.read_to_string(&mut why).map_err(|error| server.no_answer(&error))?;
-        // Some answers are JSON.
-        let json: Option<serde_json::Value> = serde_json::from_str(&why).ok();
+        let text = read_text(body, port)?;
+        let json: Option<Value> = serde_json::from_str(&text).ok();
         let error = json.as_ref().and_then(|fields| fields["error"].as_str());
-        let why = format!("{}: {}", server.url, error.unwrap_or(why.trim()));
+        let why = format!("{}: {}", port.endpoint.url, error.unwrap_or(text.trim()));
         Err(match status {
-            StatusCode::UNAUTHORIZED if authorization.is_none() => {
-                CliError::Failed(format!("{why} --auth says who you are, --token-file where the server's token is"))
-            }
+            StatusCode::UNAUTHORIZED if !sent_credentials => CliError::Failed(format!("{why} Authenticate with --auth or --token-file")),
             StatusCode::GONE => CliError::Gone(why),
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => CliError::NoServer(why),
             _ => CliError::Failed(why),
         })
     }
 
-    fn send(&self, server: &Server, question: &Question<'_>, authorization: Option<&str>) -> Result<Response<Incoming>, CliError> {
-        let no_answer = |error: &dyn std::fmt::Display| server.no_answer(error);
-        let (method, patience) = if question.view.is_some() { (Method::POST, POST_PATIENCE) } else { (Method::GET, PATIENCE) };
-        let mut request = Request::builder().method(method).uri(question.path).header(HOST, &server.address);
-        if let Some(value) = authorization {
-            request = request.header(AUTHORIZATION, value);
+    fn send(&self, port: &Resolved, request: &AdminRequest<'_>) -> Result<Response<Incoming>, CliError> {
+        let unreachable = |error: &dyn std::fmt::Display| port.endpoint.unreachable(error);
+        let method = if request.view.is_some() { Method::POST } else { Method::GET };
+        let mut head = Request::builder().method(method).uri(request.path).header(HOST, &port.endpoint.address);
+        if let Some(value) = request.authorization {
+            head = head.header(AUTHORIZATION, value);
         }
-        let request = request.body(Records(question.view.clone().map(Walk::new))).map_err(|error| CliError::Usage(error.to_string()))?;
-        let socket =
-            server.address.to_socket_addrs().map_err(|error| no_answer(&error))?.next().ok_or_else(|| no_answer(&"no such host"))?;
-        let stream = TcpStream::connect_timeout(&socket, CONNECT_PATIENCE).map_err(|error| no_answer(&error))?;
+        let message = head.body(Records(request.view.clone().map(Walk::new))).map_err(|error| CliError::Usage(error.to_string()))?;
+        let stream = TcpStream::connect_timeout(&port.socket, self.timeout).map_err(|error| unreachable(&error))?;
         stream.set_nonblocking(true)?;
-        let answer = async {
+        let response = async {
             let stream = tokio::net::TcpStream::from_std(stream)?;
-            let Some(tls) = &server.tls else { return exchange(stream, request).await.map_err(|error| no_answer(&error)) };
-            let name = ServerName::try_from(host(&server.address).to_owned()).map_err(|error| no_answer(&error))?;
-            let stream = TlsConnector::from(tls.clone()).connect(name, stream).await.map_err(|error| no_answer(&error))?;
-            exchange(stream, request).await.map_err(|error| no_answer(&error))
+            let Some((config, name)) = &port.endpoint.tls else {
+                return exchange(stream, message).await.map_err(|error| unreachable(&error));
+            };
+            let name = ServerName::try_from(name.clone()).map_err(|error| unreachable(&error))?;
+            let stream = TlsConnector::from(config.clone()).connect(name, stream).await.map_err(|error| unreachable(&error))?;
+            exchange(stream, message).await.map_err(|error| unreachable(&error))
         };
-        self.runtime.block_on(async { timeout(patience, answer).await }).unwrap_or_else(|_| Err(no_answer(&"there was no answer")))
-    }
-
-    /// Whoever may read the data directory of a server on this machine needs no other credentials. None: the request goes without
-    /// any, and the answer says what is missing.
-    fn token_in_data_dir(&self, server: &Server) -> Option<String> {
-        if !server.is_on_this_machine() {
-            return None;
-        }
-        let settings: serde_json::Value =
-            serde_json::from_reader(self.request(server, &Question { path: "/commands/configuration", view: None }, None).ok()?).ok()?;
-        read_token(&Path::new(settings["data_dir"].as_str()?).join(TOKEN_FILE)).ok()
+        self.runtime.block_on(async { timeout(request.timeout, response).await }).unwrap_or_else(|_| Err(unreachable(&"request timed out")))
     }
 }
 
-/// Nothing but a token is ever sent, whatever file was named.
-fn read_token(file: &Path) -> io::Result<String> {
-    let token = std::fs::read_to_string(file)?.trim().to_owned();
-    let is_token = token.len() == 64 && token.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if is_token { Ok(token) } else { Err(io::Error::other("this is no token")) }
+impl PinnedServer {
+    fn is_same_server(&self, other: &PinnedServer) -> bool {
+        let id = &self.admin.status.instance_id;
+        self.port.socket == other.port.socket || id.is_some() && *id == other.admin.status.instance_id
+    }
+}
+
+fn conflict(one: &str, other: &str) -> CliError {
+    CliError::Usage(format!(
+        "conflicting targets: {one} and {other} are not in the same ensemble; nothing was changed. Name one ensemble with --server or \
+         --http, and check FALCONER_SERVER, FALCONER_HTTP and the client configuration file"
+    ))
+}
+
+/// Keeps the first error, except that a purged log matters more than an unreachable server.
+fn most_useful(first: Option<CliError>, next: CliError) -> CliError {
+    first.filter(|_| !matches!(next, CliError::Gone(_))).unwrap_or(next)
+}
+
+fn read_text(body: Download<'_>, port: &Resolved) -> Result<String, CliError> {
+    let mut text = String::new();
+    body.take(DOCUMENT_BYTES_MAX).read_to_string(&mut text).map_err(|error| port.endpoint.unreachable(&error))?;
+    Ok(text)
 }
 
 async fn exchange(
@@ -277,30 +376,30 @@ async fn exchange(
     request: Request<Records>,
 ) -> hyper::Result<Response<Incoming>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // What goes wrong there is told to whoever reads the body.
+    // Connection errors surface when the body is read.
     tokio::spawn(connection);
     sender.send_request(request).await
 }
 
-/// An answer that comes piece by piece.
+/// A streamed response body.
 pub struct Download<'o> {
     runtime: &'o Runtime,
     body: Incoming,
-    piece: Bytes,
+    chunk: Bytes,
 }
 
 impl Read for Download<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
-            let next = self.runtime.block_on(async { timeout(PATIENCE, self.body.frame()).await });
-            match next.map_err(|_| io::Error::other("the server has fallen silent"))? {
+        while self.chunk.is_empty() {
+            let next = self.runtime.block_on(async { timeout(READ_TIMEOUT, self.body.frame()).await });
+            match next.map_err(|_| io::Error::other("the download timed out"))? {
                 None => return Ok(0),
-                Some(Ok(frame)) => self.piece = frame.into_data().unwrap_or_default(),
-                Some(Err(_)) => return Err(io::Error::other("the server broke off in the middle")),
+                Some(Ok(frame)) => self.chunk = frame.into_data().unwrap_or_default(),
+                Some(Err(_)) => return Err(io::Error::other("the server closed the connection during the download")),
             }
         }
-        let len = into.len().min(self.piece.len());
-        into[..len].copy_from_slice(&self.piece.split_to(len));
+        let len = into.len().min(self.chunk.len());
+        into[..len].copy_from_slice(&self.chunk.split_to(len));
         Ok(len)
     }
 }

@@ -7,7 +7,10 @@
 //!                                                                                                    subtree: a running ensemble
 //! ```
 
+mod admin_port;
 mod archive;
+mod discovery;
+mod endpoint;
 mod history;
 mod http_client;
 mod inspect;
@@ -17,6 +20,7 @@ mod restore;
 mod steps;
 mod subtree;
 mod take;
+mod token;
 mod verify;
 
 pub use archive::read_batch;

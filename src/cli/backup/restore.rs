@@ -1,8 +1,8 @@
 //! `falconer restore`: what a backup holds becomes the data directory of a server that is to be started, a part of a running ensemble, or
 //! all of it.
 
+use super::admin_port::AdminPort;
 use super::archive::{Archive, Past};
-use super::http_client::AdminPort;
 use super::moment::{Moment, utc};
 use super::subtree::{self, Manner};
 use crate::cli::client::Format;
@@ -10,6 +10,7 @@ use crate::cli::connection::To;
 use crate::cli::error::CliError;
 use crate::cli::new_data_dir::{EPOCH_JUMP, NewDataDir, apply};
 use crate::cli::output::Output;
+use crate::cli::status::describe_ensemble;
 use crate::cli::{Serve, Settings, path};
 use crate::config;
 use crate::runtime::files::FileDisk;
@@ -19,8 +20,9 @@ use crate::wire::batch::Position;
 use crate::wire::txn::{Change, Op};
 use clap::Args;
 use serde_json::json;
+use std::io::IsTerminal;
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use xxhash_rust::xxh3::xxh3_128;
 
 /// 2026-01-01, in minutes since 1970.
@@ -67,12 +69,17 @@ impl Restore {
         let past = Archive::open(&self.backup)?.state_at(self.at)?;
         let mut out = Output::new(self.format.json, false);
         if let Some(path) = &self.path {
+            self.admin.check_agrees(self.to.server(), &self.to.access()?, self.timeout())?;
             let mut to = self.to.open()?;
             let done = subtree::run(&mut to, &mut out, &past.state, path, &self.manner);
             to.close();
             return done;
         }
         if self.everything { self.replace_everything(past, &mut out) } else { self.make_data_dir(past, &mut out) }
+    }
+
+    fn timeout(&self) -> Duration {
+        Duration::from_secs(self.to.timeout_s().into())
     }
 
     fn make_data_dir(&self, past: Past, out: &mut Output) -> Result<(), CliError> {
@@ -94,16 +101,35 @@ impl Restore {
     fn replace_everything(&self, mut past: Past, out: &mut Output) -> Result<(), CliError> {
         let (nodes, zxid) = (past.state.node_count() - past.state.ephemeral_count(), past.state.applied());
         let when = past.time_ms.map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
-        let summary = format!("everything in this ensemble becomes {nodes} nodes as of zxid {zxid}{when}, and every session ends");
+        let access = self.to.access()?;
+        let http = self.admin.open(self.to.server(), &access, self.timeout())?;
+        if !http.chroot().is_empty() {
+            let chroot = http.chroot();
+            return Err(CliError::Usage(format!(
+                "--everything replaces the whole tree, but --server has the chroot {chroot}; remove the chroot, or restore it with --path /"
+            )));
+        }
+        let server = http.pin();
+        // An invocation that cannot change anything works without a server, unless it names one.
+        let is_preview = self.manner.dry_run || !self.manner.yes && !std::io::stdin().is_terminal();
+        let target = match &server {
+            Ok(server) => describe_ensemble(&server.address, &server.admin.status),
+            Err(CliError::NoServer(_)) if is_preview && !self.admin.names_target(self.to.server(), &access) => {
+                "the ensemble at the default address, which does not respond".into()
+            }
+            Err(_) => return server.map(drop),
+        };
+        let summary = format!("{target}: all data is replaced with {nodes} nodes as of zxid {zxid}{when}, and every session ends");
         if self.manner.dry_run {
             return out.result(&json!({ "nodes": nodes, "zxid": zxid.to_string() }), summary);
         }
         if !self.manner.yes {
             out.confirm(&summary)?;
         }
-        let http = self.admin.open(&self.to.access()?)?;
-        let answer: serde_json::Value = serde_json::from_reader(http.post_snapshot("/commands/restore", past.state.publish())?)
-            .map_err(|error| CliError::NoServer(format!("nobody knows whether it was done: {error}")))?;
+        let response = http.post_snapshot(&server?, "/commands/restore", past.state.publish())?;
+        let answer: serde_json::Value = serde_json::from_reader(response).map_err(|error| {
+            CliError::NoServer(format!("cannot read the response; the restore may or may not have been applied: {error}"))
+        })?;
         let done_at = answer["last_zxid"].as_str().unwrap_or("unknown");
         out.result(
             &json!({ "done_at_zxid": done_at, "nodes": nodes, "zxid": zxid.to_string() }),

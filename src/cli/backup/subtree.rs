@@ -8,6 +8,7 @@ use crate::cli::connection::Connection;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use crate::cli::path::{below, child, join};
+use crate::cli::status::confirm_on;
 use crate::cli::transfer::{Entry, Source};
 use crate::cli::walk::SYSTEM;
 use crate::tree::owner::Owner;
@@ -55,7 +56,7 @@ pub fn run(to: &mut Connection, out: &mut Output, past: &View, root: &str, manne
         return changes.show(out);
     }
     if !manner.yes {
-        out.confirm(&summary)?;
+        confirm_on(to, &summary, out)?;
     }
     if root != path::ROOT {
         create_parents(to, &to.full_path(root))?;

@@ -1,8 +1,9 @@
 //! `falconer backup`: a running server's tree into a file, or into a directory that is kept up to date with every change.
 //! A file has its name only once it is whole, on the medium and read back.
 
+use super::admin_port::HttpArguments;
 use super::archive::{Archive, ChangesFile, base_name, changes_name, check_base, read_batch};
-use super::http_client::{HttpArguments, HttpClient};
+use super::http_client::HttpClient;
 use crate::cli::client::Format;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -56,6 +57,9 @@ pub struct Backup {
 impl Backup {
     pub fn run(&self) -> Result<(), CliError> {
         let (http, mut out) = (self.server.open()?, Output::new(self.format.json, false));
+        if !http.chroot().is_empty() {
+            tell_line!("a backup contains the whole tree, not only the chroot {}", http.chroot());
+        }
         let Some(dir) = &self.follow else {
             let file = self.file.as_ref().expect("one of the two was said");
             return take(&http, file, self.overwrite, &mut out);

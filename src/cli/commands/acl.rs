@@ -102,7 +102,7 @@ impl SetAcl {
     fn set_subtree(&self, walk: Walk, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
         let path = &self.path;
         let total = walk::count(to, path)?;
-        self.consent.ask(std::slice::from_ref(path), total, "get the new ACL", out)?;
+        self.consent.ask(to, std::slice::from_ref(path), total, "get the new ACL", out)?;
         let mut progress = Progress::new("changed", total);
         self.set_all(walk, to, out, &mut progress).map_err(|error| progress.stopped(error))?;
         let nodes_changed = progress.done();

@@ -70,7 +70,7 @@ fn delete_subtrees(to: &mut Connection, paths: &[String], consent: &Consent, out
         return each(paths, |path| show(to, path, out));
     }
     let total = paths.iter().map(|path| count(to, path)).sum::<Result<u64, _>>()?;
-    consent.ask(paths, total, "be deleted", out)?;
+    consent.ask(to, paths, total, "be deleted", out)?;
     let atomic = removes_subtrees(to)?;
     let mut progress = Progress::new("deleted", total);
     let done = each(paths, |path| match path.as_str() {

@@ -72,10 +72,17 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Returns the source's connection settings. If SOURCE names no server, it uses `--server` and the general credentials.
+    /// The `--source-*` options always apply. A source that names no server falls back to the general options.
     fn source_access(&self) -> Result<Access, CliError> {
-        let Some(server) = self.source.server.clone() else { return self.to.access() };
-        let mut access = self.source_client_config.as_deref().map(Access::read).transpose()?.unwrap_or_default();
+        let file = self.source_client_config.as_deref().map(Access::read).transpose()?;
+        let (server, mut access) = match (self.source.server.clone(), file) {
+            (Some(server), file) => (server, file.unwrap_or_default()),
+            (None, Some(file)) if file.names_server => (file.server.clone(), file),
+            (None, file) => {
+                let general = self.to.access()?;
+                (general.server.clone(), file.unwrap_or(general))
+            }
+        };
         if !self.source_auth.is_empty() {
             access.auth = self.source_auth.clone();
         }

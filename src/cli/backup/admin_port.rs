@@ -1,0 +1,136 @@
+//! Selects the admin port that a command uses, from flags, the environment, the client configuration file and the defaults.
+//!
+//! A default is used only if none of the other sources names a target. If both a client port and an admin port are named, they must
+//! belong to one ensemble.
+
+use super::discovery::ClientPorts;
+use super::endpoint::Endpoint;
+use super::http_client::{Credentials, HttpClient, Route};
+use crate::cli::access::Access;
+use crate::cli::error::CliError;
+use crate::cli::secured::Tls;
+use clap::Args;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const DEFAULT_URL: &str = "http://127.0.0.1:8080";
+/// Timeout of connecting and of discovery, for commands without `--timeout`.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Target and credentials of a command that only reads from the admin port.
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Server")]
+pub struct HttpArguments {
+    /// Client ports of the ensemble; the admin port is discovered from the first that responds. Default: $FALCONER_SERVER, or
+    /// 127.0.0.1:2181.
+    #[arg(long, value_name = "HOST:PORT,...")]
+    server: Option<String>,
+    #[command(flatten)]
+    port: AdminPort,
+    /// Authenticate as the super user, or as a digest user with all permissions on /.
+    #[arg(long, value_name = "digest:USER:PASSWORD", env = "FALCONER_AUTH", hide_env_values = true)]
+    auth: Option<String>,
+    #[command(flatten)]
+    tls: Tls,
+}
+
+/// Options for the admin port.
+#[derive(Args, Clone, Debug)]
+pub struct AdminPort {
+    /// Use these admin ports instead of discovering one. They must belong to the ensemble of --server, if that is given. Default:
+    /// $FALCONER_HTTP.
+    #[arg(long, value_name = "URL,...")]
+    http: Option<String>,
+    /// File with the server's admin token. On the server's host it is found in the data directory, if readable.
+    #[arg(long, value_name = "FILE", env = "FALCONER_TOKEN_FILE")]
+    token_file: Option<PathBuf>,
+}
+
+/// Reads a variable that clap does not read for us, because precedence depends on whether a value came from a flag.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+impl HttpArguments {
+    pub fn open(&self) -> Result<HttpClient, CliError> {
+        let mut access = self.tls.access()?;
+        if let Some(auth) = &self.auth {
+            access.auth = vec![auth.clone()];
+        }
+        // These commands change nothing, so `--http` may override the environment without a conflict.
+        let server = self.server.clone().or_else(|| variable("FALCONER_SERVER").filter(|_| self.port.http.is_none()));
+        self.port.open(server.as_deref(), &access, DEFAULT_TIMEOUT)
+    }
+}
+
+impl AdminPort {
+    fn urls(&self) -> Option<String> {
+        self.http.clone().or_else(|| variable("FALCONER_HTTP"))
+    }
+
+    /// Returns true if any source names a target. `server` is the value of `--server` or its variable, here and below.
+    pub(super) fn names_target(&self, server: Option<&str>, access: &Access) -> bool {
+        server.is_some() || self.urls().is_some() || access.names_server || access.http.is_some()
+    }
+
+    pub(super) fn open(&self, server: Option<&str>, access: &Access, timeout: Duration) -> Result<HttpClient, CliError> {
+        let tls = access.tls_config()?;
+        let ports = |list: &str| ClientPorts::new(list, tls.clone(), timeout);
+        let named = |urls: &str| -> Result<Vec<Route>, CliError> {
+            urls.split(',').map(|url| Endpoint::parse(url.trim(), tls.as_ref()).map(Route::Named)).collect()
+        };
+        let (ports, routes) = match (server, self.urls(), &access.http) {
+            (server, Some(urls), _) => (server.map(ports).transpose()?, named(&urls)?),
+            (Some(server), None, configured) => {
+                let ports = ports(server)?;
+                let mut routes = discovered(&ports);
+                // The file may describe another ensemble, which the option overrides.
+                for url in configured.iter().flat_map(|urls| urls.split(',')) {
+                    routes.push(Route::Fallback(Endpoint::parse(url.trim(), tls.as_ref())?));
+                }
+                (Some(ports), routes)
+            }
+            (None, None, Some(urls)) => (access.names_server.then(|| ports(&access.server)).transpose()?, named(urls)?),
+            (None, None, None) => {
+                let ports = ports(&access.server)?;
+                let routes = discovered(&ports);
+                if access.names_server {
+                    (Some(ports), routes)
+                } else if !ports.reaches_falconer() {
+                    (None, named(DEFAULT_URL)?)
+                } else if Endpoint::parse(DEFAULT_URL, None)?.connect(timeout).is_ok() {
+                    // If the two defaults are different ensembles, the user has to choose.
+                    (Some(ports), named(DEFAULT_URL)?)
+                } else {
+                    (Some(ports), routes)
+                }
+            }
+        };
+        HttpClient::new(routes, ports, self.credentials(&access.auth)?, timeout)
+    }
+
+    /// For a command that uses only the client port: fails if the user named an admin port of another ensemble.
+    pub(super) fn check_agrees(&self, server: Option<&str>, access: &Access, timeout: Duration) -> Result<(), CliError> {
+        let configured = access.http.clone().filter(|_| !access.names_server);
+        let http = if server.is_some() { self.http.clone() } else { self.urls().or(configured) };
+        if http.is_none() {
+            return Ok(());
+        }
+        AdminPort { http, token_file: None }
+            .open(Some(&access.server), &Access { auth: Vec::new(), ..access.clone() }, timeout)?
+            .pin()
+            .map(drop)
+    }
+
+    fn credentials(&self, auth: &[String]) -> Result<Credentials, CliError> {
+        match auth.iter().find_map(|auth| auth.strip_prefix("digest:")) {
+            Some(digest) => Ok(Credentials::Given(format!("digest {digest}"))),
+            None if !auth.is_empty() => Err(CliError::Usage("--auth: the admin port accepts only digest:USER:PASSWORD".into())),
+            None => Ok(self.token_file.clone().map_or_else(|| Credentials::Local(Default::default()), Credentials::TokenFile)),
+        }
+    }
+}
+
+fn discovered(ports: &ClientPorts) -> Vec<Route> {
+    ports.addresses().iter().cloned().map(Route::Discovered).collect()
+}
