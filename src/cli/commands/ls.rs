@@ -13,6 +13,8 @@ use std::io::Write;
 
 /// From so many children on it is worth asking for pages.
 const LARGE: i32 = 10_000;
+/// The page size that lets the server choose.
+const SERVER_LIMIT: i32 = 0;
 
 /// List the children of nodes.
 #[derive(Args, Debug)]
@@ -28,10 +30,16 @@ pub struct Ls {
     /// Tell when a child comes or goes next.
     #[arg(short)]
     watch: bool,
+    /// Request N names at a time and print them as they arrive. Needs a Falconer server.
+    #[arg(long, value_name = "N", conflicts_with = "recursive", value_parser = clap::value_parser!(i32).range(1..))]
+    page: Option<i32>,
 }
 
 impl Run for Ls {
     fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+        if self.page.is_some() && !to.has_pages() {
+            return Err(CliError::Failed("--page: this server cannot list children in pages; run ls without it".into()));
+        }
         each(&self.paths, |path| if self.recursive { Walk::from(path).print(to, out) } else { self.list(path, to, out) })?;
         if self.watch { watch::wait(to, out) } else { Ok(()) }
     }
@@ -43,7 +51,8 @@ impl Ls {
         if self.paths.len() > 1 && !out.json {
             writeln!(out, "{path}:")?;
         }
-        let own = each_child(to, path, own.num_children, self.watch, |name| match out.json {
+        let page_names = self.page.or_else(|| (own.num_children >= LARGE && to.has_pages()).then_some(SERVER_LIMIT));
+        let own = each_child(to, path, page_names, self.watch, |name| match out.json {
             true => out.path(&path::child(path, name)),
             false => Ok(writeln!(out, "{name}")?),
         })?;
@@ -56,21 +65,21 @@ impl Ls {
 fn each_child(
     to: &mut Connection,
     path: &str,
-    count: i32,
+    page_names: Option<i32>,
     watch: bool,
     mut each: impl FnMut(&str) -> Result<(), CliError>,
 ) -> Result<Stat, CliError> {
-    if count < LARGE || !to.has_pages() {
+    let Some(names_max) = page_names else {
         let answer = to.call(&Request::GetChildren2 { path: to.full_path(path).into(), watch }, path)?;
         let (mut names, own) = answer.reply().children_and_stat()?;
         names.sort_unstable();
         names.iter().try_for_each(|name| each(name))?;
         return Ok(own);
-    }
+    };
     let mut after = String::new();
     loop {
         // The watch is set with the first page: whatever changes from then on is told.
-        let (names, more, own) = page(to, path, &after, watch && after.is_empty())?;
+        let (names, more, own) = page(to, path, &after, names_max, watch && after.is_empty())?;
         names.iter().try_for_each(|name| each(name))?;
         match names.last() {
             Some(last) if more => after.clone_from(last),
@@ -80,8 +89,8 @@ fn each_child(
 }
 
 /// Names behind `after`, as many as the server gives at once; whether there are more; the Stat of the node.
-fn page(to: &mut Connection, path: &str, after: &str, watch: bool) -> Result<(Vec<String>, bool, Stat), CliError> {
-    let page = Page { path: to.full_path(path).into(), after: after.into(), names_max: 0, bytes_max: 0, watch };
+fn page(to: &mut Connection, path: &str, after: &str, names_max: i32, watch: bool) -> Result<(Vec<String>, bool, Stat), CliError> {
+    let page = Page { path: to.full_path(path).into(), after: after.into(), names_max, bytes_max: 0, watch };
     let answer = to.call(&Request::Extension(Extension::ChildrenPage(page)), path)?;
     let (names, more, own) = answer.reply().children_page()?;
     Ok((names.into_iter().map(Into::into).collect(), more, own))
@@ -92,7 +101,7 @@ pub fn names_with(to: &mut Connection, path: &str, start: &str, count: usize) ->
     let request = Request::Exists { path: to.full_path(path).into(), watch: false };
     let own = to.call(&request, path)?.reply().stat()?;
     let mut names = if own.num_children >= LARGE && to.has_pages() {
-        page(to, path, start, false)?.0
+        page(to, path, start, SERVER_LIMIT, false)?.0
     } else {
         let answer = to.call(&Request::GetChildren { path: to.full_path(path).into(), watch: false }, path)?;
         answer.reply().children()?.into_iter().map(Into::into).collect()
