@@ -1,6 +1,5 @@
-//! Asks all servers of an ensemble at once how they are, over the ports that clients use: any one of them says who the others
-//! are. Works against a plain ZooKeeper as far as `srvr` goes.
-//! Refuses to wait for anybody longer than told, and to judge (`admin::findings` does).
+//! Collects the status of all servers of an ensemble in parallel, over their client ports. Any one server supplies the membership.
+//! For Apache ZooKeeper, the status is limited to what `srvr` reports.
 
 use crate::admin::api::Told;
 use crate::admin::findings::Seen;
@@ -17,40 +16,40 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const CLIENT_PORT: u16 = 2181;
-/// An answer is a page; what is longer comes from something else.
-const ANSWER_BYTES_MAX: u64 = 16 << 20;
+/// Limit of a response; no valid one is this large.
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
-/// How servers are asked.
+/// Connection options for a survey.
 #[derive(Clone)]
 pub struct Manner {
-    /// For each of them.
+    /// Timeout for each server.
     pub patience: Duration,
-    /// None: in plain text.
+    /// `None` is plain text.
     pub tls: Option<Arc<ClientConfig>>,
 }
 
-/// What was found.
+/// Result of a survey.
 pub struct Survey {
     pub servers: Vec<Seen>,
-    /// As the servers have it; empty for a server alone, and for a plain ZooKeeper.
+    /// The reported membership. Empty for a standalone server and for Apache ZooKeeper.
     pub listed: Vec<ListedServer>,
 }
 
-/// Asks the servers at these addresses, and then those that they name.
+/// Queries the servers at `addresses`, and then the other members that they report.
 pub fn survey(addresses: &[String], manner: &Manner) -> Survey {
     complete(ask_all(addresses.iter().map(|address| (0, address.clone())).collect(), manner), manner)
 }
 
-/// Asks all others that the servers found so far name.
+/// Queries the members that are missing from `servers`.
 pub fn complete(mut servers: Vec<Seen>, manner: &Manner) -> Survey {
     let told = servers.iter().find_map(|seen| Some((seen, seen.status.as_ref()?)).filter(|(_, status)| !status.membership.is_empty()));
-    let Some((teller, status)) = told else { return Survey { servers, listed: Vec::new() } };
+    let Some((reporter, status)) = told else { return Survey { servers, listed: Vec::new() } };
     let listed = membership::servers(&status.membership);
-    let port = port_of(&teller.address);
-    // One that says who it is needs not be asked again, whatever address it was found at.
+    let port = port_of(&reporter.address);
+    // A server that has reported its id is not queried again, even if it was reached at another address.
     let is_known = |server: &ListedServer| servers.iter().any(|seen| seen.id == server.id);
     let others: Vec<_> = listed.iter().filter(|server| !is_known(server)).map(|server| (server.id, client_address(server, port))).collect();
-    // Those that were asked and did not answer are among the others, if they are listed.
+    // Members that did not respond are in `others` and are retried at their listed address.
     servers.retain(|seen| seen.status.is_some());
     servers.extend(ask_all(others, manner));
     servers.sort_by_key(|seen| seen.id);
@@ -58,26 +57,26 @@ pub fn complete(mut servers: Vec<Seen>, manner: &Manner) -> Survey {
     Survey { servers, listed }
 }
 
-/// What the other servers of an ensemble say to a word of ours that is answered in JSON, each with its number. `question`: the word and
-/// what follows it; `port` is where our own clients connect.
+/// Sends a four-letter command to every member except `own`, and returns the JSON responses by server id. `question` is the command
+/// with its argument. `port` is the client port to assume for members that list none.
 pub fn ask_others<T: DeserializeOwned + Send>(membership: &str, own: u16, port: u16, question: &[u8], manner: &Manner) -> Told<T> {
     let others = membership::servers(membership).into_iter().filter(|server| server.id != own);
     let ask = |address: String| {
         let answer = four_letters(&address, question, Instant::now() + manner.patience, manner).map_err(|error| describe_error(&error))?;
-        serde_json::from_str(&answer).map_err(|_| answer.lines().next().unwrap_or("it does not know this question").to_owned())
+        serde_json::from_str(&answer).map_err(|_| answer.lines().next().unwrap_or("the server does not support this command").to_owned())
     };
     thread::scope(|scope| {
         let asked: Vec<_> = others.map(|server| (server.id, scope.spawn(move || ask(client_address(&server, port))))).collect();
-        asked.into_iter().map(|(id, thread)| (id, thread.join().expect("asking does not panic"))).collect()
+        asked.into_iter().map(|(id, thread)| (id, thread.join().expect("status requests do not panic"))).collect()
     })
 }
 
-/// Where clients find the server with this number, if it is listed; `port` as above.
+/// Returns the client address of member `id`. `port` is assumed if the member lists none.
 pub fn listed_address(membership: &str, id: u16, port: u16) -> Option<String> {
     membership::servers(membership).iter().find(|server| server.id == id).map(|server| client_address(server, port))
 }
 
-/// Where clients find a listed server: the list may leave out the address, and the port if it is the same everywhere.
+/// Returns a member's client address. A missing or wildcard host is taken from the peer address, and a missing port from `port`.
 fn client_address(server: &ListedServer, port: u16) -> String {
     let host = server.peer_address.rsplit_once(':').map_or("", |(host, _)| host);
     match server.client_address.as_deref().and_then(|address| address.rsplit_once(':')) {
@@ -94,7 +93,7 @@ pub(crate) fn port_of(address: &str) -> u16 {
 fn ask_all(servers: Vec<(u16, String)>, manner: &Manner) -> Vec<Seen> {
     thread::scope(|scope| {
         let asked: Vec<_> = servers.into_iter().map(|(id, address)| scope.spawn(move || ask(id, address, manner))).collect();
-        asked.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
+        asked.into_iter().map(|thread| thread.join().expect("status requests do not panic")).collect()
     })
 }
 
@@ -113,8 +112,8 @@ pub(crate) fn describe_error(error: &io::Error) -> String {
         return meaning(error);
     }
     match error.kind() {
-        ErrorKind::ConnectionRefused => "nothing listens there".into(),
-        ErrorKind::TimedOut | ErrorKind::WouldBlock => "no answer in time".into(),
+        ErrorKind::ConnectionRefused => "connection refused".into(),
+        ErrorKind::TimedOut | ErrorKind::WouldBlock => "timed out".into(),
         _ => error.to_string(),
     }
 }
@@ -126,10 +125,11 @@ pub(crate) fn status(address: &str, manner: &Manner) -> io::Result<ServerStatus>
         return Ok(status);
     }
     let theirs = four_letters(address, b"srvr", deadline, manner)?;
-    ServerStatus::of_srvr(&theirs).ok_or_else(|| io::Error::other(theirs.lines().next().unwrap_or("it closes the connection").to_owned()))
+    ServerStatus::of_srvr(&theirs)
+        .ok_or_else(|| io::Error::other(theirs.lines().next().unwrap_or("the server closed the connection").to_owned()))
 }
 
-/// What a server answers to a four-letter word and what follows it; empty if it does not know it.
+/// Sends a four-letter command with its argument. The response is empty if the server does not know the command.
 pub fn four_letters(address: &str, question: &[u8], deadline: Instant, manner: &Manner) -> io::Result<String> {
     let left = || Some(deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero()).ok_or(ErrorKind::TimedOut);
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
@@ -137,10 +137,10 @@ pub fn four_letters(address: &str, question: &[u8], deadline: Instant, manner: &
     let mut stream = connect(&full, left()?)?;
     stream.set_write_timeout(Some(left()?))?;
     stream.set_read_timeout(Some(left()?))?;
-    let Some(config) = &manner.tls else { return talk(&mut stream, question) };
+    let Some(config) = &manner.tls else { return exchange(&mut stream, question) };
     let host = full.rsplit_once(':').map_or(&*full, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    talk(&mut StreamOwned::new(ClientConnection::new(config.clone(), name).map_err(io::Error::other)?, stream), question)
+    exchange(&mut StreamOwned::new(ClientConnection::new(config.clone(), name).map_err(io::Error::other)?, stream), question)
 }
 
 /// Connects to the first address of `HOST:PORT` that accepts, within `timeout` for all of them.
@@ -156,10 +156,10 @@ pub(crate) fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream>
     Err(failure)
 }
 
-fn talk(stream: &mut (impl Read + Write), question: &[u8]) -> io::Result<String> {
+fn exchange(stream: &mut (impl Read + Write), question: &[u8]) -> io::Result<String> {
     stream.write_all(question)?;
     let mut answer = Vec::new();
-    match stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer) {
+    match stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut answer) {
         Err(error) if !matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof) => Err(error),
         _ => Ok(String::from_utf8_lossy(&answer).into_owned()),
     }
@@ -180,6 +180,6 @@ mod tests {
     #[test]
     fn nobody_there_is_said_in_words() {
         let found = survey(&["127.0.0.1:1".into()], &Manner { patience: Duration::from_secs(5), tls: None });
-        assert_eq!((found.servers.len(), found.servers[0].error.as_deref()), (1, Some("nothing listens there")));
+        assert_eq!((found.servers.len(), found.servers[0].error.as_deref()), (1, Some("connection refused")));
     }
 }

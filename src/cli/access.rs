@@ -1,6 +1,6 @@
-//! What a user's own file says of servers, so that it need not be typed: where they are, whom to trust, as whom to come. It is TOML, or a
-//! file of ZooKeeper's clients (Java properties), and either comes to an [`Access`]. Options and the environment win over it.
-//! Refuses keys that it does not know, and a file with passwords that others can read.
+//! The client configuration file: server addresses, TLS files and credentials, as TOML or as ZooKeeper client properties.
+//!
+//! Flags and environment variables override it. A TOML file is rejected if it has unknown keys, or passwords that other users can read.
 
 use super::error::CliError;
 use crate::config::{self, Login, Password, TlsError, jaas};
@@ -10,24 +10,24 @@ use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// How servers are reached.
+/// Addresses and credentials for connecting to an ensemble.
 #[derive(Clone, Debug)]
 pub struct Access {
-    /// `HOST:PORT,...`, with or without a root at the end.
+    /// `HOST:PORT,...`, optionally followed by a chroot.
     pub server: String,
     /// True if the file sets `server`.
     pub(crate) names_server: bool,
     /// Admin port URLs, separated by commas, if the file sets them.
     pub http: Option<String>,
-    /// Each like `digest:user:password`.
+    /// Credentials such as `digest:user:password`.
     pub auth: Vec<String>,
     pub sasl: Option<Login>,
-    /// Whom to trust, and what to show. Without the first there is no TLS.
+    /// Trust store and client certificate. TLS is used only if there is a trust store.
     pub tls: config::Tls,
 }
 
 impl Default for Access {
-    /// To a server on this machine, in plain text.
+    /// Connects to the local default port in plain text.
     fn default() -> Access {
         Access {
             server: "127.0.0.1:2181".into(),
@@ -40,21 +40,21 @@ impl Default for Access {
     }
 }
 
-/// The file as TOML. Paths in it begin where the file is.
+/// Schema of the TOML file. Paths are relative to the file's directory.
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
-struct Written {
+struct ClientFile {
     server: Option<String>,
     http: Option<String>,
     auth: Vec<String>,
-    tls: WrittenTls,
-    sasl: WrittenSasl,
+    tls: ClientFileTls,
+    sasl: ClientFileSasl,
 }
 
-/// The same keys as in the section `tls` of a server.
+/// Uses the keys of the server's `tls` section.
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
-struct WrittenTls {
+struct ClientFileTls {
     trust: Option<PathBuf>,
     trust_password: Option<String>,
     trust_password_file: Option<PathBuf>,
@@ -66,7 +66,7 @@ struct WrittenTls {
 
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
-struct WrittenSasl {
+struct ClientFileSasl {
     user: Option<String>,
     password: Option<String>,
     password_file: Option<PathBuf>,
@@ -78,13 +78,13 @@ fn usage(error: impl std::fmt::Display) -> CliError {
 }
 
 impl Access {
-    /// As `file` says.
+    /// Reads `file` in either format.
     pub fn read(file: &Path) -> Result<Access, CliError> {
         let text = config::read(file).map_err(usage)?;
         if config::is_toml(file, &text) { Access::of_toml(&text, file) } else { Access::of_zookeeper(&text, file) }
     }
 
-    /// As the user's own file says, if there is one.
+    /// Reads `falconer/client.toml` in the user's configuration directory, or returns the defaults if it does not exist.
     pub fn read_own() -> Result<Access, CliError> {
         let folder = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
         let folder = folder.or_else(|| std::env::home_dir().map(|home| home.join(".config")));
@@ -95,11 +95,12 @@ impl Access {
     }
 
     fn of_toml(text: &str, file: &Path) -> Result<Access, CliError> {
-        let Written { server, http, auth, tls, sasl } = toml::from_str(text).map_err(|error| usage(config::mistake(text, file, &error)))?;
+        let ClientFile { server, http, auth, tls, sasl } =
+            toml::from_str(text).map_err(|error| usage(config::mistake(text, file, &error)))?;
         let has_secrets = !auth.is_empty() || tls.password.is_some() || sasl.password.is_some();
         if has_secrets && config::is_open(file) {
             let shown = file.display();
-            return Err(usage(format!("{shown} has passwords, and everybody can read or change it: `chmod o= {shown}`")));
+            return Err(usage(format!("{shown} contains passwords and is accessible to all users; run `chmod o= {shown}`")));
         }
         let here = |path: Option<PathBuf>| path.map(|path| file.parent().unwrap_or(Path::new("")).join(path));
         let mut access =
@@ -120,7 +121,7 @@ impl Access {
         Ok(access)
     }
 
-    /// Java's clients have these keys in a file or on the JVM's command line, with `zookeeper.` before them or without.
+    /// Reads the properties of the Java client, with or without the prefix `zookeeper.`.
     fn of_zookeeper(text: &str, file: &Path) -> Result<Access, CliError> {
         let all = config::java_properties(text);
         let get = |key: &str| all.get(&format!("zookeeper.{key}")).or(all.get(key)).filter(|value| !value.is_empty()).cloned();
@@ -138,7 +139,7 @@ impl Access {
                 ..access.tls
             };
             if access.tls.trust.is_none() {
-                return Err(usage(format!("{}: client.secure needs ssl.trustStore.location: whom to trust", file.display())));
+                return Err(usage(format!("{}: client.secure needs ssl.trustStore.location to verify the server", file.display())));
             }
         }
         if let Some(logins) = path("java.security.auth.login.config").filter(|_| !says("sasl.client", "false")) {
@@ -149,30 +150,30 @@ impl Access {
         Ok(access)
     }
 
-    /// `None`: no TLS.
+    /// Returns `None` if TLS is not configured.
     pub fn tls_config(&self) -> Result<Option<Arc<ClientConfig>>, CliError> {
         match (&self.tls.trust, &self.tls.certificate) {
             (None, None) => Ok(None),
-            (None, Some(_)) => Err(usage("--tls-cert is of no use without --tls-ca: whom to trust")),
+            (None, Some(_)) => Err(usage("--tls-cert needs --tls-ca to verify the server")),
             (Some(_), _) => self.tls.read().and_then(|files| self.tls.client(&files)).map(Some).map_err(usage),
         }
     }
 
-    /// What to show and whom to trust, each if it was said.
+    /// Returns the key store and the trust store, each if it is configured.
     pub fn stores(&self) -> Result<(Option<Store>, Option<Store>), CliError> {
         let (own, trusted) = self.tls.read().and_then(|files| self.tls.stores(&files)).map_err(usage)?;
         Ok((self.tls.certificate.as_ref().map(|_| own), self.tls.trust.as_ref().map(|_| trusted)))
     }
 }
 
-impl WrittenSasl {
-    /// Err: what is wrong with the section.
+impl ClientFileSasl {
+    /// Validates the `sasl` section. `here` resolves a relative path.
     fn login(self, here: impl Fn(Option<PathBuf>) -> Option<PathBuf>) -> Result<Option<Login>, String> {
-        let WrittenSasl { user, password, password_file, kerberos } = self;
+        let ClientFileSasl { user, password, password_file, kerberos } = self;
         match (user, kerberos) {
-            (Some(_), true) => Err("sasl.user and sasl.kerberos: only one of the two".into()),
+            (Some(_), true) => Err("sasl.user and sasl.kerberos exclude each other".into()),
             (None, true) => Ok(Some(Login::Kerberos)),
-            (None, false) if password.is_some() || password_file.is_some() => Err("sasl.user is missing: whose password is it?".into()),
+            (None, false) if password.is_some() || password_file.is_some() => Err("sasl.user is missing, but a password is set".into()),
             (None, false) => Ok(None),
             (Some(_), false) if password.is_none() && password_file.is_none() => {
                 Err("sasl.password or sasl.password_file is missing".into())
@@ -191,7 +192,7 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    /// What becomes of a file with this text.
+    /// Reads a file with this name and content.
     fn read(name: &str, text: &str) -> Result<Access, String> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(name);
@@ -221,7 +222,7 @@ mod tests {
         );
         let theirs = read("client.properties", &text).unwrap();
         assert_eq!((theirs.tls, theirs.sasl), (own.tls, own.sasl));
-        // As Java has it: without this there is neither.
+        // As in Java, these two switches turn TLS and SASL off.
         let off = text.replace("secure=true", "secure=false") + "zookeeper.sasl.client=false\n";
         let nothing = read("client.properties", &off).unwrap();
         assert_eq!((nothing.tls, nothing.sasl), (config::Tls::default(), None));

@@ -1,5 +1,6 @@
-//! Changes to nodes of a running ensemble: in an order that works, in transactions as large as servers take, and each only if nobody else has
-//! changed the same node meanwhile.
+//! Applies a set of node changes to a running ensemble, in as few transactions as the default request size limit allows.
+//!
+//! Each write is conditional on the version that was read, so a concurrent change is never overwritten.
 
 use super::connection::{Connection, WINDOW};
 use super::error::CliError;
@@ -14,10 +15,10 @@ use serde_json::json;
 use std::fmt::{self, Display};
 use std::ops::{AddAssign, Range};
 
-/// Header and the like of a request, the note that goes with a transaction, and some more.
+/// Space reserved in a request for its header and the `note` operation, with a margin.
 const FRAME_SLACK_BYTES: usize = 4096;
 
-/// Entries have the paths of the nodes that are changed, as the user knows them.
+/// Planned changes. Paths are relative to the chroot.
 #[derive(Default)]
 pub struct Changes {
     /// Children first.
@@ -25,21 +26,21 @@ pub struct Changes {
     /// Parents first.
     pub create: Vec<Entry>,
     pub set: Vec<Entry>,
-    /// Lists cannot be set in a transaction.
+    /// ACL changes, which cannot be part of a transaction.
     pub protect: Vec<Entry>,
 }
 
-/// Why changes were not made, or not all.
+/// The operation that the server rejected.
 pub struct Refusal {
     opcode: i32,
     pub code: Code,
     pub path: String,
-    /// What was done before.
+    /// Number of transactions committed before it.
     pub transactions: usize,
 }
 
 impl Refusal {
-    /// Whether the node is not what it was when the changes were made out.
+    /// Returns true if another client changed the node after the changes were planned.
     pub fn is_overtaken(&self) -> bool {
         matches!(self.code, Code::BAD_VERSION | Code::NO_NODE | Code::NODE_EXISTS | Code::NOT_EMPTY)
     }
@@ -69,7 +70,7 @@ impl Changes {
         Ok(())
     }
 
-    /// Makes them, in several transactions only if `in_steps`. `note` is part of each.
+    /// Applies the changes. Several transactions are allowed only with `in_steps`. `note` is added to each transaction.
     pub fn make(&self, to: &mut Connection, in_steps: bool, note: Option<&Request<'_>>) -> Result<Option<Refusal>, CliError> {
         let full = |entry: &Entry| to.full_path(&entry.path);
         let delete = self.delete.iter().map(|entry| (entry, Request::Delete { path: full(entry).into(), version: entry.version }));
@@ -81,23 +82,25 @@ impl Changes {
         let (entries, requests): (Vec<&Entry>, Vec<Request<'_>>) = delete.chain(create).chain(set).unzip();
         let steps = steps(&requests);
         if steps.len() > 1 && !in_steps {
-            let why =
-                format!("this takes {} transactions, as servers take no larger ones: --in-steps does it; nothing was changed", steps.len());
+            let why = format!(
+                "the changes exceed the request size limit and need {} transactions; allow that with --in-steps; nothing was changed",
+                steps.len()
+            );
             return Err(CliError::Usage(why));
         }
         for (number, step) in steps.iter().enumerate() {
             if let Some((at, code)) = make_together(to, &requests[step.clone()], note)? {
                 let (refused, path) = match entries[step.clone()].get(at) {
                     Some(entry) => (&requests[step.start + at], entry.path.as_str()),
-                    None => note.map(|note| (note, note.path().unwrap_or_default())).expect("only the note comes behind them"),
+                    None => note.map(|note| (note, note.path().unwrap_or_default())).expect("only the note follows the entries"),
                 };
                 return Ok(Some(Refusal { opcode: refused.opcode(), code, path: path.into(), transactions: number }));
             }
         }
-        self.set_lists(to, steps.len())
+        self.set_acls(to, steps.len())
     }
 
-    fn set_lists(&self, to: &mut Connection, transactions: usize) -> Result<Option<Refusal>, CliError> {
+    fn set_acls(&self, to: &mut Connection, transactions: usize) -> Result<Option<Refusal>, CliError> {
         for entries in self.protect.chunks(WINDOW) {
             let requests: Vec<Request<'_>> = entries.iter().map(|entry| protect(entry, to.full_path(&entry.path))).collect();
             for ((entry, request), answer) in entries.iter().zip(&requests).zip(to.call_all(&requests)?) {
@@ -111,7 +114,7 @@ impl Changes {
     }
 }
 
-/// In one transaction with the note. A node that leaves no room for it goes alone, and may be as large as the server allows.
+/// Sends `requests` and `note` as one transaction. A request too large for that is sent alone, followed by the note.
 fn make_together(to: &mut Connection, requests: &[Request<'_>], note: Option<&Request<'_>>) -> Result<Option<(usize, Code)>, CliError> {
     if requests.len() > 1 || MultiOps::encode_ops(requests).len() <= FRAME_BYTES_MAX - FRAME_SLACK_BYTES {
         return to.transaction(&requests.iter().chain(note).cloned().collect::<Vec<_>>());
@@ -130,7 +133,7 @@ fn protect(entry: &Entry, path: String) -> Request<'_> {
     Request::SetAcl { path: path.into(), acl, version: entry.aversion }
 }
 
-/// Which requests go together: as many as a server takes by default.
+/// Splits the requests into transactions that fit a server's default limits.
 fn steps(requests: &[Request<'_>]) -> Vec<Range<usize>> {
     let (mut steps, mut start, mut bytes) = (Vec::new(), 0, 0);
     for (at, request) in requests.iter().enumerate() {
@@ -147,7 +150,7 @@ fn steps(requests: &[Request<'_>]) -> Vec<Range<usize>> {
     steps
 }
 
-/// How many nodes were changed, and how.
+/// Number of changed nodes, by kind of change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Tally {
     pub created: usize,
@@ -168,7 +171,7 @@ impl AddAssign for Tally {
 impl Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Tally { created, set, deleted, acl_set } = self;
-        let counts = [(created, "created"), (set, "set"), (deleted, "deleted"), (acl_set, "with another access control list")];
+        let counts = [(created, "created"), (set, "set"), (deleted, "deleted"), (acl_set, "with a changed ACL")];
         let parts: Vec<_> = counts.iter().filter(|(count, _)| **count > 0).map(|(count, what)| format!("{count} {what}")).collect();
         if parts.is_empty() { f.write_str("nothing changed") } else { f.write_str(&parts.join(", ")) }
     }

@@ -1,4 +1,4 @@
-//! A client command as it stands on the command line: what is asked, of which server, and how the answer is to look.
+//! Combines a client command with the options that all client commands share: the server and the output format.
 
 use super::commands::{ClientCommand, Run};
 use super::connection::{Connection, To};
@@ -9,7 +9,7 @@ use crate::wire::request::Request;
 use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Subcommand};
 use std::io::Write;
 
-/// A client command and the options that all of them have, which the commands themselves need not know.
+/// A client command and the shared options `O`.
 #[derive(Debug)]
 pub struct With<O> {
     pub command: ClientCommand,
@@ -26,16 +26,16 @@ pub struct Options {
     to: To,
 }
 
-/// How results look.
+/// Output format.
 #[derive(Args, Clone, Debug)]
 pub struct Format {
-    /// One JSON object per line.
+    /// Print one JSON object per line.
     #[arg(long)]
     pub json: bool,
 }
 
 impl Client {
-    /// Connects, does it, and says goodbye.
+    /// Opens a session, runs the command and closes the session.
     pub fn run(&self) -> Result<(), CliError> {
         let mut out = Output::new(self.options.format.json, false);
         let mut connection = self.options.to.open()?;
@@ -46,7 +46,7 @@ impl Client {
     }
 }
 
-/// A node may be missing because the root that was put before its path is.
+/// Reports a missing node as a missing chroot if the chroot itself does not exist.
 pub fn explain(done: Result<(), CliError>, to: &mut Connection) -> Result<(), CliError> {
     let root = to.chroot().to_owned();
     match done {
@@ -63,7 +63,7 @@ pub fn explain(done: Result<(), CliError>, to: &mut Connection) -> Result<(), Cl
 impl<O: Args> FromArgMatches for With<O> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<With<O>, Error> {
         let command = ClientCommand::from_arg_matches(matches)?;
-        let (_, options) = matches.subcommand().expect("a command was just read");
+        let (_, options) = matches.subcommand().expect("a subcommand was parsed");
         Ok(With { command, options: O::from_arg_matches(options)? })
     }
 
@@ -77,7 +77,7 @@ impl<O: Args> Subcommand for With<O> {
     fn augment_subcommands(program: Command) -> Command {
         let commands = ClientCommand::augment_subcommands(Command::new("client"));
         commands.get_subcommands().fold(program, |program, command| {
-            // The options bring a text of their own, which would replace the command's.
+            // `augment_args` would replace the command's description with that of the options.
             let about = command.get_about().cloned().unwrap_or_default();
             program.subcommand(O::augment_args(command.clone()).about(about))
         })

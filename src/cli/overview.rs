@@ -1,22 +1,22 @@
-//! `falconer --help`: the commands by what they are for, because in one list nobody finds anything.
+//! `falconer --help`: lists the commands in groups by purpose.
 
 use super::Arguments;
 use clap::{Command, CommandFactory};
 
-/// In the order in which they are shown. Commands that are not in here follow under a title of their own.
+/// Groups in display order. Commands that are in no group are listed under "More".
 const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Servers",
         &["serve", "ensemble", "status", "members", "top", "doctor", "recover", "import", "export", "takeover", "mirror", "certs", "tls"],
     ),
-    ("Backups and the past", &["backup", "verify", "restore", "history", "diff", "inspect"]),
-    ("Looking at nodes", &["ls", "tree", "find", "grep", "du", "count", "get", "stat", "watch"]),
+    ("Backups and history", &["backup", "verify", "restore", "history", "diff", "inspect"]),
+    ("Reading nodes", &["ls", "tree", "find", "grep", "du", "count", "get", "stat", "watch"]),
     ("Changing nodes", &["create", "set", "delete", "cp", "dump", "load"]),
-    ("Holding something while a command runs", &["lock", "elect", "member", "queue"]),
-    ("Rights, limits, sessions", &["getacl", "setacl", "setquota", "listquota", "delquota", "whoami", "sync", "ephemerals", "shell"]),
+    ("Locks, elections and queues", &["lock", "elect", "member", "queue"]),
+    ("ACLs, quotas and sessions", &["getacl", "setacl", "setquota", "listquota", "delquota", "whoami", "sync", "ephemerals", "shell"]),
 ];
 
-/// The whole command line, as the parser, the man pages and the completions need it.
+/// Returns the command line definition for the parser, the man pages and the completions.
 pub fn definition() -> Command {
     let program = Arguments::command();
     let header = *program.get_styles().get_header();

@@ -1,5 +1,4 @@
-//! `falconer status`: every server of an ensemble in one table, and under it what is wrong and what to do.
-//! Refuses to judge (`admin::findings` does), and to wait longer than a second for anybody.
+//! `falconer status`: prints a table of all servers of an ensemble, followed by the problems that `admin::findings` detects.
 
 use super::Exit;
 use super::connection::Connection;
@@ -17,25 +16,25 @@ use std::fmt::Write as _;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// For each of two rounds: the servers that were named, and those that they name.
-const PATIENCE: Duration = Duration::from_millis(450);
+/// Timeout of each of the two rounds: the named servers, then the other members.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(450);
 
-/// Show how all servers of an ensemble are, and what is wrong.
+/// Show the status of all servers of an ensemble, and any problems.
 ///
-/// REQUESTS and LOG P99, how long 99 of 100 log writes take at most, are about the last minute.
+/// REQUESTS and LOG P99, the p99 latency of log writes, cover the last minute.
 #[derive(Args, Debug)]
 pub struct Status {
-    /// One server is enough, it names the others. Default: 127.0.0.1:2181.
+    /// One server is enough; the other members are discovered. Default: 127.0.0.1:2181.
     #[arg(long, value_name = "HOST:PORT,...", env = "FALCONER_SERVER", hide_env_values = true)]
     server: Option<String>,
-    /// Everything as JSON.
+    /// Print the full status as JSON.
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     tls: Tls,
 }
 
-/// Exit code 0 if nothing is wrong, 1 if something is.
+/// Exits with 0 if there are no findings, and with 1 otherwise.
 pub fn run(arguments: &Status) -> Exit {
     let (addresses, tls) = match arguments.tls.servers(arguments.server.as_deref()) {
         Ok(servers) => servers,
@@ -44,7 +43,7 @@ pub fn run(arguments: &Status) -> Exit {
             return error.exit();
         }
     };
-    let found = survey(&addresses, &Manner { patience: PATIENCE, tls });
+    let found = survey(&addresses, &Manner { patience: STATUS_TIMEOUT, tls });
     let wrong = findings(&found.servers, &found.listed);
     let text = if arguments.json {
         json!({ "verdict": verdict(&found.servers, &wrong), "findings": wrong, "servers": found.servers }).to_string() + "\n"
@@ -67,7 +66,7 @@ pub(crate) fn describe_ensemble(address: &str, status: &ServerStatus) -> String 
 pub(crate) fn confirm_on(to: &Connection, change: &str, out: &mut Output) -> Result<(), CliError> {
     if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
         let address = &to.access().server;
-        let manner = Manner { patience: PATIENCE, tls: to.access().tls_config()? };
+        let manner = Manner { patience: STATUS_TIMEOUT, tls: to.access().tls_config()? };
         let mut named = address.split('/').next().unwrap_or_default().split(',');
         let status = named.find_map(|server| survey::status(server.trim(), &manner).ok().filter(|status| status.serving));
         tell_line!("target: {}", status.map_or_else(|| address.clone(), |status| describe_ensemble(address, &status)));
@@ -86,7 +85,8 @@ fn page(servers: &[Seen], wrong: &[Finding], colours: bool) -> String {
     let mut out = format!("{}\n", paint(BOLD, &verdict(servers, wrong)));
     let leader = servers.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads() && status.leads_for_ms > 0);
     if let Some(leader) = leader {
-        writeln!(out, "Server {} has led for {}, epoch {}.", leader.id, span(leader.leads_for_ms), leader.epoch).expect("a string");
+        writeln!(out, "Server {} has been the leader for {}, epoch {}.", leader.id, span(leader.leads_for_ms), leader.epoch)
+            .expect("a string");
     }
     if let Some(status) = leader.or_else(|| servers.iter().find_map(|seen| seen.status.as_ref())) {
         let ServerStatus { nodes, data_bytes, sessions, zxid, version, .. } = status;
@@ -97,7 +97,7 @@ fn page(servers: &[Seen], wrong: &[Finding], colours: bool) -> String {
     out.push('\n');
     let head = ["SERVER", "ADDRESS", "ROLE", "BEHIND", "CLIENTS", "REQUESTS", "LOG P99", "DISK FREE", "MEMORY", "CERTIFICATE", "UP FOR"];
     let rows = std::iter::once(head.map(str::to_owned)).chain(servers.iter().map(|seen| row(seen, leader)));
-    // Without TLS there is nothing to say about certificates.
+    // The certificate column appears only if a server uses TLS.
     let has_certificate = servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| status.certificate.is_some());
     let is_shown = |column: usize| head[column] != "CERTIFICATE" || has_certificate;
     let shown = |row: [String; 11]| row.into_iter().enumerate().filter_map(|(column, cell)| is_shown(column).then_some(cell)).collect();
@@ -138,13 +138,13 @@ fn row(seen: &Seen, leader: Option<&ServerStatus>) -> [String; 11] {
     ]
 }
 
-/// How far a server lags.
+/// Formats the replication lag of a server.
 pub fn behind(learner: &LearnerStatus) -> String {
     let lag = if learner.behind_txns > 0 { counted(learner.behind_txns, "txn") } else { "in step".into() };
     if learner.fed_by > 0 { format!("{lag}, by {}", learner.fed_by) } else { lag }
 }
 
-/// What is left on a disk.
+/// Formats the free space of a disk.
 pub fn free(disk: &Disk) -> String {
     format!("{} ({} %)", bytes(disk.free_bytes), disk.free_percent())
 }
@@ -153,7 +153,7 @@ fn counted(count: u64, what: &str) -> String {
     format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
-/// In the largest unit of which there is at least one.
+/// Formats a size in KiB, MiB or GiB.
 fn bytes(count: u64) -> String {
     match count {
         0..0x10_0000 => format!("{} KiB", count >> 10),
@@ -186,17 +186,17 @@ mod tests {
             sessions: 1,
             ..ServerStatus::default()
         };
-        let gone = Seen { id: 2, address: "zk2.example.com:2181".into(), status: None, error: Some("nothing listens there".into()) };
+        let gone = Seen { id: 2, address: "zk2.example.com:2181".into(), status: None, error: Some("connection refused".into()) };
         let servers = [Seen { id: 1, address: "zk1:2181".into(), status: Some(status), error: None }, gone];
         let text = page(&servers, &findings(&servers, &[]), false);
         let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(lines[1], "Server 1 has led for 1 min, epoch 4.");
+        assert_eq!(lines[1], "Server 1 has been the leader for 1 min, epoch 4.");
         assert!(lines[2].starts_with("0 nodes with 0 KiB, 1 session, zxid 0x0"), "{text}");
         let column = lines[4].find("ROLE").unwrap();
         assert_eq!(
             (&lines[5][column..column + 6], &lines[6][column..]),
             ("leader", "no answer  -       -        -         -        -          -       -")
         );
-        assert!(text.contains("! Server 2 (zk2.example.com:2181) does not answer: nothing listens there."), "{text}");
+        assert!(text.contains("! Server 2 (zk2.example.com:2181) does not answer: connection refused."), "{text}");
     }
 }

@@ -1,6 +1,6 @@
-//! `falconer top`: who asks the servers of an ensemble for most, live. Falconer says it from samples; of a plain ZooKeeper it
-//! is what `cons` counts for each connection, from one look to the next.
-//! Refuses to keep anything: what is shown is the last minute.
+//! `falconer top`: a live view of the busiest clients of an ensemble.
+//!
+//! Falconer servers report samples of the last minute. For Apache ZooKeeper, rates are the differences between two `cons` responses.
 
 use super::Exit;
 use super::output::print;
@@ -22,31 +22,31 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_millis(700);
-const EVERY: Duration = Duration::from_secs(2);
-const KEYS_LOOKED_AT: Duration = Duration::from_millis(100);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(700);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Show live who asks for most, and the slowest requests.
+/// Show the busiest clients and the slowest requests, live.
 #[derive(Args, Debug)]
 pub struct TopArguments {
-    /// One server is enough, it names the others. They must allow the four-letter word `wtop`, a plain ZooKeeper `cons`. Default:
-    /// 127.0.0.1:2181.
+    /// One server is enough; the other members are discovered. They must allow the four-letter command `wtop` (Apache ZooKeeper:
+    /// `cons`). Default: 127.0.0.1:2181.
     #[arg(long, value_name = "HOST:PORT,...", env = "FALCONER_SERVER", hide_env_values = true)]
     server: Option<String>,
-    /// Print once as JSON, without a screen.
+    /// Print one report as JSON and exit.
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     tls: Tls,
 }
 
-/// What was last found.
+/// Result of one poll.
 #[derive(Clone, Default)]
-struct Found {
+struct TopReport {
     top: Top,
-    /// Of when this is, and who answers.
+    /// The period covered, and the servers that were polled.
     about: String,
-    /// Why there is less than there could be.
+    /// The reason if the result is incomplete.
     trouble: Option<String>,
 }
 
@@ -58,32 +58,32 @@ pub fn run(arguments: &TopArguments) -> Exit {
             return error.exit();
         }
     };
-    let mut looks = Looks::new(Manner { patience: PATIENCE, tls });
+    let mut poller = TopPoller::new(Manner { patience: STATUS_TIMEOUT, tls });
     if arguments.json {
-        let found = looks.look_for_once(&addresses);
+        let found = poller.poll_once(&addresses);
         let exit = print(serde_json::to_string(&found.top).expect("plain values") + "\n", Exit::Clean);
         return found.trouble.map_or(exit, |trouble| fail(&trouble));
     }
     if !std::io::stdout().is_terminal() {
-        return fail("this needs a terminal; --json does not");
+        return fail("top needs a terminal; use --json in scripts");
     }
-    let found = Arc::new(Mutex::new(Found::default()));
+    let found = Arc::new(Mutex::new(TopReport::default()));
     let sink = found.clone();
-    // Ends with the process.
+    // The thread runs until the process exits.
     thread::spawn(move || {
         loop {
             let begin = Instant::now();
-            let news = looks.look(&addresses);
-            *sink.lock().expect("no panic under this lock") = news;
-            thread::sleep(EVERY.saturating_sub(begin.elapsed()));
+            let report = poller.poll(&addresses);
+            *sink.lock().expect("no panic under this lock") = report;
+            thread::sleep(POLL_INTERVAL.saturating_sub(begin.elapsed()));
         }
     });
     let shown = ratatui::run(|terminal| -> std::io::Result<()> {
-        let mut view = View::default();
+        let mut view = TopScreen::default();
         loop {
             let now = found.lock().expect("no panic under this lock").clone();
             terminal.draw(|frame| view.draw(frame, &now))?;
-            if event::poll(KEYS_LOOKED_AT)?
+            if event::poll(KEY_POLL_INTERVAL)?
                 && let Event::Key(key) = event::read()?
                 && !view.press(key)
             {
@@ -99,35 +99,33 @@ fn fail(why: &str) -> Exit {
     Exit::Failed
 }
 
-// ---- asking
-
-/// How servers are asked, and what plain ZooKeepers had counted for each connection at the last look.
-struct Looks {
+/// Polls the servers. Keeps the per-connection request counts of Apache ZooKeeper from the previous poll.
+struct TopPoller {
     manner: Manner,
     before: HashMap<String, u64>,
     at: Option<Instant>,
 }
 
-impl Looks {
-    fn new(manner: Manner) -> Looks {
-        Looks { manner, before: HashMap::new(), at: None }
+impl TopPoller {
+    fn new(manner: Manner) -> TopPoller {
+        TopPoller { manner, before: HashMap::new(), at: None }
     }
 
-    /// For who looks no second time. Plain ZooKeepers only say what they have counted since their start, and are asked twice.
-    fn look_for_once(&mut self, addresses: &[String]) -> Found {
-        let found = self.look(addresses);
+    /// Polls for a single report. Apache ZooKeeper reports only totals, so it is polled twice.
+    fn poll_once(&mut self, addresses: &[String]) -> TopReport {
+        let found = self.poll(addresses);
         if self.before.is_empty() {
             return found;
         }
-        thread::sleep(EVERY);
-        self.look(addresses)
+        thread::sleep(POLL_INTERVAL);
+        self.poll(addresses)
     }
 
-    fn look(&mut self, addresses: &[String]) -> Found {
+    fn poll(&mut self, addresses: &[String]) -> TopReport {
         let servers = survey(addresses, &self.manner).servers;
         let (mut all, mut trouble, mut counted) = (Top::default(), None, HashMap::new());
         for seen in &servers {
-            let ask = |word: [u8; 4]| four_letters(&seen.address, &word, Instant::now() + PATIENCE, &self.manner);
+            let ask = |word: [u8; 4]| four_letters(&seen.address, &word, Instant::now() + STATUS_TIMEOUT, &self.manner);
             match (&seen.error, ask(fourletter::TOP)) {
                 (Some(error), _) => trouble = Some(format!("{}: {error}", seen.address)),
                 (None, Err(error)) => trouble = Some(format!("{}: {error}", seen.address)),
@@ -138,8 +136,10 @@ impl Looks {
                         _ => trouble = Some(format!("{}: allow `cons` in 4lw.commands.whitelist", seen.address)),
                     },
                     Err(_) => {
-                        trouble =
-                            Some(format!("{}: allow `wtop` in 4lw.commands.whitelist, or run this on a server's machine", seen.address))
+                        trouble = Some(format!(
+                            "{}: allow `wtop` in 4lw.commands.whitelist, or run this command on a server's host",
+                            seen.address
+                        ))
                     }
                 },
             }
@@ -148,10 +148,10 @@ impl Looks {
         let answering = servers.iter().filter(|seen| seen.status.is_some()).count();
         let names: Vec<&str> = servers.iter().map(|seen| seen.address.as_str()).collect();
         let when = if self.before.is_empty() { "over the last minute" } else { "now" };
-        Found { top: all, about: format!("{when}, {answering} of {} servers: {}", servers.len(), names.join(", ")), trouble }
+        TopReport { top: all, about: format!("{when}, {answering} of {} servers: {}", servers.len(), names.join(", ")), trouble }
     }
 
-    /// By address, from what each connection counted now and before.
+    /// Computes request rates by address from the current and the previous counts.
     fn rates(&mut self, counted: HashMap<String, u64>) -> Top {
         let since = self.at.replace(Instant::now()).map_or(0.0, |at| at.elapsed().as_secs_f64());
         let mut addresses: HashMap<String, f64> = HashMap::new();
@@ -167,7 +167,7 @@ impl Looks {
     }
 }
 
-/// Every connection in an answer to `cons` with the requests that came over it.
+/// Parses a `cons` response into the request count of each connection.
 fn connections(answer: &str) -> HashMap<String, u64> {
     let one = |line: &str| {
         let (address, rest) = line.trim().strip_prefix('/')?.split_once('[')?;
@@ -177,21 +177,19 @@ fn connections(answer: &str) -> HashMap<String, u64> {
     answer.lines().filter_map(one).collect()
 }
 
-// ---- showing
-
 const GROUPS: [&str; 6] = ["Addresses", "Identities", "Paths", "Operations", "Sessions", "Slowest requests"];
 
-/// What stands above the column of each of [`Share::MEASURES`].
+/// Column headings for [`Share::MEASURES`].
 const COLUMNS: [&str; Share::MEASURES.len()] = ["requests/s", "KiB/s", "CPU %", "watches"];
 
 #[derive(Default)]
-struct View {
+struct TopScreen {
     group: usize,
     measure: usize,
 }
 
-impl View {
-    /// False: enough.
+impl TopScreen {
+    /// Handles a key. Returns false to quit.
     fn press(&mut self, key: KeyEvent) -> bool {
         match key.code {
             KeyCode::Char('q') | KeyCode::Esc => return false,
@@ -205,7 +203,7 @@ impl View {
         true
     }
 
-    fn draw(&self, frame: &mut Frame<'_>, found: &Found) {
+    fn draw(&self, frame: &mut Frame<'_>, found: &TopReport) {
         let [head, tabs, _, body, foot] = Layout::vertical([
             Constraint::Length(1),
             Constraint::Length(1),
@@ -214,7 +212,7 @@ impl View {
             Constraint::Length(1),
         ])
         .areas(frame.area());
-        // The sum of nothing would be -0.
+        // `sum` would give -0 for an empty list.
         let per_second = found.top.addresses.iter().fold(0.0, |sum, share| sum + share.requests_per_s);
         let title = vec![Span::from("falconer top  ").bold(), Span::from(format!("{per_second:.0} requests/s {}", found.about)).dim()];
         frame.render_widget(Line::from(title), head);
@@ -232,7 +230,7 @@ impl View {
             4 => frame.render_widget(self.shares(&top.sessions), body),
             _ => frame.render_widget(slowest(&top.slowest), body),
         }
-        let keys = "1-6, Tab: what is shown   s: sort by the next column   q: quit";
+        let keys = "1-6, Tab: switch view   s: sort by the next column   q: quit";
         let last = match &found.trouble {
             Some(trouble) => Paragraph::new(trouble.as_str()).fg(Color::Red),
             None => Paragraph::new(keys).dim(),
@@ -274,7 +272,7 @@ fn slowest(requests: &[Slow]) -> Table<'_> {
         Row::new(cells.into_iter().chain([slow.operation.clone(), slow.address.clone(), slow.path.clone()]))
     };
     let widths = [[Constraint::Length(8); 5].as_slice(), &[Constraint::Length(14), Constraint::Length(16), Constraint::Min(10)]].concat();
-    let head = [" took ms", "   queue", "     log", "  others", "  answer", "operation", "client", "path"];
+    let head = [" took ms", "   queue", "     log", "  quorum", "response", "operation", "client", "path"];
     Table::new(requests.iter().map(row), widths).header(Row::new(head).dim())
 }
 
@@ -293,15 +291,15 @@ mod tests {
                 " /10.0.0.7:4711[1](queued=0,recved={requests},sent=9,sid=0x1)\n /10.0.0.8:1[0](queued=0,recved=1,sent=0)\n\n"
             ))
         };
-        let mut looks = Looks::new(Manner { patience: PATIENCE, tls: None });
-        assert_eq!(looks.rates(cons(5)).addresses.len(), 0);
+        let mut poller = TopPoller::new(Manner { patience: STATUS_TIMEOUT, tls: None });
+        assert_eq!(poller.rates(cons(5)).addresses.len(), 0);
         thread::sleep(Duration::from_millis(20));
-        let top = looks.rates(cons(5000));
+        let top = poller.rates(cons(5000));
         let busy = top.addresses.iter().find(|share| share.name == "10.0.0.7").unwrap();
         assert!(busy.requests_per_s > 0.0 && top.addresses.len() == 2);
     }
 
-    /// A plain ZooKeeper with one client that asks a hundred times between two looks.
+    /// Starts a mock Apache ZooKeeper with one client that sends 100 requests between two polls.
     fn zookeeper() -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -324,14 +322,14 @@ mod tests {
 
     #[test]
     fn who_looks_once_hears_of_a_plain_zookeeper_too() {
-        let mut looks = Looks::new(Manner { patience: Duration::from_secs(5), tls: None });
-        let found = looks.look_for_once(&[zookeeper()]);
+        let mut poller = TopPoller::new(Manner { patience: Duration::from_secs(5), tls: None });
+        let found = poller.poll_once(&[zookeeper()]);
         let busy: Vec<_> = found.top.addresses.iter().map(|share| (share.name.as_str(), share.requests_per_s > 10.0)).collect();
         assert_eq!((busy, found.trouble), (vec![("10.0.0.7", true)], None));
     }
 
-    /// Rows of a screen that shows this.
-    fn screen(view: &View, found: &Found) -> Vec<String> {
+    /// Renders `found` and returns the rows of the screen.
+    fn screen(view: &TopScreen, found: &TopReport) -> Vec<String> {
         let mut screen = Terminal::new(TestBackend::new(100, 10)).unwrap();
         screen.draw(|frame| view.draw(frame, found)).unwrap();
         (0..10).map(|y| (0..100).map(|x| screen.backend().buffer()[(x, y)].symbol()).collect()).collect()
@@ -348,8 +346,8 @@ mod tests {
         };
         let mut top = Top { addresses: vec![share("10.0.0.1", 1.0, 8)], ..Top::default() };
         top.merge(Top { addresses: vec![share("10.0.0.2", 5.0, 9), share("10.0.0.1", 1.0, 8)], ..Top::default() });
-        let found = Found { top, ..Found::default() };
-        let mut view = View::default();
+        let found = TopReport { top, ..TopReport::default() };
+        let mut view = TopScreen::default();
         for (column, first) in [("▼requests/s", "10.0.0.2"), ("▼KiB/s", "10.0.0.1"), ("▼CPU %", "10.0.0.2"), ("▼watches", "10.0.0.1")]
         {
             let rows = screen(&view, &found);
@@ -361,6 +359,6 @@ mod tests {
 
     #[test]
     fn nobody_asks_for_nothing() {
-        assert!(screen(&View::default(), &Found::default())[0].contains("  0 requests/s"));
+        assert!(screen(&TopScreen::default(), &TopReport::default())[0].contains("  0 requests/s"));
     }
 }

@@ -1,11 +1,10 @@
-//! A backup as it lies on disk: one file, or a directory that `backup --follow` keeps.
+//! Reads a backup: a single snapshot file, or a directory written by `backup --follow`.
 //!
 //! ```text
-//! <zxid>.base      the tree after that transaction: the bytes of a snapshot (docs/data-files.md)
-//! <zxid>.changes   the batches after it, one behind the other as they are on the wire, up to where the next file begins
+//! <zxid>.base      snapshot of the tree after that transaction (docs/data-files.md)
+//! <zxid>.changes   the batches after that transaction in wire format, up to the start of the next file
 //! ```
-//! Every batch names the hash of the one before it, so what is missing, damaged or of another history is found.
-//! Refuses to change anything.
+//! Each batch carries the hash of its predecessor, which exposes missing, corrupt and foreign batches.
 
 use crate::cli::error::CliError;
 use crate::log::snapshot::{self, BadSnapshot, SnapshotPointer};
@@ -26,10 +25,10 @@ use std::path::{Path, PathBuf};
 use super::moment::Moment;
 use super::steps::who;
 
-/// The tree at one moment.
+/// A snapshot from which changes are replayed.
 #[derive(Clone, Debug)]
 pub struct Base {
-    /// None: the empty tree that every history begins with.
+    /// `None` is the empty tree at the start of every history.
     pub path: Option<PathBuf>,
     pub cluster: u128,
     pub position: Position,
@@ -42,7 +41,7 @@ impl Base {
         Ok(Base { path: Some(path.into()), cluster, position })
     }
 
-    /// The whole tree, every sum compared. `progress` is told of bytes read.
+    /// Loads the tree and verifies all checksums. `progress` receives the number of bytes read.
     pub fn load(&self, progress: impl FnMut(u64)) -> Result<State, CliError> {
         let Some(path) = &self.path else { return Ok(State::with_seed(true, hash_seed())) };
         let mut loader = Loader::with_seed(true, hash_seed());
@@ -60,16 +59,16 @@ pub fn damaged(path: &Path, what: &dyn std::fmt::Display) -> CliError {
     CliError::Damaged(format!("{}: {what}", path.display()))
 }
 
-/// What one backup consists of, oldest first.
+/// The files of one backup, oldest first.
 #[derive(Debug)]
 pub struct Archive {
     pub path: PathBuf,
     pub bases: Vec<Base>,
-    /// The zxid behind which each begins.
+    /// Changes files, each with the zxid after which it starts.
     pub changes: Vec<(Zxid, PathBuf)>,
 }
 
-/// The files of a directory whose names are a zxid and this ending, in order.
+/// Lists the files that are named by a zxid and `ending`, in zxid order.
 fn numbered(dir: &Path, ending: &str) -> io::Result<Vec<(Zxid, PathBuf)>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -104,45 +103,45 @@ impl Archive {
             bases.insert(0, Base { path: None, cluster: 0, position: Position::default() });
         }
         if bases.is_empty() {
-            return Err(CliError::Failed(format!("{}: there is no backup here", path.display())));
+            return Err(CliError::Failed(format!("{}: no backup found", path.display())));
         }
         Ok(Archive { path: path.into(), bases, changes })
     }
 
-    /// What follows a base.
+    /// Returns the batches that follow `base`.
     pub fn after(&self, base: &Base) -> Changes {
         let first = self.changes.iter().rposition(|(zxid, _)| *zxid <= base.position.zxid);
         let files = self.changes[first.unwrap_or(self.changes.len())..].iter().cloned().collect();
         Changes { files, file: None, at: base.position }
     }
 
-    /// The tree as it was, and what came next. None for `moment`: as far as there is anything.
+    /// Replays up to `moment`, or to the end of the backup if it is `None`.
     pub fn state_at(&self, moment: Option<Moment>) -> Result<Past, CliError> {
-        let begins = || format!("{}: this backup begins later, behind zxid {}", self.path.display(), self.bases[0].position.zxid);
+        let begins = || format!("{}: the backup starts later, after zxid {}", self.path.display(), self.bases[0].position.zxid);
         let mut past = self.start(self.base_before(moment)?.ok_or_else(|| CliError::Failed(begins()))?)?;
         past.forward(moment.unwrap_or(Moment::Zxid(Zxid::MAX)), |_, _, _| Ok(()))?;
         Ok(past)
     }
 
-    /// The tree of a base.
+    /// Loads `base` as the start of a replay.
     pub fn start(&self, base: &Base) -> Result<Past, CliError> {
         Ok(Past { state: base.load(|_| ())?, changes: self.after(base), next: None, time_ms: None, clients: HashMap::new() })
     }
 
-    /// Whether there is a tree as of this moment.
+    /// Returns true if the backup starts at or before `moment`.
     pub fn reaches(&self, moment: Moment) -> Result<bool, CliError> {
         Ok(self.base_before(Some(moment))?.is_some())
     }
 
-    /// The newest base that is not behind the moment.
+    /// Returns the newest base at or before `moment`.
     fn base_before(&self, moment: Option<Moment>) -> Result<Option<&Base>, CliError> {
-        let newest = self.bases.last().expect("an archive has one");
+        let newest = self.bases.last().expect("an archive has a base");
         let last = match moment {
             None => return Ok(Some(newest)),
             Some(Moment::Zxid(zxid)) => zxid,
             Some(Moment::Time(ms)) => match self.last_before(ms)? {
                 Some(zxid) => zxid,
-                // Nothing has changed since it was taken.
+                // No transaction lies between the first base and this time.
                 None if self.taken_ms(&self.bases[0]).is_some_and(|taken_ms| taken_ms <= ms) => self.bases[0].position.zxid,
                 None => Zxid::ZERO,
             },
@@ -150,7 +149,7 @@ impl Archive {
         Ok(self.bases.iter().rev().find(|base| base.position.zxid <= last))
     }
 
-    /// The last transaction that the leader's clock had before this time.
+    /// Returns the last transaction at or before `ms`, by the leader's clock.
     fn last_before(&self, ms: i64) -> Result<Option<Zxid>, CliError> {
         for (_, path) in self.changes.iter().rev() {
             let mut file = ChangesFile::open(path)?;
@@ -174,20 +173,20 @@ impl Archive {
     }
 }
 
-/// The tree at one moment, on its way forward.
+/// A replay in progress: the tree at one point, and the batches after it.
 pub struct Past {
     pub state: State,
     changes: Changes,
-    /// A batch of which only a part is applied.
+    /// A partly applied batch.
     next: Option<Batch>,
-    /// Of the last transaction that was applied.
+    /// Time of the last applied transaction.
     pub time_ms: Option<i64>,
-    /// Whose the open sessions are, as far as that was said since the base.
+    /// Client of each open session, if it was logged after the base.
     pub clients: HashMap<i64, String>,
 }
 
 impl Past {
-    /// Goes on to another moment; `before` is called with the tree, each transaction that is about to change it, and whose it is.
+    /// Replays up to `until`. Calls `before` ahead of each transaction, with the tree, the transaction and its client.
     pub fn forward(
         &mut self,
         until: Moment,
@@ -201,10 +200,10 @@ impl Past {
                     None => return Ok(()),
                 },
             };
-            let (applied, mut is_there) = (self.state.applied(), false);
+            let (applied, mut reached) = (self.state.applied(), false);
             for txn in batch.txns().filter(|txn| txn.zxid.to_native() > applied) {
-                is_there = until.is_before(txn.zxid.to_native(), txn.time_ms.to_native());
-                if is_there {
+                reached = until.is_before(txn.zxid.to_native(), txn.time_ms.to_native());
+                if reached {
                     break;
                 }
                 let session = txn.session.to_native();
@@ -217,7 +216,7 @@ impl Past {
                 self.state.apply(txn, &mut Applied::default(), Want::default());
                 self.time_ms = Some(txn.time_ms.to_native());
             }
-            if is_there {
+            if reached {
                 self.next = Some(batch);
                 return Ok(());
             }
@@ -225,11 +224,11 @@ impl Past {
     }
 }
 
-/// The batches after a base, as far as they follow each other.
+/// Reads the batches after a base, up to the first gap.
 pub struct Changes {
     files: VecDeque<(Zxid, PathBuf)>,
     file: Option<ChangesFile>,
-    /// The batch end that has been reached.
+    /// Position of the last batch that was returned.
     at: Position,
 }
 
@@ -237,7 +236,7 @@ impl Changes {
     pub fn next(&mut self) -> Result<Option<Batch>, CliError> {
         loop {
             let Some(file) = &mut self.file else {
-                // Where something is missing a new base begins.
+                // After a gap, the history continues only from a later base.
                 let Some((_, path)) = self.files.pop_front().filter(|(begins, _)| *begins <= self.at.zxid) else { return Ok(None) };
                 self.file = Some(ChangesFile::open(&path)?);
                 continue;
@@ -248,7 +247,7 @@ impl Changes {
             };
             let (at, here) = (self.at, batch.position());
             if here.zxid == at.zxid && here != at || here.zxid > at.zxid && batch.header().prev_chain != at.chain {
-                return Err(damaged(&file.path, &format!("what follows zxid {} does not belong to it", at.zxid)));
+                return Err(damaged(&file.path, &format!("the hash chain breaks after zxid {}", at.zxid)));
             }
             if here.zxid > at.zxid {
                 self.at = here;
@@ -257,17 +256,17 @@ impl Changes {
         }
     }
 
-    /// The batch end that has been reached.
+    /// Returns the position of the last batch that was read.
     pub fn at(&self) -> Position {
         self.at
     }
 }
 
-/// One file of changes.
+/// Reader of one `.changes` file.
 pub struct ChangesFile {
     pub path: PathBuf,
     source: BufReader<File>,
-    /// Behind the last whole batch.
+    /// Offset after the last complete batch.
     pub offset: u64,
 }
 
@@ -277,7 +276,7 @@ impl ChangesFile {
         Ok(ChangesFile { path: path.into(), source: BufReader::with_capacity(1 << 20, file), offset: 0 })
     }
 
-    /// None at the end, and where the last write was broken off: whoever follows writes it again.
+    /// Returns `None` at the end of the file and at a torn write, which `backup --follow` repeats.
     pub fn next(&mut self) -> Result<Option<Batch>, CliError> {
         match read_batch(&mut self.source) {
             Ok(batch) => {
@@ -286,12 +285,12 @@ impl ChangesFile {
             }
             Err(BadRead::Io(error)) if error.kind() == ErrorKind::UnexpectedEof => Ok(None),
             Err(BadRead::Io(error)) => Err(CliError::Failed(format!("{}: {error}", self.path.display()))),
-            Err(BadRead::Batch(bad)) => Err(damaged(&self.path, &format!("damaged at byte {}: {bad}", self.offset))),
+            Err(BadRead::Batch(bad)) => Err(damaged(&self.path, &format!("corrupt at byte {}: {bad}", self.offset))),
         }
     }
 }
 
-/// Why there is no batch.
+/// Failure to read a batch.
 #[derive(Debug, thiserror::Error)]
 pub enum BadRead {
     #[error(transparent)]
@@ -300,7 +299,7 @@ pub enum BadRead {
     Batch(#[from] BadBatch),
 }
 
-/// The next batch, checked in full; None at the end.
+/// Reads and verifies the next batch. Returns `None` at the end of the input.
 pub fn read_batch(source: &mut impl Read) -> Result<Option<Batch>, BadRead> {
     let mut header = [0; HEADER_BYTES];
     if source.read(&mut header[..1])? == 0 {
@@ -315,7 +314,7 @@ pub fn read_batch(source: &mut impl Read) -> Result<Option<Batch>, BadRead> {
     Ok(Some(raw.check()?))
 }
 
-/// What a base is worth: every sum, every record, and the digest of the whole.
+/// Summary of a base whose checksums, records and tree digest were verified.
 pub struct Checked {
     pub bytes: u64,
     pub nodes: usize,
@@ -324,14 +323,14 @@ pub struct Checked {
 }
 
 impl Checked {
-    /// What is told of a file that holds this.
+    /// Returns the summary for `--json`.
     pub fn record(&self, file: &Path) -> Value {
         let Checked { bytes, nodes, sessions, zxid } = self;
         json!({ "file": file.display().to_string(), "bytes": bytes, "nodes": nodes, "sessions": sessions, "zxid": zxid.to_string() })
     }
 }
 
-/// Reads a file from start to end and makes a tree of it.
+/// Verifies a base by loading it.
 pub fn check_base(path: &Path, progress: impl FnMut(u64)) -> Result<Checked, CliError> {
     let (base, bytes) = (Base::of(path)?, std::fs::metadata(path)?.len());
     let state = base.load(progress)?;

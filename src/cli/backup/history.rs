@@ -1,5 +1,5 @@
-//! `falconer history` and `falconer diff`: what was changed below a path, by whom, and what it was before. Read from a backup, or from the
-//! log that a running server still has. Refuses to guess: an old value is what the tree held in that moment.
+//! `falconer history` and `falconer diff`: changes below a path, with their authors and old values. Both replay a backup or the log
+//! that a running server retains, so an old value is exactly what the tree held at that transaction.
 
 use super::admin_port::HttpArguments;
 use super::archive::{Archive, Past, base_name, changes_name};
@@ -20,54 +20,54 @@ use std::io::{Read, Write};
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-/// Where the past comes from, and how it is shown.
+/// HistorySource of the history, and output options.
 #[derive(Args, Debug)]
 pub struct PastOf {
-    /// A directory of `backup --follow`. Without it: what the log of the running server still holds.
+    /// Read this directory of `backup --follow` instead of the log of a running server.
     #[arg(long, value_name = "BACKUP", conflicts_with = "server")]
     from: Option<PathBuf>,
-    /// Data of any length.
+    /// Print data in full, however long.
     #[arg(long)]
     full: bool,
-    /// One JSON object per line.
+    /// Print one JSON object per line.
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     server: HttpArguments,
 }
 
-/// Show what was changed below a path, when, and by whom.
+/// Show the changes below a path, with time and client.
 #[derive(Args, Debug)]
 pub struct History {
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
-    /// From this moment on: a time ago like 1h, a time in UTC, or a zxid.
+    /// Start at this point: a duration ago such as 1h, a time in UTC, or a zxid.
     #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
     since: Option<Moment>,
-    /// Not after this moment.
+    /// Stop at this point.
     #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
     until: Option<Moment>,
     #[command(flatten)]
     past: PastOf,
 }
 
-/// Show in what a subtree differs between two moments.
+/// Compare a subtree at two points in time.
 #[derive(Args, Debug)]
 pub struct Diff {
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
-    /// The earlier moment: a time ago like 1h, a time in UTC, or a zxid.
+    /// The earlier point: a duration ago such as 1h, a time in UTC, or a zxid.
     #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
     since: Moment,
-    /// The later one; without it: now.
+    /// The later point. Default: now.
     #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
     until: Option<Moment>,
     #[command(flatten)]
     past: PastOf,
 }
 
-/// What was read, and where it lies until then.
-struct Source {
+/// An open archive, and the temporary directory that holds it if it was downloaded.
+struct HistorySource {
     archive: Archive,
     /// The path that the user gave, with the chroot of `--server` applied.
     root: String,
@@ -75,9 +75,9 @@ struct Source {
 }
 
 impl PastOf {
-    fn open(&self, path: &str) -> Result<Source, CliError> {
+    fn open(&self, path: &str) -> Result<HistorySource, CliError> {
         if let Some(backup) = &self.from {
-            return Ok(Source { archive: Archive::open(backup)?, root: path.into(), _fetched: None });
+            return Ok(HistorySource { archive: Archive::open(backup)?, root: path.into(), _fetched: None });
         }
         let http = self.server.open()?;
         let root = if http.chroot().is_empty() { path.to_owned() } else { path::join(http.chroot(), path) };
@@ -86,25 +86,25 @@ impl PastOf {
         }
         let dir = TempDir::new()?;
         match fetch(&http, &dir) {
-            // The log has gone on between the two questions.
+            // The server purged its log between the two requests.
             Err(CliError::Gone(_)) => fetch(&http, &dir)?,
             done => done?,
         }
-        Ok(Source { archive: Archive::open(dir.path())?, root, _fetched: Some(dir) })
+        Ok(HistorySource { archive: Archive::open(dir.path())?, root, _fetched: Some(dir) })
     }
 }
 
-/// The oldest tree from which the server's log goes on, and that log.
+/// Downloads the oldest snapshot that the server's log continues, and that log.
 fn fetch(http: &HttpClient, dir: &TempDir) -> Result<(), CliError> {
     let save = |mut from: Download<'_>, name: &str| -> Result<u64, CliError> {
         let mut file = File::create(dir.path().join(name))?;
-        let (mut piece, mut bytes) = (vec![0; 1 << 20], 0);
+        let (mut chunk, mut bytes) = (vec![0; 1 << 20], 0);
         loop {
-            let len = from.read(&mut piece).map_err(|error| CliError::NoServer(error.to_string()))?;
+            let len = from.read(&mut chunk).map_err(|error| CliError::NoServer(error.to_string()))?;
             if len == 0 {
                 return Ok(bytes);
             }
-            file.write_all(&piece[..len])?;
+            file.write_all(&chunk[..len])?;
             bytes += len as u64;
         }
     };
@@ -118,15 +118,15 @@ fn fetch(http: &HttpClient, dir: &TempDir) -> Result<(), CliError> {
     save(http.get(&format!("/backup/changes?after={:x}-{:x}", position.zxid, position.chain))?, &changes_name(position.zxid)).map(drop)
 }
 
-impl Source {
-    /// The tree at `since`, or, with a word about it, at the first moment that is there. Fails if that is behind `until`.
+impl HistorySource {
+    /// Returns the state at `since`, or the earliest one with a notice if the archive starts later. Fails if that is after `until`.
     fn start(&self, since: Option<Moment>, until: Option<Moment>) -> Result<Past, CliError> {
         let past = match since {
             Some(moment) if self.archive.reaches(moment)? => self.archive.state_at(Some(moment))?,
             since => {
                 let past = self.archive.start(&self.archive.bases[0])?;
                 if since.is_some() {
-                    tell_line!("what is there begins later, behind zxid {}", past.state.applied());
+                    tell_line!("the available history starts later, after zxid {}", past.state.applied());
                 }
                 past
             }
@@ -134,7 +134,7 @@ impl Source {
         let (zxid, time_ms) = (past.state.applied(), past.time_ms.unwrap_or(i64::MIN));
         match until {
             Some(until) if until.is_before(zxid, time_ms) || since.is_some_and(|since| until.comes_before(since)) => {
-                Err(CliError::Usage(format!("--until is earlier than the beginning, {}", since.unwrap_or(Moment::Zxid(zxid)))))
+                Err(CliError::Usage(format!("--until is earlier than the start, {}", since.unwrap_or(Moment::Zxid(zxid)))))
             }
             _ => Ok(past),
         }
@@ -150,7 +150,7 @@ impl History {
         past.forward(until, |state, txn, client| {
             let origin = Origin::of(txn.zxid.to_native(), txn.time_ms.to_native(), txn.session.to_native());
             let origin = Origin { client: client.cloned(), ..origin };
-            Teller { root: &source.root, state, origin, to: &mut printer }.tell(txn)
+            TxnReporter { root: &source.root, state, origin, to: &mut printer }.report(txn)
         })?;
         Ok(printer.out.flush()?)
     }
@@ -160,23 +160,23 @@ fn is_below(root: &str, path: &str) -> bool {
     root == path::ROOT || path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Says what one transaction is about to do below a path.
-struct Teller<'s> {
+/// Prints the changes that one transaction is about to make below `root`.
+struct TxnReporter<'s> {
     root: &'s str,
     state: &'s State,
     origin: Origin,
     to: &'s mut Printer,
 }
 
-impl Teller<'_> {
-    fn tell(&mut self, txn: &ArchivedTxn<'_>) -> Result<(), CliError> {
+impl TxnReporter<'_> {
+    fn report(&mut self, txn: &ArchivedTxn<'_>) -> Result<(), CliError> {
         let state = self.state;
         if let ArchivedOp::CloseSession = txn.op {
             let paths = state.ephemerals(txn.session.to_native());
-            return paths.iter().rev().try_for_each(|path| self.say("session ended", path, None));
+            return paths.iter().rev().try_for_each(|path| self.report_change("session ended", path, None));
         }
         if let ArchivedOp::Replace = txn.op {
-            // What makes no sense has changed nothing.
+            // A restore with an invalid snapshot changed nothing.
             let Ok(after) = state.replacement(txn.session.to_native(), txn.zxid.to_native(), txn.time_ms.to_native()) else {
                 return Ok(());
             };
@@ -187,21 +187,21 @@ impl Teller<'_> {
         }
         for step in steps(&txn.op).into_iter().filter(|step| !step.path.is_empty()) {
             if !step.is_subtree {
-                self.say(&step.what, step.path, step.data)?;
+                self.report_change(&step.what, step.path, step.data)?;
                 continue;
             }
             let mut paths = Vec::new();
             below(state, step.path, |node| paths.push(node.path()));
-            paths.iter().rev().try_for_each(|path| self.say(&step.what, path, None))?;
+            paths.iter().rev().try_for_each(|path| self.report_change(&step.what, path, None))?;
         }
         Ok(())
     }
 
-    fn say(&mut self, change: &str, path: &str, new: Option<Held<'_>>) -> Result<(), CliError> {
+    fn report_change(&mut self, change: &str, path: &str, new: Option<Held<'_>>) -> Result<(), CliError> {
         if !is_below(self.root, path) {
             return Ok(());
         }
-        // Not there: this very transaction has made it.
+        // The node is absent if this transaction creates it.
         let old = self.state.find(path).map(|node| match new {
             Some(Held::Acl { .. }) => acl_of(self.state, &node),
             _ => Held::of(node.data()),
@@ -210,7 +210,7 @@ impl Teller<'_> {
     }
 }
 
-/// The node and everything below, parents first.
+/// Visits `root` and its descendants, parents first.
 fn below<'v>(view: &'v View, root: &str, mut each: impl FnMut(NodeRef<'v>)) {
     let mut waiting: Vec<NodeRef<'v>> = view.find(root).into_iter().collect();
     while let Some(node) = waiting.pop() {
@@ -233,12 +233,12 @@ impl Diff {
     }
 }
 
-/// Tells of every node at `root` and below that differs: how, its path, what it held and what it holds.
+/// Reports each node at or below `root` that differs, with the kind of change, the path, and the old and new values.
 fn differences<'v>(
     before: &'v View,
     after: &'v View,
     root: &str,
-    mut tell: impl FnMut(&str, &str, Option<Held<'v>>, Option<Held<'v>>) -> Result<(), CliError>,
+    mut report: impl FnMut(&str, &str, Option<Held<'v>>, Option<Held<'v>>) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let mut paths = BTreeSet::new();
     for view in [before, after] {
@@ -259,7 +259,7 @@ fn differences<'v>(
         let shown = |view, node: Option<NodeRef<'v>>| {
             node.map(|node| if change.starts_with("access") { acl_of(view, &node) } else { Held::of(node.data()) })
         };
-        tell(change, path, shown(before, old), shown(after, new))?;
+        report(change, path, shown(before, old), shown(after, new))?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! `falconer inspect`: what stands in a data file, ours or ZooKeeper's, told apart by how it begins. Refuses to change anything, and
-//! needs nobody's leave: a server may be running on the file.
+//! `falconer inspect`: prints a data file of Falconer or ZooKeeper, recognised by its magic number. It only reads and takes no lock, so
+//! a running server may be using the file.
 
 use super::archive::{ChangesFile, damaged};
 use super::moment::utc;
@@ -27,15 +27,15 @@ use std::fs::File;
 use std::io::{BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
-/// Show what is in data files, backups, and files of ZooKeeper.
+/// Print the contents of data files, backups and ZooKeeper files.
 #[derive(Args, Debug)]
 pub struct Inspect {
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Data of any length.
+    /// Print data in full, however long.
     #[arg(long)]
     full: bool,
-    /// One JSON object per line.
+    /// Print one JSON object per line.
     #[arg(long)]
     json: bool,
 }
@@ -70,11 +70,11 @@ fn inspect(file: &Path, to: &mut Printer) -> Result<(), CliError> {
         Some(b"ZKLG") => zookeeper_log(file, to),
         Some(b"ZKSN" | [0x1f, 0x8b, ..] | [0x82, b'S', b'N', b'A']) => zookeeper_snapshot(file, to),
         _ if magic.iter().all(|byte| *byte == 0) => fields(to, &[("holds", "nothing yet".into())]),
-        _ => Err(damaged(file, &"this is no file of Falconer's or ZooKeeper's, or its beginning is lost")),
+        _ => Err(damaged(file, &"not a Falconer or ZooKeeper data file, or its header is corrupt")),
     }
 }
 
-/// A record of single values: a line each, or an object.
+/// Prints named values, one per line or as one JSON object.
 fn fields(to: &mut Printer, record: &[(&str, Value)]) -> Result<(), CliError> {
     if to.out.json {
         return to.out.record(&record.iter().cloned().collect::<BTreeMap<_, _>>());
@@ -93,9 +93,10 @@ fn hex(number: impl std::fmt::LowerHex) -> String {
 fn superblock(file: &Path, to: &mut Printer) -> Result<(), CliError> {
     let (disk, name) = ReadOnly::beside(file);
     if !superblock::FILES.contains(&name.as_str()) {
-        return Err(CliError::Usage(format!("{}: a superblock is read under its own name, superblock", file.display())));
+        return Err(CliError::Usage(format!("{}: a superblock file must have its original name, superblock", file.display())));
     }
-    let (found, _) = Superblock::read(&disk).map_err(|bad| damaged(file, &bad))?.ok_or_else(|| damaged(file, &"it is gone"))?;
+    let (found, _) =
+        Superblock::read(&disk).map_err(|bad| damaged(file, &bad))?.ok_or_else(|| damaged(file, &"the file has disappeared"))?;
     let snapshot = found.snapshot.map_or(Value::Null, |snapshot| snapshot.file_name().into());
     fields(
         to,
@@ -120,7 +121,7 @@ fn superblock(file: &Path, to: &mut Printer) -> Result<(), CliError> {
 fn segment(file: &Path, to: &mut Printer) -> Result<(), CliError> {
     let (disk, name) = ReadOnly::beside(file);
     let slot = segment::slot_of(&name)
-        .ok_or_else(|| CliError::Usage(format!("{}: a segment is read under its own name, log.NNNN", file.display())))?;
+        .ok_or_else(|| CliError::Usage(format!("{}: a log segment must have its original name, log.NNNN", file.display())))?;
     let mut done = Ok(());
     let seen = inspect::segment(&disk, slot, |item| {
         if done.is_ok() {
@@ -143,7 +144,7 @@ fn segment(file: &Path, to: &mut Printer) -> Result<(), CliError> {
     let seen: Result<bool, Errno> = seen;
     match seen {
         Ok(true) => done,
-        Ok(false) => Err(damaged(file, &"its header is damaged")),
+        Ok(false) => Err(damaged(file, &"the segment header is corrupt")),
         Err(errno) => Err(CliError::Failed(format!("{}: {errno}", file.display()))),
     }
 }
@@ -166,7 +167,7 @@ fn show(batch: &Batch, to: &mut Printer) -> Result<(), CliError> {
     Ok(())
 }
 
-/// A node of a snapshot.
+/// Prints one node of a snapshot.
 fn node(to: &mut Printer, path: &str, data: Option<&[u8]>, stat: &Stat) -> Result<(), CliError> {
     if to.out.json {
         return to.out.record(&Node { path, data: Some(Data::of(data)), stat: Some(stat.into()) });
@@ -211,13 +212,13 @@ fn snapshot(file: &Path, to: &mut Printer) -> Result<(), CliError> {
     Ok(())
 }
 
-// ---- ZooKeeper's
+// ZooKeeper's file formats.
 
 fn zookeeper_log(file: &Path, to: &mut Printer) -> Result<(), CliError> {
     let bad = |damage: zookeeper::Damage| damaged(file, &damage);
     let Some(mut log) = zookeeper::TxnLog::open(File::open(file)?).map_err(bad)? else { return Ok(()) };
     while let Some(entry) = log.next_entry().map_err(bad)? {
-        let txn = zookeeper::Txn::decode(entry).map_err(|_| damaged(file, &"a transaction that makes no sense"))?;
+        let txn = zookeeper::Txn::decode(entry).map_err(|_| damaged(file, &"malformed transaction"))?;
         let ops = if let FileOp::Multi(ops) = &txn.op { ops.as_slice() } else { std::slice::from_ref(&txn.op) };
         for op in ops {
             let text;

@@ -1,10 +1,8 @@
-//! Backups: taken from a running ensemble, kept up to date, verified, looked into and restored.
+//! Commands that take, verify, inspect and restore backups.
 //!
 //! ```text
-//! http: a server's HTTP port ──> take: a file, or a directory that is followed ──> archive ──┬── verify
-//!                       └── history, without a backup: what the server's own log holds ────────> ├── history, diff
-//!                                                                                                └── restore: a data directory, or
-//!                                                                                                    subtree: a running ensemble
+//! admin port ──> backup ──> archive (file or directory) ──> verify, history, diff, restore
+//!           └──> history and diff without --from: a temporary archive of the server's log
 //! ```
 
 mod admin_port;
@@ -35,7 +33,7 @@ use super::error::CliError;
 use crate::logging::tell_line;
 use clap::Subcommand;
 
-/// What can be done with backups.
+/// The backup commands.
 #[derive(Subcommand, Debug)]
 pub enum BackupCommand {
     Backup(Backup),
@@ -46,7 +44,7 @@ pub enum BackupCommand {
     Inspect(Inspect),
 }
 
-/// Does it, start to end.
+/// Runs a backup command and returns its exit code.
 pub fn run(command: &BackupCommand) -> Exit {
     let done = match command {
         BackupCommand::Backup(backup) => backup.run(),

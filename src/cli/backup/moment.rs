@@ -1,20 +1,20 @@
-//! A moment in the past, as somebody types it.
+//! Points in time as given on the command line.
 
 use crate::admin::date::log_date;
 use crate::wire::zxid::Zxid;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A place in the history.
+/// A point in the transaction history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
     /// After this transaction.
     Zxid(Zxid),
-    /// After everything that the leader's clock says was before; ms since 1970.
+    /// After all transactions up to this time by the leader's clock, in milliseconds since 1970.
     Time(i64),
 }
 
 impl Moment {
-    /// `0x500000012`, `15m` (ago) or `2026-12-17 21:45:00` (UTC).
+    /// Parses `0x500000012`, `15m` (ago) or `2026-12-17 21:45:00` (UTC).
     pub fn parse(text: &str) -> Result<Moment, String> {
         if let Some(digits) = text.strip_prefix("0x") {
             return Zxid::from_hex(digits).map(Moment::Zxid).map_err(|error| error.to_string());
@@ -26,7 +26,7 @@ impl Moment {
         let time = humantime::parse_rfc3339_weak(&full);
         let since = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         since.map(|since| Moment::Time(since.as_millis() as i64)).ok_or_else(|| {
-            "a moment is a zxid like 0x500000012, a time ago like 15m or 2h, or a time in UTC like \"2026-12-17 21:45:00\"".into()
+            "expected a zxid such as 0x500000012, a duration ago such as 15m or 2h, or a time in UTC such as \"2026-12-17 21:45:00\"".into()
         })
     }
 
@@ -35,7 +35,7 @@ impl Moment {
         Moment::Time(now.saturating_sub(ago).as_millis() as i64)
     }
 
-    /// Whether it is the earlier one of two zxids, or of two times.
+    /// Returns true if `self` is earlier than `other`. A zxid and a time cannot be compared and give false.
     pub fn comes_before(self, other: Moment) -> bool {
         match (self, other) {
             (Moment::Zxid(own), Moment::Zxid(other)) => own < other,
@@ -44,7 +44,7 @@ impl Moment {
         }
     }
 
-    /// Whether a transaction lies behind it.
+    /// Returns true if the transaction with this zxid and time comes after `self`.
     pub fn is_before(self, zxid: Zxid, time_ms: i64) -> bool {
         match self {
             Moment::Zxid(last) => zxid > last,
@@ -62,7 +62,7 @@ impl std::fmt::Display for Moment {
     }
 }
 
-/// `2026-12-17 21:45:00.123`, as [`Moment::parse`] reads it.
+/// Formats a time as `2026-12-17 21:45:00.123`, which [`Moment::parse`] accepts.
 pub fn utc(ms: i64) -> String {
     log_date(ms).replace(',', ".")
 }

@@ -1,4 +1,4 @@
-//! Changes as lines for people, or as JSON.
+//! Output of `history`, `diff` and `inspect`, as text or JSON.
 
 use super::moment::utc;
 use crate::cli::error::CliError;
@@ -8,7 +8,7 @@ use crate::wire::zxid::Zxid;
 use serde::Serialize;
 use std::io::Write;
 
-/// Data that is shown on one line unless all of it is wanted.
+/// Longer data is abbreviated unless `--full` is given.
 const SHOWN_CHARS: usize = 120;
 
 const RED: &str = "\x1b[31m";
@@ -17,13 +17,13 @@ const BOLD: &str = "\x1b[1m";
 const FAINT: &str = "\x1b[2m";
 const PLAIN: &str = "\x1b[0m";
 
-/// When something happened, and who did it.
+/// Time and author of a change.
 #[derive(Serialize, Clone, Debug)]
 pub struct Origin {
     pub time: String,
     pub zxid: String,
     pub session: String,
-    /// Its client, if the history has said so; see [`super::steps::who`].
+    /// The session's client, if it was logged; see [`super::steps::who`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
 }
@@ -35,7 +35,7 @@ impl Origin {
     }
 }
 
-/// What a node holds, or who may do what with it.
+/// The data or the ACL of a node.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub enum Held<'a> {
@@ -48,7 +48,7 @@ impl<'a> Held<'a> {
         Held::Data(Data::of(data))
     }
 
-    /// A list, each entry as permissions, scheme and id.
+    /// Formats an ACL from entries of permissions, scheme and id.
     pub fn acl<'e>(entries: impl IntoIterator<Item = (u32, &'e str, &'e str)>) -> Held<'a> {
         let entries = entries.into_iter().map(|(permissions, scheme, id)| entry_text(permissions, scheme, id));
         Held::Acl { acl: entries.collect::<Vec<_>>().join(",") }
@@ -69,10 +69,10 @@ pub struct Event<'a> {
     pub new: Option<Held<'a>>,
 }
 
-/// See the module heading.
+/// Writes events to standard output.
 pub struct Printer {
     pub out: Output,
-    /// Data of any length.
+    /// Disables abbreviation of data.
     full: bool,
 }
 
@@ -103,7 +103,7 @@ impl Printer {
         Ok(self.out.write_all(line.as_bytes())?)
     }
 
-    /// One line, unless everything is wanted.
+    /// Formats a value: as hex if it has control characters, otherwise abbreviated to one line unless `full` is set.
     fn shown(&self, held: &Held<'_>) -> String {
         let (text, what) = match held {
             Held::Data(Data::Text(text)) => (text.unwrap_or_default(), ""),

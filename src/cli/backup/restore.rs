@@ -1,5 +1,4 @@
-//! `falconer restore`: what a backup holds becomes the data directory of a server that is to be started, a part of a running ensemble, or
-//! all of it.
+//! `falconer restore`: restores a backup into a new data directory, into a subtree of a running ensemble, or over its whole tree.
 
 use super::admin_port::AdminPort;
 use super::archive::{Archive, Past};
@@ -28,26 +27,26 @@ use xxhash_rust::xxh3::xxh3_128;
 /// 2026-01-01, in minutes since 1970.
 const FIRST_MINUTE: u64 = 29_453_760;
 
-/// Bring a backup back, into a data directory or a running ensemble.
+/// Restore a backup into a data directory or a running ensemble.
 #[derive(Args, Debug)]
 pub struct Restore {
-    /// A file of `backup`, or a directory of `backup --follow`.
+    /// A file written by `backup`, or a directory written by `backup --follow`.
     backup: PathBuf,
-    /// What `serve` will be started with: says where the data belongs. Run it for every server of an ensemble.
+    /// Configuration file of the server whose data directory to create. Run the command once for each server of an ensemble.
     config: Option<PathBuf>,
-    /// As it was at this moment: a zxid, a time ago like 15m, or a time in UTC. Without it: as late as there is anything.
+    /// Restore to this point: a zxid, a duration ago such as 15m, or a time in UTC. Default: the end of the backup.
     #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
     at: Option<Moment>,
-    /// Where the new snapshot and log will lie.
+    /// Data directory to create.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Number of the new server, 0 to 254.
+    /// Id of the new server, 0 to 254.
     #[arg(long, value_name = "N")]
     id: Option<u16>,
-    /// Make this node of a running ensemble, and everything below it, what it was.
+    /// Restore this subtree of a running ensemble.
     #[arg(long, value_name = "PATH", value_parser = path::node, group = "running", conflicts_with_all = ["config", "data_dir", "id"])]
     path: Option<String>,
-    /// Put it in the place of everything that a running ensemble has, in one step. Every session ends.
+    /// Replace the whole tree of a running ensemble atomically. All sessions end.
     #[arg(long, group = "running", conflicts_with_all = ["config", "data_dir", "id"])]
     everything: bool,
     #[command(flatten)]
@@ -63,8 +62,8 @@ pub struct Restore {
 impl Restore {
     pub fn run(&self) -> Result<(), CliError> {
         if self.config.is_none() && self.data_dir.is_none() && self.path.is_none() && !self.everything {
-            let where_to = "where to? CONFIG or --data-dir: a server that is to be started; --path or --everything: an ensemble that runs";
-            return Err(CliError::Usage(where_to.into()));
+            let why = "no restore target: give CONFIG or --data-dir for a new server, or --path or --everything for a running ensemble";
+            return Err(CliError::Usage(why.into()));
         }
         let past = Archive::open(&self.backup)?.state_at(self.at)?;
         let mut out = Output::new(self.format.json, false);
@@ -138,16 +137,16 @@ impl Restore {
     }
 }
 
-/// Servers that restore the same moment are one ensemble; any others are strangers.
+/// Derives the cluster id from the restored state, so that only servers restored to the same point form an ensemble.
 fn begin(state: &mut State, server: u64) -> NewDataDir {
-    // Who is in it stands in the configuration again.
+    // Clears the stored membership, so that the configuration file defines it.
     if state.members().is_some() {
         let change = Change::SetData { path: CONFIG, path_hash: hash(CONFIG), data: Some(b""), version: 0 };
         apply(state, 0, Op::Change(change));
     }
-    let digest = state.digest().expect("it was loaded with one");
+    let digest = state.digest().expect("backups are loaded with a digest");
     let chain = xxh3_128(&[digest.to_le_bytes().as_slice(), &state.applied().0.to_le_bytes()].concat());
-    // Whoever restores the same backup twice has clients that know the epochs of the first time.
+    // The epoch grows with the clock: after a second restore of the same backup, clients have seen the epochs of the first.
     let minutes = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / 60;
     let epoch = state.applied().epoch() + EPOCH_JUMP + minutes.saturating_sub(FIRST_MINUTE) as u32;
     let position = Position { zxid: state.applied(), chain };

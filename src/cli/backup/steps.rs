@@ -1,4 +1,4 @@
-//! What a logged transaction does, change by change, in words that people know.
+//! Describes the changes of a logged transaction. The descriptions are values of the JSON field `change` and must stay stable.
 
 use super::printer::Held;
 use crate::tree::PERMS_ALL;
@@ -6,14 +6,14 @@ use crate::tree::owner::Owner;
 use crate::wire::txn::{ArchivedChange, ArchivedOp};
 use std::borrow::Cow;
 
-/// One change of the tree, or what else a transaction says.
+/// One change to the tree, or another effect of a transaction.
 pub struct Step<'t> {
     pub what: Cow<'static, str>,
-    /// Empty if it is about no node.
+    /// Empty if no node is affected.
     pub path: &'t str,
-    /// What the node holds now, or who may do what with it, if that has changed.
+    /// The new data or ACL, if the change sets one.
     pub data: Option<Held<'t>>,
-    /// Everything below goes, too.
+    /// True if the descendants are deleted too.
     pub is_subtree: bool,
 }
 
@@ -27,7 +27,7 @@ impl<'t> Step<'t> {
     }
 }
 
-/// The changes, in their order. Those that found everything as it should be are left out.
+/// Returns the changes of `op` in order, without checks and skipped operations.
 pub fn steps<'t>(op: &'t ArchivedOp<'_>) -> Vec<Step<'t>> {
     match op {
         ArchivedOp::Change(change) => step(change).into_iter().collect(),
@@ -46,7 +46,7 @@ pub fn steps<'t>(op: &'t ArchivedOp<'_>) -> Vec<Step<'t>> {
     }
 }
 
-/// `digest:ann@10.0.0.5`, or as much of it as is known.
+/// Formats a client as `digest:ann@10.0.0.5`, or as its address if it has no user.
 pub fn who(address: &str, user: &str) -> String {
     if user.is_empty() { address.into() } else { format!("{user}@{address}") }
 }

@@ -1,6 +1,7 @@
-//! A subtree of a running ensemble becomes what it was: only what differs is changed, in one transaction if servers take one of that
-//! size, and only if nobody else has changed the same meanwhile. Ephemeral nodes belong to sessions and stay as they are.
-//! Refuses to touch what belongs to the server itself.
+//! Restores a subtree of a running ensemble.
+//!
+//! Only nodes that differ are changed, in one transaction if it fits, and each write is conditional on the version that was read.
+//! Ephemeral nodes and `/zookeeper` are never changed.
 
 use crate::cli::changes::{Changes, Refusal, Tally};
 use crate::cli::commands::create::create_parents;
@@ -19,38 +20,38 @@ use clap::Args;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// How a running ensemble is changed.
+/// Options for restoring into a running ensemble.
 #[derive(Args, Debug)]
 pub struct Manner {
-    /// Show what would be changed, and change nothing.
+    /// Show the changes without making them.
     #[arg(long, requires = "running")]
     pub dry_run: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long, requires = "running")]
     pub yes: bool,
-    /// Where it is too much for one transaction, take several: others see what lies between, and an error leaves it.
+    /// Use several transactions if one is too small. Clients see the intermediate states, and an error leaves the restore incomplete.
     #[arg(long, requires = "path")]
     in_steps: bool,
 }
 
-/// What was done, as a record.
+/// The result, for `--json`.
 #[derive(Serialize)]
-struct Summary<'a> {
+struct SubtreeSummary<'a> {
     path: &'a str,
     #[serde(flatten)]
     tally: Tally,
 }
 
-/// `past`: the tree as it was.
+/// Makes the subtree at `root` equal to the one in `past`.
 pub fn run(to: &mut Connection, out: &mut Output, past: &View, root: &str, manner: &Manner) -> Result<(), CliError> {
     let Some(top) = past.find(&to.full_path(root)) else {
-        return Err(CliError::Failed(format!("{root} did not exist at that moment")));
+        return Err(CliError::Failed(format!("{root} does not exist in the backup at that point")));
     };
     let changes = compare(gather(past, top, root), current(to, root)?);
     let tally = changes.tally();
-    let (summary, record) = (format!("{root}: {tally}"), Summary { path: root, tally });
+    let (summary, record) = (format!("{root}: {tally}"), SubtreeSummary { path: root, tally });
     if changes.is_empty() {
-        return out.result(&record, format_args!("{root} is what it was"));
+        return out.result(&record, format_args!("{root} already matches the backup"));
     }
     if manner.dry_run {
         return changes.show(out);
@@ -67,7 +68,7 @@ pub fn run(to: &mut Connection, out: &mut Output, past: &View, root: &str, manne
     out.result(&record, summary)
 }
 
-/// Everything that lasts, by path.
+/// Returns the non-ephemeral nodes at and below `top`, by path.
 fn gather(past: &View, top: NodeRef<'_>, place: &str) -> BTreeMap<String, Entry> {
     let (mut found, mut waiting) = (BTreeMap::new(), vec![(place.to_owned(), top)]);
     while let Some((place, node)) = waiting.pop() {
@@ -86,7 +87,7 @@ fn gather(past: &View, top: NodeRef<'_>, place: &str) -> BTreeMap<String, Entry>
     found
 }
 
-/// What is there now, by path. Nothing if the node is not there.
+/// Reads the live subtree, by path. It is empty if `root` does not exist.
 fn current(to: &mut Connection, root: &str) -> Result<BTreeMap<String, Entry>, CliError> {
     let mut found = BTreeMap::new();
     let mut source = Source::new(root, true, true);
@@ -105,14 +106,14 @@ fn current(to: &mut Connection, root: &str) -> Result<BTreeMap<String, Entry>, C
     }
 }
 
-/// What makes one of the other.
+/// Returns the changes that turn `there` into `wanted`.
 fn compare(wanted: BTreeMap<String, Entry>, mut there: BTreeMap<String, Entry>) -> Changes {
     let (mut changes, mut replaced) = (Changes::default(), Vec::<String>::new());
     for (place, entry) in wanted {
         let is_below = |above: &String| below(above, &place).is_some();
         match there.remove(&place) {
             None => changes.create.push(entry),
-            // What a node is cannot be changed: everything below goes with it and comes again.
+            // The kind of a node is immutable, so the node and its descendants are recreated.
             Some(now) if place != path::ROOT && now.owner != entry.owner || replaced.iter().any(is_below) => {
                 replaced.push(place);
                 changes.delete.push(now);
@@ -135,11 +136,12 @@ fn compare(wanted: BTreeMap<String, Entry>, mut there: BTreeMap<String, Entry>) 
 
 fn explain(refusal: &Refusal) -> String {
     let Refusal { code, path, transactions, .. } = refusal;
-    let stays = if *transactions == 0 { "nothing was changed".to_owned() } else { format!("{transactions} transactions were done before") };
+    let outcome =
+        if *transactions == 0 { "nothing was changed".to_owned() } else { format!("{transactions} transactions were already committed") };
     match *code {
-        Code::NOT_EMPTY => format!("{path} has ephemeral nodes below it, or somebody has just created one; {stays}"),
-        _ if refusal.is_overtaken() => format!("somebody else has changed {path} meanwhile; {stays}. Run it again"),
-        _ => format!("{}; {stays}", refusal.error()),
+        Code::NOT_EMPTY => format!("{path} has ephemeral descendants, or another client has just created a child; {outcome}"),
+        _ if refusal.is_overtaken() => format!("another client changed {path} during the restore; {outcome}. Run the command again"),
+        _ => format!("{}; {outcome}", refusal.error()),
     }
 }
 

@@ -1,5 +1,6 @@
-//! `falconer backup`: a running server's tree into a file, or into a directory that is kept up to date with every change.
-//! A file has its name only once it is whole, on the medium and read back.
+//! `falconer backup`: saves the tree of a running server to a file, or continuously to a directory.
+//!
+//! A snapshot gets its final name only after it has been fsynced and verified.
 
 use super::admin_port::HttpArguments;
 use super::archive::{Archive, ChangesFile, base_name, changes_name, check_base, read_batch};
@@ -23,29 +24,29 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-/// How often a server is asked for what is new.
+/// Interval between requests for new transactions.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
-/// Between two tries when no server answers.
+/// Interval between attempts while no server responds.
 const RETRY_EVERY: Duration = Duration::from_secs(5);
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 const LOCK: &str = "lock";
 
-/// Save everything that a running ensemble holds.
+/// Back up all data of a running ensemble.
 #[derive(Args, Debug)]
 pub struct Backup {
-    /// The new file.
+    /// File to write.
     #[arg(value_name = "FILE", required_unless_present = "follow")]
     file: Option<PathBuf>,
-    /// Replace the file if there is one; until the new one is whole the old one stays.
+    /// Replace an existing file. It is kept until the new backup is complete.
     #[arg(long, conflicts_with = "follow")]
     overwrite: bool,
-    /// Keep a backup in this directory and every change since, until stopped: any moment can be restored then.
+    /// Back up continuously into this directory until stopped, for point-in-time restore.
     #[arg(long, value_name = "DIR", conflicts_with = "file")]
     follow: Option<PathBuf>,
-    /// With --follow: how far back it must be possible to go.
+    /// With --follow: how far back a restore must be able to go.
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = humantime::parse_duration)]
     keep: Duration,
-    /// With --follow: how often everything is saved anew. Restoring reads the changes since.
+    /// With --follow: interval between full snapshots. A restore replays the transactions since the last one.
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = humantime::parse_duration)]
     every: Duration,
     #[command(flatten)]
@@ -61,16 +62,16 @@ impl Backup {
             tell_line!("a backup contains the whole tree, not only the chroot {}", http.chroot());
         }
         let Some(dir) = &self.follow else {
-            let file = self.file.as_ref().expect("one of the two was said");
+            let file = self.file.as_ref().expect("clap requires FILE or --follow");
             return take(&http, file, self.overwrite, &mut out);
         };
-        Follower::open(dir, &http, out)?.run(self.keep, self.every)
+        ContinuousBackup::open(dir, &http, out)?.run(self.keep, self.every)
     }
 }
 
 fn take(http: &HttpClient, file: &Path, overwrite: bool, out: &mut Output) -> Result<(), CliError> {
     if !overwrite && file.exists() {
-        return Err(CliError::Failed(format!("{} is there already; --overwrite replaces it", file.display())));
+        return Err(CliError::Failed(format!("{} already exists; --overwrite replaces it", file.display())));
     }
     let start = Instant::now();
     let checked = save(http, file, true)?;
@@ -79,7 +80,7 @@ fn take(http: &HttpClient, file: &Path, overwrite: bool, out: &mut Output) -> Re
     out.result(
         &checked.record(file),
         format_args!(
-            "{}: {nodes} nodes and {sessions} sessions as of zxid {zxid}, {mib:.1} MiB in {seconds:.1} s, read back and whole",
+            "{}: {nodes} nodes and {sessions} sessions as of zxid {zxid}, {mib:.1} MiB in {seconds:.1} s, verified",
             file.display()
         ),
     )
@@ -94,7 +95,7 @@ fn sync_parent(path: &Path) -> Result<(), CliError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir))
 }
 
-/// Fetches the tree as it is now. What is not whole never has the file's name.
+/// Downloads and verifies a snapshot, then renames it to `file`.
 fn save(http: &HttpClient, file: &Path, show: bool) -> Result<super::archive::Checked, CliError> {
     let unfinished = PathBuf::from(format!("{}.unfinished", file.display()));
     let saved = fetch(http, &unfinished, show).and_then(|()| {
@@ -106,7 +107,7 @@ fn save(http: &HttpClient, file: &Path, show: bool) -> Result<super::archive::Ch
         Err(error) => Err(error),
     };
     if saved.is_err() {
-        // It may not even be there.
+        // The file may not have been created.
         let _ = fs::remove_file(&unfinished);
     }
     sync_parent(file)?;
@@ -116,31 +117,31 @@ fn save(http: &HttpClient, file: &Path, show: bool) -> Result<super::archive::Ch
 fn fetch(http: &HttpClient, path: &Path, show: bool) -> Result<(), CliError> {
     let mut download = http.get("/backup")?;
     let mut file = private().truncate(true).open(path).map_err(at(path))?;
-    let (mut progress, mut piece) = (Bytes::new("saved", show), vec![0; PIECE_BYTES]);
+    let (mut progress, mut chunk) = (Bytes::new("saved", show), vec![0; CHUNK_BYTES]);
     loop {
-        let len = download.read(&mut piece).map_err(|error| CliError::NoServer(error.to_string()))?;
+        let len = download.read(&mut chunk).map_err(|error| CliError::NoServer(error.to_string()))?;
         if len == 0 {
             return file.sync_all().map_err(at(path));
         }
-        file.write_all(&piece[..len]).map_err(at(path))?;
+        file.write_all(&chunk[..len]).map_err(at(path))?;
         progress.add(len as u64);
     }
 }
 
-/// It holds every password and every secret of the clients.
+/// Options for a file that only its owner can read: a backup holds all client secrets.
 fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).create(true).mode(0o600);
     options
 }
 
-/// Keeps a directory up to date.
-struct Follower<'o> {
+/// State of `backup --follow`.
+struct ContinuousBackup<'o> {
     dir: PathBuf,
     http: &'o HttpClient,
-    /// As far as the changes go.
+    /// Position of the last saved batch.
     at: Position,
-    /// They are appended to this one.
+    /// The file that batches are appended to.
     changes: File,
     changes_path: PathBuf,
     stop: Arc<AtomicBool>,
@@ -148,44 +149,46 @@ struct Follower<'o> {
     _lock: File,
 }
 
-impl<'o> Follower<'o> {
-    fn open(dir: &Path, http: &'o HttpClient, mut out: Output) -> Result<Follower<'o>, CliError> {
+impl<'o> ContinuousBackup<'o> {
+    fn open(dir: &Path, http: &'o HttpClient, mut out: Output) -> Result<ContinuousBackup<'o>, CliError> {
         use std::os::unix::fs::DirBuilderExt;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(at(dir))?;
         let lock = private().open(dir.join(LOCK)).map_err(at(dir))?;
         match lock.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(CliError::Failed(format!("{}: another process keeps this backup", dir.display()))),
+            Err(TryLockError::WouldBlock) => {
+                return Err(CliError::Failed(format!("{}: another process is writing to this backup", dir.display())));
+            }
             Err(TryLockError::Error(error)) => return Err(at(dir)(error)),
         }
         let stop = Arc::new(AtomicBool::new(false));
         [SIGINT, SIGTERM].into_iter().try_for_each(|signal| flag::register(signal, stop.clone()).map(drop))?;
-        let (at, changes_path) = match go_on(dir)? {
+        let (at, changes_path) = match resume_point(dir)? {
             Some(found) => found,
-            None => begin(dir, http, &mut out)?,
+            None => save_base(dir, http, &mut out)?,
         };
         let changes = append_to(&changes_path)?;
-        Ok(Follower { dir: dir.into(), http, at, changes, changes_path, stop, out, _lock: lock })
+        Ok(ContinuousBackup { dir: dir.into(), http, at, changes, changes_path, stop, out, _lock: lock })
     }
 
     fn run(mut self, keep: Duration, every: Duration) -> Result<(), CliError> {
         let (dir, zxid) = (self.dir.display(), self.at.zxid);
         self.out.result(
             &json!({ "directory": dir.to_string(), "followed_from_zxid": zxid.to_string() }),
-            format_args!("{dir}: followed from zxid {zxid} on; Ctrl-C ends it, and the next start goes on"),
+            format_args!("{dir}: following from zxid {zxid}; stop with Ctrl-C, the next start resumes"),
         )?;
         let mut silent = false;
         while !self.stop.load(Ordering::Relaxed) {
             let pause = match self.step(keep, every) {
                 Ok(()) => {
                     if std::mem::take(&mut silent) {
-                        tell_line!("the server answers again; nothing is missing up to zxid {}", self.at.zxid);
+                        tell_line!("reconnected; the backup is complete up to zxid {}", self.at.zxid);
                     }
                     FOLLOW_EVERY
                 }
                 Err(CliError::NoServer(why)) => {
                     if !std::mem::replace(&mut silent, true) {
-                        tell_line!("no server answers: {why}; it is tried again every {} s", RETRY_EVERY.as_secs());
+                        tell_line!("no server answers: {why}; retrying every {} s", RETRY_EVERY.as_secs());
                     }
                     RETRY_EVERY
                 }
@@ -203,7 +206,7 @@ impl<'o> Follower<'o> {
         match self.catch_up() {
             Err(CliError::Gone(_)) => {
                 tell_line!(
-                    "the server has given up the log after zxid {}: everything is saved anew, and moments in between cannot be restored",
+                    "the server has purged its log after zxid {}: taking a new snapshot; points in the gap cannot be restored",
                     self.at.zxid
                 );
                 self.renew()?;
@@ -213,21 +216,21 @@ impl<'o> Follower<'o> {
         let archive = Archive::open(&self.dir)?;
         if age(archive.bases.last().and_then(|base| base.path.as_deref())) >= every {
             self.renew()?;
-            forget(&Archive::open(&self.dir)?, keep, &mut self.out)?;
+            prune(&Archive::open(&self.dir)?, keep, &mut self.out)?;
         }
         Ok(())
     }
 
-    /// What is new since the last time, on the medium when this returns.
+    /// Downloads the new batches and fsyncs them.
     fn catch_up(&mut self) -> Result<(), CliError> {
         let download = self.http.get(&format!("/backup/changes?after={:x}-{:x}", self.at.zxid, self.at.chain))?;
-        let (mut source, mut written) = (BufReader::with_capacity(PIECE_BYTES, download), false);
+        let (mut source, mut written) = (BufReader::with_capacity(CHUNK_BYTES, download), false);
         let broken = loop {
             match read_batch(&mut source) {
                 Ok(Some(batch)) => {
                     if batch.header().prev_chain != self.at.chain {
                         return Err(CliError::Failed(format!(
-                            "the server has another history after zxid {}: this backup ends there",
+                            "the server's history diverges after zxid {}; this backup ends there",
                             self.at.zxid
                         )));
                     }
@@ -245,9 +248,9 @@ impl<'o> Follower<'o> {
         broken.map_or(Ok(()), |error| Err(CliError::NoServer(error.to_string())))
     }
 
-    /// A new base, and a new file for what follows. What lies between still goes to the old file, so that nothing is missing.
+    /// Saves a new base and starts a new changes file. Batches up to the base still go to the old file, so that there is no gap.
     fn renew(&mut self) -> Result<(), CliError> {
-        let (position, _) = begin(&self.dir, self.http, &mut self.out)?;
+        let (position, _) = save_base(&self.dir, self.http, &mut self.out)?;
         match self.catch_up() {
             Err(CliError::Gone(_)) => self.at = position,
             done => done?,
@@ -269,8 +272,8 @@ fn age(path: Option<&Path>) -> Duration {
     written.map_or(Duration::MAX, |written| SystemTime::now().duration_since(written).unwrap_or_default())
 }
 
-/// Saves everything; where that is in the history, and the file for what follows.
-fn begin(dir: &Path, http: &HttpClient, out: &mut Output) -> Result<(Position, PathBuf), CliError> {
+/// Saves a base. Returns its position and the path for the changes that follow it.
+fn save_base(dir: &Path, http: &HttpClient, out: &mut Output) -> Result<(Position, PathBuf), CliError> {
     let path = dir.join("new");
     let checked = save(http, &path, false)?;
     let base = dir.join(base_name(checked.zxid));
@@ -282,32 +285,32 @@ fn begin(dir: &Path, http: &HttpClient, out: &mut Output) -> Result<(Position, P
     Ok((position, dir.join(changes_name(position.zxid))))
 }
 
-/// Where an earlier process has stopped, and the file that it wrote to; what was written only in part is cut off. None: there is nothing.
-fn go_on(dir: &Path) -> Result<Option<(Position, PathBuf)>, CliError> {
+/// Returns the position and the changes file at which to resume, after truncating a partial write. `None` if there is no backup yet.
+fn resume_point(dir: &Path) -> Result<Option<(Position, PathBuf)>, CliError> {
     let is_base = |entry: fs::DirEntry| entry.file_name().to_string_lossy().ends_with(".base");
     if !fs::read_dir(dir).map_err(at(dir))?.flatten().any(is_base) {
         return Ok(None);
     }
     let archive = Archive::open(dir)?;
     if let Some((_, path)) = archive.changes.last() {
-        cut_end(path)?;
+        truncate_partial_write(path)?;
     }
-    let mut changes = archive.after(archive.bases.last().expect("an archive has one"));
+    let mut changes = archive.after(archive.bases.last().expect("an archive has a base"));
     while changes.next()?.is_some() {}
     let position = changes.at();
     let last = archive.changes.last().filter(|(begins, _)| *begins <= position.zxid && *begins >= archive.bases[0].position.zxid);
     Ok(Some((position, last.map_or_else(|| dir.join(changes_name(position.zxid)), |(_, path)| path.clone()))))
 }
 
-/// The server has what follows the last whole batch.
-fn cut_end(path: &Path) -> Result<(), CliError> {
+/// Truncates the file after its last valid batch; the rest is downloaded again.
+fn truncate_partial_write(path: &Path) -> Result<(), CliError> {
     let mut file = ChangesFile::open(path)?;
     loop {
         match file.next() {
             Ok(Some(_)) => {}
             Ok(None) => break,
             Err(CliError::Damaged(why)) => {
-                tell_line!("{why}; what follows is fetched again");
+                tell_line!("{why}; downloading the rest again");
                 break;
             }
             Err(error) => return Err(error),
@@ -317,8 +320,8 @@ fn cut_end(path: &Path) -> Result<(), CliError> {
     whole.set_len(file.offset).and_then(|()| whole.sync_all()).map_err(at(path))
 }
 
-/// Removes what no moment within `keep` needs.
-fn forget(archive: &Archive, keep: Duration, out: &mut Output) -> Result<(), CliError> {
+/// Deletes the files that no restore within `keep` needs.
+fn prune(archive: &Archive, keep: Duration, out: &mut Output) -> Result<(), CliError> {
     let is_old = |base: &&super::archive::Base| age(base.path.as_deref()) >= keep;
     let Some(needed) = archive.bases.iter().rev().find(is_old) else { return Ok(()) };
     let old_bases = archive.bases.iter().filter(|base| base.position.zxid < needed.position.zxid).filter_map(|base| base.path.clone());
@@ -327,7 +330,7 @@ fn forget(archive: &Archive, keep: Duration, out: &mut Output) -> Result<(), Cli
     for path in old_bases.chain(old_changes) {
         fs::remove_file(&path).map_err(at(&path))?;
         let file = path.display();
-        out.result(&json!({ "deleted": file.to_string() }), format_args!("{file}: not needed any more"))?;
+        out.result(&json!({ "deleted": file.to_string() }), format_args!("{file}: deleted, older than --keep"))?;
     }
     Ok(())
 }

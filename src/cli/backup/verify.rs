@@ -1,5 +1,5 @@
-//! `falconer verify`: whether a backup can be relied on, file by file. Every sum is compared, every tree is built, and every change is
-//! applied, as restoring would.
+//! `falconer verify`: checks a backup by doing what a restore does. It verifies all checksums, loads every snapshot and replays every
+//! change.
 
 use super::archive::{Archive, Base, check_base};
 use super::moment::{Moment, utc};
@@ -16,10 +16,10 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 
-/// Tell whether a backup is whole, and which moments it holds.
+/// Verify a backup and show the time range that it can restore.
 #[derive(Args, Debug)]
 pub struct Verify {
-    /// A file of `backup` or of `dump --archive`, or a directory of `backup --follow`.
+    /// A file written by `backup` or `dump --archive`, or a directory written by `backup --follow`.
     backup: PathBuf,
     #[command(flatten)]
     format: Format,
@@ -33,7 +33,7 @@ impl Verify {
             match source.fill_buf()? {
                 start if start.starts_with(&MAGIC.to_le_bytes()) => return self.check_subtree(&mut source, &mut out),
                 [b'{', ..] => {
-                    let why = "lines of JSON have no checksums to compare; `dump --archive` writes some";
+                    let why = "a JSON dump has no checksums to verify; use `dump --archive`";
                     return Err(CliError::Failed(format!("{}: {why}", self.backup.display())));
                 }
                 _ => {}
@@ -53,13 +53,13 @@ impl Verify {
         let mut from = archive.bases.first();
         while let Some(base) = from {
             let end = check_changes(&archive, base, &mut out)?;
-            // What lies behind a gap begins with a base of its own.
+            // After a gap, the history continues from a later base.
             from = archive.bases.iter().find(|later| later.position.zxid > end);
         }
         Ok(())
     }
 
-    /// What `dump --archive` has written.
+    /// Verifies a file written by `dump --archive`.
     fn check_subtree(&self, source: &mut impl BufRead, out: &mut Output) -> Result<(), CliError> {
         let (path, mut nodes, mut data_bytes) = (self.backup.display(), 0_u64, 0);
         let read = read_archive(source, |entry| {
@@ -76,7 +76,7 @@ impl Verify {
     }
 }
 
-/// Up to which transaction they go.
+/// Replays the changes after `base` and returns the last zxid.
 fn check_changes(archive: &Archive, base: &Base, out: &mut Output) -> Result<Zxid, CliError> {
     let mut past = archive.start(base)?;
     let mut first_ms = None;
@@ -89,7 +89,7 @@ fn check_changes(archive: &Archive, base: &Base, out: &mut Output) -> Result<Zxi
         let (first, last) = (utc(first_ms), utc(last_ms));
         out.result(
             &json!({ "from": first, "to": last, "from_zxid": from.to_string(), "to_zxid": to.to_string() }),
-            format_args!("ok  every moment from {first} to {last} UTC, zxid {from} to {to}"),
+            format_args!("ok  restorable from {first} to {last} UTC, zxid {from} to {to}"),
         )?;
     }
     Ok(to)

@@ -1,4 +1,4 @@
-//! What changes more than a handful of nodes asks before, or only shows which they are.
+//! Confirmation and dry runs for commands that change many nodes.
 
 use super::{Connection, Output};
 use crate::cli::error::CliError;
@@ -6,24 +6,24 @@ use crate::cli::path;
 use crate::cli::status::confirm_on;
 use clap::Args;
 
-/// More nodes than this are not changed without a question.
-const HANDFUL: u64 = 10;
+/// Changing more nodes than this needs confirmation.
+const UNCONFIRMED_NODES_MAX: u64 = 10;
 
 #[derive(Args, Debug)]
 pub struct Consent {
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(short, long)]
     yes: bool,
-    /// Only print which nodes it would be.
+    /// Print the affected nodes without changing them.
     #[arg(long)]
     pub dry_run: bool,
 }
 
 impl Consent {
-    /// Returns if so many nodes below these paths may be changed; `fate` is what they will, as in "be deleted".
+    /// Succeeds if `nodes` nodes below `paths` may be changed. `fate` completes "nodes will", as in "be deleted".
     pub fn ask(&self, to: &Connection, paths: &[String], nodes: u64, fate: &str, out: &mut Output) -> Result<(), CliError> {
         let is_everything = paths.iter().any(|path| path == path::ROOT);
-        if self.yes || nodes <= HANDFUL && !is_everything {
+        if self.yes || nodes <= UNCONFIRMED_NODES_MAX && !is_everything {
             return Ok(());
         }
         let what = if is_everything { "Everything" } else { &paths.join(" ") };

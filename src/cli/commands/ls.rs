@@ -1,5 +1,5 @@
-//! `ls`: children, or a whole subtree. Large directories are read by page where the server can, so that neither side ever
-//! holds all names.
+//! `ls`: lists children or a whole subtree. Large directories are read in pages if the server supports it, so that neither side holds
+//! all names at once.
 
 use super::{Connection, Output, Run, each};
 use crate::cli::error::CliError;
@@ -11,7 +11,7 @@ use crate::wire::request::Request;
 use clap::Args;
 use std::io::Write;
 
-/// From so many children on it is worth asking for pages.
+/// Directories with at least this many children are read in pages.
 const LARGE: i32 = 10_000;
 /// The page size that lets the server choose.
 const SERVER_LIMIT: i32 = 0;
@@ -21,13 +21,13 @@ const SERVER_LIMIT: i32 = 0;
 pub struct Ls {
     #[arg(default_value = "/", value_parser = path::node)]
     paths: Vec<String>,
-    /// Show the node's own stat too.
+    /// Also print the Stat of the node.
     #[arg(short)]
     stat: bool,
-    /// The whole subtree, one full path per line.
+    /// List the whole subtree, one full path per line.
     #[arg(short = 'R', conflicts_with_all = ["stat", "watch"])]
     recursive: bool,
-    /// Tell when a child comes or goes next.
+    /// Wait for the next change of the children, and report it.
     #[arg(short)]
     watch: bool,
     /// Request N names at a time and print them as they arrive. Needs a Falconer server.
@@ -60,8 +60,8 @@ impl Ls {
     }
 }
 
-/// Calls `each` with the name of every child, of which there are about `count`, in order, and returns the Stat of the node. Of what is created
-/// or deleted meanwhile in a large directory some may be seen; everything else is, once.
+/// Calls `each` with every child name in order, and returns the Stat of the node. With `page_names` the names are read in pages: a child
+/// that is created or deleted meanwhile may be missed, and every other child is seen once.
 fn each_child(
     to: &mut Connection,
     path: &str,
@@ -78,7 +78,7 @@ fn each_child(
     };
     let mut after = String::new();
     loop {
-        // The watch is set with the first page: whatever changes from then on is told.
+        // Setting the watch with the first page covers all changes during the listing.
         let (names, more, own) = page(to, path, &after, names_max, watch && after.is_empty())?;
         names.iter().try_for_each(|name| each(name))?;
         match names.last() {
@@ -88,7 +88,7 @@ fn each_child(
     }
 }
 
-/// Names behind `after`, as many as the server gives at once; whether there are more; the Stat of the node.
+/// Returns one page of names after `after`, whether more follow, and the Stat of the node.
 fn page(to: &mut Connection, path: &str, after: &str, names_max: i32, watch: bool) -> Result<(Vec<String>, bool, Stat), CliError> {
     let page = Page { path: to.full_path(path).into(), after: after.into(), names_max, bytes_max: 0, watch };
     let answer = to.call(&Request::Extension(Extension::ChildrenPage(page)), path)?;
@@ -96,7 +96,7 @@ fn page(to: &mut Connection, path: &str, after: &str, names_max: i32, watch: boo
     Ok((names.into_iter().map(Into::into).collect(), more, own))
 }
 
-/// Children whose name begins so, `count` at most, without reading a large directory whole.
+/// Returns up to `count` child names with the prefix `start`. Reads only one page of a large directory.
 pub fn names_with(to: &mut Connection, path: &str, start: &str, count: usize) -> Result<Vec<String>, CliError> {
     let request = Request::Exists { path: to.full_path(path).into(), watch: false };
     let own = to.call(&request, path)?.reply().stat()?;
