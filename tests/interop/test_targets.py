@@ -20,7 +20,11 @@ import servers
 from kazoo.client import KazooClient
 from test_admin import wait_for
 
-pytestmark = [pytest.mark.falconer_only("these are Falconer's own commands"), pytest.mark.time_limit(120)]
+pytestmark = [
+    pytest.mark.falconer_only("these are Falconer's own commands"),
+    pytest.mark.may_skip("needs the privilege to create a network namespace"),
+    pytest.mark.time_limit(120),
+]
 PREVIOUS = os.environ.get("FALCONER_PREVIOUS_BIN")
 DEFAULT_CLIENT_PORT, DEFAULT_ADMIN_PORT = 2181, 8080
 CERTIFICATES = servers.ROOT / "tests" / "tls"
