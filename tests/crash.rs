@@ -6,17 +6,19 @@ use process::{Server, data_dir, free_port};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use zookeeper_client as zk;
 
 const ROUNDS: u64 = 8;
 const WRITERS: usize = 8;
+/// Nodes that each round creates before the kill, at least.
+const NODES_MIN: usize = 20;
 
 /// What was acknowledged: the last version of each node that a reply confirmed.
 type Acknowledged = Arc<Mutex<HashMap<String, i32>>>;
 
 async fn connect(address: &str) -> zk::Client {
-    zk::Client::connector().with_session_timeout(Duration::from_secs(10)).connect(address).await.expect("the server serves")
+    zk::Client::connector().with_session_timeout(Duration::from_secs(40)).connect(address).await.expect("the server serves")
 }
 
 async fn write_until(stop: Arc<AtomicBool>, address: String, writer: usize, round: u64, acknowledged: Acknowledged) {
@@ -43,9 +45,16 @@ async fn acknowledged_writes_survive_kill_9() {
     connect(&server.address).await.create("/load", b"", &options).await.unwrap();
     for round in 0..ROUNDS {
         let stop = Arc::new(AtomicBool::new(false));
+        let target = acknowledged.lock().unwrap().len() + NODES_MIN;
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| tokio::spawn(write_until(stop.clone(), server.address.clone(), writer, round, acknowledged.clone())))
             .collect();
+        let deadline = Instant::now() + process::ensemble::PATIENCE;
+        while acknowledged.lock().unwrap().len() < target {
+            assert!(Instant::now() < deadline, "round {round}: writes make no progress");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        // Varies the moment of the kill.
         tokio::time::sleep(Duration::from_millis(300 + 50 * round)).await;
         server.kill();
         stop.store(true, Ordering::Relaxed);
@@ -55,7 +64,6 @@ async fn acknowledged_writes_survive_kill_9() {
         server = Server::start(dir.path(), port);
         let client = connect(&server.address).await;
         let expected = acknowledged.lock().unwrap().clone();
-        assert!(expected.len() as u64 > round * 10, "too little load to mean anything: {}", expected.len());
         for (path, version) in expected {
             let found = client.check_stat(&path).await.unwrap().map(|stat| stat.version);
             assert!(found >= Some(version), "round {round}: {path} was acknowledged at version {version}, found {found:?}");

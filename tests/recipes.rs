@@ -55,6 +55,17 @@ impl Recipe {
         assert!(sent.success());
     }
 
+    /// Waits until the process has closed its output and the reader thread has stored every line.
+    fn wait_for_output(&self) {
+        holds("the recipe's output ends", || Arc::strong_count(&self.lines) == 1);
+    }
+
+    #[track_caller]
+    fn wait_for_success(&mut self) {
+        assert_eq!(self.exit_code(), Some(0));
+        self.wait_for_output();
+    }
+
     /// Waits for its end; the exit code.
     fn exit_code(&mut self) -> Option<i32> {
         eventually("the recipe ends", || self.child.try_wait().expect("the child can be asked")).code()
@@ -161,7 +172,7 @@ fn a_queue_neither_loses_nor_repeats_across_a_kill_of_the_server() {
     holds("work is going on", || done().len() >= ITEMS / 2);
     let _server = kill_and_restart(server, dir.path(), port);
     for producer in &mut producers {
-        assert_eq!(producer.exit_code(), Some(0));
+        producer.wait_for_success();
     }
     holds("everything is done", || done().len() >= 3 * ITEMS);
     std::thread::sleep(Duration::from_millis(300)); // time for an item too many to appear
@@ -185,22 +196,25 @@ fn a_queue_neither_loses_nor_repeats_across_a_kill_of_the_server() {
 fn a_consumer_that_dies_leaves_its_item_to_others() {
     let (dir, port) = (data_dir(), free_port());
     let server = Server::start(dir.path(), port);
-    assert_eq!(Recipe::start("queue", &server, &["/queue", "put", "a", "b", "c"]).exit_code(), Some(0));
-    // Somebody claims the first item and dies without closing the session; the server finds out when it times out.
+    Recipe::start("queue", &server, &["/queue", "put", "a", "b", "c"]).wait_for_success();
+    // A client claims the first item and later dies without closing its session, which then expires.
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    let claimant = runtime.block_on(async {
         let client = zookeeper_client::Client::connector()
-            .with_session_timeout(Duration::from_secs(4))
+            .with_session_timeout(Duration::from_secs(10))
             .with_detached()
             .connect(&server.address)
             .await
             .unwrap();
         let ephemeral = zookeeper_client::CreateMode::Ephemeral.with_acls(zookeeper_client::Acls::anyone_all());
         client.create("/queue/claims/item-0000000000", b"", &ephemeral).await.unwrap();
+        client
     });
-    runtime.shutdown_background();
     let mut consumer = Recipe::start("queue", &server, &["/queue", "take", "3"]);
-    assert_eq!(consumer.exit_code(), Some(0));
+    holds("the unclaimed items are done", || consumer.said("done").len() >= 2);
+    runtime.shutdown_background();
+    drop(claimant);
+    consumer.wait_for_success();
     assert_eq!(consumer.said("done"), ["b", "c", "a"]);
 }
 
@@ -214,7 +228,7 @@ fn configuration_keeps_every_edit_and_watchers_see_the_last() {
     let edits: Vec<String> = (0..EDITORS).map(|key| format!("key{key}={}", key * key)).collect();
     let mut editors: Vec<Recipe> = edits.iter().map(|edit| Recipe::start("configuration", &server, &["/config", "set", edit])).collect();
     for editor in &mut editors {
-        assert_eq!(editor.exit_code(), Some(0));
+        editor.wait_for_success();
     }
     let mut versions: Vec<String> = editors.iter().map(|editor| editor.said("version").pop().expect("it says its version")).collect();
     versions.sort_unstable();
@@ -223,7 +237,7 @@ fn configuration_keeps_every_edit_and_watchers_see_the_last() {
     holds("watchers see the last version", || watchers.iter().all(|watcher| watcher.last() == last));
 
     let server = kill_and_restart(server, dir.path(), port);
-    assert_eq!(Recipe::start("configuration", &server, &["/config", "set", "key0=again"]).exit_code(), Some(0));
+    Recipe::start("configuration", &server, &["/config", "set", "key0=again"]).wait_for_success();
     let last = last.replace(&format!("version {EDITORS}: key0=0"), &format!("version {}: key0=again", EDITORS + 1));
     holds("watches outlive the restart", || watchers.iter().all(|watcher| watcher.last() == last));
 }
@@ -239,13 +253,21 @@ fn members_come_and_go() {
     };
     all_see(&[&one, &two, &three], "members: one three two");
     two.signal("-INT");
-    assert_eq!(two.exit_code(), Some(0));
+    two.wait_for_success();
     all_see(&[&one, &three], "members: one three");
     // A member that starts again while its old session still lives joins when that has timed out.
+    let owner = || {
+        let stat = Command::new(process::binary()).args(["stat", "/group/three", "--server", &server.address]).output().unwrap();
+        String::from_utf8(stat.stdout).unwrap().lines().find(|line| line.starts_with("ephemeralOwner")).expect("a member").to_owned()
+    };
+    let old_session = owner();
     three.signal("-KILL");
     let again = join("three");
     all_see(&[&one, &again], "members: one three");
-    assert!(one.lines().contains(&"members: one".to_string()), "{:?}", one.lines());
+    assert_ne!(owner(), old_session);
+    // A watcher may miss the short gap between those two sessions, but not a member that stays away.
+    again.signal("-KILL");
+    all_see(&[&one], "members: one");
 }
 
 #[test]
@@ -286,13 +308,17 @@ fn every_handler_sees_every_event_and_one_process_of_each_works() {
     let active = eventually("one mailer works", || mailers.iter().position(|mailer| !mailer.lines().is_empty()));
     let dead = mailers.remove(active);
     dead.signal("-KILL");
+    dead.wait_for_output();
     let server = kill_and_restart(server, dir.path(), port);
-    assert_eq!(publisher.exit_code(), Some(0));
+    publisher.wait_for_success();
     let published = publisher.said("published");
     assert_eq!(published.len(), EVENTS);
     holds("billing has seen everything", || seen(&billing).len() >= EVENTS);
     assert_eq!(billing.said("handling"), published, "in order, and none twice");
-    holds("the other mailer has taken over", || seen(&dead).len() + seen(&mailers[0]).len() >= EVENTS);
+    // Counting lines would not do: both mailers may print the event that was in progress at the kill.
+    holds("the other mailer has taken over", || {
+        [&dead, &mailers[0]].into_iter().any(|mailer| seen(mailer).contains(&published[EVENTS - 1]))
+    });
     let begun_twice = mailers[0].said("again");
     let mut both = dead.said("handling");
     both.extend(mailers[0].lines().iter().filter_map(|line| line.split_once(' ')).map(|(_, event)| event.to_string()));
@@ -300,7 +326,7 @@ fn every_handler_sees_every_event_and_one_process_of_each_works() {
     assert_eq!(both, published, "the second goes on where the first was");
     assert!(begun_twice.len() <= 1, "{begun_twice:?}");
     let mut question = Recipe::start("events", &server, &["/news", "ask", "billing", "how much?"]);
-    assert_eq!(question.exit_code(), Some(0));
+    question.wait_for_success();
     assert_eq!(question.said("answer"), ["HOW MUCH?"]);
-    assert_eq!(Recipe::start("events", &server, &["/news", "trim"]).exit_code(), Some(0));
+    Recipe::start("events", &server, &["/news", "trim"]).wait_for_success();
 }

@@ -4,7 +4,7 @@
 
 mod process;
 
-use process::{Server, free_port};
+use process::{Server, despite_connection_loss, free_port};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
@@ -14,6 +14,9 @@ use zookeeper_client as zk;
 
 const OPEN: fn(zk::CreateMode) -> zk::CreateOptions<'static> = |mode| mode.with_acls(zk::Acls::anyone_all());
 const PATIENCE: Duration = Duration::from_secs(60);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(40);
+/// Failure detection is not under test here, so a stalled machine must not cause an election.
+const LONG_TIMEOUTS: &str = "[replication]\nelection_timeout_ms = 3000\ndisk_stall_ms = 30000\nleaderless_ms = 30000\n";
 
 struct Ensemble {
     _dir: tempfile::TempDir,
@@ -32,7 +35,7 @@ impl Ensemble {
             let data = dir.path().join(format!("data-{index}"));
             let mut text = format!(
                 "[server]\nid = {}\n[client]\nport = {port}\n[data]\ndir = {data:?}\n{data_settings}\n[threads]\nshards = 2\n\
-                 pinning = \"none\"\n[admin]\nfour_letter_words = \"*\"\n",
+                 pinning = \"none\"\n[admin]\nfour_letter_words = \"*\"\n{LONG_TIMEOUTS}",
                 index + 1
             );
             for (other, peer_port) in peer_ports.iter().enumerate() {
@@ -100,7 +103,7 @@ impl Ensemble {
 async fn connect(hosts: &str) -> zk::Client {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        match zk::Client::connector().with_session_timeout(Duration::from_secs(10)).connect(hosts).await {
+        match zk::Client::connector().with_session_timeout(SESSION_TIMEOUT).connect(hosts).await {
             Ok(client) => return client,
             Err(error) => assert!(Instant::now() < deadline, "{hosts}: {error}"),
         }
@@ -122,8 +125,12 @@ async fn create(hosts: &str, path: &str) {
 /// What a server has of a node, after everything acknowledged so far.
 async fn read_on(ensemble: &Ensemble, index: usize, path: &str) -> Option<Vec<u8>> {
     let client = connect(&ensemble.address(index)).await;
-    client.sync("/").await.expect("a serving server knows a leader");
-    client.get_data(path).await.ok().map(|(data, _)| data)
+    despite_connection_loss(|| client.sync("/")).await.expect("a serving server knows a leader");
+    match despite_connection_loss(|| client.get_data(path)).await {
+        Ok((data, _)) => Some(data),
+        Err(zk::Error::NoNode) => None,
+        Err(error) => panic!("{path}: {error}"),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -131,7 +138,8 @@ async fn what_is_written_on_one_is_read_on_all() {
     let ensemble = Ensemble::start("");
     let leader = ensemble.leader();
     let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let writer = zk::Client::connector().with_detached().connect(&ensemble.address(one)).await.expect("it serves");
+    let connector = || zk::Client::connector().with_session_timeout(SESSION_TIMEOUT);
+    let writer = connector().with_detached().connect(&ensemble.address(one)).await.expect("it serves");
     writer.create("/a", b"one", &OPEN(zk::CreateMode::Persistent)).await.unwrap();
     writer.create("/a/mine", b"", &OPEN(zk::CreateMode::Ephemeral)).await.unwrap();
     let mut lists = std::collections::BTreeSet::new();
@@ -150,7 +158,7 @@ async fn what_is_written_on_one_is_read_on_all() {
     assert_eq!(watcher.changed().await.event_type, zk::EventType::NodeDataChanged);
     // A session moves with its ephemeral nodes, and ends everywhere.
     let session = writer.into_session();
-    let moved = zk::Client::connector().with_session(session).connect(&ensemble.address(other)).await.expect("sessions move");
+    let moved = connector().with_session(session).connect(&ensemble.address(other)).await.expect("sessions move");
     assert!(moved.check_stat("/a/mine").await.unwrap().is_some());
     drop(moved);
     let deadline = Instant::now() + PATIENCE;
@@ -195,7 +203,7 @@ async fn a_follower_far_behind_gets_a_snapshot() {
     client.delete("/old", None).await.unwrap();
     let data = vec![7; 900_000];
     for _ in 0..700 {
-        client.set_data("/large", &data, None).await.unwrap();
+        despite_connection_loss(|| client.set_data("/large", &data, None)).await.unwrap();
     }
     ensemble.launch(&[late]);
     assert_eq!(read_on(&ensemble, late, "/large").await, Some(data), "{}", ensemble.logs());

@@ -8,19 +8,10 @@ use rustls::{ClientConnection, StreamOwned};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Exit code and everything that was said.
 fn falconer(line: &str) -> (i32, String) {
@@ -35,18 +26,6 @@ fn falconer_hears(line: &str, input: &str) -> (i32, String) {
     let _ = child.stdin.take().expect("it is piped").write_all(input.as_bytes());
     let output = child.wait_with_output().expect("it ends");
     (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
-}
-
-/// Ports in a row that nobody uses, and those 100 and 200 above them.
-fn base_port() -> u16 {
-    let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    loop {
-        // Each is taken from the others, too: tests run side by side.
-        let [base, second, third] = [(); 3].map(|()| process::free_port());
-        if (second, third) == (base + 1, base + 2) && (0..3).all(|index| free(base + index + 100) && free(base + index + 200)) {
-            return base;
-        }
-    }
 }
 
 /// What a page says over HTTPS, with its head.
@@ -67,24 +46,19 @@ fn talk(stream: &mut (impl Read + Write), path: &str) -> String {
 #[test]
 fn five_commands_make_a_secured_ensemble() {
     let dir = process::data_dir();
-    let (certs, base) = (dir.path().join("certs"), base_port());
+    let (certs, base) = (dir.path().join("certs"), process::free_base_port());
     let at = certs.display();
     assert_eq!(falconer(&format!("certs init --dir {at}")).0, 0);
     assert_eq!(falconer(&format!("certs add server --host localhost,127.0.0.1 --dir {at}")).0, 0);
     assert_eq!(falconer(&format!("certs add alice --dir {at}")).0, 0);
     let mut ensemble = Command::new(process::binary());
     ensemble.args(["ensemble", "--base-port", &base.to_string(), "--certs"]).arg(&certs).arg("--data-dir").arg(dir.path().join("three"));
-    let _ensemble = Running(ensemble.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("the binary starts"));
+    ensemble.stdin(Stdio::null()).stderr(Stdio::piped());
+    // The command prints its ready line once all three servers serve.
+    let _ensemble = process::Server::spawn(ensemble, base);
     let (ca, own) = (format!("--tls-ca {at}/ca.pem"), format!("--tls-cert {at}/alice.pem"));
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let (code, said) = falconer(&format!("create /hello world --server 127.0.0.1:{base} {ca} {own}"));
-        if code == 0 {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{said}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    assert_eq!(falconer(&format!("create /hello world --server 127.0.0.1:{base} {ca} {own}")), (0, "/hello\n".into()));
+    // Opening a session is a write, so the second server has applied the create before it answers the read.
     assert_eq!(falconer(&format!("get /hello --server localhost:{} {ca} {own}", base + 1)), (0, "world".into()));
     assert!(falconer(&format!("whoami --server localhost:{base} {ca} {own}")).1.contains("CN=alice"));
     let properties = certs.join("client.properties");

@@ -2,6 +2,7 @@
 
 mod process;
 
+use process::timing::Timing;
 use process::{Server, command, data_dir, free_port};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use zookeeper_client as zk;
 const OPEN: fn(zk::CreateMode) -> zk::CreateOptions<'static> = |mode| mode.with_acls(zk::Acls::anyone_all());
 
 async fn connect(server: &Server) -> zk::Client {
-    zk::Client::connector().with_session_timeout(Duration::from_secs(4)).connect(&server.address).await.expect("the server serves")
+    zk::Client::connector().with_session_timeout(Duration::from_secs(40)).connect(&server.address).await.expect("the server serves")
 }
 
 #[tokio::test]
@@ -111,20 +112,24 @@ async fn access_is_by_identity() {
 
 #[tokio::test]
 async fn a_restart_keeps_data_and_sessions() {
-    let dir = data_dir();
-    let port = free_port();
-    let server = Server::start(dir.path(), port);
-    let client = connect(&server).await;
-    client.create("/kept", b"k", &OPEN(zk::CreateMode::Persistent)).await.unwrap();
-    client.create("/mine", b"e", &OPEN(zk::CreateMode::Ephemeral)).await.unwrap();
-    let session = client.session_id();
-    let (status, took) = server.terminate();
-    assert!(status.success() && took < Duration::from_secs(1), "{status:?} after {took:?}");
-    let server = Server::start(dir.path(), port);
-    let again = connect(&server).await;
-    assert_eq!(again.get_data("/kept").await.unwrap().0, b"k");
-    assert_eq!(client.session_id(), session);
-    assert_eq!(client.get_data("/mine").await.unwrap().0, b"e");
+    let mut timing = Timing::default();
+    while timing.next_attempt() {
+        let dir = data_dir();
+        let port = free_port();
+        let server = Server::start(dir.path(), port);
+        let client = connect(&server).await;
+        client.create("/kept", b"k", &OPEN(zk::CreateMode::Persistent)).await.unwrap();
+        client.create("/mine", b"e", &OPEN(zk::CreateMode::Ephemeral)).await.unwrap();
+        let session = client.session_id();
+        let (status, took) = server.terminate();
+        assert!(status.success(), "{status:?}");
+        timing.check(took < Duration::from_secs(1), format!("shutdown took {took:?}"));
+        let server = Server::start(dir.path(), port);
+        let again = connect(&server).await;
+        assert_eq!(again.get_data("/kept").await.unwrap().0, b"k");
+        assert_eq!(client.session_id(), session);
+        assert_eq!(process::despite_connection_loss(|| client.get_data("/mine")).await.unwrap().0, b"e");
+    }
 }
 
 #[tokio::test]

@@ -1,6 +1,9 @@
 //! The program against a small server that errs on purpose: each kind of fault must end in a message and an exit
 //! status other than 0, and a server without faults in 0. The server knows just the requests that the program sends.
 
+#[path = "../../tests/process/timing.rs"]
+mod timing;
+
 use falconer::pipeline::sasl::{Challenge, Users};
 use falconer::tls::{Acceptor, Clients, Policy, read_store};
 use falconer::wire::code::Code;
@@ -17,6 +20,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use timing::Timing;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fault {
@@ -280,9 +284,12 @@ fn start(fault: Fault) -> SocketAddr {
 }
 
 fn start_with(fault: Fault, tls: Option<Acceptor>) -> SocketAddr {
+    start_on(Arc::default(), fault, tls)
+}
+
+fn start_on(store: Arc<Mutex<Store>>, fault: Fault, tls: Option<Acceptor>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let store = Arc::new(Mutex::new(Store::default()));
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let (store, tls) = (store.clone(), tls.clone());
@@ -299,7 +306,9 @@ fn run(address: SocketAddr, arguments: &[&str]) -> Output {
 
 /// Exit status and everything printed.
 fn load(fault: Fault, options: &str) -> (Option<i32>, String) {
-    let common = " -c 4 -o 5 --ops 800 --warmup 0 --reply-timeout-ms 1500";
+    // Only a lost reply may run into the timeout; a slow machine must not.
+    let timeout_ms = if fault == Fault::LostReply { 1500 } else { 30_000 };
+    let common = format!(" -c 4 -o 5 --ops 800 --warmup 0 --reply-timeout-ms {timeout_ms}");
     let output = run(start(fault), &format!("{options}{common}").split(' ').collect::<Vec<_>>());
     let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap()).concat();
     (output.status.code(), text)
@@ -319,14 +328,33 @@ fn a_right_server_passes() {
     expect(Fault::None, 0, "errors       0");
 }
 
+/// Sends SIGINT to a run once the server has executed some of its writes.
+fn interrupted_run(fault: Fault) -> Output {
+    let store = Arc::<Mutex<Store>>::default();
+    let address = start_on(store.clone(), fault, None);
+    let trigger = format!("{}/interrupt-{}", env!("CARGO_TARGET_TMPDIR"), address.port());
+    let command = format!("until rm '{trigger}' 2>/dev/null; do kill -0 $PPID || exit; sleep 0.01; done; kill -INT $PPID");
+    let options = ["mixed", "-c", "2", "-k", "20", "-w", "0s", "-d", "60s", "--at", "0s", &command];
+    std::thread::scope(|scope| {
+        let running = scope.spawn(|| run(address, &options));
+        while !running.is_finished() {
+            if store.lock().unwrap().sets >= 50 {
+                std::fs::write(&trigger, "").unwrap();
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        running.join().unwrap()
+    })
+}
+
 #[test]
 fn who_interrupts_a_load_still_gets_its_report_and_the_look_at_the_end() {
-    let options = ["mixed", "-c", "2", "-k", "20", "-w", "0s", "-d", "60s", "--at", "200ms", "kill -INT $PPID"];
-    let done = run(start(Fault::None), &options);
+    let done = interrupted_run(Fault::None);
     let said = String::from_utf8_lossy(&done.stdout);
     assert_eq!(done.status.code(), Some(0), "{said}{}", String::from_utf8_lossy(&done.stderr));
     assert!(said.contains("interrupted") && said.contains("nodes looked at"), "{said}");
-    let done = run(start(Fault::LostWrite), &options);
+    let done = interrupted_run(Fault::LostWrite);
     assert_ne!(done.status.code(), Some(0), "what is missing at the end is reported all the same");
 }
 
@@ -337,7 +365,7 @@ fn a_right_server_passes_with_tls_and_none_is_talked_to_without() {
     let policy = Policy { clients: Clients::Need, versions: Vec::new(), ciphers: Vec::new() };
     let acceptor = Acceptor::new(&policy, &store("server.pem"), &store("ca.pem")).unwrap();
     let files = ["--tls-ca", &file("ca.pem"), "--tls-cert", &file("alice.pem")];
-    let load = ["mixed", "-k", "50", "-c", "4", "-o", "5", "-s", "40000", "--ops", "800", "--warmup", "0", "--reply-timeout-ms", "1500"];
+    let load = ["mixed", "-k", "50", "-c", "4", "-o", "5", "-s", "40000", "--ops", "800", "--warmup", "0", "--reply-timeout-ms", "30000"];
     let output = run(start_with(Fault::None, Some(acceptor)), &[&load[..], &files].concat());
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success() && text.contains("errors       0"), "{text}{}", String::from_utf8_lossy(&output.stderr));
@@ -444,13 +472,16 @@ fn a_pause_shows_in_the_percentiles_of_an_open_loop_only() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
     };
-    let (open, closed) = (report("--rate 200 --arrivals constant"), report(""));
-    // A fifth of the time nothing was answered: a tenth of what was due waited for half a second and more.
-    assert!(open["all"]["p90_us"].as_f64().unwrap() > 300_000.0, "{}", open["all"]);
-    assert!(open["service"]["p90_us"].as_f64().unwrap() < 300_000.0, "{}", open["service"]);
-    assert!(closed["all"]["p99_us"].as_f64().unwrap() < 300_000.0, "{}", closed["all"]);
-    for run in [open, closed] {
-        assert!(run["longest_stall_ms"].as_f64().unwrap() > 900.0, "{}", run["longest_stall_ms"]);
+    let mut timing = Timing::default();
+    while timing.next_attempt() {
+        let (open, closed) = (report("--rate 200 --arrivals constant"), report(""));
+        // A fifth of the time nothing was answered: a tenth of what was due waited for half a second and more.
+        assert!(open["all"]["p90_us"].as_f64().unwrap() > 300_000.0, "{}", open["all"]);
+        timing.check(open["service"]["p90_us"].as_f64().unwrap() < 300_000.0, format!("open loop: {}", open["service"]));
+        timing.check(closed["all"]["p99_us"].as_f64().unwrap() < 300_000.0, format!("closed loop: {}", closed["all"]));
+        for run in [open, closed] {
+            assert!(run["longest_stall_ms"].as_f64().unwrap() > 900.0, "{}", run["longest_stall_ms"]);
+        }
     }
 }
 

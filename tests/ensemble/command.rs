@@ -1,7 +1,7 @@
 //! `falconer ensemble` as a person runs it. Refuses to look inside: what is printed and what clients see.
 
 use crate::load::{connect, persistent};
-use crate::process::{data_dir, free_port};
+use crate::process::{data_dir, despite_connection_loss, free_base_port};
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::path::Path;
@@ -83,17 +83,6 @@ impl Drop for Command3 {
     }
 }
 
-/// Ports in a row that nobody uses, and those 100 above them.
-fn base_port() -> u16 {
-    let free = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
-    loop {
-        let base = free_port();
-        if (base..base + 3).all(|port| port < 32_000 && free(port) && free(port + 100)) {
-            return base;
-        }
-    }
-}
-
 fn is_ready(line: &str) -> bool {
     line.starts_with("falconer: serving clients on ")
 }
@@ -101,7 +90,7 @@ fn is_ready(line: &str) -> bool {
 /// One ready line, servers that go on when one dies and are named, data that is there the next time.
 pub async fn one_command() {
     let dir = data_dir();
-    let base = base_port();
+    let base = free_base_port();
     let mut first = Command3::start(dir.path(), base);
     let ready = first.wait_for(is_ready);
     assert_eq!(ready, format!("falconer: serving clients on {}", first.hosts()));
@@ -124,7 +113,7 @@ pub async fn one_command() {
     let mut second = Command3::start(dir.path(), base);
     second.wait_for(is_ready);
     let client = connect(&second.hosts()).await;
-    assert_eq!(client.get_data("/kept").await.expect("it was acknowledged").0, b"as it is");
+    assert_eq!(despite_connection_loss(|| client.get_data("/kept")).await.expect("it was acknowledged").0, b"as it is");
     drop(client);
     second.signal("-INT", second.child.id());
     assert_eq!(second.ends().code(), Some(0), "{}", second.said.lock().unwrap());
@@ -134,7 +123,7 @@ pub async fn one_command() {
 /// kill -9 of the command leaves no server behind.
 pub async fn no_orphans() {
     let dir = data_dir();
-    let mut command = Command3::start(dir.path(), base_port());
+    let mut command = Command3::start(dir.path(), free_base_port());
     command.wait_for(is_ready);
     command.child.kill().expect("it can be killed");
     command.ends();

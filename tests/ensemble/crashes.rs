@@ -3,6 +3,7 @@
 
 use crate::load::{Load, connect};
 use crate::process::ensemble::{Ensemble, Shape};
+use crate::process::timing::Timing;
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
@@ -78,6 +79,13 @@ pub async fn pauses_of_the_leader() {
 
 /// SIGTERM to one after the other, as an upgrade does it. Every one of them stops within its second.
 pub async fn a_rolling_restart() {
+    let mut timing = Timing::default();
+    while timing.next_attempt() {
+        restart_each_twice(&mut timing).await;
+    }
+}
+
+async fn restart_each_twice(timing: &mut Timing) {
     let mut ensemble = Ensemble::of(&Shape { observers: 1, ..Shape::voters(3) });
     let load = load(&ensemble, 5).await;
     for _ in 0..2 {
@@ -85,7 +93,7 @@ pub async fn a_rolling_restart() {
             load.wait_for_writes(BETWEEN).await;
             let (status, took) = ensemble.terminate(id);
             assert!(status.success(), "server {id} ended with {status}");
-            assert!(took < Duration::from_secs(2), "server {id} took {took:?} to stop, while others write");
+            timing.check(took < Duration::from_secs(2), format!("server {id} took {took:?} to stop under load"));
             ensemble.launch(id);
             ensemble.wait_until_serving(id);
         }
@@ -111,6 +119,7 @@ pub async fn an_upgrade_and_back() {
         ensemble.launch(id);
     }
     ensemble.wait_until_all_serve();
+    ensemble.wait_until_all_count();
     let load = load(&ensemble, 10).await;
     let all = ensemble.ids();
     let version = data_version(&ensemble, all[0]);

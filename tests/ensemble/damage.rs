@@ -3,6 +3,7 @@
 //! The last stories damage all of them at once.
 
 use crate::load::Load;
+use crate::process::SERVING;
 use crate::process::ensemble::{Ensemble, Shape};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -219,6 +220,7 @@ pub async fn damaged_data() {
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 31).await;
     for (round, (what, how, then)) in ROWS.iter().enumerate() {
         load.wait_for_writes(3 * BETWEEN).await;
+        ensemble.wait_until_caught_up();
         let victim = if round % 2 == 0 { ensemble.wait_for_leader() } else { ensemble.wait_for_follower() };
         let killed = if round % 3 == 2 { ensemble.ids() } else { vec![victim] };
         killed.iter().for_each(|id| ensemble.kill(*id));
@@ -227,6 +229,7 @@ pub async fn damaged_data() {
         load.wait_for_writes(BETWEEN).await;
         ensemble.launch(victim);
         ensemble.wait_until_all_count();
+        ensemble.wait_until_logged(victim, SERVING);
         let said = ensemble.said(victim);
         let (begins_again, mended) = (said.contains(BEGINS_AGAIN), said.contains(MENDED));
         match then {
@@ -245,6 +248,7 @@ pub async fn damage_here_and_there() {
     let mut ensemble = Ensemble::of(&shape());
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 33).await;
     load.wait_for_writes(3 * BETWEEN).await;
+    ensemble.wait_until_caught_up();
     let ids = ensemble.ids();
     ids.iter().for_each(|id| ensemble.kill(*id));
     let places: [How; 3] = [|damage| flip_entry(damage, 20), |damage| flip_entry(damage, 30), |damage| flip_entry(damage, 31)];
@@ -252,6 +256,7 @@ pub async fn damage_here_and_there() {
     ids.iter().for_each(|id| ensemble.launch(*id));
     ensemble.wait_until_all_count();
     for id in &ids {
+        ensemble.wait_until_logged(*id, MENDED);
         let said = ensemble.said(*id);
         assert!(said.contains(MENDED) && !said.contains(BEGINS_AGAIN), "{said}");
     }
@@ -264,15 +269,18 @@ pub async fn damage_on_all() {
     let mut ensemble = Ensemble::of(&shape());
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 32).await;
     load.wait_for_writes(3 * BETWEEN).await;
+    ensemble.wait_until_caught_up();
     let ids = ensemble.ids();
     ids.iter().for_each(|id| ensemble.kill(*id));
     let flip: How = |damage| flip_entry(damage, 20);
     let mut damages: Vec<Damage> = ids.iter().map(|id| Damage::to(&ensemble.data_dir(*id), flip)).collect();
     ids.iter().for_each(|id| ensemble.launch(*id));
+    ids.iter().for_each(|id| ensemble.wait_until_logged(*id, "Nor can it be read by server"));
+    // Leaves time for an election that must not succeed.
     tokio::time::sleep(Duration::from_secs(4)).await;
     for id in &ids {
         let said = ensemble.said(*id);
-        assert!(said.contains("after zxid 0x") && said.contains("Nor can it be read by server") && ensemble.mode(*id).is_empty(), "{said}");
+        assert!(said.contains("after zxid 0x") && ensemble.mode(*id).is_empty(), "{said}");
     }
     ensemble.kill(ids[0]);
     damages.swap_remove(0).put_back();

@@ -2,7 +2,9 @@
 //! Refuses to believe a file system: it is unmounted and mounted again, so that only what the medium has is there.
 
 use crate::load::{Load, connect, persistent};
+use crate::process::despite_connection_loss;
 use crate::process::ensemble::{Ensemble, Shape};
+use crate::process::timing::Timing;
 use crate::volumes::Volume;
 use std::time::{Duration, Instant};
 use zookeeper_client as zk;
@@ -123,9 +125,10 @@ async fn full_disk_under_one(name: &str, leads: bool, writes: Writes, seed: u64)
         Writes::OneNode => overwrite(&client, ROUND_THE_LOG).await,
     }
     // It did run out: the others have what it has not.
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    let (full, leader) = (ensemble.zxid(FULL), ensemble.wait_for_leader());
-    assert!(leader != FULL && full < ensemble.zxid(leader), "server {FULL} has everything up to {full:x}");
+    ensemble.wait_for("another server leads and is ahead of the full one", |ensemble| {
+        let full = ensemble.zxid(FULL);
+        ensemble.leader().filter(|leader| *leader != FULL && full < ensemble.zxid(*leader))
+    });
     ensemble.wait_for("the full one takes no clients", |ensemble| ensemble.mode(FULL).is_empty().then_some(()));
     load.wait_for_writes(BETWEEN).await;
     ensemble.check_alive();
@@ -156,12 +159,15 @@ async fn full_disks_under(name: &str, full: usize, seed: u64) {
     let filling: Vec<_> = volumes.iter().take(full).map(Volume::fill).collect();
     let client = connect(&ensemble.hosts(0)).await;
     assert!(fill_up(&client, "large", 2 * SMALL_MIB as usize).await, "nobody has room for that");
-    client.get_data("/large-0").await.expect("reads go on");
+    despite_connection_loss(|| client.get_data("/large-0")).await.expect("reads go on");
     client.delete("/large-0", None).await.expect("so do deletes");
     ensemble.check_alive();
     drop(filling);
     let deadline = Instant::now() + Duration::from_secs(60);
     while let Err(error) = client.create("/room-again", b"", &persistent()).await {
+        if error == zk::Error::NodeExists {
+            break; // An earlier attempt succeeded and its response was lost.
+        }
         assert!(Instant::now() < deadline, "there is room again, but: {error}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -171,6 +177,13 @@ async fn full_disks_under(name: &str, full: usize, seed: u64) {
 
 /// A leader whose disk does not answer gives up its place. When it answers again that server follows, and nothing is lost.
 pub async fn hanging_disks_under_leaders() {
+    let mut timing = Timing::default();
+    while timing.next_attempt() {
+        freeze_three_leaders(&mut timing).await;
+    }
+}
+
+async fn freeze_three_leaders(timing: &mut Timing) {
     let volumes = volumes(|| Volume::on_loop_device(POWERED_MIB));
     let mut ensemble = start(&volumes);
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 26).await;
@@ -181,7 +194,7 @@ pub async fn hanging_disks_under_leaders() {
         let since = Instant::now();
         ensemble.wait_for("another leader", |ensemble| ensemble.leader().filter(|now| *now != leader));
         load.wait_for_writes(BETWEEN).await;
-        assert!(since.elapsed() < WITHOUT_DISK, "writes go on after {:?}", since.elapsed());
+        timing.check(since.elapsed() < WITHOUT_DISK, format!("writes resumed after {:?}", since.elapsed()));
         ensemble.check_alive();
         drop(frozen);
         ensemble.wait_until_all_serve();

@@ -2,7 +2,8 @@
 //! zxids is that of real time, every server has the same. Refuses to look at servers before they are whole again.
 
 use crate::load::{connect, value_of};
-use crate::process::ensemble::Ensemble;
+use crate::process::despite_connection_loss;
+use crate::process::ensemble::{Ensemble, PATIENCE};
 use falconer::sim::linear::Registers;
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -189,7 +190,7 @@ impl History {
     /// What this server has is what was acknowledged, and nothing that nobody wrote.
     async fn check_server(&mut self, ensemble: &Ensemble, id: u16) {
         let client = connect(&ensemble.address(id)).await;
-        client.sync("/").await.expect("everything is healed");
+        despite_connection_loss(|| client.sync("/")).await.expect("everything is healed");
         let paths: Vec<&str> = self
             .nodes
             .iter()
@@ -200,7 +201,11 @@ impl History {
         for some in paths.chunks(200) {
             let asked: Vec<_> = some.iter().map(|path| client.get_data(path)).collect();
             for (path, answer) in some.iter().zip(asked) {
-                match answer.await {
+                let answer = match answer.await {
+                    Err(zk::Error::ConnectionLoss | zk::Error::Custom(_)) => despite_connection_loss(|| client.get_data(path)).await,
+                    answer => answer,
+                };
+                match answer {
                     Ok((bytes, stat)) => drop(found.insert((*path).into(), (stat.version, value_of(&bytes)))),
                     Err(zk::Error::NoNode) => {}
                     Err(error) => panic!("server {id}: {path}: {error}"),
@@ -233,12 +238,12 @@ impl History {
         let client = connect(&ensemble.hosts(0)).await;
         let kept = self.clients.pop();
         let open: Vec<String> = kept.iter().map(|(number, _)| number.to_string()).collect();
-        // A client that is dropped closes its session.
+        // A client that is dropped closes its session. If that request is lost, the session expires before the deadline.
         self.clients.clear();
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + PATIENCE;
         loop {
-            client.sync("/eph").await.expect("everything is healed");
-            let left = client.list_children("/eph").await.expect("everything is healed");
+            despite_connection_loss(|| client.sync("/eph")).await.expect("everything is healed");
+            let left = despite_connection_loss(|| client.list_children("/eph")).await.expect("everything is healed");
             if left == open {
                 return;
             }

@@ -3,6 +3,7 @@
 //! Refuses to judge: what was noticed is handed to `history`.
 
 use crate::history::{Fate, History, Node, Observed, Pair, Write};
+use crate::process::despite_connection_loss;
 use falconer::sim::linear::{Call, Registers, Reply};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -114,9 +115,14 @@ impl Load {
             registers: Mutex::default(),
             sync_first,
         });
-        let mut running = Vec::new();
+        let mut opened = Vec::new();
         for number in 0..sessions {
-            let session = Session::open(hosts, number, shared.clone(), seed).await;
+            opened.push(Session::open(hosts, number, shared.clone(), seed).await);
+        }
+        let mut running = Vec::new();
+        for session in opened {
+            // Each session expects the ephemeral nodes of all others, which its server may not have applied yet.
+            despite_connection_loss(|| session.client.sync("/eph")).await.expect("no fault has been injected yet");
             running.push(tokio::spawn(session.work(pause)));
         }
         Load { shared, sessions: running }
@@ -183,7 +189,9 @@ impl Session {
         let client = connect(hosts).await;
         ensure(&client, &format!("/load/{number}")).await;
         let ephemeral = zk::CreateMode::Ephemeral.with_acls(zk::Acls::anyone_all());
-        client.create(&format!("/eph/{number}"), b"", &ephemeral).await.expect("nothing is broken yet");
+        let path = format!("/eph/{number}");
+        let created = despite_connection_loss(|| client.create(&path, b"", &ephemeral)).await;
+        assert!(matches!(created, Ok(_) | Err(zk::Error::NodeExists)), "{path}: {created:?}");
         shared.ephemerals[number].store(true, Ordering::SeqCst);
         Session {
             number,

@@ -2,7 +2,7 @@
 //! started again and wiped, each way can be cut. Refuses to leave anything running.
 
 use super::network::Network;
-use super::{Server, free_port};
+use super::{SERVING, Server, free_port};
 use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// Longer than anything takes on a machine with other things to do.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// A server that does not answer a four-letter word in this time is taken for dead or paused.
-const ANSWER_WAIT: Duration = Duration::from_millis(500);
+const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
 /// What an ensemble is made of.
 pub struct Shape {
@@ -79,11 +79,14 @@ impl Ensemble {
         Ensemble::of(&Shape::voters(3))
     }
 
-    /// Starts all servers and waits until every one of them serves clients.
+    /// Starts all servers and waits until every one serves clients and every vote counts, so that any one of them may fail.
     pub fn of(shape: &Shape) -> Ensemble {
         let mut ensemble = Ensemble::prepare(shape);
         for id in ensemble.ids() {
             ensemble.launch(id);
+        }
+        for id in ensemble.ids() {
+            ensemble.wait_until_logged(id, SERVING);
         }
         ensemble.wait_until_all_serve();
         ensemble
@@ -244,6 +247,19 @@ impl Ensemble {
             let figure = |name: &str| figures.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
             (figure("zk_synced_followers\t")? + 1 == figure("zk_quorum_size\t")?).then_some(())
         });
+    }
+
+    /// Waits until the log of the server's current run contains `text`.
+    pub fn wait_until_logged(&mut self, id: u16, text: &str) {
+        self.wait_for(&format!("server {id} logs {text:?}"), |ensemble| ensemble.said(id).contains(text).then_some(()));
+    }
+
+    /// Waits until every server has applied what the leader had applied at the time of the call.
+    pub fn wait_until_caught_up(&mut self) {
+        let zxid = self.wait_for("the leader's zxid", |ensemble| Some(ensemble.zxid(ensemble.leader()?)).filter(|zxid| *zxid > 0));
+        for id in self.ids() {
+            self.wait_for(&format!("server {id} applies {zxid:#x}"), |ensemble| (ensemble.zxid(id) >= zxid).then_some(()));
+        }
     }
 
     pub fn wait_for<T>(&mut self, what: &str, look: impl Fn(&Ensemble) -> Option<T>) -> T {

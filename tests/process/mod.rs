@@ -5,15 +5,18 @@
 
 pub mod ensemble;
 pub mod network;
+pub mod timing;
 
+use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use zookeeper_client as zk;
 
 /// One server process.
 pub struct Server {
@@ -22,14 +25,42 @@ pub struct Server {
     pub log: Arc<Mutex<String>>,
 }
 
-/// A port nobody listens on at this moment, below the range from which the kernel gives ports to clients: a client that
-/// reconnects to a server that is down must not end up connected to itself.
+/// The line that a server prints once it serves clients and, in an ensemble, its vote counts.
+pub const SERVING: &str = "serving clients on";
+
+/// Claims a TCP port against other tests, in this process or another, by binding the UDP port with the same number. The claim
+/// also holds while the server is down. Returns false if the port is claimed or in use.
+fn reserve(port: u16) -> bool {
+    /// More than the tests that run at one time use. Older claims are released to save file descriptors.
+    const CLAIMS_MAX: usize = 256;
+    static CLAIMS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
+    let Ok(claim) = UdpSocket::bind(("127.0.0.1", port)) else { return false };
+    if TcpListener::bind(("127.0.0.1", port)).is_err() {
+        return false;
+    }
+    let mut claims = CLAIMS.lock().unwrap();
+    claims.push_front(claim);
+    claims.truncate(CLAIMS_MAX);
+    true
+}
+
+/// Reserves the ports of `falconer ensemble --base-port`: three in a row, and those 100 and 200 above them.
+pub fn free_base_port() -> u16 {
+    loop {
+        let base = free_port();
+        if [1, 2, 100, 101, 102, 200, 201, 202].into_iter().all(|offset| reserve(base + offset)) {
+            return base;
+        }
+    }
+}
+
+/// Reserves a port below the kernel's ephemeral range, so that a client that reconnects to a stopped server cannot connect to itself.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = (std::process::id() % 10_000) as u16;
     loop {
         let port = 20_000 + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % 12_000;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        if reserve(port) {
             return port;
         }
     }
@@ -57,7 +88,7 @@ impl Server {
 
     pub fn spawn(command: Command, port: u16) -> Server {
         let mut server = Server::launch(command, port);
-        server.wait_for("falconer: serving clients on");
+        server.wait_for(&format!("falconer: {SERVING}"));
         server
     }
 
@@ -85,7 +116,8 @@ impl Server {
         assert!(sent.success());
     }
 
-    fn wait_for(&mut self, text: &str) {
+    /// Waits until the log contains `text`.
+    pub fn wait_for(&mut self, text: &str) {
         let deadline = Instant::now() + Duration::from_secs(60);
         while !self.log.lock().unwrap().contains(text) {
             let ended = self.child.try_wait().expect("the child can be asked");
@@ -126,6 +158,22 @@ impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+    }
+}
+
+/// Repeats an idempotent request while it fails with a lost connection, which an overloaded machine can cause at any time.
+pub async fn despite_connection_loss<T, F>(request: impl Fn() -> F) -> Result<T, zk::Error>
+where
+    F: Future<Output = Result<T, zk::Error>>,
+{
+    let deadline = Instant::now() + ensemble::PATIENCE;
+    loop {
+        match request().await {
+            Err(zk::Error::ConnectionLoss | zk::Error::Custom(_)) if Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            result => return result,
+        }
     }
 }
 
