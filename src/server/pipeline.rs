@@ -77,7 +77,8 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn new(config: PipelineConfig, tree: Tree, node: Node, journal: Journal) -> Pipeline {
+    pub fn new(config: PipelineConfig, tree: Tree, mut node: Node, journal: Journal) -> Pipeline {
+        node.restore_admissions(tree.state());
         Pipeline {
             config,
             tree,

@@ -54,6 +54,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("DamagedLogVotes", "a server votes though it cannot read its log"),
     ("ForgetsWhatItSaw", "what was seen of other disks is forgotten with the process"),
     ("LostAcksVote", "a disk that has lost what it acknowledged votes"),
+    ("RetiredDiskVotes", "a disk votes although its replacement was admitted"),
     ("NewListAloneCounts", "while the list of servers changes only the new one counts"),
     ("VotesBeforeCaughtUp", "servers are to vote before they have caught up"),
     ("TwoChangesAtOnce", "two changes of the list of servers at once"),

@@ -46,9 +46,14 @@ impl Story {
 
     /// Adds the story to a plan, and fits the plan to it.
     pub(super) fn tell(self, plan: &mut Plan, dice: &mut Dice) {
+        // A separate generator, so that a new variant leaves the plans of the other seeds unchanged.
+        let mut variant = Dice::new(plan.seed ^ 0x7e71);
         match self {
             Story::PingPong => ping_pong(plan, dice),
-            Story::ReplacedDisk => replaced_disk(plan, dice),
+            Story::ReplacedDisk => match variant.below(10) {
+                0..3 => retired_disk(plan, dice),
+                _ => replaced_disk(plan, dice),
+            },
             Story::DiskByDisk => disk_by_disk(plan, dice),
             Story::RotEverywhere => rot_everywhere(plan, dice),
             Story::DeposedLeader => deposed_leader(plan, dice),
@@ -116,6 +121,29 @@ fn replaced_disk(plan: &mut Plan, dice: &mut Dice) {
     plan.strikes(wiped_ms + 2, Fault::SlowDisk { server: replaced, factor: *dice.pick(&[10, 30, 80]), for_ms: 2500 });
     plan.strikes(gone_ms, Fault::Isolate { server: knows, for_ms: 1500 + dice.below(1000) as u64 });
     plan.duration_ms = gone_ms + 2500;
+}
+
+/// A voter boots on an empty disk and is readmitted. Later its old disk returns. In most runs the only other running voter has
+/// lost power in between and missed the latest writes, and the voter that has them is unreachable.
+fn retired_disk(plan: &mut Plan, dice: &mut Dice) {
+    plan.voters = 3;
+    (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
+    plan.clients = plan.clients.max(3);
+    plan.election_timeout_ms = *dice.pick(&[60, 120]);
+    let knows = if dice.chance(80) { 3 } else { voter(plan, dice) };
+    let lags = another(plan, dice, &[knows]);
+    let retired = another(plan, dice, &[knows, lags]);
+    let wiped_ms = 500 + dice.below(300) as u64;
+    plan.strikes(wiped_ms, Fault::Copy { server: retired });
+    plan.strikes(wiped_ms, Fault::Wipe { server: retired, down_ms: 1 });
+    let lags_ms = wiped_ms + 30 + dice.below(400) as u64;
+    let back_ms = lags_ms + 100 + dice.below(300) as u64;
+    plan.strikes(back_ms, Fault::PutBack { server: retired, down_ms: 1 });
+    if dice.chance(80) {
+        plan.strikes(lags_ms, Fault::PowerCut { server: lags, down_ms: back_ms - lags_ms });
+        plan.strikes(back_ms, Fault::Isolate { server: knows, for_ms: 800 + dice.below(500) as u64 });
+    }
+    plan.duration_ms = back_ms + 2000;
 }
 
 /// Every disk is replaced, one after the other as soon as the others are enough, and again; meanwhile servers die, most of all

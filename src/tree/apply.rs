@@ -239,7 +239,8 @@ impl<'t> Step<'_, '_, 't> {
                 let result = self.state.take_on(made, self.zxid);
                 self.result(|_| result);
             }
-            ArchivedOp::NewEpoch { .. } | ArchivedOp::Admit { .. } | ArchivedOp::MembersSettled | ArchivedOp::Identify { .. } => {}
+            ArchivedOp::Admit { server, incarnation } => self.state.admit(server.to_native(), u128::from_le_bytes(*incarnation), self.zxid),
+            ArchivedOp::NewEpoch { .. } | ArchivedOp::MembersSettled | ArchivedOp::Identify { .. } => {}
         }
         Ok(())
     }

@@ -74,6 +74,8 @@ pub struct State {
     /// Position of the compaction in progress, if any.
     tidying: Option<tidy::Next>,
     last_parent: apply::LastParent,
+    /// By server id: the disk that was admitted last, and the zxid of its first admission. Snapshots do not include this.
+    admissions: BTreeMap<u16, (u128, Zxid)>,
 }
 
 impl Deref for State {
@@ -143,7 +145,18 @@ impl State {
         };
         let view = View { reader: heap.own_reader(), acls, root };
         let (reap, quotas, long_data, last_parent) = Default::default();
-        State { heap, view, acls: table, reap, quotas, long_data, tidying: None, last_parent }
+        State { heap, view, acls: table, reap, quotas, long_data, tidying: None, last_parent, admissions: BTreeMap::new() }
+    }
+
+    /// The latest admission of each server since the snapshot that this state was loaded from: server id, disk id and zxid.
+    pub(crate) fn admissions(&self) -> impl Iterator<Item = (u16, u128, Zxid)> {
+        self.admissions.iter().map(|(server, (disk, zxid))| (*server, *disk, *zxid))
+    }
+
+    fn admit(&mut self, server: u16, disk: u128, zxid: Zxid) {
+        if self.admissions.get(&server).is_none_or(|(known, _)| *known != disk) {
+            self.admissions.insert(server, (disk, zxid));
+        }
     }
 
     /// Publishes the current state as an immutable view for any thread. This is cheap, but later changes copy the blocks they modify.

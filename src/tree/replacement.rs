@@ -39,7 +39,7 @@ impl State {
     pub fn take_on(&mut self, made: Result<State, BadSnapshot>, zxid: Zxid) -> OpResult {
         match made {
             Ok(state) => {
-                *self = state;
+                *self = State { admissions: std::mem::take(&mut self.admissions), ..state };
                 OpResult::Checked
             }
             Err(_) => {

@@ -371,6 +371,9 @@ impl Zab {
         let until_ms = self.now_ms + 2 * self.config.election_timeout_ms;
         let next_ms = self.now_ms + self.config.heartbeat_ms;
         self.role = Role::Candidate(Candidate { epoch, term, renews, granted: BTreeMap::new(), called: false, next_ms, until_ms });
+        if term.is_first() {
+            self.forget_disks();
+        }
         let member = self.promise.member || term.is_first();
         let version = self.next_version();
         self.start_promise(Promise { epoch, to: u64::from(self.me()), cluster, member, version });
@@ -441,6 +444,9 @@ impl Zab {
             let (incarnation, table) = (self.incarnation, self.positions.epochs());
             return self.send(peer, &Message::AckEpoch { epoch, attempt: 0, granted: false, member, incarnation, promised, table });
         }
+        if stranger || term.is_first() {
+            self.forget_disks();
+        }
         self.follow(peer, epoch, term);
         let member = self.promise.member || term.is_first();
         let version = version.max(self.promise.version);
@@ -456,7 +462,7 @@ impl Zab {
 
     /// A voter's promise is on its medium.
     pub(super) fn epoch_granted(&mut self, peer: u16, epoch: u32, vote: Vote) {
-        if self.forgets(peer, &vote) {
+        if self.is_from_stale_disk(peer, &vote) {
             return;
         }
         match &mut self.role {

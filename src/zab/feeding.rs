@@ -124,6 +124,9 @@ impl Zab {
             Plan::Snap => return self.start_snapshot(peer),
         }
         self.send(peer, &Message::SyncStart { epoch, attempt: *attempt, sync });
+        if !vote.member {
+            self.send_watermarks(peer);
+        }
         self.pump(peer);
     }
 
@@ -152,6 +155,7 @@ impl Zab {
         learner.in_flight_bytes = 0;
         let attempt = learner.attempt;
         self.send(peer, &Message::SyncStart { epoch, attempt, sync: Sync::Snap(pointer) });
+        self.send_watermarks(peer);
     }
 
     pub(super) fn snapshot_wanted(&mut self, peer: u16, epoch: u32, zxid: Zxid, offset: u64) {

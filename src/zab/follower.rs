@@ -249,6 +249,7 @@ impl Zab {
         self.snapshot = Some(pointer);
         self.positions.restart(pointer.position);
         self.electorate.forget_after(Zxid::ZERO);
+        self.witness.on_truncate(Zxid::ZERO);
         self.durable = pointer.position;
         self.committed = self.committed.max(pointer.position.zxid);
         self.published = self.committed;
@@ -263,6 +264,7 @@ impl Zab {
         }
         self.advance_follower();
         self.ack_epoch();
+        self.count_if_admitted();
     }
 
     /// A batch, a commit or a heartbeat.

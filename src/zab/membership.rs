@@ -18,7 +18,7 @@ use crate::wire::zxid::Zxid;
 impl Zab {
     /// Whether this server is to count again and no committed record has named its disk yet.
     pub fn awaits_admission(&self) -> bool {
-        !self.promise.member && !self.admitted
+        !self.promise.member && self.admitted_at.is_none()
     }
 
     /// Whether this server has a vote that does not count yet.
@@ -97,15 +97,17 @@ impl Zab {
 
     // ---- on the server with the new disk
 
-    /// A committed record names this server's disk.
+    /// Notes that a committed record has admitted this server's disk.
     pub fn admitted(&mut self) {
-        self.admitted = true;
+        self.admitted_at.get_or_insert(self.committed);
         self.count_if_admitted();
     }
 
-    /// Writes down that this server counts, unless another promise is on its way.
+    /// Persists that this disk is a member, once the record that admits it is durable here and no other promise is in flight.
+    /// A member's log therefore never ends before its admission, which is how peers tell it from a retired disk.
     pub(super) fn count_if_admitted(&mut self) {
-        if self.admitted && !self.promise.member && self.promising.is_none() {
+        if self.admitted_at.is_some_and(|zxid| self.durable.zxid >= zxid) && !self.promise.member && self.promising.is_none() {
+            tracing::info!("this server has caught up, and counts again from now on");
             crate::mark!("a server with a new disk counts again");
             self.start_promise(Promise { member: true, ..self.promise });
         }

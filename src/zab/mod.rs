@@ -224,8 +224,8 @@ pub struct Zab {
     incarnation: u128,
     after_damage: bool,
     founds: bool,
-    /// A committed record names this disk: it may count.
-    admitted: bool,
+    /// Set once a committed record has admitted this disk, which becomes a member when its log is durable up to this zxid.
+    admitted_at: Option<Zxid>,
     /// This server is about to stop: the others are no concern of it any more.
     has_left: bool,
     up: BTreeSet<u16>,
@@ -276,7 +276,11 @@ impl Zab {
             None => Role::Looking(Looking::new(now_ms)),
         };
         let mut electorate = Electorate::new(List { since: config.ensemble_since, ensemble: config.ensemble.clone() });
-        start.pending.iter().for_each(|batch| electorate.took(batch));
+        let mut witness = Witness::new(&start.seen, now_ms + config.remember_every_ms);
+        for batch in &start.pending {
+            electorate.took(batch);
+            witness.on_append(batch);
+        }
         let mut zab = Zab {
             role,
             electorate,
@@ -285,7 +289,7 @@ impl Zab {
             incarnation: start.incarnation,
             after_damage: start.after_damage,
             founds: start.founds,
-            admitted: false,
+            admitted_at: None,
             has_left: false,
             up: BTreeSet::new(),
             reads: BTreeMap::new(),
@@ -301,7 +305,7 @@ impl Zab {
             storing: false,
             full: false,
             loan: None,
-            witness: Witness::new(&start.seen, now_ms + config.remember_every_ms),
+            witness,
             finding_for: BTreeSet::new(),
             ended: 0,
             unconfirmed: VecDeque::new(),
@@ -511,6 +515,7 @@ impl Zab {
     pub fn log_took(&mut self, batch: Arc<Batch>) {
         self.positions.push(batch.position());
         self.electorate.took(&batch);
+        self.witness.on_append(&batch);
         let bytes = batch.frame().len();
         self.unconfirmed.push_back((batch.position().zxid, self.now_ms, bytes));
         self.unconfirmed_bytes += bytes;
@@ -534,6 +539,7 @@ impl Zab {
     fn forget_after(&mut self, to: Position) {
         self.positions.truncate(to);
         self.electorate.forget_after(to.zxid);
+        self.witness.on_truncate(to.zxid);
         while self.recent.pop_back_if(|batch| batch.position().zxid > to.zxid).is_some() {}
         while let Some((_, _, bytes)) = self.unconfirmed.pop_back_if(|(zxid, ..)| *zxid > to.zxid) {
             self.unconfirmed_bytes -= bytes;
@@ -559,6 +565,7 @@ impl Zab {
             Role::Mending(_) => {}
         }
         self.drop_settled();
+        self.count_if_admitted();
     }
 
     /// A promise is on the medium.
@@ -658,6 +665,7 @@ impl Zab {
 
     /// Hands out what is committed and in the log's hands.
     fn publish(&mut self) {
+        self.commit_admissions();
         let from = self.recent.partition_point(|b| b.position().zxid <= self.published);
         for batch in self.recent.iter().skip(from) {
             if batch.position().zxid > self.committed {

@@ -363,7 +363,7 @@ def put_back(old, copy):
 def check_replaced(ensemble, old):
     """The old copy is noticed, and the server has everything from the others."""
     deadline = time.monotonic() + 30
-    while "this disk has acknowledged" not in old.log():
+    while "data directory lacks acknowledged writes" not in old.log():
         assert time.monotonic() < deadline, old.log()
         time.sleep(0.05)
     while "zk_synced_followers\t2" not in servers.four_letters(ensemble.leader().port, b"mntr"):

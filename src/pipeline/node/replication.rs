@@ -9,10 +9,11 @@ use crate::wire::code::Code;
 use crate::wire::extension::opcode::LEAD;
 use crate::wire::raw_batch::RawBatch;
 use crate::wire::request::opcode;
-use crate::wire::txn::{ArchivedOp, ArchivedTxn};
+use crate::wire::txn::ArchivedOp;
 use crate::wire::zxid::Zxid;
 use crate::zab::electorate::members_in;
 use crate::zab::message::{AnswerCode, BadMessage, Message};
+use crate::zab::witness::Seen;
 use crate::zab::{Change, Effect};
 use std::collections::{BTreeSet, HashSet};
 
@@ -346,9 +347,6 @@ impl Node {
         self.count_answered(&batch);
         self.forget_clients(&batch);
         self.look_for_undecided(&batch);
-        if self.zab.awaits_admission() {
-            self.look_for_admission(&batch);
-        }
         if let Some(members) = members_in(&batch) {
             tracing::info!("the servers of this ensemble are: {}", members.in_one_line());
             self.effects.push_back(NodeEffect::Members(members));
@@ -383,15 +381,9 @@ impl Node {
         }
     }
 
-    /// Whether a committed batch names our disk.
-    fn look_for_admission(&mut self, batch: &Batch) {
-        let (me, disk) = (self.server(), self.zab.incarnation().to_le_bytes());
-        let names_us =
-            |txn: &ArchivedTxn<'_>| matches!(&txn.op, ArchivedOp::Admit { server, incarnation } if *server == me && *incarnation == disk);
-        if batch.txns().any(names_us) {
-            tracing::info!("this server has caught up, and counts again from now on");
-            self.zab.admitted();
-        }
+    /// Hands replication the admissions that were replayed into `state` at startup.
+    pub(crate) fn restore_admissions(&mut self, state: &State) {
+        self.zab.restore_admissions(state.admissions().map(|(server, incarnation, zxid)| Seen { server, incarnation, zxid }));
     }
 
     /// Requests of ours that the leader made transactions of are with it no more.
