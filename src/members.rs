@@ -107,6 +107,13 @@ impl Member {
         std::iter::once((self.host.as_str(), self.peer_port)).chain(self.others.iter().map(|place| (place.host.as_str(), place.peer_port)))
     }
 
+    /// Whether every host is free of the characters that structure a server list. Otherwise the list would not read back as it was
+    /// written. Parsing does not check this, because a log may hold such a list.
+    pub(crate) fn has_valid_hosts(&self) -> bool {
+        let mut hosts = self.places().map(|(host, _)| host).chain(self.client_address.as_deref());
+        hosts.all(|host| !host.contains(['[', ']', '|', ';', ',', '=', '\\']))
+    }
+
     /// Whether both are to be found in one place.
     pub fn shares_place(&self, other: &Member) -> bool {
         self.places().any(|(host, port)| other.places().any(|(its, at)| port == at && host.eq_ignore_ascii_case(its)))

@@ -7,6 +7,7 @@ pub use crate::members::Member as ServerConfig;
 use crate::members::{IDS, Members};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 /// More voters than this make every write wait for more disks, and hardly anybody has so many failures at once.
 const VOTERS_SENSIBLE: usize = 7;
@@ -20,6 +21,19 @@ pub struct EnsembleConfig {
     pub secret: Option<Secret>,
     own: usize,
     listen_everywhere: bool,
+    /// Peers authenticate with a secret or a certificate.
+    authenticates: bool,
+    /// Set if reconfiguration is enabled.
+    pub(super) membership_path: Option<MembershipPath>,
+}
+
+/// Where a server saves the membership after a reconfiguration.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum MembershipPath {
+    /// The file that `dynamicConfigFile` names.
+    Dynamic(PathBuf),
+    /// A file next to a configuration that lists the servers itself.
+    Sidecar(PathBuf),
 }
 
 impl EnsembleConfig {
@@ -37,6 +51,25 @@ impl EnsembleConfig {
     /// The list that an ensemble begins with.
     pub fn members(&self) -> Members {
         Members::new(self.servers.clone(), 0).expect("it was checked when it was read")
+    }
+
+    pub(crate) fn membership_path(&self) -> Option<&MembershipPath> {
+        self.membership_path.as_ref()
+    }
+
+    /// Returns this configuration with `members` as its servers. This server keeps its configured addresses, and is an observer
+    /// if `members` does not list it. Fails with the reason if a server could not start from the result.
+    pub(crate) fn with_members(&self, members: &Members) -> Result<EnsembleConfig, String> {
+        let id = self.own().id;
+        let (observer, weight, group) = members.get(id).map_or((true, 1, 0), |own| (own.observer, own.weight, own.group));
+        let peers = members.servers().iter().filter(|server| server.id != id).cloned();
+        let servers = peers.chain([ServerConfig { observer, weight, group, ..self.own().clone() }]).collect();
+        let servers = Members::new(servers, 0).map_err(|error| error.to_string())?.servers().to_vec();
+        if let Some(remote) = servers.iter().find(|server| !self.authenticates && !is_on_loopback(server)) {
+            return Err(format!("server {} is not on loopback, and peers have neither a secret nor certificates", remote.id));
+        }
+        let own = servers.iter().position(|server| server.id == id).expect("it was added above");
+        Ok(EnsembleConfig { servers, own, ..self.clone() })
     }
 
     /// Where this server listens for the others: names or addresses, and ports. Its first address is the first one.
@@ -86,13 +119,14 @@ pub(super) fn settle(
 ) -> Result<EnsembleConfig, ConfigError> {
     check_unique(&listed)?;
     check_votes(&listed)?;
-    if secret.is_none() && !certified {
+    let authenticates = secret.is_some() || certified;
+    if !authenticates {
         check_loopback(&listed, listen_everywhere)?;
     }
     listed.sort_by_key(|l| l.server.id);
     let servers: Vec<ServerConfig> = listed.into_iter().map(|l| ServerConfig { group: l.group.unwrap_or(0), ..l.server }).collect();
     let own = servers.iter().position(|server| server.id == own_id).expect("find_own came first");
-    Ok(EnsembleConfig { servers, secret, own, listen_everywhere })
+    Ok(EnsembleConfig { servers, secret, own, listen_everywhere, authenticates, membership_path: None })
 }
 
 fn check_unique(listed: &[Listed]) -> Result<(), ConfigError> {
@@ -101,6 +135,9 @@ fn check_unique(listed: &[Listed]) -> Result<(), ConfigError> {
         let ServerConfig { id, host, peer_port, .. } = &l.server;
         if !IDS.contains(id) {
             return refuse(l, format!("server {id}: in an ensemble servers have numbers from {} to {}", IDS.start(), IDS.end()));
+        }
+        if !l.server.has_valid_hosts() {
+            return refuse(l, format!("server {id} has an address that is neither a host name nor an IP address"));
         }
         for before in &listed[..index] {
             if before.server.id == *id {

@@ -1,7 +1,7 @@
 //! Layers the sources over each other, remembers where each value came from, and checks what holds between them.
 //! Refuses to print: warnings are handed back.
 
-use super::ensemble::{self, Listed};
+use super::ensemble::{self, Listed, MembershipPath};
 use super::error::{ConfigError, Place};
 use super::jaas::Logins;
 use super::secret::Secret;
@@ -62,6 +62,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
         apply_profile(profile, &mut draft)?;
         draft.asked.clear();
     }
+    draft.membership_path = sources.file.as_ref().map(|file| MembershipPath::Sidecar(file.with_added_extension("members")));
     match &file {
         Some((path, text)) if zoo_cfg => zoo::apply(text, path, &mut draft)?,
         Some((path, text)) => toml_file::apply(text, path, &mut draft)?,
@@ -112,12 +113,21 @@ pub(super) struct Draft {
     listed: Vec<Listed>,
     /// What `peerType` says: an observer or not.
     role: Option<(bool, Place)>,
+    pub(super) membership_path: Option<MembershipPath>,
     warnings: Vec<String>,
 }
 
 impl Draft {
     pub(super) fn new(config: Config) -> Draft {
-        Draft { config, set_at: BTreeMap::new(), asked: BTreeSet::new(), listed: Vec::new(), role: None, warnings: Vec::new() }
+        Draft {
+            config,
+            set_at: BTreeMap::new(),
+            asked: BTreeSet::new(),
+            listed: Vec::new(),
+            role: None,
+            membership_path: None,
+            warnings: Vec::new(),
+        }
     }
 
     /// Stores one value; `key` and `shown` are as the user wrote them.
@@ -401,7 +411,8 @@ impl Draft {
             _ => None,
         };
         let certified = self.config.links.tls.certificate.is_some() && !self.config.links.accept_uncertified;
-        let ensemble = ensemble::settle(listed, server.id, replication.listen_on_all_addresses, secret, certified)?;
+        let mut ensemble = ensemble::settle(listed, server.id, replication.listen_on_all_addresses, secret, certified)?;
+        ensemble.membership_path = self.membership_path.take().filter(|_| self.config.features.reconfig);
         ensemble::warnings(&ensemble).into_iter().for_each(|text| self.warn(text));
         self.config.ensemble = Some(ensemble);
         self.check_links(&server.host)

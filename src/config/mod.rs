@@ -24,6 +24,7 @@ mod values;
 mod zoo;
 
 pub use accounts::{Auth, Sasl, is_open};
+pub(crate) use ensemble::MembershipPath;
 pub use ensemble::{EnsembleConfig, ServerConfig};
 pub use error::{ConfigError, Place};
 pub use jaas::Login;

@@ -78,6 +78,7 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
             return Err(ConfigError::Refused { place, what });
         }
         read_dynamic(Path::new(&dynamic), &mut members)?;
+        draft.membership_path = Some(super::MembershipPath::Dynamic(dynamic.into()));
     }
     // The one version that is allowed, unless a list of them stands there.
     if let Some((value, place)) = protocol.filter(|_| !draft.is_set("tls.versions")) {

@@ -43,6 +43,9 @@ const EXECUTOR_PREEMPT: Duration = Duration::from_secs(3600);
 /// the tick time.
 const TICK_MS: std::ops::RangeInclusive<u64> = 10..=250;
 
+/// Covers a peer's connection attempt that times out (1 s), its pause (250 ms) and the next attempt.
+const BOOTSTRAP_DELAY_MS: u64 = 2000;
+
 /// How much of the data is loaded.
 pub struct Progress {
     done: Arc<AtomicU64>,
@@ -192,6 +195,7 @@ fn build(seed: CoreSeed) -> Result<Option<CoreLoop>, StartError> {
             Some(state) => replay_log(&disk, &recovered, state, report)?,
             None => load_state(&*disk, &recovered, committed, hash_seed, report)?,
         };
+        check_standalone(&config, &state)?;
         let tree = Tree::new(state, position);
         for core in waiting {
             // One that has failed has ended the start.
@@ -275,6 +279,17 @@ fn schemes(config: &Config) -> Schemes {
     }
 }
 
+/// Fails if a standalone server is about to serve the data of an ensemble whose other voters may still be running.
+fn check_standalone(config: &Config, tree: &View) -> Result<(), StartError> {
+    let members = tree.members().filter(|_| config.ensemble.is_none()).and_then(|text| Members::parse(text).ok());
+    match members.filter(|members| members.servers().iter().filter(|server| !server.observer).count() > 1) {
+        Some(members) => {
+            Err(StartError::NotStandalone { directory: config.data.dir.display().to_string(), members: members.in_one_line() })
+        }
+        None => Ok(()),
+    }
+}
+
 /// Who is in the ensemble: what its history says, or else the configuration.
 fn members_config(config: &Config, tree: &View) -> MembersConfig {
     let configured = config.ensemble.as_ref().map(EnsembleConfig::members);
@@ -299,6 +314,7 @@ fn zab_config(config: &Config, members: &MembersConfig, seed: u64) -> ZabConfig 
         join_stall_ms: config.ticks_ms(replication.init_limit_ticks),
         ack_stall_ms: config.ticks_ms(replication.sync_limit_ticks),
         relays: replication.feed_observers,
+        bootstrap_delay_ms: if members.may_change && members.configured.is_some() { BOOTSTRAP_DELAY_MS } else { 0 },
         seed,
         ..ZabConfig::new(config.server.id, ensemble)
     }

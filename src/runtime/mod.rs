@@ -28,6 +28,7 @@ mod kerberos;
 mod learners;
 pub mod links;
 mod listener;
+mod membership_file;
 mod memory;
 pub mod mesh;
 pub mod peers;

@@ -16,6 +16,7 @@ use super::kerberos::{self, KerberosError};
 use super::learners;
 use super::links::{Current, Identity, Links, LinksConfig, LinksError, PeerAddress, Standing};
 use super::listener::ListenError;
+use super::membership_file::{MembershipFile, MembershipFileError};
 use super::memory;
 use super::mesh::{byte_ring, slot_ring};
 use super::pipeline::{EXIT_DISK_FAILED, Ends};
@@ -75,6 +76,13 @@ pub enum StartError {
     Resolve { host: String, error: io::Error },
     #[error("{directory} belongs to server {found}, and this is server {id}: each server needs a directory of its own")]
     OtherServer { directory: String, found: u64, id: u16 },
+    #[error(
+        "{directory} belongs to an ensemble, but the configuration is that of a standalone server. List the servers in the configuration \
+         ({members}). If they are gone for good, run `falconer recover --data-dir {directory} --from-this-server NEW_DIR`"
+    )]
+    NotStandalone { directory: String, members: String },
+    #[error("{0}")]
+    MembershipFile(#[from] MembershipFileError),
     #[error("{directory} holds the data of a ZooKeeper, which has to be imported first")]
     ZooKeeper { directory: String },
     #[error("{0}")]
@@ -130,7 +138,7 @@ pub enum Milestone {
 
 /// Runs a server until SIGTERM or SIGINT. Returns Ok after a clean stop. `reload` reads the settings again, at SIGHUP; it says
 /// itself what is wrong with them. `is_new`: an operator says that nobody in the ensemble has any data.
-pub fn serve(config: Config, is_new: bool, reload: impl Fn() -> Option<Config>) -> Result<(), StartError> {
+pub fn serve(mut config: Config, is_new: bool, reload: impl Fn() -> Option<Config>) -> Result<(), StartError> {
     sys::reserve_descriptors(sys::raise_open_files().min(DESCRIPTORS_RESERVED));
     sys::use_small_pages();
     memory::release_regularly()?;
@@ -145,10 +153,16 @@ pub fn serve(config: Config, is_new: bool, reload: impl Fn() -> Option<Config>) 
     let (loaded_bytes, mut head_start) = (Arc::new(AtomicU64::new(0)), None);
     let settled = || head_start = HeadStart::begin(disk.clone(), loaded_bytes.clone()).ok();
     let recovered = recover(&disk, &config, is_new, settled)?.salted(random()? as u64);
+    let membership_file = MembershipFile::of(&config);
+    if let Some(file) = membership_file.as_ref().filter(|_| recovered.is_empty() && !recovered.superblock.founds)
+        && let Some(saved) = file.load()?
+    {
+        config.ensemble = Some(saved);
+    }
     tracing::info!("{placements}");
     let cores = placements.cores().len() + usize::from(learners.is_some());
     let progress = Progress::new(cores, recovered.bytes_to_load(), loaded_bytes);
-    let data = Data { disk, recovered, head_start, progress };
+    let data = Data { disk, recovered, head_start, progress, membership_file };
     let mut running = Running::start(config, host, &placements, data, doors, learners)?;
     running.run(&reload)?;
     running.stop();
@@ -236,6 +250,7 @@ struct Data {
     recovered: Recovered,
     head_start: Option<HeadStart>,
     progress: Progress,
+    membership_file: Option<MembershipFile>,
 }
 
 /// A server's threads, seen from the one that started them.
@@ -265,7 +280,7 @@ impl Running {
         doors: Doors,
         mut learners: Option<learners::Doors>,
     ) -> Result<Running, StartError> {
-        let Data { disk, recovered, mut head_start, progress } = data;
+        let Data { disk, recovered, mut head_start, progress, membership_file } = data;
         let audit = audit_log(&config)?;
         let server = Arc::new(Server::new(placements.shards, placements.dedicated(), learners.is_some(), audit)?);
         let (sender, milestones) = mpsc::channel();
@@ -292,6 +307,7 @@ impl Running {
                 background,
                 introduction: introduction.clone(),
                 milestones: milestone,
+                membership_file: membership_file.map(MembershipFile::start).transpose()?,
             },
             waiting,
         ));
@@ -376,9 +392,11 @@ impl Running {
         }
     }
 
-    /// Every core has its view of the tree: the log may be written, and other servers may be talked to.
+    /// Starts the pipeline once every core has its view of the tree. In an ensemble that also waits until peers can connect.
     fn begin(&mut self) -> Result<(), StartError> {
-        self.server.post_pipeline(PipelineMail::Begin);
+        if self.alone {
+            self.server.post_pipeline(PipelineMail::Begin);
+        }
         self.join()
     }
 
@@ -398,6 +416,7 @@ impl Running {
         self.links = None;
         let server = self.server.clone();
         let links = Links::start(config, self.introduction.clone(), move |link| server.post_pipeline(PipelineMail::Link(link)))?;
+        self.server.post_pipeline(PipelineMail::Begin);
         self.server.post_pipeline(PipelineMail::Links(links));
         self.accept_clients()
     }

@@ -34,9 +34,13 @@ pub struct Wish {
 }
 
 impl Wish {
+    /// A server whose host is malformed: without the outer brackets it is the host of server 2.
+    pub(crate) const MALFORMED: u16 = 200;
+
     /// A server of the simulator as the list names it.
     pub fn line(server: u16, observer: bool) -> String {
-        format!("server.{server}=s{server}:1:2:{};0.0.0.0:9", if observer { "observer" } else { "participant" })
+        let host = if server == Wish::MALFORMED { "[[s2]]".to_owned() } else { format!("s{server}") };
+        format!("server.{server}={host}:1:2:{};0.0.0.0:9", if observer { "observer" } else { "participant" })
     }
 
     fn encode(&self, out: &mut Vec<u8>) {

@@ -62,6 +62,8 @@ pub struct Machine {
     /// A copy of the disk, and whether it has taken its place.
     pub copy: Option<SimDisk>,
     pub put_back: bool,
+    /// Its configuration lists no other server.
+    pub has_stale_config: bool,
     /// See [`crate::log::recovery::Recovered::salted`]. It changes only where nothing else tells two runs apart.
     pub salt: u64,
     pub next_incarnation: u64,
@@ -87,6 +89,7 @@ impl Machine {
             damaged: false,
             copy: None,
             put_back: false,
+            has_stale_config: false,
             salt: 0,
             next_incarnation: 1,
             run: 0,

@@ -54,6 +54,8 @@ pub enum Fault {
     Wipe { server: u16, down_ms: u64 },
     /// The same, by an operator who waits until the others are enough without it.
     Replace { server: u16, down_ms: u64 },
+    /// From its next start on, the server's configuration lists only that server, as it did before the ensemble grew.
+    StaleConfig { server: u16 },
     /// Somebody copies the disk as it is.
     Copy { server: u16 },
     /// The copy takes the place of the disk.

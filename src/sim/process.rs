@@ -500,6 +500,8 @@ fn zab_config(settings: &Settings, boot: u32, members: &MembersConfig) -> ZabCon
         ack_stall_ms: 5 * settings.election_timeout_ms,
         relays: settings.relays,
         relay_seats: 1,
+        // Only where it matters: runs are short.
+        bootstrap_delay_ms: if settings.members.as_ref().is_some_and(|members| members.servers().len() == 1) { 400 } else { 0 },
         disk_lag_bytes_max: if settings.tight { 64 << 10 } else { DISK_LAG_BYTES_MAX },
         peer_window_bytes: if settings.tight { 8 << 10 } else { PEER_WINDOW_BYTES },
         ..ZabConfig::new(settings.server, ensemble)

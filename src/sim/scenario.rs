@@ -52,6 +52,7 @@ impl Story {
             Story::PingPong => ping_pong(plan, dice),
             Story::ReplacedDisk => match variant.below(10) {
                 0..3 => retired_disk(plan, dice),
+                3 => stale_config(plan, dice),
                 _ => replaced_disk(plan, dice),
             },
             Story::DiskByDisk => disk_by_disk(plan, dice),
@@ -144,6 +145,22 @@ fn retired_disk(plan: &mut Plan, dice: &mut Dice) {
         plan.strikes(back_ms, Fault::Isolate { server: knows, for_ms: 800 + dice.below(500) as u64 });
     }
     plan.duration_ms = back_ms + 2000;
+}
+
+/// A voter whose configuration lists only itself loses its disk. In half of the runs the other two have no leader for a while,
+/// because one of them is down.
+fn stale_config(plan: &mut Plan, dice: &mut Dice) {
+    plan.voters = 3;
+    (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
+    plan.election_timeout_ms = *dice.pick(&[60, 120]);
+    let stale = voter(plan, dice);
+    let wiped_ms = 600 + dice.below(300) as u64;
+    plan.strikes(wiped_ms, Fault::StaleConfig { server: stale });
+    plan.strikes(wiped_ms, Fault::Wipe { server: stale, down_ms: *dice.pick(&[1, 200]) });
+    if dice.chance(50) {
+        plan.strikes(wiped_ms, Fault::PowerCut { server: another(plan, dice, &[stale]), down_ms: 1200 });
+    }
+    plan.duration_ms = wiped_ms + 2000;
 }
 
 /// Every disk is replaced, one after the other as soon as the others are enough, and again; meanwhile servers die, most of all

@@ -159,6 +159,7 @@ impl Swarm {
                 4 => joining.push((server, true)),
                 5 if !all => joining.push((server, false)),
                 6 if !all => leaving.push(server),
+                7 if !all && server == 1 => joining.push((Wish::MALFORMED, true)),
                 _ => {}
             }
         }

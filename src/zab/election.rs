@@ -116,7 +116,7 @@ impl Zab {
     }
 
     /// Whether there is no history here.
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.appended().zxid == Zxid::ZERO
     }
 
@@ -131,6 +131,9 @@ impl Zab {
             return Some(mending.to_string());
         }
         let Role::Looking(Looking { replies, answered, .. }) = &self.role else { return None };
+        if let Some(obstacle) = self.bootstrap_obstacle() {
+            return Some(obstacle);
+        }
         let replies: BTreeMap<u16, &Reply> = answered.iter().chain(replies).map(|(server, reply)| (*server, reply)).collect();
         let silent = (0..=u16::from(u8::MAX)).filter(|server| self.electorate.is_voter(*server) && !replies.contains_key(server));
         let silent = silent.map(|server| server.to_string()).collect::<Vec<_>>().join(", ");
@@ -349,7 +352,7 @@ impl Zab {
         // As long as there is no history at all everybody has to agree, so that nobody is left out for good.
         let term = if self.promise.member && !self.is_empty() && electorate.is_quorum(member) {
             Term::Vote
-        } else if self.is_empty() && !self.knows_of_history() && electorate.is_unanimous(nobody_has_any) {
+        } else if self.is_empty() && !self.knows_of_history() && self.has_waited_to_bootstrap() && electorate.is_unanimous(nobody_has_any) {
             Term::Bootstrap
         } else if self.may_found() && replies.values().all(|r| r.last.zxid == Zxid::ZERO) && electorate.is_quorum(founds) {
             Term::Found

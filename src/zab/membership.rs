@@ -31,9 +31,9 @@ impl Zab {
         self.incarnation
     }
 
-    /// Whether there was a history here, though none of it is left.
+    /// Whether the ensemble is known to have a history that this server's log does not show.
     pub(super) fn knows_of_history(&self) -> bool {
-        self.after_damage && !mutant!(DamagedServersFound)
+        self.after_damage && !mutant!(DamagedServersFound) || self.is_empty() && self.is_history_elsewhere()
     }
 
     // ---- on the leader

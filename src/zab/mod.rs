@@ -11,6 +11,7 @@
 //! done is an [`Effect`]. Positions told to others come from what the disk has confirmed, never from memory.
 //! Refuses to know what a transaction is, but for the one that changes who counts ([`electorate`]): it moves batches.
 
+mod bootstrap;
 mod election;
 pub mod electorate;
 mod feeding;
@@ -41,6 +42,7 @@ use crate::wire::batch::{Batch, Position};
 use crate::wire::txn::Origin;
 use crate::wire::version;
 use crate::wire::zxid::Zxid;
+use bootstrap::BootstrapGuard;
 use election::{Candidate, Loan, Looking, Pace};
 use electorate::{Electorate, List};
 pub use feeding::LearnerFigures;
@@ -85,6 +87,8 @@ pub struct ZabConfig {
     pub relays: bool,
     /// To how many, as long as there are others that could.
     pub relay_seats: usize,
+    /// How long an empty server waits for an existing ensemble to dial it before it bootstraps a new one.
+    pub bootstrap_delay_ms: u64,
     /// Random bits, different at every start: they spread election timers.
     pub seed: u64,
 }
@@ -107,6 +111,7 @@ impl ZabConfig {
             remember_every_ms: 10_000,
             relays: false,
             relay_seats: RELAY_SEATS,
+            bootstrap_delay_ms: 0,
             seed: u64::from(server),
         }
     }
@@ -224,6 +229,7 @@ pub struct Zab {
     incarnation: u128,
     after_damage: bool,
     founds: bool,
+    bootstrap: BootstrapGuard,
     /// Set once a committed record has admitted this disk, which becomes a member when its log is durable up to this zxid.
     admitted_at: Option<Zxid>,
     /// This server is about to stop: the others are no concern of it any more.
@@ -289,6 +295,7 @@ impl Zab {
             incarnation: start.incarnation,
             after_damage: start.after_damage,
             founds: start.founds,
+            bootstrap: BootstrapGuard::default(),
             admitted_at: None,
             has_left: false,
             up: BTreeSet::new(),
@@ -390,6 +397,7 @@ impl Zab {
 
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
+        self.start_bootstrap_delay();
         self.remember_in_time();
         match &self.role {
             Role::Looking(_) => self.looking_tick(),
@@ -443,6 +451,9 @@ impl Zab {
         if !self.pace.allows(message.epoch_claimed(), now_ms, self.config.heartbeat_ms) {
             self.hang_up(peer, "it speaks of an epoch that elections cannot have reached");
             return None;
+        }
+        if let Message::PreVote { last, .. } | Message::PreVoteReply { last, .. } | Message::NewEpoch { last, .. } = message {
+            self.note_history(peer, last);
         }
         match message {
             Message::Lacks(missing) => self.look_for(peer, missing),

@@ -5,7 +5,7 @@ use super::super::auth::perm;
 use super::super::message::op;
 use super::super::prepare::Asker;
 use super::*;
-use crate::members::Members;
+use crate::members::{BadMembers, Members};
 use crate::tree::path::CONFIG;
 use crate::wire::code::Code;
 use crate::wire::extension::{Extension, opcode::LEAD};
@@ -69,6 +69,10 @@ impl Node {
             Some(all) => Members::parse(all),
             None => current.changed(wanted.joining.as_deref(), wanted.leaving.as_deref()),
         };
+        let members = members.and_then(|members| match members.servers().iter().find(|server| !server.has_valid_hosts()) {
+            Some(server) if !mutant!(ProposesMalformedHost) => Err(BadMembers::Server(server.to_string())),
+            _ => Ok(members),
+        });
         let members = members.map_err(|bad| {
             self.prepare.warn(asker, &format!("no such list of servers: {bad}"));
             Code::BAD_ARGUMENTS

@@ -330,6 +330,11 @@ impl Node {
         self.takes_clients() && !self.zab.awaits_vote()
     }
 
+    /// Whether this server serves and its disk is admitted, so that it no longer replays past memberships.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.takes_clients() && !self.zab.awaits_admission()
+    }
+
     /// Whether this server has a vote in its ensemble.
     pub fn votes(&self) -> bool {
         self.zab.is_voter()

@@ -51,6 +51,8 @@ pub struct Ends {
     pub introduction: Arc<Identity>,
     /// Told once when clients can be served first, and once when everything is written after a stop.
     pub milestones: mpsc::Sender<Milestone>,
+    /// Takes each new membership, if it is saved outside the data directory.
+    pub membership_file: Option<mpsc::Sender<Members>>,
 }
 
 /// See the module heading.
@@ -74,6 +76,9 @@ pub struct Pipeline {
     early: Vec<Link>,
     /// The servers of the ensemble, as its history has them.
     members: Option<Members>,
+    membership_file: Option<mpsc::Sender<Members>>,
+    /// The latest membership, until it is sent to `membership_file`.
+    unsaved_members: Option<Members>,
     /// What handshakes say of this server.
     introduction: Arc<Identity>,
     /// This server is in no ensemble.
@@ -110,7 +115,7 @@ impl Arrivals for Waiting<'_> {
 impl Pipeline {
     /// `identity`: (boot, server) as in the Node's configuration. `alone`: this server is in no ensemble.
     pub fn new(ends: Ends, brain: server::Pipeline, identity: (u32, u16), alone: bool) -> Pipeline {
-        let Ends { server, commits, ups, downs, disk, background, introduction, milestones } = ends;
+        let Ends { server, commits, ups, downs, disk, background, introduction, milestones, membership_file } = ends;
         Pipeline {
             server,
             brain,
@@ -126,6 +131,8 @@ impl Pipeline {
             peers: None,
             early: Vec::new(),
             members: None,
+            membership_file,
+            unsaved_members: None,
             introduction,
             alone,
             record: Record::default(),
@@ -154,6 +161,7 @@ impl Pipeline {
         self.hand_out(ring);
         if !self.brain.is_busy() {
             self.keep_standing(now);
+            self.save_members();
         }
         self.nudge(ring, now);
         self.keep_links(ring, now);
@@ -214,7 +222,16 @@ impl Pipeline {
                 tracing::error!("a thread for links between servers cannot be started: {error}; start this server again");
             }
         }
+        self.unsaved_members = self.membership_file.is_some().then(|| members.clone());
         self.members = Some(members);
+    }
+
+    fn save_members(&mut self) {
+        if let Some(file) = &self.membership_file
+            && let Some(members) = self.unsaved_members.take_if(|_| self.brain.node().has_caught_up())
+        {
+            file.send(members).expect("the thread runs until its sender is dropped");
+        }
     }
 
     /// The end of a turn: what was said to other servers goes out, and the next handshake says what is so now.

@@ -186,7 +186,7 @@ impl Model {
         let mut listed = if wish.all { BTreeMap::new() } else { before.servers.clone() };
         listed.retain(|server, _| !wish.leaving.contains(server));
         listed.extend(wish.joining.iter().copied());
-        if listed.values().all(|observer| *observer) {
+        if listed.values().all(|observer| *observer) || listed.contains_key(&Wish::MALFORMED) {
             return Err(Code::BAD_ARGUMENTS);
         }
         if refused == Some(Code::NEW_CONFIG_NO_QUORUM) {

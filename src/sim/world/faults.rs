@@ -79,6 +79,10 @@ impl World {
                 self.machine(server).clock.step(by_ms);
                 Some("clock step")
             }
+            Fault::StaleConfig { server } => {
+                self.machine(server).has_stale_config = true;
+                Some("stale configuration")
+            }
             Fault::Client { client } if client < self.clients.len() => {
                 self.cut_client(client);
                 Some("client")
@@ -444,10 +448,11 @@ impl World {
             return;
         }
         let now = self.clock(server);
+        let own_line = || Members::parse(&Wish::line(server, false)).expect("one voter is a membership");
         let settings = Settings {
             server,
             version: self.machines[&server].reads,
-            members: self.members.clone(),
+            members: if self.machines[&server].has_stale_config { Some(own_line()) } else { self.members.clone() },
             reconfigures: self.plan.reconfigures,
             shards: self.plan.shards,
             election_timeout_ms: self.plan.election_timeout_ms,
