@@ -4,6 +4,7 @@
 
 use super::digest::{self, Algorithm};
 use super::identities::Identities;
+use super::root_acl;
 use super::schemes::Schemes;
 use crate::limits::{ACL_BYTES_MAX, ACL_ENTRIES_MAX};
 use crate::wire::record::{Acl, Id};
@@ -78,10 +79,10 @@ pub fn permits(config: &AuthConfig, acl: &[Acl], need: i32, ids: &Identities) ->
     config.skip_acl || acl.is_empty() || ids.is_super() || acl.iter().any(|entry| entry.perms & need != 0 && matches(config, entry, ids))
 }
 
-/// Whether somebody may have and change everything, whatever lists there are below: the super user, or whom the list of the root
-/// names with all permissions.
+/// Whether the client is an operator: the super user, or an identity that one entry of the stored root ACL gives all permissions.
+/// Only an operator can add such an entry (`root_acl`).
 pub fn is_owner(root: &[Acl], ids: &Identities) -> bool {
-    ids.is_super() || root.iter().any(|entry| entry.perms & perm::ALL == perm::ALL && ids.contain(&entry.scheme, &entry.id))
+    ids.is_super() || root.iter().any(|entry| root_acl::grants_all(entry.perms) && ids.contain(&entry.scheme, &entry.id))
 }
 
 fn matches(config: &AuthConfig, entry: &Acl, ids: &Identities) -> bool {

@@ -28,6 +28,7 @@ pub mod rates;
 pub mod reads;
 mod removals;
 pub mod replica;
+mod root_acl;
 pub mod sampler;
 pub mod sasl;
 pub mod schemes;

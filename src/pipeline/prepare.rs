@@ -6,7 +6,7 @@ use super::auth::{self, AuthConfig, BadAcl, perm};
 use super::identities::{Identities, Verdicts};
 use super::overlay::{AclView, NodeView, Overlay};
 use super::quota::{Freed, Growth, Quotas};
-use super::work;
+use super::{root_acl, work};
 use crate::limits::{EPHEMERALS_PER_SESSION_MAX, REMOVE_NODES_MAX, TXN_BYTES_MAX};
 use crate::tree::owner::{Owner, TTL_MS_MAX};
 use crate::tree::{AclId, State, path as paths};
@@ -241,7 +241,7 @@ impl Prepare {
         if allowed { Ok(()) } else { Err(Code::NO_AUTH) }
     }
 
-    /// Whether the list of `/` trusts the asker with everything, by name.
+    /// Whether the client is an operator according to the root ACL as proposed so far.
     pub(super) fn is_owner(&self, asker: &Asker<'_>) -> bool {
         let root = self.view(asker, paths::ROOT).expect("it is always there");
         auth::is_owner(root.acl.list(asker.state), asker.ids)
@@ -461,9 +461,16 @@ impl Prepare {
         if !paths::validate(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
-        let acl = self.fix_acl(asker, acl)?;
+        let mut acl = self.fix_acl(asker, acl)?;
         let mut node = self.existing(asker, path, perm::ADMIN)?;
         node.aversion = check_version(node.aversion, version)?;
+        if path == paths::ROOT
+            && !self.is_owner(asker)
+            && let Some(requested) = &mut acl
+            && root_acl::withhold_operator_rights(requested, node.acl.list(asker.state))
+        {
+            self.warn(asker, "the ACL of / was set by a client that is not an operator; its new entries grant no operator rights");
+        }
         node.acl = proposed_acl(&acl);
         let aversion = node.aversion;
         self.overlay.set(path, asker.zxid, Some(node));

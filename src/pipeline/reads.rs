@@ -7,7 +7,7 @@ use super::bounds::Bounds;
 use super::extension;
 use super::identities::{Identities, Verdicts};
 use super::message::ConnId;
-use super::work;
+use super::{root_acl, work};
 use crate::limits::{GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, SMALL_SHARE};
 use crate::tree::{AclId, NodeRef, View, path};
 use crate::watch::{WatchKind, WatcherType, Watches, watch_bytes};
@@ -278,6 +278,8 @@ impl Reads<'_> {
             return Err(Code::NO_AUTH);
         }
         let administers = self.permits(acl, perm::ADMIN);
+        let joined = matches!(path, "" | path::ROOT).then(|| root_acl::as_requested(acl));
+        let acl = joined.as_deref().unwrap_or(acl);
         jute::write_i32(out, acl.len() as i32);
         for entry in acl {
             jute::write_i32(out, entry.perms);

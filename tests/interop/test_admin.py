@@ -224,7 +224,7 @@ def test_who_may_change_things(admin):
     # Everybody may do everything below `/`, and still nobody is trusted with HTTP who is not named there.
     assert ask(port, "POST", "node?path=/a", b"x") == (401, {"error": "Sign in to do this."})
     assert ask(port, "POST", "node?path=/a", b"x", Authorization=basic("ann:secret"))[0] == 401
-    client.ok(wire.SET_ACL, wire.set_acl_record("/", [(31, "world", "anyone"), (31, "digest", ann)]))
+    assert ask(port, "PUT", "acl?path=/", f"world:anyone:cdrwa,digest:{ann}:cdrwa".encode(), Authorization="Bearer " + token)[0] == 200
     assert ask(port, "GET", "identity", Authorization=basic("ann:secret")) == (200, {"user": "ann"})
     assert ask(port, "GET", "identity", Authorization="digest ann:secret") == (200, {"user": "ann"})
     assert ask(port, "GET", "identity", Authorization="Bearer " + token) == (200, {"user": "token"})

@@ -171,7 +171,7 @@ def test_who_may_not(backed, folder):
     for wrong in ("digest eve:e", "digest super:x", "Bearer " + "0" * 64):
         assert status("/backup", wrong)[0] == 401, wrong
     # Whom the list of / names with everything is trusted with everything.
-    client = source.client()
+    client = source.client(auth_data=[("digest", "super:s")])
     client.set_acls("/", [make_acl("world", "anyone", all=True), make_digest_acl("ann", "a", all=True), make_digest_acl("bob", "b", read=True)])
     assert (status("/backup", "digest ann:a")[0], status("/backup", "digest bob:b")[0]) == (200, 401)
     assert "nobody who may change everything" in source.run("backup", folder / "b", "--auth", "digest:bob:b", code=1)
