@@ -234,7 +234,7 @@ fn mistakes_in_a_zoo_cfg() {
         ("dataDir=/d\nzookeeper.maxClientCnxn=1\n", "zoo.cfg:2: unknown key \"zookeeper.maxClientCnxn\", did you mean \"maxClientCnxns\"?"),
         ("dataDir=/d\nclientPort=21810000\n", "zoo.cfg:2: clientPort: bad value \"21810000\", allowed: 0 to 65535"),
         ("dataDir=/d\ntickTime=2s\n", "zoo.cfg:2: tickTime: bad value \"2s\", allowed: 1 to 600000"),
-        ("dataDir=/d\nextendedTypesEnabled=maybe\n", "zoo.cfg:2: extendedTypesEnabled: bad value \"maybe\", allowed: true or false"),
+        ("dataDir=/d\nreconfigEnabled=maybe\n", "zoo.cfg:2: reconfigEnabled: bad value \"maybe\", allowed: true or false"),
         ("dataDir=\n", "zoo.cfg:1: dataDir: bad value \"\", allowed: a path"),
         ("dataDir=/d\njute.maxbuffer=99999999\n", "zoo.cfg:2: jute.maxbuffer: bad value \"99999999\", allowed: 1024 to 8388608"),
         ("dataDir=/d\nautopurge.snapRetainCount=1\n", "zoo.cfg:2: autopurge.snapRetainCount: bad value \"1\", allowed: 3 to 1000"),
@@ -266,6 +266,58 @@ fn a_slip_in_a_switch_that_protects_stops_the_start() {
         let key = line.split([' ', '=']).next().unwrap();
         assert!(refused.starts_with(&format!("zoo.cfg:3: {key}: bad value {value:?}, allowed: true or false")), "{refused}");
     }
+}
+
+/// The expected values are those of ZooKeeper 3.9.3, except `admin.enableServer` with `no` and `FALSE`.
+#[test]
+fn booleans_mean_what_they_mean_in_zookeeper() {
+    const VALUES: [&str; 9] = ["true", "TRUE", "yes", "YES", "1", "", "no", "false", "FALSE"];
+    // One mark per value. `+`: on, `-`: off, `P` and `M`: the same with a warning, `E`: an error.
+    const STRICT: &str = "++EEEEE--";
+    const LENIENT: &str = "++MMMM---";
+    type Getter = fn(&Config) -> bool;
+    let cases: [(&str, &str, Getter); 19] = [
+        ("skipACL", "MMPMMM---", |c| c.features.skip_acl),
+        ("kerberos.removeHostFromPrincipal", "+MMMMM---", |c| c.sasl.remove_host),
+        ("kerberos.removeRealmFromPrincipal", "+MMMMM---", |c| c.sasl.remove_realm),
+        ("admin.enableServer", "++++PPM-M", |c| c.admin.enabled),
+        ("audit.enable", "++EEE-E--", |c| c.audit.enabled),
+        ("ssl.quorum.hostnameVerification", STRICT, |c| c.links.check_names),
+        ("localSessionsEnabled", STRICT, |c| c.replication.local_sessions),
+        ("localSessionsUpgradingEnabled", STRICT, |c| c.replication.upgrade_local_sessions),
+        ("portUnification", STRICT, |c| c.links.accept_uncertified),
+        ("quorumListenOnAllIPs", STRICT, |c| c.replication.listen_on_all_addresses),
+        ("reconfigEnabled", STRICT, |c| c.features.reconfig),
+        ("standaloneEnabled", STRICT, |c| c.features.standalone),
+        ("DigestAuthenticationProvider.enabled", LENIENT, |c| c.digest_auth.enabled),
+        ("admin.portUnification", LENIENT, |c| c.admin.https),
+        ("allowSaslFailedClients", LENIENT, |c| c.sasl.keep_failed),
+        ("client.portUnification", LENIENT, |c| c.client.tls_on_port),
+        ("enforceQuota", LENIENT, |c| c.features.enforce_quota),
+        ("extendedTypesEnabled", LENIENT, |c| c.features.extended_types),
+        ("readonlymode.enabled", LENIENT, |c| c.replication.read_only_mode),
+    ];
+    let base = "dataDir=/d\nssl.keyStore.location=tests/tls/server.pem\nssl.trustStore.location=tests/tls/ca.pem";
+    for (key, expected, get) in cases {
+        let mark = |value| match load_text("zoo.cfg", &format!("{base}\n{key}={value}\n")) {
+            Ok(loaded) => match (get(&loaded.config), loaded.warnings.iter().any(|warning| warning.contains(key))) {
+                (true, false) => '+',
+                (false, false) => '-',
+                (true, true) => 'P',
+                (false, true) => 'M',
+            },
+            Err(ConfigError::BadValue { .. }) => 'E',
+            Err(other) => panic!("{key}={value}: {other}"),
+        };
+        assert_eq!(String::from_iter(VALUES.map(mark)), expected, "{key}");
+    }
+}
+
+#[test]
+fn a_leading_zero_is_octal_where_it_is_in_zookeeper() {
+    let loaded = load_text("zoo.cfg", "dataDir=/d\nmaxCnxns=0100\nmaxClientCnxns=0100\nglobalOutstandingLimit=0\n").unwrap();
+    assert_eq!((loaded.config.client.connections_max, loaded.config.client.connections_per_address_max), (64, 100));
+    assert!(matches!(&loaded.warnings[..], [only] if only.contains("maxCnxns: \"0100\" means 64")), "{:?}", loaded.warnings);
 }
 
 /// A file that asks for protection never gets a server with less of it.

@@ -25,27 +25,6 @@ static MISSING: &[(&str, Asks, &str)] = &[
     ("ssl.authProvider", Asks::AnythingBut("x509"), CLASS),
 ];
 
-/// Switches that protect something. ZooKeeper takes whatever is not `true` for `false`; here a slip must not open a door.
-const SWITCHES: [&str; 17] = [
-    "admin.forceHttps",
-    "admin.needClientAuth",
-    "audit.enable",
-    "enforce.auth.enabled",
-    "quorum.auth.enableSasl",
-    "quorum.auth.learnerRequireSasl",
-    "quorum.auth.serverRequireSasl",
-    "sessionRequireClientSASLAuth",
-    "ssl.clientHostnameVerification",
-    "ssl.crl",
-    "ssl.hostnameVerification",
-    "ssl.ocsp",
-    "ssl.quorum.clientHostnameVerification",
-    "ssl.quorum.crl",
-    "ssl.quorum.hostnameVerification",
-    "ssl.quorum.ocsp",
-    "sslQuorum",
-];
-
 impl Asks {
     fn by(self, value: &str) -> bool {
         match self {
@@ -68,10 +47,6 @@ pub(super) struct Demands {
 impl Demands {
     /// Looks at `key` (without the prefix `zookeeper.`), which is `written` so at `place`.
     pub(super) fn take(&mut self, key: &str, value: &str, written: &str, place: &Place) -> Result<(), ConfigError> {
-        if SWITCHES.contains(&key) && !["", "true", "false"].iter().any(|word| value.eq_ignore_ascii_case(word)) {
-            let allowed = "true or false".into();
-            return Err(ConfigError::BadValue { place: place.clone(), key: written.into(), value: value.into(), allowed });
-        }
         if let Some((.., what)) = MISSING.iter().find(|(name, asks, _)| *name == key && asks.by(value)) {
             let what = format!("{written} asks for protection that would be missing: {what}");
             return Err(ConfigError::Refused { place: place.clone(), what });

@@ -336,6 +336,12 @@ impl Draft {
             let what = format!("{} has no effect, the digest scheme is off", self.named("digest_auth.super_digest"));
             self.warn(what);
         }
+        if self.config.features.skip_acl {
+            self.warn(format!(
+                "{} (skipACL): ACLs are not enforced; every client can read and change every node",
+                self.named("features.skip_acl")
+            ));
+        }
         Ok(Loaded { config: self.config, warnings: self.warnings })
     }
 

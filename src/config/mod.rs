@@ -22,6 +22,7 @@ mod toml_rates;
 mod toml_servers;
 mod values;
 mod zoo;
+mod zoo_values;
 
 pub use accounts::{Auth, Sasl, is_open};
 pub(crate) use ensemble::MembershipPath;

@@ -10,6 +10,7 @@ use super::membership::{Membership, is_membership};
 use super::setting::{Given, Setting};
 use super::settings::SETTINGS;
 use super::tls::Tls;
+use super::zoo_values;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -36,7 +37,7 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
     for property in properties(text) {
         let place = Place::line(file, property.line);
         let key = property.key.strip_prefix("zookeeper.").unwrap_or(&property.key);
-        let value = property.value.trim();
+        let value = &*zoo_values::normalize(key, property.value.trim(), &property.key, &place, draft)?;
         demands.take(key, value, &property.key, &place)?;
         has_https_metrics |= key == "metricsProvider.httpsPort";
         if accounts.take(key, value, &place) {
