@@ -16,6 +16,7 @@ fn main() -> ExitCode {
         Command::Backup(command) => cli::backup(&command).into(),
         Command::Certs(arguments) => cli::certs(&arguments).into(),
         Command::Client(command) => cli::run(&command).into(),
+        Command::Digest(arguments) => cli::digest(&arguments).into(),
         Command::Doctor(arguments) => cli::doctor(&arguments).into(),
         Command::Ensemble(arguments) => cli::ensemble(&arguments).into(),
         Command::Export(arguments) => cli::export(&arguments).into(),

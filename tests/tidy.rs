@@ -58,6 +58,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "admin",
             "survey",
             "logging",
+            "pipeline::auth",
+            "pipeline::digest",
             "pipeline::sasl",
         ],
     ),

@@ -10,6 +10,7 @@ mod changes;
 mod client;
 mod commands;
 mod connection;
+mod digest;
 pub mod doctor;
 mod ensemble;
 mod ensemble_files;
@@ -45,6 +46,7 @@ mod watch;
 pub use backup::{BackupCommand, run as backup};
 pub use certs::{Certs, run as certs};
 pub use client::Client;
+pub use digest::{Digest, run as digest};
 pub use doctor::{Doctor, run as doctor};
 pub use ensemble::{Ensemble, run as ensemble};
 pub use export::{Export, run as export};
@@ -158,6 +160,7 @@ pub enum Command {
     Queue(Queue),
     Completions(Completions),
     Man(Man),
+    Digest(Digest),
 }
 
 /// Runs a client command to its end.

@@ -13,7 +13,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Reading nodes", &["ls", "tree", "find", "grep", "du", "count", "get", "stat", "watch"]),
     ("Changing nodes", &["create", "set", "delete", "cp", "dump", "load"]),
     ("Locks, elections and queues", &["lock", "elect", "member", "queue"]),
-    ("ACLs, quotas and sessions", &["getacl", "setacl", "setquota", "listquota", "delquota", "whoami", "sync", "ephemerals", "shell"]),
+    (
+        "ACLs, quotas and sessions",
+        &["getacl", "setacl", "digest", "setquota", "listquota", "delquota", "whoami", "sync", "ephemerals", "shell"],
+    ),
 ];
 
 /// Returns the command line definition for the parser, the man pages and the completions.
