@@ -1,4 +1,4 @@
-//! Settings, from files as users write them to the one struct, and every way to get them wrong.
+//! Tests of configuration loading: valid files, defaults, precedence, warnings and error messages.
 //! `UPDATE=1 cargo test --test config` rewrites the table in docs/reference/settings.md.
 
 use falconer::config::{Config, ConfigError, Flag, Loaded, LogFormat, Metrics, Pinning, Pipeline, SETTINGS, Sources, load, settings_table};
@@ -19,7 +19,7 @@ fn load_text(name: &str, text: &str) -> Result<Loaded, ConfigError> {
     load(&Sources { file: Some(write(&dir, name, text)), ..Sources::default() })
 }
 
-/// The error's one line, with the directory cut off.
+/// Returns the one-line error without the temporary directory.
 fn error(name: &str, text: &str) -> String {
     let line = load_text(name, text).expect_err(text).to_string();
     assert!(!line.contains('\n'), "one line: {line:?}");
@@ -50,7 +50,7 @@ fn a_zoo_cfg_has_the_defaults_of_zookeeper() {
     assert_eq!((config.client.requests_outstanding_max, config.client.frame_bytes_max), (1000, 0xfffff));
 }
 
-/// Every key that has an effect, as it stands and with the prefix.
+/// Covers every key that has an effect, with and without the prefix `zookeeper.`.
 #[test]
 fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {
     let lines = [
@@ -142,7 +142,7 @@ fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {
     ];
     let config = zoo(&lines.join("\n"));
     assert_eq!(zoo(&lines.map(|line| format!("zookeeper.{line}")).join("\n")), config);
-    assert_eq!(lines.len(), SETTINGS.iter().filter(|s| !s.zoo.is_empty()).count(), "no key is left out here");
+    assert_eq!(lines.len(), SETTINGS.iter().filter(|s| !s.zoo.is_empty()).count(), "this test must cover every key");
     let learners = &config.learners;
     assert_eq!((learners.are_expected(), learners.election_port, learners.allowed.len()), (false, 3889, 2));
     assert!(config.replication.feed_observers && !zoo("dataDir=/d\nobserverMasterPort=0").replication.feed_observers);
@@ -176,7 +176,7 @@ fn a_zoo_cfg_may_hold_what_only_falconer_has() {
     let config = zoo("dataDir=/d\nlog.format=json\nthreads.shards=3\n");
     assert_eq!((config.log.format, config.threads.shards), (LogFormat::Json, Some(3)));
     let twice = error("zoo.cfg", "dataDir=/d\nclient.port=1\n");
-    assert!(twice.contains("unknown key \"client.port\""), "ZooKeeper has a name for it: {twice}");
+    assert!(twice.contains("unknown key \"client.port\""), "only the ZooKeeper key is accepted: {twice}");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn the_sample_file_of_zookeeper_works_and_says_what_it_does_not_do() {
         (20_000, 5)
     );
     let told: Vec<&str> = loaded.warnings.iter().map(|w| w.split_once("zoo.cfg:").unwrap().1).collect();
-    assert_eq!(told, ["8: autopurge.purgeInterval: no effect, old snapshots and log go whenever a new snapshot is complete"]);
+    assert_eq!(told, ["8: autopurge.purgeInterval: no effect, old snapshots and log segments are purged after every snapshot"]);
     assert_eq!(loaded.config.metrics, Metrics { address: [0, 0, 0, 0].into(), port: 7000 });
 }
 
@@ -210,7 +210,7 @@ fn a_scrape_of_zookeepers_metrics_goes_on() {
     let provider = "metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider";
     assert_eq!([port(""), port(provider)], [0, 7000]);
     assert_eq!(port(&format!("metricsProvider.httpPort=7001\n{provider}")), 7001);
-    assert_eq!(port(&format!("{provider}\nmetricsProvider.httpsPort=7002")), 0, "it speaks TLS alone");
+    assert_eq!(port(&format!("{provider}\nmetricsProvider.httpsPort=7002")), 0, "the provider serves only HTTPS");
     assert_eq!(port("metricsProvider.className=org.apache.zookeeper.metrics.impl.DefaultMetricsProvider"), 0);
 }
 
@@ -320,7 +320,7 @@ fn a_leading_zero_is_octal_where_it_is_in_zookeeper() {
     assert!(matches!(&loaded.warnings[..], [only] if only.contains("maxCnxns: \"0100\" means 64")), "{:?}", loaded.warnings);
 }
 
-/// A file that asks for protection never gets a server with less of it.
+/// A server never starts with less protection than its configuration requests.
 #[test]
 fn what_demands_protection_that_is_not_there_stops_the_start() {
     let demands =
@@ -337,7 +337,7 @@ fn what_demands_protection_that_is_not_there_stops_the_start() {
     }
 }
 
-/// Servers of a ZooKeeper that follow are believed whatever they say, so nothing may promise more.
+/// ZooKeeper learners are fully trusted, so they cannot be combined with settings that promise more.
 #[test]
 fn learners_are_let_in_only_where_that_breaks_no_promise() {
     let ports = "dataDir=/d\nclientPort=1\nlearnerQuorumPort=2\nlearnerElectionPort=3\n";
@@ -352,7 +352,7 @@ fn learners_are_let_in_only_where_that_breaks_no_promise() {
             "zoo.cfg:3: learners.quorum_port needs auth.required to be empty",
         ),
         (far.clone(), "zoo.cfg:3: learners.quorum_port needs learners.allowed"),
-        (format!("{far}learnersAllowed=10.0.0.1\nsslQuorum=true\n"), "zoo.cfg:8: sslQuorum: servers of a ZooKeeper that follow"),
+        (format!("{far}learnersAllowed=10.0.0.1\nsslQuorum=true\n"), "zoo.cfg:8: sslQuorum: the learner port"),
         (format!("{far}learnersAllowed=here\n"), "zoo.cfg:7: learnersAllowed: bad value"),
     ];
     for (text, want) in cases {
@@ -372,7 +372,7 @@ fn protection_is_had_as_it_was_asked_for_or_not_at_all() {
     let cases = [
         ("secureClientPort=1", "zoo.cfg:2: client.tls_port needs tls.certificate (ssl.keyStore.location)"),
         (&format!("secureClientPort=1\n{own}"), "zoo.cfg:2: client.tls_port needs tls.trust (ssl.trustStore.location)"),
-        ("clientPort=1\nssl.clientAuth=need", "zoo.cfg:3: ssl.clientAuth: certificates are asked for, and no port has TLS"),
+        ("clientPort=1\nssl.clientAuth=need", "zoo.cfg:3: ssl.clientAuth: client certificates need a TLS port"),
         ("admin.forceHttps=true", "zoo.cfg:2: admin.https_only needs tls.certificate (ssl.keyStore.location)"),
         ("admin.needClientAuth=true", "zoo.cfg:2: admin.need_certificate needs admin.https_only (admin.forceHttps)"),
         ("clientPort=1\nssl.crl=true", "zoo.cfg:3: ssl.crl: revocation lists are not fetched"),
@@ -386,12 +386,12 @@ fn protection_is_had_as_it_was_asked_for_or_not_at_all() {
         ),
         (&format!("secureClientPort=1\n{trust}\n{own}\nssl.protocol=SSLv3"), "zoo.cfg:2: client.tls_port: tls.versions allow no version"),
     ];
-    // ZooKeeper shows operators what it shows other servers.
+    // ZooKeeper serves HTTPS with its quorum certificate.
     let lent = zoo(&with("clientPort=1\nadmin.forceHttps=true\nssl.quorum.keyStore.location=tests/tls/server.pem"));
     assert!(lent.https().is_some() && lent.links.tls.certificate.is_none());
     let required = [
-        ("clientPort=1\nenforce.auth.enabled=true", "zoo.cfg:3: enforce.auth.enabled: enforce.auth.schemes must say which schemes"),
-        ("clientPort=1\nenforce.auth.schemes=sasl,x509", "zoo.cfg:3: enforce.auth.schemes enforces nothing without enforce.auth.enabled"),
+        ("clientPort=1\nenforce.auth.enabled=true", "zoo.cfg:3: enforce.auth.enabled needs enforce.auth.schemes"),
+        ("clientPort=1\nenforce.auth.schemes=sasl,x509", "zoo.cfg:3: enforce.auth.schemes has no effect without enforce.auth.enabled"),
         ("clientPort=1\nsessionRequireClientSASLAuth=True", "zoo.cfg:3: auth.required: no client can authenticate by sasl"),
         (
             "clientPort=1\nenforce.auth.enabled=true\nenforce.auth.schemes=x509",
@@ -407,7 +407,7 @@ fn protection_is_had_as_it_was_asked_for_or_not_at_all() {
     assert!(!config.client.plaintext && !config.client.uses_port() && config.client.takes_tls());
     assert_eq!((config.tls.policy.clients, config.tls.policy.versions.as_slice()), (Clients::Need, ["TLSv1.2".to_owned()].as_slice()));
     let line = error("f.toml", "[client]\nplaintext = false\n");
-    assert!(line.starts_with("f.toml:2: client.plaintext: without TLS nobody could connect"), "{line}");
+    assert!(line.starts_with("f.toml:2: client.plaintext: no client could connect"), "{line}");
 }
 
 #[test]
@@ -436,7 +436,7 @@ fn toml_sections_and_types() {
     assert_eq!(config.client_address().to_string(), "[::1]:2182");
     assert_eq!((config.threads.pinning, config.threads.pipeline), (Pinning::Cpus(vec![0, 2, 3]), Pipeline::Dedicated));
     assert_eq!((config.threads.shards, config.session.timeout_ms_max), (Some(2), 10_000));
-    // The ending does not matter where the text tells.
+    // A section header identifies TOML regardless of the file extension.
     assert_eq!(load_text("falconer.conf", "# x\n  [client]\nport = 2182\n").unwrap().config.client.port, 2182);
 }
 
@@ -460,7 +460,7 @@ fn mistakes_in_toml() {
         ("[log]\nlevel = \"loud\"\n", "f.toml:2: log.level: bad value \"loud\", allowed: off, error, warn, info, debug or trace"),
         (
             "[admin]\nfour_letter_words = \"stats\"\n",
-            "f.toml:2: admin.four_letter_words: bad value \"stats\", allowed: \"*\", or words of conf",
+            "f.toml:2: admin.four_letter_words: bad value \"stats\", allowed: \"*\", or comma-separated commands from conf",
         ),
     ];
     for (text, want) in cases {
@@ -532,7 +532,7 @@ fn rates_say_whom_they_are_about() {
         ),
         ("path = \"/a\"\nwrites_per_s = 0", "f.toml:3: limits.rates.writes_per_s: bad value \"0\", allowed: 1 to"),
         ("path = \"/a\"\nwrites = 1", "f.toml:3: unknown key \"limits.rates.writes\""),
-        ("writes_per_s = 1", "f.toml:1: limits.rates: one of address, identity and path"),
+        ("writes_per_s = 1", "f.toml:1: limits.rates: exactly one of address, identity and path"),
         ("path = \"/a\"", "f.toml:1: limits.rates: requests_per_s, writes_per_s or bytes_per_s is missing"),
     ] {
         let line = load_text("f.toml", &format!("[[limits.rates]]\n{text}\n")).unwrap_err().to_string();
@@ -570,7 +570,7 @@ fn every_limit_is_in_the_table_of_limits() {
 }
 
 proptest! {
-    /// Whatever stands in a file, the answer is settings or one line.
+    /// Any file yields either a configuration or a one-line error.
     #[test]
     fn no_text_panics(text in any_text(), toml in any::<bool>()) {
         if let Err(error) = load_text(if toml { "f.toml" } else { "zoo.cfg" }, &text) {
@@ -579,7 +579,7 @@ proptest! {
     }
 }
 
-/// Noise, and noise where keys and values belong. No host names: looking them up is not what this is about.
+/// Generates random text and random key-value lines. Address keys are excluded to avoid DNS lookups.
 fn any_text() -> impl Strategy<Value = String> {
     let keys: Vec<&str> = SETTINGS.iter().flat_map(|s| [s.key, s.zoo]).filter(|k| !k.to_lowercase().contains("address")).collect();
     let key = prop_oneof![prop::sample::select(keys).prop_map(str::to_owned), "server\\.[0-9]{1,3}", "\\PC{0,8}"];

@@ -1,6 +1,5 @@
-//! Who clients can be, and what they must show before they are served: SASL as Java's login configuration has it, super
-//! users, required schemes. A zoo.cfg spreads this over many keys, some of which only count together.
-//! Refuses to require what no client could show.
+//! Client authentication settings: SASL logins, super users and required schemes. A zoo.cfg spreads these over several keys, some
+//! of which have a meaning only in combination.
 
 use super::error::{ConfigError, Place};
 use super::jaas::{self, Logins, Service};
@@ -13,61 +12,61 @@ use crate::pipeline::sasl::Users;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Permissions of everybody who is neither owner nor group.
+/// File mode bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
 
-/// The section `auth`.
+/// The `auth` section.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Auth {
-    /// A request needs an identity of one of these schemes. Empty: of none.
+    /// Clients must authenticate with one of these schemes. Empty: authentication is optional.
     pub required: Vec<String>,
-    /// `sasl` and `x509`, if lists may name them although no client can have them here.
+    /// Schemes (`sasl`, `x509`) accepted in ACLs even if this server cannot authenticate clients with them.
     pub schemes: Vec<String>,
-    /// What this ensemble is called; empty: nobody asks.
+    /// Names of this ensemble for the `ensemble` scheme. Empty: the scheme is disabled.
     pub ensembles: Vec<String>,
-    /// The name of a certificate that passes every permission check.
+    /// Subject of the client certificate that identifies a super user.
     pub super_certificate: Option<String>,
 }
 
-/// The section `sasl`.
+/// The `sasl` section.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Sasl {
     pub jaas_file: Option<PathBuf>,
     pub jaas_section: String,
-    /// Of the user `super`.
+    /// Password of the user `super`.
     pub super_password: Password,
-    /// Users that pass every permission check.
+    /// Users that pass every ACL check.
     pub super_users: Vec<String>,
-    /// The name that means every user in access control lists.
+    /// Name that matches every SASL user in an ACL entry.
     pub every_user: Option<String>,
     pub keep_failed: bool,
-    /// The server's own key for Kerberos, and as whom it has that: instead of those in the file.
+    /// The server's Kerberos keytab. Together with `principal`, it overrides the JAAS file.
     pub keytab: Option<PathBuf>,
     pub principal: Option<String>,
-    /// How ids are made of principals of Kerberos.
+    /// Rules that map Kerberos principals to ACL ids.
     pub principal_rules: String,
     pub remove_host: bool,
     pub remove_realm: bool,
-    /// What stands in the file, and `super` if it has a password.
+    /// Users from the JAAS file, plus `super` if it has a password.
     pub users: Users,
-    /// From the settings, else from the file.
+    /// Kerberos service credentials from the settings, or else from the JAAS file.
     pub kerberos: Option<Service>,
 }
 
 impl Sasl {
-    /// Whether anybody can authenticate.
+    /// Whether any client can authenticate with SASL.
     pub fn has_somebody(&self) -> bool {
         !self.users.0.is_empty() || self.kerberos.is_some()
     }
 
-    /// Err: the end of a sentence that begins with the rules' place.
+    /// Parses the principal mapping rules. The caller prefixes an error with the location of the setting.
     pub fn naming(&self) -> Result<Naming, String> {
         let mut naming = Naming::new(&self.principal_rules)?;
         (naming.removes_host, naming.removes_realm) = (self.remove_host, self.remove_realm);
         Ok(naming)
     }
 
-    /// Reads the login configuration. `named` says where a setting was given.
+    /// Reads the JAAS file and applies the settings that override it. `named` formats a key with its source.
     pub(super) fn logins(&self, named: impl Fn(&str) -> String) -> Result<Logins, ConfigError> {
         let refuse = |key: &str, what: String| ConfigError::Relation(format!("{}: {what}", named(key)));
         let mut found = match &self.jaas_file {
@@ -79,7 +78,7 @@ impl Sasl {
                 check_keytab(keytab).map_err(|what| refuse("sasl.keytab", what))?;
                 found.kerberos = Some(Service { keytab: keytab.clone(), principal: principal.clone() });
             }
-            (None, Some(_)) => return Err(refuse("sasl.principal", "its key must be in a keytab: name that with sasl.keytab".into())),
+            (None, Some(_)) => return Err(refuse("sasl.principal", "the principal needs a keytab; set sasl.keytab".into())),
             (None, None) => {}
         }
         if found != Logins::default() && !self.super_password.0.is_empty() {
@@ -89,15 +88,15 @@ impl Sasl {
         Ok(found)
     }
 
-    /// The inner Err is the end of a sentence that begins with the file's name.
+    /// Reads and checks a JAAS file. The caller prefixes the inner error with the file name.
     fn read_jaas(&self, file: &Path) -> Result<Result<Logins, String>, ConfigError> {
         let text = read(file)?;
         if is_open(file) {
-            return Ok(Err(format!("has passwords, and everybody can read or change it: `chmod o= {}`", file.display())));
+            return Ok(Err(format!("contains passwords and is accessible to all users; run `chmod o= {}`", file.display())));
         }
         let found = jaas::logins(&text, &self.jaas_section).map_err(|error| error.to_string());
         Ok(found.and_then(|logins| match &logins.kerberos {
-            Some(service) => check_keytab(&service.keytab).map_err(|what| format!("names a keytab: {what}")).map(|()| logins),
+            Some(service) => check_keytab(&service.keytab).map_err(|what| format!("names an unusable keytab: {what}")).map(|()| logins),
             None => Ok(logins),
         }))
     }
@@ -105,16 +104,16 @@ impl Sasl {
 
 fn check_keytab(keytab: &Path) -> Result<(), String> {
     let shown = keytab.display();
-    std::fs::File::open(keytab).map_err(|error| format!("{shown}: {error}"))?;
-    if is_open(keytab) { Err(format!("everybody can read or change {shown}: `chmod o= {shown}`")) } else { Ok(()) }
+    std::fs::File::open(keytab).map_err(|error| format!("cannot open {shown}: {error}"))?;
+    if is_open(keytab) { Err(format!("{shown} is accessible to all users; run `chmod o= {shown}`")) } else { Ok(()) }
 }
 
-/// Whether others than its owner and group can do something with a file.
+/// Whether users other than the owner and the group have any permission on `file`.
 pub fn is_open(file: &Path) -> bool {
     std::fs::metadata(file).is_ok_and(|about| about.permissions().mode() & OTHERS != 0)
 }
 
-/// The keys of a zoo.cfg that say something together.
+/// Collects the authentication keys of a zoo.cfg that must be interpreted together.
 #[derive(Default)]
 pub(super) struct Accounts {
     enforce: Option<bool>,
@@ -126,7 +125,7 @@ pub(super) struct Accounts {
 }
 
 impl Accounts {
-    /// Whether `key` is one of them.
+    /// Records the property if it is one of these keys, and returns whether it is.
     pub(super) fn take(&mut self, key: &str, value: &str, place: &Place) -> bool {
         let is_true = value.eq_ignore_ascii_case("true");
         match key {
@@ -147,7 +146,7 @@ impl Accounts {
         true
     }
 
-    /// Puts everything into the draft, as one setting each.
+    /// Converts the collected keys into settings. `file` is the location to report if a key has none of its own.
     pub(super) fn finish(self, file: &Place, draft: &mut Draft) -> Result<(), ConfigError> {
         let mut set = |key: &str, value: &str, place: &Place| {
             let setting = SETTINGS.iter().find(|s| s.key == key).expect("a key of the table");
@@ -163,11 +162,11 @@ impl Accounts {
             (Some(place), ..) => set("auth.required", "sasl", &place),
             (None, Some(true), Some((place, schemes))) => set("auth.required", &schemes, &place),
             (None, Some(true), None) => {
-                let what = "enforce.auth.enabled: enforce.auth.schemes must say which schemes: digest, sasl or x509".into();
+                let what = "enforce.auth.enabled needs enforce.auth.schemes: digest, sasl or x509".into();
                 Err(ConfigError::Refused { place: file.clone(), what })
             }
             (None, None, Some((place, _))) => {
-                let what = "enforce.auth.schemes enforces nothing without enforce.auth.enabled: say true or false there".into();
+                let what = "enforce.auth.schemes has no effect without enforce.auth.enabled; set that to true or false".into();
                 Err(ConfigError::Refused { place, what })
             }
             (None, Some(false), _) | (None, None, None) => Ok(()),

@@ -1,26 +1,25 @@
-//! What a zoo.cfg asks for to be protected. Ignoring any of it would serve everybody with less than the file asks for, so what
-//! is not there stops the start. Refuses to judge a key whose value asks for nothing.
+//! Protections that a zoo.cfg requests. If one cannot be provided, the server does not start, because it would otherwise be less
+//! secure than the file says.
 
 use super::error::{ConfigError, Place};
 use super::load::Draft;
 
-/// How a value asks.
+/// The values of a key that request a protection.
 #[derive(Clone, Copy)]
 enum Asks {
-    /// By `true`.
     True,
-    /// By anything but nothing and this.
+    /// Any value that is neither empty nor this one.
     AnythingBut(&'static str),
 }
 
-const CLASS: &str = "a class cannot decide here whom to trust";
+const CLASS: &str = "Java classes cannot be loaded";
 
-/// Key, which values ask, and what is missing.
+/// Unsupported protections: the key, the values that request it, and the explanation.
 static MISSING: &[(&str, Asks, &str)] = &[
-    ("ssl.quorum.ocsp", Asks::True, "nobody is asked during handshakes; ssl.quorum.crlFile names a file with revocation lists"),
+    ("ssl.quorum.ocsp", Asks::True, "OCSP is not supported; set ssl.quorum.crlFile to a file of revocation lists"),
     ("ssl.quorum.context.supplier.class", Asks::AnythingBut(""), CLASS),
-    ("ssl.ocsp", Asks::True, "nobody is asked during handshakes; ssl.crlFile names a file with revocation lists"),
-    ("ssl.clientHostnameVerification", Asks::True, "the names in clients' certificates are not compared with their addresses"),
+    ("ssl.ocsp", Asks::True, "OCSP is not supported; set ssl.crlFile to a file of revocation lists"),
+    ("ssl.clientHostnameVerification", Asks::True, "client certificates are not matched against client addresses"),
     ("ssl.context.supplier.class", Asks::AnythingBut(""), CLASS),
     ("ssl.authProvider", Asks::AnythingBut("x509"), CLASS),
 ];
@@ -34,7 +33,7 @@ impl Asks {
     }
 }
 
-/// What can only be judged when the whole file is known: the place and the key as it stands there.
+/// Requests that can be checked only after the whole file is read, each with its location and its key as written.
 #[derive(Default)]
 pub(super) struct Demands {
     encrypted_peers: Option<(Place, String)>,
@@ -45,7 +44,7 @@ pub(super) struct Demands {
 }
 
 impl Demands {
-    /// Looks at `key` (without the prefix `zookeeper.`), which is `written` so at `place`.
+    /// Records or rejects one property. `key` has no `zookeeper.` prefix; `written` is the key as it appears at `place`.
     pub(super) fn take(&mut self, key: &str, value: &str, written: &str, place: &Place) -> Result<(), ConfigError> {
         if let Some((.., what)) = MISSING.iter().find(|(name, asks, _)| *name == key && asks.by(value)) {
             let what = format!("{written} asks for protection that would be missing: {what}");
@@ -64,12 +63,12 @@ impl Demands {
         Ok(())
     }
 
-    /// Whether links between servers have to be encrypted.
+    /// Whether the file requests encryption between peers.
     pub(super) fn wants_encrypted_peers(&self) -> bool {
         self.encrypted_peers.is_some()
     }
 
-    /// Whether everything is there, now that all keys have been read and there are so many servers.
+    /// Checks that every recorded request is met. `servers` is the number of servers listed.
     pub(super) fn check(self, servers: usize, draft: &Draft) -> Result<(), ConfigError> {
         let (config, several) = (draft.config(), servers > 1);
         let links = &config.links;
@@ -79,27 +78,24 @@ impl Demands {
         let unmet = [
             (
                 self.encrypted_peers.clone().or(self.known_peers.clone()).filter(|_| exposes_learners),
-                "servers of a ZooKeeper that follow (learnerQuorumPort) are neither encrypted nor asked for a secret: let learnerAddress be on loopback, and use a tunnel",
+                "the learner port (learnerQuorumPort) has no encryption or authentication; set learnerAddress to loopback and use a tunnel",
             ),
             (
                 self.encrypted_peers.filter(|_| several && !has_secret && !certified),
-                "servers need certificates for it (ssl.quorum.keyStore.location, ssl.quorum.trustStore.location), or a peerSecretFile",
+                "encryption needs certificates (ssl.quorum.keyStore.location, ssl.quorum.trustStore.location) or a peerSecretFile",
             ),
             (
                 self.known_peers.filter(|_| several && !has_secret && (!certified || links.accept_uncertified)),
-                "servers authenticate each other by a secret that they share: name its file with peerSecretFile; or by certificates (sslQuorum)",
+                "peers do not use SASL; authenticate them with a shared secret (peerSecretFile) or with certificates (sslQuorum)",
             ),
-            (
-                self.certificates.filter(|_| !config.client.takes_tls()),
-                "certificates are asked for, and no port has TLS: set secureClientPort",
-            ),
+            (self.certificates.filter(|_| !config.client.takes_tls()), "client certificates need a TLS port; set secureClientPort"),
             (
                 self.revocations.filter(|_| config.tls.revocations.is_none()),
-                "revocation lists are not fetched during handshakes: ssl.crlFile names a file with them",
+                "revocation lists are not fetched during handshakes; set ssl.crlFile to a file that contains them",
             ),
             (
                 self.peer_revocations.filter(|_| several && certified && links.tls.revocations.is_none()),
-                "revocation lists are not fetched during handshakes: ssl.quorum.crlFile names a file with them",
+                "revocation lists are not fetched during handshakes; set ssl.quorum.crlFile to a file that contains them",
             ),
         ];
         match unmet.into_iter().find_map(|(demand, why)| Some((demand?, why))) {

@@ -1,5 +1,4 @@
-//! The servers of an ensemble: what every one of them must know of the others, and what must hold between them.
-//! Refuses to look anything up: a name is resolved when somebody connects to it.
+//! The configured membership of an ensemble, and its validation. Host names are not resolved here, but on each connection attempt.
 
 use super::error::{ConfigError, Place};
 use super::secret::Secret;
@@ -9,15 +8,15 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// More voters than this make every write wait for more disks, and hardly anybody has so many failures at once.
+/// More voters than this slow down every write, and tolerate more simultaneous failures than are likely.
 const VOTERS_SENSIBLE: usize = 7;
 
-/// An ensemble of more than one server, and which of them this is.
+/// The members of an ensemble, and which of them is this server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EnsembleConfig {
-    /// By id, no id and no address twice. At least one voter has weight.
+    /// Sorted by ID. IDs and addresses are unique, and at least one voter has a nonzero weight.
     pub servers: Vec<ServerConfig>,
-    /// What servers prove with that they belong here; always there unless they have certificates, or all of them are on loopback addresses.
+    /// Shared secret that authenticates peers. Present unless peers use certificates or are all on loopback.
     pub secret: Option<Secret>,
     own: usize,
     listen_everywhere: bool,
@@ -37,20 +36,20 @@ pub(crate) enum MembershipPath {
 }
 
 impl EnsembleConfig {
-    /// This server.
+    /// Returns this server's entry.
     pub fn own(&self) -> &ServerConfig {
         &self.servers[self.own]
     }
 
-    /// All but this one.
+    /// Returns all servers except this one.
     pub fn peers(&self) -> impl Iterator<Item = &ServerConfig> {
         let own = self.own().id;
         self.servers.iter().filter(move |server| server.id != own)
     }
 
-    /// The list that an ensemble begins with.
+    /// Returns the initial membership.
     pub fn members(&self) -> Members {
-        Members::new(self.servers.clone(), 0).expect("it was checked when it was read")
+        Members::new(self.servers.clone(), 0).expect("the membership was validated on load")
     }
 
     pub(crate) fn membership_path(&self) -> Option<&MembershipPath> {
@@ -72,7 +71,7 @@ impl EnsembleConfig {
         Ok(EnsembleConfig { servers, own, ..self.clone() })
     }
 
-    /// Where this server listens for the others: names or addresses, and ports. Its first address is the first one.
+    /// Returns the hosts and ports on which this server listens for peers, its primary address first.
     pub fn listen_places(&self) -> Vec<(&str, u16)> {
         let mut places = Vec::new();
         for (host, port) in self.own().places() {
@@ -85,31 +84,34 @@ impl EnsembleConfig {
     }
 }
 
-/// Whether only processes of this machine can reach it. A name other than localhost may lead anywhere.
+/// Whether all addresses of `server` are loopback. Host names other than `localhost` are assumed not to be.
 fn is_on_loopback(server: &ServerConfig) -> bool {
     let is_local = |host: &str| host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
     server.places().all(|(host, _)| is_local(host))
 }
 
-/// A server as it was listed.
+/// A server entry and its location in the configuration.
 #[derive(Debug)]
 pub(super) struct Listed {
     pub place: Place,
     pub server: ServerConfig,
-    /// The group it was put into, if any.
+    /// Its group in a hierarchical quorum, if any.
     pub group: Option<u64>,
 }
 
-/// Which of the listed servers this is, where `own_id` was said at `said_at`.
+/// Returns the index of this server in `listed`. `said_at` is the source of `own_id`, for the error message.
 pub(super) fn find_own(listed: &[Listed], own_id: u16, said_at: &str) -> Result<usize, ConfigError> {
     listed.iter().position(|l| l.server.id == own_id).ok_or_else(|| {
         let ids: Vec<String> = listed.iter().map(|l| l.server.id.to_string()).collect();
         let place = listed[0].place.clone();
-        ConfigError::Refused { place, what: format!("{said_at} says that this is server {own_id}, but the servers are {}", ids.join(", ")) }
+        ConfigError::Refused {
+            place,
+            what: format!("{said_at} sets the server ID to {own_id}, but the listed servers are {}", ids.join(", ")),
+        }
     })
 }
 
-/// Checks the list and puts it in order. There are at least two servers. `certified`: they need certificates to get in.
+/// Validates and sorts the membership. `certified` is true if peers must present certificates.
 pub(super) fn settle(
     mut listed: Vec<Listed>,
     own_id: u16,
@@ -125,7 +127,7 @@ pub(super) fn settle(
     }
     listed.sort_by_key(|l| l.server.id);
     let servers: Vec<ServerConfig> = listed.into_iter().map(|l| ServerConfig { group: l.group.unwrap_or(0), ..l.server }).collect();
-    let own = servers.iter().position(|server| server.id == own_id).expect("find_own came first");
+    let own = servers.iter().position(|server| server.id == own_id).expect("find_own checked that this server is listed");
     Ok(EnsembleConfig { servers, secret, own, listen_everywhere, authenticates, membership_path: None })
 }
 
@@ -134,7 +136,7 @@ fn check_unique(listed: &[Listed]) -> Result<(), ConfigError> {
     for (index, l) in listed.iter().enumerate() {
         let ServerConfig { id, host, peer_port, .. } = &l.server;
         if !IDS.contains(id) {
-            return refuse(l, format!("server {id}: in an ensemble servers have numbers from {} to {}", IDS.start(), IDS.end()));
+            return refuse(l, format!("server {id}: IDs in an ensemble must be from {} to {}", IDS.start(), IDS.end()));
         }
         if !l.server.has_valid_hosts() {
             return refuse(l, format!("server {id} has an address that is neither a host name nor an IP address"));
@@ -144,66 +146,66 @@ fn check_unique(listed: &[Listed]) -> Result<(), ConfigError> {
                 return refuse(l, format!("server {id} is listed twice, first at {}", before.place));
             }
             if before.server.shares_place(&l.server) {
-                return refuse(l, format!("server {id} has the address {host}:{peer_port} of server {}", before.server.id));
+                return refuse(l, format!("server {id} has the same address, {host}:{peer_port}, as server {}", before.server.id));
             }
         }
     }
     Ok(())
 }
 
-/// Every voter counts in exactly one way, and some vote does.
+/// Checks that a quorum is possible, and that either all voters are in groups or none is.
 fn check_votes(listed: &[Listed]) -> Result<(), ConfigError> {
     let voters = || listed.iter().filter(|l| !l.server.observer);
     let place = || listed[0].place.clone();
     if voters().next().is_none() {
-        return Err(ConfigError::Refused { place: place(), what: "all servers are observers, nobody votes".into() });
+        return Err(ConfigError::Refused { place: place(), what: "all servers are observers; at least one must vote".into() });
     }
     if voters().any(|l| l.group.is_some())
         && let Some(left_out) = voters().find(|l| l.group.is_none())
     {
-        let what = format!("server {} is in no group, but others are: every server that votes needs one", left_out.server.id);
+        let what = format!("server {} is in no group; if groups are used, every voter must be in one", left_out.server.id);
         return Err(ConfigError::Refused { place: left_out.place.clone(), what });
     }
     if voters().all(|l| l.server.weight == 0) {
-        return Err(ConfigError::Refused { place: place(), what: "all servers that vote have weight 0: no vote would ever count".into() });
+        return Err(ConfigError::Refused { place: place(), what: "all voters have weight 0, so no quorum is possible".into() });
     }
     Ok(())
 }
 
-/// Who can reach a port can speak on it, so servers that can be reached from elsewhere need a secret.
+/// Rejects unauthenticated peer ports that are reachable from other hosts.
 fn check_loopback(listed: &[Listed], listen_everywhere: bool) -> Result<(), ConfigError> {
     let exposed = listed.iter().find(|l| listen_everywhere || !is_on_loopback(&l.server));
     let Some(l) = exposed else { return Ok(()) };
     let where_it_is =
         if listen_everywhere { "listens on all addresses".into() } else { format!("is at {}, not on loopback", l.server.host) };
     let what = format!(
-        "server {} {where_it_is}, and there is no peerSecretFile (replication.peer_secret_file), by which servers know each other: \
-         make one with `(umask 077; head -c 32 /dev/urandom | base64 > FILE)`, copy it to every server and name it there, or give \
-         them certificates (links.certificate, links.trust)",
+        "server {} {where_it_is}, so peers must authenticate, but there is no peerSecretFile (replication.peer_secret_file): \
+         create one with `(umask 077; head -c 32 /dev/urandom | base64 > FILE)` and configure a copy on every server, or use \
+         certificates (links.certificate, links.trust)",
         l.server.id
     );
     Err(ConfigError::Refused { place: l.place.clone(), what })
 }
 
-/// What works, and probably is not what was meant.
+/// Returns warnings about memberships that are valid but probably unintended.
 pub(super) fn warnings(ensemble: &EnsembleConfig) -> Vec<String> {
     let voters: Vec<&ServerConfig> = ensemble.servers.iter().filter(|server| !server.observer).collect();
     let plain = voters.iter().all(|v| (v.weight, v.group) == (1, voters[0].group));
     let mut found = Vec::new();
     if voters.len() > VOTERS_SENSIBLE {
-        found.push(format!("{} servers vote: more than {VOTERS_SENSIBLE} slow every write down; others can be observers", voters.len()));
+        found.push(format!("{} voters: more than {VOTERS_SENSIBLE} slow down every write; make the others observers", voters.len()));
     }
     match voters.len() {
-        1 => found.push("one server votes: nothing can be written while it is down; three tolerate the loss of one".into()),
-        2 => found.push("two servers vote: nothing can be written while one of them is down; three tolerate the loss of one".into()),
+        1 => found.push("1 voter: writes stop while it is down; 3 voters tolerate one failure".into()),
+        2 => found.push("2 voters: writes stop while either is down; 3 voters tolerate one failure".into()),
         count if plain && count % 2 == 0 => {
-            found.push(format!("{count} servers vote, which tolerates no more failures than {}", count - 1));
+            found.push(format!("{count} voters tolerate no more failures than {}", count - 1));
         }
         _ => {}
     }
     let groups: BTreeSet<u64> = voters.iter().filter(|v| v.weight > 0).map(|v| v.group).collect();
     if groups.len() == 2 {
-        found.push("there are two groups with votes: both are needed for every write, three would tolerate the loss of one".into());
+        found.push("2 voting groups: every write needs both; 3 groups tolerate the loss of one".into());
     }
     found
 }

@@ -1,10 +1,9 @@
-//! What can be wrong with settings: one line each, naming where it stands and what would be right.
-//! Refuses to carry on: there is no severity, every one of these stops the start.
+//! Configuration errors. Each one prevents startup and prints as a single line with the location and the remedy.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// Where a setting was given: a line of a file, or a flag.
+/// The source of a setting: a line in a file, or a flag.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Place {
     Line { file: PathBuf, line: usize },
@@ -26,7 +25,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// Why there is no configuration. `Display` is a single line.
+/// A reason why the configuration cannot be loaded. `Display` prints a single line.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("{}: cannot be read: {error}", file.display())]
@@ -37,7 +36,7 @@ pub enum ConfigError {
     Unknown { place: Place, key: String, nearest: Option<&'static str> },
     #[error("{place}: {key}: bad value {value:?}, allowed: {allowed}")]
     BadValue { place: Place, key: String, value: String, allowed: String },
-    /// Two settings contradict each other, or one that is needed is missing.
+    /// Two settings conflict, or a required setting is missing.
     #[error("{0}")]
     Relation(String),
     #[error("{place}: {what}")]

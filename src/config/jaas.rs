@@ -1,5 +1,5 @@
-//! Login configurations of Java (JAAS), as existing installations of ZooKeeper have them, for SASL: users with passwords, and the
-//! server's own principal of Kerberos; and as whom a client logs in.
+//! Parses JAAS login configurations, as existing ZooKeeper installations use them for SASL. A server section holds users with
+//! passwords and the server's Kerberos principal. A client section holds the client's credentials.
 //!
 //! ```text
 //! Server {
@@ -12,41 +12,41 @@
 //!     org.apache.zookeeper.server.auth.DigestLoginModule required username="bob" password="bobsecret";
 //! };
 //! ```
-//! Refuses a file that everybody can read, and never shows a password.
+//! Passwords never appear in errors or `Debug` output.
 
 use crate::pipeline::sasl::Users;
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// What a section says.
+/// The contents of a server section.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Logins {
     pub users: Users,
     pub kerberos: Option<Service>,
 }
 
-/// As whom the server meets clients that use Kerberos.
+/// The server's Kerberos credentials.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Service {
     pub keytab: PathBuf,
-    /// `None`: any whose key is in the keytab.
+    /// `None`: any principal in the keytab.
     pub principal: Option<String>,
 }
 
-/// As whom a client logs in.
+/// A client's SASL credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Login {
     Password {
         user: String,
         password: String,
     },
-    /// Who that is says the ticket.
+    /// The Kerberos ticket determines the identity.
     Kerberos,
 }
 
 impl fmt::Debug for Login {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Login::Password { user, .. } => write!(f, "{user}"),
@@ -62,30 +62,30 @@ impl FromStr for Login {
         match text.split_once(':') {
             Some((user, password)) if !user.is_empty() => Ok(Login::Password { user: user.into(), password: password.into() }),
             None if text == "kerberos" => Ok(Login::Kerberos),
-            _ => Err("neither USER:PASSWORD nor kerberos"),
+            _ => Err("expected USER:PASSWORD or kerberos"),
         }
     }
 }
 
-/// One login module of a section with its options.
+/// A login module and its options.
 #[derive(PartialEq, Eq, Debug)]
 struct Module {
     class: String,
     options: Vec<(String, String)>,
 }
 
-/// Why a file gives no users, as the end of a sentence that begins with its name.
+/// An error in a JAAS file. The caller prefixes the message with the file name.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadJaas {
-    #[error("line {0}: not a login configuration")]
+    #[error("line {0}: invalid JAAS syntax")]
     Syntax(usize),
     #[error("has no section {0}")]
     NoSection(String),
-    #[error("has nothing to authenticate by in the section {0}: user_NAME=\"PASSWORD\" behind DigestLoginModule, or Krb5LoginModule")]
+    #[error("has no credentials in section {0}: expected DigestLoginModule with user_NAME=\"PASSWORD\", or Krb5LoginModule")]
     NoUsers(String),
-    #[error("says in the section {0} that there is Krb5LoginModule, which needs keyTab and principal")]
+    #[error("has a Krb5LoginModule without keyTab or principal in section {0}")]
     NoKeytab(String),
-    #[error("does not say in the section {0} who logs in: username and password behind DigestLoginModule, or Krb5LoginModule")]
+    #[error("has no client credentials in section {0}: expected DigestLoginModule with username and password, or Krb5LoginModule")]
     NoLogin(String),
 }
 
@@ -95,7 +95,7 @@ fn modules(text: &str, section: &str) -> Result<Vec<Module>, BadJaas> {
     found.map(|(_, modules)| modules).ok_or_else(|| BadJaas::NoSection(section.into()))
 }
 
-/// As whom a client with this file logs in.
+/// Returns the client credentials in `section`.
 pub fn client_login(text: &str, section: &str) -> Result<Login, BadJaas> {
     let login = |module: &Module| match module.class.rsplit('.').next()? {
         "Krb5LoginModule" => Some(Login::Kerberos),
@@ -105,7 +105,7 @@ pub fn client_login(text: &str, section: &str) -> Result<Login, BadJaas> {
     modules(text, section)?.iter().find_map(login).ok_or_else(|| BadJaas::NoLogin(section.into()))
 }
 
-/// What stands in `section`.
+/// Returns the users and the Kerberos credentials in the server section `section`.
 pub fn logins(text: &str, section: &str) -> Result<Logins, BadJaas> {
     let mut found = Logins::default();
     for module in modules(text, section)? {
@@ -120,7 +120,7 @@ pub fn logins(text: &str, section: &str) -> Result<Logins, BadJaas> {
 }
 
 impl Module {
-    /// An option that is not empty.
+    /// Returns the value of an option, unless it is missing or empty.
     fn get(&self, name: &str) -> Option<String> {
         Some(self.options.iter().find(|(key, _)| key == name)?.1.clone()).filter(|value| !value.is_empty())
     }
@@ -152,7 +152,7 @@ impl Words<'_> {
         Err(BadJaas::Syntax(self.line()))
     }
 
-    /// Blanks and comments.
+    /// Skips whitespace and comments.
     fn skip(&mut self) {
         loop {
             self.rest = self.rest.trim_start();
@@ -228,7 +228,7 @@ impl Words<'_> {
         Ok(sections)
     }
 
-    /// Behind the class: a flag, then `key=value` up to a semicolon.
+    /// Parses what follows a module's class name: a control flag, then `key=value` options up to a semicolon.
     fn module(&mut self, class: String) -> Result<Module, BadJaas> {
         let Some(Word::Text(_flag)) = self.next()? else { return self.wrong() };
         let mut options = Vec::new();

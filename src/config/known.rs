@@ -1,28 +1,27 @@
-//! ZooKeeper's keys that change nothing here yet, each with the reason: a zoo.cfg that carries them still works, and
-//! the operator is told. A name that ends in `*` stands for everything that starts so.
-//! Refuses to hold what has an effect (`settings`), and to say which of these must not be ignored (`demands`).
+//! ZooKeeper keys that are accepted but set nothing, each with the reason that the warning gives. Keys with an effect are in
+//! `settings`. Keys that are unsafe to ignore are also checked in `demands`.
 
-const SILENCE: &str = "replication.election_timeout_ms says how long silence is borne";
-const LINKS: &str = "links between servers are made and kept in another way";
-const ADDRESS: &str = "the first address of a server is used";
-const FED: &str = "servers that are behind are fed from the log";
-const PEER_TLS: &str = "servers speak TLS 1.3 with AES-256 with each other, and both show a certificate";
-/// Nothing that anybody could miss: no warning.
+const SILENCE: &str = "use replication.election_timeout_ms";
+const LINKS: &str = "Falconer manages peer connections differently";
+const ADDRESS: &str = "Falconer always accepts several addresses per server and prefers the first";
+const FED: &str = "lagging servers catch up from the transaction log";
+const PEER_TLS: &str = "peers always use mutual TLS 1.3 with AES-256";
+/// The key is harmless to ignore, or is checked elsewhere, so there is no warning.
 const NOTHING: &str = "";
-const COMMANDS: &str = "this command is not there yet";
-const THROTTLE: &str = "back-pressure is by bytes and requests in progress";
-const LATER: &str = "not there yet";
+const COMMANDS: &str = "the snapshot and restore commands are always available to operators, without a rate limit";
+const THROTTLE: &str = "Falconer applies backpressure by bytes and requests in flight";
+const LATER: &str = "not supported";
 const RUNTIME: &str = "it tunes a part of the Java server that has no counterpart";
-const SEGMENTS: &str = "the log is kept in recycled segments of 64 MiB";
+const SEGMENTS: &str = "the log uses recycled 64 MiB segments";
 const DURABLE: &str = "every write is on disk before it is acknowledged";
-const GROUPED: &str = "writes are grouped without a timer";
-const FORMAT: &str = "the files have another format";
+const GROUPED: &str = "writes are batched without a timer";
+const FORMAT: &str = "Falconer uses its own file formats";
 
-/// Name and reason; none for what nobody could miss.
+/// Key and reason. A key that ends in `*` matches every key with that prefix. The first match applies.
 static KNOWN: &[(&str, &str)] = &[
     ("connectToLearnerMasterLimit", SILENCE),
-    ("electionAlg", "there is one way to elect a leader"),
-    ("syncEnabled", "observers keep a log like everybody"),
+    ("electionAlg", "there is only one election algorithm"),
+    ("syncEnabled", "observers always write a transaction log"),
     ("oraclePath", LATER),
     ("commitLogCount", FED),
     ("snapshotSizeFactor", FED),
@@ -33,7 +32,7 @@ static KNOWN: &[(&str, &str)] = &[
     ("fastleader.minNotificationInterval", LINKS),
     ("fastleader.maxNotificationInterval", LINKS),
     ("leaderConnectDelayDuringRetryMs", LINKS),
-    ("leaderServes", "a leader serves clients too"),
+    ("leaderServes", "the leader always serves clients"),
     ("leader.*", LINKS),
     ("learner.*", LINKS),
     ("follower.*", LINKS),
@@ -44,7 +43,7 @@ static KNOWN: &[(&str, &str)] = &[
     ("multiAddress.enabled", ADDRESS),
     ("multiAddress.reachabilityCheckEnabled", ADDRESS),
     ("multiAddress.reachabilityCheckTimeoutMs", ADDRESS),
-    ("quorum.auth.*", "servers know each other by their peerSecretFile or certificates"),
+    ("quorum.auth.*", "peers authenticate with peerSecretFile or certificates"),
     ("quorum.cnxn.threads.size", RUNTIME),
     ("forward_learner_requests_to_commit_processor_disabled", RUNTIME),
     ("client.certReload", NOTHING),
@@ -69,19 +68,19 @@ static KNOWN: &[(&str, &str)] = &[
     ("ssl.quorum.*", PEER_TLS),
     ("sslQuorum", NOTHING),
     ("sslQuorumReloadCertFiles", NOTHING),
-    ("authProvider.*", "classes cannot be loaded, and identities of their schemes match nobody"),
-    ("requireClientAuthScheme", "it enforces nothing in ZooKeeper either; enforce.auth.enabled and enforce.auth.schemes do"),
+    ("authProvider.*", "Java classes cannot be loaded, so ACL entries with this provider's scheme match no client"),
+    ("requireClientAuthScheme", "ZooKeeper ignores it too; use enforce.auth.enabled and enforce.auth.schemes"),
     ("jaasLoginRenew", NOTHING),
-    ("kerberos.canonicalizeHostNames", "it is for clients"),
-    ("IPAuthenticationProvider.usexforwardedfor", "an address is that of the connection"),
-    ("admin.httpVersion", "the endpoint speaks HTTP/1.1"),
+    ("kerberos.canonicalizeHostNames", "it is a client setting"),
+    ("IPAuthenticationProvider.usexforwardedfor", "the source address of the connection is always used"),
+    ("admin.httpVersion", "the admin server always uses HTTP/1.1"),
     ("admin.rateLimiterIntervalInMS", COMMANDS),
     ("admin.snapshot.*", COMMANDS),
     ("admin.restore.*", COMMANDS),
-    ("metricsProvider.className", "/metrics and mntr are always there"),
+    ("metricsProvider.className", "/metrics and mntr are built in"),
     ("metricsProvider.exportJvmInfo", RUNTIME),
-    ("metricsProvider.*", "metrics are on the port for operators with HTTPS, too"),
-    ("audit.impl.class", "classes cannot be loaded; the lines are those of ZooKeeper's own"),
+    ("metricsProvider.*", "for metrics over HTTPS, use the admin port"),
+    ("audit.impl.class", "Java classes cannot be loaded; the audit log uses ZooKeeper's default format"),
     ("connection_throttle_*", THROTTLE),
     ("connectionMaxTokens", THROTTLE),
     ("connectionTokenFillTime", THROTTLE),
@@ -100,10 +99,10 @@ static KNOWN: &[(&str, &str)] = &[
     ("throttled_op_wait_time", THROTTLE),
     ("largeRequestMaxBytes", THROTTLE),
     ("largeRequestThreshold", THROTTLE),
-    ("jute.maxbuffer.extrasize", "transactions have a bound of their own"),
+    ("jute.maxbuffer.extrasize", "transactions have a fixed size limit"),
     ("preAllocSize", SEGMENTS),
     ("txnLogSizeLimitInKb", SEGMENTS),
-    ("autopurge.purgeInterval", "old snapshots and log go whenever a new snapshot is complete"),
+    ("autopurge.purgeInterval", "old snapshots and log segments are purged after every snapshot"),
     ("forceSync", DURABLE),
     ("fsync.warningthresholdms", LATER),
     ("flushDelay", GROUPED),
@@ -138,7 +137,7 @@ static KNOWN: &[(&str, &str)] = &[
     ("intBufferStartingSizeBytes", RUNTIME),
 ];
 
-/// Why a key of ZooKeeper's (without the prefix `zookeeper.`) has no effect; `None`: it is not one of these.
+/// Returns the reason why a ZooKeeper key (without the prefix `zookeeper.`) has no effect, or `None` if it is not in the table.
 pub(super) fn without_effect(key: &str) -> Option<&'static str> {
     let matches = |name: &str| match name.strip_suffix('*') {
         Some(start) => key.len() > start.len() && key.starts_with(start),
@@ -147,7 +146,7 @@ pub(super) fn without_effect(key: &str) -> Option<&'static str> {
     KNOWN.iter().find(|(name, _)| matches(name)).map(|&(_, why)| why)
 }
 
-/// All names, for suggestions.
+/// Returns all keys in the table, for spelling suggestions.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     KNOWN.iter().map(|&(name, _)| name)
 }

@@ -1,5 +1,5 @@
-//! Layers the sources over each other, remembers where each value came from, and checks what holds between them.
-//! Refuses to print: warnings are handed back.
+//! Applies the configuration sources in order, records where each value came from, and checks the constraints between settings.
+//! Warnings are returned to the caller, not printed.
 
 use super::ensemble::{self, Listed, MembershipPath};
 use super::error::{ConfigError, Place};
@@ -13,7 +13,7 @@ use crate::tls::Clients;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Profiles that come with the program.
+/// Built-in profiles.
 const PROFILES: [(&str, &str); 5] = [
     ("default", include_str!("../../tuning/default.toml")),
     ("throughput", include_str!("../../tuning/throughput.toml")),
@@ -22,12 +22,12 @@ const PROFILES: [(&str, &str); 5] = [
     ("paranoid", include_str!("../../tuning/paranoid.toml")),
 ];
 
-/// Where settings come from, weakest first.
+/// Configuration sources, in increasing order of precedence.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// The name of a built-in profile, or a TOML file.
     pub profile: Option<String>,
-    /// TOML or a zoo.cfg: told apart by the ending `.toml`, else by whether a line opens a `[section]`.
+    /// A TOML file or a zoo.cfg. [`is_toml`] tells them apart.
     pub file: Option<PathBuf>,
     pub flags: Vec<Flag>,
 }
@@ -35,22 +35,22 @@ pub struct Sources {
 /// A setting given on the command line.
 #[derive(Clone, Debug)]
 pub struct Flag {
-    /// As the user wrote it, `--client-port`.
+    /// The flag as typed, such as `--client-port`.
     pub name: &'static str,
-    /// The setting, `client.port`.
+    /// The setting's key, such as `client.port`.
     pub key: &'static str,
     pub value: String,
 }
 
-/// What came out.
+/// The result of [`load`].
 #[derive(Debug)]
 pub struct Loaded {
     pub config: Config,
-    /// One line each, for the operator.
+    /// Warnings for the operator, one line each.
     pub warnings: Vec<String>,
 }
 
-/// Reads and validates everything.
+/// Reads all sources and validates the result.
 pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     let file = match &sources.file {
         Some(path) => Some((path.as_path(), read(path)?)),
@@ -77,7 +77,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     draft.finish()
 }
 
-/// A file of settings, which is text.
+/// Reads a configuration file, which must be UTF-8.
 pub fn read(path: &Path) -> Result<String, ConfigError> {
     let bytes = std::fs::read(path).map_err(|error| ConfigError::Unreadable { file: path.to_owned(), error })?;
     String::from_utf8(bytes).map_err(|error| {
@@ -87,7 +87,7 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
     })
 }
 
-/// Whether it is TOML, and not Java properties.
+/// Whether the file is TOML rather than Java properties: its name ends in `.toml`, or a line opens a `[section]`.
 pub fn is_toml(path: &Path, text: &str) -> bool {
     path.extension().is_some_and(|e| e.eq_ignore_ascii_case("toml")) || text.lines().any(|line| line.trim_start().starts_with('['))
 }
@@ -104,14 +104,14 @@ fn apply_profile(name: &str, draft: &mut Draft) -> Result<(), ConfigError> {
     toml_file::apply(&read(path)?, path, draft)
 }
 
-/// A configuration in the making.
+/// A configuration that is being loaded.
 pub(super) struct Draft {
     config: Config,
     set_at: BTreeMap<&'static str, Place>,
-    /// What the file and the flags set, whatever a profile says.
+    /// Keys set by the file or by flags, as opposed to the profile.
     asked: BTreeSet<&'static str>,
     listed: Vec<Listed>,
-    /// What `peerType` says: an observer or not.
+    /// Whether `peerType` declares an observer, and its location.
     role: Option<(bool, Place)>,
     pub(super) membership_path: Option<MembershipPath>,
     warnings: Vec<String>,
@@ -130,7 +130,7 @@ impl Draft {
         }
     }
 
-    /// Stores one value; `key` and `shown` are as the user wrote them.
+    /// Stores one value. `key` and `shown` are the key and value as the user wrote them, for error messages.
     pub(super) fn set(
         &mut self,
         setting: &'static Setting,
@@ -148,13 +148,13 @@ impl Draft {
         Ok(())
     }
 
-    /// The same for a key of the table, which somebody has written as `written`.
+    /// Stores a value for the TOML key `key`, which the user wrote as `written`.
     pub(super) fn set_key(&mut self, key: &str, value: &str, written: &str, place: Place) -> Result<(), ConfigError> {
         let setting = SETTINGS.iter().find(|setting| setting.key == key).expect("a key of the table");
         self.set(setting, &Given::Plain(value), written, value, place)
     }
 
-    /// Whether the file or a flag sets it.
+    /// Whether the file or a flag sets `key`.
     pub(super) fn is_set(&self, key: &str) -> bool {
         self.asked.contains(key)
     }
@@ -163,44 +163,44 @@ impl Draft {
         self.warnings.push(text);
     }
 
-    /// The servers that the file lists.
+    /// Sets the servers listed in the file.
     pub(super) fn list(&mut self, listed: Vec<Listed>) {
         self.listed = listed;
     }
 
-    /// The file names a port for TLS and none without.
+    /// Disables plaintext clients, for a zoo.cfg that has only a TLS port.
     pub(super) fn without_plaintext(&mut self) {
         self.config.client.plaintext = false;
     }
 
-    /// ZooKeeper serves HTTPS with the certificate that it shows other servers.
+    /// Uses the peer certificate for HTTPS, as ZooKeeper does, unless client TLS is configured.
     pub(super) fn lend_link_certificates(&mut self) {
         if self.config.tls.certificate.is_none() && !self.config.client.takes_tls() {
             self.config.tls = self.config.links.tls.clone();
         }
     }
 
-    /// The file has certificates for links between servers, and does not want them used.
+    /// Discards peer certificates that the file names but does not enable.
     pub(super) fn without_link_certificates(&mut self) {
         self.config.links.tls = Tls::default();
     }
 
-    /// As it stands up to now.
+    /// Returns the configuration as loaded so far.
     pub(super) fn config(&self) -> &Config {
         &self.config
     }
 
-    /// What clients may ask for per second.
+    /// Sets the client rate limits.
     pub(super) fn rate(&mut self, rates: Vec<Rate>) {
         self.config.limits.rates = rates;
     }
 
-    /// The file says apart from the list what this server is.
+    /// Records the role that `peerType` declares, to compare it with the membership.
     pub(super) fn expect_role(&mut self, observer: bool, place: Place) {
         self.role = Some((observer, place));
     }
 
-    /// Finds out which server this is and who the others are, then all the rest.
+    /// Determines this server's ID and the membership, then validates all settings.
     fn finish(mut self) -> Result<Loaded, ConfigError> {
         let said_at = self.find_id()?;
         match self.listed.len() {
@@ -218,7 +218,7 @@ impl Draft {
         self.derive()
     }
 
-    /// Servers of a ZooKeeper may only follow where nothing is promised that they cannot keep.
+    /// Rejects learner ports in combination with a guarantee that ZooKeeper learners cannot uphold.
     fn check_learners(&self) -> Result<(), ConfigError> {
         let Config { learners, session, replication, auth, links, .. } = &self.config;
         if !learners.are_expected() {
@@ -226,17 +226,23 @@ impl Draft {
         }
         let is_local = learners.address.is_loopback();
         let unmet = [
-            (learners.election_port == 0, "learners.election_port (learnerElectionPort): they ask there who leads"),
-            (!session.zookeeper_passwords, "session.zookeeper_passwords (zookeeperPasswords=true): they accept no other sessions"),
-            (replication.local_sessions, "replication.local_sessions (localSessionsEnabled) to be off: they cannot take local sessions up"),
-            (!auth.required.is_empty(), "auth.required to be empty: their clients are not asked who they are"),
+            (learners.election_port == 0, "learners.election_port (learnerElectionPort): ZooKeeper servers discover the leader on it"),
+            (
+                !session.zookeeper_passwords,
+                "session.zookeeper_passwords (zookeeperPasswords=true): ZooKeeper rejects other session passwords",
+            ),
+            (
+                replication.local_sessions,
+                "replication.local_sessions (localSessionsEnabled) to be off: learners cannot resume local sessions",
+            ),
+            (!auth.required.is_empty(), "auth.required to be empty: it is not enforced for the clients of learners"),
             (
                 !is_local && learners.allowed.is_empty(),
-                "learners.allowed (learnersAllowed), as learners.address is not on loopback: whoever reaches it owns all data",
+                "learners.allowed (learnersAllowed) because learners.address is not loopback: the port gives access to all data",
             ),
             (
                 !is_local && links.tls.certificate.is_some() && !links.accept_uncertified,
-                "learners.address to be on loopback, as links between servers are to be encrypted (links.certificate), and these are not: use a tunnel",
+                "learners.address to be loopback: links.certificate requires encrypted peers, and learner ports have no TLS; use a tunnel",
             ),
         ];
         match unmet.into_iter().find(|(is_unmet, _)| *is_unmet) {
@@ -245,39 +251,39 @@ impl Draft {
         }
     }
 
-    /// TLS that was asked for can be had.
+    /// Checks that the client TLS settings are complete and consistent.
     fn check_tls(&mut self) -> Result<(), ConfigError> {
         let client = &self.config.client;
         if client.takes_tls() {
             if !client.uses_port() && self.is_set("client.port") {
-                self.warn(format!("{} has no effect: client.plaintext is off, and so is client.tls_on_port", self.named("client.port")));
+                self.warn(format!("{} has no effect: client.plaintext and client.tls_on_port are both off", self.named("client.port")));
             }
             return self.check_certificates();
         }
         let what = if !client.plaintext {
-            format!("{}: without TLS nobody could connect; set client.tls_port", self.named("client.plaintext"))
+            format!("{}: no client could connect because no port has TLS; set client.tls_port", self.named("client.plaintext"))
         } else if client.tls_address.is_some() {
-            format!("{} is for TLS, and there is no client.tls_port", self.named("client.tls_address"))
+            format!("{} needs client.tls_port", self.named("client.tls_address"))
         } else {
             return Ok(());
         };
         Err(ConfigError::Relation(what))
     }
 
-    /// The port for operators has the certificates that it needs.
+    /// Checks that the admin server has the certificates that HTTPS needs.
     fn check_https(&mut self) -> Result<(), ConfigError> {
         let refuse = |key: &str, why: String| Err(ConfigError::Relation(format!("{}{why}", self.named(key))));
         let admin = &self.config.admin;
         if admin.enabled && admin.need_certificate && !admin.https_only {
-            return refuse("admin.need_certificate", " needs admin.https_only (admin.forceHttps): who comes without TLS shows none".into());
+            return refuse("admin.need_certificate", " needs admin.https_only (admin.forceHttps): plain HTTP would bypass it".into());
         }
         let Some(tls) = self.config.https() else { return Ok(()) };
         let key = if admin.https_only { "admin.https_only" } else { "admin.https" };
         if tls.certificate.is_none() {
-            return refuse(key, " needs tls.certificate (ssl.keyStore.location): what the server shows".into());
+            return refuse(key, " needs tls.certificate (ssl.keyStore.location): the server's certificate".into());
         }
         if admin.need_certificate && tls.trust.is_none() {
-            return refuse("admin.need_certificate", " needs tls.trust (ssl.trustStore.location): whose certificates are good".into());
+            return refuse("admin.need_certificate", " needs tls.trust (ssl.trustStore.location) to verify client certificates".into());
         }
         match tls.read().and_then(|files| tls.acceptor(&files)) {
             Ok(_) => Ok(()),
@@ -285,7 +291,7 @@ impl Draft {
         }
     }
 
-    /// Clients can show what is required of them.
+    /// Checks that clients can authenticate with every scheme in `auth.required`.
     fn check_required(&self) -> Result<(), ConfigError> {
         let Config { auth, client, tls, sasl, digest_auth, .. } = &self.config;
         let lacking = |scheme: &&String| match scheme.as_str() {
@@ -296,35 +302,35 @@ impl Draft {
         let Some(scheme) = auth.required.iter().find(lacking) else { return Ok(()) };
         let remedy = match scheme.as_str() {
             "digest" => "digest_auth.enabled is off",
-            "sasl" => "there are no users and no keytab: name a file that has them with sasl.jaas_file (java.security.auth.login.config)",
-            _ => "nobody is asked for a certificate: that takes client.tls_port, and tls.clients other than none",
+            "sasl" => "no users or keytab are configured; set sasl.jaas_file (java.security.auth.login.config)",
+            _ => "client certificates are not requested; set client.tls_port, and tls.clients to need or want",
         };
-        Err(ConfigError::Relation(format!("{}: no client can authenticate by {scheme}, {remedy}", self.named("auth.required"))))
+        Err(ConfigError::Relation(format!("{}: no client can authenticate by {scheme}: {remedy}", self.named("auth.required"))))
     }
 
-    /// The files that TLS needs are there and can be used together.
+    /// Checks that the key store and trust store for clients can be loaded and used together.
     fn check_certificates(&mut self) -> Result<(), ConfigError> {
         let (client, tls) = (&self.config.client, &self.config.tls);
         let port = self.named(if client.tls_port > 0 { "client.tls_port" } else { "client.tls_on_port" });
         let refuse = |why: String| Err(ConfigError::Relation(format!("{port}{why}")));
         if tls.certificate.is_none() {
-            return refuse(" needs tls.certificate (ssl.keyStore.location): what the server shows its clients".into());
+            return refuse(" needs tls.certificate (ssl.keyStore.location): the server's certificate".into());
         }
         if tls.policy.clients != Clients::None && tls.trust.is_none() {
-            return refuse(" needs tls.trust (ssl.trustStore.location): whose clients are let in. Or set tls.clients to none".into());
+            return refuse(" needs tls.trust (ssl.trustStore.location) to verify client certificates, or tls.clients set to none".into());
         }
         let files = match tls.read().and_then(|files| tls.acceptor(&files).map(|_| files)) {
             Ok(files) => files,
             Err(error) => return refuse(format!(": {error}")),
         };
-        let open = tls.open_secret(&files).map(|file| format!("{}: everybody on this machine can read this private key", file.display()));
-        let left_out = tls.policy.left_out().into_iter().map(|name| format!("{name} is not supported in TLS here, and is left out"));
+        let open = tls.open_secret(&files).map(|file| format!("{}: the private key is world-readable", file.display()));
+        let left_out = tls.policy.left_out().into_iter().map(|name| format!("ignoring unsupported TLS version or cipher suite {name}"));
         let warnings: Vec<String> = left_out.chain(open).collect();
         warnings.into_iter().for_each(|text| self.warn(text));
         Ok(())
     }
 
-    /// Derives what was left open and checks what must hold between settings. Looks at no file.
+    /// Derives unset values and checks the constraints between settings, without reading any file.
     pub(super) fn derive(mut self) -> Result<Loaded, ConfigError> {
         self.derive_timeouts()?;
         self.check_replication()?;
@@ -333,7 +339,7 @@ impl Draft {
             self.config.data.log_dir = self.config.data.dir.clone();
         }
         if !self.config.digest_auth.enabled && self.config.digest_auth.super_digest.is_some() {
-            let what = format!("{} has no effect, the digest scheme is off", self.named("digest_auth.super_digest"));
+            let what = format!("{} has no effect: digest_auth.enabled is off", self.named("digest_auth.super_digest"));
             self.warn(what);
         }
         if self.config.features.skip_acl {
@@ -345,7 +351,7 @@ impl Draft {
         Ok(Loaded { config: self.config, warnings: self.warnings })
     }
 
-    /// Flags and TOML, else the file `myid`. Returns where it stands, `None` for nowhere.
+    /// Takes the server ID from the settings, or else from the file `myid`. Returns its source, or `None` if there is no ID.
     fn find_id(&mut self) -> Result<Option<String>, ConfigError> {
         if self.is_set("server.id") {
             return Ok(Some(self.named("server.id")));
@@ -365,11 +371,11 @@ impl Draft {
         Ok(Some(file.display().to_string()))
     }
 
-    /// A server alone may be listed as the one member it is. Its number is there, unless a flag or TOML say another.
+    /// Configures a standalone server that is listed as the only member. The entry supplies the ID unless a setting overrides it.
     fn stand_alone(&mut self, said_at: Option<String>) -> Result<(), ConfigError> {
         let Listed { place, server, .. } = self.listed.remove(0);
         if server.observer {
-            let what = "the only server is an observer, which cannot run alone".into();
+            let what = "the only server is an observer; at least one server must vote".into();
             return Err(ConfigError::Refused { place, what });
         }
         match said_at {
@@ -383,7 +389,7 @@ impl Draft {
         self.take_client_end(&place, server.client_address.as_deref(), server.client_port)
     }
 
-    /// One of several.
+    /// Configures this server as a member of an ensemble.
     fn join(&mut self, mut said_at: Option<String>) -> Result<(), ConfigError> {
         let mut listed = std::mem::take(&mut self.listed);
         if let ([only], None) = (&listed[..], &said_at) {
@@ -392,7 +398,8 @@ impl Draft {
         }
         let Some(said_at) = said_at else {
             let myid = self.config.data.dir.join("myid");
-            let what = format!("which of these {} servers is this? Write its number into {}, or give --id", listed.len(), myid.display());
+            let what =
+                format!("{} servers are listed, but this server has no ID; write it to {} or pass --id", listed.len(), myid.display());
             return Err(ConfigError::Refused { place: listed[0].place.clone(), what });
         };
         let own = ensemble::find_own(&listed, self.config.server.id, &said_at)?;
@@ -400,8 +407,8 @@ impl Draft {
         self.take_client_end(&place, server.client_address.as_deref(), server.client_port)?;
         let others_tell = listed.iter().all(|l| l.server.client_port.is_some() || l.server.id == server.id);
         if server.client_port.is_none() && others_tell && self.config.client.uses_port() && self.config.client.port > 0 {
-            // For the list that clients get, which is the same on all servers. If it named some of them, there are clients that would
-            // keep to those.
+            // Add the client port only if all other entries have one. Clients read the membership, and some would connect only to the
+            // servers whose entries have a port.
             let Client { address, port, .. } = &self.config.client;
             let address = (!address.is_unspecified()).then(|| address.to_string());
             (listed[own].server.client_address, listed[own].server.client_port) = (address, Some(*port));
@@ -409,7 +416,7 @@ impl Draft {
         if let Some((observer, at)) = self.role.take()
             && observer != server.observer
         {
-            self.warn(format!("{at}: peerType is not what the list says of server {} at {place}; the list decides", server.id));
+            self.warn(format!("{at}: ignoring peerType: it contradicts the role of server {} at {place}", server.id));
         }
         let replication = &self.config.replication;
         let secret = match (&replication.peer_secret_file, self.set_at.get("replication.peer_secret_file")) {
@@ -424,7 +431,7 @@ impl Draft {
         self.check_links(&server.host)
     }
 
-    /// Certificates for links between servers that were asked for can be had.
+    /// Checks that the peer TLS settings are complete and that their files can be loaded.
     fn check_links(&mut self, host: &str) -> Result<(), ConfigError> {
         let (named, links) = (|key: &str| self.named(key), &self.config.links);
         if links.tls.certificate.is_none() {
@@ -437,7 +444,7 @@ impl Draft {
             };
         }
         if links.tls.trust.is_none() && !links.accept_uncertified {
-            let what = format!("{} needs links.trust (ssl.quorum.trustStore.location): whom the others are", named("links.certificate"));
+            let what = format!("{} needs links.trust (ssl.quorum.trustStore.location) to verify peers", named("links.certificate"));
             return Err(ConfigError::Relation(what));
         }
         let files = self.config.read_link_files()?;
@@ -445,7 +452,7 @@ impl Draft {
         Ok(())
     }
 
-    /// The list of servers may say where this one's clients connect. Flags win, and the rest of the file must agree.
+    /// Applies the client address and port of this server's membership entry. A flag overrides the port; the file must agree with it.
     fn take_client_end(&mut self, place: &Place, address: Option<&str>, port: Option<u16>) -> Result<(), ConfigError> {
         let Some(port) = port else { return Ok(()) };
         let from_flag = self.is_set("client.port") && matches!(self.set_at.get("client.port"), Some(Place::Flag(_)));
@@ -461,20 +468,20 @@ impl Draft {
         Ok(())
     }
 
-    /// Who is heard too seldom counts as gone.
+    /// Checks the replication timeouts against each other.
     fn check_replication(&self) -> Result<(), ConfigError> {
         let replication = &self.config.replication;
         let (beat, election) = (replication.heartbeat_ms, replication.election_timeout_ms);
         if beat * 3 > election {
             let (short, long) = (self.named("replication.heartbeat_ms"), self.named("replication.election_timeout_ms"));
             let what =
-                format!("{short} = {beat} must be at most a third of {long} = {election}: one late heartbeat must not end a leadership");
+                format!("{short} = {beat} must be at most a third of {long} = {election}, so that one late heartbeat causes no election");
             return Err(ConfigError::Relation(what));
         }
         if replication.leaderless_ms < 2 * election {
             let (short, long) = (self.named("replication.leaderless_ms"), self.named("replication.election_timeout_ms"));
             let what =
-                format!("{short} = {} must be at least twice {long} = {election}: an election takes that long", replication.leaderless_ms);
+                format!("{short} = {} must be at least twice {long} = {election}, to allow for an election", replication.leaderless_ms);
             return Err(ConfigError::Relation(what));
         }
         Ok(())
@@ -496,7 +503,7 @@ impl Draft {
         Ok(())
     }
 
-    /// An explicit list of cores says how many threads there are, or at least has room for them.
+    /// Derives the number of shards from an explicit list of cores, or checks that the list has a core for every thread.
     fn count_threads(&mut self) -> Result<(), ConfigError> {
         let Pinning::Cpus(cpus) = &self.config.threads.pinning else { return Ok(()) };
         let pipeline = usize::from(self.config.threads.is_dedicated(cpus.len()));
@@ -509,7 +516,7 @@ impl Draft {
         Ok(())
     }
 
-    /// A setting with the place it came from, for messages.
+    /// Formats a key with its source, for messages.
     fn named(&self, key: &str) -> String {
         match self.set_at.get(key) {
             Some(place) => format!("{place}: {key}"),
@@ -518,7 +525,7 @@ impl Draft {
     }
 }
 
-/// The name that was probably meant: the same but for case, or at most two edits away, or the same last part.
+/// Suggests the name that was probably meant: one that is at most two edits away, ignoring case, or has the same last component.
 pub(super) fn nearest(key: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
     let wanted = key.to_ascii_lowercase();
     let last = |name: &str| name.rsplit('.').next().map(str::to_ascii_lowercase);
@@ -533,7 +540,7 @@ pub(super) fn nearest(key: &str, names: impl Iterator<Item = &'static str>) -> O
         .map(|(_, name)| name)
 }
 
-/// Levenshtein distance; far more than any limit for long text, which is never a slip.
+/// Returns the Levenshtein distance, or `usize::MAX` if the lengths alone rule out a typo.
 fn edits(a: &str, b: &str) -> usize {
     if a.len().abs_diff(b.len()) > 2 {
         return usize::MAX;

@@ -1,12 +1,11 @@
-//! Who is in the ensemble, as a zoo.cfg or its dynamic file says it: `server.N`, `group.N` and `weight.N`.
-//! Refuses what ZooKeeper refuses, and to look for servers in two places.
+//! Parses the membership lines of a zoo.cfg or its dynamic configuration file: `server.N`, `group.N` and `weight.N`.
 
 use super::ensemble::{Listed, ServerConfig};
 use super::error::{ConfigError, Place};
 use super::zoo::Property;
 use std::collections::BTreeMap;
 
-/// What those lines say, as far as they were read.
+/// The membership lines read so far.
 #[derive(Default)]
 pub(super) struct Membership {
     listed: Vec<Listed>,
@@ -14,13 +13,13 @@ pub(super) struct Membership {
     weights: BTreeMap<u16, (Place, u64)>,
 }
 
-/// Whether a key, without the prefix `zookeeper.`, is about membership.
+/// Whether `key` (without the prefix `zookeeper.`) is a membership key.
 pub(super) fn is_membership(key: &str) -> bool {
     ["server.", "group.", "weight."].iter().any(|start| key.starts_with(start))
 }
 
 impl Membership {
-    /// Takes a line for which [`is_membership`] holds.
+    /// Records a property for which [`is_membership`] is true.
     pub fn take(&mut self, key: &str, property: &Property, place: &Place) -> Result<(), ConfigError> {
         let value = property.value.trim();
         let bad = |allowed: &str| ConfigError::BadValue {
@@ -29,7 +28,7 @@ impl Membership {
             value: value.into(),
             allowed: allowed.into(),
         };
-        let (kind, name) = key.split_once('.').expect("a key about membership");
+        let (kind, name) = key.split_once('.').expect("membership keys contain a dot");
         match kind {
             "server" => {
                 let parsed = ServerConfig::parse(name, value);
@@ -43,7 +42,7 @@ impl Membership {
                 for id in value.split(':') {
                     let id = id.trim().parse().map_err(|_| bad(allowed))?;
                     if let Some((before, _)) = self.groups.insert(id, (place.clone(), group)) {
-                        let what = format!("server {id} is in a group already, at {before}");
+                        let what = format!("server {id} is already in a group, at {before}");
                         return Err(ConfigError::Refused { place: place.clone(), what });
                     }
                 }
@@ -57,20 +56,20 @@ impl Membership {
         Ok(())
     }
 
-    /// Every server with its group and weight, in the order of the lines, and what should be said about them.
+    /// Returns the servers in file order with their groups and weights, and any warnings.
     pub fn finish(mut self) -> Result<(Vec<Listed>, Vec<String>), ConfigError> {
         for l in &mut self.listed {
             l.group = self.groups.remove(&l.server.id).map(|(_, group)| group);
             l.server.weight = self.weights.remove(&l.server.id).map_or(1, |(_, weight)| weight);
         }
         let mut said = Vec::new();
-        // With a server alone nothing votes, and the lines do no harm.
+        // A standalone server does not vote, so stray group and weight lines are harmless.
         if self.listed.len() > 1 {
             if let Some((id, (place, _))) = self.groups.into_iter().chain(self.weights).next() {
                 return Err(ConfigError::Refused { place, what: format!("there is no server.{id}") });
             }
             let place = &self.listed[0].place;
-            said.push(format!("{place}: the second port of a server, for elections, is not used: the first one carries everything"));
+            said.push(format!("{place}: election ports are not used: all peer traffic goes to the first port of each server"));
         }
         Ok((self.listed, said))
     }

@@ -1,8 +1,8 @@
-//! Settings: defaults < profile < config file < flags -> one validated [`Config`].
-//! A config file is TOML, or a ZooKeeper `zoo.cfg` as it stands; both go through the one table in `settings`, so an
-//! unknown key, a bad value or an unusable file is one line that names file, line, key and what is allowed.
-//! Refuses to guess: what it does not know is an error, what it knows but cannot do yet is a warning, and what would
-//! be dangerous to leave out (a member of an ensemble started alone, protection asked for and not there) is an error.
+//! Server configuration. Defaults, a profile, a configuration file and flags are applied in that order to give one validated [`Config`].
+//!
+//! The file is TOML or an unmodified ZooKeeper `zoo.cfg`. Both are read through the table in `settings`. An error is a single line that
+//! names the file, line, key and allowed values. Unknown keys are errors and ZooKeeper keys without an effect are warnings, except
+//! where ignoring a key would be unsafe: an ensemble member would start alone, or a requested protection would be missing.
 
 mod accounts;
 mod demands;
@@ -46,7 +46,7 @@ use crate::tls::{Clients, Policy};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-/// Every setting, validated. Sections are the TOML sections, fields the TOML keys.
+/// The validated configuration. Each field is a TOML section, whose fields are its keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
     pub server: Server,
@@ -68,21 +68,21 @@ pub struct Config {
     pub metrics: Metrics,
     pub log: Log,
     pub audit: Audit,
-    /// The servers of which this is one; `None`: it runs alone.
+    /// The ensemble that this server belongs to. `None` for a standalone server.
     pub ensemble: Option<EnsembleConfig>,
 }
 
-/// Who this server is.
+/// Identity of this server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Server {
-    /// 0 to 254; ZooKeeper's myid. 0 is a standalone server that was never given one.
+    /// ZooKeeper's `myid`, 0 to 254. 0 for a standalone server without an ID.
     pub id: u16,
 }
 
-/// Which threads run, and where.
+/// Number and placement of threads.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Threads {
-    /// Client cores, each with a view of the tree; `None`: as many as are of use here.
+    /// Number of threads that serve clients. `None`: derived from the available cores.
     pub shards: Option<usize>,
     pub pinning: Pinning,
     pub pipeline: Pipeline,
@@ -90,8 +90,8 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// Whether the pipeline has a thread of its own where there are so many CPUs. Unless somebody has said so: if one is left for it
-    /// beside three shards or more, so that it takes a quarter of the cores at most.
+    /// Whether the pipeline gets its own thread when `cpus` cores are available. With [`Pipeline::Auto`] it does if a core remains
+    /// beside at least three shards, so that it takes at most a quarter of the cores.
     pub fn is_dedicated(&self, cpus: usize) -> bool {
         match self.pipeline {
             Pipeline::Auto => (3..cpus).contains(&self.shards.unwrap_or(cpus.saturating_sub(1))),
@@ -101,70 +101,70 @@ impl Threads {
     }
 }
 
-/// By which of the kernel's interfaces the threads work.
+/// Kernel interface used for I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Runtime {
-    /// io_uring, or epoll where it cannot be had.
+    /// io_uring, or epoll where io_uring is unavailable.
     Auto,
     Uring,
     Epoll,
 }
 
-/// Which core a thread stays on.
+/// CPU affinity of the threads.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Pinning {
-    /// Each thread on a core of its own, as long as there are enough.
+    /// Pins each thread to its own core if there are enough cores.
     Auto,
-    /// The kernel moves threads as it likes.
+    /// Leaves scheduling to the kernel.
     None,
-    /// The cores to use, in this order. Never empty, no core twice, and at least one per thread.
+    /// Cores to use, in order. Not empty, without duplicates, and with at least one core per thread.
     Cpus(Vec<usize>),
 }
 
-/// Where writes are prepared and logged.
+/// Thread on which writes are ordered and logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pipeline {
     /// See [`Threads::is_dedicated`].
     Auto,
     /// On the first shard's thread.
     Shared,
-    /// On a thread of its own, which serves no clients.
+    /// On a separate thread that serves no clients.
     Dedicated,
 }
 
-/// The listener for clients and what it allows them.
+/// Client listeners and connection limits.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Client {
     pub address: IpAddr,
     pub port: u16,
-    /// Connections the kernel holds before they are accepted.
+    /// Length of the kernel's accept queue.
     pub backlog: u32,
-    /// Connections of this server in all; 0: no limit.
+    /// Maximum number of connections. 0: no limit.
     pub connections_max: u32,
-    /// Connections from one address; 0: no limit.
+    /// Maximum number of connections from one IP address. 0: no limit.
     pub connections_per_address_max: u32,
-    /// Whether the limit per address holds for loopback addresses too.
+    /// Whether the per-address limit also applies to loopback addresses.
     pub limit_loopback: bool,
-    /// The largest request, in bytes.
+    /// Maximum request size in bytes.
     pub frame_bytes_max: usize,
-    /// Requests in progress on this server beyond which connections that have some are not read; 0: no limit.
+    /// Number of requests in flight above which the server stops reading from connections that have any. 0: no limit.
     pub requests_outstanding_max: u32,
-    /// `port` takes clients without TLS.
+    /// Whether `port` accepts clients without TLS.
     pub plaintext: bool,
-    /// `port` takes clients with TLS.
+    /// Whether `port` accepts TLS.
     pub tls_on_port: bool,
-    /// For TLS alone; 0: there is none.
+    /// Port that accepts only TLS. 0: none.
     pub tls_port: u16,
     pub tls_address: Option<IpAddr>,
 }
 
 impl Client {
-    /// Whether clients come in by `port` at all.
+    /// Whether the server listens on `port`.
     pub fn uses_port(&self) -> bool {
         self.plaintext || self.tls_on_port
     }
 
-    /// Whether there is a port for TLS.
+    /// Whether any client port accepts TLS.
     pub fn takes_tls(&self) -> bool {
         self.tls_port > 0 || self.tls_on_port
     }
@@ -176,27 +176,27 @@ pub struct Session {
     pub tick_time_ms: u32,
     /// The shortest timeout a client can negotiate.
     pub timeout_ms_min: u32,
-    /// Whether new sessions have the passwords that a ZooKeeper would accept.
+    /// Whether new sessions get passwords that ZooKeeper would accept.
     pub zookeeper_passwords: bool,
     /// The longest timeout a client can negotiate; at least `timeout_ms_min`.
     pub timeout_ms_max: u32,
 }
 
-/// What clients can make the server hold. How many connections, and how large and how many requests: see [`Client`].
+/// Limits on the resources that clients can consume. Connection and request limits are in [`Client`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Of the whole server; 0: no limit.
+    /// 0: no limit.
     pub sessions_max: u64,
     /// 0: no limit.
     pub sessions_per_address_max: u64,
     pub handshake_timeout_ms: u64,
     pub set_watches_bytes_max: u64,
-    /// Of all connections.
+    /// Total over all connections.
     pub unparsed_bytes_max: u64,
-    /// Of all connections.
+    /// Total over all connections.
     pub queued_bytes_max: u64,
     pub requests_per_connection_max: u64,
-    /// This and the next three: of one connection.
+    /// This limit and the next three apply per connection.
     pub held_bytes_max: u64,
     pub output_bytes_max: u64,
     pub event_bytes_max: u64,
@@ -206,11 +206,11 @@ pub struct Limits {
     pub watches_per_connection_max: u64,
     pub watch_bytes_per_connection_max: u64,
     pub watches_per_shard_max: u64,
-    /// 0: three quarters of what the machine or the container has.
+    /// 0: three quarters of the memory of the machine or container.
     pub tree_bytes_max: u64,
-    /// Of all connections.
+    /// Total over all connections.
     pub watch_bytes_max: u64,
-    /// For those who get less than others. They can change while the server runs.
+    /// Rate limits by address, identity or path. They can be reloaded while the server runs.
     pub rates: Vec<Rate>,
 }
 
@@ -240,60 +240,60 @@ impl Default for Limits {
     }
 }
 
-/// Where data lies and when it is compacted.
+/// Data directories and snapshot policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Data {
-    /// Snapshots, and the log unless `log_dir` says otherwise.
+    /// Directory for snapshots.
     pub dir: PathBuf,
-    /// The transaction log; the same as `dir` by default.
+    /// Directory for the transaction log. Defaults to `dir`.
     pub log_dir: PathBuf,
-    /// Transactions after which a snapshot is due.
+    /// Number of transactions between snapshots.
     pub snapshot_txns: u32,
-    /// Log since the last snapshot after which the next one is due, in KiB; 0: no such limit.
+    /// Amount of log, in KiB, that triggers the next snapshot. 0: no size trigger.
     pub snapshot_log_kb: u64,
-    /// Snapshots kept, at least 3; older ones and the log behind them are removed.
+    /// Number of snapshots to keep, at least 3. Older snapshots and the log that only they need are deleted.
     pub snapshots_retained: u32,
 }
 
-/// How the servers of an ensemble keep in touch. Without effect on a server alone.
+/// Replication within an ensemble. A standalone server ignores these settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Replication {
-    /// Silence after which a leader counts as gone.
+    /// How long a follower waits for a heartbeat before starting an election.
     pub election_timeout_ms: u64,
-    /// How often a leader is heard at least; at most a third of `election_timeout_ms`.
+    /// Interval between heartbeats. At most a third of `election_timeout_ms`.
     pub heartbeat_ms: u64,
-    /// A leader whose log write takes longer gives up.
+    /// How long a log write may take before the leader steps down.
     pub disk_stall_ms: u64,
-    /// Without a leader for longer than this client connections are closed; at least twice `election_timeout_ms`.
+    /// How long a server without a leader keeps client connections open. At least twice `election_timeout_ms`.
     pub leaderless_ms: u64,
-    /// A server that catches up with the leader and gets no further for so long starts over.
+    /// Ticks without progress after which a follower that is catching up starts over.
     pub init_limit_ticks: u32,
-    /// So does one that has caught up and confirms nothing of what the leader sends.
+    /// Ticks without an acknowledgement after which a follower that had caught up starts over.
     pub sync_limit_ticks: u32,
-    /// Listen for other servers on all addresses, not only on the one that the list gives this server.
+    /// Whether to listen for peers on all addresses instead of only the one in the membership.
     pub listen_on_all_addresses: bool,
-    /// What is in it: see [`EnsembleConfig::secret`].
+    /// File that contains [`EnsembleConfig::secret`].
     pub peer_secret_file: Option<PathBuf>,
-    /// Every read waits until the server knows that it has seen all writes that were acknowledged before.
+    /// Whether each read waits until this server has applied all writes acknowledged before it.
     pub linearizable_reads: bool,
-    /// Without a leader, serve clients that are content with reads.
+    /// Whether to serve read-only clients while there is no leader.
     pub read_only_mode: bool,
-    /// New sessions are known to their server alone.
+    /// Whether new sessions are local to their server.
     pub local_sessions: bool,
-    /// Until something ephemeral is asked for in them.
+    /// Whether creating an ephemeral node upgrades a local session to a global one.
     pub upgrade_local_sessions: bool,
-    /// Feed observers in the leader's place, and as an observer be fed so.
+    /// Whether a follower replicates to observers, and an observer accepts such a source in place of the leader.
     pub feed_observers: bool,
 }
 
-/// Where servers of a ZooKeeper may follow this one, as their zoo.cfg names it.
+/// Ports on which ZooKeeper servers can follow this server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Learners {
     pub address: IpAddr,
-    /// 0: there are none.
+    /// 0: disabled.
     pub quorum_port: u16,
     pub election_port: u16,
-    /// Where they may come from, besides this machine. Whoever is there is believed whatever it says of its clients.
+    /// Other hosts that may connect. The client identities that they forward are trusted.
     pub allowed: Vec<IpAddr>,
 }
 
@@ -303,27 +303,27 @@ impl Learners {
     }
 }
 
-/// Switches for what clients can do.
+/// Optional features.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Features {
     /// TTL nodes.
     pub extended_types: bool,
-    /// Hard quotas refuse writes.
+    /// Whether writes that exceed a hard quota are rejected.
     pub enforce_quota: bool,
-    /// No permission is ever checked.
+    /// Whether all ACL checks are skipped.
     pub skip_acl: bool,
-    /// Clients with the right to it may change who is in the ensemble, and new servers may join.
+    /// Whether `reconfig` may change the membership.
     pub reconfig: bool,
-    /// A server that is listed alone is in no ensemble.
+    /// Whether a server that is the only one listed runs standalone instead of as an ensemble of one.
     pub standalone: bool,
 }
 
-/// When empty containers and expired TTL nodes are removed.
+/// Deletion of empty containers and expired TTL nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Container {
     pub check_interval_ms: u64,
     pub deletions_per_minute_max: u32,
-    /// A container that never had a child is removed when it is older than this; 0: never.
+    /// Age at which a container that never had a child is deleted. 0: never.
     pub never_used_ms: u64,
 }
 
@@ -332,7 +332,7 @@ pub struct Container {
 pub struct DigestAuth {
     pub enabled: bool,
     pub algorithm: Algorithm,
-    /// `user:base64(hash(user:password))`: whoever authenticates so passes every permission check.
+    /// `user:base64(hash(user:password))` of the super user, who passes every ACL check.
     pub super_digest: Option<String>,
 }
 
@@ -347,36 +347,36 @@ impl std::fmt::Debug for DigestAuth {
     }
 }
 
-/// What operators may ask, and where.
+/// Four-letter commands and the admin HTTP server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Admin {
     pub four_letter_words: Whitelist,
-    /// Whether there is an HTTP endpoint.
+    /// Whether the admin HTTP server runs.
     pub enabled: bool,
     pub address: IpAddr,
-    /// 0: any free one.
+    /// 0: any free port.
     pub port: u16,
-    /// Begins with a slash; ZooKeeper's commands are found under it.
+    /// URL path of ZooKeeper's AdminServer commands. Starts with a slash.
     pub command_path: String,
-    /// HTTPS is spoken on the port, too.
+    /// Whether the port accepts HTTPS as well as HTTP.
     pub https: bool,
-    /// Nothing is answered without it.
+    /// Whether the port accepts only HTTPS.
     pub https_only: bool,
-    /// Who asks must show a certificate.
+    /// Whether clients must present a certificate.
     pub need_certificate: bool,
-    /// An HTTP connection on which nothing is asked for so long is closed.
+    /// Time after which an idle HTTP connection is closed.
     pub idle_timeout_ms: u64,
 }
 
-/// An HTTP endpoint for metrics and probes alone; they are on that of [`Admin`] too.
+/// A separate HTTP server for metrics and probes, which the [`Admin`] server also provides.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Metrics {
     pub address: IpAddr,
-    /// 0: there is none.
+    /// 0: disabled.
     pub port: u16,
 }
 
-/// What is logged, to standard error.
+/// Logging to standard error.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Log {
     /// off, error, warn, info, debug or trace.
@@ -384,7 +384,7 @@ pub struct Log {
     pub format: LogFormat,
 }
 
-/// How a line of the log looks.
+/// Format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogFormat {
     Text,
@@ -392,32 +392,32 @@ pub enum LogFormat {
     Json,
 }
 
-/// Who changes what, written down.
+/// The audit log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Audit {
     pub enabled: bool,
-    /// None: standard output.
+    /// `None`: standard output.
     pub file: Option<PathBuf>,
 }
 
 impl Config {
-    /// Where clients connect, unless `tls_port` is the only way.
+    /// Returns the address of the client port. It is unused if clients can connect only to `tls_port`.
     pub fn client_address(&self) -> SocketAddr {
         SocketAddr::new(self.client.address, self.client.port)
     }
 
-    /// Where clients connect with TLS alone.
+    /// Returns the address of the TLS-only client port, if there is one.
     pub fn tls_address(&self) -> Option<SocketAddr> {
         let client = &self.client;
         (client.tls_port > 0).then(|| SocketAddr::new(client.tls_address.unwrap_or(client.address), client.tls_port))
     }
 
-    /// Whether every client must show who it is.
+    /// Whether every client must authenticate, with a required scheme or a TLS certificate.
     pub fn admits_nobody_unknown(&self) -> bool {
         !self.auth.required.is_empty() || !self.client.plaintext && self.tls.policy.clients == Clients::Need
     }
 
-    /// The files that HTTPS needs; `None`: there is none.
+    /// Returns the TLS settings of the admin server, or `None` if it does not use HTTPS.
     pub fn https(&self) -> Option<Tls> {
         let Admin { enabled, https, https_only, need_certificate, .. } = self.admin;
         let clients = if need_certificate { Clients::Need } else { Clients::None };
@@ -425,7 +425,7 @@ impl Config {
         (enabled && (https || https_only)).then(|| Tls { policy, ..self.tls.clone() })
     }
 
-    /// What the four-letter words tell about the settings.
+    /// Returns the settings that four-letter and admin commands report.
     pub fn admin_settings(&self) -> admin::Settings {
         admin::Settings {
             client_port: self.client.uses_port().then_some(self.client.port),
@@ -443,7 +443,7 @@ impl Config {
         }
     }
 
-    /// So many ticks, and never less than it takes to notice that a leader is gone and to elect one.
+    /// Converts ticks to milliseconds. The result is at least the time needed to detect a failed leader and elect a new one.
     pub fn ticks_ms(&self, ticks: u32) -> u64 {
         (u64::from(ticks) * u64::from(self.session.tick_time_ms)).max(2 * self.replication.election_timeout_ms)
     }
@@ -460,8 +460,8 @@ impl Config {
         }
     }
 
-    /// The settings as TOML, one section after the other, loadable again. The super digest stands as a comment only:
-    /// this text ends up in logs and tickets.
+    /// Returns the settings as loadable TOML. Secrets are omitted, with a comment saying whether they are set, because this text ends up
+    /// in logs and bug reports.
     pub fn to_toml(&self) -> String {
         let mut text = String::new();
         let mut section = "";
@@ -485,8 +485,8 @@ impl Config {
         text
     }
 
-    /// What holds before anything is read. `session.timeout_ms_*` 0 and an empty `data.log_dir` mean "derive it" until
-    /// [`load()`] has gone through.
+    /// Returns the defaults. Until [`load()`] finishes, a `session.timeout_ms_*` of 0 and an empty `data.log_dir` mean that the value
+    /// is derived from other settings.
     fn falconer() -> Config {
         Config {
             server: Server { id: 0 },
@@ -555,8 +555,7 @@ impl Config {
         }
     }
 
-    /// What holds under a zoo.cfg before its keys are read: ZooKeeper's defaults, except that the wildcard address is
-    /// IPv4 only.
+    /// Returns the defaults for a zoo.cfg. They are ZooKeeper's, except that the wildcard address is IPv4 only.
     fn zookeeper() -> Config {
         let mut config = Config::falconer();
         config.client.address = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -572,7 +571,7 @@ impl Config {
 }
 
 impl Default for Config {
-    /// The settings of `falconer serve` without a config file and without a `myid`.
+    /// Returns the settings of `falconer serve` without a configuration file or `myid`.
     fn default() -> Config {
         load::Draft::new(Config::falconer()).derive().expect("the defaults are valid").config
     }

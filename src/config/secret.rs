@@ -1,19 +1,19 @@
-//! The secret that the servers of an ensemble share. While there is a file of the same name with `.old` behind it, what that one
-//! holds is taken from others too, so that a new secret can come to one server after the other.
-//! Refuses one that anybody could guess or read, and is never shown.
+//! The shared secret that authenticates the servers of an ensemble. It is never printed, and a short or world-readable one is rejected.
+//!
+//! While a file with the same name plus `.old` exists, its secret is accepted from peers too. This allows a rolling rotation.
 
 use super::error::{ConfigError, Place};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// What cannot be guessed: 32 bytes.
+/// Minimum length that makes the secret infeasible to guess.
 const BYTES_MIN: usize = 32;
-/// More is another file.
+/// A longer file is assumed to be the wrong one.
 const BYTES_MAX: usize = 4096;
-/// Permissions of everybody who is neither owner nor group.
+/// File mode bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
 
-/// A shared secret; the line end behind it is not part of it.
+/// A shared secret, without the file's trailing line endings.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
     bytes: Vec<u8>,
@@ -25,12 +25,12 @@ impl Secret {
         &self.bytes
     }
 
-    /// The one before it, as long as its file is there.
+    /// Returns the previous secret, if the `.old` file exists.
     pub fn old_bytes(&self) -> Option<&[u8]> {
         self.old.as_deref()
     }
 
-    /// Reads `file`, which was named at `named_at`.
+    /// Reads `file`. `named_at` is the location of the setting, for error messages.
     pub(super) fn read(file: &Path, named_at: &Place) -> Result<Secret, ConfigError> {
         let mut old = file.as_os_str().to_owned();
         old.push(".old");
@@ -41,15 +41,14 @@ impl Secret {
 
 fn read(file: &Path, named_at: &Place) -> Result<Vec<u8>, ConfigError> {
     let unreadable = |error| ConfigError::Unreadable { file: file.to_owned(), error };
-    let refuse = |what: String| {
-        Err(ConfigError::Refused { place: named_at.clone(), what: format!("the secret of the ensemble, {}, {what}", file.display()) })
-    };
+    let refuse =
+        |what: String| Err(ConfigError::Refused { place: named_at.clone(), what: format!("the peer secret {} {what}", file.display()) });
     let about = std::fs::metadata(file).map_err(unreadable)?;
     if !about.is_file() {
         return refuse("is not a file".into());
     }
     if about.permissions().mode() & OTHERS != 0 {
-        return refuse(format!("can be read or changed by everybody: `chmod o= {}`", file.display()));
+        return refuse(format!("is accessible to all users; run `chmod o= {}`", file.display()));
     }
     if about.len() > BYTES_MAX as u64 {
         return refuse(format!("is longer than {BYTES_MAX} bytes"));
@@ -59,8 +58,8 @@ fn read(file: &Path, named_at: &Place) -> Result<Vec<u8>, ConfigError> {
         bytes.pop();
     }
     if bytes.len() < BYTES_MIN {
-        let remedy = format!("`(umask 077; head -c 32 /dev/urandom | base64 > {})`, the same file on every server", file.display());
-        return refuse(format!("has {} bytes, at least {BYTES_MIN} are needed: {remedy}", bytes.len()));
+        let remedy = format!("run `(umask 077; head -c 32 /dev/urandom | base64 > {})` and copy the file to every server", file.display());
+        return refuse(format!("has {} bytes but needs at least {BYTES_MIN}; {remedy}", bytes.len()));
     }
     Ok(bytes)
 }

@@ -1,20 +1,19 @@
-//! One setting: its names, and how a value is read, checked, stored and shown.
-//! Refuses to know where a value came from.
+//! The definition of one setting: its names, and how its value is parsed, validated, stored and printed.
 
 use super::{Config, Password};
 
-/// One setting.
+/// One entry of the settings table.
 pub struct Setting {
     /// `section.key` in TOML.
     pub key: &'static str,
-    /// The key in a zoo.cfg, which may also carry the prefix `zookeeper.`; empty where ZooKeeper has no such thing.
+    /// The key in a zoo.cfg, where it may have the prefix `zookeeper.`. Empty if a zoo.cfg uses `key` instead.
     pub zoo: &'static str,
-    /// One sentence for the docs.
+    /// Description for the settings reference.
     pub about: &'static str,
     pub(super) access: Access,
 }
 
-/// How a value is read, checked and stored.
+/// The type of a setting, with its accessors.
 pub(super) enum Access {
     Number {
         min: u64,
@@ -26,24 +25,24 @@ pub(super) enum Access {
         slot: fn(&mut Config) -> &mut bool,
         get: fn(&Config) -> bool,
     },
-    /// `set` says whether the text is allowed.
+    /// `set` returns whether the text is valid.
     Text {
         allowed: &'static str,
         set: fn(&mut Config, &str) -> bool,
         get: fn(&Config) -> Option<String>,
     },
-    /// Never shown. An empty text is allowed and means none.
+    /// Never printed. An empty text means that the secret is not set.
     Secret {
         slot: fn(&mut Config) -> &mut Password,
         get: fn(&Config) -> &Password,
     },
 }
 
-/// A value as it stands in its source.
+/// A value as it appears in its source.
 pub(super) enum Given<'a> {
-    /// From a zoo.cfg or a flag: not typed.
+    /// Untyped text from a zoo.cfg or a flag.
     Plain(&'a str),
-    /// From TOML: the type must fit.
+    /// This and the next two variants come from TOML and must match the setting's type.
     Integer(&'a str),
     Boolean(bool),
     String(&'a str),
@@ -52,11 +51,11 @@ pub(super) enum Given<'a> {
 }
 
 impl Setting {
-    /// Stores the value if it is allowed, and says so.
+    /// Stores the value if it is valid, and returns whether it is.
     pub(super) fn set(&self, config: &mut Config, given: &Given<'_>) -> bool {
         match (&self.access, given) {
             (Access::Number { min, max, set, .. }, Given::Plain(text) | Given::Integer(text)) => match number(text) {
-                // ZooKeeper's way to say "the default". Where 0 means that here, -1 means it too.
+                // ZooKeeper uses -1 for the default. Accept it wherever 0 is valid.
                 Some(-1) if *min == 0 && matches!(given, Given::Plain(_)) => {
                     set(config, 0);
                     true
@@ -84,7 +83,7 @@ impl Setting {
         }
     }
 
-    /// What may stand there, in words.
+    /// Describes the valid values.
     pub fn allowed(&self) -> String {
         match self.access {
             Access::Number { min, max, .. } => format!("{min} to {max}"),
@@ -94,7 +93,7 @@ impl Setting {
         }
     }
 
-    /// Whether there is a value where [`Setting::shown`] has none.
+    /// Whether the setting has a value. Unlike [`Setting::shown`], this also works for secrets.
     pub(super) fn is_set(&self, config: &Config) -> bool {
         match self.access {
             Access::Secret { get, .. } => !get(config).0.is_empty(),
@@ -103,12 +102,12 @@ impl Setting {
         }
     }
 
-    /// Whether a value must not even stand in an error.
+    /// Whether the value must be kept out of error messages.
     pub(super) fn is_secret(&self) -> bool {
         matches!(self.access, Access::Secret { .. }) || self.key == SUPER_DIGEST
     }
 
-    /// The value as TOML; `None` for a secret, and for a path that was not given.
+    /// Returns the value as TOML, or `None` for a secret or an unset value.
     pub(super) fn shown(&self, config: &Config) -> Option<String> {
         match self.access {
             Access::Number { get, .. } => Some(get(config).to_string()),
@@ -121,7 +120,7 @@ impl Setting {
 
 const SUPER_DIGEST: &str = "digest_auth.super_digest";
 
-/// Decimal, or hexadecimal with 0x. `_` may group digits as in TOML.
+/// Parses a decimal or `0x` hexadecimal number. `_` may group digits, as in TOML.
 fn number(text: &str) -> Option<i128> {
     let digits = text.replace('_', "");
     match digits.strip_prefix("0x").or_else(|| digits.strip_prefix("0X")) {

@@ -1,5 +1,4 @@
-//! Falconer's own TOML: sections and keys of the table in `settings`, each value of its own type.
-//! Refuses everything that is not in the table.
+//! Reads Falconer's TOML format. Every key must be in the settings table, and every value must have its setting's type.
 
 use super::error::{ConfigError, Place};
 use super::load::{Draft, nearest};
@@ -9,7 +8,7 @@ use super::{toml_rates, toml_servers};
 use std::path::Path;
 use toml::de::{DeTable, DeValue};
 
-/// Takes every key into the draft. `file` names the source in errors; an embedded profile has a made-up one.
+/// Applies every key to the draft. `file` names the source in errors; for a built-in profile it is a label, not a path.
 pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), ConfigError> {
     let root = DeTable::parse(text).map_err(|error| mistake(text, file, &error))?;
     for (section, content) in root.get_ref() {
@@ -44,7 +43,7 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
     Ok(())
 }
 
-/// What the parser finds wrong with a file, in one line.
+/// Converts a TOML parse error into a one-line error with its location.
 pub fn mistake(text: &str, file: &Path, error: &toml::de::Error) -> ConfigError {
     let place = Place::line(file, line_of(text, error.span().map_or(0, |span| span.start)));
     ConfigError::Syntax { place, what: error.message().replace('\n', ", ") }
@@ -59,7 +58,7 @@ fn given<'a>(value: &'a DeValue<'a>) -> Given<'a> {
     }
 }
 
-/// The line, from 1, that holds a byte.
+/// Returns the 1-based number of the line that contains byte offset `at`.
 fn line_of(text: &str, at: usize) -> usize {
     1 + text.as_bytes()[..at.min(text.len())].iter().filter(|&&b| b == b'\n').count()
 }

@@ -1,5 +1,4 @@
-//! Rates for clients in TOML: `[[limits.rates]]`, one table for each.
-//! Refuses a rate that is about nobody, or limits nothing.
+//! Reads and prints `[[limits.rates]]` tables. Each table selects clients or a path in exactly one way and sets at least one rate.
 
 use super::error::{ConfigError, Place};
 use super::load::nearest;
@@ -11,9 +10,9 @@ use toml::de::{DeTable, DeValue};
 const KEYS: [&str; 6] = ["address", "identity", "path", "requests_per_s", "writes_per_s", "bytes_per_s"];
 const PER_S_MAX: u64 = 1 << 40;
 
-/// What stands under `limits.rates`, at `place`; `at` finds the place of a byte.
+/// Parses the value of `limits.rates`, which starts at `place`. `at` maps a byte offset to its location.
 pub(super) fn read(content: &DeValue<'_>, at: &dyn Fn(usize) -> Place, place: &Place) -> Result<Vec<Rate>, ConfigError> {
-    let wrong = || ConfigError::Refused { place: place.clone(), what: "rates are listed as [[limits.rates]]".into() };
+    let wrong = || ConfigError::Refused { place: place.clone(), what: "limits.rates: expected [[limits.rates]] tables".into() };
     let DeValue::Array(rates) = content else { return Err(wrong()) };
     let one = |rate: &toml::Spanned<DeValue<'_>>| match rate.get_ref() {
         DeValue::Table(fields) => one(fields, at, &at(rate.span().start)),
@@ -50,7 +49,7 @@ fn one(fields: &DeTable<'_>, at: &dyn Fn(usize) -> Place, place: &Place) -> Resu
     if whose.len() != 1 {
         return Err(ConfigError::Refused {
             place: place.clone(),
-            what: "limits.rates: one of address, identity and path says whom it is about".into(),
+            what: "limits.rates: exactly one of address, identity and path is required".into(),
         });
     }
     if per_s == [0; 3] {
@@ -67,7 +66,7 @@ fn network(text: &str) -> Option<Whose> {
     bits.is_none_or(|bits| bits.parse::<u32>().is_ok_and(|bits| bits <= bits_max)).then(|| Whose::Address(text.into()))
 }
 
-/// As [`read`] takes it.
+/// Formats a rate as TOML that [`read`] accepts.
 pub(super) fn show(rate: &Rate) -> String {
     let text = |text: &str| toml::Value::String(text.into()).to_string();
     let mut shown = match &rate.whose {

@@ -1,5 +1,4 @@
-//! The servers of an ensemble in TOML: `[[ensemble.servers]]`, one table for each.
-//! Refuses everything else under `ensemble`.
+//! Reads and prints `[[ensemble.servers]]` tables, one per server. The `ensemble` section has no other keys.
 
 use super::ensemble::{Listed, ServerConfig};
 use super::error::{ConfigError, Place};
@@ -10,13 +9,13 @@ use toml::de::{DeTable, DeValue};
 
 const KEYS: [&str; 10] =
     ["id", "host", "peer_port", "election_port", "others", "observer", "weight", "group", "client_address", "client_port"];
-/// ZooKeeper's.
+/// ZooKeeper's customary quorum port.
 const PEER_PORT: u16 = 2888;
 
-/// What stands under `ensemble`, which opens at `place`; `at` finds the place of a byte.
+/// Parses the `ensemble` section, which starts at `place`. `at` maps a byte offset to its location.
 pub(super) fn read(content: &DeValue<'_>, at: &dyn Fn(usize) -> Place, place: Place) -> Result<Vec<Listed>, ConfigError> {
     let wrong = |place, key: &str| {
-        let what = format!("{key}: servers are listed as [[ensemble.servers]], each with id and host");
+        let what = format!("{key}: expected [[ensemble.servers]] tables, each with id and host");
         ConfigError::Refused { place, what }
     };
     let DeValue::Table(table) = content else { return Err(wrong(place, "ensemble")) };
@@ -79,7 +78,7 @@ fn one(fields: &DeTable<'_>, at: &dyn Fn(usize) -> Place, place: Place) -> Resul
         return Err(missing(&place, "ensemble.servers", "host"));
     }
     if server.client_address.is_some() && server.client_port.is_none() {
-        return Err(missing(&place, "ensemble.servers", "client_port, to go with client_address,"));
+        return Err(missing(&place, "ensemble.servers", "client_port, which client_address requires,"));
     }
     Ok(Listed { place, server, group })
 }
@@ -116,7 +115,7 @@ pub(super) fn shown(value: &DeValue<'_>) -> String {
     }
 }
 
-/// As [`read`] takes it.
+/// Formats a server as TOML that [`read`] accepts.
 pub(super) fn show(server: &ServerConfig) -> String {
     let ServerConfig { id, host, peer_port, election_port, others, client_address, client_port, observer, weight, group } = server;
     let text = |text: &str| toml::Value::String(text.into()).to_string();

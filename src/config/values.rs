@@ -1,5 +1,4 @@
-//! Values that are more than a number or a word: paths, addresses, lists of cores.
-//! Refuses to say why: the table of settings says what is allowed.
+//! Parsers for paths, lists, addresses and CPU sets. They return `None` for invalid input; the settings table describes what is valid.
 
 use super::Pinning;
 use std::net::{IpAddr, ToSocketAddrs};
@@ -9,7 +8,7 @@ pub(super) fn parse_path(text: &str) -> Option<PathBuf> {
     (!text.is_empty() && !text.contains('\0')).then(|| PathBuf::from(text))
 }
 
-/// Names with commas between.
+/// Splits a comma-separated list, dropping empty items.
 pub(super) fn parse_list(text: &str) -> Vec<String> {
     text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
@@ -30,7 +29,7 @@ pub(super) fn parse_pinning(text: &str) -> Option<Pinning> {
         "none" => return Some(Pinning::None),
         _ => {}
     }
-    /// More than the kernel's CPU_SETSIZE is a slip.
+    /// The highest CPU number that fits the kernel's `CPU_SETSIZE`.
     const CPU_MAX: usize = 1023;
     let mut cpus = Vec::new();
     for part in text.split(',') {

@@ -1,5 +1,5 @@
-//! ZooKeeper's zoo.cfg as it stands: Java properties, keys with or without the prefix `zookeeper.`, the file with the
-//! members that it may name. Refuses what would be dangerous to leave out: protection that is asked for and not there.
+//! Reads a ZooKeeper zoo.cfg and the dynamic configuration file that it may name. Both are Java properties. Keys of the zoo.cfg may
+//! have the prefix `zookeeper.`.
 
 use super::accounts::Accounts;
 use super::demands::Demands;
@@ -14,11 +14,11 @@ use super::zoo_values;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The class that serves metrics in ZooKeeper, and where it does unless it is told.
+/// Class name suffix and default port of ZooKeeper's Prometheus metrics provider.
 const PROMETHEUS: &str = ".PrometheusMetricsProvider";
 const PROMETHEUS_PORT: &str = "7000";
 
-/// One key and value, and the line they start on.
+/// A key and its value, with the line on which they start.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Property {
     pub line: usize,
@@ -26,7 +26,7 @@ pub(super) struct Property {
     pub value: String,
 }
 
-/// Takes every property into the draft.
+/// Applies every property of a zoo.cfg to the draft.
 pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), ConfigError> {
     let mut members = Membership::default();
     let (mut demands, mut accounts) = (Demands::default(), Accounts::default());
@@ -54,13 +54,13 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
         } else if key == "metricsProvider.className" && value.ends_with(PROMETHEUS) {
             prometheus = Some(place);
         } else if let Some(setting) = SETTINGS.iter().find(|s| name_of(s) == key) {
-            // What matters here is that there is a port, not which one.
+            // `observerMasterPort` is a switch here: only the presence of a port matters.
             let value = match value.parse::<u16>() {
                 Ok(0) if key == "observerMasterPort" => "false",
                 Ok(_) if key == "observerMasterPort" => "true",
                 _ => value,
             };
-            // ZooKeeper takes clientPort=0 as not given.
+            // ZooKeeper treats clientPort=0 as unset.
             if !(key == "clientPort" && value == "0") {
                 draft.set(setting, &Given::Plain(value), &property.key, value, place)?;
             }
@@ -75,17 +75,17 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
     }
     if let Some(dynamic) = dynamic_file.filter(|path| !path.is_empty()) {
         if let Some((place, key)) = member_line {
-            let what = format!("{key} must stand in the dynamicConfigFile, {dynamic}, where there is one");
+            let what = format!("{key} must be in the dynamicConfigFile, {dynamic}");
             return Err(ConfigError::Refused { place, what });
         }
         read_dynamic(Path::new(&dynamic), &mut members)?;
         draft.membership_path = Some(super::MembershipPath::Dynamic(dynamic.into()));
     }
-    // The one version that is allowed, unless a list of them stands there.
+    // `ssl.protocol` selects a single version, unless `ssl.enabledProtocols` is set.
     if let Some((value, place)) = protocol.filter(|_| !draft.is_set("tls.versions")) {
         draft.set_key("tls.versions", &value, "ssl.protocol", place)?;
     }
-    // Who scrapes a ZooKeeper there finds the same figures, unless the file has another port.
+    // Keep existing Prometheus scrape targets working, unless the file names another port.
     if let Some(place) = prometheus.filter(|_| !draft.is_set("metrics.port") && !has_https_metrics) {
         draft.set_key("metrics.port", PROMETHEUS_PORT, "metricsProvider.className", place)?;
     }
@@ -99,7 +99,7 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
     }
     let links = &draft.config().links;
     if links.tls != Tls::default() && !links.accept_uncertified && !demands.wants_encrypted_peers() {
-        draft.warn("the certificates of ssl.quorum.* have no effect without sslQuorum=true or portUnification=true".into());
+        draft.warn("the ssl.quorum.* certificates have no effect without sslQuorum=true or portUnification=true".into());
         draft.without_link_certificates();
     }
     demands.check(listed.len(), draft)?;
@@ -111,12 +111,12 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
     Ok(())
 }
 
-/// A setting that ZooKeeper does not have goes by the name that it has in TOML. ZooKeeper ignores it there.
+/// Returns a setting's key in a zoo.cfg. Falconer's own settings keep their TOML keys, which ZooKeeper ignores.
 fn name_of(setting: &Setting) -> &'static str {
     if setting.zoo.is_empty() { setting.key } else { setting.zoo }
 }
 
-/// The lines about membership in a file of their own, as ZooKeeper writes it when `reconfig` is allowed.
+/// Reads the membership from a dynamic configuration file, which ZooKeeper writes when `reconfig` is enabled.
 fn read_dynamic(file: &Path, members: &mut Membership) -> Result<(), ConfigError> {
     for property in properties(&read(file)?) {
         let place = Place::line(file, property.line);
@@ -124,14 +124,14 @@ fn read_dynamic(file: &Path, members: &mut Membership) -> Result<(), ConfigError
         if is_membership(key) {
             members.take(key, &property, &place)?;
         } else if key != "version" {
-            let what = format!("{key:?} does not belong here: only server.N, group.N and weight.N do");
+            let what = format!("{key:?} is not allowed in a dynamic configuration file: expected server.N, group.N or weight.N");
             return Err(ConfigError::Refused { place, what });
         }
     }
     Ok(())
 }
 
-/// ZooKeeper has a server's role in two places; the list decides.
+/// Records `peerType`. If it contradicts the server's `server.N` line, that line takes precedence.
 fn check_role(role: &str, place: &Place, key: &str, draft: &mut Draft) -> Result<(), ConfigError> {
     let observer = match role.to_ascii_lowercase().as_str() {
         "observer" => true,
@@ -145,12 +145,12 @@ fn check_role(role: &str, place: &Place, key: &str, draft: &mut Draft) -> Result
     Ok(())
 }
 
-/// The keys and values of a file of Java; of a key that stands there twice the last value.
+/// Parses Java properties into a map. The last value of a repeated key wins.
 pub fn java_properties(text: &str) -> BTreeMap<String, String> {
     properties(text).into_iter().map(|property| (property.key, property.value.trim_end().to_owned())).collect()
 }
 
-/// Reads Java properties: comments, three separators, continued lines, escapes. Anything at all can be read.
+/// Parses Java properties, with comments, all three separators, continuation lines and escapes. Every input is valid.
 pub(super) fn properties(text: &str) -> Vec<Property> {
     logical_lines(text)
         .into_iter()
@@ -161,7 +161,7 @@ pub(super) fn properties(text: &str) -> Vec<Property> {
         .collect()
 }
 
-/// Lines without comments and blank ones, continued ones joined.
+/// Returns the logical lines with their line numbers: continuations are joined, and comments and blank lines are dropped.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     let mut open: Option<(usize, String)> = None;
@@ -183,7 +183,7 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
     found
 }
 
-/// Where the key ends and the value starts: at the first `=`, `:` or blank that is not escaped.
+/// Splits a line into key and value at the first unescaped `=`, `:` or whitespace.
 fn split(line: &str) -> (&str, &str) {
     let mut escaped = false;
     let end = line.find(|c: char| {
@@ -201,7 +201,7 @@ fn blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\x0c')
 }
 
-/// Undoes `\t`, `\n`, `\r`, `\f`, `\uXXXX`; any other escaped character stands for itself. A bad `\u` stays as it is.
+/// Decodes `\t`, `\n`, `\r`, `\f` and `\uXXXX`. Any other escaped character stands for itself. An invalid `\u` is kept.
 fn unescape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars();
