@@ -94,7 +94,9 @@ def setting_case(directory, name, key, file_name, allowed):
         base = context if file_name.endswith(".toml") else "dataDir=data\nclientPort=2181\n" + context.replace("'", "")
         base = "".join(line for line in base.splitlines(keepends=True) if line.split("=")[0] not in (name, key))
         default = (release.effective_settings(directory, file_name, base) or {}).get(name)
-        if allowed == "true or false":
+        if key == "skipACL":
+            values = ["yes"]  # The only value that ZooKeeper accepts. Release 0.1.0 wrongly accepted `true` as well.
+        elif allowed == "true or false":
             values = [False, True] if default else [True, False]
         elif re.match(r"\d+ to \d+", allowed):
             values = [(default or 0) + 1, 2281, 1 << 20, 1 << 30]
