@@ -1,7 +1,7 @@
-//! The HTTP endpoint for operators: one thread of its own with low priority, so that nobody who looks slows a client down.
-//! What pages need of the server comes from the thread that answers four-letter words too.
-//! Refuses to know the pages (`admin::web` does), and to stop a server that is otherwise fine: a port that is taken is a
-//! warning.
+//! The admin and metrics HTTP servers. They share one low-priority thread, so that HTTP requests do not slow clients down.
+//!
+//! `admin::web` defines the pages, and their statistics come from the thread that handles four-letter commands. Failing to bind a
+//! port is only a warning, because the server can still serve clients.
 
 mod downloads;
 mod edits;
@@ -50,46 +50,46 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-/// Connections at a time; others wait until one of these ends.
+/// Maximum number of open connections. Further ones wait in the accept queue.
 const CONNECTIONS_MAX: usize = 64;
-/// How long a taken port is tried again: a server that was just stopped may still hold it.
+/// How long to retry a port that is in use. A server that has just stopped may still hold it.
 const BIND_PATIENCE: Duration = Duration::from_secs(2);
 const BIND_PAUSE: Duration = Duration::from_millis(50);
-/// How long other servers may take to say how they are.
+/// Timeout for status requests to other servers.
 const SURVEY_PATIENCE: Duration = Duration::from_millis(700);
-/// After a failed accept, such as for want of descriptors.
+/// Delay after a failed accept, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Where it listens, and whether there is more than the metrics and the answers to probes.
+/// Settings of one HTTP listener.
 #[derive(Clone, Copy)]
 struct Door {
     address: SocketAddr,
     only_metrics: bool,
-    /// Who asks without TLS is told so, and nothing else.
+    /// Whether plain HTTP requests are rejected.
     https_only: bool,
 }
 
-/// What all connections share.
+/// State shared by all request handlers.
 struct Desk {
     server: Arc<Server>,
     questions: mpsc::Sender<Question>,
     tls: Arc<HttpTls>,
-    /// Commands are found under this path.
+    /// URL path of ZooKeeper's AdminServer commands.
     commands: String,
-    /// Where clients find this server.
+    /// This server's client address.
     client_address: SocketAddr,
     idle: Duration,
     places: Arc<Semaphore>,
     rights: Rights,
     downloads: Downloads,
-    /// What walks through the whole tree goes one after the other.
+    /// Allows one full tree traversal at a time.
     walks: Semaphore,
     body_bytes_max: usize,
-    /// Clients must show who they are, so who looks at the tree here must, too.
+    /// Whether clients must authenticate, in which case reading the tree over HTTP needs authentication too.
     admits_nobody_unknown: bool,
 }
 
-/// Starts the thread, unless the settings want no endpoint at all. It ends with the process.
+/// Starts the HTTP thread, unless both listeners are disabled. The thread runs until the process exits.
 pub fn start(
     server: Arc<Server>,
     disk: Arc<FileDisk>,
@@ -129,7 +129,7 @@ pub fn start(
         let open = doors.into_iter().map(|door| runtime.spawn(attend(door, desk.clone()))).collect::<Vec<_>>();
         runtime.block_on(async {
             for door in open {
-                // A door that could not be opened has said so.
+                // A listener that failed to bind has already logged the error.
                 let _ = door.await;
             }
         });
@@ -140,18 +140,19 @@ pub fn start(
 async fn attend(door: Door, desk: Arc<Desk>) {
     let listener = match bind(door.address).await {
         Ok(listener) => listener,
-        Err(error) => return tracing::warn!("no HTTP on {}: {error}; clients are served all the same", door.address),
+        Err(error) => return tracing::warn!(address = %door.address, %error, "cannot bind HTTP port; serving clients without it"),
     };
     if let Ok(address) = listener.local_addr() {
-        if !door.only_metrics {
-            desk.server.admin_address.get_or_init(|| address);
-        }
-        let what = if door.only_metrics { "metrics" } else { "for operators" };
         let scheme = if door.https_only { "https" } else { "http" };
-        tracing::info!("{what}: {scheme}://{address}{}", if door.only_metrics { "/metrics" } else { "/" });
+        if door.only_metrics {
+            tracing::info!(url = %format_args!("{scheme}://{address}/metrics"), "metrics server listening");
+        } else {
+            desk.server.admin_address.get_or_init(|| address);
+            tracing::info!(url = %format_args!("{scheme}://{address}/"), "admin server listening");
+        }
     }
     loop {
-        let place = desk.places.clone().acquire_owned().await.expect("it is never closed");
+        let place = desk.places.clone().acquire_owned().await.expect("the semaphore is never closed");
         match listener.accept().await {
             Ok((socket, peer)) => {
                 let desk = desk.clone();
@@ -161,7 +162,7 @@ async fn attend(door: Door, desk: Arc<Desk>) {
                 });
             }
             Err(error) => {
-                tracing::warn!("accepting an HTTP connection failed: {error}");
+                tracing::warn!(%error, "cannot accept HTTP connection");
                 sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -178,13 +179,13 @@ async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     }
 }
 
-/// The first byte of a connection tells whether it speaks TLS. Who is too slow to say one is let go.
+/// Serves one connection, detecting TLS from its first byte. The connection is closed if that byte does not arrive in time.
 async fn serve(socket: TcpStream, peer: SocketAddr, door: Door, desk: Arc<Desk>) {
     let Some(acceptor) = desk.tls.https() else { return converse(socket, peer, door, &desk).await };
     let mut first = [0];
     match timeout(desk.idle, socket.peek(&mut first)).await {
         Ok(Ok(1)) if first == [HANDSHAKE_RECORD] => {
-            // What goes wrong there the other side is told by an alert.
+            // A failed handshake is reported to the client with a TLS alert.
             if let Ok(Ok(stream)) = timeout(desk.idle, TlsAcceptor::from(acceptor.config()).accept(socket)).await {
                 converse(stream, peer, Door { https_only: false, ..door }, &desk).await;
             }
@@ -208,7 +209,7 @@ async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, peer: SocketAddr,
     });
     let mut http = hyper::server::conn::http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(desk.idle);
-    // Who goes away in the middle, or speaks something else, is nobody's problem but his.
+    // A client that disconnects or sends invalid HTTP is not worth logging.
     let _ = http.serve_connection(TokioIo::new(stream), answer).await;
 }
 
@@ -228,11 +229,11 @@ impl Desk {
         }
     }
 
-    /// A page, or what somebody who may have everything can download instead.
+    /// Returns the response, or as `Err` the requested download, which the caller must authorize.
     async fn answer(&self, request: &Request<Incoming>, peer: SocketAddr, door: Door) -> Result<Response<Full<Bytes>>, Download> {
         if !matches!(*request.method(), Method::GET | Method::HEAD | Method::POST) {
-            let mut refusal = response(Answer::text(405, "GET is what there is\n"));
-            refusal.headers_mut().insert(ALLOW, "GET, HEAD, POST".parse().expect("a header"));
+            let mut refusal = response(Answer::text(405, "method not allowed\n"));
+            refusal.headers_mut().insert(ALLOW, "GET, HEAD, POST".parse().expect("valid header value"));
             return Ok(refusal);
         }
         if let Some(refusal) = door.refusal() {
@@ -241,10 +242,10 @@ impl Desk {
         let uri = request.uri();
         let page = Page::of(uri.path(), uri.query().unwrap_or(""), &self.commands);
         let Some(page) = page.filter(|page| !door.only_metrics || matches!(page, Page::Metrics | Page::Ready | Page::Live)) else {
-            return Ok(response(Answer::text(404, "no such page\n")));
+            return Ok(response(Answer::text(404, "not found\n")));
         };
         if page.is_private() && !door.may_be_private(request) {
-            return Ok(response(Answer::text(403, "this page is for this machine: ask for it as localhost or 127.0.0.1\n")));
+            return Ok(response(Answer::text(403, "host name not allowed: use localhost or 127.0.0.1 in the URL\n")));
         }
         if page.changes_figures() && comes_from_elsewhere(request) {
             return Ok(response(Answer::text(403, ELSEWHERE)));
@@ -273,7 +274,7 @@ impl Desk {
         }))
     }
 
-    /// How all servers are. This one need not ask itself over the network.
+    /// Collects the status of all servers. This server's own status comes from `stats`, not over the network.
     async fn survey(&self, stats: &ServerStats) -> Answer {
         let (id, port) = (stats.settings.server_id, self.client_address.port());
         let listed = stats.settings.ensemble.as_ref().and_then(|ensemble| survey::listed_address(&ensemble.membership, id, port));
@@ -287,7 +288,7 @@ impl Desk {
         found.map_or_else(|error| Answer::text(500, format!("{error}\n")), |found| web::ensemble(&found.servers, &found.listed))
     }
 
-    /// What every server says to a word of ours and what follows it. This one has said it already.
+    /// Sends the four-letter command `question` to all other servers, and returns their responses after this server's, `own`.
     async fn ask_all<T: DeserializeOwned + Send + 'static>(&self, stats: &ServerStats, question: &[u8], own: T) -> Told<T> {
         let (id, port) = (stats.settings.server_id, self.client_address.port());
         let mut told = vec![(id, Ok(own))];
@@ -295,23 +296,23 @@ impl Desk {
             let (membership, manner) = (ensemble.membership.clone(), Manner { patience: SURVEY_PATIENCE, tls: self.tls.asks() });
             let question = question.to_vec();
             let asked = tokio::task::spawn_blocking(move || survey::ask_others(&membership, id, port, &question, &manner));
-            told.extend(asked.await.expect("asking does not panic"));
+            told.extend(asked.await.expect("querying other servers does not panic"));
         }
         told
     }
 
-    /// What the command that is asked for wants to have, if it is one and wants something.
+    /// Returns the kind of request body that the addressed admin command takes, if it takes one.
     fn wanted(&self, request: &Request<Incoming>) -> Option<Wanted> {
         Command::find(request.uri().path().strip_prefix(&self.commands)?.strip_prefix('/')?)?.wants()
     }
 
-    /// Closes a part of the client connections, whose clients go to other servers.
+    /// Closes a percentage of the client connections, so that those clients move to other servers.
     async fn shed(&self, body: &[u8], peer: SocketAddr) -> Answer {
         let Some(percentage) = commands::percentage(body) else {
-            let why = "the body says how many of a hundred connections are to be closed, as in {\"percentage\": 25}";
+            let why = "the body must give the percentage of connections to close, such as {\"percentage\": 25}";
             return Answer { status: 400, ..Answer::json(commands::failed("shed_connections", why)) };
         };
-        tracing::info!("{percentage} % of the client connections are closed, as {} wants it", peer.ip());
+        tracing::info!(percentage, address = %peer.ip(), "shedding client connections");
         let mut closed = 0;
         for core in &self.server.cores[..self.server.shards] {
             let (to, count) = oneshot::channel();
@@ -321,10 +322,10 @@ impl Desk {
         Answer::json(commands::shed(percentage, closed))
     }
 
-    /// Changes the tree, for somebody who may.
+    /// Handles a request that changes state. It requires operator rights.
     async fn change(&self, request: Request<Incoming>, peer: SocketAddr, door: Door) -> Response<Full<Bytes>> {
         if door.only_metrics {
-            return response(Answer::text(404, "no such page\n"));
+            return response(Answer::text(404, "not found\n"));
         }
         if let Some(refusal) = door.refusal() {
             return response(refusal);
@@ -348,7 +349,7 @@ impl Desk {
         }
         let (head, body) = request.into_parts();
         let Ok(body) = Limited::new(body, self.body_bytes_max).collect().await else {
-            return response(Answer::refusal(413, "This is more than one request to this server may have."));
+            return response(Answer::refusal(413, "The request body exceeds client.frame_bytes_max."));
         };
         let body = body.to_bytes();
         if wanted == Some(Wanted::Percentage) {
@@ -356,7 +357,7 @@ impl Desk {
         }
         let change = Change::of(head.method.as_str(), head.uri.path(), head.uri.query().unwrap_or(""), &body);
         response(match change {
-            None => Answer::refusal(405, "Nothing can be changed there in this way."),
+            None => Answer::refusal(405, "This method is not allowed for this path."),
             Some(Err(why)) => Answer::refusal(400, &why),
             Some(Ok(change)) => edits::make(&self.server, &change, peer, ids).await,
         })
@@ -364,30 +365,30 @@ impl Desk {
 
     async fn ask(&self, word: [u8; 4], argument: Box<[u8]>) -> ServerStats {
         let (asker, stats) = oneshot::channel();
-        // The answering thread ends only when nobody can ask any more.
+        // The receiving thread runs until all senders are dropped.
         let _ = self.questions.send(Question { asker: Asker::Http(asker), word, argument });
-        *stats.await.expect("every question is answered")
+        *stats.await.expect("every stats request gets a response")
     }
 }
 
 impl Door {
     fn refusal(&self) -> Option<Answer> {
-        self.https_only.then(|| Answer::text(403, "this port speaks HTTPS: ask for the page with https://\n"))
+        self.https_only.then(|| Answer::text(403, "this port requires HTTPS: use an https:// URL\n"))
     }
 
-    /// On a loopback address only who asks by such a name sees what is private.
+    /// Whether private pages may be served. On a loopback listener, the request must pass [`names_loopback`].
     fn may_be_private(&self, request: &Request<Incoming>) -> bool {
         !self.address.ip().is_loopback() || names_loopback(request)
     }
 }
 
-/// Only somebody on this machine can do it, and no page that he has open in a browser.
+/// Changes the log filter. Only loopback clients may do so, and browsers are excluded by their `Origin` header.
 fn change_log(request: &Request<Incoming>, peer: SocketAddr, levels: &str) -> Answer {
     if request.method() != Method::POST {
-        return Answer::text(405, "POST /log?level=debug,falconer::zab=trace changes what is logged\n");
+        return Answer::text(405, "use POST to change the log level, for example POST /log?level=debug,falconer::zab=trace\n");
     }
     if !peer.ip().to_canonical().is_loopback() || request.headers().contains_key(ORIGIN) {
-        return Answer::text(403, "this can only be done from the machine that the server runs on\n");
+        return Answer::text(403, "the log level can be changed only from the server's own host, and not from a browser\n");
     }
     match logging::change(levels) {
         Ok(()) => Answer::text(200, "ok\n"),
@@ -395,17 +396,17 @@ fn change_log(request: &Request<Incoming>, peer: SocketAddr, levels: &str) -> An
     }
 }
 
-/// Whether the request was made to an address or to localhost. A page from elsewhere can make its name lead to this machine, and
-/// would be allowed to read the answer: its requests carry that name.
+/// Whether the `Host` header is absent, an IP address or `localhost`. This prevents DNS rebinding: a foreign site can resolve its name
+/// to this machine and read the responses, but its requests carry that name.
 fn names_loopback(request: &Request<Incoming>) -> bool {
     let Some(host) = request.headers().get(HOST).and_then(|host| host.to_str().ok()) else { return true };
     let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name);
     name.eq_ignore_ascii_case("localhost") || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
-const ELSEWHERE: &str = "a page from elsewhere has asked for this\n";
+const ELSEWHERE: &str = "cross-origin requests are not allowed\n";
 
-/// Whether a browser asks for a page that did not come from here.
+/// Whether this is a cross-origin request from a browser.
 fn comes_from_elsewhere(request: &Request<Incoming>) -> bool {
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     let is_foreign = |origin: &str| origin.split_once("://").map(|(_, host)| host) != header("host");
@@ -417,7 +418,7 @@ const POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; fram
 fn response(answer: Answer) -> Response<Full<Bytes>> {
     let Answer { status, content_type, body } = answer;
     let response = Response::builder().status(status).header(CONTENT_TYPE, content_type).header(CACHE_CONTROL, "no-cache");
-    // Nobody else's page can show the console and have it clicked, and nothing in it comes from anywhere else.
+    // Prevent clickjacking, and keep the console from loading resources from other origins.
     let response = response.header(X_FRAME_OPTIONS, "DENY").header(CONTENT_SECURITY_POLICY, POLICY);
-    response.body(Full::new(body.into())).expect("made of valid parts")
+    response.body(Full::new(body.into())).expect("valid status and headers")
 }

@@ -1,7 +1,8 @@
-//! Backups over HTTP: a thread of its own with low priority makes the pieces, and makes the next ones when these have been taken, so
-//! a backup takes a few hundred KiB of memory, and no core that serves clients knows of it. What may still fail when the answer
-//! has begun breaks the connection: who has no end of it has no backup.
-//! Refuses to wait for ever for somebody who takes nothing: the tree cannot free what a backup holds.
+//! Streams backups over HTTP. Each download has a low-priority thread that produces chunks as the client consumes them, so it needs
+//! a few hundred KiB of memory and does not involve the shards.
+//!
+//! An error after the response has started aborts the connection, so that a partial backup never looks complete. A client that stops
+//! reading times out, because the download keeps an old version of the tree in memory.
 
 use crate::admin::web::{Answer, Download};
 use crate::log::disk::Disk;
@@ -28,23 +29,23 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
-/// At a time.
+/// Maximum number of concurrent downloads.
 const DOWNLOADS_MAX: usize = 4;
-/// Pieces that were made and not taken yet.
+/// Maximum number of chunks buffered per download.
 const PIECES_MAX: usize = 2;
 const PIECE_BYTES: usize = 256 << 10;
 const SOURCE_PATIENCE: Duration = Duration::from_secs(5);
-/// How long nothing may be taken.
+/// How long a client may stall before its download is abandoned.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Why an answer ends early.
+/// An error that aborts a response.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Broken(String);
 
 type Piece = Result<Bytes, Broken>;
 
-/// What is sent as it is made.
+/// A response body that is streamed as it is produced.
 pub struct Pieces {
     first: Option<Piece>,
     more: mpsc::Receiver<Piece>,
@@ -63,21 +64,21 @@ impl Body for Pieces {
     }
 }
 
-/// See the module heading.
+/// Starts downloads and limits their number.
 pub struct Downloads {
     server: Arc<Server>,
     disk: Arc<FileDisk>,
     places: Arc<Semaphore>,
 }
 
-/// The making end of an answer.
+/// The producing end of a streamed response.
 struct Maker {
     to: mpsc::Sender<Piece>,
     runtime: Handle,
 }
 
 impl Maker {
-    /// False: nobody wants more.
+    /// Sends a chunk. Returns false if the client has disconnected or stalled.
     fn give(&self, piece: Piece) -> bool {
         self.runtime.block_on(self.to.send_timeout(piece, PATIENCE)).is_ok()
     }
@@ -102,17 +103,17 @@ impl Downloads {
         Downloads { server, disk, places: Arc::new(Semaphore::new(DOWNLOADS_MAX)) }
     }
 
-    /// The answer, or what stands in its place.
+    /// Starts a download, or returns an error response.
     pub async fn make(&self, what: Download) -> Result<Response<Pieces>, Answer> {
-        let source = self.backup_source().await.ok_or(Answer::text(503, "this server has nothing to give at the moment\n"))?;
+        let source = self.backup_source().await.ok_or(Answer::text(503, "this server cannot provide a backup at the moment\n"))?;
         let place = self.places.clone().try_acquire_owned();
-        let place = place.map_err(|_| Answer::text(429, format!("{DOWNLOADS_MAX} backups are being taken; try again later\n")))?;
+        let place = place.map_err(|_| Answer::text(429, format!("{DOWNLOADS_MAX} backups are already in progress; try again later\n")))?;
         let zxid = source.position.zxid;
         let size = if what == Download::ZooKeeper { Some(self.size(&source).await?) } else { None };
         let (to, mut more) = mpsc::channel(PIECES_MAX);
         let (maker, disk) = (Maker { to, runtime: Handle::current() }, self.disk.clone());
         spawn(move || make(what, source, &disk, maker))?;
-        // What goes wrong at the beginning can still be said.
+        // An error before the first chunk can still be reported with a status code.
         let first = match more.recv().await {
             Some(Err(Broken(why))) => return Err(Answer::text(if why == GONE { 410 } else { 500 }, why + "\n")),
             first => first,
@@ -121,7 +122,7 @@ impl Downloads {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         if let Some(size) = size {
-            headers.insert(HeaderName::from_static("last_zxid"), zxid.to_string().parse().expect("a header"));
+            headers.insert(HeaderName::from_static("last_zxid"), zxid.to_string().parse().expect("valid header value"));
             headers.insert(HeaderName::from_static("snapshot_size"), size.into());
         }
         Ok(response)
@@ -130,17 +131,17 @@ impl Downloads {
     async fn backup_source(&self) -> Option<BackupSource> {
         let (to, source) = oneshot::channel();
         self.server.post_pipeline(PipelineMail::BackupSource(to));
-        // While the data is being loaded nobody reads the mail.
+        // The pipeline does not handle control messages while it loads the data.
         timeout(SOURCE_PATIENCE, source).await.ok()?.ok().flatten()
     }
 
-    /// Of a snapshot of ZooKeeper's, which is told before it is sent: it is made twice.
+    /// Returns the size of the snapshot in ZooKeeper's format. A header announces it, so the snapshot is serialized twice.
     async fn size(&self, source: &BackupSource) -> Result<u64, Answer> {
         let (view, (to, size)) = (source.view.clone(), oneshot::channel());
         spawn(move || {
             let mut counted = Counted(0);
             write_snapshot(&view, &mut counted).expect("counting does not fail");
-            // Who has gone away meanwhile needs no answer.
+            // The client may have disconnected.
             let _ = to.send(counted.0);
         })?;
         size.await.map_err(|error| Answer::text(500, format!("{error}\n")))
@@ -160,19 +161,19 @@ impl Write for Counted {
     }
 }
 
-const GONE: &str = "the log does not hold this position any more: begin with a new backup";
+const GONE: &str = "the log no longer contains this position; start with a new full backup";
 
 fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), Answer> {
     let work = || {
-        // Clients of a busy machine must not feel a backup.
+        // Keep the backup from slowing down clients on a busy machine.
         sys::step_aside();
         work();
     };
     let spawned = thread::Builder::new().name("backup".into()).spawn(work);
-    spawned.map(drop).map_err(|error| Answer::text(500, format!("a thread could not be started: {error}\n")))
+    spawned.map(drop).map_err(|error| Answer::text(500, format!("cannot start the backup thread: {error}\n")))
 }
 
-/// On a thread of its own.
+/// Produces a download. Runs on the download's thread.
 fn make(what: Download, source: BackupSource, disk: &FileDisk, mut maker: Maker) {
     match what {
         Download::Snapshot => source.snapshot(|piece| maker.give_bytes(piece)),
@@ -188,13 +189,13 @@ fn make(what: Download, source: BackupSource, disk: &FileDisk, mut maker: Maker)
             }
         }
         Download::ZooKeeper => {
-            // Fails only if nobody wants it.
+            // Fails only if the client has disconnected or stalled.
             let _ = write_snapshot(&source.view, &mut maker);
         }
     }
 }
 
-/// The file of the oldest snapshot from which the log goes on. Nothing if the log begins with an empty tree.
+/// Sends the oldest snapshot file from which the log is complete. Sends nothing if the log starts at the empty tree.
 fn past(source: &BackupSource, disk: &FileDisk, maker: &Maker) -> Result<(), String> {
     if source.log_base == Position::default() {
         return Ok(());
@@ -216,8 +217,8 @@ fn past(source: &BackupSource, disk: &FileDisk, maker: &Maker) -> Result<(), Str
         }
         Ok::<_, crate::log::disk::Errno>(())
     };
-    read().map_err(|errno| format!("{name}: {errno}"))
+    read().map_err(|errno| format!("cannot read {name}: {errno}"))
 }
 
-/// What the endpoint sends: a page, or a download.
+/// A response body: a complete page or a streamed download.
 pub type Sent = Either<http_body_util::Full<Bytes>, Pieces>;

@@ -1,4 +1,4 @@
-//! Changes of the tree that operators make over HTTP, each on a [`Link`] of its own.
+//! Applies the tree changes that operators request over HTTP, each through its own [`Link`].
 
 use super::link::Link;
 use super::tree::user;
@@ -12,19 +12,18 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Without a leader there is no answer.
+/// Timeout for a change. Without a leader, it would never complete.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Of the session that lives as long as the change takes.
+/// Timeout of the session that is opened for one change.
 const SESSION_MS: u32 = 10_000;
 
-/// Makes the change and says what became of it.
+/// Applies the change and returns the HTTP response.
 pub async fn make(server: &Server, change: &Change, peer: SocketAddr, ids: Vec<Id>) -> Answer {
-    let who = user(&ids);
-    tracing::info!("{who} at {} {}", peer.ip(), change.told());
+    tracing::info!(user = %user(&ids), address = %peer.ip(), change = %change.told(), "change requested over HTTP");
     match timeout(PATIENCE, ask(server, change, peer, ids)).await {
         Ok(Ok(answer)) => answer,
-        Ok(Err(error)) => Answer::refusal(503, &format!("This server does not take the change: {error}")),
-        Err(_) => Answer::refusal(504, "There was no answer. Look whether the change was made before you repeat it."),
+        Ok(Err(error)) => Answer::refusal(503, &format!("This server cannot apply the change: {error}")),
+        Err(_) => Answer::refusal(504, "The request timed out. Check whether the change was applied before you retry."),
     }
 }
 

@@ -1,6 +1,5 @@
-//! A connection of a client within the process. It comes from the address of who asks over HTTP and has his identities, so what he
-//! wants goes the way of every client's: it is ordered, checked, logged and audited like any other.
-//! Refuses to say who may: `rights` does.
+//! An in-process client connection with the address and identities of an HTTP caller. Its requests are ordered, checked, logged and
+//! audited like any client's. The caller must already have been authorized by `rights`.
 
 use crate::client::{Event, Session, Ticket};
 use crate::runtime::core::{Mail, Server};
@@ -14,22 +13,22 @@ use std::os::unix::net::UnixStream as Pair;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-/// See the module heading.
+/// A client session over a socket pair to a shard of this server.
 pub struct Link {
     stream: UnixStream,
     session: Session,
     bytes: Vec<u8>,
 }
 
-/// What the server says to a request.
+/// The server's response to a request.
 pub struct Reply {
     pub zxid: Zxid,
-    /// The record, or ZooKeeper's error number.
+    /// The response record, or ZooKeeper's error code.
     pub record: Result<Vec<u8>, Code>,
 }
 
 impl Link {
-    /// `timeout_ms`: of its session, within the server's limits.
+    /// Connects to a shard. The server clamps the session timeout `timeout_ms` to its limits.
     pub fn open(server: &Server, peer: SocketAddr, ids: Vec<Id>, timeout_ms: u32) -> io::Result<Link> {
         let (ours, theirs) = Pair::pair()?;
         let core = server.admission.place(server.shards - 1);
@@ -39,7 +38,7 @@ impl Link {
         Ok(Link { stream, session: Session::new(Ticket::default(), timeout_ms), bytes: vec![0; 64 << 10] })
     }
 
-    /// Sends a request and waits for the reply.
+    /// Sends a request and waits for the response.
     pub async fn call(&mut self, request: &Request<'_>) -> io::Result<Reply> {
         self.session.send(request);
         loop {
@@ -53,7 +52,7 @@ impl Link {
             self.stream.write_all(&output).await?;
             let length = self.stream.read(&mut self.bytes).await?;
             if length == 0 {
-                return Err(io::Error::other("it has closed the connection, see its log"));
+                return Err(io::Error::other("the internal connection was closed; see the server log"));
             }
             self.session.receive(&self.bytes[..length]);
         }

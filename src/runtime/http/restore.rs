@@ -1,7 +1,7 @@
-//! A snapshot that an operator sends takes the place of everything that the ensemble has ([`crate::tree::replacement`]): ZooKeeper's, or
-//! the records of one of ours. It is laid down in the tree as it comes, so a large one takes as much memory there, and no more here; one of
-//! ZooKeeper's is read whole first. Then one request puts it in its place.
-//! Refuses to ask for that unless everything has come.
+//! Restores a running ensemble from an uploaded snapshot, in ZooKeeper's format or as Falconer's snapshot records.
+//!
+//! The upload is staged in the tree as it arrives ([`crate::tree::replacement`]), so it needs its own size in memory there. A ZooKeeper
+//! snapshot is parsed completely first. Only after the whole upload has arrived does one request replace the tree.
 
 use super::link::{Link, Reply};
 use super::tree::user;
@@ -28,32 +28,31 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// Pieces that have come and nobody has taken yet, of the snapshot and of its records.
+/// Capacity, in chunks, of the queues for the upload and for the records converted from it.
 const PIECES_MAX: usize = 4;
-/// Data of one node: well below what any server takes.
+/// Size of one staged node, well below the default request size limit.
 const PART_BYTES: usize = 256 << 10;
-/// The session must outlive a slow sender, and the server allows less than this.
+/// Requested session timeout. It must outlast a slow upload; the server lowers it to its maximum.
 const SESSION_MS: u32 = 600_000;
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
 const DISCARD_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Why it did not work: an HTTP status, and what to say.
+/// An HTTP status and an error message.
 type Failure = (u16, String);
 
-/// Does it, and answers as ZooKeeper's AdminServer.
+/// Restores the uploaded snapshot and responds like ZooKeeper's AdminServer.
 pub async fn restore(server: &Server, body: Incoming, peer: SocketAddr, ids: Vec<Id>) -> Answer {
-    let who = user(&ids);
-    tracing::warn!("{who} at {} sends a snapshot that is to take the place of everything", peer.ip());
+    tracing::warn!(user = %user(&ids), address = %peer.ip(), "restore requested: an uploaded snapshot will replace all data");
     match take(server, body, peer, ids).await {
         Ok(zxid) => Answer::json(commands::restored(zxid)),
         Err((status, why)) => {
-            tracing::warn!("nothing was restored: {why}");
+            tracing::warn!(error = %why, "restore failed");
             Answer { status, ..Answer::json(commands::failed("restore", &why)) }
         }
     }
 }
 
-/// The zxid of the transaction that did it.
+/// Stages the upload and replaces the tree. Returns the zxid of the replacing transaction.
 async fn take(server: &Server, body: Incoming, peer: SocketAddr, ids: Vec<Id>) -> Result<Zxid, Failure> {
     let (to_reader, pieces) = mpsc::channel(PIECES_MAX);
     let (to_link, mut records) = mpsc::channel(PIECES_MAX);
@@ -72,24 +71,24 @@ async fn take(server: &Server, body: Incoming, peer: SocketAddr, ids: Vec<Id>) -
     let Reply { zxid, record } = link.call(&Request::Extension(Extension::Replace)).await.map_err(broken)?;
     match record {
         Ok(_) => Ok(zxid),
-        Err(Code::BAD_ARGUMENTS) => Err((400, "this is no whole snapshot; the servers have logged what is wrong with it".into())),
+        Err(Code::BAD_ARGUMENTS) => Err((400, "the snapshot is incomplete or invalid; see the server log".into())),
         Err(refused) => Err(refusal(refused)),
     }
 }
 
 fn broken(error: io::Error) -> Failure {
-    (503, format!("this server does not take it: {error}"))
+    (503, format!("this server cannot restore the snapshot: {error}"))
 }
 
 fn refusal(refused: Code) -> Failure {
     match refused {
-        Code::NO_AUTH => (403, "the access control list of / forbids it".into()),
-        Code::SYSTEM_ERROR => (507, "the servers have no room for it".into()),
+        Code::NO_AUTH => (403, "permission denied by the ACL of /, /zookeeper or /zookeeper/restore".into()),
+        Code::SYSTEM_ERROR => (507, "the servers lack the memory or disk space for the snapshot".into()),
         refused => (500, refused.name().into()),
     }
 }
 
-/// Hands on what comes. Who breaks off has sent nothing.
+/// Forwards the request body in chunks. An interrupted upload is forwarded as an error.
 async fn receive(mut body: Incoming, to: mpsc::Sender<io::Result<Bytes>>) {
     while let Some(frame) = body.frame().await {
         let piece = match frame.map(hyper::body::Frame::into_data) {
@@ -103,14 +102,14 @@ async fn receive(mut body: Incoming, to: mpsc::Sender<io::Result<Bytes>>) {
     }
 }
 
-/// Reads on for a while though nobody wants it: who is still sending when the connection closes does not see the answer.
+/// Drains an unwanted request body for a limited time. A client that is still sending when the connection closes misses the response.
 pub async fn discard(mut body: Incoming) {
     let rest = async { while let Some(Ok(_)) = body.frame().await {} };
-    // Then he has to do without.
+    // After the timeout, the client may miss it anyway.
     let _ = timeout(DISCARD_PATIENCE, rest).await;
 }
 
-/// A place for the parts, which goes when it is empty.
+/// Creates the parent of the staged nodes. It is a container, so it is deleted once it is empty.
 async fn prepare(link: &mut Link) -> Result<(), Failure> {
     let container = Create { path: PARTS.into(), data: Some(b""), acl: OPEN_ACL, mode: CreateMode::Container };
     match link.call(&Request::CreateContainer(container)).await.map_err(broken)?.record {
@@ -119,18 +118,18 @@ async fn prepare(link: &mut Link) -> Result<(), Failure> {
     }
 }
 
-/// Nobody may read the parts: they hold what other lists protect.
+/// Stages a chunk. The nodes get an ACL that matches no client, because they contain data that other ACLs protect.
 async fn lay_down(link: &mut Link, piece: &[u8]) -> Result<(), Failure> {
-    let nobody = Encoded::write(&[(PERMS_ALL as u32, "ip", "255.255.255.255")]);
+    let unreadable = Encoded::write(&[(PERMS_ALL as u32, "ip", "255.255.255.255")]);
     for part in piece.chunks(PART_BYTES) {
         let path = Cow::Owned(format!("{PARTS}/"));
-        let create = Create { path, data: Some(part), acl: nobody.list(), mode: CreateMode::EphemeralSequential };
+        let create = Create { path, data: Some(part), acl: unreadable.list(), mode: CreateMode::EphemeralSequential };
         link.call(&Request::Create(create)).await.map_err(broken)?.record.map_err(refusal)?;
     }
     Ok(())
 }
 
-/// What comes, for a thread that may block.
+/// Adapts the upload to [`Read`] for a blocking thread.
 struct Pieces {
     from: mpsc::Receiver<io::Result<Bytes>>,
     piece: Bytes,
@@ -150,12 +149,12 @@ impl Read for Pieces {
     }
 }
 
-/// Makes records of whatever it is.
+/// Converts the upload, in either format, to snapshot records.
 fn read(mut source: impl Read, to: &mpsc::Sender<Vec<u8>>) -> Result<(), String> {
     let mut start = [0; 4];
-    source.read_exact(&mut start).map_err(|_| "there is no snapshot: send one as the body".to_owned())?;
+    source.read_exact(&mut start).map_err(|_| "the request body must be a snapshot".to_owned())?;
     let mut source = start.chain(source);
-    // Who does not take more has said why.
+    // If the receiver is gone, it has already reported the error.
     let give = |piece: &[u8]| to.blocking_send(piece.to_vec()).map_err(|_| ());
     if start == *b"ZKSN" {
         let history = zookeeper::read_snapshot(source)

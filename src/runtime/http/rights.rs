@@ -1,7 +1,8 @@
-//! Who may have everything, and do everything, over HTTP: what is asked there passes by all access control lists below `/`. That is the
-//! super user, a user whom the list of `/` gives all permissions by name, and whoever can read the token in the data directory,
-//! which holds everything anyway. Whoever is wrong waits a second, and so does everybody else at that address.
-//! Refuses the world: a list that is open to all says nothing about whom the others trust.
+//! Authenticates operators on the admin port. Operator rights bypass the ACLs below `/`, because backups contain every node.
+//!
+//! An operator is the super user, a digest user whom the stored root ACL gives all permissions in one entry, or a holder of the token in
+//! the data directory, who can read all data anyway. Only an operator can add such an ACL entry (`pipeline::root_acl`), and
+//! `world:anyone` never counts. After a failed login, further logins from the same address wait one second.
 
 use crate::config::Config;
 use crate::pipeline::auth::{AuthConfig, authenticate, is_owner, same_secret};
@@ -24,22 +25,22 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// The token's file in the data directory: new at every start, readable by whom the data belongs to.
+/// Name of the token file in the data directory. It is rewritten at each start and readable only by its owner.
 const TOKEN_FILE: &str = "token";
 
-/// See the module heading.
+/// Verifies operator credentials and throttles failed logins.
 pub struct Rights {
     auth: AuthConfig,
-    /// None: it could not be written.
+    /// `None` if the token file could not be written.
     token: Option<String>,
     guesses: Mutex<Guesses>,
     start: Instant,
 }
 
-/// Whom the audit log names when the token was shown.
+/// User name in the audit log for requests that present the token.
 const TOKEN_USER: &str = "token";
 
-/// What somebody has shown who may not.
+/// Why a request was denied: it had no credentials, or they are not an operator's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Denied {
     Nothing,
@@ -49,7 +50,8 @@ pub enum Denied {
 impl Rights {
     pub fn new(config: &Config) -> Rights {
         let path = config.data.dir.join(TOKEN_FILE);
-        let token = write_token(&path).inspect_err(|error| tracing::warn!("{}: {error}: nobody can show this token", path.display()));
+        let token = write_token(&path)
+            .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "cannot write admin token; token login is disabled"));
         Rights::of(auth_config(config), token.ok())
     }
 
@@ -61,7 +63,7 @@ impl Rights {
         &self.auth
     }
 
-    /// Who it is, for access control lists and the audit log. `root` is the list of `/`.
+    /// Returns the operator's identities, for ACL checks and the audit log. `root` is the stored ACL of `/`.
     pub async fn check(&self, headers: &HeaderMap, address: IpAddr, root: &[Acl]) -> Result<Vec<Id>, Denied> {
         if !headers.contains_key(AUTHORIZATION) {
             return Err(Denied::Nothing);
@@ -78,7 +80,7 @@ impl Rights {
         shown
     }
 
-    /// How long somebody at this address is answered nothing, because the last password from there was wrong.
+    /// Returns how long `address` must still wait after its last failed login.
     fn must_wait(&self, address: IpAddr) -> Option<Duration> {
         let now_ms = self.now_ms();
         let until_ms = self.guesses().wait_until_ms(address, now_ms)?;
@@ -86,7 +88,7 @@ impl Rights {
     }
 
     fn guesses(&self) -> std::sync::MutexGuard<'_, Guesses> {
-        self.guesses.lock().expect("no panic under this lock")
+        self.guesses.lock().expect("the lock is not poisoned")
     }
 
     fn now_ms(&self) -> u64 {
@@ -99,7 +101,7 @@ impl Rights {
         let credentials = match scheme.to_ascii_lowercase().as_str() {
             "bearer" if self.is_token(value.trim()) => return Ok(vec![id("super", TOKEN_USER), id(OPERATOR, "")]),
             "basic" => BASE64_STANDARD.decode(value.trim()).map_err(|_| Denied::NotEnough)?,
-            // As ZooKeeper's AdminServer has it.
+            // The format of ZooKeeper's AdminServer.
             "digest" => value.trim().as_bytes().to_vec(),
             _ => return Err(Denied::NotEnough),
         };
@@ -124,7 +126,7 @@ fn write_token(path: &Path) -> io::Result<String> {
     let mut bytes = [0u8; 32];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     let token = bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
         text
     });
     match std::fs::remove_file(path) {
@@ -151,7 +153,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let token = write_token(&dir.path().join(TOKEN_FILE)).unwrap();
         let again = write_token(&dir.path().join(TOKEN_FILE)).unwrap();
-        assert!(token.len() == 64 && token != again, "each start has its own");
+        assert!(token.len() == 64 && token != again, "each start generates a new token");
         let auth = AuthConfig { digest_enabled: true, super_digest: Some(digest_id(DEFAULT, b"super:s")), ..AuthConfig::default() };
         let rights = Rights::of(auth, Some(again.clone()));
         let root = [

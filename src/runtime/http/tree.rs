@@ -1,5 +1,5 @@
-//! What the console shows of the tree: single nodes as a client with the same identities sees them, and what takes a walk through
-//! all of it, on a thread of its own. Refuses to change anything.
+//! Read-only access to the tree for the console. Single nodes are read as a client with the same identities would read them.
+//! Requests that traverse the tree run on a blocking thread.
 
 use super::Desk;
 use super::rights::Denied;
@@ -31,25 +31,25 @@ impl Desk {
             Page::Tree(lookup) => self.look(&lookup, ids).await,
             Page::Search { path, text, limit } => self.search(path, text, limit, ids).await,
             Page::Size { path } => self.size(path, ids).await,
-            _ => unreachable!("the others are not about the tree"),
+            _ => unreachable!("not a tree page"),
         }
     }
 
-    /// Who it is that may change things.
+    /// Authenticates an operator and returns the operator's identities, or an error response.
     pub(super) async fn identify(&self, headers: &HeaderMap, peer: SocketAddr) -> Result<Vec<Id>, Answer> {
         let Some(view) = self.view().await else { return Err(self.not_now().await) };
-        let root = view.find(path::ROOT).expect("it is always there").acl_id();
+        let root = view.find(path::ROOT).expect("the root always exists").acl_id();
         self.rights.check(headers, peer.ip(), view.acl(root)).await.map_err(|denied| match denied {
             Denied::Nothing => Answer::refusal(401, "Sign in to do this."),
             Denied::NotEnough => {
                 self.audit_refusal(peer);
-                tracing::warn!("{}: somebody could not sign in on the port for operators", peer.ip());
-                Answer::refusal(401, "This is nobody who may change everything here.")
+                tracing::warn!(address = %peer.ip(), "admin login failed");
+                Answer::refusal(401, "The credentials are wrong, or the user has no operator rights.")
             }
         })
     }
 
-    /// Somebody was refused who wanted to do, or to see, what is not for everybody.
+    /// Records a denied HTTP request in the audit log.
     pub(super) fn audit_refusal(&self, peer: SocketAddr) {
         if let Some(audit) = &self.server.audit {
             let line = format!("session=0x0\tuser=\tip={}\toperation=http\tresult=failure\n", peer.ip().to_canonical());
@@ -57,19 +57,19 @@ impl Desk {
         }
     }
 
-    /// Why nothing can be asked of the tree.
+    /// Returns a 503 response that explains why the tree is unavailable.
     async fn not_now(&self) -> Answer {
         let stats = self.ask(*b"srvr", Box::default()).await;
-        let why = stats.why_not_ready().unwrap_or_else(|| "it has only just begun, ask again".into());
-        Answer::refusal(503, &format!("This server does not serve clients at the moment: {why}."))
+        let why = stats.why_not_ready().unwrap_or_else(|| "it has just started; try again".into());
+        Answer::refusal(503, &format!("This server is not serving clients: {why}."))
     }
 
-    /// A core that serves clients; only if there is no other it is the one with the pipeline.
+    /// Returns the last shard's core, which runs the pipeline only if there is no other shard.
     fn core(&self) -> &Core {
         &self.server.cores[self.server.shards - 1]
     }
 
-    /// None without a leader, and while the server starts: nobody reads the mail.
+    /// Returns the current tree, or `None` during startup and without a leader, when the shard might not respond.
     async fn view(&self) -> Option<Arc<View>> {
         if !self.server.is_serving() {
             return None;
@@ -90,7 +90,7 @@ impl Desk {
         lookup.answer(&replies, &watchers)
     }
 
-    /// Clients of all servers.
+    /// Collects the watchers of `path` from all servers.
     async fn watchers(&self, path: &str) -> Whole<Watchers> {
         let argument = path_argument(path);
         let question = [&WATCHERS[..], &argument].concat();
@@ -100,7 +100,7 @@ impl Desk {
 
     async fn search(&self, path: String, text: String, limit: usize, ids: Vec<Id>) -> Answer {
         if text.is_empty() {
-            return Answer::refusal(400, "text=... is a part of the names to be found");
+            return Answer::refusal(400, "The parameter text is required: the part of a node name to search for.");
         }
         let (auth, ids) = (self.rights.auth().clone(), Identities::new(ids));
         let found = self.walk(move |view| {
@@ -118,22 +118,22 @@ impl Desk {
             Some(node) if permits(&auth, view.acl(node.acl_id()), perm::READ, &ids) => {
                 Answer::json(json!({ "nodes_below": node.descendants(), "bytes_below": node.bytes_below() }).to_string())
             }
-            Some(_) => Answer::refusal(403, &format!("The access control list of {path} does not let you read it.")),
-            None => Answer::refusal(404, &format!("There is no node {path}.")),
+            Some(_) => Answer::refusal(403, &format!("The ACL of {path} does not allow you to read it.")),
+            None => Answer::refusal(404, &format!("Node {path} does not exist.")),
         });
         size.await
     }
 
-    /// Walks through the tree as it is now, on a thread that may take its time, one after the other.
+    /// Runs `walk` on the current tree on a blocking thread, one traversal at a time.
     async fn walk(&self, walk: impl FnOnce(&View) -> Answer + Send + 'static) -> Answer {
-        let _turn = self.walks.acquire().await.expect("it is never closed");
+        let _permit = self.walks.acquire().await.expect("the semaphore is never closed");
         let Some(view) = self.view().await else { return self.not_now().await };
         let answer = tokio::task::spawn_blocking(move || walk(&view)).await;
         answer.unwrap_or_else(|error| Answer::refusal(500, &error.to_string()))
     }
 }
 
-/// As the audit log calls him.
+/// Returns the user name, as in the audit log.
 pub fn user(ids: &[Id]) -> String {
     let name = |id: &Id| id.id.split(':').next().unwrap_or_default().to_owned();
     ids.iter().map(name).find(|name| !name.is_empty()).unwrap_or_else(|| "somebody".into())
