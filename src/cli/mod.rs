@@ -1,7 +1,6 @@
-//! The command line: what can be typed, and who does it. `serve` is handed back to `main`; the client commands run
-//! here against any server that speaks the ZooKeeper protocol, so that the first minute needs nothing else installed.
-//! Results go to standard output, everything else to standard error.
-//! Refuses to hold what a library user would want: `client` is the session, this is its keyboard.
+//! The command line: argument definitions and dispatch. `main` runs `serve` itself. The client commands work with any server that
+//! speaks the ZooKeeper protocol, so no other client needs to be installed. Results go to standard output and diagnostics to standard
+//! error. Session logic that library users need belongs in `client`, not here.
 
 mod access;
 mod backup;
@@ -71,21 +70,21 @@ use commands::with_two_dashes;
 use error::CliError;
 use overview::definition;
 
-/// How the program ends. Scripts and service managers rely on the numbers.
+/// Exit codes. Scripts and service managers rely on the numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done, or stopped as asked.
+    /// The command succeeded, or the server stopped on request.
     Clean = 0,
-    /// It could not be done: no such node, the port is taken.
+    /// The operation failed, for example because a node does not exist or a port is in use.
     Failed = 1,
-    /// The command line or the configuration is wrong. Trying again will not help.
+    /// The command line or the configuration is invalid. Retrying will not help.
     Usage = 2,
-    /// What was durable is damaged. A person has to look.
+    /// Stored data is corrupt. An operator must intervene.
     Corrupt = 3,
-    /// A disk failed to read or write. The process stops at once and never retries.
+    /// A disk read or write failed. The process stops immediately, without retrying.
     Disk = 4,
-    /// No server answers, or the session was lost: trying again may help. What was under way may have been done or not.
+    /// No server responded, or the session was lost. Retrying may help. A request in flight may or may not have been applied.
     Unavailable = 75,
 }
 
@@ -95,7 +94,7 @@ impl From<Exit> for std::process::ExitCode {
     }
 }
 
-/// A coordination server that speaks the ZooKeeper protocol, and its client.
+/// A ZooKeeper-compatible coordination server and its client.
 #[derive(Parser, Debug)]
 #[command(name = "falconer", version, args_conflicts_with_subcommands = true)]
 pub struct Arguments {
@@ -106,18 +105,18 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Reads the command line; ends the program if it is wrong, or asks for help.
+    /// Parses the command line. Exits the process on a usage error or after printing help.
     pub fn read() -> Arguments {
         let words: Vec<_> = with_two_dashes(std::env::args_os()).collect();
         let matches = definition().try_get_matches_from(&words).unwrap_or_else(|error| {
-            // What is wrong is explained without the environment: nobody has typed what stands there.
+            // Parse again without environment variables, so that the error mentions only what the user typed.
             let plain = error.use_stderr().then(|| without_environment(definition()).try_get_matches_from(&words).err()).flatten();
             plain.unwrap_or(error).exit()
         });
         Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
 
-    /// What to do; a server is run if nothing else is said.
+    /// Returns the command to run. The default is `serve`.
     pub fn into_command(self) -> Command {
         self.command.unwrap_or(Command::Serve(Serve { config: None, settings: self.settings }))
     }
@@ -127,28 +126,28 @@ fn without_environment(program: clap::Command) -> clap::Command {
     program.mut_args(|argument| argument.env(None::<&'static str>)).mut_subcommands(without_environment)
 }
 
-/// What to do.
+/// The subcommands.
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Run a server.
     Serve(Serve),
-    /// Run a whole ensemble on this machine, for trying things out.
+    /// Run a local ensemble for development and testing.
     Ensemble(Ensemble),
     Status(Status),
     Top(TopArguments),
     Certs(Certs),
     Tls(TlsCommand),
-    /// Make a data directory out of a stopped ZooKeeper's.
+    /// Import the data of a stopped ZooKeeper.
     Import(Import),
-    /// Write what ZooKeeper servers start from: the way back.
+    /// Export the data as a ZooKeeper snapshot.
     Export(Export),
     Takeover(Takeover),
     Mirror(Mirror),
     #[command(flatten)]
     Backup(BackupCommand),
-    /// Look at the data directory of a server that does not start.
+    /// Diagnose the data directory of a server that does not start.
     Recover(Recover),
-    /// Tell whether a server will run well on this machine.
+    /// Check whether this machine is suitable for a server.
     Doctor(Doctor),
     #[command(flatten)]
     Client(Client),
@@ -163,7 +162,7 @@ pub enum Command {
     Digest(Digest),
 }
 
-/// Runs a client command to its end.
+/// Runs a client command and returns its exit code.
 pub fn run(client: &Client) -> Exit {
     match client.run() {
         Ok(()) => Exit::Clean,
@@ -192,7 +191,7 @@ mod tests {
             let (Command::Serve(one), Command::Serve(other)) =
                 (parse(alone).unwrap().into_command(), parse(spelled_out).unwrap().into_command())
             else {
-                panic!("both serve")
+                panic!("both command lines must parse as serve")
             };
             assert_eq!(one, other);
         }
