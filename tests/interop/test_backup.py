@@ -174,7 +174,7 @@ def test_who_may_not(backed, folder):
     client = source.client(auth_data=[("digest", "super:s")])
     client.set_acls("/", [make_acl("world", "anyone", all=True), make_digest_acl("ann", "a", all=True), make_digest_acl("bob", "b", read=True)])
     assert (status("/backup", "digest ann:a")[0], status("/backup", "digest bob:b")[0]) == (200, 401)
-    assert "nobody who may change everything" in source.run("backup", folder / "b", "--auth", "digest:bob:b", code=1)
+    assert "no operator rights" in source.run("backup", folder / "b", "--auth", "digest:bob:b", code=1)
     (source.server.data_dir / "token").unlink()
     said = source.run("backup", folder / "b", code=1)
     assert "--auth" in said and "--token-file" in said
@@ -402,7 +402,7 @@ def test_everything_in_a_running_ensemble_goes_back_in_one_step(folder):
         assert "--yes" in run(*restore, "--http", urls[0], code=2)
         # Any server will do, with a token of its own.
         token = ensemble.servers[1].data_dir / "token"
-        assert "nobody who may" in run(*restore, "--yes", "--http", urls[2], "--token-file", token, code=1)
+        assert "no operator rights" in run(*restore, "--yes", "--http", urls[2], "--token-file", token, code=1)
         run(*restore, "--yes", "--http", urls[1])
         eventually(lambda: "/new  deleted by a backup" in run("history", "/new", "--http", urls[0]))
         eventually(lambda: client.connected and client.client_id[0] != session)

@@ -23,6 +23,15 @@ def digest(*words, password="secret\n"):
     return subprocess.run(command, input=password, capture_output=True, encoding="utf-8", timeout=20, check=False)
 
 
+def assert_is_super_user(server, credentials):
+    client = kazoo_client(server, auth_data=[("digest", credentials)])
+    try:
+        client.create("/secret", b"x", acl=[make_digest_acl("ann", "pw", all=True)])
+        assert client.get("/secret")[0] == b"x"
+    finally:
+        end(client)
+
+
 @pytest.mark.parametrize("password", ["secret", "secret\n", "secret\r\n"])
 def test_the_line_ending_is_not_part_of_the_password(password):
     assert digest("super", password=password).stdout == f"{KEY}={SUPER_SECRET}\n"
@@ -31,12 +40,10 @@ def test_the_line_ending_is_not_part_of_the_password(password):
 
 @pytest.mark.skipif(not (servers.CLASSPATH and shutil.which("java")), reason="needs ZooKeeper: ZOOKEEPER_CLASSPATH")
 @pytest.mark.parametrize("algorithm", ["SHA1", "SHA3-256"])
-def test_the_digest_equals_zookeepers(algorithm):
-    option = f"-Dzookeeper.DigestAuthenticationProvider.digestAlg={algorithm}"
-    provider = "org.apache.zookeeper.server.auth.DigestAuthenticationProvider"
-    output = subprocess.check_output(["java", option, "-cp", f"{servers.CLASSPATH}/*", provider, "root: a:b "], text=True)
-    expected = output.splitlines()[-1].partition("->")[2]
-    assert digest("root", "--algorithm", algorithm, password=" a:b \n").stdout == f"{KEY}={expected}\n"
+def test_zookeeper_accepts_the_line(make_server, algorithm):
+    key, _, value = digest("root", "--algorithm", algorithm, password=" a:b \n").stdout.strip().partition("=")
+    zookeeper = make_server({key: value, "DigestAuthenticationProvider.digestAlg": algorithm}, apache=True)
+    assert_is_super_user(zookeeper.start(), "root: a:b ")
 
 
 @pytest.mark.parametrize("name", ["zoo.cfg", "falconer.toml"])
@@ -49,12 +56,7 @@ def test_the_line_defines_the_super_user(make_server, name):
     }
     server.config.write_text(texts[name])
     server.config.write_text(texts[name] + digest("root", "--config", server.config, password="pässword\n").stdout)
-    client = kazoo_client(server.start(), auth_data=[("digest", "root:pässword")])
-    try:
-        client.create("/secret", b"x", acl=[make_digest_acl("ann", "pw", all=True)])
-        assert client.get("/secret")[0] == b"x"
-    finally:
-        end(client)
+    assert_is_super_user(server.start(), "root:pässword")
 
 
 @pytest.mark.parametrize(

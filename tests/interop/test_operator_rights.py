@@ -1,6 +1,6 @@
 """Operator rights come from the configuration, or from a root ACL that an operator set or that the data already had.
 
-The upgrade tests need the previous release: set FALCONER_PREVIOUS_BIN to its binary.
+The upgrade tests need the previous release: `.ci/long upgrade` builds it and sets FALCONER_OTHER_BIN.
 """
 
 import os
@@ -19,8 +19,9 @@ from sessions import end, kazoo_client
 
 pytestmark = [pytest.mark.falconer_only("ZooKeeper has no operator rights"), pytest.mark.time_limit(120)]
 
-PREVIOUS = os.environ.get("FALCONER_PREVIOUS_BIN")
-needs_previous = pytest.mark.skipif(not PREVIOUS, reason="needs the previous release: FALCONER_PREVIOUS_BIN")
+PREVIOUS = os.environ.get("FALCONER_OTHER_BIN")
+needs_previous = pytest.mark.skipif(not PREVIOUS, reason="needs the previous release: FALCONER_OTHER_BIN")
+runs_in_long = pytest.mark.may_skip("belongs to .ci/long")
 
 SETTINGS = {**servers.QUICK, "DigestAuthenticationProvider.superDigest": make_digest_acl_credential("super", "pw")}
 WORLD = make_acl("world", "anyone", all=True)
@@ -177,6 +178,7 @@ def spawn_previous(server):
 
 
 @needs_previous
+@runs_in_long
 def test_the_root_acl_of_the_previous_release_grants_rights(new_server, login):
     server = new_server()
     spawn_previous(server)
@@ -187,7 +189,7 @@ def test_the_root_acl_of_the_previous_release_grants_rights(new_server, login):
     assert operators(server) == ["ann"]
 
 
-@pytest.mark.parametrize("mixed", [False, pytest.param(True, marks=needs_previous)])
+@pytest.mark.parametrize("mixed", [False, pytest.param(True, marks=[needs_previous, runs_in_long])])
 def test_all_servers_of_an_ensemble_decide_alike(login, mixed):
     ensemble = servers.Ensemble(3, SETTINGS)
     try:
