@@ -6,7 +6,7 @@ use super::secured::{Tls, host};
 use super::{CliError, Exit};
 use crate::admin::date::date;
 use crate::logging::tell_line;
-use crate::tls::{BadCertificate, Onlooker, Shown, Store, check_chain, is_for, meaning};
+use crate::tls::{BadCertificate, Onlooker, Shown, Store, check_chain, is_ca, is_for, meaning};
 use clap::{Args, Subcommand};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConnection, StreamOwned};
@@ -242,10 +242,12 @@ fn listen(stream: &mut StreamOwned<ClientConnection, TcpStream>) -> io::Result<(
 fn why_not_trusted(bad: BadCertificate, trusted: &Store) -> String {
     match bad {
         BadCertificate::Foreign => {
-            let names: Vec<String> = trusted.trusted.iter().filter_map(Shown::of).map(|shown| shown.subject).collect();
+            let describe = |der| Some(Shown::of(der)?.subject + if is_ca(der) { "" } else { " (not a CA: valid only for itself)" });
+            let names: Vec<String> = trusted.trusted.iter().filter_map(describe).collect();
             format!("it does not come from an authority in --tls-ca, which has {}", names.join("; "))
         }
         BadCertificate::Purpose => "it is not for servers (extendedKeyUsage without serverAuth): the server needs another".into(),
+        BadCertificate::Revoked => "it has been revoked: the server needs a new certificate".into(),
         BadCertificate::Expired => "a certificate that it was signed with has expired".into(),
         _ => "it cannot be used: it is damaged, of X.509 version 1, or signed in an old way. Have it signed again".into(),
     }

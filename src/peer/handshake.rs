@@ -189,8 +189,12 @@ impl Handshake {
         let (cluster, has_history, incarnation) = (u128_at(bytes, 16), flags & HAS_HISTORY != 0, u128_at(bytes, 32));
         let theirs = Introduction { server, cluster, has_history, incarnation, uses, reads };
         self.theirs = Some((theirs, *bytes));
+        // First, so that every later refusal concerns a peer with a trusted server certificate.
+        if let Some(Within { vouched: Err(bad), .. }) = &self.within {
+            return Err(Refusal::Certificate(*bad));
+        }
         self.check_names(server, to)?;
-        self.check_certificate(server)?;
+        self.check_certificate_name(server)?;
         match (self.secret.is_shared(), flags & HAS_SECRET != 0) {
             (true, false) => return Err(Refusal::SecretMissing),
             (false, true) => return Err(Refusal::SecretUnexpected),
@@ -226,9 +230,8 @@ impl Handshake {
         matches!(&self.role, Role::Listens { known, takes_new: true } if !known.contains(&from))
     }
 
-    fn check_certificate(&self, from: u16) -> Result<(), Refusal> {
+    fn check_certificate_name(&self, from: u16) -> Result<(), Refusal> {
         match self.within.as_ref().map(|session| &session.vouched) {
-            Some(Err(bad)) => Err(Refusal::Certificate(*bad)),
             // Where a new server is nobody has said, so its certificate may have any name.
             Some(Ok(_)) if self.is_new(from) => Ok(()),
             Some(Ok(servers)) if !servers.contains(&from) => Err(Refusal::Certificate(BadCertificate::Name)),

@@ -16,7 +16,9 @@ pub enum Refusal {
         "this release is too old: it reads version {reads}, and the ensemble has gone over to {uses}; install the release that the other servers have"
     )]
     TooNew { uses: u16, reads: u16 },
-    #[error("it says that it is server {0}, which is not in the configuration of this server")]
+    #[error(
+        "server {0} is not in the membership; to admit it, set reconfigEnabled on all servers and run `falconer members add` or reconfig"
+    )]
     Unknown(u16),
     #[error("it says that it is server {0}, which is this one; two servers must not have the same id")]
     Mine(u16),
@@ -49,7 +51,7 @@ pub enum Refusal {
 pub enum Told {
     #[error("one of the two releases is too old for the other, and its log says which; install the release that the other servers have")]
     Version,
-    #[error("it does not have this server in its configuration")]
+    #[error("this server is not in its membership; set reconfigEnabled on all servers and run `falconer members add` or reconfig")]
     Unknown,
     #[error("it is another server than this one's configuration says at that address")]
     NotMe,

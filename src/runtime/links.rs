@@ -11,9 +11,11 @@
 //! Without a secret and certificates nothing but loopback is talked to, whatever the configuration says. Refuses to send or read
 //! anything after the handshake.
 
+mod admission;
 mod complaints;
 mod credentials;
 mod dial;
+mod discovery;
 mod listen;
 mod shake;
 
@@ -22,6 +24,8 @@ use crate::members::Member;
 use crate::peer::{Introduction, SessionKeys};
 use crate::tls::{BadCertificate, Channel};
 use crate::wire::version;
+use admission::Roster;
+pub(crate) use admission::{LinkAdmission, ReplicationView};
 pub use complaints::{About, Complaints, Kind};
 pub use credentials::{Credentials, Current};
 use dial::Word;
@@ -31,7 +35,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -128,7 +132,11 @@ impl Identity {
 struct Shared {
     server: u16,
     incarnation: u128,
+    roster: Mutex<Roster>,
+    /// The servers that are dialled and accepted, derived from the roster.
     peers: Mutex<Arc<Vec<PeerAddress>>>,
+    /// Held by the thread that is asking peers for their membership.
+    discovery: Mutex<()>,
     takes_new: bool,
     credentials: Arc<Current>,
     silence: Duration,
@@ -149,6 +157,10 @@ impl Shared {
     /// The other servers of the ensemble, as far as this one knows.
     fn peers(&self) -> Arc<Vec<PeerAddress>> {
         self.peers.lock().expect("no panic under this lock").clone()
+    }
+
+    fn roster(&self) -> MutexGuard<'_, Roster> {
+        self.roster.lock().expect("no panic under this lock")
     }
 
     /// Whether the other end may be talked to at all.
@@ -233,7 +245,9 @@ impl Links {
         let shared = Arc::new(Shared {
             server: config.server,
             incarnation: config.incarnation,
+            roster: Mutex::default(),
             peers: Mutex::default(),
+            discovery: Mutex::default(),
             takes_new: config.takes_new,
             credentials: config.credentials,
             silence: Duration::from_millis(config.silence_ms),
@@ -254,6 +268,40 @@ impl Links {
     /// These are the other servers from now on. Links that are there stay; who left is not dialled any more. `has_link`: with whom
     /// there is one now.
     pub fn keep(&self, peers: Vec<PeerAddress>, has_link: impl Fn(u16) -> bool) -> io::Result<()> {
+        self.shared.roster().set_members(peers);
+        self.apply_roster(has_link)
+    }
+
+    /// Passes the replication state to the roster. Returns true if the certificates of open links must be verified again.
+    pub(crate) fn update_roster(&self, view: &ReplicationView<'_>, has_link: impl Fn(u16) -> bool) -> bool {
+        let (changed, verification_due) = {
+            let mut roster = self.shared.roster();
+            (roster.update(view), roster.take_verification_due())
+        };
+        if changed && let Err(error) = self.apply_roster(has_link) {
+            tracing::error!(%error, "cannot start a thread to dial a peer; restart this server");
+        }
+        verification_due
+    }
+
+    /// Returns the admission state of a new link.
+    pub(crate) fn initial_admission(&self) -> LinkAdmission {
+        if self.shared.credentials.get().are_certificates_only() { LinkAdmission::Provisional } else { LinkAdmission::Confirmed }
+    }
+
+    /// Returns true if `peer` is in the roster and presented a certificate for its address.
+    pub(crate) fn is_listed(&self, peer: u16, channel: Option<&Channel>) -> bool {
+        self.shared.peers().iter().any(|known| known.server == peer)
+            && channel.is_some_and(|channel| self.judge_again(peer, channel).is_ok())
+    }
+
+    /// Derives the peers from the roster, and starts and stops diallers to match.
+    fn apply_roster(&self, has_link: impl Fn(u16) -> bool) -> io::Result<()> {
+        // With other credentials, servers outside the committed membership are accepted when they dial.
+        let peers = match self.shared.credentials.get().are_certificates_only() {
+            true => self.shared.roster().peers(self.shared.server),
+            false => self.shared.roster().members().to_vec(),
+        };
         *self.shared.peers.lock().expect("no panic under this lock") = Arc::new(peers.clone());
         let mut diallers = self.shared.diallers.lock().expect("no panic under this lock");
         diallers.retain(|_, (address, _)| peers.contains(address));

@@ -8,7 +8,7 @@
 //! A descriptor is closed only after the last completion of every operation on it. Refuses to know what messages say, and
 //! to queue without end: a peer that does not take what it is sent loses its link.
 
-use super::links::{Credentials, Link, Links, PeerAddress};
+use super::links::{Credentials, Link, LinkAdmission, Links, PeerAddress, ReplicationView};
 use super::ring::{Event, PIECES_MAX, Piece, Ring, Token};
 use crate::limits::PEER_QUEUE_BYTES_MAX;
 use crate::peer::{BadFrame, PING, Receiver, Room, Seal, frame_around};
@@ -33,6 +33,7 @@ const PINGS: u64 = 4;
 
 struct Conn {
     peer: u16,
+    admission: LinkAdmission,
     token: Token,
     socket: OwnedFd,
     seal: Seal,
@@ -105,6 +106,7 @@ impl Peers {
         self.current.insert(peer, vacant.key());
         vacant.insert(Conn {
             peer,
+            admission: self.links.initial_admission(),
             token,
             socket,
             seal: keys.send,
@@ -252,15 +254,31 @@ impl Peers {
         silent.into_iter().for_each(|index| self.close(index, "nothing was heard for too long"));
         if now_ms >= self.next_look_ms {
             self.next_look_ms = now_ms + LOOK_EVERY_MS;
-            self.judge_again();
+            if self.links.have_changed(&mut self.judged) {
+                self.judge_again();
+            }
         }
     }
 
-    /// When certificates have changed, who would not be let in any more has to go.
-    fn judge_again(&mut self) {
-        if !self.links.have_changed(&mut self.judged) {
-            return;
+    /// Closes the links of peers that are not admitted. Must run before [`Peers::tick`] sends them what is queued.
+    pub(crate) fn enforce_admission(&mut self, view: &ReplicationView<'_>) {
+        if self.links.update_roster(view, |peer| self.current.contains_key(&peer)) {
+            self.judge_again();
         }
+        let mut rejected = Vec::new();
+        for (&peer, &index) in &self.current {
+            let Conn { admission, tls, .. } = &mut self.conns[index];
+            if !admission.review(peer, view, || self.links.is_listed(peer, tls.as_ref().map(|(channel, _)| &**channel))) {
+                rejected.push(peer);
+            }
+        }
+        for peer in rejected {
+            self.disconnect(peer, "it is not in the membership; to admit it, run `falconer members add` or reconfig");
+        }
+    }
+
+    /// Closes the links whose certificates fail against the current trust store and membership.
+    fn judge_again(&mut self) {
         for (peer, index) in self.current.clone() {
             let verdict = self.conns[index].tls.as_ref().map_or(Ok(()), |(channel, _)| self.links.judge_again(peer, channel));
             if let Err(bad) = verdict {

@@ -4,14 +4,14 @@
 use super::certificate::{Certificate, next_list_due};
 use super::session::FRAGMENT_BYTES;
 use super::store::Store;
-use super::trust::Trust;
+use super::trust::ClientVerifier;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{RootCertStore, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 use std::sync::Arc;
 
 /// Whether clients show certificates.
@@ -137,26 +137,6 @@ fn chain(own: &CertificateDer<'static>, all: &[CertificateDer<'static>]) -> Vec<
     chain
 }
 
-pub(super) fn trust(provider: &Arc<CryptoProvider>, policy: &Policy, store: &Store) -> Result<Trust, BadTls> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(store.trusted.iter().cloned());
-    let mut builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
-    if !store.revocations.is_empty() {
-        // Certificates of issuers without a list are good, as they are without any list.
-        builder = builder
-            .with_crls(store.revocations.iter().map(|list| CertificateRevocationListDer::from(list.clone())))
-            .allow_unknown_revocation_status();
-    }
-    if policy.clients == Clients::Want {
-        builder = builder.allow_unauthenticated();
-    }
-    let chains = builder.build().map_err(|error| match error {
-        rustls::server::VerifierBuilderError::InvalidCrl(why) => BadTls::Revocations(format!("{why:?}")),
-        _ => BadTls::NoTrust,
-    })?;
-    Ok(Trust { chains, known: store.trusted.clone() })
-}
-
 impl Acceptor {
     /// `own` has the server's key and certificate, `trusted` whom clients' certificates must come from.
     pub fn new(policy: &Policy, own: &Store, trusted: &Store) -> Result<Acceptor, BadTls> {
@@ -168,7 +148,7 @@ impl Acceptor {
         let provider = Arc::new(provider);
         let verifier: Arc<dyn ClientCertVerifier> = match policy.clients {
             Clients::None => WebPkiClientVerifier::no_client_auth(),
-            Clients::Need | Clients::Want => Arc::new(trust(&provider, policy, trusted)?),
+            Clients::Need | Clients::Want => Arc::new(ClientVerifier::new(&provider, trusted, policy.clients == Clients::Need)?),
         };
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions)

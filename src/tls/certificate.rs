@@ -17,7 +17,7 @@ pub struct Certificate<'a> {
     /// What it is good for beside the subject, encoded; None: nothing is named.
     pub alternative_names: Option<Reader<'a>>,
     /// Whether a server may show it.
-    is_for_servers: bool,
+    pub(super) is_for_servers: bool,
 }
 
 /// 2.5.29.37, and in it 2.5.29.37.0 (anything) and 1.3.6.1.5.5.7.3.1 (servers).

@@ -1,14 +1,10 @@
 //! The client's side of TLS, for the command line: whom to trust, and what to show. Refuses to trust anybody by default.
 
 use super::acceptor::{BadTls, certified_key, provider};
-use super::trust::is_known;
+use super::trust::ServerVerifier;
 use super::{Clients, Policy, Store};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::sign::SingleCertAndKey;
-use rustls::{AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 use std::sync::Arc;
 
 /// Settings for sessions with servers whose certificates come from `trusted`; `own` is shown to servers that ask.
@@ -16,67 +12,14 @@ pub fn client_config(trusted: &Store, own: Option<&Store>) -> Result<Arc<ClientC
     let policy = Policy { clients: Clients::None, versions: Vec::new(), ciphers: Vec::new() };
     let (provider, versions) = provider(&policy)?;
     let own = own.map(|own| certified_key(&provider, own)).transpose()?;
-    let mut roots = RootCertStore::empty();
-    if roots.add_parsable_certificates(trusted.trusted.iter().cloned()).0 == 0 {
-        return Err(BadTls::NoTrust);
-    }
     let provider = Arc::new(provider);
-    let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build().map_err(|_| BadTls::NoTrust)?;
-    let servers = Arc::new(Servers { chains, known: trusted.trusted.clone() });
+    let servers = Arc::new(ServerVerifier::new(&provider, trusted)?);
     let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions).map_err(|_| BadTls::Versions)?;
     let builder = builder.dangerous().with_custom_certificate_verifier(servers);
     Ok(Arc::new(match own {
         Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
         None => builder.with_no_client_auth(),
     }))
-}
-
-/// Which servers' certificates are good: as with [`super::trust::Trust`] those that chain to the trust store, and those that stand in it.
-/// Either must name the server.
-#[derive(Debug)]
-struct Servers {
-    chains: Arc<WebPkiServerVerifier>,
-    known: Vec<CertificateDer<'static>>,
-}
-
-impl ServerCertVerifier for Servers {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        match self.chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            Err(_) if is_known(&self.known, end_entity, now)? => {
-                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name).map(|()| ServerCertVerified::assertion())
-            }
-            verdict => verdict,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
-    }
 }
 
 /// What an error of TLS means to whoever sits at the keyboard.

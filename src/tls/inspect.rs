@@ -5,15 +5,14 @@
 use super::acceptor::{BadTls, certified_key, provider};
 use super::certificate::Certificate;
 use super::link::{BadCertificate, names};
-use super::trust::is_known;
+use super::trust::ServerVerifier;
 use super::{Clients, Policy, Store};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, Resumption, verify_server_cert_signed_by_trust_anchor};
+use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -45,14 +44,17 @@ pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
 /// Whether a server's certificates, its own first, lead to one that is trusted, or begin with one. `at_unix_s`: some time in which they
 /// are valid.
 pub fn check_chain(chain: &[CertificateDer<'_>], trusted: &Store, at_unix_s: u64) -> Result<(), BadCertificate> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(trusted.trusted.iter().cloned());
     let (own, others) = chain.split_first().ok_or(BadCertificate::Unusable)?;
-    let algorithms = crypto(&[]).map_err(|_| BadCertificate::Unusable)?.0.signature_verification_algorithms.all;
+    let provider = Arc::new(crypto(&[]).map_err(|_| BadCertificate::Unusable)?.0);
+    let verifier = ServerVerifier::new(&provider, trusted).map_err(|_| BadCertificate::Foreign)?;
     let at = UnixTime::since_unix_epoch(Duration::from_secs(at_unix_s));
-    match verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(own)?, &roots, others, at, algorithms) {
-        Err(_) if is_known(&trusted.trusted, own, at)? => Ok(()),
-        verdict => Ok(verdict?),
+    // The verifier compares the host name last, so a name mismatch means that the chain is trusted.
+    let any_name = ServerName::try_from("falconer.invalid").expect("a valid host name");
+    match verifier.verify_server_cert(own, others, &any_name, &[], at) {
+        Ok(_) | Err(Error::InvalidCertificate(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. })) => {
+            Ok(())
+        }
+        Err(error) => Err(error.into()),
     }
 }
 

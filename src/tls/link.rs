@@ -4,9 +4,9 @@
 //! [`Channel::binding`] ties its proof to this one session, so that nobody in the middle can pass it on.
 //! Refuses versions below 1.3, and to believe anything before it was asked to.
 
-use super::acceptor::{BadTls, certified_key, provider, trust};
+use super::acceptor::{BadTls, certified_key, provider};
 use super::certificate::Certificate;
-use super::trust::Trust;
+use super::trust::ClientVerifier;
 use super::{Clients, Failed, Policy, Store};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_name};
@@ -37,7 +37,7 @@ pub enum BadCertificate {
     Foreign,
     #[error("its certificate does not name the host that the list of servers has for it")]
     Name,
-    #[error("its certificate is not meant for this: servers need the usage clientAuth, or none that is named")]
+    #[error("its certificate is not a server certificate: issue one with the extended key usages serverAuth and clientAuth")]
     Purpose,
     #[error("its certificate cannot be used: it is damaged, of X.509 version 1, or signed in an old way")]
     Unusable,
@@ -62,7 +62,7 @@ const CIPHER: &str = "TLS_AES_256_GCM_SHA384";
 
 /// Whose certificates are good for a link.
 struct Vouching {
-    trust: Trust,
+    trust: ClientVerifier,
     /// A certificate must name the host of its server.
     checks_names: bool,
 }
@@ -114,7 +114,8 @@ impl LinkTls {
             .with_cert_resolver(shown);
         listens.send_tls13_tickets = 0;
         listens.session_storage = Arc::new(NoServerSessionStorage {});
-        let vouching = trusted.map(|store| trust(&provider, &policy, store).map(|trust| Arc::new(Vouching { trust, checks_names })));
+        let vouching =
+            trusted.map(|store| ClientVerifier::new(&provider, store, true).map(|trust| Arc::new(Vouching { trust, checks_names })));
         Ok(LinkTls { dials: Arc::new(dials), listens: Arc::new(listens), own, vouching: vouching.transpose()?, expires_unix_s })
     }
 
@@ -172,6 +173,10 @@ impl LinkTls {
             BadCertificate::Unusable if Certificate::read(own).is_some_and(|own| own.issuer == own.subject) => BadCertificate::Foreign,
             bad => bad,
         })?;
+        // The verifier checks for clientAuth, which client certificates have too, and checks no usage of a pinned certificate.
+        if !Certificate::read(own).ok_or(BadCertificate::Unusable)?.is_for_servers {
+            return Err(BadCertificate::Purpose);
+        }
         Ok(servers.filter(|(_, host)| !vouching.checks_names || names(own, host)).map(|(server, _)| server).collect())
     }
 }
@@ -259,6 +264,18 @@ const RECORD_OVERHEAD_BYTES: usize = 22;
 pub struct Over<'a, S> {
     tls: &'a mut Connection,
     socket: &'a mut S,
+}
+
+impl<S: Read + Write> Over<'_, S> {
+    /// Waits for plaintext and returns true if its first record starts with `prefix`. Consumes nothing.
+    pub(crate) fn starts_with(&mut self, prefix: &[u8]) -> io::Result<bool> {
+        loop {
+            match self.tls.reader().fill_buf().map(|text| text.starts_with(prefix)) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.tls.complete_io(self.socket)?,
+                outcome => return outcome,
+            };
+        }
+    }
 }
 
 impl<S: Read + Write> Read for Over<'_, S> {

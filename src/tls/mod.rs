@@ -23,6 +23,7 @@ pub use inspect::{Onlooker, Shown, check_chain, is_for};
 pub use link::{BadCertificate, Channel, LinkTls, is_not_tls};
 pub use session::{Failed, Session};
 pub use store::{BadStore, Store, read as read_store};
+pub(crate) use trust::is_ca;
 
 #[cfg(test)]
 mod tests;

@@ -22,6 +22,8 @@ pub(super) struct Electorate {
     settled: List,
     /// In the log, and not known to be committed.
     proposed: Option<List>,
+    /// The last membership record appended, with its addresses. `None` after it is truncated or a snapshot replaces the log.
+    pub logged: Option<Members>,
 }
 
 impl From<&Members> for Ensemble {
@@ -53,7 +55,7 @@ pub fn members_in(batch: &Batch) -> Option<Members> {
 
 impl Electorate {
     pub fn new(settled: List) -> Electorate {
-        Electorate { settled, proposed: None }
+        Electorate { settled, proposed: None, logged: None }
     }
 
     /// A batch is in the log. It says what was committed when it was made.
@@ -62,6 +64,7 @@ impl Electorate {
         if let Some(members) = members_in(batch) {
             crate::mark!("the list of servers changes");
             self.proposed = Some(List { since: batch.position().zxid, ensemble: Ensemble::from(&members) });
+            self.logged = Some(members);
         }
     }
 
@@ -69,6 +72,7 @@ impl Electorate {
     pub fn forget_after(&mut self, zxid: Zxid) {
         if self.proposed.take_if(|list| list.since > zxid).is_some() {
             crate::mark!("a change of the list of servers is cut");
+            self.logged = None;
         }
     }
 
@@ -82,6 +86,7 @@ impl Electorate {
     pub fn replace(&mut self, list: List) {
         self.settled = list;
         self.proposed = None;
+        self.logged = None;
     }
 
     /// Whether a change is under way.

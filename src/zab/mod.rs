@@ -362,6 +362,11 @@ impl Zab {
         self.positions.has(position)
     }
 
+    /// Returns the last membership record appended since the start, committed or not.
+    pub(crate) fn logged_members(&self) -> Option<&crate::members::Members> {
+        self.electorate.logged.as_ref()
+    }
+
     pub fn is_alone(&self) -> bool {
         self.electorate.is_alone()
     }

@@ -24,6 +24,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(450);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time allowed for a new server to connect to the leader; it may have just been started.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time allowed for a new server to join by itself before it is admitted as an observer.
+const ADMIT_AFTER: Duration = Duration::from_secs(2);
 /// Interval between progress messages while a server catches up.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -159,10 +161,50 @@ impl Members {
 pub fn change(now: &List, next: &List, wait: Duration, to: &mut Connection) -> Result<(), CliError> {
     let voted = |id: u16| now.get(id).is_some_and(|server| !server.observer);
     let new: Vec<u16> = next.servers().iter().filter(|server| !server.observer && !voted(server.id)).map(|server| server.id).collect();
-    wait_for(&new, to, Instant::now() + wait)?;
-    let (text, version) = (next.to_string(), now.version as i64);
-    let wanted = Reconfig { joining: None, leaving: None, members: Some(text.into()), version };
-    to.call(&Request::Reconfig(wanted), CONFIG).map(drop).map_err(explained)
+    let deadline = Instant::now() + wait;
+    let Some(staged) = admit_as_observers(now, next, &new, to, deadline)? else {
+        wait_for(&new, to, deadline)?;
+        return reconfig(now, next, to).map(drop);
+    };
+    let outcome = wait_for(&new, to, deadline).and_then(|()| reconfig(&staged, next, to).map(drop));
+    if outcome.is_err()
+        && let Err(error) = reconfig(&staged, now, to)
+    {
+        tell_line!("cannot undo the addition of the new servers as observers ({error}); check `falconer members`");
+    }
+    outcome
+}
+
+/// Adds those of the `new` voters that do not join by themselves as observers, and returns the resulting membership.
+///
+/// Where certificates are the only peer credential, a server cannot catch up until the membership lists it.
+fn admit_as_observers(now: &List, next: &List, new: &[u16], to: &mut Connection, deadline: Instant) -> Result<Option<List>, CliError> {
+    let admit_at = Instant::now() + ADMIT_AFTER;
+    let mut absent: Vec<&Member> =
+        next.servers().iter().filter(|server| new.contains(&server.id) && now.get(server.id).is_none()).collect();
+    while !absent.is_empty() && Instant::now() < deadline {
+        if Instant::now() >= admit_at {
+            let observers = absent.into_iter().map(|server| Member { observer: true, weight: 1, group: 0, ..server.clone() });
+            // Fails if a new server takes over the address of one that it replaces.
+            let Ok(staged) = List::new(now.servers().iter().cloned().chain(observers).collect(), 0) else { break };
+            return reconfig(now, &staged, to).map(Some);
+        }
+        let found = to.survey(STATUS_TIMEOUT);
+        let Some(leader) = found.servers.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads()) else { break };
+        absent.retain(|server| leader.learner(server.id).is_none());
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(None)
+}
+
+/// Replaces the membership `now`, unless it has changed, and returns the new one with its version.
+fn reconfig(now: &List, next: &List, to: &mut Connection) -> Result<List, CliError> {
+    let wanted = Reconfig { joining: None, leaving: None, members: Some(next.to_string().into()), version: now.version as i64 };
+    let response = to.call(&Request::Reconfig(wanted), CONFIG).map_err(explained)?;
+    let (_, stat) = response.reply().data_and_stat()?;
+    let mut committed = next.clone();
+    committed.version = stat.mzxid as u64;
+    Ok(committed)
 }
 
 pub fn read(to: &mut Connection) -> Result<List, CliError> {

@@ -41,6 +41,18 @@ impl MembersConfig {
 }
 
 impl Node {
+    /// Returns the last membership record appended since the start, committed or not.
+    pub(crate) fn logged_members(&self) -> Option<&Members> {
+        self.zab.logged_members()
+    }
+
+    /// Returns the membership of the last authorized reconfig request, if it failed because its new voters had not caught up.
+    /// The request admits them, so that they can catch up before the retry. It lapses with the leader's epoch.
+    pub(crate) fn requested_members(&self) -> Option<&Members> {
+        let (requested_in, members) = self.requested.as_ref()?;
+        matches!(self.zab.standing(), Standing::Leading { epoch, .. } if epoch == *requested_in).then_some(members)
+    }
+
     /// An ensemble that has no list yet gets the one of this leader's configuration.
     pub(super) fn write_list_down(&mut self, state: &State, wall_ms: i64) {
         self.list_due = false;
@@ -80,9 +92,13 @@ impl Node {
         if !self.zab.could_commit(&Ensemble::from(&members)) {
             let what = "other servers are refused: too few of those that are to vote are connected and have caught up";
             self.prepare.warn(asker, what);
+            if self.prepare.existing(asker, CONFIG, perm::WRITE).is_ok() {
+                self.requested = Some((self.zab.epoch(), members));
+            }
             return Err(Code::NEW_CONFIG_NO_QUORUM);
         }
         self.prepare.existing(asker, CONFIG, perm::WRITE)?;
+        self.requested = None;
         Ok(members)
     }
 

@@ -228,6 +228,8 @@ pub struct Node {
     upgraded: IdMap<i64, (u16, Zxid)>,
     clients: Clients,
     changing: Option<Changing>,
+    /// See [`Node::requested_members`]; with the epoch of the request.
+    requested: Option<(u32, crate::members::Members)>,
     /// The zxid at which another tree takes the place of everything.
     replacing: Option<Zxid>,
     checking: Option<Checking>,
@@ -288,6 +290,7 @@ impl Node {
             upgraded: IdMap::default(),
             clients: Clients::default(),
             changing: None,
+            requested: None,
             replacing: None,
             checking: None,
             pace: Pace::Free,

@@ -37,6 +37,11 @@ impl Credentials {
         self.secret.is_shared() || self.tls.as_ref().is_some_and(LinkTls::vouches)
     }
 
+    /// Returns true if certificates are verified and there is no peer secret. See [`super::admission`] for the consequences.
+    pub(super) fn are_certificates_only(&self) -> bool {
+        self.authenticate() && !self.secret.is_shared()
+    }
+
     /// What the handshake of one of `peers` has to know about the session that it takes place in.
     pub fn within<'a>(&self, channel: &Channel, peers: impl Iterator<Item = &'a PeerAddress>) -> Option<Within> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());

@@ -2,7 +2,7 @@
 //! Refuses to give up, and to hurry: pauses grow to a quarter of a second, and a link that was lost at once counts as a failed
 //! attempt. A server that starts ends the pauses of those that dial it: it dials them.
 
-use super::shake::{Failure, nonce, shake};
+use super::shake::{Failure, Timed, nonce, shake};
 use super::{About, HANDSHAKE_TIMEOUT, Kind, PeerAddress, Shared};
 use crate::peer::{Established, Handshake, Refusal, Told};
 use crate::tls::{Channel, LinkTls};
@@ -86,12 +86,13 @@ fn attempt(shared: &Shared, peer: &PeerAddress, place: &(String, u16)) -> Result
     let (stream, credentials, mut first) = (connect(shared, place)?, shared.credentials.get(), Vec::new());
     let mut handshake = Handshake::dial(shared.introduction(), peer.server, credentials.secret.clone(), nonce(), &mut first);
     let mut tls = credentials.tls.as_ref().map(LinkTls::dial);
-    let established = shake(&stream, &credentials, tls.as_mut(), [peer].into_iter(), &mut handshake, first, HANDSHAKE_TIMEOUT)?;
+    let established =
+        shake(Timed::new(&stream, HANDSHAKE_TIMEOUT)?, &credentials, tls.as_mut(), [peer].into_iter(), &mut handshake, first)?;
     Ok((stream, established, tls))
 }
 
 /// A connection to the first address of that name that answers.
-fn connect(shared: &Shared, (host, port): &(String, u16)) -> Result<TcpStream, Failure> {
+pub fn connect(shared: &Shared, (host, port): &(String, u16)) -> Result<TcpStream, Failure> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
     for address in (host.as_str(), *port).to_socket_addrs().map_err(Failure::Io)? {
         if !shared.trusts(address.ip()) {

@@ -4,12 +4,12 @@
 //! Refuses to log more than [`super::Complaints`] lets through.
 
 use super::dial::Word;
-use super::shake::{Failure, nonce, shake};
-use super::{About, HANDSHAKE_TIMEOUT, Kind, Shared};
+use super::shake::{Failure, Timed, nonce, shake};
+use super::{About, HANDSHAKE_TIMEOUT, Kind, Shared, discovery};
 use crate::limits::{PEER_HANDSHAKES_MAX, PEER_HANDSHAKES_PER_ADDRESS_MAX};
 use crate::peer::{Established, Handshake, Refusal};
 use crate::runtime::listener::Listener;
-use crate::tls::{Channel, LinkTls};
+use crate::tls::{BadCertificate, Channel, LinkTls};
 use socket2::SockRef;
 use std::collections::HashMap;
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
@@ -105,7 +105,11 @@ fn receive(shared: &Arc<Shared>, visitors: &Arc<Visitors>, stream: Arc<TcpStream
     let spawned = thread::Builder::new().name("handshake".into()).stack_size(STACK_BYTES).spawn(move || {
         let result = answer(&shared, &guest, address);
         guests.leave(&guest);
-        let Ok((established, tls)) = result else { return };
+        let (established, tls) = match result {
+            Accepted::Link(established, tls) => (established, tls),
+            Accepted::NotInRoster => return discovery::refresh(&shared),
+            Accepted::Done => return,
+        };
         // A descriptor of its own: this one may still be in the hands of the thread that took the connection.
         match guest.try_clone() {
             Ok(stream) => {
@@ -121,18 +125,36 @@ fn receive(shared: &Arc<Shared>, visitors: &Arc<Visitors>, stream: Arc<TcpStream
     spawned.map(drop)
 }
 
-/// The handshake of one connection; whatever comes of it is logged here.
-fn answer(shared: &Shared, stream: &TcpStream, address: IpAddr) -> Result<(Established, Option<Channel>), ()> {
-    let (credentials, peers) = (shared.credentials.get(), shared.peers());
+/// The outcome of an accepted connection.
+#[expect(clippy::large_enum_variant, reason = "returned once per connection")]
+enum Accepted {
+    Link(Established, Option<Channel>),
+    /// The peer has a trusted server certificate and was rejected by the roster, which may be stale.
+    NotInRoster,
+    Done,
+}
+
+/// Runs the handshake on an accepted connection and logs any failure.
+fn answer(shared: &Shared, stream: &TcpStream, address: IpAddr) -> Accepted {
+    let (credentials, peers, me) = (shared.credentials.get(), shared.peers(), shared.introduction());
     let known: Vec<u16> = peers.iter().map(|peer| peer.server).collect();
-    let begin = if shared.takes_new { Handshake::listen_to_new } else { Handshake::listen };
-    let mut handshake = begin(shared.introduction(), known.clone(), credentials.secret.clone(), nonce());
+    let certificates_only = credentials.are_certificates_only();
+    // The `admission` module explains this rule.
+    let accepts_unlisted = shared.takes_new && (!certificates_only || (known.is_empty() && !me.has_history));
+    let begin = if accepts_unlisted { Handshake::listen_to_new } else { Handshake::listen };
+    let mut handshake = begin(me, known.clone(), credentials.secret.clone(), nonce());
     let mut tls = credentials.tls.as_ref().map(LinkTls::listen);
-    let result = SockRef::from(stream)
-        .set_tcp_user_timeout(Some(shared.silence))
-        .map_err(Failure::Io)
-        .and_then(|()| shake(stream, &credentials, tls.as_mut(), peers.iter(), &mut handshake, Vec::new(), HANDSHAKE_TIMEOUT));
-    result.map(|established| (established, tls)).map_err(|failure| {
+    let result = SockRef::from(stream).set_tcp_user_timeout(Some(shared.silence)).map_err(Failure::Io).and_then(|()| {
+        let mut socket = Timed::new(stream, HANDSHAKE_TIMEOUT)?;
+        if let Some(channel) = tls.as_mut().filter(|_| certificates_only)
+            && discovery::respond(shared, &credentials, channel, &mut socket)?
+        {
+            return Ok(Accepted::Done);
+        }
+        let established = shake(socket, &credentials, tls.as_mut(), peers.iter(), &mut handshake, Vec::new())?;
+        Ok(Accepted::Link(established, tls))
+    });
+    result.unwrap_or_else(|failure| {
         // An id counts as a name only if it is a peer's: a stranger may claim any.
         let who = match handshake.claimed().filter(|server| known.contains(server)) {
             Some(server) => format!("server {server}"),
@@ -140,11 +162,21 @@ fn answer(shared: &Shared, stream: &TcpStream, address: IpAddr) -> Result<(Estab
         };
         let why = match &failure {
             // Health checks connect and leave without a word.
-            Failure::Closed if handshake.claimed().is_none() => return,
-            Failure::Refused(Refusal::Direction(server)) => return shared.tell(*server, Word::There),
+            Failure::Closed if handshake.claimed().is_none() => return Accepted::Done,
+            Failure::Refused(Refusal::Direction(server)) => {
+                shared.tell(*server, Word::There);
+                return Accepted::Done;
+            }
             Failure::Refused(Refusal::Stranger) => "something else than a server has connected to the port for servers".to_string(),
             other => format!("{other} (it dialled from {address})"),
         };
         shared.complain(About::Visitor(address), Kind::from(&failure), &format!("{who}: {why}"));
+        let by_roster = matches!(failure, Failure::Refused(Refusal::Unknown(_) | Refusal::Certificate(BadCertificate::Name)));
+        // A rejected membership request has claimed no id. It must not trigger another, or two servers would ask each other forever.
+        if by_roster && certificates_only && shared.takes_new && handshake.claimed().is_some() {
+            Accepted::NotInRoster
+        } else {
+            Accepted::Done
+        }
     })
 }

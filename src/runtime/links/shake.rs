@@ -23,7 +23,7 @@ pub enum Failure {
     Io(io::Error),
 }
 
-fn io(error: io::Error) -> Failure {
+pub fn io(error: io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Failure::Late,
         io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::UnexpectedEof => Failure::Closed,
@@ -33,12 +33,17 @@ fn io(error: io::Error) -> Failure {
 }
 
 /// A socket that is given up at one moment, however its bytes drip.
-struct Timed<'a> {
+pub struct Timed<'a> {
     stream: &'a TcpStream,
     deadline: Instant,
 }
 
-impl Timed<'_> {
+impl<'a> Timed<'a> {
+    pub fn new(stream: &'a TcpStream, timeout: Duration) -> Result<Timed<'a>, Failure> {
+        stream.set_nodelay(true).map_err(io)?;
+        Ok(Timed { stream, deadline: Instant::now() + timeout })
+    }
+
     fn left(&self) -> io::Result<Option<Duration>> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(Some(left)) }
@@ -65,16 +70,13 @@ impl Write for Timed<'_> {
 
 /// Performs `handshake` with one of `peers`, within `channel` if there is one; `first`: what it wants sent first.
 pub fn shake<'a>(
-    stream: &TcpStream,
+    mut socket: Timed<'_>,
     credentials: &Credentials,
     channel: Option<&mut Channel>,
     peers: impl Iterator<Item = &'a PeerAddress>,
     handshake: &mut Handshake,
     first: Vec<u8>,
-    timeout: Duration,
 ) -> Result<Established, Failure> {
-    stream.set_nodelay(true).map_err(io)?;
-    let mut socket = Timed { stream, deadline: Instant::now() + timeout };
     let outcome = match channel {
         None => talk(&mut socket, handshake, first),
         Some(channel) => {
@@ -85,7 +87,7 @@ pub fn shake<'a>(
     };
     if outcome.is_err() {
         // It may be gone already.
-        let _ = stream.shutdown(Shutdown::Write);
+        let _ = socket.stream.shutdown(Shutdown::Write);
     }
     outcome
 }

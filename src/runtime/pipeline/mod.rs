@@ -237,10 +237,18 @@ impl Pipeline {
     /// The end of a turn: what was said to other servers goes out, and the next handshake says what is so now.
     fn keep_links(&mut self, ring: &mut Ring, now: Now) {
         let Some(peers) = &mut self.peers else { return };
-        peers.tick(ring, now.ms);
         let journal = self.brain.journal();
         let (promise, has_history) = (journal.superblock().promise(), journal.durable().zxid > Zxid::ZERO);
         self.introduction.set(Standing { cluster: promise.cluster, has_history, version: promise.version });
+        let node = self.brain.node();
+        peers.enforce_admission(&super::links::ReplicationView {
+            membership: node.logged_members().or(self.members.as_ref()),
+            requested: node.requested_members(),
+            leader: if let crate::zab::Standing::Following { leader, .. } = node.standing() { Some(leader) } else { None },
+            has_history,
+            serving: node.serves(),
+        });
+        peers.tick(ring, now.ms);
     }
 
     // ---- messages and the wait
