@@ -27,10 +27,16 @@ fn who_shows_no_good_certificate_is_kept_out_and_named() {
     let mut ensemble = Ensemble::of(&Shape { settings: good.clone(), ..Shape::voters(3) });
     ensemble.wait_until_all_count();
     let cases = [
-        (section(&file("expired.pem"), "accept_uncertified = true\n"), "server 3: its certificate has expired"),
-        (section(&file("foreign.pem"), "accept_uncertified = true\n"), "server 3: its certificate does not come from an authority"),
-        (section(&file("alice.pem"), "accept_uncertified = true\n"), "server 3: its certificate does not name the host"),
-        (String::new(), "it does not speak TLS: it is no server, or has neither a secret nor certificates"),
+        (section(&file("expired.pem"), "accept_uncertified = true\n"), "peer=3 address=127.0.0.1 error=its certificate has expired"),
+        (
+            section(&file("foreign.pem"), "accept_uncertified = true\n"),
+            "peer=3 address=127.0.0.1 error=its certificate was not issued by a CA",
+        ),
+        (
+            section(&file("alice.pem"), "accept_uncertified = true\n"),
+            "peer=3 address=127.0.0.1 error=its certificate does not match its host",
+        ),
+        (String::new(), "it does not speak TLS: it is not a Falconer server"),
     ];
     for (settings, complaint) in cases {
         ensemble.terminate(3);
@@ -43,7 +49,7 @@ fn who_shows_no_good_certificate_is_kept_out_and_named() {
     ensemble.terminate(3);
     ensemble.rewrite_settings(3, &section(&file("expired.pem"), ""));
     let (code, said) = ensemble.fails_to_start(3);
-    assert!(code == Some(2) && said.contains("the other servers would not take server 3"), "{said}");
+    assert!(code == Some(2) && said.contains("peers would reject server 3"), "{said}");
     ensemble.rewrite_settings(3, &good);
     ensemble.launch(3);
     ensemble.wait_until_all_count();
@@ -64,7 +70,7 @@ fn who_is_trusted_no_more_loses_its_links() {
     put(&["ca.pem"]);
     for id in [1, 2] {
         ensemble.signal(id, "-HUP");
-        wait_until_said(&mut ensemble, id, "link with server 3 is gone: its certificate does not come from an authority");
+        wait_until_said(&mut ensemble, id, "its certificate was not issued by a CA");
     }
     ensemble.wait_for("server 3 serves nobody", |ensemble| ensemble.mode(3).is_empty().then_some(()));
     ensemble.wait_for_leader();
@@ -87,7 +93,9 @@ fn a_new_secret_and_new_certificates_shut_nobody_out() {
     let change = |ensemble: &mut Ensemble, round: usize| {
         for id in ensemble.ids() {
             ensemble.signal(id, "-HUP");
-            ensemble.wait_for("the change is seen", |ensemble| (ensemble.said(id).matches("have changed").count() >= round).then_some(()));
+            ensemble.wait_for("the change is seen", |ensemble| {
+                (ensemble.said(id).matches("reloaded credentials").count() >= round).then_some(())
+            });
         }
     };
     put("secret.old", b"the first secret of this small ensemble\n");
@@ -100,7 +108,7 @@ fn a_new_secret_and_new_certificates_shut_nobody_out() {
     // Half a file changes nothing.
     put("own.pem", b"-----BEGIN CERTIFICATE-----\nMII");
     ensemble.signal(1, "-HUP");
-    wait_until_said(&mut ensemble, 1, "from before stay in use");
+    wait_until_said(&mut ensemble, 1, "keeping the previous ones");
     put("own.pem", &fs::read(file("renewed.pem")).unwrap());
     ensemble.terminate(3);
     ensemble.launch(3);

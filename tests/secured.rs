@@ -74,12 +74,12 @@ fn five_commands_make_a_secured_ensemble() {
 
     let check = |more: &str| falconer(&format!("tls check 127.0.0.1:{base} {more}"));
     let (code, said) = check(&format!("{ca} {own}"));
-    assert!(code == 0 && said.contains("TLSv1.3 and TLSv1.2") && said.contains("takes yours"), "{said}");
+    assert!(code == 0 && said.contains("TLSv1.3 and TLSv1.2") && said.contains("accepts your certificate"), "{said}");
     let (code, said) = check(&ca);
-    assert!(code == 1 && said.contains("FAIL the server wants to see a certificate: --tls-cert names one"), "{said}");
+    assert!(code == 1 && said.contains("FAIL the server requires a client certificate: pass --tls-cert"), "{said}");
     let foreign = format!("--tls-ca {}/tests/tls/ca.pem", env!("CARGO_MANIFEST_DIR"));
     let (code, said) = check(&format!("{foreign} {own}"));
-    assert!(code == 1 && said.contains("FAIL it does not come from an authority in --tls-ca, which has CN="), "{said}");
+    assert!(code == 1 && said.contains("FAIL the certificate was not issued by a CA in --tls-ca, which contains CN="), "{said}");
 
     let http = base + 200;
     assert!(page(http, "/readyz", &certs).starts_with("HTTP/1.1 200"));
@@ -88,7 +88,7 @@ fn five_commands_make_a_secured_ensemble() {
     let plain = talk(&mut TcpStream::connect(("127.0.0.1", http)).unwrap(), "/readyz");
     assert!(plain.starts_with("HTTP/1.1 403") && plain.contains("HTTPS"), "{plain}");
     let (code, said) = falconer(&format!("tls check localhost:{http} {ca}"));
-    assert!(code == 0 && said.contains("asks for no certificate"), "{said}");
+    assert!(code == 0 && said.contains("requests no client certificate"), "{said}");
 }
 
 #[test]
@@ -114,17 +114,17 @@ fn every_reason_why_tls_fails_is_told() {
     let (ca, alice) = (format!("--tls-ca {}", file("ca.pem")), format!("--tls-cert {}", file("alice.pem")));
     let with = |name: &str| format!("localhost:{tls_port} {ca} --tls-cert {}", file(name));
     for (asked, told) in [
-        (format!("127.0.0.2:{tls_port} {ca} {alice}"), "FAIL the certificate does not name 127.0.0.2, but localhost, 127.0.0.1"),
+        (format!("127.0.0.2:{tls_port} {ca} {alice}"), "FAIL the certificate is for localhost, 127.0.0.1, ::1, not 127.0.0.2"),
         (
             format!("localhost:{tls_port} --tls-ca {} {alice}", file("self.pem")),
-            "FAIL it does not come from an authority in --tls-ca, which has CN=",
+            "FAIL the certificate was not issued by a CA in --tls-ca, which contains CN=",
         ),
-        (with("expired.pem"), "FAIL yours was valid until Fri Jan 01 00:00:00 UTC 2021"),
+        (with("expired.pem"), "FAIL your certificate was valid until Fri Jan 01 00:00:00 UTC 2021"),
         (with("revoked.pem"), "FAIL your certificate was revoked"),
-        (with("foreign.pem"), "FAIL the server does not trust whoever signed your certificate"),
-        (format!("localhost:{port}"), "FAIL no TLS: this is a port for clients in plain text"),
-        (greets.to_string(), "FAIL no TLS: another service answers, which speaks first and in plain text: \"220 mail ESMTP\""),
-        (format!("127.0.0.1:{}", process::free_port()), "cannot be reached: nothing listens there"),
+        (with("foreign.pem"), "FAIL the server does not trust the issuer of your certificate"),
+        (format!("localhost:{port}"), "FAIL no TLS: this is a plain text client port"),
+        (greets.to_string(), "FAIL no TLS: another service sent a plain text greeting: \"220 mail ESMTP\""),
+        (format!("127.0.0.1:{}", process::free_port()), "connection refused"),
     ] {
         let (code, said) = falconer(&format!("tls check {asked}"));
         assert!(code == 1 && said.contains(told), "{asked}: {said}");
@@ -172,7 +172,7 @@ fn who_is_trusted_no_more_is_closed_and_nobody_else() {
     let _ = alice.read_to_end(&mut answer);
     assert_eq!(answer, b"imok");
     server.signal("-KILL");
-    assert!(server.said().contains("its certificate is not good any more"));
+    assert!(server.said().contains("its certificate is no longer trusted"));
 }
 
 /// Fields of the lines of an audit log, without the time.

@@ -1,6 +1,5 @@
-//! `falconer certs`: an authority and certificates for a test or a small installation, so that TLS needs no other tool. Everything lies
-//! in one directory; a certificate and its key are one PEM file, as servers and clients take it.
-//! Refuses to overwrite anything, and to sign for authorities that were made elsewhere.
+//! `falconer certs`: creates a CA and certificates for tests and small installations. All files are in one directory, and each certificate
+//! shares a PEM file with its key. Never overwrites a file, and signs only with a CA that it created.
 
 use super::Exit;
 use crate::logging::tell_line;
@@ -17,68 +16,68 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 const AUTHORITY: &str = "ca.pem";
-/// Whoever has it can make certificates: it is needed by nobody else.
+/// The CA's private key. Only this command needs it.
 const AUTHORITY_KEY: &str = "ca.key";
 const AUTHORITY_DAYS: u32 = 3650;
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Make certificates for servers and clients of a small installation.
+/// Create certificates for the servers and clients of a small installation.
 #[derive(Args, Debug)]
 pub struct Certs {
     #[command(subcommand)]
-    what: What,
+    command: CertsCommand,
 }
 
 #[derive(Subcommand, Debug)]
-enum What {
-    /// Make an authority: ca.pem, which everybody gets, and ca.key, which stays here.
+enum CertsCommand {
+    /// Create a CA: ca.pem, to distribute, and ca.key, to keep private.
     Init {
         #[command(flatten)]
-        place: Place,
+        place: CertsDir,
     },
-    Add(Add),
+    Add(AddCertificate),
 }
 
 #[derive(Args, Debug)]
-struct Place {
-    /// Where the files are.
+struct CertsDir {
+    /// Directory of the CA and the certificates.
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
 }
 
-/// Make a certificate with its key, NAME.pem: for a server if hosts are given, else for a client.
+/// Create a certificate and key in NAME.pem: for a server with --host, otherwise for a client.
 #[derive(Args, Debug)]
-struct Add {
-    /// Who it is: access control lists have a client as x509:CN=NAME.
+struct AddCertificate {
+    /// Common name. ACLs identify a client as x509:CN=NAME.
     #[arg(value_name = "NAME", value_parser = name)]
     name: String,
-    /// Names and addresses under which others find the server.
+    /// Host names and IP addresses of the server.
     #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',')]
     hosts: Vec<String>,
-    /// For how long it is good.
+    /// Validity period in days.
     #[arg(long, value_name = "N", default_value_t = 825, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
     #[command(flatten)]
-    place: Place,
+    place: CertsDir,
 }
 
-/// It becomes a file.
+/// Validates a common name, which is also used as a file name.
 fn name(text: &str) -> Result<String, String> {
     let is_plain = |c: char| c.is_alphanumeric() || "-_.@ ".contains(c);
     match text.chars().all(is_plain) && !text.starts_with('.') && !text.trim().is_empty() && text != "ca" {
         true => Ok(text.to_owned()),
-        false => Err("letters, digits and -_.@ make a name, and \"ca\" is the authority".into()),
+        false => Err("use letters, digits, spaces and -_.@ without a leading dot; \"ca\" is reserved".into()),
     }
 }
 
 pub fn run(arguments: &Certs) -> Exit {
-    let outcome = match &arguments.what {
-        What::Init { place } => init(&place.dir),
-        What::Add(add) => add.run(),
+    let outcome = match &arguments.command {
+        CertsCommand::Init { place } => init(&place.dir),
+        CertsCommand::Add(add) => add.run(),
     };
     match outcome {
         Ok(said) => {
-            // A reader that has had enough is no reason to complain.
+            // A closed pipe is not an error.
             let _ = std::io::stdout().write_all(said.as_bytes());
             Exit::Clean
         }
@@ -90,17 +89,19 @@ pub fn run(arguments: &Certs) -> Exit {
 }
 
 fn init(dir: &Path) -> Result<String, String> {
-    fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
     let key = KeyPair::generate().map_err(|error| error.to_string())?;
     let mut number = [0; 4];
     getrandom::fill(&mut number).map_err(|error| error.to_string())?;
-    // Two authorities of one name would be taken for each other.
+    // A random suffix keeps different CAs from having the same name.
     let params = authority(&format!("Falconer authority {:08x}", u32::from_le_bytes(number)));
     let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
     write_new(&dir.join(AUTHORITY_KEY), &key.serialize_pem(), 0o600)?;
     write_new(&dir.join(AUTHORITY), &certificate.pem(), 0o644)?;
     let dir = dir.display();
-    Ok(format!("{dir}/{AUTHORITY} is what servers and clients trust. Keep {dir}/{AUTHORITY_KEY} to yourself: it makes certificates.\n"))
+    Ok(format!(
+        "Give {dir}/{AUTHORITY} to servers and clients as their trust store. Keep {dir}/{AUTHORITY_KEY} private: it signs certificates.\n"
+    ))
 }
 
 fn authority(name: &str) -> CertificateParams {
@@ -110,7 +111,7 @@ fn authority(name: &str) -> CertificateParams {
     params
 }
 
-/// From yesterday on, for clocks that differ.
+/// Returns certificate parameters that are valid from yesterday, to tolerate clock skew.
 fn params(name: &str, days: u32) -> CertificateParams {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let mut params = CertificateParams::default();
@@ -122,7 +123,7 @@ fn params(name: &str, days: u32) -> CertificateParams {
     params
 }
 
-impl Add {
+impl AddCertificate {
     fn run(&self) -> Result<String, String> {
         let issuer = issuer(&self.place.dir)?;
         let key = KeyPair::generate().map_err(|error| error.to_string())?;
@@ -132,7 +133,7 @@ impl Add {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if !self.hosts.is_empty() {
-            // Servers are clients of each other.
+            // Servers keep clientAuth as well, because they dial each other.
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         let certificate = params.signed_by(&key, &issuer).map_err(|error| error.to_string())?;
@@ -140,30 +141,32 @@ impl Add {
         write_new(&file, &(key.serialize_pem() + &certificate.pem()), 0o600)?;
         let file = file.display();
         Ok(match self.hosts.is_empty() {
-            true => format!("{file} is for a client, whom access control lists have as x509:CN={}\n", self.name),
-            false => format!("{file} is for a server at {}\n", self.hosts.join(", ")),
+            true => format!("Created client certificate {file}; its ACL identity is x509:CN={}\n", self.name),
+            false => format!("Created server certificate {file} for {}\n", self.hosts.join(", ")),
         })
     }
 }
 
-/// The authority that was made in this directory.
+/// Loads the CA that `certs init` created in `dir`.
 fn issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
     let read = |file: &str| {
         let path = dir.join(file);
-        fs::read_to_string(&path).map_err(|error| format!("{}: {error}; `falconer certs init` makes an authority", path.display()))
+        fs::read_to_string(&path)
+            .map_err(|error| format!("cannot read {}: {error}; create a CA with `falconer certs init`", path.display()))
     };
     let (certificate, key) = (read(AUTHORITY)?, read(AUTHORITY_KEY)?);
-    let foreign = || format!("{} was not made by `falconer certs init`: have its owner sign", dir.join(AUTHORITY).display());
+    let foreign =
+        || format!("{} was not created by `falconer certs init`: request the certificate from that CA", dir.join(AUTHORITY).display());
     let store = read_store(certificate.as_bytes(), "").map_err(|_| foreign())?;
     let shown = store.certificates.first().and_then(Shown::of).ok_or_else(foreign)?;
     let name = shown.subject.strip_prefix("CN=").filter(|name| name.starts_with("Falconer authority ")).ok_or_else(foreign)?;
-    let key = KeyPair::from_pem(&key).map_err(|error| format!("{}: {error}", dir.join(AUTHORITY_KEY).display()))?;
+    let key = KeyPair::from_pem(&key).map_err(|error| format!("cannot parse {}: {error}", dir.join(AUTHORITY_KEY).display()))?;
     Ok(Issuer::new(authority(name), key))
 }
 
 fn write_new(file: &Path, text: &str, mode: u32) -> Result<(), String> {
     let created = OpenOptions::new().write(true).create_new(true).mode(mode).open(file);
-    created.and_then(|mut created| created.write_all(text.as_bytes())).map_err(|error| format!("{}: {error}", file.display()))
+    created.and_then(|mut created| created.write_all(text.as_bytes())).map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
 #[cfg(test)]
@@ -174,10 +177,10 @@ mod tests {
     #[test]
     fn what_is_made_is_good_for_servers_and_clients() {
         let dir = tempfile::tempdir().unwrap();
-        let place = || Place { dir: dir.path().to_owned() };
+        let place = || CertsDir { dir: dir.path().to_owned() };
         let add = |name: &str, hosts: &[&str]| {
             let hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
-            Add { name: name.into(), hosts, days: 10, place: place() }.run()
+            AddCertificate { name: name.into(), hosts, days: 10, place: place() }.run()
         };
         assert!(add("early", &[]).unwrap_err().contains("falconer certs init"));
         init(dir.path()).unwrap();

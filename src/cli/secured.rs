@@ -1,6 +1,5 @@
-//! TLS for the client commands: a tunnel that their connections go through without noticing. Two threads carry bytes between a
-//! socket on this machine and the server's, so that a connection stays one that can be read and written at once.
-//! Refuses to go on without TLS where it was asked for.
+//! TLS for the client commands, as a transparent tunnel. Two threads copy bytes between a loopback socket and the server, so that the
+//! caller gets a plain socket that it can read and write concurrently. There is no fallback to plain text.
 
 use super::access::Access;
 use super::error::CliError;
@@ -17,45 +16,45 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-/// The most text in one record, and some more.
+/// Larger than the largest TLS record.
 const BUFFER_BYTES: usize = 20 << 10;
 
-/// Whom to trust, what to show, and the file that knows more.
+/// TLS options and the client configuration file.
 #[derive(Args, Clone, Debug)]
 pub struct Tls {
-    /// Use TLS. The server's certificate must come from one in this file (PEM, PKCS#12 or JKS).
+    /// Use TLS, and verify the server against this trust store (PEM, PKCS#12 or JKS).
     #[arg(long, value_name = "FILE", env = "FALCONER_TLS_CA", hide_env_values = true)]
     tls_ca: Option<PathBuf>,
-    /// Show this certificate to the server.
+    /// Client certificate to present to the server.
     #[arg(long, value_name = "FILE", env = "FALCONER_TLS_CERT", hide_env_values = true)]
     tls_cert: Option<PathBuf>,
-    /// The certificate's key, unless it is in the same file.
+    /// Private key of the client certificate, if it is in a separate file.
     #[arg(long, value_name = "FILE", env = "FALCONER_TLS_KEY", hide_env_values = true, requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// What opens these files.
+    /// Password of the TLS files.
     #[arg(long, value_name = "PASSWORD", env = "FALCONER_TLS_PASSWORD", hide_env_values = true)]
     tls_password: Option<String>,
-    /// Take TLS files, passwords and whatever else no option says from this file: TOML, or one of ZooKeeper's clients.
+    /// Read defaults for TLS files, passwords and other options from this file (TOML or ZooKeeper client properties).
     #[arg(long, value_name = "FILE", alias = "client-configuration", env = "FALCONER_CLIENT_CONFIG", hide_env_values = true)]
     client_config: Option<PathBuf>,
 }
 
 impl Tls {
-    /// What the options say, and where they say nothing the file that they name, or else the user's own.
+    /// Returns the options, with defaults from `--client-config` or else from the user's configuration file.
     pub fn access(&self) -> Result<Access, CliError> {
         if self.client_config.is_some() { self.named_access() } else { Access::read_own().map(|own| self.over(own)) }
     }
 
-    /// The same for programs that must not go by a file that nobody has named.
+    /// Like [`Tls::access`], but never reads the user's configuration file implicitly.
     pub fn named_access(&self) -> Result<Access, CliError> {
         let named = self.client_config.as_deref().map(Access::read).transpose()?;
         Ok(self.over(named.unwrap_or_default()))
     }
 
-    /// Where to ask servers how they are, and how: those that `option` names, or else the file.
+    /// Returns the servers to query for status, from `option` or else from the configuration file, and the TLS configuration.
     pub fn servers(&self, option: Option<&str>) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), CliError> {
         let access = self.access()?;
-        // The root behind them is for paths.
+        // Drop the chroot suffix.
         let list = option.unwrap_or(&access.server).split('/').next().unwrap_or_default();
         Ok((list.split(',').map(|address| address.trim().to_owned()).collect(), access.tls_config()?))
     }
@@ -77,16 +76,16 @@ impl Tls {
     }
 }
 
-/// The host of `HOST:PORT`.
+/// Returns the host of `HOST:PORT`.
 pub fn host(server: &str) -> &str {
     let host = server.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']')).map_or(server, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// A connection whose text goes through TLS over `stream`, which goes to `server`.
-pub fn tunnel(mut stream: TcpStream, server: &str, config: Arc<ClientConfig>, patience: Duration) -> io::Result<TcpStream> {
+/// Starts TLS on `stream`, which is connected to `server`, and returns a socket that carries the plaintext.
+pub fn tunnel(mut stream: TcpStream, server: &str, config: Arc<ClientConfig>, timeout: Duration) -> io::Result<TcpStream> {
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(patience))?;
+    stream.set_read_timeout(Some(timeout))?;
     let name = ServerName::try_from(host(server).to_owned()).map_err(io::Error::other)?;
     let mut tls = ClientConnection::new(config, name).map_err(io::Error::other)?;
     while tls.is_handshaking() {
@@ -97,7 +96,7 @@ pub fn tunnel(mut stream: TcpStream, server: &str, config: Arc<ClientConfig>, pa
     let (near, far) = pair()?;
     let (mut reader, mut writer, incoming) = (stream.try_clone()?, far.try_clone()?, tls.clone());
     thread::Builder::new().name("tls in".into()).spawn(move || {
-        // However it ends, the other side sees a connection that is closed.
+        // Success or failure, the caller sees a closed connection.
         let _ = carry_in(&mut reader, &mut writer, &incoming);
         let _ = writer.shutdown(Shutdown::Both);
     })?;
@@ -108,7 +107,7 @@ pub fn tunnel(mut stream: TcpStream, server: &str, config: Arc<ClientConfig>, pa
     Ok(near)
 }
 
-/// Two ends of a connection inside this machine. Who else dials its port in that moment is not taken for us.
+/// Returns both ends of a loopback connection. Connections from other processes to the temporary port are dropped.
 fn pair() -> io::Result<(TcpStream, TcpStream)> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let near = TcpStream::connect(listener.local_addr()?)?;
@@ -123,12 +122,12 @@ fn pair() -> io::Result<(TcpStream, TcpStream)> {
 
 fn carry_in(network: &mut TcpStream, near: &mut TcpStream, tls: &Mutex<ClientConnection>) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
-    // What came with the end of the handshake is there already.
+    // Start with any plaintext that arrived with the end of the handshake.
     let mut bytes: &[u8] = &[];
     loop {
         let mut text = Vec::new();
         {
-            let mut tls = tls.lock().expect("no panic under this lock");
+            let mut tls = tls.lock().expect("lock is not poisoned");
             if !bytes.is_empty() {
                 tls.read_tls(&mut bytes)?;
             }
@@ -153,7 +152,7 @@ fn carry_out(mut near: TcpStream, network: &mut TcpStream, tls: &Mutex<ClientCon
         let count = near.read(&mut buffer)?;
         let mut records = Vec::new();
         {
-            let mut tls = tls.lock().expect("no panic under this lock");
+            let mut tls = tls.lock().expect("lock is not poisoned");
             match count {
                 0 => tls.send_close_notify(),
                 _ => tls.writer().write_all(&buffer[..count])?,
@@ -162,7 +161,7 @@ fn carry_out(mut near: TcpStream, network: &mut TcpStream, tls: &Mutex<ClientCon
                 tls.write_tls(&mut records)?;
             }
         }
-        // Without the lock: the server may want to be read before it reads on.
+        // Write without the lock: the server may not read more until its own output has been read.
         network.write_all(&records)?;
         if count == 0 {
             return Ok(());
@@ -172,7 +171,7 @@ fn carry_out(mut near: TcpStream, network: &mut TcpStream, tls: &Mutex<ClientCon
 
 fn explained(error: io::Error) -> io::Error {
     if error.kind() == ErrorKind::UnexpectedEof {
-        return io::Error::new(error.kind(), "closes the connection during the TLS handshake");
+        return io::Error::new(error.kind(), "closed the connection during the TLS handshake");
     }
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()).map(meaning) {
         Some(meaning) => io::Error::new(error.kind(), meaning),

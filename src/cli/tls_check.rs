@@ -1,6 +1,5 @@
-//! `falconer tls check`: why a client and a server do not get on with TLS, step by step, and what to do. It goes on after the first thing that is
-//! wrong, so that one look names them all.
-//! Refuses to guess what the server's settings are: its log says more.
+//! `falconer tls check`: diagnoses a TLS connection step by step and suggests remedies. It continues after a failed check, so that one
+//! run reports every problem that a client can observe.
 
 use super::secured::{Tls, host};
 use super::{CliError, Exit};
@@ -15,27 +14,27 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// For each step that waits for the server.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// For a server that speaks first to do so.
+/// Timeout of each step that waits for the server.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait for a greeting from a server that speaks first.
 const GREETING: Duration = Duration::from_millis(500);
 const DAY_S: i64 = 86_400;
-/// A certificate that ends within so many days is worth a word.
+/// Certificates that expire within this many days are pointed out.
 const SOON_DAYS: i64 = 30;
 
-/// Find out why TLS fails.
+/// Diagnose TLS problems.
 #[derive(Args, Debug)]
 pub struct TlsCommand {
     #[command(subcommand)]
-    what: What,
+    command: TlsSubcommand,
 }
 
 #[derive(Subcommand, Debug)]
-enum What {
+enum TlsSubcommand {
     Check(Check),
 }
 
-/// Try to speak TLS with a server and say what works, what does not, and what to do.
+/// Connect to a server with TLS and report each check, with remedies.
 #[derive(Args, Debug)]
 struct Check {
     #[arg(value_name = "HOST:PORT")]
@@ -44,9 +43,9 @@ struct Check {
     tls: Tls,
 }
 
-/// Exit code 0 if a client with these files would get on with the server, else 1.
+/// Exits with 0 if a client with these files could connect to the server, and with 1 otherwise.
 pub fn run(command: &TlsCommand) -> Exit {
-    let What::Check(check) = &command.what;
+    let TlsSubcommand::Check(check) = &command.command;
     match check.run(&mut io::stdout().lock()) {
         Ok(true) => Exit::Clean,
         Ok(false) => Exit::Failed,
@@ -58,28 +57,28 @@ pub fn run(command: &TlsCommand) -> Exit {
     }
 }
 
-/// Lines as they come, and whether all were good.
-struct Report<'a> {
+/// Prints results as they arrive and tracks whether all checks passed.
+struct CheckReport<'a> {
     out: &'a mut dyn Write,
     good: bool,
 }
 
-impl Report<'_> {
+impl CheckReport<'_> {
     fn say(&mut self, is_good: bool, what: &str) -> io::Result<()> {
         self.good &= is_good;
         writeln!(self.out, "{} {what}", if is_good { "ok  " } else { "FAIL" })
     }
 
-    /// Neither good nor bad.
+    /// Prints an informational line.
     fn note(&mut self, what: &str) -> io::Result<()> {
         writeln!(self.out, "     {what}")
     }
 
-    /// When a certificate is good. `its` and `remedy` are about whose it is.
+    /// CheckReports a certificate's validity period. `its` names the certificate, and `remedy` applies if it has expired.
     fn say_dates(&mut self, shown: &Shown, now: i64, its: &str, remedy: &str) -> io::Result<()> {
         let (first, last) = shown.valid_unix_s;
         match (last - now) / DAY_S {
-            _ if now < first => self.say(false, &format!("{its} is not valid before {}: are the clocks right?", date(first * 1000))),
+            _ if now < first => self.say(false, &format!("{its} is not valid before {}: check the clocks", date(first * 1000))),
             _ if now > last => self.say(false, &format!("{its} was valid until {}: {remedy}", date(last * 1000))),
             days if days < SOON_DAYS => self.say(true, &format!("{its} is valid, but only for {days} more days")),
             days => self.say(true, &format!("{its} is valid for {days} more days")),
@@ -87,10 +86,10 @@ impl Report<'_> {
     }
 }
 
-/// An attempt at a session, in which every certificate of the server's is good.
-struct Attempt {
+/// A handshake attempt that accepts any server certificate.
+struct HandshakeAttempt {
     version: &'static str,
-    /// What was seen, however it ended.
+    /// Observations from the handshake, even if it failed.
     seen: Arc<Onlooker>,
     outcome: io::Result<StreamOwned<ClientConnection, TcpStream>>,
 }
@@ -98,66 +97,66 @@ struct Attempt {
 impl Check {
     fn run(&self, out: &mut dyn Write) -> Result<bool, CliError> {
         let (own, trusted) = self.tls.access()?.stores()?;
-        let mut report = Report { out, good: true };
+        let mut report = CheckReport { out, good: true };
         if let Err(error) = self.connect() {
-            report.say(false, &format!("{} cannot be reached: {}", self.server, self.why_unreachable(&error)))?;
+            report.say(false, &format!("cannot connect to {}: {}", self.server, self.why_unreachable(&error)))?;
             return Ok(false);
         }
-        report.say(true, &format!("{} can be reached", self.server))?;
+        report.say(true, &format!("connected to {}", self.server))?;
         let mut attempts = Vec::new();
         for version in ["TLSv1.3", "TLSv1.2"] {
             attempts.push(self.attempt(version, own.as_ref())?);
         }
         let spoken: Vec<&str> = attempts.iter().filter(|attempt| !attempt.seen.shown().is_empty()).map(|attempt| attempt.version).collect();
         let best = attempts.iter().position(|attempt| !attempt.seen.shown().is_empty()).unwrap_or(0);
-        let Attempt { seen, outcome, .. } = attempts.swap_remove(best);
+        let HandshakeAttempt { seen, outcome, .. } = attempts.swap_remove(best);
         if spoken.is_empty() {
             let error = outcome.err().unwrap_or_else(|| ErrorKind::InvalidData.into());
             report.say(false, &format!("no TLS: {}", self.why_no_tls(&error)))?;
             return Ok(false);
         }
-        report.say(true, &format!("it speaks {}", spoken.join(" and ")))?;
+        report.say(true, &format!("the server supports {}", spoken.join(" and ")))?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64);
-        self.look_at(seen.shown(), trusted.as_ref(), now, &mut report)?;
+        self.check_certificate(seen.shown(), trusted.as_ref(), now, &mut report)?;
         if let Some(shown) = seen.own().filter(|_| seen.was_asked()).and_then(Shown::of) {
-            report.note(&format!("it asks for a certificate, and is shown {}, signed by {}", shown.subject, shown.issuer))?;
-            report.say_dates(&shown, now, "yours", "get a new one")?;
+            report.note(&format!("client certificate: {}, issued by {}", shown.subject, shown.issuer))?;
+            report.say_dates(&shown, now, "your certificate", "get a new one")?;
         }
         let refusal = outcome.and_then(|mut stream| listen(&mut stream)).err();
-        // Who has not asked may close for any reason.
+        // If the server requested no certificate, a plain disconnect is not a TLS failure.
         let refusal = refusal.filter(|error| seen.was_asked() || error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()));
         match (refusal, seen.was_asked(), seen.own().is_some()) {
-            (Some(_), true, false) => report.say(false, "the server wants to see a certificate: --tls-cert names one")?,
-            (Some(error), ..) => report.say(false, &in_words(&error))?,
-            (None, true, true) => report.say(true, "it takes yours")?,
-            (None, true, false) => report.say(true, "it asks for a certificate, and goes on without one")?,
-            (None, false, _) => report.say(true, "it asks for no certificate")?,
+            (Some(_), true, false) => report.say(false, "the server requires a client certificate: pass --tls-cert")?,
+            (Some(error), ..) => report.say(false, &describe_error(&error))?,
+            (None, true, true) => report.say(true, "the server accepts your certificate")?,
+            (None, true, false) => report.say(true, "the server requests a client certificate but does not require one")?,
+            (None, false, _) => report.say(true, "the server requests no client certificate")?,
         }
         Ok(report.good)
     }
 
     fn connect(&self) -> io::Result<TcpStream> {
         let address = self.server.to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
-        let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         Ok(stream)
     }
 
     fn why_unreachable(&self, error: &io::Error) -> String {
         match error.kind() {
-            ErrorKind::InvalidInput => "wanted is HOST:PORT".into(),
+            ErrorKind::InvalidInput => "expected HOST:PORT".into(),
             ErrorKind::ConnectionRefused => {
-                "nothing listens there. Does the server run, and is this its port for TLS (secureClientPort)?".into()
+                "connection refused; check that the server is running and that this is its TLS port (secureClientPort)".into()
             }
-            ErrorKind::TimedOut => "no answer. Is the address right, and does a firewall let you through?".into(),
-            // What has no number comes from looking up the name.
-            _ if error.raw_os_error().is_none() => format!("{} has no address ({error})", host(&self.server)),
+            ErrorKind::TimedOut => "timed out; check the address and any firewall".into(),
+            // Errors without an OS error code come from name resolution.
+            _ if error.raw_os_error().is_none() => format!("cannot resolve {} ({error})", host(&self.server)),
             _ => error.to_string(),
         }
     }
 
-    fn attempt(&self, version: &'static str, own: Option<&Store>) -> Result<Attempt, CliError> {
+    fn attempt(&self, version: &'static str, own: Option<&Store>) -> Result<HandshakeAttempt, CliError> {
         let (seen, config) = Onlooker::new(version, own).map_err(|error| CliError::Usage(format!("--tls-cert {error}")))?;
         let shake_hands = || {
             let name = ServerName::try_from(host(&self.server).to_owned()).map_err(io::Error::other)?;
@@ -168,57 +167,63 @@ impl Check {
             Ok(stream)
         };
         let outcome = shake_hands();
-        Ok(Attempt { version, seen, outcome })
+        Ok(HandshakeAttempt { version, seen, outcome })
     }
 
-    /// What a client would check of the server's certificate.
-    fn look_at(&self, chain: &[CertificateDer<'_>], trusted: Option<&Store>, now: i64, report: &mut Report<'_>) -> io::Result<()> {
+    /// Runs the checks that a client applies to the server's certificate.
+    fn check_certificate(
+        &self,
+        chain: &[CertificateDer<'_>],
+        trusted: Option<&Store>,
+        now: i64,
+        report: &mut CheckReport<'_>,
+    ) -> io::Result<()> {
         let Some((own, shown)) = chain.first().and_then(|own| Some((own, Shown::of(own)?))) else {
-            return report.say(false, "its certificate cannot be read: the server needs another");
+            return report.say(false, "cannot parse the server's certificate: replace it");
         };
-        report.note(&format!("it shows {}, signed by {}", shown.subject, shown.issuer))?;
+        report.note(&format!("server certificate: {}, issued by {}", shown.subject, shown.issuer))?;
         let host = host(&self.server);
         match (is_for(own, host), &shown.names[..]) {
-            (true, _) => report.say(true, &format!("the certificate names {host}"))?,
-            (false, []) => report.say(false, "the certificate names no host (subjectAltName): the server needs one that does")?,
+            (true, _) => report.say(true, &format!("the certificate matches {host}"))?,
+            (false, []) => report.say(false, "the certificate has no subjectAltName: issue one with the server's host name")?,
             (false, names) => {
                 let names = names.join(", ");
-                report.say(false, &format!("the certificate does not name {host}, but {names}: connect to that, or have {host} added"))?;
+                report.say(false, &format!("the certificate is for {names}, not {host}: use one of those, or add {host}"))?;
             }
         }
-        report.say_dates(&shown, now, "it", "the server needs a new one")?;
+        report.say_dates(&shown, now, "the certificate", "the server needs a new one")?;
         let (first, last) = shown.valid_unix_s;
         match trusted.map(|trusted| (check_chain(chain, trusted, now.clamp(first, last) as u64), trusted)) {
-            None => report.note("who signed it was not checked: --tls-ca names whom you trust"),
-            Some((Ok(()), _)) => report.say(true, "it comes from an authority in --tls-ca"),
+            None => report.note("the issuer was not verified: pass --tls-ca"),
+            Some((Ok(()), _)) => report.say(true, "the certificate is trusted by --tls-ca"),
             Some((Err(bad), trusted)) => report.say(false, &why_not_trusted(bad, trusted)),
         }
     }
 
-    /// Why there was not even a certificate. What else answers there is asked in plain text.
+    /// Explains why the server sent no certificate, probing in plain text to identify the service.
     fn why_no_tls(&self, error: &io::Error) -> String {
         let refusal = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
         if let Some(refusal @ rustls::Error::AlertReceived(_)) = refusal {
             return meaning(refusal);
         }
         if let Ok(greeting) = self.ask(b"", GREETING) {
-            return format!("another service answers, which speaks first and in plain text: {greeting:?}");
+            return format!("another service sent a plain text greeting: {greeting:?}");
         }
-        if let Ok(answer) = self.ask(b"GET / HTTP/1.0\r\n\r\n", PATIENCE)
+        if let Ok(answer) = self.ask(b"GET / HTTP/1.0\r\n\r\n", TIMEOUT)
             && answer.starts_with("HTTP/")
         {
-            return "this is a port for HTTP without TLS. With admin.forceHttps the one for operators has it".into();
+            return "this is a plain HTTP port; set admin.forceHttps to enable TLS on the admin port".into();
         }
-        match self.ask(b"srvr", PATIENCE) {
-            Ok(_) => "this is a port for clients in plain text. secureClientPort is the one for TLS, or client.portUnification lets this take both".into(),
-            Err(_) => in_words(error),
+        match self.ask(b"srvr", TIMEOUT) {
+            Ok(_) => "this is a plain text client port; connect to secureClientPort, or set client.portUnification".into(),
+            Err(_) => describe_error(error),
         }
     }
 
-    /// The first line of the answer to something in plain text.
-    fn ask(&self, question: &[u8], patience: Duration) -> io::Result<String> {
+    /// Sends a plain text request and returns the first line of the response.
+    fn ask(&self, question: &[u8], timeout: Duration) -> io::Result<String> {
         let mut stream = self.connect()?;
-        stream.set_read_timeout(Some(patience))?;
+        stream.set_read_timeout(Some(timeout))?;
         stream.write_all(question)?;
         let mut answer = [0; 200];
         let count = stream.read(&mut answer)?;
@@ -227,13 +232,13 @@ impl Check {
     }
 }
 
-/// Whether the server goes on after the handshake: in TLS 1.3 a client learns only then what it thinks of a certificate.
+/// Checks that the session survives the handshake. In TLS 1.3, a client learns only afterwards that its certificate was rejected.
 fn listen(stream: &mut StreamOwned<ClientConnection, TcpStream>) -> io::Result<()> {
     stream.write_all(b"ruok")?;
     stream.flush()?;
     match stream.read(&mut [0; 64]) {
         Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
-        // It waits for more.
+        // The server is waiting for more input.
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
         heard => heard.map(drop),
     }
@@ -244,23 +249,23 @@ fn why_not_trusted(bad: BadCertificate, trusted: &Store) -> String {
         BadCertificate::Foreign => {
             let describe = |der| Some(Shown::of(der)?.subject + if is_ca(der) { "" } else { " (not a CA: valid only for itself)" });
             let names: Vec<String> = trusted.trusted.iter().filter_map(describe).collect();
-            format!("it does not come from an authority in --tls-ca, which has {}", names.join("; "))
+            format!("the certificate was not issued by a CA in --tls-ca, which contains {}", names.join("; "))
         }
-        BadCertificate::Purpose => "it is not for servers (extendedKeyUsage without serverAuth): the server needs another".into(),
-        BadCertificate::Revoked => "it has been revoked: the server needs a new certificate".into(),
-        BadCertificate::Expired => "a certificate that it was signed with has expired".into(),
-        _ => "it cannot be used: it is damaged, of X.509 version 1, or signed in an old way. Have it signed again".into(),
+        BadCertificate::Purpose => "the certificate's extendedKeyUsage lacks serverAuth: issue a server certificate".into(),
+        BadCertificate::Revoked => "the certificate was revoked: the server needs a new one".into(),
+        BadCertificate::Expired => "an issuer's certificate has expired".into(),
+        _ => "the certificate is corrupt, is X.509 version 1, or has an obsolete signature algorithm: issue it again".into(),
     }
 }
 
-fn in_words(error: &io::Error) -> String {
+fn describe_error(error: &io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(error) => meaning(error),
         None => match error.kind() {
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
-                "the server closes the connection; its log says why".into()
+                "the server closed the connection: see its log".into()
             }
-            ErrorKind::WouldBlock => "the server does not answer; is this a port for TLS?".into(),
+            ErrorKind::WouldBlock => "the server did not respond; check that this is a TLS port".into(),
             _ => error.to_string(),
         },
     }

@@ -1,5 +1,4 @@
-//! What servers of an ensemble know each other by: the secret that they share, certificates, or both. The files are read at the start
-//! and again whenever somebody may have changed them. Refuses a certificate that the other servers would not take.
+//! Settings and files that authenticate peer links: the peer secret, certificates, or both.
 
 use super::secret::Secret;
 use super::tls::{Tls, TlsFiles};
@@ -7,17 +6,17 @@ use super::{Config, ConfigError, Place};
 use crate::tls::{LinkTls, Store};
 use std::time::SystemTime;
 
-/// The section `links`.
+/// The `links` section.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Links {
     pub tls: Tls,
-    /// A certificate has to name the host of its server.
+    /// Require a peer's certificate to match its host.
     pub check_names: bool,
-    /// Certificates are shown and not asked for.
+    /// Present a certificate, but do not verify those of peers.
     pub accept_uncertified: bool,
 }
 
-/// What is in the files.
+/// The contents of the peer secret and TLS files.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LinkFiles {
     pub secret: Option<Secret>,
@@ -25,7 +24,7 @@ pub struct LinkFiles {
 }
 
 impl Config {
-    /// Reads every file that servers know each other by.
+    /// Reads the peer secret and TLS files.
     pub fn read_link_files(&self) -> Result<LinkFiles, ConfigError> {
         let named_at = Place::Flag("replication.peer_secret_file");
         let file = self.replication.peer_secret_file.as_deref();
@@ -34,7 +33,7 @@ impl Config {
         Ok(LinkFiles { secret, tls })
     }
 
-    /// What the certificates make together, for the server at `host`; `None`: there are none.
+    /// Builds the peer TLS configuration, or `None` without a certificate. Fails if peers would reject the certificate for `host`.
     pub fn link_tls(&self, files: &LinkFiles, host: &str) -> Result<Option<LinkTls>, ConfigError> {
         let Links { tls, check_names, accept_uncertified } = &self.links;
         let Some(certificate) = &tls.certificate else { return Ok(None) };
@@ -44,8 +43,7 @@ impl Config {
         let made = make(Some(&trusted).filter(|_| !accept_uncertified))?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
         made.check_own(host, now).map_err(|bad| {
-            let what =
-                format!("{}: the other servers would not take server {} ({host}) with it: {bad}", certificate.display(), self.server.id);
+            let what = format!("{}: peers would reject server {} ({host}): {bad}", certificate.display(), self.server.id);
             ConfigError::Relation(what)
         })?;
         Ok(Some(made))

@@ -1,6 +1,4 @@
-//! TLS for clients, and files of the same kind for links between servers and for the command line: which, and what they must hold together.
-//! The files are read here, at the start and again whenever somebody may have changed them.
-//! Refuses to start with files that no client could use, and never shows a password.
+//! TLS settings and the loading of their files, for the client port, peer links and the command line. Errors never contain a password.
 
 use crate::tls::{self, Acceptor, BadStore, BadTls, Clients, Policy, Store};
 use rustls::ClientConfig;
@@ -10,29 +8,29 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// More is another file: the largest bundles of certificates have a few hundred KiB, revocation lists some MiB.
+/// A larger file must be a mistake: certificate bundles have a few hundred KiB, and revocation lists a few MiB.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 const READ_BY_ALL: u32 = 0o004;
 
-/// The section `tls`, and the files of the section `links`.
+/// The `tls` section, and the file settings of the `links` section.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tls {
-    /// The server's certificates, and its key unless that has a file of its own.
+    /// The server's certificate chain, and its key unless `key` is set.
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub password: Password,
-    /// Wins over `password`.
+    /// Takes precedence over `password`.
     pub password_file: Option<PathBuf>,
-    /// Whose certificates are good.
+    /// The trust store.
     pub trust: Option<PathBuf>,
     pub trust_password: Password,
     pub trust_password_file: Option<PathBuf>,
-    /// Certificates that are good no more.
+    /// Certificate revocation lists.
     pub revocations: Option<PathBuf>,
     pub policy: Policy,
 }
 
-/// A password that was written into the settings; empty for none.
+/// A password given in the settings; empty if there is none.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Password(pub String);
 
@@ -42,10 +40,10 @@ impl fmt::Debug for Password {
     }
 }
 
-/// Why a file cannot be used. Displays as one line without the place where the file was named.
+/// An unusable TLS file or setting. Displays as one line, without the location in the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("{}: cannot be read: {error}", file.display())]
+    #[error("cannot read {}: {error}", file.display())]
     Unreadable { file: PathBuf, error: io::Error },
     #[error("{} {error}", file.display())]
     Store { file: PathBuf, error: BadStore },
@@ -56,7 +54,7 @@ pub enum TlsError {
     Setting { setting: &'static str, error: BadTls },
 }
 
-/// The bytes of all files, to notice that they have changed.
+/// The contents of all TLS files, compared to detect changes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TlsFiles {
     certificate: Vec<u8>,
@@ -68,7 +66,7 @@ pub struct TlsFiles {
 }
 
 impl Password {
-    /// What stands in `file`, if there is one. The line end behind it is not part of it.
+    /// Returns the contents of `file` without a trailing newline, or this password if there is no file.
     pub fn or_in(&self, file: &Option<PathBuf>) -> Result<String, TlsError> {
         if file.is_none() {
             return Ok(self.0.clone());
@@ -79,7 +77,7 @@ impl Password {
 }
 
 impl Default for Tls {
-    /// As in ZooKeeper.
+    /// ZooKeeper's defaults.
     fn default() -> Tls {
         Tls {
             certificate: None,
@@ -96,7 +94,7 @@ impl Default for Tls {
 }
 
 impl Tls {
-    /// Reads every file that the settings name.
+    /// Reads all configured files.
     pub fn read(&self) -> Result<TlsFiles, TlsError> {
         Ok(TlsFiles {
             certificate: read(&self.certificate)?,
@@ -108,19 +106,19 @@ impl Tls {
         })
     }
 
-    /// What these files make together.
+    /// Builds the server-side configuration.
     pub fn acceptor(&self, files: &TlsFiles) -> Result<Acceptor, TlsError> {
         let (own, trust) = self.stores(files)?;
         Acceptor::new(&self.policy, &own, &trust).map_err(|error| self.blame(error))
     }
 
-    /// What a client has with the same files, such as this server when it asks others like it.
+    /// Builds a client-side configuration from the same files, for example to query other servers.
     pub fn client(&self, files: &TlsFiles) -> Result<Arc<ClientConfig>, TlsError> {
         let (own, trust) = self.stores(files)?;
         tls::client_config(&trust, self.certificate.as_ref().map(|_| &own)).map_err(|error| self.blame(error))
     }
 
-    /// One's own keys and certificates, and those of others with what was revoked.
+    /// Parses the key store and the trust store. The trust store includes the revocation lists.
     pub fn stores(&self, files: &TlsFiles) -> Result<(Store, Store), TlsError> {
         let open = |file: &Option<PathBuf>, bytes: &[u8], password: &str| match file {
             Some(file) => tls::read_store(bytes, password).map_err(|error| TlsError::Store { file: file.clone(), error }),
@@ -133,7 +131,7 @@ impl Tls {
         Ok((own, trust))
     }
 
-    /// The error with the file or setting that is to blame.
+    /// Attributes `error` to the file or setting that caused it.
     pub(super) fn blame(&self, error: BadTls) -> TlsError {
         let named = |file: &Option<PathBuf>| file.clone().unwrap_or_default();
         match error {
@@ -146,7 +144,7 @@ impl Tls {
         }
     }
 
-    /// A file with a private key in plain text that everybody on the machine can read.
+    /// Returns a world-readable file that contains an unencrypted private key, if there is one.
     pub(super) fn open_secret(&self, files: &TlsFiles) -> Option<&Path> {
         let of = [(&self.certificate, &files.certificate), (&self.key, &files.key)];
         of.into_iter().find_map(|(file, bytes)| {
@@ -164,7 +162,7 @@ fn read(file: &Option<PathBuf>) -> Result<Vec<u8>, TlsError> {
     let unreadable = |error| TlsError::Unreadable { file: file.clone(), error };
     let about = std::fs::metadata(file).map_err(unreadable)?;
     if !about.is_file() || about.len() > FILE_BYTES_MAX {
-        return Err(unreadable(io::Error::other("it is not a file with keys or certificates")));
+        return Err(unreadable(io::Error::other("not a regular file of at most 64 MiB")));
     }
     std::fs::read(file).map_err(unreadable)
 }

@@ -1,17 +1,15 @@
-//! The handshake: both sides say who they are, then prove that they know the secret, the one that dials first. The proofs
-//! and the keys of the connection are bound to everything both have said, nonces included, so nothing of one connection is
-//! of use on another.
+//! The peer handshake. Both sides introduce themselves and then prove that they know the peer secret, the dialler first. The proofs and
+//! session keys cover both Hello messages, including their nonces, so they cannot be replayed on another connection.
 //!
 //! ```text
-//! dials ── Hello ──> listens ── Hello ──> dials ── Proof ──> listens ── Proof ──> dials
+//! dialler ── Hello ──> listener ── Hello ──> dialler ── Proof ──> listener ── Proof ──> dialler
 //!
 //! Hello 80    "FLNK" | reads u16 | uses u16 | flags u16 | from u16 | to u16 | 0 u16 | cluster u128 | incarnation u128 | nonce 32
-//! Proof 68    "FPRF" | MAC 32 | MAC 32, with the old secret, or the same again
-//! Refusal 8   "FREF" | code u16 | 0 u16, in place of any of the others; the connection ends
+//! Proof 68    "FPRF" | MAC 32 | MAC 32 with the old secret, or the first MAC repeated
+//! Refusal 8   "FREF" | code u16 | 0 u16; may replace any other message and ends the connection
 //! ```
-//! Who listens proves nothing to a stranger, so a stranger cannot dial in for something to guess the secret with. Servers with a secret
-//! or certificates speak TLS, and all of this within it: then it is bound to that session, and TLS seals what follows.
-//! Refuses to read more than it asks for: what follows the handshake belongs to the link.
+//! The listener sends its proof only after verifying the dialler's, so connecting yields no material for guessing the secret. With a
+//! secret or certificates, the handshake runs inside TLS and is bound to that session. It never reads past its last message.
 
 use super::refusal::Refusal;
 use super::seal::{Seal, SessionKeys};
@@ -24,41 +22,41 @@ const REFUSAL: &[u8; 4] = b"FREF";
 const HELLO_BYTES: usize = 80;
 const PROOF_BYTES: usize = 68;
 const REFUSAL_BYTES: usize = 8;
-/// All that is ever read of somebody who has not proved anything.
+/// Maximum number of bytes read from an unauthenticated peer.
 pub const HANDSHAKE_BYTES_MAX: usize = HELLO_BYTES + PROOF_BYTES;
 
 const HAS_HISTORY: u16 = 1;
 const HAS_SECRET: u16 = 2;
 
-/// What a server says about itself.
+/// A server's description of itself in its Hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Introduction {
     pub server: u16,
     pub cluster: u128,
-    /// Whether it holds data of that cluster, so that the cluster counts.
+    /// True if it holds data. Otherwise `cluster` is not compared.
     pub has_history: bool,
-    /// Different at every start.
+    /// Random, and different after every restart.
     pub incarnation: u128,
-    /// The version ([`crate::wire::version`]) that its ensemble uses, as far as it knows, and the newest that it reads.
+    /// The protocol version ([`crate::wire::version`]) that it believes its ensemble uses, and the newest version that it can read.
     pub uses: u16,
     pub reads: u16,
 }
 
-/// A connection whose other end is known.
+/// The result of a successful handshake.
 pub struct Established {
     pub peer: Introduction,
     pub keys: SessionKeys,
 }
 
-/// The TLS session that a handshake takes place in.
+/// Properties of the TLS session that carries a handshake.
 pub struct Within {
-    /// What only its two ends know.
+    /// The channel binding, known only to the two ends.
     pub binding: [u8; 32],
-    /// The servers that the other end's certificate is good for.
+    /// The ids that the peer's certificate is valid for.
     pub vouched: Result<Vec<u16>, BadCertificate>,
 }
 
-/// How a TLS record begins that carries a handshake, or an alert.
+/// First bytes of a TLS handshake record and of an alert record.
 const TLS_RECORDS: [[u8; 2]; 2] = [[0x16, 3], [0x15, 3]];
 
 enum Role {
@@ -66,14 +64,14 @@ enum Role {
     Listens { known: Vec<u16>, takes_new: bool },
 }
 
-/// One side of a handshake. See the module heading.
+/// The state machine for one side of a handshake.
 pub struct Handshake {
     role: Role,
     me: Introduction,
     secret: Secret,
     nonce: [u8; 32],
     within: Option<Within>,
-    /// What was said so far.
+    /// The Hello messages exchanged so far.
     mine: [u8; HELLO_BYTES],
     theirs: Option<(Introduction, [u8; HELLO_BYTES])>,
     input: Vec<u8>,
@@ -101,36 +99,36 @@ fn u128_at(bytes: &[u8], at: usize) -> u128 {
 }
 
 impl Handshake {
-    /// Dials `peer`; appends what is to be sent first. `nonce`: 32 random bytes.
+    /// Starts a handshake with `peer` and appends the first message to `out`. `nonce` must be random.
     pub fn dial(me: Introduction, peer: u16, secret: Secret, nonce: [u8; 32], out: &mut Vec<u8>) -> Handshake {
         let mine = hello(&me, peer, &secret, &nonce);
         out.extend_from_slice(&mine);
         Handshake { role: Role::Dials { peer }, me, secret, nonce, within: None, mine, theirs: None, input: Vec::new() }
     }
 
-    /// Was dialled by one of the servers in `known`, or by a stranger.
+    /// Starts the handshake of an accepted connection. Only the ids in `known` are accepted.
     pub fn listen(me: Introduction, known: Vec<u16>, secret: Secret, nonce: [u8; 32]) -> Handshake {
         let mine = [0; HELLO_BYTES];
         let role = Role::Listens { known, takes_new: false };
         Handshake { role, me, secret, nonce, within: None, mine, theirs: None, input: Vec::new() }
     }
 
-    /// As [`Handshake::listen`], and servers that are not known may join, if they prove that they may.
+    /// Like [`Handshake::listen`], but also accepts unknown ids. The caller must ensure that the credentials imply admission.
     pub fn listen_to_new(me: Introduction, known: Vec<u16>, secret: Secret, nonce: [u8; 32]) -> Handshake {
         Handshake { role: Role::Listens { known, takes_new: true }, ..Handshake::listen(me, Vec::new(), secret, nonce) }
     }
 
-    /// It takes place in this TLS session. Due before anything is received.
+    /// Binds the handshake to a TLS session. Must be called before [`Handshake::receive`].
     pub fn within(&mut self, session: Within) {
         self.within = Some(session);
     }
 
-    /// How many bytes to read next, at most.
+    /// Returns the maximum number of bytes to read next.
     pub fn wanted(&self) -> usize {
         self.step_bytes() - self.input.len()
     }
 
-    /// The length of what comes next, as far as its first bytes tell.
+    /// Returns the length of the next message, as far as its first bytes determine it.
     fn step_bytes(&self) -> usize {
         match self.input.first_chunk::<4>() {
             Some(HELLO) => HELLO_BYTES,
@@ -139,14 +137,14 @@ impl Handshake {
         }
     }
 
-    /// Who the other side says it is, once it has.
+    /// Returns the unverified id in the peer's Hello, once it has arrived.
     pub fn claimed(&self) -> Option<u16> {
         self.theirs.as_ref().map(|(theirs, _)| theirs.server)
     }
 
-    /// Takes the next bytes, at most as many as wanted, and appends what is to be sent, a refusal too.
+    /// Consumes at most [`Handshake::wanted`] bytes and appends any response, including a refusal, to `out`.
     pub fn receive(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Option<Established>, Refusal> {
-        assert!(bytes.len() <= self.wanted(), "no more is read than is wanted");
+        assert!(bytes.len() <= self.wanted(), "the caller reads at most `wanted` bytes");
         self.input.extend_from_slice(bytes);
         let result = self.step(out);
         if let Err(refusal) = result
@@ -210,14 +208,14 @@ impl Handshake {
         Ok(())
     }
 
-    /// Whether these two belong together, in this direction.
+    /// Checks both ids and the direction of the connection.
     fn check_names(&self, from: u16, to: u16) -> Result<(), Refusal> {
         let me = self.me.server;
         match &self.role {
             Role::Dials { peer } if from != *peer => Err(Refusal::NotDialled { wanted: *peer, found: from }),
             _ if to != me => Err(Refusal::NotMe(to)),
             _ if from == me => Err(Refusal::Mine(from)),
-            // Nobody dials a server that is not known yet: it dials everybody.
+            // An unknown server may dial in either direction, because no member dials it.
             _ if self.is_new(from) => Ok(()),
             Role::Listens { known, .. } if !known.contains(&from) => Err(Refusal::Unknown(from)),
             Role::Listens { .. } if from < me => Err(Refusal::Direction(from)),
@@ -225,23 +223,23 @@ impl Handshake {
         }
     }
 
-    /// Whether it is not known, and may join.
+    /// Returns true if `from` is unknown and unknown ids are accepted.
     fn is_new(&self, from: u16) -> bool {
         matches!(&self.role, Role::Listens { known, takes_new: true } if !known.contains(&from))
     }
 
     fn check_certificate_name(&self, from: u16) -> Result<(), Refusal> {
         match self.within.as_ref().map(|session| &session.vouched) {
-            // Where a new server is nobody has said, so its certificate may have any name.
+            // An unknown server has no address to compare with. The link is verified again when the membership lists it.
             Some(Ok(_)) if self.is_new(from) => Ok(()),
             Some(Ok(servers)) if !servers.contains(&from) => Err(Refusal::Certificate(BadCertificate::Name)),
             _ => Ok(()),
         }
     }
 
-    /// A hash of both Hellos, the dialling side's first, and of what binds them to their TLS session.
+    /// Hashes both Hello messages, the dialler's first, and the channel binding.
     fn transcript(&self) -> [u8; 32] {
-        let theirs = &self.theirs.as_ref().expect("both have said who they are").1;
+        let theirs = &self.theirs.as_ref().expect("both Hello messages were exchanged").1;
         let (first, second) = match self.role {
             Role::Dials { .. } => (&self.mine, theirs),
             Role::Listens { .. } => (theirs, &self.mine),
@@ -250,7 +248,7 @@ impl Handshake {
         *blake3::Hasher::new().update(first).update(second).update(binding).finalize().as_bytes()
     }
 
-    /// The names of this side and of the other in proofs.
+    /// Returns the labels of this side and of the peer in proofs.
     fn sides(&self) -> (&'static str, &'static str) {
         if matches!(self.role, Role::Dials { .. }) { ("dials", "listens") } else { ("listens", "dials") }
     }
@@ -264,7 +262,7 @@ impl Handshake {
         let transcript = self.transcript();
         self.secret = self.secret.in_common(self.sides().1, &transcript, macs).ok_or(Refusal::SecretWrong)?;
         let (peer, _) = self.theirs.expect("a Proof comes after a Hello");
-        // Not before: now it is sure that it was this server that said so.
+        // Compared only after the proof, which authenticates the cluster id.
         if peer.has_history && self.me.has_history && peer.cluster != self.me.cluster {
             return Err(Refusal::Cluster { ours: self.me.cluster, theirs: peer.cluster });
         }

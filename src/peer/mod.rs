@@ -1,12 +1,12 @@
-//! Links between servers, the pure part: the handshake by which two servers prove who they are, the seal on every frame
-//! after it, and which buffer the next bytes belong into. docs/peers.md draws the bytes and says what this protects from.
+//! The peer link protocol without I/O: the handshake that authenticates two servers, the MAC on each frame, and the receive buffers.
+//! docs/peers.md describes the wire format and the threat model.
 //!
 //! ```text
 //! connection ── Handshake ──> Seal for each direction
 //! bytes ──> Receiver ──> Frame: fields, and a batch in the buffer that the log will write
 //! ```
-//! No socket, clock or randomness; nonces are inputs. Refuses to know what a message says, and to hide it: that is done by TLS,
-//! where servers have a secret or certificates.
+//! There is no socket, clock or randomness here; nonces are inputs. Messages are opaque to this module. TLS encrypts them if the servers
+//! have a peer secret or certificates.
 
 mod handshake;
 mod receive;

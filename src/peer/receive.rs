@@ -1,42 +1,43 @@
-//! What arrives on a link, as a state machine: it says into which memory the next bytes belong, takes note of how many
-//! came, and gives out frames whose seal is right. A batch goes straight into the buffer that the log will write; only
-//! what arrives together with smaller frames in front of it is moved, at most [`PEER_READ_AHEAD_BYTES`], and in a stream of
-//! batches a few bytes. Refuses frames beyond the bound before it makes room for them, and everything after a bad one.
+//! State machine for the receiving side of a peer link. It provides the buffers for the next read and yields frames with a valid MAC.
+//!
+//! A batch is read directly into the buffer that the log will write. Only bytes that arrive together with preceding small frames are
+//! copied: at most [`PEER_READ_AHEAD_BYTES`], and a few bytes each in a stream of batches. Frame lengths are checked before allocating,
+//! and nothing is accepted after an invalid frame.
 
 use super::seal::{MAC_BYTES, Seal};
 use crate::limits::{PEER_FRAME_BYTES_MAX, PEER_READ_AHEAD_BYTES, PEER_RECORDS_BYTES};
 use crate::wire::raw_batch::RawBatch;
 use std::collections::VecDeque;
 
-/// The two lengths in front of each frame.
+/// Size of the two length fields that start each frame.
 const LENGTHS_BYTES: usize = 8;
-/// Read beyond a batch in one go: its MAC, and a small frame or the start of the next batch.
+/// Read-ahead past the end of a batch: its MAC, and a small frame or the start of the next batch.
 const AHEAD_OF_BATCH_BYTES: usize = MAC_BYTES + LENGTHS_BYTES + 24 + MAC_BYTES;
 
-/// A message as it arrived, its seal verified: kind and fields, and the batch if it brings one.
+/// A received message with a verified MAC: its kind and fields, and its batch if it has one.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Frame {
     pub fields: Vec<u8>,
     pub batch: Option<RawBatch>,
 }
 
-/// Why a link cannot go on.
+/// An invalid frame, which ends the link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadFrame {
-    #[error("a frame of {0} bytes, more than any message has")]
+    #[error("frame of {0} bytes exceeds the maximum size")]
     Length(usize),
-    #[error("the lengths of a frame contradict each other")]
+    #[error("frame lengths are inconsistent")]
     Shape,
-    #[error("the seal of a frame does not fit: it was changed, or something before it was left out or added")]
+    #[error("frame MAC verification failed: a frame was modified, dropped or inserted")]
     Seal,
 }
 
-/// A frame that does not fit the link's own buffer, or has a batch.
+/// An incomplete frame with its own buffers, because it has a batch or exceeds the link buffer.
 struct Partial {
     lengths: [u8; LENGTHS_BYTES],
     fields: Vec<u8>,
     batch: Option<RawBatch>,
-    /// How much of fields and batch is there.
+    /// Bytes of `fields` and `batch` received so far.
     filled: usize,
 }
 
@@ -49,7 +50,7 @@ impl Partial {
         self.fields.len() + self.batch_bytes() - self.filled
     }
 
-    /// The memory that is not filled yet, in order.
+    /// Returns the unfilled parts of the buffers, in order.
     fn rest_mut(&mut self) -> [&mut [u8]; 2] {
         let filled = self.filled;
         let (in_fields, in_batch) = (filled.min(self.fields.len()), filled.saturating_sub(self.fields.len()));
@@ -57,7 +58,7 @@ impl Partial {
         [&mut self.fields[in_fields..], batch]
     }
 
-    /// Moves bytes that have come already.
+    /// Copies bytes that were already received and returns how many fit.
     fn take(&mut self, bytes: &[u8]) -> usize {
         let [fields, batch] = self.rest_mut();
         let first = bytes.len().min(fields.len());
@@ -69,18 +70,18 @@ impl Partial {
     }
 }
 
-/// Memory for the next bytes of a link. It owns what it lends: an operation of the kernel may hold on to it.
+/// Buffers for the next read on a link. Owns its memory, because a kernel operation may hold it while in flight.
 pub struct Room {
     partial: Option<Partial>,
     link: Vec<u8>,
-    /// Where bytes in `link` begin and end, and how far new ones may go.
+    /// `link[start..end]` holds received bytes, and the next read may fill `link[end..until]`.
     start: usize,
     end: usize,
     until: usize,
 }
 
 impl Room {
-    /// The memory to fill, in order. Some of it may be empty, never all.
+    /// Returns the buffers to fill, in order. At least one is not empty.
     pub fn parts_mut(&mut self) -> [&mut [u8]; 3] {
         let link = &mut self.link[self.end..self.until];
         match &mut self.partial {
@@ -94,13 +95,13 @@ impl Room {
 }
 
 impl Room {
-    /// For bytes that mean nothing here, as TLS has them.
+    /// Wraps a single buffer for bytes that are not frames, such as TLS records.
     pub fn plain(mut memory: Vec<u8>) -> Room {
         memory.resize(PEER_RECORDS_BYTES, 0);
         Room { partial: None, start: 0, end: 0, until: memory.len(), link: memory }
     }
 
-    /// The memory of [`Room::plain`].
+    /// Returns the buffer passed to [`Room::plain`].
     pub fn into_plain(self) -> Vec<u8> {
         self.link
     }
@@ -108,14 +109,14 @@ impl Room {
 
 impl std::fmt::Debug for Room {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Room({} bytes there)", self.end - self.start)
+        write!(f, "Room({} bytes buffered)", self.end - self.start)
     }
 }
 
-/// See the module heading.
+/// Splits the bytes received on a link into verified frames.
 pub struct Receiver {
     seal: Seal,
-    /// None: lent.
+    /// `None` while a read is in flight.
     room: Option<Room>,
     frames: VecDeque<Frame>,
     failed: Option<BadFrame>,
@@ -127,7 +128,7 @@ impl Receiver {
         Receiver { seal, room: Some(room), frames: VecDeque::new(), failed: None }
     }
 
-    /// Memory for what comes next. Comes back by [`Receiver::filled`].
+    /// Takes the buffers for the next read. Return them with [`Receiver::filled`].
     pub fn room(&mut self) -> Room {
         let mut room = self.room.take().expect("one receive at a time");
         room.link.copy_within(room.start..room.end, 0);
@@ -140,7 +141,7 @@ impl Receiver {
         room
     }
 
-    /// `bytes` of the memory were filled, in order.
+    /// Takes the buffers back after a read of `bytes` bytes and parses the complete frames.
     pub fn filled(&mut self, mut room: Room, mut bytes: usize) -> Result<(), BadFrame> {
         if let Some(partial) = &mut room.partial {
             let into_partial = bytes.min(partial.missing());
@@ -148,7 +149,7 @@ impl Receiver {
             bytes -= into_partial;
         }
         room.end += bytes;
-        assert!(room.end <= room.until, "no more is filled than there is room");
+        assert!(room.end <= room.until, "the read fits the buffers");
         let result = match self.failed {
             Some(bad) => Err(bad),
             None => self.read(&mut room),
@@ -158,7 +159,7 @@ impl Receiver {
         result
     }
 
-    /// The memory of these bytes is somebody else's, so they are moved: what TLS has decrypted.
+    /// Copies and parses bytes from the caller's buffer, such as plaintext decrypted by TLS.
     pub fn take(&mut self, mut bytes: &[u8]) -> Result<(), BadFrame> {
         while !bytes.is_empty() {
             let mut room = self.room();
@@ -174,7 +175,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// The next message. Pings are not given out.
+    /// Returns the next message. Pings are dropped.
     pub fn next_frame(&mut self) -> Option<Frame> {
         self.frames.pop_front()
     }
@@ -191,7 +192,7 @@ impl Receiver {
         }
     }
 
-    /// The end of a frame with memory of its own.
+    /// Completes a frame that has its own buffers, if its MAC has arrived.
     fn read_partial(&mut self, room: &mut Room, partial: Partial) -> Result<bool, BadFrame> {
         let there = &room.link[room.start..room.end];
         let Some(mac) = there.first_chunk::<MAC_BYTES>().filter(|_| partial.missing() == 0) else {
@@ -208,7 +209,7 @@ impl Receiver {
         Ok(true)
     }
 
-    /// A frame that lies wholly in the link's buffer, or the start of one that gets memory of its own.
+    /// Parses a frame that lies entirely in the link buffer, or allocates the buffers for one that cannot.
     fn read_small(&mut self, room: &mut Room) -> Result<bool, BadFrame> {
         let there = &room.link[room.start..room.end];
         let Some((lengths, rest)) = there.split_first_chunk::<LENGTHS_BYTES>() else { return Ok(false) };
@@ -235,7 +236,7 @@ impl Receiver {
     }
 }
 
-/// The bytes of the batch, and of the whole message. A batch never comes without a kind in front of it.
+/// Returns the lengths of the batch and of the whole message. A batch is always preceded by a message kind.
 fn check_lengths(lengths: &[u8; LENGTHS_BYTES]) -> Result<(usize, usize), BadFrame> {
     let [batch, len] = [0, 4].map(|at| u32::from_le_bytes(lengths[at..at + 4].try_into().expect("four bytes")) as usize);
     if len > PEER_FRAME_BYTES_MAX {

@@ -1,76 +1,76 @@
-//! Why a connection between servers does not come about: for the log, with what to do, and as a number for the other side.
-//! The other side is told what it could find out anyway, never a detail of ours. Refuses to carry secrets.
+//! Reasons for rejecting a peer connection: a message with a remedy for the log, and a numeric code for the peer.
+//! The code reveals nothing that the peer could not find out by itself.
 
 use crate::tls::BadCertificate;
 
-/// See the module heading. "It" is the other side.
+/// The reason why a handshake failed. In the messages, "it" is the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
-    #[error("what answers there does not speak this protocol; is it the peer port of a server?")]
+    #[error("it does not speak the peer protocol; check that this is the peer port of a Falconer server")]
     Stranger,
     #[error(
-        "its release is too old: it reads version {reads}, and this ensemble has gone over to {uses}; install the release that the other servers have"
+        "its release is too old: it reads version {reads}, but this ensemble uses version {uses}; install the same release as on the other servers"
     )]
     TooOld { reads: u16, uses: u16 },
     #[error(
-        "this release is too old: it reads version {reads}, and the ensemble has gone over to {uses}; install the release that the other servers have"
+        "this release is too old: it reads version {reads}, but the ensemble uses version {uses}; install the same release as on the other servers"
     )]
     TooNew { uses: u16, reads: u16 },
     #[error(
         "server {0} is not in the membership; to admit it, set reconfigEnabled on all servers and run `falconer members add` or reconfig"
     )]
     Unknown(u16),
-    #[error("it says that it is server {0}, which is this one; two servers must not have the same id")]
+    #[error("it claims this server's id {0}; give every server a unique id")]
     Mine(u16),
-    #[error("it wants to talk to server {0}, which this one is not; check the address of server {0} in its configuration")]
+    #[error("it expected server {0} at this address; check the address of server {0} in its configuration")]
     NotMe(u16),
-    #[error("server {found} answers where server {wanted} should be; check the address of server {wanted}")]
+    #[error("found server {found} at the address of server {wanted}; check the address of server {wanted}")]
     NotDialled { wanted: u16, found: u16 },
-    #[error("server {0} has dialled, but of two servers the one with the higher id does")]
+    #[error("server {0} dialled, but only the server with the higher id may dial")]
     Direction(u16),
-    #[error("it wants to speak TLS: it has a secret or certificates, and this server has neither")]
+    #[error("it uses TLS, but this server has neither a peer secret nor a certificate")]
     Encrypted,
     #[error("{0}")]
     Certificate(BadCertificate),
-    #[error("it has no secret, this server has one; give all servers the same peerSecretFile")]
+    #[error("it has no peer secret, but this server has one; give all servers the same peerSecretFile")]
     SecretMissing,
-    #[error("it has a secret, this server has none; give all servers the same peerSecretFile")]
+    #[error("it has a peer secret, but this server has none; give all servers the same peerSecretFile")]
     SecretUnexpected,
-    #[error("it does not know the secret of this server; give all servers the same peerSecretFile")]
+    #[error("its peer secret differs from this server's; give all servers the same peerSecretFile")]
     SecretWrong,
     #[error(
         "it belongs to cluster {theirs:032x}, this server to {ours:032x}, and both have data; one of them has the data directory of another ensemble"
     )]
     Cluster { ours: u128, theirs: u128 },
-    #[error("it refuses this server: {0}")]
+    #[error("it rejected this server: {0}")]
     ByPeer(Told),
 }
 
-/// What the other side says about its refusal.
+/// The reason that the peer gave for rejecting this server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Told {
-    #[error("one of the two releases is too old for the other, and its log says which; install the release that the other servers have")]
+    #[error("the releases are incompatible, and its log says which is too old; install the same release as on the other servers")]
     Version,
     #[error("this server is not in its membership; set reconfigEnabled on all servers and run `falconer members add` or reconfig")]
     Unknown,
-    #[error("it is another server than this one's configuration says at that address")]
+    #[error("its id differs from the one that this server has for that address")]
     NotMe,
-    #[error("it has this server's id itself")]
+    #[error("it has the same id as this server")]
     Mine,
-    #[error("its secret is another one, or only one of both has one; give all servers the same peerSecretFile")]
+    #[error("the peer secrets differ, or only one server has one; give all servers the same peerSecretFile")]
     Secret,
     #[error("it belongs to another cluster, and both have data")]
     Cluster,
-    #[error("it does not take this server's certificate, and its log says why")]
+    #[error("it does not accept this server's certificate; see its log")]
     Certificate,
-    #[error("of two servers the one with the higher id dials")]
+    #[error("only the server with the higher id may dial")]
     Direction,
-    #[error("reason {0}, which this release does not know")]
+    #[error("unknown reason code {0}")]
     Other(u16),
 }
 
 impl Refusal {
-    /// What the other side is told; None: nothing, it may be anybody or has refused first.
+    /// Returns the code to send, or `None` if the other end is not the expected server or has already refused.
     pub(super) fn code(self) -> Option<u16> {
         Some(match self {
             Refusal::Stranger | Refusal::Encrypted | Refusal::ByPeer(_) | Refusal::NotDialled { .. } => return None,

@@ -1,25 +1,24 @@
-//! The seal on frames: a MAC over a counter and everything in the frame, with a key that one direction of one connection
-//! has for itself. A frame that was changed, left out, repeated, moved or sent back does not verify.
-//! Refuses to hide anything: the bytes are sent as they are. Where TLS hides and seals them already, the MAC is zeros.
+//! Frame authentication. Each frame ends with a MAC over a counter and its bytes, keyed per connection and direction, so a frame that is
+//! modified, dropped, replayed, reordered or reflected fails verification. Frames are not encrypted here. Inside TLS the MAC is all zeros.
 //!
 //! ```text
 //! batch u32 | length u32 | kind u8, fields | batch | MAC 32        length: of kind, fields and batch
-//!     0     |     0      |       -         |   -   | MAC 32        a ping: I am here
+//!     0     |     0      |       -         |   -   | MAC 32        a ping
 //! ```
 
-/// Bytes of a MAC at the end of each frame.
+/// Size of the MAC at the end of each frame.
 pub const MAC_BYTES: usize = 32;
-/// The head of a frame that says nothing but that its sender is alive: a message of length 0.
+/// The head of a keepalive frame: a message of length 0.
 pub const PING: &[u8] = &[0; 4];
 
-/// Seals frames in one direction, or verifies them: each once, in order.
+/// Computes or verifies the MACs of one direction. Each frame must be passed exactly once, in order.
 pub struct Seal {
-    /// None: within TLS.
+    /// `None` inside TLS.
     key: Option<[u8; 32]>,
     counter: u64,
 }
 
-/// The keys of one connection, as one of its two ends has them.
+/// The MAC state of both directions at one end of a connection.
 pub struct SessionKeys {
     pub send: Seal,
     pub receive: Seal,
@@ -45,18 +44,18 @@ impl Seal {
         hasher.finalize()
     }
 
-    /// The MAC of the next frame, whose bytes are these parts in order.
+    /// Returns the MAC of the next frame, which is the concatenation of `parts`.
     pub fn seal(&mut self, parts: &[&[u8]]) -> [u8; MAC_BYTES] {
         *self.next(parts).as_bytes()
     }
 
-    /// Whether these parts are the next frame. Takes the same time whatever differs.
+    /// Returns true if `mac` is valid for the next frame. Compares in constant time.
     pub fn verify(&mut self, parts: &[&[u8]], mac: &[u8; MAC_BYTES]) -> bool {
         self.next(parts) == *mac
     }
 }
 
-/// What goes before and behind a message on the link. `head`: its length and fields; `batch`: what follows them.
+/// Returns the prefix and the MAC that frame a message. `head` is the message's length and fields, which `batch` follows.
 pub fn frame_around(seal: &mut Seal, head: &[u8], batch: &[u8]) -> ([u8; 4], [u8; MAC_BYTES]) {
     let before = (batch.len() as u32).to_le_bytes();
     let mac = seal.seal(&[&before, head, batch]);

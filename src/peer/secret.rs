@@ -1,8 +1,7 @@
-//! What all servers of an ensemble know and nobody else does. Only a key derived from it is kept, and that is never shown.
-//! While it is changed there are two, the new and the old one: who knows either belongs here.
-//! Refuses to judge a secret: the configuration does not take one that can be guessed.
+//! The peer secret that the servers of an ensemble share. Only a derived key is kept. During rotation there are two secrets, and a peer
+//! that knows either is accepted. The configuration enforces the minimum length.
 
-/// The key by which servers prove that they know the secret. Has no `Debug`, so that no log shows it.
+/// The key with which a server proves that it knows the peer secret. Does not implement `Debug`, so that it cannot be logged.
 #[derive(Clone)]
 pub struct Secret {
     key: [u8; 32],
@@ -11,35 +10,35 @@ pub struct Secret {
 }
 
 impl Secret {
-    /// `old`: the one before it, as long as somebody may have no other.
+    /// Derives the keys. `old` is the previous secret during a rotation.
     pub fn new(text: &[u8], old: Option<&[u8]>) -> Secret {
         let key = |text| blake3::derive_key("falconer peer link 1: the shared secret", text);
         Secret { key: key(text), old: old.map(key), shared: true }
     }
 
-    /// For servers that share a machine: everybody knows it, so what it seals is only safe from accidents.
+    /// Returns a publicly known key for servers on one machine. It detects accidents but not attacks.
     pub fn none() -> Secret {
         Secret { key: blake3::derive_key("falconer peer link 1: no secret", &[]), old: None, shared: false }
     }
 
-    /// Whether it is one.
+    /// Returns false for [`Secret::none`].
     pub fn is_shared(&self) -> bool {
         self.shared
     }
 
-    /// Shows that its owner has heard `transcript` in this role: by the key, and by the old one or the same again.
+    /// Returns two MACs over `role` and `transcript`: one with the current key, and one with the old key or else the current key again.
     pub(super) fn prove(&self, role: &str, transcript: &[u8; 32]) -> [blake3::Hash; 2] {
         [self.key, self.old.unwrap_or(self.key)]
             .map(|key| blake3::Hasher::new_keyed(&key).update(role.as_bytes()).update(transcript).finalize())
     }
 
-    /// The one secret that both sides know, if one of these proofs was made with it.
+    /// Returns the local secret that produced one of the peer's `proofs`, if any.
     pub(super) fn in_common(&self, role: &str, transcript: &[u8; 32], proofs: &[[u8; 32]; 2]) -> Option<Secret> {
         let mut own = [Some(self.key), self.old].into_iter().flatten().map(|key| Secret { key, old: None, shared: self.shared });
         own.find(|secret| proofs.iter().any(|proof| secret.prove(role, transcript)[0] == *proof))
     }
 
-    /// A key for one direction of the one connection that has this transcript.
+    /// Derives the key for one direction of the connection with this transcript.
     pub(super) fn session_key(&self, context: &'static str, transcript: &[u8; 32]) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key(context);
         hasher.update(&self.key).update(transcript);

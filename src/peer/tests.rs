@@ -1,5 +1,4 @@
-//! Two sides in one process, and whatever may come between them: every refusal, and every way to change, repeat, leave out,
-//! reorder and reflect what was sent. Refuses to be satisfied with "some error": who notices, and what, is asserted.
+//! Runs both sides of a link in memory. Covers every refusal, and frames that are modified, replayed, dropped, reordered or reflected.
 
 use super::*;
 use crate::limits::{PEER_FRAME_BYTES_MAX, PEER_READ_AHEAD_BYTES};
@@ -17,11 +16,11 @@ fn secret() -> Secret {
     Secret::new(b"a secret of some length", None)
 }
 
-/// One side of a connection, and what it has come to.
+/// One side of a handshake and its outcome.
 struct Side {
     handshake: Handshake,
     outcome: Option<Result<Established, Refusal>>,
-    /// What it has read.
+    /// Number of bytes consumed.
     read: usize,
 }
 
@@ -30,7 +29,7 @@ impl Side {
         Side { handshake, outcome: None, read: 0 }
     }
 
-    /// Takes what it wants of `bytes`, in pieces; returns what it says.
+    /// Consumes as much of `bytes` as the handshake wants, in chunks of `piece` bytes, and returns the response.
     fn hear(&mut self, bytes: &mut Vec<u8>, piece: usize) -> Vec<u8> {
         let mut out = Vec::new();
         while self.outcome.is_none() && !bytes.is_empty() {
@@ -42,7 +41,7 @@ impl Side {
     }
 }
 
-/// Who dials, who listens, and a word for each message on the way; returns both outcomes.
+/// Runs a handshake, letting `meddle` modify each message in transit. Returns the dialler and the listener.
 fn talk(dials: Handshake, first: Vec<u8>, listens: Handshake, meddle: &mut dyn FnMut(usize, &mut Vec<u8>)) -> [Side; 2] {
     let mut sides = [Side::new(listens), Side::new(dials)];
     let mut message = first;
@@ -66,7 +65,7 @@ fn shake(me: Introduction, peer: u16, mine: Secret, other: Introduction, theirs:
     talk(dials, first, listens, &mut |_, _| {}).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
 }
 
-/// Keys of both ends: of who dialled, and of who listened.
+/// Returns the session keys of the dialler and of the listener.
 fn session() -> (SessionKeys, SessionKeys) {
     let (dials, first) = dial(us(2), 1, secret());
     let [dials, listens] = talk(dials, first, Handshake::listen(us(1), vec![2], secret(), [8; 32]), &mut |_, _| {});
@@ -79,10 +78,10 @@ fn two_servers_get_to_know_each_other() {
         assert_eq!(shake(us(2), 1, secret.clone(), us(1), secret), [Some(Ok(us(1))), Some(Ok(us(2)))]);
     }
     let fresh = Introduction { has_history: false, cluster: 5, ..us(2) };
-    assert_eq!(shake(fresh, 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(fresh))], "without data the cluster is open");
+    assert_eq!(shake(fresh, 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(fresh))], "the cluster id is ignored without data");
 }
 
-/// Releases next to each other talk until the ensemble has gone over to what only the later one reads.
+/// Adjacent releases connect until the ensemble switches to a version that only the newer one reads.
 #[test]
 fn an_older_release_is_let_in_until_the_ensemble_has_gone_over() {
     let older = |server| Introduction { reads: 1, ..us(server) };
@@ -118,7 +117,7 @@ fn every_refusal_is_told_apart_and_told_to_the_other_side() {
 
 #[test]
 fn who_dials_refuses_too() {
-    // A listener that claims to be another server than was dialled, and one that speaks a later version.
+    // A listener that claims a different id, and one that uses a newer version.
     let answer = |change: &dyn Fn(&mut Vec<u8>)| {
         let (dials, first) = dial(us(3), 1, secret());
         let listens = Handshake::listen(us(1), vec![3], secret(), [8; 32]);
@@ -141,7 +140,7 @@ fn who_dials_refuses_too() {
 fn little_is_read_of_a_stranger() {
     for garbage in [&b"GET / HTTP/1.1\r\n"[..], &[0; 500], &[0xff; 500], b"FPRF................................."] {
         let mut side = Side::new(Handshake::listen(us(1), vec![2], secret(), [8; 32]));
-        assert!(side.hear(&mut garbage.to_vec(), 100).is_empty(), "a stranger is told nothing");
+        assert!(side.hear(&mut garbage.to_vec(), 100).is_empty(), "no response to another protocol");
         assert!(matches!(side.outcome, Some(Err(Refusal::Stranger))));
         assert!(side.read <= HANDSHAKE_BYTES_MAX);
     }
@@ -169,7 +168,7 @@ fn what_was_said_on_one_connection_is_of_no_use_on_another() {
 
 #[test]
 fn a_mirror_knows_no_secret() {
-    // It answers with a Hello of its own making and sends the proof back that it gets.
+    // The listener responds with a forged Hello and reflects the dialler's proof.
     let mut dials = Side::new(dial(us(2), 1, secret()).0);
     let mut mirror = Vec::new();
     Handshake::dial(us(1), 2, secret(), [7; 32], &mut mirror);
@@ -187,7 +186,7 @@ fn no_bit_of_a_handshake_can_be_changed() {
             let sides = talk(dials, first, listens, &mut |at, message| {
                 if at == step {
                     message[bit / 8] ^= 1 << (bit % 8);
-                    // A proof stands there twice, and one is enough.
+                    // A Proof holds two MACs, and one valid MAC suffices.
                     if step >= 2 && bit >= 32 {
                         message[bit / 8 + 32] ^= 1 << (bit % 8);
                     }
@@ -210,7 +209,7 @@ fn within_tls_a_certificate_and_the_session_count_too() {
     };
     assert_eq!(meet([5, 5], Ok(vec![2, 3])), [Some(Ok(us(1))), Some(Ok(us(2)))]);
     let by_peer = |told| Some(Err(Refusal::ByPeer(told)));
-    assert_eq!(meet([5, 6], Ok(vec![2])), [by_peer(Told::Secret), Some(Err(Refusal::SecretWrong))], "somebody is in the middle");
+    assert_eq!(meet([5, 6], Ok(vec![2])), [by_peer(Told::Secret), Some(Err(Refusal::SecretWrong))], "a relayed proof");
     for (vouched, bad) in [(Ok(vec![3]), BadCertificate::Name), (Err(BadCertificate::Expired), BadCertificate::Expired)] {
         assert_eq!(meet([5, 5], vouched), [by_peer(Told::Certificate), Some(Err(Refusal::Certificate(bad)))]);
     }
@@ -221,7 +220,7 @@ fn within_tls_a_certificate_and_the_session_count_too() {
 
 // ---- frames
 
-/// A message as its sender has it: length and fields, and a batch.
+/// An outgoing message: its length and fields, and a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Sent {
     head: Vec<u8>,
@@ -246,8 +245,7 @@ impl Sent {
     }
 }
 
-/// Gives the receiver all bytes, as many at a time as `pieces` says, over and over. Returns all that comes out, and what is
-/// wrong with the rest.
+/// Feeds all bytes to the receiver, cycling through the chunk sizes in `pieces`. Returns the frames and the error, if any.
 fn deliver(receiver: &mut Receiver, mut bytes: &[u8], pieces: &[usize]) -> (Vec<Frame>, Option<BadFrame>) {
     let (mut frames, mut bad) = (Vec::new(), None);
     for piece in pieces.iter().copied().cycle() {
@@ -258,7 +256,7 @@ fn deliver(receiver: &mut Receiver, mut bytes: &[u8], pieces: &[usize]) -> (Vec<
             part[..count].copy_from_slice(&bytes[filled..filled + count]);
             (filled, left) = (filled + count, left - count);
         }
-        assert!(filled > 0 || bytes.is_empty(), "there is always room");
+        assert!(filled > 0 || bytes.is_empty(), "a buffer is always available");
         bytes = &bytes[filled..];
         bad = receiver.filled(room, filled).err();
         frames.extend(std::iter::from_fn(|| receiver.next_frame()));
@@ -301,7 +299,7 @@ proptest! {
         let mut bytes = sealed.concat();
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
-        // A length that was changed can make it wait for more than comes; more is what it gets on a link that lives.
+        // A modified length can make the receiver wait for more bytes, which a live link would deliver.
         let (frames, _) = deliver(&mut Receiver::new(to.receive), &bytes, &[piece]);
         let mut ends = sealed.iter().scan(0, |end, frame| { *end += frame.len(); Some(*end) });
         let whole = ends.position(|end| at < end).unwrap();

@@ -1,7 +1,7 @@
-//! Certificates and the secret of the ensemble, read at the start and again when their files change: new connections get the new
-//! ones, those that stand go on. A thread compares the contents every few seconds, because a mounted secret changes by a
-//! symbolic link somewhere above its file, which no watch on the file notices.
-//! Refuses files that do not fit together: what there was stays, and the log and `mntr` say so.
+//! Loads certificates and the peer secret at startup, and reloads them when their files change. New connections use the new ones.
+//!
+//! A thread polls the file contents, because a mounted secret is updated by swapping a symbolic link in a parent directory, which a watch
+//! on the file misses. If the new files are unusable, the previous ones stay in use, and the log and `mntr` report it.
 
 use super::core::{Mail, Server};
 use super::links::{Credentials, Current};
@@ -14,77 +14,77 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, Thread};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How often the files are read.
-const EVERY: Duration = Duration::from_secs(10);
+/// Polling interval.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What is known of the certificates, for operators.
+/// Certificate status for monitoring.
 #[derive(Default)]
 pub struct CertificateState {
-    /// When the one for clients ends and the one for other servers, in seconds since 1970; 0: there is none.
+    /// Expiry of the client port's certificate and of the peer certificate, in Unix seconds; 0 if there is none.
     expires_unix_s: [AtomicI64; 2],
-    /// Files have changed and cannot be used.
+    /// True if files have changed and are unusable.
     pub is_stale: AtomicBool,
 }
 
 impl CertificateState {
-    /// When the first of the server's certificates ends; `None`: it has none.
+    /// Returns the earliest expiry among the server's certificates, or `None` if it has none.
     pub fn expires_unix_s(&self) -> Option<i64> {
         self.expires_unix_s.iter().map(|at| at.load(Ordering::Relaxed)).filter(|at| *at != 0).min()
     }
 }
 
-/// What the thread that serves HTTP needs. It changes when the files do.
+/// The TLS configuration of the HTTP thread, replaced on reload.
 #[derive(Default)]
 pub struct HttpTls {
-    /// None: no HTTPS.
+    /// `None` without HTTPS.
     https: Mutex<Option<Acceptor>>,
-    /// For asking other servers how they are; None: in plain text.
+    /// For status requests to other servers; `None` for plain text.
     asks: Mutex<Option<Arc<ClientConfig>>>,
 }
 
 impl HttpTls {
     pub fn https(&self) -> Option<Acceptor> {
-        self.https.lock().expect("no panic under this lock").clone()
+        self.https.lock().expect("lock is not poisoned").clone()
     }
 
     pub fn asks(&self) -> Option<Arc<ClientConfig>> {
-        self.asks.lock().expect("no panic under this lock").clone()
+        self.asks.lock().expect("lock is not poisoned").clone()
     }
 }
 
-/// Why there is no TLS.
+/// A failure to set up TLS at startup.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificatesError {
     #[error("{0}")]
     Files(String),
-    #[error("a thread could not be started: {0}")]
+    #[error("cannot start the certificate reload thread: {0}")]
     Thread(#[from] io::Error),
 }
 
-/// Files that belong together, and what they are used for. `F`: what is in them.
-struct Watched<F, Read, Use> {
+/// A set of files that are reloaded together, with the function that applies them. `F` is their contents.
+struct WatchedFiles<F, Read, Use> {
     what: &'static str,
     current: F,
-    /// What was refused is not tried, and not complained of, a second time. `Some(None)`: they could not be read.
+    /// The contents last rejected, so that they are not retried or logged again. `Some(None)` if the files were unreadable.
     refused: Option<Option<F>>,
     read: Read,
-    use_them: Use,
+    apply: Use,
 }
 
-impl<F, Read, Use> Watched<F, Read, Use>
+impl<F, Read, Use> WatchedFiles<F, Read, Use>
 where
     F: Clone + PartialEq,
     Read: Fn() -> Result<F, String>,
-    Use: Fn(&F, Turn) -> Result<(), String>,
+    Use: Fn(&F, Load) -> Result<(), String>,
 {
-    fn start(what: &'static str, read: Read, use_them: Use) -> Result<Watched<F, Read, Use>, String> {
+    fn start(what: &'static str, read: Read, apply: Use) -> Result<WatchedFiles<F, Read, Use>, String> {
         let current = read()?;
-        use_them(&current, Turn::First)?;
-        Ok(Watched { what, current, refused: None, read, use_them })
+        apply(&current, Load::Initial)?;
+        Ok(WatchedFiles { what, current, refused: None, read, apply })
     }
 
-    /// Looks whether they have changed. False: they have, and cannot be used.
-    fn look(&mut self) -> bool {
+    /// Reloads the files if they have changed. Returns false if the new contents are unusable.
+    fn poll(&mut self) -> bool {
         let found = (self.read)();
         if found.as_ref() == Ok(&self.current) {
             self.refused = None;
@@ -94,14 +94,14 @@ where
         if self.refused.as_ref() == Some(&changed) {
             return false;
         }
-        match found.and_then(|files| (self.use_them)(&files, Turn::Later).map(|()| files)) {
+        match found.and_then(|files| (self.apply)(&files, Load::Reload).map(|()| files)) {
             Ok(files) => {
-                tracing::info!("{} have changed: connections from now on get the new ones", self.what);
+                tracing::info!(files = self.what, "reloaded credentials");
                 (self.current, self.refused) = (files, None);
                 true
             }
             Err(error) => {
-                tracing::error!("{error}; {} from before stay in use", self.what);
+                tracing::error!(files = self.what, %error, "cannot reload credentials; keeping the previous ones");
                 self.refused = Some(changed);
                 false
             }
@@ -109,21 +109,21 @@ where
     }
 }
 
-type Look = Box<dyn FnMut() -> bool + Send>;
+type Poll = Box<dyn FnMut() -> bool + Send>;
 
-/// Whether there is something else that could be used.
+/// Distinguishes the initial load from a reload, which can fall back to the previous files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Turn {
-    First,
-    Later,
+enum Load {
+    Initial,
+    Reload,
 }
 
-/// A certificate that nobody would accept is better than none at the start, and later no reason to give up a good one.
-fn weigh(unfit: Option<&str>, turn: Turn) -> Result<(), String> {
+/// Handles a certificate that clients would reject: a warning at startup, and an error on reload, which keeps the previous one.
+fn check_fitness(unfit: Option<&str>, load: Load) -> Result<(), String> {
     match unfit {
-        Some(why) if turn == Turn::Later => Err(format!("the new certificate {why}")),
+        Some(why) if load == Load::Reload => Err(format!("the new certificate {why}")),
         Some(why) => {
-            tracing::warn!("the server's certificate {why}: whoever verifies it does not connect");
+            tracing::warn!(error = %format_args!("the certificate {why}"), "clients will reject the server's certificate");
             Ok(())
         }
         None => Ok(()),
@@ -134,86 +134,86 @@ fn now_unix_s() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64
 }
 
-/// What everybody needs who speaks TLS.
+/// Handles to the reloadable TLS state.
 pub struct Certificates {
-    /// Looks after the files; unpark it to look at once. None: there are none.
+    /// The polling thread; unpark it to reload immediately. `None` if there are no files to watch.
     pub watcher: Option<Thread>,
     pub links: Arc<Current>,
     pub http: Arc<HttpTls>,
 }
 
-/// Gives every core the certificates for clients, and links what servers know each other by. Then a thread looks after them.
+/// Loads the certificates for clients, HTTPS and peer links, and starts the polling thread.
 pub fn start(server: &Arc<Server>, config: &Arc<Config>) -> Result<Certificates, CertificatesError> {
     let (current, http) = (Current::new(Credentials::of_secret(None)), Arc::new(HttpTls::default()));
-    let mut looks: Vec<Look> = Vec::new();
+    let mut polls: Vec<Poll> = Vec::new();
     if config.client.takes_tls() {
-        looks.push(for_clients(server.clone(), config.clone(), http.clone()).map_err(CertificatesError::Files)?);
+        polls.push(for_clients(server.clone(), config.clone(), http.clone()).map_err(CertificatesError::Files)?);
     }
     if let Some(tls) = config.https() {
-        looks.push(for_https(tls, http.clone()).map_err(CertificatesError::Files)?);
+        polls.push(for_https(tls, http.clone()).map_err(CertificatesError::Files)?);
     }
     if config.ensemble.is_some() && (config.replication.peer_secret_file.is_some() || config.links.tls.certificate.is_some()) {
-        looks.push(for_links(server.clone(), config.clone(), current.clone()).map_err(CertificatesError::Files)?);
+        polls.push(for_links(server.clone(), config.clone(), current.clone()).map_err(CertificatesError::Files)?);
     }
-    if looks.is_empty() {
+    if polls.is_empty() {
         return Ok(Certificates { watcher: None, links: current, http });
     }
     let server = server.clone();
     let watcher = thread::Builder::new().name("certificates".into()).spawn(move || {
         loop {
-            thread::park_timeout(EVERY);
-            let good = looks.iter_mut().filter_map(|look| look().then_some(())).count();
-            server.certificates.is_stale.store(good < looks.len(), Ordering::Relaxed);
+            thread::park_timeout(POLL_INTERVAL);
+            let good = polls.iter_mut().filter_map(|poll| poll().then_some(())).count();
+            server.certificates.is_stale.store(good < polls.len(), Ordering::Relaxed);
         }
     })?;
     Ok(Certificates { watcher: Some(watcher.thread().clone()), links: current, http })
 }
 
-fn for_clients(server: Arc<Server>, config: Arc<Config>, http: Arc<HttpTls>) -> Result<Look, String> {
+fn for_clients(server: Arc<Server>, config: Arc<Config>, http: Arc<HttpTls>) -> Result<Poll, String> {
     let own = config.clone();
     let read = move || own.tls.read().map_err(|error| error.to_string());
-    let hand_out = move |files: &_, turn| {
+    let hand_out = move |files: &_, load| {
         let acceptor: Acceptor = config.tls.acceptor(files).map_err(|error| error.to_string())?;
-        weigh(acceptor.unfit(now_unix_s()), turn)?;
+        check_fitness(acceptor.unfit(now_unix_s()), load)?;
         if acceptor.has_old_lists(now_unix_s()) {
-            tracing::warn!("a revocation list should have been replaced by now: certificates that were revoked since are accepted");
+            tracing::warn!("revocation list is out of date; certificates revoked since it was issued are accepted");
         }
         server.certificates.expires_unix_s[0].store(acceptor.expires_unix_s, Ordering::Relaxed);
         server.post_all(|| Mail::Certificates(acceptor.clone()));
         if !config.client.plaintext {
-            // Without a trust store it asks nobody.
-            *http.asks.lock().expect("no panic under this lock") = config.tls.client(files).ok();
+            // Without a trust store there is no client configuration, and other servers cannot be queried.
+            *http.asks.lock().expect("lock is not poisoned") = config.tls.client(files).ok();
         }
         Ok(())
     };
-    let mut watched = Watched::start("the TLS certificates for clients", read, hand_out)?;
-    Ok(Box::new(move || watched.look()))
+    let mut watched = WatchedFiles::start("client port certificates", read, hand_out)?;
+    Ok(Box::new(move || watched.poll()))
 }
 
-fn for_https(tls: Tls, http: Arc<HttpTls>) -> Result<Look, String> {
+fn for_https(tls: Tls, http: Arc<HttpTls>) -> Result<Poll, String> {
     let own = tls.clone();
     let read = move || own.read().map_err(|error| error.to_string());
-    let put = move |files: &_, turn| {
+    let put = move |files: &_, load| {
         let acceptor = tls.acceptor(files).map_err(|error| error.to_string())?;
-        weigh(acceptor.unfit(now_unix_s()), turn)?;
-        *http.https.lock().expect("no panic under this lock") = Some(acceptor);
+        check_fitness(acceptor.unfit(now_unix_s()), load)?;
+        *http.https.lock().expect("lock is not poisoned") = Some(acceptor);
         Ok(())
     };
-    let mut watched = Watched::start("the certificates for HTTPS", read, put)?;
-    Ok(Box::new(move || watched.look()))
+    let mut watched = WatchedFiles::start("HTTPS certificates", read, put)?;
+    Ok(Box::new(move || watched.poll()))
 }
 
-fn for_links(server: Arc<Server>, config: Arc<Config>, current: Arc<Current>) -> Result<Look, String> {
+fn for_links(server: Arc<Server>, config: Arc<Config>, current: Arc<Current>) -> Result<Poll, String> {
     let own = config.clone();
     let read = move || own.read_link_files().map_err(|error| error.to_string());
-    let put = move |files: &_, turn| {
+    let put = move |files: &_, load| {
         let credentials = Credentials::read(&config, files)?;
-        weigh(credentials.tls.as_ref().and_then(|tls| tls.unfit(now_unix_s())), turn)?;
+        check_fitness(credentials.tls.as_ref().and_then(|tls| tls.unfit(now_unix_s())), load)?;
         let expires_unix_s = credentials.tls.as_ref().and_then(|tls| tls.expires_unix_s);
         server.certificates.expires_unix_s[1].store(expires_unix_s.unwrap_or(0), Ordering::Relaxed);
         current.set(credentials);
         Ok(())
     };
-    let mut watched = Watched::start("the secret and certificates of the ensemble", read, put)?;
-    Ok(Box::new(move || watched.look()))
+    let mut watched = WatchedFiles::start("peer secret and certificates", read, put)?;
+    Ok(Box::new(move || watched.poll()))
 }

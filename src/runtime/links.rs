@@ -1,15 +1,13 @@
-//! Connections between servers come about here, on plain threads beside the cores: one listens, and one dials each other server.
-//! The one with the lower id of two is refused, which tells the other to dial it at once: so they have one connection, and a server that
-//! starts waits for nobody. What comes out is a [`Link`], its other end known and its keys made;
-//! from then on it belongs to the pipeline's core. Names are resolved on every attempt: addresses change.
+//! Establishes peer links on ordinary threads: one listens, and one dials each peer. The server with the higher id makes the connection.
+//! The other one dials too and is refused, which prompts an immediate dial in return, so a server that starts is linked without delay.
+//! An authenticated [`Link`] is handed to the pipeline's core, which does all further I/O. Host names are resolved on every attempt.
 //!
 //! ```text
 //! listen ── accept ── Handshake, one short-lived thread each ──┐
 //! dial, one per peer ── resolve, connect, Handshake ───────────┴──> established(Link)
 //!   ^── the link is lost, after 10 to 250 ms ──┘
 //! ```
-//! Without a secret and certificates nothing but loopback is talked to, whatever the configuration says. Refuses to send or read
-//! anything after the handshake.
+//! Without a peer secret or certificates, only loopback addresses are dialled or accepted, regardless of the configuration.
 
 mod admission;
 mod complaints;
@@ -39,25 +37,25 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// What a handshake takes, at most: both ends are on one network.
+/// Deadline for the TLS and peer handshakes together. Assumes that both ends are on the same network.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection whose other end is known.
+/// An authenticated connection to a peer.
 pub struct Link {
     pub peer: u16,
     pub socket: OwnedFd,
     pub keys: SessionKeys,
-    /// What everything goes through; None: it goes in plain text.
+    /// The TLS session; `None` for plain text.
     pub tls: Option<Box<Channel>>,
-    /// Of the peer: different at every start of it.
+    /// Differs after every restart of the peer.
     pub incarnation: u128,
-    /// That the peer belongs to, as it says.
+    /// The cluster id that the peer reported.
     pub cluster: u128,
-    /// The newest version that the peer reads.
+    /// The newest protocol version that the peer can read.
     pub version: u16,
 }
 
-/// Where another server is: in one of these places, names or addresses and ports. There is one at least.
+/// A peer's id and its addresses as (host, port). There is at least one address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerAddress {
     pub server: u16,
@@ -70,47 +68,47 @@ impl From<&Member> for PeerAddress {
     }
 }
 
-/// What links are made from.
+/// Configuration of [`Links`].
 pub struct LinksConfig {
     pub server: u16,
     pub incarnation: u128,
-    /// One address at least.
+    /// At least one address.
     pub listen: Vec<SocketAddr>,
-    /// All other servers of the ensemble.
+    /// The other servers in the configuration file.
     pub peers: Vec<PeerAddress>,
-    /// If they do not authenticate, only servers on this machine are talked to.
+    /// If these authenticate no peer, only loopback connections are allowed.
     pub credentials: Arc<Current>,
-    /// Servers that are not among the peers may join.
+    /// `reconfigEnabled`: servers outside the membership may join, subject to admission.
     pub takes_new: bool,
-    /// A link on which nothing was heard for so long is closed.
+    /// A link that receives nothing for this long is closed.
     pub silence_ms: u64,
 }
 
-/// Why there can be no links.
+/// A failure to start listening for or dialling peers.
 #[derive(Debug, thiserror::Error)]
 pub enum LinksError {
-    #[error("servers of this ensemble cannot be listened to: {0} is taken: another process listens there (`ss -ltnp` shows which)")]
+    #[error("cannot listen for peers: {0} is in use by another process (`ss -ltnp` shows which)")]
     Taken(SocketAddr),
-    #[error("servers of this ensemble cannot be listened to: {0}")]
+    #[error("cannot listen for peers: {0}")]
     Listen(ListenError),
     #[error(
-        "{0} can be reached from other machines, and there is neither a secret nor a certificate: set peerSecretFile, the same on all servers"
+        "cannot listen for peers on non-loopback address {0} without a peer secret or certificate: set the same peerSecretFile on all servers"
     )]
     NoSecret(SocketAddr),
-    #[error("a thread for links between servers cannot be started: {0}")]
+    #[error("cannot start a thread for peer links: {0}")]
     Thread(io::Error),
 }
 
-/// What handshakes say of this server.
+/// The changing part of this server's Hello, shared with the handshake threads.
 pub struct Identity(Mutex<Standing>);
 
-/// What is on the medium now.
+/// This server's current durable state.
 #[derive(Clone, Copy)]
 pub struct Standing {
-    /// Changes when the server takes on a cluster.
+    /// Changes when the server joins a cluster.
     pub cluster: u128,
     pub has_history: bool,
-    /// That its ensemble uses.
+    /// The protocol version that the ensemble uses.
     pub version: u16,
 }
 
@@ -120,15 +118,15 @@ impl Identity {
     }
 
     pub fn set(&self, standing: Standing) {
-        *self.0.lock().expect("no panic under this lock") = standing;
+        *self.0.lock().expect("lock is not poisoned") = standing;
     }
 
     pub(super) fn get(&self) -> Standing {
-        *self.0.lock().expect("no panic under this lock")
+        *self.0.lock().expect("lock is not poisoned")
     }
 }
 
-/// What all threads know.
+/// State shared by the listener, dialler and handshake threads.
 struct Shared {
     server: u16,
     incarnation: u128,
@@ -143,7 +141,7 @@ struct Shared {
     identity: Arc<Identity>,
     established: Box<dyn Fn(Link) + Send + Sync>,
     complaints: Mutex<Complaints>,
-    /// By peer: where it is, and the thread that dials it.
+    /// Each peer's address and the channel to its dialler thread.
     diallers: Mutex<BTreeMap<u16, (PeerAddress, mpsc::Sender<Word>)>>,
     stopped: AtomicBool,
 }
@@ -154,36 +152,36 @@ impl Shared {
         Introduction { server: self.server, cluster, has_history, incarnation: self.incarnation, uses: version, reads: version::NEWEST }
     }
 
-    /// The other servers of the ensemble, as far as this one knows.
+    /// Returns the servers that are currently dialled and accepted.
     fn peers(&self) -> Arc<Vec<PeerAddress>> {
-        self.peers.lock().expect("no panic under this lock").clone()
+        self.peers.lock().expect("lock is not poisoned").clone()
     }
 
     fn roster(&self) -> MutexGuard<'_, Roster> {
-        self.roster.lock().expect("no panic under this lock")
+        self.roster.lock().expect("lock is not poisoned")
     }
 
-    /// Whether the other end may be talked to at all.
+    /// Returns true if connections with `address` are allowed.
     fn trusts(&self, address: IpAddr) -> bool {
         address.to_canonical().is_loopback() || self.credentials.get().authenticate()
     }
 
-    /// Says what went wrong, unless that was said lately.
-    fn complain(&self, about: About, kind: Kind, what: &str) {
-        let due = self.complaints.lock().expect("no panic under this lock").is_due(about, kind, Instant::now());
+    /// Logs a failure, unless the same kind was logged recently.
+    fn complain(&self, about: About, kind: Kind, peer: Option<u16>, address: Option<&str>, error: &str) {
+        let due = self.complaints.lock().expect("lock is not poisoned").is_due(about, kind, Instant::now());
         if due {
-            tracing::warn!("no link with {what}");
+            tracing::warn!(peer, address = address.map(tracing::field::display), %error, "cannot establish peer link");
         }
     }
 
     fn forget_complaints(&self, about: About) {
-        self.complaints.lock().expect("no panic under this lock").forget(about);
+        self.complaints.lock().expect("lock is not poisoned").forget(about);
     }
 
-    /// Tells the thread that dials this peer, if it still does.
+    /// Notifies the dialler thread of `peer`, if there is one.
     fn tell(&self, peer: u16, word: Word) {
-        if let Some((_, dialler)) = self.diallers.lock().expect("no panic under this lock").get(&peer) {
-            // The thread ends when this is dropped, or when the peer dials us.
+        if let Some((_, dialler)) = self.diallers.lock().expect("lock is not poisoned").get(&peer) {
+            // The thread has exited if the peer is the side that dials.
             let _ = dialler.send(word);
         }
     }
@@ -192,14 +190,14 @@ impl Shared {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Hands a link over, ready to be used.
+    /// Passes an established link to the `established` callback.
     fn hand_over(&self, stream: TcpStream, established: crate::peer::Established, tls: Option<Channel>) {
         let peer = established.peer;
         self.forget_complaints(About::Server(peer.server));
         if self.is_stopped() {
             return;
         }
-        // The timeouts of the handshake end with it. It fails only on a socket that is broken, which its user will see.
+        // Clear the handshake's timeouts. This fails only on a broken socket, which the link's owner will notice.
         let _ = stream.set_read_timeout(None).and(stream.set_write_timeout(None));
         (self.established)(Link {
             peer: peer.server,
@@ -213,7 +211,7 @@ impl Shared {
     }
 }
 
-/// Links as they come; when it is dropped no more come. See the module heading.
+/// Owns the threads that establish peer links. Dropping it stops them.
 pub struct Links {
     shared: Arc<Shared>,
     listeners: Vec<Arc<Listener>>,
@@ -221,8 +219,8 @@ pub struct Links {
 }
 
 impl Links {
-    /// Listens, and dials. `established` is called on any thread; a link for a peer that has one
-    /// replaces it: that peer has started again, or has given the old one up.
+    /// Starts listening and dialling. `established` may be called on any thread. A new link replaces the peer's existing one, because
+    /// the peer has restarted or abandoned it.
     pub fn start(
         config: LinksConfig,
         identity: Arc<Identity>,
@@ -265,8 +263,8 @@ impl Links {
         Ok(links)
     }
 
-    /// These are the other servers from now on. Links that are there stay; who left is not dialled any more. `has_link`: with whom
-    /// there is one now.
+    /// Sets the peers of the committed membership. Removed peers are no longer dialled, but keep their open links. `has_link` reports
+    /// whether a peer is currently connected.
     pub fn keep(&self, peers: Vec<PeerAddress>, has_link: impl Fn(u16) -> bool) -> io::Result<()> {
         self.shared.roster().set_members(peers);
         self.apply_roster(has_link)
@@ -302,8 +300,8 @@ impl Links {
             true => self.shared.roster().peers(self.shared.server),
             false => self.shared.roster().members().to_vec(),
         };
-        *self.shared.peers.lock().expect("no panic under this lock") = Arc::new(peers.clone());
-        let mut diallers = self.shared.diallers.lock().expect("no panic under this lock");
+        *self.shared.peers.lock().expect("lock is not poisoned") = Arc::new(peers.clone());
+        let mut diallers = self.shared.diallers.lock().expect("lock is not poisoned");
         diallers.retain(|_, (address, _)| peers.contains(address));
         for peer in peers {
             if let Entry::Vacant(vacant) = diallers.entry(peer.server) {
@@ -314,7 +312,7 @@ impl Links {
         Ok(())
     }
 
-    /// Where it listens first, the port chosen by the kernel included.
+    /// Returns the first listening address, including a port assigned by the kernel.
     pub fn address(&self) -> SocketAddr {
         self.listeners[0].address()
     }
@@ -323,37 +321,37 @@ impl Links {
         self.shared.silence.as_millis() as u64
     }
 
-    /// Whether certificates or the secret have changed since `judged`, which is what is now after this.
+    /// Returns true if the credentials differ from `judged`, and sets `judged` to the current ones.
     pub fn have_changed(&self, judged: &mut Option<Arc<Credentials>>) -> bool {
         let now = self.shared.credentials.get();
         let before = judged.replace(now.clone());
         before.is_some_and(|before| !Arc::ptr_eq(&before, &now))
     }
 
-    /// Whether the other end of a link would still be taken for `peer` by its certificate.
+    /// Verifies the certificate of an open link against the current trust store and the address of `peer`.
     pub fn judge_again(&self, peer: u16, channel: &Channel) -> Result<(), BadCertificate> {
         let peers = self.shared.peers();
         let named = peers.iter().filter(|known| known.server == peer);
         let Some(within) = self.shared.credentials.get().within(channel, named) else { return Ok(()) };
-        // Where a server that is not in the list yet should be nobody has said.
+        // An unlisted server has no address to compare with.
         let is_new = peers.iter().all(|known| known.server != peer);
         if within.vouched?.contains(&peer) || is_new { Ok(()) } else { Err(BadCertificate::Name) }
     }
 
-    /// The link with `peer` is gone: it is dialled again, if that is ours to do.
+    /// Reports that the link with `peer` is closed. The peer is dialled again if this server is the side that dials.
     pub fn lost(&self, peer: u16) {
         self.shared.tell(peer, Word::Lost);
     }
 }
 
 impl Drop for Links {
-    /// Diallers end by themselves, at the latest when the attempt they are in does.
+    /// Waits for the listeners only. Each dialler exits by itself after its current attempt.
     fn drop(&mut self) {
         self.shared.stopped.store(true, Ordering::Release);
-        self.shared.diallers.lock().expect("no panic under this lock").clear();
+        self.shared.diallers.lock().expect("lock is not poisoned").clear();
         self.listeners.iter().for_each(|listener| listener.interrupt());
         for listening in self.listening.drain(..) {
-            // It has nothing to say but that it is over.
+            // The thread returns no result.
             let _ = listening.join();
         }
     }

@@ -1,5 +1,5 @@
-//! What all TLS sessions of a server share: its certificate and key, whom it trusts, versions and ciphers. Made anew when
-//! certificates change. Refuses combinations that would make every handshake fail.
+//! Server-side TLS configuration shared by all sessions: certificate, key, trust store, protocol versions and cipher suites.
+//! Rebuilt when the certificates change. Construction fails if no handshake could succeed with the result.
 
 use super::certificate::{Certificate, next_list_due};
 use super::session::FRAGMENT_BYTES;
@@ -14,29 +14,29 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 use std::sync::Arc;
 
-/// Whether clients show certificates.
+/// Client certificate policy (`ssl.clientAuth`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Clients {
-    /// Who has none is refused.
+    /// A valid certificate is required.
     Need,
-    /// A bad one is refused, none is fine.
+    /// A certificate is optional, but an invalid one is rejected.
     Want,
-    /// They are not asked.
+    /// No certificate is requested.
     None,
 }
 
-/// What is allowed in a handshake.
+/// Handshake parameters that the settings allow.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Policy {
     pub clients: Clients,
-    /// `TLSv1.2` and `TLSv1.3`; others are passed over. Empty: both.
+    /// `TLSv1.2` and `TLSv1.3`; other entries are ignored. Empty means both.
     pub versions: Vec<String>,
-    /// Java's names of cipher suites, the first that a client has is taken; what is not supported here is passed over. Empty: all that are.
+    /// Java names of cipher suites, in order of preference; unsupported entries are ignored. Empty means all supported suites.
     pub ciphers: Vec<String>,
 }
 
 impl Policy {
-    /// What stands in the lists and is not supported here.
+    /// Returns the configured versions and cipher suites that are not supported.
     pub fn left_out(&self) -> Vec<&str> {
         let known: Vec<String> = ring::ALL_CIPHER_SUITES.iter().map(java_name).chain(["TLSv1.2".into(), "TLSv1.3".into()]).collect();
         let all = self.versions.iter().chain(&self.ciphers);
@@ -44,46 +44,46 @@ impl Policy {
     }
 }
 
-/// Why there can be no TLS with these files and settings.
+/// An unusable TLS configuration. Displays as a predicate that follows the name of a file or setting.
 #[derive(Debug, thiserror::Error)]
 pub enum BadTls {
-    #[error("holds no private key that is supported (RSA from 2048 bits, P-256, P-384, Ed25519)")]
+    #[error("contains no supported private key (RSA of at least 2048 bits, P-256, P-384, Ed25519)")]
     NoKey,
-    #[error("holds no certificate for its private key")]
+    #[error("contains no certificate for its private key")]
     NoCertificate,
-    #[error("holds no certificate to trust")]
+    #[error("contains no certificate to trust")]
     NoTrust,
-    #[error("holds a revocation list that cannot be used: {0}")]
+    #[error("contains an invalid revocation list: {0}")]
     Revocations(String),
-    #[error("allow no version that is supported: TLSv1.2 and TLSv1.3 are")]
+    #[error("lists no supported version; use TLSv1.2 or TLSv1.3")]
     Versions,
-    #[error("name none that is supported with these versions: {}", cipher_names())]
+    #[error("lists no cipher suite that is supported with these versions; supported suites: {}", cipher_names())]
     Ciphers,
 }
 
-/// See the module heading. Cheap to clone.
+/// Server-side TLS configuration. Cheap to clone.
 #[derive(Clone)]
 pub struct Acceptor {
     pub(super) config: Arc<ServerConfig>,
-    /// Judges clients' certificates.
+    /// Verifies client certificates.
     pub(super) clients: Arc<dyn ClientCertVerifier>,
-    /// When our own certificate ends, in seconds since 1970.
+    /// Expiry of the server's certificate, in Unix seconds.
     pub expires_unix_s: i64,
     own: CertificateDer<'static>,
-    /// When the first of the revocation lists should have been replaced.
+    /// Earliest `nextUpdate` of the revocation lists, in Unix seconds.
     lists_due_unix_s: Option<i64>,
 }
 
-/// Java's name of a cipher suite: rustls writes those of TLS 1.3 its own way.
+/// Returns the Java name of a cipher suite. rustls uses a different prefix for TLS 1.3 suites.
 fn java_name(suite: &SupportedCipherSuite) -> String {
     suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
 }
 
-/// Which of the suites comes first: as the list has them, or else what costs least. AES with 128 bits is as far beyond reach as with 256, and the
-/// hash that belongs to it is one that processors compute themselves.
-fn place(listed: &[String], name: &str) -> usize {
+/// Returns a suite's rank: its position in `listed`, or else by cost. AES-128 is as secure in practice as AES-256, and its hash,
+/// SHA-256, is hardware accelerated.
+fn rank(listed: &[String], name: &str) -> usize {
     match listed.iter().position(|listed| listed.eq_ignore_ascii_case(name)) {
-        Some(place) => place,
+        Some(position) => position,
         None => ["AES_128", "AES_256"].iter().position(|cipher| name.contains(cipher)).unwrap_or(2),
     }
 }
@@ -92,15 +92,15 @@ fn cipher_names() -> String {
     ring::ALL_CIPHER_SUITES.iter().map(java_name).collect::<Vec<_>>().join(", ")
 }
 
-/// The versions and suites that are allowed and fit each other.
+/// Returns a provider with the allowed cipher suites, and the allowed versions that have at least one suite.
 pub(super) fn provider(policy: &Policy) -> Result<(CryptoProvider, Vec<&'static SupportedProtocolVersion>), BadTls> {
-    #[expect(deprecated, reason = "it warns that ring has no post-quantum key exchange; aws-lc-rs has, and takes minutes to build")]
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange; aws-lc-rs has, but takes minutes to build")]
     let mut provider = ring::default_provider();
-    // By itself rustls takes P-384 from every client that offers it, which costs more than all the rest of a handshake.
+    // By default rustls picks P-384 whenever a client offers it, which costs more than the rest of the handshake.
     provider.kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
     let allowed = |names: &[String], name: &str| names.is_empty() || names.iter().any(|allowed| allowed.eq_ignore_ascii_case(name));
     provider.cipher_suites.retain(|suite| allowed(&policy.ciphers, &java_name(suite)));
-    provider.cipher_suites.sort_by_key(|suite| place(&policy.ciphers, &java_name(suite)));
+    provider.cipher_suites.sort_by_key(|suite| rank(&policy.ciphers, &java_name(suite)));
     let mut versions = vec![&TLS12, &TLS13];
     versions.retain(|version| allowed(&policy.versions, if **version == TLS13 { "TLSv1.3" } else { "TLSv1.2" }));
     if versions.is_empty() {
@@ -110,7 +110,7 @@ pub(super) fn provider(policy: &Policy) -> Result<(CryptoProvider, Vec<&'static 
     if versions.is_empty() { Err(BadTls::Ciphers) } else { Ok((provider, versions)) }
 }
 
-/// The first key that can be used with the certificates that belong to it, each followed by its issuer.
+/// Returns the first supported key that has a certificate, with its chain in leaf-to-root order.
 pub(super) fn certified_key(provider: &CryptoProvider, store: &Store) -> Result<CertifiedKey, BadTls> {
     let mut error = BadTls::NoKey;
     for key in &store.keys {
@@ -138,7 +138,7 @@ fn chain(own: &CertificateDer<'static>, all: &[CertificateDer<'static>]) -> Vec<
 }
 
 impl Acceptor {
-    /// `own` has the server's key and certificate, `trusted` whom clients' certificates must come from.
+    /// Builds the configuration from the server's key store `own` and the trust store `trusted` for client certificates.
     pub fn new(policy: &Policy, own: &Store, trusted: &Store) -> Result<Acceptor, BadTls> {
         let (provider, versions) = provider(policy)?;
         let own = certified_key(&provider, own)?;
@@ -155,10 +155,10 @@ impl Acceptor {
             .map_err(|_| BadTls::Ciphers)?
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
-        // Java's and OpenSSL's clients have the dearest suite first.
+        // Java and OpenSSL clients list the most expensive suite first.
         config.ignore_client_order = true;
         config.max_fragment_size = Some(FRAGMENT_BYTES);
-        // No stock client resumes sessions, and the cache would be one mutex for all cores.
+        // No stock client resumes sessions, and the cache would be a mutex shared by all cores.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         Ok(Acceptor { config: Arc::new(config), clients: verifier, expires_unix_s, own: shown, lists_due_unix_s })
@@ -168,15 +168,15 @@ impl Acceptor {
 impl Acceptor {
     /// See [`Certificate::unfit_for_server`].
     pub fn unfit(&self, unix_s: i64) -> Option<&'static str> {
-        Certificate::read(&self.own).expect("it was read before").unfit_for_server(unix_s)
+        Certificate::read(&self.own).expect("parsed in `new`").unfit_for_server(unix_s)
     }
 
-    /// Whether a revocation list is older than it should be: who was revoked since is let in.
+    /// Returns true if a revocation list is past its `nextUpdate`. Certificates revoked since it was issued are still accepted.
     pub fn has_old_lists(&self, unix_s: i64) -> bool {
         self.lists_due_unix_s.is_some_and(|due_s| due_s < unix_s)
     }
 
-    /// For servers that bring their own loop.
+    /// Returns the rustls configuration, for servers that drive TLS themselves.
     pub fn config(&self) -> Arc<ServerConfig> {
         self.config.clone()
     }

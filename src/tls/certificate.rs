@@ -1,39 +1,38 @@
-//! The few fields of a certificate that the server itself looks at; whom to trust is decided by `trust`.
-//! Refuses to verify anything.
+//! Parses the certificate fields that the server uses directly. Verification is in `trust`.
 
 use super::der::{Reader, Value, tag};
 use super::name;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Fields of a certificate, as they stand in it.
+/// Unverified fields of an X.509 certificate.
 pub struct Certificate<'a> {
-    /// Encoded names, tags included.
+    /// DER-encoded distinguished names, including tag and length.
     pub issuer: &'a [u8],
     pub subject: &'a [u8],
-    /// Seconds since 1970: from the first to the last in which it is valid.
+    /// Validity period in Unix seconds, inclusive at both ends.
     pub valid: (i64, i64),
-    /// The public key with its algorithm, encoded.
+    /// DER-encoded `SubjectPublicKeyInfo`.
     pub key: &'a [u8],
-    /// What it is good for beside the subject, encoded; None: nothing is named.
+    /// DER-encoded subject alternative names; `None` without the extension.
     pub alternative_names: Option<Reader<'a>>,
-    /// Whether a server may show it.
+    /// True if the extended key usage is absent or allows server authentication.
     pub(super) is_for_servers: bool,
 }
 
-/// 2.5.29.37, and in it 2.5.29.37.0 (anything) and 1.3.6.1.5.5.7.3.1 (servers).
+/// Extended key usage (2.5.29.37), and its values anyExtendedKeyUsage (2.5.29.37.0) and serverAuth (1.3.6.1.5.5.7.3.1).
 const PURPOSES: &[u8] = &[0x55, 0x1d, 37];
 const FOR_SERVERS: [&[u8]; 2] = [&[0x55, 0x1d, 37, 0], &[0x2b, 6, 1, 5, 5, 7, 3, 1]];
 
 /// 2.5.29.17
 const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 17];
-/// Tags of alternative names.
+/// `GeneralName` tags.
 const DNS_NAME: u8 = 0x82;
 const ADDRESS: u8 = 0x87;
 /// 2.5.4.3
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 
 impl<'a> Certificate<'a> {
-    /// Reads a certificate in DER.
+    /// Parses a DER certificate.
     pub fn read(der: &'a [u8]) -> Option<Certificate<'a>> {
         let mut fields = Reader(der).open(tag::SEQUENCE)?.open(tag::SEQUENCE)?;
         fields.take(tag::context(0));
@@ -64,7 +63,7 @@ impl<'a> Certificate<'a> {
         Some(Certificate { issuer, subject, valid, key, alternative_names: names, is_for_servers })
     }
 
-    /// The last common name of the subject, which is the most specific one.
+    /// Returns the subject's last common name, which is the most specific one.
     pub fn common_name(&self) -> Option<String> {
         let (mut parts, mut found) = (Reader(self.subject).open(tag::SEQUENCE)?, None);
         while let Some(mut values) = parts.open(tag::SET) {
@@ -77,17 +76,17 @@ impl<'a> Certificate<'a> {
         found
     }
 
-    /// The subject as ZooKeeper's access control lists have it.
+    /// Returns the subject in the format of ZooKeeper's `x509` ACLs.
     pub fn subject_text(&self) -> Option<String> {
         name::text(Reader(self.subject).value()?.content)
     }
 
-    /// Who signed it, in the same words.
+    /// Returns the issuer, in the same format as the subject.
     pub fn issuer_text(&self) -> Option<String> {
         name::text(Reader(self.issuer).value()?.content)
     }
 
-    /// The hosts and addresses that it is for.
+    /// Returns the host names and IP addresses among the subject alternative names.
     pub fn names(&self) -> Vec<String> {
         let (mut names, mut found) = (self.alternative_names.unwrap_or(Reader(&[])), Vec::new());
         while let Some(name) = names.value() {
@@ -105,7 +104,7 @@ impl<'a> Certificate<'a> {
         (self.valid.0..=self.valid.1).contains(&unix_s)
     }
 
-    /// Why whoever verifies it would not talk to a server that shows it, as far as it says so itself.
+    /// Returns the reason, if any, why clients would reject this certificate from a server. Checks only validity period and usage.
     pub fn unfit_for_server(&self, unix_s: i64) -> Option<&'static str> {
         match () {
             () if unix_s < self.valid.0 => Some("is not valid yet"),
@@ -116,7 +115,7 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// When a revocation list (in DER) should have been replaced by the next one, in seconds since 1970; None: it does not say.
+/// Returns the `nextUpdate` of a DER revocation list in Unix seconds, if it has one.
 pub fn next_list_due(der: &[u8]) -> Option<i64> {
     let mut fields = Reader(der).open(tag::SEQUENCE)?.open(tag::SEQUENCE)?;
     fields.take(tag::INTEGER);
@@ -126,7 +125,7 @@ pub fn next_list_due(der: &[u8]) -> Option<i64> {
     seconds(fields.value()?)
 }
 
-/// `YYMMDDhhmmssZ` or `YYYYMMDDhhmmssZ`.
+/// Converts `YYMMDDhhmmssZ` or `YYYYMMDDhhmmssZ` to Unix seconds.
 fn seconds(time: Value<'_>) -> Option<i64> {
     let digits = time.content.strip_suffix(b"Z")?;
     let (year, rest) = match time.tag {
@@ -144,7 +143,7 @@ fn seconds(time: Value<'_>) -> Option<i64> {
     if !(1..=12).contains(&month) || !(1..=31).contains(&day) || hour > 23 || minute > 59 || second > 60 {
         return None;
     }
-    // Days since 1970 of a date in the Gregorian calendar, with years that begin in March.
+    // Days since 1970 in the Gregorian calendar, computed with years that begin in March.
     let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
     let days = 365 * year + year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400) + (153 * month + 2) / 5 + day - 1 - 719_468;
     Some(((days * 24 + hour) * 60 + minute) * 60 + second)

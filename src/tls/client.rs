@@ -1,4 +1,4 @@
-//! The client's side of TLS, for the command line: whom to trust, and what to show. Refuses to trust anybody by default.
+//! Client-side TLS configuration and error messages for the command line. There are no default trust anchors.
 
 use super::acceptor::{BadTls, certified_key, provider};
 use super::trust::ServerVerifier;
@@ -7,7 +7,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 use std::sync::Arc;
 
-/// Settings for sessions with servers whose certificates come from `trusted`; `own` is shown to servers that ask.
+/// Builds a configuration that verifies servers against `trusted` and presents `own` when a server requests a certificate.
 pub fn client_config(trusted: &Store, own: Option<&Store>) -> Result<Arc<ClientConfig>, BadTls> {
     let policy = Policy { clients: Clients::None, versions: Vec::new(), ciphers: Vec::new() };
     let (provider, versions) = provider(&policy)?;
@@ -22,35 +22,31 @@ pub fn client_config(trusted: &Store, own: Option<&Store>) -> Result<Arc<ClientC
     }))
 }
 
-/// What an error of TLS means to whoever sits at the keyboard.
+/// Explains a TLS error to a command line user, with a remedy where there is one.
 pub fn meaning(error: &Error) -> String {
     use AlertDescription as Alert;
     use CertificateError as Bad;
     let known = match error {
-        Error::AlertReceived(Alert::CertificateRequired) => "the server wants to see a certificate: --tls-cert names one",
-        Error::AlertReceived(Alert::CertificateExpired) => {
-            "to the server your certificate has expired: get a new one, or compare the clocks"
-        }
+        Error::AlertReceived(Alert::CertificateRequired) => "the server requires a client certificate: pass --tls-cert",
+        Error::AlertReceived(Alert::CertificateExpired) => "the server rejected your certificate as expired: renew it, or check the clocks",
         Error::AlertReceived(Alert::CertificateRevoked) => "your certificate was revoked: get a new one",
         Error::AlertReceived(Alert::UnknownCA) => {
-            "the server does not trust whoever signed your certificate: ssl.trustStore.location says there whom it trusts"
+            "the server does not trust the issuer of your certificate: check its ssl.trustStore.location"
         }
-        // Java has these for everything that can be wrong with one, and for none.
+        // Java sends these alerts for every certificate problem, including a missing certificate.
         Error::AlertReceived(Alert::BadCertificate | Alert::CertificateUnknown) => {
-            "the server does not take your certificate, or wants to see one (--tls-cert): its log says more"
+            "the server rejected your certificate, or requires one (--tls-cert): see its log"
         }
-        Error::AlertReceived(Alert::ProtocolVersion) => {
-            "the server has neither TLS 1.3 nor 1.2: ssl.enabledProtocols says there which versions it takes"
-        }
+        Error::AlertReceived(Alert::ProtocolVersion) => "the server supports neither TLS 1.3 nor 1.2: check its ssl.enabledProtocols",
         Error::AlertReceived(Alert::HandshakeFailure | Alert::InsufficientSecurity) => {
-            "the server has no cipher suite in common with this client, or wants to see a certificate: its log says more"
+            "the server has no cipher suite in common with this client, or requires a client certificate: see its log"
         }
-        Error::AlertReceived(alert) => return format!("the server ends the TLS session ({alert:?}); its log says why"),
+        Error::AlertReceived(alert) => return format!("the server closed the TLS session with alert {alert:?}: see its log"),
         Error::InvalidMessage(_) => "the server does not speak TLS on this port",
-        Error::InvalidCertificate(Bad::UnknownIssuer) => "its certificate does not come from an authority in --tls-ca",
-        Error::InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. }) => "its certificate has expired",
+        Error::InvalidCertificate(Bad::UnknownIssuer) => "the server's certificate was not issued by a CA in --tls-ca",
+        Error::InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. }) => "the server's certificate has expired",
         Error::InvalidCertificate(Bad::NotValidForName | Bad::NotValidForNameContext { .. }) => {
-            "its certificate is for another host: `falconer tls check` shows for which"
+            "the server's certificate is for another host: `falconer tls check` lists its names"
         }
         _ => return error.to_string(),
     };

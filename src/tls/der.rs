@@ -1,7 +1,6 @@
-//! Reads DER, the encoding of certificates and keys: tag, length, content. Refuses indefinite lengths and whatever reaches
-//! beyond its end. Knows nothing of what the values mean.
+//! Splits DER, the encoding of certificates and keys, into tag, length and content. Indefinite and out-of-bounds lengths are errors.
 
-/// Tags as they are met here.
+/// The ASN.1 tags that certificates and key stores use.
 pub mod tag {
     pub const BOOLEAN: u8 = 0x01;
     pub const INTEGER: u8 = 0x02;
@@ -18,38 +17,38 @@ pub mod tag {
     pub const BMP_STRING: u8 = 0x1e;
     pub const SEQUENCE: u8 = 0x30;
     pub const SET: u8 = 0x31;
-    /// `[n]` with values inside.
+    /// Returns the constructed context-specific tag `[number]`.
     pub const fn context(number: u8) -> u8 {
         0xa0 | number
     }
 }
 
-/// One value.
+/// A DER value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Value<'a> {
     pub tag: u8,
     pub content: &'a [u8],
-    /// Tag and length included.
+    /// The full encoding, including tag and length.
     pub whole: &'a [u8],
 }
 
 impl<'a> Value<'a> {
-    /// What it holds, to be read value by value.
+    /// Returns a reader over the nested values.
     pub fn inside(&self) -> Reader<'a> {
         Reader(self.content)
     }
 }
 
-/// Values one behind the other.
+/// A cursor over consecutive DER values.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// The next value; `None` at the end, and for bytes that are none.
+    /// Reads the next value. Returns `None` at the end or if the encoding is malformed.
     pub fn value(&mut self) -> Option<Value<'a>> {
         let bytes = self.0;
         let (&tag, &short) = (bytes.first()?, bytes.get(1)?);
-        // Numbers of tags from 31 on take more bytes, and appear nowhere here.
+        // Tag numbers of 31 and above use a multi-byte form that certificates and key stores do not need.
         if tag & 0x1f == 0x1f {
             return None;
         }
@@ -67,7 +66,7 @@ impl<'a> Reader<'a> {
         Some(Value { tag, content: &whole[header..], whole })
     }
 
-    /// The next value if it has this tag.
+    /// Reads the next value if it has this tag.
     pub fn take(&mut self, tag: u8) -> Option<Value<'a>> {
         let mut ahead = *self;
         let value = ahead.value().filter(|value| value.tag == tag)?;
@@ -75,12 +74,12 @@ impl<'a> Reader<'a> {
         Some(value)
     }
 
-    /// The values of the next one, which has this tag.
+    /// Reads the next value if it has this tag, and returns a reader over its content.
     pub fn open(&mut self, tag: u8) -> Option<Reader<'a>> {
         self.take(tag).map(|value| value.inside())
     }
 
-    /// A small number that is not negative.
+    /// Reads an INTEGER that fits in a `u32`.
     pub fn number(&mut self) -> Option<u32> {
         let digits = self.take(tag::INTEGER)?.content;
         let sane = !digits.is_empty() && digits[0] < 0x80 && digits.len() <= 5;

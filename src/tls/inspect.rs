@@ -1,6 +1,5 @@
-//! Looks at what a server shows and asks for, for somebody who wants to know why TLS fails: the handshake goes on whatever is wrong
-//! with the certificate, and each thing that a client would refuse it for is judged by itself.
-//! Refuses to carry anything that matters: nobody was authenticated.
+//! TLS diagnostics for `falconer tls check`. The handshake accepts any certificate, so that each property can be checked and reported
+//! separately afterwards. These sessions are not authenticated and must not carry user data.
 
 use super::acceptor::{BadTls, certified_key, provider};
 use super::certificate::Certificate;
@@ -17,14 +16,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// What a certificate says of itself.
+/// A printable summary of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shown {
     pub subject: String,
     pub issuer: String,
-    /// Hosts that it is for.
+    /// Host names and IP addresses among the subject alternative names.
     pub names: Vec<String>,
-    /// Seconds since 1970: from the first to the last in which it is valid.
+    /// Validity period in Unix seconds, inclusive at both ends.
     pub valid_unix_s: (i64, i64),
 }
 
@@ -36,13 +35,12 @@ impl Shown {
     }
 }
 
-/// Whether a certificate names this host.
+/// Returns true if a subject alternative name matches `host`.
 pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
     Certificate::read(certificate).is_some_and(|fields| fields.alternative_names.is_some()) && names(certificate, host)
 }
 
-/// Whether a server's certificates, its own first, lead to one that is trusted, or begin with one. `at_unix_s`: some time in which they
-/// are valid.
+/// Verifies a server's chain, leaf first, against `trusted` as of `at_unix_s`. Ignores the host name.
 pub fn check_chain(chain: &[CertificateDer<'_>], trusted: &Store, at_unix_s: u64) -> Result<(), BadCertificate> {
     let (own, others) = chain.split_first().ok_or(BadCertificate::Unusable)?;
     let provider = Arc::new(crypto(&[]).map_err(|_| BadCertificate::Unusable)?.0);
@@ -63,7 +61,7 @@ fn crypto(versions: &[&str]) -> Result<(CryptoProvider, Vec<&'static rustls::Sup
     provider(&Policy { clients: Clients::None, versions, ciphers: Vec::new() })
 }
 
-/// A client that takes every certificate, and notes what it is shown and whether it was asked for its own.
+/// A client that accepts any certificate. Records the server's chain and whether the server requested a client certificate.
 #[derive(Debug)]
 pub struct Onlooker {
     crypto: Arc<CryptoProvider>,
@@ -73,7 +71,7 @@ pub struct Onlooker {
 }
 
 impl Onlooker {
-    /// For one session of this version, `TLSv1.2` or `TLSv1.3`. It shows `own` if the server asks.
+    /// Prepares one session of `version` (`TLSv1.2` or `TLSv1.3`) that presents `own` on request.
     pub fn new(version: &str, own: Option<&Store>) -> Result<(Arc<Onlooker>, Arc<ClientConfig>), BadTls> {
         let (crypto, versions) = crypto(&[version])?;
         let own = own.map(|own| certified_key(&crypto, own).map(Arc::new)).transpose()?;
@@ -85,17 +83,17 @@ impl Onlooker {
         Ok((onlooker, Arc::new(config)))
     }
 
-    /// The server's certificates, its own first. None: the handshake did not come so far.
+    /// Returns the server's chain, leaf first. Empty if the handshake failed before the server sent it.
     pub fn shown(&self) -> &[CertificateDer<'static>] {
         self.shown.get().map_or(&[], Vec::as_slice)
     }
 
-    /// The certificate that is shown to a server that asks.
+    /// Returns the client certificate that is presented on request.
     pub fn own(&self) -> Option<&CertificateDer<'static>> {
         self.own.as_ref()?.cert.first()
     }
 
-    /// Whether the server wanted to see a certificate.
+    /// Returns true if the server requested a client certificate.
     pub fn was_asked(&self) -> bool {
         self.was_asked.load(Ordering::Relaxed)
     }

@@ -1,8 +1,8 @@
-//! TLS between servers. Which server has dialled is known only when it has said so, inside the session; so a session begins with
-//! anybody who has the key of the certificate that he shows, and [`LinkTls::vouch`] says afterwards for which servers that
-//! certificate is good. A server without one makes itself a key: then a shared secret tells who is who, and
-//! [`Channel::binding`] ties its proof to this one session, so that nobody in the middle can pass it on.
-//! Refuses versions below 1.3, and to believe anything before it was asked to.
+//! TLS 1.3 between servers.
+//!
+//! A peer states its id inside the session, so the TLS handshake only proves that it holds the key of its certificate. The peer is
+//! unauthenticated until [`LinkTls::vouch`] has said which ids that certificate is valid for. A server without a certificate generates
+//! one and relies on the peer secret; [`Channel::binding`] ties the proof of the secret to the session, so that it cannot be relayed.
 
 use super::acceptor::{BadTls, certified_key, provider};
 use super::certificate::Certificate;
@@ -24,22 +24,22 @@ use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Why the certificate of another server is not good. Displays as a clause about that server.
+/// The reason why a peer's certificate is rejected. Displays as a clause about the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum BadCertificate {
     #[error("its certificate has expired")]
     Expired,
-    #[error("its certificate is not valid yet; compare the clocks")]
+    #[error("its certificate is not valid yet; check the clocks")]
     NotYetValid,
     #[error("its certificate was revoked")]
     Revoked,
-    #[error("its certificate does not come from an authority that this server trusts")]
+    #[error("its certificate was not issued by a CA that this server trusts")]
     Foreign,
-    #[error("its certificate does not name the host that the list of servers has for it")]
+    #[error("its certificate does not match its host in the membership; issue one for that host")]
     Name,
     #[error("its certificate is not a server certificate: issue one with the extended key usages serverAuth and clientAuth")]
     Purpose,
-    #[error("its certificate cannot be used: it is damaged, of X.509 version 1, or signed in an old way")]
+    #[error("its certificate is unusable: it is corrupt, is X.509 version 1, or has an obsolete signature algorithm")]
     Unusable,
 }
 
@@ -57,41 +57,41 @@ impl From<Error> for BadCertificate {
     }
 }
 
-/// The strongest: nobody who asks for it gets less, and for whole batches it costs next to nothing more.
+/// The strongest suite, so that no setting can ask for more. The extra cost is negligible for whole batches.
 const CIPHER: &str = "TLS_AES_256_GCM_SHA384";
 
-/// Whose certificates are good for a link.
+/// The rules for verifying peer certificates.
 struct Vouching {
     trust: ClientVerifier,
-    /// A certificate must name the host of its server.
+    /// Require the certificate to match the peer's host.
     checks_names: bool,
 }
 
-/// What all links of a server share. Cheap to clone.
+/// TLS configuration shared by all peer links of a server. Cheap to clone.
 #[derive(Clone)]
 pub struct LinkTls {
     dials: Arc<ClientConfig>,
     listens: Arc<ServerConfig>,
     own: Arc<CertifiedKey>,
-    /// None: certificates are shown and mean nothing.
+    /// `None` if peer certificates are not verified.
     vouching: Option<Arc<Vouching>>,
-    /// When our own certificate ends, in seconds since 1970; None: it is made at every start.
+    /// Expiry of this server's certificate, in Unix seconds; `None` if it was generated at startup.
     pub expires_unix_s: Option<i64>,
 }
 
 impl LinkTls {
-    /// With a key that is made here, and no certificate means anything.
+    /// Generates a self-signed certificate and verifies no peer certificate.
     pub fn without_certificates() -> LinkTls {
-        let made = rcgen::generate_simple_self_signed(["falconer".to_owned()]).expect("a key can be made, and the name is one");
+        let made = rcgen::generate_simple_self_signed(["falconer".to_owned()]).expect("key generation succeeds for a valid name");
         let own = Store {
             keys: vec![PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()).into()],
             certificates: vec![made.cert.der().clone()],
             ..Store::default()
         };
-        LinkTls { expires_unix_s: None, ..LinkTls::new(&own, None, false).expect("it was made to be used") }
+        LinkTls { expires_unix_s: None, ..LinkTls::new(&own, None, false).expect("a generated certificate is usable") }
     }
 
-    /// `own` has this server's key and certificate, `trusted` what the others' must come from; without it they mean nothing.
+    /// Builds the configuration from this server's key store `own`. Peer certificates are verified only if `trusted` is given.
     pub fn new(own: &Store, trusted: Option<&Store>, checks_names: bool) -> Result<LinkTls, BadTls> {
         let policy = Policy { clients: Clients::Need, versions: vec!["TLSv1.3".into()], ciphers: vec![CIPHER.into()] };
         let provider = Arc::new(provider(&policy)?.0);
@@ -119,29 +119,29 @@ impl LinkTls {
         Ok(LinkTls { dials: Arc::new(dials), listens: Arc::new(listens), own, vouching: vouching.transpose()?, expires_unix_s })
     }
 
-    /// See [`Certificate::unfit_for_server`]. One without certificates shows nothing that could be.
+    /// See [`Certificate::unfit_for_server`]. Returns `None` for a generated certificate.
     pub fn unfit(&self, unix_s: i64) -> Option<&'static str> {
         self.expires_unix_s.and_then(|_| Certificate::read(&self.own.cert[0])?.unfit_for_server(unix_s))
     }
 
-    /// Whether certificates tell servers from strangers.
+    /// Returns true if peer certificates are verified.
     pub fn vouches(&self) -> bool {
         self.vouching.is_some()
     }
 
-    /// This server's end of a connection that it has dialled.
+    /// Starts the session of an outgoing connection.
     pub fn dial(&self) -> Channel {
-        // The name is not sent, and not compared.
+        // The name is neither sent nor compared.
         let name = ServerName::try_from("falconer").expect("a host name");
         Channel::new(ClientConnection::new(self.dials.clone(), name).expect("the configuration is complete").into())
     }
 
-    /// This server's end of a connection that somebody has dialled.
+    /// Starts the session of an accepted connection.
     pub fn listen(&self) -> Channel {
         Channel::new(ServerConnection::new(self.listens.clone()).expect("the configuration is complete").into())
     }
 
-    /// Which of `servers`, each with its host, the other end may be as far as its certificate says.
+    /// Verifies the peer's certificate and returns the ids among `servers`, given as (id, host), that it is valid for.
     pub fn vouch<'a>(
         &self,
         channel: &Channel,
@@ -151,7 +151,7 @@ impl LinkTls {
         self.judge(channel.0.peer_certificates().unwrap_or_default(), servers, now_unix_s)
     }
 
-    /// Whether servers that trust whom this one trusts will take it for the one at `host`.
+    /// Verifies this server's own certificate for `host`, as a peer with the same trust store would.
     pub fn check_own(&self, host: &str, now_unix_s: u64) -> Result<(), BadCertificate> {
         match self.judge(&self.own.cert, [(0, host)].into_iter(), now_unix_s)?.is_empty() {
             true => Err(BadCertificate::Name),
@@ -169,7 +169,7 @@ impl LinkTls {
         let (own, others) = chain.split_first().ok_or(BadCertificate::Unusable)?;
         let verdict = vouching.trust.verify_client_cert(own, others, UnixTime::since_unix_epoch(Duration::from_secs(now_unix_s)));
         verdict.map_err(|error| match BadCertificate::from(error) {
-            // Made by hand, it often says that it is an authority, which is what webpki finds wrong with it first.
+            // Self-signed certificates often have CA:TRUE, which webpki reports before the unknown issuer.
             BadCertificate::Unusable if Certificate::read(own).is_some_and(|own| own.issuer == own.subject) => BadCertificate::Foreign,
             bad => bad,
         })?;
@@ -181,7 +181,7 @@ impl LinkTls {
     }
 }
 
-/// Whether a certificate names this host. One without alternative names, as ZooKeeper's manual makes them, does by its common name.
+/// Returns true if the certificate matches `host`. Uses the common name if there are no alternative names, as in ZooKeeper's manual.
 pub(super) fn names(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let Some(fields) = Certificate::read(certificate) else { return false };
     if fields.alternative_names.is_none() {
@@ -191,7 +191,7 @@ pub(super) fn names(certificate: &CertificateDer<'_>, host: &str) -> bool {
     verify_server_name(&parsed, &name).is_ok()
 }
 
-/// One TLS session between two servers, whoever has dialled: a pair of them is two of the same.
+/// One end of a TLS session between two servers. Both ends have the same interface.
 pub struct Channel(Connection);
 
 impl Channel {
@@ -200,7 +200,7 @@ impl Channel {
         Channel(tls)
     }
 
-    /// Performs the handshake of TLS on a socket that blocks.
+    /// Completes the TLS handshake on a blocking socket.
     pub fn shake_hands(&mut self, socket: &mut (impl Read + Write)) -> io::Result<()> {
         while self.0.is_handshaking() {
             self.0.complete_io(socket)?;
@@ -208,30 +208,30 @@ impl Channel {
         Ok(())
     }
 
-    /// 32 bytes that only the two ends of this session know.
+    /// Returns the channel binding: 32 bytes that only the two ends of this session know.
     pub fn binding(&self) -> [u8; 32] {
-        self.0.export_keying_material([0; 32], b"EXPORTER-falconer-peer-link", None).expect("the handshake is over")
+        self.0.export_keying_material([0; 32], b"EXPORTER-falconer-peer-link", None).expect("the handshake is complete")
     }
 
-    /// Reads and writes through it, on a socket that blocks.
+    /// Returns a plaintext stream over a blocking socket.
     pub fn over<'a, S: Read + Write>(&'a mut self, socket: &'a mut S) -> Over<'a, S> {
         Over { tls: &mut self.0, socket }
     }
 
-    /// The records that carry these parts, one behind the other.
+    /// Encrypts the concatenation of `parts` and returns the TLS records.
     pub fn seal<'a>(&mut self, parts: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
         let parts: Vec<IoSlice<'_>> = parts.filter(|part| !part.is_empty()).map(IoSlice::new).collect();
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
-        // A session that has failed takes nothing; its link is closed for that.
+        // A failed session accepts no data. The failure closes the link elsewhere.
         let _ = self.0.writer().write_vectored(&parts);
         let mut records = Vec::with_capacity(bytes + (bytes / RECORD_BYTES + 2) * RECORD_OVERHEAD_BYTES);
         while self.0.wants_write() {
-            self.0.write_tls(&mut records).expect("a Vec takes everything");
+            self.0.write_tls(&mut records).expect("writing to a Vec cannot fail");
         }
         records
     }
 
-    /// Gives the text of received bytes to `take`, piece by piece, and what was there before it.
+    /// Decrypts `received` and passes the plaintext to `take` in chunks, starting with any that was already buffered.
     pub fn open<E: From<Failed>>(&mut self, mut received: &[u8], mut take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         loop {
             let mut reader = self.0.reader();
@@ -242,7 +242,7 @@ impl Channel {
                 let len = text.len();
                 reader.consume(len);
             }
-            // Behind the end of the session nothing is taken.
+            // rustls reads nothing after the peer has closed the session.
             if received.is_empty() || self.0.read_tls(&mut received).is_ok_and(|len| len == 0) {
                 return Ok(());
             }
@@ -251,12 +251,12 @@ impl Channel {
     }
 }
 
-/// Whether this error of a socket that speaks TLS says that the other end does not.
+/// Returns true if `error` indicates that the other end does not speak TLS.
 pub fn is_not_tls(error: &io::Error) -> bool {
     matches!(error.get_ref().and_then(|inner| inner.downcast_ref()), Some(Error::InvalidMessage(_)))
 }
 
-/// The most text in one record, and the most that a record adds to it.
+/// Maximum plaintext per record, and the maximum overhead that a record adds.
 const RECORD_BYTES: usize = 16 << 10;
 const RECORD_OVERHEAD_BYTES: usize = 22;
 
@@ -304,9 +304,9 @@ impl<S: Read + Write> Write for Over<'_, S> {
     }
 }
 
-const OLD: &str = "TLS 1.2 is not spoken between servers";
+const OLD: &str = "TLS 1.2 is not supported between servers";
 
-/// Lets everybody through who has the key of his certificate: what that is worth is said by [`LinkTls::vouch`].
+/// Accepts any certificate whose key the peer holds. [`LinkTls::vouch`] verifies the certificate afterwards.
 #[derive(Debug)]
 struct Anybody(Arc<CryptoProvider>);
 
@@ -404,7 +404,7 @@ mod tests {
     }
 
     const AUTHORITY: &[u8] = include_bytes!("../../tests/tls/ca.pem");
-    /// In 2030.
+    /// A time in 2030.
     const NOW: u64 = 1_900_000_000;
 
     fn pair(dials: &LinkTls, listens: &LinkTls) -> [Channel; 2] {
@@ -453,7 +453,7 @@ mod tests {
             certified!("server.pem").vouch(&pair(shown, &certified!("server.pem"))[1], servers.into_iter(), NOW)
         };
         assert_eq!(judge(&certified!("server.pem")), Ok(vec![1, 2]));
-        assert_eq!(judge(&certified!("alice.pem")), Ok(vec![4]), "by its common name, for want of others");
+        assert_eq!(judge(&certified!("alice.pem")), Ok(vec![4]), "falls back to the common name");
         assert_eq!(judge(&certified!("expired.pem")), Err(BadCertificate::Expired));
         assert_eq!(judge(&certified!("foreign.pem")), Err(BadCertificate::Foreign));
         assert_eq!(judge(&certified!("self.pem")), Err(BadCertificate::Foreign));

@@ -1,8 +1,8 @@
-//! TLS for clients, as a pure part between a socket's bytes and a connection's: [`Session`] turns records into plaintext and
-//! plaintext into records, [`Acceptor`] is what all sessions of one set of certificates share. [`Channel`] and [`LinkTls`] are the
-//! same for links between servers. The cryptography is rustls' with ring, which brings its own random numbers and its own clock
-//! for the validity of certificates.
-//! Refuses to touch files and sockets: bytes come in, bytes go out.
+//! TLS without file or socket access: callers pass bytes in and out.
+//!
+//! [`Session`] encrypts and decrypts one client connection, and [`Acceptor`] is the configuration that these sessions share. [`Channel`]
+//! and [`LinkTls`] are their counterparts for peer links. The cryptography is rustls with ring, which use their own random numbers and
+//! read the system clock to check certificate validity.
 
 mod acceptor;
 mod certificate;

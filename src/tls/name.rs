@@ -1,14 +1,13 @@
-//! The subject of a certificate as text, exactly as Java's `X500Principal.getName()` writes it (RFC 2253): access control
-//! lists hold this text, and one character that differs locks people out.
+//! Formats a certificate's subject exactly as Java's `X500Principal.getName()` does (RFC 2253). ACLs store this text, so a single
+//! differing character locks a client out.
 //!
-//! The parts stand in reverse order, with `,` between them and `+` between values of one part. Six kinds of names have a
-//! keyword; every other is its number and the whole encoding of its value in hexadecimal digits, email addresses too.
-//! Refuses names that are no names.
+//! Relative distinguished names appear in reverse order, separated by `,`; the attributes within one are separated by `+`. Nine attribute
+//! types have a keyword. All others, including email addresses, appear as their OID and the hexadecimal DER encoding of their value.
 
 use super::der::{Reader, tag};
 use std::fmt::Write;
 
-/// The attributes that have a keyword: the encoding of their numbers (2.5.4.n, and two long ones).
+/// Attribute types that have a keyword, by encoded OID.
 const KEYWORDS: &[(&[u8], &str)] = &[
     (&[0x55, 4, 3], "CN"),
     (&[0x55, 4, 6], "C"),
@@ -21,7 +20,7 @@ const KEYWORDS: &[(&[u8], &str)] = &[
     (&[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 25], "DC"),
 ];
 
-/// The text of a name, given its encoding without tag and length.
+/// Formats a distinguished name, given its DER content without tag and length. Returns `None` if it is malformed.
 pub fn text(name: &[u8]) -> Option<String> {
     let (mut parts, mut rest) = (Vec::new(), Reader(name));
     while !rest.is_empty() {
@@ -54,13 +53,13 @@ fn write_attribute(out: &mut String, kind: &[u8], value: super::der::Value<'_>) 
                 None => write_number(out, kind)?,
             }
             out.push_str("=#");
-            value.whole.iter().for_each(|byte| write!(out, "{byte:02x}").expect("a String takes everything"));
+            value.whole.iter().for_each(|byte| write!(out, "{byte:02x}").expect("writing to a String cannot fail"));
         }
     }
     Some(())
 }
 
-/// The characters of a string type, which Java takes for UTF-8 whatever the type; `None` for other types.
+/// Decodes a string value as UTF-8, as Java does for every string type. Returns `None` for other types.
 fn characters(tag: u8, content: &[u8]) -> Option<String> {
     const STRINGS: [u8; 6] =
         [tag::UTF8_STRING, tag::PRINTABLE_STRING, tag::TELETEX_STRING, tag::IA5_STRING, tag::GENERAL_STRING, tag::BMP_STRING];
@@ -80,7 +79,7 @@ fn escape(out: &mut String, text: &str) {
     }
 }
 
-/// Dotted decimal.
+/// Writes an OID in dotted decimal.
 fn write_number(out: &mut String, kind: &[u8]) -> Option<()> {
     let mut arcs = Vec::new();
     let mut arc = 0u64;
@@ -94,13 +93,13 @@ fn write_number(out: &mut String, kind: &[u8]) -> Option<()> {
     let root = (*first / 40).min(2);
     *first -= root * 40;
     write!(out, "{root}").ok()?;
-    arcs.iter().for_each(|arc| write!(out, ".{arc}").expect("a String takes everything"));
+    arcs.iter().for_each(|arc| write!(out, ".{arc}").expect("writing to a String cannot fail"));
     (kind.last()? & 0x80 == 0).then_some(())
 }
 
-// ---- names that people write
+// ---- validating names in ACLs
 
-/// What Java knows by a word when it reads a name.
+/// Attribute keywords that Java accepts when it parses a name.
 const WORDS: [&str; 21] = [
     "CN",
     "C",
@@ -125,8 +124,8 @@ const WORDS: [&str; 21] = [
     "SERIALNUMBER",
 ];
 
-/// Whether `new X500Principal(text)` of Java takes it for a name: what ZooKeeper asks of an `x509` entry in a list. It is
-/// looser than how names are written: `cn=a; o=b` is a name, and equal to nobody's.
+/// Returns true if Java's `new X500Principal(text)` succeeds, which is ZooKeeper's check for an `x509` ACL entry. Parsing is more
+/// lenient than formatting: `cn=a; o=b` is valid but matches no certificate.
 pub fn is_name(text: &str) -> bool {
     let mut rest = text;
     while let Some((keyword, value)) = rest.split_once('=') {
@@ -134,7 +133,7 @@ pub fn is_name(text: &str) -> bool {
         match after.map(|after| after.split_at_checked(1)) {
             None => return false,
             Some(None) => return true,
-            // Behind `,`, `;` or `+` another pair must come.
+            // Another attribute must follow `,`, `;` or `+`.
             Some(Some((_, more))) => rest = more,
         }
     }
@@ -148,7 +147,7 @@ fn is_keyword(word: &str) -> bool {
     WORDS.contains(&&*upper) || matches!(arcs.as_deref(), Some([0 | 1, 0..40, ..] | [2, _, ..]))
 }
 
-/// What follows the value at the start of `text`: nothing, or a separator and the rest. `None`: it is no value.
+/// Skips the value at the start of `text` and returns the rest, which is empty or starts with a separator. `None` if it is malformed.
 fn skip_value(text: &str) -> Option<&str> {
     let text = text.trim_start();
     if let Some(digits) = text.strip_prefix('#') {
@@ -198,7 +197,7 @@ mod tests {
         known.into_iter().find(|(word, _)| *word == name).expect("a known attribute").1
     }
 
-    /// A name of parts of attributes, each with the type of its value.
+    /// Encodes a name from its parts, each a list of (attribute, string tag, value).
     fn name(parts: &[&[(&str, u8, &str)]]) -> Vec<u8> {
         let pair = |&(kind, tag, value): &(&str, u8, &str)| {
             encoded(tag::SEQUENCE, &[encoded(tag::OID, keyword(kind)), encoded(tag, value.as_bytes())].concat())
@@ -206,12 +205,12 @@ mod tests {
         parts.iter().flat_map(|part| encoded(tag::SET, &part.iter().flat_map(pair).collect::<Vec<u8>>())).collect()
     }
 
-    /// What `X500Principal.getName()` of Java 17 gave for certificates with these subjects.
+    /// The expected strings come from `X500Principal.getName()` in Java 17.
     #[test]
     fn names_are_written_as_java_does() {
         const P: u8 = tag::PRINTABLE_STRING;
         const U: u8 = tag::UTF8_STRING;
-        /// Parts of a name, each with one or more pairs of attribute, kind of string and value.
+        /// The parts of a name, each a list of (attribute, string tag, value).
         type Parts<'a> = &'a [&'a [(&'a str, u8, &'a str)]];
         let cases: &[(Parts<'_>, &str)] = &[
             (
@@ -250,7 +249,7 @@ mod tests {
         }
     }
 
-    /// What `new X500Principal(text)` of Java 17 says.
+    /// The expected results come from `new X500Principal(text)` in Java 17.
     #[test]
     fn names_are_read_as_loosely_as_java_does() {
         let good = [

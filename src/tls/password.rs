@@ -1,5 +1,4 @@
-//! What is encrypted with a password in key files: PKCS#8 keys and PKCS#12 contents, by the algorithms that OpenSSL and
-//! Java's keytool use or have used. Refuses counts of rounds that would keep a start waiting.
+//! Decrypts password-protected PKCS#8 keys and PKCS#12 contents, with the current and legacy algorithms of OpenSSL and keytool.
 
 use super::der::{Reader, tag};
 use cbc::Decryptor;
@@ -8,24 +7,24 @@ use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, InnerIvInit, KeyInit};
 use ring::{digest, pbkdf2};
 use std::num::NonZeroU32;
 
-/// A second or so. keytool takes 10,000, OpenSSL 2,048.
+/// Limits key derivation to about a second, so that a file cannot stall startup. keytool uses 10,000 iterations, OpenSSL 2,048.
 const ROUNDS_MAX: u32 = 2_000_000;
 
 const PBES2: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 5, 13];
 const PBKDF2: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 5, 12];
-/// The last number says which: 3 for 3DES, 5 and 6 for RC2 with 128 and 40 bits.
+/// OID prefix. The last arc selects the cipher: 3 is 3DES, 5 is 128-bit RC2, 6 is 40-bit RC2.
 const PKCS12_SHA1: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 12, 1];
 const HMAC: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 2];
 const DES3_CBC: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 3, 7];
-/// The last number says how long the key is.
+/// OID prefix. The last arc selects the key length.
 const AES_CBC: &[u8] = &[0x60, 0x86, 0x48, 1, 0x65, 3, 4, 1];
 
-/// Why something stays closed.
+/// The reason why decryption failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Closed {
-    /// The encoding makes no sense.
+    /// The encoding is malformed.
     Damaged,
-    /// An algorithm that is not known here, or too many rounds.
+    /// An unsupported algorithm, or too many iterations.
     Unknown,
     WrongPassword,
 }
@@ -38,7 +37,7 @@ pub fn open(encrypted: &[u8], password: &str) -> Result<Vec<u8>, Closed> {
     decrypt(algorithm, data.content, password)
 }
 
-/// Decrypts `data` as `algorithm` (an identifier and its parameters) says.
+/// Decrypts `data` with `algorithm`, an OID followed by its parameters.
 pub fn decrypt(mut algorithm: Reader<'_>, data: &[u8], password: &str) -> Result<Vec<u8>, Closed> {
     let kind = algorithm.take(tag::OID).ok_or(Closed::Damaged)?.content;
     let parameters = algorithm.open(tag::SEQUENCE).ok_or(Closed::Unknown)?;
@@ -49,7 +48,7 @@ pub fn decrypt(mut algorithm: Reader<'_>, data: &[u8], password: &str) -> Result
     }
 }
 
-/// How often a sum is taken again, within reason.
+/// Validates an iteration count.
 pub(super) fn rounds(number: Option<u32>) -> Result<NonZeroU32, Closed> {
     let number = number.and_then(NonZeroU32::new).ok_or(Closed::Damaged)?;
     if number.get() > ROUNDS_MAX { Err(Closed::Unknown) } else { Ok(number) }
@@ -64,7 +63,7 @@ fn decrypt_pbes2(mut parameters: Reader<'_>, data: &[u8], password: &str) -> Res
     let mut derivation = derivation.open(tag::SEQUENCE).ok_or(Closed::Damaged)?;
     let salt = derivation.take(tag::OCTET_STRING).ok_or(Closed::Damaged)?.content;
     let rounds = rounds(derivation.number())?;
-    // The length of the key may stand here; the cipher says it too.
+    // Skip the optional key length, which the cipher implies.
     derivation.take(tag::INTEGER);
     let hash = match derivation.open(tag::SEQUENCE).and_then(|mut hash| hash.take(tag::OID)) {
         None => pbkdf2::PBKDF2_HMAC_SHA1,
@@ -109,13 +108,13 @@ fn cbc<C: BlockCipherDecrypt + KeyInit>(key: &[u8], iv: &[u8], data: &[u8]) -> R
     let cipher = C::new_from_slice(key).map_err(|_| Closed::Damaged)?;
     let decryptor = Decryptor::<C>::inner_iv_slice_init(cipher, iv).map_err(|_| Closed::Damaged)?;
     let mut plain = data.to_vec();
-    // What a wrong key makes of it ends in no padding, but for one time in 256.
+    // A wrong key yields invalid padding in about 255 of 256 cases.
     let bytes = decryptor.decrypt_padded::<Pkcs7>(&mut plain).map_err(|_| Closed::WrongPassword)?.len();
     plain.truncate(bytes);
     Ok(plain)
 }
 
-/// What a key is derived for: a number in the derivation.
+/// The ID byte of the PKCS#12 key derivation.
 #[derive(Clone, Copy)]
 pub enum Purpose {
     Key = 1,
@@ -153,7 +152,7 @@ pub fn derive_pkcs12(
     derived
 }
 
-/// chunk + add + 1, big endian, without what does not fit.
+/// Sets `chunk` to `chunk + add + 1`, big endian, discarding the overflow.
 fn add_one_more(chunk: &mut [u8], add: &[u8]) {
     let mut carry = 1;
     for (byte, more) in chunk.iter_mut().zip(add).rev() {

@@ -1,9 +1,8 @@
-//! One TLS session, from the client's hello to its end: records in, plaintext out, and the other way round.
-//! It holds the beginning of a record until the rest has come, and handshake messages until they can be sent, nothing more.
-//! Refuses renegotiation, early data and whatever else rustls refuses.
+//! The server side of one TLS session with a client. Buffers only an incomplete record and unsent handshake messages.
+//! Renegotiation and early data are rejected.
 //!
-//! rustls remembers places in the bytes that it was given and has not done with (a handshake message in several records), and
-//! panics if they are not there the next time. So every call gets them, and after an error there is no other call.
+//! rustls keeps offsets into input that it has not finished with, such as a handshake message that spans records, and panics if that
+//! input is missing from the next call. So every call receives the unconsumed bytes, and no call follows an error.
 
 use super::acceptor::Acceptor;
 use super::certificate::Certificate;
@@ -11,78 +10,77 @@ use rustls::pki_types::UnixTime;
 use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic};
 
-/// The largest part of a record that is not text: header, type, tag; TLS 1.2 needs 29.
+/// Upper bound on a record's header, content type and authentication tag. TLS 1.2 needs 29.
 const RECORD_OVERHEAD_BYTES: usize = 32;
-/// The most text in one record of ours. TLS allows 16 KiB. rustls makes a record in a place of its own and copies it out; from 2 KiB on the C
-/// library copies by `rep movsb`, which takes some processors six times as long where the two places lie badly to each other.
+/// Maximum plaintext per outgoing record. TLS allows 16 KiB, but rustls builds each record in its own buffer and copies it out. From 2 KiB
+/// on, libc copies with `rep movsb`, which is six times slower on some processors if source and destination are unfavourably aligned.
 const RECORD_BYTES: usize = 2000;
-/// The same for rustls, which counts the record's header.
+/// `RECORD_BYTES` plus the record header, which rustls includes in its limit.
 pub(super) const FRAGMENT_BYTES: usize = RECORD_BYTES + 5;
-/// A handshake message may be split among records, but no client has reason to send more than this before it is through.
+/// Maximum input buffered during the handshake. No legitimate client sends this much.
 const HANDSHAKE_BYTES_MAX: usize = 128 << 10;
 
-/// Why a session is over. Displays as a clause about the client.
+/// The reason why a session ended. Displays as a clause about the client.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
 pub enum Failed {
     #[error("TLS failed: {0}")]
     Tls(#[from] rustls::Error),
-    #[error("TLS failed: more than {HANDSHAKE_BYTES_MAX} bytes before the handshake was over")]
+    #[error("TLS failed: more than {HANDSHAKE_BYTES_MAX} bytes before the handshake completed")]
     TooMuch,
-    #[error("its certificate is not good any more: {0}")]
+    #[error("its certificate is no longer trusted: {0}")]
     Distrusted(rustls::Error),
 }
 
-/// See the module heading.
+/// The server side of a TLS session with a client.
 pub struct Session {
     tls: UnbufferedServerConnection,
-    /// Received and not decrypted yet.
+    /// Input that has not been decrypted yet.
     received: Vec<u8>,
-    /// Records of the protocol itself, to be sent.
+    /// Handshake and alert records waiting to be sent.
     outgoing: Vec<u8>,
     said_goodbye: bool,
-    /// After an error nothing more is read or written.
+    /// Set after an error; nothing more is read or written.
     has_failed: bool,
 }
 
 impl Session {
     pub fn new(acceptor: &Acceptor) -> Session {
-        let tls = UnbufferedServerConnection::new(acceptor.config.clone()).expect("the size of fragments is allowed");
+        let tls = UnbufferedServerConnection::new(acceptor.config.clone()).expect("the fragment size is valid");
         Session { tls, received: Vec::new(), outgoing: Vec::new(), said_goodbye: false, has_failed: false }
     }
 
-    /// Whether the handshake is not over.
     pub fn is_handshaking(&self) -> bool {
         self.tls.is_handshaking()
     }
 
-    /// Whether there is something to send that is no output of the connection.
+    /// Returns true if handshake or alert records are waiting to be sent.
     pub fn has_outgoing(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// The subject of the client's certificate as ZooKeeper writes it; `None` without a certificate.
+    /// Returns the subject of the client's certificate in ZooKeeper's format, or `None` without a certificate.
     pub fn client_name(&self) -> Option<String> {
         Certificate::read(self.tls.peer_certificates()?.first()?)?.subject_text()
     }
 
-    /// Whether the client would still be let in with its certificate. Who has shown none is.
+    /// Verifies the client's certificate again, against `acceptor`. A client without a certificate passes.
     pub fn judge_again(&self, acceptor: &Acceptor) -> Result<(), Failed> {
         let Some((own, others)) = self.tls.peer_certificates().and_then(<[_]>::split_first) else { return Ok(()) };
         acceptor.clients.verify_client_cert(own, others, UnixTime::now()).map(|_| ()).map_err(Failed::Distrusted)
     }
 
-    /// Keeps received bytes for later: a handshake costs as much as a thousand requests, and waits for its turn.
+    /// Buffers input without processing it. A handshake costs as much as a thousand requests, so the caller schedules it.
     pub fn keep(&mut self, bytes: &[u8]) -> Result<(), Failed> {
         self.received.extend_from_slice(bytes);
         if self.received.len() > HANDSHAKE_BYTES_MAX { Err(Failed::TooMuch) } else { Ok(()) }
     }
 
-    /// Goes on with what was kept; plaintext goes to the end of `plain`.
+    /// Processes the buffered input and appends any plaintext to `plain`.
     pub fn go_on(&mut self, plain: &mut Vec<u8>) -> Result<(), Failed> {
         self.receive(&mut [], plain)
     }
 
-    /// Decrypts received bytes, in their place as far as they are whole records; plaintext goes to the end of `plain`.
+    /// Decrypts the complete records in `bytes` in place, appends the plaintext to `plain` and buffers the rest.
     pub fn receive(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>) -> Result<(), Failed> {
         if self.received.is_empty() {
             let used = self.process(bytes, plain)?;
@@ -99,7 +97,7 @@ impl Session {
         Ok(())
     }
 
-    /// Takes records from the start of `bytes` as long as there are whole ones; returns how many bytes they took.
+    /// Processes the complete records at the start of `bytes` and returns the number of bytes consumed.
     fn process(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>) -> Result<usize, Failed> {
         let mut used = 0;
         while !self.has_failed {
@@ -107,12 +105,12 @@ impl Session {
             used += discard;
             match is_idle {
                 Ok(true) if discard == 0 => return Ok(used),
-                // Everything was text, and has come out: another look would cost as much as this one.
+                // All input was application data and is consumed. Skip the final call, which would cost as much as this one.
                 Ok(false) if used == bytes.len() && !self.tls.wants_write() && !self.tls.is_handshaking() => return Ok(used),
                 Ok(_) => {}
                 Err(error) => {
                     self.has_failed = true;
-                    // The alert that says why. With nothing to write, this call would read on.
+                    // Collect the alert. Without pending output, this call would continue reading.
                     while self.tls.wants_write()
                         && let Ok(ConnectionState::EncodeTlsData(data)) = self.tls.process_tls_records(&mut bytes[used..]).state
                     {
@@ -125,7 +123,7 @@ impl Session {
         Ok(bytes.len())
     }
 
-    /// How many bytes are done with, and whether nothing more can be done without others.
+    /// Returns the number of bytes consumed, and true if more input is needed to make progress.
     fn step(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>) -> (usize, Result<bool, rustls::Error>) {
         let UnbufferedStatus { mut discard, state } = self.tls.process_tls_records(bytes);
         let is_idle = match state {
@@ -157,7 +155,7 @@ impl Session {
         (discard, is_idle)
     }
 
-    /// Puts what the protocol has to say, and then `plain` as records, into `out`. `last`: nothing will follow.
+    /// Appends pending protocol records and then the encrypted `plain` to `out`. With `last`, also closes the session.
     pub fn seal(&mut self, plain: &[u8], last: bool, out: &mut Vec<u8>) {
         out.append(&mut self.outgoing);
         let goodbye = last && !self.said_goodbye;
@@ -170,7 +168,7 @@ impl Session {
                 Ok(ConnectionState::EncodeTlsData(data)) => write_message(out, data),
                 Ok(ConnectionState::TransmitTlsData(data)) => data.done(),
                 Ok(ConnectionState::WriteTraffic(traffic)) => return write_text(out, traffic, plain, goodbye),
-                // The client has ended the session: it does not listen any more.
+                // The client has closed the session.
                 _ => return,
             }
         }
@@ -196,7 +194,7 @@ fn write_text(out: &mut Vec<u8>, mut traffic: WriteTraffic<'_, ServerConnectionD
     }
 }
 
-/// Lets `write` put bytes behind what is in `out`, with more room if it asks for it. An error without a size writes nothing.
+/// Lets `write` append to `out`, and retries with more space if it fails with a required size. Any other error appends nothing.
 fn append(out: &mut Vec<u8>, mut room: usize, mut write: impl FnMut(&mut [u8]) -> Result<usize, Option<usize>>) {
     let start = out.len();
     loop {

@@ -1,5 +1,5 @@
-//! Files with keys and certificates, as installations of ZooKeeper have them: PEM, PKCS#12 and JKS, told apart by what is in
-//! them. Refuses to say whom to trust, and never shows a password.
+//! Parses the key stores and trust stores that ZooKeeper installations use: PEM, PKCS#12 and JKS. The format is detected from the
+//! content. Errors never contain a password.
 
 use super::der::{Reader, Value, tag};
 use super::password::{self, Closed, Purpose};
@@ -10,28 +10,28 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, Priva
 use sha1::{Digest, Sha1};
 use std::num::NonZeroU32;
 
-/// What a file holds.
+/// The contents of a key store or trust store.
 #[derive(Default)]
 pub struct Store {
     pub keys: Vec<PrivateKeyDer<'static>>,
-    /// All certificates, in the order of the file.
+    /// All certificates, in file order.
     pub certificates: Vec<CertificateDer<'static>>,
-    /// Those that Java would trust if the file is used for that.
+    /// The certificates that Java would trust if the file were used as a trust store.
     pub trusted: Vec<CertificateDer<'static>>,
-    /// Revocation lists in DER; only PEM has them.
+    /// DER revocation lists. Only PEM files can contain them.
     pub revocations: Vec<Vec<u8>>,
 }
 
-/// Why a file cannot be used, as the end of a sentence that begins with its name.
+/// An unusable store. Displays as a predicate that follows the file name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadStore {
-    #[error("is neither PEM nor PKCS#12 nor JKS (BCFKS, JCEKS and others: `keytool -importkeystore -deststoretype pkcs12` converts them)")]
+    #[error("is not PEM, PKCS#12 or JKS; convert BCFKS, JCEKS and others with `keytool -importkeystore -deststoretype pkcs12`")]
     Unknown,
-    #[error("is damaged")]
+    #[error("is corrupt")]
     Damaged,
-    #[error("does not open with this password")]
+    #[error("cannot be decrypted: wrong password")]
     WrongPassword,
-    #[error("is encrypted in a way that is not supported: `openssl pkcs8 -topk8 -v2 aes256` writes one that is")]
+    #[error("uses unsupported encryption; convert it with `openssl pkcs8 -topk8 -v2 aes256`")]
     Cipher,
 }
 
@@ -47,7 +47,7 @@ impl From<Closed> for BadStore {
 
 const JKS_MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 
-/// Reads a file of any kind.
+/// Parses a store in any supported format.
 pub fn read(bytes: &[u8], password: &str) -> Result<Store, BadStore> {
     if bytes.starts_with(&JKS_MAGIC) {
         read_jks(bytes, password)
@@ -70,7 +70,7 @@ fn read_pem(bytes: &[u8], password: &str) -> Result<Store, BadStore> {
         let (body, after) = body.split_once(&format!("-----END {label}-----")).ok_or(BadStore::Damaged)?;
         rest = after;
         let der = || -> Result<Vec<u8>, BadStore> {
-            // Keys in OpenSSL's first format have headers that say how they are encrypted.
+            // OpenSSL's traditional key format declares its encryption in headers.
             if body.contains("ENCRYPTED") {
                 return Err(BadStore::Cipher);
             }
@@ -91,9 +91,9 @@ fn read_pem(bytes: &[u8], password: &str) -> Result<Store, BadStore> {
     Ok(store)
 }
 
-// ---- JKS: big endian, a SHA-1 over everything at the end
+// ---- JKS: big endian, ends with a SHA-1 checksum of the file
 
-/// A piece of a JKS file.
+/// A cursor over a JKS file.
 struct Bytes<'a>(&'a [u8]);
 
 impl<'a> Bytes<'a> {
@@ -123,7 +123,7 @@ fn read_jks(bytes: &[u8], password: &str) -> Result<Store, BadStore> {
     let (content, sum) = bytes.split_last_chunk::<20>().ok_or(BadStore::Damaged)?;
     let password = utf16(password);
     let expected = Sha1::new().chain_update(&password).chain_update("Mighty Aphrodite").chain_update(content).finalize();
-    // Java reads a trust store without its password; then nobody can say whether it was changed.
+    // Like Java, read a trust store without its password. The checksum cannot be verified then.
     if !password.is_empty() && expected[..] != sum[..] {
         return Err(BadStore::WrongPassword);
     }
@@ -132,7 +132,7 @@ fn read_jks(bytes: &[u8], password: &str) -> Result<Store, BadStore> {
     for _ in 0..count {
         let kind = rest.number(4)?;
         let alias = rest.number(2)?;
-        // The alias and the date.
+        // Skip the alias and the timestamp.
         rest.take(alias + 8)?;
         match kind {
             1 => {
@@ -157,7 +157,7 @@ fn read_jks(bytes: &[u8], password: &str) -> Result<Store, BadStore> {
     Ok(store)
 }
 
-/// An `EncryptedPrivateKeyInfo` of Sun's own kind: salt, the key xor a stream of SHA-1 sums, a sum over the key.
+/// Decrypts Sun's proprietary `EncryptedPrivateKeyInfo`: a salt, the key XORed with a SHA-1 keystream, and a checksum of the key.
 fn open_jks_key(encrypted: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static>, BadStore> {
     let mut parts = Reader(encrypted).open(tag::SEQUENCE).ok_or(BadStore::Damaged)?;
     parts.take(tag::SEQUENCE).ok_or(BadStore::Damaged)?;
@@ -179,16 +179,16 @@ fn open_jks_key(encrypted: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'stat
 
 // ---- PKCS#12 (RFC 7292)
 
-/// 1.2.840.113549.1.7.n: contents.
+/// 1.2.840.113549.1.7.n: content types.
 const CONTENT: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7];
-/// 1.2.840.113549.1.12.10.1.n: bags.
+/// 1.2.840.113549.1.12.10.1.n: bag types.
 const BAG: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 12, 10, 1];
-/// Says which certificate belongs to a key.
+/// The attribute that pairs a certificate with its key.
 const LOCAL_KEY_ID: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 21];
-/// 2.16.840.1.113894.746875.1.1: what keytool writes beside certificates that are to be trusted.
+/// 2.16.840.1.113894.746875.1.1: the attribute with which keytool marks trusted certificates.
 const JAVA_TRUSTED: &[u8] = &[0x60, 0x86, 0x48, 1, 0x86, 0xf9, 0x66, 0xad, 0xca, 0x7b, 1, 1];
 const SHA1: &[u8] = &[0x2b, 14, 3, 2, 26];
-/// The last number says how long the sum is.
+/// OID prefix of SHA-2. The last arc selects the digest length.
 const SHA2: &[u8] = &[0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2];
 
 fn read_pkcs12(bytes: &[u8], password: &str) -> Result<Store, BadStore> {
@@ -202,14 +202,14 @@ fn read_pkcs12(bytes: &[u8], password: &str) -> Result<Store, BadStore> {
         }))
     })();
     let mut store = store.unwrap_or(Err(BadStore::Damaged))?;
-    // Made by OpenSSL, without keytool's mark: certificates without any key can only be there to be trusted.
+    // OpenSSL does not write keytool's attribute. A store without keys can only be a trust store.
     if store.keys.is_empty() && store.trusted.is_empty() {
         store.trusted.clone_from(&store.certificates);
     }
     Ok(store)
 }
 
-/// The plain bytes of a `ContentInfo`: data, or data encrypted with the password. `None` for other kinds.
+/// Returns the plaintext of a `ContentInfo` that holds data or password-encrypted data, or `None` for other content types.
 fn content(mut info: Reader<'_>, password: &str) -> Result<Option<Vec<u8>>, BadStore> {
     let (kind, value) = (info.take(tag::OID), info.open(tag::context(0)));
     let (Some(kind), Some(mut value)) = (kind, value) else { return Err(BadStore::Damaged) };
@@ -221,7 +221,7 @@ fn content(mut info: Reader<'_>, password: &str) -> Result<Option<Vec<u8>>, BadS
                 data.number()?;
                 let mut data = data.open(tag::SEQUENCE)?;
                 data.take(tag::OID)?;
-                // [0], with the octets themselves.
+                // An implicitly tagged [0] octet string.
                 Some((data.open(tag::SEQUENCE)?, data.take(0x80)?.content))
             })();
             let (algorithm, data) = encrypted.ok_or(BadStore::Damaged)?;
@@ -231,7 +231,7 @@ fn content(mut info: Reader<'_>, password: &str) -> Result<Option<Vec<u8>>, BadS
     }
 }
 
-/// Checks the sum over the content, where there is one; it is what tells a wrong password from a damaged file.
+/// Verifies the MAC over the content, if present. It distinguishes a wrong password from a corrupt file.
 fn check_mac(content: &[u8], mut file: Reader<'_>, password: &str) -> Result<(), BadStore> {
     let Some(mut mac) = file.open(tag::SEQUENCE) else { return Ok(()) };
     let parts = (|| {
@@ -245,7 +245,7 @@ fn check_mac(content: &[u8], mut file: Reader<'_>, password: &str) -> Result<(),
         Some([2]) => (&digest::SHA384, hmac::HMAC_SHA384),
         Some([3]) => (&digest::SHA512, hmac::HMAC_SHA512),
         _ if algorithm == SHA1 => (&digest::SHA1_FOR_LEGACY_USE_ONLY, hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY),
-        // A newer kind: the encryption notices a wrong password, too.
+        // An unknown MAC algorithm. Decryption also detects a wrong password.
         _ => return Ok(()),
     };
     let rounds = if mac.is_empty() { NonZeroU32::MIN } else { password::rounds(mac.number())? };
@@ -290,7 +290,7 @@ fn read_bag(mut bag: Reader<'_>, password: &str, store: &mut Store) -> Result<()
     Ok(())
 }
 
-/// Whether one of `kinds` stands among the attributes of a bag.
+/// Returns true if the bag has an attribute of one of `kinds`.
 fn has_attribute(mut bag: Reader<'_>, kinds: &[&[u8]]) -> bool {
     let Some(mut attributes) = bag.open(tag::SET) else { return false };
     std::iter::from_fn(|| attributes.value())

@@ -1,4 +1,4 @@
-//! Whole sessions in memory, against rustls' own client, with the certificates and key stores of `tests/tls`.
+//! In-memory sessions against the rustls client, with the certificates and key stores in `tests/tls`.
 
 use super::*;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -21,7 +21,7 @@ fn store(bytes: &[u8]) -> Store {
     read_store(bytes, "changeit").unwrap()
 }
 
-/// Whom the server shows is not what these tests are about.
+/// Accepts any server certificate; these tests cover the server side.
 #[derive(Debug)]
 struct AnyServer;
 
@@ -60,7 +60,7 @@ impl ServerCertVerifier for AnyServer {
     }
 }
 
-/// A client that speaks one version, with this certificate or none.
+/// Returns a client that speaks only `version` and presents `certificate`, if given.
 fn client(version: &'static SupportedProtocolVersion, certificate: Option<&[u8]>) -> ClientConnection {
     #[expect(deprecated, reason = "as in `acceptor`")]
     let provider = Arc::new(ring::default_provider());
@@ -76,7 +76,7 @@ fn client(version: &'static SupportedProtocolVersion, certificate: Option<&[u8]>
     ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap()
 }
 
-/// A client and its session, and what the server has read of it.
+/// A client, its server-side session, and the plaintext that each has received.
 struct Pair {
     client: ClientConnection,
     session: Session,
@@ -89,7 +89,7 @@ impl Pair {
         Pair { client, session: Session::new(acceptor), text: Vec::new(), heard: Vec::new() }
     }
 
-    /// Carries everything that one has to say to the other, until both are silent. Received bytes come in pieces.
+    /// Exchanges records until neither side has output. The server receives its input in chunks of `piece_bytes`.
     fn talk(&mut self, piece_bytes: usize) -> Result<(), Failed> {
         loop {
             let mut to_server = Vec::new();
@@ -110,7 +110,7 @@ impl Pair {
     fn hear(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             self.client.read_tls(&mut bytes).unwrap();
-            // A refusal is seen on the server's side, and that there is no more text is no news.
+            // Rejections are asserted on the server side, and running out of plaintext is expected.
             let _ = self.client.process_new_packets();
             let _ = self.client.reader().read_to_end(&mut self.heard);
         }
@@ -142,7 +142,7 @@ fn text_goes_both_ways_in_both_versions_however_it_is_cut() {
             assert!(sealed.len() > long.len() && sealed.len() < long.len() * 51 / 50, "{}", sealed.len());
             sealed.chunks(piece_bytes).for_each(|piece| pair.hear(piece));
             assert!(pair.heard == long);
-            assert_eq!(pair.client.reader().read(&mut [0]).unwrap(), 0, "the end was announced");
+            assert_eq!(pair.client.reader().read(&mut [0]).unwrap(), 0, "close_notify was received");
         }
     }
 }
@@ -156,17 +156,17 @@ fn the_cheapest_suite_is_taken_or_the_first_that_is_listed() {
         pair.talk(1 << 20).unwrap();
         pair.client.negotiated_cipher_suite().unwrap().suite()
     };
-    // The client would like AES with 256 bits best.
+    // The client prefers AES-256.
     assert_eq!(taken(&[]), CipherSuite::TLS13_AES_128_GCM_SHA256);
     let listed = ["TLS_CHACHA20_POLY1305_SHA256", "TLS_AES_128_GCM_SHA256"];
     assert_eq!(taken(&listed), CipherSuite::TLS13_CHACHA20_POLY1305_SHA256);
 }
 
-/// Who is let in with which certificate, and under which name.
+/// Checks which client certificates are accepted, and with which identity.
 #[test]
 fn certificates_are_asked_for_and_checked() {
     let name = "CN=alice,OU=Ops,O=Falconer,ST=Some\\, State,C=DE";
-    /// The name that the server learns, or a part of why it refuses.
+    /// The identity that the server derives, or a substring of its error.
     type Outcome<'a> = Result<Option<&'a str>, &'a str>;
     let cases: [(&str, Option<&[u8]>, Outcome<'_>); 7] = [
         ("none", None, Err("NoCertificatesPresented")),
@@ -235,7 +235,7 @@ fn stores_of_every_kind_hold_the_same() {
     for bytes in [file!("trust.jks"), file!("trust-java.p12"), file!("trust.p12")] {
         assert_eq!(store(bytes).trusted, authority);
     }
-    // Who issued the server's certificate is in its store, and is not trusted for that.
+    // The issuer of the server's certificate is in the key store, but is not a trusted entry.
     assert!(
         !store(file!("server-java.p12")).trusted.contains(&authority[0]) && !store(file!("server.jks")).trusted.contains(&authority[0])
     );
@@ -247,12 +247,12 @@ fn settings_that_nobody_could_use_are_refused() {
     let own = store(file!("server.pem"));
     let make = |policy: Policy, own: &Store| Acceptor::new(&policy, own, &Store::default()).unwrap_err().to_string();
     let names = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-    assert!(make(Policy { versions: names(&["SSLv3"]), ..ANY }, &own).contains("TLSv1.2 and TLSv1.3 are"));
+    assert!(make(Policy { versions: names(&["SSLv3"]), ..ANY }, &own).contains("use TLSv1.2 or TLSv1.3"));
     assert!(make(Policy { ciphers: names(&["TLS_RSA_WITH_AES_128_CBC_SHA"]), ..ANY }, &own).contains("TLS_AES_256_GCM_SHA384"));
     let only_old = Policy { versions: names(&["TLSv1.3"]), ciphers: names(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]), ..ANY };
     assert!(make(only_old, &own).contains("with these versions"));
     assert!(make(Policy { clients: Clients::Need, ..ANY }, &own).contains("no certificate to trust"));
-    assert!(make(ANY, &store(file!("ca.pem"))).contains("no private key"));
+    assert!(make(ANY, &store(file!("ca.pem"))).contains("no supported private key"));
     let mut mixed = store(file!("server.pem"));
     mixed.certificates = store(file!("alice.pem")).certificates;
     assert!(make(ANY, &mixed).contains("no certificate for its private key"));
@@ -266,10 +266,10 @@ fn a_client_that_never_ends_its_handshake_is_not_listened_to_for_ever() {
     assert_eq!(outcome, Err(Failed::TooMuch));
 }
 
-/// A handshake message that comes in two records, with something else in between: an answer, or nonsense.
+/// Sends the first part of a handshake message, followed by an unexpected or malformed record.
 #[test]
 fn half_a_message_is_remembered() {
-    // The first byte of a hello, in a record of its own.
+    // The first byte of a ClientHello, in its own record.
     let half = [0x16, 3, 1, 0, 1, 1];
     for next in [&[0x17, 3, 3, 0, 1, 0][..], &[0xff; 9], &[0x16, 3, 1, 0, 4, 0, 0, 1, 0]] {
         let (mut session, mut text, mut out) = (Session::new(&acceptor(Clients::None)), Vec::new(), Vec::new());

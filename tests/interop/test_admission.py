@@ -158,7 +158,7 @@ def test_an_admitted_id_needs_a_certificate_for_its_address(cluster):
     cluster.start(1)
     cluster.spawn(2, [1, 2], "elsewhere", **UNCHECKED)
     cluster.members("add", cluster.spec(2).replace(";", ":observer;"), at=1)
-    cluster.assert_rejected(2, by=1, reason="does not name the host")
+    cluster.assert_rejected(2, by=1, reason="does not match its host")
 
 
 def test_a_removed_server_cannot_reconnect(cluster):
@@ -191,5 +191,5 @@ def test_the_peer_secret_admits_a_server_until_its_address_is_known(cluster):
     cluster.spawn(2, [1, 2], "elsewhere", **UNCHECKED)
     cluster.wait_until_serving(2)
     cluster.members("add", cluster.spec(2).replace(";", ":observer;"), at=1)
-    until(lambda: "does not name the host" in cluster.servers[1].log())
+    until(lambda: "does not match its host" in cluster.servers[1].log())
     until(lambda: not servers.mode(cluster.servers[2]))

@@ -113,7 +113,7 @@ def test_a_pinned_peer_cannot_sign_for_another_peer():
         third.settings.update({"ssl.quorum.keyStore.location": ANCHORS / "by-leaf.pem", "portUnification": "true"})
         third.spawn()
         deadline = time.monotonic() + 10
-        while "does not come from an authority" not in first.log():
+        while "was not issued by a CA" not in first.log():
             assert third.alive() and not servers.mode(third) and time.monotonic() < deadline, ensemble.logs()
             time.sleep(0.05)
     finally:

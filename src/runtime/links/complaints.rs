@@ -1,6 +1,6 @@
-//! What was complained about lately, so that a log shows each reason once a minute and not every attempt, whoever is at the
-//! other end. Reasons count by their kind, not by the numbers that the other side has put into them, and strangers share a
-//! bound of their own: nobody keeps a warning about the servers of the configuration quiet. Refuses to grow.
+//! Rate limits the log messages about failed peer connections to one per source, kind and minute. Values supplied by the remote end do
+//! not affect the kind. Incoming connections share a separate limit, which bounds memory and keeps them from suppressing warnings about
+//! the peers that this server dials.
 
 use super::shake::Failure;
 use crate::peer::Refusal;
@@ -11,32 +11,32 @@ use std::mem::{Discriminant, discriminant};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// The same reason is given again after this.
+/// Minimum interval between two messages of the same source and kind.
 const AGAIN: Duration = Duration::from_secs(60);
-/// Reasons about strangers that are given within [`AGAIN`], at most.
-const STRANGERS_MAX: usize = 100;
+/// Maximum number of messages about incoming connections within [`AGAIN`].
+const INCOMING_MAX: usize = 100;
 
-/// Whom a complaint is about.
+/// The source of a failure.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum About {
-    /// Dialled by us, so it is one of the configuration.
+    /// A peer that this server dialled.
     Server(u16),
-    /// Whoever dialled from there.
+    /// An incoming connection from this address.
     Visitor(IpAddr),
     /// This server itself.
     Us,
 }
 
-/// What kind of reason it is.
+/// The kind of a failure.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Kind {
     Refused(Discriminant<Refusal>),
     Certificate(BadCertificate),
     Failed(Discriminant<Failure>),
     Io(ErrorKind),
-    /// Another machine, and no secret.
+    /// A non-loopback address, with no credentials configured.
     Untrusted,
-    /// Too many at a time.
+    /// Too many concurrent handshakes.
     Crowd,
 }
 
@@ -51,16 +51,16 @@ impl From<&Failure> for Kind {
     }
 }
 
-/// See the module heading.
+/// The time at which each source and kind was last logged.
 #[derive(Default)]
 pub struct Complaints(HashMap<(About, Kind), Instant>);
 
 impl Complaints {
-    /// Whether to say it now.
+    /// Returns true if the failure should be logged, and records it.
     pub fn is_due(&mut self, about: About, kind: Kind, now: Instant) -> bool {
         self.0.retain(|_, said| now < *said + AGAIN);
-        let is_stranger = |about: &About| matches!(about, About::Visitor(_));
-        let crowded = is_stranger(&about) && self.0.keys().filter(|(about, _)| is_stranger(about)).count() >= STRANGERS_MAX;
+        let is_incoming = |about: &About| matches!(about, About::Visitor(_));
+        let crowded = is_incoming(&about) && self.0.keys().filter(|(about, _)| is_incoming(about)).count() >= INCOMING_MAX;
         if crowded || self.0.contains_key(&(about, kind)) {
             return false;
         }
@@ -68,7 +68,7 @@ impl Complaints {
         true
     }
 
-    /// All is well there: what comes next is news.
+    /// Resets the limits of a source after a successful connection.
     pub fn forget(&mut self, about: About) {
         self.0.retain(|(of, _), _| *of != about);
     }
@@ -104,9 +104,9 @@ mod tests {
         let from_one = (0..10_000).filter(|number| complaints.is_due(visitor(1), unknown(*number), now)).count();
         assert_eq!(from_one, 1);
         let from_many = (0..10_000).filter(|number| complaints.is_due(visitor(*number), Kind::Crowd, now)).count();
-        assert_eq!(from_many, STRANGERS_MAX - 1);
+        assert_eq!(from_many, INCOMING_MAX - 1);
         let told = |code| Kind::from(&Failure::Refused(Refusal::Unknown(code)));
-        assert!(complaints.is_due(About::Server(1), told(1), now), "what strangers say is not about this one");
+        assert!(complaints.is_due(About::Server(1), told(1), now), "incoming connections have a separate limit");
         assert!(complaints.is_due(About::Us, Kind::Crowd, now));
         assert!(complaints.is_due(visitor(1), unknown(1), now + AGAIN));
     }

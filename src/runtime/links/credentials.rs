@@ -1,5 +1,4 @@
-//! What this server proves with that it belongs to its ensemble, and what it wants to see of others. It can change while the
-//! server runs; a connection keeps to what held when it began. Refuses to judge whether it is enough.
+//! The credentials that authenticate peer links. They can be reloaded at run time; a handshake uses those that were current at its start.
 
 use super::PeerAddress;
 use crate::config::{Config, LinkFiles};
@@ -8,21 +7,21 @@ use crate::tls::{Channel, LinkTls};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-/// See the module heading.
+/// This server's peer secret and peer TLS configuration.
 pub struct Credentials {
     pub secret: Secret,
-    /// None: neither a secret nor certificates, and nothing to hide.
+    /// `None` if there is neither a secret nor a certificate; links are then plain text.
     pub tls: Option<LinkTls>,
 }
 
 impl Credentials {
-    /// With a secret or nothing.
+    /// Creates credentials without configured certificates.
     pub fn of_secret(secret: Option<Secret>) -> Credentials {
         let tls = secret.is_some().then(LinkTls::without_certificates);
         Credentials { secret: secret.unwrap_or_else(Secret::none), tls }
     }
 
-    /// What the files that the settings name come to.
+    /// Builds the credentials from the contents of the configured files.
     pub fn read(config: &Config, files: &LinkFiles) -> Result<Credentials, String> {
         let secret = files.secret.as_ref().map(|secret| Secret::new(secret.bytes(), secret.old_bytes()));
         let host = config.ensemble.as_ref().map_or("", |ensemble| &ensemble.own().host);
@@ -32,7 +31,7 @@ impl Credentials {
         }
     }
 
-    /// Whether they tell servers from strangers.
+    /// Returns true if peers must know the secret or present a trusted certificate.
     pub fn authenticate(&self) -> bool {
         self.secret.is_shared() || self.tls.as_ref().is_some_and(LinkTls::vouches)
     }
@@ -42,7 +41,7 @@ impl Credentials {
         self.authenticate() && !self.secret.is_shared()
     }
 
-    /// What the handshake of one of `peers` has to know about the session that it takes place in.
+    /// Verifies the certificate of `channel` against `peers` and returns the result with the channel binding.
     pub fn within<'a>(&self, channel: &Channel, peers: impl Iterator<Item = &'a PeerAddress>) -> Option<Within> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
         let peers = peers.flat_map(|peer| peer.places.iter().map(|(host, _)| (peer.server, host.as_str())));
@@ -50,7 +49,7 @@ impl Credentials {
     }
 }
 
-/// Those of now.
+/// The current credentials, shared between threads.
 pub struct Current(Mutex<Arc<Credentials>>);
 
 impl Current {
@@ -59,10 +58,10 @@ impl Current {
     }
 
     pub fn set(&self, credentials: Credentials) {
-        *self.0.lock().expect("no panic under this lock") = Arc::new(credentials);
+        *self.0.lock().expect("lock is not poisoned") = Arc::new(credentials);
     }
 
     pub fn get(&self) -> Arc<Credentials> {
-        self.0.lock().expect("no panic under this lock").clone()
+        self.0.lock().expect("lock is not poisoned").clone()
     }
 }

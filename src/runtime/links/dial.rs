@@ -1,6 +1,5 @@
-//! Dials one peer, again whenever the link is lost, and at its next address whenever an attempt fails.
-//! Refuses to give up, and to hurry: pauses grow to a quarter of a second, and a link that was lost at once counts as a failed
-//! attempt. A server that starts ends the pauses of those that dial it: it dials them.
+//! Dials one peer, again after each lost link, and rotates through its addresses on failure. Retries indefinitely with a backoff of up to
+//! 250 ms; a link that closes immediately counts as a failure. An incoming connection from the peer cuts the backoff short.
 
 use super::shake::{Failure, Timed, nonce, shake};
 use super::{About, HANDSHAKE_TIMEOUT, Kind, PeerAddress, Shared};
@@ -16,19 +15,19 @@ use std::{io, thread};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// A link that lasts for so long was good.
+/// A link that lasts this long resets the backoff.
 const GOOD_AFTER: Duration = Duration::from_secs(1);
 
-/// What the thread is told.
+/// An event for a dialler thread.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Word {
-    /// The link is gone.
+    /// The link has closed.
     Lost,
-    /// Somebody has dialled as this peer, in the wrong direction: it has started, if that is true.
+    /// A connection in the wrong direction claimed to be this peer, which has probably just started.
     There,
 }
 
-/// Starts the thread. It ends when nobody can tell it anything any more. With `linked` there is a link: it dials when that is lost.
+/// Starts the thread, which exits when the returned sender is dropped. If `linked`, it first waits for the existing link to close.
 pub fn spawn(shared: Arc<Shared>, peer: PeerAddress, linked: bool) -> io::Result<Sender<Word>> {
     let (sender, words) = channel();
     thread::Builder::new().name(format!("dial-{}", peer.server)).spawn(move || {
@@ -39,14 +38,14 @@ pub fn spawn(shared: Arc<Shared>, peer: PeerAddress, linked: bool) -> io::Result
     Ok(sender)
 }
 
-/// Waits until the link is gone; false: it does not matter any more. That the peer is there changes nothing while there is a link.
+/// Waits until the link closes, ignoring other events. Returns false if the sender was dropped.
 fn is_lost(words: &Receiver<Word>) -> bool {
     words.iter().any(|word| word == Word::Lost)
 }
 
 fn dial(shared: &Shared, peer: &PeerAddress, words: &Receiver<Word>) {
     let (mut pause, mut places) = (PAUSE_MIN, peer.places.iter().cycle());
-    let mut place = places.next().expect("it has one at least");
+    let mut place = places.next().expect("a peer has at least one address");
     loop {
         match attempt(shared, peer, place) {
             Ok((stream, established, tls)) => {
@@ -59,15 +58,15 @@ fn dial(shared: &Shared, peer: &PeerAddress, words: &Receiver<Word>) {
                     pause = PAUSE_MIN;
                 }
             }
-            // It knows this server, and dials it.
+            // The peer knows this server and is the side that dials.
             Err(Failure::Refused(Refusal::ByPeer(Told::Direction))) => return,
             Err(why) => {
-                let what = format!("server {}: {why} (dialled {}:{})", peer.server, place.0, place.1);
-                shared.complain(About::Server(peer.server), Kind::from(&why), &what);
-                place = places.next().expect("they begin again");
+                let address = format!("{}:{}", place.0, place.1);
+                shared.complain(About::Server(peer.server), Kind::from(&why), Some(peer.server), Some(&address), &why.to_string());
+                place = places.next().expect("the iterator cycles");
             }
         }
-        // Whoever pretends to be the peer must not make us dial all the time.
+        // A minimum pause, so that forged `Word::There` events cannot cause continuous dialling.
         thread::sleep(PAUSE_MIN / 2);
         if words.recv_timeout(jitter(pause) - PAUSE_MIN / 2) == Err(RecvTimeoutError::Disconnected) || shared.is_stopped() {
             return;
@@ -76,7 +75,7 @@ fn dial(shared: &Shared, peer: &PeerAddress, words: &Receiver<Word>) {
     }
 }
 
-/// Half of the pause, and a random part of the other half: servers that started together do not dial together.
+/// Returns a random duration between half of `pause` and all of it, so that servers started together do not dial in step.
 fn jitter(pause: Duration) -> Duration {
     let part = u32::from(nonce()[0]);
     pause / 2 + pause / 2 * part / 255
@@ -91,13 +90,13 @@ fn attempt(shared: &Shared, peer: &PeerAddress, place: &(String, u16)) -> Result
     Ok((stream, established, tls))
 }
 
-/// A connection to the first address of that name that answers.
+/// Resolves the host and connects to the first address that accepts.
 pub fn connect(shared: &Shared, (host, port): &(String, u16)) -> Result<TcpStream, Failure> {
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
     for address in (host.as_str(), *port).to_socket_addrs().map_err(Failure::Io)? {
         if !shared.trusts(address.ip()) {
             let text = format!(
-                "{address} is another machine, and there is neither a secret nor a certificate: set peerSecretFile, the same on all servers"
+                "cannot dial non-loopback address {address} without a peer secret or certificate: set the same peerSecretFile on all servers"
             );
             failure = io::Error::new(io::ErrorKind::PermissionDenied, text);
             continue;

@@ -1,7 +1,7 @@
-//! Takes connections of other servers, and of whoever else comes. A handshake has a thread of its own for as long as it
-//! takes; there are few at a time, fewer from one address, and when there are too many the oldest of the address with most
-//! gives way: an honest one is over in milliseconds. So nobody keeps servers out by being slow.
-//! Refuses to log more than [`super::Complaints`] lets through.
+//! Accepts connections on the peer port and runs each handshake on its own thread.
+//!
+//! Concurrent handshakes are limited in total and per address. At the limit, the oldest one from the busiest address is closed. A genuine
+//! handshake takes milliseconds, so slow connections cannot lock peers out. [`super::Complaints`] rate limits all failure messages.
 
 use super::dial::Word;
 use super::shake::{Failure, Timed, nonce, shake};
@@ -18,12 +18,12 @@ use std::time::Duration;
 use std::{io, thread};
 
 pub const BACKLOG: u32 = 128;
-/// What a handshake with certificates needs, and a log line. Memory that is not touched costs nothing.
+/// Enough for certificate verification and logging. Untouched pages cost no memory.
 const STACK_BYTES: usize = 1 << 20;
-/// When no connection can be taken, for want of descriptors or threads.
+/// Pause after running out of file descriptors or threads.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Handshakes under way, the oldest first.
+/// Handshakes in flight, oldest first.
 #[derive(Default)]
 struct Visitors(Mutex<Vec<Visitor>>);
 
@@ -34,9 +34,9 @@ struct Visitor {
 }
 
 impl Visitors {
-    /// Lets one in. Returns who has to leave for it.
+    /// Registers a handshake and returns the one that must be closed to stay within the limits.
     fn enter(&self, visitor: Visitor) -> Option<Visitor> {
-        let mut visitors = self.0.lock().expect("no panic under this lock");
+        let mut visitors = self.0.lock().expect("lock is not poisoned");
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
         visitors.iter().for_each(|visitor| *counts.entry(visitor.address).or_default() += 1);
         let here = counts.get(&visitor.address).copied().unwrap_or(0);
@@ -54,11 +54,11 @@ impl Visitors {
     }
 
     fn leave(&self, stream: &Arc<TcpStream>) {
-        self.0.lock().expect("no panic under this lock").retain(|visitor| !Arc::ptr_eq(&visitor.stream, stream));
+        self.0.lock().expect("lock is not poisoned").retain(|visitor| !Arc::ptr_eq(&visitor.stream, stream));
     }
 }
 
-/// Starts the thread. It ends when the listener is interrupted.
+/// Starts the thread, which exits when the listener is interrupted.
 pub fn spawn(shared: Arc<Shared>, listener: Arc<Listener>) -> io::Result<thread::JoinHandle<()>> {
     thread::Builder::new().name("peers".into()).spawn(move || listen(&shared, &listener))
 }
@@ -73,13 +73,13 @@ fn listen(shared: &Arc<Shared>, listener: &Listener) {
         match accepted {
             Ok((stream, from)) => {
                 if let Err(error) = receive(shared, &visitors, Arc::new(stream), from) {
-                    shared.complain(About::Us, Kind::Crowd, &format!("anybody: a thread cannot be started: {error}"));
+                    shared.complain(About::Us, Kind::Crowd, None, None, &format!("cannot start a handshake thread: {error}"));
                     thread::sleep(PAUSE);
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                shared.complain(About::Us, Kind::Io(error.kind()), &format!("anybody: connections cannot be taken: {error}"));
+                shared.complain(About::Us, Kind::Io(error.kind()), None, None, &format!("cannot accept connections: {error}"));
                 thread::sleep(PAUSE);
             }
         }
@@ -89,16 +89,14 @@ fn listen(shared: &Arc<Shared>, listener: &Listener) {
 fn receive(shared: &Arc<Shared>, visitors: &Arc<Visitors>, stream: Arc<TcpStream>, from: SocketAddr) -> io::Result<()> {
     let address = from.ip().to_canonical();
     if !shared.trusts(address) {
-        let what = format!(
-            "{address}: it is another machine, and there is neither a secret nor a certificate: set peerSecretFile, the same on all servers"
-        );
-        shared.complain(About::Visitor(address), Kind::Untrusted, &what);
+        let error = "non-loopback connections need a peer secret or certificate: set the same peerSecretFile on all servers";
+        shared.complain(About::Visitor(address), Kind::Untrusted, None, Some(&address.to_string()), error);
         return Ok(());
     }
     if let Some(evicted) = visitors.enter(Visitor { address, stream: stream.clone() }) {
-        let what = format!("{}: too many connections that do not get through the handshake; the oldest are closed", evicted.address);
-        shared.complain(About::Visitor(evicted.address), Kind::Crowd, &what);
-        // It fails only if the connection is gone, which is what is wanted.
+        let error = "too many incomplete handshakes; closing the oldest";
+        shared.complain(About::Visitor(evicted.address), Kind::Crowd, None, Some(&evicted.address.to_string()), error);
+        // This fails only if the connection is already closed.
         let _ = evicted.stream.shutdown(Shutdown::Both);
     }
     let (shared, guests, guest) = (shared.clone(), visitors.clone(), stream.clone());
@@ -110,13 +108,13 @@ fn receive(shared: &Arc<Shared>, visitors: &Arc<Visitors>, stream: Arc<TcpStream
             Accepted::NotInRoster => return discovery::refresh(&shared),
             Accepted::Done => return,
         };
-        // A descriptor of its own: this one may still be in the hands of the thread that took the connection.
+        // Duplicate the descriptor, because the listener thread may still hold a reference to the stream.
         match guest.try_clone() {
             Ok(stream) => {
                 shared.forget_complaints(About::Visitor(address));
                 shared.hand_over(stream, established, tls);
             }
-            Err(error) => shared.complain(About::Us, Kind::Io(error.kind()), &format!("{address}: {error}")),
+            Err(error) => shared.complain(About::Us, Kind::Io(error.kind()), None, Some(&address.to_string()), &error.to_string()),
         }
     });
     if spawned.is_err() {
@@ -155,22 +153,19 @@ fn answer(shared: &Shared, stream: &TcpStream, address: IpAddr) -> Accepted {
         Ok(Accepted::Link(established, tls))
     });
     result.unwrap_or_else(|failure| {
-        // An id counts as a name only if it is a peer's: a stranger may claim any.
-        let who = match handshake.claimed().filter(|server| known.contains(server)) {
-            Some(server) => format!("server {server}"),
-            None => address.to_string(),
-        };
+        // The claimed id is unverified, so it labels the message only if it is a known peer's.
+        let peer = handshake.claimed().filter(|server| known.contains(server));
         let why = match &failure {
-            // Health checks connect and leave without a word.
+            // Health checks connect and close without sending anything.
             Failure::Closed if handshake.claimed().is_none() => return Accepted::Done,
             Failure::Refused(Refusal::Direction(server)) => {
                 shared.tell(*server, Word::There);
                 return Accepted::Done;
             }
-            Failure::Refused(Refusal::Stranger) => "something else than a server has connected to the port for servers".to_string(),
-            other => format!("{other} (it dialled from {address})"),
+            Failure::Refused(Refusal::Stranger) => "a client that is not a Falconer server connected to the peer port".to_string(),
+            other => other.to_string(),
         };
-        shared.complain(About::Visitor(address), Kind::from(&failure), &format!("{who}: {why}"));
+        shared.complain(About::Visitor(address), Kind::from(&failure), peer, Some(&address.to_string()), &why);
         let by_roster = matches!(failure, Failure::Refused(Refusal::Unknown(_) | Refusal::Certificate(BadCertificate::Name)));
         // A rejected membership request has claimed no id. It must not trigger another, or two servers would ask each other forever.
         if by_roster && certificates_only && shared.takes_new && handshake.claimed().is_some() {

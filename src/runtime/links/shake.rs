@@ -1,5 +1,5 @@
-//! Moves the bytes of one handshake over a blocking socket, with one deadline for all of it: that of TLS first, if this server has a
-//! secret or certificates. Refuses to read a byte more than a handshake in plain text asks for; behind TLS the session keeps it.
+//! Drives the TLS and peer handshakes over a blocking socket, under one deadline. In plain text it never reads past the handshake; with
+//! TLS, the session buffers any extra bytes.
 
 use super::{Credentials, PeerAddress};
 use crate::peer::{Established, Handshake, Refusal};
@@ -8,16 +8,16 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
-/// Why a connection did not come about.
+/// The reason why a link was not established.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error("{0}")]
     Refused(#[from] Refusal),
-    #[error("it closed the connection before the handshake was over")]
+    #[error("it closed the connection during the handshake")]
     Closed,
-    #[error("the handshake was not over in time")]
+    #[error("the handshake timed out")]
     Late,
-    #[error("it does not speak TLS: it is no server, or has neither a secret nor certificates")]
+    #[error("it does not speak TLS: it is not a Falconer server, or has neither a peer secret nor a certificate")]
     Plain,
     #[error("{0}")]
     Io(io::Error),
@@ -32,7 +32,7 @@ pub fn io(error: io::Error) -> Failure {
     }
 }
 
-/// A socket that is given up at one moment, however its bytes drip.
+/// A socket with a fixed deadline, which a slow sender cannot extend.
 pub struct Timed<'a> {
     stream: &'a TcpStream,
     deadline: Instant,
@@ -68,7 +68,7 @@ impl Write for Timed<'_> {
     }
 }
 
-/// Performs `handshake` with one of `peers`, within `channel` if there is one; `first`: what it wants sent first.
+/// Runs `handshake` with one of `peers`, inside `channel` if given. `first` is the handshake's initial output.
 pub fn shake<'a>(
     mut socket: Timed<'_>,
     credentials: &Credentials,
@@ -86,7 +86,7 @@ pub fn shake<'a>(
         }
     };
     if outcome.is_err() {
-        // It may be gone already.
+        // The connection may already be closed.
         let _ = socket.stream.shutdown(Shutdown::Write);
     }
     outcome
@@ -106,16 +106,16 @@ fn talk(socket: &mut (impl Read + Write), handshake: &mut Handshake, mut out: Ve
         if let Ok(None) = result {
             continue;
         }
-        // The last word: a proof, or a refusal that the other side may be too far gone to hear.
+        // The final message is a proof or a refusal. A refusal takes precedence over a failure to send it.
         let sent = socket.write_all(&out).map_err(io);
-        let established = result?.expect("it is neither under way nor refused");
+        let established = result?.expect("the handshake is complete");
         return sent.map(|()| established);
     }
 }
 
-/// 32 bytes that nobody can guess.
+/// Returns 32 cryptographically random bytes.
 pub fn nonce() -> [u8; 32] {
     let mut nonce = [0; 32];
-    getrandom::fill(&mut nonce).expect("the kernel has random bytes");
+    getrandom::fill(&mut nonce).expect("getrandom succeeds");
     nonce
 }

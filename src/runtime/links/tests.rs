@@ -1,5 +1,4 @@
-//! Links over real sockets: servers find each other and find each other again, and nobody else gets in or in the way.
-//! Refuses to wait longer than a test may take.
+//! Peer links over loopback sockets: connecting, reconnecting, and rejecting unauthorized or slow connections.
 
 use super::*;
 use crate::peer::Secret;
@@ -8,11 +7,11 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 
 const CLUSTER: u128 = 77;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Server {
     links: Links,
-    /// Links as they come.
+    /// Receives the established links.
     come: mpsc::Receiver<Link>,
 }
 
@@ -50,21 +49,21 @@ impl Server {
     }
 
     fn link(&self) -> Link {
-        self.come.recv_timeout(PATIENCE).expect("a link comes about")
+        self.come.recv_timeout(TIMEOUT).expect("a link is established")
     }
 
     fn no_link(&self) {
-        assert!(self.come.recv_timeout(Duration::from_millis(300)).is_err(), "no link comes about");
+        assert!(self.come.recv_timeout(Duration::from_millis(300)).is_err(), "no link is established");
     }
 
     fn stranger(&self) -> TcpStream {
         let stream = TcpStream::connect(self.links.address()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream
     }
 }
 
-/// Whether both ends can verify what the other has sealed, and the socket carries it.
+/// Returns true if a message sent on `a` arrives on `b` and passes verification.
 fn belong_together(a: &mut Link, b: &mut Link) -> bool {
     let mac = a.keys.send.seal(&[b"hello"]);
     let said = a.tls.as_mut().map_or(mac.to_vec(), |tls| tls.seal([b"hidden", &mac[..]].into_iter()));
@@ -84,16 +83,16 @@ fn belong_together(a: &mut Link, b: &mut Link) -> bool {
     }
 }
 
-/// With a certificate of `tests/tls`, and whoever is not certified by its authority kept out.
+/// Returns credentials with a certificate from `tests/tls` that trust only the test CA.
 fn certified(file: &str) -> Credentials {
     let store = |file| read_store(&std::fs::read(format!("tests/tls/{file}")).unwrap(), "").unwrap();
     Credentials { secret: Secret::none(), tls: Some(LinkTls::new(&store(file), Some(&store("ca.pem")), true).unwrap()) }
 }
 
-/// What a stranger reads until the end of the connection.
+/// Reads until the connection closes.
 fn rest(mut stream: TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
-    // A reset is an end too.
+    // A reset also counts as closed.
     let _ = stream.read_to_end(&mut bytes);
     bytes
 }
@@ -134,7 +133,7 @@ fn a_server_that_starts_later_and_one_that_starts_again_are_found() {
     drop((again.link(), two.link()));
 }
 
-/// Whoever dials a server that is away does so ever more rarely. It need not wait for that when it is back.
+/// Diallers back off while a peer is down, but dial at once when it restarts and announces itself.
 #[test]
 fn a_server_that_starts_is_dialled_at_once() {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
@@ -155,7 +154,7 @@ fn a_server_that_starts_is_dialled_at_once() {
         waited
     };
     let (unheard, heard) = (starts(1), starts(two.port()));
-    assert!(heard < unheard / 2, "{heard:?}, and {unheard:?} if it cannot say that it is there");
+    assert!(heard < unheard / 2, "{heard:?}, and {unheard:?} if it cannot announce itself");
 }
 
 #[test]
@@ -229,9 +228,9 @@ fn garbage_is_cut_off_and_told_nothing() {
     let one = start(config(1, &[(2, 1)], secret("a secret of the ensemble")));
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 4096], b"ruok"] {
         let mut stream = one.stranger();
-        // It may be cut off while it talks.
+        // The server may close the connection during the write.
         let _ = stream.write_all(garbage);
-        assert!(rest(stream).len() <= 7, "an alert of TLS at most");
+        assert!(rest(stream).len() <= 7, "at most a TLS alert");
     }
     let two = start(config(2, &[(1, one.port())], secret("a secret of the ensemble")));
     drop((one.link(), two.link()));
@@ -244,12 +243,12 @@ fn slow_strangers_keep_nobody_out_and_are_let_go_in_time() {
     let started = Instant::now();
     let two = start(config(2, &[(1, one.port())], secret("a secret of the ensemble")));
     drop((one.link(), two.link()));
-    assert!(started.elapsed() < HANDSHAKE_TIMEOUT, "nobody waits for them to time out");
+    assert!(started.elapsed() < HANDSHAKE_TIMEOUT, "peers do not wait for slow connections to time out");
     let drip = one.stranger();
     let mut dripping = drip.try_clone().unwrap();
     let dripper = thread::spawn(move || {
         let hello = [0x16, 3, 1, 0x40].into_iter().chain(std::iter::repeat(0));
-        for byte in hello.take_while(|_| started.elapsed() < PATIENCE) {
+        for byte in hello.take_while(|_| started.elapsed() < TIMEOUT) {
             if dripping.write_all(&[byte]).is_err() {
                 break;
             }
@@ -259,11 +258,11 @@ fn slow_strangers_keep_nobody_out_and_are_let_go_in_time() {
     let started = Instant::now();
     slow.into_iter().for_each(|stream| assert!(rest(stream).is_empty()));
     assert!(rest(drip).is_empty());
-    assert!(started.elapsed() < HANDSHAKE_TIMEOUT * 2, "a drop now and then buys no time");
+    assert!(started.elapsed() < HANDSHAKE_TIMEOUT * 2, "slow input does not extend the deadline");
     dripper.join().unwrap();
 }
 
-/// One network between two servers is gone: they find each other by the other one, and by the first again when the second is gone.
+/// A dialler skips an unreachable address, and redials the one that worked.
 #[test]
 fn all_addresses_of_a_server_are_tried() {
     let gone = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -280,7 +279,7 @@ fn all_addresses_of_a_server_are_tried() {
         let two = dials([gone().port(), port]);
         assert!(belong_together(&mut two.link(), &mut one.link()));
         two.links.lost(1);
-        assert!(belong_together(&mut two.link(), &mut one.link()), "where it was found before");
+        assert!(belong_together(&mut two.link(), &mut one.link()), "at the address that worked");
     }
 }
 
@@ -294,5 +293,5 @@ fn without_a_secret_only_this_machine_is_talked_to() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     taken.listen = vec![listener.local_addr().unwrap()];
     let refused = Links::start(taken, Arc::new(Identity::new(standing(0, false))), |_| {}).err().unwrap().to_string();
-    assert!(refused.contains("is taken"), "{refused}");
+    assert!(refused.contains("is in use"), "{refused}");
 }
