@@ -243,7 +243,7 @@ impl Links {
         let shared = Arc::new(Shared {
             server: config.server,
             incarnation: config.incarnation,
-            roster: Mutex::default(),
+            roster: Mutex::new(Roster::new(if identity.get().has_history { Vec::new() } else { config.peers.clone() })),
             peers: Mutex::default(),
             discovery: Mutex::default(),
             takes_new: config.takes_new,

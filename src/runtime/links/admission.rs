@@ -28,6 +28,9 @@ pub(crate) struct ReplicationView<'a> {
 pub(super) struct Roster {
     /// The peers in the committed membership, or in the configuration file until there is one.
     members: Vec<PeerAddress>,
+    /// The peers in the configuration file of a server that started without data. Kept until it first serves, because it replays
+    /// obsolete memberships until then.
+    seeds: Vec<PeerAddress>,
     /// See [`ReplicationView::membership`].
     newest: Option<Members>,
     /// See [`ReplicationView::requested`].
@@ -42,6 +45,10 @@ pub(super) struct Roster {
 }
 
 impl Roster {
+    pub(super) fn new(seeds: Vec<PeerAddress>) -> Roster {
+        Roster { seeds, ..Roster::default() }
+    }
+
     pub(super) fn set_members(&mut self, members: Vec<PeerAddress>) {
         self.members = members;
         self.verification_due = true;
@@ -60,6 +67,10 @@ impl Roster {
     /// Applies the current replication state. Returns true if [`Roster::peers`] may have changed.
     pub(super) fn update(&mut self, view: &ReplicationView<'_>) -> bool {
         self.serving = view.serving;
+        if view.serving && !self.seeds.is_empty() {
+            self.seeds.clear();
+            self.changed = true;
+        }
         if version(view.membership) != version(self.newest.as_ref()) || view.requested != self.requested.as_ref() {
             (self.newest, self.requested) = (view.membership.cloned(), view.requested.cloned());
             self.reported.take_if(|reported| reported.version <= version(view.membership));
@@ -90,7 +101,7 @@ impl Roster {
     pub(super) fn peers(&self, own: u16) -> Vec<PeerAddress> {
         let mut peers = self.members.clone();
         let named = [&self.newest, &self.reported, &self.requested].into_iter().flatten().flat_map(Members::servers);
-        for server in named.filter(|server| server.id != own).map(PeerAddress::from) {
+        for server in named.filter(|server| server.id != own).map(PeerAddress::from).chain(self.seeds.iter().cloned()) {
             let Some(peer) = peers.iter_mut().find(|peer| peer.server == server.server) else {
                 peers.push(server);
                 continue;
@@ -166,6 +177,16 @@ mod tests {
         assert_eq!(hosts(&roster), [(2, "b".into()), (4, "d".into())]);
         roster.update(&ReplicationView { membership: Some(&members("server.1=a:1:2,server.5=e:1:2,version=7")), ..EMPTY });
         assert_eq!(hosts(&roster), [(5, "e".into())]);
+    }
+
+    #[test]
+    fn the_configuration_file_counts_until_an_empty_server_has_caught_up() {
+        let replayed = members("server.1=a:1:2,server.2=b:1:2,version=1");
+        let mut roster = Roster::new(vec![PeerAddress { server: 4, places: vec![("d".into(), 1)] }]);
+        roster.update(&ReplicationView { membership: Some(&replayed), has_history: true, ..EMPTY });
+        assert_eq!(hosts(&roster), [(2, "b".into()), (4, "d".into())]);
+        assert!(roster.update(&ReplicationView { membership: Some(&replayed), has_history: true, serving: true, ..EMPTY }));
+        assert_eq!(hosts(&roster), [(2, "b".into())]);
     }
 
     #[test]

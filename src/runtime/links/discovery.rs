@@ -51,7 +51,7 @@ fn request(shared: &Shared, peer: &PeerAddress, place: &(String, u16)) -> Result
     verify(&credentials, &channel, peer)?;
     let mut tls = channel.over(&mut socket);
     tls.write_all(&[&MAGIC[..], &shared.server.to_le_bytes(), &peer.server.to_le_bytes()].concat()).map_err(io)?;
-    let (magic, cluster, length) = (read(&mut tls)?, u128::from_le_bytes(read(&mut tls)?), u32::from_le_bytes(read(&mut tls)?));
+    let (magic, cluster, length) = (read::<4>(&mut tls)?, u128::from_le_bytes(read(&mut tls)?), u32::from_le_bytes(read(&mut tls)?));
     if magic != MAGIC || length > MEMBERSHIP_BYTES_MAX {
         return Err(Refusal::Stranger.into());
     }
