@@ -103,7 +103,11 @@ def test_the_command_line_accepts_a_pinned_server(start):
 
 
 def test_a_pinned_peer_cannot_sign_for_another_peer():
-    pinned = {"sslQuorum": "true", "ssl.quorum.keyStore.location": ANCHORS / "leaf.pem", "ssl.quorum.trustStore.location": ANCHORS / "leaf.crt"}
+    pinned = {
+        "sslQuorum": "true",
+        "ssl.quorum.keyStore.location": ANCHORS / "leaf.pem",
+        "ssl.quorum.trustStore.location": ANCHORS / "leaf.crt",
+    }
     ensemble = servers.Ensemble(3, {**servers.QUICK, **pinned})
     try:
         ensemble.start()
