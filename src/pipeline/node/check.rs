@@ -1,13 +1,15 @@
-//! Checking a long multi or a large recursive removal takes tens of milliseconds, in which the clients of the pipeline's core could not read.
-//! So the Node hands such a request out together with `prepare`, for any thread, and proposes nothing until both are back.
-//! Refuses a result that was asked for by a leadership which has ended.
+//! Off-thread validation of large requests.
+//!
+//! Validating a long multi or a large recursive delete takes tens of milliseconds, which would stall reads on the pipeline's core. The
+//! sequencer hands the request and its `Prepare` to another thread and proposes nothing until both return. If leadership ends in the
+//! meantime, the result is discarded.
 
 use super::super::identities::Identities;
 use super::super::prepare::Asker;
 use super::*;
 use crate::wire::request::Request;
 
-/// A request that has got its zxid.
+/// A large request that has been assigned its zxid.
 pub(super) struct LongRequest {
     pub zxid: Zxid,
     pub time_ms: i64,
@@ -25,16 +27,16 @@ pub(super) enum Checking {
     UnderWay,
 }
 
-/// Everything but the State that a check depends on.
+/// All inputs for validating a large request, except the `State`.
 pub struct Check {
     request: LongRequest,
     prepare: Prepare,
 }
 
-/// What [`Node::checked`] takes.
+/// The result of a [`Check`], to be passed to [`Node::checked`].
 pub struct Checked {
     prepare: Prepare,
-    /// Holds the transaction.
+    /// Contains the resulting transaction.
     builder: BatchBuilder,
     zxid: Zxid,
     nodes: u64,
@@ -46,7 +48,7 @@ impl Check {
         prepare.applied(state.applied());
         let mut asker = Asker::new(state, session, &ids, zxid, time_ms);
         asker.owns_nothing = owns_nothing;
-        let decision = prepare.decide(&asker, &Request::decode(opcode, &body).expect("it was decoded before"));
+        let decision = prepare.decide(&asker, &Request::decode(opcode, &body).expect("request was already decoded once"));
         let mut builder = BatchBuilder::default();
         builder.push(&Txn { zxid, time_ms, session, origin, op: decision.op() }).expect("a transaction fits a batch of its own");
         Checked { prepare, builder, zxid, nodes: decision.nodes() }
@@ -54,7 +56,8 @@ impl Check {
 }
 
 impl Node {
-    /// Ask in every turn, and give the result to [`Node::checked`] before the next one.
+    /// Takes the request that awaits validation, if any. Call in every loop iteration and pass the result to [`Node::checked`] before the
+    /// next.
     pub fn next_check(&mut self) -> Option<Check> {
         let Checking::Waits(request) = std::mem::replace(self.checking.as_mut()?, Checking::UnderWay) else { return None };
         Some(Check { request, prepare: self.prepare.take() })

@@ -1,8 +1,9 @@
-//! Who the clients are whose requests are ordered, or forwarded: their identities, which a connection tells once and not with
-//! every request. A leader knows them of all, another server of its own, and tells each leader once. They are those of the
-//! connection that has the session: what another one of the same session has shown does not count for it.
-//! Refuses to guess: a request of somebody whose identities were forgotten is not judged, the connection closes and the next one
-//! tells them again.
+//! The identities of clients whose requests this server orders or forwards.
+//!
+//! A connection sends its identities once, not with every request. The leader tracks all clients; any other server tracks its own and sends
+//! their identities once to each leader. Identities belong to the connection that owns the session and never apply to another connection of
+//! that session. If they have been evicted, the request is not evaluated: the connection closes, and the client's next connection sends
+//! them again.
 
 use super::super::id_map::IdMap;
 use super::super::identities::Identities;
@@ -11,31 +12,31 @@ use crate::wire::txn::Origin;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// See the module heading.
+/// Client identities by session, within a shared memory budget.
 #[derive(Default)]
 pub(super) struct Clients {
     by_session: IdMap<i64, Client>,
-    /// The same sessions by the length of what is known: all have a budget in common, and the longest go first.
+    /// The same sessions ordered by encoded size. When the budget is exceeded, the largest are evicted first.
     by_bytes: BTreeSet<(usize, i64)>,
     bytes: usize,
-    /// By session, connections that are about to close: one of their requests was made by somebody who was forgotten. What they have asked
-    /// for after it must not happen either.
+    /// Connections, by session, that are about to close because a request arrived after their identities were evicted. Their later requests
+    /// must not be executed either.
     dropped: IdMap<i64, Origin>,
-    /// Counts leaders that this server has followed.
+    /// Incremented whenever the leader is lost.
     leader: u32,
 }
 
 struct Client {
-    /// A request of its connection.
+    /// The origin of any request of the owning connection.
     asker: Origin,
     ids: Arc<Identities>,
-    /// The last leader that has heard them.
+    /// The leader generation to which the identities were last sent.
     told: Option<u32>,
-    /// When the history was told, by the wall clock.
+    /// Wall-clock time at which the identity was last written to the log.
     logged_ms: Option<i64>,
 }
 
-/// The history says again who a client is after so long, since its beginning is given up as time goes by.
+/// Interval after which a client's identity is logged again, because old log segments are eventually deleted.
 const LOGGED_AGAIN_MS: i64 = 3_600_000;
 
 impl Client {
@@ -45,7 +46,7 @@ impl Client {
 }
 
 impl Clients {
-    /// From now on the requests of this connection, which has the session, are made by somebody with these identities.
+    /// Records the identities of the connection that owns `session`.
     pub fn tell(&mut self, session: i64, asker: &Origin, ids: Identities) {
         self.remove(session);
         let bytes = ids.encoded().len();
@@ -67,7 +68,7 @@ impl Clients {
         self.by_session.get(&session).filter(|client| client.is(asker)).map(|client| client.ids.clone())
     }
 
-    /// Nobody knows who makes this request.
+    /// Marks the connection as closing because its identities are unknown.
     pub fn drop_connection(&mut self, session: i64, asker: &Origin) {
         self.dropped.insert(session, *asker);
     }
@@ -76,13 +77,13 @@ impl Clients {
         self.dropped.get(&session).is_some_and(|dropped| dropped.is_connection_of(asker))
     }
 
-    /// Who the session's client is, if the present leader was not told yet. It is from now on.
+    /// Returns the client's identities if the current leader has not received them yet, and marks them as sent.
     pub fn news_for_leader(&mut self, session: i64, asker: &Origin) -> Option<Arc<Identities>> {
         let client = self.by_session.get_mut(&session).filter(|client| client.is(asker))?;
         (client.told.replace(self.leader) != Some(self.leader)).then(|| client.ids.clone())
     }
 
-    /// Whether the history has yet to be told who makes this request. It is from now on.
+    /// Returns whether the client's identity is due to be logged, and if so marks it as logged.
     pub fn is_news_for_history(&mut self, session: i64, now_ms: i64) -> bool {
         let Some(client) = self.by_session.get_mut(&session) else { return false };
         let is_news = client.logged_ms.is_none_or(|logged_ms| now_ms.saturating_sub(logged_ms) >= LOGGED_AGAIN_MS);
@@ -92,18 +93,18 @@ impl Clients {
         is_news
     }
 
-    /// The next one knows nobody.
+    /// Starts a new leader generation, so that all identities are sent again.
     pub fn meet_another_leader(&mut self) {
         self.leader += 1;
     }
 
-    /// Only clients of this server are left: the others are known to those that they talk to.
+    /// Drops the clients of all other servers, which keep track of their own.
     pub fn keep_only(&mut self, server: u16) {
         self.dropped.clear();
         self.keep(|client| client.asker.server == server);
     }
 
-    /// The connection with that server is gone: it tells the next leader, whoever that is, of all its clients.
+    /// Drops the clients of a disconnected server, which resends their identities to the next leader.
     pub fn forget_server(&mut self, server: u16) {
         self.keep(|client| client.asker.server != server);
     }
@@ -114,24 +115,24 @@ impl Clients {
         gone.into_iter().for_each(|session| self.forget(session));
     }
 
-    /// All sessions have ended.
+    /// Drops all clients. Called when all sessions have ended.
     pub fn forget_all(&mut self) {
         *self = Clients { leader: self.leader, ..Clients::default() };
     }
 
-    /// The session has ended, as the server says that its client was connected to.
+    /// Drops a session that `server` reports as ended, provided its client was connected to that server.
     pub fn forget_of(&mut self, server: u16, session: i64) {
         if self.by_session.get(&session).is_some_and(|client| client.asker.server == server) {
             self.forget(session);
         }
     }
 
-    /// Whether the present leader has heard of the session's client.
+    /// Returns whether the current leader has received the identities of the session's client.
     pub fn is_told(&self, session: i64) -> bool {
         self.by_session.get(&session).is_some_and(|client| client.told == Some(self.leader))
     }
 
-    /// The session has ended, or moved.
+    /// Drops a session that has ended or moved.
     pub fn forget(&mut self, session: i64) {
         self.remove(session);
         self.dropped.remove(&session);

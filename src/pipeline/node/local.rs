@@ -1,8 +1,8 @@
-//! Local sessions: those that nobody but this server knows, because nothing was asked for in them that has to end with them. No
-//! transaction tells of them; this server gives them out, times them and ends them, and says with each write that they exist. Who asks
-//! for something ephemeral gets a session that all servers know: the leader proposes it, with the same id, password and timeout, before
-//! what was asked for.
-//! Once that is under way only the leader can say what has become of the session: refuses to give it to another connection by itself.
+//! Local sessions: sessions that only this server knows, because they own no ephemeral nodes.
+//!
+//! They never appear in the log. This server creates, times and ends them, and vouches for them with each write. A request that creates an
+//! ephemeral node upgrades the session to a global one: the leader proposes it with the same id, password and timeout just before the
+//! request. Once an upgrade may be in flight, only the leader can move the session to another connection.
 
 use super::super::auth::same_secret;
 use super::super::message::{Local, Terms, op};
@@ -13,20 +13,20 @@ use crate::wire::request::{Request, opcode};
 use crate::wire::txn::ArchivedOp;
 use crate::zookeeper;
 
-/// See the module heading. By default there are none.
+/// Settings for local sessions, which are disabled by default.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LocalConfig {
     pub enabled: bool,
-    /// Something ephemeral makes them everybody's; otherwise it is refused.
+    /// Whether creating an ephemeral node upgrades a local session to a global one. If false, the request is rejected.
     pub upgrading: bool,
-    /// Sessions of both kinds on this server; 0 for no limit.
+    /// Maximum number of local and global sessions on this server; 0 for no limit.
     pub sessions_max: usize,
 }
 
 struct Session {
     terms: Terms,
     owner: Origin,
-    /// Something was asked for that makes it everybody's.
+    /// A request that upgrades the session has been submitted.
     in_doubt: bool,
 }
 
@@ -34,13 +34,13 @@ struct Session {
 pub(super) struct LocalSessions {
     by_id: IdMap<i64, Session>,
     deadlines: Deadlines,
-    /// How many there were in this run.
+    /// Number of session ids issued since the server started.
     begun: u32,
-    /// What is committed up to here has been looked at.
+    /// The last committed zxid that has been scanned for upgrades.
     as_of: Zxid,
 }
 
-/// In the byte below the server's number. No transaction gives out such an id before the epoch 0xff0000.
+/// Marks local session ids, in the byte below the server id. No transaction generates such an id before epoch 0xff0000.
 const MARK: i64 = 0xff << 48;
 
 impl LocalSessions {
@@ -52,7 +52,7 @@ impl LocalSessions {
         self.by_id.len()
     }
 
-    /// Each with the time at which it expires unless it is heard from.
+    /// Returns each session with the time at which it expires unless it is touched.
     pub fn expiries(&self) -> impl Iterator<Item = (i64, u64)> {
         self.deadlines.all()
     }
@@ -68,7 +68,7 @@ impl LocalSessions {
         }
     }
 
-    /// The connection has it from now on.
+    /// Makes `owner` the session's connection and restarts its timeout.
     fn own(&mut self, id: i64, terms: Terms, owner: Origin, now_ms: u64) {
         let ours_ms = self.deadlines.turn(now_ms);
         self.deadlines.start(id, terms.timeout_ms, Holder::Shard(owner.shard), ours_ms);
@@ -84,12 +84,12 @@ impl LocalSessions {
         self.by_id.get(&id).is_some_and(|session| session.owner.is_connection_of(origin))
     }
 
-    /// None: it is not known here, the password is another one, or the leader has to say.
+    /// Returns the session if it can move without the leader: it is known here, the password matches and no upgrade is pending.
     fn may_move(&self, id: i64, password: &[u8; 16]) -> Option<&Session> {
         self.by_id.get(&id).filter(|session| !session.in_doubt && same_secret(&session.terms.password, password))
     }
 
-    /// The client was heard from. False: that is (also) for the leader to know.
+    /// Records activity of the client. Returns false if the leader must be notified as well.
     pub fn touch(&mut self, id: i64, shard: u16, now_ms: u64) -> bool {
         let Some(session) = self.by_id.get(&id) else { return false };
         let ours_ms = self.deadlines.turn(now_ms);
@@ -101,7 +101,7 @@ impl LocalSessions {
         self.deadlines.report(Holder::Shard(shard), at_ms);
     }
 
-    /// What is committed may make some of them everybody's: these.
+    /// Removes and returns the local sessions that a committed batch upgrades.
     pub fn pass(&mut self, batch: &Batch) -> Vec<(i64, Moved)> {
         self.as_of = batch.position().zxid;
         if self.by_id.is_empty() || mutant!(UpgradeGoesUnnoticed) {
@@ -115,7 +115,7 @@ impl LocalSessions {
         upgraded.collect()
     }
 
-    /// What the leader has to know of the session in which this is asked for. `upgrades`: the request may make it everybody's.
+    /// Returns the session details that the leader needs for this request. `upgrades`: whether upgrading is enabled.
     fn vouch(&mut self, origin: &Origin, submit: &Submit<'_>, upgrades: bool) -> Option<Local> {
         let session = self.by_id.get_mut(&submit.session)?;
         if submit.opcode != op::ATTACH_SESSION && !session.owner.is_connection_of(origin) {
@@ -128,8 +128,8 @@ impl LocalSessions {
 }
 
 impl Node {
-    /// The request as a leader has to hear it. Where there are no local sessions one may still come with a request: a server of a ZooKeeper
-    /// has chosen its id.
+    /// Attaches the local session's details to a request for the leader. With local sessions disabled the request is unchanged; it may
+    /// already carry a local session of a ZooKeeper learner.
     pub(super) fn vouched<'s>(&mut self, origin: &Origin, submit: &Submit<'s>) -> Submit<'s> {
         if !self.config.local.enabled {
             return *submit;
@@ -138,12 +138,12 @@ impl Node {
         Submit { local: self.local.vouch(origin, submit, upgrades), ..*submit }
     }
 
-    /// Does what concerns a local session alone: it begins, goes to another connection, or ends. False: a leader has to see to it.
+    /// Creates, moves or closes a local session. Returns false if the request must go to the leader.
     pub(super) fn settle_locally(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, now_ms: u64) -> bool {
         let what = match submit.opcode {
             op::CREATE_SESSION => self.begin_locally(origin, submit, state, now_ms),
             op::ATTACH_SESSION => {
-                let terms = Terms::decode(submit.body).expect("a shard's encoding");
+                let terms = Terms::decode(submit.body).expect("the shard encodes valid session parameters");
                 match self.local.may_move(submit.session, &terms.password).map(|session| session.owner) {
                     Some(before) => {
                         let message = Down::Left { session: submit.session, ended: false, asker: None };
@@ -151,12 +151,12 @@ impl Node {
                         self.local.own(submit.session, terms, *origin, now_ms);
                         Answer::Attached { session: submit.session, terms }
                     }
-                    // It wants to read, and nobody can be asked whether it is there.
+                    // A read-only client, and there is no leader to look its session up.
                     None if self.shut => Answer::Drop,
                     None => return false,
                 }
             }
-            // What was asked for before has been answered: see `Replica::write`.
+            // Earlier requests of the connection have completed: see `Replica::write`.
             opcode::CLOSE_SESSION if self.local.is_owned_by(submit.session, origin) => {
                 self.end_locally(submit.session, Some(origin));
                 Answer::Closed
@@ -173,7 +173,7 @@ impl Node {
         if most > 0 && state.session_count() + self.local.len() >= most {
             return Answer::Refused { code: Code::QUOTA_EXCEEDED };
         }
-        let mut terms = Terms::decode(submit.body).expect("a shard's encoding");
+        let mut terms = Terms::decode(submit.body).expect("the shard encodes valid session parameters");
         let session = self.local.next_id(self.server(), self.config.boot, |id| state.session(id).is_some());
         if self.config.zookeeper_passwords {
             terms.password = zookeeper::password(session);
@@ -182,14 +182,14 @@ impl Node {
         Answer::Attached { session, terms }
     }
 
-    /// `asker`: the connection that wants it.
+    /// Ends a local session. `asker`: the connection that requested this, if any.
     fn end_locally(&mut self, session: i64, asker: Option<&Origin>) {
         self.local.remove(session);
         if self.clients.is_told(session)
             && let Standing::Following { serving: true, .. } = self.zab.standing()
         {
-            let nobody = ConnId(u64::MAX);
-            let submit = Submit { conn: nobody, sequence: 0, route: 0, opcode: op::FORGET, session, local: None, ids: None, body: &[] };
+            let no_conn = ConnId(u64::MAX);
+            let submit = Submit { conn: no_conn, sequence: 0, route: 0, opcode: op::FORGET, session, local: None, ids: None, body: &[] };
             self.zab.forward(self.config.boot, 0, &submit.record());
         }
         self.clients.forget(session);
@@ -199,13 +199,13 @@ impl Node {
         }
     }
 
-    /// Another tree is here, or nobody can say what was made of them: their clients begin anew.
+    /// Ends all local sessions, because the tree was replaced or it is unknown whether they were upgraded.
     pub(super) fn end_local_sessions(&mut self) {
         let all: Vec<i64> = self.local.by_id.keys().copied().collect();
         all.into_iter().for_each(|session| self.end_locally(session, None));
     }
 
-    /// Time passed. While no client can reach its session none is timed: a pause counts against nobody.
+    /// Expires local sessions. None expires while the server is closed to clients, since they cannot reach it.
     pub(super) fn expire_locally(&mut self, now_ms: u64) {
         if self.shut || self.local.by_id.is_empty() {
             return;
@@ -217,7 +217,7 @@ impl Node {
         }
     }
 
-    /// A session that only its server knew is everybody's from the next transaction on: `owner` has it.
+    /// Proposes the upgrade of a local session to a global one, owned by `owner`.
     pub(super) fn upgrade(&mut self, owner: &Origin, session: i64, terms: Terms, now_ms: u64, wall_ms: i64) {
         crate::mark!("a local session becomes everybody's");
         let zxid = self.next_zxid();
@@ -227,17 +227,17 @@ impl Node {
         self.begin_session(zxid, owner, session, terms, now_ms, wall_ms);
     }
 
-    /// Its server says that the session is local, and has not just missed that it is no longer.
+    /// Returns whether the request's server claims a local session that has not been upgraded in the meantime.
     pub(super) fn is_local(&self, submit: &Submit<'_>) -> bool {
-        // A server of a ZooKeeper may have chosen any number.
+        // A ZooKeeper learner can send any value as a session id.
         let may_be_session = matches!(Owner::of(submit.session), Owner::Session(_));
         submit.local.is_some() && may_be_session && !self.upgraded.contains_key(&submit.session)
     }
 
-    /// Who speaks of local sessions as of some transaction knows which of them that has made everybody's.
+    /// Drops the upgrade records that `server` has seen, as shown by the request's `as_of`.
     pub(super) fn forget_upgraded(&mut self, server: u16, submit: &Submit<'_>) {
         if let Some(Local { as_of, .. }) = submit.local {
-            // A request that was set aside is older.
+            // A deferred request of the session is older and still needs the record.
             self.upgraded.retain(|session, (from, at)| *from != server || *at > as_of || self.parked.has_aside(*session));
         }
     }

@@ -1,5 +1,7 @@
-//! The list of the ensemble's servers: the first leader writes down what its configuration says, from then on clients change it
-//! (reconfig). ZooKeeper's checks in ZooKeeper's order. Refuses to say when a list counts: replication does.
+//! Ensemble membership and leadership transfer.
+//!
+//! The first leader logs the membership from its configuration; after that, clients change it with reconfig. Requests get ZooKeeper's
+//! checks in ZooKeeper's order. The replication layer decides when a membership takes effect.
 
 use super::super::auth::perm;
 use super::super::message::op;
@@ -14,26 +16,26 @@ use crate::wire::zxid::Zxid;
 use crate::zab::HandOver;
 use crate::zab::electorate::List;
 
-/// A list of servers that was proposed. Nothing else is until it is committed.
+/// A proposed membership change. Nothing else is proposed until it commits.
 pub(super) struct Changing {
     zxid: Zxid,
     /// Session and origin of the request.
     asker: Option<(i64, Origin)>,
 }
 
-/// Who is in the ensemble, and whether that can be changed.
+/// The ensemble's membership, and whether reconfig is enabled.
 #[derive(Clone, Debug, Default)]
 pub struct MembersConfig {
-    /// What the configuration says. None: a server of its own, which is in no ensemble.
+    /// The membership in the configuration. `None` for a standalone server.
     pub configured: Option<Members>,
-    /// What this server's history says. Then the configuration does not count.
+    /// The membership in this server's log or snapshot. Takes precedence over `configured`.
     pub known: Option<Members>,
     /// `reconfigEnabled`.
     pub may_change: bool,
 }
 
 impl MembersConfig {
-    /// The servers that count at the start, and since which transaction. `server`: this one.
+    /// Returns the membership in effect at startup and the zxid that established it. `server`: this server's id.
     pub fn at_start(&self, server: u16) -> (Ensemble, Zxid) {
         let list = self.known.as_ref().filter(|_| self.configured.is_some()).or(self.configured.as_ref());
         list.map_or_else(|| (Ensemble::alone(server), Zxid::ZERO), |members| (Ensemble::from(members), Zxid(members.version)))
@@ -53,7 +55,7 @@ impl Node {
         matches!(self.zab.standing(), Standing::Leading { epoch, .. } if epoch == *requested_in).then_some(members)
     }
 
-    /// An ensemble that has no list yet gets the one of this leader's configuration.
+    /// Proposes this leader's configured membership if the ensemble has none logged yet.
     pub(super) fn write_list_down(&mut self, state: &State, wall_ms: i64) {
         self.list_due = false;
         if state.members().is_none()
@@ -64,7 +66,7 @@ impl Node {
         }
     }
 
-    /// The list that reconfig asks for, or why it cannot be had.
+    /// Validates a reconfig request and returns the resulting membership.
     pub(super) fn reconfigured(&mut self, asker: &Asker<'_>, wanted: &Reconfig<'_>) -> Result<Members, Code> {
         if !self.config.members.may_change {
             return Err(Code::RECONFIG_DISABLED);
@@ -73,7 +75,7 @@ impl Node {
             return Err(Code::UNIMPLEMENTED);
         }
         let current = asker.state.members().ok_or(Code::RECONFIG_IN_PROGRESS)?;
-        let current = Members::parse(current).expect("it was parsed before it was proposed");
+        let current = Members::parse(current).expect("membership was validated before it was proposed");
         if wanted.version != -1 && wanted.version as u64 != current.version {
             return Err(Code::BAD_VERSION);
         }
@@ -86,11 +88,11 @@ impl Node {
             _ => Ok(members),
         });
         let members = members.map_err(|bad| {
-            self.prepare.warn(asker, &format!("no such list of servers: {bad}"));
+            self.prepare.warn(asker, &format!("reconfig rejected: invalid membership: {bad}"));
             Code::BAD_ARGUMENTS
         })?;
         if !self.zab.could_commit(&Ensemble::from(&members)) {
-            let what = "other servers are refused: too few of those that are to vote are connected and have caught up";
+            let what = "reconfig rejected: too few of the new voters are connected and caught up to form a quorum";
             self.prepare.warn(asker, what);
             if self.prepare.existing(asker, CONFIG, perm::WRITE).is_ok() {
                 self.requested = Some((self.zab.epoch(), members));
@@ -102,12 +104,12 @@ impl Node {
         Ok(members)
     }
 
-    /// Another server shall lead, or this one. Who asks may do what reconfig does. A leader that makes way answers nobody: the next one is
-    /// asked whether it is the one that was wanted ([`op::LEADS`]).
+    /// Handles a request to transfer leadership, which needs the same permission as reconfig. A leader that steps down does not respond.
+    /// Instead the next leader is asked whether it is the requested one ([`op::LEADS`]).
     pub(super) fn lead(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, wall_ms: i64) {
         let Some(ids) = self.asker(submit.session, origin) else { return };
         let Ok(Request::Extension(Extension::Lead { server })) = Request::decode(LEAD, submit.body) else {
-            unreachable!("it was decoded where it came in")
+            unreachable!("request was validated on arrival")
         };
         let zxid = self.next_zxid();
         let may = self.prepare.existing(&Asker::new(state, submit.session, &ids, zxid, wall_ms), CONFIG, perm::WRITE);
@@ -129,7 +131,7 @@ impl Node {
         }
     }
 
-    /// Whoever was to lead has not caught up in time: this server goes on, and may be asked again.
+    /// Fails the transfer request if its target did not catch up in time. This server stays leader and accepts a new request.
     pub(super) fn go_on_leading(&mut self) {
         if !self.zab.is_yielding()
             && let Some(origin) = self.making_way.take()
@@ -138,7 +140,7 @@ impl Node {
         }
     }
 
-    /// The list takes the version of its transaction, and has a batch of its own: so replication finds it. `asker`: session and
+    /// Proposes a membership whose version is `zxid`, in a batch of its own so that the replication layer can find it. `asker`: session and
     /// origin of the request.
     pub(super) fn propose_members(&mut self, zxid: Zxid, wall_ms: i64, mut members: Members, asker: Option<(i64, Origin)>) {
         members.version = zxid.0;
@@ -149,15 +151,15 @@ impl Node {
         self.changing = Some(Changing { zxid, asker });
     }
 
-    /// A leader that finds a list in its log which may not be committed has to complete the change.
+    /// Adopts a possibly uncommitted membership change from the log, which a new leader must complete.
     pub(super) fn take_change_on(&mut self) {
         if self.changing.is_none() && self.zab.changes_members() {
             self.changing = Some(Changing { zxid: self.zab.members_version(), asker: None });
         }
     }
 
-    /// The last list is committed. That is written down, so that servers which only know of it from their logs need those that left no
-    /// more; then who asked for it is answered.
+    /// Proposes `MembersSettled` once the pending membership is applied. It tells servers that know the change only from their logs that
+    /// they no longer need the removed servers, and it completes the client's request.
     pub(super) fn settle_members(&mut self, applied: Zxid, wall_ms: i64) {
         if self.zab.wants_renewal() || !matches!(self.zab.standing(), Standing::Leading { .. }) {
             return;
@@ -169,7 +171,7 @@ impl Node {
         }
     }
 
-    /// A snapshot has brought a State: its list counts now.
+    /// Adopts the membership of a state loaded from a snapshot.
     pub(super) fn take_list_of(&mut self, state: &State) {
         let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else { return };
         self.zab.take_list(List { since: Zxid(members.version), ensemble: Ensemble::from(&members) });

@@ -1,8 +1,10 @@
-//! The brain of the pipeline core. On a leader it orders writes: requests come up from the shards and from followers, prepare
-//! turns each into a transaction with the next zxid, transactions gather in the open batch, and what a quorum has made
-//! durable is published. On a follower it forwards requests to the leader and publishes what the leader says is committed.
-//! Without a leader requests wait here, within a bound. Replication itself is `zab`'s; an ensemble of one is no exception.
-//! Refuses to touch the log, the mesh and the clock: its effects are values.
+//! The sequencer: the state machine that orders writes on the pipeline core.
+//!
+//! On a leader, requests arrive from shards and followers. `prepare` turns each into a transaction with the next zxid, transactions collect
+//! in the open batch, and batches that are durable on a quorum are published. On a follower, the sequencer forwards requests to the leader
+//! and publishes what the leader commits. Without a leader, requests wait in a bounded queue.
+//!
+//! Replication is delegated to `zab`, even on a standalone server. The sequencer does no I/O and reads no clock: it returns effects.
 
 mod check;
 mod clients;
@@ -48,24 +50,24 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use waiting::{Forwarded, Parked, Undecided};
 
-/// What a Node must know before it starts.
+/// Configuration of the sequencer.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Names this run of this server, see `Recovered::run`; part of every origin.
+    /// Identifies this run of the server (see `Recovered::run`). Part of every origin.
     pub boot: u32,
     pub shards: usize,
-    /// A pause of the loop longer than this does not count against sessions.
+    /// An event loop pause longer than this does not count toward session timeouts.
     pub tick_ms: u64,
-    /// Without a leader for longer than this all client connections close.
+    /// All client connections are closed after this long without a leader.
     pub leaderless_ms: u64,
-    /// Counters of an epoch beyond which the leader goes on to the next epoch.
+    /// The zxid counter value at which the leader starts a new epoch.
     pub counter_max: u32,
     pub waiting: WaitingConfig,
-    /// What the tree may take of memory; beyond it, what would make it grow is refused.
+    /// Memory limit of the tree. Above it, writes that could grow the tree are rejected.
     pub tree_bytes_max: usize,
-    /// A transaction that changes so many nodes is a large step: see `pace`.
+    /// Number of changed nodes from which a transaction counts as large: see `pace`.
     pub large_step_nodes: u64,
-    /// New sessions get the passwords that a ZooKeeper would give them, whatever their connection has drawn.
+    /// Derive session passwords as ZooKeeper does, instead of using the connection's random bytes.
     pub zookeeper_passwords: bool,
     pub members: MembersConfig,
     pub local: LocalConfig,
@@ -74,11 +76,11 @@ pub struct NodeConfig {
     pub zab: ZabConfig,
 }
 
-/// Leaves room for what is under way when an epoch's counter runs out.
+/// Leaves headroom for requests in flight when an epoch's counter runs out.
 const COUNTER_MAX: u32 = u32::MAX - (1 << 20);
 
 impl NodeConfig {
-    /// An ensemble of one, in its first run.
+    /// Returns the configuration of a standalone server in its first run.
     pub fn alone(server: u16, shards: usize) -> NodeConfig {
         NodeConfig {
             boot: 1,
@@ -99,14 +101,14 @@ impl NodeConfig {
     }
 }
 
-/// How much may wait on a server before it leaves its rings alone, in bytes.
+/// Queue limits in bytes. When one is reached, the sequencer stops reading from the shards' rings.
 #[derive(Clone, Copy, Debug)]
 pub struct WaitingConfig {
     /// Proposed by this leader and not committed.
     pub proposed_bytes_max: usize,
-    /// Requests on their way to the leader.
+    /// Requests forwarded to the leader and not completed.
     pub forwarded_bytes_max: usize,
-    /// Requests for which there is no leader.
+    /// Requests waiting for a leader.
     pub parked_bytes_max: usize,
 }
 
@@ -120,25 +122,25 @@ impl Default for WaitingConfig {
     }
 }
 
-/// What waits on a server, in bytes.
+/// Current sizes of the sequencer's queues, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Waits {
     pub proposed_bytes: usize,
     pub forwarded_bytes: usize,
-    /// The longest of what was forwarded.
+    /// Size of the largest forwarded request.
     pub longest_bytes: usize,
     pub parked_bytes: usize,
-    /// For how long a leader's own disk has owed a confirmation.
+    /// How long the leader has been waiting for its own disk to confirm a write.
     pub lag_ms: u64,
 }
 
-/// When the server deletes containers and TTL nodes by itself (ZooKeeper's `znode.container.*`).
+/// Automatic deletion of container and TTL nodes (ZooKeeper's `znode.container.*`).
 #[derive(Clone, Copy, Debug)]
 pub struct ReapConfig {
     pub interval_ms: u64,
-    /// Deletions per minute, at most.
+    /// Maximum deletions per minute.
     pub per_minute_max: usize,
-    /// A container that never had a child goes after this; 0: never.
+    /// Age at which a container that never had a child is deleted; 0 for never.
     pub never_used_ms: i64,
 }
 
@@ -148,112 +150,112 @@ impl Default for ReapConfig {
     }
 }
 
-/// What is to be done for the Node.
+/// An action that the sequencer asks its caller to perform.
 pub enum NodeEffect {
-    /// Committed: every shard may apply it. Answers that were given before it have come before it.
+    /// A committed batch for all shards to apply. Responses that precede it have already been emitted.
     Publish(Arc<Batch>),
     Down {
         shard: u16,
         message: Down,
     },
-    /// These are the servers of the ensemble now: links are kept with them.
+    /// The new membership. The host keeps connections to these servers.
     Members(Members),
-    /// What replication wants of the log and of other servers; never a commit or a change of role, which are the Node's.
+    /// A log or network effect of the replication layer. Never a commit or a role change, which the sequencer handles itself.
     Replication(zab::Effect),
 }
 
-/// See [`Node::figures`].
+/// Replication statistics: see [`Node::figures`].
 #[derive(Clone, Debug, Default)]
 pub struct NodeFigures {
     pub epoch: u32,
-    /// Answers that wait for proof that this server still leads.
+    /// Responses waiting for a quorum to confirm that this server is still the leader.
     pub barriers_waiting: usize,
-    /// Of a leader: who follows it.
+    /// On a leader, the servers that follow it.
     pub learners: Vec<LearnerFigures>,
 }
 
-/// A session that begins, or goes to another connection, by the transaction `at`.
+/// A session that transaction `at` creates or moves to another connection.
 struct Moved {
     at: Zxid,
     owner: Origin,
-    /// One that was local is known to its client before the State here has it.
+    /// The client of an upgraded local session knows the password before the local `State` has the session.
     password: [u8; 16],
 }
 
-/// The pipeline's brain. See the module heading.
+/// Orders, forwards and publishes writes.
 pub struct Node {
     config: NodeConfig,
     zab: Zab,
     prepare: Prepare,
     deadlines: Deadlines,
     builder: BatchBuilder,
-    /// Closed because they were full, waiting for the log.
+    /// Closed batches waiting for the log.
     closed: VecDeque<Batch>,
-    /// Sent to the followers before our own log could take them; it gets them in this order.
+    /// Batches sent to followers before the local log could accept them, in log order.
     ahead: VecDeque<Arc<Batch>>,
     forwarded: Forwarded,
     undecided: Undecided,
     promised: VecDeque<Promised>,
-    /// Committed, and not passed on yet: answers that belong before it are on their way.
+    /// Committed batches held back until the responses that precede them arrive.
     held: VecDeque<Arc<Batch>>,
-    /// Who led when this server last had a leader.
+    /// The most recent leader.
     followed: u16,
     spares: Vec<AlignedBuf>,
-    /// Bytes of batches that were given to the log and are not published, by zxid.
+    /// Last zxid and size of each batch that is closed but not yet published.
     proposed: VecDeque<(Zxid, usize)>,
     proposed_bytes: usize,
     last_proposed: Zxid,
     chain: u128,
-    /// Some: leads this epoch. `.1`: its (e,0) is applied here, so requests are taken.
+    /// Set while leading: the epoch, and whether its first record (e,0) is applied locally so that requests are accepted.
     leading: Option<(u32, bool)>,
-    /// It takes more memory than it may.
+    /// The tree exceeds its memory limit.
     tree_is_full: bool,
-    /// The deadlines are those of this leadership.
+    /// `deadlines` has been initialized for this leadership.
     clocks_run: bool,
-    /// The number of the way to a leader; rises when one is lost.
+    /// The leader generation. Incremented when the requests in flight are abandoned.
     route: u32,
     parked: Parked,
     pending: VecDeque<Pending>,
     touches: Touches,
     leaderless_since_ms: Option<u64>,
-    /// Whether client connections were closed because requests would not be answered here.
+    /// Client connections are closed because this server cannot serve requests.
     shut: bool,
-    /// Sessions that end, or begin or move, by a transaction not yet applied here.
+    /// Sessions closed (`closing`), or created or moved (`moved`), by a transaction not yet applied locally.
     closing: IdMap<i64, Zxid>,
     moved: IdMap<i64, Moved>,
-    /// The session that was last looked up in the State, as of which zxid, and its connection: requests come in runs.
+    /// Caches the last session lookup (session, applied zxid, owner), because a session's requests arrive in bursts.
     last_owner: Cell<Option<((i64, Zxid), Origin)>>,
     local: LocalSessions,
-    /// Sessions that were local to another server until a transaction, which that server may not have seen yet.
+    /// Upgraded local sessions of other servers: the server, and the zxid of the upgrade, which it may not have seen yet.
     upgraded: IdMap<i64, (u16, Zxid)>,
     clients: Clients,
     changing: Option<Changing>,
     /// See [`Node::requested_members`]; with the epoch of the request.
     requested: Option<(u32, crate::members::Members)>,
-    /// The zxid at which another tree takes the place of everything.
+    /// The zxid of a proposed restore, which replaces the whole tree.
     replacing: Option<Zxid>,
     checking: Option<Checking>,
     pace: Pace,
-    /// A session is due to expire when the next large step may be proposed.
+    /// A session expiry is waiting until the next large transaction is allowed.
     expiry_waits: bool,
-    /// Who asked that another server shall lead, while this one makes way.
+    /// The origin of the leadership transfer request in progress.
     making_way: Option<Origin>,
-    /// This leader has not looked yet whether its ensemble has a list.
+    /// This leader has not yet checked whether the ensemble has a logged membership.
     list_due: bool,
-    /// The next State comes from a snapshot of another server.
+    /// The next `State` comes from another server's snapshot.
     has_new_state: bool,
-    /// More sessions are due than were ended in this turn.
+    /// More sessions are due to expire than this loop iteration could handle.
     expires_more: bool,
-    /// The server is about to stop: it proposes nothing more.
+    /// The server is stopping and proposes nothing more.
     leaving: bool,
     next_reap_ms: u64,
-    /// Sessions that this server has ended because they were not heard from.
+    /// Number of sessions that this server has expired.
     expired: u64,
     effects: VecDeque<NodeEffect>,
 }
 
 impl Node {
-    /// A Node whose medium says `start`.
+    /// Creates a sequencer from the state recovered from stable storage.
     pub fn new(config: NodeConfig, start: Start, now_ms: u64) -> Node {
         let zab = Zab::new(config.zab.clone(), start, now_ms);
         let tail = zab.appended();
@@ -281,7 +283,7 @@ impl Node {
             pending: VecDeque::new(),
             touches: Touches::new(config.shards),
             leaderless_since_ms: Some(now_ms),
-            // One that has never had a leader is no better than one without for long.
+            // An ensemble member stays closed to clients until it has a leader.
             shut: !zab.is_alone() || config.members.configured.is_some(),
             closing: IdMap::default(),
             moved: IdMap::default(),
@@ -308,13 +310,13 @@ impl Node {
         }
     }
 
-    // ---- what it knows
+    // ---- queries
 
     fn server(&self) -> u16 {
         self.zab.server()
     }
 
-    /// Whether requests of clients can be taken on: as the leader, or on the way to one.
+    /// Returns whether requests can be processed, as the leader or by forwarding to one.
     pub fn serves(&self) -> bool {
         match self.zab.standing() {
             Standing::Leading { .. } => matches!(self.leading, Some((_, true))),
@@ -323,12 +325,12 @@ impl Node {
         }
     }
 
-    /// Whether clients are let in: requests of theirs will be answered.
+    /// Returns whether client connections are accepted.
     pub fn takes_clients(&self) -> bool {
         self.serves() && !self.shut
     }
 
-    /// Whether its start is over: it serves, and the ensemble can rely on it when another server fails.
+    /// Returns whether startup is complete: the server accepts clients, and the ensemble can rely on it if another server fails.
     pub fn has_started(&self) -> bool {
         self.takes_clients() && !self.zab.awaits_vote()
     }
@@ -338,7 +340,7 @@ impl Node {
         self.takes_clients() && !self.zab.awaits_admission()
     }
 
-    /// Whether this server has a vote in its ensemble.
+    /// Returns whether this server is a voter.
     pub fn votes(&self) -> bool {
         self.zab.is_voter()
     }
@@ -352,17 +354,17 @@ impl Node {
         self.zab.obstacle()
     }
 
-    /// Whether the log has a hole: nothing is known here before other servers have lent what was there.
+    /// Returns whether the log has a corrupt range that must first be repaired from other servers.
     pub fn is_mending(&self) -> bool {
         self.zab.is_mending()
     }
 
-    /// The batch that this server needs next for that.
+    /// Returns the next batch that the repair needs.
     pub fn missing(&self) -> Option<Missing> {
         self.zab.missing()
     }
 
-    /// Whether our log has this batch end, with this history before it.
+    /// Returns whether the local log has a batch that ends at `position`, with the same history.
     pub fn has(&self, position: Position) -> bool {
         self.zab.has(position)
     }
@@ -371,18 +373,18 @@ impl Node {
         self.zab.committed()
     }
 
-    /// Whether a request has got a zxid of which replication does not know yet.
+    /// Returns whether any request has a zxid but has not been passed to the replication layer.
     fn holds_proposals(&self) -> bool {
         self.checking.is_some() || !self.builder.is_empty() || !self.closed.is_empty()
     }
 
-    /// Whether everything that was proposed is in the log and committed.
+    /// Returns whether every proposal is logged and committed.
     fn is_settled(&self) -> bool {
         let idle = !self.holds_proposals() && self.ahead.is_empty() && self.changing.is_none();
         idle && self.zab.appended().zxid == self.zab.committed()
     }
 
-    /// After [`Node::leave`]: nobody waits for this server any more.
+    /// After [`Node::leave`], returns whether the other servers no longer wait for this one.
     pub fn has_left(&self) -> bool {
         self.zab.has_left()
     }
@@ -392,37 +394,37 @@ impl Node {
         self.zab.held_by_others()
     }
 
-    /// What operators want to know about the other servers.
+    /// Returns replication statistics.
     pub fn figures(&self) -> NodeFigures {
         NodeFigures { epoch: self.zab.epoch(), barriers_waiting: self.pending.len(), learners: self.zab.learners() }
     }
 
-    /// Sessions that nobody but this server knows.
+    /// Returns the number of local sessions.
     pub fn local_sessions(&self) -> usize {
         self.local.len()
     }
 
-    /// Sessions that this server has ended, as a leader or because nobody else knew them, when nobody was heard from, since the start.
+    /// Returns the number of sessions that this server has expired since startup, as leader or as owner of a local session.
     pub fn sessions_expired(&self) -> u64 {
         self.expired
     }
 
-    /// Writes that this server has refused as a leader because of quotas, by the first part of their paths, since the start.
+    /// Returns the number of writes rejected by quotas while leading, by first path component, since startup.
     pub fn quota_refusals(&self) -> &BTreeMap<String, u64> {
         self.prepare.quotas.refused()
     }
 
-    /// False: leave the rings alone until the disk, the leader, or a new leader, has caught up.
+    /// Returns false if the caller must stop reading the shards' rings until the disk or the leader catches up, or a leader is elected.
     pub fn admits(&self) -> bool {
         self.has_room() && self.forwards_more() && self.parked.bytes() < self.config.waiting.parked_bytes_max
     }
 
-    /// Whether this leader may propose more.
+    /// Returns whether this leader may propose more.
     fn has_room(&self) -> bool {
         self.proposed_bytes < self.config.waiting.proposed_bytes_max
     }
 
-    /// What waits here.
+    /// Returns the current queue sizes.
     pub fn waits(&self) -> Waits {
         Waits {
             proposed_bytes: self.proposed_bytes,
@@ -433,18 +435,18 @@ impl Node {
         }
     }
 
-    /// For how long a leader's own disk may owe one.
+    /// Returns how long a leader may wait for its own disk to confirm a write.
     pub fn disk_stall_ms(&self) -> u64 {
         self.config.zab.disk_stall_ms
     }
 
-    /// When [`Node::tick`] has something to do at the latest, for replication's sake.
+    /// Returns the latest time at which the replication layer needs [`Node::tick`].
     pub fn deadline_ms(&self) -> u64 {
         self.zab.deadline_ms()
     }
 
-    /// Sessions with the time (of `now_ms`) at which they expire unless they are heard from. Of those that all servers know only a
-    /// leader can say.
+    /// Returns each session with the time (on the `now_ms` clock) at which it expires unless it is touched. Only the leader knows this for
+    /// global sessions.
     pub fn session_expiries(&self) -> impl Iterator<Item = (i64, u64)> {
         self.deadlines.all().chain(self.local.expiries())
     }
@@ -456,19 +458,19 @@ impl Node {
         self.zab.make_way()
     }
 
-    /// The server is about to stop. Proposes nothing more; once everything proposed is committed a leader of others says
-    /// farewell, so that they need not wait until they miss it.
+    /// Begins shutdown: nothing more is proposed. Once all proposals have committed, a leader notifies its followers so that they need not
+    /// wait for a timeout.
     pub fn leave(&mut self) {
         self.leaving = true;
         self.zab.remember_disks();
     }
 
-    /// The disk has no room for growth, or has some again. Requests that make the tree grow are refused if too few disks have.
+    /// Reports whether the local disk is low on space. Writes that grow the tree are rejected if too few disks have space.
     pub fn set_space_low(&mut self, space_low: bool) {
         self.zab.set_full(space_low);
     }
 
-    /// This core's State has applied everything up to its `applied`. Comes before `up` in every turn.
+    /// Reports how far `state` has been applied. Call before `up` in every loop iteration.
     pub fn applied(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
         let zxid = state.applied();
         self.prepare.applied(zxid);
@@ -489,7 +491,7 @@ impl Node {
         {
             self.leading = Some((epoch, true));
             self.resume(self.server());
-            // Who only renews its epoch has watched the sessions all the time.
+            // A leader that only renewed its epoch has tracked the sessions throughout.
             if !std::mem::replace(&mut self.clocks_run, true) {
                 self.restart_clocks(state, now_ms);
             }
@@ -510,14 +512,14 @@ impl Node {
         let (bytes, max) = (state.memory_bytes(), self.config.tree_bytes_max);
         match std::mem::replace(&mut self.tree_is_full, bytes > max) {
             false if bytes > max => {
-                tracing::warn!("the tree takes {} MiB of memory, more than limits.tree_bytes_max: only deletions go on", bytes >> 20);
+                tracing::warn!(tree_mib = bytes >> 20, "tree memory exceeds limits.tree_bytes_max; only deletes are accepted");
             }
-            true if bytes <= max => tracing::info!("the tree takes {} MiB of memory and may grow again", bytes >> 20),
+            true if bytes <= max => tracing::info!(tree_mib = bytes >> 20, "tree memory is below its limit; writes are accepted again"),
             _ => {}
         }
     }
 
-    /// A new leader gives every session its full timeout.
+    /// Gives every session its full timeout, as a new leader must.
     fn restart_clocks(&mut self, state: &State, now_ms: u64) {
         self.deadlines = Deadlines::new(self.config.shards, self.config.tick_ms);
         let ours_ms = self.deadlines.turn(now_ms);
@@ -532,7 +534,7 @@ impl Node {
         }
     }
 
-    /// One record from a shard's ring.
+    /// Handles one record from a shard's ring.
     pub fn up(&mut self, shard: u16, up: Up<'_>, state: &State, now_ms: u64, wall_ms: i64) {
         match up {
             Up::Submit(submit) if submit.route != self.route => {}
@@ -551,7 +553,7 @@ impl Node {
         }
     }
 
-    /// Time passed: sessions expire, and nodes that nobody uses any more go.
+    /// Advances time: expires sessions and deletes unused container and TTL nodes.
     pub fn tick(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
         self.zab.tick(now_ms);
         self.collect(now_ms);
@@ -570,12 +572,11 @@ impl Node {
             self.next_reap_ms = now_ms + self.config.reap.interval_ms;
             self.reap(state, wall_ms);
         }
-        // Last, so that large steps of clients cannot keep a large session from expiring.
+        // Last, so that clients' large transactions cannot starve the expiry of a large session.
         self.unpark(state, now_ms, wall_ms);
     }
 
-    /// Ends sessions that are due, up to so many nodes of theirs in one go: many may be due at once, and the rest can wait for
-    /// the next turn.
+    /// Expires due sessions until their nodes add up to `EXPIRED_NODES_PER_TURN`. The rest wait for the next loop iteration.
     fn expire(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
         let ours_ms = self.deadlines.turn(now_ms);
         let mut nodes = 0;
@@ -596,35 +597,35 @@ impl Node {
         }
     }
 
-    /// Whether [`Node::tick`] has left something for the next turn.
+    /// Returns whether [`Node::tick`] left work for the next loop iteration.
     pub fn has_more(&self) -> bool {
         self.expires_more
     }
 
     // ---- proposals
 
-    /// Whether transactions may be proposed now.
+    /// Returns whether transactions may be proposed.
     pub fn proposes(&self) -> bool {
-        // While it renews its epoch a leader is none, for replication.
+        // The replication layer does not report a leader as leading while it renews its epoch.
         let leads = matches!(self.zab.standing(), Standing::Leading { .. }) || mutant!(ProposesWhileRenewing);
         leads
             && matches!(self.leading, Some((_, applied)) if applied || mutant!(ProposesBeforeApplied))
             && !self.zab.wants_renewal()
             && !self.zab.is_yielding()
-            // Who has asked for that is answered first.
+            // The leadership transfer request gets its response first.
             && self.making_way.is_none()
             && (self.changing.is_none() || mutant!(TwoChangesAtOnce))
             && (self.replacing.is_none() || mutant!(JudgesByReplacedTree))
             && !self.ends_large_session()
             && self.checking.is_none()
-            // One that was voted out is about to hand over.
+            // A leader removed from the voters is about to step down.
             && self.zab.is_voter()
             && !self.leaving
     }
 
     /// Proposes (e,0), the first record of this epoch. Nothing is served before it is committed.
     fn begin_epoch(&mut self, epoch: u32) {
-        assert!(self.ahead.is_empty(), "who stands for election has everything on its medium");
+        assert!(self.ahead.is_empty(), "a candidate's log holds all its batches");
         let tail = self.zab.appended();
         self.leading = Some((epoch, false));
         self.chain = tail.chain;
@@ -637,7 +638,7 @@ impl Node {
         self.close_open_batch();
     }
 
-    /// What was proposed and is not in the log never happened, and what is in the log needs no overlay.
+    /// Discards proposals that have not reached the log, and resets the overlay, which logged ones do not need.
     fn drop_proposals(&mut self) {
         self.builder.clear();
         self.closed.clear();
@@ -650,12 +651,12 @@ impl Node {
         self.prepare.reset();
     }
 
-    /// The zxid of the next transaction.
+    /// Returns the zxid of the next transaction.
     fn next_zxid(&mut self) -> Zxid {
         if self.last_proposed.counter() >= self.config.counter_max {
             self.zab.renew_soon();
         }
-        assert!(self.last_proposed.counter() < u32::MAX, "the next epoch comes well before the counter ends");
+        assert!(self.last_proposed.counter() < u32::MAX, "the epoch is renewed before its counter overflows");
         self.last_proposed.next()
     }
 
@@ -663,7 +664,7 @@ impl Node {
         let txn = Txn { zxid, time_ms, session, origin: *origin, op };
         if self.builder.push(&txn) == Err(Full) {
             self.close_open_batch();
-            self.builder.push(&txn).expect("a frame's transaction fits a batch of its own: limits assert it");
+            self.builder.push(&txn).expect("the limits guarantee that one transaction fits an empty batch");
         }
         self.last_proposed = zxid;
     }
@@ -682,7 +683,7 @@ impl Node {
 
     // ---- the log
 
-    /// The next batch for the log, or None. Call when the log is ready for one.
+    /// Returns the next batch for the log. Call when the log is ready for one.
     pub fn next_batch(&mut self) -> Option<Batch> {
         if let Some(batch) = self.ahead.pop_front() {
             return Some(batch.copy(self.spares.pop().unwrap_or_else(|| AlignedBuf::with_capacity(0))));
@@ -696,7 +697,7 @@ impl Node {
         self.closed.pop_front()
     }
 
-    /// The one after it, if it is there already and its frame takes no more than so many bytes.
+    /// Returns the next batch if it is already closed and its frame is at most `bytes` long.
     pub fn next_batch_within(&mut self, bytes: u64) -> Option<Batch> {
         let frame_bytes = match self.ahead.front() {
             Some(batch) => batch.frame().len(),
@@ -706,7 +707,7 @@ impl Node {
         if frame_bytes as u64 <= bytes { self.next_batch() } else { None }
     }
 
-    /// The log has taken the batch.
+    /// Reports that the log has accepted the batch.
     pub fn log_took(&mut self, batch: Arc<Batch>, now_ms: u64) {
         if batch.position().zxid > self.zab.appended().zxid {
             self.zab.log_took(batch);
@@ -714,8 +715,8 @@ impl Node {
         }
     }
 
-    /// While our own log is busy, a batch goes to the followers as soon as the one before it is committed: a leader's slow
-    /// disk does not stop the ensemble. How far the disk may lag behind is replication's to say.
+    /// While the local log is busy, sends a batch to the followers as soon as the previous one commits, so that a slow leader disk does not
+    /// stall the ensemble. The replication layer limits how far the disk may lag.
     fn send_ahead(&mut self, now_ms: u64) {
         let alone = self.zab.is_alone();
         let follows_up = |zab: &Zab| zab.appended().zxid <= zab.committed() && !zab.disk_lags();
@@ -731,7 +732,7 @@ impl Node {
         }
     }
 
-    /// Leadership is over. What was sent ahead and is committed still goes into our log; the rest never was in it.
+    /// On loss of leadership, drops the uncommitted batches that were sent ahead. Committed ones still go into the local log.
     fn drop_ahead(&mut self) {
         let committed = self.zab.committed();
         let kept = self.ahead.partition_point(|batch| batch.position().zxid <= committed);
@@ -742,24 +743,24 @@ impl Node {
         }
     }
 
-    /// Everything up to `position` is durable here.
+    /// Reports that the local log is durable up to `position`.
     pub fn durable(&mut self, position: Position, now_ms: u64) {
         self.zab.durable(position, now_ms);
         self.collect(now_ms);
     }
 
-    /// A promise is durable.
+    /// Reports that a promise is durable.
     pub fn promised(&mut self, promise: Promise, now_ms: u64) {
         self.zab.promised_durably(promise, now_ms);
         self.collect(now_ms);
     }
 
-    /// The Journal switched snapshots, or dropped old segments.
+    /// Reports the log's base and current snapshot, which change when the journal switches snapshots or drops segments.
     pub fn log_kept(&mut self, base: Position, snapshot: Option<SnapshotPointer>) {
         self.zab.log_kept(base, snapshot);
     }
 
-    /// Every shard has passed the batch and the log is done with it: its buffer is used again.
+    /// Reuses the buffer of a batch that all shards and the log have finished with.
     pub fn recycle(&mut self, batch: Batch) {
         let buffer = batch.into_buffer();
         if buffer.len() == BATCH_BYTES_POOLED && self.spares.len() < 16 {
@@ -767,7 +768,7 @@ impl Node {
         }
     }
 
-    /// Nothing is written: buffers are not kept for that.
+    /// Frees the spare batch buffers of an idle server.
     pub fn drop_spares(&mut self) {
         self.spares.clear();
     }

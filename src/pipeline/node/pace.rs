@@ -1,7 +1,7 @@
-//! Every write waits while a large step is applied: a long multi, the removal of a large subtree, the end of a session with many nodes. So a
-//! leader orders one at a time, whichever servers they come from, and pauses behind each. Meanwhile the next ones are set aside and
-//! everybody else's requests pass them.
-//! Refuses to change the order of one session's requests.
+//! Pacing of large transactions: long multis, large recursive deletes, and the close of a session with many ephemeral nodes.
+//!
+//! All writes wait while one is applied, so the leader orders one at a time, whichever server it comes from, and pauses after each.
+//! Meanwhile further large requests are deferred and other requests overtake them. Requests of one session are never reordered.
 
 use super::super::work;
 use super::waiting::ParkedRequest;
@@ -10,9 +10,9 @@ use crate::wire::request::Request;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pace {
-    /// A large step may be proposed. Nothing is set aside.
+    /// A large transaction may be proposed. No request is deferred.
     Free,
-    /// One is proposed and not applied. If it `ends_session`, the overlay knows nothing of it, and nothing is proposed behind it.
+    /// A large transaction is proposed but not applied. If it `ends_session`, it is not in the overlay, so nothing is proposed after it.
     Step {
         zxid: Zxid,
         nodes: u64,
@@ -24,7 +24,7 @@ pub(super) enum Pace {
 }
 
 impl Node {
-    /// The next transaction changes so many nodes. Returns whether that makes it a large step.
+    /// Notes that the next transaction changes `nodes` nodes. Returns whether it is large.
     pub(super) fn begin_step(&mut self, zxid: Zxid, nodes: u64, ends_session: bool) -> bool {
         let is_large = nodes >= self.config.large_step_nodes;
         if is_large {
@@ -35,7 +35,7 @@ impl Node {
         is_large
     }
 
-    /// The pause is about as long as the step was.
+    /// Starts the pause once the large transaction is applied. The pause lasts about as long as applying it took.
     pub(super) fn pause_if_applied(&mut self, applied: Zxid, now_ms: u64) {
         if let Pace::Step { zxid, nodes, .. } = self.pace
             && zxid <= applied
@@ -44,7 +44,7 @@ impl Node {
         }
     }
 
-    /// When [`Node::tick`] has to end the pause behind a large step; never if there is none.
+    /// Returns when [`Node::tick`] must end the pause after a large transaction, or `u64::MAX` if there is no pause.
     pub fn pause_end_ms(&self) -> u64 {
         if let Pace::Pause { until_ms } = self.pace { until_ms } else { u64::MAX }
     }
@@ -58,7 +58,7 @@ impl Node {
         matches!(self.pace, Pace::Step { ends_session: true, .. })
     }
 
-    /// Gives the request back unless it has to let others pass.
+    /// Defers the request if pacing requires it; otherwise returns it.
     pub(super) fn keep_pace(&mut self, mut request: ParkedRequest, state: &State) -> Option<ParkedRequest> {
         if self.pace == Pace::Free {
             return Some(request);
@@ -70,7 +70,7 @@ impl Node {
         }
         crate::mark!("a request is set aside behind a large step");
         self.parked.set_aside(request);
-        // They must leave room for the requests that are to pass them.
+        // Deferred requests must leave queue capacity for those that overtake them.
         let WaitingConfig { forwarded_bytes_max, parked_bytes_max, .. } = self.config.waiting;
         if self.parked.aside_bytes() > forwarded_bytes_max.min(parked_bytes_max) / 2 && !self.expiry_waits {
             self.allow_large_step();

@@ -1,5 +1,7 @@
-//! Another tree for the whole ensemble ([`crate::tree::replacement`]): what is asked for after it must be judged by it, so nothing more is
-//! proposed until it is there. Refuses everybody whom the list of `/` does not trust with everything, by name.
+//! Proposes the replacement of the whole tree on all servers ([`crate::tree::replacement`]).
+//!
+//! Later requests must be validated against the new tree, so nothing more is proposed until it is applied. The ACL of `/` must grant the
+//! caller all permissions by name.
 
 use super::super::prepare::Asker;
 use super::*;
@@ -23,13 +25,13 @@ impl Node {
         self.replacing = Some(zxid);
     }
 
-    /// Another tree is here, which knows none of the sessions.
+    /// Drops all session state after the tree was replaced, since the new tree has no sessions.
     pub fn begin_anew(&mut self) {
         self.end_local_sessions();
         self.clients.forget_all();
     }
 
-    /// This core's State has applied everything up to its `applied`, perhaps the replacement that this leader has proposed.
+    /// Resumes proposing once this leader's tree replacement has been applied.
     pub(super) fn settle_replacement(&mut self, state: &State, now_ms: u64) {
         if self.replacing.take_if(|zxid| *zxid <= state.applied()).is_some() {
             self.restart_clocks(state, now_ms);

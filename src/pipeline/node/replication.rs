@@ -1,5 +1,5 @@
-//! The Node between its shards and the other servers: requests that wait for a leader, answers that wait for proof that we
-//! still lead, who was heard from, and what replication wants done. Refuses to elect, commit or cut: `zab` does.
+//! The sequencer's interface to other servers: requests waiting for a leader, responses waiting for a leadership check, session activity
+//! reports, and the effects of the replication layer. Elections, commits and log truncation are decided by `zab`.
 
 use super::waiting::ParkedRequest;
 use super::*;
@@ -17,7 +17,7 @@ use crate::zab::witness::Seen;
 use crate::zab::{Change, Effect};
 use std::collections::{BTreeSet, HashSet};
 
-/// An answer on its way back, not before a quorum has confirmed heartbeat `round`.
+/// A response that is held until a quorum has confirmed heartbeat `round`.
 pub(super) struct Pending {
     round: u64,
     origin: Origin,
@@ -25,8 +25,8 @@ pub(super) struct Pending {
     what: Answer,
 }
 
-/// A leader's answer to a request of ours. It holds if everything up to `after` is committed: if the leader is lost before, the
-/// request is as undecided as those that it followed.
+/// The leader's response to a request of this server. It is valid once everything up to `after` is committed. If the leader is lost first,
+/// the request's outcome is as unknown as that of the requests before it.
 pub(super) struct Promised {
     shard: u16,
     conn: u64,
@@ -35,12 +35,12 @@ pub(super) struct Promised {
     what: Answer,
 }
 
-/// Sessions heard from on a follower, and how far its sockets are drained.
+/// A follower's record of active sessions, and of when each shard last drained its sockets.
 pub(super) struct Touches {
     sessions: BTreeSet<i64>,
-    /// Per shard, in our clock.
+    /// Per shard, on the local clock.
     drained_ms: Vec<u64>,
-    /// The leader's heartbeat that the next report can speak for, and when it came.
+    /// The heartbeat round that the next report covers, and when it arrived.
     heard: Option<(u64, u64)>,
     reported: u64,
 }
@@ -59,7 +59,7 @@ impl Touches {
         *drained = (*drained).max(at_ms);
     }
 
-    /// A report for the leader, if every shard has drained its sockets since a heartbeat came.
+    /// Returns a report for the leader if every shard has drained its sockets since a heartbeat arrived.
     fn report(&mut self, round: u64, now_ms: u64) -> Option<(u64, Vec<i64>)> {
         if round != self.reported && self.heard.is_none() {
             self.heard = Some((round, now_ms));
@@ -74,7 +74,7 @@ impl Touches {
         Some((round, if mutant!(FollowerReadsIgnored) { Vec::new() } else { sessions.into_iter().collect() }))
     }
 
-    /// Another leader counts its own heartbeats. What was heard still counts.
+    /// Resets the heartbeat rounds for a new leader. Recorded session activity is kept.
     fn restart(&mut self) {
         self.heard = None;
         self.reported = 0;
@@ -84,7 +84,7 @@ impl Touches {
 impl Node {
     // ---- other servers
 
-    /// A fresh connection to `peer`, which reads up to that version.
+    /// Reports a new connection to `peer`, which supports protocol versions up to `version`.
     pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
         self.zab.peer_up(peer, version, now_ms);
         self.collect(now_ms);
@@ -97,8 +97,8 @@ impl Node {
         self.collect(now_ms);
     }
 
-    /// One frame of `peer`, without its length, whose batch, if it brings one, was received into a buffer of its own.
-    /// None: close the connection.
+    /// Handles one frame from `peer`, without its length prefix. A batch in the frame arrives in a separate buffer. Returns `None` if the
+    /// connection must be closed.
     pub fn peer_frame(
         &mut self,
         peer: u16,
@@ -128,27 +128,27 @@ impl Node {
     }
 
     fn bad_peer(&self, peer: u16, why: &dyn std::fmt::Display) -> Option<()> {
-        tracing::error!("server {peer} sent something that is no message: {why}; the connection is closed");
+        tracing::error!(peer, error = %why, "closing peer connection: malformed message");
         None
     }
 
     fn peer_message(&mut self, peer: u16, message: &Message<'_>, state: &State, now_ms: u64, wall_ms: i64) -> Option<()> {
         match message {
             Message::Forward { boot, shard, submit: record, .. } => {
-                let Some(submit) = Submit::from_peer(record) else { return self.bad_peer(peer, &"a request") };
+                let Some(submit) = Submit::from_peer(record) else { return self.bad_peer(peer, &"invalid forwarded request") };
                 if self.orders_at_once() {
                     let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot: *boot, server: peer, shard: *shard };
                     self.submit(&origin, &submit, state, now_ms, wall_ms);
                 } else if self.parked.bytes_of(peer) <= self.config.waiting.forwarded_bytes_max {
                     self.park(ParkedRequest::new(peer, *boot, *shard, record.to_vec()), state, now_ms, wall_ms);
                 } else {
-                    // It keeps to a window of its own, so these are requests of several tries to follow.
-                    let why = "it forwards more than a leader holds for it";
+                    // A follower limits what it forwards, so the excess comes from several attempts to follow.
+                    let why = "too many forwarded requests are queued";
                     self.effects.push_back(NodeEffect::Replication(Effect::Disconnect { peer, why }));
                 }
             }
             Message::Answer { boot, shard, conn, sequence, after, code, .. } => {
-                // For what was asked in another run, or never, or was answered before, nobody waits.
+                // Ignore responses to requests that are from an earlier run, unknown or already completed.
                 if *boot != self.config.boot || !self.forwarded.has(*shard, *conn, *sequence) {
                     return Some(());
                 }
@@ -168,12 +168,12 @@ impl Node {
                     self.deadlines.report(Holder::Server(peer), sent_ms);
                 }
             }
-            _ => return self.bad_peer(peer, &"a message out of place"),
+            _ => return self.bad_peer(peer, &"unexpected message type"),
         }
         Some(())
     }
 
-    /// Takes on what had to wait, if it need not wait any longer.
+    /// Orders or forwards parked requests for as long as that is possible.
     pub(super) fn unpark(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
         while !self.parked.is_empty() {
             let forwards = matches!(self.zab.standing(), Standing::Following { serving: true, .. });
@@ -196,23 +196,22 @@ impl Node {
         self.collect(now_ms);
     }
 
-    // ---- answers
+    // ---- responses
 
-    /// An answer that is no transaction, in the order of the requests.
+    /// Queues a response that has no transaction, in request order.
     pub(super) fn answer(&mut self, origin: &Origin, what: Answer) {
         self.pending.push_back(Pending { round: 0, origin: *origin, after: self.last_proposed, what });
         self.release_answers(None);
     }
 
-    /// `sync`: answered once a quorum has confirmed that we still led after it came (a read index), so that a later read
-    /// shows everything that anybody was told before. ZooKeeper answers at once, even when it has been deposed.
+    /// Queues the response to a `sync` until a quorum confirms that this server was still the leader after the request arrived (a read
+    /// index). A later read then sees every acknowledged write. ZooKeeper responds at once, even from a deposed leader.
     pub(super) fn answer_after_barrier(&mut self, origin: &Origin) {
         let round = if mutant!(SyncWithoutQuorum) { 0 } else { self.zab.barrier() };
         self.pending.push_back(Pending { round, origin: *origin, after: self.last_proposed, what: Answer::Synced });
     }
 
-    /// Gives out answers whose barrier is passed, and all those that belong before the transaction `before`: that it is
-    /// committed proves the barrier too.
+    /// Releases the responses whose barrier is confirmed, and all that precede transaction `before`, whose commit also proves the barrier.
     fn release_answers(&mut self, before: Option<Zxid>) {
         let confirmed = if self.pending.is_empty() { 0 } else { self.zab.confirmed() };
         while let Some(Pending { origin, after, what, .. }) =
@@ -232,27 +231,27 @@ impl Node {
                 Answer::Refused { code } => AnswerCode::Refused(code),
                 Answer::Drop => AnswerCode::Drop,
                 Answer::Synced => AnswerCode::Synced,
-                Answer::Attached { .. } | Answer::Closed => unreachable!("these concern sessions that no leader knows"),
+                Answer::Attached { .. } | Answer::Closed => unreachable!("responses about local sessions never go through the leader"),
             };
             if let Some(message) = self.zab.answer(&origin, after, code) {
                 self.effects.push_back(NodeEffect::Replication(Effect::Send { peer: server, message }));
             }
         }
-        // What is being committed says itself how far that goes.
+        // During a commit, `pass` releases them up to the batch's zxid.
         if before.is_none() {
             self.keep_promises(self.zab.committed());
         }
     }
 
-    // ---- what replication wants
+    // ---- replication effects
 
-    /// A batch that `peer` misses was looked for.
+    /// Reports the result of searching the log for a batch that `peer` needs for a repair.
     pub fn found(&mut self, peer: u16, missing: Missing, batch: Option<Batch>, now_ms: u64) {
         self.zab.found(peer, missing, batch.map(Arc::new));
         self.collect(now_ms);
     }
 
-    /// The end of a turn: commits, heartbeats, acknowledgements and reports go out.
+    /// Sends commits, heartbeats, acknowledgements and activity reports. Call at the end of each loop iteration.
     pub fn flush(&mut self, now_ms: u64) {
         if self.zab.wants_renewal() && !self.holds_proposals() {
             self.zab.renew(now_ms);
@@ -276,7 +275,7 @@ impl Node {
         self.collect(now_ms);
     }
 
-    /// Keeps of the effects of replication what is ours, and passes the others on.
+    /// Handles the replication layer's commits and role changes, and passes its other effects on.
     pub(super) fn collect(&mut self, now_ms: u64) {
         while let Some(effect) = self.zab.next_effect() {
             match effect {
@@ -287,8 +286,8 @@ impl Node {
         }
     }
 
-    /// An observer that another server feeds hears of commits there, and gets answers from the leader: one may overtake the other. What is
-    /// committed waits for the answers that belong before it.
+    /// Publishes a committed batch, or holds it until the responses that precede it arrive. A relayed observer gets commits from its relay
+    /// but responses from the leader, so either can overtake the other.
     fn commit(&mut self, batch: Arc<Batch>) {
         if self.held.is_empty() && !self.awaits_answers(&batch) {
             return self.pass(batch);
@@ -297,8 +296,8 @@ impl Node {
         self.held.push_back(batch);
     }
 
-    /// Whether a request of ours in the batch was sent right behind one that has no answer yet. A connection is answered in its order, so that
-    /// one tells for all before it.
+    /// Returns whether the batch contains a request of this server whose predecessor has no response yet. A connection's responses arrive
+    /// in order, so only the immediate predecessor is checked.
     fn awaits_answers(&self, batch: &Batch) -> bool {
         if !self.config.zab.relays || self.leading.is_some() || self.forwarded.is_empty() || mutant!(AnswersAreOvertaken) {
             return false;
@@ -318,12 +317,12 @@ impl Node {
         })
     }
 
-    /// Whether the answer is here, and is given out with what is committed.
+    /// Returns whether the response has arrived and only waits for a commit.
     fn is_promised(&self, shard: u16, conn: u64, sequence: u32) -> bool {
         self.promised.iter().any(|answer| (answer.shard, answer.conn, answer.sequence) == (shard, conn, sequence))
     }
 
-    /// Passes on what has waited and need not any more.
+    /// Publishes the held batches that no longer wait for a response.
     fn release_held(&mut self) {
         while self.held.front().is_some_and(|batch| !self.awaits_answers(batch))
             && let Some(batch) = self.held.pop_front()
@@ -341,20 +340,20 @@ impl Node {
         self.keep_promises(zxid);
         let upgraded = self.local.pass(&batch);
         if self.leading.is_none() {
-            // Their clients go on before the State here knows them. A leader has known since it proposed that.
+            // Their clients continue before the local `State` has the sessions. A leader recorded them when it proposed the upgrade.
             self.moved.extend(upgraded);
         }
         self.count_answered(&batch);
         self.forget_clients(&batch);
         self.look_for_undecided(&batch);
         if let Some(members) = members_in(&batch) {
-            tracing::info!("the servers of this ensemble are: {}", members.in_one_line());
+            tracing::info!(members = %members.in_one_line(), "ensemble membership committed");
             self.effects.push_back(NodeEffect::Members(members));
         }
         self.effects.push_back(NodeEffect::Publish(batch));
     }
 
-    /// Gives out a leader's answers that stand behind nothing but what is committed.
+    /// Releases the leader's responses that depend only on committed transactions.
     fn keep_promises(&mut self, committed: Zxid) {
         while let Some(Promised { shard, conn, sequence, after, what }) = self.promised.pop_front_if(|answer| answer.after <= committed) {
             if self.forwarded.done(shard, conn, sequence) {
@@ -363,7 +362,7 @@ impl Node {
         }
     }
 
-    /// Who has no session any more, or another connection by now. A leader has done so when it ended the sessions.
+    /// Drops the identities of sessions that the batch closes or moves. A leader has already done so when proposing.
     fn forget_clients(&mut self, batch: &Batch) {
         if self.leading.is_none() && !self.clients.is_empty() {
             let left = batch.txns().filter(|txn| matches!(txn.op, ArchivedOp::CloseSession | ArchivedOp::AttachSession { .. }));
@@ -371,10 +370,10 @@ impl Node {
         }
     }
 
-    /// Proposes that servers with new disks count again, as soon as they have everything.
+    /// Proposes the admission of servers with a new disk once they have caught up.
     pub(super) fn admit_servers(&mut self, wall_ms: i64) {
         while let Some((server, incarnation)) = self.zab.next_admission() {
-            tracing::info!("server {server} has a new disk and has caught up: it may count from now on");
+            tracing::info!(peer = server, "admitting server with a new disk as a voter: it has caught up");
             let zxid = self.next_zxid();
             let op = Op::Admit { server, incarnation: incarnation.to_le_bytes() };
             self.propose(zxid, wall_ms, 0, &Origin::default(), op);
@@ -386,7 +385,7 @@ impl Node {
         self.zab.restore_admissions(state.admissions().map(|(server, incarnation, zxid)| Seen { server, incarnation, zxid }));
     }
 
-    /// Requests of ours that the leader made transactions of are with it no more.
+    /// Removes the requests that the batch commits from `forwarded`.
     fn count_answered(&mut self, batch: &Batch) {
         if self.forwarded.is_empty() {
             return;
@@ -413,8 +412,8 @@ impl Node {
         }
     }
 
-    /// Nobody leads here any more. Connections stay: what becomes of the requests that were with a leader, this server or another
-    /// one, the next one's history says.
+    /// Handles the loss of the leader, whether this server or another. Client connections stay open: the next leader's history decides the
+    /// outcome of the requests in flight.
     fn lost(&mut self, now_ms: u64) {
         let me = self.server();
         if self.leading.take().is_some() {
@@ -440,7 +439,7 @@ impl Node {
         }
     }
 
-    /// Nobody can say what became of the requests under way: their connections close.
+    /// Abandons the requests in flight because their outcome cannot be determined. Their connections close.
     fn give_up(&mut self) {
         crate::mark!("clients are sent away, since nobody knows what became of their requests");
         self.undecided.clear();
@@ -450,8 +449,8 @@ impl Node {
         self.tell_route();
     }
 
-    /// The history of `leader` is here: requests that are not in it never happened, and are made again, before any others. Another
-    /// server that had them before may still have them, somewhere behind.
+    /// Called once this server has the history of `leader`. Requests missing from it were never executed and are resubmitted before all
+    /// others. If the same remote server leads again, it may still have them queued, so they are abandoned instead.
     pub(super) fn resume(&mut self, leader: u16) {
         if !self.undecided.is_empty() {
             if self.followed == leader && leader != self.server() && !mutant!(AskedAgainTooSoon) {
@@ -466,7 +465,7 @@ impl Node {
         self.followed = leader;
     }
 
-    /// Requests that were with the last leader and are in the history of this one. Answers that belong before them were lost.
+    /// Resolves undecided requests that appear in the batch, and reconstructs the lost responses that preceded them.
     fn look_for_undecided(&mut self, batch: &Batch) {
         if self.undecided.is_empty() || mutant!(RequestsHappenTwice) {
             return;
@@ -480,10 +479,10 @@ impl Node {
             for (sequence, record) in self.undecided.found(shard, conn, origin.sequence.to_native()) {
                 let Up::Submit(submit) = Up::decode(&record) else { unreachable!("only submits are forwarded") };
                 let what = match submit.opcode {
-                    // The transaction behind it proves that its leader still led.
+                    // The later transaction proves that the leader was still leading.
                     opcode::SYNC | op::BARRIER => Answer::Synced,
                     LEAD | op::LEADS => Answer::Refused { code: Code::RECONFIG_IN_PROGRESS },
-                    // A write without one was refused.
+                    // A write without a transaction was rejected.
                     _ => Answer::Refused { code: Code::SYSTEM_ERROR },
                 };
                 self.effects.push_back(NodeEffect::Down { shard, message: Down::Answer { conn: ConnId(conn), sequence, after, what } });
@@ -505,8 +504,8 @@ impl Node {
         }
     }
 
-    /// Clients of a server that has had no leader for long, or whose log has taken nothing from its leader for as long, are
-    /// better off elsewhere: what they write would not be answered here.
+    /// Closes the server to clients if for `leaderless_ms` it has had no leader, or its log has accepted nothing from the leader. Their
+    /// writes cannot complete here, so they should connect to another server.
     pub(super) fn shut_if_useless(&mut self, now_ms: u64) {
         let leaderless_ms = self.leaderless_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
         let stalls_ms = self.zab.log_stalls_ms();
@@ -516,7 +515,7 @@ impl Node {
         if leaderless_ms.max(stalls_ms) >= self.config.leaderless_ms && !self.shut {
             if self.leaderless_since_ms.is_none() {
                 crate::mark!("a follower whose log stands still sends its clients away");
-                tracing::warn!("the log has taken nothing for {stalls_ms} ms: clients are sent to other servers");
+                tracing::warn!(stalled_ms = stalls_ms, "log writes are stalled; disconnecting clients");
             }
             self.shut = true;
             self.route = self.route.wrapping_add(1);
@@ -528,19 +527,19 @@ impl Node {
 
     // ---- completions of background work
 
-    /// See [`Effect::Feed`]; None: the log does not reach back so far any more.
+    /// Completes [`Effect::Feed`]. `None`: the log no longer reaches back that far.
     pub fn fed(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
         self.zab.fed(token, batches, now_ms);
         self.collect(now_ms);
     }
 
-    /// See [`Effect::ReadSnapshot`]; None: the file is gone.
+    /// Completes [`Effect::ReadSnapshot`]. `None`: the file no longer exists.
     pub fn snapshot_read(&mut self, peer: u16, pointer: SnapshotPointer, offset: u64, bytes: Option<&[u8]>, now_ms: u64) {
         self.zab.snapshot_read(peer, pointer, offset, bytes);
         self.collect(now_ms);
     }
 
-    /// See [`Effect::WriteSnapshot`]. `end`: where the next part begins; None: it could not be stored.
+    /// Completes [`Effect::WriteSnapshot`]. `end`: the offset of the next chunk, or `None` if storing failed.
     pub fn snapshot_wrote(&mut self, pointer: SnapshotPointer, end: Option<u64>, now_ms: u64) {
         match end {
             Some(end) => self.zab.snapshot_wrote(pointer, end),
@@ -549,13 +548,13 @@ impl Node {
         self.collect(now_ms);
     }
 
-    /// The snapshot is our history now, and every shard has its State.
+    /// Reports that the snapshot is installed and every shard has switched to its state.
     pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
         self.forwarded.clear();
         self.held.clear();
-        // Clients were sent away: what they asked for last must not happen without what they asked for before.
+        // Clients were disconnected. Their latest requests must not be executed without the earlier ones.
         self.give_up();
-        // What lies between may have made any of them everybody's, and ended it.
+        // The skipped transactions may have upgraded and closed any local session.
         self.end_local_sessions();
         self.zab.installed(pointer, now_ms);
         self.has_new_state = true;

@@ -1,5 +1,6 @@
-//! What a request becomes: a transaction if this server leads, a message to the leader if another one does.
-//! Every write that gets this far takes a zxid, refused ones too. Refuses to decide what a change does: prepare knows.
+//! Request dispatch: a leader turns a request into a transaction, a follower forwards it.
+//!
+//! A write that fails validation also gets a zxid. The validation itself is in `prepare`.
 
 use super::super::auth::same_secret;
 use super::super::identities::Identities;
@@ -18,7 +19,7 @@ use crate::wire::zxid::Zxid;
 use crate::zookeeper;
 
 impl Node {
-    /// A request that came up from a shard of ours.
+    /// Handles a request from a local shard.
     pub(super) fn request(&mut self, shard: u16, submit: &Submit<'_>, state: &State, now_ms: u64, wall_ms: i64) {
         if self.config.local.enabled && self.settle_locally(&self.origin(shard, submit), submit, state, now_ms) {
             return;
@@ -35,12 +36,12 @@ impl Node {
         self.park(ParkedRequest::new(self.server(), self.config.boot, shard, submit.record()), state, now_ms, wall_ms);
     }
 
-    /// Whether this leader orders the next request, whatever it is.
+    /// Returns whether this leader can order any request immediately.
     pub(super) fn orders_at_once(&self) -> bool {
         self.proposes() && self.parked.is_empty() && self.has_room() && self.pace == Pace::Free
     }
 
-    /// The request goes behind those that wait, and on from there if it may pass them.
+    /// Queues the request. While pacing, it may overtake deferred requests at once.
     pub(super) fn park(&mut self, request: ParkedRequest, state: &State, now_ms: u64, wall_ms: i64) {
         self.parked.push(request);
         if self.pace != Pace::Free {
@@ -48,34 +49,34 @@ impl Node {
         }
     }
 
-    /// Where a request of a shard of ours comes from.
+    /// Returns the origin of a request from a local shard.
     fn origin(&self, shard: u16, submit: &Submit<'_>) -> Origin {
         Origin { conn: submit.conn.0, sequence: submit.sequence, boot: self.config.boot, server: self.server(), shard }
     }
 
-    /// A request of ours that this server orders as the leader. It is kept like one that another leader has: this one may be deposed
-    /// before it is committed. A server of its own never is.
+    /// Orders a local request as the leader. Except on a standalone server it is tracked like a forwarded one, because this server may be
+    /// deposed before it commits.
     pub(super) fn order_own(&mut self, shard: u16, submit: &Submit<'_>, state: &State, now_ms: u64, wall_ms: i64) {
         let origin = self.origin(shard, submit);
         let submit = &self.vouched(&origin, submit);
         if self.may_be_deposed() {
-            let who = if submit.ids.is_none() { self.clients.identities(submit.session, &origin) } else { None };
-            self.forwarded.sent(shard, submit.conn.0, submit.sequence, submit.record(), who);
+            let ids = if submit.ids.is_none() { self.clients.identities(submit.session, &origin) } else { None };
+            self.forwarded.sent(shard, submit.conn.0, submit.sequence, submit.record(), ids);
         }
         self.submit(&origin, submit, state, now_ms, wall_ms);
     }
 
-    /// Whether somebody else can ever lead.
+    /// False for a standalone server.
     pub(super) fn may_be_deposed(&self) -> bool {
         self.config.members.configured.is_some()
     }
 
-    /// Whether another request of ours may go to the leader now, whoever that is.
+    /// Returns whether another request fits within the forwarding limit.
     pub(super) fn forwards_more(&self) -> bool {
         self.forwarded.bytes() < self.config.waiting.forwarded_bytes_max || mutant!(ForwardsWithoutEnd)
     }
 
-    /// A request of ours on its way to the leader, which hears who asks if it cannot know.
+    /// Forwards a local request, with the client's identities if this leader has not received them yet.
     pub(super) fn forward(&mut self, shard: u16, submit: &Submit<'_>, state: &State) {
         let origin = self.origin(shard, submit);
         let submit = &self.vouched(&origin, submit);
@@ -85,18 +86,18 @@ impl Node {
         let ids = self.clients.news_for_leader(submit.session, &origin);
         let record = Submit { ids: ids.as_ref().map(|ids| ids.encoded()), ..*submit }.record();
         self.zab.forward(self.config.boot, shard, &record);
-        let who = self.clients.identities(submit.session, &origin);
-        self.forwarded.sent(shard, submit.conn.0, submit.sequence, record, who);
+        let client_ids = self.clients.identities(submit.session, &origin);
+        self.forwarded.sent(shard, submit.conn.0, submit.sequence, record, client_ids);
     }
 
-    /// A request as this leader orders it.
+    /// Orders a request as the leader.
     pub(super) fn submit(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, now_ms: u64, wall_ms: i64) {
         self.forget_upgraded(origin.server, submit);
         if let Some(ids) = submit.ids {
             self.learn(origin, submit, ids, state);
         }
         let grows = grows(submit.opcode);
-        // Who wants to delete something needs a session.
+        // Sessions can be created while the tree is full, because a client needs one to delete nodes.
         if grows && (self.zab.lacks_room() || self.tree_is_full && submit.opcode != op::CREATE_SESSION) {
             return self.answer(origin, Answer::Refused { code: Code::SYSTEM_ERROR });
         }
@@ -118,15 +119,15 @@ impl Node {
         }
     }
 
-    /// Who the client has shown to be, for this request and those that follow. What a connection sends that has lost its session
-    /// may come up behind the first request of the one that has it.
+    /// Records the client's identities for this and later requests. Ignores a connection that has lost its session, whose requests can
+    /// arrive after those of the new owner.
     fn learn(&mut self, origin: &Origin, submit: &Submit<'_>, ids: &[u8], state: &State) {
         if !self.closing.contains_key(&submit.session) && (self.owns(origin, submit, state) || mutant!(TrustsAnotherConnection)) {
-            self.clients.tell(submit.session, origin, Identities::decode(ids).expect("it was checked where it came in"));
+            self.clients.tell(submit.session, origin, Identities::decode(ids).expect("identities were validated on arrival"));
         }
     }
 
-    /// Who makes this request. If that was forgotten the connection closes, and the next one tells it again.
+    /// Returns the identities of the request's client. If they were evicted, closes the connection; the next one resends them.
     pub(super) fn asker(&mut self, session: i64, origin: &Origin) -> Option<Arc<Identities>> {
         let ids = self.clients.identities(session, origin);
         if ids.is_none() {
@@ -140,7 +141,7 @@ impl Node {
         if origin.server == self.server() { Holder::Shard(origin.shard) } else { Holder::Server(origin.server) }
     }
 
-    /// The connection that has a session which all servers know, as proposed so far.
+    /// Returns the connection that owns a global session, including proposed changes.
     fn owner(&self, session: i64, state: &State) -> Option<Origin> {
         if let Some(moved) = self.moved.get(&session) {
             return Some(moved.owner);
@@ -150,13 +151,13 @@ impl Node {
         known.or_else(|| state.session(session).map(|s| s.owner).inspect(|owner| self.last_owner.set(Some((asked, *owner)))))
     }
 
-    /// Whether the session is known, to all or to the server that this comes from, and this connection is its owner.
+    /// Returns whether the session exists, globally or on the request's server, and this connection owns it.
     fn owns(&self, origin: &Origin, submit: &Submit<'_>, state: &State) -> bool {
         self.owner(submit.session, state).map_or_else(|| self.is_local(submit), |owner| owner.is_connection_of(origin))
     }
 
     fn create_session(&mut self, origin: &Origin, body: &[u8], state: &State, now_ms: u64, wall_ms: i64) {
-        let mut terms = Terms::decode(body).expect("it was checked where it came in");
+        let mut terms = Terms::decode(body).expect("request was validated on arrival");
         let zxid = self.next_zxid();
         let session = session_id(origin.server, zxid, |id| state.session(id).is_some());
         if self.config.zookeeper_passwords {
@@ -169,13 +170,13 @@ impl Node {
         let Terms { timeout_ms, password } = terms;
         let ours_ms = self.deadlines.turn(now_ms);
         self.deadlines.start(session, timeout_ms, self.holder(owner), ours_ms);
-        // Its time may be over before it is there.
+        // The session can expire before its creation is applied.
         self.moved.insert(session, Moved { at: zxid, owner: *owner, password });
         self.propose(zxid, wall_ms, session, owner, Op::CreateSession { timeout_ms, password });
     }
 
     fn attach_session(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, now_ms: u64, wall_ms: i64) {
-        let terms = Terms::decode(submit.body).expect("it was checked where it came in");
+        let terms = Terms::decode(submit.body).expect("request was validated on arrival");
         let is_known = self.owner(submit.session, state).is_some();
         let proposed = self.moved.get(&submit.session).map(|moved| moved.password);
         let password = proposed.or(state.session(submit.session).map(|s| s.password)).or(submit.local.map(|local| local.terms.password));
@@ -199,7 +200,7 @@ impl Node {
             return self.propose(zxid, wall_ms, session, &origin, Op::Error { code: Code::SESSION_EXPIRED });
         }
         self.clients.forget(session);
-        // Later writes wait for so large a step anyway, and going through its nodes here would make reads wait, too.
+        // A large close skips the overlay: later writes wait for it anyway, and walking its nodes here would also stall reads.
         if !self.begin_step(zxid, work::weight_owned(state, session), true) {
             self.prepare.close_session(&Asker::new(state, session, &Identities::default(), zxid, wall_ms));
         }
@@ -214,7 +215,7 @@ impl Node {
         }
         let Some(ids) = self.asker(submit.session, origin) else { return };
         self.identify(submit.session, &ids, wall_ms);
-        let request = Request::decode(submit.opcode, submit.body).expect("it was decoded where it came in");
+        let request = Request::decode(submit.opcode, submit.body).expect("request was validated on arrival");
         let local = submit.local.filter(|_| self.owner(submit.session, state).is_none());
         let upgrading = self.config.local.upgrading;
         if let Some(Local { terms, .. }) = local
@@ -242,7 +243,7 @@ impl Node {
         self.propose(zxid, wall_ms, session, origin, decision.op());
     }
 
-    /// Whoever looks at the history can see who it was.
+    /// Logs the client's address and user when due, so that the history shows the author of each write.
     pub(super) fn identify(&mut self, session: i64, ids: &Identities, wall_ms: i64) {
         if self.zab.version() >= version::IDENTITIES_AND_TREES && self.clients.is_news_for_history(session, wall_ms) {
             let (zxid, address) = (self.next_zxid(), ids.address().map_or(String::new(), |address| address.to_canonical().to_string()));
@@ -250,7 +251,7 @@ impl Node {
         }
     }
 
-    /// Deletes what is due; age and emptiness are checked once more against what is proposed.
+    /// Deletes due container and TTL nodes. Age and emptiness are rechecked against proposed transactions.
     pub(super) fn reap(&mut self, state: &State, wall_ms: i64) {
         let ReapConfig { interval_ms, per_minute_max, never_used_ms } = self.config.reap;
         let most = (per_minute_max as u64 * interval_ms / 60_000).max(1) as usize;
@@ -259,8 +260,8 @@ impl Node {
         let mut weight = 0;
         for path in candidates.map(|node| node.path()) {
             let zxid = self.next_zxid();
-            let nobody = Identities::default();
-            if let Some(planned) = self.prepare.reap(&Asker::new(state, 0, &nobody, zxid, wall_ms), &path) {
+            let no_ids = Identities::default();
+            if let Some(planned) = self.prepare.reap(&Asker::new(state, 0, &no_ids, zxid, wall_ms), &path) {
                 self.propose(zxid, wall_ms, 0, &Origin::default(), Op::Change(planned.change()));
             }
             weight += path::weight(&path) as usize;
@@ -271,15 +272,15 @@ impl Node {
     }
 }
 
-/// The id of the session that the transaction `zxid` creates: the server in the top byte (1 to 127, so that ids are
-/// positive and never look like a TTL), the zxid below, which no other transaction ever has. Only a session that came from a
-/// ZooKeeper may be there already; then the topmost bits of the zxid change.
+/// Returns the id of the session that transaction `zxid` creates. The top byte is the server id (1 to 127, so that ids are positive and
+/// never look like a TTL), and the rest is the unique zxid. Only a session imported from ZooKeeper can collide; then the top bits of the
+/// zxid part are varied.
 fn session_id(server: u16, zxid: Zxid, is_taken: impl Fn(i64) -> bool) -> i64 {
     let id = (i64::from(server & 0x7f) << 56) | (zxid.0 & 0x00ff_ffff_ffff_ffff) as i64;
     (0..=0xff).map(|bits| id ^ bits << 48).find(|id| !is_taken(*id)).unwrap_or(id)
 }
 
-/// Whether a request may take room for good.
+/// Returns whether a request can permanently use more space.
 fn grows(opcode: i32) -> bool {
     let shrinks = matches!(opcode, opcode::DELETE | REMOVE_RECURSIVE | TRY_REMOVE | opcode::CLOSE_SESSION);
     !shrinks && !matches!(opcode, LEAD | op::LEADS | opcode::SYNC | op::BARRIER | op::ATTACH_SESSION | op::FORGET)

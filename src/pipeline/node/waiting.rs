@@ -1,5 +1,6 @@
-//! Requests that wait: for a leader, for what a leader makes of them, or for what the next leader's history says of them. All of it
-//! is counted, so that it can be bounded. Refuses to hold anybody up: the Node asks for the bytes and decides.
+//! Queues of requests that wait for a leader, for the leader's response, or for the next leader's history.
+//!
+//! The queues only report their sizes; the sequencer enforces the limits.
 
 use super::super::id_map::IdMap;
 use super::super::identities::Identities;
@@ -9,23 +10,23 @@ use crate::wire::version::RELAYS;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Requests that wait for a leader, or for this one to begin or to have room, in the order in which they came.
+/// Requests in arrival order that wait for a leader, or for this leader to start or to have capacity.
 #[derive(Default)]
 pub(super) struct Parked {
     requests: VecDeque<ParkedRequest>,
     aside: Aside,
-    /// Of both.
+    /// Total of `requests` and `aside`.
     bytes: usize,
     by_server: BTreeMap<u16, usize>,
 }
 
-/// Where it came from, and its record.
+/// An encoded request and its source.
 pub(super) struct ParkedRequest {
     pub server: u16,
     pub boot: u32,
     pub shard: u16,
     record: Vec<u8>,
-    /// It is known to ask for a large step.
+    /// The request is known to be a large transaction.
     pub is_large: bool,
 }
 
@@ -40,7 +41,7 @@ impl ParkedRequest {
     }
 }
 
-/// Requests that let others pass, see `pace`.
+/// Deferred requests, which others may overtake: see `pace`.
 #[derive(Default)]
 struct Aside {
     requests: Vec<ParkedRequest>,
@@ -59,7 +60,7 @@ impl Parked {
         self.requests.push_back(request);
     }
 
-    /// The request that was popped last stays, but does not come up again before [`Parked::recall`].
+    /// Defers the request that was popped last until [`Parked::recall`].
     pub fn set_aside(&mut self, request: ParkedRequest) {
         self.count(&request);
         self.aside.bytes += request.record.len();
@@ -67,7 +68,7 @@ impl Parked {
         self.aside.requests.push(request);
     }
 
-    /// What was set aside is first in line again.
+    /// Moves the deferred requests back to the front of the queue.
     pub fn recall(&mut self) {
         std::mem::take(&mut self.aside).requests.into_iter().rev().for_each(|request| self.requests.push_front(request));
     }
@@ -87,7 +88,7 @@ impl Parked {
         Some(request)
     }
 
-    /// Goes before everything that waits already. In the order in which it came.
+    /// Puts `requests` at the front of the queue, keeping their order.
     pub fn push_front(&mut self, requests: Vec<ParkedRequest>) {
         for request in requests.into_iter().rev() {
             self.count(&request);
@@ -99,7 +100,7 @@ impl Parked {
         *self = Parked::default();
     }
 
-    /// Only what came from this server is left: the others see to theirs.
+    /// Drops the requests of all other servers, which resubmit their own.
     pub fn keep_only(&mut self, server: u16) {
         self.recall();
         self.requests.retain(|request| request.server == server);
@@ -107,7 +108,7 @@ impl Parked {
         self.bytes = self.bytes_of(server);
     }
 
-    /// What came from a server whose connection is gone: it sees to that itself.
+    /// Drops the requests of a disconnected server, which resubmits them itself.
     pub fn forget(&mut self, server: u16) {
         if let Some(bytes) = self.by_server.remove(&server).filter(|bytes| *bytes > 0) {
             self.recall();
@@ -116,7 +117,7 @@ impl Parked {
         }
     }
 
-    /// But for what is set aside.
+    /// Ignores deferred requests.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
@@ -125,25 +126,25 @@ impl Parked {
         self.bytes
     }
 
-    /// Of one server.
+    /// Returns the bytes queued for one server.
     pub fn bytes_of(&self, server: u16) -> usize {
         self.by_server.get(&server).copied().unwrap_or(0)
     }
 }
 
-/// A request of ours that is with a leader.
+/// A local request that has been sent to a leader.
 struct Sent {
-    /// Rises from one to the next.
+    /// Position in sending order.
     number: u64,
     sequence: u32,
     record: Vec<u8>,
-    /// Who asked, as he was then.
+    /// The client's identities when the request was sent.
     who: Option<Arc<Identities>>,
 }
 
 impl Sent {
-    /// The record for a leader that knows nobody. By now the client may have shown to be somebody else. Who wanted another leader gets to
-    /// know whether that is this one, if the ensemble's `version` has a question for that.
+    /// Re-encodes the request for a new leader with its original identities, since the client may have added more. A leadership transfer
+    /// becomes a query whether the new leader is the target, if the ensemble's protocol `version` supports that.
     fn told_again(self, version: u16) -> Vec<u8> {
         let Up::Submit(submit) = Up::decode(&self.record) else { unreachable!("only submits are forwarded") };
         let opcode = if submit.opcode == LEAD && version >= RELAYS { op::LEADS } else { submit.opcode };
@@ -155,7 +156,7 @@ impl Sent {
     }
 }
 
-/// Requests of ours that are with the leader, this server or another one: neither a transaction nor an answer has come back.
+/// Local requests sent to the leader, which may be this server, for which no transaction or response has arrived.
 #[derive(Default)]
 pub(super) struct Forwarded {
     requests: IdMap<(u16, u64, u32), Sent>,
@@ -164,7 +165,7 @@ pub(super) struct Forwarded {
 }
 
 impl Forwarded {
-    /// A request of a connection of a shard, by its sequence number.
+    /// Records a request, keyed by shard, connection and sequence number.
     pub fn sent(&mut self, shard: u16, conn: u64, sequence: u32, record: Vec<u8>, who: Option<Arc<Identities>>) {
         self.bytes += record.len();
         self.requests.insert((shard, conn, sequence), Sent { number: self.next_number, sequence, record, who });
@@ -175,7 +176,7 @@ impl Forwarded {
         self.requests.contains_key(&(shard, conn, sequence))
     }
 
-    /// False: it is not with the leader, or not any more.
+    /// Removes a request. Returns false if it was not outstanding.
     pub fn done(&mut self, shard: u16, conn: u64, sequence: u32) -> bool {
         let request = self.requests.remove(&(shard, conn, sequence));
         self.bytes -= request.as_ref().map_or(0, |request| request.record.len());
@@ -195,14 +196,14 @@ impl Forwarded {
         self.bytes
     }
 
-    /// The longest of them. Looks at all.
+    /// Returns the size of the largest request, in linear time.
     pub fn longest_bytes(&self) -> usize {
         self.requests.values().map(|request| request.record.len()).max().unwrap_or(0)
     }
 }
 
-/// Requests that were with a leader when it was lost. Each is in the next leader's history, or it never happened: a leader orders
-/// what a connection sends in its order, so the transaction of one request settles those before it, too.
+/// Requests that were in flight when the leader was lost. Each is either in the next leader's history or was never executed. A leader
+/// preserves each connection's order, so finding one request also resolves those before it.
 #[derive(Default)]
 pub(super) struct Undecided {
     /// By shard and connection, oldest first.
@@ -210,7 +211,7 @@ pub(super) struct Undecided {
 }
 
 impl Undecided {
-    /// The leader is gone, and with it whatever it would have answered.
+    /// Takes over all forwarded requests after the leader is lost.
     pub fn add(&mut self, forwarded: &mut Forwarded) {
         let mut requests: Vec<_> = forwarded.requests.drain().collect();
         forwarded.bytes = 0;
@@ -228,8 +229,8 @@ impl Undecided {
         self.by_conn.clear();
     }
 
-    /// The request is in the history. Returns the records of those before it on the same connection, which are not, with their
-    /// sequence numbers: the leader had answered them without a transaction, and the answers were lost with it.
+    /// Resolves a request that was found in the history. Returns the sequence numbers and records of the connection's earlier requests: the
+    /// old leader responded to them without a transaction, and those responses were lost.
     pub fn found(&mut self, shard: u16, conn: u64, sequence: u32) -> Vec<(u32, Vec<u8>)> {
         let Some(requests) = self.by_conn.get_mut(&(shard, conn)) else { return Vec::new() };
         let Some(at) = requests.iter().position(|sent| sent.sequence == sequence) else { return Vec::new() };
@@ -240,7 +241,7 @@ impl Undecided {
         before
     }
 
-    /// The next leader's history is here: what is left never happened. In the order in which it came.
+    /// Takes the remaining requests, in their original order. Call once the new leader's history is known not to contain them.
     pub fn take(&mut self, server: u16, boot: u32, version: u16) -> Vec<ParkedRequest> {
         let requests = self.by_conn.drain().flat_map(|((shard, _), requests)| requests.into_iter().map(move |sent| (shard, sent)));
         let mut requests: Vec<(u16, Sent)> = requests.collect();
@@ -297,7 +298,7 @@ mod tests {
         assert_eq!(undecided.found(0, 7, 2), []);
         let again: Vec<Vec<u8>> = undecided.take(1, 1, RELAYS).into_iter().map(|request| request.record).collect();
         let sync = opcode::SYNC;
-        // No wish for a leader is carried out twice.
+        // A leadership transfer is never executed twice.
         assert_eq!(again, [record(8, 1, sync), record(7, 3, sync), record(8, 2, sync), record(8, 3, op::LEADS)]);
         assert!(undecided.is_empty());
     }
