@@ -1,5 +1,5 @@
-//! What a shard answers by itself, now or in its turn: behind the writes of its own connection, when there is time and memory.
-//! Refuses to let a read see a write behind it.
+//! Requests that a shard serves itself. A read runs at once, or after its connection's earlier writes and when the time and memory budgets
+//! allow. It never observes a later write of its own connection.
 
 use super::super::conn::Conn;
 use super::super::identities::{Identities, Verdicts};
@@ -15,12 +15,12 @@ use crate::wire::response;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Answers that must not wait may be so many times as long as those that may.
+/// Output may reach this multiple of `output_bytes_max` for responses that cannot be delayed.
 const OUTGROWN: usize = 4;
-/// A setWatches beyond this length is done in pieces.
+/// A setWatches request longer than this is processed in chunks.
 const PIECE_BYTES: usize = 128 << 10;
 
-/// What became of a read.
+/// Response size, cost and ACL result of a read.
 #[derive(Clone, Copy)]
 pub(super) struct Outcome {
     reply_bytes: usize,
@@ -49,10 +49,10 @@ impl Replica {
         Ok(())
     }
 
-    /// A long setWatches takes several turns. What changes meanwhile is noticed either way: by a watch that is there already, or
-    /// when its path's turn comes.
+    /// Processes a long setWatches over several loop iterations. A concurrent change is detected either by a watch that is already set, or
+    /// when its path is reached.
     fn watch_in_pieces(&mut self, conn: &mut Conn, frame: &[u8]) -> Result<(), Wait> {
-        let Some((xid, op, body)) = split_header(frame) else { unreachable!("it was split before") };
+        let Some((xid, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
         if !conn.pending.is_empty() {
             return Err(Wait::Turn);
         }
@@ -65,7 +65,7 @@ impl Replica {
             _ => None,
         };
         let Some(mut cursor) = conn.watches_set.take().or_else(begin) else {
-            // It is refused.
+            // Malformed or over the watch limit: the normal path produces the error.
             self.local(conn, frame);
             return Ok(());
         };
@@ -104,13 +104,13 @@ impl Replica {
         }
     }
 
-    /// Answers now if nothing waits before it, else in its turn.
+    /// Serves the request at once if nothing is pending on the connection; otherwise queues it.
     pub(super) fn local(&mut self, conn: &mut Conn, frame: &[u8]) {
         if conn.pending.is_empty() || crate::mutant!(ReadsOvertakeWrites) {
             let ids = conn.ids.clone();
             self.answer(conn, frame, &ids, self.now_us);
         } else {
-            // What is read may be what its own writes are about to make of it.
+            // The connection's pending writes may enlarge the response.
             let reply_bytes = work::held_reply_bytes(&self.state, conn.session, frame, conn.write_bytes_max);
             conn.hold(frame, reply_bytes + conn.ids.encoded().len(), self.now_us);
             self.figures.outstanding += 1;
@@ -135,15 +135,15 @@ impl Replica {
             After::Close => self.close(conn),
             After::TooManyWatches(TooMany { most, what }) => {
                 self.figures.watches_refused += 1;
-                self.notice(Limit::Watches, conn.peer, || format!("a watch refused: there are {most} {what} already"));
+                self.notice(Limit::Watches, conn.peer, || format!("watch rejected: limit of {most} {what} reached"));
             }
         }
     }
 
-    /// What operators hear of a read that is answered.
+    /// Records a completed read in the statistics, the audit log and the sampler.
     #[inline]
     pub(super) fn account(&mut self, conn: &mut Conn, frame: &[u8], ids: &Identities, at_us: u64, outcome: Outcome) {
-        let Some((xid, op, body)) = split_header(frame) else { unreachable!("it was split before") };
+        let Some((xid, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
         self.answered(conn, xid, op, at_us);
         if let Some(audit) = self.audit.as_mut().filter(|_| outcome.is_forbidden) {
             audit.refuses_read(conn, op, body);
@@ -151,20 +151,23 @@ impl Replica {
         self.sample(conn, ids, frame, outcome.reply_bytes, outcome.work, at_us);
     }
 
-    /// Before one more answer that cannot wait: what the connection reads may have grown since it asked.
+    /// Closes the connection if its unsent output is far above the limit. Needed before a response that cannot be delayed, because the data
+    /// may have grown since the request arrived.
     pub(super) fn close_if_outgrown(&mut self, conn: &mut Conn) -> bool {
         let bytes = conn.unsent();
         let is_outgrown = bytes > self.config.bounds.output_bytes_max.saturating_mul(OUTGROWN);
         if is_outgrown {
             self.figures.readers_closed += 1;
-            self.notice(Limit::Queued, conn.peer, || format!("has not read {bytes} bytes, and waits for more between writes, closed"));
+            self.notice(Limit::Queued, conn.peer, || {
+                format!("closing connection: {bytes} bytes unread, with more reads pending between writes")
+            });
             self.close(conn);
         }
         is_outgrown
     }
 
-    /// Answers held requests up to the next submit: now, so that they see no write behind them. Where there is none they can
-    /// wait until the client has read what it has.
+    /// Serves held requests up to the next submitted one. They must run now so that they do not observe that write. If no write follows,
+    /// they can wait until the client has read its output.
     pub(super) fn answer_held(&mut self, conn: &mut Conn) {
         if conn.ordered_work > 0 && conn.reads_next() {
             self.catch_up_urgently(conn);

@@ -1,5 +1,4 @@
-//! Auth packets: what a connection shows to be. Whoever tries passwords of the super user gets one answer per second and address.
-//! Refuses to judge credentials: `auth` does.
+//! Auth packet handling. Super user password attempts are throttled to one per second and address. `auth` verifies the credentials.
 
 use super::super::auth;
 use super::super::conn::Conn;
@@ -12,14 +11,15 @@ use crate::wire::response;
 use crate::wire::zxid::Zxid;
 
 impl Replica {
-    /// The reply goes out at once, before anything that waits (T16).
+    /// Handles an auth packet. The response is sent at once, ahead of pending requests (T16).
     pub(super) fn authenticate(&mut self, conn: &mut Conn, xid: i32, body: &[u8]) -> Result<(), Wait> {
         let Ok(Request::Auth { scheme, credentials }) = Request::decode(opcode::AUTH, body) else {
-            self.notice(Limit::Identities, conn.peer, || "an auth packet that does not parse, closed".into());
+            self.notice(Limit::Identities, conn.peer, || "closing connection: malformed auth packet".into());
             self.close(conn);
             return Ok(());
         };
-        // No identity, but a client that has lost its way. An error would end it; without an answer it tries another server.
+        // This scheme checks the ensemble's name and adds no identity. An error is fatal to the client, so a mismatch closes the connection
+        // without a response and the client tries another server.
         if scheme == "ensemble" && !self.config.auth.schemes.ensembles.is_empty() {
             if self.config.auth.schemes.is_ensemble(credentials.unwrap_or_default()) {
                 response::reply(&mut conn.output, xid, Zxid::ZERO, Code::OK);
@@ -27,7 +27,7 @@ impl Replica {
                 if let Some(audit) = &mut self.audit {
                     audit.refuses(conn, "addAuth", None);
                 }
-                self.notice(Limit::Identities, conn.peer, || "looks for another ensemble, closed".into());
+                self.notice(Limit::Identities, conn.peer, || "closing connection: ensemble name does not match".into());
                 self.close(conn);
             }
             return Ok(());
@@ -36,7 +36,7 @@ impl Replica {
         if claims_super {
             self.may_guess(conn)?;
         }
-        // The scheme `ip` does not look at credentials; every other one fails without.
+        // The `ip` scheme ignores credentials; all other schemes require them.
         let credentials = credentials.or((scheme == "ip").then_some(&[]));
         let address = conn.peer.ip().to_canonical();
         let shown = credentials.and_then(|credentials| auth::authenticate(&self.config.auth, &scheme, credentials, address));
@@ -47,8 +47,8 @@ impl Replica {
                 audit.refuses(conn, "addAuth", None);
             }
             let most = self.config.bounds.identities_bytes_max;
-            let why = too_long.map_or(String::new(), |bytes| format!(": {bytes} bytes of identities, at most {most}"));
-            self.notice(Limit::Identities, conn.peer, || format!("authentication failed{why}, closed"));
+            let why = too_long.map_or(String::new(), |bytes| format!(": identities take {bytes} bytes, limit is {most}"));
+            self.notice(Limit::Identities, conn.peer, || format!("closing connection: authentication failed{why}"));
             response::reply(&mut conn.output, xid, Zxid::ZERO, Code::AUTH_FAILED);
             self.close(conn);
             return Ok(());
@@ -60,15 +60,15 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether somebody at the connection's address may try a password of a super user now.
+    /// Checks whether the connection's address may attempt a super user login now.
     pub(super) fn may_guess(&self, conn: &Conn) -> Result<(), Wait> {
         self.guesses.wait_until_ms(conn.peer.ip(), self.now_ms).map_or(Ok(()), |until_ms| Err(Wait::Until(until_ms)))
     }
 
-    /// It was a wrong one.
+    /// Records a failed super user login.
     pub(super) fn guessed(&mut self, conn: &Conn) {
         self.figures.auth_failures += 1;
         self.guesses.wrong(conn.peer.ip(), self.now_ms);
-        self.notice(Limit::Guesses, conn.peer, || "a wrong password for the super user".into());
+        self.notice(Limit::Guesses, conn.peer, || "wrong password for the super user".into());
     }
 }

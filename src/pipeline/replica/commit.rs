@@ -1,5 +1,6 @@
-//! What comes back from the pipeline: committed batches, applied in order, and answers that are not transactions.
-//! Watch events go out first, then the reply, from the connection that asked. Refuses to skip or reorder anything.
+//! Handles the pipeline's output: committed batches, and responses that have no transaction.
+//!
+//! Batches are applied in order and none is skipped. A transaction's watch events are sent before its response.
 
 use super::super::committed::{BatchTimes, Committed, Step};
 use super::super::conn::{Conn, Pending, Phase, Submitted};
@@ -16,9 +17,8 @@ use crate::wire::txn::{ArchivedChange, ArchivedOp, ArchivedOrigin, ArchivedTxn, 
 use std::sync::Arc;
 
 impl Replica {
-    /// Passes a committed batch: watch events, replies, in this order for every transaction, then the view of the tree moves on.
-    /// Answers that were sent before the batch was published must have been given to `down` already: some belong between its
-    /// transactions.
+    /// Applies a committed batch: sends each transaction's watch events and then its response, and finally advances the view of the tree.
+    /// Responses emitted before the batch must already have been passed to `down`, because some belong between its transactions.
     pub fn apply(&mut self, committed: &Arc<Committed>) {
         for (index, (txn, step)) in committed.steps().enumerate() {
             if let Some(view) = step.before {
@@ -65,8 +65,7 @@ impl Replica {
         }
     }
 
-    /// From here on reads see `view`, and connections that were answered go on: what they have asked for next must see the
-    /// writes before it.
+    /// Switches reads to `view` and resumes the connections that received a response, whose next requests must see those writes.
     fn move_on(&mut self, view: &Arc<View>) {
         self.state = view.clone();
         self.go_on();
@@ -87,7 +86,7 @@ impl Replica {
         origin.boot == self.config.boot && origin.server == self.config.server && origin.shard == self.config.shard
     }
 
-    /// A session has ended, or has gone to another connection: those that hold it close, but for the one that has asked for it.
+    /// Closes the connection of a session that has ended or moved, unless that connection made the request.
     fn leave_session(&mut self, session: i64, ended: bool, asker: Option<ConnId>) {
         if ended {
             self.founders.remove(session);
@@ -95,12 +94,12 @@ impl Replica {
         let Some(&id) = self.sessions.get(&session).filter(|id| asker != Some(**id)) else { return };
         self.with_conn(id, |replica, conn| {
             let why = if ended { "expired or was closed elsewhere" } else { "moved to another connection" };
-            tracing::info!("{}: session 0x{session:x} {why}, closed", conn.peer);
+            tracing::info!(address = %conn.peer, session = %format_args!("0x{session:x}"), "closing connection: session {why}");
             replica.close(conn);
         });
     }
 
-    /// Answers the request whose transaction was just applied, then what was waiting behind it.
+    /// Responds to the request whose transaction was just applied, and schedules the connection to resume.
     fn complete(&mut self, conn: &mut Conn, txn: &ArchivedTxn<'_>, step: Step<'_>, times: Option<&BatchTimes>) {
         let Some(submitted) = self.take_submitted(conn, txn.origin.sequence.to_native()) else { return };
         let Submitted { xid, opcode: op, at_us, price, .. } = submitted;
@@ -148,7 +147,7 @@ impl Replica {
             }
             ArchivedOp::MembersSettled => {
                 let mark = response::begin_reply(out, xid, zxid, Code::OK);
-                let config = self.state.find(path::CONFIG).expect("nobody can delete it");
+                let config = self.state.find(path::CONFIG).expect("the config node cannot be deleted");
                 jute::write_buffer(out, config.data());
                 config.stat().encode(out);
                 response::end_frame(out, mark);
@@ -176,7 +175,7 @@ impl Replica {
         self.may_go_on.push(conn.id);
     }
 
-    /// The head of the FIFO, if it is this submit. A connection that is closing has none.
+    /// Pops the connection's oldest pending request if it has sequence number `wanted`. A closing connection has none.
     fn take_submitted(&mut self, conn: &mut Conn, wanted: u32) -> Option<Submitted> {
         if conn.phase == Phase::Closing {
             return None;
@@ -194,16 +193,16 @@ impl Replica {
         Some(submitted)
     }
 
-    /// What came for this connection answers something else than was due. A leader elsewhere is not to be trusted with the
-    /// order: the connection closes, so that its client does not take one answer for another.
+    /// Closes the connection after an out-of-order response, so that the client cannot match it to the wrong request. A remote leader is
+    /// not trusted to keep the order; on a standalone server this is a bug.
     fn astray(&mut self, conn: &mut Conn) {
-        assert!(!self.config.alone, "answers come in the order of submits, connection {:?}", conn.id);
-        tracing::error!("{}: the leader has answered something else than was due, closed", conn.peer);
+        assert!(!self.config.alone, "out-of-order response on connection {:?}", conn.id);
+        tracing::error!(address = %conn.peer, "closing connection: out-of-order response from the leader");
         self.figures.answers_astray += 1;
         self.close(conn);
     }
 
-    /// What is not a transaction.
+    /// Handles a message from the sequencer that is not a transaction.
     pub fn down(&mut self, message: Down) {
         match message {
             Down::Route { number, open } => self.reroute(number, open),
@@ -223,7 +222,7 @@ impl Replica {
         }
     }
 
-    /// Gives an answer that is due, unless reads before it wait for the view of the tree to move on.
+    /// Delivers a due response, unless earlier reads are waiting for the view to advance.
     fn release(&mut self, message: Deferred) {
         if self.conn_mut(message.conn).is_some_and(|conn| conn.reads_next()) {
             return self.behind_reads.push_back(message);
@@ -271,7 +270,7 @@ impl Replica {
     }
 }
 
-/// The path that a transaction is about, or the first of them; empty if there is none.
+/// Returns the first path that a transaction affects, or an empty string.
 fn subject<'a>(txn: &'a ArchivedTxn<'_>) -> &'a str {
     match &txn.op {
         ArchivedOp::Change(change) => path_of(change),
@@ -293,7 +292,7 @@ fn path_of<'a>(change: &'a ArchivedChange<'_>) -> &'a str {
     }
 }
 
-/// The record of a successful change.
+/// Encodes the result record of a successful change.
 fn result_body(out: &mut Vec<u8>, change: &ArchivedChange<'_>, result: &OpResult) {
     if let ArchivedChange::Create { path, .. } | ArchivedChange::CreateSkipped { path } = change {
         jute::write_string(out, path);
@@ -301,19 +300,19 @@ fn result_body(out: &mut Vec<u8>, change: &ArchivedChange<'_>, result: &OpResult
     match result {
         OpResult::Created { stat: Some(stat) } | OpResult::DataSet { stat } | OpResult::AclSet { stat } => stat.encode(out),
         OpResult::Created { stat: None } | OpResult::Deleted | OpResult::Checked => {}
-        OpResult::Error(code) => unreachable!("a change that was made has no error, not even {code}"),
+        OpResult::Error(code) => unreachable!("successful change has error code {code}"),
     }
 }
 
-/// The type of a result inside a multi; creates that return a Stat all look like create2 (T03). Extensions are answered
-/// as what they vary: clients that go by the type find records that they know.
+/// Returns the result type within a multi response. All creates that return a Stat use create2 (T03). Extensions use the type of the
+/// standard operation they extend, so that clients can decode the record.
 fn multi_kind(change: &ArchivedChange<'_>) -> i32 {
     match change {
         ArchivedChange::Create { with_stat: false, .. } | ArchivedChange::CreateSkipped { .. } => opcode::CREATE,
         ArchivedChange::Create { .. } => opcode::CREATE2,
         ArchivedChange::Delete { .. } | ArchivedChange::DeleteTree { .. } | ArchivedChange::DeleteSkipped => opcode::DELETE,
         ArchivedChange::SetData { .. } => opcode::SET_DATA,
-        // Not in a multi of ours.
+        // Never part of a multi that Falconer prepares.
         ArchivedChange::SetAcl { .. } => opcode::SET_ACL,
         ArchivedChange::Check => opcode::CHECK,
     }

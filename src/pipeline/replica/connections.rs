@@ -1,5 +1,4 @@
-//! The connections of a shard: how they come and go, who borrows one, what they hold all together.
-//! Refuses to look at requests.
+//! A shard's connection table: accepting, closing and borrowing connections, flushing their output, and tracking their total memory.
 
 use super::super::backlog::PIECE_BYTES;
 use super::super::conn::{Conn, Phase};
@@ -10,22 +9,22 @@ use super::{Action, Census, Replica};
 use std::fmt::Display;
 use std::net::SocketAddr;
 
-/// Forgetting one takes about a tenth of a microsecond.
+/// Dropping one watch takes about 0.1 us.
 const WATCHES_DROPPED_PER_TURN: usize = 5000;
-/// Connections that hear of changes in one turn. Each takes the kernel some 10 us, and others wait for their answers meanwhile.
+/// Connections flushed per loop iteration for watch events alone. Each costs about 10 us in the kernel, which delays responses.
 const TOLD_PER_TURN: usize = 200;
-/// So many bytes take as long as one more connection.
+/// Sending this many bytes costs as much as flushing one more connection.
 const BYTES_PER_TOLD: usize = 8 << 10;
 
 impl Replica {
-    /// A new socket. None: too many connections; close it.
+    /// Registers a new socket. Returns `None` if the caller must close it: a connection limit is reached or the server is stopping.
     pub fn accept(&mut self, peer: SocketAddr, census: Census, entropy: [u8; 16]) -> Option<ConnId> {
         if self.leaving.is_some() {
             return None;
         }
         if let Some(why) = self.refusal(peer, census) {
             self.figures.connections_rejected += 1;
-            self.notice(Limit::Connections, peer, || format!("refused, {why}"));
+            self.notice(Limit::Connections, peer, || format!("connection rejected: {why}"));
             return None;
         }
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -40,7 +39,7 @@ impl Replica {
         Some(id)
     }
 
-    /// Why a new connection is too many, if it is.
+    /// Returns the connection limit that a new connection would exceed, if any.
     fn refusal(&self, peer: SocketAddr, census: Census) -> Option<String> {
         let config = &self.config;
         let exempt = config.loopback_exempt && peer.ip().to_canonical().is_loopback();
@@ -52,7 +51,7 @@ impl Replica {
         (most > 0 && census.total >= most).then(|| format!("too many connections (maxCnxns {most})"))
     }
 
-    /// The socket is gone.
+    /// Reports that the socket is closed.
     pub fn closed(&mut self, id: ConnId) {
         let Some(conn) = self.take(id) else { return };
         self.forget(&conn);
@@ -62,8 +61,8 @@ impl Replica {
         self.figures.connections -= 1;
     }
 
-    /// A connection is of no use any more: its claim on the session goes at once, its watches as fast as there is time. They tell
-    /// nobody anything. That the session was heard of is still told.
+    /// Releases a connection's resources. Its session is detached at once and its watches, which no longer fire, are dropped incrementally.
+    /// Pending session activity is still reported.
     fn forget(&mut self, conn: &Conn) {
         self.end_attaching(conn);
         if conn.touched {
@@ -82,7 +81,7 @@ impl Replica {
         }
     }
 
-    /// Of connections that are gone, as many as this turn has time for.
+    /// Drops watches of closed connections, up to this loop iteration's budget.
     pub(super) fn drop_watches(&mut self) {
         while let Some(conn) = self.departed.front().copied() {
             self.watches_dropped += self.watches.drop_conn(conn, WATCHES_DROPPED_PER_TURN - self.watches_dropped);
@@ -102,14 +101,14 @@ impl Replica {
         }
     }
 
-    /// What protects the connection has failed: it is closed, and the log says why.
+    /// Closes a connection whose TLS layer failed, and logs the reason.
     pub fn refuse(&mut self, id: ConnId, why: &dyn Display) {
         self.with_conn(id, |replica, conn| {
             replica.figures.handshakes_failed += 1;
             if let Some(audit) = &mut replica.audit {
                 audit.refuses(conn, "handshake", None);
             }
-            replica.notice(Limit::Tls, conn.peer, || format!("{why}, closed"));
+            replica.notice(Limit::Tls, conn.peer, || format!("closing connection: {why}"));
             replica.close(conn);
         });
     }
@@ -129,7 +128,7 @@ impl Replica {
         self.conns[slot] = Some(conn);
     }
 
-    /// Runs `f` on a connection that is still there, and queues what it made it send.
+    /// Runs `f` on the connection if it still exists, then schedules a flush of any output.
     pub(super) fn with_conn(&mut self, id: ConnId, f: impl FnOnce(&mut Replica, &mut Conn)) {
         let Some(mut conn) = self.take(id) else { return };
         self.weigh(&conn, u64::wrapping_sub);
@@ -139,14 +138,14 @@ impl Replica {
         self.put(conn);
     }
 
-    /// Takes what the connection holds out of the sums while it is worked on, or in again.
+    /// Subtracts the connection's memory from the shard's totals before it is modified, or adds it back afterwards.
     fn weigh(&mut self, conn: &Conn, change: fn(u64, u64) -> u64) {
         self.figures.unparsed_bytes = change(self.figures.unparsed_bytes, conn.unparsed() as u64);
         self.figures.queued_bytes = change(self.figures.queued_bytes, conn.queued() as u64);
         self.figures.held_bytes = change(self.figures.held_bytes, conn.held() as u64);
     }
 
-    /// Who waits for an answer comes before those who only have something to hear.
+    /// Schedules a flush. Connections with responses go before those that have only watch events.
     fn queue_flush(&mut self, conn: &mut Conn) {
         if !conn.wants_flush() {
             return;
@@ -159,14 +158,14 @@ impl Replica {
         }
     }
 
-    /// The next one that has something to hear, as long as this turn has time for it.
+    /// Returns the next low-priority flush, within this loop iteration's budget.
     pub(super) fn next_to_hear(&mut self) -> Option<Action> {
         while self.told < TOLD_PER_TURN
             && let Some(id) = self.hearing.pop_front()
         {
             let Some(conn) = self.conn_mut(id) else { continue };
             conn.hears_later = false;
-            // It may have heard it with an answer.
+            // The events may already have been sent with a response.
             if conn.wants_flush() {
                 let bytes = conn.unsent().min(PIECE_BYTES);
                 self.told += 1 + bytes / BYTES_PER_TOLD;
@@ -177,7 +176,7 @@ impl Replica {
         None
     }
 
-    /// Takes the next bytes to send, in order. Nothing more is given out for this connection until `sent`.
+    /// Takes the next bytes to send. The connection yields no more output until `sent` is called.
     pub fn take_output(&mut self, id: ConnId) -> Vec<u8> {
         let Some(conn) = self.conn_mut(id) else { return Vec::new() };
         let (before, output, after) = (conn.unsent(), conn.take_output(), conn.unsent());
@@ -189,17 +188,17 @@ impl Replica {
         output
     }
 
-    /// Whether anything is left behind what was taken.
+    /// Returns whether more output follows the bytes in flight.
     pub fn has_output(&self, id: ConnId) -> bool {
         self.conn(id).is_some_and(|conn| conn.unsent() > conn.in_flight)
     }
 
-    /// All that a closing connection has left to send, for a host whose sockets take everything at once.
+    /// Takes all remaining output of a closing connection, for hosts whose sockets accept any amount.
     pub fn take_last_output(&mut self, id: ConnId) -> Vec<u8> {
         std::iter::repeat_with(|| self.take_output(id)).take_while(|piece| !piece.is_empty()).flatten().collect()
     }
 
-    /// The bytes of `take_output` are with the kernel; their buffer comes back.
+    /// Reports that the kernel has accepted the bytes from `take_output`, and recycles their buffer.
     pub fn sent(&mut self, id: ConnId, mut buffer: Vec<u8>) {
         if self.spare_outputs.len() < 64 && buffer.capacity() <= 256 << 10 {
             buffer.clear();
@@ -211,7 +210,7 @@ impl Replica {
         });
     }
 
-    /// A connection that is about to answer gets a buffer that another one has used before.
+    /// Gives the connection a recycled output buffer if it has none.
     pub(super) fn lend_output(&mut self, conn: &mut Conn) {
         if conn.output.capacity() == 0 {
             conn.output = self.spare_outputs.pop().unwrap_or_default();

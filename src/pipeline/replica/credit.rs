@@ -1,21 +1,22 @@
-//! All shards of a server have one pipeline, and a small write waits for whatever is with it. So that this does not grow with the number of
-//! shards, writes beyond a connection's small share need *credit*, which shards borrow from one pool, first come first served.
-//! A write that takes a shard's whole share is a *dear* one: for these the shards reserve turns instead.
-//! Refuses to touch what is shared for a small write.
+//! Limits the write work that all shards together have in the pipeline.
+//!
+//! A small write waits for everything already in the pipeline. To keep that delay independent of the number of shards, writes beyond a
+//! connection's small budget need *credit*, which shards borrow from one pool in FIFO order. For an *expensive* write, one that uses a
+//! shard's whole budget, the shard reserves a time slot instead. Small writes never touch the shared state.
 
 use crate::limits::{LENT_WORK_MAX, ORDERED_WORK_MAX};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The least that is borrowed at a time: some hundred small writes.
+/// Minimum amount borrowed at a time: a few hundred small writes.
 const LOAN_MIN: u64 = 500_000;
 
-/// The pipeline's time, common to the shards of a server. These numbers guard no memory: they only decide who waits.
+/// Pipeline time shared by the shards of a server. The atomics protect no memory; they only decide which shard waits.
 #[derive(Default, Debug)]
 pub struct CreditPool {
     lent: AtomicU64,
-    /// Shards that have to wait draw a ticket.
+    /// A shard that has to wait takes a ticket.
     next_ticket: AtomicU64,
     served_ticket: AtomicU64,
     dear_until_us: AtomicU64,
@@ -32,12 +33,12 @@ impl CreditPool {
 #[derive(Default)]
 pub(super) struct Credit {
     pool: Arc<CreditPool>,
-    /// Borrowed and not given back: `unspent`, `under_way`, and what is done.
+    /// Credit not yet returned: `unspent`, `under_way` and that of completed writes.
     borrowed: u64,
     unspent: u64,
     under_way: u64,
     ticket: Option<u64>,
-    /// When it is this shard's turn for a dear write, if one waits.
+    /// Start of the time slot reserved for a waiting expensive write.
     dear_from_us: Option<u64>,
 }
 
@@ -46,7 +47,7 @@ impl Credit {
         Credit { pool, ..Credit::default() }
     }
 
-    /// Whether a write of this price may go now. If not, the shard is in line.
+    /// Returns whether a write of this cost may be submitted now. If not, the shard joins the queue.
     pub fn covers(&mut self, price: u64, now_us: u64) -> bool {
         if price >= ORDERED_WORK_MAX {
             return self.has_turn(price, now_us);
@@ -60,7 +61,7 @@ impl Credit {
         self.unspent >= price
     }
 
-    /// Each turn is twice as long as its price, so that half of the time a small write waits for no dear one.
+    /// Reserves a slot twice as long as the write's cost, so that the pipeline is free of expensive writes half of the time.
     fn has_turn(&mut self, price: u64, now_us: u64) -> bool {
         let reserve = || self.pool.dear_until_us.update(Relaxed, Relaxed, |until_us| until_us.max(now_us) + 2 * price / 1000);
         *self.dear_from_us.get_or_insert_with(reserve) <= now_us
@@ -74,7 +75,7 @@ impl Credit {
         is_lent
     }
 
-    /// A write that was covered goes to the pipeline.
+    /// Spends the credit for a write that `covers` allowed.
     pub fn spend(&mut self, price: u64) {
         if price >= ORDERED_WORK_MAX {
             self.dear_from_us = None;
@@ -83,12 +84,12 @@ impl Credit {
         }
     }
 
-    /// Any write is done. They end about in their order, so it does not matter much which of them had credit.
+    /// Records the completion of any write. Writes complete roughly in order, so it hardly matters which of them used credit.
     pub fn done(&mut self, price: u64) {
         self.under_way = self.under_way.saturating_sub(price);
     }
 
-    /// If this shard is first in line and the pool has room, it gets enough for whichever write waits.
+    /// Borrows enough for any waiting write, if this shard is first in the queue and the pool has capacity.
     pub fn claim(&mut self) {
         let Some(ticket) = self.ticket else { return };
         self.settle();
@@ -98,7 +99,7 @@ impl Credit {
         }
     }
 
-    /// Gives back all that is not under way.
+    /// Returns all credit that is not in flight to the pool.
     pub fn settle(&mut self) {
         if self.borrowed > self.under_way {
             self.pool.lent.fetch_sub(self.borrowed - self.under_way, Relaxed);
@@ -106,7 +107,8 @@ impl Credit {
         }
     }
 
-    /// Others stand behind it, even if its own writer has gone: it must not sleep for long.
+    /// Returns whether the shard holds a ticket. If so it must not sleep for long, even if its writer is gone: other shards queue behind
+    /// it.
     pub fn is_in_line(&self) -> bool {
         self.ticket.is_some()
     }
@@ -146,7 +148,7 @@ mod tests {
             }
         }
         assert!(written.iter().all(|count| (95..=105).contains(count)), "{written:?}");
-        // The writers leave while their shards are in line.
+        // The writers disconnect while their shards are queued.
         under_way.into_iter().for_each(|k| shards[k].done(PRICE));
         for k in (0..16).cycle().take(16 * 17) {
             shards[k].claim();

@@ -1,6 +1,7 @@
-//! Watch events: who is told about what a transaction changed, each event encoded once, and only to those who may read the node.
-//! Those for which a turn has no time are kept (`watch::arrears`), and a connection hears its own before anything that came later.
-//! Refuses to remember what a connection may not see: that is gone, and its one-shot watch with it (T10).
+//! Watch event delivery. Each event is encoded once and sent only to watchers that may read the node.
+//!
+//! Events that exceed a loop iteration's budget go to the event backlog (`watch::arrears`), and a connection receives its backlog before
+//! any later output. An event that a connection may not see is dropped, and still consumes its one-shot watch (T10).
 
 use super::super::auth::perm;
 use super::super::committed::Committed;
@@ -21,27 +22,28 @@ use crate::wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// What a connection may take for its events in a turn that has no time left: some fifty of them, of a few watched paths.
+/// Event work allowed per connection once the iteration's budget is spent: about fifty events, on a few watched paths.
 const FEW_EVENTS_WORK: u64 = SMALL_SHARE / OVERDUE_MAX;
 const FEW_PATHS: usize = 8;
 
-/// What a shard needs to deliver events.
+/// A shard's watch delivery state.
 #[derive(Default)]
 pub(super) struct Delivery {
-    /// Of finding the watchers of the events of this turn, and of telling them.
+    /// Work spent in this loop iteration on finding and notifying watchers.
     pub work: u64,
-    /// Replies that wait for events, each with the number of the last one before it.
+    /// Responses waiting for backlogged events, each with the number of the last event that precedes it.
     pub withheld: BTreeMap<ConnId, VecDeque<(u64, Vec<u8>)>>,
     pub unmatched: VecDeque<Unmatched>,
-    /// Buffers that are used again.
+    /// Reusable buffers.
     frame: Vec<u8>,
     fired: Vec<u64>,
 }
 
 impl Replica {
-    /// Tells who watches these changes. Returns about how many events that makes. Events that have numbers, from `first_event` on, are kept.
+    /// Notifies the watchers of `changes` and returns the approximate number of events. If `first_event` is set, the events are numbered
+    /// from it and go to the backlog.
     pub(super) fn announce_changes(&mut self, committed: &Committed, changes: Changes, first_event: Option<u64>) -> usize {
-        // `settled`: a parent whose watches are all used up by this step.
+        // `settled`: a parent whose watches this transaction has already consumed.
         let (mut told, mut settled) = (0, None);
         for (nth, change) in (0..).zip(&committed.step(changes.step).changes[changes.range]) {
             let number = |which| first_event.map(|first| first + nth * EVENTS_PER_CHANGE + which);
@@ -63,8 +65,8 @@ impl Replica {
         told
     }
 
-    /// Delivers one event now if this turn has time for everybody whom it may concern, else keeps it. Returns about how many hear it;
-    /// 0 only if none of them has a watch that stays.
+    /// Delivers one event if this iteration's budget covers all its watchers; otherwise adds it to the backlog. Returns the approximate
+    /// number of recipients, which is 0 only if none has a persistent watch.
     fn announce(&mut self, kind: i32, path: &str, acl: &Option<Arc<[Acl]>>, zxid: Zxid, number: Option<u64>) -> usize {
         let search = if number.is_some() || self.delivery.work > self.config.event_work_max { Search::Bounded } else { Search::Complete };
         let audience = self.watches.audience(kind, path, search);
@@ -97,13 +99,13 @@ impl Replica {
         told
     }
 
-    /// Whether any connection may have to catch up.
+    /// Returns whether any connection may have undelivered events.
     pub fn has_arrears(&self) -> bool {
         self.watches.arrears_bytes() > 0 || !self.delivery.withheld.is_empty() || !self.delivery.unmatched.is_empty()
     }
 
-    /// Lets connections catch up that do not ask for anything, until the turn's time is over. While kept events take too much memory,
-    /// who needs more than a few of them has to go.
+    /// Delivers backlogged events to idle connections until the iteration's budget is spent. While the backlog exceeds its memory limit,
+    /// connections with more than a few events are closed.
     pub(super) fn deliver_arrears(&mut self) {
         self.match_changes(self.changes_per_turn().max(1));
         while self.delivery.unmatched.is_empty() && self.watches.arrears_bytes() > 0 && self.shares.turn_work < TURN_WORK_MAX {
@@ -120,7 +122,7 @@ impl Replica {
         }
     }
 
-    /// Whether the connection has all its events, now at the latest. If not, it waits for its turn.
+    /// Tries to deliver the connection's backlog and returns whether that succeeded. If not, the connection is queued.
     #[inline]
     pub(super) fn catches_up(&mut self, conn: &mut Conn) -> bool {
         !self.has_arrears() || conn.phase != Phase::Open || self.catch_up_or_wait(conn)
@@ -141,7 +143,7 @@ impl Replica {
         has_all
     }
 
-    /// Before an answer that cannot wait.
+    /// Delivers the connection's backlog or closes it. Used before a response that cannot be delayed.
     pub(super) fn catch_up_urgently(&mut self, conn: &mut Conn) {
         if self.catches_up(conn) {
             return;
@@ -163,11 +165,11 @@ impl Replica {
 
     fn close_behind(&mut self, conn: &mut Conn) {
         self.figures.watchers_closed += 1;
-        self.notice(Limit::Events, conn.peer, || "has more watch events than can be delivered in time, closed".into());
+        self.notice(Limit::Events, conn.peer, || "closing connection: watch events cannot be delivered fast enough".into());
         self.close(conn);
     }
 
-    /// Puts kept events into the output, and withheld replies between them. True: nothing is left to do for it.
+    /// Writes backlogged events to the output, interleaved with withheld responses. Returns true if nothing is left to deliver.
     fn catch_up(&mut self, conn: &mut Conn, work_max: u64) -> bool {
         let Replica { watches, delivery, config, figures, .. } = self;
         let (mut replies, verdicts) = (delivery.withheld.remove(&conn.id).unwrap_or_default(), Verdicts::default());
@@ -191,7 +193,7 @@ impl Replica {
         has_all || conn.phase == Phase::Closing
     }
 
-    /// What `answer` puts into the output leaves behind all events so far.
+    /// Runs `answer` and orders its output after all earlier watch events.
     pub(super) fn behind_events(&mut self, conn: &mut Conn, answer: impl FnOnce(&mut Replica, &mut Conn)) {
         if self.has_arrears() && conn.ends_next() {
             self.catch_up_urgently(conn);
@@ -208,7 +210,7 @@ impl Replica {
         }
     }
 
-    /// A client cannot be kept from causing events by not reading from it: who does not read them has to go.
+    /// Closes a connection with too many unread events. Backpressure cannot help: events occur even if its requests are not read.
     fn bound_events(&mut self, conn: &mut Conn) {
         let all = self.figures.queued_bytes + conn.queued() as u64;
         let squeezed = all > self.config.bounds.queued_bytes_max as u64;
@@ -216,18 +218,18 @@ impl Replica {
         let bytes = conn.event_bytes;
         if bytes > most && conn.phase == Phase::Open {
             self.figures.watchers_closed += 1;
-            self.notice(Limit::Events, conn.peer, || format!("has not read {bytes} bytes of watch events (at most {most}), closed"));
+            self.notice(Limit::Events, conn.peer, || format!("closing connection: {bytes} bytes of unread watch events, limit is {most}"));
             self.close(conn);
         }
     }
 }
 
-/// Puts the event into the connection's output, if it may see it.
+/// Appends the event to the connection's output if the ACL allows it.
 fn hear(conn: &mut Conn, event: Event<'_>, verdicts: &Verdicts, config: &ReplicaConfig, figures: &mut ShardFigures) {
     if conn.phase == Phase::Open && event.acl.is_none_or(|acl| verdicts.permits(&config.auth, acl, perm::READ, &conn.ids)) {
         conn.add_event(event.frame);
         figures.watch_bytes += event.frame.len() as u64;
-        // They are numbered from 1.
+        // Event types are numbered from 1.
         figures.events[(event.kind - 1) as usize % 4] += 1;
         figures.sent_besides += 1;
     }

@@ -1,5 +1,4 @@
-//! What a shard counts for operators, and how counting starts again.
-//! Refuses to decide anything by these numbers, but for the one of requests in progress.
+//! Shard statistics and request sampling. Only the counts of outstanding requests, connections and buffered bytes affect behaviour.
 
 use super::super::committed::BatchTimes;
 use super::super::conn::{Conn, ConnFigures};
@@ -12,70 +11,70 @@ use crate::timing::{Answers, Sizes};
 use crate::wire::code::Code;
 use crate::wire::operation::Operation;
 
-/// Figures of a shard, for the admin plane.
+/// Statistics of one shard, for the admin interfaces.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ShardFigures {
     pub connections: u64,
     pub received: u64,
     pub answers: Answers,
-    /// Watch events, and answers to four-letter words.
+    /// Watch events and responses to four-letter commands.
     pub sent_besides: u64,
     pub outstanding: u64,
-    /// Bytes of all frames, lengths included.
+    /// Bytes of all frames, including length prefixes.
     pub bytes_received: u64,
     pub connection_requests: u64,
     pub connections_rejected: u64,
     pub auth_failures: u64,
     /// Connections closed because TLS failed.
     pub handshakes_failed: u64,
-    /// Connections that did not shake hands in time.
+    /// Connections closed by the handshake timeout.
     pub sessionless_expired: u64,
     pub watch_bytes: u64,
-    /// Of everything that was sent, and of what was sent at once: last, least and most.
+    /// Total bytes sent, and the last, minimum and maximum size of one send.
     pub response_bytes: u64,
     pub response_sizes: Sizes,
-    /// Sessions that came from another connection.
+    /// Sessions resumed from another connection.
     pub sessions_resumed: u64,
-    /// Watch events: a node was created, deleted or changed, or its children were.
+    /// Watch events by type: created, deleted, data changed, children changed.
     pub events: [u64; 4],
-    /// Bytes of all connections' input that wait, and of their output and requests that wait.
+    /// Bytes over all connections of unparsed input, and of queued output and held requests.
     pub unparsed_bytes: u64,
     pub queued_bytes: u64,
-    /// Of these, requests.
+    /// The part of `queued_bytes` that is held requests.
     pub held_bytes: u64,
-    /// Times that a connection was not read on because it had met a limit.
+    /// Number of times that a limit paused reading from a connection.
     pub receive_pauses: u64,
-    /// Connections closed because their request was beyond the largest frame.
+    /// Connections closed because a request exceeded the maximum frame size.
     pub large_requests_rejected: u64,
-    /// Connections closed because all had too many bytes of unfinished requests.
+    /// Connections closed because partially received requests exceeded their total limit.
     pub partial_requests_closed: u64,
-    /// Connections closed because all had too many bytes of unread replies.
+    /// Connections closed because unread responses exceeded a limit.
     pub readers_closed: u64,
     /// Connections closed because they did not read their watch events.
     pub watchers_closed: u64,
-    /// Handshakes closed because there were too many sessions.
+    /// Handshakes rejected by a session limit.
     pub sessions_refused: u64,
-    /// Requests refused because there were too many watches.
+    /// Requests rejected by a watch limit.
     pub watches_refused: u64,
     pub writes_refused: WritesRefused,
-    /// Connections closed because an answer from the leader was not the one that was due.
+    /// Connections closed because of an out-of-order response from the leader.
     pub answers_astray: u64,
 }
 
-/// Writes of this shard's clients that failed with a code that limits give too.
+/// Failed writes of this shard's clients, for the error codes that limits can cause.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct WritesRefused {
-    /// Among others: what would take room on a full disk, sequential creates when the numbers have run out.
+    /// Includes writes rejected on a full disk, and sequential creates after the counter has run out.
     pub system_error: u64,
-    /// Among others: multis beyond the largest transaction.
+    /// Includes multis above the maximum transaction size.
     pub bad_arguments: u64,
-    /// Among others: lists beyond `acl_entries_max` and `acl_bytes_max`.
+    /// Includes ACLs above `acl_entries_max` or `acl_bytes_max`.
     pub invalid_acl: u64,
     pub quota_exceeded: u64,
 }
 
 impl ShardFigures {
-    /// Frames and words that clients were sent.
+    /// Returns the number of frames and four-letter command responses sent.
     pub fn sent(&self) -> u64 {
         self.answers.count() + self.sent_besides
     }
@@ -98,29 +97,29 @@ impl Replica {
         self.figures
     }
 
-    /// Forgets latencies and counters (`srst`).
+    /// Resets latencies and counters (`srst`).
     pub fn reset_figures(&mut self) {
         let ShardFigures { connections, outstanding, unparsed_bytes, queued_bytes, held_bytes, .. } = self.figures;
         self.figures = ShardFigures { connections, outstanding, unparsed_bytes, queued_bytes, held_bytes, ..Default::default() };
     }
 
-    /// Forgets what each connection's figures say (`crst`).
+    /// Resets the statistics of every connection (`crst`).
     pub fn reset_conn_figures(&mut self) {
         self.conns.iter_mut().flatten().for_each(|conn| conn.figures = ConnFigures::default());
     }
 
-    /// How long answers took, since the start.
+    /// Returns the response latencies since startup.
     pub fn meter(&self) -> &Meter {
         &self.meter
     }
 
-    /// Who has asked for what since the last time, in samples, the slowest writes and the dearest reads.
+    /// Takes the request samples, slowest writes and most expensive reads recorded since the last call.
     pub fn take_samples(&mut self) -> (Vec<Sample>, Vec<SlowRequest>) {
         self.sampler.drain()
     }
 
-    /// A read was answered or a write submitted, for `ids`, that came at `at_us`: keeps it if it is a sample, or a dear read. `work`:
-    /// what it has cost besides being taken in.
+    /// Offers a completed read or submitted write to the sampler. `at_us`: its arrival time. `work`: its cost, excluding that of receiving
+    /// it.
     #[inline]
     pub(super) fn sample(&mut self, conn: &Conn, ids: &Identities, frame: &[u8], reply_bytes: usize, work: u64, at_us: u64) {
         let work = REQUEST + frame.len() as u64 + work;
@@ -131,7 +130,7 @@ impl Replica {
 
     #[cold]
     fn look_at(&mut self, conn: &Conn, ids: &Identities, frame: &[u8], reply_bytes: usize, work: u64, at_us: u64) {
-        let Some((_, op, body)) = split_header(frame) else { unreachable!("it was split before") };
+        let Some((_, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
         let operation = Operation::of(op);
         if let Some(weight) = self.sampler.weigh(work) {
             self.sampler.take(Sample {
@@ -150,7 +149,7 @@ impl Replica {
         }
     }
 
-    /// Keeps a request that was answered in this turn as one of the slowest.
+    /// Records a request completed in this loop iteration as one of the slowest.
     pub(super) fn keep_slow(&mut self, conn: &Conn, operation: Operation, path: String, at_us: u64, work: u64, batch: Option<BatchTimes>) {
         self.sampler.keep(SlowRequest {
             came_us: at_us,
@@ -165,7 +164,7 @@ impl Replica {
         });
     }
 
-    /// So many requests were taken in, and so many bytes.
+    /// Counts received requests and bytes.
     pub(super) fn received(&mut self, requests: u64, bytes: usize) {
         if COUNTS {
             self.figures.received += requests;
@@ -173,7 +172,7 @@ impl Replica {
         }
     }
 
-    /// An answer to what came at `at_us`.
+    /// Records the response to a request that arrived at `at_us`.
     #[inline(always)]
     pub(super) fn answered(&mut self, conn: &mut Conn, xid: i32, op: i32, at_us: u64) {
         if !COUNTS {
@@ -182,7 +181,7 @@ impl Replica {
         let figures = &mut conn.figures;
         (figures.last_opcode, figures.last_xid, figures.last_zxid) = (op, xid, self.applied);
         (figures.last_response_us, figures.last_latency_ms) = (self.now_us, 0);
-        // Nearly every read is answered in the turn in which it came.
+        // Nearly every read completes in the loop iteration in which it arrived.
         if at_us == self.now_us {
             figures.answers.prompt();
             self.figures.answers.prompt();

@@ -1,5 +1,4 @@
-//! Who clients show to be, by certificates and SASL, and what happens to those that have shown nothing where something is
-//! required. Refuses to judge who somebody is: `sasl` and `schemes` do.
+//! Client authentication by certificate and SASL, and enforcement of required authentication. `sasl` and `schemes` verify the credentials.
 
 use super::super::conn::{Conn, Login, Phase, Token};
 use super::super::kerberos::{FIRST_BYTE, Step};
@@ -18,13 +17,13 @@ use crate::wire::response;
 use crate::wire::zxid::Zxid;
 use std::rc::Rc;
 
-/// After so long there may be room for another token.
+/// Retry delay when too many Kerberos tokens are being verified.
 const TOKEN_RETRY_MS: u64 = 2;
 
 impl Replica {
-    /// An auth packet or a token of SASL.
+    /// Handles an auth packet or a SASL token.
     pub(super) fn identify(&mut self, conn: &mut Conn, frame: &[u8]) -> Result<(), Wait> {
-        let Some((xid, op, body)) = split_header(frame) else { unreachable!("it was split before") };
+        let Some((xid, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
         if !self.may_answer(conn, frame) {
             return Err(Wait::Turn);
         }
@@ -33,23 +32,23 @@ impl Replica {
         Ok(())
     }
 
-    /// The client has shown a certificate with this name, before it has said anything.
+    /// Adds the identities for a client certificate with this name. Call before the connection's first request.
     pub fn certified(&mut self, id: ConnId, name: String) {
         self.identified(id, self.config.auth.schemes.of_certificate(name));
     }
 
-    /// The client has shown to be these before it has said anything.
+    /// Adds verified identities. Call before the connection's first request.
     pub fn identified(&mut self, id: ConnId, added: Vec<Id>) {
         self.with_conn(id, |replica, conn| {
             if replica.add_identities(conn, added).is_err() {
                 replica.figures.auth_failures += 1;
-                replica.notice(Limit::Identities, conn.peer, || "the name that it has shown is too long, closed".into());
+                replica.notice(Limit::Identities, conn.peer, || "closing connection: client identity is too long".into());
                 replica.close(conn);
             }
         });
     }
 
-    /// Err: that would be so many bytes, more than one connection may have. Nothing has changed then.
+    /// Adds identities to the connection. If they would exceed its limit, changes nothing and returns their total size as the error.
     pub(super) fn add_identities(&mut self, conn: &mut Conn, added: Vec<Id>) -> Result<(), usize> {
         let ids = conn.ids.with(added);
         let bytes = ids.encoded().len();
@@ -61,7 +60,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether the connection may ask for anything but to authenticate. If not it is told so, and closed.
+    /// Returns whether the connection has the required authentication. If not, sends an error and closes it.
     pub(super) fn is_authenticated(&mut self, conn: &mut Conn, xid: i32) -> bool {
         let enough = self.config.auth.schemes.are_enough(&conn.ids);
         if !enough {
@@ -70,14 +69,14 @@ impl Replica {
             }
             self.figures.auth_failures += 1;
             let required = self.config.auth.schemes.required.join(" or ");
-            self.notice(Limit::Identities, conn.peer, || format!("has not authenticated by {required}, closed"));
+            self.notice(Limit::Identities, conn.peer, || format!("closing connection: authentication by {required} is required"));
             response::reply(&mut conn.output, xid, Zxid::ZERO, Code::SESSION_CLOSED_REQUIRE_AUTH);
             self.close(conn);
         }
         enough
     }
 
-    /// A step of SASL. Like the reply to an auth packet it goes out at once, before anything that waits.
+    /// Handles one SASL step. As for an auth packet, the response is sent at once, ahead of pending requests.
     pub(super) fn sasl(&mut self, conn: &mut Conn, xid: i32, body: &[u8]) -> Result<(), Wait> {
         let Ok(token) = Reader::new(body).buffer() else {
             self.close(conn);
@@ -94,7 +93,7 @@ impl Replica {
             return self.ask_kerberos(conn, xid, token);
         }
         if !has_users {
-            self.refuse_sasl(conn, xid, "it does not speak Kerberos");
+            self.refuse_sasl(conn, xid, "the client did not use Kerberos");
             return Ok(());
         }
         if token.is_empty() {
@@ -117,15 +116,15 @@ impl Replica {
         let accepted = shown.filter(|(user, _)| self.add_identities(conn, self.config.auth.schemes.of_sasl(user.clone())).is_ok());
         match accepted {
             Some((_, proof)) => answer(conn, xid, Code::OK, Some(&proof)),
-            None => self.refuse_sasl(conn, xid, "wrong name or password"),
+            None => self.refuse_sasl(conn, xid, "wrong user name or password"),
         }
         Ok(())
     }
 
-    /// The token is for somebody else, who may wait for files.
+    /// Passes the token to the host, because verifying it can block on file I/O.
     fn ask_kerberos(&mut self, conn: &mut Conn, xid: i32, token: &[u8]) -> Result<(), Wait> {
         if token.len() > SASL_TOKEN_BYTES_MAX {
-            self.refuse_sasl(conn, xid, "a token that is too long");
+            self.refuse_sasl(conn, xid, "token is too long");
             return Ok(());
         }
         if self.tokens_asked >= KERBEROS_TOKENS_MAX {
@@ -137,7 +136,7 @@ impl Replica {
         Ok(())
     }
 
-    /// The token to be looked at. There is one for every [`Action::Kerberos`], whose connection may be closed meanwhile.
+    /// Takes the token to verify. Call once for every [`Action::Kerberos`], even if the connection has since closed.
     pub fn kerberos_token(&mut self, id: ConnId) -> Vec<u8> {
         match self.conn_mut(id).and_then(|conn| conn.login.as_deref_mut()) {
             Some(Login::Kerberos(Token::Asked { bytes, .. })) => bytes.take().unwrap_or_default(),
@@ -145,7 +144,7 @@ impl Replica {
         }
     }
 
-    /// What came of it. Returns whether the exchange goes on.
+    /// Handles the result of verifying a token. Returns whether the exchange continues.
     pub fn kerberos_step(&mut self, id: ConnId, step: Step) -> bool {
         self.tokens_asked -= 1;
         let mut goes_on = false;
@@ -162,7 +161,7 @@ impl Replica {
                 }
                 Step::Known(user) => match replica.add_identities(conn, replica.config.auth.schemes.of_sasl(user)) {
                     Ok(()) => answer(conn, xid, Code::OK, None),
-                    Err(_) => replica.refuse_sasl(conn, xid, "its name is too long"),
+                    Err(_) => replica.refuse_sasl(conn, xid, "principal name is too long"),
                 },
                 Step::Refused(why) => replica.refuse_sasl(conn, xid, &why),
             }
@@ -187,11 +186,11 @@ impl Replica {
     }
 }
 
-/// Another one for every request of every connection, and nobody can guess it.
+/// Returns an unpredictable nonce that is unique to this request and connection.
 fn nonce(conn: &Conn) -> [u8; 24] {
     let material = [conn.entropy.as_slice(), &conn.figures.received.to_le_bytes()].concat();
     let derived = blake3::derive_key("falconer 2026-12 nonce of SASL", &material);
-    *derived.first_chunk().expect("32 bytes have 24")
+    *derived.first_chunk().expect("a 32-byte key has a 24-byte prefix")
 }
 
 fn answer(conn: &mut Conn, xid: i32, err: Code, token: Option<&[u8]>) {

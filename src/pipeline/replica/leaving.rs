@@ -1,11 +1,12 @@
-//! A shard of a server that stops. Requests that have come are answered, the rest of what clients send is not read, so it never happens. In an
-//! ensemble connections are dismissed a few at a time, because each comes to another server at once; until then they are served as ever.
-//! Refuses to take longer than [`DISMISSAL_MS`] for that, however many there are.
+//! Graceful shutdown of a shard. Requests already received get a response; further input is not read and so never executed.
+//!
+//! In an ensemble, connections are closed a few at a time because each client reconnects to another server at once. They are served
+//! normally until then. All are dismissed within [`DISMISSAL_MS`], regardless of their number.
 
 use super::super::conn::{Conn, Phase};
 use super::{Action, Replica};
 
-/// A session with a hundred watches takes the other servers some 100 us.
+/// Resuming a session with a hundred watches costs another server about 100 us.
 const DISMISSED_PER_MS: usize = 5;
 const DISMISSED_AT_ONCE: usize = 50;
 const DISMISSAL_MS: usize = 700;
@@ -18,7 +19,7 @@ pub(super) struct Leaving {
 }
 
 impl Replica {
-    /// The server stops. Turns must go on until [`Replica::has_dismissed_all`].
+    /// Begins shutdown. The event loop must keep running until [`Replica::has_dismissed_all`].
     pub fn leave(&mut self) {
         self.leaving = Some(Leaving { since_ms: self.now_ms, slots: 0 });
         self.dismiss();
@@ -28,7 +29,7 @@ impl Replica {
         self.leaving.is_some_and(|leaving| leaving.slots == self.conns.len())
     }
 
-    /// Those that are due.
+    /// Stops reading from the connections that are due to close.
     pub(super) fn dismiss(&mut self) {
         let Some(Leaving { since_ms, slots: from }) = self.leaving else { return };
         let all = self.conns.len();
@@ -47,7 +48,7 @@ impl Replica {
         self.leaving.is_some_and(|leaving| conn.id.slot() < leaving.slots)
     }
 
-    /// Closes a connection that waits for nothing any more, so that its client goes to another server.
+    /// Closes a connection that has nothing pending, so that its client moves to another server.
     pub(super) fn part_if_answered(&mut self, conn: &mut Conn) {
         if conn.pending.is_empty() && !conn.waits && !conn.backlog.awaits() && conn.phase != Phase::FourLetter {
             self.close(conn);

@@ -1,5 +1,6 @@
-//! What operators want to see, who have no connection: reads, answered like those of a client with the same identities, from the
-//! same State, and remembered nowhere; and who watches what. Refuses what leaves a watch or changes anything.
+//! Inspection for operators, without a client connection: reads and watch listings.
+//!
+//! A read is served like that of a client with the same identities, but is not recorded. Writes and requests that set a watch are rejected.
 
 use super::super::conn::Conn;
 use super::super::identities::{Identities, Verdicts};
@@ -16,37 +17,37 @@ use crate::wire::response;
 use std::cell::Cell;
 use std::net::IpAddr;
 
-/// A client that hears of what happens to a node.
+/// A client that watches a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Watcher {
     pub session: i64,
     pub address: IpAddr,
-    /// It hears of everything below some node above.
+    /// The client has a recursive watch on an ancestor.
     pub from_above: bool,
 }
 
-/// One watch that stands for so many.
+/// A sampled watch, which represents `stands_for` watches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SomeWatch {
     pub stands_for: usize,
     pub address: IpAddr,
     pub session: i64,
-    /// As a sample of requests has it.
+    /// In the same form as in request samples.
     pub identity: String,
     pub path: String,
 }
 
-/// Some data watches, each a session and a path, and where the next ones begin.
+/// One page of data watches, as session and path, and the cursor of the next page.
 pub struct WatchPage {
     pub watches: Vec<(i64, String)>,
     pub next: Option<WatchPlace>,
 }
 
-/// Watches of one shard that are looked at.
+/// Maximum number of watches sampled per shard.
 const WATCHES_MAX: usize = 2000;
 
 impl Replica {
-    /// The reply to a request frame without its length; the reply has one. `ids` is who looks.
+    /// Serves a request frame (without length prefix) as a client with identities `ids`. The response includes its length prefix.
     pub fn look(&mut self, frame: &[u8], ids: Vec<Id>) -> Vec<u8> {
         let mut out = Vec::new();
         let Some((xid, op, body)) = split_header(frame) else { return out };
@@ -74,7 +75,7 @@ impl Replica {
         out
     }
 
-    /// Who watches what, from samples.
+    /// Returns a sample of this shard's watches.
     pub fn some_watches(&self) -> Vec<SomeWatch> {
         let (stands_for, watches) = self.watches.sample(WATCHES_MAX);
         let known = watches.filter_map(|(id, path)| {
@@ -85,7 +86,7 @@ impl Replica {
         known.collect()
     }
 
-    /// As many as one turn has time for.
+    /// Returns the page of data watches that starts at `from`, sized to fit one loop iteration.
     pub fn data_watches(&self, from: WatchPlace) -> WatchPage {
         let mut watches = Vec::new();
         let list = |id, path: &str| watches.push((self.conn(id).map_or(0, |conn| conn.session), path.to_owned()));
@@ -96,7 +97,7 @@ impl Replica {
         self.conns.get(id.slot())?.as_deref().filter(|conn| conn.id == id)
     }
 
-    /// Up to `most` of the clients that hear of the node at `path`, and how many there are here.
+    /// Returns up to `most` of the clients that watch `path`, and their total number on this shard.
     pub fn watchers(&self, path: &str, most: usize) -> (Vec<Watcher>, usize) {
         let found = self.watches.watchers(path);
         let known = found.iter().filter_map(|(id, from_above)| {

@@ -1,6 +1,7 @@
-//! The brain of one shard: its connections, its view of the tree and its watches. Reads are answered here, writes go up as submits,
-//! and when their transactions come back on the commit ring, every shard applies them and exactly one replies,
-//! watch events first. Refuses to order anything and to touch sockets: what the loop has to do comes out as actions.
+//! The shard: the state machine that holds one core's connections, view of the tree and watches.
+//!
+//! Reads are served here and writes are submitted to the sequencer. Their transactions return on the commit ring, where every shard applies
+//! them and exactly one responds, after the watch events. A shard orders no writes and does no I/O: it returns actions for the event loop.
 
 mod answer;
 mod authenticate;
@@ -55,7 +56,7 @@ use crate::wire::response;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Settings of a shard. By default those of a server of its own, without limits on connections.
+/// Configuration of a shard. The default is a standalone server without connection limits.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
     pub server: u16,
@@ -70,30 +71,30 @@ pub struct ReplicaConfig {
     /// Connections of the whole server, 0 for no limit.
     pub connections_max: usize,
     pub bounds: Bounds,
-    /// A list or a multiRead that takes more is answered by another thread.
+    /// A child list or multiRead that costs more than this is served by another thread.
     pub read_work_max: u64,
-    /// Watch events that take more, in one turn, are kept for later ones.
+    /// Budget for watch events per loop iteration. The excess goes to the event backlog.
     pub event_work_max: u64,
-    /// Common to the shards of a server.
+    /// Shared by all shards of a server.
     pub credit_pool: Arc<CreditPool>,
-    /// A connection without a session is closed after this.
+    /// A connection that has no session after this long is closed.
     pub handshake_timeout_ms: u64,
     pub word_argument: WordArgument,
-    /// Requests in progress on the whole server beyond which a connection that has some is not read on; 0 for no limit.
+    /// Server-wide limit on outstanding requests, above which connections with pending requests are not read; 0 for no limit.
     pub requests_outstanding_max: u64,
-    /// No other server can know of sessions that this one does not know.
+    /// The server is standalone, so a session unknown here does not exist.
     pub alone: bool,
-    /// Reads wait for proof that they miss nothing, as if each came behind a sync.
+    /// Reads wait for a leadership check, as if each were preceded by a sync.
     pub linearizable_reads: bool,
-    /// Without a leader, serve clients that are content with reads.
+    /// Serve read-only clients while there is no leader.
     pub read_only_mode: bool,
-    /// There may be sessions that nobody but this server knows.
+    /// Local sessions are enabled.
     pub local_sessions: bool,
-    /// The servers of the ensemble as ZooKeeper writes them, for readers of `/zookeeper/config`; empty for none.
+    /// The membership in ZooKeeper's format, returned for `/zookeeper/config`; empty for none.
     pub membership: String,
-    /// Whether there is an audit log: as whom the server runs.
+    /// Enables the audit log. The value is the user that the server runs as.
     pub audit: Option<String>,
-    /// Secret and random, so that no client can choose paths that collide in the tables of this process.
+    /// A random secret, so that clients cannot choose paths that collide in this process's hash tables.
     pub hash_key: [u8; 16],
 }
 
@@ -127,31 +128,31 @@ impl Default for ReplicaConfig {
     }
 }
 
-/// How many connections there are already, when a new one is accepted.
+/// Numbers of existing connections when a new one is accepted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Census {
     pub from_address: usize,
     pub total: usize,
 }
 
-/// What the loop has to do for a connection.
+/// An action that the event loop must perform for a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     /// There is output to take and send.
     Flush(ConnId),
-    /// Send what is left, then close the socket and say `closed`.
+    /// Send the remaining output, close the socket and call `closed`.
     Close(ConnId),
     /// Stop receiving.
     Pause(ConnId),
-    /// Receive again.
+    /// Resume receiving.
     Resume(ConnId),
-    /// Ask for the answer to a four-letter word with what follows it, and give it to `four_letter_answer`.
+    /// Run a four-letter command with its argument, and pass the output to `four_letter_answer`.
     FourLetter(ConnId, [u8; 4], Box<[u8]>),
-    /// Have the token looked at that `kerberos_token` gives, and give what comes of it to `kerberos_step`.
+    /// Verify the token from `kerberos_token`, and pass the result to `kerberos_step`.
     Kerberos(ConnId),
 }
 
-/// An answer that waits for transactions before it: see [`Down::Answer`].
+/// A response waiting for earlier transactions to be applied: see [`Down::Answer`].
 struct Deferred {
     conn: ConnId,
     sequence: u32,
@@ -159,10 +160,10 @@ struct Deferred {
     what: Answer,
 }
 
-/// One core's brain. See the module heading.
+/// Serves the client connections of one core.
 pub struct Replica {
     config: Arc<ReplicaConfig>,
-    /// The tree as of the last batch, or of a place in the middle of the one being applied.
+    /// The tree as of the last batch, or of a point within the batch being applied.
     state: Arc<View>,
     /// The last transaction applied.
     applied: Zxid,
@@ -173,55 +174,55 @@ pub struct Replica {
     conns: Vec<Option<Box<Conn>>>,
     free: Vec<u32>,
     generations: Vec<u32>,
-    /// Connections that are gone, and some of whose watches may be left.
+    /// Closed connections that may still have watches to drop.
     departed: VecDeque<ConnId>,
-    /// In this turn.
+    /// Watches dropped in this loop iteration.
     watches_dropped: usize,
     sessions: IdMap<i64, ConnId>,
     founders: Founders,
-    /// Handshakes that the pipeline is asked about, and those of them that take a session up again.
+    /// Handshakes in the pipeline, and how many of them resume a session.
     attaching: usize,
     resuming: usize,
     /// Connections without a session yet, in order of their deadline.
     handshaking: VecDeque<(u64, ConnId)>,
-    /// Handshakes that wait for a transaction, and for which one.
+    /// Handshakes waiting for a zxid to be applied.
     parked: Vec<(Zxid, ConnId)>,
-    /// Those that are served without a leader.
+    /// Read-only connections, served while there is no leader.
     readers: Vec<ConnId>,
     touched: Vec<ConnId>,
     shares: Shares,
     rates: Arc<Rates>,
     deferred: VecDeque<Deferred>,
-    /// Connections that were answered and go on when the view of the tree is as new as their answers.
+    /// Connections that received a response and resume once the view includes their write.
     may_go_on: Vec<ConnId>,
-    /// Answers that are due once the reads before them are answered. Empty between batches, as is `may_go_on`.
+    /// Responses that are due once the reads before them are served. Empty between batches, like `may_go_on`.
     behind_reads: VecDeque<Deferred>,
-    /// The way to a leader that submits take, and whether there is hope for one: without, nobody shakes hands.
+    /// The leader generation attached to submits, and whether the server is open to clients.
     route: u32,
     open: bool,
-    /// Tokens of Kerberos that are being looked at.
+    /// Kerberos tokens being verified.
     tokens_asked: usize,
-    /// Of passwords of super users.
+    /// Throttles super user logins.
     guesses: Guesses,
-    /// The server stops.
+    /// Set during shutdown.
     leaving: Option<Leaving>,
     actions: VecDeque<Action>,
-    /// Connections that have nothing but watch events to hear, and how many have heard in this turn.
+    /// Connections with a low-priority flush pending (watch events or backlog), and the flush budget used in this iteration.
     hearing: VecDeque<ConnId>,
     told: usize,
     submits: Vec<u8>,
     spare_outputs: Vec<Vec<u8>>,
     now_ms: u64,
-    /// The same moment.
+    /// `now_ms` in microseconds.
     now_us: u64,
-    /// Counts turns.
+    /// Number of loop iterations.
     turn: u64,
     figures: ShardFigures,
     meter: Meter,
     sampler: Sampler,
     notices: Notices,
     audit: Option<Box<Audit>>,
-    /// Requests in progress on the other shards, as last heard.
+    /// Outstanding requests on the other shards, as last reported.
     outstanding_elsewhere: u64,
 }
 
@@ -229,7 +230,7 @@ impl Replica {
     pub fn new(config: ReplicaConfig, state: Arc<View>) -> Replica {
         Replica {
             applied: state.applied(),
-            // Among others there may be a leader or not: the Node says.
+            // In an ensemble, the sequencer reports when there is a leader.
             open: config.alone,
             watches: Watches::new(config.hash_key),
             delivery: Delivery::default(),
@@ -276,7 +277,7 @@ impl Replica {
         }
     }
 
-    /// Monotonic time, read once per turn.
+    /// Starts a loop iteration at the monotonic time `now_us`.
     pub fn begin_turn(&mut self, now_us: u64) {
         (self.now_us, self.now_ms) = (now_us, now_us / 1000);
         self.turn += 1;
@@ -285,12 +286,12 @@ impl Replica {
         self.drop_watches();
     }
 
-    /// Whether something was answered in this turn whose time ends with it, so that [`Replica::end_turn`] has something to do.
+    /// Returns whether this iteration produced responses whose latency [`Replica::end_turn`] must record.
     pub fn has_answered(&self) -> bool {
         self.meter.has_news() || self.sampler.is_open()
     }
 
-    /// The answers of this turn are on their way.
+    /// Ends a loop iteration after its responses have been sent.
     pub fn end_turn(&mut self, now_us: u64) {
         self.meter.sent(now_us.saturating_sub(self.now_us));
         self.sampler.sent(now_us);
@@ -300,7 +301,7 @@ impl Replica {
         &self.state
     }
 
-    /// Lines for the audit log, since the last time.
+    /// Takes the audit log lines written since the last call.
     pub fn take_audit_lines(&mut self) -> String {
         self.audit.as_mut().map(|audit| audit.take_lines()).unwrap_or_default()
     }
@@ -313,12 +314,12 @@ impl Replica {
         self.applied
     }
 
-    /// A connection without a session is closed after this.
+    /// Returns how long a connection may stay open without a session.
     pub fn handshake_timeout_ms(&self) -> u64 {
         self.config.handshake_timeout_ms
     }
 
-    /// How many requests are in progress on the other shards; only matters when there is a limit.
+    /// Sets the number of outstanding requests on the other shards. Only relevant if there is a limit.
     pub fn set_outstanding_elsewhere(&mut self, requests: u64) {
         self.outstanding_elsewhere = requests;
     }
@@ -327,17 +328,17 @@ impl Replica {
         self.conns.iter().flatten().map(|conn| &**conn)
     }
 
-    /// Encoded `Up` records for the ring. What the ring does not take stays; beyond a bound no request is executed.
+    /// Returns the encoded `Up` records for the ring. Records that do not fit stay here; above a limit, no request is executed.
     pub fn submits(&mut self) -> &mut Vec<u8> {
         &mut self.submits
     }
 
-    /// None: nothing more in this turn.
+    /// Returns the next action, or `None` if there is no more for this loop iteration.
     pub fn next_action(&mut self) -> Option<Action> {
         self.actions.pop_front().or_else(|| self.next_to_hear())
     }
 
-    /// Bytes from a socket.
+    /// Handles bytes received from a socket.
     pub fn receive(&mut self, id: ConnId, bytes: &[u8]) {
         self.with_conn(id, |replica, conn| {
             if conn.phase == Phase::Closing {
@@ -354,7 +355,7 @@ impl Replica {
         });
     }
 
-    /// Answers what is held and executes what is waiting in the connection's input, as far as limits allow.
+    /// Serves the connection's held requests and executes its buffered input, as far as limits allow.
     fn run(&mut self, conn: &mut Conn) {
         self.answer_held(conn);
         if !conn.input.is_empty() && conn.phase != Phase::Closing {
@@ -371,7 +372,7 @@ impl Replica {
             Some(true) => {
                 self.figures.receive_pauses += 1;
                 let (waiting, unread) = (conn.pending.len(), conn.unsent());
-                self.notice(Limit::Pause, conn.peer, || format!("not read on: {waiting} requests wait, {unread} bytes of output unread"));
+                self.notice(Limit::Pause, conn.peer, || format!("pausing connection: {waiting} requests pending, {unread} bytes unread"));
                 self.actions.push_back(Action::Pause(conn.id));
             }
             Some(false) => self.actions.push_back(Action::Resume(conn.id)),
@@ -379,7 +380,7 @@ impl Replica {
         }
     }
 
-    /// Executes whole frames at the start of `bytes`; returns how many bytes they took.
+    /// Executes the complete frames at the start of `bytes`. Returns the number of bytes consumed.
     fn execute(&mut self, conn: &mut Conn, bytes: &[u8]) -> usize {
         let (mut used, before) = (0, conn.figures.received);
         self.lend_output(conn);
@@ -419,7 +420,7 @@ impl Replica {
         if matches!(conn.phase, Phase::Closing | Phase::FourLetter) { bytes.len() } else { used }
     }
 
-    /// Asks the processor for the nodes that the next few frames read; returns how many bytes these take.
+    /// Prefetches the nodes that the next few frames read. Returns the total size of those frames.
     fn prefetch(&self, bytes: &[u8]) -> usize {
         let Some(mut prefetch) = self.state.prefetch() else { return bytes.len() };
         let mut frames = jute::Reader::new(bytes);
@@ -429,12 +430,12 @@ impl Replica {
     }
 
     fn may_execute(&mut self, conn: &mut Conn) -> bool {
-        // The sum is without a connection that is being worked on.
+        // The shard's total excludes the connection being processed.
         let output_bytes = self.config.bounds.output_bytes(self.figures.queued_bytes + conn.queued() as u64);
         if conn.waits || !matches!(conn.phase, Phase::Handshake | Phase::Open) || !conn.may_execute(&self.config.bounds, output_bytes) {
             return false;
         }
-        // Every answer to this connection comes back here, so it goes on by itself.
+        // The connection needs no wakeup: the response to a pending request resumes it.
         let max = self.config.requests_outstanding_max;
         if max > 0 && !conn.pending.is_empty() && self.figures.outstanding + self.outstanding_elsewhere >= max {
             return false;
@@ -446,14 +447,14 @@ impl Replica {
         true
     }
 
-    /// ZooKeeper closes without a word; an error on the request's xid tells the client not to try again.
+    /// Rejects an oversized frame. ZooKeeper just closes the connection; an error on the request's xid tells the client not to retry.
     fn too_long(&mut self, conn: &mut Conn, len: i32, xid: Option<i32>) {
         let most = self.config.bounds.frame_bytes_max;
         self.figures.large_requests_rejected += 1;
         let other = if conn.phase == Phase::Handshake { notices::other_protocol(len.to_be_bytes()) } else { None };
         self.notice(Limit::Frame, conn.peer, || match other {
-            Some(other) => format!("{other}, closed"),
-            None => format!("a frame of {len} bytes is beyond jute.maxbuffer ({most}), closed"),
+            Some(other) => format!("closing connection: {other}"),
+            None => format!("closing connection: frame of {len} bytes exceeds jute.maxbuffer ({most})"),
         });
         if let Some(xid) = xid.filter(|_| conn.pending.is_empty()) {
             response::reply(&mut conn.output, xid, self.applied, Code::BAD_ARGUMENTS);
@@ -461,7 +462,7 @@ impl Replica {
         self.close(conn);
     }
 
-    /// Executes one request. Err: not now; nothing has happened then.
+    /// Executes one request. On `Err` the request has had no effect and is retried later.
     fn frame(&mut self, conn: &mut Conn, frame: &[u8]) -> Result<(), Wait> {
         if conn.phase == Phase::Handshake {
             let request = ConnectRequest::decode(frame);
@@ -474,7 +475,7 @@ impl Replica {
                 Ok(request) if self.config.read_only_mode && request.read_only == Some(true) => {
                     self.admit_reader(conn, &Connect::of(&request))
                 }
-                // As ZooKeeper: without a word, so that the client tries another server.
+                // Close without a response, as ZooKeeper does, so that the client tries another server.
                 Ok(_) | Err(_) => self.close(conn),
             }
             return Ok(());
@@ -497,8 +498,8 @@ impl Replica {
         }
     }
 
-    /// Makes what follows wait until a leader has proved that nothing acknowledged is missing here. What came in one turn
-    /// shares a barrier: the pipeline gets to it only after all of that had come.
+    /// Makes the following reads wait until the leader confirms that this server has every acknowledged write. Reads received in one loop
+    /// iteration share a barrier, because the pipeline sees it only after all of them have arrived.
     fn put_barrier(&mut self, conn: &mut Conn) {
         if std::mem::replace(&mut conn.barrier_turn, self.turn) != self.turn {
             self.submit(conn, 0, op::BARRIER, &[], &[], work::REQUEST);
@@ -514,13 +515,13 @@ impl Replica {
         }
     }
 
-    /// A write goes up if it parses; what does not is answered here, in its turn.
+    /// Submits a write. A malformed one gets a local error response, in request order.
     fn write(&mut self, conn: &mut Conn, xid: i32, op: i32, body: &[u8], frame: &[u8]) -> Result<(), Wait> {
-        // Who ends a session has to know what was made of it, and no reply is waited for behind its end.
+        // closeSession waits for pending requests that may upgrade a local session, and for long reads, whose responses would be lost.
         if op == opcode::CLOSE_SESSION && (self.config.local_sessions && !conn.pending.is_empty() || self.may_read_long(conn)) {
             return Err(Wait::Turn);
         }
-        // What has waited before is not looked at again and again.
+        // Check the cost from the previous attempt first, to avoid decoding a waiting request repeatedly.
         if !self.may_decode(frame) || !self.may_order(conn, conn.next_price.max(body.len() as u64)) {
             return Err(Wait::Turn);
         }
@@ -532,7 +533,7 @@ impl Replica {
                 return Ok(());
             }
         };
-        // A list of all its identities is as long as they are.
+        // An ACL with the `auth` scheme expands to all of the connection's identities.
         let price = work::of_write(&self.state, conn.session, &request, body.len() + conn.ids.encoded().len());
         let price = (price + conn.told as u64 * work::EVENT).min(WRITE_WORK_MAX);
         if !self.pay(conn, price) {
@@ -567,7 +568,7 @@ impl Replica {
     }
 }
 
-/// xid, opcode and record of a request frame.
+/// Splits a request frame into xid, opcode and body.
 fn split_header(frame: &[u8]) -> Option<(i32, i32, &[u8])> {
     let (xid, rest) = frame.split_first_chunk::<4>()?;
     let (op, body) = rest.split_first_chunk::<4>()?;

@@ -1,13 +1,13 @@
-//! One line in the log when clients meet a limit: at most one per limit and second, which says how many were left out.
-//! Refuses to count for operators: `figures` does, every single time.
+//! Rate-limited logging of clients that hit a limit: at most one line per limit and second, with the number of suppressed lines. `figures`
+//! counts every occurrence.
 
 use super::Replica;
 use std::net::SocketAddr;
 
-/// Each limit has at most one line in this time.
+/// Minimum interval between two lines for the same limit.
 const EVERY_MS: u64 = 1000;
 
-/// Which limit was met.
+/// The limit that a client hit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Limit {
     Connections,
@@ -27,12 +27,12 @@ pub(super) enum Limit {
 
 const LIMITS: usize = Limit::Tls as usize + 1;
 
-/// When each limit may be spoken of again, and how often it was met in silence.
+/// Per limit: the earliest time of the next line, and the number of lines suppressed.
 #[derive(Default)]
 pub(super) struct Notices([(u64, u64); LIMITS]);
 
 impl Notices {
-    /// Some if it is time for a line: with how many were left out before it.
+    /// If a line is due, returns the number of lines suppressed since the last one.
     fn due(&mut self, limit: Limit, now_ms: u64) -> Option<u64> {
         let (next_ms, silent) = &mut self.0[limit as usize];
         if now_ms < *next_ms {
@@ -44,25 +44,25 @@ impl Notices {
     }
 }
 
-/// What a connection is that opens with these bytes instead of the length of a handshake.
+/// Recognizes another protocol from the four bytes that should be a handshake's length.
 pub(super) fn other_protocol(first: [u8; 4]) -> Option<&'static str> {
     match &first {
-        [0x16, 3, ..] => Some("a TLS hello: this port takes plain connections"),
-        b"GET " | b"HEAD" | b"POST" | b"PUT " | b"OPTI" | b"CONN" => Some("an HTTP request: HTTP is at admin.port"),
-        b"SSH-" => Some("an SSH client"),
+        [0x16, 3, ..] => Some("received a TLS hello on a plaintext port"),
+        b"GET " | b"HEAD" | b"POST" | b"PUT " | b"OPTI" | b"CONN" => Some("received an HTTP request; HTTP is served on admin.port"),
+        b"SSH-" => Some("received an SSH greeting"),
         _ => None,
     }
 }
 
 impl Replica {
-    /// Says that `peer` has met a limit, unless that was said a moment ago.
+    /// Logs that the client at `peer` hit a limit, unless that limit was logged within the last second.
     pub(super) fn notice(&mut self, limit: Limit, peer: SocketAddr, what: impl FnOnce() -> String) {
         let Some(silent) = self.notices.due(limit, self.now_ms) else { return };
-        let more = if silent > 0 { format!(" ({silent} more like it were not logged)") } else { String::new() };
+        let suppressed = (silent > 0).then_some(silent);
         match limit {
-            // Nothing is lost: a client that sends faster than it is answered has to wait.
-            Limit::Pause | Limit::Rate => tracing::info!("{peer}: {}{more}", what()),
-            _ => tracing::warn!("{peer}: {}{more}", what()),
+            // Ordinary backpressure: the client waits, and nothing is lost.
+            Limit::Pause | Limit::Rate => tracing::info!(address = %peer, suppressed, "{}", what()),
+            _ => tracing::warn!(address = %peer, suppressed, "{}", what()),
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Read-only mode: while there is no leader, a server serves clients that are content with reads, as of what it has. One whose session it
-//! knows keeps that, a local one too; any other gets one for that time alone. When there is a leader again they are sent away, and come back
-//! with the session that they had.
-//! Refuses writes, and clients that have seen more than this server has.
+//! Read-only mode: without a leader, the server serves its current data to clients that accept read-only service.
+//!
+//! A client keeps its session, global or local, if the server knows it; a new client gets a temporary one. When a leader is elected, these
+//! clients are disconnected and reconnect with their original session. Writes are rejected, as are clients that have seen a later zxid than
+//! this server.
 
 use super::super::auth::same_secret;
 use super::super::conn::{Conn, Connect, Phase};
@@ -14,7 +15,7 @@ impl Replica {
     pub(super) fn admit_reader(&mut self, conn: &mut Conn, request: &Connect) {
         let known = self.state.session(request.session);
         let is_stranger = request.session != 0 && known.is_none();
-        // Another server may know it.
+        // Another server may know the session.
         if request.last_zxid_seen > self.applied || is_stranger && !self.config.local_sessions {
             return self.close(conn);
         }
@@ -35,7 +36,7 @@ impl Replica {
         conn.phase = Phase::Open;
     }
 
-    /// An id that no transaction gives out before the epoch 0xff0000.
+    /// Returns a temporary session id, which no transaction generates before epoch 0xff0000.
     fn reader_session(&self, conn: &Conn) -> i64 {
         let random = u64::from_le_bytes(conn.entropy[..8].try_into().expect("eight bytes"));
         i64::from(self.config.server & 0x7f) << 56 | 0xff << 48 | (random >> 16) as i64
@@ -49,7 +50,7 @@ impl Replica {
         }
     }
 
-    /// Nobody else watches over these sessions: who is silent for too long is closed.
+    /// Closes read-only connections that have been idle for their timeout. No leader tracks their sessions.
     pub(super) fn expire_readers(&mut self) {
         let now_ms = self.now_ms;
         for id in std::mem::take(&mut self.readers) {

@@ -1,5 +1,6 @@
-//! What a shard does when the way to a leader changes, and when its whole State does: close those connections of which
-//! nobody can say any more what they saw or will see. Refuses to guess what became of a request.
+//! Closing connections after a change of leader generation or a replacement of the whole state.
+//!
+//! A connection is closed whenever the outcome of its requests or the continuity of its watches is unknown.
 
 use super::super::conn::{Conn, Pending, Phase};
 use super::super::message::ConnId;
@@ -10,41 +11,42 @@ use crate::tree::View;
 use std::sync::Arc;
 
 impl Replica {
-    /// Requests under way went to a leader that may or may not have ordered them: their connections close, so that no later
-    /// request of theirs overtakes them. Connections without such requests notice nothing.
+    /// Handles a change of the leader generation or of whether the server is open. The old leader may or may not have ordered the requests
+    /// in flight, so their connections are closed before later requests can overtake them. A new generation does not affect other
+    /// connections.
     pub(super) fn reroute(&mut self, number: u32, open: bool) {
         let is_lost = std::mem::replace(&mut self.route, number) != number;
         self.open = open;
         let under_way = |conn: &Conn| is_lost && conn.pending.iter().any(|p| matches!(p, Pending::Submitted(_)));
-        // An answer to a four-letter word needs no leader.
-        // Readers are served only without a leader, everybody else only with one.
+        // Read-only connections are served only without a leader and all others only with one. Four-letter commands need no leader.
         let out_of_place = |conn: &Conn| open == conn.reader_heard_ms.is_some() && conn.phase != Phase::FourLetter;
         self.close_where(|conn| out_of_place(conn) || under_way(conn));
     }
 
-    /// The tree becomes another server's, which is ahead: no connection survives, because watches and replies of what lies
-    /// between are lost.
+    /// Switches to the newer state from another server's snapshot. Closes all connections, because the watch events and responses of the
+    /// skipped transactions are lost.
     pub fn replace_state(&mut self, state: Arc<View>) {
         self.begin_anew();
         self.deferred.clear();
         (self.applied, self.state) = (state.applied(), state);
     }
 
-    /// No session goes on from here.
+    /// Closes all connections and drops the state derived from the old tree.
     pub(super) fn begin_anew(&mut self) {
         self.evict();
         (self.founders, self.listed) = (Founders::default(), Listed::default());
     }
 
-    /// Closes everybody who may have seen something of this State.
+    /// Closes every connection that may have observed the current state.
     pub fn evict(&mut self) {
         self.close_where(|conn| conn.phase != Phase::FourLetter);
     }
 
-    /// Closes so many of a hundred connections, rounded, so that their clients take their sessions to other servers. How many it were.
+    /// Closes `percentage` percent of the open connections, rounded, so that their clients move to other servers. Returns the number
+    /// closed.
     pub fn shed(&mut self, percentage: usize) -> usize {
         let open = self.conns().filter(|conn| conn.phase == Phase::Open).map(|conn| conn.id);
-        // Spread over all: clients that came together are often of one kind.
+        // Spread the selection evenly, because clients that connected together are often of the same kind.
         let upto = |at: usize| (at * percentage + 50) / 100;
         let doomed: Vec<ConnId> = open.enumerate().filter(|(at, _)| upto(at + 1) > upto(*at)).map(|(_, id)| id).collect();
         self.close_all(&doomed);

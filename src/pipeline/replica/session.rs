@@ -1,5 +1,5 @@
-//! Handshakes on a shard: new sessions, resumed and moved ones, clients that are ahead of this server, and the regular
-//! work that keeps session clocks honest. Refuses to expire anything: the pipeline does.
+//! Session handshakes on a shard: new, resumed and moved sessions, clients that are ahead of this server, and periodic activity reports.
+//! The sequencer decides when sessions expire.
 
 use super::super::auth::same_secret;
 use super::super::conn::{Conn, Connect, Phase};
@@ -12,8 +12,8 @@ use crate::wire::response;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// From which addresses the sessions have come that are there, as far as they have come to this shard. They stay when their
-/// connections go, so that nobody has more than his share by leaving.
+/// Live sessions that attached through this shard, by client address. Entries outlive their connections, so that a client cannot evade the
+/// limit by disconnecting.
 #[derive(Default)]
 pub(super) struct Founders {
     addresses: IdMap<i64, IpAddr>,
@@ -32,7 +32,7 @@ impl Founders {
         *self.counts.entry(address).or_default() += 1;
     }
 
-    /// The session has ended.
+    /// Removes a session that has ended.
     pub fn remove(&mut self, session: i64) {
         let Some(address) = self.addresses.remove(&session) else { return };
         let count = self.counts.get_mut(&address).expect("every session is counted");
@@ -43,13 +43,13 @@ impl Founders {
     }
 }
 
-/// Handshakes of a core that are with the pipeline at once: whoever has a session waits behind these and those of all other cores and servers.
+/// Maximum handshakes per shard in the pipeline. Established sessions queue behind these and those of all other shards and servers.
 const ATTACHING_MAX: usize = 64;
-/// While more sessions than this are being taken up again, new ones wait: those have a timeout that runs.
+/// New sessions wait while more than this many are being resumed, because the timeouts of those are running.
 const RESUMING_MANY: usize = 32;
 
 impl Replica {
-    /// Whether it is a handshake's turn.
+    /// Returns whether a handshake may be submitted now.
     pub(super) fn may_attach(&self, is_new: bool) -> bool {
         self.attaching < ATTACHING_MAX && !(is_new && self.resuming > RESUMING_MANY)
     }
@@ -60,7 +60,7 @@ impl Replica {
         self.resuming += usize::from(session != 0);
     }
 
-    /// The handshake has ended, in whatever way.
+    /// Updates the counts when a handshake ends, successfully or not.
     pub(super) fn end_attaching(&mut self, conn: &Conn) {
         if conn.phase == Phase::Attaching {
             self.attaching -= 1;
@@ -72,8 +72,8 @@ impl Replica {
         let (min, max) = (self.config.session_timeout_ms_min, self.config.session_timeout_ms_max);
         request.timeout_ms = request.timeout_ms.clamp(min, max);
         if request.last_zxid_seen > self.state.applied() {
-            let patience_ms = (request.timeout_ms as u64 / 3).min(1000);
-            conn.phase = Phase::Parked { until_ms: self.now_ms + patience_ms, request };
+            let wait_ms = (request.timeout_ms as u64 / 3).min(1000);
+            conn.phase = Phase::Parked { until_ms: self.now_ms + wait_ms, request };
             return self.parked.push((request.last_zxid_seen, conn.id));
         }
         self.attach(conn, request);
@@ -88,7 +88,7 @@ impl Replica {
             let (all, own) = (self.config.bounds.sessions_max, self.config.bounds.sessions_per_address_max);
             let from_address = self.founders.sessions_of(conn.peer.ip());
             if own > 0 && from_address >= own {
-                return self.refuse_another_session(conn, &format!("{own} from this address"));
+                return self.refuse_another_session(conn, &format!("{own} per address"));
             }
             if all > 0 && self.state.session_count() >= all {
                 return self.refuse_another_session(conn, &all.to_string());
@@ -96,7 +96,7 @@ impl Replica {
             let terms = Terms { timeout_ms, password: conn.entropy };
             return self.submit(conn, 0, op::CREATE_SESSION, &terms.encode(), &[], work::WRITE);
         }
-        // A session that is not known here may be known to the leader already.
+        // The leader may already know a session that this server does not.
         let known = self.state.session(request.session).map(|s| same_secret(&s.password, &request.password));
         if !known.unwrap_or(!self.config.alone) {
             return self.refuse_session(conn);
@@ -105,13 +105,13 @@ impl Replica {
         self.submit(conn, 0, op::ATTACH_SESSION, &terms.encode(), &[], work::WRITE);
     }
 
-    pub(super) fn refuse_another_session(&mut self, conn: &mut Conn, there: &str) {
+    pub(super) fn refuse_another_session(&mut self, conn: &mut Conn, limit: &str) {
         self.figures.sessions_refused += 1;
-        self.notice(Limit::Sessions, conn.peer, || format!("a new session refused: there are {there} already, closed"));
+        self.notice(Limit::Sessions, conn.peer, || format!("closing connection: session limit of {limit} reached"));
         self.close(conn);
     }
 
-    /// "Your session is gone": the client must start a new one.
+    /// Tells the client that its session has expired, and closes the connection.
     pub(super) fn refuse_session(&mut self, conn: &mut Conn) {
         let read_only = conn.read_only_field.then_some(false);
         response::connect(&mut conn.output, 0, 0, &[0; 16], read_only);
@@ -132,14 +132,14 @@ impl Replica {
         self.founders.add(session, conn.peer.ip());
     }
 
-    /// Regular work: what has waited too long, and the news for the session clocks.
+    /// Periodic work: enforces timeouts and reports session activity to the sequencer.
     pub fn tick(&mut self) {
         let now_ms = self.now_ms;
         while let Some((_, id)) = self.handshaking.pop_front_if(|(deadline_ms, _)| *deadline_ms <= now_ms) {
             self.with_conn(id, |replica, conn| {
                 if conn.phase != Phase::Open {
                     replica.figures.sessionless_expired += 1;
-                    replica.notice(Limit::Handshake, conn.peer, || "has not shaken hands in time, closed".into());
+                    replica.notice(Limit::Handshake, conn.peer, || "closing connection: handshake timed out".into());
                     replica.close(conn);
                 }
             });
@@ -158,7 +158,8 @@ impl Replica {
         Up::Report { at_ms: now_ms }.encode(&mut self.submits);
     }
 
-    /// Handshakes that wait for a zxid: go on, or give up without a reply so that the client tries another server.
+    /// Resumes handshakes whose zxid has been applied. Closes those that timed out without a response, so that the client tries another
+    /// server.
     pub(super) fn unpark(&mut self) {
         for (zxid, id) in std::mem::take(&mut self.parked) {
             self.with_conn(id, |replica, conn| {
@@ -166,7 +167,7 @@ impl Replica {
                 if request.last_zxid_seen <= replica.state.applied() {
                     replica.attach(conn, request);
                 } else if until_ms <= replica.now_ms {
-                    tracing::info!("{}: has seen zxid {}, ahead of ours, closed", conn.peer, request.last_zxid_seen);
+                    tracing::info!(address = %conn.peer, zxid = %request.last_zxid_seen, "closing connection: client saw a newer zxid");
                     replica.close(conn);
                 } else {
                     replica.parked.push((zxid, conn.id));
@@ -175,12 +176,12 @@ impl Replica {
         }
     }
 
-    /// Where the client of a connection is.
+    /// Returns the client's IP address.
     pub fn address_of(&mut self, id: ConnId) -> Option<IpAddr> {
         self.conn_mut(id).map(|conn| conn.peer.ip().to_canonical())
     }
 
-    /// The text for a four-letter word; the connection closes behind it.
+    /// Sends the output of a four-letter command and closes the connection.
     pub fn four_letter_answer(&mut self, id: ConnId, text: String) {
         self.with_conn(id, |replica, conn| {
             conn.append(Some(text.into_bytes()));

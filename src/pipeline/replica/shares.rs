@@ -1,7 +1,7 @@
-//! What the connections of a shard have in common, and who has to wait for it: the time of a turn, the time of the pipeline,
-//! and memory. `work::may_take` is the rule. Who waits goes on in the order in which they came, counted apart from those who
-//! have just sent something, so that neither keep the others from their turn.
-//! Refuses to let memory stay short: when it does, the connection that holds most of it has to go.
+//! Fair scheduling of the budgets that a shard's connections share: loop iteration time, pipeline time and memory.
+//!
+//! `work::may_take` is the admission rule. Waiting connections resume in FIFO order, on a budget separate from that of newly arrived
+//! requests, so that neither group starves the other. If memory stays over its limit, the connection that holds the most is closed.
 
 use super::super::conn::{Conn, Phase, Submitted};
 use super::super::message::ConnId;
@@ -14,50 +14,50 @@ use crate::limits::{ORDERED_WORK_MAX, SMALL_SHARE, SUBMITS_BYTES_MAX, TURN_WORK_
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// When memory has been short for longer, who holds most of it is closed; then again after as long.
+/// How long memory may stay over its limit before the largest connections are closed.
 const SHORT_MS: u64 = 1000;
 
-/// Connections that are asked in one turn whether they can go on now.
+/// Maximum number of waiting connections retried per loop iteration.
 const RESUMED_PER_TURN: usize = 256;
 
-/// What is this many times smaller than a small share is done however long the turn has been.
+/// Work below `SMALL_SHARE / OVERDUE_MAX` is admitted however long the iteration has run.
 pub(super) const OVERDUE_MAX: u64 = 8;
 
-/// Why a request is not executed now. Nothing has happened then, and it comes again.
+/// The reason a request is delayed. It has had no effect and is retried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Wait {
-    /// For the next turn, or for room.
+    /// Until the next loop iteration, or until there is capacity.
     Turn,
     /// Until this time, in ms.
     Until(u64),
-    /// Until fewer handshakes are with the pipeline. New sessions come after those that are taken up again.
+    /// Until fewer handshakes are in the pipeline. Resumed sessions go before new ones.
     Handshake { is_new: bool },
 }
 
-/// What is taken of the common goods, and who waits.
+/// Budget usage and the queues of waiting connections.
 #[derive(Default)]
 pub(super) struct Shares {
-    /// Counts stretches of work: each begins with nothing taken.
+    /// Number of scheduling rounds. Each starts with a fresh time budget.
     round: u64,
     pub turn_work: u64,
-    /// Of writes that are with the pipeline.
+    /// Cost of the writes in the pipeline.
     ordered_work: u64,
-    /// The part of it whose connections are gone: until when it is done (in ns), and how much it is.
+    /// The part of `ordered_work` from closed connections: estimated completion time in ns, and cost.
     orphaned: VecDeque<(u64, u64)>,
     credit: Credit,
     waiting: VecDeque<ConnId>,
-    /// Handshakes with a session to take up again, and without.
+    /// Waiting handshakes that resume a session, and those that create one.
     returning: VecDeque<ConnId>,
     founding: VecDeque<ConnId>,
     later: BTreeSet<(u64, ConnId)>,
     memory_short_since_ms: Option<u64>,
-    /// Changes of nodes that this shard has passed.
+    /// Number of node changes that this shard has applied.
     pub changes: u64,
-    /// Writes that have done more than they were charged for.
+    /// Number of writes that did more work than they were charged for.
     undercharged: u64,
 }
 
-/// Whether a write stays within what its connection may always have with the pipeline.
+/// Returns whether a write fits the pipeline budget that every connection is guaranteed.
 fn is_small(conn: &Conn, price: u64) -> bool {
     conn.ordered_work + price <= SMALL_SHARE
 }
@@ -77,7 +77,7 @@ impl Shares {
         self.turn_work = 0;
     }
 
-    /// Those who are due join those who wait for their turn.
+    /// Moves connections whose delay has ended to the waiting queue.
     fn wake(&mut self, now_ms: u64) {
         while let Some((at_ms, id)) = self.later.first().copied().filter(|(at_ms, _)| *at_ms <= now_ms) {
             self.later.remove(&(at_ms, id));
@@ -85,7 +85,7 @@ impl Shares {
         }
     }
 
-    /// Work of a connection that is gone still has to be done.
+    /// Keeps accounting for the in-flight work of a closed connection until its estimated completion.
     fn orphan(&mut self, work: u64, now_ms: u64) {
         let from_ns = self.orphaned.back().map_or(0, |(until_ns, _)| *until_ns).max(now_ms * 1_000_000);
         self.orphaned.push_back((from_ns + work, work));
@@ -104,7 +104,7 @@ impl Replica {
         self.shares.settle_orphaned(self.now_ms);
     }
 
-    /// Counts work that was done for the connection.
+    /// Charges completed work to the connection.
     pub(super) fn charge(&mut self, conn: &mut Conn, work: u64) {
         (conn.turn_work, conn.round) = (self.turn_work_of(conn) + work, self.shares.round);
         self.shares.turn_work += work;
@@ -114,7 +114,7 @@ impl Replica {
         if conn.round == self.shares.round { conn.turn_work } else { 0 }
     }
 
-    /// Whether what is answered here may be answered now: there is time for it, and memory for its reply.
+    /// Returns whether there is time to serve a local request now, and memory for its response.
     pub(super) fn may_answer(&self, conn: &Conn, frame: &[u8]) -> bool {
         let bounds = &self.config.bounds;
         let (turn, queued) = (self.shares.turn_work, self.figures.queued_bytes + conn.queued() as u64);
@@ -128,24 +128,24 @@ impl Replica {
         self.has_time(conn, price) && may_take(queued, bounds.queued_bytes_max as u64, conn.queued() as u64, price)
     }
 
-    /// Whether this turn has time for so much more of the connection's. The longer it is overdue the less counts as small: the small shares of
-    /// a crowd add up.
+    /// Returns whether this iteration has time for `price` more work of the connection. The guaranteed budget shrinks as the iteration
+    /// overruns, because the budgets of many connections add up.
     pub(super) fn has_time(&self, conn: &Conn, price: u64) -> bool {
         let overdue = (self.shares.turn_work / TURN_WORK_MAX).min(OVERDUE_MAX);
         may_take(self.shares.turn_work, TURN_WORK_MAX, overdue * self.turn_work_of(conn), overdue * price)
     }
 
-    /// Whether this turn has time to find the price of a request.
+    /// Returns whether this iteration has time to decode a request and compute its cost.
     pub(super) fn may_decode(&self, frame: &[u8]) -> bool {
         may_take(self.shares.turn_work, TURN_WORK_MAX, 0, frame.len() as u64)
     }
 
-    /// Whether the pipeline has time for a write of this price.
+    /// Returns whether the pipeline has capacity for a write of this cost.
     pub(super) fn may_order(&mut self, conn: &Conn, price: u64) -> bool {
         is_small(conn, price) || self.shares.ordered_work < ORDERED_WORK_MAX && self.shares.credit.covers(price, self.now_us)
     }
 
-    /// The same, and if so the write takes that time.
+    /// Like `may_order`, but also spends the credit.
     pub(super) fn pay(&mut self, conn: &Conn, price: u64) -> bool {
         let may = self.may_order(conn, price);
         if may && !is_small(conn, price) {
@@ -159,65 +159,66 @@ impl Replica {
         self.shares.ordered_work += price;
     }
 
-    /// Whether the pipeline has any of this shard's.
+    /// Returns whether this shard has writes in the pipeline.
     pub fn has_writes_under_way(&self) -> bool {
         self.shares.ordered_work > 0
     }
 
-    /// A write has come back.
+    /// Releases the budget of a completed write.
     pub(super) fn done(&mut self, conn: &mut Conn, price: u64) {
         conn.ordered_work -= price;
         self.shares.done(price);
     }
 
-    /// A write has changed so many nodes. Those that have come since its price was found were paid for by whoever made them.
+    /// Checks that a write was charged for the `nodes` it changed. Nodes created after its cost was computed were charged to their
+    /// creators.
     pub(super) fn compare_with_price(&mut self, submitted: &Submitted, nodes: usize) {
         let paid = submitted.price / work::NODE + (self.shares.changes - submitted.changes_before);
         self.shares.undercharged += u64::from(nodes as u64 > paid);
     }
 
-    /// For the simulator, fuzz targets and tests: panics unless every write was charged for what it did, and what is counted for all is
-    /// what is counted for each.
+    /// Panics unless every write was charged for its work and the shard's totals equal the sums over its connections. For the simulator,
+    /// fuzz targets and tests.
     pub fn check_accounts(&self) {
         let sum = |of: fn(&Conn) -> u64| self.conns().map(of).sum::<u64>();
         let orphaned: u64 = self.shares.orphaned.iter().map(|(_, work)| work).sum();
-        assert_eq!(self.shares.ordered_work, sum(|conn| conn.ordered_work) + orphaned, "work that is with the pipeline");
-        assert!(self.shares.credit.under_way() <= self.shares.ordered_work, "credit for work that is done");
-        assert_eq!(self.figures.queued_bytes, sum(|conn| conn.queued() as u64), "bytes that are queued");
-        assert_eq!(self.shares.undercharged, 0, "writes that have done more than they were charged for");
+        assert_eq!(self.shares.ordered_work, sum(|conn| conn.ordered_work) + orphaned, "total cost of writes in the pipeline");
+        assert!(self.shares.credit.under_way() <= self.shares.ordered_work, "credit is still held for completed writes");
+        assert_eq!(self.figures.queued_bytes, sum(|conn| conn.queued() as u64), "total queued bytes");
+        assert_eq!(self.shares.undercharged, 0, "writes did more work than they were charged for");
     }
 
-    /// The connection will not hear of its writes any more.
+    /// Transfers the in-flight work of a closing connection to the shard.
     pub(super) fn orphan(&mut self, conn: &Conn) {
         if conn.ordered_work > 0 {
             self.shares.orphan(conn.ordered_work, self.now_ms);
         }
     }
 
-    // ---- rates
+    // ---- rate limits
 
-    /// From now on these hold.
+    /// Replaces the rate limits.
     pub fn set_rates(&mut self, rates: Arc<Rates>) {
         self.rates = rates;
     }
 
-    /// Who is over a rate waits.
+    /// Delays the request if its client exceeds a rate limit.
     pub(super) fn keep_rate(&mut self, conn: &mut Conn, frame: &[u8]) -> Result<(), Wait> {
         if self.rates.is_empty() || conn.rated {
             return Ok(());
         }
         let rates = self.rates.clone();
         rates.take(&conn.ids, frame, self.now_ms).map_err(|(until_ms, rate)| {
-            self.notice(Limit::Rate, conn.peer, || format!("waits, over the rate of {}", rate.whose));
+            self.notice(Limit::Rate, conn.peer, || format!("throttling connection: rate limit of {} exceeded", rate.whose));
             Wait::Until(until_ms)
         })?;
         conn.rated = true;
         Ok(())
     }
 
-    // ---- who waits
+    // ---- waiting connections
 
-    /// The connection's next request has to wait.
+    /// Queues a connection whose next request must wait.
     pub(super) fn wait(&mut self, conn: &mut Conn, wait: Wait) {
         if !std::mem::replace(&mut conn.waits, true) {
             match wait {
@@ -229,7 +230,7 @@ impl Replica {
         }
     }
 
-    /// Continues connections that had to wait, as far as there is time in this turn. Call after moving submits into the ring.
+    /// Resumes waiting connections within this iteration's budget. Call after moving submits into the ring.
     pub fn resume(&mut self) {
         self.dismiss();
         self.shares.wake(self.now_ms);
@@ -264,7 +265,7 @@ impl Replica {
         });
     }
 
-    /// As many as have room now. The others cost nothing until a handshake ends.
+    /// Resumes as many handshakes as fit. The rest cost nothing until one completes.
     fn resume_handshakes(&mut self) {
         while self.submits.len() < SUBMITS_BYTES_MAX
             && let Some(id) = self.next_handshake()
@@ -278,18 +279,18 @@ impl Replica {
         returning.or_else(|| if self.may_attach(true) { self.shares.founding.pop_front() } else { None })
     }
 
-    /// Whether connections wait for room.
+    /// Returns whether connections are waiting for capacity.
     pub fn is_stalled(&self) -> bool {
         !self.shares.waiting.is_empty()
     }
 
-    /// Whether there is something left to do for which this turn had no time.
+    /// Returns whether work remains that did not fit in this loop iteration.
     pub fn has_more(&self) -> bool {
         let has_events = self.watches.arrears_bytes() > 0 || !self.delivery.unmatched.is_empty() || !self.hearing.is_empty();
         self.is_stalled() && self.shares.turn_work >= TURN_WORK_MAX || !self.departed.is_empty() || has_events
     }
 
-    /// When somebody who has to wait until then goes on, in ms.
+    /// Returns the time in ms at which the shard must next wake up for a delayed connection or for credit.
     pub fn wake_ms(&self) -> Option<u64> {
         let Shares { later, credit, orphaned, .. } = &self.shares;
         // Other shards may be waiting for its credit.
@@ -297,7 +298,7 @@ impl Replica {
         if is_needed { Some(self.now_ms + 1) } else { later.first().map(|(at_ms, _)| *at_ms) }
     }
 
-    /// Who waits here is alive as far as anybody knows: its signs of life may stand behind what waits.
+    /// Touches the sessions of waiting connections, whose pings may be queued behind the delayed request.
     pub(super) fn touch_waiting(&mut self) {
         let later = self.shares.later.iter().map(|(_, id)| *id);
         let ids: Vec<ConnId> = self.shares.waiting.iter().copied().chain(later).chain(self.long_reads.askers()).collect();
@@ -312,7 +313,7 @@ impl Replica {
 
     // ---- memory
 
-    /// Long requests that do not come to their end have a budget in common: beyond it the longest has to go.
+    /// Enforces the shared limit on partially received requests by closing the connection with the largest.
     pub(super) fn bound_unparsed(&mut self, conn: &mut Conn) {
         let all = self.figures.unparsed_bytes + conn.unparsed() as u64;
         let most = self.config.bounds.unparsed_bytes_max;
@@ -323,7 +324,7 @@ impl Replica {
             replica.figures.partial_requests_closed += 1;
             let own = conn.unparsed();
             replica.notice(Limit::Unparsed, conn.peer, || {
-                format!("has {own} bytes of an unfinished request, closed: all have {all}, beyond unparsed_bytes_max ({most})")
+                format!("closing connection: partial request of {own} bytes; the total of {all} exceeds unparsed_bytes_max ({most})")
             });
             replica.close(conn);
         };
@@ -333,7 +334,7 @@ impl Replica {
         }
     }
 
-    /// Replies that are not read have one, too. Others wait for it, but not for long.
+    /// Enforces the shared limit on unread responses. If it stays exceeded for `SHORT_MS`, closes the largest connections.
     pub(super) fn bound_queued(&mut self) {
         let most = self.config.bounds.queued_bytes_max as u64;
         let mut all = self.figures.queued_bytes;
@@ -352,14 +353,14 @@ impl Replica {
             self.figures.readers_closed += 1;
             self.with_conn(id, |replica, conn| {
                 replica.notice(Limit::Queued, conn.peer, || {
-                    format!("has not read {own} bytes, closed: all together are beyond queued_bytes_max ({most})")
+                    format!("closing connection: {own} bytes unread; the total exceeds queued_bytes_max ({most})")
                 });
                 replica.close(conn);
             });
         }
     }
 
-    /// Who holds most. Looks at all connections.
+    /// Returns the connection that holds the most bytes, in linear time.
     fn largest(&self, bytes: fn(&Conn) -> usize) -> Option<(usize, ConnId)> {
         self.conns().filter(|conn| conn.phase != Phase::Closing).map(|conn| (bytes(conn), conn.id)).max()
     }

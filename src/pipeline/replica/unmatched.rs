@@ -1,6 +1,7 @@
-//! Changes that a turn had no time to match with watches: most of a large step, and whatever comes behind it meanwhile. The view of the tree
-//! moves on regardless. Their events get numbers at once and are kept in later turns, so a watch that is set meanwhile hears none of them.
-//! Refuses to let a connection go on that they may concern.
+//! Changes not yet matched against watches: most of a large transaction, and everything committed behind it.
+//!
+//! The view advances regardless. The events are numbered at once and added to the backlog in later iterations, so a watch set in the
+//! meantime receives none of them. A connection that they may affect does not continue until they are matched.
 
 use super::super::committed::Committed;
 use super::super::conn::Conn;
@@ -12,15 +13,15 @@ use crate::wire::zxid::Zxid;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// One of the node, one of its parent.
+/// One event for the node and one for its parent.
 pub(super) const EVENTS_PER_CHANGE: u64 = 2;
-/// Who has more than some hundred watches waits without a look at them.
+/// A connection with more watch data than this (a few hundred watches) waits without its watches being checked.
 const LOOKED_AT_BYTES_MAX: usize = 32 << 10;
 
-/// Some changes of one transaction.
+/// A range of the changes of one transaction.
 pub(super) struct Changes {
     pub zxid: Zxid,
-    /// Its place in its batch.
+    /// Index of the transaction in its batch.
     pub step: usize,
     pub range: Range<usize>,
 }
@@ -32,12 +33,12 @@ pub(super) struct Unmatched {
 }
 
 impl Replica {
-    /// Tells who watches what this step has changed, now or later. Returns about how many events that makes now.
+    /// Fires the watches for transaction `step`, now or later. Returns the approximate number of events fired now.
     pub(super) fn fire(&mut self, committed: &Arc<Committed>, step: usize) -> usize {
         let (zxid, count) = (self.applied, committed.step(step).changes.len());
-        // What is left shrinks however much is written.
+        // Match twice as many as are added, so that the queue shrinks under any write load.
         self.match_changes(2 * count);
-        // Enough for an ordinary multi, whose events make its client's next write dearer.
+        // Enough for an ordinary multi, whose events raise the cost of its client's next write.
         let most = if self.delivery.unmatched.is_empty() { 1 + 5 * self.changes_per_turn() } else { 0 };
         let told = self.announce_changes(committed, Changes { zxid, step, range: 0..count.min(most) }, None);
         if count > most {
@@ -52,7 +53,7 @@ impl Replica {
         (self.config.event_work_max / work::WATCH) as usize
     }
 
-    /// Goes on with up to so many.
+    /// Matches up to `most` queued changes.
     pub(super) fn match_changes(&mut self, mut most: usize) {
         while most > 0
             && let Some(mut next) = self.delivery.unmatched.pop_front()
@@ -68,7 +69,8 @@ impl Replica {
         }
     }
 
-    /// Whether the connection has to wait until all changes are matched. It need not if the tree shows that nothing it watches has changed.
+    /// Returns whether the connection must wait until all changes are matched. It need not if the tree shows that nothing it watches has
+    /// changed.
     pub(super) fn awaits_matching(&mut self, conn: &mut Conn) -> bool {
         if self.delivery.unmatched.is_empty() || !self.watches.is_behind(conn.id) {
             return false;
