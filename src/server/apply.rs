@@ -1,7 +1,8 @@
-//! Committed batches on their way into the State. Nearly all are applied at once. One that changes very many nodes would keep the clients
-//! of the pipeline's core from reading, so the State goes to a background thread for it. Until it is back the pipeline has no turns, as
-//! if it did that work itself, and the shard on its core goes on. The same holds while a leader checks such a step.
-//! Refuses to let a batch overtake another.
+//! Applies committed batches to the `State`, strictly in order.
+//!
+//! Most are applied inline. A batch that changes very many nodes would stall reads on the pipeline's core, so the `State` is lent to a
+//! background thread for it. Until it returns, the pipeline pauses while the shard on its core keeps running. The same applies while a
+//! leader validates such a transaction.
 
 use super::work::{Done, Task};
 use super::{Effect, Pipeline, PipelineConfig, Tiding};
@@ -12,7 +13,7 @@ use crate::tree::State;
 use crate::wire::batch::Batch;
 use std::sync::Arc;
 
-/// A batch that changes very many nodes, and the State before it.
+/// A batch that changes very many nodes, and the `State` to apply it to.
 pub struct LargeStep {
     state: Box<State>,
     batch: Arc<Batch>,
@@ -21,14 +22,14 @@ pub struct LargeStep {
 }
 
 impl LargeStep {
-    /// The State behind it, and what it did.
+    /// Applies the batch. Returns the new `State` and the results.
     pub fn apply(mut self) -> (Box<State>, Committed) {
         let committed = Committed::new(&mut self.state, self.batch, self.config.boot, self.config.server);
         (self.state, committed.timed(self.times))
     }
 }
 
-/// A request for such a step, and the State by which it is judged.
+/// A large request, and the `State` to validate it against.
 pub struct LongCheck {
     state: Box<State>,
     check: Check,
@@ -42,7 +43,7 @@ impl LongCheck {
 }
 
 impl Pipeline {
-    /// If the Node has one.
+    /// Validates the sequencer's pending large request, if any.
     pub(super) fn check_long_request(&mut self) {
         if self.is_busy() {
             return;
@@ -61,7 +62,7 @@ impl Pipeline {
         self.publish_unapplied();
     }
 
-    /// The State applies a committed batch and the cores hear of it, now or when a background thread is done.
+    /// Applies a committed batch and publishes it to the shards, now or when a background thread finishes.
     pub(super) fn publish(&mut self, batch: Arc<Batch>, times: Option<BatchTimes>) {
         if self.is_busy() || !self.unapplied.is_empty() {
             self.unapplied.push_back(batch);
@@ -77,29 +78,29 @@ impl Pipeline {
         }
     }
 
-    /// Committed batches of which the shards have not been told, in order.
+    /// Returns the committed batches not yet delivered to the shards, in order.
     pub fn untold(&self) -> impl Iterator<Item = &Arc<Batch>> {
         let applied = self.tidings.iter().filter_map(|tiding| if let Tiding::Batch(committed) = tiding { committed.batch() } else { None });
         applied.chain(&self.unapplied)
     }
 
-    /// Whether the State is with a background thread: a turn does nothing until [`Pipeline::done`] has brought it back.
+    /// Returns whether a background thread has the `State`. If so, iterations do nothing until [`Pipeline::done`] brings it back.
     pub fn is_busy(&self) -> bool {
         self.tree.is_lent()
     }
 
-    /// A large step is applied.
+    /// Handles a large batch that a background thread has applied.
     pub(super) fn applied(&mut self, state: Box<State>, committed: Committed) {
         self.tree.take_back(state, Some(&committed));
         if self.installing.is_some() {
-            // A peer's snapshot has come meanwhile, which is further on.
+            // A newer snapshot from a peer has arrived in the meantime.
             return self.swap_when_ready();
         }
         self.unapplied.pop_front();
         self.go_on_behind(committed);
     }
 
-    /// The cores hear of what took long, and the batches that have waited for it follow.
+    /// Publishes a batch that was applied in the background, then the batches queued behind it.
     pub(super) fn go_on_behind(&mut self, committed: Committed) {
         self.tidings.push_back(Tiding::Batch(Arc::new(committed)));
         self.publish_unapplied();

@@ -1,6 +1,6 @@
-//! What a running server gives away for backups: its tree as of the last committed batch, written like a snapshot of its own, and the
-//! committed batches in its log. All of it is read from a view that is held and from files, on a thread that may block; the pipeline
-//! only says once where things stand. Refuses to hand out what is not committed.
+//! The source of online backups: the tree as of the last committed batch in snapshot format, and the committed batches in the log.
+//!
+//! The pipeline captures a view and a log position once; a thread that may block does all the reading. Uncommitted data is never included.
 
 use crate::limits::FEED_BYTES;
 use crate::log::disk::Disk;
@@ -12,24 +12,24 @@ use crate::wire::batch::Position;
 use crate::wire::zxid::Zxid;
 use std::sync::Arc;
 
-/// Size of a chunk of the snapshot, and of what is handed out in one go.
+/// Size of a snapshot chunk, and of each buffer passed to the caller.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// What there is at one moment.
+/// The server's tree and log at one point in time.
 pub struct BackupSource {
     pub view: Arc<View>,
-    /// The batch end that the view is from.
+    /// The end of the last batch included in `view`.
     pub position: Position,
     pub cluster: u128,
     pub log: ReaderMap,
     /// Where the log begins.
     pub log_base: Position,
-    /// Of the newest snapshot on disk that counts.
+    /// The zxid of the current snapshot on disk.
     pub snapshot_zxid: Option<Zxid>,
 }
 
 impl BackupSource {
-    /// Hands out the file of a snapshot, piece by piece, as long as `take` wants more. Lets go of the view as soon as it can.
+    /// Streams a snapshot file in chunks until `take` returns false. Releases the view as early as possible.
     pub fn snapshot(self, mut take: impl FnMut(Vec<u8>) -> bool) {
         let (mut walk, mut chunk, mut out) = (Walk::new(self.view), Vec::with_capacity(2 * CHUNK_BYTES), Vec::new());
         let mut encoder = Encoder::new(self.cluster, self.position, &mut out);
@@ -47,7 +47,7 @@ impl BackupSource {
         take(out);
     }
 
-    /// Hands out the batches after `after`, one behind the other as they are on the wire, as long as `take` wants more.
+    /// Streams the batches after `after`, concatenated in wire format, until `take` returns false.
     pub fn batches<D: Disk>(&self, disk: &D, mut after: Position, mut take: impl FnMut(Vec<u8>) -> bool) -> Result<(), FeedError> {
         if after.zxid == self.position.zxid && after != self.position {
             return Err(FeedError::Gone);
@@ -55,7 +55,7 @@ impl BackupSource {
         while after.zxid < self.position.zxid {
             let mut out = Vec::new();
             for batch in feed::read(disk, &self.log, after, FEED_BYTES)? {
-                // A follower's log may go further than what is known to be committed.
+                // A follower's log can extend past the last known commit.
                 if batch.position().zxid <= self.position.zxid {
                     out.extend_from_slice(batch.bytes());
                     after = batch.position();

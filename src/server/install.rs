@@ -1,32 +1,32 @@
-//! A peer's snapshot takes the place of what a running server has, in one step for everybody who looks:
+//! Installs a peer's snapshot on a running server, atomically as seen by clients:
 //!
 //! ```text
 //! stored, verified ──> Journal switches ──> every core closes its clients ─┐
-//!                              └──> its State is loaded ───────────────────┴──> every core swaps ──> the Node goes on
+//!                              └──> its State is loaded ───────────────────┴──> every core swaps ──> the sequencer resumes
 //! ```
-//! Nothing is published from the switch until all have swapped, so no client sees two histories.
-//! Refuses to load anything itself: the pipeline has heartbeats to send.
+//! Nothing is published between the switch and the last swap, so no client sees two histories. The snapshot is loaded on a background
+//! thread, because the pipeline must keep sending heartbeats.
 
 use super::work::Task;
 use super::{Effect, Now, Order, Pipeline, Tiding, Tree};
 use crate::log::snapshot::SnapshotPointer;
 use crate::tree::State;
 
-/// On its way to the cores.
+/// Progress of a snapshot installation.
 pub(super) struct Installing {
     pointer: SnapshotPointer,
-    /// Cores that have closed their clients, and those that have their new view.
+    /// Number of cores that have closed their clients, and number that have switched to the new view.
     evicted: usize,
     swapped: usize,
-    /// Once it is loaded.
+    /// Set once the snapshot is loaded.
     state: Option<Box<State>>,
 }
 
 impl Pipeline {
-    /// The snapshot is this server's history now.
+    /// Starts the installation after the journal has switched to the snapshot.
     pub(super) fn begin_install(&mut self, pointer: SnapshotPointer) {
-        assert!(self.installing.is_none(), "the Node waits for one before it fetches another");
-        // Older than the snapshot: the new State has it.
+        assert!(self.installing.is_none(), "the sequencer fetches one snapshot at a time");
+        // The snapshot already includes these batches.
         self.tidings.retain(|tiding| !matches!(tiding, Tiding::Batch(_)));
         if !self.unapplied.is_empty() {
             crate::mark!("a peer's snapshot comes before another tree is made");
@@ -39,10 +39,10 @@ impl Pipeline {
     }
 
     fn installing(&mut self) -> &mut Installing {
-        self.installing.as_mut().expect("it was asked for")
+        self.installing.as_mut().expect("a snapshot is being installed")
     }
 
-    /// A core has closed its client connections.
+    /// Reports that a core has closed its client connections.
     pub fn evicted(&mut self) {
         self.installing().evicted += 1;
         self.swap_when_ready();
@@ -53,7 +53,7 @@ impl Pipeline {
         self.swap_when_ready();
     }
 
-    /// Once nobody reads the old tree and the new one is there.
+    /// Swaps the tree once no client reads the old one and the new one is loaded.
     pub(super) fn swap_when_ready(&mut self) {
         let (cores, is_busy) = (self.config.cores, self.is_busy());
         let Installing { pointer, evicted, state, .. } = self.installing();
@@ -65,7 +65,7 @@ impl Pipeline {
         self.effects.push_back(Effect::TellAll(Order::Swap(self.tree.view().clone())));
     }
 
-    /// A core has taken its view of the new tree.
+    /// Reports that a core has switched to the new view.
     pub fn swapped(&mut self, now: Now) {
         let cores = self.config.cores;
         let installing = self.installing();
@@ -73,7 +73,7 @@ impl Pipeline {
         let (pointer, swapped) = (installing.pointer, installing.swapped);
         if swapped == cores {
             self.installing = None;
-            tracing::info!("the leader's snapshot at zxid {} is loaded", pointer.position.zxid);
+            tracing::info!(zxid = %pointer.position.zxid, "loaded the leader's snapshot");
             self.node.installed(pointer, now.ms);
             self.settle(now);
         }

@@ -1,5 +1,4 @@
-//! From the data directory to a State: a snapshot, then the log behind it.
-//! Refuses to change anything, and to decide how much of the log counts.
+//! Loads a `State` from the data directory: a snapshot, then the log after it. Modifies no file; the caller decides how much to replay.
 
 use crate::log::disk::Disk;
 use crate::log::recovery::{Recovered, RecoveryError};
@@ -9,20 +8,20 @@ use crate::tree::{Applied, State, Want};
 use crate::wire::batch::Batch;
 use crate::wire::zxid::Zxid;
 
-/// Why there is no State.
+/// An error while loading a `State`.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
-    #[error("the snapshot is damaged: {0}")]
+    #[error("the snapshot is corrupt: {0}")]
     File(#[from] snapshot::BadSnapshot),
-    #[error("the snapshot is another one than was stored")]
+    #[error("the snapshot does not match the one that was stored")]
     Other,
-    #[error("the snapshot is intact, but its records make no sense: {0}")]
+    #[error("the snapshot has valid checksums but malformed records: {0}")]
     Records(#[from] BadSnapshot),
 }
 
-/// The State after every batch up to the zxid `until`. `seed`: see [`State::with_seed`]. `report` is told the bytes read so far.
+/// Loads the `State` up to zxid `until`. `seed`: see [`State::with_seed`]. `report` is called with the bytes read so far.
 pub fn load_state<D: Disk>(disk: &D, recovered: &Recovered, until: Zxid, seed: u64, report: impl Fn(u64)) -> Result<State, LoadError> {
     let mut state = if recovered.snapshot.is_some() {
         let mut loader = Loader::with_seed(true, seed);
@@ -35,7 +34,7 @@ pub fn load_state<D: Disk>(disk: &D, recovered: &Recovered, until: Zxid, seed: u
     Ok(state)
 }
 
-/// The State that a snapshot of this ensemble holds. `progress` is told of every so many bytes read.
+/// Loads the `State` from a snapshot of this ensemble. `progress` is called as bytes are read.
 pub fn load_snapshot<D: Disk>(
     disk: &D,
     pointer: &SnapshotPointer,
@@ -51,7 +50,7 @@ pub fn load_snapshot<D: Disk>(
     Ok(loader.finish()?)
 }
 
-/// Applies the next batch of the log, of which nobody is to hear.
+/// Applies the next batch of the log without producing responses or watch events.
 pub fn replay(state: &mut State, batch: &Batch) {
     let (mut applied, mut ahead) = (Applied::default(), State::ahead(batch.txns()));
     for txn in batch.txns() {

@@ -1,11 +1,11 @@
-//! What a server decides, put together once: every host (the runtime, the simulator) runs this and only executes effects.
+//! The composition of a server's state machines. Every host (the runtime, the simulator) runs it and only executes its effects.
 //!
 //! ```text
-//! a turn of the pipeline's core, see [`Pipeline`]:
-//!   log writes that have ended ── what they commit is applied and handed out ── this core's shard passes it
-//!   ── news of other threads ── news of other servers ── requests ── the next log write ── messages, snapshots
+//! one loop iteration on the pipeline's core, see [`Pipeline`]:
+//!   completed log writes ── apply and publish what they commit ── this core's shard applies it
+//!   ── background completions ── peer events ── requests ── next log write ── messages, snapshots
 //! ```
-//! Refuses clocks, files, sockets and threads: time is an argument, disks are behind [`crate::log::disk::Disk`], everything
+//! No clocks, files, sockets or threads are used here: time is an argument, disks are behind [`crate::log::disk::Disk`], and everything
 //! else is an [`Effect`].
 
 mod apply;
@@ -37,40 +37,40 @@ use crate::zab::message::Outgoing;
 use std::sync::Arc;
 use work::Task;
 
-/// A reading of both clocks, once per turn.
+/// The monotonic and wall clocks, read once per loop iteration.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// Since this process started. Never goes back.
+    /// Monotonic time since the process started.
     pub ms: u64,
-    /// The same.
+    /// `ms` in microseconds.
     pub us: u64,
-    /// Since 1970.
+    /// Time since the Unix epoch.
     pub wall_ms: i64,
 }
 
-/// What a host does for the pipeline, in this order.
+/// An action that the host performs for the pipeline, in the order emitted.
 pub enum Effect {
     /// Write the frame to the slot's file, durably (O_DSYNC), then call [`Pipeline::written`]. A short write is an error.
     Write { op: OpId, slot: u32, offset: u64, frame: Frame },
-    /// The next message on the link with that server.
+    /// Send a message on the link to `peer`.
     Send { peer: u16, message: Outgoing },
-    /// These are the servers of the ensemble now: links are kept with them.
+    /// The new membership. Keep links to these servers.
     Members(Members),
-    /// Close the link with that server; a new one may follow at once.
+    /// Close the link to `peer`. A new one may be established at once.
     Disconnect { peer: u16, why: &'static str },
-    /// Have it done in its lane, behind what was given before, then call [`Pipeline::done`].
+    /// Run the task in its lane, after earlier tasks, then call [`Pipeline::done`].
     Work(Task),
-    /// Give it to every core, behind what it was given before.
+    /// Send the control message to every core, after earlier ones.
     TellAll(Order),
-    /// This disk has lost what it had acknowledged: set its files aside and start again without them.
+    /// The disk has lost acknowledged data: quarantine its files and restart without them.
     SetAside,
-    /// The log is whole again: start on it as if nothing had happened.
+    /// The log has been repaired: restart from it.
     StartAgain,
-    /// End the process: nothing that depends on this disk may be said any more.
+    /// Exit the process: the server must send nothing more that depends on this disk.
     Fatal(Failure),
 }
 
-/// What the shards hear of the pipeline, in one order: what was answered before a batch comes before its transactions.
+/// A message from the pipeline to the shards. All form one sequence, so a response emitted before a batch is delivered before it.
 #[derive(Clone)]
 pub enum Tiding {
     Answer {
@@ -81,26 +81,26 @@ pub enum Tiding {
     Batch(Arc<Committed>),
 }
 
-/// Rare orders to the cores.
+/// An infrequent control message to all cores.
 #[derive(Clone)]
 pub enum Order {
-    /// Close all client connections, then have [`Pipeline::evicted`] called: another tree comes.
+    /// The tree is about to be replaced: close all client connections, then call [`Pipeline::evicted`].
     Evict,
-    /// This is the tree now. Then have [`Pipeline::swapped`] called.
+    /// Switch to this view, then call [`Pipeline::swapped`].
     Swap(Arc<View>),
-    /// The server stops: take nothing new, answer what is under way, close. Then have [`Pipeline::answered`] called.
+    /// The server is stopping: accept nothing new, complete the requests in flight and close, then call [`Pipeline::answered`].
     Leave,
 }
 
-/// What has become of links with other servers, and what came on them.
+/// An event on a link to another server.
 #[derive(Debug)]
 pub enum PeerNews {
-    /// A fresh link: nothing was sent or received on it. The peer reads everything up to that version.
+    /// A new link, on which nothing has been sent or received. The peer supports protocol versions up to `version`.
     Up {
         peer: u16,
         version: u16,
     },
-    /// The link is gone, with what was on it.
+    /// The link is closed, and messages in transit are lost.
     Down {
         peer: u16,
         why: String,
@@ -119,14 +119,14 @@ impl PeerNews {
     }
 }
 
-/// What waits for a turn of the pipeline.
+/// The pipeline's inputs for a loop iteration.
 pub trait Arrivals {
-    /// The next news of other servers, each link's in order.
+    /// Returns the next peer event. The events of each link are in order.
     fn next_news(&mut self) -> Option<PeerNews>;
-    /// Closes a link at once: nothing more that came on it is news.
+    /// Closes a link at once and discards its remaining events.
     fn refuse(&mut self, peer: u16, why: &'static str);
-    /// Shows up to `max` of the next records of a shard's ring, and leaves them there. It may leave some out.
+    /// Passes up to `max` of the next records of a shard's ring to `see` without consuming them. May skip records.
     fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8]));
-    /// Hands up to `max` records of a shard's ring to `take`, in order, until it returns false (that record counts as taken).
+    /// Passes up to `max` records of a shard's ring to `take`, in order, until it returns false. That last record is consumed too.
     fn requests(&mut self, shard: usize, max: usize, take: impl FnMut(&[u8]) -> bool);
 }

@@ -1,8 +1,8 @@
-//! The pipeline's half of a server: the Node orders, the Journal places, what is committed is applied to the one State, and what
-//! one wants of the other is carried between them here. Runs on exactly one core, which calls, in every turn: [`Pipeline::written`]
-//! for each log write that has ended, [`Pipeline::done`] and the like for what other threads say, and, when its shard has passed
-//! what was handed out, [`Pipeline::turn`]. After each of them the host does the effects and hands on the tidings.
-//! Refuses to order anything: the Node does.
+//! The write pipeline: connects the sequencer, which orders writes, to the journal, which stores them, and applies commits to the `State`.
+//!
+//! It runs on exactly one core. In every loop iteration the host calls [`Pipeline::written`] for each completed log write,
+//! [`Pipeline::done`] and similar methods for messages from other threads, and [`Pipeline::turn`] once its shard has applied what was
+//! published. After each call the host executes the effects and delivers the shard messages.
 
 use super::install::Installing;
 use super::stopping::Stage;
@@ -21,55 +21,55 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Requests taken from one shard in one turn: preparing one takes about a microsecond.
+/// Maximum requests taken from one shard per loop iteration. Preparing one takes about a microsecond.
 const REQUESTS_PER_TURN: usize = 256;
-/// An idle server frees a million nodes in some three seconds.
+/// Compaction interval when idle. At this rate a million nodes are freed in about three seconds.
 const TIDY_EVERY_MS: u64 = 3;
 
-/// What a pipeline must know of its server.
+/// Configuration of the pipeline.
 #[derive(Clone, Copy, Debug)]
 pub struct PipelineConfig {
-    /// How often this server has started, and its number: by these origins of this run are told.
+    /// The server's start count and id, which together identify the origins of this run.
     pub boot: u32,
     pub server: u16,
-    /// Cores that read the tree.
+    /// Number of cores that read the tree.
     pub cores: usize,
     /// The server has no peers.
     pub alone: bool,
-    /// How often session clocks are looked at.
+    /// Interval between session expiry checks.
     pub tick_ms: u64,
     /// A secret for [`crate::tree::State::with_seed`].
     pub hash_seed: u64,
-    /// A batch that changes so many nodes is applied by a background thread, which checks long requests, too.
-    /// None: this core has no clients that would wait.
+    /// Number of changed nodes from which a batch is applied on a background thread, which then also validates large requests. `None` if
+    /// this core has no clients to delay.
     pub large_step_nodes: Option<u64>,
 }
 
-/// A snapshot of our own on its way to the disk.
+/// A local snapshot being written.
 struct Writing {
-    /// False: it is not wanted any more.
+    /// Cleared to cancel the snapshot.
     still: Arc<AtomicBool>,
     since_ms: u64,
 }
 
-/// See the module heading.
+/// Drives the sequencer, the journal and the tree of one server.
 pub struct Pipeline {
     pub(super) config: PipelineConfig,
     pub(super) tree: Tree,
     pub(super) node: Node,
     pub(super) journal: Journal,
-    /// What the Journal wants and was not seen to yet.
+    /// Journal effects not yet handled.
     wanted: Vec<log::Effect>,
     pub(super) effects: VecDeque<Effect>,
     pub(super) tidings: VecDeque<Tiding>,
     writing: Option<Writing>,
-    /// A peer's snapshot is taking the place of what this server has.
+    /// Set while a peer's snapshot is being installed.
     pub(super) installing: Option<Installing>,
-    /// Committed batches that wait for a background thread: for a check, or for the first of them, a large step or another tree.
+    /// Committed batches waiting for a background thread, which is validating a request or applying the first of them.
     pub(super) unapplied: VecDeque<Arc<Batch>>,
     timeline: Timeline,
     next_tick_ms: u64,
-    /// Where the tree was at the last tick.
+    /// The applied zxid at the last tick.
     tidied_at: Zxid,
     /// Every core has its view of the tree.
     begun: bool,
@@ -114,12 +114,12 @@ impl Pipeline {
         &self.timeline
     }
 
-    /// Whether this server orders what is written.
+    /// Returns whether this server is the leader.
     fn leads(&self) -> bool {
         matches!(self.node.standing(), Standing::Leading { .. })
     }
 
-    /// For backups; None while a peer's snapshot takes the place of everything.
+    /// Returns the source for a backup, or `None` while a peer's snapshot is being installed.
     pub fn backup_source(&self) -> Option<BackupSource> {
         let journal = &self.journal;
         self.installing.is_none().then(|| BackupSource {
@@ -138,8 +138,7 @@ impl Pipeline {
         self.effects.pop_front()
     }
 
-    /// What the shards are to hear next. Whoever has told them calls [`Pipeline::told`]; when there is no room for it now, it
-    /// stays, and so does everything behind it.
+    /// Returns the next message for the shards. Call [`Pipeline::told`] after delivering it; until then it blocks all later messages.
     pub fn tiding(&self) -> Option<&Tiding> {
         self.tidings.front()
     }
@@ -148,23 +147,23 @@ impl Pipeline {
         self.tidings.pop_front();
     }
 
-    // ---- a turn
+    // ---- loop iteration
 
-    /// Every core has its view of the tree: the log may be written.
+    /// Starts the pipeline and allows log writes. Call once every core has its view of the tree.
     pub fn begin(&mut self, now: Now) {
         self.begun = true;
         self.journal.tick(now.ms, &mut self.wanted);
         self.settle(now);
     }
 
-    /// A log write has ended.
+    /// Reports the completion of a log write.
     pub fn written(&mut self, op: OpId, result: Result<(), Errno>, now: Now) {
         self.timeline.write_ended(now.us);
         self.journal.written(op, result, now.ms, &mut self.wanted);
         self.settle(now);
     }
 
-    /// Orders what has come up and starts the next log write.
+    /// Runs one loop iteration: orders the new requests and starts the next log write.
     pub fn turn(&mut self, arrivals: &mut impl Arrivals, now: Now) {
         if self.is_busy() {
             return;
@@ -192,14 +191,14 @@ impl Pipeline {
                 PeerNews::Message { peer, frame } => {
                     let taken = self.node.peer_frame(peer, &frame.fields, frame.batch, self.tree.state(), now.ms, now.wall_ms);
                     if taken.is_none() {
-                        arrivals.refuse(peer, "it sent something that is no message");
+                        arrivals.refuse(peer, "received a malformed message");
                     }
                 }
             }
         }
     }
 
-    /// Whether requests are taken on in this turn: not while shards have no room for what was committed before.
+    /// Returns whether requests are accepted in this iteration. They are not while earlier messages wait for space in the shards' rings.
     pub fn admits(&self) -> bool {
         self.stage != Stage::Leaving && self.tidings.is_empty() && self.node.admits()
     }
@@ -234,7 +233,7 @@ impl Pipeline {
     }
 
     fn tick(&mut self, now: Now) {
-        // A server of its own has nobody to keep in step with: its session clocks do.
+        // A standalone server has no replication deadlines; only the regular tick applies.
         let due = now.ms >= self.tick_due_ms() || self.node.has_more() || !self.config.alone && now.ms >= self.node.deadline_ms();
         let stopped = self.stage == Stage::Leaving && self.config.alone;
         if due && self.begun && !stopped {
@@ -246,7 +245,7 @@ impl Pipeline {
         }
     }
 
-    /// Gives memory back. While batches come, each does a part of that; without them the next tick comes sooner.
+    /// Compacts the tree. Under load each batch does part of that work; when idle, the next tick is brought forward.
     fn tidy(&mut self, now: Now) {
         let is_idle = std::mem::replace(&mut self.tidied_at, self.tree.position().zxid) == self.tidied_at;
         if let Some(committed) = self.tree.tidy() {
@@ -260,12 +259,12 @@ impl Pipeline {
         }
     }
 
-    /// Gives the next batches to the Journal if it can take some.
+    /// Passes the next batches to the journal while it is ready for them.
     fn append(&mut self, now: Now) {
         while self.journal.ready()
             && let Some(batch) = self.node.next_batch()
         {
-            assert!(self.installing.is_none(), "nothing of the old log is left when a snapshot takes its place");
+            assert!(self.installing.is_none(), "no batch of the old log remains while a snapshot is installed");
             let Pipeline { journal, node, wanted, .. } = self;
             for batch in journal.append(batch, |bytes| node.next_batch_within(bytes), wanted) {
                 self.timeline.ordered(&batch, self.leads(), now.us);
@@ -275,7 +274,7 @@ impl Pipeline {
         }
     }
 
-    /// Marks, what the log holds, and whether it is time for a snapshot.
+    /// Writes the durability marker, updates log retention and starts a snapshot if one is due.
     fn keep_log(&mut self, now: Now) {
         if self.journal.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now.ms) {
             self.journal.tick(now.ms, &mut self.wanted);
@@ -288,7 +287,7 @@ impl Pipeline {
         let snapshot = self.journal.superblock().snapshot;
         self.node.log_kept(self.journal.log_base(), snapshot);
         self.journal.retain(self.node.held_by_others());
-        // What is committed is applied; a follower's log may hold more.
+        // Only committed batches are applied; a follower's log may hold more.
         let from_zxid = self.journal.durable().zxid.min(self.node.committed());
         let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
         let has_come = self.tree.position().zxid >= from_zxid && from_zxid > floor;
@@ -305,9 +304,9 @@ impl Pipeline {
         self.effects.push_back(Effect::Work(Task::Snapshot(Cut { view, position, cluster, still })));
     }
 
-    // ---- between Node and Journal
+    // ---- between the sequencer and the journal
 
-    /// Carries what they want of each other until neither wants anything; the rest is for the host.
+    /// Routes effects between the sequencer and the journal until both are idle, and queues the remaining ones for the host.
     pub(super) fn settle(&mut self, now: Now) {
         loop {
             while let Some(effect) = self.node.next_effect() {
@@ -344,7 +343,7 @@ impl Pipeline {
     fn see_to_node(&mut self, effect: NodeEffect, now: Now) {
         match effect {
             NodeEffect::Publish(batch) => {
-                assert!(self.installing.is_none(), "nobody sees two histories");
+                assert!(self.installing.is_none(), "nothing is published while a snapshot is installed");
                 let times = self.timeline.committed(&batch, self.leads(), now.us);
                 self.publish(batch, times);
             }
@@ -377,17 +376,17 @@ impl Pipeline {
                     return self.node.snapshot_wrote(pointer, None, now.ms);
                 }
                 if offset == 0 {
-                    tracing::info!("fetching the leader's snapshot at zxid {}, {} MiB", pointer.position.zxid, pointer.bytes >> 20);
+                    tracing::info!(zxid = %pointer.position.zxid, size_mib = pointer.bytes >> 20, "fetching the leader's snapshot");
                 }
                 Effect::Work(Task::StorePiece { pointer, cluster, offset, bytes, last })
             }
-            zab::Effect::Commit(_) | zab::Effect::Change(_) => unreachable!("the Node keeps these"),
+            zab::Effect::Commit(_) | zab::Effect::Change(_) => unreachable!("the sequencer handles commits and role changes"),
         };
         self.effects.push_back(effect);
     }
 
-    /// Whether a piece of the leader's snapshot can be stored. Two files of one name must not be, and what this server has is not
-    /// worth a snapshot any more: one of our own that is under way is cancelled, and waited for.
+    /// Returns whether a chunk of the leader's snapshot can be stored. A local snapshot in progress is obsolete and could have the same
+    /// file name, so it is cancelled and must finish first.
     fn makes_way_for(&mut self, pointer: &SnapshotPointer) -> bool {
         if let Some(writing) = &self.writing {
             crate::mark!("a snapshot of our own gives way to the leader's");
@@ -396,9 +395,9 @@ impl Pipeline {
         self.writing.is_none() && self.journal.receivable(pointer)
     }
 
-    // ---- news of other threads
+    // ---- background completions
 
-    /// A background thread has done what it was given.
+    /// Reports the completion of a background task.
     pub fn done(&mut self, done: Done, now: Now) {
         match done {
             Done::Job(result) => self.journal.background_done(result, now.ms, &mut self.wanted),
@@ -427,21 +426,21 @@ impl Pipeline {
         self.settle(now);
     }
 
-    /// Every shard has passed the batch and nobody else refers to it: its buffer is used again.
+    /// Reuses the buffer of a batch that all shards have applied and nothing else references.
     pub fn recycle(&mut self, batch: Batch) {
         self.node.recycle(batch);
     }
 
-    // ---- the wait and the end
+    // ---- deadlines
 
-    /// When there is something to do though nothing happens. What was due in this turn waits for a completion by now, and is
-    /// looked at again after `patience_ms`.
+    /// Returns when the next iteration is due if no event arrives. A deadline that has already passed is waiting for a completion, and is
+    /// checked again after `patience_ms`.
     pub fn deadline_ms(&self, now: Now, patience_ms: u64) -> u64 {
         if self.is_busy() {
             return now.ms + patience_ms;
         }
         let later = |ms: u64| if ms > now.ms { ms } else { now.ms + patience_ms };
-        // Until every core has its view of the tree there is nothing to look at; somebody says when.
+        // Nothing is due before `begin`, which wakes the loop itself.
         let tick_ms = if self.begun { self.tick_due_ms() } else { now.ms + self.config.tick_ms };
         let node_ms = (!self.config.alone && self.begun).then(|| later(self.node.deadline_ms()));
         let first = [node_ms, self.journal.deadline_ms().map(later)].into_iter().flatten().min();

@@ -1,6 +1,7 @@
-//! A committed transaction puts another tree in the place of everything ([`crate::tree::replacement`]). To make a State of it takes a while,
-//! so a thread does that; until then clients read the old tree, and what is committed behind it waits.
-//! Refuses to let anybody see the new tree before the old one's clients are gone: both come with the same batch.
+//! Applies a committed transaction that replaces the whole tree ([`crate::tree::replacement`]).
+//!
+//! A background thread builds the new `State`. Meanwhile clients read the old tree and later batches wait. One batch both closes the old
+//! tree's clients and switches the view, so none of them sees the new tree.
 
 use super::Pipeline;
 use super::work::Task;
@@ -10,7 +11,7 @@ use crate::wire::batch::Batch;
 use crate::wire::zxid::Zxid;
 use std::sync::Arc;
 
-/// The tree that is replaced, and what with.
+/// The inputs for building the replacement tree.
 pub struct Replacement {
     view: Arc<View>,
     session: i64,
@@ -19,33 +20,33 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// Takes as long as loading a snapshot.
+    /// Builds the new `State`, which takes as long as loading a snapshot.
     pub fn make(self) -> Result<Box<State>, BadSnapshot> {
         self.view.replacement(self.session, self.zxid, self.time_ms).map(Box::new)
     }
 }
 
 impl Pipeline {
-    /// The batch waits until its tree is made.
+    /// Starts building the new tree and queues the batch until it is ready.
     pub(super) fn begin_replacement(&mut self, batch: Arc<Batch>) {
-        let txn = batch.txns().next().expect("it replaces the tree");
+        let txn = batch.txns().next().expect("a replacement batch has a transaction");
         let (session, zxid, time_ms) = (txn.session.to_native(), txn.zxid.to_native(), txn.time_ms.to_native());
         let view = self.tree.view().clone();
         self.effects.push_back(super::Effect::Work(Task::Replace(Replacement { view, session, zxid, time_ms })));
         self.unapplied.push_back(batch);
     }
 
-    /// The other tree is made, or cannot be.
+    /// Handles the result of building the new tree.
     pub(super) fn replaced(&mut self, made: Result<Box<State>, BadSnapshot>) {
-        // None: a peer's snapshot has come meanwhile, which is further on.
+        // Empty if a newer snapshot from a peer has arrived in the meantime.
         let Some(batch) = self.unapplied.pop_front() else { return };
         match &made {
             Ok(state) => {
                 crate::mark!("another tree takes the place of everything");
-                tracing::warn!("another tree has taken the place of everything: {} nodes; all sessions have ended", state.node_count());
+                tracing::warn!(nodes = state.node_count(), "restore replaced the tree and closed all sessions");
                 self.node.begin_anew();
             }
-            Err(bad) => tracing::warn!("another tree was to take the place of everything, but makes no sense: {bad}"),
+            Err(bad) => tracing::warn!(error = %bad, "restore failed: invalid snapshot"),
         }
         let committed = self.tree.replace(made.map(|state| *state), batch);
         if !self.unapplied.is_empty() {

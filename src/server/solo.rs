@@ -1,6 +1,6 @@
-//! A whole server in one thread, for tests, fuzz targets and benches: its pipeline and its shards as they ship, with clients that
-//! are byte strings. What is to be written counts as written when the caller says so, and is kept nowhere.
-//! One step after the other, or all of them with [`Server::settle`]:
+//! A single-threaded standalone server for tests, fuzz targets and benchmarks. It runs the production pipeline and shards, with clients
+//! represented as byte strings. Log writes complete when the caller says so and are not stored. Run the steps one at a time, or all of them
+//! with [`Server::settle`]:
 //!
 //! ```text
 //! receive ── prepare ── publish ── apply ── act
@@ -26,46 +26,46 @@ use crate::zab::positions::Positions;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
-/// The time of day when it starts.
+/// Wall-clock time at startup.
 const WALL_MS: i64 = 1_000_000;
 
-/// What a server is to be.
+/// Configuration of a [`Server`].
 pub struct Config {
     pub cluster: u128,
-    /// `shard` is set for each.
+    /// The configuration of every shard; `shard` is overwritten for each.
     pub replica: ReplicaConfig,
     pub node: NodeConfig,
-    /// What its history begins with.
+    /// The initial state.
     pub state: State,
-    /// Whether [`Server::batches`] has everything that was committed.
+    /// Whether to keep all committed batches for [`Server::batches`].
     pub keeps_batches: bool,
 }
 
-/// A connection.
+/// A client connection.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Client {
     pub shard: usize,
     pub conn: ConnId,
 }
 
-/// What a shard has submitted and the pipeline has not taken.
+/// Records that a shard has submitted and the pipeline has not consumed.
 #[derive(Default)]
 struct Submitted {
     records: Vec<u8>,
     taken: usize,
 }
 
-/// See the module heading.
+/// A pipeline and its shards, driven step by step.
 pub struct Server {
     pub pipeline: Pipeline,
     pub shards: Vec<Replica>,
-    /// On the last core, if anybody may follow: see [`Server::expect_learners`].
+    /// Serves ZooKeeper learners on the last core, if enabled by [`Server::expect_learners`].
     pub learners: Option<Learners>,
     pub now: Now,
     submitted: Vec<Submitted>,
-    /// The log write under way.
+    /// The log write in flight.
     write: Option<OpId>,
-    /// Batches that each shard has yet to pass.
+    /// Batches that each shard has yet to apply.
     published: Vec<VecDeque<Arc<Committed>>>,
     batches: Option<Vec<Arc<Batch>>>,
     received: HashMap<Client, Vec<u8>>,
@@ -73,9 +73,9 @@ pub struct Server {
     closed: HashSet<Client>,
     /// Clients that do not read.
     deaf: HashSet<Client>,
-    /// Of Kerberos, in order, for the caller to look at.
+    /// Kerberos tokens for the caller to verify, in order.
     pub tokens: VecDeque<(Client, Vec<u8>)>,
-    /// Work for background threads, while they get no time.
+    /// Background tasks queued while background work is suspended.
     stalled: Option<Vec<Task>>,
 }
 
@@ -122,7 +122,7 @@ impl Arrivals for &mut [Submitted] {
     }
 }
 
-/// A disk that takes everything and has nothing.
+/// Runs a task against a disk that accepts every write and stores nothing.
 fn forget(task: Task) -> Done {
     match task {
         Task::Job(_) => Done::Job(Ok(())),
@@ -130,7 +130,7 @@ fn forget(task: Task) -> Done {
         Task::Check(check) => check.run(),
         Task::Apply(step) => Done::Applied(step.apply()),
         Task::Replace(replacement) => Done::Replaced(replacement.make()),
-        _ => unreachable!("an ensemble of one has no peers"),
+        _ => unreachable!("a standalone server has no peers"),
     }
 }
 
@@ -169,27 +169,27 @@ impl Server {
         server
     }
 
-    /// Servers of a ZooKeeper can follow from now on, by the last core, which has no clients.
+    /// Accepts ZooKeeper learners on the last core, which must have no clients.
     pub fn expect_learners(&mut self, config: LearnersConfig) {
-        let last = self.shards.last().expect("there is one");
+        let last = self.shards.last().expect("a server has at least one shard");
         self.learners = Some(Learners::new(config, last.state().clone()));
     }
 
-    /// Everything that was committed, if the configuration says so.
+    /// Returns all committed batches if `keeps_batches` is set.
     pub fn batches(&self) -> &[Arc<Batch>] {
         self.batches.as_deref().unwrap_or_default()
     }
 
     // ---- clients
 
-    /// A new connection. Its session, if it asks for one, gets `entropy` as its password.
+    /// Opens a connection. A session created on it gets `entropy` as its password.
     pub fn accept(&mut self, shard: usize, entropy: [u8; 16]) -> Client {
         let peer = "127.0.0.1:5000".parse().expect("an address");
         let conn = self.shards[shard].accept(peer, Census::default(), entropy).expect("no limit is reached");
         Client { shard, conn }
     }
 
-    /// Asks for a new session (number 0), or for one that exists. Returns its number; 0: refused.
+    /// Creates a session (if `session` is 0) or resumes one. Returns its id, or 0 if the handshake is rejected.
     pub fn shake_hands(&mut self, client: Client, session: i64, password: &[u8; 16], timeout_ms: i32) -> i64 {
         let mut frame = Vec::new();
         ConnectRequest { protocol_version: 0, last_zxid_seen: 0, timeout_ms, session, password, read_only: Some(false) }.encode(&mut frame);
@@ -199,7 +199,7 @@ impl Server {
         answer.get(4..).and_then(|record| ConnectResponse::decode(record).ok()).map_or(0, |response| response.session)
     }
 
-    /// Bytes from a client. Nothing is taken from one that is paused or gone.
+    /// Delivers bytes from a client. They are dropped if the connection is paused or closed.
     pub fn receive(&mut self, client: Client, bytes: &[u8]) {
         if !self.paused.contains(&client) && !self.is_closed(client) {
             self.shards[client.shard].receive(client.conn, bytes);
@@ -212,12 +212,12 @@ impl Server {
         self.receive(client, &frame);
     }
 
-    /// What was sent to the client since the last call.
+    /// Takes the bytes sent to the client since the last call.
     pub fn take_received(&mut self, client: Client) -> Vec<u8> {
         self.received.remove(&client).unwrap_or_default()
     }
 
-    /// Whether the client reads what it is sent.
+    /// Sets whether the client reads its output.
     pub fn listen(&mut self, client: Client, listens: bool) {
         if !listens {
             self.deaf.insert(client);
@@ -227,7 +227,7 @@ impl Server {
         }
     }
 
-    /// The client's end is gone.
+    /// Closes the client's end of the connection.
     pub fn hang_up(&mut self, client: Client) {
         if self.closed.insert(client) {
             self.shards[client.shard].closed(client.conn);
@@ -241,7 +241,7 @@ impl Server {
 
     // ---- steps
 
-    /// Shards to pipeline: what was submitted is ordered, and goes to the log if no write is under way.
+    /// Orders the shards' submitted requests, and starts a log write if none is in flight.
     pub fn prepare(&mut self) {
         for (submitted, shard) in self.submitted.iter_mut().zip(&mut self.shards) {
             submitted.add(shard.submits());
@@ -252,7 +252,7 @@ impl Server {
         self.turn();
     }
 
-    /// A State that comes back from a background thread is reason for another one.
+    /// Runs a pipeline iteration, and another whenever the `State` returns from a background task.
     fn turn(&mut self) {
         loop {
             self.pipeline.turn(&mut &mut self.submitted[..], self.now);
@@ -264,7 +264,7 @@ impl Server {
         }
     }
 
-    /// What is ordered becomes durable and is published. Returns whether anything was.
+    /// Completes all log writes and publishes their batches. Returns whether there were any.
     pub fn publish(&mut self) -> bool {
         let had_write = self.write.is_some();
         while let Some(op) = self.write.take() {
@@ -275,12 +275,12 @@ impl Server {
         had_write
     }
 
-    /// What the shard has yet to pass.
+    /// Returns the batches that the shard has yet to apply.
     pub fn published(&self, shard: usize) -> impl Iterator<Item = &Arc<Committed>> {
         self.published[shard].iter()
     }
 
-    /// The shard passes what is published. Returns whether anything was.
+    /// Applies the published batches on one shard. Returns whether there were any.
     pub fn apply(&mut self, shard: usize) -> bool {
         let had_news = !self.published[shard].is_empty();
         if let Some(learners) = self.learners.as_mut().filter(|_| shard + 1 == self.shards.len()) {
@@ -290,13 +290,13 @@ impl Server {
         had_news
     }
 
-    /// What is ordered is published, and every shard passes it.
+    /// Publishes all ordered writes and applies them on every shard.
     pub fn commit(&mut self) -> bool {
         let published = self.publish();
         (0..self.shards.len()).fold(published, |any, shard| self.apply(shard) | any)
     }
 
-    /// Does what the shards want done with their sockets. Returns whether they wanted anything.
+    /// Performs the shards' socket actions. Returns whether there was any work.
     pub fn act(&mut self) -> bool {
         let mut acted = false;
         for shard in 0..self.shards.len() {
@@ -318,7 +318,7 @@ impl Server {
         acted
     }
 
-    /// All steps, until nothing moves any more.
+    /// Repeats all steps until the server is idle.
     pub fn settle(&mut self) {
         loop {
             self.prepare();
@@ -331,7 +331,7 @@ impl Server {
         }
     }
 
-    /// Background threads do nothing while `meanwhile` runs; then everything settles.
+    /// Suspends background work while `meanwhile` runs, then runs until idle.
     pub fn without_background(&mut self, meanwhile: impl FnOnce(&mut Server)) {
         self.stalled = Some(Vec::new());
         meanwhile(self);
@@ -339,7 +339,7 @@ impl Server {
         self.settle();
     }
 
-    /// Time passes for the shards; the pipeline looks at the clock in its next turn.
+    /// Advances the clock and ticks the shards. The pipeline sees the new time in its next iteration.
     pub fn pass(&mut self, ms: u64) {
         self.now = Now { ms: self.now.ms + ms, us: self.now.us + ms * 1000, wall_ms: self.now.wall_ms + ms as i64 };
         for shard in &mut self.shards {
@@ -352,7 +352,7 @@ impl Server {
         }
     }
 
-    /// Time passes, and whatever is due happens.
+    /// Advances the clock and runs until idle.
     pub fn wait(&mut self, ms: u64) {
         self.pass(ms);
         self.settle();
@@ -383,7 +383,7 @@ impl Server {
         }
     }
 
-    /// Does what the pipeline wants, and hands on what it says.
+    /// Executes the pipeline's effects and delivers its shard messages.
     fn carry_out(&mut self) {
         while let Some(effect) = self.pipeline.next_effect() {
             match effect {
@@ -391,7 +391,7 @@ impl Server {
                 Effect::Work(task) if let Some(stalled) = &mut self.stalled => stalled.push(task),
                 Effect::Work(task) => self.pipeline.done(forget(task), self.now),
                 Effect::Members(_) => {}
-                _ => unreachable!("an ensemble of one has no peers, and this disk never fails"),
+                _ => unreachable!("a standalone server has no peers, and this disk never fails"),
             }
         }
         while let Some(tiding) = self.pipeline.tiding() {

@@ -1,19 +1,20 @@
-//! How a server stops that was told to. A leader hands over first, while everything is calm: once its clients are closed they all come to the
-//! other servers, and an election would wait behind them. While its clients are answered it is a server like any other: it orders or forwards, and
-//! commits. Then it takes nothing on any more, and the log says that everything was durable.
+//! Graceful shutdown of a server.
+//!
+//! A leader first transfers leadership, because once its clients reconnect to the other servers an election would queue behind them. While
+//! it drains client requests, the server orders, forwards and commits as usual. Then it accepts nothing more and marks the log as durable.
 //!
 //! ```text
-//! Running ── stop ──> HandingOver ── it follows, or HAND_OVER_MS ──> Answering ── every core has answered, or ANSWERS_MS ──> Leaving ── settled
-//!    └────── stop, and nobody to hand over to ─────────────────────────^
+//! Running ── stop ──> HandingOver ── it follows, or HAND_OVER_MS ──> Answering ── all cores drained, or ANSWERS_MS ──> Leaving ── settled
+//!    └────── stop, with no leadership transfer ────────────────────────^
 //! ```
-//! Refuses to wait for long: without a leader there may be no answer.
+//! Both waits have a timeout, because requests may never complete without a leader.
 
 use super::{Effect, Now, Order, Pipeline};
 use crate::zab::Standing;
 
-/// How long after the stop clients are answered before the server leaves all the same: long enough for an election and what waits for it.
+/// Maximum time after the stop for completing client requests. Long enough for an election and the requests queued behind it.
 pub const ANSWERS_MS: u64 = 2000;
-/// How long of that they stay for the sake of a hand-over. The others may be stopping, too.
+/// The part of that time allowed for a leadership transfer. It is short because the other servers may be stopping too.
 const HAND_OVER_MS: u64 = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,7 +26,7 @@ pub(super) enum Stage {
 }
 
 impl Pipeline {
-    /// The cores will get [`Order::Leave`].
+    /// Begins shutdown. The cores will receive [`Order::Leave`].
     pub fn stop(&mut self, now: Now) {
         if self.node.make_way() {
             self.stage = Stage::HandingOver { stopped_ms: now.ms };
@@ -39,7 +40,7 @@ impl Pipeline {
         self.effects.push_back(Effect::TellAll(Order::Leave));
     }
 
-    /// A core has given its clients every answer, and closed their connections.
+    /// Reports that a core has completed all requests and closed its connections.
     pub fn answered(&mut self, now: Now) {
         if let Stage::Answering { cores_left, .. } = &mut self.stage {
             *cores_left -= 1;
@@ -59,8 +60,8 @@ impl Pipeline {
         }
     }
 
-    /// After [`Pipeline::stop`]: a leader has committed what it proposed and said farewell, everything is handed out, and the log
-    /// says that everything was durable.
+    /// After [`Pipeline::stop`], returns whether shutdown is complete: a leader has committed its proposals and notified its followers, all
+    /// shard messages are delivered, and the log is marked as durable.
     pub fn is_settled(&self) -> bool {
         let written = self.journal.ready() && self.journal.durable() == self.journal.appended() && self.journal.is_written_down();
         let quiet = self.journal.deadline_ms().is_none() || self.journal.space_low();

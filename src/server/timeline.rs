@@ -1,5 +1,4 @@
-//! When each batch got how far: how long durable writes take, and how long servers wait for each other. For operators.
-//! Refuses to decide anything by it.
+//! Per-batch timestamps, from which the fsync, quorum and commit latency metrics are derived. They never affect behaviour.
 
 use crate::admin::Log;
 use crate::pipeline::committed::BatchTimes;
@@ -7,13 +6,13 @@ use crate::wire::batch::Batch;
 use crate::wire::zxid::Zxid;
 use std::collections::VecDeque;
 
-/// Batches under way whose times are kept; later ones have none.
+/// Maximum number of in-flight batches that are timed. Further ones are not.
 const BATCHES_MAX: usize = 8192;
 
-/// See the module heading.
+/// Tracks batches from ordering to commit.
 #[derive(Default)]
 pub struct Timeline {
-    /// Since when the write under way is.
+    /// Start time of the log write in flight.
     writing_us: Option<u64>,
     log: Log,
     under_way: VecDeque<BatchTimes>,
@@ -30,7 +29,7 @@ impl Timeline {
         }
     }
 
-    /// The batch was given to the log. `leads`: this server has made it.
+    /// Records that the batch was passed to the log. `leads`: this server proposed it.
     pub fn ordered(&mut self, batch: &Batch, leads: bool, now_us: u64) {
         let txns = batch.txns().len() as u64;
         *(if leads { &mut self.log.proposed } else { &mut self.log.received }) += txns;
@@ -49,7 +48,7 @@ impl Timeline {
         fresh.for_each(|batch| batch.durable_us = now_us);
     }
 
-    /// `leads`: this server has made the batch. Returns its times, if they are known.
+    /// Records the commit and returns the batch's times, if known. `leads`: this server proposed it.
     pub fn committed(&mut self, batch: &Batch, leads: bool, now_us: u64) -> Option<BatchTimes> {
         *(if leads { &mut self.log.committed } else { &mut self.log.learned }) += batch.txns().len() as u64;
         self.end(batch.position().zxid, now_us)
@@ -59,7 +58,7 @@ impl Timeline {
         let mut last = None;
         while let Some(mut batch) = self.under_way.pop_front_if(|batch| batch.zxid <= zxid) {
             batch.committed_us = now_us;
-            // A quorum of others may have been faster than our own disk.
+            // A quorum of other servers may have been faster than the local disk.
             if batch.durable_us > 0 {
                 self.log.quorums.record(now_us - batch.durable_us);
             }
@@ -69,17 +68,17 @@ impl Timeline {
         last.filter(|batch| batch.zxid == zxid)
     }
 
-    /// A snapshot was written.
+    /// Records the duration of a snapshot write.
     pub fn snapshot(&mut self, took_ms: u64) {
         self.log.snapshots.record(took_ms * 1000);
     }
 
-    /// One is on its way to a server far behind.
+    /// Counts a snapshot sent to a lagging server.
     pub fn snapshot_sent(&mut self) {
         self.log.snapshots_sent += 1;
     }
 
-    /// What was counted since the start.
+    /// Returns the statistics since startup.
     pub fn log(&self) -> &Log {
         &self.log
     }

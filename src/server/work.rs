@@ -1,7 +1,8 @@
-//! Work on the data files that may take a while, for threads that may block: the Journal's jobs, snapshots of our own and of
-//! a peer as they are written and loaded, old batches and pieces of our snapshot for peers that need them. A [`Worker`] does the
-//! tasks of one [`Lane`] one after the other; what the pipeline has to know of each comes back as [`Done`].
-//! Refuses to decide what is due, and to go on with a disk that cannot be relied on.
+//! Blocking work for background threads: journal jobs, writing and loading snapshots, and reading old batches and snapshot chunks for
+//! peers.
+//!
+//! A [`Worker`] runs the tasks of one [`Lane`] in order and reports each result as a [`Done`]. The pipeline decides what to run. Evidence
+//! of an unreliable disk is fatal.
 
 use super::apply::{LargeStep, LongCheck};
 use super::load::{LoadError, load_snapshot};
@@ -22,15 +23,15 @@ use crate::wire::batch::{Batch, Position};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Size of a chunk of a snapshot of our own.
+/// Chunk size of a local snapshot.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Something to be done, start to end.
+/// A unit of background work.
 pub enum Task {
     Job(Job),
-    /// Write a snapshot of our own.
+    /// Write a local snapshot.
     Snapshot(Cut),
-    /// Store the next piece of a peer's snapshot; after the last one verify the whole.
+    /// Store the next chunk of a peer's snapshot, and verify the file after the last one.
     StorePiece {
         pointer: SnapshotPointer,
         cluster: u128,
@@ -38,7 +39,7 @@ pub enum Task {
         bytes: Vec<u8>,
         last: bool,
     },
-    /// Make a State of a snapshot that is installed. `hash_seed`: see [`State::with_seed`].
+    /// Load the `State` from an installed snapshot. `hash_seed`: see [`State::with_seed`].
     Load {
         pointer: SnapshotPointer,
         cluster: u128,
@@ -46,51 +47,51 @@ pub enum Task {
     },
     Check(Box<LongCheck>),
     Apply(LargeStep),
-    /// Make another tree of what lies in this one.
+    /// Build a replacement tree from the data staged in the current one.
     Replace(Replacement),
-    /// Read batches after this position, for a peer that lags.
+    /// Read the batches after this position, for a lagging peer.
     Feed {
         log: ReaderMap,
         after: Position,
         token: u64,
     },
-    /// Read a piece of our snapshot, for a peer that has none of its history in our log.
+    /// Read a chunk of the local snapshot, for a peer that is too far behind to use the log.
     ReadPiece {
         peer: u16,
         pointer: SnapshotPointer,
         cluster: u128,
         offset: u64,
     },
-    /// Look for a batch that a peer misses, whatever is damaged in our own log.
+    /// Search for a batch that a peer needs for a repair, skipping any corruption in the local log.
     Find {
         log: ReaderMap,
         peer: u16,
         missing: Missing,
     },
-    /// Put back what was lost.
+    /// Write repaired batches over a corrupt range.
     Fill {
         hole: Hole,
         batches: Vec<Batch>,
     },
 }
 
-/// What a snapshot of our own is written from.
+/// The input of a local snapshot.
 pub struct Cut {
     pub view: Arc<View>,
     pub position: Position,
     pub cluster: u128,
-    /// False: it is not wanted any more.
+    /// Cleared to cancel the snapshot.
     pub still: Arc<AtomicBool>,
 }
 
-/// How a task ended.
+/// The result of a task.
 pub enum Done {
     Job(Result<(), Errno>),
-    /// Our own snapshot's file is complete, or failed.
+    /// Writing a local snapshot has finished or failed.
     SnapshotWritten(Result<SnapshotPointer, Errno>),
-    /// It was not wanted any more, and what there was of its file is gone.
+    /// The snapshot was cancelled and its partial file removed.
     SnapshotCancelled,
-    /// `end`: where the next piece begins; None: it could not be stored, and nothing of it is kept.
+    /// `end`: the offset of the next chunk, or `None` if storing failed and the partial file was discarded.
     PieceStored {
         pointer: SnapshotPointer,
         end: Option<u64>,
@@ -101,12 +102,12 @@ pub enum Done {
     Checked(Box<(Box<State>, Checked)>),
     Applied((Box<State>, Committed)),
     Replaced(Result<Box<State>, BadTree>),
-    /// None: the log does not hold this position (any more), the peer needs a snapshot.
+    /// `None`: the log does not contain this position, so the peer needs a snapshot.
     Fed {
         token: u64,
         batches: Option<Vec<Batch>>,
     },
-    /// None: a newer snapshot has replaced this one.
+    /// `None`: a newer snapshot has replaced this one.
     PieceRead {
         peer: u16,
         pointer: SnapshotPointer,
@@ -118,12 +119,12 @@ pub enum Done {
         missing: Missing,
         batch: Option<Batch>,
     },
-    /// The log is whole again: the server can start on it.
+    /// The log is repaired, and the server can start from it.
     Filled,
 }
 
-/// Tasks of one lane wait for each other, and for no others: a promise behind nothing longer than a job, a peer behind no
-/// snapshot of ours.
+/// A queue of tasks that run in order, independently of other lanes. A promise thus waits only for short journal jobs, and a peer never
+/// waits for a local snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Lane {
     Journal,
@@ -156,26 +157,26 @@ impl Task {
     }
 }
 
-/// What a disk has done that ends the process: nothing that depends on it may be said any more.
+/// A fatal disk error: the server must send nothing more that depends on this disk.
 #[derive(Debug, thiserror::Error)]
 pub enum Unreliable {
     #[error(transparent)]
     Write(#[from] Failure),
     #[error(transparent)]
     Log(#[from] FeedError),
-    #[error("{path}: {bad}, found at byte {offset} for server {peer}")]
+    #[error("cannot read snapshot {path} at byte {offset} for server {peer}: {bad}")]
     Snapshot { path: String, bad: BadSnapshot, offset: u64, peer: u16 },
-    /// It was verified when it was complete.
-    #[error("{path}: the leader's snapshot, verified a moment ago: {error}")]
+    /// Loading failed although the snapshot was verified after it was received.
+    #[error("cannot load the leader's snapshot {path}, which was just verified: {error}")]
     Load { path: String, error: LoadError },
 }
 
-/// Does the tasks of one lane.
+/// Runs the tasks of one lane.
 pub struct Worker<D: Disk + Clone> {
     disk: D,
     incoming: Option<IncomingSnapshot<D>>,
     outgoing: OutgoingSnapshots,
-    /// How much of a snapshot goes to a peer in one piece.
+    /// Size of the snapshot chunks sent to a peer.
     pub piece_bytes: usize,
 }
 
@@ -184,7 +185,7 @@ impl<D: Disk + Clone> Worker<D> {
         Worker { disk, incoming: None, outgoing: OutgoingSnapshots::default(), piece_bytes: SNAPSHOT_CHUNK_BYTES }
     }
 
-    /// Does the task; returns what the pipeline has to know.
+    /// Runs the task and returns its result for the pipeline.
     pub fn run(&mut self, task: Task) -> Result<Done, Unreliable> {
         Ok(match task {
             Task::Job(job) => Done::Job(job.run(&self.disk)),
@@ -209,7 +210,7 @@ impl<D: Disk + Clone> Worker<D> {
         })
     }
 
-    // ---- our own snapshots
+    // ---- local snapshots
 
     fn write(&self, cut: Cut) -> Done {
         let mut file = match SnapshotFile::create(self.disk.clone(), cut.cluster, cut.position) {
@@ -223,12 +224,12 @@ impl<D: Disk + Clone> Worker<D> {
             let wanted = cut.still.load(Ordering::Relaxed);
             let pushed = if wanted { file.push(&chunk) } else { Ok(()) };
             if !wanted || pushed.is_err() {
-                // If even removing it fails, the next start does: the superblock does not name it.
+                // If removal fails too, the next startup removes the file, since the superblock does not name it.
                 let _ = file.abandon();
                 return pushed.map_or_else(|errno| Done::SnapshotWritten(Err(errno)), |()| Done::SnapshotCancelled);
             }
         }
-        // The tree can free what only this snapshot has kept.
+        // Let the tree free the memory that only this view retains.
         drop(walk);
         Done::SnapshotWritten(file.finish())
     }
@@ -238,29 +239,29 @@ impl<D: Disk + Clone> Worker<D> {
     fn store(&mut self, pointer: SnapshotPointer, cluster: u128, offset: u64, bytes: &[u8], last: bool) -> Result<Done, Unreliable> {
         let bad = match self.add(pointer, cluster, offset, bytes) {
             Ok(end) if !last => return Ok(Done::PieceStored { pointer, end: Some(end) }),
-            Ok(end) => match self.incoming.take().expect("a piece of it was just written").finish() {
+            Ok(end) => match self.incoming.take().expect("a chunk was just stored").finish() {
                 Ok(pointer) => return Ok(Done::SnapshotReceived(pointer)),
                 Err(bad) => {
-                    tracing::warn!("the snapshot from the leader is not usable after {end} bytes: {bad}; it is fetched again");
+                    tracing::warn!(bytes = end, error = %bad, "the leader's snapshot failed verification; fetching it again");
                     bad
                 }
             },
             Err(bad) => bad,
         };
-        // No room is a reason to try again later, another error of the disk is the end.
+        // A full disk is retried later; any other I/O error is fatal.
         if let BadSnapshot::Io(errno) = bad
             && !errno.is_full()
         {
             return Err(Failure { file: pointer.file_name(), offset: 0, errno }.into());
         }
         if let Some(file) = self.incoming.take() {
-            // As above.
+            // If removal fails, the next startup removes the file.
             let _ = file.abandon();
         }
         Ok(Done::PieceStored { pointer, end: None })
     }
 
-    /// Where the next piece begins.
+    /// Stores a chunk and returns the offset of the next one.
     fn add(&mut self, pointer: SnapshotPointer, cluster: u128, offset: u64, bytes: &[u8]) -> Result<u64, BadSnapshot> {
         if offset == 0 {
             self.incoming = Some(IncomingSnapshot::create(self.disk.clone(), cluster, pointer)?);
