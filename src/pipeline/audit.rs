@@ -1,10 +1,10 @@
-//! The lines of the audit log, as ZooKeeper has them: who has changed which node from where, and who was refused. What a request
-//! asks for is kept until its transaction comes back, whether its connection lives as long or not. Between two fields stands a tab.
+//! Audit log lines in ZooKeeper's format: which client changed which node from which address, and which requests were denied. A request's
+//! details are kept until its transaction returns, even if its connection closes. Fields are separated by tabs.
 //!
 //! ```text
 //! session=0x1  user=CN=alice,127.0.0.1  ip=127.0.0.1  operation=create  znode=/a  znode_type=persistent  result=success
 //! ```
-//! Refuses to write down data, passwords and their hashes, and characters that would let somebody forge a line.
+//! Lines never contain node data, passwords, password hashes, or control characters that could forge a line.
 
 use super::conn::Conn;
 use super::id_map::IdMap;
@@ -19,16 +19,16 @@ use crate::wire::request::{AclList, MultiOps, Request};
 use crate::wire::txn::{ArchivedChange, ArchivedOp};
 use std::fmt::Write;
 
-/// Nobody hears any more of a request that has no answer after this: its leader was lost.
+/// A request without a response after this long is assumed to be lost with its leader.
 const UNANSWERED_MS: u64 = 60_000;
-/// How often these are looked for.
+/// Interval between scans for lost requests.
 const LOOK_EVERY_MS: u64 = 10_000;
 
-/// One change that a request asks for.
+/// One change within a request.
 struct Part {
     operation: &'static str,
     path: String,
-    /// `znode_type` or `acl`, with a tab in front.
+    /// The `znode_type` or `acl` field, with a leading tab.
     more: String,
 }
 
@@ -39,13 +39,13 @@ struct Asked {
     is_multi: bool,
 }
 
-/// See the module heading.
+/// Produces the audit log lines of one shard.
 pub struct Audit {
-    /// By connection and place in its FIFO.
+    /// Requests in flight, by connection and sequence number.
     asked: IdMap<(ConnId, u32), Asked>,
     next_look_ms: u64,
     lines: String,
-    /// As whom the server runs.
+    /// The user that the server runs as.
     server_user: String,
 }
 
@@ -54,12 +54,12 @@ impl Audit {
         Audit { asked: IdMap::default(), next_look_ms: 0, lines: String::new(), server_user }
     }
 
-    /// The lines since the last time, each with its end.
+    /// Takes the newline-terminated lines produced since the last call.
     pub fn take_lines(&mut self) -> String {
         std::mem::take(&mut self.lines)
     }
 
-    /// A request goes to the pipeline.
+    /// Records a request that is submitted to the pipeline.
     pub fn asks(&mut self, conn: &Conn, submit: &Submit<'_>, now_ms: u64) {
         if now_ms >= self.next_look_ms {
             self.next_look_ms = now_ms + LOOK_EVERY_MS;
@@ -77,7 +77,7 @@ impl Audit {
         }
     }
 
-    /// Its transaction has come: this is what became of it.
+    /// Logs the outcome of a request whose transaction has been applied.
     pub fn settled(&mut self, conn: ConnId, sequence: u32, op: &ArchivedOp<'_>) {
         let Some(asked) = self.asked.remove(&(conn, sequence)) else { return };
         match op {
@@ -88,7 +88,7 @@ impl Audit {
         }
     }
 
-    /// It was refused without a transaction.
+    /// Logs a request that was rejected without a transaction.
     pub fn refused(&mut self, conn: ConnId, sequence: u32) {
         if let Some(asked) = self.asked.remove(&(conn, sequence)) {
             self.report(&asked, None, "failure");
@@ -110,12 +110,12 @@ impl Audit {
         }
     }
 
-    /// Somebody was refused something that is no change.
+    /// Logs a denied operation that is not a write.
     pub fn refuses(&mut self, conn: &Conn, operation: &str, path: Option<&str>) {
         self.line(&format!("{}\toperation={operation}", who(conn)), path, "", "failure");
     }
 
-    /// Somebody was refused a look at a node.
+    /// Logs a denied read.
     pub fn refuses_read(&mut self, conn: &Conn, op: i32, body: &[u8]) {
         let operation = match Operation::of(op) {
             Operation::GetData => "getData",
@@ -127,7 +127,7 @@ impl Audit {
         self.refuses(conn, operation, Reader::new(body).string().ok().flatten().as_deref());
     }
 
-    /// A session has ended, and this node with it.
+    /// Logs the deletion of an ephemeral node whose session has ended.
     pub fn ends_with(&mut self, session: i64, path: &str) {
         let who = format!("session=0x{session:x}\tuser={}", clean(&self.server_user));
         self.line(&format!("{who}\toperation=ephemeralZNodeDeletionOnSessionCloseOrExpire"), Some(path), "", "success");
@@ -135,7 +135,7 @@ impl Audit {
 
     fn line(&mut self, start: &str, path: Option<&str>, more: &str, result: &str) {
         let znode = path.map(|path| format!("\tznode={}", clean(path))).unwrap_or_default();
-        writeln!(self.lines, "{start}{znode}{more}\tresult={result}").expect("a String takes everything");
+        writeln!(self.lines, "{start}{znode}{more}\tresult={result}").expect("writing to a String cannot fail");
     }
 }
 
@@ -143,18 +143,18 @@ fn who(conn: &Conn) -> String {
     format!("session=0x{:x}\tuser={}\tip={}", conn.session, users(&conn.ids), conn.peer.ip().to_canonical())
 }
 
-/// Every identity, of `digest` ones the name alone.
+/// Lists all identities. A `digest` identity is reduced to its user name.
 fn users(ids: &Identities) -> String {
     let names = ids.list().iter().map(|Id { scheme, id }| if scheme == "digest" { id.split(':').next().unwrap_or("") } else { id });
     clean(&names.filter(|name| !name.is_empty()).collect::<Vec<_>>().join(","))
 }
 
-/// Without what separates fields and lines.
+/// Removes control characters, which include the field and line separators.
 fn clean(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).collect()
 }
 
-/// One for every operation, in order, so that they stand beside the changes of the transaction.
+/// Returns one entry per operation, so that indexes match the changes of the transaction.
 fn parts_of(ops: &MultiOps<'_>) -> Vec<Part> {
     ops.iter().map(|op| part(&op).unwrap_or(Part { operation: "check", path: String::new(), more: String::new() })).collect()
 }
@@ -179,7 +179,7 @@ fn part(request: &Request<'_>) -> Option<Part> {
     Some(Part { operation, path: path.to_owned(), more })
 }
 
-/// ZooKeeper's words.
+/// Returns ZooKeeper's name for the create mode.
 fn kind(mode: CreateMode) -> &'static str {
     match mode {
         CreateMode::Persistent => "persistent",
@@ -193,12 +193,12 @@ fn kind(mode: CreateMode) -> &'static str {
     }
 }
 
-/// As ZooKeeper writes it, entries without anything between them, but of a `digest` identity only the name.
+/// Formats an ACL as ZooKeeper does, without separators between entries. A `digest` identity is reduced to its user name.
 fn list(acl: &AclList<'_>) -> String {
     let mut text = String::new();
     for entry in acl.iter() {
         let id = if entry.scheme == "digest" { entry.id.split(':').next().unwrap_or("") } else { entry.id };
-        write!(text, "{}:{}:", entry.scheme, id).expect("a String takes everything");
+        write!(text, "{}:{}:", entry.scheme, id).expect("writing to a String cannot fail");
         text.extend([(4, 'c'), (8, 'd'), (1, 'r'), (2, 'w'), (16, 'a')].iter().filter(|(bit, _)| entry.perms & bit != 0).map(|(_, c)| c));
     }
     clean(&text)

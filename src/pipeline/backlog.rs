@@ -1,22 +1,23 @@
-//! Output of a connection that is not in its buffer and comes before it: a long reply, the place of one that another thread still
-//! makes, many events. It leaves in pieces, so that no turn copies or encrypts much of it.
-//! Refuses to give out anything behind a reply that is missing.
+//! Queued output that precedes a connection's output buffer: long responses, placeholders for responses that another thread is still
+//! building, and bursts of events.
+//!
+//! It is sent in chunks, so that no loop iteration copies or encrypts much of it. Nothing after a placeholder is sent until it is filled.
 
 use std::collections::VecDeque;
 
-/// What is given out at a time.
+/// Maximum size of a chunk.
 pub const PIECE_BYTES: usize = 256 << 10;
 
-/// Bytes to send. None: they are awaited.
+/// Bytes to send, or `None` for a placeholder.
 pub type Part = Option<Vec<u8>>;
 
-/// See the module heading.
+/// The queued output of one connection.
 #[derive(Default)]
 pub struct Backlog {
     parts: VecDeque<Part>,
-    /// Of the first part.
+    /// Bytes already taken from the first part.
     taken_bytes: usize,
-    /// Of all parts; each counts in full until all of it is taken, since its memory stays as long.
+    /// Total size of all parts. A part counts in full until it is completely taken, because its memory is held that long.
     bytes: usize,
     awaited: usize,
 }
@@ -30,12 +31,12 @@ impl Backlog {
         self.bytes
     }
 
-    /// Whether a reply is missing.
+    /// Returns whether any placeholder is unfilled.
     pub fn awaits(&self) -> bool {
         self.awaited > 0
     }
 
-    /// Whether [`Backlog::take`] has something.
+    /// Returns whether [`Backlog::take`] would return data.
     pub fn is_ready(&self) -> bool {
         matches!(self.parts.front(), Some(Some(_)))
     }
@@ -49,23 +50,23 @@ impl Backlog {
         self.parts.push_back(part);
     }
 
-    /// The first reply that was missing.
+    /// Fills the first placeholder.
     pub fn fill(&mut self, reply: Vec<u8>) {
         (self.awaited, self.bytes) = (self.awaited - 1, self.bytes + reply.len());
-        *self.parts.iter_mut().find(|part| part.is_none()).expect("it was awaited") = Some(reply);
+        *self.parts.iter_mut().find(|part| part.is_none()).expect("the backlog has a placeholder") = Some(reply);
     }
 
-    /// Missing replies will not come: everything from the first of them on is dropped.
+    /// Drops the first placeholder and everything after it.
     pub fn cut(&mut self) {
         while self.awaits() {
-            match self.parts.pop_back().expect("one is awaited") {
+            match self.parts.pop_back().expect("the backlog has a placeholder") {
                 Some(bytes) => self.bytes -= bytes.len(),
                 None => self.awaited -= 1,
             }
         }
     }
 
-    /// The next piece.
+    /// Takes the next chunk.
     pub fn take(&mut self) -> Vec<u8> {
         let mut piece = Vec::with_capacity((self.bytes - self.taken_bytes).min(PIECE_BYTES));
         while piece.len() < PIECE_BYTES

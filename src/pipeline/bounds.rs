@@ -1,46 +1,45 @@
-//! How much a client can make a shard hold, and what happens at each border. All of it is a setting; what is the same for
-//! every server stands in `limits`, with the defaults of these.
-//! Refuses to know connections: they ask.
+//! Configurable limits on the resources that clients can hold on a shard, and what happens at each. Their defaults, and the limits that are
+//! not configurable, are in `limits`.
 
 use crate::limits;
 
-/// The bounds of one shard. In bytes unless the name says otherwise.
+/// The limits of one shard. Values are in bytes unless the name says otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Bounds {
-    /// One request of an open session; a longer one is refused and its connection closed.
+    /// Size of one request of an open session. A larger one is rejected and its connection closed.
     pub frame_bytes_max: usize,
-    /// The same for setWatches and setWatches2, if that is more.
+    /// The same limit for setWatches and setWatches2, if it is higher.
     pub set_watches_bytes_max: usize,
-    /// Requests of one connection that wait for a transaction; it is not read on beyond them.
+    /// Pending requests of one connection. At the limit, the connection is no longer read.
     pub requests_per_connection_max: usize,
-    /// Their frames, as far as they are answered here; one more may be taken in below it.
+    /// Frames of one connection's pending reads. The last one admitted may exceed the limit.
     pub held_bytes_max: usize,
-    /// Replies of one connection that it has not read; its requests are not executed beyond them.
+    /// Unread responses of one connection. At the limit, its requests are no longer executed.
     pub output_bytes_max: usize,
-    /// Watch events of one connection that were not handed to its socket; it is closed beyond them.
+    /// Watch events of one connection not yet passed to its socket. Above the limit, it is closed.
     pub event_bytes_max: usize,
-    /// The encoded identities of one connection; one more is refused and the connection closed.
+    /// Encoded identities of one connection. Exceeding the limit fails authentication and closes the connection.
     pub identities_bytes_max: usize,
-    /// Input of all connections that is not a whole request yet. Beyond it, the longest has to go.
+    /// Partially received requests of all connections. Above the limit, the connection with the largest is closed.
     pub unparsed_bytes_max: usize,
-    /// Output and held requests of all connections. Beyond it each connection has [`limits::SMALL_SHARE`] for its own.
+    /// Output and held requests of all connections. Above the limit, each connection may use only [`limits::SMALL_SHARE`].
     pub queued_bytes_max: usize,
-    /// Watches of one connection; more are refused with SYSTEMERROR.
+    /// Watches of one connection. More are rejected with SYSTEMERROR.
     pub watches_per_connection_max: usize,
-    /// What its watches take; more are refused with SYSTEMERROR.
+    /// Memory of one connection's watches. More are rejected with SYSTEMERROR.
     pub watch_bytes_per_connection_max: usize,
-    /// Watches of all connections; beyond them each has [`limits::SMALL_SHARE`] for its own.
+    /// Watches of all connections. Above the limit, each connection may use only [`limits::SMALL_SHARE`].
     pub watches_max: usize,
-    /// What these take, likewise.
+    /// Memory of all connections' watches, enforced like `watches_max`.
     pub watch_bytes_max: usize,
-    /// Sessions of the whole server; a handshake for one more is closed without an answer. 0 for no limit.
+    /// Sessions of the whole server; 0 for no limit. A handshake for one more is closed without a response.
     pub sessions_max: usize,
-    /// Sessions made here from one address, likewise.
+    /// Sessions attached through this shard from one address, enforced like `sessions_max`.
     pub sessions_per_address_max: usize,
 }
 
 impl Bounds {
-    /// Output beyond which requests are not executed, when all connections together have `queued_bytes`.
+    /// Returns the output limit of one connection, given the total `queued_bytes` of all.
     pub fn output_bytes(&self, queued_bytes: u64) -> usize {
         if queued_bytes > self.queued_bytes_max as u64 {
             (limits::SMALL_SHARE as usize).min(self.output_bytes_max)

@@ -1,10 +1,10 @@
-//! A committed batch on its way to the shards: its transactions, what they did, and the tree behind them. It is made once, by
-//! whoever has the State; every shard reads it in place and moves its view of the tree on.
+//! A committed batch as delivered to the shards: its transactions, their results and the resulting view of the tree.
 //!
-//! Watches may be set on a shard that has yet to pass a batch, so what they need is always there. A read that waits between two
-//! writes of its connection must see the first and not the second: for these there is a view in the middle of the batch.
-//! Without a batch the tree is the same as before and only stands elsewhere in memory.
-//! Refuses to change.
+//! The owner of the `State` builds it once. It is immutable, and every shard reads it in place.
+//!
+//! The changes that watches need are always included, because a shard can set watches before it applies the batch. A read queued between
+//! two writes of its connection must see the first and not the second, so it gets a view from the middle of the batch. A value without a
+//! batch carries a compacted view of the unchanged tree.
 
 use crate::tree::{Applied, ChangeKind, Changed, OpResult, Session, State, View, Want};
 use crate::wire::batch::Batch;
@@ -16,54 +16,54 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// See the module heading.
+/// An applied batch and its results, shared by all shards.
 pub struct Committed {
     batch: Option<Arc<Batch>>,
     steps: Vec<Entry>,
-    /// Of all steps, one after the other.
+    /// The results of all transactions, concatenated; likewise `changes`.
     results: Vec<OpResult>,
     changes: Vec<Change>,
     view: Arc<View>,
     times: Option<BatchTimes>,
 }
 
-/// When a batch got how far, by the loop's clock; 0 for what has not happened.
+/// Timestamps of a batch on the event loop's clock; 0 for a stage not reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BatchTimes {
-    /// Its last transaction.
+    /// The batch's last zxid.
     pub zxid: Zxid,
-    /// Given to the log: on a leader, ordered.
+    /// When the batch was passed to the log, which on a leader is when it was ordered.
     pub ordered_us: u64,
-    /// Durable here.
+    /// When it became durable locally.
     pub durable_us: u64,
-    /// Known to be durable on a quorum.
+    /// When it was known to be durable on a quorum.
     pub committed_us: u64,
 }
 
 impl BatchTimes {
-    /// Until it was durable here, and from then until it was on a quorum. A quorum of others may have been faster than our own disk.
+    /// Returns the time to local durability, and from then to the commit. The second is 0 if a quorum was faster than the local disk.
     pub fn log_and_quorum_us(&self) -> (u64, u64) {
         let durable_us = if self.durable_us > 0 { self.durable_us } else { self.committed_us };
         (durable_us - self.ordered_us, self.committed_us - durable_us)
     }
 }
 
-/// What one transaction did.
+/// The outcome of one transaction.
 #[derive(Clone, Copy)]
 pub struct Step<'a> {
-    /// The tree before it, if it stands behind reads of its connection.
+    /// The tree before the transaction, if reads of its connection precede it.
     pub before: Option<&'a Arc<View>>,
-    /// One per change, if a connection of this server asked or the change is another tree.
+    /// One result per change, if a client of this server made the request or the transaction replaces the tree.
     pub results: &'a [OpResult],
-    /// What watches may want to know.
+    /// The node changes, for matching against watches.
     pub changes: &'a [Change],
-    /// The session that a connection of this server has from here on.
+    /// The session that the transaction attaches to a connection of this server.
     pub session: Option<&'a Session>,
     /// See [`Applied::has_skipped`].
     pub has_skipped: bool,
 }
 
-/// How a [`Step`] is kept.
+/// The stored form of a [`Step`].
 struct Entry {
     before: Option<Arc<View>>,
     results: Range<usize>,
@@ -72,17 +72,17 @@ struct Entry {
     has_skipped: bool,
 }
 
-/// A change of one node. The lists are None where everybody may do everything.
+/// A change of one node. An ACL is `None` if it is open to everyone.
 pub struct Change {
     pub kind: ChangeKind,
     path: Place,
-    /// Of the node itself, even if it is gone.
+    /// The node's ACL, even if the node was deleted.
     pub acl: Option<Arc<[Acl]>>,
-    /// Of its parent; the root's own for the root.
+    /// The parent's ACL; for the root, its own.
     pub parent_acl: Option<Arc<[Acl]>>,
 }
 
-/// Most paths stand in the batch.
+/// The location of a path. Most are a byte range of the batch.
 enum Place {
     There(Range<usize>),
     Here(Box<str>),
@@ -102,7 +102,7 @@ impl Change {
 }
 
 impl Committed {
-    /// Applies `batch`, the next one of the history. `boot` and `server` are those of this run, as origins name them.
+    /// Applies `batch`, which must be the next in the history. `boot` and `server` identify the origins of this run.
     pub fn new(state: &mut State, batch: Arc<Batch>, boot: u32, server: u16) -> Committed {
         let count = batch.header().count as usize;
         let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(count), Vec::with_capacity(count));
@@ -112,7 +112,7 @@ impl Committed {
             let own = txn.origin.boot == boot && txn.origin.server == server;
             let behind_reads = own && txn.origin.sequence.to_native() & Origin::BEHIND_READS != 0;
             let before = behind_reads.then(|| state.publish());
-            // Whether there is another tree concerns everybody.
+            // Every shard needs to know whether a replacement succeeded.
             let wants_results = own || matches!(txn.op, ArchivedOp::Replace);
             state.apply(txn, &mut applied, Want { results: wants_results, paths: true });
             let (first_result, first_change) = (results.len(), changes.len());
@@ -127,23 +127,23 @@ impl Committed {
         Committed { steps, results, changes, view: state.publish(), batch: Some(batch), times: None }
     }
 
-    /// `state` has taken the place of everything that `before` shows, as `batch` says, if `result` does not refuse it.
+    /// Describes a batch that replaces the tree `before` with `state`, unless `result` is an error.
     pub fn replaced(state: &mut State, before: Arc<View>, batch: Arc<Batch>, result: OpResult) -> Committed {
         let step = Entry { before: Some(before), results: 0..1, changes: 0..0, session: None, has_skipped: false };
         Committed { steps: vec![step], results: vec![result], batch: Some(batch), ..Committed::nothing(state.publish()) }
     }
 
-    /// Nothing was committed, but cores that go on with this view let go of memory that nobody else needs.
+    /// Wraps a view without a batch. Cores that switch to it release the memory of older versions.
     pub fn nothing(view: Arc<View>) -> Committed {
         Committed { batch: None, steps: Vec::new(), results: Vec::new(), changes: Vec::new(), view, times: None }
     }
 
-    /// The same, with when its batch got how far.
+    /// Attaches the batch's timestamps.
     pub fn timed(self, times: Option<BatchTimes>) -> Committed {
         Committed { times, ..self }
     }
 
-    /// None: nobody has looked at the clock.
+    /// Returns the batch's timestamps, if they were recorded.
     pub fn times(&self) -> Option<&BatchTimes> {
         self.times.as_ref()
     }
@@ -152,12 +152,12 @@ impl Committed {
         self.batch.as_ref()
     }
 
-    /// The tree behind the last transaction.
+    /// Returns the tree after the last transaction.
     pub fn view(&self) -> &Arc<View> {
         &self.view
     }
 
-    /// The transactions in order, with what they did.
+    /// Returns the transactions in order, with their outcomes.
     pub fn steps(&self) -> impl Iterator<Item = (&ArchivedTxn<'_>, Step<'_>)> {
         self.batch.iter().flat_map(|batch| batch.txns()).enumerate().map(|(index, txn)| (txn, self.step(index)))
     }
@@ -169,18 +169,18 @@ impl Committed {
         Step { before: before.as_ref(), results, changes, session: session.as_deref(), has_skipped: *has_skipped }
     }
 
-    /// The path of a change of this batch.
+    /// Returns the path of a change in this batch.
     pub fn path<'a>(&'a self, change: &'a Change) -> &'a str {
         match &change.path {
             Place::There(range) => {
-                let batch = self.batch.as_ref().expect("changes have one");
-                text::of(&batch.bytes()[range.clone()]).expect("paths are text")
+                let batch = self.batch.as_ref().expect("a change belongs to a batch");
+                text::of(&batch.bytes()[range.clone()]).expect("paths are UTF-8")
             }
             Place::Here(path) => path,
         }
     }
 
-    /// Only the batch is left.
+    /// Discards everything but the batch.
     pub fn into_batch(self) -> Option<Arc<Batch>> {
         self.batch
     }

@@ -1,6 +1,6 @@
-//! One client connection: bytes in, frames out of them, the FIFO of requests that wait, bytes to send. It knows the
-//! handshake's phases and its own bounds, nothing of trees or sockets. Refuses to hold more than its limits: the
-//! Replica asks `may_execute` before every frame and the loop stops receiving when told to.
+//! The state of one client connection: framing, handshake phase, the FIFO of pending requests, and output.
+//!
+//! Its memory is bounded: the shard checks `may_execute` before every frame, and the event loop stops receiving when asked to pause.
 
 use super::backlog::{Backlog, PIECE_BYTES, Part};
 use super::bounds::Bounds;
@@ -18,33 +18,33 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-/// How far a connection has come.
+/// The lifecycle phase of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// Nothing but four-letter words or a ConnectRequest is understood.
+    /// Only a four-letter command or a ConnectRequest is accepted.
     Handshake,
-    /// The client has seen a zxid that is not applied here yet; its request waits until then or until `until_ms`.
+    /// The client has seen a zxid that is not applied here yet. Its request waits for that zxid, at most until `until_ms`.
     Parked {
         until_ms: u64,
         request: Connect,
     },
-    /// The session's transaction is on its way.
+    /// The session's transaction is in flight.
     Attaching,
     Open,
-    /// A four-letter word waits for its answer.
+    /// A four-letter command is being executed.
     FourLetter,
-    /// Nothing more is read; the socket goes once the output is sent.
+    /// Nothing more is read. The socket is closed once the output is sent.
     Closing,
 }
 
-/// What a parked handshake needs later.
+/// The fields of a ConnectRequest, kept while a handshake is parked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Connect {
     pub last_zxid_seen: Zxid,
     pub timeout_ms: i32,
     pub session: i64,
     pub password: [u8; 16],
-    /// Whether the request had the readOnly byte; the reply has it then too.
+    /// Whether the request had the readOnly byte. If so, the response has it too.
     pub read_only_field: bool,
 }
 
@@ -64,47 +64,47 @@ impl Connect {
     }
 }
 
-/// A request that could not be answered when it was read.
+/// A request that could not be completed when it was read.
 pub enum Pending {
-    /// In the pipeline's hands; answered when its transaction is applied.
+    /// Submitted to the pipeline; completes when its transaction is applied.
     Submitted(Submitted),
-    /// Answered here, once everything before it is. Its frame is the next `bytes` of the held bytes.
+    /// Served locally once all earlier requests have completed. Its frame is the next `bytes` of the held bytes.
     Held { bytes: usize, reply_bytes: usize, ids: Rc<Identities>, at_us: u64 },
 }
 
-/// How far somebody has come with SASL.
+/// The state of a SASL exchange in progress.
 pub enum Login {
-    /// A challenge was sent and not answered yet.
+    /// A challenge was sent and awaits its response.
     Challenged(Challenge),
-    /// Tokens of Kerberos go to and fro.
+    /// A Kerberos token exchange is in progress.
     Kerberos(Token),
 }
 
-/// A token of the client's, or whose it is to say something.
+/// The state of a Kerberos token exchange.
 pub enum Token {
-    /// To be looked at elsewhere: `None` when it is on its way. The answer goes out under the `xid`, and nothing else is executed
-    /// before, because it may depend on who asks.
+    /// The host is to verify the client's token; `bytes` is `None` once it has taken it. The response uses `xid`. No other request is
+    /// executed meanwhile, because its result may depend on the client's identity.
     Asked { xid: i32, bytes: Option<Vec<u8>> },
-    /// The client's turn.
+    /// Waiting for the client's next token.
     Expected,
 }
 
-/// What is remembered of a submit until its answer.
+/// A submitted request that awaits its response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Submitted {
     pub sequence: u32,
     pub xid: i32,
     pub opcode: i32,
     pub at_us: u64,
-    /// The next so many held bytes are the record of the reply (sync repeats its path).
+    /// Number of held bytes that form the response body (sync echoes its path).
     pub echo_bytes: usize,
-    /// See `work`.
+    /// The request's cost: see `work`.
     pub price: u64,
-    /// Changes of nodes that its shard had passed when the price was found.
+    /// Number of node changes that the shard had applied when the cost was computed.
     pub changes_before: u64,
 }
 
-/// Figures of one connection, for `cons`. What is said of the last reply means nothing while there are no answers.
+/// Statistics of one connection, for `cons`. The `last_*` fields are meaningless before the first response.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ConnFigures {
     pub received: u64,
@@ -116,24 +116,24 @@ pub struct ConnFigures {
     pub last_latency_ms: u64,
 }
 
-/// How many bytes belong to a four-letter word and follow it, as far as those tell that are there already. None: the four bytes are
-/// no word.
+/// Returns the length of a four-letter command's argument, judging by the bytes received so far, or `None` if the four bytes are not a
+/// command.
 pub type WordArgument = fn([u8; 4], &[u8]) -> Option<usize>;
 
-/// What stands at the start of the unread bytes.
+/// The result of parsing the start of the input.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
-    /// A whole frame, without its length.
+    /// A complete frame, without its length prefix.
     Whole(&'a [u8]),
     /// More bytes are needed.
     Partial,
-    /// A four-letter word and what belongs to it and follows it: for most nothing.
+    /// A four-letter command and its argument, which is usually empty.
     FourLetter([u8; 4], &'a [u8]),
-    /// The length is negative or beyond the limit; `xid` if it can be read already.
+    /// The length is negative or above the limit. `xid` is set if it has been received.
     TooLong { len: i32, xid: Option<i32> },
 }
 
-/// One connection. See the module heading.
+/// One client connection.
 pub struct Conn {
     pub id: ConnId,
     pub peer: SocketAddr,
@@ -141,49 +141,49 @@ pub struct Conn {
     pub session: i64,
     pub timeout_ms: i32,
     pub read_only_field: bool,
-    /// Served without a leader, see `replica::readers`: when it was last heard from.
+    /// Set for a read-only connection (see `replica::readers`): the time of its last request.
     pub reader_heard_ms: Option<u64>,
     pub entropy: [u8; 16],
     pub established_ms: u64,
     pub ids: Rc<Identities>,
     pub login: Option<Box<Login>>,
-    /// The way to a leader on which `ids` were sent already: once is enough.
+    /// The leader generation in which `ids` were last sent. They are sent once per generation.
     pub ids_told: Option<u32>,
     pub pending: VecDeque<Pending>,
     pub next_sequence: u32,
-    /// Leaves before `output`.
+    /// Sent before `output`.
     pub backlog: Backlog,
     pub output: Vec<u8>,
-    /// Of both, watch events: a client cannot be kept from causing them by not reading from it.
+    /// Bytes of watch events in `backlog` and `output`. Limited separately, because pausing the connection does not stop events.
     pub event_bytes: usize,
-    /// Of replies that wait for earlier watch events.
+    /// Bytes of responses waiting for earlier watch events.
     pub withheld_bytes: usize,
     /// Bytes handed to the socket and not yet reported as sent.
     pub in_flight: usize,
     pub flush_queued: bool,
-    /// It has watch events to hear, or a piece of its backlog, when there is time for it.
+    /// Queued for a low-priority flush of watch events or a backlog chunk.
     pub hears_later: bool,
     pub paused: bool,
-    /// For its turn or for room: nothing more is executed until then.
+    /// Queued by the scheduler. No request is executed until it is resumed.
     pub waits: bool,
-    /// Work that was done for it in a round, and which.
+    /// Work charged to the connection in scheduling round `round`.
     pub turn_work: u64,
     pub round: u64,
-    /// What its writes with the pipeline cost, and the length of the longest record among them or since the last pause.
+    /// Cost of its writes in the pipeline, and the size of the largest one since it last had none in flight.
     pub ordered_work: u64,
     pub write_bytes_max: usize,
-    /// How many watchers of this shard its last write told: the next is taken to tell as many.
+    /// Watchers on this shard notified by the last write; estimates the next write's cost.
     pub told: usize,
-    /// The next request has its part of all rates already.
+    /// The next request has already been charged to the rate limits.
     pub rated: bool,
-    /// What the write costs that waits at the start of its input, if it was looked at already.
+    /// Cost of the delayed write at the start of the input, if already computed.
     pub next_price: u64,
-    /// The client is one of ClickHouse Keeper's.
+    /// The client is a ClickHouse Keeper client.
     pub of_keeper: bool,
-    /// Of the setWatches at the start of its input: how far it is done.
+    /// Progress of the setWatches at the start of the input.
     pub watches_set: Option<WatchCursor>,
     pub touched: bool,
-    /// The turn in which reads were last put behind a barrier.
+    /// The loop iteration of the last read barrier.
     pub barrier_turn: u64,
     pub figures: ConnFigures,
     pub input: Input,
@@ -236,7 +236,7 @@ impl Conn {
         }
     }
 
-    /// The frame at the start of `bytes`. `word_argument`: see [`WordArgument`].
+    /// Parses the frame at the start of `bytes`. `word_argument`: see [`WordArgument`].
     pub fn frame<'a>(&self, bytes: &'a [u8], bounds: &Bounds, word_argument: WordArgument) -> Frame<'a> {
         let Some((first, rest)) = bytes.split_first_chunk::<4>() else { return Frame::Partial };
         if self.phase == Phase::Handshake
@@ -262,11 +262,10 @@ impl Conn {
         bytes.get(4..4 + len as usize).map_or(Frame::Partial, Frame::Whole)
     }
 
-    /// Whether another request may be executed now: the FIFO and the output, which may be `output_bytes`, are within their
-    /// bounds.
+    /// Returns whether another request may be executed: the FIFO is within its limits and the output is below `output_bytes`.
     ///
-    /// What held requests will answer counts as output already: their answers cannot wait for the client to read, because
-    /// they must not see the writes behind them.
+    /// The responses to held requests already count as output. They cannot wait for the client to read, because they must not observe the
+    /// writes queued after them.
     pub fn may_execute(&self, bounds: &Bounds, output_bytes: usize) -> bool {
         !self.is_being_looked_at()
             && !self.backlog.awaits()
@@ -275,33 +274,33 @@ impl Conn {
             && self.unsent() + self.held_reply_bytes < output_bytes
     }
 
-    /// Whether a token of SASL is somewhere else, and who this is not known before that has come back.
+    /// Returns whether a Kerberos token is being verified, so that the client's identity is not yet known.
     fn is_being_looked_at(&self) -> bool {
         matches!(self.login.as_deref(), Some(Login::Kerberos(Token::Asked { .. })))
     }
 
-    /// Bytes of input that are not a whole request yet, or wait to be executed.
+    /// Returns the bytes of input that are incomplete or not yet executed.
     pub fn unparsed(&self) -> usize {
         self.input.waiting().len()
     }
 
-    /// Bytes of output, and of replies and requests that wait.
+    /// Returns the bytes of output, withheld responses and held requests.
     pub fn queued(&self) -> usize {
         self.unsent() + self.withheld_bytes + self.held()
     }
 
-    /// A reply that was withheld goes into the output.
+    /// Appends a withheld response to the output.
     pub fn release(&mut self, reply: &[u8]) {
         self.withheld_bytes -= reply.len();
         self.output.extend_from_slice(reply);
     }
 
-    /// Bytes of requests that wait.
+    /// Returns the bytes of held requests.
     pub fn held(&self) -> usize {
         self.held.len()
     }
 
-    /// Nothing of what the client has sent will be executed or answered any more.
+    /// Discards all input and pending requests.
     pub fn drop_requests(&mut self) {
         self.withheld_bytes = 0;
         self.pending.clear();
@@ -319,13 +318,13 @@ impl Conn {
         self.backlog.bytes() + self.output.len() + self.in_flight
     }
 
-    /// Puts a part behind all output so far, without copying it.
+    /// Appends a part after all existing output, without copying it.
     pub fn append(&mut self, part: Part) {
         self.backlog.push(Some(std::mem::take(&mut self.output)));
         self.backlog.push(part);
     }
 
-    /// Many events leave in pieces.
+    /// Appends a watch event. Large bursts move to the backlog, to be sent in chunks.
     pub fn add_event(&mut self, frame: &[u8]) {
         if self.output.len() + frame.len() > PIECE_BYTES {
             self.backlog.push(Some(std::mem::take(&mut self.output)));
@@ -334,23 +333,23 @@ impl Conn {
         self.event_bytes += frame.len();
     }
 
-    /// Whether the next request to be answered is a held one.
+    /// Returns whether the oldest pending request is a held one.
     pub fn reads_next(&self) -> bool {
         matches!(self.pending.front(), Some(Pending::Held { .. }))
     }
 
-    /// Whether it is the end of the session.
+    /// Returns whether the oldest pending request is closeSession.
     pub fn ends_next(&self) -> bool {
         matches!(self.pending.front(), Some(Pending::Submitted(Submitted { opcode: opcode::CLOSE_SESSION, .. })))
     }
 
-    /// Whether there is something that its socket can take now and was not told of.
+    /// Returns whether there is output to send now and no flush is queued or in flight.
     pub fn wants_flush(&self) -> bool {
         let has_output = if self.backlog.is_empty() { !self.output.is_empty() } else { self.backlog.is_ready() };
         has_output && self.in_flight == 0 && !self.flush_queued
     }
 
-    /// The next bytes to send. They are in flight from here on.
+    /// Takes the next bytes to send and marks them as in flight.
     pub fn take_output(&mut self) -> Vec<u8> {
         let output = if self.backlog.is_empty() { std::mem::take(&mut self.output) } else { self.backlog.take() };
         (self.flush_queued, self.in_flight) = (false, output.len());
@@ -358,13 +357,13 @@ impl Conn {
         output
     }
 
-    /// About how long the replies to held requests will be.
+    /// Returns the estimated size of the responses to held requests.
     pub fn held_reply_bytes(&self) -> usize {
         self.held_reply_bytes
     }
 
-    /// Whether receiving should stop (Some(true)), go on (Some(false)), or stay as it is. To be asked when everything that
-    /// may be executed was: if more `may_execute`, the input is at most the beginning of a frame, whose rest must be let in.
+    /// Returns `Some(true)` to pause receiving, `Some(false)` to resume and `None` for no change. Call after executing everything possible:
+    /// if `may_execute` is still true, the input is at most a partial frame, whose remainder must be received.
     pub fn pause_change(&mut self, may_execute: bool) -> Option<bool> {
         let change = match self.paused {
             false => (!may_execute && self.unparsed() >= INPUT_SLACK_BYTES).then_some(true),
@@ -374,29 +373,29 @@ impl Conn {
         change
     }
 
-    /// Keeps a frame until everything before it is answered. `reply_bytes`: about how long its reply will be.
+    /// Holds a frame until all earlier requests have completed. `reply_bytes`: the estimated response size.
     pub fn hold(&mut self, frame: &[u8], reply_bytes: usize, at_us: u64) {
         self.held.extend(frame);
         self.held_reply_bytes += reply_bytes;
         self.pending.push_back(Pending::Held { bytes: frame.len(), reply_bytes, ids: self.ids.clone(), at_us });
     }
 
-    /// The request at the head of the FIFO, if it is a held one: its frame, who asked, and when.
+    /// Pops the oldest pending request if it is a held one. Returns its frame, identities and arrival time.
     pub fn next_held(&mut self) -> Option<(Vec<u8>, Rc<Identities>, u64)> {
         let head = self.pending.pop_front_if(|p| matches!(p, Pending::Held { .. }))?;
-        let Pending::Held { bytes, reply_bytes, ids, at_us } = head else { unreachable!("it was looked at") };
+        let Pending::Held { bytes, reply_bytes, ids, at_us } = head else { unreachable!("only a held request is popped") };
         self.held_reply_bytes -= reply_bytes;
         Some((self.take_held(bytes), ids, at_us))
     }
 
-    /// Remembers a submit whose record went up; the reply will repeat `echo`.
+    /// Records a submitted request. Its response will contain `echo`.
     pub fn submitted(&mut self, submitted: Submitted, echo: &[u8]) {
         debug_assert_eq!(submitted.echo_bytes, echo.len());
         self.held.extend(echo);
         self.pending.push_back(Pending::Submitted(submitted));
     }
 
-    /// The held bytes of what was just taken from the head of the FIFO.
+    /// Takes the held bytes of the request that was just popped from the FIFO.
     pub fn take_held(&mut self, bytes: usize) -> Vec<u8> {
         let frame = self.held.drain(..bytes).collect();
         if self.held.is_empty() && self.held.capacity() > INPUT_SLACK_BYTES {
@@ -405,11 +404,12 @@ impl Conn {
         frame
     }
 
-    /// The next number in this connection's FIFO of submits, as [`Origin::sequence`] has it.
+    /// Returns the next sequence number, in the format of [`Origin::sequence`].
     pub fn take_sequence(&mut self) -> u32 {
         let sequence = self.next_sequence;
         self.next_sequence = (sequence + 1) % Origin::NUMBERS;
-        // No reply is empty. A read may wait behind answers that are no transactions, so all that wait count.
+        // No response is empty, so this tests for held reads. All of them count, because a read can wait behind a response that has no
+        // transaction.
         sequence | if self.held_reply_bytes > 0 { Origin::BEHIND_READS } else { 0 }
     }
 }
@@ -467,6 +467,6 @@ mod tests {
         assert_eq!(conn.pause_change(may(&conn)), Some(true));
         assert_eq!(conn.pause_change(may(&conn)), None);
         conn.in_flight = 0;
-        assert_eq!(conn.pause_change(may(&conn)), Some(false), "a long frame that has begun is let in");
+        assert_eq!(conn.pause_change(may(&conn)), Some(false), "the rest of a partial frame must be received");
     }
 }

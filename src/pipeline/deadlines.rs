@@ -1,45 +1,46 @@
-//! When sessions expire. Time is the pipeline's own: a stretch in which the loop did not run (a stopped process, a frozen
-//! machine) does not count against anybody, and a session expires only when its shard has reported that it drained its
-//! sockets after the deadline. Refuses to close anything: it names the sessions that are due.
+//! Session expiry deadlines.
+//!
+//! They run on *session time*, which excludes periods in which the event loop did not run (a stopped process, a frozen machine). A session
+//! is due only after its shard or server reports having drained its sockets past the deadline. The caller closes due sessions.
 
 use super::id_map::IdMap;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Who holds a session's connection.
+/// The location of a session's connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Holder {
     /// A shard of this server.
     Shard(u16),
     /// Another server.
     Server(u16),
-    /// Nobody that is alive.
+    /// No live connection.
     Nobody,
 }
 
 struct Timer {
     timeout_ms: u64,
     deadline_ms: u64,
-    /// Where it stands in `queue`: at most `deadline_ms`, moved lazily.
+    /// Its key in `queue`: at most `deadline_ms`, and updated lazily.
     queued_ms: u64,
     holder: Holder,
 }
 
-/// Deadlines of all sessions of the ensemble, kept by the leader.
+/// The deadlines of a set of sessions. The leader keeps those of all global sessions.
 pub struct Deadlines {
     timers: IdMap<i64, Timer>,
     queue: BTreeSet<(u64, i64)>,
-    /// Per shard: up to when it has drained its sockets, in our time.
+    /// Per shard, the session time up to which it has drained its sockets.
     reported_ms: Vec<u64>,
-    /// The same of other servers.
+    /// The same per remote server.
     servers_reported_ms: BTreeMap<u16, u64>,
-    /// Real time minus our time: the sum of all gaps.
+    /// Real time minus session time: the sum of all gaps.
     paused_ms: u64,
     last_turn_ms: Option<u64>,
     gap_ms: u64,
 }
 
 impl Deadlines {
-    /// `gap_ms`: a pause of the loop longer than this restarts nobody's clock (ZooKeeper's tickTime is a good value).
+    /// `gap_ms`: an event loop pause longer than this does not count toward timeouts. ZooKeeper's tickTime is a good value.
     pub fn new(shards: usize, gap_ms: u64) -> Deadlines {
         Deadlines {
             timers: IdMap::default(),
@@ -52,7 +53,7 @@ impl Deadlines {
         }
     }
 
-    /// Takes the time of a turn and returns our own.
+    /// Advances to the real time `now_ms` and returns the session time.
     pub fn turn(&mut self, now_ms: u64) -> u64 {
         let gap = now_ms - self.last_turn_ms.unwrap_or(now_ms);
         if gap > self.gap_ms {
@@ -62,7 +63,7 @@ impl Deadlines {
         now_ms - self.paused_ms
     }
 
-    /// Starts or restarts a session's clock.
+    /// Starts or restarts a session's timeout.
     pub fn start(&mut self, session: i64, timeout_ms: i32, holder: Holder, ours_ms: u64) {
         self.remove(session);
         let timeout_ms = timeout_ms.max(0) as u64;
@@ -71,14 +72,14 @@ impl Deadlines {
         self.queue.insert((deadline_ms, session));
     }
 
-    /// The session was heard from. Unknown sessions are ignored: they closed meanwhile.
+    /// Extends the deadline of an active session. Unknown sessions have closed in the meantime and are ignored.
     pub fn touch(&mut self, session: i64, holder: Holder, ours_ms: u64) {
         if let Some(timer) = self.timers.get_mut(&session).filter(|t| t.holder == holder) {
             timer.deadline_ms = timer.deadline_ms.max(ours_ms + timer.timeout_ms);
         }
     }
 
-    /// All sockets there were drained at `at_ms`, real time.
+    /// Records that `holder` had drained all its sockets at the real time `at_ms`.
     pub fn report(&mut self, holder: Holder, at_ms: u64) {
         let at_ms = at_ms.saturating_sub(self.paused_ms);
         let reported = match holder {
@@ -89,7 +90,7 @@ impl Deadlines {
         *reported = (*reported).max(at_ms);
     }
 
-    /// Up to when nothing that a client sent is unread there; a server without a link cannot hold anybody alive.
+    /// Returns the time up to which `holder` has read all client input. A disconnected server cannot delay expiry.
     fn drained_ms(&self, holder: Holder, ours_ms: u64, is_linked: &impl Fn(u16) -> bool) -> u64 {
         match holder {
             Holder::Shard(shard) => self.reported_ms[usize::from(shard)],
@@ -98,7 +99,7 @@ impl Deadlines {
         }
     }
 
-    /// Every session with the time, in the caller's, at which it is due unless it is heard from.
+    /// Returns each session with the real time at which it is due unless it is touched.
     pub fn all(&self) -> impl Iterator<Item = (i64, u64)> {
         self.timers.iter().map(|(session, timer)| (*session, timer.deadline_ms + self.paused_ms))
     }
@@ -109,8 +110,8 @@ impl Deadlines {
         }
     }
 
-    /// A session that is due at our time `ours_ms`; call again until None. It stays until removed. `is_linked`: whether
-    /// that server follows us.
+    /// Returns a session that is due at session time `ours_ms`. It is returned again until it is removed. `is_linked`: whether a server
+    /// currently follows this one.
     pub fn due(&mut self, ours_ms: u64, is_linked: impl Fn(u16) -> bool) -> Option<i64> {
         let mut waiting_for_report = Vec::new();
         let mut found = None;
@@ -118,7 +119,7 @@ impl Deadlines {
             self.queue.remove(&(queued_ms, session));
             let holder = self.timers[&session].holder;
             let drained_ms = self.drained_ms(holder, ours_ms, &is_linked);
-            let timer = self.timers.get_mut(&session).expect("what is queued has a timer");
+            let timer = self.timers.get_mut(&session).expect("every queued session has a timer");
             timer.queued_ms = timer.deadline_ms;
             if timer.deadline_ms <= ours_ms && drained_ms < timer.deadline_ms {
                 waiting_for_report.push((timer.deadline_ms, session));
@@ -202,7 +203,7 @@ mod tests {
         let mut d = Deadlines::new(1, 1000);
         d.turn(0);
         d.start(1, 100, Holder::Server(2), 0);
-        assert_eq!(d.due(150, |_| true), None, "it has not reported");
+        assert_eq!(d.due(150, |_| true), None, "the server has not reported yet");
         d.report(Holder::Server(2), 99);
         assert_eq!(d.due(150, |_| true), None);
         assert_eq!(d.due(150, |_| false), Some(1), "its link is down");

@@ -1,5 +1,5 @@
-//! The hashes that identities of the scheme `digest` can be made with, by Java's names: all servers of an ensemble, and those who wrote the
-//! access control lists, must mean the same. Refuses to say which are still good.
+//! Hash algorithms for the `digest` scheme, by their Java names. All servers of an ensemble, and the clients that write ACLs, must use the
+//! same one. Weak algorithms are included for compatibility.
 
 use md5::Md5;
 use sha1::{Digest, Sha1};
@@ -7,7 +7,7 @@ use sha2::{Sha224, Sha256, Sha384, Sha512, Sha512_224, Sha512_256};
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
 use std::fmt;
 
-/// One of them.
+/// A digest hash algorithm.
 #[derive(Clone, Copy)]
 pub struct Algorithm {
     pub name: &'static str,
@@ -18,7 +18,7 @@ fn hash<D: Digest>(bytes: &[u8]) -> Vec<u8> {
     D::digest(bytes).to_vec()
 }
 
-/// What ZooKeeper uses unless it is told otherwise.
+/// ZooKeeper's default.
 pub const DEFAULT: Algorithm = Algorithm { name: "SHA1", hash: hash::<Sha1> };
 
 static ALL: [Algorithm; 12] = [
@@ -37,7 +37,7 @@ static ALL: [Algorithm; 12] = [
 ];
 
 impl Algorithm {
-    /// By any name that Java has for it.
+    /// Looks up an algorithm by any of its Java names, ignoring case.
     pub fn named(name: &str) -> Option<Algorithm> {
         let name = if ["SHA", "SHA-1"].iter().any(|other| name.eq_ignore_ascii_case(other)) { DEFAULT.name } else { name };
         ALL.iter().find(|known| name.eq_ignore_ascii_case(known.name)).copied()

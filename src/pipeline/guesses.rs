@@ -1,27 +1,26 @@
-//! Wrong passwords: after one, nobody at that address is answered another for a while, however many ask at once.
-//! Refuses to judge passwords.
+//! Throttles logins: after a failure, the address waits one second, however many attempts it makes concurrently.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 const EVERY_MS: u64 = 1000;
 
-/// Until when each address has to wait, by the server's clock.
+/// The time, on the server's clock, until which each address must wait.
 #[derive(Default)]
 pub struct Guesses(BTreeMap<IpAddr, u64>);
 
 impl Guesses {
-    /// When somebody at this address may try again; None: now.
+    /// Returns when the address may try again, or `None` if it may now.
     pub fn wait_until_ms(&self, address: IpAddr, now_ms: u64) -> Option<u64> {
         self.0.get(&address.to_canonical()).copied().filter(|until_ms| *until_ms > now_ms)
     }
 
-    /// It was a wrong one.
+    /// Records a failed login.
     pub fn wrong(&mut self, address: IpAddr, now_ms: u64) {
         self.0.insert(address.to_canonical(), now_ms + EVERY_MS);
     }
 
-    /// Those who need not wait any more take no room.
+    /// Removes expired entries.
     pub fn tidy(&mut self, now_ms: u64) {
         self.0.retain(|_, until_ms| *until_ms > now_ms);
     }

@@ -1,5 +1,5 @@
-//! Tables by the ids of sessions, connections and requests. Every write looks into some, so the hash is one multiplication.
-//! Refuses to resist collisions: servers choose the ids, not clients.
+//! Hash maps keyed by session, connection and request ids. Every write does several lookups, so the hash is one multiplication. It is not
+//! collision-resistant; servers choose the ids, not clients.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

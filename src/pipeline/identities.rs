@@ -1,5 +1,4 @@
-//! Who somebody has shown to be, in a form that long access control lists are compared with quickly, and what was found out
-//! about such lists while one request is handled. Refuses to know schemes: `auth` gives identities and judges lists.
+//! A client's identities, indexed for fast comparison with long ACLs, and a per-request cache of ACL results. `auth` evaluates the ACLs.
 
 use super::auth::{self, AuthConfig};
 use crate::wire::jute::{self, Malformed, Reader};
@@ -8,12 +7,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Everything that one connection has authenticated as.
+/// All identities of one connection.
 #[derive(Default, Debug)]
 pub struct Identities {
-    /// In the order in which they came.
+    /// In the order in which they were added.
     list: Vec<Id>,
-    /// Positions in `list`, by scheme and id.
+    /// Indexes into `list`, sorted by scheme and id.
     sorted: Vec<u32>,
     address: Option<IpAddr>,
     is_super: bool,
@@ -35,7 +34,7 @@ impl Identities {
         Identities { list, sorted, address, is_super, encoded }
     }
 
-    /// Reads what [`Identities::encoded`] gave.
+    /// Decodes the output of [`Identities::encoded`].
     pub fn decode(encoded: &[u8]) -> Result<Identities, Malformed> {
         let mut reader = Reader::new(encoded);
         let count = reader.vector(8)?.unwrap_or(0);
@@ -43,7 +42,7 @@ impl Identities {
         (0..count).map(id).collect::<Result<_, _>>().map(Identities::new)
     }
 
-    /// These and the ones that are new in `added`.
+    /// Returns these identities plus those in `added` that are new.
     pub fn with(&self, added: Vec<Id>) -> Identities {
         let mut list = self.list.clone();
         for id in added {
@@ -58,29 +57,29 @@ impl Identities {
         &self.list
     }
 
-    /// A jute vector of Id: how they travel to the leader.
+    /// Returns the form sent to the leader: a jute vector of Id.
     pub fn encoded(&self) -> &[u8] {
         &self.encoded
     }
 
-    /// The address that the connection comes from.
+    /// Returns the client's IP address.
     pub fn address(&self) -> Option<IpAddr> {
         self.address
     }
 
-    /// The first of them that says more than an address, with its scheme and without secrets; empty: there is none.
+    /// Returns the first identity that is not an address, as `scheme:id` without secrets, or an empty string.
     pub fn name(&self) -> String {
         let Some(Id { scheme, id }) = self.list.iter().find(|id| id.scheme != "ip") else { return String::new() };
         let id = if scheme == "digest" { id.split(':').next().unwrap_or_default() } else { id };
         format!("{scheme}:{id}")
     }
 
-    /// Whether nothing is refused to them.
+    /// Returns whether the client bypasses all ACL checks.
     pub fn is_super(&self) -> bool {
         self.is_super
     }
 
-    /// Whether one of them has this scheme.
+    /// Returns whether any identity has this scheme.
     pub fn have(&self, scheme: &str) -> bool {
         let at = self.sorted.partition_point(|at| *self.list[*at as usize].scheme < *scheme);
         self.sorted.get(at).is_some_and(|at| self.list[*at as usize].scheme == scheme)
@@ -95,12 +94,11 @@ fn key(id: &Id) -> (&str, &str) {
     (&id.scheme, &id.id)
 }
 
-/// Entries of a list up to which comparing once more is cheaper than remembering.
+/// ACL length up to which evaluating it again is cheaper than caching.
 const SHORT: usize = 8;
 
-/// What was found out about long lists while one request is handled, so that a thousand operations on nodes with the same
-/// list compare it once. Lists are told apart by where they stand: the State does not change meanwhile, and what is
-/// proposed in a multi stays until its end.
+/// Caches the results for long ACLs during one request, so that a thousand operations on nodes with the same ACL evaluate it once. ACLs are
+/// keyed by memory address: the `State` does not change during a request, and ACLs proposed in a multi live until it ends.
 #[derive(Default)]
 pub struct Verdicts {
     long: RefCell<BTreeMap<(usize, i32), bool>>,
@@ -108,7 +106,7 @@ pub struct Verdicts {
 }
 
 impl Verdicts {
-    /// As [`auth::permits`].
+    /// Like [`auth::permits`], with caching.
     pub fn permits(&self, config: &AuthConfig, acl: &[Acl], need: i32, ids: &Identities) -> bool {
         if acl.len() <= SHORT {
             return auth::permits(config, acl, need, ids);
@@ -120,7 +118,7 @@ impl Verdicts {
         *self.long.borrow_mut().entry((acl.as_ptr() as usize, need)).or_insert_with(compare)
     }
 
-    /// Entries of long lists that were compared.
+    /// Returns the number of entries of long ACLs that were evaluated.
     pub fn compared(&self) -> usize {
         self.compared.get()
     }

@@ -1,15 +1,15 @@
-//! What a connection has received and not executed yet. Requests are taken from its start one by one, thousands of them perhaps, and each
-//! byte is moved once on average, however few are taken at a time.
-//! Refuses to know where a request ends.
+//! A connection's buffer of received but unexecuted bytes. Requests are consumed from the front, possibly thousands one by one, and each
+//! byte is moved once on average.
 
-/// Moving more than this holds up a turn, so there is room for the longest setWatches at once. Pages come with their first use.
+/// Moving more than this would stall the event loop, so capacity for the longest setWatches is reserved at once. Its pages are only
+/// allocated on first use.
 const LONG_BYTES: usize = 2 << 20;
 
-/// See the module heading.
+/// Buffered input of one connection.
 #[derive(Default)]
 pub struct Input {
     bytes: Vec<u8>,
-    /// So many of them are done with: fewer than half.
+    /// Number of consumed bytes: always less than half of `bytes`.
     done: usize,
 }
 
@@ -29,7 +29,7 @@ impl Input {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next `used` bytes are done with. Takes no memory when nothing is left.
+    /// Consumes the next `used` bytes. Frees the buffer when it becomes empty.
     pub fn advance(&mut self, used: usize) {
         self.done += used;
         if self.done == self.bytes.len() {

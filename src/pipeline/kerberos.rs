@@ -1,35 +1,36 @@
-//! SASL with the mechanism GSSAPI (RFC 4752): tokens of Kerberos until the client has shown who it is, then an offer of protection
-//! for what follows, which is none, and the client's choice. What is in the tokens is for a library.
-//! Refuses to ask for the name by which the client would like to be known: it counts who it is.
+//! The SASL GSSAPI mechanism (RFC 4752).
+//!
+//! Kerberos tokens are exchanged until the client is authenticated. The server then offers no security layer, and the client must accept
+//! that. A library interprets the tokens. The client's authorization id is ignored; only its authenticated principal counts.
 
-/// The first byte of the first token, in which it differs from every other mechanism's.
+/// The first byte of the first token, which distinguishes GSSAPI from other mechanisms.
 pub const FIRST_BYTE: u8 = 0x60;
-/// That nothing is signed or encrypted. The other bytes are a size that means nothing then.
+/// The security layer without signing or encryption. The three bytes after it are a buffer size, which is then unused.
 pub const NO_PROTECTION: u8 = 1;
 const OFFER: [u8; 4] = [NO_PROTECTION, 1, 0, 0];
 
-/// What understands tokens, for one client. Errors are for the log.
+/// A GSSAPI security context for one client. Error strings are meant for the log.
 pub trait Mechanism {
-    /// Takes the client's next one. With it may come one for the client, and its principal once it has shown that.
+    /// Processes the client's next token. Returns a token for the client, possibly empty, and the principal once it is authenticated.
     fn accept(&mut self, token: &[u8]) -> Result<(Vec<u8>, Option<String>), String>;
     fn wrap(&mut self, text: &[u8]) -> Result<Vec<u8>, String>;
     fn unwrap(&mut self, token: &[u8]) -> Result<Vec<u8>, String>;
 }
 
-/// What a token leads to.
+/// The result of processing a token.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// A token for the client, which has to go on.
+    /// Send this token to the client and continue.
     Say(Vec<u8>),
-    /// It has shown who it is: a principal, or the id that was made of one.
+    /// The client is authenticated: its principal, or the id mapped from it.
     Known(String),
-    /// It has not, and why.
+    /// Authentication failed for this reason.
     Refused(String),
 }
 
 enum Stage {
     Accepting,
-    /// We had the last word, and the client has to ask for the offer.
+    /// The server sent the last context token, and the client must request the offer.
     Accepted(String),
     Offered(String),
 }
@@ -45,7 +46,7 @@ impl<M: Mechanism> Exchange<M> {
         Exchange { mechanism, stage: Stage::Accepting }
     }
 
-    /// Takes the client's next token. Unless there is something to say the exchange is over.
+    /// Processes the client's next token. The exchange is over unless the result is [`Step::Say`].
     pub fn step(&mut self, token: &[u8]) -> Step {
         self.answer(token).unwrap_or_else(Step::Refused)
     }
@@ -53,7 +54,7 @@ impl<M: Mechanism> Exchange<M> {
     fn answer(&mut self, token: &[u8]) -> Result<Step, String> {
         match std::mem::replace(&mut self.stage, Stage::Accepting) {
             Stage::Accepting => match self.mechanism.accept(token)? {
-                // Who wants no proof of the server gets the offer at once.
+                // Without mutual authentication, the offer follows at once.
                 (answer, Some(client)) if answer.is_empty() => self.offer(client),
                 (answer, client) => {
                     self.stage = client.map_or(Stage::Accepting, Stage::Accepted);
@@ -61,10 +62,10 @@ impl<M: Mechanism> Exchange<M> {
                 }
             },
             Stage::Accepted(client) if token.is_empty() => self.offer(client),
-            Stage::Accepted(_) => Err("something else than a question for the offer".into()),
+            Stage::Accepted(_) => Err("expected an empty token before the security layer offer".into()),
             Stage::Offered(client) => match self.mechanism.unwrap(token)?.split_first() {
                 Some((&NO_PROTECTION, rest)) if rest.len() >= 3 => Ok(Step::Known(client)),
-                _ => Err("asks for protection that was not offered".into()),
+                _ => Err("the client requested a security layer that was not offered".into()),
             },
         }
     }
@@ -79,7 +80,7 @@ impl<M: Mechanism> Exchange<M> {
 mod tests {
     use super::*;
 
-    /// Understands the client's name in plain text; what is wrapped ends in `!`.
+    /// A mock mechanism: the token is the client's name in plain text, and wrapping appends `!`.
     struct Plain {
         proves_itself: bool,
     }

@@ -1,7 +1,7 @@
-//! What crosses cores: requests up from a shard to the pipeline, answers that are not transactions down again.
-//! Up messages are byte records, so that a ring can carry them without an allocation; down messages are plain values.
-//! A submit crosses servers in the same bytes when the leader is elsewhere, so reading one trusts nothing.
-//! Refuses to interpret a request: its jute bytes travel as they came.
+//! Messages between cores: requests from a shard up to the sequencer, and responses without a transaction back down.
+//!
+//! Up messages are byte records, so that a ring can carry them without allocating. Down messages are plain values. A submit is forwarded to
+//! a remote leader in the same encoding, so records from peers are fully validated. Request bodies keep their original jute bytes.
 
 use super::identities::Identities;
 use crate::limits::FRAME_BYTES_CEILING;
@@ -10,8 +10,8 @@ use crate::wire::extension;
 use crate::wire::request::{Request, opcode};
 use crate::wire::zxid::Zxid;
 
-/// A connection within its shard: slot in the low 32 bits, generation above, so that a slot's next user is never
-/// mistaken for the last one.
+/// Identifies a connection within its shard: the slot in the low 32 bits and a generation above, which distinguishes successive users of a
+/// slot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct ConnId(pub u64);
 
@@ -25,22 +25,22 @@ impl ConnId {
     }
 }
 
-/// Opcodes of requests that a shard makes itself, outside ZooKeeper's range.
+/// Opcodes of internal requests, outside ZooKeeper's range.
 pub mod op {
     /// Body: [`super::Terms`].
     pub const CREATE_SESSION: i32 = -10;
     /// Body: [`super::Terms`]. The session moves to the submitting connection.
     pub const ATTACH_SESSION: i32 = -12;
-    /// A sync that no client waits for: reads behind it see everything that was acknowledged before they came. No body.
+    /// An internal sync: later reads see every write acknowledged before they arrived. No body.
     pub const BARRIER: i32 = -13;
-    /// From one server to another: the client of a local session is gone for good, whoever it was. No body, and no answer.
+    /// Tells the leader that a local session has ended, so that it can drop the client's identities. No body and no response.
     pub const FORGET: i32 = -14;
-    /// An operator's wish for another leader, which the leader that had it has taken with it. This one says whether it is the one that was
-    /// wanted, and never makes way for another: each wish ends one leadership at most. Body: as of LEAD.
+    /// A leadership transfer request resubmitted after a leader change. The new leader reports whether it is the target and never steps
+    /// down for it, so each request ends at most one leadership. Body: as for LEAD.
     pub const LEADS: i32 = -15;
 }
 
-/// What a session is begun or taken up with.
+/// The parameters for creating or resuming a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Terms {
     pub timeout_ms: i32,
@@ -57,7 +57,7 @@ impl Terms {
         bytes
     }
 
-    /// None: nobody of ours has written this. A shard brings the timeout within its bounds.
+    /// Returns `None` for bytes that no shard would encode. A shard clamps the timeout, so it is never negative.
     pub fn decode(bytes: &[u8]) -> Option<Terms> {
         let (timeout_ms, password) = bytes.split_first_chunk::<4>()?;
         let terms = Terms { timeout_ms: i32::from_be_bytes(*timeout_ms), password: password.try_into().ok()? };
@@ -65,16 +65,16 @@ impl Terms {
     }
 }
 
-/// What a server says of a session that only it knows: see `node::local`.
+/// The details of a local session, attached to its requests: see `node::local`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Local {
-    /// What it keeps when it becomes everybody's.
+    /// The parameters that the session keeps when it is upgraded.
     pub terms: Terms,
-    /// As of this transaction it was local.
+    /// The last zxid at which the session is known to have been local.
     pub as_of: Zxid,
 }
 
-/// Whether a client's request is the pipeline's to order; the others are answered where they arrive.
+/// Returns whether the sequencer orders requests with this opcode. All others are served by the shard.
 pub fn goes_up(op: i32) -> bool {
     use opcode::*;
     let ours = matches!(
@@ -84,38 +84,38 @@ pub fn goes_up(op: i32) -> bool {
     ours || extension::opcode::is_write(op) || op == extension::opcode::LEAD
 }
 
-/// A write (or a sync) on its way to the pipeline.
+/// A write or sync submitted to the sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Submit<'a> {
     pub conn: ConnId,
     pub sequence: u32,
-    /// The way to a leader that this shard knew of: requests for an older one are dropped, so that none overtakes another.
+    /// The leader generation known to the shard. Requests of an older one are dropped, so that none overtakes an abandoned request.
     pub route: u32,
     pub opcode: i32,
     pub session: i64,
-    /// Only the server that this comes from knows the session. A shard cannot say.
+    /// Set for a local session, by the sequencer of the request's server and never by a shard.
     pub local: Option<Local>,
-    /// The connection's identities, a jute vector of Id, if they are news on this way to a leader; else they are as before.
+    /// The connection's identities as a jute vector of Id, or `None` if they were already sent in this leader generation.
     pub ids: Option<&'a [u8]>,
-    /// The request record, without its header, as it came.
+    /// The request record as received, without its header.
     pub body: &'a [u8],
 }
 
-/// The first of the records that a shard has submitted, without its length, and those behind it.
+/// Splits off the first submitted record. Returns it without its length prefix, and the remaining bytes.
 pub fn next_record(submits: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = submits.split_first_chunk::<4>()?;
     Some(rest.split_at(u32::from_le_bytes(*len) as usize))
 }
 
-/// One record on the way up.
+/// A record from a shard to the sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Up<'a> {
     Submit(Submit<'a>),
-    /// The session was heard from since this shard's last report.
+    /// The session was active since this shard's last report.
     Touch {
         session: i64,
     },
-    /// This shard drained its sockets at this time: silence before it is real silence.
+    /// The shard had drained its sockets at this time, so untouched sessions really were idle until then.
     Report {
         at_ms: u64,
     },
@@ -124,18 +124,18 @@ pub enum Up<'a> {
 const SUBMIT: u32 = 1;
 const TOUCH: u32 = 2;
 const REPORT: u32 = 3;
-/// As [`SUBMIT`], with a [`Local`] behind the fixed part.
+/// Like [`SUBMIT`], with a [`Local`] after the fixed part.
 const LOCAL_SUBMIT: u32 = 4;
 const LOCAL_BYTES: usize = Terms::BYTES + 8;
 
-/// Instead of the length of the identities: there are none in this record.
+/// The identities length that means "no identities in this record".
 const AS_BEFORE: u32 = u32::MAX;
 
 /// Bytes of the fixed part of a Submit record.
 const SUBMIT_HEADER: usize = 40;
 
 impl<'a> Submit<'a> {
-    /// The record's kind, and the bytes after it.
+    /// Parses a record, given its kind and the bytes after it.
     fn parse(kind: u32, fields: &'a [u8]) -> Option<Submit<'a>> {
         let (head, rest) = fields.split_at_checked(SUBMIT_HEADER - 4)?;
         let (local, rest) = match kind {
@@ -166,7 +166,7 @@ impl<'a> Submit<'a> {
         })
     }
 
-    /// The record as it travels between servers: without its length.
+    /// Encodes the record as it is sent between servers, without a length prefix.
     pub fn record(&self) -> Vec<u8> {
         let mut record = Vec::new();
         Up::Submit(*self).encode(&mut record);
@@ -174,13 +174,13 @@ impl<'a> Submit<'a> {
         record
     }
 
-    /// Reads a record that another server sent, without its length prefix; None: it is none that a shard would send.
+    /// Decodes a record from another server, without its length prefix. Returns `None` if no shard could have sent it.
     pub fn from_peer(record: &'a [u8]) -> Option<Submit<'a>> {
         let (kind, fields) = record.split_first_chunk::<4>()?;
         Submit::parse(u32::from_le_bytes(*kind), fields).filter(Submit::is_sound)
     }
 
-    /// Whether identities and body are what the opcode needs.
+    /// Returns whether the identities and the body are valid for the opcode.
     fn is_sound(&self) -> bool {
         let sound_body = match self.opcode {
             op::CREATE_SESSION | op::ATTACH_SESSION => Terms::decode(self.body).is_some(),
@@ -234,13 +234,13 @@ impl<'a> Up<'a> {
         }
     }
 
-    /// Reads one record, without its length prefix. Records come from our own encoder: anything else is a bug.
+    /// Decodes a record without its length prefix. Panics if it is malformed, since only the local encoder produces these.
     pub fn decode(record: &'a [u8]) -> Up<'a> {
         let u32_at = |at: usize| u32::from_le_bytes(record[at..at + 4].try_into().expect("four bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("eight bytes"));
         match u32_at(0) {
             kind @ (SUBMIT | LOCAL_SUBMIT) => {
-                Up::Submit(Submit::parse(kind, &record[4..]).expect("a submit record is exactly as long as it says"))
+                Up::Submit(Submit::parse(kind, &record[4..]).expect("a submit record matches its declared length"))
             }
             TOUCH => Up::Touch { session: u64_at(4) as i64 },
             REPORT => Up::Report { at_ms: u64_at(4) },
@@ -249,29 +249,29 @@ impl<'a> Up<'a> {
     }
 }
 
-/// What goes down to a shard besides committed batches.
+/// A message from the sequencer to a shard, other than a committed batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Down {
-    /// An answer that is not a transaction. Handled by the shard once it has applied everything up to `after`.
+    /// A response without a transaction. The shard delivers it once it has applied everything up to `after`.
     Answer { conn: ConnId, sequence: u32, after: Zxid, what: Answer },
-    /// There is a new way to a leader, or none. Connections with submits under way close, at once: nobody knows what became
-    /// of those. With `open` false all connections close and none is accepted: there has been no leader for too long.
+    /// The current leader generation. If it changed, connections with requests in flight close at once, because their outcome is unknown.
+    /// If `open` is false, the server has been unable to serve for too long: all connections close and no handshake is accepted.
     Route { number: u32, open: bool },
-    /// A session that only this server knows has ended, or has moved: connections that have it close, but for `asker`.
+    /// A local session has ended or moved. Its connection closes, unless that is `asker`.
     Left { session: i64, ended: bool, asker: Option<ConnId> },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// Refused without a transaction: the disk is full.
+    /// Rejected without a transaction, for example because the disk is full.
     Refused { code: Code },
-    /// The request makes the connection unusable (the session moved, or is not known here): close without a reply.
+    /// The connection is unusable, for example because its session moved or is unknown. Close it without a response.
     Drop,
-    /// A sync went through.
+    /// A sync has completed.
     Synced,
-    /// The connection has this session from now on, and no other server knows of it.
+    /// The connection now owns this local session.
     Attached { session: i64, terms: Terms },
-    /// Such a session has ended, as was asked for.
+    /// The local session was closed as requested.
     Closed,
 }
 

@@ -1,30 +1,31 @@
-//! How long the answers of one shard take, by operation, and what writes do meanwhile. Reads are answered in the turn in which they came,
-//! and take as long as it: of them only the number is kept until the turn ends. What writes of one batch have in common is recorded once.
-//! Refuses to look at a clock, and to decide anything by these numbers.
+//! Response latencies of one shard, by operation and, for writes, by stage. They never affect behaviour.
+//!
+//! A read that completes in the loop iteration in which it arrived takes as long as that iteration, so such reads are only counted until it
+//! ends. Stages shared by the writes of one batch are recorded once.
 
 use super::committed::BatchTimes;
 use crate::timing::{Stage, Times};
 use crate::wire::operation::Operation;
 
-/// Whether requests are counted, timed and sampled for operators: always, but in a build that shows what that costs.
+/// Whether requests are counted, timed and sampled. False only in the build that measures this overhead.
 pub const COUNTS: bool = !cfg!(feature = "uncounted");
 
-/// See the module heading.
+/// The latency histograms of one shard.
 #[derive(Clone, Default, Debug)]
 pub struct Meter {
     times: [Times; Operation::ALL.len()],
-    /// Answered in this turn, and as bits the operations of which there are any.
+    /// Immediate responses in this loop iteration by operation, and a bit set of the operations that have any.
     prompt: [u32; Operation::ALL.len()],
     prompt_operations: u32,
-    /// Of writes, by number of the stage.
+    /// Write latencies, indexed by stage.
     stages: [Times; Stage::ALL.len()],
-    /// Writes answered of the batch that is being passed, and of all that were passed in this turn.
+    /// Writes completed in the batch being applied, and in all batches of this loop iteration.
     in_batch: u32,
     in_turn: u32,
 }
 
 impl Meter {
-    /// An answer in the turn in which its request came.
+    /// Counts a response in the loop iteration in which its request arrived.
     #[inline]
     pub fn prompt(&mut self, op: i32) {
         let operation = Operation::of(op) as usize;
@@ -32,12 +33,12 @@ impl Meter {
         self.prompt_operations |= 1 << operation;
     }
 
-    /// An answer after so long.
+    /// Records a response with the given latency.
     pub fn late(&mut self, op: i32, latency_us: u64) {
         self.times[Operation::of(op) as usize].record(latency_us);
     }
 
-    /// A write was answered that had waited so long for its place in a batch.
+    /// Records a completed write that waited `queue_us` to enter a batch.
     pub fn written(&mut self, queue_us: u64) {
         if COUNTS {
             self.stages[Stage::Queue as usize].record(queue_us);
@@ -45,7 +46,7 @@ impl Meter {
         }
     }
 
-    /// All writes of the batch were answered, in the turn that began at `now_us`.
+    /// Records the stages shared by the batch's writes, which completed in the loop iteration that began at `now_us`.
     pub fn passed(&mut self, batch: &BatchTimes, now_us: u64) {
         if !COUNTS {
             return;
@@ -59,7 +60,7 @@ impl Meter {
         self.in_turn += count;
     }
 
-    /// The answers of a turn are on their way.
+    /// Records that the responses of a loop iteration lasting `turn_us` have been sent.
     #[inline]
     pub fn sent(&mut self, turn_us: u64) {
         if self.in_turn > 0 {
@@ -72,17 +73,17 @@ impl Meter {
         }
     }
 
-    /// Whether [`Meter::sent`] has something to do.
+    /// Returns whether [`Meter::sent`] has anything to record.
     pub fn has_news(&self) -> bool {
         self.prompt_operations != 0 || self.in_turn > 0
     }
 
-    /// By number of the operation.
+    /// Returns the latencies, indexed by operation.
     pub fn times(&self) -> &[Times; Operation::ALL.len()] {
         &self.times
     }
 
-    /// Of writes, by number of the stage.
+    /// Returns the write latencies, indexed by stage.
     pub fn stages(&self) -> &[Times; Stage::ALL.len()] {
         &self.stages
     }
@@ -112,7 +113,7 @@ mod tests {
         let batch = BatchTimes { zxid: Zxid(1), ordered_us: 100, durable_us: 130, committed_us: 180 };
         [5, 7].into_iter().for_each(|queue_us| meter.written(queue_us));
         meter.passed(&batch, 181);
-        // Nobody here has written anything in this one.
+        // This batch has no writes from this shard.
         meter.passed(&batch, 300);
         assert!(meter.has_news());
         meter.sent(20);

@@ -1,5 +1,5 @@
-//! What has been proposed but not yet applied here: the nodes that prepare must see differently from the State.
-//! A step stays until the State has applied it. Refuses to read or change the State.
+//! The overlay of proposed but unapplied changes, which `prepare` consults before the `State`. An entry stays until the `State` has applied
+//! its transaction.
 
 use super::id_map::IdMap;
 use super::removals::Removals;
@@ -13,10 +13,10 @@ use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The access control list of a node that may not be applied yet.
+/// The ACL of a node, which may not be applied yet.
 #[derive(Clone, Debug)]
 pub enum AclView {
-    /// In the State's table.
+    /// An entry of the `State`'s ACL table.
     Interned(AclId),
     /// Proposed with the node or by a setACL.
     Proposed(Arc<[Acl]>),
@@ -31,7 +31,7 @@ impl AclView {
     }
 }
 
-/// A node as prepare sees it.
+/// A node including its proposed changes.
 #[derive(Clone, Debug)]
 pub struct NodeView {
     pub version: i32,
@@ -39,14 +39,14 @@ pub struct NodeView {
     pub czxid: Zxid,
     pub mzxid: Zxid,
     pub pzxid: Zxid,
-    /// ms since 1970.
+    /// Milliseconds since the Unix epoch.
     pub ctime_ms: i64,
     /// Children ever created under it (ZooKeeper's internal cversion).
     pub creates: u32,
     pub num_children: u32,
     /// 0, a session, or an encoded container or TTL.
     pub owner: i64,
-    /// ms since 1970.
+    /// Milliseconds since the Unix epoch.
     pub mtime_ms: i64,
     /// Bytes of data.
     pub data_bytes: usize,
@@ -54,7 +54,7 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    /// The Stat that a client would see once everything proposed is applied.
+    /// Returns the Stat that a client will see once all proposals are applied.
     pub fn stat(&self) -> Stat {
         Stat {
             czxid: self.czxid.into(),
@@ -72,26 +72,26 @@ impl NodeView {
     }
 }
 
-/// What a transaction makes of one node.
+/// The state of one node after one transaction.
 struct Step {
     zxid: Zxid,
     hash: u64,
-    /// Only the newest step of a path has it.
+    /// Set only in the newest entry of a path.
     path: Option<Box<str>>,
-    /// The number of the step that was the newest of this path before.
+    /// The number of the previous entry for the same path.
     before: Option<u64>,
-    /// None: deleted.
+    /// `None` if the node is deleted.
     node: Option<NodeView>,
 }
 
 impl Step {
-    /// The session whose node it is.
+    /// Returns the session that owns the node, if it is ephemeral.
     fn session(&self) -> Option<i64> {
         if let Owner::Session(session) = Owner::of(self.node.as_ref()?.owner) { Some(session) } else { None }
     }
 }
 
-/// Steps in the order of their zxids, numbered from the first one ever. They come and go at the ends, where memory is at hand.
+/// Entries in zxid order, numbered consecutively since creation. They are added and removed only at the ends, which stay in cache.
 #[derive(Default)]
 struct Steps {
     queue: VecDeque<Step>,
@@ -117,24 +117,24 @@ impl Steps {
     }
 }
 
-/// Room for more steps than this is given back when there are none.
+/// Capacity above this many entries is freed when the overlay becomes empty.
 const STEPS_KEPT: usize = 4096;
 
 /// Proposed changes by path.
 #[derive(Default)]
 pub struct Overlay {
-    /// A secret that goes into the hashes of paths: clients can find any number with the same [`crate::tree::path::hash`].
+    /// Secret seed for path hashes, because clients can find any number of collisions of [`crate::tree::path::hash`].
     key: u64,
     steps: Steps,
-    /// The number of the newest step of each path.
+    /// The number of each path's newest entry.
     newest: HashTable<u64>,
-    /// The numbers of the steps that set nodes of a session.
+    /// Per session, the numbers of the entries for its ephemeral nodes.
     owned: IdMap<i64, VecDeque<u64>>,
-    /// What goes as a whole.
+    /// Subtrees and sessions that are removed as a whole.
     removals: Removals,
-    /// All paths in their order: made when a subtree is asked for, and kept until nothing is proposed any more.
+    /// All paths in order. Built on the first subtree query and kept until the overlay is empty.
     sorted: Option<BTreeSet<Box<str>>>,
-    /// While a multi is prepared: the number of its first step.
+    /// While a multi is being prepared, the number of its first entry.
     multi_from: Option<u64>,
 }
 
@@ -147,7 +147,7 @@ impl Overlay {
         xxh3_64_with_seed(path.as_bytes(), self.key)
     }
 
-    /// None: the overlay says nothing. Some(None): proposed to be deleted.
+    /// Returns `None` if the overlay has nothing for `path`, and `Some(None)` if its deletion is proposed.
     pub fn get(&self, path: &str) -> Option<Option<&NodeView>> {
         let hash = self.hash(path);
         match self.newest.find(hash, |number| self.steps.is_of(*number, hash, path)) {
@@ -157,7 +157,7 @@ impl Overlay {
         }
     }
 
-    /// Whether a node that the State has, and of which the overlay says nothing else, goes with the session that owns it.
+    /// Returns whether a node of the `State` that has no overlay entry is deleted by the proposed close of its `owner` session.
     pub fn goes_with_session(&self, owner: i64) -> bool {
         self.removals.take(owner)
     }
@@ -166,7 +166,7 @@ impl Overlay {
         self.newest.is_empty()
     }
 
-    /// Sets what `path` will be once `zxid` is applied.
+    /// Sets the state of `path` after transaction `zxid`.
     pub fn set(&mut self, path: &str, zxid: Zxid, node: Option<NodeView>) {
         let (hash, number) = (self.hash(path), self.steps.next_number());
         let Overlay { steps, newest, sorted, .. } = self;
@@ -183,7 +183,7 @@ impl Overlay {
         steps.queue.push_back(step);
     }
 
-    /// The node and all below it are gone once `zxid` is applied. `nodes`: how many of them the State has, at most.
+    /// Records that `zxid` deletes `top` and its descendants. `nodes`: an upper bound on their number in the `State`.
     pub fn remove_subtree(&mut self, top: &str, zxid: Zxid, nodes: usize) {
         for proposed in self.subtree(top) {
             self.set(&proposed, zxid, None);
@@ -192,25 +192,25 @@ impl Overlay {
         self.removals.remove_below(top, zxid, nodes);
     }
 
-    /// What the session owns in the State is gone once `zxid` is applied.
+    /// Records that `zxid` deletes the session's ephemeral nodes in the `State`.
     pub fn end_session(&mut self, session: i64, zxid: Zxid) {
         self.removals.end_session(session, zxid);
     }
 
-    /// From here on changes can be taken back.
+    /// Starts a multi, whose changes can be rolled back.
     pub fn begin(&mut self) {
-        assert!(self.multi_from.is_none(), "one multi at a time");
+        assert!(self.multi_from.is_none(), "multis do not nest");
         self.multi_from = Some(self.steps.next_number());
         self.removals.begin();
     }
 
-    /// Keeps what was set since `begin`.
+    /// Keeps the changes made since `begin`.
     pub fn keep(&mut self) {
         self.multi_from.take().expect("keep follows begin");
         self.removals.keep();
     }
 
-    /// Takes back what was set since `begin`.
+    /// Rolls back the changes made since `begin`.
     pub fn take_back(&mut self) {
         self.removals.take_back();
         for number in (self.multi_from.take().expect("take_back follows begin")..self.steps.next_number()).rev() {
@@ -220,12 +220,12 @@ impl Overlay {
                 self.forget_path(&step, number);
                 continue;
             };
-            *self.newest.find_mut(step.hash, |newest| *newest == number).expect("no step came behind it") = before;
+            *self.newest.find_mut(step.hash, |newest| *newest == number).expect("the popped entry is the newest of its path") = before;
             self.steps.get_mut(before).path = step.path;
         }
     }
 
-    /// Forgets the steps that are applied.
+    /// Drops the entries up to `zxid`, which the `State` has applied.
     pub fn applied(&mut self, zxid: Zxid) {
         while let Some(step) = self.steps.queue.pop_front_if(|step| step.zxid <= zxid) {
             self.forget_owned(&step, VecDeque::pop_front);
@@ -241,30 +241,30 @@ impl Overlay {
         }
     }
 
-    /// The step with this number is gone, and if it was the newest of its path, so is the path.
+    /// Removes the path from the indexes if the dropped entry was its newest.
     fn forget_path(&mut self, step: &Step, number: u64) {
         if let Some(path) = &step.path {
-            self.newest.find_entry(step.hash, |newest| *newest == number).expect("it has the path").remove();
+            self.newest.find_entry(step.hash, |newest| *newest == number).expect("an entry that holds its path is indexed").remove();
             self.sorted.as_mut().map(|sorted| sorted.remove(path));
         }
     }
 
-    /// The step is gone. `pop` takes it from the end of its session's steps at which it stands.
+    /// Removes a dropped entry from its session's list. `pop` selects the end at which it is.
     fn forget_owned(&mut self, step: &Step, pop: fn(&mut VecDeque<u64>) -> Option<u64>) {
         let Some(session) = step.session() else { return };
-        let numbers = self.owned.get_mut(&session).expect("every step of a session is counted");
+        let numbers = self.owned.get_mut(&session).expect("every entry of a session is indexed");
         pop(numbers);
         if numbers.is_empty() {
             self.owned.remove(&session);
         }
     }
 
-    /// Paths that it says something of, and nodes of the State that it says are gone, at most.
+    /// Returns an upper bound on the number of paths with an entry plus the nodes of the `State` in removed subtrees.
     pub fn len(&self) -> usize {
         self.newest.len() + self.removals.nodes()
     }
 
-    /// Paths that it says something of, among `root` and what is below it, in their order.
+    /// Returns the paths at or below `root` that have an entry, in order.
     fn within(&mut self, root: &str) -> impl Iterator<Item = &str> {
         let Overlay { steps, sorted, .. } = self;
         let sorted = sorted.get_or_insert_with(|| steps.queue.iter().filter_map(|step| step.path.clone()).collect());
@@ -274,24 +274,24 @@ impl Overlay {
         sorted.get(root).into_iter().chain(below).map(|path| &**path)
     }
 
-    /// Whether `root` and what is below it may be others than the State has. What goes as a whole has changed its parent, too.
+    /// Returns whether the subtree at `root` may differ from the `State`. A bulk removal is covered, since it also changes the parent.
     pub fn may_touch(&mut self, root: &str) -> bool {
         !self.is_empty() && self.within(root).next().is_some()
     }
 
-    /// Paths of the proposed nodes among `root` and what is below it, in their order. Takes time by what is found.
+    /// Returns the paths of the proposed nodes at or below `root`, in order. Takes time proportional to the entries in that subtree.
     pub fn subtree(&mut self, root: &str) -> Vec<String> {
         let mut paths: Vec<String> = self.within(root).map(str::to_owned).collect();
         paths.retain(|path| matches!(self.get(path), Some(Some(_))));
         paths
     }
 
-    /// How many changes of nodes of one session are proposed.
+    /// Returns the number of proposed changes to the session's ephemeral nodes.
     pub fn changes_owned_by(&self, session: i64) -> usize {
         self.owned.get(&session).map_or(0, VecDeque::len)
     }
 
-    /// Proposed nodes of one session, by path. Takes time by their number.
+    /// Returns the sorted paths of the session's proposed nodes. Takes time proportional to their number.
     pub fn owned_by(&self, session: i64) -> Vec<String> {
         let steps = self.owned.get(&session).into_iter().flatten().map(|number| self.steps.get(*number));
         let mut paths: Vec<String> = steps.filter_map(|step| step.path.as_deref().map(str::to_owned)).collect();

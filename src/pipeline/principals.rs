@@ -1,14 +1,14 @@
-//! Who somebody is by Kerberos, and how access control lists call them: the rules of `security.auth_to_local`, with the grammar
-//! and the meaning that ZooKeeper's server gives them.
-//! Refuses whoever no rule applies to: a client must never choose its own name.
+//! Maps Kerberos principals to ACL ids by the rules of `security.auth_to_local`, with ZooKeeper's grammar and semantics.
+//!
+//! A principal that matches no rule is rejected, so that a client can never choose its own name.
 
 use regex::Regex;
 
-/// What makes an id of a principal.
+/// The rules that map a principal to an ACL id.
 #[derive(Clone, Debug)]
 pub struct Naming {
     rules: Vec<Rule>,
-    /// Whether `/host` and `@REALM` are left out behind what a rule has given.
+    /// Whether `/host` and `@REALM` are omitted after the name that a rule produces.
     pub removes_host: bool,
     pub removes_realm: bool,
 }
@@ -20,7 +20,7 @@ struct Principal<'a> {
     realm: &'a str,
 }
 
-/// Whether an access control list may have it: anything without an `@`, else a principal.
+/// Returns whether `text` is a valid `sasl` ACL id: any text without `@`, or a well-formed principal.
 pub fn is_id(text: &str) -> bool {
     !text.contains('@') || Principal::parse(text).is_some()
 }
@@ -36,7 +36,7 @@ impl Principal<'_> {
 
 #[derive(Clone, Debug)]
 enum Rule {
-    /// The name, of whoever belongs to the default realm.
+    /// Maps a principal of the default realm to its name.
     Default,
     /// `RULE:[parts:format](matches)s/from/to/g`
     Mapping { parts: usize, format: Vec<Piece>, matches: Option<Regex>, change: Option<Change> },
@@ -45,27 +45,28 @@ enum Rule {
 #[derive(Clone, Debug)]
 enum Piece {
     Text(String),
-    /// 0 is the realm, then the parts from the left.
+    /// 0 is the realm; 1 and 2 are the components from the left.
     Part(usize),
 }
 
 #[derive(Clone, Debug)]
 struct Change {
     from: Regex,
-    /// As [`Regex::replace`] wants it.
+    /// In the syntax of [`Regex::replace`].
     to: String,
     everywhere: bool,
 }
 
 impl Naming {
-    /// Reads rules with or without blanks between them. Err: the end of a sentence that begins with where they stand.
+    /// Parses rules, with or without whitespace between them. The caller prefixes an error with the source of the rules.
     pub fn new(rules: &str) -> Result<Naming, String> {
         let grammar = r"^(?:(DEFAULT)|RULE:\[(\d+):([^\]]*)\](?:\(([^)]*)\))?(?:s/([^/]*)/([^/]*)/(g)?)?)";
-        let grammar = Regex::new(grammar).expect("it is constant");
+        let grammar = Regex::new(grammar).expect("the grammar is a valid regex");
         let (mut found, mut rest) = (Vec::new(), rules.trim());
         while !rest.is_empty() {
-            let parts =
-                grammar.captures(rest).ok_or_else(|| format!("neither DEFAULT nor RULE:[PARTS:FORMAT](REGEX)s/FROM/TO/g: {rest}"))?;
+            let parts = grammar
+                .captures(rest)
+                .ok_or_else(|| format!("expected DEFAULT or RULE:[PARTS:FORMAT](REGEX)s/FROM/TO/g, found: {rest}"))?;
             let text = |index: usize| parts.get(index).map(|part| part.as_str());
             found.push(match text(1) {
                 Some(_) => Rule::Default,
@@ -76,15 +77,15 @@ impl Naming {
         Ok(Naming { rules: found, removes_host: false, removes_realm: false })
     }
 
-    /// The id of a principal as Kerberos writes it. Err: it has none, and why.
+    /// Maps a principal in Kerberos notation to its ACL id, or returns why it has none.
     pub fn id(&self, principal: &str, default_realm: &str) -> Result<String, String> {
-        // Kerberos marks special characters inside of a part with a backslash.
+        // Kerberos escapes special characters within a component with a backslash.
         let plain = Some(principal).filter(|text| !text.contains('\\')).and_then(Principal::parse);
-        let who = plain.ok_or_else(|| format!("{principal:?} is not a name with at most one host"))?;
+        let who = plain.ok_or_else(|| format!("principal {principal:?} is not of the form name@REALM or name/host@REALM"))?;
         let short = self.rules.iter().find_map(|rule| rule.apply(&who, default_realm));
         let mut id = short.ok_or_else(|| format!("no rule of security.auth_to_local applies to {principal:?}"))?;
         if id.contains(['/', '@']) {
-            return Err(format!("a rule of security.auth_to_local makes {id:?} of {principal:?}, which is not a simple name"));
+            return Err(format!("a rule of security.auth_to_local maps {principal:?} to {id:?}, which is not a simple name"));
         }
         if let Some(host) = who.host.filter(|_| !self.removes_host) {
             id = format!("{id}/{host}");
@@ -118,36 +119,36 @@ impl Piece {
     fn of<'a>(&'a self, values: [Option<&'a str>; 3]) -> &'a str {
         match self {
             Piece::Text(text) => text,
-            Piece::Part(index) => values[*index].expect("a rule only names the parts that it asks for"),
+            Piece::Part(index) => values[*index].expect("a rule refers only to components that it requires"),
         }
     }
 }
 
-/// From the groups of the grammar.
+/// Builds a mapping rule from the grammar's capture groups.
 fn mapping<'a>(text: impl Fn(usize) -> Option<&'a str>) -> Result<Rule, String> {
-    let number = text(2).expect("the group has to be there");
-    // Names have a host or none.
-    let parts = number.parse().ok().filter(|parts| (1..=2).contains(parts)).ok_or("names have 1 or 2 parts")?;
-    let regex = |pattern: &str| Regex::new(pattern).map_err(|_| format!("{pattern:?} is not a regular expression that is understood here"));
+    let number = text(2).expect("the grammar requires this group");
+    // A principal has a name and an optional host.
+    let parts = number.parse().ok().filter(|parts| (1..=2).contains(parts)).ok_or("PARTS must be 1 or 2")?;
+    let regex = |pattern: &str| Regex::new(pattern).map_err(|_| format!("invalid or unsupported regular expression {pattern:?}"));
     let whole = |pattern: &str| {
-        // By itself first, so that no bracket of its own can close ours.
+        // Validate it alone first, so that an unbalanced parenthesis cannot close the wrapping group.
         regex(pattern)?;
         regex(&format!(r"\A(?:{pattern})\z"))
     };
     let change = text(5).map(|from| {
         let from = regex(from)?;
         let to = replacement(text(6).unwrap_or_default(), from.captures_len() - 1);
-        Ok::<_, String>(Change { from, to: to.ok_or("what to put there names a group that is not there")?, everywhere: text(7).is_some() })
+        Ok::<_, String>(Change { from, to: to.ok_or("the replacement refers to a missing group")?, everywhere: text(7).is_some() })
     });
     Ok(Rule::Mapping {
         parts,
-        format: format(text(3).unwrap_or_default(), parts).ok_or("the format names a part that is not there")?,
+        format: format(text(3).unwrap_or_default(), parts).ok_or("the format refers to a missing part")?,
         matches: text(4).map(whole).transpose()?,
         change: change.transpose()?,
     })
 }
 
-/// Text with `$0` to `$parts`.
+/// Parses a format string with references `$0` to `$parts`.
 fn format(text: &str, parts: usize) -> Option<Vec<Piece>> {
     let mut pieces = text.split('$');
     let mut found = vec![Piece::Text(pieces.next().unwrap_or_default().into())];
@@ -159,7 +160,8 @@ fn format(text: &str, parts: usize) -> Option<Vec<Piece>> {
     Some(found)
 }
 
-/// From Java's notation, in which `$12` is group 12 if there is one, else group 1 and a `2`, and `\` takes its meaning from what follows.
+/// Translates a Java replacement string. There, `$12` is group 12 if that exists and otherwise group 1 followed by `2`, and `\` escapes the
+/// next character.
 fn replacement(text: &str, groups: usize) -> Option<String> {
     let (mut found, mut chars) = (String::new(), text.chars().peekable());
     while let Some(c) = chars.next() {

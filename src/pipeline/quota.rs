@@ -1,6 +1,7 @@
-//! Enforcing quotas: what a write would add is compared with the limits of the innermost quota, on top of what the State
-//! has counted and of what is proposed and not applied yet, so that writes in flight cannot overshoot a hard limit.
-//! A limit holds from the moment its node is applied. Refuses to count for the stats nodes: the State does.
+//! Quota enforcement.
+//!
+//! A write's growth is checked against the innermost quota, on top of both applied and proposed usage, so that writes in flight cannot
+//! overshoot a hard limit. A limit takes effect when its node is applied. The `State` maintains the stats nodes.
 
 use super::prepare::Asker;
 use crate::tree::State;
@@ -8,10 +9,10 @@ use crate::wire::code::Code;
 use crate::wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 
-/// A soft limit that is exceeded is logged at most this often, whichever it is.
+/// Minimum interval between warnings about exceeded quotas, over all quotas.
 const WARN_EVERY_MS: i64 = 1000;
 
-/// Nodes and bytes of data.
+/// A change in node count and data bytes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Growth {
     pub nodes: i64,
@@ -28,25 +29,25 @@ impl Growth {
     }
 }
 
-/// Growth of bounded subtrees that is proposed and not applied, and the checks against it.
+/// Tracks the proposed but unapplied growth of subtrees with a quota, and checks writes against it.
 #[derive(Default)]
 pub struct Quotas {
     sums: BTreeMap<Box<str>, Growth>,
-    /// By zxid.
+    /// In zxid order.
     order: VecDeque<(Zxid, Box<str>, Growth)>,
-    /// How long `order` was when the multi at work began.
+    /// Length of `order` when the current multi began.
     mark: usize,
     next_warning_ms: i64,
-    /// Writes that were refused, by the first part of the bounded path, since the start.
+    /// Rejected writes since startup, by first component of the quota's path.
     refused: BTreeMap<String, u64>,
 }
 
-/// What many nodes that go together leave free, by the tops of their quotas.
+/// The usage freed by a bulk deletion, by quota root.
 #[derive(Default)]
 pub struct Freed<'s>(BTreeMap<&'s str, Growth>);
 
 impl<'s> Freed<'s> {
-    /// The node at `path` goes.
+    /// Adds the deletion of the node at `path`.
     pub fn add(&mut self, state: &'s State, path: &str, data_bytes: impl FnOnce() -> usize) {
         if let Some(top) = state.quota_top(path) {
             self.0.entry(top).or_default().add(Growth { nodes: -1, bytes: -(data_bytes() as i64) });
@@ -55,14 +56,13 @@ impl<'s> Freed<'s> {
 }
 
 impl Quotas {
-    /// A copy in which nothing is proposed.
+    /// Returns a copy with the statistics but no proposals.
     pub fn figures_alone(&self) -> Quotas {
         Quotas { refused: self.refused.clone(), ..Quotas::default() }
     }
 
-    /// QUOTAEXCEEDED if `growth` at `path` goes beyond a hard limit; beyond a soft one it is logged. As in ZooKeeper a hard
-    /// limit replaces the soft one, and a change of the data that leaves the subtree beyond its limit is refused even if it
-    /// shrinks.
+    /// Returns QUOTAEXCEEDED if `growth` at `path` exceeds a hard limit; exceeding a soft limit is only logged. As in ZooKeeper, a hard
+    /// limit overrides the soft one, and a data change that leaves the subtree over its limit is rejected even if it shrinks the node.
     pub fn check(&mut self, asker: &Asker<'_>, path: &str, growth: Growth) -> Result<(), Code> {
         let Some(quota) = asker.state.quota(path) else { return Ok(()) };
         let proposed = self.sums.get(quota.top).copied().unwrap_or_default();
@@ -80,7 +80,7 @@ impl Quotas {
             let kind = if hard > -1 { "hard" } else { "soft" };
             if asker.time_ms >= self.next_warning_ms {
                 self.next_warning_ms = asker.time_ms + WARN_EVERY_MS;
-                tracing::warn!("quota of {} exceeded: {what} {wanted}, {kind} limit {limit}", quota.top);
+                tracing::warn!(path = %quota.top, resource = %what, usage = wanted, limit, %kind, "quota exceeded");
             }
             if hard > -1 {
                 let namespace = quota.top.split('/').nth(1).unwrap_or_default();
@@ -95,12 +95,12 @@ impl Quotas {
         &self.refused
     }
 
-    /// Nothing is proposed any more.
+    /// Discards all proposals.
     pub fn reset(&mut self) {
         *self = Quotas { refused: std::mem::take(&mut self.refused), ..Quotas::default() };
     }
 
-    /// The change at `path` is proposed.
+    /// Records a proposed change at `path`.
     pub fn proposed(&mut self, asker: &Asker<'_>, path: &str, growth: Growth) {
         if let Some(quota) = asker.state.quota(path) {
             self.sums.entry(quota.top.into()).or_default().add(growth);
@@ -108,17 +108,17 @@ impl Quotas {
         }
     }
 
-    /// The removal of these nodes is proposed.
+    /// Records a proposed bulk deletion.
     pub fn free(&mut self, asker: &Asker<'_>, freed: Freed<'_>) {
         freed.0.into_iter().for_each(|(top, growth)| self.proposed(asker, top, growth));
     }
 
-    /// From here on proposals can be taken back.
+    /// Starts a multi, whose proposals can be rolled back.
     pub fn begin(&mut self) {
         self.mark = self.order.len();
     }
 
-    /// Takes back what was proposed since `begin`.
+    /// Rolls back the proposals made since `begin`.
     pub fn take_back(&mut self) {
         while self.order.len() > self.mark {
             let (_, top, growth) = self.order.pop_back().expect("longer than the mark");
@@ -126,7 +126,7 @@ impl Quotas {
         }
     }
 
-    /// The State has counted everything up to `zxid`.
+    /// Drops the proposals up to `zxid`, which the `State` now counts.
     pub fn applied(&mut self, zxid: Zxid) {
         while let Some((_, top, growth)) = self.order.pop_front_if(|(at, ..)| *at <= zxid) {
             self.settle(top, growth);

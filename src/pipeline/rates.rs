@@ -1,8 +1,8 @@
-//! Rates that an operator gives to somebody: an address or a network, an identity, a path with all below it. Everybody whom a
-//! rule names shares its rate, whichever thread serves them. Who is over it waits; nobody is refused.
+//! Rate limits for an address or network, an identity, or a subtree. All clients that match a rule share its rate, across threads. A client
+//! over the limit is delayed, never rejected.
 //!
-//! Each rate is the time at which it is used up, moved on by every request. That is all there is to share between threads.
-//! Refuses to know connections, and to hold back what keeps a session alive or ends it.
+//! The only shared state of a rate is the time until which it is used up, which every request advances. Pings, authentication and
+//! closeSession are never delayed.
 
 use super::auth;
 use super::identities::Identities;
@@ -14,15 +14,15 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// So much of a rate may be used in one go, in ns.
+/// Burst allowance, in ns of a rate.
 const BURST_NS: u64 = 100_000_000;
 
-/// Whom a rule is about.
+/// The requests that a rule applies to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Whose {
     /// An address, or a network as in `10.0.0.0/8`.
     Address(String),
-    /// A scheme and an id, as access control lists have them.
+    /// A scheme and an id, as in an ACL.
     Identity(String, String),
     /// Requests that name this node or one below it.
     Path(String),
@@ -40,19 +40,19 @@ impl fmt::Display for Whose {
     }
 }
 
-/// One rule as the operator writes it. 0: no limit.
+/// One rule as configured. A rate of 0 is unlimited.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rate {
     pub whose: Whose,
     pub requests_per_s: u64,
     pub writes_per_s: u64,
-    /// Of requests.
+    /// Request bytes.
     pub bytes_per_s: u64,
 }
 
 struct Rule {
     rate: Rate,
-    /// When requests, writes and bytes are used up.
+    /// The times until which the request, write and byte rates are used up.
     used_up_ns: [AtomicU64; 3],
     waits: AtomicU64,
 }
@@ -70,7 +70,7 @@ impl Rates {
         self.0.is_empty()
     }
 
-    /// Takes a request's part of every rate that it falls under, or says until when it has to wait, in ms, and for which rule.
+    /// Charges a request to every matching rule, or returns the time in ms until which it must wait and the rule responsible.
     pub fn take(&self, ids: &Identities, frame: &[u8], now_ms: u64) -> Result<(), (u64, &Rate)> {
         let Some(op) = frame.get(4..8).map(|op| i32::from_be_bytes(op.try_into().expect("four bytes"))) else { return Ok(()) };
         if matches!(op, opcode::PING | opcode::CLOSE_SESSION | opcode::AUTH | opcode::SASL) {
@@ -87,21 +87,21 @@ impl Rates {
             }
         }
         for (used_up, cost_ns) in self.0.iter().filter(about).flat_map(|rule| rule.costs(&amounts)) {
-            // Two threads at the same moment may both take the last part: the next one waits for both.
+            // Two threads may both take the last allowance; the next request then waits for both.
             let from_ns = now_ns.saturating_sub(used_up.load(Relaxed));
             used_up.fetch_add(from_ns + cost_ns, Relaxed);
         }
         Ok(())
     }
 
-    /// How often somebody had to wait for each rule.
+    /// Returns how often each rule has delayed a request.
     pub fn waits(&self) -> impl Iterator<Item = (&Rate, u64)> {
         self.0.iter().map(|rule| (&rule.rate, rule.waits.load(Relaxed)))
     }
 }
 
 impl Rule {
-    /// What the request uses of each rate that is limited, in ns.
+    /// Returns the request's cost in ns for each limited rate.
     fn costs<'r>(&'r self, amounts: &'r [u64; 3]) -> impl Iterator<Item = (&'r AtomicU64, u64)> {
         let rates = [self.rate.requests_per_s, self.rate.writes_per_s, self.rate.bytes_per_s];
         let used = (0..3).filter(move |at| rates[*at] > 0 && amounts[*at] > 0);
@@ -117,7 +117,7 @@ impl Rule {
     }
 }
 
-/// Whether a request names `top` or a node below it.
+/// Returns whether a request names `top` or a node below it.
 fn names(op: i32, body: &[u8], top: &str) -> bool {
     if !matches!(op, opcode::MULTI | opcode::MULTI_READ) {
         return Reader::new(body).utf8().is_ok_and(|path| is_within(path, top));
@@ -144,7 +144,7 @@ mod tests {
         Identities::new(vec![id("ip", "10.1.2.3"), id("digest", "bob:x")])
     }
 
-    /// How many of these requests go at once.
+    /// Returns how many such requests are admitted in one burst.
     fn taken(rates: &Rates, request: &Request<'_>, now_ms: u64) -> usize {
         (0..1000).take_while(|_| rates.take(&somebody(), &frame(request), now_ms).is_ok()).count()
     }
@@ -165,7 +165,7 @@ mod tests {
             let rates = Rates::new(vec![rate(whose)]);
             assert_eq!(taken(&rates, &read, 0), 1000);
             assert_eq!(taken(&rates, &write, 0), if applies { 11 } else { 1000 });
-            assert_eq!(taken(&rates, &write, 1000), if applies { 11 } else { 1000 }, "what was not used is gone");
+            assert_eq!(taken(&rates, &write, 1000), if applies { 11 } else { 1000 }, "unused allowance does not accumulate");
             assert_eq!(rates.waits().next().unwrap().1, if applies { 2 } else { 0 });
         }
     }
@@ -178,6 +178,6 @@ mod tests {
         let until_ms = rates.take(&somebody(), &request, 0).unwrap_err().0;
         assert_eq!(until_ms, 100);
         assert!(rates.take(&somebody(), &request, until_ms - 1).is_err() && rates.take(&somebody(), &request, until_ms).is_ok());
-        assert!(rates.take(&somebody(), &frame(&Request::Ping), 0).is_ok(), "a session stays alive");
+        assert!(rates.take(&somebody(), &frame(&Request::Ping), 0).is_ok(), "pings are never delayed");
     }
 }

@@ -1,7 +1,7 @@
-//! Proposed removals that may take many nodes with them: subtrees, and sessions with what they own. They are said in one word and not
-//! node by node, so that nobody waits for a hundred thousand entries to come and go. What they say holds for the State's nodes; what
-//! was proposed besides stands in the overlay, which is asked first.
-//! Refuses to know which nodes those are.
+//! Proposed bulk removals: subtrees, and sessions with their ephemeral nodes.
+//!
+//! Each is one record instead of one overlay entry per node, which avoids adding and removing up to a hundred thousand entries. The records
+//! apply to the nodes of the `State`; the overlay's own entries take precedence.
 
 use super::id_map::IdMap;
 use crate::wire::zxid::Zxid;
@@ -11,23 +11,23 @@ use std::ops::Bound::{Included, Unbounded};
 #[derive(Clone, Copy)]
 struct Removal {
     zxid: Zxid,
-    /// How many the State had, at most.
+    /// Upper bound on the subtree's nodes in the `State`.
     nodes: usize,
 }
 
-/// See the module heading.
+/// The proposed subtree and session removals.
 #[derive(Default)]
 pub struct Removals {
-    /// By their tops, with a slash behind each. None is within another.
+    /// Keyed by root path with a trailing slash. Entries never nest.
     subtrees: BTreeMap<Box<str>, Removal>,
     nodes: usize,
     sessions: IdMap<i64, Zxid>,
-    /// While a multi is prepared: what the tops that it has changed stood for before.
+    /// While a multi is being prepared, the previous values of the keys it changed.
     undo: Option<Vec<(Box<str>, Option<Removal>)>>,
 }
 
 impl Removals {
-    /// Everything below `top` goes, of which the State has so many nodes.
+    /// Records the removal of everything below `top`. `nodes`: its size in the `State`.
     pub fn remove_below(&mut self, top: &str, zxid: Zxid, nodes: usize) {
         if self.cover(top) {
             return;
@@ -50,45 +50,45 @@ impl Removals {
         }
     }
 
-    /// The session ends, and with it every node that it owns.
+    /// Records the close of a session, which removes all nodes that it owns.
     pub fn end_session(&mut self, session: i64, zxid: Zxid) {
         self.sessions.insert(session, zxid);
     }
 
-    /// Whether `path` is below a node that goes.
+    /// Returns whether `path` is below a removed node.
     pub fn cover(&self, path: &str) -> bool {
         let before = || self.subtrees.range::<str, _>((Unbounded, Included(path))).next_back();
         !self.subtrees.is_empty() && before().is_some_and(|(top, _)| path.starts_with(&**top))
     }
 
-    /// Whether a node with this owner goes with its session.
+    /// Returns whether `owner` is a session that is being closed.
     pub fn take(&self, owner: i64) -> bool {
         !self.sessions.is_empty() && self.sessions.contains_key(&owner)
     }
 
-    /// Nodes of the State that are in removed subtrees, at most.
+    /// Returns an upper bound on the nodes of the `State` in removed subtrees.
     pub fn nodes(&self) -> usize {
         self.nodes
     }
 
-    /// From here on subtrees can come back.
+    /// Starts a multi, whose subtree removals can be rolled back.
     pub fn begin(&mut self) {
         self.undo = Some(Vec::new());
     }
 
-    /// Keeps what was said since `begin`.
+    /// Keeps the removals made since `begin`.
     pub fn keep(&mut self) {
         self.undo = None;
     }
 
-    /// Takes back what was said of subtrees since `begin`.
+    /// Rolls back the subtree removals made since `begin`.
     pub fn take_back(&mut self) {
         for (top, old) in self.undo.take().into_iter().flatten().rev() {
             self.set(top, old);
         }
     }
 
-    /// The State has done everything up to `zxid`.
+    /// Drops the removals up to `zxid`, which the `State` has applied.
     pub fn applied(&mut self, zxid: Zxid) {
         if !self.subtrees.is_empty() {
             self.subtrees.retain(|_, removal| removal.zxid > zxid);

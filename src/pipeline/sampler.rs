@@ -1,7 +1,7 @@
-//! Who asks one shard for what: requests as samples, the slowest writes and the dearest reads, until somebody takes them. There is one sample in so
-//! much work, so that what is dear is seen and what is cheap costs little to count; how much that is follows the load, and under little of
-//! it every request is one.
-//! Refuses to add up: whoever takes the samples does.
+//! Samples a shard's requests, and keeps its slowest writes and most expensive reads until they are collected.
+//!
+//! One sample is taken per fixed amount of work, so expensive requests are always seen and cheap ones cost little to count. That interval
+//! adapts to the load; under light load every request is sampled. The collector aggregates the samples.
 
 use super::committed::BatchTimes;
 use super::meter::COUNTS;
@@ -9,43 +9,43 @@ use super::work::REQUEST;
 use crate::wire::operation::Operation;
 use std::net::IpAddr;
 
-/// Samples per taking that the choice aims at, and beyond which fewer are taken at once.
+/// Target number of samples per collection, and the number above which the sampling rate drops at once.
 const WANTED: usize = 512;
 const FULL: usize = 4 * WANTED;
-/// No request costs less than the first.
+/// Bounds of the sampling interval. The minimum is the cost of the cheapest request.
 const EVERY_MIN: u64 = REQUEST;
 const EVERY_MAX: u64 = 1 << 24;
 const SLOWEST: usize = 16;
 const PATH_BYTES_MAX: usize = 128;
 
-/// One request that stands for `weight` like it.
+/// A sampled request, which represents `weight` similar ones.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Sample {
     pub weight: f64,
     pub address: IpAddr,
     pub session: i64,
-    /// Whom the client has shown to be, without its address; empty: nobody in particular.
+    /// The client's identity other than its address; empty if it is anonymous.
     pub identity: String,
     pub operation: Operation,
-    /// The beginning of its path; empty if it has none.
+    /// A prefix of the request's path; empty if it has none.
     pub path: String,
-    /// Of the request, and of the answer to a read.
+    /// Size of the request, plus that of the response for a read.
     pub bytes: usize,
-    /// What it has cost, see `work`.
+    /// The request's cost: see `work`.
     pub work: u64,
 }
 
-/// A request that took long. Times are those of the loop's clock.
+/// A slow request. Times are on the event loop's clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlowRequest {
     pub came_us: u64,
-    /// Of a write, if they are known.
+    /// For a write, the timestamps of its batch if known.
     pub batch: Option<BatchTimes>,
-    /// When the turn began in which it was answered.
+    /// Start of the loop iteration in which it completed.
     pub turn_us: u64,
-    /// When that turn ended, and the answer left; 0 before.
+    /// End of that iteration, when the response was sent; 0 until then.
     pub left_us: u64,
-    /// What it has cost, see `work`.
+    /// The request's cost: see `work`.
     pub work: u64,
     pub address: IpAddr,
     pub session: i64,
@@ -54,17 +54,18 @@ pub struct SlowRequest {
 }
 
 impl SlowRequest {
-    /// How slow it is, in microseconds. A read takes as long as all others in its turn: which of them are to blame, their prices say.
+    /// Returns the latency of a write or the cost of a read, in microseconds. All reads of an iteration have the same latency, so only
+    /// their cost shows which caused it.
     fn rank(&self) -> u64 {
         if self.operation.is_write() { self.turn_us - self.came_us } else { self.work / 1000 }
     }
 }
 
-/// The first of their kind.
+/// The highest-ranked requests of one kind.
 #[derive(Debug, Default)]
 struct Slowest {
     requests: Vec<SlowRequest>,
-    /// Requests below it are not among them.
+    /// The lowest rank kept, once the list is full.
     floor: u64,
 }
 
@@ -79,22 +80,22 @@ impl Slowest {
     }
 }
 
-/// See the module heading.
+/// The request sampler of one shard.
 #[derive(Debug)]
 pub struct Sampler {
-    /// One sample in so much work. A request that costs more stands for itself.
+    /// The sampling interval, in work. A more expensive request is always sampled, with weight 1.
     every: u64,
     /// Work until the next sample.
     left: i64,
     random: u32,
     samples: Vec<Sample>,
-    /// So many samples are too many: the distance doubles.
+    /// Number of samples at which the interval doubles.
     full: usize,
     reads: Slowest,
     writes: Slowest,
-    /// What costs less is neither a sample by its price alone nor a dear read.
+    /// A request below this cost is neither sampled for its cost alone nor an expensive read.
     cheap: u64,
-    /// The turn goes on in which some of these were answered.
+    /// Some kept requests completed in the current loop iteration.
     is_open: bool,
 }
 
@@ -106,14 +107,14 @@ impl Default for Sampler {
 }
 
 impl Sampler {
-    /// Whether nothing is to be kept of the next request, which has cost so much. To be asked once for each.
+    /// Returns whether a request of this cost can be skipped. Call exactly once per request.
     #[inline]
     pub fn passes(&mut self, work: u64) -> bool {
         self.left -= work as i64;
         self.left > 0 && work < self.cheap
     }
 
-    /// For how many like it a request stands that does not pass, if it is a sample.
+    /// For a request that was not skipped, returns its weight if it is to be sampled.
     pub fn weigh(&mut self, work: u64) -> Option<f64> {
         if work >= self.every {
             self.left += work as i64;
@@ -123,13 +124,13 @@ impl Sampler {
     }
 
     fn go_on(&mut self, work: u64) -> f64 {
-        // Between half the distance and one and a half, so that a pattern in the requests does not meet one in the choice.
+        // Randomize between 0.5 and 1.5 intervals, to avoid aliasing with periodic request patterns.
         self.random = self.random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         self.left += (self.every / 2 + u64::from(self.random >> 8) % self.every) as i64;
         self.every as f64 / work as f64
     }
 
-    /// The request to which [`Sampler::weigh`] gave its weight.
+    /// Stores the sample for which [`Sampler::weigh`] returned a weight.
     pub fn take(&mut self, sample: Sample) {
         self.samples.push(sample);
         if self.samples.len() >= self.full {
@@ -139,7 +140,7 @@ impl Sampler {
         }
     }
 
-    /// Whether a read that has cost so much is among the dearest so far.
+    /// Returns whether a read of this cost is among the most expensive so far.
     pub fn is_dear(&self, work: u64) -> bool {
         work >= self.dear()
     }
@@ -148,30 +149,30 @@ impl Sampler {
         (self.reads.floor + 1) * 1000
     }
 
-    /// One of both bounds has moved.
+    /// Recomputes `cheap` after either of its bounds has changed.
     fn compare(&mut self) {
         self.cheap = self.every.min(self.dear());
     }
 
-    /// Whether a write that took so long is among the slowest so far.
+    /// Returns whether a write with this latency is among the slowest so far.
     #[inline]
     pub fn is_slow(&self, us: u64) -> bool {
         COUNTS && us > self.writes.floor
     }
 
-    /// One of these, which was answered in this turn.
+    /// Keeps a slow request that completed in this loop iteration.
     pub fn keep(&mut self, request: SlowRequest) {
         self.is_open = true;
         if request.operation.is_write() { &mut self.writes } else { &mut self.reads }.add(request);
         self.compare();
     }
 
-    /// Whether [`Sampler::sent`] has something to do.
+    /// Returns whether [`Sampler::sent`] has anything to record.
     pub fn is_open(&self) -> bool {
         self.is_open
     }
 
-    /// The answers of a turn are on their way.
+    /// Records that the responses of this loop iteration have been sent.
     pub fn sent(&mut self, now_us: u64) {
         if std::mem::take(&mut self.is_open) {
             let kept = self.reads.requests.iter_mut().chain(&mut self.writes.requests);
@@ -179,7 +180,7 @@ impl Sampler {
         }
     }
 
-    /// Everything since the last time, but for what is slow in a turn that goes on.
+    /// Takes everything recorded since the last call, except slow requests of the current iteration.
     pub fn drain(&mut self) -> (Vec<Sample>, Vec<SlowRequest>) {
         self.every = (self.distance(self.distance(f64::MAX)) as u64).clamp(EVERY_MIN, EVERY_MAX);
         self.full = FULL;
@@ -191,14 +192,14 @@ impl Sampler {
         (std::mem::take(&mut self.samples), done)
     }
 
-    /// In how much work one sample would have been enough, if no request had cost more than `most`: a few dear ones must not keep the
-    /// others from being seen.
+    /// Returns the interval that would have produced the target number of samples, with each request's cost capped at `most` so that a few
+    /// expensive requests do not hide the others.
     fn distance(&self, most: f64) -> f64 {
         self.samples.iter().map(|sample| sample.weight * (sample.work as f64).min(most)).sum::<f64>() / WANTED as f64
     }
 }
 
-/// The beginning of the path that a request is about; empty if it has none.
+/// Returns a prefix of the request's path, or an empty string if it has none.
 pub fn path_of(operation: Operation, body: &[u8]) -> String {
     use Operation::{CloseSession, Multi, MultiRead, Other, Ping};
     shortened(if matches!(operation, Multi | MultiRead | CloseSession | Ping | Other) { "" } else { first_string(body) })
@@ -207,7 +208,7 @@ pub fn path_of(operation: Operation, body: &[u8]) -> String {
 fn first_string(body: &[u8]) -> &str {
     let Some((len, rest)) = body.split_first_chunk::<4>() else { return "" };
     let path = rest.get(..i32::from_be_bytes(*len).max(0) as usize).unwrap_or_default();
-    // What setWatches begins with is no path.
+    // The body of setWatches does not start with a path.
     std::str::from_utf8(path).ok().filter(|path| path.starts_with('/')).unwrap_or_default()
 }
 
@@ -238,7 +239,7 @@ mod tests {
         let mut sampler = Sampler::default();
         ask(&mut sampler, 100, 400);
         let (few, _) = sampler.drain();
-        assert!(few.len() == 100 && few.iter().all(|sample| sample.weight == 1.0), "exact under little load");
+        assert!(few.len() == 100 && few.iter().all(|sample| sample.weight == 1.0), "sampling is exact under light load");
         for round in 0..5 {
             // Two requests cost as much as all others together.
             ask(&mut sampler, 100_000, 400);

@@ -1,6 +1,7 @@
-//! SASL with the mechanism DIGEST-MD5 (RFC 2831), as ZooKeeper's server speaks it: a challenge with a nonce, a response that
-//! proves the password, and a proof in return. The mechanism is weak: who listens to a connection in plain text can guess
-//! passwords at home. Refuses to use a nonce twice.
+//! The SASL DIGEST-MD5 mechanism (RFC 2831) as ZooKeeper implements it: a challenge with a nonce, a response that proves the password, and
+//! a proof in return. Each nonce is used once.
+//!
+//! The mechanism is weak: an eavesdropper on a plaintext connection can guess passwords offline.
 
 use super::auth::same_secret;
 use base64::Engine;
@@ -10,11 +11,11 @@ use std::fmt;
 
 const REALM: &str = "zk-sasl-md5";
 const DIGEST_URI: &[u8] = b"zookeeper/zk-sasl-md5";
-/// A response has some 300 bytes.
+/// A typical response is about 300 bytes.
 const RESPONSE_BYTES_MAX: usize = 4096;
 const NONCE_BYTES: usize = 24;
 
-/// Who can authenticate, with the password of each.
+/// User names and their passwords.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Users(pub Vec<(String, String)>);
 
@@ -24,25 +25,25 @@ impl fmt::Debug for Users {
     }
 }
 
-/// A challenge that was sent and not answered yet.
+/// A challenge that awaits its response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Challenge {
     nonce: String,
 }
 
 impl Challenge {
-    /// Nobody must be able to guess `entropy`, and it must not come twice.
+    /// `entropy` must be unpredictable and never reused.
     pub fn new(entropy: &[u8; NONCE_BYTES]) -> Challenge {
         Challenge { nonce: STANDARD.encode(entropy) }
     }
 
-    /// The token for the client.
+    /// Returns the token to send to the client.
     pub fn token(&self) -> Vec<u8> {
         format!("realm=\"{REALM}\",nonce=\"{}\",charset=utf-8,algorithm=md5-sess", self.nonce).into_bytes()
     }
 
-    /// Checks the client's response. Some: who it is, and the token that proves to the client that we know the password, too.
-    /// The name by which the client would like to be known (authzid) is part of the proof and otherwise ignored.
+    /// Verifies the client's response. On success, returns the user name and the token that proves the server also knows the password. The
+    /// authorization id (authzid) is part of the proof and otherwise ignored.
     pub fn check(self, users: &Users, response: &[u8]) -> Option<(String, Vec<u8>)> {
         let fields = Fields::read(response)?;
         let is_for_us = fields.get("nonce") == Some(self.nonce.as_bytes())
@@ -53,9 +54,9 @@ impl Challenge {
         let user = std::str::from_utf8(fields.get("username")?).ok()?;
         let given = fields.get("response")?;
         let known = users.0.iter().find(|(name, _)| name == user);
-        // A name that is not known takes as long as one that is.
+        // Do the same work for an unknown user, so that timing does not reveal which names exist.
         let password = known.map_or("", |(_, password)| password);
-        // Java's and Cyrus' clients hash text as Latin-1 where that has all its characters, others as UTF-8.
+        // The Java and Cyrus clients hash text as Latin-1 where possible; others use UTF-8.
         let encodings =
             [Some([user.as_bytes().to_vec(), password.as_bytes().to_vec()]), latin1(user).zip(latin1(password)).map(<[_; 2]>::from)];
         let proof = encodings.into_iter().flatten().map(|[user, password]| fields.secret(&user, &password)).find(|secret| {
@@ -67,8 +68,8 @@ impl Challenge {
     }
 }
 
-/// The other end: a client's response to a challenge, and the token by which the server shows that it knows the password, too. Nobody must
-/// be able to guess `cnonce`. `None`: not a challenge of a ZooKeeper-compatible server.
+/// The client side: returns the response to a challenge, and the proof expected from the server. `cnonce` must be unpredictable. Returns
+/// `None` if the challenge is not from a ZooKeeper-compatible server.
 pub fn respond(challenge: &[u8], user: &str, password: &str, cnonce: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     let asked = Fields::read(challenge)?;
     let quoted = |text: &str| text.replace('\\', r"\\").replace('"', "\\\"");
@@ -80,14 +81,14 @@ pub fn respond(challenge: &[u8], user: &str, password: &str, cnonce: &str) -> Op
     )
     .into_bytes();
     let fields = Fields::read(&response)?;
-    // What Java's server expects.
+    // The encoding that the Java server expects.
     let text = latin1(user).zip(latin1(password)).unwrap_or_else(|| (user.into(), password.into()));
     let secret = fields.secret(&text.0, &text.1);
     response.extend(format!(",response={}", fields.proof(&secret, b"AUTHENTICATE:")).into_bytes());
     Some((response, format!("rspauth={}", fields.proof(&secret, b":")).into_bytes()))
 }
 
-/// In whose name a response is.
+/// Returns the user name claimed in a response.
 pub fn user_of(response: &[u8]) -> Option<String> {
     String::from_utf8(Fields::read(response)?.get("username")?.to_vec()).ok()
 }
@@ -100,7 +101,7 @@ fn hex(sum: impl AsRef<[u8]>) -> String {
     sum.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The fields of a response: `name=value` with commas between, values plain or in quotes.
+/// The fields of a token: comma-separated `name=value` pairs with plain or quoted values.
 struct Fields(Vec<(String, Vec<u8>)>);
 
 impl Fields {
@@ -113,7 +114,7 @@ impl Fields {
             let end = rest.iter().position(|&byte| byte == b'=')?;
             let name = std::str::from_utf8(&rest[..end]).ok()?.trim().to_ascii_lowercase();
             let (value, after) = value(&rest[end + 1..])?;
-            // A field that comes twice could mean one thing here and another there.
+            // Reject duplicate fields, which two parsers could interpret differently.
             if fields.iter().any(|(known, _)| *known == name) {
                 return None;
             }
@@ -127,7 +128,7 @@ impl Fields {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| &**value)
     }
 
-    /// What both sides can compute only with the password: `A1` of the RFC, hashed.
+    /// Returns the hash of the RFC's `A1`, which requires the password.
     fn secret(&self, user: &[u8], password: &[u8]) -> String {
         let first = Md5::digest([user, REALM.as_bytes(), password].join(&b':'));
         let of = |name| self.get(name).unwrap_or_default();
@@ -139,7 +140,7 @@ impl Fields {
         hex(sum.finalize())
     }
 
-    /// The client's proof, or with another `method` ours.
+    /// Returns the client's or the server's proof, depending on `method`.
     fn proof(&self, secret: &str, method: &[u8]) -> String {
         let second = hex(Md5::digest([method, DIGEST_URI].concat()));
         let of = |name| self.get(name).unwrap_or_default();
@@ -147,7 +148,7 @@ impl Fields {
     }
 }
 
-/// The value at the start of `text`, and what follows the comma behind it.
+/// Parses the value at the start of `text`. Returns it and the text after the following comma.
 fn value(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let Some(quoted) = text.strip_prefix(b"\"") else {
         let end = text.iter().position(|&byte| byte == b',').unwrap_or(text.len());
@@ -184,7 +185,7 @@ mod tests {
         Challenge { nonce: nonce.into() }
     }
 
-    /// What Java's client said to ZooKeeper's server, and what that answered.
+    /// Uses an exchange between the Java client and a ZooKeeper server.
     #[test]
     fn java_and_zookeeper_agree_with_us() {
         let response = b"charset=utf-8,username=\"bob\",realm=\"zk-sasl-md5\",nonce=\"abGB6NMto90wBnUqd49eznqxWfc1mXJWKvOz/pXJ\",\
@@ -212,7 +213,7 @@ mod tests {
         }
     }
 
-    /// A response as a client makes it that hashes text as these bytes.
+    /// Builds the response of a client that hashes the name and password as these bytes.
     fn response(nonce: &str, user: &[u8], password: &[u8]) -> Vec<u8> {
         let text =
             format!("username=\"zoë\",realm=\"{REALM}\",nonce=\"{nonce}\",cnonce=\"c\",nc=00000001,digest-uri=\"zookeeper/{REALM}\"");

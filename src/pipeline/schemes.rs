@@ -1,6 +1,5 @@
-//! The schemes of identities that need settings: `x509`, the name in a client's certificate, and `sasl`, who somebody has shown
-//! to be by SASL. With them, which schemes a client must have shown something of before it is served.
-//! Refuses to read certificates and to know connections.
+//! The configurable authentication schemes: `x509`, the name in a client certificate, and `sasl`, a user authenticated by SASL. Also
+//! defines which schemes a client must authenticate with before it is served.
 
 use super::identities::Identities;
 use super::principals;
@@ -8,34 +7,34 @@ use super::sasl::{self, Users};
 use crate::tls::name;
 use crate::wire::record::Id;
 
-/// The scheme of those who have shown elsewhere that they may change everything: on the port for operators. No entry of a list has it,
-/// and no client gets it by itself.
+/// The scheme of an operator who has been granted full access on the admin port. It is not valid in ACLs, and clients cannot obtain it
+/// themselves.
 pub const OPERATOR: &str = "operator";
 
-/// By default neither of the two exists, and nothing is required.
+/// Settings of the schemes. By default both are disabled and no authentication is required.
 #[derive(Clone, Default, Debug)]
 pub struct Schemes {
     pub x509: bool,
-    /// The certificate's name that passes every permission check.
+    /// The certificate name that bypasses all ACL checks.
     pub super_certificate: Option<String>,
     pub sasl: bool,
-    /// Of the mechanism DIGEST-MD5; empty: there is none.
+    /// Users of DIGEST-MD5. The mechanism is disabled if there are none.
     pub users: Users,
-    /// Whether there is the mechanism GSSAPI.
+    /// Whether the GSSAPI mechanism is enabled.
     pub kerberos: bool,
-    /// The SASL identities that pass every permission check.
+    /// The SASL identities that bypass all ACL checks.
     pub super_sasl: Vec<String>,
-    /// An entry of a list with this SASL name means every SASL user.
+    /// An ACL entry with this SASL name matches every SASL user.
     pub every_sasl: Option<String>,
-    /// Whoever fails at SASL goes on without an identity, unless one is required.
+    /// A client that fails SASL continues without an identity, unless SASL is required.
     pub keep_failed: bool,
-    /// A request needs an identity of one of these. Empty: of none.
+    /// A request needs an identity of one of these schemes. If empty, none is required.
     pub required: Vec<String>,
-    /// What clients of this ensemble call it; empty: the scheme `ensemble` does not exist.
+    /// The names of this ensemble. If empty, the `ensemble` scheme is disabled.
     pub ensembles: Vec<String>,
 }
 
-/// The SASL user that every entry with the scheme `sasl` means, too.
+/// The SASL user that matches every `sasl` ACL entry.
 const SASL_SUPER: &str = "super";
 
 impl Schemes {
@@ -52,26 +51,26 @@ impl Schemes {
         ensembles: Vec::new(),
     };
 
-    /// Who shows a certificate with this name.
+    /// Returns the identities for a client certificate with this name.
     pub fn of_certificate(&self, name: String) -> Vec<Id> {
         let is_super = self.super_certificate.as_ref() == Some(&name);
         let more = is_super.then(|| Id { scheme: "super".into(), id: name.clone() });
         [Id { scheme: "x509".into(), id: name }].into_iter().chain(more).collect()
     }
 
-    /// Who has authenticated by SASL as `user`.
+    /// Returns the identities for a client authenticated by SASL as `user`.
     pub fn of_sasl(&self, user: String) -> Vec<Id> {
         let is_super = self.super_sasl.contains(&user);
         let more = is_super.then(|| Id { scheme: "super".into(), id: String::new() });
         [Id { scheme: "sasl".into(), id: user }].into_iter().chain(more).collect()
     }
 
-    /// Whether the entry `auth` of a list stands for identities of this scheme. `digest` is not one of ours.
+    /// Returns whether an `auth` ACL entry expands to identities of this scheme. `digest` is handled by the caller.
     pub fn authenticates(&self, scheme: &str) -> bool {
         matches!(scheme, "x509" if self.x509) || matches!(scheme, "sasl" if self.sasl)
     }
 
-    /// Whether an entry of a new access control list makes sense.
+    /// Returns whether an entry is valid in a new ACL.
     pub fn is_valid(&self, scheme: &str, id: &str) -> bool {
         match scheme {
             "x509" => self.x509 && name::is_name(id),
@@ -80,28 +79,28 @@ impl Schemes {
         }
     }
 
-    /// Whether an entry `sasl:wanted` means somebody with these identities.
+    /// Returns whether the ACL entry `sasl:wanted` matches these identities.
     pub fn sasl_matches(&self, ids: &Identities, wanted: &str) -> bool {
         let means_every = self.every_sasl.as_deref() == Some(wanted);
         ids.contain("sasl", wanted) || ids.contain("sasl", SASL_SUPER) || (means_every && ids.have("sasl"))
     }
 
-    /// Whether a client that looks for the ensemble of this name is right here. Without a name it is anywhere.
+    /// Returns whether `name` identifies this ensemble. An empty name matches any ensemble.
     pub fn is_ensemble(&self, name: &[u8]) -> bool {
         name.is_empty() || self.ensembles.iter().any(|own| own.as_bytes() == name)
     }
 
-    /// Whether somebody with these identities is served.
+    /// Returns whether these identities satisfy the required authentication.
     pub fn are_enough(&self, ids: &Identities) -> bool {
         self.required.is_empty() || self.required.iter().any(|scheme| ids.have(scheme)) || ids.have(OPERATOR)
     }
 
-    /// Whether a response of SASL is in the name of somebody to whom nothing is refused, with the right password or not.
+    /// Returns whether a SASL response names a super user, regardless of whether its password is correct.
     pub fn claims_super(&self, response: &[u8]) -> bool {
         sasl::user_of(response).is_some_and(|user| user == SASL_SUPER || self.super_sasl.contains(&user))
     }
 
-    /// Whether SASL is what clients must use.
+    /// Returns whether SASL is among the required schemes.
     pub fn requires_sasl(&self) -> bool {
         self.required.iter().any(|scheme| scheme == "sasl")
     }

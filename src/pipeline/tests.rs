@@ -1,4 +1,4 @@
-//! Stories of a server with two shards, without sockets or disk, where a batch is durable when the test says so.
+//! Scenario tests of a two-shard server without sockets or disk. The test decides when a batch becomes durable.
 
 mod limits;
 mod quota;
@@ -37,16 +37,16 @@ mod traps;
 /// A decoded frame: header and record.
 type Frame = (ReplyHeader, Vec<u8>);
 
-/// What a test may set.
+/// Settings that a test can override.
 struct Setup {
     replica: ReplicaConfig,
     prepare: PrepareConfig,
     members: MembersConfig,
     local: LocalConfig,
     reap: ReapConfig,
-    /// What the history begins with.
+    /// The initial state.
     state: fn() -> State,
-    /// Transactions of an epoch.
+    /// Transactions per epoch.
     counter_max: u32,
     tree_bytes_max: usize,
 }
@@ -115,7 +115,7 @@ impl Server {
         frames.remove(0)
     }
 
-    /// Time passes until the request has had its turn, and the pause behind it is over.
+    /// Advances time until the request has completed and the pause after it is over.
     fn large_step(&mut self, client: Client, request: &Request<'_>) -> Frame {
         self.send(client, 1, request);
         let reply = (0..100).find_map(|_| {
@@ -124,7 +124,7 @@ impl Server {
             self.wait(100);
             reply
         });
-        reply.expect("it is answered")
+        reply.expect("the request completes")
     }
 
     fn err(&mut self, client: Client, request: &Request<'_>) -> Code {

@@ -1,9 +1,8 @@
-//! One currency for what clients cause, what a write costs in it, and the one rule by which everything that clients have in
-//! common is shared: the time of their thread, the time of the pipeline, the memory for replies.
+//! The cost model for client requests, and the admission rule for the shared budgets: shard time, pipeline time and response memory.
 //!
-//! Work is counted in nanoseconds of one core and memory in bytes; copying a byte takes about a nanosecond, so they are one
-//! currency. Prices are what things take at most on an ordinary machine, rounded up: they decide who waits, never what is right.
-//! Refuses to know connections and to measure time: equal requests have equal prices on every machine.
+//! Work is measured in nanoseconds of one core and memory in bytes. Copying a byte takes about a nanosecond, so the two share one unit.
+//! Costs are rounded-up worst cases on an ordinary machine. They only decide which request waits and never affect results. No time is
+//! measured, so a request has the same cost on every machine.
 
 use super::auth;
 use crate::limits::{GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, PAGE_BYTES_MAX, REMOVE_NODES_MAX, SMALL_SHARE};
@@ -13,43 +12,43 @@ use crate::wire::extension::Extension;
 use crate::wire::request::Request;
 use crate::wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 
-/// Taking a request in, or answering a small one.
+/// Receiving a request, or responding to a small one.
 pub const REQUEST: u64 = 200;
-/// Checking a write, putting it into the log and applying it.
+/// Validating, logging and applying a write.
 pub const WRITE: u64 = 2000;
-/// Each byte of a write: it is copied, summed, sent to other servers and written by a disk.
+/// Each byte of a write: it is copied, checksummed, replicated and written to disk.
 pub const BYTE_WRITTEN: u64 = 6;
-/// Each byte of a write, for its shard: a multi is decoded to be checked, and again to be priced.
+/// Each byte of a write on its shard: a multi is decoded once for validation and again for its cost.
 pub const BYTE_DECODED: u64 = 2;
-/// One level of a path: comparing its name, counting below it, looking for its watches and quotas.
+/// Each level of a path: comparing the name, updating subtree counts, and looking up watches and quotas.
 pub const LEVEL: u64 = 250;
-/// Looking at one child of a node, or one node of a session, besides its name.
+/// Visiting one child of a node or one ephemeral node of a session, excluding its name.
 pub const CHILD: u64 = 300;
-/// Writing the name of a child into a list.
+/// Writing a child's name into a list.
 pub const NAME: u64 = 100;
-/// Setting or removing one watch, and hashing and keeping each byte of its path.
+/// Setting or removing one watch, and hashing and storing each byte of its path.
 pub const WATCH: u64 = 500;
 pub const WATCH_BYTE: u64 = 3;
-/// Looking for recursive watches on one level.
+/// Looking up the recursive watches of one level.
 pub const LOOKUP: u64 = 50;
-/// Telling one watcher of a change.
+/// Notifying one watcher of a change.
 pub const EVENT: u64 = 250;
-/// Comparing one entry of an access control list.
+/// Evaluating one ACL entry.
 pub const ACL_ENTRY: u64 = 150;
-/// Setting a node's list, at least: writes before it may be making the node large.
+/// Minimum for setting an ACL, because pending writes may be making the node large.
 const ACL_SET_MIN: u64 = 20_000;
-/// Copying and sorting identities when there is one more, for each byte of them.
+/// Each byte of a connection's identities, which are copied and sorted when one is added.
 pub const IDENTITIES_BYTE: u64 = 8;
-/// Removing one node of a subtree or of a session, for the leader and for every server.
+/// Removing one node of a subtree or session, on the leader and on every other server.
 pub const NODE: u64 = 1000;
 
-/// Whether somebody who has `own` of something that all have in common may take `price` more. As long as all together have less
-/// than `most`, everybody may; beyond it each has a small share, so that small requests always go on.
+/// Returns whether a connection that uses `own` of a shared budget may take `price` more. While the total `all` is below `most`, any
+/// request is admitted. Above it, each connection keeps a small budget so that small requests always make progress.
 pub fn may_take(all: u64, most: u64, own: u64, price: u64) -> bool {
     all < most || own + price <= SMALL_SHARE
 }
 
-/// What a write of a session costs everybody, at most. `bytes`: the length of its record.
+/// Returns an upper bound on the cost of a write. `bytes`: the size of its record.
 pub fn of_write(state: &View, session: i64, request: &Request<'_>, bytes: usize) -> u64 {
     let steps = match request {
         Request::Multi(ops) => ops.iter().map(|op| WRITE + step(state, session, &op)).sum(),
@@ -58,11 +57,11 @@ pub fn of_write(state: &View, session: i64, request: &Request<'_>, bytes: usize)
     WRITE + bytes as u64 * BYTE_WRITTEN + steps
 }
 
-/// What one change costs besides.
+/// Returns the path- and node-dependent cost of one change.
 fn step(state: &View, session: i64, request: &Request<'_>) -> u64 {
     let levels = request.path().map_or(0, path::levels) as u64;
     let nodes = match request {
-        // Each may have a parent of its own, which changes, too.
+        // Each node may have its own parent, which changes too.
         Request::CloseSession => 2 * weight_owned(state, session) * NODE,
         // The node is copied with its data.
         Request::SetAcl { path, .. } => state.find(path).map_or(0, |node| node.data_bytes() as u64).max(ACL_SET_MIN),
@@ -71,7 +70,7 @@ fn step(state: &View, session: i64, request: &Request<'_>) -> u64 {
     levels * LEVEL + nodes
 }
 
-/// About how long the reply to a request would be, as things stand, headers included.
+/// Estimates the size of a request's response in the current state, including headers.
 pub fn reply_bytes(state: &View, session: i64, request: &Request<'_>) -> usize {
     /// Headers, a Stat, a path.
     const SMALL: usize = 256;
@@ -96,8 +95,8 @@ pub fn reply_bytes(state: &View, session: i64, request: &Request<'_>) -> usize {
     SMALL + record.min(GATHERED_BYTES_MAX)
 }
 
-/// The same for a request frame behind writes of its own connection, whose longest record has `written_bytes`: what it reads may
-/// be what these are about to make of it.
+/// Like [`reply_bytes`], for a frame queued behind writes of its own connection, which may enlarge the result. `written_bytes`: the size of
+/// the largest of those writes.
 pub fn held_reply_bytes(state: &View, session: i64, frame: &[u8], written_bytes: usize) -> usize {
     let of = |request: &Request<'_>| match request {
         Request::Ping | Request::Exists { .. } => reply_bytes(state, session, request),
@@ -111,7 +110,7 @@ pub fn held_reply_bytes(state: &View, session: i64, frame: &[u8], written_bytes:
     }
 }
 
-/// As [`nodes_of_steps`], for a request of this session.
+/// Like [`nodes_of_steps`], for a request of this session.
 pub fn nodes_asked(state: &View, session: i64, request: &Request<'_>) -> u64 {
     match request {
         Request::CloseSession => weight_owned(state, session),
@@ -123,12 +122,12 @@ pub fn nodes_asked(state: &View, session: i64, request: &Request<'_>) -> u64 {
 
 fn weight_removed(state: &View, request: &Request<'_>) -> u64 {
     let Request::Extension(Extension::RemoveRecursive { path, nodes_max }) = request else { return 0 };
-    // What is too large now may shrink before its turn.
+    // A subtree that is too large now may shrink before the request is executed.
     let weight = |node: NodeRef<'_>| if node.descendants() < *nodes_max { node.weight_below() } else { *nodes_max as usize };
     state.find(path).map_or(0, weight).min(REMOVE_NODES_MAX) as u64
 }
 
-/// About how many nodes a batch changes by multis, or removes with subtrees and sessions: the work that its count of transactions does not show.
+/// Estimates the nodes that a batch changes in multis or removes with subtrees and sessions: work that its transaction count does not show.
 pub fn nodes_of_steps(state: &View, batch: &Batch) -> u64 {
     let of_change = |change: &ArchivedChange<'_>| match change {
         ArchivedChange::DeleteTree { path, .. } => state.find(path).map_or(0, |node| 1 + node.weight_below() as u64),
@@ -143,7 +142,7 @@ pub fn nodes_of_steps(state: &View, batch: &Batch) -> u64 {
     batch.txns().map(of_txn).sum()
 }
 
-/// Of the session's ephemeral nodes, see [`path::weight`].
+/// Returns the total [`path::weight`] of the session's ephemeral nodes.
 pub fn weight_owned(state: &View, session: i64) -> u64 {
     state.session(session).map_or(0, |session| session.ephemeral_weight() as u64)
 }

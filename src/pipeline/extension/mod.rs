@@ -1,7 +1,7 @@
-//! What the server does beyond ZooKeeper: ClickHouse Keeper's operations and pages of children, and the two nodes by which
-//! Keeper's clients find out. `docs/extensions.md` says what each does and where it differs from Keeper.
-//! Refuses to change anything that a stock client can see: the nodes are in no list, no count, no digest and no snapshot,
-//! and a real node of the same path hides them.
+//! Extensions to ZooKeeper: ClickHouse Keeper's operations, paged child lists, and the two virtual nodes that Keeper clients use for
+//! feature discovery. `docs/extensions.md` describes each and its differences from Keeper.
+//!
+//! The virtual nodes appear in no child list, count, digest or snapshot, and a real node at the same path hides them.
 
 mod reads;
 mod writes;
@@ -10,13 +10,13 @@ pub(super) use reads::kind_in_multi_read;
 
 use crate::wire::record::Stat;
 
-/// What of Keeper's list of features is here, one bit each from the top bit of the first byte on: filtered list, multiRead,
-/// check-not-exists, create-if-not-exists, remove-recursive, (not watches in a multiRead, which ZooKeeper ignores),
-/// check-stat, (not persistent watches: ours are ZooKeeper's); create with Stat, try-remove, list with Stats and data.
+/// The supported Keeper features, one bit each from the top bit of the first byte: filtered list, multiRead, check-not-exists,
+/// create-if-not-exists, remove-recursive, watches in a multiRead (off: ZooKeeper ignores them), check-stat, persistent watches (off:
+/// Falconer has ZooKeeper's), create with Stat, try-remove, list with Stats and data.
 const FEATURES: [u8; 2] = [0b1111_1010, 0b1110_0000];
 
-/// The data of a node that is not in the tree but can be read: what Keeper's clients ask for when they connect. Those from
-/// before the features were bits read a version instead; 3 is the last, up to check-not-exists.
+/// Returns the data of a virtual node, which Keeper clients read when they connect. Clients that predate feature flags read an API version
+/// instead; the last version is 3, which covers the features up to check-not-exists.
 pub(super) fn virtual_node(path: &str) -> Option<&'static [u8]> {
     match path {
         "/keeper/feature_flags" => Some(&FEATURES),
@@ -25,12 +25,12 @@ pub(super) fn virtual_node(path: &str) -> Option<&'static [u8]> {
     }
 }
 
-/// The Stat of a virtual node: it was never created.
+/// Returns the Stat of a virtual node, which is zero except for the data length.
 pub(super) fn virtual_stat(data: &[u8]) -> Stat {
     Stat { data_length: data.len() as i32, ..Stat::default() }
 }
 
-/// Whether a Stat is as wanted; fields of -1 may be anything.
+/// Returns whether `stat` equals `wanted`, in which -1 matches any value.
 fn stat_matches(stat: &Stat, wanted: &Stat) -> bool {
     let long = |is: i64, wanted: i64| wanted == -1 || wanted == is;
     let int = |is: i32, wanted: i32| wanted == -1 || wanted == is;

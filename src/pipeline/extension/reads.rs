@@ -1,5 +1,5 @@
-//! The extensions that a shard answers from its State: filtered lists, lists with Stats and data, pages of children, and
-//! the checks when they stand alone. Refuses to show a child's Stat, data or kind to those who may not read the child.
+//! The extensions that a shard serves from its view: filtered lists, lists with Stats and data, paged child lists, and checks outside a
+//! multi. A child's Stat, data and type are revealed only to clients that may read the child.
 
 use super::super::reads::{Answer, Reads};
 use super::super::work;
@@ -13,7 +13,7 @@ use crate::wire::extension::{Extension, Filter, Page};
 use crate::wire::jute;
 use crate::wire::request::opcode;
 
-/// What a list shows of each child besides its name.
+/// The fields that a list includes for each child besides its name.
 #[derive(Clone, Copy)]
 struct Columns {
     stats: bool,
@@ -21,7 +21,7 @@ struct Columns {
 }
 
 impl Reads<'_> {
-    /// Appends the record that answers an extension. `watch`: leave the watch that the request asks for.
+    /// Appends the response record of an extension. `watch`: whether to set the watch that the request asks for.
     pub(in crate::pipeline) fn extension(&mut self, extension: &Extension<'_>, watch: bool, out: &mut Vec<u8>) -> Answer {
         let path = match extension {
             Extension::FilteredList { path, filter: Filter::All, .. } => {
@@ -46,7 +46,7 @@ impl Reads<'_> {
                 let held = (*version == -1 || *version == is.version) && stat_matches(&is, stat);
                 return if held { Ok(()) } else { Err(Code::BAD_VERSION) };
             }
-            other => unreachable!("{other:?} is not answered by a shard"),
+            other => unreachable!("{other:?} is not served by a shard"),
         };
         if watch && extension.watches() {
             self.watches.add(path, self.conn, WatchKind::Child);
@@ -62,8 +62,7 @@ impl Reads<'_> {
         }
     }
 
-    /// The children that the filter lets through. One that may not be read spoils every list that would tell more than
-    /// its name.
+    /// Lists the children that pass the filter. If the list reveals more than names, one unreadable child fails the request.
     fn list(&self, path: &str, filter: Filter, columns: Option<Columns>, out: &mut Vec<u8>) -> Answer {
         let node = self.readable(path)?;
         let Columns { stats, data } = columns.unwrap_or(Columns { stats: false, data: false });
@@ -76,7 +75,7 @@ impl Reads<'_> {
         }
         self.may_gather(0)?;
         for child in node.child_nodes() {
-            // It was found by its whole path.
+            // The child was looked up by its full path.
             self.spend((path.len() + child.name().len()) as u64 / 1024 * work::CHILD);
             if !passes(filter, &child) {
                 self.may_gather(bytes)?;
@@ -101,7 +100,7 @@ impl Reads<'_> {
         Ok(())
     }
 
-    /// Costs what it shows, however many children there are.
+    /// Lists one page of children. The cost depends on the page size, not on the number of children.
     fn page(&self, page: &Page<'_>, out: &mut Vec<u8>) -> Answer {
         let (Ok(names_max), Ok(bytes_max)) = (usize::try_from(page.names_max), usize::try_from(page.bytes_max)) else {
             return Err(Code::BAD_ARGUMENTS);
@@ -138,7 +137,7 @@ fn passes(filter: Filter, child: &NodeRef<'_>) -> bool {
     }
 }
 
-/// The type of a list inside a multiRead. Keeper answers a filtered list as getChildren2, whose record it has.
+/// Returns the result type within a multiRead. Keeper reports a filtered list as getChildren2, which has the same record.
 pub(in crate::pipeline) fn kind_in_multi_read(extension: &Extension<'_>) -> i32 {
     match extension {
         Extension::FilteredList { .. } => opcode::GET_CHILDREN2,

@@ -1,5 +1,6 @@
-//! The extensions that are transactions: their checks, on the State plus what is proposed, in the order of Keeper's.
-//! Refuses to be more than a shorthand: what a removal may do is what deletes one by one could have done.
+//! Validation of the extensions that are transactions, against the `State` plus the overlay and in Keeper's order of checks.
+//!
+//! A recursive removal needs exactly the permissions that the individual deletes would need.
 
 use super::super::auth::perm;
 use super::super::overlay::AclView;
@@ -16,7 +17,7 @@ use crate::wire::request::{Create, opcode};
 use std::borrow::Cow;
 
 impl Prepare {
-    /// Checks one extension and records what it changes in the overlay, or says why not.
+    /// Validates one extension and records its changes in the overlay.
     pub(in crate::pipeline) fn extension<'r>(&mut self, asker: &Asker<'r>, extension: &Extension<'r>) -> Result<Planned<'r>, Code> {
         match extension {
             Extension::CheckNotExists { path, version } => self.check_not_exists(asker, path, *version),
@@ -46,7 +47,7 @@ impl Prepare {
     }
 
     fn create_if_not_exists<'r>(&mut self, asker: &Asker<'r>, create: &Create<'r>) -> Result<Planned<'r>, Code> {
-        // Persistent or ephemeral: there is no saying whether a sequential one exists.
+        // Only persistent or ephemeral: existence is undefined for a sequential node.
         if !matches!(create.mode, CreateMode::Persistent | CreateMode::Ephemeral) {
             return Err(Code::BAD_ARGUMENTS);
         }
@@ -59,7 +60,7 @@ impl Prepare {
         self.create(asker, opcode::CREATE, create, -1)
     }
 
-    /// NOTEMPTY when there is more than the request or the server takes at once: clients then go one by one.
+    /// Returns NOTEMPTY if the subtree exceeds the request's or the server's limit. Clients then delete the nodes one by one.
     fn remove_recursive<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, nodes_max: u32) -> Result<Planned<'r>, Code> {
         let node = self.deletable(asker, path)?;
         let nodes_max = (nodes_max as usize).clamp(1, self.weight_left());
@@ -77,12 +78,12 @@ impl Prepare {
         Ok(Planned::DeleteTree { path: path.clone(), weight })
     }
 
-    /// What removals may weigh from here on, see [`paths::weight`].
+    /// Returns the remaining weight that removals in this request may have: see [`paths::weight`].
     fn weight_left(&self) -> usize {
         REMOVE_NODES_MAX.saturating_sub(self.weight_removed).max(1)
     }
 
-    /// The weight of what goes with `top`, of which nothing is proposed: then only those are looked at that have children.
+    /// Validates the removal of a subtree without proposed changes and returns its weight. Only nodes with children are checked.
     fn removable(&self, asker: &Asker<'_>, top: NodeRef<'_>, nodes_max: usize) -> Result<usize, Code> {
         if top.descendants() as usize >= nodes_max || top.weight_below() >= self.weight_left() {
             return Err(Code::NOT_EMPTY);
@@ -97,14 +98,14 @@ impl Prepare {
         Ok(1 + top.weight_below())
     }
 
-    /// The same where something is proposed, or counted by a quota. Of far too many nodes none is looked at.
+    /// Like `removable`, for a subtree with proposed changes or quotas. A far too large subtree is rejected without a traversal.
     fn remove_each(&mut self, asker: &Asker<'_>, top: &str, nodes_max: usize) -> Result<usize, Code> {
         let (known, known_weight) = asker.state.find(top).map_or((0, 0), |node| (node.descendants() as usize, node.weight_below()));
-        // So many may be proposed to be deleted.
+        // Allow for nodes whose deletion may already be proposed.
         if known >= nodes_max + 2 * self.overlay.len() {
             return Err(Code::NOT_EMPTY);
         }
-        // What nodes weigh beyond 1 each. That of the State's counts until their deletion is applied.
+        // The nodes' weight in excess of 1 each. That of nodes in the `State` counts until their deletion is applied.
         let proposed = self.overlay.subtree(top);
         let new = proposed.iter().filter(|path| paths::weight(path) > 1 && asker.state.find(path).is_none());
         let surplus = known_weight.saturating_sub(known) + new.map(|path| paths::weight(path) as usize - 1).sum::<usize>();
@@ -121,7 +122,7 @@ impl Prepare {
             nodes <= nodes_max
         };
         for path in &proposed {
-            let node = self.view(asker, path).expect("just seen");
+            let node = self.view(asker, path).expect("the overlay has just listed the node");
             if !goes(path, node.num_children, &node.acl, node.data_bytes) {
                 return Err(Code::NOT_EMPTY);
             }
@@ -137,11 +138,11 @@ impl Prepare {
         Ok(nodes + surplus)
     }
 
-    /// The State's nodes from `top` down of which nothing is proposed, with their paths. Those without children are left out unless a quota
-    /// counts them. `visit` says whether to go on below the node.
+    /// Visits the nodes of the `State` at or below `top` that have no proposed change. Leaves are skipped unless quotas are enforced.
+    /// `visit` returns whether to descend.
     fn for_each_unchanged(&self, asker: &Asker<'_>, top: &str, mut visit: impl FnMut(&str, NodeRef<'_>) -> bool) {
         let with_leaves = self.bounded(asker);
-        // Whether anything may be left of what the State has below it.
+        // Returns whether the node may have remaining descendants to visit.
         let mut look_at = |path: &str, node: NodeRef<'_>| {
             let proposed = self.overlay.get(path);
             let goes_on = proposed.is_some() || self.overlay.goes_with_session(node.owner()) || visit(path, node);

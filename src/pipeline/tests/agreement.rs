@@ -1,5 +1,4 @@
-//! What the differential test against a real ZooKeeper has brought to light: small answers that only their bytes explain.
-//! Refuses to repeat what traps.rs tells.
+//! Regression tests for byte-level differences found by differential testing against ZooKeeper. See also traps.rs.
 
 use super::*;
 use crate::pipeline::identities::Identities;
@@ -8,7 +7,7 @@ use crate::wire::record::event;
 use crate::wire::request::opcode;
 use crate::wire::zxid::Zxid;
 
-/// The types of the results inside the reply to a multi, with their codes.
+/// Returns the type and code of each result in a multi response.
 fn results(server: &mut Server, client: Client, ops: &[Request<'_>]) -> Vec<(i32, i32)> {
     let raw = MultiOps::encode_ops(ops);
     let (header, body) = server.call(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
@@ -28,7 +27,7 @@ fn results(server: &mut Server, client: Client, ops: &[Request<'_>]) -> Vec<(i32
                 Stat::decode(&mut reader).unwrap();
             }
             -1 => assert_eq!(reader.i32(), Ok(err)),
-            other => panic!("no result of type {other} was asked for"),
+            other => panic!("unexpected result type {other}"),
         }
     }
 }
@@ -55,7 +54,7 @@ fn in_a_multi_only_container_and_ttl_flags_change_the_opcode() {
     let kinds: Vec<i32> = results(&mut server, one, &ops).iter().map(|result| result.0).collect();
     let (create, create2) = (opcode::CREATE, opcode::CREATE2);
     assert_eq!(kinds, [create2, create2, create2, create2, create, create2, create2, create]);
-    // Those that are containers go when their last child has gone.
+    // Those that are containers are deleted after their last child.
     let containers = ["/container-0000000000", "/c", "/flag", "/flag2", "/ttl-flag"];
     for path in containers.iter().chain(&["/ttl", "/two"]) {
         let child = format!("{path}/x");
@@ -110,7 +109,7 @@ fn a_recursive_watch_of_the_empty_path_hears_of_nothing() {
     }
     assert_eq!(server.frames(watcher).len(), 0);
     assert_eq!(server.err(watcher, &Request::CheckWatches { path: "".into(), kind: 5 }), Code::OK);
-    // Of the root it does, as before.
+    // A recursive watch on "/" does fire.
     server.call(watcher, &Request::AddWatch { path: "/".into(), mode: 1 });
     server.call(writer, &create("/a"));
     assert_eq!(Reader::new(&server.frames(watcher)[0].1).i32(), Ok(event::NODE_CREATED));
@@ -140,10 +139,10 @@ fn a_negative_length_is_null_only_if_it_is_minus_one() {
     }
     let (begin, end): (&[u8], &[u8]) = (b"\0\0\0\x05\0\xff\xff\xff\xff", b"\xff\xff\xff\xff\x01\xff\xff\xff\xff");
     assert_eq!(err(opcode::MULTI, &[begin, ROOT, NULL, NULL, end]), Code::OK);
-    assert_eq!(err(opcode::MULTI, &[begin, NULL, NULL, NULL, end]), Code::MARSHALLING_ERROR, "in a multi it spoils everything");
+    assert_eq!(err(opcode::MULTI, &[begin, NULL, NULL, NULL, end]), Code::MARSHALLING_ERROR, "in a multi, null fails the whole request");
     assert_eq!(err(opcode::SET_DATA, &[ROOT, NULL, NULL]), Code::OK);
     assert_eq!(err(opcode::SET_DATA, &[ROOT, BELOW, NULL]), Code::MARSHALLING_ERROR);
-    // A list with a negative count is empty, null or not; only null is refused where there must be one.
+    // A list with a negative count is empty. Only null is rejected, and only where a list is required.
     assert_eq!(err(opcode::SET_ACL, &[ROOT, BELOW, NULL]), Code::INVALID_ACL);
     let zxid: &[u8] = &[0; 8];
     assert_eq!(err(opcode::SET_WATCHES, &[zxid, BELOW, BELOW, BELOW]), Code::OK);

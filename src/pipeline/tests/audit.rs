@@ -1,4 +1,4 @@
-//! What the audit log says of requests that a single command does not make: several in one, names that forge, clients that leave.
+//! Tests of the audit log for multis, names that try to forge a line, and clients that disconnect.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn audited() -> Server {
     Server::with(Setup { replica, ..Setup::default() })
 }
 
-/// The lines of a shard, tabs as blanks, without session and result.
+/// Returns a shard's audit lines with spaces for tabs and without the session field.
 fn lines(server: &mut Server, shard: usize) -> Vec<String> {
     let text = server.shards[shard].take_audit_lines();
     let line = |line: &str| line.replace('\t', " ").split_once(' ').map_or(String::new(), |(_, rest)| rest.to_owned());

@@ -1,11 +1,10 @@
-//! Stories of work that is too large for a core that serves clients: others are served while it is done elsewhere, and nobody
-//! sees half of it.
+//! Tests of work that runs on background threads: other clients are served meanwhile, and none sees a partial result.
 
 use super::*;
 use crate::limits::LARGE_STEP_NODES;
 use crate::wire::extension::Extension;
 
-/// `/d` with so many children.
+/// Creates `/d` with the given number of children.
 fn grow(server: &mut Server, client: Client, children: u64, mode: CreateMode) {
     server.call(client, &create("/d"));
     let paths: Vec<String> = (0..children).map(|n| format!("/d/{n}")).collect();
@@ -17,7 +16,7 @@ fn grow(server: &mut Server, client: Client, children: u64, mode: CreateMode) {
 fn reads_go_on_while_a_long_multi_is_checked() {
     let mut server = Server::new();
     let (one, other) = (server.session(0), server.session(0));
-    // The last one is refused, so there is nothing to apply.
+    // The last operation fails, so there is nothing to apply.
     let ops: Vec<_> = (0..LARGE_STEP_NODES as i32).chain([0]).map(|version| set("/", version)).collect();
     server.without_background(|server| {
         server.send(one, 1, &Request::Multi(MultiOps::from_encoded(&MultiOps::encode_ops(&ops)).unwrap()));
@@ -69,7 +68,7 @@ fn nodes_with_long_or_deep_paths_count_as_many() {
     }
 }
 
-/// A server for which `/d` has a long list, and two clients of one shard.
+/// Returns a server in which listing `/d` is a long read, and two clients on one shard.
 fn with_long_list() -> (Server, Client, Client) {
     let mut server = Server::with(Setup { replica: ReplicaConfig { read_work_max: 5000, ..ReplicaConfig::default() }, ..Setup::default() });
     let (one, other) = (server.session(0), server.session(0));
@@ -120,7 +119,7 @@ fn who_leaves_before_a_long_list_is_made_leaves_nothing_behind() {
     assert!(shard.next_long_read().is_none() && shard.watches().is_empty() && shard.figures().queued_bytes == 0);
 }
 
-/// A crowd that hears of every change of `/a`, and somebody who watches another node, all of one shard. `/a` is about to change so often.
+/// Sets up many watchers of every change to `/a` and one watcher of another node, all on one shard, and submits the changes to `/a`.
 fn before_many_events(changes: usize) -> (Server, Vec<Client>, Client) {
     let mut server = Server::new();
     let (crowd, other): (Vec<Client>, _) = ((0..30).map(|_| server.session(0)).collect(), server.session(0));

@@ -1,5 +1,5 @@
-//! Stories of clients that ask for more than there is room for: each is refused or closed, and nobody else notices.
-//! Refuses to measure memory: the limits are counted in bytes where they are kept.
+//! Tests of per-shard limits: a client that exceeds one is rejected or closed, and other clients are unaffected. They check the server's
+//! byte counts, not process memory.
 
 use super::super::bounds::Bounds;
 use super::*;
@@ -8,7 +8,7 @@ use crate::wire::jute::write_string;
 use crate::wire::request::{AclList, opcode};
 use crate::wire::response::Response;
 
-/// From here on the client's socket takes nothing: its output is fetched, and never said to be sent.
+/// Simulates a blocked socket: the client's output is taken but never reported as sent.
 fn deafen(server: &mut Server, client: Client) {
     server.send(client, -2, &Request::Ping);
     assert!(!server.shards[client.shard].take_output(client.conn).is_empty());
@@ -28,7 +28,7 @@ fn a_watcher_that_does_not_read_is_closed() {
         server.call(writer, &set(&name, -1));
         writes += 1;
     }
-    assert!(server.is_closed(deaf), "events pile up for ever");
+    assert!(server.is_closed(deaf), "unread events must not grow without limit");
     assert_eq!(writes, EVENT_BYTES_MAX / (100_000 + 33) + 1);
     assert_eq!(server.err(writer, &get(&name, false)), Code::OK);
 }
@@ -78,12 +78,12 @@ fn a_multi_that_outgrows_a_transaction_is_refused() {
     assert_eq!(server.err(one, &create("/n0")), Code::OK);
 }
 
-/// A server whose shards have these bounds, and the default ones otherwise.
+/// Returns a server with these shard limits and otherwise default settings.
 fn bounded(bounds: Bounds) -> Server {
     Server::with(Setup { replica: ReplicaConfig { bounds, ..ReplicaConfig::default() }, ..Setup::default() })
 }
 
-/// The beginning of a setWatches of so many bytes, without its end.
+/// Returns an incomplete setWatches frame of the given size.
 fn begun(bytes: usize, sent: usize) -> Vec<u8> {
     let mut frame = (bytes as i32).to_be_bytes().to_vec();
     frame.extend_from_slice(&[0xff, 0xff, 0xff, 0xf8, 0, 0, 0, opcode::SET_WATCHES as u8]);
@@ -102,11 +102,11 @@ fn unfinished_requests_have_a_budget_in_common() {
     }
     server.act();
     assert_eq!((server.shards[0].figures().unparsed_bytes, closed(&server)), (280_000, vec![]));
-    // A small beginning is always allowed, and so is whatever is complete.
+    // A small partial request is always allowed, as is any complete one.
     server.shards[0].receive(clients[2].conn, &begun(1 << 20, 40_000)[..40_000]);
     server.act();
     assert_eq!((server.shards[0].figures().unparsed_bytes, closed(&server)), (320_000, vec![]));
-    // Who goes on with a long one has to go; the others and their shares stay.
+    // A client that continues a long request is closed; the others are unaffected.
     server.shards[0].receive(clients[1].conn, &[0; 1000]);
     server.act();
     assert_eq!(closed(&server), [clients[1]]);
@@ -127,7 +127,7 @@ fn a_long_request_is_received_to_its_end() {
     for piece in whole.chunks(100_000) {
         server.shards[0].receive(one.conn, piece);
         while let Some(action) = server.shards[0].next_action() {
-            assert!(!matches!(action, Action::Pause(_)), "nothing more would come");
+            assert!(!matches!(action, Action::Pause(_)), "a paused partial request could never complete");
         }
     }
     assert!(!server.shards[0].take_output(one.conn).is_empty());
@@ -168,9 +168,9 @@ fn output_that_nobody_reads_has_a_budget_in_common() {
         (0..10).for_each(|n| server.send(client, n, &get("/large", false)));
     }
     let queued = |server: &Server| server.shards[0].figures().queued_bytes;
-    // The first gets answers until all together have too much, the second none that goes beyond its small share.
+    // The first client gets responses until the total limit is reached; the second is limited to its small budget.
     assert_eq!(queued(&server) / 100_000, 5);
-    assert_eq!(server.err(writer, &get("/none", false)), Code::NO_NODE, "small answers always pass");
+    assert_eq!(server.err(writer, &get("/none", false)), Code::NO_NODE, "small responses are always admitted");
     for client in deaf {
         server.shards[0].closed(client.conn);
     }
@@ -221,8 +221,8 @@ fn there_are_no_more_watches_than_allowed() {
     assert_eq!(errs(&mut server, one, &["/d"]), [Code::SYSTEM_ERROR]);
     assert_eq!(errs(&mut server, two, &["/a", "/b"]), [Code::NO_NODE; 2]);
     let long = "/l".repeat(40_000);
-    assert_eq!(errs(&mut server, three, &["/a", &long]), [Code::NO_NODE, Code::SYSTEM_ERROR], "everybody may have a few");
-    // A list of watches is refused as a whole, before anything of it happens.
+    assert_eq!(errs(&mut server, three, &["/a", &long]), [Code::NO_NODE, Code::SYSTEM_ERROR], "every connection may have a few watches");
+    // A list of watches is rejected as a whole, before any is set.
     let mut body = vec![0; 8];
     [3, 0, 0].iter().for_each(|count: &i32| {
         body.extend_from_slice(&count.to_be_bytes());
@@ -279,7 +279,7 @@ fn a_multi_read_does_not_multiply_a_node_without_end() {
     let fit = results.iter().filter(|one| one.result.is_ok()).count();
     assert_eq!((header.err, results.len(), fit), (Code::OK, 101, MULTI_READ_BYTES_MAX / (1_000_000 + 81) + 1));
     assert!(results[fit - 1..100].iter().all(|one| matches!(one.result, Err(Code::BAD_ARGUMENTS))));
-    assert!(results[100].result.is_ok(), "what is small still fits");
+    assert!(results[100].result.is_ok(), "a small result still fits");
 }
 
 #[test]
@@ -296,12 +296,12 @@ fn a_tree_that_takes_too_much_memory_only_shrinks() {
     };
     let count = (0..100).take_while(|n| grow(&mut server, *n) == Code::OK).count();
     assert!((15..=21).contains(&count), "{count} nodes of 100 kB in 2 MiB");
-    // Who comes to clean up gets a session.
+    // A client can still create a session in order to delete nodes.
     let other = server.session(1);
     assert_eq!(server.err(other, &set(&path(0), -1)), Code::SYSTEM_ERROR);
     assert_eq!(server.err(other, &get(&path(0), false)), Code::OK);
     (0..5).for_each(|n| assert_eq!(server.err(other, &delete(&path(n))), Code::OK));
-    // Memory comes back with the next changes, once nobody holds the versions that had these nodes.
+    // Later changes free the memory, once no view holds the deleted nodes.
     (5..15).for_each(|n| assert_eq!(server.err(other, &delete(&path(n))), Code::OK));
     assert_eq!(grow(&mut server, 0), Code::OK);
 }

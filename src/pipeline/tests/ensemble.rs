@@ -1,5 +1,5 @@
-//! Stories of requests that another server orders: three Nodes, links that lose no time, disks that confirm at once, and no shards.
-//! Refuses to judge elections: `zab` and the simulator do.
+//! Tests of requests ordered by a remote leader: three sequencers without shards, with instant links and disks. Elections are tested in
+//! `zab` and the simulator.
 
 use super::super::committed::Committed;
 use super::super::identities::Identities;
@@ -28,11 +28,11 @@ struct Member {
 struct Trio {
     members: BTreeMap<u16, Member>,
     now_ms: u64,
-    /// Nobody hears it, and it hears nobody.
+    /// Partitioned from all other servers.
     cut: u16,
 }
 
-/// A connection of a shard of a server, and how many requests it has made.
+/// A client connection on some server's shard, and its number of requests.
 struct Asker {
     server: u16,
     shard: u16,
@@ -50,7 +50,7 @@ fn encoded(name: &str) -> Vec<u8> {
 }
 
 impl Trio {
-    /// Server 3 leads.
+    /// Starts the ensemble with server 3 as the leader.
     fn new() -> Trio {
         Trio::with(LocalConfig::default())
     }
@@ -71,7 +71,7 @@ impl Trio {
         trio
     }
 
-    /// Only this one can win: the others say nothing until it has asked them.
+    /// Only this server can win, because the others stay silent until it asks for their votes.
     fn wait_for_leader(&mut self, leader: u16) {
         for _ in 0..1000 {
             self.now_ms += 10;
@@ -85,7 +85,7 @@ impl Trio {
                 return assert!(matches!(self.members[&leader].node.standing(), Standing::Leading { .. }));
             }
         }
-        panic!("server {leader} does not get to lead");
+        panic!("server {leader} was not elected");
     }
 
     fn settle(&mut self) {
@@ -125,11 +125,11 @@ impl Trio {
                 node.peer_frame(id, &message.to_frame()[4..], None, state, self.now_ms, 1_000_000).expect("a message");
             }
             NodeEffect::Replication(Effect::Send { .. }) | NodeEffect::Members(_) => {}
-            NodeEffect::Replication(_) => unreachable!("nobody lags or lies"),
+            NodeEffect::Replication(_) => unreachable!("no server lags or has a divergent log"),
         }
     }
 
-    /// `who`: what the connection tells of itself with this request.
+    /// `who`: the identities that the connection sends with this request.
     fn ask(&mut self, asker: &mut Asker, session: i64, op: i32, who: Option<&str>, body: &[u8]) {
         let ids = who.map(encoded);
         let member = self.members.get_mut(&asker.server).unwrap();
@@ -146,7 +146,7 @@ impl Trio {
         self.ask(asker, session, request.opcode(), who, &body);
     }
 
-    /// The connection has the session from now on.
+    /// Attaches the session to the connection.
     fn attach(&mut self, asker: &mut Asker, session: i64) {
         self.ask(asker, session, op::ATTACH_SESSION, None, &[&5000i32.to_be_bytes()[..], &[7; 16]].concat());
         let owner = self.members[&asker.server].state.session(session).unwrap().owner;
@@ -156,10 +156,10 @@ impl Trio {
     fn create_session(&mut self, asker: &mut Asker) -> i64 {
         self.ask(asker, 0, op::CREATE_SESSION, None, &[&5000i32.to_be_bytes()[..], &[7; 16]].concat());
         let sessions = self.members[&asker.server].state.sessions().map(|(id, _)| id);
-        sessions.max().expect("it was just made")
+        sessions.max().expect("the session was just created")
     }
 
-    /// How often the node's data was set, as this server knows.
+    /// Returns the node's data version on this server.
     fn version(&self, server: u16, path: &str) -> i32 {
         self.members[&server].state.find(path).expect("it was created").version()
     }
@@ -174,7 +174,7 @@ impl Trio {
         }
     }
 
-    /// The leader is gone, and `next` leads.
+    /// Removes the leader and elects `next`.
     fn lose_leader(&mut self, next: u16) {
         self.cut = 3;
         for id in 1..=2 {
@@ -184,13 +184,13 @@ impl Trio {
     }
 }
 
-/// For those who have shown the same as its creator.
+/// Builds a create for a node that only clients with its creator's identities can access.
 fn create_own(path: &str) -> Request<'_> {
     let acl = AclList::from_encoded(b"\0\0\0\x01\0\0\0\x1f\0\0\0\x04auth\0\0\0\0").unwrap();
     Request::Create(Create { path: path.into(), data: None, acl, mode: CreateMode::Persistent })
 }
 
-/// The next leader hears who has the session, whoever spoke last; if it is the same server, it knows.
+/// The next leader gets the identities of the session's owner, whichever connection sent last. If it is the same server, it has them.
 #[test]
 fn a_session_that_has_moved_is_judged_by_what_its_new_connection_has_shown() {
     for (here, next) in [(1, 2), (2, 2)] {
@@ -199,7 +199,7 @@ fn a_session_that_has_moved_is_judged_by_what_its_new_connection_has_shown() {
         let session = trio.create_session(&mut old);
         trio.attach(&mut new, session);
         trio.write(&mut new, session, Some("bob"), &create_own("/mine"));
-        // Its shard comes later in the turn, and does not know yet that the session has moved.
+        // The old connection's shard is read later in the iteration, and does not know yet that the session has moved.
         trio.write(&mut old, session, Some("eve"), &set("/mine", -1));
         assert_eq!((trio.version(here, "/mine"), &trio.members[&here].answers[..]), (0, &[(old.conn, Answer::Drop)][..]));
         trio.lose_leader(next);
@@ -208,7 +208,7 @@ fn a_session_that_has_moved_is_judged_by_what_its_new_connection_has_shown() {
     }
 }
 
-/// What a follower knew of a client that has gone to another server is out of date when it leads.
+/// A follower that becomes leader must not use stale identities of a client that moved to another server.
 #[test]
 fn a_new_leader_judges_nobody_by_what_it_knew_before() {
     let mut trio = Trio::new();
@@ -217,14 +217,14 @@ fn a_new_leader_judges_nobody_by_what_it_knew_before() {
     trio.write(&mut old, session, Some("eve"), &create_own("/mine"));
     trio.attach(&mut new, session);
     trio.lose_leader(2);
-    // Its own server has forgotten it: too many clients had long identities.
+    // The client's own server has evicted its identities, because too many clients had long ones.
     trio.write(&mut new, session, None, &set("/mine", -1));
-    // What comes behind that must not happen without it, whoever the client has shown to be meanwhile.
+    // Later requests must not be executed without it, whatever identities the client has added since.
     trio.write(&mut new, session, Some("eve"), &set("/mine", -1));
     assert_eq!((trio.version(1, "/mine"), &trio.members[&1].answers[..]), (0, &[(new.conn, Answer::Drop); 2][..]));
 }
 
-/// A follower goes on knowing its clients: their sessions have not ended.
+/// A follower keeps its clients' identities, because their sessions have not ended.
 #[test]
 fn a_replacement_that_makes_no_sense_changes_nothing() {
     let mut trio = Trio::new();
@@ -237,7 +237,7 @@ fn a_replacement_that_makes_no_sense_changes_nothing() {
     assert_eq!(trio.version(1, "/mine"), 1);
 }
 
-/// A server may say that a session is local after the leader has told everybody of it, and ended it.
+/// A server can claim that a session is local after the leader has upgraded and closed it.
 #[test]
 fn a_late_word_begins_no_session_a_second_time() {
     let mut trio = Trio::with(LocalConfig { enabled: true, upgrading: true, sessions_max: 0 });
@@ -264,10 +264,10 @@ fn a_late_word_begins_no_session_a_second_time() {
         sessions(trio)
     };
     assert_eq!(say(&mut trio, Zxid::ZERO), [0; 3]);
-    assert_eq!(say(&mut trio, Zxid::MAX), [1; 3], "it knows better than the leader");
+    assert_eq!(say(&mut trio, Zxid::MAX), [1; 3], "the server has seen the upgrade, so its claim is accepted");
 }
 
-/// Otherwise two operators who want different leaders could keep an ensemble from working, each time another leader is asked by both.
+/// Otherwise two operators who want different leaders could keep the ensemble in a loop of leadership transfers.
 #[test]
 fn a_wish_for_a_leader_ends_one_leadership_at_most() {
     let mut trio = Trio::new();
@@ -280,7 +280,7 @@ fn a_wish_for_a_leader_ends_one_leadership_at_most() {
     trio.wait(500);
     assert!(leads(&trio, 2));
     assert_eq!(trio.members[&1].answers, [(client.conn, Answer::Synced)]);
-    // As a server asks when the leader that had the wish is gone.
+    // The request as resubmitted after the leader that received it is gone.
     trio.ask(&mut client, session, op::LEADS, None, &wish(2));
     trio.ask(&mut client, session, op::LEADS, None, &wish(3));
     trio.wait(500);
@@ -292,7 +292,7 @@ fn a_wish_for_a_leader_ends_one_leadership_at_most() {
     assert!(leads(&trio, 3));
 }
 
-/// Its client has known it for longer than the others, and may come to one of them before what makes it everybody's is committed.
+/// The client of a local session can reach another server before the session's upgrade is committed.
 #[test]
 fn a_session_that_was_local_moves_while_it_becomes_everybodys() {
     let mut trio = Trio::with(LocalConfig { enabled: true, upgrading: true, sessions_max: 0 });
@@ -313,7 +313,7 @@ fn a_session_that_was_local_moves_while_it_becomes_everybodys() {
     assert_eq!(trio.members[&3].state.session(session).map(|session| session.owner.server), Some(1));
 }
 
-/// Each server's client has a large subtree, and all remove theirs at the same time. Only the first one is gone.
+/// Each server's client has a large subtree, and all delete theirs at once. Only the first is deleted so far.
 fn three_large_removals() -> (Trio, Vec<(Asker, i64)>) {
     let (mut trio, mut clients) = (Trio::new(), Vec::new());
     for server in 1..=3 {

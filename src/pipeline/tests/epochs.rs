@@ -1,5 +1,4 @@
-//! What happens when an epoch's counter of transactions is used up: the next epoch begins, and no client notices.
-//! Refuses to wait for four billion transactions.
+//! Tests that a new epoch starts, unnoticed by clients, when the zxid counter runs out. A low limit stands in for four billion.
 
 use super::*;
 use crate::wire::zxid::Zxid;
@@ -18,8 +17,8 @@ fn a_counter_that_is_used_up_begins_the_next_epoch() {
         zxids.push(Zxid::from(header.zxid));
     }
     assert!(zxids.is_sorted() && zxids.last().unwrap().epoch() > 3, "{zxids:?}");
-    assert!(zxids.iter().all(|zxid| zxid.counter() > 0), "(e,0) is no client's: {zxids:?}");
+    assert!(zxids.iter().all(|zxid| zxid.counter() > 0), "(e,0) is never a client's zxid: {zxids:?}");
     assert!(!server.is_closed(client));
     let mut headers = server.batches().iter().map(|batch| batch.header());
-    assert!(headers.all(|header| header.first_zxid.counter() != 0 || header.count == 1), "an epoch's own record stands alone");
+    assert!(headers.all(|header| header.first_zxid.counter() != 0 || header.count == 1), "an epoch's first record has its own batch");
 }

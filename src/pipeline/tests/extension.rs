@@ -1,4 +1,4 @@
-//! Stories about what the server does beyond ZooKeeper: Keeper's operations, its two nodes that are in no tree, pages.
+//! Tests of the extensions to ZooKeeper: Keeper's operations, its two virtual nodes, and paged child lists.
 
 use super::*;
 use crate::limits::REMOVE_NODES_MAX;
@@ -39,7 +39,7 @@ fn stat_of(server: &mut Server, client: Client, path: &str) -> Stat {
     Stat::decode(&mut Reader::new(&body)).unwrap()
 }
 
-/// (type, error) of every result of a multi; only for results without a record.
+/// Returns the type and error of each result of a multi. Only for results without a record.
 fn multi(server: &mut Server, client: Client, ops: &[Request<'_>]) -> Vec<(i32, Code)> {
     let raw = MultiOps::encode_ops(ops);
     let (header, body) = server.large_step(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
@@ -73,13 +73,13 @@ fn keepers_nodes_are_read_and_nothing_else() {
         assert_eq!(stat_of(&mut server, one, path), stat);
         assert_eq!(server.err(one, &set(path, -1)), Code::NO_NODE);
         assert_eq!(server.err(one, &delete(path)), Code::NO_NODE);
-        assert_eq!(server.err(one, &create(path)), Code::NO_NODE, "their parent is not there");
+        assert_eq!(server.err(one, &create(path)), Code::NO_NODE, "their parent does not exist");
     }
     assert_eq!(server.err(one, &get("/keeper", false)), Code::NO_NODE);
     let (_, body) = server.call(one, &filtered("/", Filter::All));
     assert_eq!(names(&mut Reader::new(&body)), ["zookeeper"]);
     assert_eq!(server.shards[0].state().node_count(), 4);
-    // Whoever reconnects with a watch on one of them is not told that it is gone.
+    // A client that reconnects with a watch on a virtual node gets no deletion event.
     let mut list = 1i32.to_be_bytes().to_vec();
     crate::wire::jute::write_string(&mut list, "/keeper/api_version");
     let data = StringList::from_encoded(&list).unwrap();
@@ -99,7 +99,7 @@ fn a_real_node_hides_a_virtual_one() {
     server.send(one, 9, &create("/keeper/api_version"));
     server.settle();
     let frames = server.frames(one);
-    assert_eq!((frames.len(), frames[0].0.xid, frames[1].0.err), (2, -1, Code::OK), "the watch tells that it was created");
+    assert_eq!((frames.len(), frames[0].0.xid, frames[1].0.err), (2, -1, Code::OK), "the watch reports the creation");
     let data =
         |server: &mut Server| Reader::new(&server.call(one, &get("/keeper/api_version", false)).1).buffer().unwrap().map(<[u8]>::to_vec);
     assert_eq!(data(&mut server), Some(b"d".to_vec()));
@@ -156,7 +156,7 @@ fn a_list_leaves_a_child_watch() {
     }
 }
 
-/// An ACL that lets everybody do what `perms` says and no more.
+/// Returns an ACL that grants everyone exactly `perms`.
 fn anyone(perms: u8) -> Vec<u8> {
     let mut raw = b"\0\0\0\x01\0\0\0\x00\0\0\0\x05world\0\0\0\x06anyone".to_vec();
     raw[7] = perms;
@@ -180,13 +180,13 @@ fn what_may_not_be_read_is_not_shown() {
     assert_eq!(server.err(one, &filtered("/l", Filter::Ephemeral)), Code::OK);
     let list = |data| Extension::ListWithStatsAndData { path: "/l".into(), watch: data, filter: Filter::All, stats: false, data };
     assert_eq!(server.err(one, &Request::Extension(list(true))), Code::NO_AUTH);
-    assert!(server.shards[0].watches().is_empty(), "what is refused leaves no watch");
+    assert!(server.shards[0].watches().is_empty(), "a rejected request sets no watch");
     assert_eq!(server.err(one, &Request::Extension(list(false))), Code::OK);
     for request in [check_not_exists("/l/b", -1), check_stat("/l/b", -1, Stat::default())] {
         assert_eq!(server.err(one, &request), Code::NO_AUTH);
         assert_eq!(multi(&mut server, one, &[request]), [(-1, Code::NO_AUTH)]);
     }
-    // A removal needs what deletes one by one would need: DELETE on every node that has children, and on the parent.
+    // A removal needs the same permissions as individual deletes: DELETE on every node with children, and on the parent.
     server.call(one, &create_with("/l/c", &no_delete));
     assert_eq!(server.err(one, &remove_recursive("/l/c", 9)), Code::OK);
     server.call(one, &create_with("/l/c", &no_delete));
@@ -291,7 +291,7 @@ fn a_refused_multi_takes_a_removal_back() {
         check_not_exists("/t", -1),
         create_if_not_exists("/t", CreateMode::Persistent),
     ];
-    // Types that stock decoders know: those of what the operations vary.
+    // Results use the types of the standard operations, which stock clients can decode.
     let kinds = [13, 13, 1, 1, 2, 2, 2, 2, 13, 1];
     assert_eq!(multi(&mut server, one, &ops), kinds.map(|kind| (kind, Code::OK)));
     assert_eq!(stat_of(&mut server, one, "/t").num_children, 0);
@@ -392,12 +392,12 @@ fn a_stat_is_checked_as_it_will_be() {
         let result = (reader.i32().unwrap(), reader.bool().unwrap(), Code(reader.i32().unwrap()));
         assert_eq!(result, if *held { (13, false, Code::OK) } else { (-1, false, Code::BAD_VERSION) });
     }
-    assert_eq!(stat_of(&mut server, one, "/s"), will, "and so it was");
+    assert_eq!(stat_of(&mut server, one, "/s"), will, "the applied Stat equals the proposed one");
     assert_eq!(server.err(one, &check_stat("/s", 1, will)), Code::OK);
     wrong.iter().for_each(|stat| assert_eq!(server.err(one, &check_stat("/s", -1, *stat)), Code::BAD_VERSION));
 }
 
-/// Names of a page, and whether there are more.
+/// Returns the names on a page, and whether there are more.
 fn page(server: &mut Server, client: Client, after: &str, names_max: i32, bytes_max: i32) -> (Vec<String>, bool) {
     let page = Page { path: "/d".into(), after: after.into(), names_max, bytes_max, watch: false };
     let (header, body) = server.call(client, &Request::Extension(Extension::ChildrenPage(page)));
@@ -419,7 +419,7 @@ fn pages_show_every_child_once_and_in_order() {
     let paths: Vec<String> = all.iter().map(|name| format!("/d/{name}")).collect();
     let ops: Vec<Request<'_>> = paths.iter().rev().map(|path| create(path)).collect();
     multi(&mut server, one, &ops);
-    // Eight bytes a name: by count, by bytes, whichever comes first; one name at least.
+    // Each name takes eight bytes. A page ends at the count or byte limit, whichever comes first, and has at least one name.
     for (names_max, bytes_max, expected) in [(7, 0, 7), (0, 50, 6), (7, 50, 6), (0, 1, 1), (0, 0, 500), (500, 0, 500), (499, 4000, 499)] {
         let (mut seen, mut pages): (Vec<String>, usize) = (Vec::new(), 0);
         loop {
@@ -434,7 +434,7 @@ fn pages_show_every_child_once_and_in_order() {
         }
         assert_eq!((seen, pages), (all.clone(), 500usize.div_ceil(expected)), "{names_max} {bytes_max}");
     }
-    // The name to go on from need not be there any more.
+    // The name to continue from need not exist any more.
     server.call(one, &delete("/d/n100"));
     assert_eq!(page(&mut server, one, "n100", 1, 0), (vec!["n101".into()], true));
     assert_eq!(page(&mut server, one, "zzz", 1, 0), (vec![], false));

@@ -1,4 +1,4 @@
-//! Tokens that are looked at elsewhere: what waits for them, and what becomes of connections that do not.
+//! Tests of asynchronous Kerberos token verification: which requests wait for it, and what happens if the connection closes first.
 
 use super::super::kerberos::{FIRST_BYTE, Step};
 use super::*;
@@ -24,9 +24,9 @@ impl Server {
         self.shards[client.shard].receive(client.conn, &frame);
     }
 
-    /// What comes of the oldest token that was asked about. Whether the exchange goes on.
+    /// Completes the oldest pending token with `step`. Returns whether the exchange continues.
     fn step(&mut self, step: Step) -> bool {
-        let (client, _) = self.tokens.pop_front().expect("one is waiting");
+        let (client, _) = self.tokens.pop_front().expect("a token is pending");
         let goes_on = self.shards[client.shard].kerberos_step(client.conn, step);
         self.settle();
         goes_on
@@ -41,13 +41,13 @@ fn requests_behind_a_token_count_for_whom_it_shows() {
     server.send(client, 2, &Request::WhoAmI);
     server.settle();
     assert_eq!(server.tokens[0].1, [FIRST_BYTE, 7]);
-    // Nobody else waits.
+    // Other connections do not wait.
     assert_eq!((server.frames(client).len(), server.err(other, &create("/a"))), (0, Code::OK));
     assert!(server.step(Step::Say(b"offer".to_vec())));
     let frames = server.frames(client);
     assert_eq!(frames.iter().map(|frame| (frame.0.xid, frame.0.err)).collect::<Vec<_>>(), [(1, Code::OK), (2, Code::OK)]);
     assert!(!String::from_utf8_lossy(&frames[1].1).contains("alice"));
-    // The next one needs no first byte.
+    // Later tokens need not start with the GSSAPI marker byte.
     server.say_token(client, 3, &[]);
     server.send(client, 4, &Request::WhoAmI);
     server.settle();

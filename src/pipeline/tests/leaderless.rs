@@ -1,5 +1,4 @@
-//! Stories about reads that wait for proof, and about clients of a server that has no leader. Refuses to elect one: `zab` and the
-//! simulator do.
+//! Tests of linearizable reads, and of clients of a server without a leader. Elections are tested in `zab` and the simulator.
 
 use super::*;
 use crate::pipeline::message::Down;
@@ -21,10 +20,10 @@ fn a_strict_read_waits_for_a_barrier() {
     turn(&mut server);
     server.send(one, 7, &get("/zookeeper", false));
     server.act();
-    assert!(server.frames(one).is_empty(), "nobody has said yet that nothing is missing");
+    assert!(server.frames(one).is_empty(), "the barrier is not confirmed yet");
     server.settle();
     let frames = server.frames(one);
-    assert_eq!(frames.iter().map(|f| (f.0.xid, f.0.err)).collect::<Vec<_>>(), [(7, Code::OK)], "nobody waits for the barrier itself");
+    assert_eq!(frames.iter().map(|f| (f.0.xid, f.0.err)).collect::<Vec<_>>(), [(7, Code::OK)], "the barrier has no response of its own");
     assert_eq!(server.shards[0].figures().outstanding, 0);
 }
 
@@ -39,10 +38,10 @@ fn what_comes_in_one_turn_shares_a_barrier() {
     assert_eq!(outstanding(&server), 3, "two reads behind one barrier");
     turn(&mut server);
     server.send(one, 3, &get("/zookeeper", false));
-    assert_eq!(outstanding(&server), 5, "what comes later needs another one");
+    assert_eq!(outstanding(&server), 5, "a later read needs another barrier");
     server.settle();
     assert_eq!(server.frames(one).iter().map(|f| f.0.xid).collect::<Vec<_>>(), [1, 2, 3]);
-    // Order is kept with writes too, and signs of life wait for nothing.
+    // Order is also kept relative to writes, and pings need no barrier.
     turn(&mut server);
     server.send(one, 4, &Request::Ping);
     server.act();
@@ -58,7 +57,7 @@ fn what_comes_in_one_turn_shares_a_barrier() {
 
 #[test]
 fn without_a_leader_nobody_shakes_hands_and_operators_are_answered() {
-    // The Node of this server leads and has told nobody so.
+    // The sequencer is the leader but has not notified the shards.
     let word_argument = |word, _: &[u8]| (word == *b"ruok").then_some(0);
     let replica = ReplicaConfig { alone: false, word_argument, ..ReplicaConfig::default() };
     let mut server = Server::with(Setup { replica, ..Setup::default() });
@@ -69,7 +68,7 @@ fn without_a_leader_nobody_shakes_hands_and_operators_are_answered() {
     let refused = server.open(0);
     server.shards[0].receive(refused.conn, &handshake);
     server.act();
-    assert!(server.is_closed(refused) && server.take_received(refused).is_empty(), "closed without a word");
+    assert!(server.is_closed(refused) && server.take_received(refused).is_empty(), "closed without a response");
     let operator = server.open(0);
     server.shards[0].receive(operator.conn, b"ruok");
     server.act();
@@ -118,7 +117,7 @@ fn without_a_leader_those_who_only_read_are_served() {
     server.act();
     let answers: Vec<_> = server.frames(reader).iter().map(|f| (f.0.xid, f.0.err)).collect();
     assert_eq!(answers, [(1, Code::OK), (2, Code::NOT_READ_ONLY), (3, Code::NOT_READ_ONLY), (4, Code::NO_NODE)]);
-    // Who says nothing is not kept.
+    // An idle client is closed.
     let (silent, _) = shake(&mut server, 0, &[0; 16], Some(true));
     for now_ms in [4000, 8000] {
         server.shards[0].begin_turn(now_ms * 1000);
@@ -127,7 +126,7 @@ fn without_a_leader_those_who_only_read_are_served() {
         server.act();
     }
     assert!(server.is_closed(silent) && !server.is_closed(reader));
-    // A leader is there: everybody is better off with a session of all servers.
+    // Once there is a leader, read-only clients are disconnected so that they get global sessions.
     server.shards[0].down(Down::Route { number: 0, open: true });
     server.act();
     assert!(server.is_closed(reader));

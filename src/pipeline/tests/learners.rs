@@ -1,5 +1,5 @@
-//! What servers of a ZooKeeper make of our history: the same tree as ours, whatever was asked for; and what becomes of what they ask for.
-//! Their side is played by what follows a ZooKeeper when it is taken over.
+//! Tests of ZooKeeper learners: replaying the history gives them the same tree, and their requests complete correctly. The takeover
+//! follower plays the learner.
 
 use super::*;
 use crate::pipeline::committed::Committed;
@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
-/// One entry that is not for everybody.
+/// An ACL with a `world` entry and a `digest` entry, so not the open ACL.
 const CLOSED: &[u8] = b"\0\0\0\x02\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone\0\0\0\x01\0\0\0\x06digest\0\0\0\x03u:x";
 
 fn copy_of(view: &View) -> Tree {
@@ -24,7 +24,7 @@ fn copy_of(view: &View) -> Tree {
     read_streamed(&mut Input::new(&bytes[..])).unwrap()
 }
 
-/// Everything that clients can see of it, and who has which session.
+/// Returns everything that clients can observe in the tree, and the sessions.
 fn shown(tree: &Tree) -> (BTreeMap<String, String>, Vec<(i64, i32)>) {
     let node = |(path, node): (&str, &crate::zookeeper::FileNode)| {
         let acl = if node.acl == crate::zookeeper::FileAcl::OPEN { &[][..] } else { tree.acl(node.acl) };
@@ -36,7 +36,7 @@ fn shown(tree: &Tree) -> (BTreeMap<String, String>, Vec<(i64, i32)>) {
 fn follow(tree: &mut Tree, committed: &Committed) {
     for (txn, step) in committed.steps() {
         let deleted = step.changes.iter().filter(|change| change.kind == ChangeKind::Deleted).map(|change| committed.path(change));
-        let entry = entry(txn, deleted).expect("nothing here needs a new copy");
+        let entry = entry(txn, deleted).expect("no transaction here needs a new snapshot");
         let read = Txn::decode(&entry).unwrap();
         assert_eq!(read.zxid, txn.zxid.to_native());
         tree.apply(&read);
@@ -64,7 +64,7 @@ fn random_request<'r>(dice: &mut StdRng, path: &'r str) -> Request<'r> {
     }
 }
 
-/// Those that can stand in one.
+/// Encodes the requests that are allowed in a multi.
 fn as_multi(mut requests: Vec<Request<'_>>) -> Vec<u8> {
     requests.retain(|request| !matches!(request, Request::SetAcl { .. }));
     MultiOps::encode_ops(&requests)
@@ -125,18 +125,18 @@ fn they_hold_the_tree_that_we_hold() {
     (0..15).for_each(run);
 }
 
-// ---- by a link
+// ---- over a link
 
 const CONFIG: LearnersConfig = LearnersConfig { server: 1, shard: 1, boot: 1, ping_ms: 500, greeting_ms: 5000, silence_ms: 3000 };
-/// Chosen by the server that follows.
+/// A session id chosen by the learner.
 const SESSION: i64 = 0x0500_0000_0000_0001;
 const CREATE_SESSION: i32 = -10;
 
-/// A server of a ZooKeeper.
+/// A simulated ZooKeeper learner.
 struct Stock {
     link: ConnId,
     follower: Follower,
-    /// What it was told in answer: session, number, kind and result of transactions with a number, and other packets by kind.
+    /// Responses received: session, cxid, type and result of each transaction with a cxid, and the type of other packets.
     heard: Vec<(i64, i32, i32, i32)>,
 }
 
@@ -155,7 +155,7 @@ impl Stock {
         stock
     }
 
-    /// Both sides hear what the other one has said. Pings are answered by hand.
+    /// Delivers the pending packets in both directions. The test responds to pings itself.
     fn talk(&mut self, server: &mut Server) {
         let said = self.follower.outgoing();
         self.say(server, &said);
@@ -202,7 +202,7 @@ impl Stock {
             }
             let mut input = Input::new(rest);
             let packet = Packet::read(&mut input).unwrap();
-            // The tree comes beside the bytes here.
+            // Here the tree is passed separately from the byte stream.
             self.follower.take(packet).unwrap();
             rest = &rest[input.offset() as usize..];
         }
@@ -225,7 +225,7 @@ impl Stock {
         server.learners.as_mut().unwrap().take(self.link, Said::Revalidate { session, timeout_ms: 4000 });
     }
 
-    /// What it was told since the last time.
+    /// Takes the responses received since the last call.
     fn answers(&mut self, server: &mut Server) -> Vec<(i64, i32, i32, i32)> {
         self.talk(server);
         assert_eq!(shown(self.follower.tree()), shown(&copy_of(server.shards[0].state())));
@@ -251,7 +251,7 @@ fn every_request_is_answered_by_a_transaction() {
     stock.ask(&mut server, SESSION, 2, &create("/e/x"));
     stock.ask(&mut server, SESSION, 3, &Request::Sync { path: "/".into() });
     stock.ask(&mut server, SESSION, 4, &set("/e", 0));
-    // What no ZooKeeper asks for, and what makes no sense.
+    // Requests that no ZooKeeper sends, and malformed ones.
     stock.ask_raw(&mut server, SESSION, 5, opcode::RECONFIG, &[]);
     stock.ask_raw(&mut server, SESSION, 6, opcode::SET_DATA, &[1]);
     let wanted = [
@@ -276,7 +276,7 @@ fn a_session_belongs_to_who_has_taken_it_up_last() {
     let (mut server, mut stock) = followed();
     stock.ask_raw(&mut server, SESSION, 0, CREATE_SESSION, &4000i32.to_be_bytes());
     stock.answers(&mut server);
-    // It goes to a client of ours, and what comes by its old connection is refused. So is a sync, which is answered all the same.
+    // The session moves to a direct client, and requests on its old connection are rejected. So is a sync, which still gets a response.
     let (client, session) = server.connect(0, SESSION, password(SESSION));
     assert_eq!(session, SESSION);
     stock.answers(&mut server);
@@ -285,7 +285,7 @@ fn a_session_belongs_to_who_has_taken_it_up_last() {
     let moved = -118;
     assert_eq!(stock.answers(&mut server), [(SESSION, 9, -1, moved), (0, 0, SYNC, 0)]);
     assert_eq!(server.err(client, &get("/late", false)), Code::NO_NODE);
-    // And back.
+    // The session moves back.
     stock.revalidate(&mut server, SESSION);
     stock.revalidate(&mut server, 77);
     let answers: Vec<_> = stock.answers(&mut server).into_iter().filter(|answer| answer.2 == REVALIDATE).collect();
@@ -320,13 +320,13 @@ fn links_end_with_a_leadership_and_with_silence() {
     assert_eq!(stock.follower.phase(), Phase::Apart);
     let link = server.learners.as_mut().unwrap().accept("127.0.0.1:5000".into());
     server.learners.as_mut().unwrap().take(link, Said::Info { server: 5, observes: true, epoch: 0 });
-    assert!(server.learners.as_ref().unwrap().is_empty(), "nobody is let in who would follow no leader");
+    assert!(server.learners.as_ref().unwrap().is_empty(), "no learner is accepted without a leader");
     let (mut server, _) = followed();
     server.wait(3500);
     assert!(server.learners.as_ref().unwrap().is_empty());
 }
 
-/// Behind what it has it would take up our history, and have both after its next start.
+/// A learner that is ahead would append this history to its own, and have both after its next restart.
 #[test]
 fn a_server_with_data_from_elsewhere_is_refused() {
     let (mut server, _) = followed();
@@ -356,7 +356,7 @@ fn whoever_cannot_be_told_gets_a_new_copy() {
     assert_eq!(stock.follower.phase(), Phase::Apart, "an epoch cannot begin in the middle");
 }
 
-/// Its word is taken for who its clients are, and for nothing else.
+/// A learner is trusted for its clients' identities and for nothing else.
 #[test]
 fn whatever_a_server_says_clients_of_ours_go_on() {
     let dice = &mut StdRng::seed_from_u64(7);
@@ -377,7 +377,7 @@ fn whatever_a_server_says_clients_of_ours_go_on() {
                 stock.ask(&mut server, session, cxid, if dice.random_bool(0.3) { &multi } else { &request });
             }
             5 | 6 => stock.ask_raw(&mut server, session, 0, CREATE_SESSION, &dice.random_range(-9..9000i32).to_be_bytes()),
-            // Whoever knows a session may take it up.
+            // Any learner that knows a session id can resume it.
             7 if session != ours => stock.revalidate(&mut server, session),
             _ => {
                 let record: Vec<u8> = (0..dice.random_range(0..30)).map(|_| dice.random_range(0..4)).collect();

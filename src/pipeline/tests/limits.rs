@@ -1,4 +1,4 @@
-//! Stories about limits of the whole server: requests in progress, connections. Refuses to repeat those of one shard (`bounds`).
+//! Tests of server-wide limits on outstanding requests and connections. Per-shard limits are tested in `bounds`.
 
 use super::*;
 
@@ -12,14 +12,14 @@ fn beyond_the_limit_a_connection_with_requests_in_progress_is_not_read_on() {
     }
     server.send(two, 0, &create("/b0"));
     server.send(two, 1, &create("/b1"));
-    // Three of the first; of the second one, because it had none.
+    // Three requests of the first client, and one of the second because it had none pending.
     assert_eq!(server.shards[0].figures().outstanding, 4);
     server.shards[1].set_outstanding_elsewhere(4);
     let three = server.session(1);
     server.settle();
     let errs = |frames: Vec<Frame>| frames.iter().map(|frame| frame.0.err).collect::<Vec<_>>();
     assert_eq!((errs(server.frames(one)), errs(server.frames(two))), (vec![Code::OK; 10], vec![Code::OK; 2]));
-    // What other shards have in progress counts too.
+    // Outstanding requests on other shards count too.
     server.shards[1].set_outstanding_elsewhere(3);
     server.send(three, 0, &create("/c0"));
     server.send(three, 1, &create("/c1"));
@@ -36,7 +36,7 @@ fn connections_are_counted_by_address_and_in_all() {
         |peer: &str, from_address, total| server.shards[0].accept(peer.parse().unwrap(), Census { from_address, total }, [0; 16]).is_some();
     assert!(accepted("10.0.0.1:1", 1, 4));
     assert!(!accepted("10.0.0.1:1", 2, 4), "the third from one address");
-    assert!(!accepted("10.0.0.2:1", 0, 5), "the sixth in all");
+    assert!(!accepted("10.0.0.2:1", 0, 5), "the sixth in total");
     assert!(accepted("127.0.0.1:1", 4, 4) && accepted("[::1]:1", 4, 4) && accepted("[::ffff:127.0.0.1]:1", 4, 4), "loopback is exempt");
     assert_eq!(server.shards[0].figures().connections_rejected, 2);
     let strict = ReplicaConfig { loopback_exempt: false, ..replica };

@@ -1,4 +1,4 @@
-//! Stories of sessions that only their server knows. What follows for several servers the simulator tells.
+//! Tests of local sessions on one server. The simulator covers ensembles.
 
 use super::*;
 use crate::pipeline::message::Down;
@@ -7,7 +7,7 @@ fn server(upgrading: bool) -> Server {
     let replica = ReplicaConfig { alone: false, local_sessions: true, ..ReplicaConfig::default() };
     let local = LocalConfig { enabled: true, upgrading, sessions_max: 3 };
     let mut server = Server::with(Setup { replica, local, ..Setup::default() });
-    // The Node of this server leads and has told nobody so.
+    // The sequencer is the leader but has not notified the shards.
     server.shards.iter_mut().for_each(|shard| shard.down(Down::Route { number: 0, open: true }));
     server
 }
@@ -37,10 +37,10 @@ fn something_ephemeral_makes_it_everybodys_in_order() {
     server.settle();
     let answers: Vec<_> = server.frames(one).iter().map(|frame| (frame.0.xid, frame.0.err)).collect();
     assert_eq!(answers, [10, 11, 12, 13].map(|xid| (xid, Code::OK)));
-    let known = server.pipeline.tree().state().session(session).expect("everybody knows it");
+    let known = server.pipeline.tree().state().session(session).expect("the session is global");
     assert_eq!((known.ephemeral_count(), known.timeout_ms, known.password), (2, 5000, [1; 16]));
     assert_eq!(local_sessions(&server), 0);
-    // Asked for at once, the end of the session waits for what was made of it.
+    // A closeSession pipelined behind an upgrade waits for it.
     let two = server.session(1);
     server.send(two, 1, &create_as("/g", CreateMode::Ephemeral));
     server.send(two, 2, &Request::CloseSession);
@@ -73,7 +73,7 @@ fn it_moves_between_connections_of_its_server() {
     assert_eq!((moved, server.is_closed(one), local_sessions(&server)), (session, true, 1));
     assert_eq!(server.err(two, &create_as("/e", CreateMode::Ephemeral)), Code::OK);
     let (three, moved) = server.connect(0, session, [1; 16]);
-    assert_eq!((moved, server.is_closed(two)), (session, true), "as any other session");
+    assert_eq!((moved, server.is_closed(two)), (session, true), "a local session moves like any other");
     assert_eq!(server.err(three, &get("/e", false)), Code::OK);
 }
 

@@ -1,4 +1,4 @@
-//! Who is in the ensemble: written down by its first leader, changed by clients, in ZooKeeper's order of checks.
+//! Tests of the membership: the first leader logs it, and clients change it subject to ZooKeeper's checks in ZooKeeper's order.
 
 use super::*;
 use crate::members::Members;
@@ -20,7 +20,7 @@ fn wanted<'a>(members: &'a str, version: i64) -> Request<'a> {
     Request::Reconfig(Reconfig { joining: None, leaving: None, members: Some(members.into()), version })
 }
 
-/// Joining and leaving.
+/// Builds an incremental reconfig with joining and leaving servers.
 fn changed<'a>(joining: &'a str, leaving: &'a str) -> Request<'a> {
     Request::Reconfig(Reconfig { joining: Some(joining.into()), leaving: Some(leaving.into()), members: None, version: -1 })
 }
@@ -79,10 +79,10 @@ fn changes_are_checked_in_order_and_shown() {
     let (header, body) = server.call(operator, &wanted(moved, 0x1_0000_0001));
     assert_eq!(header.err, Code::OK);
     let (text, stat) = data_and_stat(&body);
-    // The answer comes with a transaction of its own, behind the list.
+    // The response comes with a separate transaction after the membership.
     assert_eq!((text.as_str(), stat.mzxid as u64), (format!("{moved}\nversion={:x}", header.zxid - 1).as_str(), header.zxid as u64 - 1));
     assert_eq!(server.list(anybody), (text, stat));
-    // An observer takes no part in a quorum, so it need not be there yet.
+    // An observer is not part of any quorum, so it need not be connected yet.
     assert_eq!(server.err(operator, &changed("server.2=c:1:2:observer;9", "")), Code::OK);
     assert!(server.list(anybody).0.contains("\nserver.2=c:1:2:observer;0.0.0.0:9\n"));
 }

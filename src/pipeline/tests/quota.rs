@@ -1,4 +1,4 @@
-//! Stories about quotas: what is refused, in which order, and that writes in flight count.
+//! Tests of quotas: which writes are rejected, the order of checks, and the accounting of writes in flight.
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn hard_limits_refuse_and_soft_ones_do_not() {
     assert_eq!(server.err(one, &create_as("/q/b", CreateMode::Ephemeral)), Code::OK);
     assert_eq!(stats(&mut server, one), "count=3,bytes=2");
     assert_eq!(server.err(one, &create("/q/c")), Code::QUOTA_EXCEEDED);
-    // The order: existence before the quota, the quota before the version.
+    // Existence is checked before the quota, and the quota before the version.
     assert_eq!(server.err(one, &create("/q/a")), Code::NODE_EXISTS);
     assert_eq!(server.err(one, &set("/q/a", -1)), Code::OK);
     assert_eq!(stats(&mut server, one), "count=3,bytes=4");
@@ -71,7 +71,7 @@ fn writes_in_flight_count() {
     let errs: Vec<Code> = server.frames(one).iter().map(|frame| frame.0.err).collect();
     assert_eq!(errs, [Code::OK, Code::OK, Code::QUOTA_EXCEEDED, Code::OK, Code::OK]);
     assert_eq!(stats(&mut server, one), "count=3,bytes=2");
-    // All or nothing, and what a refused multi had planned is forgotten.
+    // A multi is atomic, and the growth planned by a failed one is discarded.
     let raw = MultiOps::encode_ops(&[delete("/q/b"), create("/q/b2"), create("/q/b3")]);
     server.call(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
     let raw = MultiOps::encode_ops(&[delete("/q/b"), create("/q/b2")]);
@@ -80,7 +80,7 @@ fn writes_in_flight_count() {
     assert_eq!(stats(&mut server, one), "count=3,bytes=2");
 }
 
-/// The node with the sums is made anew whenever they change, also while it is somebody's parent.
+/// The stats node is rebuilt whenever usage changes, even while it has children.
 #[test]
 fn the_sums_of_a_quota_may_have_children_that_they_count() {
     let mut server = Server::new();

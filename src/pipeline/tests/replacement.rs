@@ -1,4 +1,4 @@
-//! Another tree in the place of everything, laid down in parts by an operator.
+//! Tests of replacing the whole tree with one that an operator has uploaded in parts.
 
 use super::*;
 use crate::pipeline::digest;
@@ -19,7 +19,7 @@ fn become_super(server: &mut Server, client: Client) {
     assert_eq!(server.err(client, &credentials), Code::OK);
 }
 
-/// The tree as it is now, as a snapshot has it.
+/// Returns the current tree in snapshot format.
 fn snapshot(server: &Server) -> Vec<u8> {
     let (mut walk, mut records) = (Walk::new(server.pipeline.tree().view().clone()), Vec::new());
     while walk.write(records.len() + 1, &mut records) {}
@@ -57,7 +57,7 @@ fn everything_is_what_it_was_and_nobody_has_a_session() {
     assert!(["/later", "/held", PARTS].iter().all(|path| now.find(path).is_none()));
     assert_eq!((now.session_count(), now.ephemeral_count(), now.applied()), (0, 0, header.zxid.into()));
     assert_eq!(now.digest(), now.digest().map(|_| now.compute_digest()));
-    // The next client finds it, too.
+    // A new client sees the new tree too.
     let reader = server.session(0);
     assert_eq!(server.err(reader, &get("/a/b", false)), Code::OK);
     assert_eq!(server.err(reader, &create("/a/c")), Code::OK);
@@ -75,7 +75,7 @@ fn what_makes_no_sense_changes_nothing() {
     let count = server.pipeline.tree().view().node_count();
     assert_eq!(server.err(operator, &REPLACE), Code::BAD_ARGUMENTS);
     assert_eq!(server.pipeline.tree().view().node_count(), count);
-    // What others have laid down does not count.
+    // Parts uploaded by other sessions are ignored.
     become_super(&mut server, stranger);
     assert_eq!(server.err(stranger, &REPLACE), Code::BAD_ARGUMENTS);
     assert!(!server.is_closed(stranger) && !server.is_closed(operator));

@@ -1,4 +1,4 @@
-//! What a shard keeps for operators: what requests cost, which were slow, where the time of writes went, and who watches.
+//! Tests of a shard's diagnostics: request costs, slow requests, write stage latencies and watch samples.
 
 use super::*;
 use crate::timing::Stage;
@@ -24,7 +24,7 @@ fn a_dear_read_is_seen_with_its_price_and_its_time() {
     let asked: Vec<_> = samples.iter().map(|sample| (sample.operation, sample.path.as_str(), sample.work > 300_000)).collect();
     assert_eq!(asked, [(Operation::GetChildren, "/big", true), (Operation::GetData, "/big", false)]);
     let slow: Vec<_> = slowest.iter().map(|slow| (slow.operation, slow.path.as_str(), slow.left_us - slow.came_us)).collect();
-    assert_eq!(slow, [(Operation::GetChildren, "/big", 700)], "the other one has cost nothing to speak of");
+    assert_eq!(slow, [(Operation::GetChildren, "/big", 700)], "the other read is too cheap to be kept");
 }
 
 #[test]

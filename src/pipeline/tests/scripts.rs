@@ -1,5 +1,5 @@
-//! Random scripts of changes of a small tree, many of them in flight at once, against a set of paths: every answer must be
-//! the one that the set gives. What prepare has promised and apply cannot keep is a panic there.
+//! Runs random scripts of pipelined changes on a small tree, and compares every response with a model made of a set of paths. A transaction
+//! that passes `prepare` but cannot be applied panics.
 
 use super::*;
 use crate::wire::extension::Extension;
@@ -19,7 +19,7 @@ enum Step {
     CheckNotExists(String),
 }
 
-/// Paths, and whether they are ephemeral.
+/// The model: each path, and whether it is ephemeral.
 type Tree = BTreeMap<String, bool>;
 
 impl Step {
@@ -53,7 +53,7 @@ impl Step {
         }
     }
 
-    /// What the answer must be, and what becomes of the tree.
+    /// Applies the step to the model and returns the expected result.
     fn play(&self, tree: &mut Tree) -> Code {
         let below = |tree: &Tree, path: &str| tree.keys().filter(|p| p.strip_prefix(path).is_some_and(|r| r.starts_with('/'))).count();
         match self {
@@ -92,7 +92,7 @@ impl Step {
     }
 }
 
-/// A multi's answers: as if one by one, until one fails and takes all back.
+/// Returns the expected results of a multi: its steps run in order until one fails and rolls all back.
 fn play_multi(steps: &[Step], tree: &mut Tree) -> Vec<Code> {
     let (mut wanted, before) = (Vec::new(), tree.clone());
     for step in steps {

@@ -1,5 +1,5 @@
-//! Stories of sessions and connections where servers for ZooKeeper's clients go wrong: requests that come too late, replies
-//! that may overtake, numbers that look reserved. Refuses to repeat what the interop tests show on a socket.
+//! Tests of session and connection edge cases: late requests, responses that may overtake others, and numbers that look reserved. They
+//! complement the interop tests, which use real sockets.
 
 use super::*;
 use crate::wire::request::opcode;
@@ -8,7 +8,7 @@ use crate::wire::request::opcode;
 fn a_request_of_a_session_that_is_gone_closes_its_connection() {
     let mut server = Server::new();
     let one = server.session(1);
-    // Silence ends the session, and only the pipeline's core has heard of it when the next write arrives.
+    // The session times out, and only the pipeline's core knows that when the next write arrives.
     for _ in 0..10 {
         server.pass(600);
         server.prepare();
@@ -28,13 +28,13 @@ fn writes_of_a_session_that_has_moved_are_dropped_and_never_refused() {
     let mut server = Server::new();
     let (old, session) = server.connect(1, 0, [0; 16]);
     server.call(old, &create_as("/mine", CreateMode::Ephemeral));
-    // The pipeline hears of the new connection first: shard 0 is asked before shard 1.
+    // The pipeline sees the new connection first, because shard 0 is read before shard 1.
     let raw = MultiOps::encode_ops(&[set("/mine", 0)]);
     server.send(old, 3, &set("/mine", 0));
     server.send(old, 4, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
     let (new, moved) = server.connect(0, session, [2; 16]);
     assert_eq!((moved, server.is_closed(old), server.frames(old).len()), (session, true, 0));
-    assert_eq!(server.err(new, &set("/mine", 0)), Code::OK, "neither write was made");
+    assert_eq!(server.err(new, &set("/mine", 0)), Code::OK, "neither write was executed");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn an_identity_counts_from_the_request_behind_it() {
     server.call(one, &Request::Auth { scheme: "digest".into(), credentials: Some(b"u:p") });
     let acl = crate::wire::request::AclList::from_encoded(b"\0\0\0\x01\0\0\0\x1f\0\0\0\x04auth\0\0\0\0").unwrap();
     server.call(one, &Request::Create(Create { path: "/mine".into(), data: None, acl, mode: CreateMode::Persistent }));
-    // In one go: a write that is not allowed yet, the identity, a write that is.
+    // Pipelined: a write that is not yet allowed, the auth packet, and a write that is allowed.
     server.send(two, 1, &set("/mine", -1));
     server.send(two, -4, &Request::Auth { scheme: "digest".into(), credentials: Some(b"u:p") });
     server.send(two, 2, &set("/mine", -1));
@@ -71,7 +71,7 @@ fn a_ping_that_waits_keeps_its_session_alive() {
     let mut server = Server::new();
     let one = server.session(0);
     server.send(one, 1, &create("/slow"));
-    // Proposed, and the disk takes its time: nothing is committed for six seconds, the session has five.
+    // The disk is slow: nothing commits for six seconds, and the session timeout is five.
     server.prepare();
     for second in 1..=6 {
         if second == 3 {
@@ -81,7 +81,7 @@ fn a_ping_that_waits_keeps_its_session_alive() {
         server.prepare();
     }
     server.act();
-    assert!(!server.is_closed(one) && server.frames(one).is_empty(), "the ping waits for its turn");
+    assert!(!server.is_closed(one) && server.frames(one).is_empty(), "the ping waits behind the write");
     server.settle();
     assert_eq!(server.frames(one).iter().map(|f| f.0.xid).collect::<Vec<_>>(), [1, -2]);
 }
@@ -152,7 +152,7 @@ fn the_clickhouse_client_gets_what_it_insists_on() {
     server.settle();
     let heads: Vec<_> = server.frames(one).iter().map(|f| (f.0.xid, f.0.zxid)).collect();
     let zxid = server.shards[0].applied().into();
-    assert_eq!(heads, [(-1, zxid), (2, zxid)], "it takes its last zxid from events too");
+    assert_eq!(heads, [(-1, zxid), (2, zxid)], "clients also take their last zxid from events");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn session_ids_are_positive_and_never_look_like_a_ttl() {
     }
 }
 
-/// Asks for a session, and does not wait for the answer.
+/// Requests a session without waiting for the response.
 fn shake(server: &mut Server, session: i64) -> Client {
     let (client, password) = (server.open(0), [1; 16]);
     let mut frame = Vec::new();
@@ -175,7 +175,7 @@ fn shake(server: &mut Server, session: i64) -> Client {
     client
 }
 
-/// Whoever has a session waits behind a few handshakes, not behind all.
+/// An established session waits behind a few handshakes, not behind all.
 #[test]
 fn few_handshakes_are_with_the_pipeline_at_once() {
     let mut server = Server::new();

@@ -1,4 +1,4 @@
-//! Stories of clients that ask for a lot of work or memory with little: they wait, or go, and the others are served meanwhile.
+//! Tests of small requests that cause much work or memory use: their clients are delayed or closed, and others are served meanwhile.
 
 use super::super::bounds::Bounds;
 use super::super::work;
@@ -18,14 +18,14 @@ fn set_large(path: &'static str, data: &'static [u8]) -> Request<'static> {
     Request::SetData { path: path.into(), data: Some(data), version: -1 }
 }
 
-/// Sends everything at once; nothing of the answers is read.
+/// Sends all requests at once, without reading any response.
 fn send_all(server: &mut Server, client: Client, requests: &[Request<'_>]) {
     let mut frames = Vec::new();
     (1..).zip(requests).for_each(|(xid, request)| request.encode_frame(xid, &mut frames));
     server.shards[client.shard].receive(client.conn, &frames);
 }
 
-/// What is ordered is committed and applied, and no client reads anything.
+/// Commits and applies all ordered writes while no client reads.
 fn commit_unread(server: &mut Server) {
     for _ in 0..3 {
         server.prepare();
@@ -86,7 +86,7 @@ fn who_has_had_much_in_a_turn_waits_for_the_next() {
     assert!(server.shards[0].is_stalled());
     send_all(&mut server, one, &[get("/none", false)]);
     let small = server.shards[0].take_output(one.conn);
-    assert!(!small.is_empty(), "a small request is answered in the same turn");
+    assert!(!small.is_empty(), "a small request completes in the same iteration");
     server.shards[0].sent(one.conn, small);
     server.settle();
     assert!(greedy.iter().all(|client| server.frames(*client).len() == 1));
@@ -140,7 +140,10 @@ fn passwords_of_the_super_user_are_tried_once_per_second() {
     server.send(one, 2, &auth(b"root:other"));
     server.send(two, 2, &auth(b"root:right"));
     server.settle();
-    assert!(server.frames(one).is_empty() && server.frames(two).is_empty(), "both wait, so that waiting says nothing");
+    assert!(
+        server.frames(one).is_empty() && server.frames(two).is_empty(),
+        "both wait, so the delay does not reveal which password is correct"
+    );
     let three = server.session(0);
     assert_eq!(server.err(three, &auth(b"bob:right")), Code::OK);
     assert_eq!(server.shards[0].wake_ms(), Some(1000));
@@ -189,7 +192,7 @@ fn an_address_has_its_share_of_sessions() {
     assert!(is_taken(&mut server, "127.0.0.1:7"));
 }
 
-/// A setWatches with these data watches.
+/// Builds a setWatches with these data watches.
 fn watch_again(paths: &[String], seen: i64) -> Vec<u8> {
     let mut body = seen.to_be_bytes().to_vec();
     body.extend_from_slice(&(paths.len() as i32).to_be_bytes());
@@ -209,7 +212,7 @@ fn many_watches_are_set_again_in_pieces() {
     send_all(&mut server, one, &[Request::decode(opcode::SET_WATCHES, &body).unwrap(), get("/a", false)]);
     assert!(server.shards[0].is_stalled());
     send_all(&mut server, two, &[get("/a", false)]);
-    assert!(!server.shards[0].take_output(two.conn).is_empty(), "others are served between the pieces");
+    assert!(!server.shards[0].take_output(two.conn).is_empty(), "other clients are served between chunks");
     (0..12).for_each(|_| server.settle());
     let frames = server.frames(one);
     assert_eq!((frames.len(), frames[10_000].0.xid, frames[10_001].0.xid), (10_002, 1, 2));
@@ -272,7 +275,7 @@ fn a_client_of_keeper_gets_its_form_of_errors() {
     assert_eq!(first(&server.call(keeper, &request).1), (opcode::GET_CHILDREN2, false, Code::OK, 2));
 }
 
-/// Every node that a write touches was in its price, whatever stands in it.
+/// The cost of any write covers every node that it changes.
 #[test]
 fn no_write_does_more_than_it_was_charged_for() {
     let mut server = Server::new();
@@ -325,7 +328,7 @@ fn others_write_between_the_ends_of_large_sessions() {
     for owner in owners {
         server.large_step(owner, &Request::Multi(MultiOps::from_encoded(&ops).unwrap()));
     }
-    // Both are last heard from at the same time.
+    // Both sessions are last active at the same time.
     owners.into_iter().for_each(|owner| drop(server.call(owner, &get("/", false))));
     let (other, mut between) = (server.session(1), 0);
     while server.shards[1].state().ephemeral_count() > 0 {

@@ -1,5 +1,4 @@
-//! Stories of what surprises those who write a server for ZooKeeper's clients.
-//! Refuses to repeat what the interop tests say with a client that we did not write.
+//! Tests of surprising ZooKeeper behaviour that clients depend on. They complement the interop tests, which use third-party clients.
 
 use super::*;
 use crate::tree::View;
@@ -9,7 +8,7 @@ use crate::wire::record::event;
 use crate::wire::request::AclList;
 use std::sync::Arc;
 
-/// Kind and path of the events among frames.
+/// Returns the type and path of each watch event among the frames.
 fn events(frames: &[Frame]) -> Vec<(i32, String)> {
     let event = |body: &[u8]| {
         let mut reader = Reader::new(body);
@@ -38,7 +37,7 @@ fn persistent_watches_stay_and_recursive_ones_see_below() {
     }
     let (created, deleted, changed, children) =
         (event::NODE_CREATED, event::NODE_DELETED, event::NODE_DATA_CHANGED, event::NODE_CHILDREN_CHANGED);
-    // The recursive watch tells of the child; that the parent's children changed is from the other one alone.
+    // The recursive watch reports the child. The parent's children-changed event comes only from the other watch.
     let expected = [(created, "/w/x"), (children, "/w"), (changed, "/w/x"), (changed, "/w"), (deleted, "/w/x"), (children, "/w")];
     assert_eq!(events(&server.frames(watcher)), expected.map(|(kind, path)| event_of(kind, path)));
     let any = 3;
@@ -71,7 +70,7 @@ fn names_of_ephemerals_identities_and_descendants() {
     let mut reader = Reader::new(&body);
     assert_eq!((reader.i32(), reader.utf8(), reader.utf8()), (Ok(2), Ok("/a"), Ok("/ab")));
     let (_, body) = server.call(one, &Request::GetAllChildrenNumber { path: "/".into() });
-    assert_eq!(Reader::new(&body).i32(), Ok(6), "all but the root: three of ours, three of the system's");
+    assert_eq!(Reader::new(&body).i32(), Ok(6), "all but the root: three test nodes and three system nodes");
     server.call(one, &Request::Auth { scheme: "digest".into(), credentials: Some(b"bob:secret") });
     let (_, body) = server.call(one, &Request::WhoAmI);
     let mut reader = Reader::new(&body);
@@ -108,7 +107,7 @@ fn loaded(records: &[u8]) -> State {
     loader.finish().unwrap()
 }
 
-/// The first state, but as if 2^31 children of the root had been created before.
+/// Returns the initial state, as if 2^31 children of the root had already been created.
 fn worn_root() -> State {
     let mut records = snapshot(State::new(false).publish());
     let (node, creates_at) = (3, 4 + 1 + 64);
@@ -128,7 +127,7 @@ fn sequence_numbers_end_in_an_error() {
     assert_eq!(server.err(one, &create("/plain")), Code::OK);
 }
 
-/// The results of a write multi that went through: type and record of each.
+/// Returns the type and record of each result of a successful multi.
 fn results(body: &[u8]) -> Vec<i32> {
     let mut reader = Reader::new(body);
     let mut kinds = Vec::new();
@@ -224,7 +223,7 @@ fn a_time_to_live_belongs_to_its_opcode_and_flag() {
     assert_eq!(server.err(one, &get("/t", false)), Code::NO_NODE);
 }
 
-/// A history in which a TTL node was made.
+/// Returns a state that contains a TTL node.
 fn with_ttl_node() -> State {
     let mut server = Server::new();
     let one = server.session(0);
@@ -239,10 +238,10 @@ fn ttl_nodes_outlive_the_switch_that_made_them() {
     let prepare = PrepareConfig { extended_types_enabled: false, ..PrepareConfig::default() };
     let mut server = Server::with(Setup { prepare, state: with_ttl_node, ..Setup::default() });
     let one = server.session(0);
-    assert_eq!(server.err(one, &create("/t/child")), Code::OK, "its owner is no session");
+    assert_eq!(server.err(one, &create("/t/child")), Code::OK, "a TTL node is not ephemeral");
     let record = |path: &'static str| Create { path: path.into(), data: None, acl: OPEN_ACL, mode: CreateMode::Ttl };
     assert_eq!(server.err(one, &Request::CreateTtl(record("/new"), 100)), Code::UNIMPLEMENTED);
-    assert_eq!(server.err(one, &delete("/t/child")), Code::OK, "the connection is still there");
+    assert_eq!(server.err(one, &delete("/t/child")), Code::OK, "the connection is still open");
     assert_eq!(server.err(one, &get("/t", false)), Code::OK);
 }
 
@@ -252,7 +251,7 @@ fn a_ttl_node_in_use_is_not_taken_away() {
     let one = server.session(0);
     let record = Create { path: "/t".into(), data: None, acl: OPEN_ACL, mode: CreateMode::Ttl };
     server.call(one, &Request::CreateTtl(record, 1500));
-    // A write on its way, not applied yet, when the node is due.
+    // A write is in flight when the node becomes due.
     server.send(one, 7, &set("/t", 0));
     server.pass(2000);
     server.prepare();
@@ -322,8 +321,8 @@ fn watches_are_removed_by_their_kind() {
     let remove = |kind| Request::RemoveWatches { path: "/p".into(), kind };
     assert_eq!(server.err(one, &remove(recursive)), Code::NO_WATCHER);
     assert_eq!(server.err(one, &remove(persistent)), Code::OK);
-    assert_eq!(server.err(one, &check(children)), Code::NO_WATCHER, "it stood in both tables");
-    assert_eq!(server.err(one, &check(data)), Code::OK, "the one-shot watch is another");
+    assert_eq!(server.err(one, &check(children)), Code::NO_WATCHER, "the watch was in both tables");
+    assert_eq!(server.err(one, &check(data)), Code::OK, "the one-shot watch is separate");
     assert_eq!(server.err(one, &remove(data)), Code::OK);
     assert_eq!(server.err(one, &remove(3)), Code::NO_WATCHER);
     server.call(one, &set("/p", -1));
@@ -358,7 +357,7 @@ fn set_to<'a>(path: &'a str, data: &'a [u8]) -> Request<'a> {
     Request::SetData { path: path.into(), data: Some(data), version: -1 }
 }
 
-/// The tree moves on once per batch, and in between only where somebody would notice.
+/// The view advances once per batch, and within a batch only where a pending read would observe the difference.
 #[test]
 fn a_read_between_two_writes_of_one_batch_sees_the_first_only() {
     let mut server = Server::new();
@@ -371,13 +370,17 @@ fn a_read_between_two_writes_of_one_batch_sees_the_first_only() {
         server.send(one, round * 10 + 2, &set_to("/a", b"third"));
         server.send(one, round * 10 + 3, &get("/a", false));
         server.settle();
-        assert_eq!(server.batches().last().unwrap().header().count, if round == 0 { 4 } else { 3 }, "one batch has them all, and who asks");
+        assert_eq!(
+            server.batches().last().unwrap().header().count,
+            if round == 0 { 4 } else { 3 },
+            "one batch has all writes and the client's identity"
+        );
         let frames = server.frames(one);
         let data = |xid: i32| {
             let at = frames.iter().position(|f| f.0.xid == xid).unwrap();
             (at, Reader::new(&frames[at].1).buffer().unwrap().unwrap().to_vec())
         };
-        // Shard 0 is asked first, so the other client's write is the last of the three.
+        // Shard 0 is read first, so the other client's write is the last of the three.
         let ((first, before), (last, behind)) = (data(round * 10 + 1), data(round * 10 + 3));
         assert_eq!((&before[..], &behind[..]), (&b"first"[..], &b"second"[..]));
         assert_eq!(events(&frames), [event_of(event::NODE_DATA_CHANGED, "/a")], "the watch was set before the second write");
@@ -388,7 +391,7 @@ fn a_read_between_two_writes_of_one_batch_sees_the_first_only() {
     }
 }
 
-/// The answer to a sync is no transaction, and is due in the middle of a batch.
+/// A sync response has no transaction, and can be due in the middle of a batch.
 #[test]
 fn a_sync_behind_a_read_waits_for_it() {
     let mut server = Server::new();
@@ -407,7 +410,7 @@ fn a_sync_behind_a_read_waits_for_it() {
     assert_eq!(data, [&b"first"[..], b"first", b"second"]);
 }
 
-/// A batch is applied when it is committed, and a shard passes it later.
+/// The `State` applies a batch when it commits; a shard applies it later.
 #[test]
 fn a_watch_that_is_set_before_its_shard_passes_a_batch_hears_of_it() {
     let mut server = Server::new();
@@ -433,7 +436,7 @@ fn a_watch_that_is_set_before_its_shard_passes_a_batch_hears_of_it() {
     assert_eq!(events(&server.frames(two)), told);
 }
 
-/// A long list is written once for all who ask for it.
+/// A long child list is encoded once for all clients that request it.
 #[test]
 fn a_long_list_is_always_the_present_one() {
     let mut server = Server::new();
