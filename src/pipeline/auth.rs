@@ -1,6 +1,5 @@
-//! Who may do what: identities of a connection, the schemes that give them, and the one function that compares them
-//! with an access control list. Follows ZooKeeper's built-in schemes world, auth, digest, ip and super.
-//! Refuses to store lists or connections, and to decide anything but yes or no.
+//! ACL evaluation and validation, and the authentication of auth packets. Implements ZooKeeper's built-in schemes world, auth, digest, ip
+//! and super.
 
 use super::digest::{self, Algorithm};
 use super::identities::Identities;
@@ -26,22 +25,22 @@ pub mod perm {
 /// The server's settings for access control.
 #[derive(Clone, Debug)]
 pub struct AuthConfig {
-    /// Every check passes (`skipACL`).
+    /// Skip all ACL checks (`skipACL`).
     pub skip_acl: bool,
-    /// `user:base64(hash)` of the super user, None when there is none.
+    /// `user:base64(hash)` of the super user, if there is one.
     pub super_digest: Option<String>,
-    /// The digest scheme exists (`DigestAuthenticationProvider.enabled`).
+    /// Whether the digest scheme is enabled (`DigestAuthenticationProvider.enabled`).
     pub digest_enabled: bool,
     pub digest_algorithm: Algorithm,
     pub schemes: Schemes,
-    /// Different entries in one list, at most.
+    /// Maximum number of distinct entries in one ACL.
     pub acl_entries_max: usize,
-    /// Bytes of one list as it is stored, at most; never more than [`ACL_BYTES_MAX`].
+    /// Maximum stored size of one ACL; never more than [`ACL_BYTES_MAX`].
     pub acl_bytes_max: usize,
 }
 
 impl AuthConfig {
-    /// Whether an entry `auth` stands for identities of this scheme.
+    /// Returns whether an `auth` entry expands to identities of this scheme.
     fn authenticates(&self, scheme: &str) -> bool {
         matches!(scheme, "digest" if self.digest_enabled) || self.schemes.authenticates(scheme)
     }
@@ -61,20 +60,19 @@ impl Default for AuthConfig {
     }
 }
 
-/// A request may name this many times as many entries as a list may have different ones.
+/// Including duplicates, a requested ACL may have this multiple of `acl_entries_max` entries.
 const REPEATED: usize = 10;
 
-/// Why a list is refused. Clients see INVALIDACL for both.
+/// The reason an ACL is rejected. Clients see INVALIDACL for both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BadAcl {
     Invalid,
-    /// Beyond the limits for lists.
+    /// Exceeds the ACL size limits.
     TooLong,
 }
 
-/// Whether somebody with `ids` has one of the permissions `need` under `acl`.
-/// An empty list allows everything, and so does the identity scheme `super` (ZooKeeperServer.checkACL).
-/// Takes time by the entries of the list, hardly by the number of identities.
+/// Returns whether `acl` grants `ids` any of the permissions in `need`. An empty ACL allows everything, as does an identity of the `super`
+/// scheme (ZooKeeperServer.checkACL). The time is linear in the ACL's length and logarithmic in the number of identities.
 pub fn permits(config: &AuthConfig, acl: &[Acl], need: i32, ids: &Identities) -> bool {
     config.skip_acl || acl.is_empty() || ids.is_super() || acl.iter().any(|entry| entry.perms & need != 0 && matches(config, entry, ids))
 }
@@ -94,7 +92,7 @@ fn matches(config: &AuthConfig, entry: &Acl, ids: &Identities) -> bool {
     }
 }
 
-/// Whether an address lies in `addr` or `addr/bits`, IPv4 or IPv6.
+/// Returns whether an IPv4 or IPv6 address matches `addr` or `addr/bits`.
 pub(super) fn ip_matches(address: IpAddr, wanted: &str) -> bool {
     let Some((network, bits)) = parse_cidr(wanted) else { return false };
     match (address, network) {
@@ -115,24 +113,24 @@ fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
     (bits <= width).then_some((address, bits))
 }
 
-/// The id that `addauth digest` gives: the text before the first colon, a colon, base64(hash(everything)).
+/// Returns the id for `addauth digest`: the text before the first colon, a colon, and base64(hash(credentials)).
 pub fn digest_id(algorithm: Algorithm, credentials: &[u8]) -> String {
     let user = credentials.split(|&b| b == b':').next().unwrap_or(&[]);
     format!("{}:{}", String::from_utf8_lossy(user), STANDARD.encode(algorithm.of(credentials)))
 }
 
-/// Whether credentials of the scheme `digest` are in the name of the super user, with the right password or not.
+/// Returns whether `digest` credentials name the super user, regardless of whether the password is correct.
 pub fn claims_super(config: &AuthConfig, credentials: &[u8]) -> bool {
     let user = |text: &[u8]| text.split(|byte| *byte == b':').next().map(<[u8]>::to_vec);
     config.super_digest.as_ref().is_some_and(|digest| user(digest.as_bytes()) == user(credentials))
 }
 
-/// Compares all bytes whatever the first difference, so that timing says nothing.
+/// Compares two secrets in constant time for a given length.
 pub fn same_secret(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |diff, (x, y)| diff | (x ^ y)) == 0
 }
 
-/// What an auth packet adds to the connection, or None when it fails (AUTHFAILED, then the connection is closed).
+/// Returns the identities that an auth packet adds, or `None` if it fails (AUTHFAILED, and the connection is closed).
 pub fn authenticate(config: &AuthConfig, scheme: &str, credentials: &[u8], address: IpAddr) -> Option<Vec<Id>> {
     let id = |scheme: &str, id: String| Id { scheme: scheme.into(), id };
     match scheme {
@@ -150,10 +148,11 @@ pub fn authenticate(config: &AuthConfig, scheme: &str, credentials: &[u8], addre
     }
 }
 
-/// Turns the list of a request into the list to store, or says why not (PrepRequestProcessor.fixupACL):
-/// duplicates go, `auth` becomes one entry per authenticated identity, every other entry must be valid for its scheme.
-/// Unlike there, a list may not be longer than the settings say: what a frame asks for must fit a transaction. Repeated
-/// entries count for that too from some number on, because finding them takes time.
+/// Validates a requested ACL and returns the one to store (PrepRequestProcessor.fixupACL). Duplicates are removed, `auth` expands to one
+/// entry per authenticated identity, and every other entry must be valid for its scheme.
+///
+/// Unlike in ZooKeeper, the size is limited, because the result must fit a transaction. The number of duplicates is limited too, because
+/// detecting them takes time.
 pub fn fix_acl<'a>(
     config: &AuthConfig,
     requested: impl Iterator<Item = AclRef<'a>>,
@@ -199,13 +198,13 @@ fn by_content<'a>(entry: &AclRef<'a>) -> (u32, &'a str, &'a str) {
     (entry.perms, entry.scheme, entry.id)
 }
 
-/// About how many bytes a list takes in a transaction.
+/// Returns the approximate size of an ACL in a transaction.
 pub fn stored_bytes(acl: &[AclRef<'_>]) -> usize {
     const ENTRY: usize = 32;
     acl.iter().map(|entry| ENTRY + entry.scheme.len() + entry.id.len()).sum()
 }
 
-/// How long a list is in a reply, about.
+/// Returns the approximate size of an ACL in a response.
 pub fn acl_bytes(acl: &[Acl]) -> usize {
     const ENTRY: usize = 12;
     acl.iter().map(|entry| ENTRY + entry.scheme.len() + entry.id.len()).sum()
@@ -217,12 +216,12 @@ fn is_digest_id(id: &str) -> bool {
     !trimmed.is_empty() && trimmed.split(':').count() == 2
 }
 
-/// Hides the hash of a digest id from those who may not administer the node: `user:x`.
+/// Hides the hash of a digest id as `user:x`, for clients without ADMIN permission on the node.
 pub fn redacted(id: &str) -> String {
     format!("{}:x", id.split(':').next().unwrap_or(""))
 }
 
-/// The list that every node has unless somebody says otherwise.
+/// Returns whether `acl` is the default open ACL.
 pub fn is_open(acl: &[AclRef<'_>]) -> bool {
     matches!(acl, [AclRef { perms: 31, scheme: "world", id: "anyone" }])
 }

@@ -1,6 +1,6 @@
-//! The path of a request: Conn frames it, Replica answers reads and applies transactions, prepare and Node order writes.
-//! Pure code: time and randomness come in as arguments, effects go out as values.
-//! Refuses to touch sockets, files, clocks and threads.
+//! The request path: `conn` frames requests, the shard serves reads and applies transactions, and `prepare` and the sequencer order writes.
+//!
+//! All of it is deterministic and does no I/O: time and randomness are arguments, and effects are returned as values.
 
 mod audit;
 pub mod auth;

@@ -1,6 +1,7 @@
-//! From a request to a change: every check that ZooKeeper's PrepRequestProcessor makes, in its order, against the State
-//! plus what is proposed. One function per kind of write; the result goes into the batch as it stands.
-//! Refuses to apply anything, to know about connections, and to look at a clock.
+//! Validates writes and turns them into changes.
+//!
+//! Performs the checks of ZooKeeper's PrepRequestProcessor in the same order, against the `State` plus the overlay of proposed changes.
+//! There is one function per kind of write. The result goes into the batch unchanged; nothing is applied here.
 
 use super::auth::{self, AuthConfig, BadAcl, perm};
 use super::identities::{Identities, Verdicts};
@@ -18,37 +19,37 @@ use crate::wire::zxid::Zxid;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Settings that change what is allowed.
+/// Settings that affect validation.
 #[derive(Clone, Debug, Default)]
 pub struct PrepareConfig {
     pub auth: AuthConfig,
-    /// TTL nodes exist (`extendedTypesEnabled`).
+    /// Whether TTL nodes are enabled (`extendedTypesEnabled`).
     pub extended_types_enabled: bool,
-    /// Hard quotas refuse writes, soft ones are logged (`enforceQuota`).
+    /// Whether hard quotas reject writes and soft ones are logged (`enforceQuota`).
     pub enforce_quota: bool,
-    /// `/zookeeper/config` holds the list of an ensemble's servers, which nothing but reconfig changes.
+    /// Whether `/zookeeper/config` holds the ensemble's membership, which only reconfig may change.
     pub lists_members: bool,
     /// See [`Overlay::new`].
     pub hash_key: u64,
 }
 
-/// A create counter beyond this has no ten-digit suffix; sequential creates are refused from here on.
+/// The largest counter used as a sequence suffix. Above it, sequential creates are rejected.
 const SEQUENCE_MAX: u32 = i32::MAX as u32;
 
-/// The changes of one multi: what is left of a transaction is for its own fields.
+/// Size limit for the changes of one multi. The rest of a transaction is reserved for its own fields.
 const MULTI_BYTES_MAX: usize = TXN_BYTES_MAX - (64 << 10);
 
-/// A write beyond a limit is logged at most this often, whichever it is.
+/// Minimum interval between warnings about writes that exceed a limit, over all limits.
 const WARN_EVERY_MS: i64 = 1000;
 
-/// Who asks, when, and against what.
+/// The context of a write: its client, zxid and time, and the state to validate it against.
 pub struct Asker<'a> {
     pub state: &'a State,
     pub session: i64,
     pub ids: &'a Identities,
     pub zxid: Zxid,
     pub time_ms: i64,
-    /// Its session is a local one and stays that: it cannot have nodes of its own.
+    /// The session is local and cannot be upgraded, so it cannot own ephemeral nodes.
     pub owns_nothing: bool,
     verdicts: Verdicts,
 }
@@ -59,7 +60,7 @@ impl<'a> Asker<'a> {
     }
 }
 
-/// A change that passed every check, not yet in the batch.
+/// A validated change that is not yet in a batch.
 pub enum Planned<'r> {
     Create {
         path: Cow<'r, str>,
@@ -83,7 +84,7 @@ pub enum Planned<'r> {
         aversion: i32,
     },
     Check,
-    /// With the weight of what goes.
+    /// `weight` is the total weight of the removed nodes.
     DeleteTree {
         path: Cow<'r, str>,
         weight: usize,
@@ -94,11 +95,11 @@ pub enum Planned<'r> {
     DeleteSkipped,
 }
 
-/// None is the open list.
+/// `None` is the open ACL.
 type StoredAcl<'r> = Option<Vec<AclRef<'r>>>;
 
 impl Planned<'_> {
-    /// At least as many bytes as it takes in a transaction.
+    /// Returns an upper bound on the change's size in a transaction.
     fn bytes_max(&self) -> usize {
         const FIXED: usize = 128;
         let of_acl = |acl: &StoredAcl<'_>| acl.as_ref().map_or(0, |list| auth::stored_bytes(list));
@@ -112,12 +113,12 @@ impl Planned<'_> {
             }
     }
 
-    /// The [`paths::weight`] of what a recursive removal takes: applying it costs as much as so many deletes.
+    /// Returns the [`paths::weight`] of a recursive removal: applying it costs as much as that many deletes.
     fn weight_removed(&self) -> usize {
         if let Planned::DeleteTree { weight, .. } = self { *weight } else { 0 }
     }
 
-    /// The change as the transaction carries it.
+    /// Returns the change in its transaction form.
     pub fn change(&self) -> Change<'_> {
         match self {
             Planned::Create { path, data, acl, owner, parent_creates, with_stat } => Change::Create {
@@ -144,7 +145,7 @@ impl Planned<'_> {
     }
 }
 
-/// What becomes of a write.
+/// The outcome of validating a write.
 pub enum Decision<'r> {
     Change(Result<Planned<'r>, Code>),
     /// Err carries one code per operation.
@@ -152,7 +153,7 @@ pub enum Decision<'r> {
 }
 
 impl Decision<'_> {
-    /// As the transaction carries it.
+    /// Returns the outcome in its transaction form.
     pub fn op(&self) -> Op<'_> {
         match self {
             Decision::Change(Ok(planned)) => Op::Change(planned.change()),
@@ -171,7 +172,7 @@ impl Decision<'_> {
     }
 }
 
-/// ZooKeeper's rule for counters of versions: -1 means "any" in requests, so it is skipped.
+/// Increments a version as ZooKeeper does, skipping -1, which means "any" in requests.
 fn next_version(current: i32) -> i32 {
     match current.wrapping_add(1) {
         -1 => 0,
@@ -183,22 +184,22 @@ fn check_version(current: i32, expected: i32) -> Result<i32, Code> {
     if expected == -1 || expected == current { Ok(next_version(current)) } else { Err(Code::BAD_VERSION) }
 }
 
-/// The parent's path of a path that a create or delete names, or BADARGUMENTS.
+/// Returns the parent of the path in a create or delete, or BADARGUMENTS.
 pub(super) fn parent_of(path: &str) -> Result<&str, Code> {
-    // "/" stands below itself here: its refusal comes later, from what it is.
+    // "/" counts as its own parent here; later checks reject it.
     let parent = if path == paths::ROOT { Some(paths::ROOT) } else { paths::parent(path) };
     parent.filter(|_| !path.contains('\0')).ok_or(Code::BAD_ARGUMENTS)
 }
 
-/// Prepare: settings, and what is proposed and not applied yet.
+/// Validates writes, and tracks the changes that are proposed but not yet applied.
 #[derive(Default)]
 pub struct Prepare {
     pub config: PrepareConfig,
     pub overlay: Overlay,
     pub quotas: Quotas,
-    /// By recursive removals of the multi at work.
+    /// Weight removed so far by recursive removals in the current multi.
     pub(super) weight_removed: usize,
-    /// When the next line about a limit may be logged.
+    /// The earliest time of the next warning.
     pub(super) next_warning_ms: i64,
 }
 
@@ -228,7 +229,7 @@ impl Prepare {
         known.filter(|node| !self.overlay.goes_with_session(node.owner))
     }
 
-    /// NOAUTH unless the asker has one of the permissions on the node.
+    /// Returns NOAUTH unless the client has one of the permissions on the node.
     pub(super) fn require(&self, asker: &Asker<'_>, node: &NodeView, need: i32) -> Result<(), Code> {
         self.require_of(asker, &node.acl, need)
     }
@@ -257,39 +258,39 @@ impl Prepare {
         }
         let fixed = auth::fix_acl(&self.config.auth, list.iter(), asker.ids).map_err(|bad| {
             if bad == BadAcl::TooLong {
-                self.warn(asker, "an access control list is beyond acl_entries_max or acl_bytes_max, refused");
+                self.warn(asker, "write rejected: ACL exceeds acl_entries_max or acl_bytes_max");
             }
             Code::INVALID_ACL
         })?;
         Ok((!auth::is_open(&fixed)).then_some(fixed))
     }
 
-    /// Nothing is proposed any more, or not by this server.
+    /// Discards all proposals, after a change of leadership.
     pub fn reset(&mut self) {
         self.overlay = Overlay::new(self.config.hash_key);
         self.quotas.reset();
     }
 
-    /// One line per second at most, whatever it says.
+    /// Logs a warning, at most once per second over all messages.
     pub(super) fn warn(&mut self, asker: &Asker<'_>, what: &str) {
         if asker.time_ms >= self.next_warning_ms {
             self.next_warning_ms = asker.time_ms + WARN_EVERY_MS;
-            tracing::warn!("session 0x{:x}: {what}", asker.session);
+            tracing::warn!(session = %format_args!("0x{:x}", asker.session), "{what}");
         }
     }
 
-    /// This core's State has applied everything up to `zxid`.
+    /// Drops the proposals up to `zxid`, which the `State` has applied.
     pub fn applied(&mut self, zxid: Zxid) {
         self.overlay.applied(zxid);
         self.quotas.applied(zxid);
     }
 
-    /// Leaves settings and figures behind, and nothing that is proposed.
+    /// Moves the proposals into the returned value, leaving only the settings and statistics.
     pub fn take(&mut self) -> Prepare {
         std::mem::replace(self, Prepare { quotas: self.quotas.figures_alone(), ..Prepare::new(self.config.clone()) })
     }
 
-    /// Checks a change or a multi, and records in the overlay what is to happen.
+    /// Validates a single change or a multi, and records its effects in the overlay.
     pub fn decide<'r>(&mut self, asker: &Asker<'r>, request: &Request<'r>) -> Decision<'r> {
         match request {
             Request::Multi(ops) => Decision::Multi(self.multi(asker, ops)),
@@ -297,7 +298,7 @@ impl Prepare {
         }
     }
 
-    /// Checks one change and records it in the overlay, or says why not.
+    /// Validates one change and records it in the overlay.
     pub fn change<'r>(&mut self, asker: &Asker<'r>, request: &Request<'r>) -> Result<Planned<'r>, Code> {
         match request {
             Request::Create(create) => self.create(asker, opcode::CREATE, create, -1),
@@ -339,7 +340,7 @@ impl Prepare {
             return Err(Code::NO_CHILDREN_FOR_EPHEMERALS);
         }
         if create.mode.is_ephemeral() && self.owns_enough(asker, &path) {
-            self.warn(asker, "it owns as many nodes as can go in one step, another one is refused");
+            self.warn(asker, "create rejected: the session has reached the limit on ephemeral nodes");
             return Err(Code::SYSTEM_ERROR);
         }
         let data_bytes = create.data.map_or(0, <[u8]>::len);
@@ -372,7 +373,7 @@ impl Prepare {
         Ok(Planned::Create { path, data: create.data, acl, owner, parent_creates, with_stat })
     }
 
-    /// Whether the session's ephemeral nodes would weigh too much with this one. Those that are only proposed are taken to be like it.
+    /// Returns whether this node would take the session over its ephemeral weight limit. Proposed nodes are assumed to weigh the same.
     fn owns_enough(&self, asker: &Asker<'_>, path: &str) -> bool {
         let coming = (1 + self.overlay.changes_owned_by(asker.session)) * paths::weight(path) as usize;
         work::weight_owned(asker.state, asker.session) as usize + coming > EPHEMERALS_PER_SESSION_MAX
@@ -388,7 +389,7 @@ impl Prepare {
         Ok(Planned::Delete { path: path.clone() })
     }
 
-    /// The node, if the asker may delete it as far as its path and its parent go.
+    /// Returns the node if its path and its parent's ACL allow the client to delete it.
     pub(super) fn deletable(&self, asker: &Asker<'_>, path: &str) -> Result<NodeView, Code> {
         let parent_path = parent_of(path)?;
         if paths::is_special(path) {
@@ -399,14 +400,14 @@ impl Prepare {
         self.view(asker, path).ok_or(Code::NO_NODE)
     }
 
-    /// Records a deletion: the node goes and its parent has one child less.
+    /// Records the deletion of a node and updates its parent.
     pub(super) fn remove(&mut self, asker: &Asker<'_>, path: &str) {
         self.shrink(asker, path);
         self.leave_parent(asker, path);
         self.overlay.set(path, asker.zxid, None);
     }
 
-    /// The node's parent has one child less.
+    /// Decrements the child count of the node's parent.
     pub(super) fn leave_parent(&mut self, asker: &Asker<'_>, path: &str) {
         self.lose_children(asker, parent_of(path).expect("a node's path has a parent"), 1);
     }
@@ -418,7 +419,7 @@ impl Prepare {
         self.overlay.set(path, asker.zxid, Some(parent));
     }
 
-    /// What bounds the node's subtree has room for one more.
+    /// Releases the node's quota usage.
     fn shrink(&mut self, asker: &Asker<'_>, path: &str) {
         if self.bounded(asker) {
             let bytes = self.view(asker, path).map_or(0, |node| node.data_bytes as i64);
@@ -442,7 +443,7 @@ impl Prepare {
         Ok(Planned::SetData { path: path.clone(), data, version })
     }
 
-    /// Whether quotas matter at all: mostly they do not.
+    /// Returns whether any quota is enforced, which is rarely the case.
     pub(super) fn bounded(&self, asker: &Asker<'_>) -> bool {
         self.config.enforce_quota && asker.state.has_quotas()
     }
@@ -484,14 +485,14 @@ impl Prepare {
     }
 
     pub(super) fn existing(&self, asker: &Asker<'_>, path: &str, need: i32) -> Result<NodeView, Code> {
-        // The path of a node that is there is a valid one.
+        // An existing node has a valid path, so only a missing one needs validating.
         let missing = || if paths::validate(path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };
         let node = self.view(asker, path).ok_or_else(missing)?;
         self.require(asker, &node, need)?;
         Ok(node)
     }
 
-    /// A multi: all changes or none.
+    /// Validates a multi: either all its changes are recorded, or none.
     fn multi<'r>(&mut self, asker: &Asker<'r>, ops: &wire::MultiOps<'r>) -> Result<Vec<Planned<'r>>, Vec<Code>> {
         self.overlay.begin();
         self.quotas.begin();
@@ -500,7 +501,7 @@ impl Prepare {
         let mut bytes = 0;
         for request in ops.iter() {
             if codes.last().is_some_and(|&c| c != Code::OK) {
-                codes.push(Code::RUNTIME_INCONSISTENCY); // never tried
+                codes.push(Code::RUNTIME_INCONSISTENCY); // not attempted
                 continue;
             }
             match self.change(asker, &as_in_multi(request)) {
@@ -508,9 +509,9 @@ impl Prepare {
                     bytes += change.bytes_max();
                     self.weight_removed += change.weight_removed();
                     planned.push(change);
-                    // Many small operations, or one list of identities in each, take more room than their frame.
+                    // Many small operations, or an expanded `auth` ACL in each, can make the transaction larger than the request.
                     if bytes > MULTI_BYTES_MAX {
-                        self.warn(asker, "a multi is beyond the largest transaction, refused");
+                        self.warn(asker, "multi rejected: exceeds the maximum transaction size");
                     }
                     codes.push(match () {
                         _ if bytes > MULTI_BYTES_MAX => Code::BAD_ARGUMENTS,
@@ -531,13 +532,13 @@ impl Prepare {
         Err(codes)
     }
 
-    /// The session ends: records that its ephemerals, applied or proposed, are gone.
+    /// Records the deletion of the session's ephemeral nodes, both applied and proposed.
     pub fn close_session(&mut self, asker: &Asker<'_>) {
         let proposed = self.overlay.owned_by(asker.session);
-        // Parents, each with how many children it loses. Siblings mostly come one after the other.
+        // Each parent with the number of children it loses. Siblings are usually adjacent.
         let (mut families, mut freed) = (Vec::<(String, u32)>::new(), Freed::default());
         let mut goes = |path: &str| {
-            let parent = paths::parent(path).expect("the root is nobody's");
+            let parent = paths::parent(path).expect("the root is not ephemeral");
             match families.last_mut() {
                 Some((last, children)) if last == parent => *children += 1,
                 _ => families.push((parent.to_owned(), 1)),
@@ -561,7 +562,7 @@ impl Prepare {
         self.overlay.end_session(asker.session, asker.zxid);
     }
 
-    /// The server removes a container or TTL node that nobody used for long enough. None when something proposed keeps it.
+    /// Plans the deletion of an unused container or expired TTL node. Returns `None` if a proposed change keeps it alive.
     pub fn reap<'r>(&mut self, asker: &Asker<'r>, path: &'r str) -> Option<Planned<'r>> {
         let node = self.view(asker, path)?;
         let due = match Owner::of(node.owner) {
@@ -577,8 +578,8 @@ impl Prepare {
     }
 }
 
-/// Inside a multi the mode of a create can change its opcode, and with it what is made and how it is answered: that of
-/// a container always does, and createTTL is one only with a TTL's (ZooKeeper's MultiOperationRecord and Op).
+/// Within a multi, the mode of a create can change its opcode and thus its effect and response. Container mode always does, and createTTL
+/// without a TTL mode is a plain create (ZooKeeper's MultiOperationRecord and Op).
 fn as_in_multi(request: Request<'_>) -> Request<'_> {
     match request {
         Request::Create(create) | Request::Create2(create) | Request::CreateTtl(create, _) if create.mode == CreateMode::Container => {
@@ -595,12 +596,12 @@ fn proposed_acl(acl: &StoredAcl<'_>) -> AclView {
     AclView::Proposed(Arc::from_iter(owned))
 }
 
-/// Whether an owner value is a session, not a container's or a TTL's.
+/// Returns whether an owner value is a session rather than a container or TTL marker.
 fn is_ephemeral(owner: i64) -> bool {
     matches!(Owner::of(owner), Owner::Session(_))
 }
 
-/// The mode against the opcode that carries it: TTL nodes only through their own, in the order mode, feature, range.
+/// Validates a create mode against its opcode: TTL nodes need createTTL and the feature enabled, and their TTL must be in range.
 fn check_mode(op: i32, mode: CreateMode, ttl_ms: i64, ttl_enabled: bool) -> Result<(), Code> {
     if mode.has_ttl() && !ttl_enabled {
         return Err(Code::UNIMPLEMENTED);
@@ -611,7 +612,7 @@ fn check_mode(op: i32, mode: CreateMode, ttl_ms: i64, ttl_enabled: bool) -> Resu
     if known && right_opcode && right_ttl { Ok(()) } else { Err(Code::BAD_ARGUMENTS) }
 }
 
-/// The opcode of containers makes containers whatever the mode is, and no other opcode does.
+/// Returns the new node's owner. Only the createContainer opcode creates containers, and it does so regardless of the mode.
 fn owner_of(op: i32, mode: CreateMode, session: i64, ttl_ms: i64) -> Owner {
     match mode {
         _ if op == opcode::CREATE_CONTAINER => Owner::Container,

@@ -1,6 +1,5 @@
-//! Everything a shard answers by itself: reads from its State, watch registrations, and the refusals that rest on
-//! nothing but the request (malformed, unknown opcode). Follows ZooKeeper's FinalRequestProcessor, one function per opcode.
-//! Refuses to change the State.
+//! Builds the responses that a shard produces itself: reads from its view, watch registrations, and errors that depend only on the request
+//! (malformed, unknown opcode). Follows ZooKeeper's FinalRequestProcessor, with one function per opcode.
 
 use super::auth::{self, AuthConfig, perm};
 use super::bounds::Bounds;
@@ -19,33 +18,33 @@ use crate::wire::response;
 use crate::wire::zxid::Zxid;
 use std::cell::Cell;
 
-/// What an answer needs besides the request.
+/// The context for serving a read.
 pub struct Reads<'a> {
     pub state: &'a View,
     pub watches: &'a mut Watches,
     pub listed: &'a mut Listed,
     pub auth: &'a AuthConfig,
-    /// What would register more watches than these allow is refused with SYSTEMERROR.
+    /// A request that would exceed these watch limits is rejected with SYSTEMERROR.
     pub bounds: &'a Bounds,
     pub conn: ConnId,
     pub session: i64,
     pub ids: &'a Identities,
     pub verdicts: Verdicts,
-    /// Work besides the reply and long lists, see `work`.
+    /// Work done, excluding the response bytes and long ACLs: see `work`.
     pub spent: Cell<u64>,
-    /// Lists and multiReads that take more are given up: see [`After::TooLong`].
+    /// Lists and multiReads that cost more are abandoned: see [`After::TooLong`].
     pub work_max: u64,
-    /// The client is one of ClickHouse Keeper's: it has asked what Keeper can do.
+    /// The client has read Keeper's feature nodes, which marks it as a ClickHouse Keeper client.
     pub of_keeper: bool,
-    /// What `/zookeeper/config` holds on this server as long as the ensemble has no list; empty for what is in the tree.
+    /// The content of `/zookeeper/config` until the ensemble has a logged membership. If empty, the tree's content is used.
     pub membership: &'a str,
 }
 
-/// The last long list of children that was written: when many watch a directory that changes, all of them ask for the same one.
+/// Caches the last long child list, because all watchers of a changed node request the same list.
 #[derive(Default)]
 pub struct Listed {
     path: String,
-    /// Of the last change of the children: it names the list.
+    /// The zxid of the last change to the children, which identifies the list.
     pzxid: i64,
     names: Vec<u8>,
 }
@@ -56,21 +55,21 @@ impl Listed {
     }
 }
 
-/// A shorter list is as quickly written as found, a longer one would take too much memory for good.
+/// Sizes worth caching. A shorter list is as fast to encode as to look up; a longer one would hold too much memory.
 const LISTED_BYTES: std::ops::Range<usize> = 1 << 10..1 << 20;
 
-/// What becomes of the connection after the answer.
+/// The state of the connection after a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum After {
     Open,
     Close,
-    /// Open, and the request was refused because of its watches.
+    /// Still open. The request was rejected by a watch limit.
     TooManyWatches(TooMany),
-    /// Open, and there is no reply yet: it takes more than `work_max`. The watch that was asked for is set.
+    /// Still open, with no response yet, because the read costs more than `work_max`. The requested watch is set.
     TooLong,
 }
 
-/// A bound for watches.
+/// An exceeded watch limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TooMany {
     pub most: usize,
@@ -79,24 +78,24 @@ pub struct TooMany {
 
 pub(super) type Answer = Result<(), Code>;
 
-/// How [`After::TooLong`] comes up through the calls. No read is answered with it.
+/// Internal code that propagates [`After::TooLong`] up the call stack. It is never sent to a client.
 const TOO_LONG: Code = Code::RUNTIME_INCONSISTENCY;
 
 impl Reads<'_> {
-    /// Appends the reply to a request frame's body (and watch events that must precede it) to `out`.
+    /// Serves a request and appends its response to `out`, after any watch events that must precede it.
     pub fn answer(&mut self, xid: i32, op: i32, body: &[u8], out: &mut Vec<u8>) -> After {
         let zxid = self.state.applied();
         let decode = if self.of_keeper { Request::decode_of_keeper } else { Request::decode };
         let request = match decode(op, body) {
             Ok(request) => request,
             Err(DecodeError::Unimplemented) => {
-                // As ZooKeeper: the zxid of a request that never had one.
+                // As in ZooKeeper, the response carries the placeholder for "no zxid".
                 response::reply(out, xid, Zxid::MAX, Code::UNIMPLEMENTED);
                 return After::Close;
             }
             Err(DecodeError::Malformed) => {
                 let mark = response::begin_reply(out, xid, zxid, Code::MARSHALLING_ERROR);
-                // ZooKeeper notices writes inside a multiRead only when it has begun its answer.
+                // ZooKeeper detects writes inside a multiRead only after it has begun the response.
                 if op == opcode::MULTI_READ && Request::decode(opcode::MULTI, body).is_ok() {
                     response::multi_end(out);
                 }
@@ -130,7 +129,7 @@ impl Reads<'_> {
         After::Open
     }
 
-    /// What the answer has cost, with a reply of so many bytes.
+    /// Returns the cost of the read, given the size of its response.
     pub fn work(&self, reply_bytes: usize) -> u64 {
         reply_bytes as u64 + self.verdicts.compared() as u64 * work::ACL_ENTRY + self.spent.get()
     }
@@ -139,7 +138,7 @@ impl Reads<'_> {
         self.spent.set(self.spent.get() + work);
     }
 
-    /// Whether an answer may go on that has gathered so many bytes.
+    /// Checks whether a read that has accumulated `bytes` may continue.
     pub(super) fn may_gather(&self, bytes: usize) -> Answer {
         match self.work(bytes) > self.work_max {
             true => Err(TOO_LONG),
@@ -148,8 +147,8 @@ impl Reads<'_> {
         }
     }
 
-    /// The bound that the request's watches might go beyond: those that are there already count again. When all connections
-    /// together have too many each may still have a few.
+    /// Returns the limit that the request's watches could exceed; watches that already exist are counted again. When the shard's total is
+    /// exceeded, each connection may still have a few.
     pub fn too_many_watches(&self, request: &Request<'_>) -> Option<TooMany> {
         let (count, bytes) = registers(request);
         if count == 0 {
@@ -158,8 +157,8 @@ impl Reads<'_> {
         let bounds = self.bounds;
         let (all_bytes, own_bytes) = (self.watches.bytes(), self.watches.bytes_of(self.conn));
         let beyond = |have: usize, wanted: usize, most: usize, what| (have + wanted > most).then_some(TooMany { most, what });
-        beyond(self.watches.watched_by(self.conn), count, bounds.watches_per_connection_max, "watches of one connection")
-            .or_else(|| beyond(own_bytes, bytes, bounds.watch_bytes_per_connection_max, "bytes of watches of one connection"))
+        beyond(self.watches.watched_by(self.conn), count, bounds.watches_per_connection_max, "watches per connection")
+            .or_else(|| beyond(own_bytes, bytes, bounds.watch_bytes_per_connection_max, "bytes of watches per connection"))
             .or_else(|| {
                 beyond(own_bytes, bytes, SMALL_SHARE as usize, "").and_then(|_| {
                     beyond(self.watches.watch_count(), count, bounds.watches_max, "watches")
@@ -184,7 +183,7 @@ impl Reads<'_> {
             Request::CheckWatches { path, kind } => self.check_watches(path, *kind),
             Request::RemoveWatches { path, kind } => self.remove_watches(path, *kind),
             Request::Extension(extension) => self.extension(extension, true, out),
-            other => unreachable!("{other:?} is not answered by a shard"),
+            other => unreachable!("{other:?} is not served by a shard"),
         }
     }
 
@@ -192,7 +191,7 @@ impl Reads<'_> {
         self.verdicts.permits(self.auth, acl, need, self.ids)
     }
 
-    /// The node a read names. The empty path is the root too, as in ZooKeeper's table.
+    /// Looks up the node that a read names. As in ZooKeeper, the empty path also means the root.
     fn find(&self, path: &str) -> Option<NodeRef<'_>> {
         self.state.find(if path.is_empty() { path::ROOT } else { path })
     }
@@ -236,8 +235,8 @@ impl Reads<'_> {
         Ok(())
     }
 
-    /// Data and Stat of a node as clients see them: until the ensemble has a list of its servers, every server tells the one that it was
-    /// started with.
+    /// Returns a node's data and Stat as clients see them. Until the ensemble has a logged membership, each server reports its configured
+    /// one.
     fn shown<'n>(&'n self, path: &str, node: NodeRef<'n>) -> (Option<&'n [u8]>, Stat) {
         if path != path::CONFIG || self.membership.is_empty() || self.state.members().is_some() {
             return (node.data(), node.stat());
@@ -293,14 +292,14 @@ impl Reads<'_> {
         Ok(())
     }
 
-    /// Every operation gets its own result; the watch flags inside are ignored, as in ZooKeeper. A result that makes the
-    /// reply too long is an error instead. What was made in vain, or does not show in the reply, has the same bound.
+    /// Serves a multiRead. Every operation gets its own result, and watch flags are ignored as in ZooKeeper. A result that would make the
+    /// response too long becomes an error. Work that is discarded or not visible in the response has the same limit.
     fn multi_read<'r>(&mut self, ops: impl Iterator<Item = Request<'r>>, out: &mut Vec<u8>) -> Answer {
         let (mark, mut dropped_bytes) = (out.len(), 0);
         for (done, op) in (0..).zip(ops) {
             let start = out.len();
             let (kept, in_vain) = (start - mark, self.work(dropped_bytes) - done * work::REQUEST);
-            // Ordinary requests never get so far that what is asked for must be known before it is done.
+            // Results are sized in advance only once the response is large, which ordinary requests never reach.
             let fits = in_vain <= MULTI_READ_BYTES_MAX as u64
                 && (kept <= SMALL_SHARE as usize || kept + work::reply_bytes(self.state, self.session, &op) <= MULTI_READ_BYTES_MAX);
             let kind = match &op {
@@ -315,7 +314,7 @@ impl Reads<'_> {
                 Request::GetChildren2 { path, .. } => self.get_children(path, false, true, out),
                 Request::Exists { path, .. } => self.exists(path, false, out),
                 Request::Extension(one) => self.extension(one, false, out),
-                other => unreachable!("the decoder lets only reads into a multiRead, not {other:?}"),
+                other => unreachable!("the decoder allows only reads in a multiRead, found {other:?}"),
             };
             self.spend(work::REQUEST);
             if result == Err(TOO_LONG) || self.work(out.len() - mark) > self.work_max {
@@ -326,7 +325,7 @@ impl Reads<'_> {
                 dropped_bytes += out.len() - start;
                 out.truncate(start);
                 match self.of_keeper {
-                    // Its clients expect the type that they asked for, and no record.
+                    // Keeper clients expect the requested type and no record.
                     true => response::multi_header(out, kind, false, refused.0),
                     false => response::multi_error(out, refused),
                 }
@@ -340,7 +339,7 @@ impl Reads<'_> {
         let mark = out.len();
         jute::write_i32(out, 0);
         let mut count = 0i32;
-        // Java's trim takes control characters and spaces of ASCII for white space, and nothing else.
+        // Java's trim removes only ASCII control characters and spaces.
         let all = matches!(prefix.trim_matches(|c| c <= ' '), "" | "/");
         let prefix = if all { "" } else { prefix };
         self.spend(work::weight_owned(self.state, self.session) * work::CHILD);
@@ -399,8 +398,8 @@ impl Reads<'_> {
         if self.watches.remove(path, self.conn, kind) { Ok(()) } else { Err(Code::NO_WATCHER) }
     }
 
-    /// After a reconnect: what changed meanwhile is told at once, everything else is watched again.
-    /// Who may not read a node is not told that it changed, as with every other event, and the watch is gone. ZooKeeper tells.
+    /// Restores a watch after a reconnect: fires it at once if the node has changed, and otherwise sets it again. As with any event, a
+    /// client that may not read the node is not notified and loses the watch. ZooKeeper does notify it.
     pub fn set_watch(&mut self, list: WatchList, path: &str, seen: i64, out: &mut Vec<u8>) {
         self.spend(work::WATCH + path.len() as u64 * work::WATCH_BYTE);
         let (kind, changed) = match list {
@@ -430,7 +429,7 @@ impl Reads<'_> {
     }
 }
 
-/// How many watches a request may leave behind, and what they take.
+/// Returns the number of watches that a request may set, and their size in bytes.
 pub(super) fn registers(request: &Request<'_>) -> (usize, usize) {
     match request {
         Request::Exists { path, watch: true }
