@@ -1,36 +1,37 @@
-//! The servers of an ensemble, as ZooKeeper lists them: `server.N`, `group.N` and `weight.N`. One text for configuration files,
-//! for `/zookeeper/config`, and for who asks to change it.
-//! Refuses lists by which nobody could vote, and to look anything up: a name is resolved when somebody connects to it.
+//! Ensemble membership in ZooKeeper's format: `server.N`, `group.N` and `weight.N` lines. Configuration files, `/zookeeper/config` and
+//! reconfig requests all use it.
+//!
+//! A [`Members`] value always has a voter with a non-zero weight. Host names are not resolved here but when connecting.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The numbers that a member of an ensemble can have. 0 is a server that was never given one.
+/// Valid ids of ensemble members. Id 0 denotes a server that has no configured id.
 pub const IDS: std::ops::RangeInclusive<u16> = 1..=254;
 
 /// One server of an ensemble.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
     pub id: u16,
-    /// Where the others find it: a name or an address, IPv6 without brackets.
+    /// Host name or IP address that peers connect to. An IPv6 address has no brackets.
     pub host: String,
-    /// The port for other servers; everything between two servers goes over one connection.
+    /// Port for peers. All traffic between two servers uses one connection.
     pub peer_port: u16,
-    /// Another one, which is not used. ZooKeeper's clients refuse a list of servers where it is the same.
+    /// Unused, but distinct from `peer_port`: ZooKeeper's clients reject a membership in which the two are equal.
     pub election_port: u16,
-    /// Where else the others find it.
+    /// Additional peer addresses.
     pub others: Vec<Place>,
-    /// Where its clients connect, if the list says so.
+    /// Address for clients, if the membership gives one.
     pub client_address: Option<String>,
     pub client_port: Option<u16>,
-    /// Follows without a vote.
+    /// True for a server that replicates but does not vote.
     pub observer: bool,
-    /// What its vote counts.
+    /// Weight of the server's vote.
     pub weight: u64,
     pub group: u64,
 }
 
-/// Where a server is, as [`Member`] has it.
+/// One peer address of a [`Member`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Place {
     pub host: String,
@@ -38,46 +39,45 @@ pub struct Place {
     pub election_port: u16,
 }
 
-/// A whole list, by id.
+/// A validated membership, sorted by server id.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Members {
     servers: Vec<Member>,
-    /// The zxid of the transaction that it came with; 0: it stands in a configuration file.
+    /// Zxid of the transaction that set this membership; 0 if it comes from a configuration file.
     pub version: u64,
 }
 
-/// Why there is no such list. Displays as half a line.
+/// Reason why a membership is invalid. Displays as a clause for use in a longer message.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadMembers {
-    #[error("{0:?} is none of server.N, group.N and weight.N")]
+    #[error("{0:?} is not a server.N, group.N or weight.N line")]
     Line(String),
     #[error("{0:?} is not server.ID=HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT] with an ID from 1 to 254")]
     Server(String),
-    #[error("server {0} does not say where its clients connect: a port behind `;` is missing")]
+    #[error("server {0} has no client port: add one after `;`")]
     NoClientPort(u16),
-    #[error("{0:?} is no number of a server")]
+    #[error("{0:?} is not a valid server id")]
     Id(String),
-    #[error("server {0} is there twice")]
+    #[error("server {0} is listed twice")]
     Twice(u16),
     #[error("servers {0} and {1} have the same address")]
     SameAddress(u16, u16),
     #[error("server {0} is in no group, but others are")]
     Ungrouped(u16),
-    #[error("nobody's vote would count")]
+    #[error("the membership has no voter with a non-zero weight")]
     NoVotes,
-    #[error("with groups or weights the whole list has to be given")]
+    #[error("an ensemble with groups or weights cannot be changed incrementally: give the full membership")]
     Weighted,
 }
 
 impl Member {
-    /// A voter with nothing special about it.
+    /// Creates a voter with weight 1, no group and no client address.
     pub fn new(id: u16, host: String, peer_port: u16) -> Member {
         let (election_port, others, client_address, client_port) = (other_port(peer_port), Vec::new(), None, None);
         Member { id, host, peer_port, election_port, others, client_address, client_port, observer: false, weight: 1, group: 0 }
     }
 
-    /// `host:quorumPort:electionPort[:role][;[address:]clientPort[;[address:]securePort]]`; several addresses stand between
-    /// `|`.
+    /// Parses `host:quorumPort:electionPort[:role][;[address:]clientPort[;[address:]securePort]]`. Multiple addresses are separated by `|`.
     pub fn parse(id: &str, value: &str) -> Option<Member> {
         let id = id.parse().ok().filter(|&id| id <= *IDS.end())?;
         let (addresses, client) = value.split_once(';').map_or((value, None), |(a, c)| (a.trim(), Some(c.trim())));
@@ -93,7 +93,7 @@ impl Member {
         let Place { host, peer_port, election_port } = places.remove(0);
         let mut server = Member { election_port, observer, others: places, ..Member::new(id, host, peer_port) };
         if let Some(client) = client {
-            // What may follow is for TLS.
+            // Ignore the optional TLS address that follows.
             let plain = client.split(';').next().unwrap_or(client).trim();
             let (address, port) = plain.rsplit_once(':').map_or((None, plain), |(a, p)| (Some(a), p));
             server.client_address = address.map(bare).map_or(Some(None), |address| address.map(Some))?;
@@ -102,7 +102,7 @@ impl Member {
         Some(server)
     }
 
-    /// Everywhere that the others find it, the first address first: names or addresses, and ports.
+    /// Returns the host and peer port of every address, primary address first.
     pub fn places(&self) -> impl Iterator<Item = (&str, u16)> {
         std::iter::once((self.host.as_str(), self.peer_port)).chain(self.others.iter().map(|place| (place.host.as_str(), place.peer_port)))
     }
@@ -114,14 +114,14 @@ impl Member {
         hosts.all(|host| !host.contains(['[', ']', '|', ';', ',', '=', '\\']))
     }
 
-    /// Whether both are to be found in one place.
+    /// Returns true if the two servers have a peer address in common.
     pub fn shares_place(&self, other: &Member) -> bool {
         self.places().any(|(host, port)| other.places().any(|(its, at)| port == at && host.eq_ignore_ascii_case(its)))
     }
 }
 
 impl Place {
-    /// `host:quorumPort:electionPort`.
+    /// Parses `host:quorumPort:electionPort`.
     pub fn parse(text: &str) -> Option<Place> {
         let (rest, election) = text.rsplit_once(':')?;
         let (host, peer) = rest.rsplit_once(':')?;
@@ -131,7 +131,7 @@ impl Place {
     }
 }
 
-/// A port beside this one, as 3888 goes with 2888.
+/// Derives an election port from the peer port, such as 3888 from 2888.
 fn other_port(peer_port: u16) -> u16 {
     peer_port.checked_add(1000).unwrap_or_else(|| peer_port - 1000)
 }
@@ -140,21 +140,21 @@ fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-/// As [`Place::parse`] reads it.
+/// Uses the format that [`Place::parse`] reads.
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}:{}", bracketed(&self.host), self.peer_port, self.election_port)
     }
 }
 
-/// A host without brackets; `None` where there is none.
+/// Strips the brackets from a host. Returns `None` if it is empty or contains whitespace or control characters.
 fn bare(host: &str) -> Option<String> {
     let host = host.trim();
     let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
     (!bare.is_empty() && !bare.contains(|c: char| c.is_whitespace() || c.is_control())).then(|| bare.to_owned())
 }
 
-/// As ZooKeeper writes it: `server.1=host:2888:3888:participant;0.0.0.0:2181`.
+/// Uses ZooKeeper's format: `server.1=host:2888:3888:participant;0.0.0.0:2181`.
 impl fmt::Display for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "server.{}={}:{}:{}", self.id, bracketed(&self.host), self.peer_port, self.election_port)?;
@@ -169,7 +169,7 @@ impl fmt::Display for Member {
 }
 
 impl Members {
-    /// A list that servers can vote by.
+    /// Validates `servers`: ids are in range, ids and addresses are unique, and at least one vote has weight.
     pub fn new(mut servers: Vec<Member>, version: u64) -> Result<Members, BadMembers> {
         servers.sort_by_key(|server| server.id);
         for (index, server) in servers.iter().enumerate() {
@@ -189,7 +189,7 @@ impl Members {
         if votes { Ok(Members { servers, version }) } else { Err(BadMembers::NoVotes) }
     }
 
-    /// Reads lines, which may also be separated by commas, as those who ask for a change write them.
+    /// Parses entries separated by newlines or, as in reconfig requests, by commas.
     pub fn parse(text: &str) -> Result<Members, BadMembers> {
         let (mut servers, mut version) = (Vec::new(), 0);
         let (mut groups, mut weights) = (BTreeMap::new(), BTreeMap::new());
@@ -222,8 +222,8 @@ impl Members {
         Members::new(servers, version)
     }
 
-    /// The list without those in `leaving` (`2,3`) and with those in `joining` (`server.4=...,5=...`), which take the place
-    /// of servers with their number.
+    /// Applies an incremental reconfig: removes the ids in `leaving` (`2,3`) and adds the servers in `joining` (`server.4=...,5=...`). A
+    /// joining server replaces one with the same id.
     pub fn changed(&self, joining: Option<&str>, leaving: Option<&str>) -> Result<Members, BadMembers> {
         if !self.is_plain() {
             return Err(BadMembers::Weighted);
@@ -234,7 +234,7 @@ impl Members {
             servers.retain(|server| server.id != id);
         }
         for entry in entries(joining) {
-            // As ZooKeeper does: the number is what stands behind the last dot, if there is one.
+            // As in ZooKeeper, the id is the part of the key after the last dot, if there is one.
             let parsed = entry.split_once('=').and_then(|(key, value)| Member::parse(key.trim().rsplit('.').next()?, value.trim()));
             let server = parsed.ok_or_else(|| BadMembers::Server(entry.to_owned()))?;
             if server.client_port.is_none() {
@@ -246,8 +246,8 @@ impl Members {
         Members::new(servers, 0)
     }
 
-    /// Where the list does not say where clients connect: at `port`, as the configuration of one server has it, `own`. Servers that share a
-    /// machine cannot share it.
+    /// Fills in missing client ports with `port`, the client port of server `own`. Other servers that share a host with a member are
+    /// skipped, since they cannot all use the same port.
     pub fn with_client_port(mut self, own: u16, port: u16) -> Members {
         let hosts: Vec<String> = self.servers.iter().map(|server| server.host.clone()).collect();
         for server in &mut self.servers {
@@ -258,13 +258,13 @@ impl Members {
         self
     }
 
-    /// All votes count the same.
+    /// Returns true if no groups or weights are in use.
     pub fn is_plain(&self) -> bool {
         let mut voters = self.servers.iter().filter(|server| !server.observer);
         voters.all(|server| (server.weight, server.group) == (1, 0))
     }
 
-    /// Whether the same servers vote in the same way and are found in the same places, whatever is said about clients.
+    /// Returns true if ids, roles, weights, groups and peer addresses match. Client addresses are ignored.
     pub fn is_same_ensemble(&self, other: &Members) -> bool {
         let of = |members: &Members| {
             let places = |s: &Member| s.places().map(|(host, port)| (host.to_ascii_lowercase(), port)).collect::<Vec<_>>();
@@ -273,17 +273,17 @@ impl Members {
         of(self) == of(other)
     }
 
-    /// For a log.
+    /// Formats the membership on one line, for log messages.
     pub fn in_one_line(&self) -> String {
         self.to_string().replace('\n', ", ")
     }
 
-    /// By id.
+    /// Returns the servers, sorted by id.
     pub fn servers(&self) -> &[Member] {
         &self.servers
     }
 
-    /// The server with this number.
+    /// Returns the server with this id.
     pub fn get(&self, id: u16) -> Option<&Member> {
         self.servers.iter().find(|server| server.id == id)
     }
@@ -293,7 +293,7 @@ fn entries(list: Option<&str>) -> impl Iterator<Item = &str> {
     list.unwrap_or_default().split(',').map(str::trim).filter(|entry| !entry.is_empty())
 }
 
-/// As ZooKeeper writes it into `/zookeeper/config`.
+/// Uses the format of `/zookeeper/config`.
 impl fmt::Display for Members {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.servers.iter().try_for_each(|server| writeln!(f, "{server}"))?;
@@ -350,7 +350,7 @@ mod tests {
             assert_eq!(parse(line).unwrap().to_string(), format!("server.1={line}"));
         }
         assert_eq!(parse("host:1:2;2181").unwrap().to_string(), "server.1=host:1:2:participant;0.0.0.0:2181");
-        // Clients refuse a list in which the two are the same.
+        // Clients reject a membership in which the two ports are equal.
         assert_eq!(parse("host:1:1").unwrap().to_string(), "server.1=host:1:1001:participant");
         assert_eq!(parse("host:65535:65535").unwrap().to_string(), "server.1=host:65535:64535:participant");
     }

@@ -1,5 +1,4 @@
-//! The atomics and cells that the rings are built from: the standard ones, or loom's when the rings are model-checked
-//! (feature `loom`). Adds only padding. Refuses to be used outside the rings: everything else has no need of it.
+//! Atomics and cells for the inter-core rings: those of `std`, or loom's when the rings are model-checked (feature `loom`).
 
 #[cfg(not(feature = "loom"))]
 pub use std::{
@@ -13,6 +12,6 @@ pub use loom::{
     sync::atomic::{AtomicU32, AtomicU64, Ordering},
 };
 
-/// A value alone on its cache lines: two of 64 bytes, because the hardware prefetches them in pairs.
+/// Pads a value to 128 bytes to prevent false sharing. The hardware prefetches 64-byte cache lines in pairs.
 #[repr(align(128))]
 pub struct Padded<T>(pub T);

@@ -1,6 +1,7 @@
-//! Writes the audit log, on a thread of its own: cores hand over whole lines and never wait. What it cannot take is lost, and the log says how
-//! much. A file that was moved away is begun anew, as programs that rotate logs expect.
-//! Refuses to hold more than a few megabytes.
+//! Writes the audit log on a dedicated thread.
+//!
+//! Cores submit whole lines and never block. Lines that overflow the bounded queue are dropped, and the log records how many. A file that
+//! was moved away is recreated, as log rotation tools expect.
 
 use crate::admin::date::log_date;
 use std::fs::{File, OpenOptions};
@@ -12,23 +13,23 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Lines that wait to be written.
+/// Maximum size of the lines queued for writing.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// How often it is seen whether the file is still there.
+/// Interval between checks for a rotated file.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// What the last lines may take when the server stops.
+/// Maximum wait for the flush after a start or stop event.
 const GOODBYE: Duration = Duration::from_secs(1);
-/// What ZooKeeper's lines have between the level and the fields.
+/// Logger name that ZooKeeper prints between the level and the fields.
 const ORIGIN: &str = "o.a.z.a.Slf4jAuditLogger:";
 
 enum Message {
-    /// With the time at which they were handed over, in ms since 1970.
+    /// Submission time in ms since the Unix epoch, and the lines.
     Lines(i64, String),
-    /// Told when everything before it is written.
+    /// Signalled once all earlier messages are written.
     Flush(mpsc::Sender<()>),
 }
 
-/// See the module heading.
+/// Handle to the audit log thread.
 pub struct AuditLog {
     sender: mpsc::Sender<Message>,
     waiting_bytes: Arc<AtomicUsize>,
@@ -37,7 +38,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Begins to write to `file`; None: to standard output.
+    /// Starts the thread, which writes to `file`, or to standard output if it is `None`.
     pub fn start(file: Option<&Path>) -> io::Result<AuditLog> {
         let (sender, messages) = mpsc::channel();
         let (waiting_bytes, lost) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicU64::new(0)));
@@ -47,17 +48,17 @@ impl AuditLog {
         Ok(AuditLog { sender, waiting_bytes, lost, user: own_user() })
     }
 
-    /// As whom the server runs.
+    /// Returns the user that the server runs as.
     pub fn user(&self) -> &str {
         &self.user
     }
 
-    /// Lines that were lost since the start.
+    /// Returns the number of lines dropped since startup.
     pub fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// Takes whole lines. Never waits.
+    /// Queues whole lines without blocking.
     pub fn write(&self, lines: String, wall_ms: i64) {
         if lines.is_empty() {
             return;
@@ -71,7 +72,7 @@ impl AuditLog {
         let _ = self.sender.send(Message::Lines(wall_ms, lines));
     }
 
-    /// The server has started, or is about to stop. Everything is written when this returns.
+    /// Records a server start or stop, then waits up to `GOODBYE` for the queue to be written.
     pub fn note(&self, operation: &str, result: &str, wall_ms: i64) {
         self.write(format!("user={}\toperation={operation}\tresult={result}\n", self.user), wall_ms);
         let (done, written) = mpsc::channel();
@@ -84,7 +85,7 @@ fn count(lines: &str) -> u64 {
     lines.bytes().filter(|byte| *byte == b'\n').count() as u64
 }
 
-/// The name of the user whom this process belongs to, or the number if there is none.
+/// Returns the user name of this process, or its uid if it has no name.
 fn own_user() -> String {
     let id = std::fs::metadata("/proc/self").map_or(0, |about| about.uid()).to_string();
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
@@ -96,7 +97,7 @@ fn own_user() -> String {
     name.unwrap_or(id)
 }
 
-/// Where lines go.
+/// Destination of the audit log.
 enum Sink {
     Output,
     File { path: PathBuf, file: File, looked: Instant },
@@ -105,7 +106,7 @@ enum Sink {
 impl Sink {
     fn open(path: Option<&Path>) -> io::Result<Sink> {
         let Some(path) = path else { return Ok(Sink::Output) };
-        // It names who may do what: not for everybody.
+        // The log contains identities and ACLs, so it is not world-readable.
         let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path)?;
         Ok(Sink::File { path: path.to_owned(), file, looked: Instant::now() })
     }
@@ -129,7 +130,7 @@ struct Writer {
     sink: Sink,
     waiting_bytes: Arc<AtomicUsize>,
     lost: Arc<AtomicU64>,
-    /// How many lost lines the log knows of.
+    /// Number of dropped lines already reported in the log.
     told: u64,
     fails: bool,
 }
@@ -139,7 +140,7 @@ impl Writer {
         let (wall_ms, lines) = match message {
             Message::Lines(wall_ms, lines) => (wall_ms, lines),
             Message::Flush(done) => {
-                // Who asked may not wait any more.
+                // The caller may have timed out.
                 let _ = done.send(());
                 return;
             }
@@ -155,14 +156,14 @@ impl Writer {
         match self.sink.write(text.as_bytes()) {
             Ok(()) => {
                 if lost > self.told {
-                    tracing::warn!("{} lines of the audit log were lost", lost - self.told);
+                    tracing::warn!(count = lost - self.told, "audit log lines were dropped");
                 }
                 (self.told, self.fails) = (lost, false);
             }
             Err(error) => {
                 self.lost.fetch_add(count(&lines), Ordering::Relaxed);
                 if !std::mem::replace(&mut self.fails, true) {
-                    tracing::error!("the audit log cannot be written, and loses lines: {error}");
+                    tracing::error!(%error, "cannot write the audit log; dropping lines");
                 }
             }
         }

@@ -1,6 +1,6 @@
-//! The plain threads for work that blocks, one for each lane of `server::work`, and one for the long reads of each shard.
-//! What is done is posted to the core that has asked.
-//! Refuses to decide what is due, and to go on with a disk that cannot be relied on.
+//! Threads for blocking work: one per lane of `server::work`, and one per shard for long reads.
+//!
+//! Results are posted to the requesting core. A fatal disk error ends the process.
 
 use super::core::{Mail, PipelineMail, Server};
 use super::core_thread::AbortOnPanic;
@@ -12,9 +12,9 @@ use crate::server::work::{Lane, Task, Worker};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-/// Sends tasks to the threads. They end when this is gone.
+/// Sends tasks to the lane threads, which exit when this is dropped.
 pub struct Background {
-    /// In the order of the lanes.
+    /// Indexed by lane.
     threads: [mpsc::Sender<Task>; Lane::ALL.len()],
 }
 
@@ -26,11 +26,11 @@ impl Background {
     }
 
     pub fn send(&self, task: Task) {
-        self.threads[task.lane() as usize].send(task).expect("the background threads end after the cores");
+        self.threads[task.lane() as usize].send(task).expect("the background threads outlive the cores");
     }
 }
 
-/// Starts the thread that answers the long reads of one shard. It ends when the sender is gone.
+/// Starts the thread that serves one shard's long reads. It exits when the sender is dropped.
 pub fn long_reads(server: Arc<Server>, core: usize) -> std::io::Result<mpsc::Sender<LongRead>> {
     let (sender, reads) = mpsc::channel::<LongRead>();
     thread::Builder::new().name(format!("reads-{core}")).spawn(move || {

@@ -1,7 +1,8 @@
-//! The commit ring: the only way in which committed batches reach the cores. One writer (the pipeline core), one reader per
-//! shard, one `published` index: a batch is there for everybody with one store, and every core reads the same bytes in place.
-//! Each reader's cursor says what it has applied; a batch that all cursors have passed is given back for reuse.
-//! Refuses to drop, copy or reorder batches, and to overwrite one that a shard has not passed: when it is full, publishing fails.
+//! The commit ring, which broadcasts committed batches from the pipeline core to every shard.
+//!
+//! There is one producer, one reader per shard and one `published` index, so a single store makes a batch visible to all cores, and they
+//! read it in place. Each reader's cursor marks what it has applied; a batch is reclaimed once all cursors have passed it. Batches are
+//! never dropped, copied or reordered: publishing fails while the ring is full.
 
 use super::atomic::{AtomicU64, Ordering, Padded, UnsafeCell};
 use std::sync::Arc;
@@ -19,21 +20,21 @@ unsafe impl<T: Send + Sync> Send for Shared<T> {}
 // SAFETY: as above.
 unsafe impl<T: Send + Sync> Sync for Shared<T> {}
 
-/// The writing end, on the pipeline core.
+/// The producer end, on the pipeline core.
 pub struct CommitProducer<T> {
     shared: Arc<Shared<T>>,
     published: u64,
     reclaimed: u64,
 }
 
-/// One shard's reading end.
+/// One shard's consumer end.
 pub struct CommitReader<T> {
     shared: Arc<Shared<T>>,
     shard: usize,
     cursor: u64,
 }
 
-/// A ring of `slots` batches (a power of two) with one reader for each of `shards`, which is at least 1.
+/// Creates a ring of `slots` batches (a power of two) with `shards` readers (at least 1).
 pub fn commit_ring<T: Send + Sync>(slots: usize, shards: usize) -> (CommitProducer<T>, Vec<CommitReader<T>>) {
     assert!(slots.is_power_of_two() && shards > 0, "a commit ring has 2^n slots and at least one reader");
     let shared = Arc::new(Shared {
@@ -45,7 +46,7 @@ pub fn commit_ring<T: Send + Sync>(slots: usize, shards: usize) -> (CommitProduc
     (CommitProducer { shared, published: 0, reclaimed: 0 }, readers)
 }
 
-/// Exclusive access to a slot, whichever kind of cell it is.
+/// Gives exclusive access to a slot, with either the `std` or the loom cell.
 fn with_mut<T, R>(slot: &UnsafeCell<Option<Arc<T>>>, f: impl FnOnce(*mut Option<Arc<T>>) -> R) -> R {
     #[cfg(not(feature = "loom"))]
     return f(slot.get());
@@ -53,7 +54,7 @@ fn with_mut<T, R>(slot: &UnsafeCell<Option<Arc<T>>>, f: impl FnOnce(*mut Option<
     return slot.with_mut(f);
 }
 
-/// Shared access to a slot, whichever kind of cell it is.
+/// Gives shared access to a slot, with either the `std` or the loom cell.
 fn with<T, R>(slot: &UnsafeCell<Option<Arc<T>>>, f: impl FnOnce(*const Option<Arc<T>>) -> R) -> R {
     #[cfg(not(feature = "loom"))]
     return f(slot.get());
@@ -66,8 +67,8 @@ impl<T: Send + Sync> CommitProducer<T> {
         &self.shared.slots[(index & (self.shared.slots.len() as u64 - 1)) as usize]
     }
 
-    /// Makes the batch visible to every shard. Gives it back when the slowest shard is a whole ring behind (`reclaim` makes
-    /// room): the caller keeps it, in order, and stops admitting.
+    /// Makes the batch visible to every shard. If the ring is full, returns the batch: the caller must hold it, in order, and stop
+    /// admitting writes until `reclaim` frees a slot.
     pub fn publish(&mut self, batch: Arc<T>) -> Result<(), Arc<T>> {
         if self.published - self.reclaimed == self.shared.slots.len() as u64 {
             return Err(batch);
@@ -79,7 +80,7 @@ impl<T: Send + Sync> CommitProducer<T> {
         Ok(())
     }
 
-    /// Hands out, oldest first, the batches that every shard has passed.
+    /// Passes the batches that every shard has applied to `f`, oldest first.
     pub fn reclaim(&mut self, mut f: impl FnMut(Arc<T>)) {
         let passed = self.shared.cursors.iter().map(|c| c.0.load(Ordering::Acquire)).min().expect("at least one reader");
         while self.reclaimed < passed {
@@ -90,30 +91,30 @@ impl<T: Send + Sync> CommitProducer<T> {
         }
     }
 
-    /// How many published batches the shard has not applied yet.
+    /// Returns the number of published batches that the shard has not applied.
     pub fn behind(&self, shard: usize) -> u64 {
         self.published - self.shared.cursors[shard].0.load(Ordering::Relaxed)
     }
 
-    /// Batches in the ring that were not reclaimed.
+    /// Returns the number of batches not yet reclaimed.
     pub fn held(&self) -> u64 {
         self.published - self.reclaimed
     }
 }
 
 impl<T: Send + Sync> CommitReader<T> {
-    /// Whether batches are published that this shard has not passed.
+    /// Returns true if there are published batches that this shard has not applied.
     pub fn has_news(&self) -> bool {
         self.published() != self.cursor
     }
 
-    /// How far the ring is published. Everything that was sent to this core before is visible after this.
+    /// Returns the `published` index. Everything sent to this core before that index was stored is visible afterwards.
     pub fn published(&self) -> u64 {
         self.shared.published.0.load(Ordering::Acquire)
     }
 
-    /// Hands every batch before `published`, an earlier answer of [`CommitReader::published`], to `f`, in order, and moves
-    /// the cursor. Returns how many.
+    /// Passes every batch before `published`, an earlier result of [`CommitReader::published`], to `f` in order and advances the cursor.
+    /// Returns the number of batches.
     pub fn drain(&mut self, published: u64, mut f: impl FnMut(&Arc<T>)) -> u64 {
         let count = published - self.cursor;
         let mask = self.shared.slots.len() as u64 - 1;
@@ -155,7 +156,7 @@ mod tests {
             expected += 1;
         });
         let mut back = Vec::new();
-        producer.reclaim(|batch| back.push(Arc::try_unwrap(batch).expect("nobody else holds it")));
+        producer.reclaim(|batch| back.push(Arc::try_unwrap(batch).expect("no other reference remains")));
         assert_eq!(back, [0, 1, 2, 3]);
         producer.publish(Arc::new(4)).unwrap();
         assert!(readers[0].has_news());
@@ -201,7 +202,7 @@ mod tests {
         assert_eq!(back, COUNT);
     }
 
-    /// Two readers of different speed, a ring of one slot less than batches: publishing, refusing and reclaiming interleave.
+    /// Two readers of different speeds, one slot and two batches: publishing, a full ring and reclaiming interleave.
     #[cfg(feature = "loom")]
     #[test]
     fn loom_commit_ring() {

@@ -1,6 +1,7 @@
-//! What the threads of one server share: how to reach each core, how many clients there are, whether clients are served.
-//! A core is reached by its ring if the caller has one too, else by its bell; rare messages go through its mailbox.
-//! Refuses to carry requests and transactions: those have rings of their own.
+//! State shared by a server's threads: a handle to each core, connection counts, and whether clients are served.
+//!
+//! A core is woken through the caller's I/O ring if the caller has one, otherwise through its eventfd. Infrequent control messages go
+//! through its mailbox; requests and transactions use dedicated rings.
 
 use super::audit::AuditLog;
 use super::certificates::CertificateState;
@@ -35,87 +36,87 @@ use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
-/// Rare messages to a core.
+/// Control message for a core.
 pub enum Mail {
-    /// Make new TLS sessions with these certificates.
+    /// Use these certificates for new TLS sessions.
     Certificates(Acceptor),
     /// Accept clients on this listener.
     Serve(RawFd, Port),
     /// A connection that another core accepted.
     Adopt(OwnedFd, Port),
-    /// The text for a four-letter word.
+    /// The response to a four-letter command.
     Answer(ConnId, String),
     LongReply(LongReply),
-    /// What came of a client's token.
+    /// The result of processing a client's Kerberos token.
     Kerberos(kerberos::Answer),
-    /// Say how you are, with the details that one four-letter word needs.
+    /// Report the core's stats, with the details that the four-letter command `word` needs.
     Report {
         to: mpsc::Sender<CoreReport>,
         word: [u8; 4],
     },
-    /// A connection from within this process, for somebody at `peer` who has shown to be these.
+    /// An in-process connection on behalf of the client at `peer`, already authenticated as `ids`.
     Admit {
         socket: OwnedFd,
         peer: SocketAddr,
         ids: Vec<Id>,
     },
-    /// Answer this read for an operator who has shown to be these.
+    /// Execute this read for an operator authenticated as `ids`.
     Look {
         frame: Vec<u8>,
         ids: Vec<Id>,
         to: oneshot::Sender<Vec<u8>>,
     },
-    /// Say who hears of this node, up to so many, and how many there are.
+    /// List up to `most` watchers of this node, and return their total number.
     Watchers {
         path: String,
         most: usize,
         to: mpsc::Sender<(Vec<Watcher>, usize)>,
     },
-    /// List some data watches with their sessions, and say where the next ones begin.
+    /// Return one page of data watches with their sessions, and the cursor of the next page.
     DataWatches {
         from: WatchPlace,
         to: mpsc::Sender<WatchPage>,
     },
-    /// Close so many of a hundred client connections, and say how many these were.
+    /// Close this percentage of the client connections, and return how many were closed.
     Shed {
         percentage: usize,
         to: oneshot::Sender<usize>,
     },
-    /// Give the tree as it is now.
+    /// Return the current view of the tree.
     View(oneshot::Sender<Arc<View>>),
-    /// Of the pipeline, for every core.
+    /// A control message that the pipeline broadcasts to every core.
     Order(Order),
-    /// What clients may ask for per second, from now on.
+    /// Replace the client rate limits.
     Rates(Arc<Rates>),
-    /// For the pipeline.
+    /// A message for the pipeline.
     Pipeline(PipelineMail),
-    /// Leave the loop.
+    /// Exit the event loop.
     Exit,
 }
 
-/// Rare messages to the core that runs the pipeline.
+/// Control message for the core that runs the pipeline.
 pub enum PipelineMail {
     /// Every core has its view of the tree: the log may be written.
     Begin,
-    /// Links come about from now on.
+    /// The threads that establish peer links have started.
     Links(Links),
-    /// One has. It may come before the message above.
+    /// A new peer link. It may arrive before `Links`.
     Link(Link),
-    /// A background thread has done what it was given.
+    /// A background task has finished.
     Done(Done),
     /// A core has closed its client connections.
     Evicted,
-    /// The server is told to stop.
+    /// The server is shutting down.
     Stop,
-    /// A core's clients have every answer, after [`Order::Leave`].
+    /// A core has sent its clients all outstanding responses after [`Order::Leave`].
     Answered,
-    /// A core has taken its view of the new tree.
+    /// A core has switched to its view of the new tree.
     Swapped,
-    /// Say what there is to back up.
+    /// Return the source for a backup.
     BackupSource(oneshot::Sender<Option<BackupSource>>),
 }
 
-/// What one core knows about itself, for http.
+/// One core's stats, for four-letter commands and HTTP.
 #[derive(Clone, Default)]
 pub struct CoreReport {
     pub core: usize,
@@ -133,41 +134,41 @@ pub struct CoreReport {
     pub watched_paths: u64,
     pub watching_connections: u64,
     pub connections: Vec<ConnectionStats>,
-    /// As far as this core knows them.
+    /// This core's part of the lists.
     pub lists: Lists,
-    /// For lists that take long: whoever needs them walks this.
+    /// Set for expensive lists, which the recipient builds from this view.
     pub view: Option<Arc<View>>,
-    /// The list of servers that an ensemble has.
+    /// The ensemble's membership.
     pub members: Option<String>,
-    /// Of a member of an ensemble, from the pipeline's core.
+    /// Set by the pipeline core of an ensemble member.
     pub replication: Option<Replication>,
-    /// How long answers took, by number of the operation, and writes, by number of the stage.
+    /// Response latencies, indexed by operation, and write latencies, indexed by stage.
     pub times: Vec<Times>,
     pub stages: Vec<Times>,
-    /// From the pipeline's core, like the next two: what nodes and sessions take in memory, and what waits there.
+    /// Log stats. Set by the pipeline core, as are `tree_bytes` (memory of nodes and sessions) and `waits` (queue sizes).
     pub log: Log,
     pub tree_bytes: u64,
     pub waits: Option<Waits>,
     pub quota_refusals: BTreeMap<String, u64>,
-    /// Where the servers are with which there is a link.
+    /// Addresses of the connected peers.
     pub linked: Vec<IpAddr>,
-    /// Since they were last taken.
+    /// Requests sampled since the last [`TAKE`].
     pub samples: Vec<Sample>,
     pub slowest: Vec<SlowRequest>,
     /// For [`crate::admin::fourletter::TOP`].
     pub some_watches: Vec<SomeWatch>,
 }
 
-/// The word with which samples are taken away. No client can say it.
+/// Internal command that collects and clears the samples. Clients cannot send it.
 pub const TAKE: [u8; 4] = *b"\0tak";
 
-/// How others reach one core's loop.
+/// Handle through which other threads reach one core's event loop.
 pub struct Core {
     pub sleep: Sleep,
     pub bell: Arc<Bell>,
-    /// Whether anybody watches anything there.
+    /// True while the core has any watches.
     pub watching: AtomicBool,
-    /// When the loop last came round; 0 before it runs.
+    /// Time of the last loop iteration; 0 before the loop runs.
     turned_ms: AtomicU64,
     ring: OnceLock<RawFd>,
     mail: Mutex<Vec<Mail>>,
@@ -185,17 +186,17 @@ impl Core {
         })
     }
 
-    /// The core's thread has made its ring.
+    /// Registers the I/O ring that the core's thread has created.
     pub fn set_ring(&self, ring: RawFd) {
         self.ring.set(ring).expect("a core has one ring");
     }
 
-    /// The loop has come round.
+    /// Records a loop iteration.
     pub fn turned(&self, now: Now) {
         self.turned_ms.store(now.ms, Ordering::Relaxed);
     }
 
-    /// Wakes the core, if it sleeps, with the caller's ring. To be called after something was published for it.
+    /// Wakes the core, if it is asleep, using the caller's ring. Call this after publishing something for it.
     pub fn wake(&self, with: &mut Ring) {
         if self.sleep.claim() {
             match self.ring.get() {
@@ -205,36 +206,36 @@ impl Core {
         }
     }
 
-    /// Leaves a message and makes sure that it is read soon.
+    /// Queues a message and wakes the core.
     pub fn post(&self, mail: Mail) {
-        self.mail.lock().expect("no panic under this lock").push(mail);
+        self.mail.lock().expect("lock poisoned").push(mail);
         self.bell.ring();
     }
 
-    /// Everything that was posted, in order.
+    /// Takes all queued messages, in order.
     pub fn take_mail(&self) -> Vec<Mail> {
-        std::mem::take(&mut *self.mail.lock().expect("no panic under this lock"))
+        std::mem::take(&mut *self.mail.lock().expect("lock poisoned"))
     }
 }
 
-/// One server's threads.
+/// State shared by all threads of one server.
 pub struct Server {
     pub cores: Vec<Core>,
-    /// Which core runs the pipeline: the first, or one behind those that serve clients.
+    /// Index of the core that runs the pipeline: 0, or the one after the shards if it is dedicated.
     pub pipeline: usize,
-    /// How many of the cores, from the first, serve clients.
+    /// Number of cores that serve clients. They come first in `cores`.
     pub shards: usize,
     pub admission: Admission,
     pub certificates: CertificateState,
-    /// None: nobody has asked for one.
+    /// `None` if audit logging is disabled.
     pub audit: Option<AuditLog>,
-    /// There is a leader, and its epoch is committed here: clients are served.
+    /// True while clients are served: there is a leader, and its epoch is committed on this server.
     pub serving: AtomicBool,
-    /// Whether the last core is for servers of a ZooKeeper that follow.
+    /// True if the last core serves ZooKeeper learners.
     pub expects_learners: bool,
-    /// Who leads, as far as this server has its epoch. Kept only for these.
+    /// The leader, once its epoch is established on this server. Maintained only if `expects_learners`.
     leader: Mutex<Option<Leader>>,
-    /// Requests in progress on all shards; kept only while there is a limit.
+    /// Requests in flight on all shards. Maintained only if they are limited.
     pub outstanding: AtomicU64,
     pub credit_pool: Arc<CreditPool>,
     rates: Mutex<Arc<Rates>>,
@@ -244,7 +245,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// `shards` cores for clients, one more for the pipeline if it is `dedicated`, and behind them one for `learners`, if any are expected.
+    /// Creates `shards` cores for clients, then one for the pipeline if `dedicated`, then one for ZooKeeper learners if `learners`.
     pub fn new(shards: usize, dedicated: bool, learners: bool, audit: Option<AuditLog>) -> io::Result<Server> {
         let count = shards + usize::from(dedicated) + usize::from(learners);
         Ok(Server {
@@ -266,18 +267,18 @@ impl Server {
     }
 
     pub fn now(&self) -> Now {
-        // A wall clock before 1970 is a machine without a clock: 0 is as good as anything.
+        // A wall clock before 1970 is not set, so 0 will do.
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let us = self.started.elapsed().as_micros() as u64;
         Now { ms: us / 1000, us, wall_ms: wall.as_millis() as i64 }
     }
 
-    /// The core that runs the pipeline.
+    /// Returns the core that runs the pipeline.
     pub fn pipeline_core(&self) -> &Core {
         &self.cores[self.pipeline]
     }
 
-    /// How long the core that has not come round for longest has not. A core that loads its data does not count.
+    /// Returns the longest time since any core's last loop iteration. Cores that are still loading are ignored.
     pub fn silent_ms(&self) -> u64 {
         let now_ms = self.now().ms;
         let turned = self.cores.iter().map(|core| core.turned_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
@@ -288,13 +289,13 @@ impl Server {
         self.serving.load(Ordering::Acquire)
     }
 
-    /// Who leads, if anybody does. What was committed until this became known is published.
+    /// Returns the leader, if any. Everything committed before it was set has been published.
     pub fn leader(&self) -> Option<Leader> {
-        *self.leader.lock().expect("no panic under this lock")
+        *self.leader.lock().expect("lock poisoned")
     }
 
     pub fn set_leader(&self, leader: Option<Leader>) {
-        *self.leader.lock().expect("no panic under this lock") = leader;
+        *self.leader.lock().expect("lock poisoned") = leader;
     }
 
     /// Posts to the core that runs the pipeline.
@@ -302,15 +303,15 @@ impl Server {
         self.cores[self.pipeline].post(Mail::Pipeline(mail));
     }
 
-    /// What clients may ask for per second.
+    /// Returns the client rate limits.
     pub fn rates(&self) -> Arc<Rates> {
-        self.rates.lock().expect("no panic under this lock").clone()
+        self.rates.lock().expect("lock poisoned").clone()
     }
 
-    /// From now on these hold, for all threads together.
+    /// Replaces the rate limits, which all shards share.
     pub fn set_rates(&self, rates: Rates) {
         let rates = Arc::new(rates);
-        *self.rates.lock().expect("no panic under this lock") = rates.clone();
+        *self.rates.lock().expect("lock poisoned") = rates.clone();
         self.post_all(|| Mail::Rates(rates.clone()));
     }
 

@@ -1,10 +1,11 @@
-//! One core's loop. A turn, in this order, because a read must see every write that was acknowledged before it came:
+//! One core's event loop. Each iteration runs in this order, so that a read sees every write acknowledged before it arrived:
 //!
 //! ```text
-//! reap completions -> ended log writes are published -> apply what is published -> execute what was reaped
-//!   -> order requests, start the next log write -> send replies -> announce sleep, look once more -> submit and wait
+//! reap completions -> publish finished log writes -> apply published batches -> execute received requests
+//!   -> order requests, start the next log write -> send responses -> announce sleep, check again -> submit and wait
 //! ```
-//! Refuses to await anything: the thread belongs to this loop until it leaves, and it blocks in its ring when idle.
+//!
+//! The loop never awaits. It owns its thread until it exits, and blocks in its I/O ring when idle.
 
 use super::core::{Mail, Server};
 use super::pipeline::Pipeline;
@@ -15,13 +16,13 @@ use crate::server::Now;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Sleeps are never longer, so that a lost wake-up would be a delay and not a hang.
+/// Upper bound on a sleep, so that a lost wake-up causes a delay and not a hang.
 const SLEEP_MS_MAX: u64 = 500;
 
-/// How often the allocator takes back this thread's empty pages. By itself it does so only while the thread allocates.
+/// Interval for releasing this thread's empty pages. The allocator does so unprompted only while the thread allocates.
 const RELEASE_EVERY_MS: u64 = 1000;
 
-/// See the module heading.
+/// The event loop of one core: a shard, and on one core also the pipeline.
 pub struct CoreLoop {
     server: Arc<Server>,
     core: usize,
@@ -34,12 +35,12 @@ pub struct CoreLoop {
 }
 
 impl CoreLoop {
-    /// `pipeline`: on the one core that has it.
+    /// `pipeline` is `Some` on exactly one core.
     pub fn new(server: Arc<Server>, core: usize, ring: Ring, shard: Shard, pipeline: Option<Pipeline>) -> CoreLoop {
         CoreLoop { server, core, ring, shard, pipeline, events: Vec::with_capacity(EVENTS_MAX), leaving: false, next_release_ms: 0 }
     }
 
-    /// Runs until it is told to leave. What was to be sent is with the kernel then.
+    /// Runs until [`Mail::Exit`], then submits pending sends to the kernel.
     pub fn run(mut self) {
         while !self.leaving {
             let now = self.turn();
@@ -55,7 +56,7 @@ impl CoreLoop {
 
     fn turn(&mut self) -> Now {
         let CoreLoop { ring, shard, pipeline, events, .. } = self;
-        ring.reap(events).expect("the ring works");
+        ring.reap(events).expect("cannot reap I/O completions");
         let now = self.server.now();
         self.server.cores[self.core].turned(now);
         if let Some(pipeline) = pipeline {
@@ -87,7 +88,7 @@ impl CoreLoop {
             match event {
                 Event::Bell => self.read_mail(now),
                 Event::LinkReceived { .. } | Event::LinkSent { .. } => {
-                    self.pipeline.as_mut().expect("links are of the pipeline's ring").link_event(event);
+                    self.pipeline.as_mut().expect("only the pipeline core has peer links").link_event(event);
                 }
                 _ => self.shard.handle(&mut self.ring, event),
             }
@@ -100,7 +101,7 @@ impl CoreLoop {
             match (mail, &mut self.pipeline) {
                 (Mail::Exit, _) => self.leaving = true,
                 (Mail::Pipeline(mail), pipeline) => {
-                    let pipeline = pipeline.as_mut().expect("only the pipeline's core gets these");
+                    let pipeline = pipeline.as_mut().expect("only the pipeline core receives pipeline messages");
                     pipeline.mail(&mut self.ring, mail, now);
                 }
                 (Mail::Report { to, word }, pipeline) => {
@@ -112,7 +113,7 @@ impl CoreLoop {
                             report.lists.session_expiries = pipeline.session_expiries(now);
                         }
                     }
-                    // Nobody waits any more if the asker gave up.
+                    // The requester may have timed out.
                     let _ = to.send(report);
                 }
                 (mail, _) => self.shard.mail(&mut self.ring, mail),
@@ -120,7 +121,7 @@ impl CoreLoop {
         }
     }
 
-    /// Waits for something to do. Whoever publishes for this core after the announcement wakes it.
+    /// Waits for work. A thread that publishes for this core after the announcement wakes it.
     fn sleep(&mut self, now: Now) {
         let sleep = &self.server.cores[self.core].sleep;
         let pipeline_ms = self.pipeline.as_ref().map_or(u64::MAX, |pipeline| pipeline.idle_ms(now));
@@ -136,6 +137,6 @@ impl CoreLoop {
     }
 
     fn enter(&mut self, wait: Option<Duration>) {
-        self.ring.enter(wait).expect("the ring works");
+        self.ring.enter(wait).expect("cannot submit to the I/O ring");
     }
 }

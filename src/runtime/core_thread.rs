@@ -1,5 +1,7 @@
-//! One core's thread, hosted by a glommio executor for its name and place, or by nobody where there is no io_uring. It builds the brains
-//! and then belongs to the loop. The pipeline's loads the State before that; the others wait for their view of it. Refuses to survive a panic: half a server is worse than none.
+//! One core's thread: a glommio executor, used only to name and pin it, or a plain thread where io_uring is unavailable.
+//!
+//! The thread builds the state machines and then runs the event loop. The pipeline core first loads the `State`; the other cores wait for
+//! their view of it. A panic on any core aborts the process.
 
 use super::core::Server;
 use super::core_loop::CoreLoop;
@@ -35,46 +37,45 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// glommio's own rings are used by nobody here: the smallest it takes.
+/// glommio's own rings are unused, so they get the smallest sizes it accepts.
 const EXECUTOR_IO_BYTES: usize = 64 << 10;
 const EXECUTOR_RING_DEPTH: usize = 128;
 const EXECUTOR_PREEMPT: Duration = Duration::from_secs(3600);
-/// Clients' signs of life and session clocks are handled this often at most and at least; in between it is an eighth of
-/// the tick time.
+/// Bounds of the interval at which session activity and expiry are handled. Within them it is an eighth of the tick time.
 const TICK_MS: std::ops::RangeInclusive<u64> = 10..=250;
 
 /// Covers a peer's connection attempt that times out (1 s), its pause (250 ms) and the next attempt.
 const BOOTSTRAP_DELAY_MS: u64 = 2000;
 
-/// How much of the data is loaded.
+/// Progress of loading the data at startup.
 pub struct Progress {
     done: Arc<AtomicU64>,
     total: u64,
-    /// Cores whose loops do not run yet.
+    /// Number of cores whose loops have not started.
     loading: AtomicUsize,
-    /// Since the start, until the last one was done.
+    /// Time from startup until the last core was ready.
     took_ms: AtomicU64,
 }
 
 impl Progress {
-    /// `total` bytes are to be loaded before so many `cores` can begin; `done` says how many are.
+    /// `total` bytes must be loaded before the `cores` can start; `done` counts the bytes loaded.
     pub fn new(cores: usize, total: u64, done: Arc<AtomicU64>) -> Progress {
         Progress { done, total, loading: AtomicUsize::new(cores), took_ms: AtomicU64::new(0) }
     }
 
-    /// How far loading is; None when it is done.
+    /// Returns the progress, or `None` once loading has finished.
     pub fn loading(&self) -> Option<Loading> {
         let loading = self.loading.load(Ordering::Relaxed) > 0;
         loading.then(|| Loading { done_bytes: self.done.load(Ordering::Relaxed), total_bytes: self.total })
     }
 
-    /// One more core has its view of the tree.
+    /// Records that one more core has its view of the tree.
     pub fn has_loaded(&self, now_ms: u64) {
         self.took_ms.fetch_max(now_ms, Ordering::Relaxed);
         self.loading.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// How long loading took; 0 before it is done.
+    /// Returns how long loading took; 0 until a core is ready.
     pub fn took_ms(&self) -> u64 {
         self.took_ms.load(Ordering::Relaxed)
     }
@@ -86,14 +87,14 @@ impl fmt::Display for Progress {
     }
 }
 
-/// Everything a core's thread starts from.
+/// Arguments of a core's thread.
 pub struct CoreSeed {
     pub host: Host,
     pub links: ShardEnds,
-    /// On the pipeline's core, with everybody who waits for a view of the tree.
+    /// Set on the pipeline core: its ring ends, and a sender for each core that waits for its first view of the tree.
     pub ends: Option<(Ends, Vec<mpsc::Sender<Arc<View>>>)>,
     pub first_view: mpsc::Receiver<Arc<View>>,
-    /// On the pipeline's core, if loading has begun.
+    /// Set on the pipeline core if the snapshot is being preloaded.
     pub head_start: Option<HeadStart>,
     pub disk: Arc<FileDisk>,
     pub recovered: Arc<Recovered>,
@@ -109,9 +110,9 @@ pub enum CoreThread {
 }
 
 impl CoreThread {
-    /// Waits for its end.
+    /// Waits for the thread to exit.
     pub fn join(self) {
-        // One that panicked has aborted the process.
+        // A panic in the thread has already aborted the process.
         match self {
             CoreThread::Hosted(thread) => drop(thread.join()),
             CoreThread::Plain(thread) => drop(thread.join()),
@@ -119,7 +120,7 @@ impl CoreThread {
     }
 }
 
-/// Starts the thread, on core `cpu` if given.
+/// Starts the thread, pinned to `cpu` if given.
 pub fn spawn(seed: CoreSeed, cpu: Option<usize>) -> Result<CoreThread, StartError> {
     let name = format!("core-{}", seed.links.core);
     match seed.host {
@@ -128,11 +129,11 @@ pub fn spawn(seed: CoreSeed, cpu: Option<usize>) -> Result<CoreThread, StartErro
     }
 }
 
-/// glommio has rings of its own, without which it hosts nothing.
+/// Starts a thread without glommio, which cannot run without io_uring.
 fn spawn_plain(seed: CoreSeed, name: String, cpu: Option<usize>) -> Result<JoinHandle<()>, StartError> {
     let on_its_core = move || match cpu.map_or(Ok(()), |cpu| sys::stay_on(&[cpu])) {
         Ok(()) => run(seed),
-        // The starting thread waits for this, unless another core has failed.
+        // The main thread receives this unless another core has already failed.
         Err(error) => drop(seed.milestones.send(Milestone::Failed(StartError::Thread(error.to_string())))),
     };
     std::thread::Builder::new().name(name).spawn(on_its_core).map_err(|error| StartError::Thread(error.to_string()))
@@ -149,7 +150,7 @@ fn spawn_hosted(seed: CoreSeed, name: &str, cpu: Option<usize>) -> Result<Execut
         .map_err(|error| StartError::Thread(error.to_string()))
 }
 
-/// Ends the process when a core panics, also in builds that unwind.
+/// Aborts the process if the thread panics, even in builds that unwind.
 pub struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
@@ -164,11 +165,11 @@ fn run(seed: CoreSeed) {
     let _abort = AbortOnPanic;
     let (milestones, progress, server) = (seed.milestones.clone(), seed.progress.clone(), seed.links.server.clone());
     match build(seed) {
-        // The core that could not load the State says why.
+        // The core that failed to load the `State` reports the error.
         Ok(None) => {}
         Ok(Some(core)) => {
             progress.has_loaded(server.now().ms);
-            // The starting thread waits for this, unless another core has failed.
+            // The main thread receives this unless another core has already failed.
             let _ = milestones.send(Milestone::Loaded);
             core.run();
         }
@@ -185,7 +186,7 @@ fn build(seed: CoreSeed) -> Result<Option<CoreLoop>, StartError> {
     server.cores[core].set_ring(ring.fd());
     let CoreSeed { links, ends, first_view, head_start, disk, recovered, config, progress, .. } = seed;
     let loaded = recovered.positions().iter().find(|p| p.zxid == recovered.committed);
-    let position = *loaded.expect("what is committed is a batch end of the log");
+    let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);
     let boot = recovered.run();
     let pipeline = ends.map(|(ends, waiting)| -> Result<Pipeline, StartError> {
@@ -198,11 +199,11 @@ fn build(seed: CoreSeed) -> Result<Option<CoreLoop>, StartError> {
         check_standalone(&config, &state)?;
         let tree = Tree::new(state, position);
         for core in waiting {
-            // One that has failed has ended the start.
+            // The send fails only if that core has failed, which aborts startup.
             let _ = core.send(tree.view().clone());
         }
         let mut seed = [0; 16];
-        getrandom::fill(&mut seed).expect("the kernel has random numbers");
+        getrandom::fill(&mut seed).expect("cannot get random bytes from the kernel");
         let seed = u128::from_le_bytes(seed);
         let node_config = node_config(&config, &recovered, tree.view(), server.cores.len(), seed as u64);
         let node = Node::new(node_config, start(&disk, &recovered)?, server.now().ms);
@@ -220,19 +221,19 @@ fn build(seed: CoreSeed) -> Result<Option<CoreLoop>, StartError> {
     Ok(Some(CoreLoop::new(server, core, ring, shard, pipeline)))
 }
 
-/// How often a core tells whose clients it has heard.
+/// Returns the interval at which a core reports session activity.
 pub fn tick_ms(config: &Config) -> u64 {
     (u64::from(config.session.tick_time_ms) / 8).clamp(*TICK_MS.start(), *TICK_MS.end())
 }
 
-/// A secret for [`crate::tree::State::with_seed`].
+/// Returns a random secret for [`crate::tree::State::with_seed`].
 pub fn hash_seed() -> u64 {
     let mut seed = [0; 8];
-    getrandom::fill(&mut seed).expect("the kernel has random numbers");
+    getrandom::fill(&mut seed).expect("cannot get random bytes from the kernel");
     u64::from_le_bytes(seed)
 }
 
-/// What the medium says. What is not known to be committed is published once an epoch is established.
+/// Builds ZAB's initial state from stable storage. Batches not known to be committed are published once an epoch is established.
 fn start(disk: &FileDisk, recovered: &Recovered) -> Result<Start, StartError> {
     let pending = recovered.pending(disk, recovered.committed)?;
     Ok(Start {
@@ -249,7 +250,7 @@ fn start(disk: &FileDisk, recovered: &Recovered) -> Result<Start, StartError> {
     })
 }
 
-// ---- settings, as each brain wants them
+// ---- configuration of each state machine
 
 pub fn auth_config(config: &Config) -> AuthConfig {
     AuthConfig {
@@ -290,15 +291,14 @@ fn check_standalone(config: &Config, tree: &View) -> Result<(), StartError> {
     }
 }
 
-/// Who is in the ensemble: what its history says, or else the configuration.
+/// Collects the configured membership and the one stored in the tree, which takes precedence.
 fn members_config(config: &Config, tree: &View) -> MembersConfig {
     let configured = config.ensemble.as_ref().map(EnsembleConfig::members);
     let known = tree.members().filter(|_| configured.is_some()).and_then(|text| Members::parse(text).ok());
     if let (Some(configured), Some(known)) = (&configured, &known)
         && !configured.is_same_ensemble(known)
     {
-        let listed = known.in_one_line();
-        tracing::warn!("the configuration lists other servers than the ensemble has by now, and does not count: {listed}");
+        tracing::warn!(members = known.in_one_line(), "ignoring the configured server list: it differs from the ensemble's membership");
     }
     MembersConfig { configured, known, may_change: config.features.reconfig }
 }
@@ -351,7 +351,7 @@ fn node_config(config: &Config, recovered: &Recovered, tree: &View, cores: usize
     }
 }
 
-/// A server of its own has nobody to tell of its sessions, and they outlive it, as with ZooKeeper.
+/// A standalone server has no local sessions: as in ZooKeeper, its sessions survive a restart.
 fn has_local_sessions(config: &Config) -> bool {
     config.replication.local_sessions && config.ensemble.is_some()
 }
@@ -363,7 +363,7 @@ fn tree_bytes_max(config: &Config) -> usize {
     }
 }
 
-/// What one of so many shards may hold: what is for the whole server is divided, as connections are.
+/// Returns the limits of one shard. Server-wide limits are divided among the `shards`, as connections are.
 fn bounds(config: &Config, shards: usize) -> Bounds {
     let limits = &config.limits;
     Bounds {
@@ -387,7 +387,7 @@ fn bounds(config: &Config, shards: usize) -> Bounds {
 
 fn replica_config(config: &Config, boot: u32, core: usize, server: &Server) -> ReplicaConfig {
     let mut hash_key = [0; 16];
-    getrandom::fill(&mut hash_key).expect("the kernel has random numbers");
+    getrandom::fill(&mut hash_key).expect("cannot get random bytes from the kernel");
     ReplicaConfig {
         server: config.server.id,
         shard: core as u16,
@@ -403,7 +403,7 @@ fn replica_config(config: &Config, boot: u32, core: usize, server: &Server) -> R
         event_work_max: TURN_WORK_MAX,
         credit_pool: server.credit_pool.clone(),
         handshake_timeout_ms: config.limits.handshake_timeout_ms,
-        // A word that is refused anyway is not waited for.
+        // Do not wait for the argument of a command that will be rejected.
         word_argument: match config.admin.four_letter_words.allows(*b"stmk") {
             true => fourletter::argument_bytes,
             false => |word, rest| fourletter::argument_bytes(word, rest).map(|len| if word == *b"stmk" { 0 } else { len }),
@@ -419,10 +419,10 @@ fn replica_config(config: &Config, boot: u32, core: usize, server: &Server) -> R
     }
 }
 
-/// So much of its file system (one part of these) the log may take to reach back to the snapshot before the newest.
+/// The log may use 1/`LOG_SHARE` of its file system to reach back to the second newest snapshot.
 const LOG_SHARE: u64 = 8;
 
-/// ZooKeeper's limit in bytes is a ceiling for ours, which follows the size of the last snapshot.
+/// ZooKeeper's log size limit caps our snapshot threshold, which follows the size of the last snapshot.
 fn log_config(config: &Config) -> LogConfig {
     let room_bytes = sys::room(&config.data.log_dir).map_or(0, |(_, total_bytes)| total_bytes);
     let defaults = LogConfig::default();

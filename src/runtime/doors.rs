@@ -1,5 +1,4 @@
-//! The ports by which clients come in: one that takes them in plain text, with TLS or both, and one for TLS alone.
-//! Refuses to accept anybody: every core does.
+//! The client listeners: the client port (plaintext, TLS or both) and the TLS-only port. Every shard accepts on them.
 
 use super::core::{Core, Mail};
 use super::listener::{ListenError, Listener};
@@ -7,7 +6,7 @@ use super::shields::Port;
 use crate::config::Config;
 use std::fmt;
 
-/// Bound, and closed until `open`.
+/// Bound sockets that refuse connections until `open` is called.
 pub struct Doors(Vec<(Listener, Port)>);
 
 impl Doors {
@@ -23,7 +22,7 @@ impl Doors {
         Ok(Doors(bound.collect::<Result<_, _>>()?))
     }
 
-    /// Lets clients in, up to `backlog` of them before they are accepted on one of `cores`.
+    /// Starts listening with the given `backlog`, and tells `cores` to accept connections.
     pub fn open(&self, backlog: u32, cores: &[Core]) -> Result<(), ListenError> {
         for (listener, port) in &self.0 {
             listener.listen(backlog)?;
@@ -32,7 +31,7 @@ impl Doors {
         Ok(())
     }
 
-    /// Who comes now is refused at once, and tries another server.
+    /// Stops listening, so that new clients are refused immediately and try another server.
     pub fn shut(&self) {
         self.0.iter().for_each(|(listener, _)| listener.interrupt());
     }

@@ -1,7 +1,8 @@
-//! The data files in real directories. Segments are opened with O_DIRECT where the file system takes it, everything else
-//! goes through the page cache; what counts is synced either way. One process per directory: a lock file says whose it is.
-//! Directories are made with mode 0700 and files with 0600: they hold every password and every secret of the clients.
-//! Refuses to know what is in the files.
+//! The [`Disk`] implementation for real directories.
+//!
+//! Log segments use O_DIRECT where the file system supports it; all other files go through the page cache. Durability comes from syncing in
+//! both cases. A lock file restricts each directory to one process. Directories have mode 0700 and files 0600, because they hold session
+//! passwords and client data.
 
 mod read_only;
 mod removal;
@@ -18,10 +19,10 @@ use std::path::{Path, PathBuf};
 
 const LOCK: &str = "lock";
 const PROBE: &str = "probe";
-/// Holds damaged files while they are moved.
+/// Staging directory for corrupt files while they are being quarantined.
 const MOVING: &str = "damaged";
 
-/// Where damaged files are kept.
+/// Returns the name of the quarantine directory with this number.
 fn aside(number: impl std::fmt::Display) -> String {
     format!("{MOVING}-{number}")
 }
@@ -34,7 +35,7 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Why a data directory cannot be used.
+/// Reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
     #[error("{}: {error}", path.display())]
@@ -43,10 +44,10 @@ pub enum FilesError {
     Busy { path: PathBuf, pid: String },
 }
 
-/// Tells a server with an empty directory that nobody of its ensemble has any data.
+/// Marker file that tells a server with an empty directory to bootstrap a new ensemble.
 pub const INITIALIZE: &str = "initialize";
 
-/// The data directory, and the directory of the log if that is another one. Locked as long as this lives.
+/// The data directory and the log directory, which may be the same. Both stay locked until this is dropped.
 pub struct FileDisk {
     data_dir: PathBuf,
     log_dir: PathBuf,
@@ -58,7 +59,7 @@ pub struct FileDisk {
 pub struct DataFile(File);
 
 impl FileDisk {
-    /// Makes the directories if need be, takes their locks and finds out whether O_DIRECT works in `log_dir`.
+    /// Creates the directories if needed, locks them and tests whether O_DIRECT works in `log_dir`.
     pub fn open(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, FilesError> {
         for dir in [data_dir, log_dir] {
             DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| at(dir, error))?;
@@ -66,7 +67,7 @@ impl FileDisk {
         FileDisk::open_existing(data_dir, log_dir)
     }
 
-    /// As [`FileDisk::open`], but refuses directories that do not exist.
+    /// Like [`FileDisk::open`], but fails if a directory does not exist.
     pub fn open_existing(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, FilesError> {
         let data_dir = data_dir.canonicalize().map_err(|error| at(data_dir, error))?;
         let log_dir = log_dir.canonicalize().map_err(|error| at(log_dir, error))?;
@@ -78,18 +79,17 @@ impl FileDisk {
         Ok(FileDisk { data_dir, log_dir, direct, _locks: locks })
     }
 
-    /// The file of a slot, for the loop that writes frames. Without O_DSYNC: the loop asks for it with each write.
+    /// Opens a slot's segment for the event loop. O_DSYNC is not set: the loop requests it with each write.
     pub fn segment(&self, slot: u32) -> Result<File, Errno> {
         self.options().open(self.full_path(&segment::file_name(slot))).map_err(errno)
     }
 
-    /// Puts the data files into a directory of their own beside them and returns its path. What a process that died had begun
-    /// is finished.
+    /// Moves the data files into a new quarantine directory and returns its path. Completes a move that a crash interrupted.
     pub fn set_aside(&self) -> Result<PathBuf, FilesError> {
         let mut dirs = vec![&self.data_dir];
         dirs.extend((self.log_dir != self.data_dir).then_some(&self.log_dir));
         let is_free = |number: &u32| !dirs.iter().any(|dir| dir.join(aside(*number)).exists());
-        let number = (1..).find(is_free).expect("there are not so many");
+        let number = (1..).find(is_free).expect("an unused number exists");
         for dir in &dirs {
             let moving = dir.join(MOVING);
             DirBuilder::new().recursive(true).mode(0o700).create(&moving).map_err(|error| at(&moving, error))?;
@@ -97,7 +97,7 @@ impl FileDisk {
         let names = self.list().map_err(|errno| at(&self.data_dir, io::Error::from_raw_os_error(errno.0)))?;
         for name in names.iter().filter(|name| is_data(name)) {
             let path = self.full_path(name);
-            let dir = path.parent().expect("it is in one of the two directories");
+            let dir = path.parent().expect("a data file has a parent directory");
             std::fs::rename(&path, dir.join(MOVING).join(name)).map_err(|error| at(&path, error))?;
         }
         for dir in &dirs {
@@ -107,31 +107,31 @@ impl FileDisk {
         Ok(self.data_dir.join(aside(number)))
     }
 
-    /// The next start sets the data files aside.
+    /// Marks the data files for quarantine at the next start.
     pub fn condemn(&self) -> Result<(), FilesError> {
         let moving = self.data_dir.join(MOVING);
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&moving);
         made.and_then(|()| sync_dir(&self.data_dir)).map_err(|error| at(&moving, error))
     }
 
-    /// Whether files were being set aside when the process died.
+    /// Returns true if a quarantine was requested or interrupted and has not completed.
     pub fn is_half_set_aside(&self) -> bool {
         [&self.data_dir, &self.log_dir].iter().any(|dir| dir.join(MOVING).exists())
     }
 
-    /// Whether damaged files were set aside here at any time: there was a history.
+    /// Returns true if a quarantine directory exists, which means that this server has had data.
     pub fn has_set_aside(&self) -> bool {
         let kept =
             |entry: io::Result<std::fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name().to_string_lossy().starts_with(&aside("")));
         std::fs::read_dir(&self.data_dir).is_ok_and(|mut entries| entries.any(kept))
     }
 
-    /// Whether an operator has said that the ensemble is new, as one tells ZooKeeper: by a file `initialize`.
+    /// Returns true if the `initialize` file exists. As in ZooKeeper, it marks the ensemble as new.
     pub fn is_said_to_be_new(&self) -> bool {
         self.data_dir.join(INITIALIZE).exists()
     }
 
-    /// That was for the first start: a disk that is emptied later is not new.
+    /// Removes the `initialize` file, so that a disk that is emptied later does not bootstrap again.
     pub fn forget_new(&self) -> Result<(), FilesError> {
         let marker = self.data_dir.join(INITIALIZE);
         match std::fs::remove_file(&marker) {
@@ -157,8 +157,7 @@ impl FileDisk {
     }
 }
 
-/// For files that only this process's user may see. A link in their place is refused: whoever could put it there chose where it
-/// leads.
+/// Returns options for files that only this user may access. Symlinks are not followed, since one could redirect a write to any file.
 fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);
@@ -190,14 +189,14 @@ fn lock(dir: &Path) -> Result<File, FilesError> {
     Ok(file)
 }
 
-/// Some file systems refuse O_DIRECT when the file is opened, some when it is used.
+/// Tests O_DIRECT with a write and a read: some file systems reject it on open, others on first use.
 fn probe_direct(dir: &Path) -> Result<bool, FilesError> {
     let path = dir.join(PROBE);
     let remove = || match std::fs::remove_file(&path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(at(&path, error)),
         _ => Ok(()),
     };
-    // One that was left behind, or put there.
+    // Remove a stale or planted probe file.
     remove()?;
     let mut block = AlignedBuf::with_capacity(crate::limits::BLOCK_BYTES);
     let attempt = private().create_new(true).custom_flags(libc::O_NOFOLLOW | libc::O_DIRECT).open(&path).and_then(|file| {
@@ -208,7 +207,7 @@ fn probe_direct(dir: &Path) -> Result<bool, FilesError> {
     match attempt {
         Ok(()) => Ok(true),
         Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP)) => Ok(false),
-        // A full disk is no reason not to start: the real files are there already.
+        // A full disk must not prevent startup: the data files are already allocated.
         Err(error) if error.raw_os_error().is_some_and(|code| Errno(code).is_full()) => Ok(false),
         Err(error) => Err(at(&path, error)),
     }
@@ -303,7 +302,7 @@ mod tests {
     use crate::wire::zxid::Zxid;
     use std::os::unix::fs::PermissionsExt;
 
-    /// Several lives of a server on real files, log and data apart.
+    /// Runs a server several times on real files, with separate log and data directories.
     fn live(root: &Path) {
         let (data, log) = (root.join("data"), root.join("log"));
         let mut model = Model::default();
@@ -326,7 +325,7 @@ mod tests {
     #[test]
     fn a_server_lives_on_a_real_disk() {
         live(tempfile::tempdir().unwrap().path());
-        // On a disk even where the temporary directory is in memory.
+        // The default temporary directory may be in memory, so also test on a disk.
         if let Ok(dir) = tempfile::tempdir_in("/var/tmp") {
             live(dir.path());
         }
@@ -358,7 +357,7 @@ mod tests {
             let disk = FileDisk::open(&data, &log).unwrap();
             let names: Vec<String> = disk.list().unwrap().into_iter().filter(|name| is_data(name)).collect();
             assert!(names.len() > 2 && disk.has_set_aside() == (number > 1));
-            // Whoever begins again after a crash goes on where that was.
+            // Simulate a crash during the move, which the next start must complete.
             std::fs::create_dir(data.join(MOVING)).unwrap();
             std::fs::rename(data.join("superblock"), data.join(MOVING).join("superblock")).unwrap();
             assert!(disk.is_half_set_aside());

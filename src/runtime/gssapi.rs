@@ -1,7 +1,7 @@
-//! The system's Kerberos library, as far as a server needs it to know its clients, and the command line to be known. It is loaded when
-//! Kerberos is asked for, so that nobody else has to have it. Every call may wait for files (the keytab, the replay cache): no core's loop
-//! makes one.
-//! Refuses every mechanism but Kerberos, and to decide anything: `pipeline::kerberos` does.
+//! Bindings to the system's GSSAPI library, for Kerberos authentication in the server and the CLI.
+//!
+//! The library is loaded at run time, so it is needed only if Kerberos is used. Any call may block on a file (the keytab, the replay cache)
+//! and must not be made from an event loop. Only the Kerberos mechanism is accepted; `pipeline::kerberos` drives the exchange.
 
 use crate::pipeline::kerberos::{Mechanism, NO_PROTECTION};
 use libloading::{Library, Symbol};
@@ -11,27 +11,27 @@ use std::path::Path;
 use std::ptr::{null, null_mut};
 use std::sync::Arc;
 
-/// MIT's; Heimdal's has another name and other functions.
+/// MIT Kerberos. Heimdal's library has a different name and different functions.
 const LIBRARY: &str = "libgssapi_krb5.so.2";
-/// Messages of one error, at most.
+/// Maximum number of messages fetched for one status code.
 const MESSAGES_MAX: usize = 8;
 
 /// 1.2.840.113554.1.2.2
 const KERBEROS: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 1, 2, 2];
-/// 1.2.840.113554.1.2.2.1, a name as Kerberos writes it.
+/// 1.2.840.113554.1.2.2.1, a Kerberos principal name.
 const PRINCIPAL: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 1, 2, 2, 1];
 /// 1.2.840.113554.1.2.1.4, a name like `zookeeper@zk1.example.com`.
 const SERVICE: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 1, 2, 1, 4];
-/// The flag by which a client wants a proof of the server's, too.
+/// Flag by which a client requests mutual authentication.
 const MUTUAL: u32 = 2;
 const ACCEPT: c_int = 2;
-/// The part of a status that says that something failed.
+/// The error bits of a major status.
 const FAILED: u32 = 0xffff_0000;
 const CONTINUE_NEEDED: u32 = 1;
-/// Kinds of status: of the interface, of the mechanism.
+/// Status code types: GSSAPI (major) and mechanism (minor).
 const STATUSES: [c_int; 2] = [1, 2];
 
-/// A name, a credential, a context: what the library keeps.
+/// Opaque handle to a name, credential or context that the library owns.
 type Handle = *mut c_void;
 
 #[repr(C)]
@@ -67,14 +67,14 @@ struct Store {
 impl Buffer {
     const NONE: Buffer = Buffer { len: 0, bytes: null_mut() };
 
-    /// For a call that only reads it.
+    /// Wraps `bytes` for a call that only reads them.
     fn of(bytes: &[u8]) -> Buffer {
         Buffer { len: bytes.len(), bytes: bytes.as_ptr().cast_mut().cast() }
     }
 }
 
 impl Oid {
-    /// For a call that only reads it.
+    /// Wraps `bytes` for a call that only reads them.
     fn of(bytes: &'static [u8]) -> Oid {
         Oid { len: bytes.len() as u32, bytes: bytes.as_ptr().cast() }
     }
@@ -113,7 +113,7 @@ type InitContext = unsafe extern "C" fn(
     *mut u32,
 ) -> u32;
 
-/// The functions, valid as long as the library is loaded: for ever.
+/// The library's functions. They stay valid because the library is never unloaded.
 struct Functions {
     import_name: unsafe extern "C" fn(Minor, *const Buffer, *const Oid, *mut Handle) -> u32,
     canonicalize_name: unsafe extern "C" fn(Minor, Handle, *const Oid, *mut Handle) -> u32,
@@ -132,9 +132,8 @@ struct Functions {
 
 impl Functions {
     fn load() -> Result<Functions, String> {
-        let missing =
-            |error: libloading::Error| format!("{LIBRARY} cannot be used ({error}): install it, Debian has it in libgssapi-krb5-2");
-        // SAFETY: the library of the system, which does nothing harmful when it is loaded.
+        let missing = |error: libloading::Error| format!("cannot load {LIBRARY} ({error}): install it (Debian package libgssapi-krb5-2)");
+        // SAFETY: this is the system's library, whose initialisers are safe to run.
         let library = Box::leak(Box::new(unsafe { Library::new(LIBRARY) }.map_err(missing)?));
         macro_rules! function {
             ($name:literal) => {{
@@ -160,7 +159,7 @@ impl Functions {
         })
     }
 
-    /// What a status means, if it means that something failed.
+    /// Converts a failure status to its error text.
     fn check(&self, status: u32, minor: u32) -> Result<(), String> {
         if status & FAILED == 0 {
             return Ok(());
@@ -170,7 +169,7 @@ impl Functions {
             let (mut more, mut ignored) = (0, 0);
             for _ in 0..MESSAGES_MAX {
                 let mut text = Buffer::NONE;
-                // SAFETY: every pointer is to something that lives here.
+                // SAFETY: every pointer refers to a live local value.
                 let shown = unsafe { (self.display_status)(&mut ignored, code, kind, &Oid::of(KERBEROS), &raw mut more, &raw mut text) };
                 let message = String::from_utf8_lossy(&self.take(text)).into_owned();
                 if shown & FAILED == 0 && !message.is_empty() {
@@ -184,11 +183,11 @@ impl Functions {
         Err(messages.join(": "))
     }
 
-    /// The bytes of a buffer that the library has filled.
+    /// Copies and releases a buffer that the library has filled.
     fn take(&self, mut buffer: Buffer) -> Vec<u8> {
         let mut found = Vec::new();
         if !buffer.bytes.is_null() {
-            // SAFETY: the library has put so many bytes there, and they are its own until they are released.
+            // SAFETY: the library wrote `len` bytes there, which stay valid until the buffer is released.
             found.extend_from_slice(unsafe { std::slice::from_raw_parts(buffer.bytes.cast::<u8>(), buffer.len) });
         }
         let mut minor = 0;
@@ -198,7 +197,7 @@ impl Functions {
     }
 }
 
-/// A name that the library keeps.
+/// An owned GSSAPI name.
 struct Name<'a> {
     functions: &'a Functions,
     handle: Handle,
@@ -208,16 +207,16 @@ impl Name<'_> {
     fn import<'a>(functions: &'a Functions, text: &str, kind: &'static [u8]) -> Result<Name<'a>, String> {
         let mut name = Name { functions, handle: null_mut() };
         let mut minor = 0;
-        // SAFETY: every pointer is to something that lives here.
+        // SAFETY: every pointer refers to a live local value.
         let status = unsafe { (functions.import_name)(&mut minor, &Buffer::of(text.as_bytes()), &Oid::of(kind), &raw mut name.handle) };
         functions.check(status, minor).map(|()| name)
     }
 
-    /// With its realm, if it was given without one.
+    /// Returns the canonical name, which includes the realm.
     fn canonical(&self) -> Result<Name<'_>, String> {
         let mut name = Name { functions: self.functions, handle: null_mut() };
         let mut minor = 0;
-        // SAFETY: as above, and the name is one of the library's.
+        // SAFETY: as above, and the handle comes from the library.
         let status = unsafe { (self.functions.canonicalize_name)(&mut minor, self.handle, &Oid::of(KERBEROS), &raw mut name.handle) };
         self.functions.check(status, minor).map(|()| name)
     }
@@ -228,34 +227,34 @@ impl Name<'_> {
         let status = unsafe { (self.functions.display_name)(&mut minor, self.handle, &raw mut text, null_mut()) };
         let text = self.functions.take(text);
         self.functions.check(status, minor)?;
-        String::from_utf8(text).map_err(|_| "a name that is not UTF-8".into())
+        String::from_utf8(text).map_err(|_| "the principal name is not valid UTF-8".into())
     }
 }
 
 impl Drop for Name<'_> {
     fn drop(&mut self) {
         if !self.handle.is_null() {
-            // SAFETY: one of the library's, which nobody uses any more.
+            // SAFETY: the handle comes from the library and is not used again.
             unsafe { (self.functions.release_name)(&mut 0, &raw mut self.handle) };
         }
     }
 }
 
-/// What the server shows that it is.
+/// The server's Kerberos credential.
 pub struct Keys {
     functions: Arc<Functions>,
     credential: Handle,
-    /// Of the machine's Kerberos configuration.
+    /// Default realm of the machine's Kerberos configuration.
     pub default_realm: String,
 }
 
-// SAFETY: the library may be called from any thread, and nobody changes a credential.
+// SAFETY: the library may be called from any thread, and the credential is never modified.
 unsafe impl Send for Keys {}
 // SAFETY: as above.
 unsafe impl Sync for Keys {}
 
 impl Keys {
-    /// Of this principal in the keytab; `None`: of all that are in it.
+    /// Acquires the credential of `principal` from the keytab, or of all its principals if `None`.
     pub fn open(keytab: &Path, principal: Option<&str>) -> Result<Keys, String> {
         let functions = Arc::new(Functions::load()?);
         let realm = Name::import(&functions, "anybody", PRINCIPAL).and_then(|name| name.canonical()?.text());
@@ -263,13 +262,13 @@ impl Keys {
             realm.map_err(|error| format!("Kerberos is not configured on this machine (KRB5_CONFIG, or /etc/krb5.conf): {error}"))?;
         let default_realm = realm.split_once('@').map_or(String::new(), |(_, realm)| realm.into());
         let name = principal.map(|principal| Name::import(&functions, principal, PRINCIPAL)).transpose()?;
-        let file = CString::new(keytab.as_os_str().as_bytes()).map_err(|_| "the keytab's name has a zero in it")?;
+        let file = CString::new(keytab.as_os_str().as_bytes()).map_err(|_| "the keytab path contains a NUL byte")?;
         let place = KeyValue { key: c"keytab".as_ptr(), value: file.as_ptr() };
         let (store, kerberos) = (Store { count: 1, elements: &raw const place }, Oid::of(KERBEROS));
         let mechanisms = OidSet { count: 1, elements: &raw const kerberos };
         let (mut minor, mut credential) = (0, null_mut());
         let wanted = name.as_ref().map_or(null_mut(), |name| name.handle);
-        // SAFETY: every pointer is to something that lives here, or to nothing, which stands for what is not wanted.
+        // SAFETY: every pointer refers to a live value, or is null where the argument is optional.
         let status = unsafe {
             let (mechanisms, store) = (&raw const mechanisms, &raw const store);
             (functions.acquire_cred_from)(&mut minor, wanted, 0, mechanisms, ACCEPT, store, &raw mut credential, null_mut(), null_mut())
@@ -282,18 +281,18 @@ impl Keys {
 
 impl Drop for Keys {
     fn drop(&mut self) {
-        // SAFETY: one of the library's, which nobody uses any more.
+        // SAFETY: the handle comes from the library and is not used again.
         unsafe { (self.functions.release_cred)(&mut 0, &raw mut self.credential) };
     }
 }
 
-/// What the library knows of one exchange.
+/// The security context of one exchange.
 struct Context {
     functions: Arc<Functions>,
     handle: Handle,
 }
 
-// SAFETY: the library may be called from any thread, if only one at a time uses a context: whoever has it.
+// SAFETY: the library may be called from any thread, provided that one thread at a time uses a context. Ownership ensures that.
 unsafe impl Send for Context {}
 
 impl Context {
@@ -301,10 +300,10 @@ impl Context {
         Context { functions, handle: null_mut() }
     }
 
-    /// Signs a text. The other side has to be known already.
+    /// Signs a message. The context must be established.
     fn wrap(&mut self, text: &[u8]) -> Result<Vec<u8>, String> {
         let (mut minor, mut token) = (0, Buffer::NONE);
-        // SAFETY: every pointer is to something that lives here; the library refuses a context that is not established.
+        // SAFETY: every pointer refers to a live value; the library rejects a context that is not established.
         let status = unsafe { (self.functions.wrap)(&mut minor, self.handle, 0, 0, &Buffer::of(text), null_mut(), &raw mut token) };
         let token = self.functions.take(token);
         self.functions.check(status, minor).map(|()| token)
@@ -322,7 +321,7 @@ impl Context {
 impl Drop for Context {
     fn drop(&mut self) {
         if !self.handle.is_null() {
-            // SAFETY: one of the library's, which nobody uses any more.
+            // SAFETY: the handle comes from the library and is not used again.
             unsafe { (self.functions.delete_sec_context)(&mut 0, &raw mut self.handle, null_mut()) };
         }
     }
@@ -345,7 +344,7 @@ impl Mechanism for Acceptor {
         let functions = &self.keys.functions;
         let mut client = Name { functions, handle: null_mut() };
         let (mut minor, mut answer) = (0, Buffer::NONE);
-        // SAFETY: every pointer is to something that lives here, or to nothing, which stands for what is not wanted.
+        // SAFETY: every pointer refers to a live value, or is null where the argument is optional.
         let status = unsafe {
             let (context, client) = (&raw mut self.context.handle, &raw mut client.handle);
             let (token, unwanted) = (Buffer::of(token), null_mut());
@@ -379,7 +378,7 @@ impl Mechanism for Acceptor {
     }
 }
 
-/// The client's end: whoever has a ticket, for example of `kinit`. The server has to prove itself, too.
+/// The client's end of an exchange. It needs a ticket, for example from `kinit`, and requires mutual authentication.
 pub struct Initiator {
     service: String,
     context: Context,
@@ -390,12 +389,13 @@ impl Initiator {
         Ok(Initiator { service: format!("zookeeper@{host}"), context: Context::new(Arc::new(Functions::load()?)) })
     }
 
-    /// Takes the server's last token, at first an empty one. Gives one for the server, which may be empty, and whether both know each other.
+    /// Processes the server's last token, which is empty on the first call. Returns the token for the server, which may be empty, and
+    /// whether the context is established.
     pub fn step(&mut self, token: &[u8]) -> Result<(Vec<u8>, bool), String> {
         let functions = self.context.functions.clone();
         let service = Name::import(&functions, &self.service, SERVICE)?;
         let (mut minor, mut answer) = (0, Buffer::NONE);
-        // SAFETY: every pointer is to something that lives here, or to nothing, which stands for what is usual or not wanted.
+        // SAFETY: every pointer refers to a live value, or is null to select a default or omit an output.
         let status = unsafe {
             let (context, kerberos, token, unwanted) = (&raw mut self.context.handle, Oid::of(KERBEROS), Buffer::of(token), null_mut());
             let init = functions.init_sec_context;
@@ -421,11 +421,11 @@ impl Initiator {
         Ok((answer, status & CONTINUE_NEEDED == 0))
     }
 
-    /// Chooses among the server's offers of protection, which must have "none". TLS is there for more.
+    /// Selects "no security layer" from the server's offer, and fails if that is not offered. Use TLS to protect messages.
     pub fn choose(&mut self, offer: &[u8]) -> Result<Vec<u8>, String> {
         match self.context.unwrap(offer)?.first() {
             Some(offered) if offered & NO_PROTECTION != 0 => self.context.wrap(&[NO_PROTECTION, 0, 0, 0]),
-            _ => Err("the server wants every message to be signed or encrypted".into()),
+            _ => Err("the server requires SASL message signing or encryption, which is not supported".into()),
         }
     }
 }

@@ -1,6 +1,7 @@
-//! A start on two cores. The snapshot that the superblock names is loaded while recovery still looks through the log; then batches are
-//! applied while the next ones are read and checked.
-//! Refuses to decide whether that snapshot counts.
+//! Speeds up startup by using two CPUs.
+//!
+//! The snapshot that the superblock names is loaded while recovery scans the log, and is used only if recovery selects it. Batches are then
+//! applied while the next ones are read and verified.
 
 use super::core_thread::hash_seed;
 use super::files::FileDisk;
@@ -17,52 +18,52 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{Builder, JoinHandle};
 
-/// Batches that are read and not applied yet, at most.
+/// Maximum number of batches read but not yet applied.
 const READ_AHEAD: usize = 32;
 
 /// A snapshot that is being loaded.
 pub struct HeadStart(JoinHandle<Option<(SnapshotPointer, State)>>);
 
 impl HeadStart {
-    /// `read_bytes` grows meanwhile.
+    /// Starts loading on a new thread, which adds its progress to `read_bytes`.
     pub fn begin(disk: Arc<FileDisk>, read_bytes: Arc<AtomicU64>) -> io::Result<HeadStart> {
         let load = move || {
             let (pointer, cluster) = named_snapshot(&*disk)?;
             let progress = |bytes| {
                 read_bytes.fetch_add(bytes, Ordering::Relaxed);
             };
-            // What is wrong with it shows again when it is loaded as any other.
+            // The regular load path hits the same error and reports it.
             let state = load_snapshot(&*disk, &pointer, cluster, hash_seed(), progress).ok()?;
             Some((pointer, state))
         };
         Ok(HeadStart(Builder::new().name("loader".into()).spawn(load)?))
     }
 
-    /// What was loaded, if it is this snapshot.
+    /// Waits for the load, and returns the state if it is that of the `wanted` snapshot.
     pub fn finish(self, wanted: Option<SnapshotPointer>) -> Option<State> {
-        let (pointer, state) = self.0.join().expect("whoever panics ends the process")?;
+        let (pointer, state) = self.0.join().expect("the loader thread panicked")?;
         (Some(pointer) == wanted).then_some(state)
     }
 }
 
-/// Applies what is committed behind the snapshot that `state` was loaded from. `report` is told the bytes read so far.
+/// Applies the committed batches after the snapshot that `state` was loaded from. Calls `report` with the bytes read so far.
 pub fn replay_log(disk: &FileDisk, recovered: &Recovered, mut state: State, report: impl Fn(u64) + Send) -> Result<State, StartError> {
     let ((sender, batches), (give_back, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
     let read = move || {
-        // Not only on the core of the thread that has started this one. If that fails, the start is slower.
+        // Undo the pinning inherited from the parent thread. A failure only slows startup.
         let _ = sys::stay_on(&sys::allowed_cpus());
         let spare = || spares.try_recv().unwrap_or_else(|_| AlignedBuf::with_capacity(0));
-        let hand_on = |batch: &Batch| sender.send(batch.copy(spare())).expect("all batches are taken");
+        let hand_on = |batch: &Batch| sender.send(batch.copy(spare())).expect("the receiver drains every batch");
         recovered.replay(disk, recovered.committed, hand_on, |bytes, _total| report(bytes))
     };
     std::thread::scope(|scope| {
         let reader = Builder::new().name("loader".into()).spawn_scoped(scope, read)?;
         for batch in batches {
             replay(&mut state, &batch);
-            // After the last batch nobody needs one.
+            // The reader exits after the last batch.
             let _ = give_back.send(batch.into_buffer());
         }
-        reader.join().expect("whoever panics ends the process")?;
+        reader.join().expect("the loader thread panicked")?;
         Ok(state)
     })
 }

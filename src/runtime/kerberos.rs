@@ -1,6 +1,7 @@
-//! The thread that reads Kerberos tokens. An exchange travels with its tokens: it is with the thread while one is looked at, and
-//! with the connection's core in between, so that it ends with its connection.
-//! Refuses to run without a keytab, and to take a turn's time from clients that are in.
+//! Processes Kerberos tokens on a low-priority thread, so that logins do not delay established clients.
+//!
+//! An exchange moves with its tokens: this thread owns it while processing one, and the connection's core owns it in between, so it is
+//! dropped with its connection.
 
 use super::core::{Mail, Server};
 use super::gssapi::{Acceptor, Keys};
@@ -13,32 +14,32 @@ use std::io;
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-/// Why there is no Kerberos although there should be.
+/// Reason why Kerberos is configured but cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum KerberosError {
-    #[error("SASL with Kerberos: {0}")]
+    #[error("cannot set up SASL with Kerberos: {0}")]
     Keys(String),
-    #[error("a thread could not be started: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(#[from] io::Error),
 }
 
-/// A token of a client.
+/// A client's token, to be processed.
 pub struct Token {
     core: usize,
     conn: ConnId,
-    /// None: it is the first.
+    /// `None` for the first token.
     exchange: Option<Box<Exchange<Acceptor>>>,
     bytes: Vec<u8>,
 }
 
-/// What it led to.
+/// The result of processing a token.
 pub struct Answer {
     pub conn: ConnId,
     pub step: Step,
     pub exchange: Box<Exchange<Acceptor>>,
 }
 
-/// Starts the thread, if the settings have a keytab.
+/// Starts the thread if a keytab is configured.
 pub fn start(server: &Arc<Server>, sasl: &Sasl) -> Result<Option<mpsc::Sender<Token>>, KerberosError> {
     let Some(service) = &sasl.kerberos else { return Ok(None) };
     let keys = Keys::open(&service.keytab, service.principal.as_deref()).map_err(KerberosError::Keys)?;
@@ -59,23 +60,23 @@ pub fn start(server: &Arc<Server>, sasl: &Sasl) -> Result<Option<mpsc::Sender<To
     Ok(Some(sender))
 }
 
-/// The exchanges of one core's connections that wait for their clients.
+/// One core's exchanges that are waiting for the client's next token.
 #[derive(Default)]
 pub struct Exchanges(HashMap<ConnId, Box<Exchange<Acceptor>>>);
 
 impl Exchanges {
-    /// Sends a token on its way.
+    /// Sends a token to the Kerberos thread.
     pub fn ask(&mut self, to: &mpsc::Sender<Token>, core: usize, conn: ConnId, bytes: Vec<u8>) {
-        // The thread ends only after every core.
+        // The thread outlives every core.
         let _ = to.send(Token { core, conn, exchange: self.0.remove(&conn), bytes });
     }
 
-    /// The client has to go on.
+    /// Stores the exchange until the client's next token.
     pub fn keep(&mut self, conn: ConnId, exchange: Box<Exchange<Acceptor>>) {
         self.0.insert(conn, exchange);
     }
 
-    /// The connection is gone.
+    /// Drops the exchange of a closed connection.
     pub fn remove(&mut self, conn: ConnId) {
         self.0.remove(&conn);
     }

@@ -1,6 +1,7 @@
-//! The socket that clients connect to, and who may come in: how many connections there are, from where, and which core
-//! takes the next. Every core accepts on the one listener; a core that is well over its fair share hands the connection
-//! to the one that has fewest. Refuses to share the port: a second server on it fails with a clear line.
+//! Listening sockets, connection counts, and the assignment of connections to cores.
+//!
+//! Every shard accepts on the same listener. A core that has clearly more connections than the least loaded one hands new connections to
+//! that one. Ports are never shared: a second server on the same port fails to start.
 
 use crate::pipeline::replica::Census;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
@@ -11,16 +12,16 @@ use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Why clients cannot be served there.
+/// Reason why listening on an address failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    #[error("{0} is taken: another process listens there (`ss -ltnp` shows which); choose another with --client-port")]
+    #[error("cannot listen on {0}: address already in use (`ss -ltnp` shows the process); choose another port with --client-port")]
     Taken(SocketAddr),
-    #[error("{0} is not an address of this machine: set client.address to one, or to 0.0.0.0")]
+    #[error("cannot listen on {0}: not an address of this machine; set client.address to a local address or 0.0.0.0")]
     NotOurs(SocketAddr),
-    #[error("{0} needs privileges: ports below 1024 are for root")]
+    #[error("cannot listen on {0}: permission denied; ports below 1024 need root privileges")]
     Forbidden(SocketAddr),
-    #[error("{0}: {1}")]
+    #[error("cannot listen on {0}: {1}")]
     Other(SocketAddr, io::Error),
 }
 
@@ -30,13 +31,13 @@ pub struct Listener {
     address: SocketAddr,
 }
 
-/// How long a taken port is tried again: the kernel gives a killed server's listener back only when it has wound up that
-/// process's rings, which takes a moment after the process is gone.
+/// How long to retry a port that is in use. The kernel releases a killed server's listener only after tearing down its io_uring instances,
+/// shortly after the process has exited.
 const BIND_PATIENCE: Duration = Duration::from_secs(2);
 const BIND_PAUSE: Duration = Duration::from_millis(10);
 
 impl Listener {
-    /// Binds. SO_REUSEADDR, so that a restart does not wait for old connections; never SO_REUSEPORT.
+    /// Binds with SO_REUSEADDR, so that a restart does not wait for old connections, and without SO_REUSEPORT.
     pub fn bind(address: SocketAddr) -> Result<Listener, ListenError> {
         let start = Instant::now();
         loop {
@@ -58,25 +59,25 @@ impl Listener {
         attempt().map_err(|error| refused(address, error))
     }
 
-    /// Takes connections, up to `backlog` of them before they are accepted.
+    /// Starts listening, with room for `backlog` connections that are not yet accepted.
     pub fn listen(&self, backlog: u32) -> Result<(), ListenError> {
         self.socket.listen(backlog.min(i32::MAX as u32) as i32).map_err(|error| refused(self.address, error))
     }
 
-    /// Waits for the next connection, on a thread that may.
+    /// Blocks until the next connection arrives.
     pub fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let (socket, from) = self.socket.accept()?;
         let from = from.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
         Ok((socket.into(), from))
     }
 
-    /// Ends the wait of a thread in [`Listener::accept`], and every later one.
+    /// Makes current and future calls to [`Listener::accept`] fail.
     pub fn interrupt(&self) {
-        // It fails only if it does not listen, and then nobody waits.
+        // This fails only if the socket is not listening, in which case no thread is blocked on it.
         let _ = self.socket.shutdown(Shutdown::Both);
     }
 
-    /// Where it is bound, the port chosen by the kernel included.
+    /// Returns the bound address, including a port that the kernel chose.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -95,14 +96,14 @@ fn refused(address: SocketAddr, error: io::Error) -> ListenError {
     }
 }
 
-/// Makes a fresh connection ready: no delay of small replies. Returns the client's address, or None if it is gone already.
+/// Sets TCP_NODELAY on a new connection. Returns the client's address, or `None` if it has already disconnected.
 pub fn welcome(socket: &impl AsFd) -> Option<SocketAddr> {
     let socket = SockRef::from(socket);
     socket.set_tcp_nodelay(true).ok()?;
     socket.peer_addr().ok()?.as_socket()
 }
 
-/// Who is connected: per core and per address. Touched when connections come and go, never per request.
+/// Connection counts per core and per address. Updated on connect and disconnect, never per request.
 pub struct Admission(Mutex<Present>);
 
 struct Present {
@@ -112,17 +113,17 @@ struct Present {
 }
 
 impl Admission {
-    /// For `cores` cores that serve clients.
+    /// `cores` is the number of cores that serve clients.
     pub fn new(cores: usize) -> Admission {
         Admission(Mutex::new(Present { per_core: vec![0; cores], per_address: HashMap::new(), total: 0 }))
     }
 
     fn present(&self) -> std::sync::MutexGuard<'_, Present> {
-        self.0.lock().expect("no panic under this lock")
+        self.0.lock().expect("lock poisoned")
     }
 
-    /// The core for a connection that `acceptor` accepted: itself, unless it is well over its fair share. The place is
-    /// taken from now on; `leave` frees it.
+    /// Assigns a connection to a core: `acceptor`, unless it has over 1/16 more connections than the least loaded core. The connection
+    /// counts against that core until `leave`.
     pub fn place(&self, acceptor: usize) -> usize {
         let mut present = self.present();
         let (fewest, least) = present.per_core.iter().copied().enumerate().min_by_key(|(_, n)| *n).expect("at least one core");
@@ -132,7 +133,7 @@ impl Admission {
         core
     }
 
-    /// Counts a connection in; returns how many there were before.
+    /// Counts a connection from `address`, and returns the counts from before it.
     pub fn enter(&self, address: IpAddr) -> Census {
         let mut present = self.present();
         let total = present.total;
@@ -142,13 +143,13 @@ impl Admission {
         Census { from_address: *here - 1, total }
     }
 
-    /// A connection that was placed on `core` is gone; `address` if it was counted in.
+    /// Uncounts a connection assigned to `core`. Pass `address` if `enter` was called for it.
     pub fn leave(&self, core: usize, address: Option<IpAddr>) {
         let mut present = self.present();
         present.per_core[core] -= 1;
         let Some(address) = address.map(|a| a.to_canonical()) else { return };
         present.total -= 1;
-        let here = present.per_address.get_mut(&address).expect("it was counted in");
+        let here = present.per_address.get_mut(&address).expect("`enter` counted this address");
         *here -= 1;
         if *here == 0 {
             present.per_address.remove(&address);
@@ -170,7 +171,7 @@ mod tests {
         first.listen(16).unwrap();
         let second = Listener::bind(first.address()).and_then(|second| second.listen(16));
         let text = second.unwrap_err().to_string();
-        assert!(text.starts_with(&format!("{} is taken", first.address())), "{text}");
+        assert!(text.starts_with(&format!("cannot listen on {}: address already in use", first.address())), "{text}");
         assert!(matches!(Listener::bind("192.0.2.1:0".parse().unwrap()), Err(ListenError::NotOurs(_))));
     }
 

@@ -1,34 +1,36 @@
-//! Bounded queues between two cores: a ring of byte records (requests on their way to the pipeline) and a ring of plain
-//! values (answers on their way back), one writer and one reader each, and the flag by which a sleeping core asks to be woken.
-//! Both rings write many entries and publish them with one store. Records stand in the ring at 8-aligned offsets:
+//! Bounded single-producer, single-consumer queues between cores, and the flag that coordinates sleep and wake-up.
+//!
+//! The byte ring carries requests to the pipeline; the slot ring carries responses back. Both publish many entries with one store. Byte
+//! records are stored at 8-aligned offsets:
 //!
 //! ```text
-//! len u32 | payload | up to 8      WRAP u32: the rest up to the end is unused      LARGE u32: the next one of the side queue
+//! len u32 | payload | padding      WRAP u32: unused up to the end of the ring      LARGE u32: next record of the side queue
 //! ```
-//! Refuses to grow and to block: what does not fit stays with the writer.
+//!
+//! The rings never grow or block: the producer keeps whatever does not fit.
 
 use super::atomic::{AtomicU32, AtomicU64, Ordering, Padded, UnsafeCell};
 use std::collections::VecDeque;
 use std::mem::MaybeUninit;
 use std::sync::{Arc, Mutex};
 
-/// Instead of a length: continue at the start of the ring.
+/// Marker in place of a length: continue at the start of the ring.
 const WRAP: u32 = u32::MAX;
-/// Instead of a length: the record was too large for the ring and waits in the side queue.
+/// Marker in place of a length: the record is too large for the ring and is in the side queue.
 const LARGE: u32 = u32::MAX - 1;
-/// The length in front of a record, and the alignment of records.
+/// Size of a record's length prefix.
 const LEN_BYTES: usize = 4;
 const ALIGN: usize = 8;
-/// Bytes of the side queue beyond which a writer has to wait: a few of the largest requests.
+/// Size of the side queue at which the producer must wait: a few of the largest requests.
 const LARGE_BYTES_MAX: usize = 64 << 20;
-/// So much of a byte ring is used in any case.
+/// The producer does not wrap early before this offset.
 const WARM_BYTES: usize = if cfg!(test) { 32 } else { 128 << 10 };
 
 // ---- sleeping
 
-/// Whether a core sleeps. The reader calls `announce`, looks once more for news, and only then waits; the writer publishes,
-/// then calls `claim`. Every access is a swap, so they stand in one order and each sees what came before the last:
-/// either the announcing reader sees what was published, or the publishing writer sees the announcement.
+/// A core's sleep flag. The consumer calls `announce`, checks its queues once more and only then waits; the producer publishes and then
+/// calls `claim`. Every access is a swap, so accesses are totally ordered: either the consumer sees the published data, or the producer
+/// sees the announcement.
 pub struct Sleep(Padded<AtomicU32>);
 
 impl Default for Sleep {
@@ -38,17 +40,17 @@ impl Default for Sleep {
 }
 
 impl Sleep {
-    /// The reader is about to sleep; it has to look for news once more after this.
+    /// Announces that the consumer is about to sleep. It must check its queues again afterwards.
     pub fn announce(&self) {
         self.0.0.swap(1, Ordering::AcqRel);
     }
 
-    /// The reader is awake again.
+    /// Records that the consumer is awake.
     pub fn awake(&self) {
         self.0.0.swap(0, Ordering::AcqRel);
     }
 
-    /// The writer has published. True: the reader sleeps and this writer has to wake it; nobody else will.
+    /// Called by the producer after publishing. Returns true if the consumer is asleep and this producer must wake it.
     pub fn claim(&self) -> bool {
         self.0.0.swap(0, Ordering::AcqRel) == 1
     }
@@ -56,14 +58,14 @@ impl Sleep {
 
 // ---- bytes
 
-/// The memory of a byte ring, in words so that records are aligned and the model checker sees what is touched.
+/// The memory of a byte ring. It is stored as words so that records are aligned and loom can track accesses.
 struct Words(Box<[UnsafeCell<u64>]>);
 
 impl Words {
-    /// The system gives memory when it is used first: a ring that nobody uses takes none.
+    /// Allocates zeroed pages, which use no physical memory until they are written.
     #[cfg(not(feature = "loom"))]
     fn new(bytes: usize) -> Words {
-        // SAFETY: a cell of a word that is zero.
+        // SAFETY: all zeros is a valid `UnsafeCell<u64>`.
         Words(unsafe { Box::new_zeroed_slice(bytes / 8).assume_init() })
     }
 
@@ -75,7 +77,7 @@ impl Words {
     /// Copies `bytes` to offset `at`.
     ///
     /// # Safety
-    /// The range is inside, and nobody else reads or writes it meanwhile.
+    /// The range must be in bounds, and no other thread may access it during the call.
     #[cfg(not(feature = "loom"))]
     unsafe fn write(&self, at: usize, bytes: &[u8]) {
         debug_assert!(at + bytes.len() <= self.0.len() * 8);
@@ -84,10 +86,10 @@ impl Words {
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), base.add(at), bytes.len()) }
     }
 
-    /// Lends `len` bytes at offset `at`.
+    /// Calls `f` with the `len` bytes at offset `at`.
     ///
     /// # Safety
-    /// The range is inside, and nobody writes it meanwhile.
+    /// The range must be in bounds, and no other thread may write it during the call.
     #[cfg(not(feature = "loom"))]
     unsafe fn with<R>(&self, at: usize, len: usize, f: impl FnOnce(&[u8]) -> R) -> R {
         debug_assert!(at + len <= self.0.len() * 8);
@@ -99,20 +101,20 @@ impl Words {
     #[cfg(feature = "loom")]
     unsafe fn write(&self, at: usize, bytes: &[u8]) {
         for (i, byte) in bytes.iter().enumerate() {
-            // SAFETY: one byte of a word that the cell lends.
+            // SAFETY: the byte is within the word that the cell gives access to.
             self.0[(at + i) / 8].with_mut(|word| unsafe { *word.cast::<u8>().add((at + i) % 8) = *byte });
         }
     }
 
     #[cfg(feature = "loom")]
     unsafe fn with<R>(&self, at: usize, len: usize, f: impl FnOnce(&[u8]) -> R) -> R {
-        // SAFETY: one byte of a word that the cell lends.
+        // SAFETY: the byte is within the word that the cell gives access to.
         let byte = |i: usize| self.0[i / 8].with(|word| unsafe { *word.cast::<u8>().add(i % 8) });
         f(&(at..at + len).map(byte).collect::<Vec<u8>>())
     }
 }
 
-/// Positions count bytes since the start and never wrap: 2^64 bytes are centuries.
+/// Positions count bytes since creation and never wrap: 2^64 bytes take centuries.
 struct ByteRing {
     words: Words,
     capacity: usize,
@@ -133,20 +135,20 @@ unsafe impl Send for ByteRing {}
 // SAFETY: as above.
 unsafe impl Sync for ByteRing {}
 
-/// The writing end of a byte ring.
+/// The producer end of a byte ring.
 pub struct ByteProducer {
     ring: Arc<ByteRing>,
     written: u64,
     read_seen: u64,
 }
 
-/// The reading end of a byte ring.
+/// The consumer end of a byte ring.
 pub struct ByteConsumer {
     ring: Arc<ByteRing>,
     read: u64,
 }
 
-/// A ring of `capacity` bytes, a power of two of at least 64.
+/// Creates a ring of `capacity` bytes, which must be a power of two and at least 64.
 pub fn byte_ring(capacity: usize) -> (ByteProducer, ByteConsumer) {
     assert!(capacity.is_power_of_two() && capacity >= 64, "a ring's capacity is a power of two");
     let ring = Arc::new(ByteRing {
@@ -164,8 +166,8 @@ fn footprint(len: usize) -> usize {
 }
 
 impl ByteProducer {
-    /// Moves whole records (each behind its length, u32 little endian) from the front of `records` into the ring, as many as
-    /// fit, and publishes them together. Returns how many; the rest stays in `records`.
+    /// Moves as many whole records as fit from the front of `records` into the ring and publishes them together. Each record is prefixed
+    /// with its length as a little-endian u32. Returns the number moved; the rest stay in `records`.
     pub fn push_all(&mut self, records: &mut Vec<u8>) -> usize {
         let (mut used, mut count) = (0, 0);
         self.wrap_early(records.len());
@@ -185,8 +187,8 @@ impl ByteProducer {
         count
     }
 
-    /// Goes on at the start of the ring if the reader has left far more room there than `bytes` of records need. So a ring that is
-    /// never full stays in the caches, and most of it takes no memory.
+    /// Wraps to the start of the ring if the consumer has freed far more space there than `bytes` of records need. A lightly used ring thus
+    /// stays in cache, and most of its pages are never touched.
     fn wrap_early(&mut self, bytes: usize) {
         let (capacity, at) = (self.ring.capacity, self.written as usize & (self.ring.capacity - 1));
         if at < WARM_BYTES {
@@ -200,7 +202,7 @@ impl ByteProducer {
         }
     }
 
-    /// Writes one record without publishing it. False if there is no room.
+    /// Writes one record without publishing it. Returns false if the ring is full.
     fn push(&mut self, record: &[u8]) -> bool {
         if record.len() > self.ring.capacity / 4 {
             return self.push_large(record);
@@ -214,21 +216,21 @@ impl ByteProducer {
         true
     }
 
-    /// A record that would fill the ring on its own travels beside it, and a mark keeps its place.
+    /// Puts a large record in the side queue, and a marker in the ring to preserve its order.
     fn push_large(&mut self, record: &[u8]) -> bool {
-        if self.ring.large.lock().expect("no panic under this lock").bytes >= LARGE_BYTES_MAX {
+        if self.ring.large.lock().expect("lock poisoned").bytes >= LARGE_BYTES_MAX {
             return false;
         }
         let Some(at) = self.reserve(footprint(0)) else { return false };
         // SAFETY: as in `push`.
         unsafe { self.ring.words.write(at, &LARGE.to_le_bytes()) };
-        let mut large = self.ring.large.lock().expect("no panic under this lock");
+        let mut large = self.ring.large.lock().expect("lock poisoned");
         large.bytes += record.len();
         large.records.push_back(record.into());
         true
     }
 
-    /// Room for `need` contiguous bytes: their offset, with a wrap mark left behind where needed.
+    /// Reserves `need` contiguous bytes and returns their offset. Writes a wrap marker if needed.
     fn reserve(&mut self, need: usize) -> Option<usize> {
         let capacity = self.ring.capacity;
         let at = self.written as usize & (capacity - 1);
@@ -241,7 +243,7 @@ impl ByteProducer {
             }
         }
         if skip > 0 {
-            // SAFETY: offsets are 8-aligned, so at least 8 bytes are left before the end; the consumer has left them.
+            // SAFETY: offsets are 8-aligned, so at least 8 bytes are left before the end; the consumer is done with them.
             unsafe { self.ring.words.write(at, &WRAP.to_le_bytes()) };
         }
         self.written = end;
@@ -249,7 +251,7 @@ impl ByteProducer {
     }
 }
 
-/// What stands in a byte ring.
+/// An entry of a byte ring.
 enum Found<R> {
     Wrap,
     Large,
@@ -257,12 +259,12 @@ enum Found<R> {
 }
 
 impl ByteConsumer {
-    /// Whether something is published that was not read yet.
+    /// Returns true if there are published records that have not been read.
     pub fn has_news(&self) -> bool {
         self.ring.written.0.load(Ordering::Acquire) != self.read
     }
 
-    /// Hands up to `max` records to `f`, in order, until it returns false (that record counts as read). Returns how many.
+    /// Passes up to `max` records to `f`, in order, until it returns false (that record counts as read). Returns the number read.
     pub fn drain(&mut self, max: usize, mut f: impl FnMut(&[u8]) -> bool) -> usize {
         let written = self.ring.written.0.load(Ordering::Acquire);
         let start = self.read;
@@ -279,7 +281,7 @@ impl ByteConsumer {
         count
     }
 
-    /// Shows up to `max` of the next records, but for large ones, and leaves them in the ring.
+    /// Passes up to `max` upcoming records to `see` without consuming them. Skips large records.
     pub fn peek(&self, max: usize, mut see: impl FnMut(&[u8])) {
         let (mut position, written) = (self.read, self.ring.written.0.load(Ordering::Acquire));
         for _ in 0..max {
@@ -290,7 +292,7 @@ impl ByteConsumer {
         }
     }
 
-    /// Reads one record, or passes a wrap mark (None).
+    /// Reads one record, or skips a wrap marker and returns `None`.
     fn read_one(&mut self, f: &mut impl FnMut(&[u8]) -> bool) -> Option<bool> {
         let (found, next) = self.look_at(self.read, &mut *f);
         self.read = next;
@@ -301,10 +303,11 @@ impl ByteConsumer {
         }
     }
 
-    /// What stands at a position between `read` and a `written` that was loaded with Acquire, and the position behind it.
+    /// Returns the entry at `position` and the position after it. `position` must be between `read` and a value of `written` loaded with
+    /// Acquire.
     fn look_at<R>(&self, position: u64, f: impl FnOnce(&[u8]) -> R) -> (Found<R>, u64) {
         let at = position as usize & (self.ring.capacity - 1);
-        // SAFETY: it is published, and the producer keeps off until `read` moves.
+        // SAFETY: the entry is published, and the producer does not write it until `read` advances.
         let len = unsafe { self.ring.words.with(at, LEN_BYTES, |b| u32::from_le_bytes(b.try_into().expect("four bytes"))) };
         let (found, bytes) = match len {
             WRAP => (Found::Wrap, self.ring.capacity - at),
@@ -316,7 +319,7 @@ impl ByteConsumer {
     }
 
     fn take_large(&self) -> Box<[u8]> {
-        let mut large = self.ring.large.lock().expect("no panic under this lock");
+        let mut large = self.ring.large.lock().expect("lock poisoned");
         let record = large.records.pop_front().expect("a large record is queued before its mark is published");
         large.bytes -= record.len();
         record
@@ -337,20 +340,20 @@ unsafe impl<T: Send> Send for SlotRing<T> {}
 // SAFETY: as above.
 unsafe impl<T: Send> Sync for SlotRing<T> {}
 
-/// The writing end of a ring of values.
+/// The producer end of a slot ring.
 pub struct SlotProducer<T> {
     ring: Arc<SlotRing<T>>,
     written: u64,
     read_seen: u64,
 }
 
-/// The reading end of a ring of values.
+/// The consumer end of a slot ring.
 pub struct SlotConsumer<T> {
     ring: Arc<SlotRing<T>>,
     read: u64,
 }
 
-/// A ring of `slots` values, a power of two.
+/// Creates a ring of `slots` values, which must be a power of two.
 pub fn slot_ring<T: Copy + Send>(slots: usize) -> (SlotProducer<T>, SlotConsumer<T>) {
     assert!(slots.is_power_of_two(), "a ring's capacity is a power of two");
     let ring = Arc::new(SlotRing {
@@ -361,7 +364,7 @@ pub fn slot_ring<T: Copy + Send>(slots: usize) -> (SlotProducer<T>, SlotConsumer
     (SlotProducer { ring: ring.clone(), written: 0, read_seen: 0 }, SlotConsumer { ring, read: 0 })
 }
 
-/// Runs `f` on the slot's memory, whichever kind of cell it is.
+/// Runs `f` on the slot's memory, with either the `std` or the loom cell.
 fn with_slot<T, R>(slot: &UnsafeCell<MaybeUninit<T>>, f: impl FnOnce(*mut MaybeUninit<T>) -> R) -> R {
     #[cfg(not(feature = "loom"))]
     return f(slot.get());
@@ -370,7 +373,7 @@ fn with_slot<T, R>(slot: &UnsafeCell<MaybeUninit<T>>, f: impl FnOnce(*mut MaybeU
 }
 
 impl<T: Copy + Send> SlotProducer<T> {
-    /// Writes a value without publishing it; gives it back if the ring is full.
+    /// Writes a value without publishing it. Returns the value if the ring is full.
     pub fn push(&mut self, value: T) -> Result<(), T> {
         let slots = self.ring.slots.len() as u64;
         if self.written - self.read_seen == slots {
@@ -393,12 +396,12 @@ impl<T: Copy + Send> SlotProducer<T> {
 }
 
 impl<T: Copy + Send> SlotConsumer<T> {
-    /// Whether something is published that was not read yet.
+    /// Returns true if there are published values that have not been read.
     pub fn has_news(&self) -> bool {
         self.ring.written.0.load(Ordering::Acquire) != self.read
     }
 
-    /// Hands everything published to `f`, in order.
+    /// Passes all published values to `f`, in order.
     pub fn drain(&mut self, mut f: impl FnMut(T)) {
         let written = self.ring.written.0.load(Ordering::Acquire);
         if written == self.read {
@@ -407,7 +410,7 @@ impl<T: Copy + Send> SlotConsumer<T> {
         let mask = self.ring.slots.len() as u64 - 1;
         while self.read != written {
             let slot = &self.ring.slots[(self.read & mask) as usize];
-            // SAFETY: the slot lies before the `written` that was loaded with Acquire: it holds a value, and the producer keeps off.
+            // SAFETY: the slot precedes the `written` loaded with Acquire, so it is initialised and the producer does not write it.
             f(with_slot(slot, |memory| unsafe { (*memory).assume_init() }));
             self.read += 1;
         }

@@ -1,5 +1,4 @@
-//! Tests of the rings between cores: order, wrapping, fullness, two threads at full speed, and every interleaving of a few
-//! operations under loom. Refuses to time anything.
+//! Tests of the inter-core rings: ordering, wrapping, full rings, two-thread stress, and exhaustive interleavings under loom.
 
 use super::*;
 
@@ -186,7 +185,7 @@ mod model {
         });
     }
 
-    /// The reader sleeps only when the writer is going to wake it: loom reports a deadlock otherwise.
+    /// The consumer sleeps only if the producer will wake it; otherwise loom reports a deadlock.
     #[test]
     fn loom_ring_wake() {
         loom::model(|| {

@@ -1,14 +1,14 @@
-//! The loops: one ring per core, who runs what, and everything that touches the world. Sockets, files, threads, clocks and
-//! glommio are used only here. Executes what the brains say. Refuses to decide anything about data or protocol.
+//! The I/O drivers of a server: event loops, sockets, files, threads and clocks. They carry out the effects of the state machines and make
+//! no decisions about data or protocol.
 //!
 //! ```text
-//! start ──> core_thread (one per core, pinned) ──> core_loop ──┬── shard: sockets <──> shields <──> Replica
+//! start ──> core_thread (one per core, pinned) ──> core_loop ──┬── shard: sockets <──> shields (TLS) <──> Replica
 //!                                                              └── pipeline, on one core: Node, Journal, log writes
-//! between cores: mesh (requests up, answers down) and commit_ring (transactions, to everybody)
-//! to other servers: links (threads that dial, listen and check who is there) ──> peers, on the pipeline's core
-//! to servers of a ZooKeeper that follow: learners, one more reader of the commit ring
-//! beside them: background (files that take long), questions (four-letter words), http (pages for operators),
-//! kerberos (tokens of clients), certificates, signals
+//! between cores: mesh (requests up, responses down) and commit_ring (committed batches, to every core)
+//! to other servers: links (threads that connect, accept and authenticate) ──> peers, on the pipeline core
+//! to ZooKeeper learners: learners, one more reader of the commit ring
+//! other threads: background (slow file I/O), questions (four-letter commands), http (admin server),
+//! kerberos (client tokens), certificates, signals
 //! ```
 
 mod atomic;

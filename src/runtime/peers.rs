@@ -1,12 +1,13 @@
-//! The links of this server on its pipeline's core: what is queued goes out sealed, many messages in one operation, and what
-//! comes in is verified and handed on with its batch in place; between them stands TLS, if there is any. An idle link says that it is alive; a silent one is closed,
-//! so that it is dialled again.
+//! Drives the established peer links on the pipeline core.
+//!
+//! Queued messages get a MAC and are sent many per operation. Received frames are verified and delivered with their batch in place. TLS is
+//! optional. An idle link sends pings; a silent link is closed so that it is redialled.
 //!
 //! ```text
-//! add ──> Up ── messages in order ──> Down      as news, each link's after those of the one before it
+//! add ──> Up ── messages in order ──> Down      a link's events follow those of the peer's previous link
 //! ```
-//! A descriptor is closed only after the last completion of every operation on it. Refuses to know what messages say, and
-//! to queue without end: a peer that does not take what it is sent loses its link.
+//!
+//! A descriptor is closed only after all operations on it have completed. A link is closed if its send queue exceeds the limit.
 
 use super::links::{Credentials, Link, LinkAdmission, Links, PeerAddress, ReplicationView};
 use super::ring::{Event, PIECES_MAX, Piece, Ring, Token};
@@ -22,13 +23,13 @@ use std::net::{IpAddr, Shutdown};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
-/// Sealed and sent in one operation; one message may be longer.
+/// Target size of one send. A single message may exceed it.
 const SEND_BYTES: usize = 1 << 20;
-/// Longer heads are sent from where they are.
+/// Message heads longer than this are sent in place instead of being copied.
 const COPIED_BYTES_MAX: usize = 4096;
-/// How often it is seen whether certificates have changed.
+/// Interval between checks for changed certificates.
 const LOOK_EVERY_MS: u64 = 1000;
-/// An idle link is heard from so many times before it would count as silent.
+/// Number of pings that an idle link sends per silence timeout.
 const PINGS: u64 = 4;
 
 struct Conn {
@@ -38,38 +39,38 @@ struct Conn {
     socket: OwnedFd,
     seal: Seal,
     receiver: Receiver,
-    /// With it the two above see plain text only, and its records are received into this memory.
+    /// The TLS session and its receive buffer. `seal` and `receiver` see only plaintext.
     tls: Option<(Box<Channel>, Vec<u8>)>,
     queue: VecDeque<Outgoing>,
-    /// In the queue and with the kernel.
+    /// Bytes queued or being sent.
     queued_bytes: usize,
     sending_bytes: usize,
     sending: bool,
     receiving: bool,
-    /// False: shut down, and kept for its last completions.
+    /// False after shutdown, while the link waits for its last completions.
     open: bool,
-    /// Its Up was taken: what is sent to the peer is meant for this link.
+    /// True once the link's `Up` event was consumed; messages for the peer are then meant for this link.
     announced: bool,
-    /// Messages that are among the news.
+    /// Number of received messages still in the event queue.
     unread: usize,
     heard: bool,
     heard_ms: u64,
     said_ms: u64,
 }
 
-/// See the module heading.
+/// The established links to all peers.
 pub struct Peers {
     links: Links,
     conns: Slab<Conn>,
-    /// The link that counts.
+    /// Index of each peer's current link.
     current: BTreeMap<u16, usize>,
     generation: u32,
     news: VecDeque<PeerNews>,
-    /// Whose Down was taken in this turn: what is still to be done about the old link must not meet a new one.
+    /// Peers whose `Down` event was consumed in this iteration. Pending effects for the old link must not reach a new one.
     fallen: BTreeSet<u16>,
     silence_ms: u64,
     now_ms: u64,
-    /// By what certificates were judged, and when it is seen whether that has changed.
+    /// The credentials that certificates were last verified against.
     judged: Option<Arc<Credentials>>,
     next_look_ms: u64,
 }
@@ -93,13 +94,13 @@ impl Peers {
 
     // ---- inputs
 
-    /// A new link. It takes the place of the one that its peer had.
+    /// Adds a link, replacing the peer's previous one.
     pub fn add(&mut self, link: Link) {
         let Link { peer, version, socket, keys, tls, incarnation, .. } = link;
         if let Some(old) = self.current.remove(&peer) {
-            self.shut(old, "a new link has taken its place");
+            self.shut(old, "replaced by a new link");
         }
-        tracing::info!("link with server {peer} (run {incarnation:032x}) is up");
+        tracing::info!(peer, run = format_args!("{incarnation:032x}"), "peer link up");
         self.generation = (self.generation + 1) & 0x0fff_ffff;
         let vacant = self.conns.vacant_entry();
         let token = Token { slot: vacant.key() as u32, generation: self.generation };
@@ -125,13 +126,13 @@ impl Peers {
             said_ms: self.now_ms,
         });
         self.news.push_back(PeerNews::Up { peer, version });
-        // The first words may have come with the end of the handshake.
+        // The first messages may have arrived with the end of the TLS handshake.
         if self.conn(token).tls.is_some() {
             self.take_in(token, Room::plain(Vec::new()), 0);
         }
     }
 
-    /// The next message for that peer. Without a link, or before its Up was taken, it is for a link that is gone.
+    /// Queues a message for `peer`. Drops it if there is no link or its `Up` event is unconsumed, since it was meant for an earlier link.
     pub fn send(&mut self, peer: u16, message: Outgoing) {
         let Some(&index) = self.current.get(&peer) else { return };
         let conn = &mut self.conns[index];
@@ -141,18 +142,18 @@ impl Peers {
         conn.queued_bytes += message.bytes();
         conn.queue.push_back(message);
         if conn.queued_bytes > PEER_QUEUE_BYTES_MAX {
-            self.close(index, "it does not take what is sent to it");
+            self.close(index, "send queue is full");
         }
     }
 
-    /// Closes the link; what it has brought and was not taken yet is forgotten.
+    /// Closes the link and discards its unconsumed messages.
     pub fn disconnect(&mut self, peer: u16, why: &str) {
         let Some(&index) = self.current.get(&peer) else { return };
         self.news.retain(|news| news.peer() != peer || matches!(news, PeerNews::Up { .. } | PeerNews::Down { .. }));
         self.close(index, why);
     }
 
-    /// The end of an operation on a link.
+    /// Handles the completion of an operation on a link.
     pub fn handle(&mut self, event: Event) {
         match event {
             Event::LinkReceived { token, room, bytes, errno } => {
@@ -177,11 +178,11 @@ impl Peers {
                     (true, errno) => self.close(token.slot as usize, &ended(errno)),
                 }
             }
-            other => unreachable!("not of a link: {other:?}"),
+            other => unreachable!("not a link event: {other:?}"),
         }
     }
 
-    /// So many bytes of the room were filled: what they say is news.
+    /// Decodes the `bytes` received into `room` and queues the frames as events.
     fn take_in(&mut self, token: Token, room: Room, bytes: usize) {
         let conn = self.conn(token);
         let result = conn.take_in(room, bytes);
@@ -193,14 +194,14 @@ impl Peers {
         }
     }
 
-    /// The link an operation was on: it is kept until its last completion.
+    /// Returns the link of an operation. A link is kept until its last completion.
     fn conn(&mut self, token: Token) -> &mut Conn {
         let conn = &mut self.conns[token.slot as usize];
         assert_eq!(conn.token, token, "a link outlives its operations");
         conn
     }
 
-    /// What has happened, in order. An Up that follows a Down of the same peer waits for the next turn.
+    /// Returns the next event. An `Up` that follows a `Down` of the same peer is held until the next iteration.
     pub fn next_news(&mut self) -> Option<PeerNews> {
         let fallen = &mut self.fallen;
         let news = self.news.pop_front_if(|news| !matches!(news, PeerNews::Up { peer, .. } if fallen.contains(peer)))?;
@@ -210,7 +211,7 @@ impl Peers {
         if let Some(conn) = self.current.get(&news.peer()).map(|index| &mut self.conns[*index]) {
             match news {
                 PeerNews::Up { .. } => conn.announced = true,
-                // It may have come on the link before this one.
+                // The message may be from the peer's previous link.
                 PeerNews::Message { .. } => conn.unread = conn.unread.saturating_sub(1),
                 PeerNews::Down { .. } => {}
             }
@@ -218,22 +219,22 @@ impl Peers {
         Some(news)
     }
 
-    /// Whether something has happened that was not taken.
+    /// Returns true if there are unconsumed events.
     pub fn has_news(&self) -> bool {
         !self.news.is_empty()
     }
 
-    // ---- once per turn
+    // ---- once per loop iteration
 
-    /// At the end of a turn, when its news was taken and everything was queued: starts sends and receives, says that we are
-    /// alive, and closes links that have fallen silent.
+    /// Starts sends and receives, pings idle links and closes silent ones. Call at the end of an iteration, after events are consumed and
+    /// messages are queued.
     pub fn tick(&mut self, ring: &mut Ring, now_ms: u64) {
-        // Time in which this core did nothing is nobody's silence.
+        // Time during which this core was stalled does not count as a peer's silence.
         let slept_ms = now_ms.saturating_sub(self.now_ms);
         let forgiven_ms = if slept_ms > self.silence_ms / 2 { slept_ms } else { 0 };
         self.now_ms = now_ms;
         self.fallen.clear();
-        let mut silent = Vec::new(); // takes no memory as long as nobody is
+        let mut silent = Vec::new(); // does not allocate while empty
         for index in self.current.values().copied() {
             let conn = &mut self.conns[index];
             conn.heard_ms = if std::mem::take(&mut conn.heard) { now_ms } else { (conn.heard_ms + forgiven_ms).min(now_ms) };
@@ -251,7 +252,7 @@ impl Peers {
                 ring.link_receive(conn.socket.as_raw_fd(), conn.token, room);
             }
         }
-        silent.into_iter().for_each(|index| self.close(index, "nothing was heard for too long"));
+        silent.into_iter().for_each(|index| self.close(index, "timed out waiting for data"));
         if now_ms >= self.next_look_ms {
             self.next_look_ms = now_ms + LOOK_EVERY_MS;
             if self.links.have_changed(&mut self.judged) {
@@ -287,7 +288,7 @@ impl Peers {
         }
     }
 
-    /// When [`Peers::tick`] has something to do at the latest.
+    /// Returns the time by which [`Peers::tick`] must run again.
     pub fn deadline_ms(&self) -> u64 {
         let deadlines = self.current.values().map(|index| {
             let conn = &self.conns[*index];
@@ -297,18 +298,18 @@ impl Peers {
         deadlines.min().unwrap_or(u64::MAX)
     }
 
-    /// From where the other servers speak.
+    /// Returns the IP addresses of the connected peers.
     pub fn addresses(&self) -> Vec<IpAddr> {
         let address = |index: &usize| SockRef::from(&self.conns[*index].socket).peer_addr().ok()?.as_socket();
         self.current.values().filter_map(address).map(|address| address.ip().to_canonical()).collect()
     }
 
-    /// These are the other servers from now on.
+    /// Replaces the set of peers to maintain links with.
     pub fn keep(&self, peers: Vec<PeerAddress>) -> std::io::Result<()> {
         self.links.keep(peers, |peer| self.current.contains_key(&peer))
     }
 
-    // ---- the end of a link
+    // ---- closing a link
 
     fn close(&mut self, index: usize, why: &str) {
         let peer = self.conns[index].peer;
@@ -317,19 +318,19 @@ impl Peers {
         self.links.lost(peer);
     }
 
-    /// Ends every operation on the link. Their completions come with errors.
+    /// Shuts the socket down, which makes its pending operations complete with errors.
     fn shut(&mut self, index: usize, why: &str) {
         let conn = &mut self.conns[index];
-        tracing::warn!("link with server {} is gone: {why}", conn.peer);
+        tracing::warn!(peer = conn.peer, error = %why, "peer link down");
         conn.open = false;
         conn.queue.clear();
-        // It fails only if the connection is gone: then the operations end by themselves.
+        // This fails only if the connection is already closed, which also ends the operations.
         let _ = SockRef::from(&conn.socket).shutdown(Shutdown::Both);
         self.news.push_back(PeerNews::Down { peer: conn.peer, why: why.to_string() });
         self.settle(index);
     }
 
-    /// Closes the descriptor if nothing is left to wait for.
+    /// Closes the descriptor if the link is shut down and has no operation in flight.
     fn settle(&mut self, index: usize) {
         let conn = &self.conns[index];
         if !conn.open && !conn.sending && !conn.receiving {
@@ -339,10 +340,10 @@ impl Peers {
 }
 
 fn ended(errno: i32) -> String {
-    if errno == 0 { "the peer has closed it".to_string() } else { std::io::Error::from_raw_os_error(errno).to_string() }
+    if errno == 0 { "connection closed by the peer".to_string() } else { std::io::Error::from_raw_os_error(errno).to_string() }
 }
 
-/// Why nothing more can be understood on a link.
+/// A fatal decoding error on a link.
 #[derive(Debug, thiserror::Error)]
 enum Broken {
     #[error(transparent)]
@@ -358,7 +359,7 @@ impl Conn {
         channel.open(&memory[..bytes], |text| Ok(self.receiver.take(text)?))
     }
 
-    /// Sends what is queued, or that we are alive if nothing was said for `idle_ms`.
+    /// Sends the queued messages, or a ping if nothing was sent for `idle_ms`.
     fn flush(&mut self, ring: &mut Ring, now_ms: u64, idle_ms: u64) {
         if self.sending || (self.queue.is_empty() && now_ms < self.said_ms + idle_ms) {
             return;
@@ -377,7 +378,7 @@ impl Conn {
         Piece::Own([&before, PING, &mac].concat())
     }
 
-    /// Seals messages from the queue: small parts run together, batches stay where they are.
+    /// Frames queued messages and adds their MACs. Small parts are coalesced; batches are not copied.
     fn gather(&mut self) -> Vec<Piece> {
         let (mut pieces, mut run, mut bytes) = (Vec::new(), Vec::new(), 0);
         while bytes < SEND_BYTES

@@ -1,5 +1,5 @@
-//! Links on a ring, over loopback: two cores' ends of one link, or one end and a test that plays the other. Everything
-//! arrives whole and in order however the kernel cuts it, and a link ends when it must.
+//! Tests of peer links over loopback, with both ends on a ring or one end played by the test. Messages must arrive intact and in order
+//! however the kernel splits them, and a failed link must close.
 
 use super::*;
 use crate::peer::{Established, Frame, Handshake, Introduction, Secret, SessionKeys};
@@ -34,7 +34,7 @@ on_each_host! {
     a_ring_that_goes_while_a_link_is_busy_gives_its_memory_back
 }
 
-/// A core with nothing but peers; its clock is the test's.
+/// A core that only drives peer links. The test controls its clock.
 struct Core {
     ring: Ring,
     peers: Peers,
@@ -58,7 +58,7 @@ fn core(host: Host, server: u16) -> Core {
 }
 
 impl Core {
-    /// One turn of the pipeline's core.
+    /// Runs one loop iteration.
     fn turn(&mut self) {
         let mut events = Vec::new();
         self.ring.enter(Some(Duration::from_millis(1))).unwrap();
@@ -70,7 +70,7 @@ impl Core {
         self.peers.tick(&mut self.ring, self.now_ms);
     }
 
-    /// Waits for completions and leaves the news alone.
+    /// Waits for completions without consuming peer events.
     fn handle_some(&mut self) {
         let mut events = Vec::new();
         while events.is_empty() {
@@ -83,7 +83,7 @@ impl Core {
     fn until(&mut self, done: impl Fn(&Core) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(10);
         while !done(self) {
-            assert!(Instant::now() < deadline, "nothing more happens: {:?}", self.news.last());
+            assert!(Instant::now() < deadline, "timed out; last event: {:?}", self.news.last());
             self.turn();
         }
     }
@@ -97,7 +97,7 @@ impl Core {
     }
 }
 
-/// Keys of one link, for server 2, which dialled, and for server 1.
+/// Returns the keys of one link, for server 2, which dialled, and for server 1.
 fn keys() -> (SessionKeys, SessionKeys) {
     let us = |server| Introduction { server, cluster: 1, has_history: false, incarnation: 1, uses: 1, reads: 1 };
     let (mut first, mut second, mut third, mut fourth) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
@@ -128,7 +128,7 @@ fn sockets() -> (TcpStream, TcpStream) {
     (near, far)
 }
 
-/// Server 2 on a ring, and the other end as a plain socket with its keys.
+/// Returns server 2 on a ring, and the other end as a plain socket with its keys.
 fn lone(host: Host) -> (Core, TcpStream, SessionKeys) {
     let (near, far) = sockets();
     let (at_two, at_one) = keys();
@@ -157,7 +157,7 @@ fn sealed(keys: &mut SessionKeys, message: &Outgoing) -> Vec<u8> {
     [&before, &message.head[..], message.batch_bytes(), &mac].concat()
 }
 
-/// The two ends of a TLS session, over sockets that block.
+/// Returns both ends of a TLS session, established over blocking sockets.
 fn channels(near: &TcpStream, far: &TcpStream) -> [Option<Box<Channel>>; 2] {
     let tls = LinkTls::without_certificates();
     let (mut one, mut other) = (tls.dial(), tls.listen());
@@ -177,7 +177,7 @@ fn batches_of_every_size_cross_between_two_cores_in_order(host: Host) {
 }
 
 fn batches_cross(host: Host, near: TcpStream, far: TcpStream, tls_at_two: Option<Box<Channel>>, tls_at_one: Option<Box<Channel>>) {
-    // A small window makes both ends stop halfway, again and again.
+    // Small socket buffers force many partial sends and receives.
     SockRef::from(&near).set_send_buffer_size(16 << 10).unwrap();
     SockRef::from(&far).set_recv_buffer_size(16 << 10).unwrap();
     let (at_two, at_one) = keys();
@@ -196,7 +196,7 @@ fn batches_cross(host: Host, near: TcpStream, far: TcpStream, tls_at_two: Option
     sent.iter().for_each(|message| two.peers.send(1, message.clone()));
     let deadline = Instant::now() + Duration::from_secs(20);
     while one.frames().len() < sent.len() {
-        assert!(Instant::now() < deadline, "{} of {} came", one.frames().len(), sent.len());
+        assert!(Instant::now() < deadline, "received {} of {} frames", one.frames().len(), sent.len());
         two.turn();
         one.turn();
     }
@@ -204,14 +204,14 @@ fn batches_cross(host: Host, near: TcpStream, far: TcpStream, tls_at_two: Option
         let PeerNews::Message { peer: 2, frame } = news else { panic!("{news:?}") };
         assert!(frame.fields == message.head[4..]);
         if let Some(batch) = &message.batch {
-            let came = frame.batch.expect("it had one").check().expect("it is whole");
+            let came = frame.batch.expect("the frame has a batch").check().expect("the batch is intact");
             assert!(came.position() == batch.position() && came.frame()[64..] == batch.frame()[64..]);
         }
     }
     assert!(two.down().is_none() && one.down().is_none());
     two.until(|core| core.peers.conns.iter().all(|(_, conn)| !conn.sending));
     let held = sent.iter().filter_map(|message| message.batch.as_ref()).all(|batch| Arc::strong_count(batch) == 1);
-    assert!(held, "what was sent is not kept");
+    assert!(held, "sent batches are released");
 }
 
 fn a_batch_is_sent_from_its_own_memory(host: Host) {
@@ -243,7 +243,7 @@ fn a_broken_seal_and_a_stream_that_ends_take_the_link_down(host: Host) {
     *bytes.last_mut().unwrap() ^= 1;
     far.write_all(&bytes).unwrap();
     core.until(|core| core.down().is_some());
-    assert!(core.down().unwrap().contains("seal") && core.frames().len() == 1, "what came before it is good");
+    assert!(core.down().unwrap().contains("MAC") && core.frames().len() == 1, "the frame before the corrupt one is delivered");
     assert!(matches!(core.news[..], [PeerNews::Up { peer: 1, .. }, PeerNews::Message { .. }, PeerNews::Down { peer: 1, .. }]));
     core.until(|core| core.peers.conns.is_empty());
     assert_eq!(far.read(&mut [0; 10]).unwrap(), 0);
@@ -251,7 +251,7 @@ fn a_broken_seal_and_a_stream_that_ends_take_the_link_down(host: Host) {
     let (mut core, far, _keys) = lone(host);
     drop(far);
     core.until(|core| core.peers.conns.is_empty());
-    assert_eq!(core.down(), Some("the peer has closed it"));
+    assert_eq!(core.down(), Some("connection closed by the peer"));
 }
 
 fn an_idle_link_lives_and_a_silent_one_does_not(host: Host) {
@@ -267,14 +267,14 @@ fn an_idle_link_lives_and_a_silent_one_does_not(host: Host) {
         assert!(two.peers.deadline_ms() <= ms + SILENCE_MS);
     }
     assert!(two.down().is_none() && one.down().is_none(), "pings keep it alive");
-    assert!(two.frames().is_empty() && one.frames().is_empty(), "and are seen by nobody");
+    assert!(two.frames().is_empty() && one.frames().is_empty(), "pings are not delivered as messages");
     let from_ms = two.now_ms;
     while two.down().is_none() {
         two.now_ms += 20;
         two.turn();
         assert!(two.now_ms <= from_ms + 2 * SILENCE_MS);
     }
-    assert!(two.now_ms >= from_ms + SILENCE_MS - 40 && two.down().unwrap().contains("nothing was heard"));
+    assert!(two.now_ms >= from_ms + SILENCE_MS - 40 && two.down().unwrap().contains("timed out"));
 }
 
 fn time_in_which_we_slept_ourselves_is_not_held_against_peers(host: Host) {
@@ -292,7 +292,7 @@ fn a_new_link_takes_the_place_of_the_old_one(host: Host) {
     core.peers.add(link(1, near, at_two));
     core.peers.send(1, small(7));
     core.turn();
-    assert!(matches!(core.news[1..], [PeerNews::Down { peer: 1, .. }]), "the new one is no news before the old one is dealt with");
+    assert!(matches!(core.news[1..], [PeerNews::Down { peer: 1, .. }]), "`Up` is held until the iteration after `Down`");
     core.peers.send(1, small(7));
     core.turn();
     core.peers.send(1, small(8));
@@ -302,7 +302,7 @@ fn a_new_link_takes_the_place_of_the_old_one(host: Host) {
     let expected = sealed(&mut same, &small(8));
     let mut came = vec![0; expected.len()];
     new_far.read_exact(&mut came).unwrap();
-    assert!(came == expected, "what was meant for the old link is not sent on the new one");
+    assert!(came == expected, "messages for the old link are not sent on the new one");
     core.until(|core| core.peers.conns.len() == 1);
 }
 
@@ -311,7 +311,7 @@ fn a_disconnected_peer_says_nothing_more(host: Host) {
     far.write_all(&[sealed(&mut keys, &small(1)), sealed(&mut keys, &small(2))].concat()).unwrap();
     core.handle_some();
     assert!(matches!(core.peers.next_news(), Some(PeerNews::Message { peer: 1, .. })));
-    core.peers.disconnect(1, "it made no sense");
+    core.peers.disconnect(1, "malformed message");
     core.peers.send(1, small(3));
     assert!(matches!(core.peers.next_news(), Some(PeerNews::Down { peer: 1, .. })));
     assert!(core.peers.next_news().is_none());
@@ -340,7 +340,7 @@ fn a_peer_that_takes_nothing_loses_its_link(host: Host) {
     assert!(core.down().is_none());
     core.peers.send(1, message.clone());
     core.turn();
-    assert!(core.down().is_some_and(|why| why.contains("does not take")));
+    assert!(core.down().is_some_and(|why| why.contains("send queue is full")));
     core.until(|core| core.peers.conns.is_empty());
     assert_eq!(Arc::strong_count(message.batch.as_ref().unwrap()), 1);
 }

@@ -1,24 +1,25 @@
-//! How many threads there are and on which CPUs. By default one per CPU that this process may use, up to [`SHARDS_BY_DEFAULT_MAX`] shards
-//! and the pipeline, each pinned, in the order of [`Topology::best_first`]; the pipeline gets the best. A container that may
-//! use two cores' time on a machine of 64 gets two shards, wherever the kernel likes, because others have the same cores.
-//! Refuses to pin more threads than there are CPUs: then none is.
+//! Chooses the number of threads and their CPUs.
+//!
+//! By default there is one pinned thread per usable CPU, up to [`SHARDS_BY_DEFAULT_MAX`] shards plus the pipeline. CPUs are assigned in the
+//! order of [`Topology::best_first`], and the pipeline gets the best. Under a CPU quota the thread count follows the quota and threads are
+//! not pinned, because other containers share the CPUs. No thread is pinned if there are more threads than CPUs.
 
 use super::topology::{Topology, counted, cpu_list};
 use crate::config::{Pinning, Threads};
 use std::fmt;
 
-/// Every shard passes every write, and so many answer more reads than a network card of 25 Gbit/s carries.
+/// Every shard processes every write, and this many serve more reads than a 25 Gbit/s network card can carry.
 const SHARDS_BY_DEFAULT_MAX: usize = 16;
 
-/// See the module heading.
+/// The number of shards and the CPU of each thread.
 pub struct Placements {
-    /// Cores that serve clients; the pipeline's, if it has its own, comes behind them.
+    /// Number of cores that serve clients. A dedicated pipeline core comes after them.
     pub shards: usize,
     cores: Vec<Option<usize>>,
 }
 
 impl Placements {
-    /// For the settings of the server with this number.
+    /// Places the threads of the server with id `server` on `machine`.
     pub fn on(machine: &Topology, threads: &Threads, server: u16) -> Placements {
         let usable = if let Pinning::Cpus(cpus) = &threads.pinning { cpus.len() } else { machine.cpus.len().min(machine.time) };
         let extra = usize::from(threads.is_dedicated(usable));
@@ -38,12 +39,12 @@ impl Placements {
         Placements { shards, cores }
     }
 
-    /// The core of each thread; None: wherever the kernel likes.
+    /// Returns the CPU of each thread, or `None` for a thread that is not pinned.
     pub fn cores(&self) -> &[Option<usize>] {
         &self.cores
     }
 
-    /// Whether the last thread is the pipeline's own.
+    /// Returns true if the last thread is dedicated to the pipeline.
     pub fn dedicated(&self) -> bool {
         self.cores.len() > self.shards
     }
@@ -52,7 +53,7 @@ impl Placements {
 impl fmt::Display for Placements {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shards = counted(self.shards, "shard");
-        let pipeline = if self.dedicated() { "has a thread of its own" } else { "shares the thread of the first" };
+        let pipeline = if self.dedicated() { "has a dedicated thread" } else { "shares the first shard's thread" };
         match self.cores.iter().copied().collect::<Option<Vec<usize>>>() {
             None => write!(f, "{shards}, not pinned; the pipeline {pipeline}"),
             Some(cpus) => {
@@ -79,7 +80,7 @@ mod tests {
         assert_eq!(Placements::on(&machine(1, 3, 3), &auto, 0).cores(), [Some(0), Some(1), Some(2)]);
         assert_eq!(
             Placements::on(&machine(1, 3, 3), &auto, 4).to_string(),
-            "3 shards on CPUs 1-2,0; the pipeline shares the thread of the first"
+            "3 shards on CPUs 1-2,0; the pipeline shares the first shard's thread"
         );
         assert_eq!(Placements::on(&machine(1, 1, 0), &auto, 4).cores(), [None]);
     }
@@ -87,8 +88,8 @@ mod tests {
     #[test]
     fn from_four_cores_on_the_pipeline_has_one_and_a_large_machine_is_not_filled() {
         let on = |cores, cpus, shards| Placements::on(&machine(1, cores, cpus), &threads(shards, Pinning::Auto, Pipeline::Auto), 0);
-        assert_eq!(on(4, 4, None).to_string(), "3 shards on CPUs 1-3; the pipeline has a thread of its own on CPU 0");
-        assert_eq!(on(64, 128, None).to_string(), "16 shards on CPUs 1-16; the pipeline has a thread of its own on CPU 0");
+        assert_eq!(on(4, 4, None).to_string(), "3 shards on CPUs 1-3; the pipeline has a dedicated thread on CPU 0");
+        assert_eq!(on(64, 128, None).to_string(), "16 shards on CPUs 1-16; the pipeline has a dedicated thread on CPU 0");
         assert_eq!([1, 2, 3, 7, 8].map(|shards| on(8, 8, Some(shards)).dedicated()), [false, false, true, true, false]);
     }
 

@@ -1,5 +1,6 @@
-//! What the kernel must be able to do, tried before anything else is touched. Each thing that is missing is one line that
-//! says what and what to do about it. Without io_uring the loops run on epoll, unless the settings insist.
+//! Checks the kernel's io_uring support before anything else is opened. Each failure is one line with a remedy.
+//!
+//! Without io_uring the event loops fall back to epoll, unless the configuration requires io_uring.
 
 use super::ring::{Host, RECEIVE_BUFFER_BYTES, Uring};
 use super::sys::{self, Bell};
@@ -9,17 +10,17 @@ use io_uring::{Probe, opcode};
 use std::io;
 use std::sync::Arc;
 
-/// Locked memory that glommio insists on for one executor.
+/// Locked memory that glommio requires for one executor.
 const EXECUTOR_LOCKED_BYTES: u64 = 512 << 10;
-/// Locked memory that one core's rings take at most: three of glommio's and our own.
+/// Maximum locked memory of one core's rings: three of glommio's and ours.
 const CORE_LOCKED_BYTES: u64 = 640 << 10;
 
-/// Why the server cannot have io_uring here, with the remedy.
+/// Reason why io_uring is unavailable, with the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
     #[error("this kernel has no io_uring (Linux {0}): Linux 6.1 or newer is needed")]
     NoIoUring(String),
-    #[error("io_uring is switched off by the sysctl kernel.io_uring_disabled = {0}: run `sysctl kernel.io_uring_disabled=0`")]
+    #[error("io_uring is disabled by the sysctl kernel.io_uring_disabled = {0}: run `sysctl kernel.io_uring_disabled=0`")]
     Disabled(String),
     #[error(
         "io_uring is forbidden for this process: allow the system calls io_uring_setup, io_uring_enter and io_uring_register \
@@ -29,18 +30,18 @@ pub enum ProbeError {
     #[error("Linux {found} is too old: {missing} is missing, Linux 6.1 or newer is needed")]
     TooOld { found: String, missing: &'static str },
     #[error(
-        "only {have_kib} KiB of memory may be locked, {cores} cores need {need_kib} KiB: raise it with `ulimit -l` or, for a \
+        "the locked memory limit is {have_kib} KiB, but {cores} cores need {need_kib} KiB: raise it with `ulimit -l` or, for a \
          systemd service, LimitMEMLOCK="
     )]
     LockedMemory { have_kib: u64, need_kib: u64, cores: usize },
-    #[error("io_uring cannot be set up: {0}")]
+    #[error("cannot set up io_uring: {0}")]
     Other(io::Error),
 }
 
-/// What running without io_uring costs, in words: docs/performance.md has the figures.
-pub const EPOLL_COST: &str = "takes some 10 % more CPU for each write";
+/// The cost of running without io_uring, for use in messages. docs/performance.md has the measurements.
+pub const EPOLL_COST: &str = "uses about 10% more CPU per write";
 
-/// What the loops of `cores` threads run on. Says so if that is not what they are made for.
+/// Chooses the I/O backend for `cores` threads, and prints a notice when falling back to epoll.
 pub fn choose(wanted: Runtime, cores: usize) -> Result<Host, ProbeError> {
     if wanted == Runtime::Epoll {
         return Ok(Host::Epoll);
@@ -55,7 +56,7 @@ pub fn choose(wanted: Runtime, cores: usize) -> Result<Host, ProbeError> {
     }
 }
 
-/// Tries everything that `cores` threads will need.
+/// Tests every io_uring feature and resource that `cores` threads need.
 pub fn probe(cores: usize) -> Result<(), ProbeError> {
     let locked = sys::locked_memory().soft;
     check_locked_memory(locked, sys::may_lock_memory(), cores)?;
@@ -90,7 +91,7 @@ fn check_locked_memory(soft: u64, exempt: bool, cores: usize) -> Result<(), Prob
     Ok(())
 }
 
-/// What the kernel's refusal of a ring means.
+/// Diagnoses an error from creating a ring.
 fn refused(error: &io::Error, locked: u64, cores: usize) -> ProbeError {
     match error.raw_os_error() {
         Some(libc::ENOSYS) if !is_filtered() => ProbeError::NoIoUring(release()),
@@ -111,7 +112,7 @@ fn proc_value(path: &str) -> Option<String> {
     std::fs::read_to_string(path).ok().map(|text| text.trim().to_string())
 }
 
-/// Whether a seccomp profile stands between this process and the kernel. Podman's says ENOSYS for what it forbids.
+/// Returns true if this process has a seccomp filter. Podman's profile returns ENOSYS for forbidden calls.
 fn is_filtered() -> bool {
     proc_value("/proc/self/status").is_some_and(|status| status.contains("\nSeccomp:\t2"))
 }

@@ -1,6 +1,7 @@
-//! Answers to four-letter words, and the figures for HTTP pages. A plain thread asks every core how it is, adds up, and hands
-//! the answer to who asked; slow directories and many connections delay nobody but the asker.
-//! Refuses to format: `admin` does, from plain numbers.
+//! The admin thread, which serves four-letter commands and stats for HTTP.
+//!
+//! It collects a report from every core and aggregates them; `admin` formats the result. Slow directory scans and long connection lists
+//! therefore do not delay clients.
 
 use super::audit::AuditLog;
 use super::core::{Core, CoreReport, Mail, Server, TAKE};
@@ -35,26 +36,26 @@ use tokio::sync::oneshot;
 
 const TICK: Duration = Duration::from_millis(history::TICK_MS);
 
-/// How long a core may take to report. One that is busy longer is left out.
+/// Maximum wait for a core's report. A core that takes longer is omitted.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
 
-/// Who wants to know.
+/// The origin of an admin request.
 pub enum Asker {
-    /// A connection that has sent a four-letter word, and its core: gets text.
+    /// A connection that sent a four-letter command. It receives text.
     Client { core: usize, conn: ConnId, address: Option<IpAddr> },
-    /// A page: gets the figures.
+    /// An HTTP handler. It receives the stats.
     Http(oneshot::Sender<Box<ServerStats>>),
 }
 
-/// A four-letter word: what to do, and which figures are wanted.
+/// A four-letter command, which selects the action and the stats to collect.
 pub struct Question {
     pub asker: Asker,
     pub word: [u8; 4],
-    /// What follows the word.
+    /// The bytes after the command.
     pub argument: Box<[u8]>,
 }
 
-/// Starts the answering thread; it ends when the last sender is gone.
+/// Starts the admin thread, which exits when the last sender is dropped.
 pub fn start(
     server: Arc<Server>,
     progress: Arc<Progress>,
@@ -70,7 +71,7 @@ pub fn start(
         admin: AdminListener { enabled, address: None, https: https || https_only, https_only },
         server,
         progress,
-        // Clients in read-only mode look for a server with a leader by this word.
+        // Read-only clients use `isro` to find a server that has a leader.
         allowed: if read_only_mode { config.admin.four_letter_words.with(*b"isro") } else { config.admin.four_letter_words },
         reads_without_leader: read_only_mode && config.ensemble.is_some(),
         settings: config.admin_settings(),
@@ -101,7 +102,7 @@ pub fn start(
                     let text = desk.text(word, &argument, address);
                     desk.server.cores[core].post(Mail::Answer(conn, text));
                 }
-                // Who has gone away meanwhile needs no answer.
+                // The requester may be gone.
                 Asker::Http(asker) => drop(asker.send(Box::new(desk.figures(word, &argument)))),
             }
         }
@@ -116,17 +117,17 @@ struct Desk {
     server: Arc<Server>,
     progress: Arc<Progress>,
     allowed: fourletter::Whitelist,
-    /// Without a leader clients that only read are served.
+    /// True if read-only clients are served while there is no leader.
     reads_without_leader: bool,
     settings: Settings,
     data_dir: PathBuf,
     log_dir: PathBuf,
     host: Host,
-    /// Kept and shown, like ZooKeeper's; there is nothing here that it would trace.
+    /// Stored and reported for ZooKeeper compatibility; it has no effect.
     trace_mask: i64,
     history: History,
     heaviest: Heaviest,
-    /// Where the other servers are.
+    /// Addresses of the connected peers.
     linked: Vec<IpAddr>,
 }
 
@@ -134,12 +135,12 @@ impl Desk {
     fn text(&mut self, word: [u8; 4], argument: &[u8], address: Option<IpAddr>) -> String {
         let is_ours = address.is_some_and(|address| address.is_loopback() || self.linked.contains(&address));
         let allowed = if is_ours && fourletter::OWN.contains(&word) { self.allowed.with(word) } else { self.allowed };
-        // A word that is not allowed gets its refusal, and must not do anything.
+        // A command that is not allowed is rejected and must have no side effects.
         let done = if allowed.allows(word) { word } else { *b"ruok" };
         fourletter::answer(word, allowed, &self.figures(done, argument))
     }
 
-    /// What there is to say after doing what the word asks for.
+    /// Executes the command and returns the stats for its response.
     fn figures(&mut self, word: [u8; 4], argument: &[u8]) -> ServerStats {
         if let (b"stmk", Some(mask)) = (&word, argument.first_chunk()) {
             self.trace_mask = i64::from_be_bytes(*mask);
@@ -155,13 +156,13 @@ impl Desk {
         stats
     }
 
-    /// Those of one core, which serves its clients between any two pages.
+    /// Lists one core's data watches in pages, so that the core can serve clients in between.
     fn data_watches(&self, core: &Core) -> impl Iterator<Item = (i64, String)> {
         let page = move |from| self.ask(std::slice::from_ref(core), |to| Mail::DataWatches { from, to }).pop();
         std::iter::successors(page(WatchPlace::default()), move |last| page(last.next?)).flat_map(|page| page.watches)
     }
 
-    /// Takes in what the cores have to tell since the last tick.
+    /// Collects the cores' stats and samples since the last tick.
     fn tick(&mut self) {
         let mut reports = self.reports(TAKE);
         let stats = self.sum(TAKE, &reports);
@@ -240,7 +241,7 @@ impl Desk {
         }
     }
 
-    /// One, or two if the log lies elsewhere.
+    /// Returns the usage of the data directory, and of the log directory if it is separate.
     fn disks(&self) -> Vec<Disk> {
         let directories = if self.data_dir == self.log_dir { vec![&self.data_dir] } else { vec![&self.data_dir, &self.log_dir] };
         let disk = |dir: &PathBuf| {
@@ -250,7 +251,7 @@ impl Desk {
         directories.into_iter().filter_map(disk).collect()
     }
 
-    /// As they are now: the list of servers may be another one than was configured.
+    /// Returns the settings with the current membership, which may differ from the configured one.
     fn settings(&self, members: Option<&str>) -> Settings {
         let mut settings = self.settings.clone();
         if let (Some(ensemble), Some(text)) = (&mut settings.ensemble, members) {
@@ -279,14 +280,14 @@ impl Desk {
         }
     }
 
-    /// What each core says, in the order of cores.
+    /// Returns the cores' reports, sorted by core.
     fn reports(&self, word: [u8; 4]) -> Vec<CoreReport> {
         let mut found = self.ask(&self.server.cores, |to| Mail::Report { to, word });
         found.sort_by_key(|report| report.core);
         found
     }
 
-    /// Who hears of a node, of the clients of this server.
+    /// Returns this server's clients that watch `path`.
     fn watchers(&self, path: &str) -> Watchers {
         let mail = |to| Mail::Watchers { path: path.to_owned(), most: WATCHERS_MAX, to };
         let mut all = Watchers::default();
@@ -296,10 +297,10 @@ impl Desk {
         all
     }
 
-    /// What these cores answer, as far as they do in time.
+    /// Sends a request to each core and returns the responses that arrive in time.
     fn ask<T>(&self, cores: &[Core], mail: impl Fn(mpsc::Sender<T>) -> Mail) -> Vec<T> {
         if self.progress.loading().is_some() {
-            // The cores have nothing to say yet, and do not listen.
+            // The event loops are not running yet.
             return Vec::new();
         }
         let (to, answers) = mpsc::channel();
@@ -308,7 +309,7 @@ impl Desk {
     }
 }
 
-/// The nodes that sessions own, by session.
+/// Returns the ephemeral nodes, grouped by session.
 fn ephemerals(view: &View) -> Vec<(i64, Vec<String>)> {
     let owners = view.sessions().filter(|(_, session)| session.ephemeral_count() > 0);
     owners.map(|(id, _)| (id, view.ephemerals(id))).collect()
@@ -350,7 +351,7 @@ fn watched(watch: &SomeWatch) -> Asked {
     Asked { address, session, identity, path, watches, ..Asked::default() }
 }
 
-/// `to_wall` makes wall time of the server's own, in ms.
+/// `to_wall` is the offset in ms from the server's monotonic clock to wall time.
 fn slow(request: &SlowRequest, to_wall: i64) -> Slow {
     let SlowRequest { came_us, turn_us, left_us, .. } = *request;
     let send = left_us - turn_us;
@@ -433,7 +434,7 @@ fn directory_bytes(dir: &Path) -> u64 {
     entries.filter_map(|entry| entry.metadata().ok()).filter(|m| m.is_file()).map(|m| m.len()).sum()
 }
 
-/// Files under a snapshot's name are complete.
+/// Finds the newest snapshot. Any file with a snapshot's name is complete.
 fn last_snapshot(dir: &Path) -> Option<LastSnapshot> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let newest = entries.filter_map(|entry| Some((snapshot::zxid_of(entry.file_name().to_str()?)?, entry))).max_by_key(|(zxid, _)| *zxid);

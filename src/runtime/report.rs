@@ -1,5 +1,4 @@
-//! What one core tells operators: figures that it has anyway, and for the words that list things, the lists.
-//! Refuses to add up and to format: `questions` and `admin` do.
+//! Builds one core's stats report: its counters, plus the lists that a command asks for. `questions` aggregates the reports.
 
 use super::core::CoreReport;
 use super::shields::Shields;
@@ -10,7 +9,7 @@ use crate::pipeline::replica::Replica;
 use crate::server::Now;
 use crate::wire::request::opcode;
 
-/// The report of `core`.
+/// Builds the report of `core` for the command `word`.
 pub fn of(core: usize, replica: &Replica, shields: &Shields, word: [u8; 4], now: Now) -> CoreReport {
     let (state, watches) = (replica.state(), replica.watches());
     let data = watches.data_watches();
@@ -53,7 +52,7 @@ fn sessionless(replica: &Replica, now: Now) -> Vec<(std::net::SocketAddr, i64)> 
     replica.conns().filter(|conn| conn.phase != Phase::Open).map(|conn| (conn.peer, ends(conn))).collect()
 }
 
-/// A connection as `cons` shows it.
+/// Returns a connection's stats, as shown by `cons`.
 fn particulars(replica: &Replica, shields: &Shields, conn: &Conn, now: Now) -> ConnectionStats {
     let figures = &conn.figures;
     let answered = figures.answers.count() > 0;
@@ -71,7 +70,7 @@ fn particulars(replica: &Replica, shields: &Shields, conn: &Conn, now: Now) -> C
     ConnectionStats {
         peer: conn.peer,
         is_secure: shields.is_tls(conn.id),
-        // One that has asked for a word is not read on.
+        // A connection is not read after it has sent a four-letter command.
         reading: !conn.paused && conn.phase != Phase::FourLetter,
         queued: conn.pending.len() as u64,
         received: figures.received,

@@ -1,12 +1,13 @@
-//! One core's way to the kernel: sockets, log writes, wake-ups and the wait. Its users hand over buffers and get events; a buffer
-//! belongs to the ring from the start of an operation to its end. Two hosts do the same work:
+//! One core's asynchronous I/O interface: sockets, log writes, wake-ups and waiting. Callers submit buffers and receive events; the ring
+//! owns a buffer until its operation completes. There are two equivalent backends:
 //!
 //! ```text
-//! uring   one io_uring: what the server is made for
-//! epoll   epoll, and a thread for log writes: where io_uring cannot be had
+//! uring   one io_uring; the preferred backend
+//! epoll   epoll plus a thread for log writes; used where io_uring is unavailable
 //! ```
-//! Which one it is stands in each ring, and each operation looks: a branch that always goes the same way.
-//! Refuses to know what the bytes mean, to close sockets, and to retry: every end of an operation is an [`Event`].
+//!
+//! Each operation dispatches on the backend, which is a perfectly predicted branch. The ring does not close sockets or retry failed
+//! operations: it reports the outcome as an [`Event`].
 
 mod epoll;
 mod uring;
@@ -22,33 +23,33 @@ use std::sync::Arc;
 use std::time::Duration;
 pub use uring::Uring;
 
-/// Events handled in one turn, at most.
+/// Maximum number of events handled in one loop iteration.
 pub const EVENTS_MAX: usize = 512;
-/// Receive buffers of a core that serves clients, and the size of each: what one turn can take in. That is copied before
-/// its price is known, into new pages perhaps, so it is no more than a turn has time for.
+/// Number of receive buffers per core. Together they bound the input of one iteration. Input is copied, possibly into fresh pages, before
+/// its cost is known, so the total must be small enough to copy within one iteration.
 pub const RECEIVE_BUFFERS: u16 = 256;
 pub const RECEIVE_BUFFER_BYTES: u32 = 4 << 10;
-/// Log writes in flight, at most.
+/// Maximum number of log writes in flight.
 pub const WRITES_MAX: usize = 4;
-/// Pieces in one send on a link, at most: the kernel takes 1024.
+/// Maximum number of buffers in one send on a peer link: the kernel's limit.
 pub const PIECES_MAX: usize = 1024;
 
-/// What the rings of a server are made of.
+/// The I/O backend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Host {
     Uring,
     Epoll,
 }
 
-/// A socket of this ring: the user's slot and how often the slot was used before, so that late completions are recognised.
+/// Identifies a socket by the caller's slot and the slot's generation, so that stale completions are recognised.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Token {
     pub slot: u32,
-    /// Only the low 28 bits travel.
+    /// Only the low 28 bits are passed through the kernel.
     pub generation: u32,
 }
 
-/// Tokens travel with the kind of an operation, or of a socket: `kind u4 | generation u28 | slot u32`.
+/// A token is packed with the kind of operation or socket: `kind u4 | generation u28 | slot u32`.
 impl Token {
     fn data(self, kind: u64) -> u64 {
         kind << 60 | u64::from(self.generation & 0x0fff_ffff) << 32 | u64::from(self.slot)
@@ -59,23 +60,23 @@ impl Token {
     }
 }
 
-/// Where a log write goes.
+/// Destination of a log write.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
     pub file: RawFd,
     pub offset: u64,
-    /// The file was not opened with O_DSYNC: ask for it with this write.
+    /// Request O_DSYNC semantics for this write, because the file was opened without the flag.
     pub dsync: bool,
 }
 
-/// A buffer with received bytes. Not to be dropped but given back.
+/// A buffer of received bytes. It must be returned with [`Ring::give_back`], not dropped.
 #[derive(Debug)]
 pub struct Filled {
     buffer: u16,
     len: u32,
 }
 
-/// Memory to be sent on a link. It stays where it is while it is owned here, and nobody changes it.
+/// A buffer to send on a peer link. Its bytes do not move or change while this value exists.
 pub enum Piece {
     Own(Vec<u8>),
     Shared(Arc<Vec<u8>>),
@@ -92,7 +93,7 @@ impl Piece {
     }
 }
 
-/// Something that happened, in the order of the kernel.
+/// An I/O completion. Events are delivered in the kernel's order.
 #[derive(Debug)]
 pub enum Event {
     /// A client connected. `more`: accepting is still armed.
@@ -103,17 +104,17 @@ pub enum Event {
     Received { token: Token, data: Filled, more: bool },
     /// The receive ended: 0 for the end of the stream, or an errno (ENOBUFS, ECANCELED, or the connection is broken).
     ReceiveEnded { token: Token, errno: i32 },
-    /// A send ended; its buffer comes back. Errno 0: everything is with the kernel.
+    /// A send finished and returns its buffer. Errno 0 means that the kernel accepted all bytes.
     Sent { token: Token, errno: i32, buffer: Vec<u8> },
-    /// A send on a link between servers ended. Errno 0: everything is with the kernel.
+    /// A send on a peer link finished. Errno 0 means that the kernel accepted all bytes.
     LinkSent { token: Token, errno: i32 },
-    /// A receive on a link ended: so many bytes of the room are filled. None and errno 0: the end of the stream.
+    /// A receive on a peer link filled `bytes` of `room`. Zero bytes with errno 0 means end of stream.
     LinkReceived { token: Token, room: Room, bytes: usize, errno: i32 },
-    /// Another thread rang the bell.
+    /// Another thread signalled this ring's eventfd.
     Bell,
 }
 
-/// The end of a log write. Errno 0: all of it is on the medium.
+/// Completion of a log write. Errno 0 means that all of it is on stable storage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Written {
     pub op: u64,
@@ -121,7 +122,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// `written`: bytes, or an errno. A short write is an error like any other: nothing below the log knows how to go on after one.
+    /// `written` is a byte count or an errno. A short write is reported as EIO, since this layer cannot resume it.
     fn new(op: u64, frame: &Frame, written: Result<usize, i32>) -> Written {
         let errno = match written {
             Ok(all) if all == frame.bytes().len() => 0,
@@ -132,7 +133,7 @@ impl Written {
     }
 }
 
-/// See the module heading. Made, used and dropped on one thread.
+/// One core's I/O ring. It must be created, used and dropped on one thread.
 #[expect(clippy::large_enum_variant, reason = "there is one for each core")]
 pub enum Ring {
     Uring(Uring),
@@ -149,7 +150,7 @@ macro_rules! on {
 }
 
 impl Ring {
-    /// A ring for the calling thread, listening to `bell`, with `buffers` receive buffers of `buffer_bytes` each.
+    /// Creates a ring for the calling thread that is woken by `bell` and has `buffers` receive buffers of `buffer_bytes` each.
     pub fn new(host: Host, bell: Arc<Bell>, buffers: u16, buffer_bytes: u32) -> io::Result<Ring> {
         Ok(match host {
             Host::Uring => Ring::Uring(Uring::new(bell, buffers, buffer_bytes)?),
@@ -157,7 +158,7 @@ impl Ring {
         })
     }
 
-    /// What other rings of the same host wake this one by.
+    /// Returns the descriptor that other rings of the same backend pass to [`Ring::wake`].
     pub fn fd(&self) -> RawFd {
         on!(self, host => host.fd())
     }
@@ -179,7 +180,7 @@ impl Ring {
         on!(self, host => host.receive(socket, token));
     }
 
-    /// Stops receiving; the end of the receive follows as an event, if it was armed.
+    /// Cancels the receive. If one was armed, [`Event::ReceiveEnded`] follows.
     pub fn cancel_receive(&mut self, token: Token) {
         on!(self, host => host.cancel_receive(token));
     }
@@ -191,11 +192,11 @@ impl Ring {
 
     /// Sends all pieces, in order; one [`Event::LinkSent`] follows. At most [`PIECES_MAX`], and one send in flight per socket.
     pub fn link_send(&mut self, socket: RawFd, token: Token, pieces: Vec<Piece>) {
-        assert!(pieces.len() <= PIECES_MAX, "the kernel takes no more pieces");
+        assert!(pieces.len() <= PIECES_MAX, "too many buffers for one send");
         on!(self, host => host.link_send(socket, token, pieces));
     }
 
-    /// Receives into `room`, as much as there is; one [`Event::LinkReceived`] follows. One receive in flight per socket.
+    /// Receives the available bytes into `room`; one [`Event::LinkReceived`] follows. At most one receive in flight per socket.
     pub fn link_receive(&mut self, socket: RawFd, token: Token, room: Room) {
         on!(self, host => host.link_receive(socket, token, room));
     }
@@ -212,34 +213,34 @@ impl Ring {
 
     // ---- buffers
 
-    /// The bytes of a receive.
+    /// Returns the received bytes.
     pub fn bytes(&self, data: &Filled) -> &[u8] {
         on!(self, host => host.bytes(data))
     }
 
-    /// The same, to be changed.
+    /// Returns the received bytes for modification in place.
     pub fn bytes_mut(&mut self, data: &mut Filled) -> &mut [u8] {
         on!(self, host => host.bytes_mut(data))
     }
 
-    /// Takes a receive buffer back. Due in the turn it came.
+    /// Returns a receive buffer to the ring. Must be called in the iteration that received it.
     pub fn give_back(&mut self, data: Filled) {
         on!(self, host => host.give_back(data));
     }
 
-    // ---- the wait and what it brings
+    // ---- waiting and completions
 
-    /// Starts what is queued. With `wait`, sleeps until something has completed or the time is over.
+    /// Submits queued operations. With `wait`, blocks until one completes or the timeout expires.
     pub fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
         on!(self, host => host.enter(wait))
     }
 
-    /// Collects what has completed, up to [`EVENTS_MAX`].
+    /// Collects up to [`EVENTS_MAX`] completions.
     pub fn reap(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         on!(self, host => host.reap(events))
     }
 
-    /// The next finished log write. Separate from the other events because it comes first in a turn.
+    /// Returns the next completed log write. These are separate from other events because an iteration handles them first.
     pub fn next_written(&mut self) -> Option<Written> {
         on!(self, host => host.next_written())
     }

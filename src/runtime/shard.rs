@@ -1,6 +1,7 @@
-//! The part of a core's loop around its Replica: sockets in and out, transactions in, requests up, answers down. Runs on
-//! every core; one without clients only applies.
-//! Refuses to decide: what to do with a connection comes out of the Replica as actions.
+//! I/O driver of a shard's state machine, `Replica`.
+//!
+//! It moves bytes to and from client sockets, applies committed batches, and exchanges requests and responses with the pipeline. It runs on
+//! every core; a core without clients only applies batches.
 
 use super::commit_ring::CommitReader;
 use super::core::{Core, CoreReport, Mail, PipelineMail, Server, TAKE};
@@ -22,14 +23,14 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-/// What TLS handshakes take of one turn. At least one goes on.
+/// Time budget for TLS handshakes per loop iteration. At least one handshake always advances.
 const HANDSHAKES: Duration = Duration::from_millis(1);
-/// What did not fit into the ring is tried again after this.
+/// Retry interval while the ring to the pipeline is full.
 const RETRY_MS: u64 = 1;
-/// At a stop, clients that do not read their answers, or wait for a turn, are not waited for any longer.
+/// Maximum wait at shutdown for clients that do not read their responses or whose requests are still queued.
 const READERS_MS: u64 = 400;
 
-/// The ends of the rings that belong to one core, and what it reaches others by.
+/// One core's ends of the inter-core rings, and its handles to other threads.
 pub struct ShardEnds {
     pub server: Arc<Server>,
     pub core: usize,
@@ -38,7 +39,7 @@ pub struct ShardEnds {
     pub up: ByteProducer,
     pub questions: mpsc::Sender<Question>,
     pub long_reads: mpsc::Sender<LongRead>,
-    /// None: clients cannot use Kerberos.
+    /// `None` if Kerberos is not configured.
     pub kerberos: Option<mpsc::Sender<kerberos::Token>>,
 }
 
@@ -49,7 +50,7 @@ struct Door {
     accepting: bool,
 }
 
-/// See the module heading.
+/// Feeds one shard's state machine and carries out its actions.
 pub struct Shard {
     links: ShardEnds,
     replica: Replica,
@@ -57,20 +58,20 @@ pub struct Shard {
     shields: Shields,
     exchanges: Exchanges,
     doors: Vec<Door>,
-    /// No new client is taken any more.
+    /// True once new connections are no longer accepted.
     closed: bool,
-    /// The pipeline waits for this shard's clients to have every answer, since then.
+    /// Time at which the pipeline began waiting for this shard's clients to get their outstanding responses.
     parting_ms: Option<u64>,
-    /// The ring to the pipeline had no room for everything.
+    /// True if some requests did not fit in the ring to the pipeline.
     stuck: bool,
     next_tick_ms: u64,
     tick_ms: u64,
-    /// Requests in progress as last told to the others; None without a limit on them.
+    /// Requests in flight as last shared with the other shards; `None` if they are not limited.
     outstanding_told: Option<u64>,
 }
 
 impl Shard {
-    /// `tick_ms`: how often clients' signs of life are passed on. `limited`: whether the number of requests in progress is.
+    /// `tick_ms` is the interval for reporting session activity. `limited` is true if the number of requests in flight is limited.
     pub fn new(links: ShardEnds, replica: Replica, tick_ms: u64, limited: bool) -> Shard {
         Shard {
             links,
@@ -100,31 +101,31 @@ impl Shard {
         &self.links.server.cores[self.links.core]
     }
 
-    // ---- transactions and answers
+    // ---- transactions and responses
 
-    /// Applies everything that is published. Comes before the requests of the same turn, so that a read sees every write
-    /// that this server has acknowledged to anybody.
+    /// Applies all published batches. Runs before the requests of the same iteration, so that a read sees every write that this server has
+    /// acknowledged.
     pub fn apply(&mut self, now: Now) {
         self.replica.begin_turn(now.us);
         self.share_outstanding();
         let Shard { links, replica, .. } = self;
-        // Answers sent before a batch was published belong before or between its transactions: look how far the ring is
-        // published, take the answers, then apply so far.
+        // Responses sent before a batch was published belong before or between its transactions. So read the published index first, then
+        // take the responses, then apply up to that index.
         let published = links.commits.published();
         links.downs.drain(|message| replica.down(message));
         links.commits.drain(published, |committed| replica.apply(committed));
     }
 
-    /// The answers of this turn are on their way.
+    /// Records that this iteration's responses are being sent.
     pub fn answers_leave(&mut self, now: Now) {
         self.replica.end_turn(now.us);
     }
 
-    /// Tells the other shards how many requests are in progress here, and hears of theirs. A turn old is good enough.
+    /// Shares this shard's count of requests in flight and reads the others'. The result may be one iteration old.
     fn share_outstanding(&mut self) {
         let Some(told) = &mut self.outstanding_told else { return };
         let (ours, all) = (self.replica.figures().outstanding, &self.links.server.outstanding);
-        // Wraps when fewer are in progress than were told, and the sum comes out right.
+        // A decrease wraps around, which still yields the correct sum.
         let everywhere = match ours.wrapping_sub(*told) {
             0 => all.load(Ordering::Relaxed),
             change => all.fetch_add(change, Ordering::Relaxed).wrapping_add(change),
@@ -133,14 +134,14 @@ impl Shard {
         self.replica.set_outstanding_elsewhere(everywhere.saturating_sub(ours));
     }
 
-    /// Whether something has arrived that the next turn would handle.
+    /// Returns true if batches or responses are waiting for the next iteration.
     pub fn has_news(&self) -> bool {
         self.links.commits.has_news() || self.links.downs.has_news()
     }
 
     // ---- events
 
-    /// One completion.
+    /// Handles one I/O completion.
     pub fn handle(&mut self, ring: &mut Ring, event: Event) {
         match event {
             Event::Received { token, data, more } => self.received(ring, token, data, more),
@@ -160,7 +161,7 @@ impl Shard {
                 self.place(ring, socket, port);
             }
             Event::AcceptEnded { listener, errno } => self.accept_ended(listener, errno),
-            Event::Bell | Event::LinkReceived { .. } | Event::LinkSent { .. } => unreachable!("the loop keeps these"),
+            Event::Bell | Event::LinkReceived { .. } | Event::LinkSent { .. } => unreachable!("the event loop handles these events"),
         }
     }
 
@@ -179,7 +180,7 @@ impl Shard {
         ring.give_back(data);
     }
 
-    /// Goes on with TLS handshakes, as many as this turn has time for, and then looks again at clients that are in.
+    /// Advances TLS handshakes, then re-verifies the certificates of connected clients, within this iteration's budget.
     pub fn shake_hands(&mut self, ring: &mut Ring) {
         if !self.shields.are_waiting() {
             return;
@@ -208,16 +209,16 @@ impl Shard {
     }
 
     fn door(&mut self, listener: RawFd) -> &mut Door {
-        self.doors.iter_mut().find(|door| door.listener == listener).expect("a door is never forgotten")
+        self.doors.iter_mut().find(|door| door.listener == listener).expect("listeners are never removed")
     }
 
     fn accept_ended(&mut self, listener: RawFd, errno: i32) {
         self.door(listener).accepting = false;
-        // At a stop the listener is closed, before the cores hear of it.
+        // At shutdown the listener is closed before the cores are told.
         if !matches!(errno, libc::ECANCELED | libc::EINVAL) {
-            // Armed again at the next tick: most of these (no descriptors, no memory) need a moment.
+            // Rearm at the next tick: most of these errors (out of descriptors or memory) take time to clear.
             let error = std::io::Error::from_raw_os_error(errno);
-            tracing::warn!("accepting connections failed: {error}; trying again");
+            tracing::warn!(%error, "cannot accept connections; retrying");
         }
     }
 
@@ -230,7 +231,7 @@ impl Shard {
         }
     }
 
-    /// A connection that has a place on this core.
+    /// Takes over a connection that was assigned to this core.
     fn adopt(&mut self, ring: &mut Ring, socket: OwnedFd, port: Port) {
         match listener::welcome(&socket) {
             Some(peer) => drop(self.admit(ring, socket, port, peer)),
@@ -238,11 +239,11 @@ impl Shard {
         }
     }
 
-    /// None: there are too many.
+    /// Registers a connection. Returns `None` if a connection limit is reached.
     fn admit(&mut self, ring: &mut Ring, socket: OwnedFd, port: Port, peer: SocketAddr) -> Option<ConnId> {
         let admission = &self.links.server.admission;
         let mut entropy = [0; 16];
-        getrandom::fill(&mut entropy).expect("the kernel has random numbers");
+        getrandom::fill(&mut entropy).expect("cannot get random bytes from the kernel");
         let census = admission.enter(peer.ip());
         let Some(conn) = self.replica.accept(peer, census, entropy) else {
             admission.leave(self.links.core, Some(peer.ip()));
@@ -253,7 +254,7 @@ impl Shard {
         Some(conn)
     }
 
-    /// One message from the mailbox, as far as it concerns a shard.
+    /// Handles a control message addressed to the shard.
     pub fn mail(&mut self, ring: &mut Ring, mail: Mail) {
         match mail {
             Mail::Certificates(acceptor) => self.shields.set_acceptor(acceptor),
@@ -269,7 +270,7 @@ impl Shard {
                     self.exchanges.keep(conn, exchange);
                 }
             }
-            // Who has gone away meanwhile needs no answer.
+            // The requester may be gone.
             Mail::Look { frame, ids, to } => drop(to.send(self.replica.look(&frame, ids))),
             Mail::Watchers { path, most, to } => drop(to.send(self.replica.watchers(&path, most))),
             Mail::DataWatches { from, to } => drop(to.send(self.replica.data_watches(from))),
@@ -294,7 +295,7 @@ impl Shard {
                 self.replica.leave();
                 self.parting_ms = Some(self.links.server.now().ms);
             }
-            Mail::Report { .. } | Mail::Pipeline(_) | Mail::Exit => unreachable!("the loop keeps these"),
+            Mail::Report { .. } | Mail::Pipeline(_) | Mail::Exit => unreachable!("the event loop handles these messages"),
         }
     }
 
@@ -303,9 +304,9 @@ impl Shard {
         self.doors.iter().filter(|door| door.accepting).for_each(|door| ring.cancel_accept(door.listener));
     }
 
-    // ---- requests and replies
+    // ---- requests and responses
 
-    /// Regular work, when it is due.
+    /// Runs the periodic work if it is due.
     pub fn tick(&mut self, ring: &mut Ring, now: Now) {
         if now.ms < self.next_tick_ms {
             return;
@@ -323,7 +324,7 @@ impl Shard {
         }
     }
 
-    /// Moves requests into the pipeline's ring, and lets connections go on that had to wait for room.
+    /// Moves requests into the pipeline's ring, and resumes connections that were waiting for space.
     pub fn submit(&mut self, ring: &mut Ring) {
         self.push_up(ring);
         self.replica.resume();
@@ -338,7 +339,7 @@ impl Shard {
         }
     }
 
-    /// Does what the Replica wants done with its connections, arms receives, and forgets sockets that are gone.
+    /// Carries out the state machine's actions, arms receives, and cleans up closed sockets.
     pub fn act(&mut self, ring: &mut Ring, now: Now) {
         loop {
             while let Some(action) = self.replica.next_action() {
@@ -352,7 +353,7 @@ impl Shard {
             gone.into_iter().for_each(|gone| self.forget(gone));
         }
         if let Some(read) = self.replica.next_long_read() {
-            self.links.long_reads.send(read).expect("that thread ends after this one");
+            self.links.long_reads.send(read).expect("the long-read thread outlives the core");
         }
         let is_over =
             |since_ms| now.ms >= since_ms + READERS_MS && self.replica.has_dismissed_all() && !self.replica.has_writes_under_way();
@@ -379,18 +380,18 @@ impl Shard {
                 self.sockets.asked(conn);
                 let address = self.replica.address_of(conn);
                 let question = Question { asker: Asker::Client { core: self.links.core, conn, address }, word, argument };
-                // The answering thread ends only after this one.
+                // The admin thread outlives this one.
                 let _ = self.links.questions.send(question);
             }
             Action::Kerberos(conn) => {
                 let token = self.replica.kerberos_token(conn);
-                let to = self.links.kerberos.as_ref().expect("without it no client is asked for a token");
+                let to = self.links.kerberos.as_ref().expect("tokens are requested only if Kerberos is configured");
                 self.exchanges.ask(to, self.links.core, conn, token);
             }
         }
     }
 
-    /// Sends what the connection has to say, unless it is still saying the last; a closing one that has said all is shut.
+    /// Sends the connection's output unless a send is in flight. Shuts down a closing connection that has sent everything.
     fn flush(&mut self, ring: &mut Ring, conn: ConnId) {
         if self.sockets.may_send(conn) {
             let mut output = self.replica.take_output(conn);
@@ -413,7 +414,7 @@ impl Shard {
         self.links.server.admission.leave(self.links.core, Some(gone.address));
     }
 
-    /// How long this shard can sleep if nothing happens, in ms.
+    /// Returns how long this shard may sleep, in ms.
     pub fn idle_ms(&self, now: Now) -> u64 {
         if self.shields.are_waiting() || self.replica.has_more() {
             return 0;
@@ -425,9 +426,9 @@ impl Shard {
         wake_ms.min(self.next_tick_ms).saturating_sub(now.ms)
     }
 
-    // ---- operators
+    // ---- stats
 
-    /// How this core is, after doing what the word asks of it.
+    /// Executes the command's side effects and returns this core's report.
     pub fn report(&mut self, word: [u8; 4], now: Now) -> CoreReport {
         match &word {
             b"srst" => self.replica.reset_figures(),
@@ -442,7 +443,7 @@ impl Shard {
     }
 }
 
-/// Hands over what came out of the shield.
+/// Passes the output of the TLS layer to the state machine.
 fn take_in(replica: &mut Replica, conn: ConnId, opened: Opened<'_>) {
     match opened {
         Opened::Text([]) => {}

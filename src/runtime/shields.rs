@@ -1,16 +1,16 @@
-//! What stands between the sockets of a shard and its connections: nothing for those in plain text, a TLS session for the
-//! others. A port that takes both knows them by their first byte. Handshakes cost as much as a thousand requests each, so they
-//! wait in a queue and take a slice of every turn: thousands of clients that come back at once don't stop the others.
-//! Refuses to know what a connection says.
+//! The TLS layer between a shard's sockets and its connections. Plaintext connections pass through unchanged.
+//!
+//! A port that accepts both tells them apart by the first byte. A handshake costs as much as a thousand requests, so handshakes are queued
+//! and get a slice of each loop iteration. Thousands of reconnecting clients therefore do not stall the others.
 
 use crate::pipeline::message::ConnId;
 use crate::tls::{Acceptor, Failed, Session};
 use std::collections::VecDeque;
 
-/// The first byte of a TLS record that begins a handshake. No ConnectRequest and no four-letter word begins so.
+/// First byte of a TLS handshake record. No ConnectRequest or four-letter command starts with it.
 pub const HANDSHAKE_RECORD: u8 = 0x16;
 
-/// What clients may speak on a port.
+/// The transports that a port accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Port {
     Plain,
@@ -20,7 +20,7 @@ pub enum Port {
 
 enum Shield {
     Plain,
-    /// On a port that takes both, before the first byte.
+    /// The port accepts both, and no byte has arrived yet.
     Unknown,
     Tls(Box<Session>),
 }
@@ -28,48 +28,48 @@ enum Shield {
 struct Slot {
     conn: ConnId,
     shield: Shield,
-    /// Its handshake can go on, and waits for its turn.
+    /// True while its handshake is queued.
     waits: bool,
 }
 
-/// What received bytes come to.
+/// The result of passing received bytes through the TLS layer.
 pub enum Opened<'a> {
-    /// For the connection; may be empty.
+    /// Plaintext for the connection; may be empty.
     Text(&'a [u8]),
-    /// To be closed.
+    /// The connection must be closed.
     Failed(Failed),
 }
 
-/// See the module heading. Indexed by the connection's slot.
+/// The TLS state of one shard's connections, indexed by connection slot.
 #[derive(Default)]
 pub struct Shields {
-    /// None: no port takes TLS.
+    /// `None` if no port accepts TLS.
     acceptor: Option<Acceptor>,
     slots: Vec<Option<Slot>>,
     waiting: VecDeque<ConnId>,
-    /// Clients whose certificates were judged by what held before.
+    /// Connections whose certificates must be re-verified after a reload.
     doubted: Vec<ConnId>,
-    /// Decrypted bytes, for the connection that is being worked on.
+    /// Decrypted bytes of the connection being processed.
     text: Vec<u8>,
-    /// A buffer for the next output that is sealed.
+    /// Spare buffer for the next encrypted output.
     spare: Vec<u8>,
 }
 
 impl Shields {
-    /// From now on new sessions are made of this, and those that stand are judged by it one after the other.
+    /// Uses `acceptor` for new sessions, and queues the existing ones for re-verification against it.
     pub fn set_acceptor(&mut self, acceptor: Acceptor) {
         self.acceptor = Some(acceptor);
         let sessions = self.slots.iter().flatten().filter(|slot| matches!(slot.shield, Shield::Tls(_)));
         self.doubted = sessions.map(|slot| slot.conn).collect();
     }
 
-    /// Judges the next client again; the second is why it has to go. `None`: there is nobody left.
+    /// Re-verifies the next queued connection, which must be closed on error. Returns `None` if the queue is empty.
     pub fn judge_next(&mut self) -> Option<(ConnId, Result<(), Failed>)> {
         let (conn, acceptor) = (self.doubted.pop()?, self.acceptor.clone()?);
         Some((conn, self.session_of(conn).map_or(Ok(()), |session| session.judge_again(&acceptor))))
     }
 
-    /// A new connection on such a port.
+    /// Registers a new connection on a port of the given kind.
     pub fn insert(&mut self, conn: ConnId, port: Port) {
         if conn.slot() >= self.slots.len() {
             self.slots.resize_with(conn.slot() + 1, || None);
@@ -83,21 +83,21 @@ impl Shields {
     }
 
     fn session(&self) -> Shield {
-        let acceptor = self.acceptor.as_ref().expect("a port that takes TLS comes after the certificates");
+        let acceptor = self.acceptor.as_ref().expect("certificates are set before a TLS port opens");
         Shield::Tls(Box::new(Session::new(acceptor)))
     }
 
-    /// The connection is gone.
+    /// Removes a closed connection.
     pub fn remove(&mut self, conn: ConnId) {
         self.slots[conn.slot()] = None;
     }
 
-    /// Whether bytes go through as they are.
+    /// Returns true if the connection is known to be plaintext.
     pub fn is_plain(&self, conn: ConnId) -> bool {
         matches!(&self.slots[conn.slot()], Some(Slot { shield: Shield::Plain, .. }))
     }
 
-    /// Whether they go through a TLS session.
+    /// Returns true if the connection uses TLS.
     pub fn is_tls(&self, conn: ConnId) -> bool {
         matches!(self.slots.get(conn.slot()), Some(Some(Slot { shield: Shield::Tls(_), .. })))
     }
@@ -109,7 +109,7 @@ impl Shields {
         }
     }
 
-    /// Received bytes of a connection that is not known to be plain.
+    /// Processes bytes received on a connection that is not known to be plaintext.
     pub fn open<'a>(&'a mut self, conn: ConnId, bytes: &'a mut [u8]) -> Opened<'a> {
         if matches!(&self.slots[conn.slot()], Some(Slot { shield: Shield::Unknown, .. })) {
             let is_tls = bytes.first() == Some(&HANDSHAKE_RECORD);
@@ -128,16 +128,16 @@ impl Shields {
         outcome.map_or_else(Opened::Failed, |()| Opened::Text(&self.text))
     }
 
-    /// Whether there is work for the next turn: handshakes, or clients to be judged again.
+    /// Returns true if handshakes or re-verifications are queued.
     pub fn are_waiting(&self) -> bool {
         !self.waiting.is_empty() || !self.doubted.is_empty()
     }
 
-    /// The next connection whose handshake can go on.
+    /// Returns the next connection whose handshake can advance.
     pub fn next_waiting(&mut self) -> Option<ConnId> {
         loop {
             let conn = self.waiting.pop_front()?;
-            // It may be gone, and its slot another's.
+            // The connection may have closed and its slot been reused.
             if let Some(slot) = self.slots[conn.slot()].as_mut().filter(|slot| slot.conn == conn) {
                 slot.waits = false;
                 return Some(conn);
@@ -145,8 +145,8 @@ impl Shields {
         }
     }
 
-    /// Goes on with its handshake. When that is over, the first is the name in the client's certificate, if it has shown one,
-    /// and the text is what came behind it.
+    /// Advances the connection's handshake. Once it completes, returns the name in the client's certificate, if one was presented, and any
+    /// plaintext that followed.
     pub fn shake_hands(&mut self, conn: ConnId) -> (Option<String>, Opened<'_>) {
         let mut text = std::mem::take(&mut self.text);
         text.clear();
@@ -157,12 +157,12 @@ impl Shields {
         (name, outcome.map_or_else(Opened::Failed, |()| Opened::Text(&self.text)))
     }
 
-    /// Whether the session itself has something to say.
+    /// Returns true if the TLS session has records of its own to send.
     pub fn has_outgoing(&mut self, conn: ConnId) -> bool {
         self.session_of(conn).is_some_and(|session| session.has_outgoing())
     }
 
-    /// The bytes to send for `text`. `last`: nothing will follow.
+    /// Returns the bytes to send for `text`. `last` is true if no more output follows.
     pub fn seal(&mut self, conn: ConnId, mut text: Vec<u8>, last: bool) -> Vec<u8> {
         let mut sealed = std::mem::take(&mut self.spare);
         let Some(session) = self.session_of(conn) else { return text };

@@ -1,12 +1,12 @@
-//! The sockets of one shard: which receives are armed, what is being sent, and the order of closing.
+//! One shard's client sockets: armed receives, sends in flight and graceful close.
 //!
 //! ```text
-//! Open ── close ──> Flushing ── output gone ──> Draining ── the client has closed, or 1 s ──> gone
-//!   └── the client closed, or an error ──> Broken ──────── last completion ──────────────────> gone
+//! Open ── close ──> Flushing ── output sent ──> Draining ── client closes, or 1 s ──> removed
+//!   └── client closes, or an error ──> Broken ──────── last completion ─────────────> removed
 //! ```
-//! Draining: our side is shut down for writing and what still arrives is thrown away, because closing a socket with unread
-//! bytes resets the connection and may destroy the answer on its way. A descriptor is closed only after the last completion
-//! of every operation on it. Refuses to look at the bytes.
+//!
+//! While draining, our side is shut down for writing and further input is discarded: closing a socket with unread bytes resets the
+//! connection and may destroy a response in transit. A descriptor is closed only after all operations on it have completed.
 
 use super::ring::{Ring, Token};
 use crate::pipeline::message::ConnId;
@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::net::{IpAddr, Shutdown};
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// How long a connection may take to close after it was told to.
+/// Time allowed for a graceful close.
 const CLOSE_MS: u64 = 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,32 +31,32 @@ struct Socket {
     conn: ConnId,
     address: IpAddr,
     phase: Phase,
-    /// A receive is with the kernel.
+    /// A receive is in flight.
     armed: bool,
-    /// Whether one should be: false while the connection is paused.
+    /// A receive should be in flight. False while the connection is paused.
     wanted: bool,
-    /// A send is with the kernel.
+    /// A send is in flight.
     sending: bool,
-    /// The client has sent everything it will.
+    /// The client has closed its sending side.
     ended: bool,
-    /// An answer to a four-letter word is due: the client may have closed its side and still wants it.
+    /// A four-letter command awaits its response, which is sent even if the client has closed its sending side.
     asked: bool,
 }
 
-/// A socket that is gone: the connection to forget, and where it came from.
+/// A closed socket's connection and client address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Gone {
     pub conn: ConnId,
     pub address: IpAddr,
 }
 
-/// See the module heading. Indexed by the connection's slot.
+/// The sockets of one shard, indexed by connection slot.
 #[derive(Default)]
 pub struct Sockets {
     slots: Vec<Option<Socket>>,
-    /// Receives that ended for want of buffers or by their own limit; armed again at the end of the turn.
+    /// Connections whose receive has ended without an error, such as for lack of buffers. Rearmed at the end of the iteration.
     rearm: Vec<ConnId>,
-    /// Clients that have closed their side in this turn.
+    /// Clients that closed their sending side in this iteration.
     ended: Vec<ConnId>,
     /// Closing connections in the order of their deadline.
     deadlines: VecDeque<(u64, ConnId)>,
@@ -68,7 +68,7 @@ fn token(conn: ConnId) -> Token {
 }
 
 impl Sockets {
-    /// Takes the socket of a new connection and starts to receive.
+    /// Takes ownership of a new connection's socket and starts receiving.
     pub fn insert(&mut self, ring: &mut Ring, conn: ConnId, fd: OwnedFd, address: IpAddr) {
         let slot = conn.slot();
         if slot >= self.slots.len() {
@@ -81,21 +81,21 @@ impl Sockets {
         self.slots[slot] = Some(socket);
     }
 
-    /// The socket an operation was for: it is there until its last completion.
+    /// Returns the socket of an operation. A socket is kept until its last completion.
     fn of(&mut self, of: Token) -> &mut Socket {
         let socket = self.slots[of.slot as usize].as_mut().expect("a socket outlives its operations");
         assert_eq!(token(socket.conn).generation & 0x0fff_ffff, of.generation, "a socket outlives its operations");
         socket
     }
 
-    /// The socket of a connection, unless it is gone.
+    /// Returns the socket of a connection, unless it has been closed.
     fn get(&mut self, conn: ConnId) -> Option<&mut Socket> {
         self.slots.get_mut(conn.slot())?.as_mut().filter(|socket| socket.conn == conn)
     }
 
     // ---- completions
 
-    /// Bytes have arrived. Some: they are for this connection. None: nobody wants them any more.
+    /// Handles received bytes. Returns their connection, or `None` if they must be discarded.
     pub fn received(&mut self, of: Token, more: bool) -> Option<ConnId> {
         let socket = self.of(of);
         socket.armed = more;
@@ -107,7 +107,7 @@ impl Sockets {
         open.then_some(conn)
     }
 
-    /// A receive has ended with this errno, 0 at the end of the stream.
+    /// Handles the end of a receive. `errno` is 0 at the end of the stream.
     pub fn receive_ended(&mut self, of: Token, errno: i32) {
         let socket = self.of(of);
         socket.armed = false;
@@ -123,7 +123,7 @@ impl Sockets {
         self.settle(conn);
     }
 
-    /// A send has ended. True: go on with the connection's next output.
+    /// Handles a completed send. Returns the connection if its socket still exists.
     pub fn sent(&mut self, of: Token, errno: i32) -> Option<ConnId> {
         let socket = self.of(of);
         socket.sending = false;
@@ -137,14 +137,14 @@ impl Sockets {
 
     // ---- commands
 
-    /// Whether output of this connection can be handed to the kernel now.
+    /// Returns true if a send can be started on this connection.
     pub fn may_send(&mut self, conn: ConnId) -> bool {
         self.get(conn).is_some_and(|socket| !socket.sending && matches!(socket.phase, Phase::Open | Phase::Flushing))
     }
 
-    /// Sends; `may_send` was true.
+    /// Starts a send. `may_send` must have returned true.
     pub fn send(&mut self, ring: &mut Ring, conn: ConnId, bytes: Vec<u8>) {
-        let socket = self.get(conn).expect("the caller asked before");
+        let socket = self.get(conn).expect("the caller checked `may_send`");
         assert!(!socket.sending, "one send at a time");
         socket.sending = true;
         ring.send(socket.fd.as_raw_fd(), token(conn), bytes);
@@ -160,7 +160,7 @@ impl Sockets {
         }
     }
 
-    /// Receives again.
+    /// Resumes receiving.
     pub fn resume(&mut self, conn: ConnId) {
         if let Some(socket) = self.get(conn) {
             socket.wanted = true;
@@ -168,14 +168,14 @@ impl Sockets {
         }
     }
 
-    /// The connection waits for the answer to a four-letter word.
+    /// Records that the connection awaits the response to a four-letter command.
     pub fn asked(&mut self, conn: ConnId) {
         if let Some(socket) = self.get(conn) {
             socket.asked = true;
         }
     }
 
-    /// Closes the connection once its output has gone.
+    /// Closes the connection once its output has been sent.
     pub fn close(&mut self, conn: ConnId, now_ms: u64) {
         if let Some(socket) = self.get(conn)
             && socket.phase == Phase::Open
@@ -185,22 +185,22 @@ impl Sockets {
         }
     }
 
-    /// Whether the connection closes as soon as it has nothing more to send.
+    /// Returns true if the connection is closing and has no send in flight.
     pub fn is_flushing(&mut self, conn: ConnId) -> bool {
         self.get(conn).is_some_and(|socket| socket.phase == Phase::Flushing && !socket.sending)
     }
 
-    /// Whether nothing is left to be said on any connection.
+    /// Returns true if every connection has finished sending.
     pub fn have_said_all(&self) -> bool {
         self.slots.iter().flatten().all(|socket| matches!(socket.phase, Phase::Draining | Phase::Broken))
     }
 
-    /// The last output of a closing connection has gone: tell the client, and wait for it to close too.
+    /// Shuts down the sending side of a closing connection after its last output, and waits for the client to close.
     pub fn flushed(&mut self, conn: ConnId) {
         let Some(socket) = self.get(conn) else { return };
         socket.phase = Phase::Draining;
         socket.wanted = true;
-        // It fails only if the connection is gone, which its receive reports.
+        // This fails only if the connection is already closed, which its receive reports.
         let _ = SockRef::from(&socket.fd).shutdown(Shutdown::Write);
         if !socket.armed && !socket.ended {
             self.rearm.push(conn);
@@ -208,15 +208,15 @@ impl Sockets {
         self.settle(conn);
     }
 
-    /// Ends every operation on the socket. Their completions come with errors.
+    /// Shuts the socket down, which makes its pending operations complete with errors.
     fn break_off(&mut self, conn: ConnId) {
         let Some(socket) = self.get(conn) else { return };
         socket.phase = Phase::Broken;
-        // It fails only if the connection is gone: then the operations end by themselves.
+        // This fails only if the connection is already closed, which also ends the operations.
         let _ = SockRef::from(&socket.fd).shutdown(Shutdown::Both);
     }
 
-    /// Closes the descriptor if nothing is left to wait for.
+    /// Closes the descriptor if the connection is finished and has no operation in flight.
     fn settle(&mut self, conn: ConnId) {
         let Some(socket) = self.get(conn) else { return };
         let over = socket.phase == Phase::Broken || (socket.phase == Phase::Draining && socket.ended);
@@ -227,10 +227,10 @@ impl Sockets {
         }
     }
 
-    // ---- once per turn
+    // ---- once per loop iteration
 
-    /// After every request of the turn was executed and every receive buffer given back: lets go of clients that have
-    /// closed their side, and arms what should be armed.
+    /// Closes the connections whose clients have closed their side, and rearms receives. Call after the iteration's requests are executed
+    /// and its receive buffers are returned.
     pub fn settle_turn(&mut self, ring: &mut Ring) {
         for conn in std::mem::take(&mut self.ended) {
             if self.get(conn).is_some_and(|socket| socket.phase == Phase::Open && !socket.asked) {
@@ -252,7 +252,7 @@ impl Sockets {
         }
     }
 
-    /// Breaks off connections that should have closed by now.
+    /// Aborts connections that have missed their close deadline.
     pub fn expire(&mut self, now_ms: u64) {
         while let Some((_, conn)) = self.deadlines.pop_front_if(|(deadline_ms, _)| *deadline_ms <= now_ms) {
             self.break_off(conn);
@@ -260,7 +260,7 @@ impl Sockets {
         }
     }
 
-    /// Connections whose sockets are gone since the last call.
+    /// Returns the connections whose sockets were closed since the last call.
     pub fn take_gone(&mut self) -> Vec<Gone> {
         std::mem::take(&mut self.gone)
     }

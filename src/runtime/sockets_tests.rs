@@ -1,5 +1,5 @@
-//! Tests of closing, over loopback: answers arrive whole whatever the client still sends, nobody waits for ever, and a
-//! descriptor outlives its operations. Refuses to involve a Replica: the test plays its part.
+//! Tests of closing client sockets over loopback: responses arrive intact whatever the client still sends, every close is bounded in time,
+//! and a descriptor outlives its operations. The tests stand in for the shard's state machine.
 
 use super::*;
 use crate::runtime::ring::tests::on_each_host;
@@ -39,7 +39,7 @@ fn rig(host: Host) -> (Rig, TcpStream) {
 }
 
 impl Rig {
-    /// One turn of a shard.
+    /// Runs one loop iteration.
     fn turn(&mut self) {
         let mut events = Vec::new();
         self.ring.enter(Some(Duration::from_millis(10))).unwrap();
@@ -72,7 +72,7 @@ impl Rig {
     fn until(&mut self, done: impl Fn(&Rig) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(5);
         while !done(self) {
-            assert!(Instant::now() < deadline, "nothing more happens");
+            assert!(Instant::now() < deadline, "timed out");
             self.turn();
         }
     }
@@ -98,7 +98,7 @@ fn an_answer_arrives_whole_though_the_client_goes_on_sending(host: Host) {
     });
     rig.until(Rig::is_gone);
     assert!(reading.join().unwrap() == answer);
-    assert_eq!(rig.received, b"ruok", "what comes after the close is thrown away");
+    assert_eq!(rig.received, b"ruok", "input after the close is discarded");
 }
 
 fn a_client_that_has_asked_may_close_its_side_first(host: Host) {

@@ -1,6 +1,7 @@
-//! Starts and stops a server: locks the directory, probes the kernel, recovers, starts one thread per core, and serves
-//! once this run's epoch is committed. Every failure before that is one line and leaves the data as it was.
-//! Refuses to serve anything half: a core that cannot start, or dies, takes the process with it.
+//! Starts and stops a server: probes the kernel, locks the directory, recovers, starts one thread per core, and serves clients once this
+//! run's epoch is committed.
+//!
+//! A startup failure is reported in one line and leaves the data unchanged. If any core fails to start or dies, the process exits.
 
 use super::audit::AuditLog;
 use super::background::{self, Background};
@@ -46,18 +47,17 @@ use std::sync::{Arc, mpsc};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-/// Loading is reported when it takes longer than this, and then again every so often.
+/// Interval between progress messages while loading.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-/// How often a server looks whether the name to listen at has an address.
+/// Interval between attempts to resolve this server's own peer address.
 const RESOLVE_EVERY: Duration = Duration::from_millis(500);
-/// How long stopping waits for answers to clients, and then for the log before it leaves without a mark: nothing acknowledged depends
-/// on that.
+/// Maximum wait at shutdown for client responses and then for the log's durability marker. No acknowledged write depends on the marker.
 const STOP_WAIT: Duration = Duration::from_millis(server::ANSWERS_MS + 700);
 
-/// Each takes the kernel 8 bytes.
+/// Size to which the descriptor table is grown at startup. Each entry costs the kernel 8 bytes.
 const DESCRIPTORS_RESERVED: u64 = 1 << 18;
 
-/// Why the server did not start. Displays as one line with what to do.
+/// Reason why the server did not start. Displays as one line with a remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("{0}")]
@@ -72,9 +72,9 @@ pub enum StartError {
     Kerberos(#[from] KerberosError),
     #[error("{0}")]
     Links(#[from] LinksError),
-    #[error("{host}, where the list of servers says that this one listens for the others: {error}")]
+    #[error("cannot resolve {host}, this server's address in the membership: {error}")]
     Resolve { host: String, error: io::Error },
-    #[error("{directory} belongs to server {found}, and this is server {id}: each server needs a directory of its own")]
+    #[error("{directory} belongs to server {found}, but this is server {id}: each server needs its own data directory")]
     OtherServer { directory: String, found: u64, id: u16 },
     #[error(
         "{directory} belongs to an ensemble, but the configuration is that of a standalone server. List the servers in the configuration \
@@ -83,24 +83,24 @@ pub enum StartError {
     NotStandalone { directory: String, members: String },
     #[error("{0}")]
     MembershipFile(#[from] MembershipFileError),
-    #[error("{directory} holds the data of a ZooKeeper, which has to be imported first")]
+    #[error("{directory} contains ZooKeeper data, which must be imported first")]
     ZooKeeper { directory: String },
     #[error("{0}")]
     Recovery(#[from] RecoveryError),
     #[error("{0}")]
     Snapshot(LoadError),
-    #[error("{0} shards are too many: at most {SHARDS_MAX}")]
+    #[error("cannot run {0} shards: the maximum is {SHARDS_MAX}")]
     Shards(usize),
-    #[error("the audit log {file} cannot be written: {error}")]
+    #[error("cannot open the audit log {file}: {error}")]
     Audit { file: String, error: io::Error },
-    #[error("a thread could not be started: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(String),
-    #[error("the system refuses what a server needs: {0}")]
+    #[error("cannot allocate a system resource: {0}")]
     System(#[from] io::Error),
 }
 
 impl StartError {
-    /// The exit code of a process that ends with this error: 1, or 3 for damaged data, 4 for a disk that fails.
+    /// Returns the process exit code: 3 for corrupt data, 4 for a disk failure, otherwise 1.
     pub fn exit_code(&self) -> u8 {
         match self {
             StartError::Recovery(RecoveryError::Io { .. }) => EXIT_DISK_FAILED as u8,
@@ -121,23 +121,24 @@ impl From<LoadError> for StartError {
     }
 }
 
-/// What the starting thread waits for.
+/// Lifecycle event that the main thread waits for.
 pub enum Milestone {
     /// One more core has its view of the tree.
     Loaded,
     Failed(StartError),
     /// This run's epoch is committed, and this server's vote counts.
     Serving,
-    /// Somebody asked the process to stop.
+    /// SIGTERM or SIGINT was received.
     Stopping,
-    /// Somebody asks to read the settings again.
+    /// SIGHUP was received: reload the configuration.
     Reload,
     /// Nothing is left to write.
     Settled,
 }
 
-/// Runs a server until SIGTERM or SIGINT. Returns Ok after a clean stop. `reload` reads the settings again, at SIGHUP; it says
-/// itself what is wrong with them. `is_new`: an operator says that nobody in the ensemble has any data.
+/// Runs a server until SIGTERM or SIGINT, and returns `Ok` after a clean shutdown.
+///
+/// `reload` rereads the configuration on SIGHUP and reports its own errors. `is_new` is the operator's request to bootstrap a new ensemble.
 pub fn serve(mut config: Config, is_new: bool, reload: impl Fn() -> Option<Config>) -> Result<(), StartError> {
     sys::reserve_descriptors(sys::raise_open_files().min(DESCRIPTORS_RESERVED));
     sys::use_small_pages();
@@ -169,7 +170,7 @@ pub fn serve(mut config: Config, is_new: bool, reload: impl Fn() -> Option<Confi
     Ok(())
 }
 
-/// Reads the data directory, or makes a new one. In an ensemble the others have what is damaged here. `settled`: see
+/// Recovers the data directory, or formats a new one. An ensemble member replaces corrupt data from its peers. For `settled`, see
 /// [`recovery::open_as`].
 fn recover(disk: &FileDisk, config: &Config, is_new: bool, settled: impl FnOnce()) -> Result<Recovered, StartError> {
     if disk.is_half_set_aside() {
@@ -183,34 +184,34 @@ fn recover(disk: &FileDisk, config: &Config, is_new: bool, settled: impl FnOnce(
     let recovered = match opened {
         Err(RecoveryError::Unformatted { directory }) if holds_zookeeper(&config.data) => return Err(StartError::ZooKeeper { directory }),
         Err(RecoveryError::Unformatted { directory }) => {
-            tracing::info!("{directory} is new");
+            tracing::info!(path = %directory, "initializing a new data directory");
             make_new(disk, config, is_new)?
         }
         Err(error) if config.ensemble.is_some() && error.damage().is_some() => {
             let (damage, aside) = (error.damage().unwrap_or_default(), disk.set_aside()?);
-            tracing::error!("{damage}. All data files are kept in {}; this server gets everything from the others", aside.display());
+            tracing::error!(error = %damage, path = %aside.display(), "quarantined corrupt data files; fetching the data from the other servers");
             make_new(disk, config, false)?
         }
         other => other?,
     };
     let (found, id) = (recovered.superblock.server, config.server.id);
-    // 0: it was a server of its own, which nobody had given a number.
+    // Id 0 denotes a standalone server without a configured id.
     if config.ensemble.is_some() && found != u64::from(id) && found != 0 {
         return Err(StartError::OtherServer { directory: config.data.dir.display().to_string(), found, id });
     }
     disk.forget_new()?;
     if let Some(hole) = &recovered.hole {
-        tracing::error!("{hole}. The other servers are asked for it");
+        tracing::error!(error = %hole, "log is corrupt; requesting a repair from the other servers");
         return Ok(recovered);
     }
     if is_new && !recovered.is_empty() {
-        tracing::warn!("this server has data: that the ensemble is new is not believed");
+        tracing::warn!("ignoring bootstrap request: data directory is not empty");
     }
     if let Some((file, offset)) = &recovered.cut {
-        tracing::info!("{file}: a write was torn at byte {offset} by the last stop and was cut; nothing acknowledged was in it");
+        tracing::info!(path = %file, offset, "truncated a torn write at the end of the log; it held no acknowledged write");
     }
     if let Some((file, bad)) = &recovered.fell_back {
-        tracing::warn!("{file} cannot be used ({bad}); an older snapshot and the log replace it");
+        tracing::warn!(path = %file, error = %bad, "cannot use snapshot; recovering from an older snapshot and the log");
     }
     Ok(recovered)
 }
@@ -221,7 +222,7 @@ fn make_new(disk: &FileDisk, config: &Config, founds: bool) -> Result<Recovered,
         server: u64::from(config.server.id),
         incarnation: random()?,
         segment_bytes: SEGMENT_BYTES as u64,
-        // In an ensemble a new directory is no member: whoever had its number may have promised something.
+        // In an ensemble a new directory does not vote yet: an earlier disk with this server id may have made promises.
         member: config.ensemble.is_none(),
         after_damage: disk.has_set_aside(),
         founds: founds && !disk.has_set_aside(),
@@ -230,7 +231,7 @@ fn make_new(disk: &FileDisk, config: &Config, founds: bool) -> Result<Recovered,
     Ok(recovery::open(disk)?)
 }
 
-/// To start empty where somebody's data is would look like a loss of all of it.
+/// Detects ZooKeeper's data files. Starting empty next to them would look like total data loss.
 fn holds_zookeeper(data: &config::Data) -> bool {
     [&data.dir, &data.log_dir].into_iter().any(|dir| {
         let names = std::fs::read_dir(dir.join(zookeeper::VERSION_DIR)).into_iter().flatten().flatten();
@@ -244,7 +245,7 @@ fn random() -> Result<u128, StartError> {
     Ok(u128::from_le_bytes(bytes))
 }
 
-/// What the data directory holds, and how much of it is loaded.
+/// The recovered data directory and the progress of loading it.
 struct Data {
     disk: Arc<FileDisk>,
     recovered: Recovered,
@@ -253,14 +254,14 @@ struct Data {
     membership_file: Option<MembershipFile>,
 }
 
-/// A server's threads, seen from the one that started them.
+/// The main thread's handle to a running server.
 struct Running {
     server: Arc<Server>,
-    /// It has no peers.
+    /// True for a standalone server.
     alone: bool,
-    /// What links with other servers are made from, until they are started.
+    /// Configuration and credentials of the peer links, until those are started.
     links: Option<(Arc<Config>, Arc<Current>)>,
-    /// Said that the name to listen at has no address yet.
+    /// True once the failure to resolve this server's own address has been logged.
     nameless: bool,
     introduction: Arc<Identity>,
     doors: Doors,
@@ -321,7 +322,7 @@ impl Running {
             let (questions, kerberos, long_reads) = (questions.clone(), kerberos.clone(), background::long_reads(server.clone(), core)?);
             let links = ShardEnds { server: server.clone(), core, commits, downs, up, questions, long_reads, kerberos };
             if core == placements.cores().len() {
-                let doors = learners.take().expect("there is one core more only for them");
+                let doors = learners.take().expect("the extra core exists only for learners");
                 let (config, progress, milestones) = (config.clone(), progress.clone(), sender.clone());
                 let seed = learners::Seed { ends: links, doors, first_view, boot: recovered.run(), config, progress, milestones };
                 cores.push(CoreThread::Plain(learners::spawn(seed)?));
@@ -359,7 +360,7 @@ impl Running {
         })
     }
 
-    /// Runs until somebody asks it to stop.
+    /// Handles lifecycle events until shutdown is requested.
     fn run(&mut self, reload: &dyn Fn() -> Option<Config>) -> Result<(), StartError> {
         let mut loading = self.server.cores.len();
         loop {
@@ -380,11 +381,11 @@ impl Running {
                 Ok(Milestone::Stopping) => return Ok(()),
                 Ok(Milestone::Reload) => {
                     if let Some(config) = reload() {
-                        tracing::info!("{} rates for clients hold from now on; other settings need a restart", config.limits.rates.len());
+                        tracing::info!(count = config.limits.rates.len(), "reloaded the client rate limits; other settings need a restart");
                         self.server.set_rates(Rates::new(config.limits.rates.clone()));
                     }
                 }
-                Ok(Milestone::Settled) => unreachable!("nobody has asked it to stop"),
+                Ok(Milestone::Settled) => unreachable!("shutdown has not been requested"),
                 Err(mpsc::RecvTimeoutError::Timeout) if loading == 0 => self.join()?,
                 Err(mpsc::RecvTimeoutError::Timeout) => logging::say(format_args!("loading data: {}", self.progress)),
                 Err(mpsc::RecvTimeoutError::Disconnected) => unreachable!("this thread's own sender is alive"),
@@ -400,14 +401,14 @@ impl Running {
         self.join()
     }
 
-    /// Listens for other servers, as soon as the name to listen at has an address, and for clients. A member of an ensemble may have no
-    /// leader for long: clients and operators find it there and are told.
+    /// Listens for peers and clients once this server's own address resolves. The client port opens without waiting for a leader, which may
+    /// take long, so that clients and operators can learn the server's state.
     fn join(&mut self) -> Result<(), StartError> {
         let Some((config, credentials)) = &self.links else { return Ok(()) };
         let config = match links_config(config, credentials.clone()) {
             Err(error @ StartError::Resolve { .. }) => {
                 if !std::mem::replace(&mut self.nameless, true) {
-                    tracing::warn!("{error}; this server joins the others as soon as it does");
+                    tracing::warn!(%error, "waiting for this server's address to resolve before joining the ensemble");
                 }
                 return Ok(());
             }
@@ -421,13 +422,13 @@ impl Running {
         self.accept_clients()
     }
 
-    /// Clients are served for the first time.
+    /// Announces that clients are served. Runs once.
     fn serving(&self) -> Result<(), StartError> {
         note(&self.server, "serverStart", "success");
         if self.alone {
             self.accept_clients()?;
         }
-        tracing::info!("started in {} ms", self.started.elapsed().as_millis());
+        tracing::info!(elapsed_ms = self.started.elapsed().as_millis() as u64, "server started");
         logging::say(format_args!("serving clients on {}", self.doors));
         Ok(())
     }
@@ -438,7 +439,8 @@ impl Running {
         Ok(())
     }
 
-    /// Nobody new is let in, a leader hands over, clients get their answers and are closed, the log is marked complete, the threads end.
+    /// Shuts down: stops accepting clients, transfers leadership, sends outstanding responses, closes connections, marks the log as
+    /// complete and joins the threads.
     fn stop(self) {
         readiness::notify("STOPPING=1");
         self.doors.shut();
@@ -455,22 +457,22 @@ impl Running {
     }
 }
 
-/// Writes into the audit log, if there is one, what this process does.
+/// Records a server start or stop in the audit log, if it is enabled.
 fn note(server: &Server, operation: &str, result: &str) {
     server.audit.iter().for_each(|audit| audit.note(operation, result, server.now().wall_ms));
 }
 
-/// Ready to be written, if the settings want one.
+/// Starts the audit log if it is enabled.
 fn audit_log(config: &Config) -> Result<Option<AuditLog>, StartError> {
     let config::Audit { enabled, file } = &config.audit;
     let started = enabled.then(|| AuditLog::start(file.as_deref())).transpose();
     started.map_err(|error| StartError::Audit { file: file.clone().unwrap_or_default().display().to_string(), error })
 }
 
-/// A link on which nothing is heard for so many election timeouts is closed.
+/// A peer link is closed after this many election timeouts without input.
 const SILENT_TIMEOUTS: u64 = 5;
 
-/// How to reach the others, if there are any.
+/// Builds the configuration of the peer links.
 fn links_config(config: &Config, credentials: Arc<Current>) -> Result<LinksConfig, StartError> {
     let ensemble = config.ensemble.as_ref().expect("only a server of an ensemble has links");
     let resolve = |place: (&str, u16)| {
@@ -490,8 +492,8 @@ fn links_config(config: &Config, credentials: Arc<Current>) -> Result<LinksConfi
     })
 }
 
-/// A thread that turns signals into milestones. A second SIGTERM or SIGINT ends the process at once. SIGHUP also lets
-/// `certificates` look whether they have changed.
+/// Starts the thread that turns signals into milestones. A second SIGTERM or SIGINT exits immediately. SIGHUP also wakes the `certificates`
+/// thread to check for changed files.
 fn handle_signals(milestones: mpsc::Sender<Milestone>, certificates: Option<Thread>) -> io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
     std::thread::Builder::new().name("signals".into()).spawn(move || {
@@ -503,7 +505,7 @@ fn handle_signals(milestones: mpsc::Sender<Milestone>, certificates: Option<Thre
             if signal == SIGHUP {
                 certificates.iter().for_each(Thread::unpark);
             }
-            // The starting thread is alive as long as the process.
+            // The main thread lives as long as the process.
             let _ = milestones.send(if signal == SIGHUP { Milestone::Reload } else { Milestone::Stopping });
         }
     })?;

@@ -1,5 +1,4 @@
-//! The few system calls that neither the standard library nor the crates in use wrap: eventfd, the cores this process may
-//! run on, resource limits, signals to children. Refuses to hold any policy: numbers in, numbers out.
+//! Thin wrappers of system calls: eventfd, CPU affinity, resource limits, priorities, memory release and signals to child processes.
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -10,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-/// By which threads without a ring wake one that has: an eventfd that the ring reads.
+/// An eventfd through which threads without an I/O ring wake one that has a ring.
 pub struct Bell(OwnedFd);
 
 impl Bell {
@@ -20,7 +19,7 @@ impl Bell {
         if fd < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: a descriptor that was just made and belongs to nobody else.
+        // SAFETY: the descriptor was just created and has no other owner.
         Ok(Bell(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
@@ -29,10 +28,10 @@ impl Bell {
         let one = 1u64;
         // SAFETY: eight readable bytes; an eventfd takes exactly eight.
         let written = unsafe { libc::write(self.0.as_raw_fd(), (&raw const one).cast(), 8) };
-        assert_eq!(written, 8, "an eventfd takes its eight bytes: {}", io::Error::last_os_error());
+        assert_eq!(written, 8, "cannot write to the eventfd: {}", io::Error::last_os_error());
     }
 
-    /// For a thread without a ring: waits until somebody rings, and no longer than this.
+    /// Blocks a thread that has no ring until it is woken or `most` has elapsed.
     pub fn wait(&self, most: Duration) -> io::Result<()> {
         let most = Timespec { tv_sec: most.as_secs() as i64, tv_nsec: most.subsec_nanos().into() };
         match poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&most)) {
@@ -43,22 +42,22 @@ impl Bell {
         Ok(())
     }
 
-    /// What the ring reads eight bytes from.
+    /// Returns the eventfd.
     pub fn fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }
 }
 
-/// Memory comes in small pages from here on. A large one is zeroed as a whole by whoever touches it first, which is a pause of a
-/// tenth of a millisecond and more, and is taken by every small buffer that lies alone in it.
+/// Disables transparent huge pages for this process. Zeroing a huge page stalls the first thread that touches it for 100 µs or more, and
+/// one small buffer can keep a whole huge page resident.
 pub fn use_small_pages() {
-    // SAFETY: a plain system call without pointers. Should it fail, all that is lost is what the comment says.
+    // SAFETY: a plain system call without pointers. A failure only leaves huge pages enabled.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
 }
 
-/// The cores this process may run on, in order, whichever its threads keep to. Empty if the kernel does not say.
+/// Returns the CPUs that this process may run on, in order, regardless of the calling thread's pinning. Empty on failure.
 pub fn allowed_cpus() -> Vec<usize> {
-    // SAFETY: a plain array of integers, for which all zeros is a value.
+    // SAFETY: the set is an array of integers, so all zeros is valid.
     let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
     // SAFETY: the kernel writes at most the given size.
     let failed = unsafe { libc::sched_getaffinity(libc::getpid(), size_of::<libc::cpu_set_t>(), &raw mut set) } != 0;
@@ -69,14 +68,14 @@ pub fn allowed_cpus() -> Vec<usize> {
     (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
 }
 
-/// From now on the calling thread runs on one of these cores.
+/// Restricts the calling thread to these CPUs.
 pub fn stay_on(cpus: &[usize]) -> io::Result<()> {
     let mut set = CpuSet::new();
     cpus.iter().filter(|cpu| **cpu < CpuSet::MAX_CPU).for_each(|cpu| set.set(*cpu));
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// A soft and a hard limit; `u64::MAX` is none.
+/// A soft and a hard resource limit; `u64::MAX` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limit {
     pub soft: u64,
@@ -85,22 +84,22 @@ pub struct Limit {
 
 fn limit(resource: libc::__rlimit_resource_t) -> Limit {
     let mut found = libc::rlimit { rlim_cur: u64::MAX, rlim_max: u64::MAX };
-    // SAFETY: the kernel writes one rlimit. If it fails, the values stay: no limit.
+    // SAFETY: the kernel writes one rlimit. On failure the initial values remain, which mean unlimited.
     unsafe { libc::getrlimit(resource, &raw mut found) };
     Limit { soft: found.rlim_cur, hard: found.rlim_max }
 }
 
-/// Bytes that may be locked in memory, which io_uring counts against.
+/// Returns the limit on locked memory in bytes, which io_uring counts against.
 pub fn locked_memory() -> Limit {
     limit(libc::RLIMIT_MEMLOCK)
 }
 
-/// Descriptors that may be open.
+/// Returns the limit on open files.
 pub fn open_files() -> Limit {
     limit(libc::RLIMIT_NOFILE)
 }
 
-/// Raises the soft limit of open files to the hard one: each client is a descriptor. Returns what holds now.
+/// Raises the soft limit on open files to the hard limit, since each client needs a descriptor. Returns the resulting soft limit.
 pub fn raise_open_files() -> u64 {
     let Limit { soft, hard } = open_files();
     let wanted = libc::rlimit { rlim_cur: hard, rlim_max: hard };
@@ -109,13 +108,13 @@ pub fn raise_open_files() -> u64 {
     if failed { soft } else { hard }
 }
 
-/// Lets the kernel make room for so many descriptors now. Once a process has threads, each doubling of that table stops the thread that
-/// accepts a connection until all CPUs have let go of the old one. Should this fail, that is all that happens.
+/// Grows the descriptor table to `count` entries. In a multithreaded process each doubling of the table stalls the accepting thread until
+/// all CPUs have released the old one. A failure only brings back those stalls.
 pub fn reserve_descriptors(count: u64) {
     drop(rustix::io::fcntl_dupfd_cloexec(io::stderr(), count as RawFd - 1));
 }
 
-/// Whether this process is exempt from the limit of locked memory (CAP_IPC_LOCK).
+/// Returns true if this process is exempt from the locked memory limit (CAP_IPC_LOCK).
 pub fn may_lock_memory() -> bool {
     const CAP_IPC_LOCK: u64 = 1 << 14;
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -132,26 +131,27 @@ pub fn drop_page_cache(file: &std::fs::File) -> io::Result<()> {
     }
 }
 
-/// Whether no other descriptor of any process has the file open: only then the kernel grants a lease. False where there are no leases.
+/// Returns true if no other descriptor in any process has the file open, which is the condition for a write lease. Returns false where
+/// leases are unsupported.
 pub fn is_open_once(file: &std::fs::File) -> bool {
     // SAFETY: a plain system call without pointers, on a descriptor that is open.
     let lease = |kind: i32| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) } == 0;
     lease(libc::F_WRLCK) && lease(libc::F_UNLCK)
 }
 
-/// The allocator gives what all threads have freed back to the system.
+/// Returns the memory that all threads have freed to the system.
 pub fn release_free_memory() {
     // SAFETY: takes no pointers, and may be called by any thread at any time.
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
-/// The pages that this thread has allocated from and that are empty now become free for [`release_free_memory`].
+/// Makes this thread's empty pages available to [`release_free_memory`].
 pub fn release_own_pages() {
     // SAFETY: as above.
     unsafe { libmimalloc_sys::mi_collect(false) }
 }
 
-/// The process that `command` starts is killed when the thread that starts it ends, however that comes about.
+/// Makes the kernel kill the process that `command` spawns when the spawning thread exits, for any reason.
 pub fn die_with_parent(command: &mut Command) {
     let parent = std::process::id();
     // SAFETY: between fork and exec only prctl and getppid are called, which are safe there.
@@ -160,7 +160,7 @@ pub fn die_with_parent(command: &mut Command) {
             if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
                 return Err(io::Error::last_os_error());
             }
-            // It may have ended before the kernel was told.
+            // The parent may have exited before the prctl call.
             if libc::getppid() as u32 != parent {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
@@ -169,10 +169,10 @@ pub fn die_with_parent(command: &mut Command) {
     }
 }
 
-/// Bytes that are free for this process, and that there are in all, on the disk under a directory.
+/// Returns the available and total bytes of the file system that contains `directory`.
 pub fn room(directory: &std::path::Path) -> io::Result<(u64, u64)> {
     let path = std::ffi::CString::new(directory.as_os_str().as_encoded_bytes())?;
-    // SAFETY: all zero is a valid value, and the call fills it in; the path ends with a zero and outlives the call.
+    // SAFETY: all zeros is a valid value, and the call fills it in; the path is NUL-terminated and outlives the call.
     let stat = unsafe {
         let mut stat: libc::statvfs = std::mem::zeroed();
         if libc::statvfs(path.as_ptr(), &mut stat) != 0 {
@@ -183,23 +183,23 @@ pub fn room(directory: &std::path::Path) -> io::Result<(u64, u64)> {
     Ok((stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize))
 }
 
-/// From now on the calling thread gets a core only when nobody of normal priority wants it much.
+/// Lowers the calling thread's priority below that of the event loops.
 pub fn give_way() {
     set_nice(10);
 }
 
-/// For work that may take as long as it likes: beside one thread of normal priority that never rests it gets a seventieth of a core.
+/// Gives the calling thread the lowest priority: about 1/70 of a CPU that it shares with a busy thread of normal priority.
 pub fn step_aside() {
     set_nice(19);
 }
 
 fn set_nice(nice: i32) {
-    // SAFETY: a plain system call without pointers; on Linux it concerns the calling thread alone.
+    // SAFETY: a plain system call without pointers; on Linux it affects only the calling thread.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) };
 }
 
-/// Sends a signal to a child that was not waited for yet, so that its number is still its own. With `group` to every process of
-/// the group that it leads.
+/// Sends a signal to a child, or with `group` to the process group that it leads. The child must not have been reaped, or its pid could
+/// have been reused.
 pub fn send_signal(child: &Child, signal: i32, group: bool) {
     let process = child.id() as libc::pid_t;
     // SAFETY: a plain system call without pointers.
@@ -215,7 +215,7 @@ mod tests {
         let cpus = allowed_cpus();
         std::thread::spawn(move || {
             stay_on(&cpus[..1]).unwrap();
-            assert_eq!(allowed_cpus(), cpus, "it is the process that is asked for");
+            assert_eq!(allowed_cpus(), cpus, "the affinity is that of the process, not the thread");
             assert!(stay_on(&[]).is_err());
         })
         .join()

@@ -1,5 +1,6 @@
-//! The CPUs that this process may use: which of them share a physical core, on which socket they are, and where the interrupts of
-//! disks and network cards arrive. Refuses to fail: where the kernel does not say, each CPU is a core of the only socket.
+//! The CPUs that this process may use: their physical cores, their sockets, and which of them handle device interrupts.
+//!
+//! Detection never fails. Without information from the kernel, each CPU counts as its own core on a single socket.
 
 use super::sys;
 use std::cmp::Reverse;
@@ -10,17 +11,17 @@ use std::fmt;
 #[derive(Clone, Copy, Debug)]
 pub struct Cpu {
     pub number: usize,
-    /// Its physical core, counted over all sockets.
+    /// Physical core, numbered across all sockets.
     pub core: usize,
     pub socket: usize,
-    /// Of devices, since the machine has started.
+    /// Device interrupts since boot.
     pub interrupts: u64,
 }
 
-/// See the module heading.
+/// The CPUs available to this process.
 pub struct Topology {
     pub cpus: Vec<Cpu>,
-    /// All of them together may be used for as long as so many: fewer in a control group with a limit.
+    /// CPU quota in whole CPUs. Less than the number of CPUs under a cgroup limit.
     pub time: usize,
 }
 
@@ -45,17 +46,17 @@ impl Topology {
         self.cpus.iter().map(of).collect::<BTreeSet<_>>().len()
     }
 
-    /// Whether its core takes more than twice an even share of the interrupts.
+    /// Returns true if the CPU's core handles more than twice an even share of the interrupts.
     fn is_interrupted(&self, cpu: &Cpu) -> bool {
         self.interrupts_where(|other| other.core == cpu.core) * self.count(|cpu| cpu.core) as u64 > 2 * self.interrupts_where(|_| true)
     }
 
-    /// The numbers of all CPUs, the best first:
-    /// 1. one of each physical core before any sibling, and the siblings of the very first last;
-    /// 2. socket by socket, first that with the most interrupts, to which the devices are nearest;
+    /// Returns all CPU numbers, best first:
+    /// 1. one CPU of each physical core before any sibling, and the siblings of the very first last;
+    /// 2. socket by socket, starting with the one that has the most interrupts and so is nearest to the devices;
     /// 3. within a socket, cores that are busy with interrupts last.
     ///
-    /// Of those that are best the `nth` comes first, so that servers which share a machine begin at different ones.
+    /// Among the equally best CPUs the `nth` comes first, so that servers on one machine start at different CPUs.
     pub fn best_first(&self, nth: usize) -> Vec<usize> {
         let rank = |cpu: &Cpu| {
             let siblings_before = self.cpus.iter().filter(|other| other.core == cpu.core && other.number < cpu.number).count();
@@ -76,26 +77,26 @@ impl fmt::Display for Topology {
         let (cores, sockets) = (counted(self.count(|cpu| cpu.core), "physical core"), counted(self.count(|cpu| cpu.socket), "socket"));
         write!(f, "{} on {cores} in {sockets}", counted(self.cpus.len(), "CPU"))?;
         if self.time < self.cpus.len() {
-            write!(f, ", with time for {}", self.time)?;
+            write!(f, ", with a CPU quota of {}", self.time)?;
         }
         let interrupted: Vec<usize> = self.cpus.iter().filter(|cpu| self.is_interrupted(cpu)).map(|cpu| cpu.number).collect();
         if interrupted.is_empty() { Ok(()) } else { write!(f, "; busy with interrupts: {}", cpu_list(&interrupted)) }
     }
 }
 
-/// "1 shard", "2 shards".
+/// Formats a count with its noun: "1 shard", "2 shards".
 pub fn counted(count: usize, what: &str) -> String {
     format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
-/// "CPU 3", "CPUs 0,2,4-7".
+/// Formats CPU numbers: "CPU 3", "CPUs 0,2,4-7".
 pub fn cpu_list(cpus: &[usize]) -> String {
     let show = |run: &[usize]| if let [first, .., last] = run { format!("{first}-{last}") } else { run[0].to_string() };
     let runs: Vec<String> = cpus.chunk_by(|one, next| one + 1 == *next).map(show).collect();
     format!("{} {}", if cpus.len() == 1 { "CPU" } else { "CPUs" }, runs.join(","))
 }
 
-/// By CPU, from the text of /proc/interrupts. Lines of devices begin with a number; on some machines those of timers do, too.
+/// Sums device interrupts per CPU from /proc/interrupts. Device lines start with a number; on some machines timer lines do too.
 fn device_interrupts(text: &str) -> BTreeMap<usize, u64> {
     let mut lines = text.lines();
     let columns = lines.next().unwrap_or_default().split_whitespace().filter_map(|name| name.strip_prefix("CPU")?.parse().ok());
@@ -112,7 +113,7 @@ fn device_interrupts(text: &str) -> BTreeMap<usize, u64> {
 pub mod tests {
     use super::*;
 
-    /// Numbered as many servers are: the sockets alternate, and siblings come behind all cores.
+    /// Builds a machine with a common numbering: sockets alternate, and siblings come after all cores.
     pub fn machine(sockets: usize, cores: usize, cpus: usize) -> Topology {
         let cpu = |number| Cpu { number, core: number % cores, socket: number % sockets, interrupts: 10 };
         Topology { cpus: (0..cpus).map(cpu).collect(), time: cpus }

@@ -347,7 +347,7 @@ mod tests {
         assert_eq!(changed(MembersAction::Demote, &["1"]).unwrap(), "1a-2b3c-");
         let refused = |action, servers: &[&str]| changed(action, servers).unwrap_err().to_string();
         assert_eq!(refused(MembersAction::Remove, &["7"]), "server 7 is not in the ensemble");
-        assert_eq!(refused(MembersAction::Demote, &["1", "2"]), "nobody's vote would count");
+        assert_eq!(refused(MembersAction::Demote, &["1", "2"]), "the membership has no voter with a non-zero weight");
         assert_eq!(refused(MembersAction::Add, &["4"]), "server 4 needs an address: 4=HOST:PORT:PORT;CLIENTPORT");
         assert_eq!(refused(MembersAction::Promote, &["3=c:1:2"]), "3=c:1:2: expected only the server id");
         assert_eq!(refused(MembersAction::Remove, &[]), "no servers given");

@@ -1,5 +1,6 @@
-//! Data files that are only looked at: by nobody's leave, also while their server runs, because nothing is locked and nothing can be
-//! written. What is read may be changed meanwhile; whoever reads finds out by the sums.
+//! Read-only access to data files. It takes no lock, so it works while their server is running.
+//!
+//! A file may change while it is read; callers detect that through checksums.
 
 use super::{DataFile, errno};
 use crate::log::disk::{Disk, Errno};
@@ -9,7 +10,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// See the module heading.
+/// A [`Disk`] on which every modification fails with EROFS.
 pub struct ReadOnly {
     data_dir: PathBuf,
     log_dir: PathBuf,
@@ -22,7 +23,7 @@ impl ReadOnly {
         ReadOnly { data_dir: data_dir.into(), log_dir: log_dir.into() }
     }
 
-    /// The directory that a file lies in, and the file's name there.
+    /// Returns a disk for the directory that contains `file`, and the file's name in it.
     pub fn beside(file: &Path) -> (ReadOnly, String) {
         let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         (ReadOnly::new(dir, dir), file.file_name().unwrap_or_default().to_string_lossy().into_owned())

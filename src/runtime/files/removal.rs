@@ -1,6 +1,7 @@
-//! Removing a file. Where the file system tells the disk of freed blocks (`discard`), freeing 200 MB in one go holds up the log for a
-//! tenth of a second. So the name goes at once, and a thread gives the blocks back piece by piece.
-//! Refuses to shorten what somebody else can still read: a file that is open elsewhere, or has another name.
+//! Removes large files without stalling the log.
+//!
+//! On a file system mounted with `discard`, freeing 200 MB at once blocks log writes for about 100 ms. The file is therefore unlinked
+//! immediately and a thread truncates it in chunks. A file that is open elsewhere or has another hard link is not truncated.
 
 use super::private;
 use crate::runtime::sys;
@@ -11,17 +12,17 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 const PIECE_BYTES: u64 = 2 << 20;
-/// After each piece the disk is left alone for as long as that took, and this much more.
+/// After each chunk the thread sleeps for as long as the chunk took, plus this.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Whoever has found the name just before it went has the file open after this.
+/// Time for a reader that resolved the name just before the unlink to finish opening the file.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// Returns the thread, if one was started. Nobody has to wait for it.
+/// Unlinks `path` and returns the truncating thread, if one was started. The caller need not join it.
 pub fn remove(path: &Path) -> io::Result<Option<thread::JoinHandle<io::Result<()>>>> {
     let file = private().open(path).ok();
     std::fs::remove_file(path)?;
     let is_large = |file: &File| file.metadata().is_ok_and(|about| about.len() > PIECE_BYTES);
-    // Whatever fails from here on, closing the file frees the rest.
+    // If anything fails from here on, closing the file frees the remaining blocks.
     Ok(file.filter(is_large).and_then(|file| thread::Builder::new().name("removal".into()).spawn(move || shrink(&file)).ok()))
 }
 

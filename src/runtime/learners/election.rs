@@ -1,4 +1,4 @@
-//! Answers servers of a ZooKeeper that look for a leader, on a thread for each connection. Refuses to vote: it tells who leads.
+//! The election port for ZooKeeper learners, with one thread per connection. It reports the current leader and never votes.
 
 use super::super::core::Server;
 use super::Doors;
@@ -11,14 +11,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Each server that may follow has one or two.
+/// Each learner uses one or two connections.
 const CONNECTIONS_MAX: usize = 64;
 const PATIENCE: Duration = Duration::from_secs(5);
-/// While nobody leads who asks has to wait. It asks again by itself after a time that gets longer and longer.
+/// How long a request waits for a leader to be elected. The learner retries with increasing backoff.
 const LEADERLESS: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What the threads share.
+/// State shared by the connection threads.
 struct Desk {
     doors: Arc<Doors>,
     server: Arc<Server>,
@@ -26,7 +26,7 @@ struct Desk {
     connections: AtomicUsize,
 }
 
-/// Starts the thread that takes connections.
+/// Starts the thread that accepts connections.
 pub fn listen(doors: Arc<Doors>, server: Arc<Server>, own: u16) -> io::Result<()> {
     let desk = Arc::new(Desk { doors, server, own, connections: AtomicUsize::new(0) });
     let accept = move || desk.doors.let_in(&desk.doors.election, |stream, _| desk.clone().receive(stream));
@@ -43,7 +43,7 @@ impl Desk {
         let desk = self.clone();
         let talk = move || {
             if let Err(error) = desk.talk(stream) {
-                tracing::debug!("a server that looked for a leader: {error}");
+                tracing::debug!(%error, "election connection of a ZooKeeper learner ended");
             }
             desk.connections.fetch_sub(1, Ordering::Relaxed);
         };
@@ -65,11 +65,11 @@ impl Desk {
         self.answer(&stream, input)
     }
 
-    /// The connection that counts is the one that we make.
+    /// Closes the learner's connection and connects back to it, as ZooKeeper's election protocol requires.
     fn call(&self, greeting: &Greeting, theirs: TcpStream) -> io::Result<TcpStream> {
         drop(theirs);
         let found = greeting.address.to_socket_addrs()?.find(|address| self.doors.admit(address.ip()));
-        let address = found.ok_or_else(|| io::Error::other(format!("{} is not an address that may follow", greeting.address)))?;
+        let address = found.ok_or_else(|| io::Error::other(format!("{} is not listed in learners.allowed", greeting.address)))?;
         let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
         let port = self.doors.election.address().port();
         let own = format!("{}:{port}", stream.local_addr()?.ip());
@@ -77,7 +77,7 @@ impl Desk {
         Ok(stream)
     }
 
-    /// Whoever looks for a leader hears who leads, as soon as somebody does.
+    /// Responds to each leader query as soon as there is a leader.
     fn answer(&self, mut stream: &TcpStream, mut input: Input<&TcpStream>) -> io::Result<()> {
         stream.set_nodelay(true)?;
         while !self.doors.are_shut() {

@@ -1,5 +1,6 @@
-//! The connections of servers that follow: one thread accepts, and each has one that reads and one that writes.
-//! Refuses to hold more for a server that does not read than `QUEUE_BYTES_MAX`: it comes back for a new copy.
+//! Connections of ZooKeeper learners: one thread accepts, and each connection has a reader thread and a writer thread.
+//!
+//! A learner whose send queue exceeds `QUEUE_BYTES_MAX` is disconnected; it reconnects and gets a new snapshot.
 
 use super::super::core::Server;
 use super::Doors;
@@ -14,21 +15,21 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
-/// What may wait for a server: it takes nothing while it loads its copy.
+/// Limit of one learner's send queue. A learner reads nothing while it loads its snapshot.
 const QUEUE_BYTES_MAX: usize = 256 << 20;
-/// A server that takes nothing for so long is gone: while it writes its copy down it reads nothing, either.
+/// Write timeout. It is long because a learner also reads nothing while it saves its snapshot.
 const WRITE_PATIENCE: Duration = Duration::from_secs(600);
-/// How long the process waits at its end for servers to take what is left.
+/// Maximum wait at shutdown for a learner's queue to drain.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// What the core hears of servers.
+/// Event from a connection thread to the learner core.
 pub enum News {
     Came { stream: TcpStream, from: SocketAddr },
     Said { link: ConnId, said: Said },
     Gone { link: ConnId, why: String },
 }
 
-/// How news get to the core.
+/// Delivers events to the learner core and wakes it.
 #[derive(Clone)]
 pub struct Mailbox {
     pub server: Arc<Server>,
@@ -38,31 +39,31 @@ pub struct Mailbox {
 
 impl Mailbox {
     fn post(&self, news: News) {
-        // It fails only when the process ends.
+        // The send fails only when the process is exiting.
         let _ = self.to.send(news);
         self.server.cores[self.core].bell.ring();
     }
 }
 
-/// Lets servers in, from where they may come.
+/// Starts the thread that accepts learners from allowed addresses.
 pub fn listen(doors: Arc<Doors>, mailbox: Mailbox) -> io::Result<()> {
     let accept = move || doors.let_in(&doors.quorum, |stream, from| mailbox.post(News::Came { stream, from }));
     thread::Builder::new().name("learner-door".into()).spawn(accept)?;
     Ok(())
 }
 
-/// What is to be sent.
+/// Data queued for a learner.
 pub enum Piece {
     Bytes(Vec<u8>),
     Tree(Arc<View>),
 }
 
-/// The sending side of a link. When it is dropped, what was said is still sent, and then the connection is closed.
+/// The sending side of a link. After it is dropped, queued data is still sent and then the connection is closed.
 pub struct Line {
     queue: mpsc::Sender<Piece>,
     queued_bytes: Arc<AtomicUsize>,
     stream: Arc<TcpStream>,
-    /// Ends when everything is sent.
+    /// Disconnects when the writer thread exits.
     sent: mpsc::Receiver<()>,
 }
 
@@ -76,7 +77,7 @@ impl Line {
         let (to, left) = (stream.clone(), queued_bytes.clone());
         let write = move || {
             let _ends: mpsc::Sender<()> = ends;
-            // Who reads notices, whatever it was.
+            // The reader thread reports the failure.
             let _ = send(&to, &pieces, &left);
             let _ = to.shutdown(Shutdown::Both);
         };
@@ -93,19 +94,19 @@ impl Line {
     pub fn say(&self, piece: Piece) {
         let bytes = if let Piece::Bytes(bytes) = &piece { bytes.len() } else { 0 };
         if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) > QUEUE_BYTES_MAX {
-            tracing::warn!("a server that follows takes too little of what it is sent, closed");
-            // It fails only if it is closed already.
+            tracing::warn!("closing the connection of a ZooKeeper learner: its send queue is full");
+            // This fails only if the connection is already closed.
             let _ = self.stream.shutdown(Shutdown::Both);
         }
-        // Its thread has ended if the connection is gone, which the other one tells.
+        // The writer thread has exited if the connection is closed, which the reader thread reports.
         let _ = self.queue.send(piece);
     }
 
-    /// Waits until everything is sent, though not for long.
+    /// Waits up to `LAST_WORDS` for the queue to drain.
     pub fn finish(self) {
         let Line { queue, sent, .. } = self;
         drop(queue);
-        // Nothing is ever said there.
+        // The channel carries no messages; it only disconnects.
         let _ = sent.recv_timeout(LAST_WORDS);
     }
 }
@@ -123,15 +124,15 @@ fn send(mut to: &TcpStream, pieces: &mpsc::Receiver<Piece>, queued_bytes: &Atomi
     Ok(())
 }
 
-/// Hands on what comes, until nothing does any more: why.
+/// Forwards packets until the connection ends, and returns the reason.
 fn receive(from: &TcpStream, link: ConnId, mailbox: &Mailbox) -> String {
     let (mut input, mut has_copy) = (Input::new(from), false);
     loop {
         match Said::read(&mut input) {
-            // What it has of later transactions counts nowhere.
+            // Only the first ack, for the snapshot, matters: a learner's acks do not count towards a quorum.
             Ok(Said::Ack) if std::mem::replace(&mut has_copy, true) => {}
             Ok(said) => mailbox.post(News::Said { link, said }),
-            Err(damage) if damage.fault == Fault::Early => return "it has closed the connection".into(),
+            Err(damage) if damage.fault == Fault::Early => return "connection closed by the learner".into(),
             Err(damage) => return damage.to_string(),
         }
     }

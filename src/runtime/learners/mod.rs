@@ -1,6 +1,7 @@
-//! The core for servers of a ZooKeeper that follow this one: a plain thread that reads the commit ring beside the shards and has no ring
-//! of its own. Each link has two more threads, one that reads and one that writes. There is none of this unless the settings name a port.
-//! Refuses to decide: `pipeline::learners` does.
+//! The core that serves ZooKeeper learners (ZooKeeper servers that follow this one). It exists only if their ports are configured.
+//!
+//! It is a plain thread without an I/O ring that reads the commit ring like a shard and drives `pipeline::learners`. Each link has a reader
+//! thread and a writer thread.
 
 mod election;
 mod links;
@@ -24,15 +25,15 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// What did not fit into the ring to the pipeline is tried again after this.
+/// Retry interval while the ring to the pipeline is full.
 const RETRY_MS: u64 = 1;
 const BACKLOG: u32 = 16;
-/// Packets of servers that wait for their turn; beyond them nothing is read.
+/// Maximum number of queued events. Reader threads block beyond it.
 const NEWS_MAX: usize = 256;
-/// When no connection can be taken, for want of descriptors or threads.
+/// Pause after a failed accept, such as when descriptors run out.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The two ports, bound and closed.
+/// The quorum and election listeners for learners.
 pub struct Doors {
     quorum: Listener,
     election: Listener,
@@ -42,7 +43,7 @@ pub struct Doors {
 }
 
 impl Doors {
-    /// None: no server of a ZooKeeper is expected.
+    /// Binds both ports without listening. Returns `None` if they are not configured.
     pub fn bind(config: &config::Learners) -> Result<Option<Doors>, ListenError> {
         if !config.are_expected() {
             return Ok(None);
@@ -52,18 +53,18 @@ impl Doors {
         Ok(Some(Doors { quorum, election, allowed: config.allowed.clone(), complaints: Mutex::default(), shut: AtomicBool::new(false) }))
     }
 
-    /// Whether a server there may follow.
+    /// Returns true if a learner at `address` may connect.
     fn admit(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         let may_enter = address.is_loopback() || self.allowed.contains(&address);
-        let mut complaints = self.complaints.lock().expect("no panic under this lock");
+        let mut complaints = self.complaints.lock().expect("lock poisoned");
         if !may_enter && complaints.is_due(About::Visitor(address), Kind::Untrusted, Instant::now()) {
-            tracing::warn!("{address} wants to follow as a server of a ZooKeeper, and learners.allowed (learnersAllowed) does not name it");
+            tracing::warn!(%address, "rejected a ZooKeeper learner: its address is not in learners.allowed (learnersAllowed)");
         }
         may_enter
     }
 
-    /// Hands on whoever comes to this door from where servers may follow, until both are shut.
+    /// Passes connections from allowed addresses to `take`, until the listeners are shut down.
     fn let_in(&self, door: &Listener, take: impl Fn(TcpStream, SocketAddr)) {
         while !self.are_shut() {
             match door.accept() {
@@ -85,7 +86,7 @@ impl Doors {
     }
 }
 
-/// What the thread starts from.
+/// Arguments of the learner thread.
 pub struct Seed {
     pub ends: ShardEnds,
     pub doors: Doors,
@@ -96,7 +97,7 @@ pub struct Seed {
     pub milestones: mpsc::Sender<Milestone>,
 }
 
-/// See the module heading.
+/// I/O driver of the `Learners` state machine.
 struct Host {
     ends: ShardEnds,
     brain: Learners,
@@ -105,11 +106,11 @@ struct Host {
     news: mpsc::Receiver<News>,
     tick_ms: u64,
     next_tick_ms: u64,
-    /// The pipeline waits for the answers that servers still wait for.
+    /// True during shutdown, while the pipeline waits for the learners to get their outstanding responses.
     parting: bool,
     leaving: bool,
     doors: Arc<Doors>,
-    /// The number of this server.
+    /// This server's id.
     own: u16,
 }
 
@@ -118,10 +119,10 @@ pub fn spawn(seed: Seed) -> Result<JoinHandle<()>, StartError> {
     let run = move || {
         let _abort = AbortOnPanic;
         let Seed { ends, doors, first_view, boot, config, progress, milestones } = seed;
-        // The core that could not load the State says why.
+        // The core that failed to load the `State` reports the error.
         let Ok(view) = first_view.recv() else { return };
         progress.has_loaded(ends.server.now().ms);
-        // The starting thread waits for this, unless another core has failed.
+        // The main thread receives this unless another core has already failed.
         let _ = milestones.send(Milestone::Loaded);
         match Host::new(ends, doors, view, boot, &config) {
             Ok(host) => host.run(),
@@ -148,7 +149,7 @@ impl Host {
         let mailbox = Mailbox { server: ends.server.clone(), core: ends.core, to };
         links::listen(doors.clone(), mailbox.clone())?;
         election::listen(doors.clone(), ends.server.clone(), config.server.id)?;
-        tracing::info!("servers of a ZooKeeper can follow, by {} and {}", doors.quorum.address(), doors.election.address());
+        tracing::info!(address = %doors.quorum.address(), election_address = %doors.election.address(), "listening for ZooKeeper learners");
         let tick_ms = tick_ms(config);
         let brain = Learners::new(brain, view);
         Ok(Host {
@@ -172,7 +173,7 @@ impl Host {
             self.sleep(now);
         }
         self.turn();
-        // Their threads say what is left to say, and end.
+        // Let the writer threads send what is queued and exit.
         self.lines.into_values().for_each(Line::finish);
     }
 
@@ -181,7 +182,7 @@ impl Host {
         self.ends.server.cores[self.ends.core].turned(now);
         self.brain.begin_turn(now.ms);
         self.read_mail();
-        // Whoever has led until now has handed out before everything that it committed.
+        // Read the leader before the ring: everything committed before a leader change is published before the change is visible.
         let leader = self.ends.server.leader();
         let Host { ends, brain, .. } = self;
         let published = ends.commits.published();
@@ -261,7 +262,7 @@ impl Host {
                     self.parting = true;
                 }
                 Mail::Report { to, .. } => {
-                    // Nobody waits any more if the asker gave up.
+                    // The requester may have timed out.
                     let _ = to.send(CoreReport { core: self.ends.core, zxid: self.brain.view().applied(), ..CoreReport::default() });
                 }
                 Mail::Order(Order::Evict) => server.post_pipeline(PipelineMail::Evicted),
@@ -269,7 +270,7 @@ impl Host {
                     self.brain.replace(view);
                     server.post_pipeline(PipelineMail::Swapped);
                 }
-                // These are about clients of shards.
+                // The remaining messages concern the clients of shards.
                 _ => {}
             }
         }
@@ -280,7 +281,7 @@ impl Host {
         let idle_ms = if self.brain.submits().is_empty() { self.next_tick_ms.saturating_sub(now.ms) } else { RETRY_MS };
         core.sleep.announce();
         if !self.ends.commits.has_news() && !self.ends.downs.has_news() && !self.leaving {
-            core.bell.wait(Duration::from_millis(idle_ms)).expect("an eventfd can be read");
+            core.bell.wait(Duration::from_millis(idle_ms)).expect("cannot read the eventfd");
         }
         core.sleep.awake();
     }

@@ -1,5 +1,6 @@
-//! The pipeline and the cores: committed batches and answers go out to them, buffers come back. Those that have something
-//! to say to a client are woken, the others come by themselves. Refuses to decide what is committed.
+//! Publishes committed batches and responses to the cores, and reclaims batch buffers.
+//!
+//! Cores that have something to send to a client are woken at once; the others catch up later.
 
 use super::Pipeline;
 use crate::limits::{COMMIT_RING_SLOTS, SHARDS_MAX};
@@ -13,16 +14,16 @@ use crate::wire::batch::Batch;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A core that sleeps behind the others is woken after this, so that buffers come back.
+/// Interval at which lagging cores are woken, so that their batches can be reclaimed.
 pub(super) const BEHIND_MS: u64 = 5;
 
-/// Batches that every core has passed and that somebody still refers to: beyond this, the oldest are not waited for.
+/// Maximum number of applied batches that are tracked for reuse while still referenced. Beyond it the oldest are not recycled.
 const RETIRED_MAX: usize = 64;
 
-/// The way of answers to a core.
+/// The response ring to one core.
 pub(super) struct Lane {
     ring: SlotProducer<Down>,
-    /// Something is in the ring that the core cannot see yet.
+    /// True if the ring has unpublished responses.
     is_fresh: bool,
 }
 
@@ -33,7 +34,7 @@ impl Lane {
 }
 
 impl Pipeline {
-    /// Hands on what the cores are to hear, as far as their rings have room.
+    /// Moves pending batches and responses into the cores' rings until one is full.
     pub(super) fn hand_out(&mut self, ring: &mut Ring) {
         while let Some(tiding) = self.brain.tiding().cloned() {
             let taken = match tiding {
@@ -52,7 +53,7 @@ impl Pipeline {
         self.show_answers(ring);
     }
 
-    /// A core that sees the batch must see the answers that were given before it.
+    /// Publishes pending responses and then the batch: a core that sees a batch must see all earlier responses.
     fn publish(&mut self, ring: &mut Ring, committed: Arc<Committed>) -> bool {
         self.show_answers(ring);
         let batch = committed.batch().cloned();
@@ -80,7 +81,7 @@ impl Pipeline {
         self.server.cores.iter().enumerate().filter(|(core, _)| *core != self.server.pipeline)
     }
 
-    /// Wakes cores that have a reply to give, or watches, or much to catch up with. The others come by themselves.
+    /// Wakes the cores that owe a client a response, have watches, or lag by more than half the ring.
     fn wake_concerned(&self, ring: &mut Ring, batch: &Batch) {
         if self.server.cores.len() == 1 {
             return;
@@ -100,7 +101,7 @@ impl Pipeline {
         }
     }
 
-    /// Wakes cores that have slept through commits for a while.
+    /// Wakes the cores that have unapplied batches, at most once per `BEHIND_MS`.
     pub(super) fn nudge(&mut self, ring: &mut Ring, now: Now) {
         if now.ms < self.nudge_ms {
             return;
@@ -113,10 +114,10 @@ impl Pipeline {
         }
     }
 
-    /// Buffers of batches that every core has passed go back to the Node.
+    /// Returns the buffers of batches that every core has applied to the sequencer.
     pub(super) fn reclaim(&mut self) {
         let Pipeline { commits, retired, brain, .. } = self;
-        // Every core has passed it, and nobody else holds what it did.
+        // Take the batch only if this is the last reference to its `Committed`.
         commits.reclaim(|committed| retired.extend(Arc::into_inner(committed).and_then(Committed::into_batch)));
         for _ in 0..retired.len() {
             match Arc::try_unwrap(retired.pop_front().expect("counted")) {
@@ -124,7 +125,7 @@ impl Pipeline {
                 Err(batch) => retired.push_back(batch),
             }
         }
-        // What a slow peer still waits for is freed when it has been sent; others do not wait for that.
+        // A batch still queued for a slow peer is freed after it is sent, instead of being recycled.
         let late = retired.len().saturating_sub(RETIRED_MAX);
         retired.drain(..late);
     }

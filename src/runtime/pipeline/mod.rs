@@ -1,6 +1,7 @@
-//! The part of a core's loop around `server::Pipeline`: requests of all shards, messages of other servers and ended writes in;
-//! log writes, messages, committed batches and answers out. Runs on exactly one core.
-//! Refuses to decide: this moves bytes.
+//! I/O driver of `server::Pipeline`. Runs on exactly one core.
+//!
+//! Its inputs are requests from all shards, peer messages and completed log writes. Its outputs are log writes, peer messages, committed
+//! batches and responses.
 
 mod cores;
 mod standing;
@@ -34,12 +35,12 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::{Arc, mpsc};
 
-/// What did not fit into a ring is tried again after this.
+/// Retry interval while a ring is full.
 const RETRY_MS: u64 = 1;
-/// Exit code of a process whose disk has failed. Service managers rely on it.
+/// Exit code after a disk failure. Service managers rely on it.
 pub const EXIT_DISK_FAILED: i32 = 4;
 
-/// The pipeline's ends of the rings, one of each per core, and what it reaches others by.
+/// The pipeline's ends of the rings to and from each core, and its handles to other threads.
 pub struct Ends {
     pub server: Arc<Server>,
     pub commits: CommitProducer<Committed>,
@@ -47,15 +48,15 @@ pub struct Ends {
     pub downs: Vec<SlotProducer<Down>>,
     pub disk: Arc<FileDisk>,
     pub background: Background,
-    /// What handshakes with other servers say of this one: kept up to date here.
+    /// The state that peer handshakes advertise. The pipeline keeps it current.
     pub introduction: Arc<Identity>,
-    /// Told once when clients can be served first, and once when everything is written after a stop.
+    /// Notified once when clients can first be served, and once when the log is flushed at shutdown.
     pub milestones: mpsc::Sender<Milestone>,
     /// Takes each new membership, if it is saved outside the data directory.
     pub membership_file: Option<mpsc::Sender<Members>>,
 }
 
-/// See the module heading.
+/// Feeds the pipeline state machine and carries out its effects.
 pub struct Pipeline {
     server: Arc<Server>,
     brain: server::Pipeline,
@@ -65,30 +66,30 @@ pub struct Pipeline {
     disk: Arc<FileDisk>,
     background: Background,
     milestones: mpsc::Sender<Milestone>,
-    /// Boot and server number, by which origins of this run are told.
+    /// Boot number and server id, which identify transactions that originated in this process.
     identity: (u32, u16),
-    /// Batches that every core has passed and that something else still refers to.
+    /// Batches that every core has applied but that are still referenced.
     retired: VecDeque<Arc<Batch>>,
-    /// By slot.
+    /// Open segment files, indexed by slot.
     segments: Vec<Option<File>>,
-    /// Links with the other servers, once every core has its view of the tree; and links that came before they could be taken.
+    /// Peer links, set once every core has its view of the tree. Links that arrive before that wait in `early`.
     peers: Option<Peers>,
     early: Vec<Link>,
-    /// The servers of the ensemble, as its history has them.
+    /// The membership according to the log.
     members: Option<Members>,
     membership_file: Option<mpsc::Sender<Members>>,
     /// The latest membership, until it is sent to `membership_file`.
     unsaved_members: Option<Members>,
-    /// What handshakes say of this server.
+    /// The state that peer handshakes advertise.
     introduction: Arc<Identity>,
-    /// This server is in no ensemble.
+    /// True for a standalone server.
     alone: bool,
     record: Record,
     nudge_ms: u64,
     settled: bool,
 }
 
-/// What waits for the pipeline's turn.
+/// The pipeline's pending inputs.
 struct Waiting<'a> {
     peers: Option<&'a mut Peers>,
     ups: &'a mut [ByteConsumer],
@@ -100,7 +101,7 @@ impl Arrivals for Waiting<'_> {
     }
 
     fn refuse(&mut self, peer: u16, why: &'static str) {
-        self.peers.as_mut().expect("only a server with peers hears from them").disconnect(peer, why);
+        self.peers.as_mut().expect("a peer event implies peer links").disconnect(peer, why);
     }
 
     fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8])) {
@@ -113,7 +114,7 @@ impl Arrivals for Waiting<'_> {
 }
 
 impl Pipeline {
-    /// `identity`: (boot, server) as in the Node's configuration. `alone`: this server is in no ensemble.
+    /// `identity` is (boot, server id), as in the sequencer's configuration. `alone` is true for a standalone server.
     pub fn new(ends: Ends, brain: server::Pipeline, identity: (u32, u16), alone: bool) -> Pipeline {
         let Ends { server, commits, ups, downs, disk, background, introduction, milestones, membership_file } = ends;
         Pipeline {
@@ -141,9 +142,9 @@ impl Pipeline {
         }
     }
 
-    // ---- the two halves of a turn
+    // ---- the two halves of a loop iteration
 
-    /// First in a turn: log writes that have ended, and what they commit.
+    /// Handles completed log writes and publishes what they commit. Runs first in an iteration.
     pub fn complete_writes(&mut self, ring: &mut Ring, now: Now) {
         while let Some(written) = ring.next_written() {
             let result = if written.errno == 0 { Ok(()) } else { Err(Errno(written.errno)) };
@@ -153,7 +154,7 @@ impl Pipeline {
         self.hand_out(ring);
     }
 
-    /// After this core's requests were read: orders what has come up and starts the next write.
+    /// Orders the submitted requests and starts the next log write. Runs after this core has read its clients' requests.
     pub fn order(&mut self, ring: &mut Ring, now: Now) {
         self.reclaim();
         self.brain.turn(&mut Waiting { peers: self.peers.as_mut(), ups: &mut self.ups }, now);
@@ -180,9 +181,9 @@ impl Pipeline {
                 Effect::TellAll(order) => self.server.post_all(|| Mail::Order(order.clone())),
                 Effect::SetAside => {
                     self.disk.condemn().unwrap_or_else(|error| die(&error));
-                    start_again("the data files are set aside, and everything comes from the other servers");
+                    start_again("the data files will be quarantined and the data fetched from the other servers");
                 }
-                Effect::StartAgain => start_again("the log is whole again"),
+                Effect::StartAgain => start_again("the log has been repaired"),
                 Effect::Fatal(failure) => die(&failure),
             }
         }
@@ -205,21 +206,21 @@ impl Pipeline {
     // ---- links
 
     fn peers(&mut self) -> &mut Peers {
-        self.peers.as_mut().expect("only a server with peers talks to them")
+        self.peers.as_mut().expect("only an ensemble member talks to peers")
     }
 
-    /// The end of an operation on a link.
+    /// Handles the completion of an operation on a peer link.
     pub fn link_event(&mut self, event: Event) {
         self.peers().handle(event);
     }
 
-    /// The list of servers is another one now. Who left keeps its link, and follows for as long as it runs.
+    /// Updates the peer set after a membership change. A removed server keeps its link and follows until it stops.
     fn keep_links_with(&mut self, members: Members) {
         let own = self.identity.1;
         if let Some(peers) = &mut self.peers {
             let others = members.servers().iter().filter(|server| server.id != own).map(PeerAddress::from).collect();
             if let Err(error) = peers.keep(others) {
-                tracing::error!("a thread for links between servers cannot be started: {error}; start this server again");
+                tracing::error!(%error, "cannot start a thread for peer links; restart this server");
             }
         }
         self.unsaved_members = self.membership_file.is_some().then(|| members.clone());
@@ -234,7 +235,7 @@ impl Pipeline {
         }
     }
 
-    /// The end of a turn: what was said to other servers goes out, and the next handshake says what is so now.
+    /// Sends queued peer messages and updates the state that handshakes advertise. Runs last in an iteration.
     fn keep_links(&mut self, ring: &mut Ring, now: Now) {
         let Some(peers) = &mut self.peers else { return };
         let journal = self.brain.journal();
@@ -251,15 +252,15 @@ impl Pipeline {
         peers.tick(ring, now.ms);
     }
 
-    // ---- messages and the wait
+    // ---- control messages and sleeping
 
-    /// When each session expires, wall time.
+    /// Returns each session's id and expiry time in wall-clock ms.
     pub fn session_expiries(&self, now: Now) -> Vec<(i64, i64)> {
         let wall = |at_ms: u64| now.wall_ms + at_ms as i64 - now.ms as i64;
         self.brain.node().session_expiries().map(|(session, at_ms)| (session, wall(at_ms))).collect()
     }
 
-    /// How long the log and the other servers took, and what this server has for all.
+    /// Adds the stats that only the pipeline has to `report`: log and quorum latencies, memory use, queue sizes and peers.
     pub fn report_times(&self, report: &mut CoreReport) {
         report.log = Log { sessions_expired: self.brain.node().sessions_expired(), ..self.brain.timeline().log().clone() };
         report.tree_bytes = self.brain.tree().memory_bytes() as u64;
@@ -269,7 +270,7 @@ impl Pipeline {
         report.linked = self.peers.as_ref().map(Peers::addresses).unwrap_or_default();
     }
 
-    /// A message for the pipeline.
+    /// Handles a control message.
     pub fn mail(&mut self, ring: &mut Ring, mail: PipelineMail, now: Now) {
         match mail {
             PipelineMail::Begin => self.brain.begin(now),
@@ -278,7 +279,7 @@ impl Pipeline {
             PipelineMail::Stop => self.brain.stop(now),
             PipelineMail::Answered => self.brain.answered(now),
             PipelineMail::Swapped => self.brain.swapped(now),
-            // Who has gone away meanwhile needs none.
+            // The requester may be gone.
             PipelineMail::BackupSource(to) => drop(to.send(self.brain.backup_source())),
             PipelineMail::Links(links) => {
                 let mut peers = Peers::new(links);
@@ -296,13 +297,13 @@ impl Pipeline {
         self.carry_out(ring);
     }
 
-    /// Whether requests wait in the rings, or news of peers.
+    /// Returns true if there are requests or peer events that the pipeline can process now.
     pub fn has_news(&self) -> bool {
         let has_requests = || self.brain.admits() && self.ups.iter().any(ByteConsumer::has_news);
         !self.brain.is_busy() && (self.peers.as_ref().is_some_and(Peers::has_news) || has_requests())
     }
 
-    /// How long this core can sleep if nothing happens, in ms.
+    /// Returns how long this core may sleep, in ms.
     pub fn idle_ms(&self, now: Now) -> u64 {
         if self.brain.tiding().is_some() || self.brain.node().has_more() {
             return RETRY_MS;
@@ -313,25 +314,25 @@ impl Pipeline {
         first_ms.saturating_sub(now.ms)
     }
 
-    /// While stopping: says so once when nothing is left to do.
+    /// During shutdown, notifies the main thread once all work has drained.
     pub fn settle(&mut self) {
         if !self.settled && self.brain.is_settled() {
             self.settled = true;
-            // The stopping thread may have given up.
+            // The main thread may have timed out.
             let _ = self.milestones.send(Milestone::Settled);
         }
     }
 }
 
-/// Starts this program again, in the same process.
+/// Re-executes this program in the same process.
 fn start_again(why: &str) -> ! {
-    logging::say(format_args!("{why}: this server starts again"));
+    logging::say(format_args!("restarting: {why}"));
     let error = std::env::current_exe().map(|program| Command::new(program).args(std::env::args_os().skip(1)).exec());
     die(&error.unwrap_or_else(|error| error))
 }
 
-/// A failed disk: nothing that depends on it may be said any more, not even a farewell to clients.
+/// Exits after a disk failure. Nothing more is sent to clients or peers, since it could depend on data that is not durable.
 pub fn die(failure: &dyn Display) -> ! {
-    logging::say_why(format_args!("{failure}. The process ends; nothing acknowledged is lost if the disk keeps what it has confirmed"));
+    logging::say_why(format_args!("{failure}. Exiting; no acknowledged write is lost if the disk retains the data it has synced"));
     std::process::exit(EXIT_DISK_FAILED)
 }

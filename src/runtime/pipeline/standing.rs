@@ -1,5 +1,4 @@
-//! What this server is to the others and to its clients, as it changes: whether it serves, who leads, how long it took.
-//! Refuses to decide any of it: the Node does.
+//! Tracks the role that the sequencer reports: logs changes, times elections, and tells other threads whether clients are served.
 
 use super::Pipeline;
 use crate::admin::{Learner, Mode, Replication};
@@ -11,26 +10,26 @@ use crate::zab::{LearnerFigures, Standing};
 use crate::zookeeper::election::Leader;
 use std::sync::atomic::Ordering;
 
-/// How long nobody leads before the log says why, and how often it says so.
+/// Time without a leader before the reason is logged, and the interval at which it is repeated.
 const EXPLAIN_AFTER_MS: u64 = 3000;
 const EXPLAIN_EVERY_MS: u64 = 30_000;
 
-/// What was last said about it.
+/// The last reported role, and election stats.
 #[derive(Default)]
 pub(super) struct Record {
     said: Option<Standing>,
     started: bool,
-    /// As other threads know it.
+    /// The leader as last published to other threads.
     leader: Option<Leader>,
-    /// Whether there is a leader, this server or another, and since when that has been so.
+    /// True if a leader is established, on this server or another. `since_ms` is the time of the last change.
     is_led: bool,
     since_ms: u64,
-    /// When to say next why nobody leads.
+    /// When to log the no-leader reason next.
     explain_ms: u64,
-    /// From the loss of a leader until the next one served here.
+    /// Durations from losing a leader until serving under the next one.
     elections: Times,
     lookings: u64,
-    /// Since when it catches up, and how long that took before.
+    /// Start of the current synchronization with the leader. `syncs` holds the durations of earlier ones.
     catching_up_ms: Option<u64>,
     syncs: Times,
 }
@@ -51,7 +50,7 @@ impl Record {
 }
 
 impl Pipeline {
-    /// The end of a turn: says what has changed, and lets clients in or not.
+    /// Updates whether clients are served and logs role changes. Runs at the end of an iteration.
     pub(super) fn keep_standing(&mut self, now: Now) {
         let serves = self.brain.node().takes_clients();
         if serves != self.server.is_serving() {
@@ -59,7 +58,7 @@ impl Pipeline {
         }
         if !self.record.started && self.brain.node().has_started() {
             self.record.started = true;
-            // The starting thread waits for this unless it has given up.
+            // The main thread receives this unless startup has failed.
             let _ = self.milestones.send(Milestone::Serving);
         }
         let standing = self.brain.node().standing();
@@ -71,7 +70,7 @@ impl Pipeline {
         }
         if standing == Standing::Looking && now.ms >= self.record.explain_ms && self.record.said == Some(standing) {
             self.record.explain_ms = now.ms + EXPLAIN_EVERY_MS;
-            self.brain.node().obstacle().iter().for_each(|why| tracing::warn!("still no leader: {why}"));
+            self.brain.node().obstacle().iter().for_each(|reason| tracing::warn!(%reason, "still no leader"));
         }
         if self.record.said == Some(standing) {
             return;
@@ -81,10 +80,10 @@ impl Pipeline {
         self.record.count(standing, now.ms);
         match standing {
             Standing::Looking => tracing::info!("looking for a leader"),
-            Standing::Following { leader, serving: false } => tracing::info!("server {leader} calls; catching up with it"),
-            Standing::Following { leader, serving: true } => tracing::info!("following server {leader}"),
-            Standing::Leading { epoch, established: false } => tracing::info!("elected for epoch {epoch}"),
-            Standing::Leading { epoch, established: true } => tracing::info!("leading epoch {epoch}"),
+            Standing::Following { leader, serving: false } => tracing::info!(peer = leader, "synchronizing with the leader"),
+            Standing::Following { leader, serving: true } => tracing::info!(peer = leader, "following the leader"),
+            Standing::Leading { epoch, established: false } => tracing::info!(epoch, "elected leader"),
+            Standing::Leading { epoch, established: true } => tracing::info!(epoch, "leading"),
         }
         let is_led = matches!(standing, Standing::Leading { established: true, .. } | Standing::Following { serving: true, .. });
         if is_led != std::mem::replace(&mut self.record.is_led, is_led) {
@@ -96,21 +95,21 @@ impl Pipeline {
         }
     }
 
-    /// For servers of a ZooKeeper that look for one.
+    /// Publishes the current leader for ZooKeeper learners.
     fn tell_leader(&mut self, standing: Standing) {
         let leader = match standing {
             Standing::Leading { epoch, established: true } => Some(Leader { server: self.identity.1, epoch }),
             Standing::Following { leader, serving: true } => Some(Leader { server: leader, epoch: self.brain.node().committed().epoch() }),
             _ => None,
         };
-        // What was committed before has to be in the rings.
+        // Everything committed before the change must be in the rings first.
         if leader != self.record.leader && self.brain.tiding().is_none() {
             self.record.leader = leader;
             self.server.set_leader(leader);
         }
     }
 
-    /// What operators want to know about a member of an ensemble.
+    /// Returns the replication status, or `None` for a standalone server.
     pub fn replication(&self, now: Now) -> Option<Replication> {
         if self.alone {
             return None;

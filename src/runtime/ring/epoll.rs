@@ -1,7 +1,8 @@
-//! The ring on epoll. A socket is watched from its first operation on, for changes only; each operation is tried when it is asked
-//! for, and again when the kernel says that it can go on. What has ended waits here until it is collected, and nobody sleeps meanwhile.
-//! Log writes are the work of a thread. Memory is only lent to the kernel for the length of a call.
-//! Refuses to look after descriptors: whoever closes one has no operation on it.
+//! The epoll backend of the ring.
+//!
+//! A socket is registered edge-triggered at its first operation. Each operation is attempted when requested and again on readiness.
+//! Completions queue until they are reaped, and the ring does not sleep while any are queued. A thread performs the log writes. The kernel
+//! accesses buffers only during a call. Callers must not close a descriptor that has an operation in flight.
 
 mod writer;
 
@@ -21,24 +22,24 @@ use std::sync::Arc;
 use std::time::Duration;
 use writer::Writer;
 
-/// What an event of the kernel's is about; the first two are also places in [`Epoll::sockets`].
+/// Kinds of epoll event. The first two also index [`Epoll::sockets`].
 const CLIENT: u64 = 0;
 const LINK: u64 = 1;
 const LISTENER: u64 = 2;
 const BELL: u64 = 3;
-/// Connections accepted at once. The others are still there in the next turn.
+/// Maximum number of connections accepted per event. The rest wait for the next iteration.
 const ACCEPTS_MAX: usize = 64;
 
-/// A descriptor of a ring's user.
+/// Borrows a caller's descriptor.
 fn borrow<'a>(fd: RawFd) -> BorrowedFd<'a> {
-    // SAFETY: users keep a descriptor open until the last of its operations has ended, and nothing is tried after that.
+    // SAFETY: callers keep a descriptor open until its last operation has completed, and it is not used after that.
     unsafe { BorrowedFd::borrow_raw(fd) }
 }
 
 enum Receiving {
-    /// Into buffers of the ring, until it ends.
+    /// A multishot receive into the ring's buffers.
     Stream,
-    /// Once.
+    /// A single receive into the caller's buffers.
     Room(Box<Room>),
 }
 
@@ -54,7 +55,7 @@ struct Sending {
 }
 
 impl Sending {
-    /// Hands the kernel as much as it takes. True: that was everything.
+    /// Sends as much as the kernel accepts. Returns true if everything has been sent.
     fn go_on(&mut self, socket: RawFd) -> Result<bool, Errno> {
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
         self.sent += match &self.output {
@@ -80,31 +81,31 @@ impl Sending {
 struct Socket {
     fd: RawFd,
     token: Token,
-    /// False: the kernel has said that there is nothing to read, and will say when that changes.
+    /// False once the socket is drained, until the next readiness event.
     readable: bool,
-    /// The same for room to write.
+    /// False once the send buffer is full, until the next readiness event.
     writable: bool,
-    /// Nothing comes behind what is there, so that no change will be told of.
+    /// The peer has closed or the socket has failed, so no further readiness event will come.
     hung_up: bool,
-    /// In the line of those that are read from.
+    /// True while the socket is in the read queue.
     lined_up: bool,
     receiving: Option<Receiving>,
     sending: Option<Sending>,
 }
 
-/// See the module heading.
+/// A ring that emulates completions on top of epoll.
 pub struct Epoll {
     epoll: OwnedFd,
     bell: Arc<Bell>,
-    /// Of clients and of links, by slot. One whose user is gone stays until the slot is used again.
+    /// Client sockets and peer link sockets, by slot. A closed socket's entry stays until the slot is reused.
     sockets: [Vec<Socket>; 2],
-    /// Sockets with a receive that may bring something, each once.
+    /// Read queue: sockets that have a pending receive and may be readable. Each appears at most once.
     line: VecDeque<u64>,
     ended: VecDeque<Event>,
-    /// The kernel was not asked for news the last time, because there was work already.
+    /// True if the last `enter` skipped `epoll_wait` because work was pending.
     skipped: bool,
     news: Vec<epoll::Event>,
-    /// Receive buffers one behind the other, and which of them are free. The last one used is the first to be used again.
+    /// The receive buffers, contiguous. `free` lists the unused ones, which are reused in LIFO order.
     memory: AlignedBuf,
     buffer_bytes: usize,
     free: Vec<u16>,
@@ -114,7 +115,7 @@ pub struct Epoll {
 impl Epoll {
     pub fn new(bell: Arc<Bell>, buffers: u16, buffer_bytes: u32) -> io::Result<Epoll> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        // Each ring of the bell is a change, whether or not somebody has read the one before it.
+        // Every write to the eventfd triggers an edge, even if the previous one was not read.
         epoll::add(&epoll, borrow(bell.fd()), epoll::EventData::new_u64(BELL << 60), epoll::EventFlags::IN | epoll::EventFlags::ET)?;
         Ok(Epoll {
             epoll,
@@ -137,14 +138,14 @@ impl Epoll {
 
     pub fn wake(&mut self, other: RawFd) {
         let written = rustix::io::write(borrow(other), &1u64.to_ne_bytes());
-        assert_eq!(written, Ok(8), "a bell takes its eight bytes");
+        assert_eq!(written, Ok(8), "cannot write to the eventfd");
     }
 
-    // ---- clients that come
+    // ---- accepting
 
     pub fn accept(&mut self, listener: RawFd) {
         let fd = borrow(listener);
-        // Several cores accept here: one of them is woken, and another one may have been faster.
+        // Several cores accept on this listener. One is woken, but another may take the connection first.
         let flags = epoll::EventFlags::IN | epoll::EventFlags::EXCLUSIVE;
         let data = epoll::EventData::new_u64(LISTENER << 60 | listener as u64);
         let armed = rustix::io::ioctl_fionbio(fd, true).and_then(|()| epoll::add(&self.epoll, fd, data, flags));
@@ -158,7 +159,7 @@ impl Epoll {
     }
 
     fn end_accept(&mut self, listener: RawFd, errno: i32) {
-        // It fails only if accepting had ended before, which was told then.
+        // This fails only if accepting has already ended, which was reported then.
         if epoll::delete(&self.epoll, borrow(listener)).is_ok() {
             self.ended.push_back(Event::AcceptEnded { listener, errno });
         }
@@ -177,7 +178,7 @@ impl Epoll {
 
     // ---- sockets
 
-    /// The socket of an operation, watched from now on.
+    /// Returns the socket of an operation, registering it with epoll on first use.
     fn watch(&mut self, kind: u64, fd: RawFd, token: Token) -> Result<&mut Socket, Errno> {
         let (sockets, slot, token) = (&mut self.sockets[kind as usize], token.slot as usize, Token::of(token.data(kind)));
         if sockets.get(slot).is_none_or(|socket| socket.token != token) {
@@ -193,7 +194,7 @@ impl Epoll {
                 receiving: None,
                 sending: None,
             };
-            // Slots are taken from the lowest, but not always used in that order.
+            // Slots are allocated lowest first, but their first operations may come in any order.
             while sockets.len() <= slot {
                 sockets.push(new(-1, Token { slot: u32::MAX, generation: 0 }));
             }
@@ -229,7 +230,7 @@ impl Epoll {
         }
     }
 
-    /// Lets the socket be read from, if somebody wants to and there may be something.
+    /// Adds the socket to the read queue if it has a pending receive and may be readable.
     fn line_up(&mut self, data: u64) {
         let socket = &mut self.sockets[(data >> 60) as usize][data as u32 as usize];
         if socket.readable && socket.receiving.is_some() && !std::mem::replace(&mut socket.lined_up, true) {
@@ -283,9 +284,9 @@ impl Epoll {
         self.free.push(data.buffer);
     }
 
-    // ---- the wait and what it brings
+    // ---- waiting and completions
 
-    /// Work that is there is not kept waiting, not even for the kernel's news, which in turn wait for one turn at most.
+    /// Polls for readiness. While work is pending it does not block, and it skips every other `epoll_wait`.
     pub fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
         let idle = self.ended.is_empty() && self.line.is_empty();
         self.skipped = !idle && !self.skipped;
@@ -304,7 +305,7 @@ impl Epoll {
         Ok(())
     }
 
-    /// The kernel says that something has changed.
+    /// Handles one readiness event.
     fn hear(&mut self, data: u64, flags: epoll::EventFlags) {
         match data >> 60 {
             BELL => return self.ended.push_back(Event::Bell),
@@ -313,7 +314,7 @@ impl Epoll {
         }
         let socket = &mut self.sockets[(data >> 60) as usize][data as u32 as usize];
         if socket.token != Token::of(data) {
-            // Of a connection that is gone, while somebody else still holds its descriptor.
+            // A stale event of a closed connection whose descriptor is still open elsewhere.
             return;
         }
         socket.hung_up |= flags.intersects(epoll::EventFlags::RDHUP | epoll::EventFlags::HUP | epoll::EventFlags::ERR);
@@ -324,7 +325,7 @@ impl Epoll {
         self.line_up(data);
     }
 
-    /// What has ended first, then one piece of what each socket has.
+    /// Collects the queued completions, then reads once from each socket in the read queue.
     pub fn reap(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         let room = EVENTS_MAX.saturating_sub(events.len());
         events.extend(self.ended.drain(..self.ended.len().min(room)));
@@ -356,7 +357,7 @@ impl Receiving {
 }
 
 impl Socket {
-    /// Goes on with the send, if there is one and the kernel has room.
+    /// Continues the pending send, if there is one and the socket is writable.
     fn go_on_sending(&mut self) -> Option<Event> {
         let sending = self.sending.as_mut().filter(|_| self.writable)?;
         let errno = match retried(|| sending.go_on(self.fd)) {
@@ -370,7 +371,7 @@ impl Socket {
         self.sending.take().map(|sending| sending.ended(self.token, errno))
     }
 
-    /// Receives what is there, if somebody still wants it: into `memory`, which is that `buffer`, or into a room.
+    /// Performs the pending receive, if any: into `memory`, which is ring buffer `buffer`, or into the caller's buffers.
     fn read(&mut self, buffer: u16, memory: &mut [u8]) -> Option<Event> {
         let (result, room) = match self.receiving.as_mut()? {
             Receiving::Stream => {
@@ -385,7 +386,7 @@ impl Socket {
                 (retried(receive).map(|message| message.bytes), bytes)
             }
         };
-        // Less than there was room for: that was all, and the kernel tells when more comes, unless that was told already.
+        // A short read has drained the socket, so wait for the next edge. After a hang-up there is none: read on until end of stream.
         self.readable = self.hung_up || result == Ok(room);
         match (result, &self.receiving) {
             (Err(Errno::AGAIN), _) => {
@@ -403,7 +404,7 @@ impl Socket {
     }
 }
 
-/// A signal is no reason to stop.
+/// Retries `call` on EINTR.
 fn retried<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
     loop {
         match call() {

@@ -1,5 +1,4 @@
-//! Tests of the ring against the kernel: an echo server on loopback, buffers running out, cancelling, wake-ups, log writes.
-//! Refuses to test what the kernel does by itself.
+//! Tests of the ring against the kernel: an echo server on loopback, buffer exhaustion, cancellation, wake-ups and log writes.
 
 use super::*;
 use crate::wire::aligned::AlignedBuf;
@@ -15,7 +14,7 @@ fn ring(host: Host, buffers: u16, bytes: u32) -> Ring {
     Ring::new(host, Arc::new(Bell::new().unwrap()), buffers, bytes).unwrap()
 }
 
-/// Each of the tests is there twice.
+/// Runs each test on both backends.
 macro_rules! on_each_host {
     ($($test:ident)*) => {
         mod uring { $(#[test] fn $test() { super::$test(crate::runtime::ring::Host::Uring) })* }
@@ -33,12 +32,12 @@ on_each_host! {
     a_failed_log_write_carries_its_errno
 }
 
-/// Turns until an event comes for which `f` has an answer.
+/// Polls the ring until `f` returns `Some` for an event.
 fn until<R>(ring: &mut Ring, mut f: impl FnMut(&mut Ring, Event) -> Option<R>) -> R {
     let deadline = Instant::now() + WAIT;
     let mut events = Vec::new();
     loop {
-        assert!(Instant::now() < deadline, "nothing more happened");
+        assert!(Instant::now() < deadline, "timed out waiting for an event");
         ring.enter(Some(Duration::from_millis(100))).unwrap();
         ring.reap(&mut events).unwrap();
         for event in events.drain(..) {
@@ -59,7 +58,7 @@ fn token(slot: u32) -> Token {
     Token { slot, generation: 3 }
 }
 
-/// Echoes until `conns` connections have ended. One send at a time per connection; what arrives meanwhile waits.
+/// Echoes until `conns` connections have ended. Each has one send in flight and buffers what arrives meanwhile.
 fn echo(ring: &mut Ring, listener: &TcpListener, conns: usize) {
     ring.accept(listener.as_raw_fd());
     let mut sockets: Vec<(OwnedFd, Vec<u8>, bool)> = Vec::new();

@@ -1,5 +1,7 @@
-//! The ring on io_uring. It owns every buffer that the kernel may touch, from the submission to the completion, so that its
-//! users need no `unsafe`. An operation's `user_data` is its token with what it is.
+//! The io_uring backend of the ring.
+//!
+//! It owns every buffer that the kernel may access, from submission to completion, so that callers need no `unsafe`. An operation's
+//! `user_data` holds its kind and its token or slot.
 
 mod provided;
 mod vectored;
@@ -16,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use vectored::Vectored;
 
-/// Operations queued between two enters, at most; more are submitted early.
+/// Size of the submission queue. A full queue is submitted early.
 const SQ_ENTRIES: u32 = 512;
-/// Completions that can wait; beyond this the kernel keeps them aside.
+/// Size of the completion queue. The kernel buffers any overflow.
 const CQ_ENTRIES: u32 = 4096;
 /// The buffer group of the provided receive buffers.
 const RECEIVE_GROUP: u16 = 0;
@@ -46,7 +48,7 @@ struct Writing {
     frame: Frame,
 }
 
-/// See the module heading. Made, used and dropped on one thread.
+/// A ring backed by io_uring. It must be created, used and dropped on one thread.
 pub struct Uring {
     uring: IoUring,
     provided: Provided,
@@ -55,7 +57,7 @@ pub struct Uring {
     sends_in_flight: usize,
     writes: [Option<Writing>; WRITES_MAX],
     written: Vec<Written>,
-    /// Slots whose send took only a part.
+    /// Slots whose send was partial and must be resubmitted.
     short_sends: Vec<u32>,
     vectored: Vectored,
     bell: Arc<Bell>,
@@ -64,7 +66,7 @@ pub struct Uring {
 }
 
 impl Uring {
-    /// A ring for the calling thread, listening to `bell`, with `buffers` receive buffers of `buffer_bytes` each.
+    /// Creates a ring for the calling thread that is woken by `bell` and has `buffers` receive buffers of `buffer_bytes` each.
     pub fn new(bell: Arc<Bell>, buffers: u16, buffer_bytes: u32) -> io::Result<Uring> {
         let uring = Uring::builder().build(SQ_ENTRIES)?;
         let provided = Provided::register(&uring, RECEIVE_GROUP, buffers, buffer_bytes)?;
@@ -85,25 +87,25 @@ impl Uring {
         Ok(ring)
     }
 
-    /// The set-up that this ring needs; the start-up probe tries the same.
+    /// Returns the io_uring configuration, which the startup probe also uses.
     pub fn builder() -> io_uring::Builder {
         let mut builder = IoUring::builder();
         builder.setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag().setup_cqsize(CQ_ENTRIES).dontfork();
         builder
     }
 
-    /// What other rings wake this one by.
+    /// Returns the descriptor through which other rings wake this one.
     pub fn fd(&self) -> RawFd {
         self.uring.as_raw_fd()
     }
 
     // ---- operations
 
-    /// Queues an operation. Every caller in this file makes sure that the memory it names outlives it.
+    /// Queues an operation. The caller must keep the memory that it references alive until it completes.
     fn push(&mut self, entry: &squeue::Entry) {
         // SAFETY: buffers named by entries are owned by `self` and released only at their completion, see each caller.
         while unsafe { self.uring.submission().push(entry) }.is_err() {
-            self.enter(None).expect("io_uring takes submissions");
+            self.enter(None).expect("cannot submit to io_uring");
         }
     }
 
@@ -155,7 +157,7 @@ impl Uring {
     pub fn write(&mut self, op: u64, target: Target, frame: Frame) {
         let slot = self.writes.iter().position(Option::is_none).expect("at most WRITES_MAX log writes in flight");
         let bytes = frame.bytes();
-        // The frame is kept in `writes` until the completion, and its bytes are an allocation of their own.
+        // The frame is kept in `writes` until the completion, and its bytes are a separate allocation that does not move.
         let entry = opcode::Write::new(Fd(target.file), bytes.as_ptr(), bytes.len() as u32)
             .offset(target.offset)
             .rw_flags(if target.dsync { libc::RWF_DSYNC } else { 0 })
@@ -175,7 +177,7 @@ impl Uring {
             return;
         }
         let into: *mut u64 = &mut *self.bell_count;
-        // The count is a box of its own, kept until the ring is gone.
+        // The counter is boxed and lives as long as the ring.
         let entry = opcode::Read::new(Fd(self.bell.fd()), into.cast(), 8).build();
         self.push(&entry.user_data(BELL << 60));
     }
@@ -194,7 +196,7 @@ impl Uring {
         self.provided.give_back(data);
     }
 
-    // ---- the wait and what it brings
+    // ---- waiting and completions
 
     pub fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
         self.provided.publish();
@@ -218,9 +220,9 @@ impl Uring {
         }
     }
 
-    /// The kernel may have more deferred than one enter delivers, so this
-    /// enters again, without waiting, as long as it says so and keeps delivering: the flag can outlive the work, when it is
-    /// set by another thread just after this one has taken the work.
+    /// Collects completions. The kernel may have deferred more task work than one enter delivers, so this re-enters without waiting while
+    /// the task-run flag is set. It stops when an enter delivers nothing: the flag can be stale if another thread set it just after this
+    /// one ran the work.
     pub fn reap(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         self.collect(events);
         while events.len() < EVENTS_MAX && self.uring.submission().taskrun() {
@@ -232,7 +234,7 @@ impl Uring {
         Ok(())
     }
 
-    /// Takes what stands in the completion queue; returns how many completions that were.
+    /// Drains the completion queue and returns the number of completions.
     fn collect(&mut self, events: &mut Vec<Event>) -> usize {
         let mut count = 0;
         while events.len() < EVENTS_MAX {
@@ -263,7 +265,7 @@ impl Uring {
             LINK_RECEIVE => Some(self.link_received(data as u32 as usize, result)),
             ACCEPT if result < 0 => Some(Event::AcceptEnded { listener: data as u32 as RawFd, errno: -result }),
             ACCEPT => {
-                // SAFETY: a descriptor that the kernel has just made for this accept and that nobody else knows.
+                // SAFETY: the kernel has just created this descriptor for this accept, so it has no other owner.
                 let socket = unsafe { OwnedFd::from_raw_fd(result) };
                 Some(Event::Accepted { listener: data as u32 as RawFd, socket, more: cqueue::more(entry.flags()) })
             }
@@ -285,7 +287,7 @@ impl Uring {
         match cqueue::buffer_select(entry.flags()) {
             Some(buffer) if result > 0 => Event::Received { token, data: self.provided.filled(buffer, result as u32), more },
             used => {
-                // The end of the stream may come with a buffer that holds nothing.
+                // The end of the stream may come with an empty buffer.
                 if let Some(buffer) = used {
                     let empty = self.provided.filled(buffer, 0);
                     self.provided.give_back(empty);
@@ -293,7 +295,7 @@ impl Uring {
                 if result == -libc::ENOBUFS {
                     self.provided.ran_out();
                 }
-                assert!(!more, "a receive that brings nothing has ended");
+                assert!(!more, "a receive without data must be final");
                 Event::ReceiveEnded { token, errno: -result.min(0) }
             }
         }
@@ -323,7 +325,7 @@ impl Uring {
 }
 
 impl Uring {
-    /// Sends that took a part and were not started again are not with the kernel.
+    /// Drops partial sends that were not resubmitted. The kernel does not hold their buffers.
     fn give_up_short_sends(&mut self) {
         for slot in std::mem::take(&mut self.short_sends) {
             self.sends[slot as usize] = None;
@@ -332,7 +334,7 @@ impl Uring {
         self.vectored.give_up_short_sends();
     }
 
-    /// Memory that the kernel may still touch is never freed.
+    /// Leaks the memory that the kernel may still access.
     fn leak_buffers(&mut self) {
         std::mem::forget(std::mem::take(&mut self.sends));
         std::mem::forget(std::mem::replace(&mut self.writes, [const { None }; WRITES_MAX]));
@@ -343,7 +345,7 @@ impl Uring {
 }
 
 impl Drop for Uring {
-    /// The kernel must be done with every buffer before its memory goes: cancel everything, then wait for the ends.
+    /// Cancels all operations and waits for their completions, because the kernel must be done with a buffer before it is freed.
     fn drop(&mut self) {
         let mut events = Vec::new();
         let second = Duration::from_secs(1);

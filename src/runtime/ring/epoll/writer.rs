@@ -1,5 +1,7 @@
-//! Log writes on a thread, one after the other. The end of a write is told when its bytes are on the medium and its frame is let go.
-//! Refuses to go on after the ring: what was given to it before is written, then the thread ends.
+//! Performs log writes sequentially on a thread, for the epoll backend.
+//!
+//! A write is reported complete once its bytes are on stable storage and its frame is released. Dropping the writer finishes the queued
+//! writes and joins the thread.
 
 use super::{Target, Written, borrow, retried};
 use crate::log::Frame;
@@ -11,7 +13,7 @@ use std::thread::JoinHandle;
 
 type Job = (u64, Target, Frame);
 
-/// See the module heading. Only the core that has the pipeline writes: the thread starts with the first write.
+/// Handle to the log writer thread. The thread starts with the first write, because only the pipeline core writes.
 pub struct Writer {
     thread: Option<(mpsc::Sender<Job>, JoinHandle<()>)>,
     ends: mpsc::Sender<Written>,
@@ -20,7 +22,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// `bell` is rung after each write.
+    /// `bell` is signalled after each write.
     pub fn new(bell: Arc<Bell>) -> Writer {
         let (ends, written) = mpsc::channel();
         Writer { thread: None, ends, written, bell }
@@ -31,15 +33,15 @@ impl Writer {
             match self.start() {
                 Ok(thread) => self.thread = Some(thread),
                 Err(error) => {
-                    tracing::error!("the thread that writes the log cannot be started: {error}");
+                    tracing::error!(%error, "cannot start the log writer thread");
                     let errno = error.raw_os_error().unwrap_or(libc::EAGAIN);
-                    self.ends.send(Written { op, errno }).expect("the other end is in here");
+                    self.ends.send(Written { op, errno }).expect("`self` holds the receiver");
                     return self.bell.ring();
                 }
             }
         }
         let (jobs, _) = self.thread.as_ref().expect("started above");
-        jobs.send((op, target, frame)).expect("the thread ends after this end");
+        jobs.send((op, target, frame)).expect("the thread outlives its job sender");
     }
 
     pub fn next_written(&mut self) -> Option<Written> {
@@ -50,9 +52,9 @@ impl Writer {
         let (jobs, waiting) = mpsc::channel::<Job>();
         let (ends, bell) = (self.ends.clone(), self.bell.clone());
         let run = move || {
-            // It would inherit the one core of the thread that has started it, which has better things to do.
+            // Undo the inherited pinning, so that this thread does not compete with the pipeline core.
             if let Err(error) = sys::stay_on(&sys::allowed_cpus()) {
-                tracing::warn!("the thread that writes the log stays on one core: {error}");
+                tracing::warn!(%error, "cannot unpin the log writer thread");
             }
             for (op, target, frame) in waiting {
                 let written = write(target, &frame);
@@ -77,7 +79,7 @@ impl Drop for Writer {
     fn drop(&mut self) {
         if let Some((jobs, thread)) = self.thread.take() {
             drop(jobs);
-            // Should it have panicked, it has said so.
+            // A panic in the thread has already been printed.
             let _ = thread.join();
         }
     }

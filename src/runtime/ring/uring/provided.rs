@@ -1,6 +1,8 @@
-//! The receive buffers of one ring: a pool that the kernel takes from when bytes arrive, so that idle connections cost no
-//! memory. A buffer that came back filled is given back in the same turn. The kernel uses all that it has in turn, so it gets a few
-//! at first, and more whenever it has run out: the others take no memory. Refuses to lend more than one turn ahead.
+//! The pool of provided receive buffers of one io_uring.
+//!
+//! The kernel picks a buffer when bytes arrive, so idle connections use no memory. A filled buffer is returned in the same loop iteration.
+//! The kernel cycles through all buffers it has, so it starts with a few and gets more whenever it runs out; the rest stay untouched and
+//! use no physical memory.
 
 use crate::runtime::ring::Filled;
 use crate::wire::aligned::AlignedBuf;
@@ -10,19 +12,19 @@ use std::io;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Buffers that the kernel has at first.
+/// Number of buffers that the kernel starts with.
 const OFFERED_MIN: u16 = 16;
 
-/// See the module heading.
+/// A registered buffer ring and its buffers.
 pub struct Provided {
     /// The ring shared with the kernel: `count` entries of 16 bytes, the tail inside the first.
     entries: NonNull<BufRingEntry>,
-    /// `count` buffers one behind the other.
+    /// `count` contiguous buffers.
     data: NonNull<u8>,
-    /// What the pointers point into. None: leaked.
+    /// The allocations behind the pointers; `None` once leaked.
     memory: Option<(AlignedBuf, AlignedBuf)>,
     count: u16,
-    /// So many of them are in use, and whether those were too few since the last `publish`.
+    /// Number of buffers in circulation. `ran_out` is true if they were too few since the last `publish`.
     offered: u16,
     ran_out: bool,
     buffer_bytes: u32,
@@ -54,7 +56,7 @@ impl Provided {
         Ok(provided)
     }
 
-    /// Takes so many more buffers into use, if there are any.
+    /// Puts up to `more` unused buffers into circulation.
     fn offer(&mut self, more: u16) {
         for _ in 0..more.min(self.count - self.offered) {
             let unused = self.filled(self.offered, 0);
@@ -63,25 +65,25 @@ impl Provided {
         }
     }
 
-    /// A receive has ended for want of a buffer.
+    /// Records that a receive failed for lack of a buffer.
     pub fn ran_out(&mut self) {
         self.ran_out = true;
     }
 
-    /// The kernel has filled `buffer` with `len` bytes.
+    /// Records that the kernel has filled `buffer` with `len` bytes.
     pub fn filled(&mut self, buffer: u16, len: u32) -> Filled {
-        assert!(buffer < self.count && len <= self.buffer_bytes, "the kernel returns what it was given");
+        assert!(buffer < self.count && len <= self.buffer_bytes, "the kernel returned an invalid buffer id or length");
         self.lent += 1;
         Filled { buffer, len }
     }
 
     pub fn bytes(&self, data: &Filled) -> &[u8] {
         let start = usize::from(data.buffer) * self.buffer_bytes as usize;
-        // SAFETY: inside `data`; the kernel has left this buffer and does not get it back before the `Filled` is consumed.
+        // SAFETY: the range is inside `data`; the kernel is done with this buffer and does not get it back until `Filled` is consumed.
         unsafe { std::slice::from_raw_parts(self.data.as_ptr().add(start), data.len as usize) }
     }
 
-    /// The same bytes, to be decrypted in their place.
+    /// Returns the bytes mutably, for in-place decryption.
     pub fn bytes_mut(&mut self, data: &mut Filled) -> &mut [u8] {
         let start = usize::from(data.buffer) * self.buffer_bytes as usize;
         // SAFETY: as above, and there is one `Filled` for each buffer, which is borrowed as long as the bytes are.
@@ -92,8 +94,8 @@ impl Provided {
     pub fn give_back(&mut self, data: Filled) {
         let address = self.data.addr().get() + usize::from(data.buffer) * self.buffer_bytes as usize;
         let at = usize::from(self.tail & (self.count - 1));
-        // SAFETY: an entry of the ring's memory, beyond the published tail, which the kernel does not read. The tail of the
-        // whole ring stands in the last two bytes of the first entry and is left alone by these three stores.
+        // SAFETY: this entry is in the ring's memory and beyond the published tail, so the kernel does not read it. The ring's tail
+        // occupies the last two bytes of the first entry, which these three stores do not touch.
         let entry = unsafe { self.entries.add(at).as_mut() };
         entry.set_addr(address as u64);
         entry.set_len(self.buffer_bytes);
@@ -102,7 +104,7 @@ impl Provided {
         self.lent -= 1;
     }
 
-    /// Lets the kernel see what was given back.
+    /// Makes the returned buffers visible to the kernel.
     pub fn publish(&mut self) {
         if std::mem::take(&mut self.ran_out) {
             self.offer(self.offered);
@@ -113,13 +115,13 @@ impl Provided {
         unsafe { AtomicU16::from_ptr(tail.cast_mut()) }.store(self.tail, Ordering::Release);
     }
 
-    /// Buffers that came back filled and were not given back yet.
+    /// Returns the number of filled buffers not yet returned.
     #[cfg(test)]
     pub fn lent(&self) -> u16 {
         self.lent
     }
 
-    /// Never frees the memory: the kernel may still write to it.
+    /// Leaks the memory, because the kernel may still write to it.
     pub fn leak(&mut self) {
         std::mem::forget(self.memory.take());
     }

@@ -1,6 +1,7 @@
-//! Sends and receives of links between servers: several pieces of memory in one operation, so that a batch goes out of the
-//! buffer that the log was written from, and into the one that it will be written from. The ring owns every piece from the
-//! submission to the completion. Refuses to order operations: one of each kind per socket, its user sees to that.
+//! Vectored sends and receives on peer links, so that a batch is sent from and received into the buffer used for its log write.
+//!
+//! The ring owns every buffer from submission to completion. Operations are not ordered: the caller must keep at most one send and one
+//! receive in flight per socket.
 
 use super::{LINK_RECEIVE, LINK_SEND, Uring};
 use crate::peer::Room;
@@ -16,7 +17,7 @@ struct Sending {
     pieces: Vec<Piece>,
     sent: usize,
     bytes: usize,
-    /// What the kernel reads to find the pieces: both live in this box until the completion.
+    /// The kernel reads `vectors` and `header`, so both stay in this box until the completion.
     vectors: Vec<libc::iovec>,
     header: libc::msghdr,
 }
@@ -27,12 +28,12 @@ struct Receiving {
     vectors: [libc::iovec; 3],
 }
 
-/// Operations under way.
+/// The vectored operations in flight.
 #[derive(Default)]
 pub(super) struct Vectored {
     sends: Slab<Box<Sending>>,
     receives: Slab<Box<Receiving>>,
-    /// Sends that took only a part.
+    /// Partial sends that must be resubmitted.
     short: Vec<usize>,
 }
 
@@ -41,7 +42,7 @@ fn vector(bytes: &[u8]) -> libc::iovec {
 }
 
 impl Sending {
-    /// Points at what is not sent yet.
+    /// Points the iovecs at the unsent bytes.
     fn aim(&mut self) {
         let mut skip = self.sent;
         self.vectors.clear();
@@ -63,14 +64,14 @@ impl Vectored {
         self.sends.is_empty() && self.receives.is_empty()
     }
 
-    /// Sends that took a part and were not started again are not with the kernel.
+    /// Drops partial sends that were not resubmitted. The kernel does not hold their buffers.
     pub(super) fn give_up_short_sends(&mut self) {
         for index in std::mem::take(&mut self.short) {
             self.sends.remove(index);
         }
     }
 
-    /// Memory that the kernel may still touch is never freed.
+    /// Leaks the memory that the kernel may still access.
     pub(super) fn leak(&mut self) {
         std::mem::forget(std::mem::take(self));
     }
@@ -79,7 +80,7 @@ impl Vectored {
 impl Uring {
     pub fn link_send(&mut self, socket: RawFd, token: Token, pieces: Vec<Piece>) {
         let bytes = pieces.iter().map(|piece| piece.bytes().len()).sum();
-        // SAFETY: a plain structure of integers and pointers, for which all zeros is a value.
+        // SAFETY: `msghdr` consists of integers and pointers, so all zeros is valid.
         let header = unsafe { std::mem::zeroed() };
         let sending = Box::new(Sending { token, socket, pieces, sent: 0, bytes, vectors: Vec::new(), header });
         let index = self.vectored.sends.insert(sending);
@@ -122,7 +123,7 @@ impl Uring {
         Event::LinkReceived { token, room, bytes: result.max(0) as usize, errno: -result.min(0) }
     }
 
-    /// Goes on with sends that took only a part.
+    /// Resubmits partial sends.
     pub(super) fn continue_link_sends(&mut self) {
         for index in std::mem::take(&mut self.vectored.short) {
             self.push_link_send(index);
