@@ -124,14 +124,14 @@ impl Ghost {
     /// A server finds that another one made no sense; honest servers always do (A9).
     pub fn complains(&mut self, server: u16, of: u16, why: &str) {
         let excused = [
-            "its snapshot is older than what is committed here",
-            "its snapshot could not be stored",
-            "catching up with it gets nowhere",
-            "it confirms nothing of what it is sent",
+            "peer's snapshot is older than the local commit zxid",
+            "cannot store the peer's snapshot",
+            "sync with the peer stalled",
+            "peer stopped acknowledging batches",
             // Behind a slow disk its requests of an earlier try to follow may still wait.
             "it forwards more than a leader holds for it",
             // It said hello before the others went over.
-            "its release is older than what this ensemble uses",
+            "peer does not support the ensemble's protocol version",
         ];
         assert!(excused.contains(&why), "A9: server {server} complains of server {of}: {why}");
     }

@@ -1,6 +1,5 @@
-//! Looking for a leader, and standing for it. The pre-vote round asks without promising anything, so a server that nobody
-//! misses disturbs nobody; then one durable promise per epoch decides. Of equals the one with the highest id goes first.
-//! Refuses to stand while the disk owes an answer: what is told must be on the medium.
+//! Leader election. A pre-vote round promises nothing, so an isolated server cannot disrupt a live leader; then one durable promise per
+//! epoch decides. Among equal logs the highest id goes first. A server campaigns only when its log and promise are durable.
 
 use super::message::{Message, Term};
 use super::{Change, Effect, Role, Zab};
@@ -10,45 +9,45 @@ use crate::wire::batch::Position;
 use crate::wire::zxid::Zxid;
 use std::collections::BTreeMap;
 
-/// So many elections may have been held while this server was not there.
+/// Maximum number of elections assumed to have been held while this server was down.
 const EPOCHS_MISSED_MAX: u64 = 1 << 20;
 
-/// How far epochs can have got: a broken or hostile peer cannot use them up. Who was away for longer is late, not lost.
+/// Bounds the epochs that peers may claim, so that a faulty peer cannot exhaust them. The bound grows with time.
 pub(super) struct Pace {
-    /// What was promised at the start of this server, and when that was.
+    /// The epoch promised at startup.
     pub from: u32,
     pub since_ms: u64,
 }
 
 impl Pace {
-    /// Whether there can be such an epoch by now: no more than one election is held per heartbeat.
+    /// Whether `epoch` is reachable by now, at one election per heartbeat.
     pub fn allows(&self, epoch: u32, now_ms: u64, heartbeat_ms: u64) -> bool {
         let held = now_ms.saturating_sub(self.since_ms) / heartbeat_ms.max(1);
         epoch < u32::MAX && u64::from(epoch) <= u64::from(self.from) + EPOCHS_MISSED_MAX + held
     }
 }
 
-/// A server that was voted out while it stood for election has promised an epoch or a few beyond the leader's, and follows again when the leader
-/// goes on to a later one. Whoever else has no vote has promised none: it cannot use epochs up.
+/// How far a non-voter's promise may be ahead of the leader's epoch. A candidate that was removed from the voters can follow again only
+/// after the leader moves to a later epoch. The limit keeps non-voters from exhausting epochs.
 const STOOD_IN_VAIN_MAX: u32 = 16;
 
-/// Who stands after others does so a fifth of a heartbeat after the one before: by then that one has its votes, or is not there.
+/// Candidates campaign a fifth of a heartbeat apart, which is long enough for the previous one to collect its votes.
 const TURNS_PER_HEARTBEAT: u64 = 5;
 
-/// A NewEpoch.
+/// The contents of a `NewEpoch` message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Call {
     pub epoch: u32,
     pub term: Term,
     pub cluster: u128,
     pub last: Position,
-    /// The version of the caller's list of servers.
+    /// The sender's membership version.
     pub members: Zxid,
-    /// That the epoch uses.
+    /// The protocol version of the epoch.
     pub version: u16,
 }
 
-/// What a peer said to our pre-vote.
+/// A peer's response to our pre-vote.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reply {
     pub granted: bool,
@@ -64,18 +63,18 @@ pub(super) struct Reply {
 pub(super) struct Vote {
     pub attempt: u64,
     pub member: bool,
-    /// Of the voter's disk.
+    /// The voter's disk id.
     pub incarnation: u128,
     pub table: Vec<Position>,
 }
 
 pub(super) struct Looking {
-    /// When to ask (again); the end of time: never.
+    /// Time of the next pre-vote round; `u64::MAX` for never.
     pub fire_ms: u64,
     asked_ms: Option<u64>,
     round: u64,
     replies: BTreeMap<u16, Reply>,
-    /// Of the round before, for people: those of this one may still be on their way.
+    /// Responses from the previous round, for status reports: the current round may be incomplete.
     answered: BTreeMap<u16, Reply>,
 }
 
@@ -84,13 +83,13 @@ impl Looking {
         Looking { fire_ms, asked_ms: None, round: 0, replies: BTreeMap::new(), answered: BTreeMap::new() }
     }
 
-    /// Never asks.
+    /// Returns a state that never starts a pre-vote.
     pub fn retired() -> Looking {
         Looking::new(u64::MAX)
     }
 }
 
-/// To whom a pre-vote was given: for as long as a heartbeat nobody else gets one who has no more and goes no earlier.
+/// A granted pre-vote. For one heartbeat, only a candidate with a longer log or a higher priority gets another.
 pub(super) struct Loan {
     to: (Zxid, u16),
     until_ms: u64,
@@ -99,33 +98,33 @@ pub(super) struct Loan {
 pub(super) struct Candidate {
     pub epoch: u32,
     term: Term,
-    /// It leads already, since this epoch, and only wants the next one.
+    /// Set if this server has led since that epoch and is only renewing its epoch.
     pub renews: Option<u32>,
-    /// Whose promise is on the medium, with what they have.
+    /// Votes received so far. Each is durable on its voter.
     granted: BTreeMap<u16, Vote>,
     called: bool,
-    /// When to call again those who have not answered, and when to give up.
+    /// Time at which to resend the vote request to voters that have not responded.
     pub next_ms: u64,
     pub until_ms: u64,
 }
 
 impl Zab {
-    /// Whether this server has a vote.
+    /// Whether this server is a voter.
     pub fn is_voter(&self) -> bool {
         self.electorate.is_voter(self.me())
     }
 
-    /// Whether there is no history here.
+    /// Whether this server has no history.
     pub(super) fn is_empty(&self) -> bool {
         self.appended().zxid == Zxid::ZERO
     }
 
-    /// Whether this server may take part in the first epoch of an ensemble although not everybody is there.
+    /// Whether this server may bootstrap an ensemble with only a majority present.
     fn may_found(&self) -> bool {
         (self.founds || mutant!(FoundsUnasked)) && self.is_empty() && !self.knows_of_history()
     }
 
-    /// What an operator can do about there being no leader, as far as this server knows.
+    /// Explains to an operator why there is no leader, if this server knows.
     pub fn obstacle(&self) -> Option<String> {
         if let Role::Mending(mending) = &self.role {
             return Some(mending.to_string());
@@ -138,7 +137,7 @@ impl Zab {
         let silent = (0..=u16::from(u8::MAX)).filter(|server| self.electorate.is_voter(*server) && !replies.contains_key(server));
         let silent = silent.map(|server| server.to_string()).collect::<Vec<_>>().join(", ");
         if !self.electorate.is_quorum(|server| replies.contains_key(&server)) {
-            return Some(format!("too few of the servers that vote answer; not heard from: {silent}"));
+            return Some(format!("too few voters are responding; no response from: {silent}"));
         }
         let is_blank = replies.values().all(|reply| reply.last.zxid == Zxid::ZERO);
         if is_blank && self.is_empty() && !silent.is_empty() {
@@ -150,16 +149,16 @@ impl Zab {
         let forgetful =
             replies.iter().filter(|(_, reply)| !reply.member).map(|(server, _)| server.to_string()).collect::<Vec<_>>().join(", ");
         (!is_blank && !forgetful.is_empty()).then(|| {
-            format!("servers with new disks have no vote until a majority of the others is there: {forgetful}. Not heard from: {silent}")
+            format!("servers with new disks cannot vote until a majority of the others is up: {forgetful}. No response from: {silent}")
         })
     }
 
-    /// Whether an ensemble's history may begin with `peer`: neither has any, and no list but the configured one gives votes yet.
+    /// Whether this server may bootstrap with `peer`: neither has a history, and only the configured membership applies.
     fn may_begin(&self, peer: u16, last: Position) -> bool {
         self.is_empty() && last.zxid == Zxid::ZERO && self.electorate.is_voter(peer)
     }
 
-    /// Asks when it is time to. Whoever waits for its disk asks as soon as that has answered.
+    /// Starts a pre-vote round when one is due. If a disk write is pending, the round starts when it completes.
     pub(super) fn looking_tick(&mut self) {
         let Role::Looking(looking) = &self.role else { return };
         if self.now_ms >= looking.fire_ms && self.may_ask() {
@@ -167,31 +166,30 @@ impl Zab {
         }
     }
 
-    /// Whether what we would say of our history and our promise is on the medium.
+    /// Whether the log and the promise are durable, and so may be reported to peers.
     pub(super) fn may_ask(&self) -> bool {
         self.promising.is_none() && (self.settled() || mutant!(ClaimsWhatIsInMemory))
     }
 
-    /// Whether somebody may lead: a voter of our list, or one who knows a newer list than we do. It is believed: in ours its
-    /// number may be missing, or an observer's.
+    /// Whether `peer` may lead: it is a voter, or it has a newer membership than ours, in which it may have become one.
     pub(super) fn may_lead(&self, peer: u16, members: Zxid) -> bool {
         self.electorate.is_voter(peer) || members > self.electorate.version()
     }
 
-    /// What we say of our list to those whose vote we want: nothing if we want none.
+    /// Returns the membership version to send with a pre-vote, or 0 if this server is not asking for votes.
     fn list_to_show(&self) -> Zxid {
         if self.is_voter() { self.electorate.version() } else { Zxid::ZERO }
     }
 
-    /// When to ask for votes after a leader was lost, in ms from now. Of the voters that are there the one with the highest id asks at
-    /// once, the others each a moment after the one before it: votes do not split, and nobody waits for one that is gone, too.
+    /// Returns the delay before campaigning after the leader is lost. The connected voter with the highest id starts at once and the others
+    /// follow at short intervals, which avoids split votes and waiting for a server that is down.
     pub(super) fn turn_ms(&self) -> u64 {
         let lost = if let Role::Follower(follower) = &self.role { follower.leader } else { 0 };
         let before_us = |peer: &&u16| **peer > self.me() && **peer != lost && self.electorate.is_voter(**peer);
         self.up.iter().filter(before_us).count() as u64 * self.config.heartbeat_ms / TURNS_PER_HEARTBEAT
     }
 
-    /// The leader that we follow leads no more, and wants `heir` to lead; 0: whoever can.
+    /// Handles our leader stepping down in favour of `heir`; 0 means any server.
     pub(super) fn succeed(&mut self, heir: u16) {
         self.ended = self.ended.max(self.epoch());
         self.look(true);
@@ -204,14 +202,14 @@ impl Zab {
         }
     }
 
-    /// A voter has heard from the leader of that epoch that it leads no more. If we follow it we are about to hear that, too.
+    /// Handles a voter's report that the leader of epoch `ended` stepped down. Its own `StepDown` may still be in flight.
     pub(super) fn hear_of_end(&mut self, peer: u16, ended: u32) {
         if matches!(&self.role, Role::Follower(follower) if follower.epoch <= ended) && self.electorate.is_voter(peer) {
             self.succeed(peer);
         }
     }
 
-    /// Starts a round of pre-votes. An observer asks too: nobody answers, but a leader that took it for a follower notices.
+    /// Starts a pre-vote round. Observers send one too: it gets no response, but tells a leader that they no longer follow.
     fn ask(&mut self) {
         let half_ms = self.config.election_timeout_ms / 2;
         let wait_ms = half_ms + self.roll(half_ms);
@@ -234,19 +232,19 @@ impl Zab {
         }
     }
 
-    /// A connection came about in the middle of a round, or somebody turns out to have no leader any more.
+    /// Includes `peer` in the current round, because it has just connected or has lost its leader.
     pub(super) fn ask_too(&mut self, peer: u16) {
         let (settled, last, now_ms) = (self.settled(), self.durable, self.now_ms);
         let Role::Looking(looking) = &mut self.role else { return };
         if looking.asked_ms.is_some() && settled {
-            // Two that ask each other now must not both say yes.
+            // Two servers that ask each other at the same time must not both grant.
             looking.asked_ms = Some(now_ms);
             let (round, members, ended) = (looking.round, self.list_to_show(), self.ended);
             self.send(peer, &Message::PreVote { round, last, members, ended });
         }
     }
 
-    /// Somebody asks whether we would vote for it.
+    /// Handles a pre-vote request.
     pub(super) fn pre_vote(&mut self, peer: u16, round: u64, last: Position, members: Zxid) {
         self.forget_learner(peer);
         if matches!(self.role, Role::Leader(_)) {
@@ -257,7 +255,7 @@ impl Zab {
             self.ask_instead(peer);
         }
         if !granted && (last.zxid, peer) < (self.durable.zxid, self.me()) {
-            // It may have refused us because it still had a leader.
+            // The peer may have rejected our pre-vote while it still had a leader.
             self.ask_too(peer);
         }
         let (member, promised, durable) = (self.promise.member || mutant!(ReplacedDiskVotes), self.promise.epoch, self.durable);
@@ -265,13 +263,13 @@ impl Zab {
         self.send(peer, &Message::PreVoteReply { round, granted, member, founds, cluster, promised, last: durable });
     }
 
-    /// Whether nothing has come from the leader for so long that one who misses it for the whole timeout is believed.
+    /// Whether the leader has been silent long enough to believe a peer that reports a full election timeout.
     fn suspects_leader(&self) -> bool {
         let suspicious_ms = self.config.election_timeout_ms * 2 / 3;
         matches!(&self.role, Role::Follower(f) if self.now_ms >= f.heard_ms + suspicious_ms)
     }
 
-    /// Whether a vote for `peer` would be right: its history is not shorter, and no leader is alive.
+    /// Whether this server would vote for `peer`: the peer's log is not shorter, and no leader is alive.
     fn would_vote(&self, peer: u16, last: Position, members: Zxid) -> bool {
         let live = match &self.role {
             Role::Follower(f) => f.leader != peer && !self.suspects_leader(),
@@ -280,11 +278,11 @@ impl Zab {
         };
         let fork = last.zxid == self.durable.zxid && last.chain != self.durable.chain;
         if fork {
-            tracing::error!("server {peer} has another history up to the same zxid {}: one of the two disks lies", last.zxid);
+            tracing::error!(peer, zxid = %last.zxid, "log diverges from the peer's at this zxid; one log is corrupt");
         }
         let ours = match () {
             () if mutant!(VotesByApplied) => self.published,
-            // Only who has not heard yet that this server was voted out asks for its vote, and what came after that rests on others.
+            // Only a peer that missed this server's removal asks for its vote. Later commits do not depend on this server.
             () if !self.is_voter() => self.durable.zxid.min(self.electorate.settled_since()),
             () => self.durable.zxid,
         };
@@ -293,8 +291,8 @@ impl Zab {
         self.may_lead(peer, members) && !live && !fork && as_long && !forgets
     }
 
-    /// Whether `peer`, which has no less than we have, goes first. Of two that ask at the same time and have the same it is the
-    /// one with the higher id, if that has room; a third lets who asked first try alone.
+    /// Whether `peer`, whose log is not shorter than ours, has priority. Between concurrent candidates with equal logs the higher id wins
+    /// unless its disk is full. A third server grants only the first request.
     fn yields_to(&mut self, peer: u16, last: Position) -> bool {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
         let until_ms = now_ms + beat_ms;
@@ -315,7 +313,7 @@ impl Zab {
         true
     }
 
-    /// Somebody who has less than we have misses the leader. So may we: then it is ours to stand.
+    /// Handles a pre-vote from a peer with a shorter log: if the leader seems lost here too, this server campaigns instead.
     fn ask_instead(&mut self, peer: u16) {
         if self.suspects_leader() && self.electorate.is_voter(peer) {
             self.look(true);
@@ -339,17 +337,17 @@ impl Zab {
         }
     }
 
-    /// Stands for election once enough would vote.
+    /// Campaigns once enough pre-votes are granted.
     fn weigh_replies(&mut self) {
         let Role::Looking(looking) = &self.role else { return };
         let electorate = &self.electorate;
         let replies = &looking.replies;
-        // Two bootstraps that were broken off may have left members of two ensembles: those vote for none of the other.
+        // Two interrupted bootstraps can leave members of two clusters, which do not vote for each other.
         let ours = self.promise.cluster;
         let member = |server| replies.get(&server).is_some_and(|r| r.granted && r.member && r.cluster == ours);
         let nobody_has_any = |server| replies.get(&server).is_some_and(|r| r.granted && r.last.zxid == Zxid::ZERO);
         let founds = |server| replies.get(&server).is_some_and(|r| r.granted && r.founds);
-        // As long as there is no history at all everybody has to agree, so that nobody is left out for good.
+        // A bootstrap must be unanimous, so that no server is excluded permanently.
         let term = if self.promise.member && !self.is_empty() && electorate.is_quorum(member) {
             Term::Vote
         } else if self.is_empty() && !self.knows_of_history() && self.has_waited_to_bootstrap() && electorate.is_unanimous(nobody_has_any) {
@@ -359,8 +357,8 @@ impl Zab {
         } else {
             return;
         };
-        let last_promise = replies.values().max_by_key(|r| (r.member, r.promised)).expect("our own is among them");
-        // A foundation that was broken off may have left somebody with its first record: it is the same ensemble.
+        let last_promise = replies.values().max_by_key(|r| (r.member, r.promised)).expect("the replies include this server's own");
+        // An interrupted bootstrap may have left its first record on a server, so keep the same cluster id.
         let cluster = if term == Term::Found { last_promise.cluster } else { ours };
         let highest = replies.values().map(|r| r.promised).max().unwrap_or(0).max(self.promise.epoch);
         if self.promising.is_none() {
@@ -368,7 +366,7 @@ impl Zab {
         }
     }
 
-    /// Promises the epoch to itself; the call goes out when that is on the medium.
+    /// Becomes a candidate and votes for itself. Vote requests are sent once that promise is durable.
     pub(super) fn stand(&mut self, epoch: u32, term: Term, renews: Option<u32>, cluster: u128) {
         crate::mark!("stands for election");
         let until_ms = self.now_ms + 2 * self.config.election_timeout_ms;
@@ -394,7 +392,7 @@ impl Zab {
         }
     }
 
-    /// Calls for votes, once our own is on the medium and with it everything that we claim to have.
+    /// Requests votes. Called once our own promise and the log that we report are durable.
     pub(super) fn call_all(&mut self) {
         let (promised, settled) = (self.promise.epoch, self.settled());
         let (me, incarnation, table) = (self.me(), self.incarnation, self.positions.epochs());
@@ -420,17 +418,17 @@ impl Zab {
         }
     }
 
-    /// A candidate calls, or a leader invites.
+    /// Handles a candidate's vote request or a leader's invitation.
     pub(super) fn new_epoch(&mut self, peer: u16, call: Call) {
         let Call { epoch, term, cluster, last, members, version } = call;
         if version > self.config.version {
-            return self.hang_up(peer, "it uses what this release does not know");
+            return self.hang_up(peer, "epoch uses an unsupported protocol version");
         }
         if matches!(&self.role, Role::Follower(f) if f.epoch == epoch && f.leader == peer) {
-            return; // on the way already
+            return; // already in progress
         }
         if self.promising.is_some() || !self.may_lead(peer, members) {
-            return; // it calls again
+            return; // the peer will retry
         }
         let again = epoch == self.promise.epoch && self.promise.to == u64::from(peer);
         let free = epoch > self.promise.epoch || mutant!(VotesTwice) && epoch == self.promise.epoch;
@@ -463,7 +461,7 @@ impl Zab {
         self.reconsider_source();
     }
 
-    /// A voter's promise is on its medium.
+    /// Handles a granted vote.
     pub(super) fn epoch_granted(&mut self, peer: u16, epoch: u32, vote: Vote) {
         if self.is_from_stale_disk(peer, &vote) {
             return;
@@ -499,7 +497,7 @@ impl Zab {
         }
     }
 
-    /// A refusal may show an epoch beyond ours.
+    /// Handles a rejected vote, which may reveal a later epoch.
     pub(super) fn epoch_refused(&mut self, peer: u16, epoch: u32, promised: u32) {
         let is_believed = self.electorate.is_voter(peer) || promised <= epoch.saturating_add(STOOD_IN_VAIN_MAX);
         match &mut self.role {
@@ -511,15 +509,15 @@ impl Zab {
         }
     }
 
-    /// Asks for a leader's next epoch: the counter is nearly used up.
+    /// Requests an epoch renewal because the zxid counter is nearly exhausted.
     pub fn renew_soon(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.renew_to = leader.renew_to.max(Some(leader.epoch + 1));
         }
     }
 
-    /// Whether the leader must go on to another epoch. It proposes nothing more, and once everything proposed is in the log
-    /// and durable [`Zab::renew`] is called. No client notices.
+    /// Whether the leader must move to a new epoch. The caller stops proposing and calls [`Zab::renew`] once all proposals are durable.
+    /// Clients are not affected.
     pub fn wants_renewal(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.renew_to.is_some())
     }

@@ -1,7 +1,5 @@
-//! Who counts while the list of servers changes. A record in the log brings the new list: from the moment that it is in a
-//! server's log until it is known there to be committed, whatever needs a quorum needs one of the old list and one of the new.
-//! So no two quorums ever miss each other, whoever has heard of the change and whoever has not. One change at a time: who
-//! proposes the next one knows that the last one is committed. Refuses to know who is alive.
+//! Tracks the voters across a reconfiguration (joint consensus). From the time a membership record is appended until it is known to be
+//! committed, a quorum needs both the old and the new membership, so any two quorums intersect. Only one change is in flight at a time.
 
 use super::quorum::{Ensemble, Voter};
 use crate::members::{Member, Members};
@@ -10,14 +8,14 @@ use crate::wire::batch::Batch;
 use crate::wire::txn::ArchivedOp;
 use crate::wire::zxid::Zxid;
 
-/// A list, and the zxid of the record that brought it; 0: the configuration.
+/// A membership and the zxid of its record; 0 for the static configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct List {
     pub since: Zxid,
     pub ensemble: Ensemble,
 }
 
-/// See the module heading.
+/// The committed membership and the proposed one, if any.
 pub(super) struct Electorate {
     settled: List,
     /// In the log, and not known to be committed.
@@ -34,7 +32,7 @@ impl From<&Members> for Ensemble {
     }
 }
 
-/// The text of the list that a batch brings, if it is one that does.
+/// Returns the membership text if `batch` is a membership record.
 fn text_in(batch: &Batch) -> Option<&str> {
     let alone = batch.header().count == 1;
     match &batch.txns().next().filter(|_| alone)?.op {
@@ -43,14 +41,14 @@ fn text_in(batch: &Batch) -> Option<&str> {
     }
 }
 
-/// Whether a batch brings a list by which nobody could vote.
+/// Whether `batch` is a membership record with an invalid membership.
 pub(super) fn is_bad(batch: &Batch) -> bool {
     text_in(batch).is_some_and(|text| Members::parse(text).is_err())
 }
 
-/// The servers that a batch of the log names, if it is one that does.
+/// Returns the parsed membership if `batch` is a membership record.
 pub fn members_in(batch: &Batch) -> Option<Members> {
-    text_in(batch).map(|text| Members::parse(text).expect("whoever made or received it has looked"))
+    text_in(batch).map(|text| Members::parse(text).expect("membership is validated before it is appended"))
 }
 
 impl Electorate {
@@ -58,7 +56,7 @@ impl Electorate {
         Electorate { settled, proposed: None, logged: None }
     }
 
-    /// A batch is in the log. It says what was committed when it was made.
+    /// Handles an appended batch, including the commit zxid in its header.
     pub fn took(&mut self, batch: &Batch) {
         self.settle(batch.header().committed);
         if let Some(members) = members_in(batch) {
@@ -68,7 +66,7 @@ impl Electorate {
         }
     }
 
-    /// What comes after `zxid` is not in the log any more.
+    /// Handles truncation of the log after `zxid`.
     pub fn forget_after(&mut self, zxid: Zxid) {
         if self.proposed.take_if(|list| list.since > zxid).is_some() {
             crate::mark!("a change of the list of servers is cut");
@@ -76,30 +74,30 @@ impl Electorate {
         }
     }
 
-    /// The log is committed up to `zxid`. True: another list counts from here on.
+    /// Handles a commit up to `zxid`. Returns true if a new membership takes effect.
     pub fn settle(&mut self, zxid: Zxid) -> bool {
         let committed = self.proposed.take_if(|list| list.since <= zxid);
         committed.map(|list| self.settled = list).is_some()
     }
 
-    /// A snapshot took the place of the log, and this is the list that it holds.
+    /// Adopts the membership of a snapshot that replaced the log.
     pub fn replace(&mut self, list: List) {
         self.settled = list;
         self.proposed = None;
         self.logged = None;
     }
 
-    /// Whether a change is under way.
+    /// Whether a reconfiguration is in flight.
     pub fn changes(&self) -> bool {
         self.proposed.is_some()
     }
 
-    /// The newest list that this server has heard of.
+    /// Returns the zxid of the newest known membership.
     pub fn version(&self) -> Zxid {
         self.proposed.as_ref().map_or(self.settled.since, |list| list.since)
     }
 
-    /// The zxid since when the last committed list counts.
+    /// Returns the zxid of the committed membership.
     pub fn settled_since(&self) -> Zxid {
         self.settled.since
     }
@@ -113,12 +111,12 @@ impl Electorate {
         self.lists().any(|ensemble| ensemble.is_voter(server))
     }
 
-    /// Voters and observers of each list.
+    /// Returns the voters and observers of both memberships.
     pub fn servers(&self) -> impl Iterator<Item = u16> + '_ {
         self.lists().flat_map(Ensemble::servers)
     }
 
-    /// Who follows without a vote, by id.
+    /// Returns the observers, sorted by id.
     pub fn observers(&self) -> Vec<u16> {
         self.settled.ensemble.servers().filter(|server| !self.is_voter(*server)).collect()
     }
@@ -127,12 +125,12 @@ impl Electorate {
         self.lists().all(Ensemble::is_alone)
     }
 
-    /// Whether the voters for which `has` holds are enough.
+    /// Whether the voters that satisfy `has` form a quorum.
     pub fn is_quorum(&self, has: impl Fn(u16) -> bool) -> bool {
         self.lists().all(|ensemble| ensemble.is_quorum(&has))
     }
 
-    /// Whether it holds for every voter.
+    /// Whether every voter satisfies `has`.
     pub fn is_unanimous(&self, has: impl Fn(u16) -> bool) -> bool {
         self.lists().flat_map(Ensemble::voters).all(has)
     }

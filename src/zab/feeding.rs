@@ -1,6 +1,6 @@
-//! Giving other servers what they lack: the rest of the log, from memory or from its files, or a snapshot, and then every batch as it
-//! comes. A leader does so for everybody; a follower for observers that take their batches from it (`relay`). A slow one never slows the rest:
-//! beyond a window it is fed from the log. Refuses to decide what is committed, and to count anybody.
+//! Replicates to learners: first the missing part of the log (from memory or disk) or a snapshot, then each new batch. Used by the leader,
+//! and by followers that relay to observers (`relay`). A slow learner never delays the others: once it exceeds its window, it is served
+//! from the log on disk.
 
 use super::election::Vote;
 use super::message::{Message, Outgoing, Sync};
@@ -15,49 +15,49 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 pub(super) enum Stage {
-    /// Gets everything after `cursor`.
+    /// Receives every batch after `cursor`.
     Live,
     /// Fetches this snapshot.
     Snapshot(SnapshotPointer),
-    /// Follows this leader, and this other server gives it its batches.
+    /// Follows this leader but receives its batches from the given relay.
     Elsewhere(u16),
 }
 
-/// A server that follows us, as we know it.
+/// Replication state of one follower or observer.
 pub(super) struct Learner {
-    /// Its acknowledgements count.
+    /// Whether its acknowledgements count towards a quorum.
     pub counts: bool,
-    /// Of its disk.
+    /// The learner's disk id.
     pub incarnation: u128,
     /// A record that admits it was proposed.
     pub admission_proposed: bool,
-    /// Its name for this try to follow.
+    /// The learner's id for this sync attempt.
     attempt: u64,
     pub stage: Stage,
     /// The last batch sent.
     cursor: Position,
-    /// The last batch it has on its medium, of those that it has from us or that we share.
+    /// The last batch of our history that is durable on the learner.
     pub acked: Zxid,
     /// Sent and not acknowledged: zxid and bytes.
     in_flight: VecDeque<(Zxid, usize)>,
     in_flight_bytes: usize,
-    /// A read from the log is under way for it, by this token.
+    /// Token of the log read in flight for this learner.
     feeding: Option<u64>,
-    /// While it keeps up, losing another server costs no time.
+    /// Whether the learner keeps up, so that losing another server would not stall commits.
     pace: Pace,
-    /// A part of the snapshot is being read for it: it wants the next one when it has this one.
+    /// A snapshot chunk is being read. The learner requests one chunk at a time.
     reading: bool,
     pub round: u64,
     pub heard_ms: u64,
-    /// When it confirmed something, or had nothing to confirm.
+    /// Last time the learner acknowledged a batch or had none outstanding.
     progress_ms: u64,
-    /// The commit that it was last told; of one that is fed elsewhere, our last batch when it was heard.
+    /// The last commit zxid sent. For a relayed observer, our last zxid at the time of its last report.
     told: Zxid,
-    /// Its disk has no room for growth.
+    /// The learner's disk is full.
     pub full: bool,
 }
 
-/// What goes out with every batch, and who gets them.
+/// The learners and the fields sent with every batch.
 pub(super) struct Feeding<'a> {
     pub epoch: u32,
     pub round: u64,
@@ -65,7 +65,7 @@ pub(super) struct Feeding<'a> {
 }
 
 impl Role {
-    /// Of a leader, or of a follower that feeds observers.
+    /// Returns the replication state of a leader or a relaying follower.
     pub fn feeding(&mut self) -> Option<Feeding<'_>> {
         match self {
             Role::Leader(leader) => Some(Feeding { epoch: leader.epoch, round: leader.round, learners: &mut leader.learners }),
@@ -80,8 +80,8 @@ impl Zab {
         self.role.feeding().filter(|feeding| feeding.epoch == epoch)?.learners.get_mut(&peer)
     }
 
-    /// Who confirms nothing of what it was sent starts over. One without room would not get further by that, and one that fetches
-    /// a snapshot does so at its own pace.
+    /// Disconnects learners whose acknowledgements have stalled. Exempts those with a full disk, which reconnecting would not help, and
+    /// those fetching a snapshot.
     pub(super) fn drop_stuck_learners(&mut self) {
         let (now_ms, join_ms, ack_ms) = (self.now_ms, self.config.join_stall_ms, self.config.ack_stall_ms);
         let Some(Feeding { epoch, learners, .. }) = self.role.feeding() else { return };
@@ -93,20 +93,20 @@ impl Zab {
             } else if now_ms >= learner.progress_ms + stall_ms {
                 crate::mark!("a follower that confirms nothing starts over");
                 learner.progress_ms = now_ms;
-                self.effects.push_back(Effect::Disconnect { peer: *peer, why: "it confirms nothing of what it is sent" });
+                self.effects.push_back(Effect::Disconnect { peer: *peer, why: "peer stopped acknowledging batches" });
             }
         }
     }
 
-    /// A server has promised our epoch and says what it has.
+    /// Starts syncing a learner that has promised our epoch and reported its log.
     pub(super) fn start_sync(&mut self, peer: u16, vote: &Vote) {
         let Vote { attempt, table, .. } = vote;
         if peer == self.me() {
             return;
         }
-        let last = *table.last().expect("a table has an entry: decoding checks it");
+        let last = *table.last().expect("decoding rejects an empty epoch table");
         let Some(Feeding { epoch, .. }) = self.role.feeding() else { return };
-        // Somebody else has fed it in this epoch, and was faster than our own leader. We get there.
+        // The observer's previous source in this epoch was ahead of us. We will catch up.
         let is_ahead = last.zxid > self.appended().zxid && last.zxid.epoch() == epoch && !matches!(self.role, Role::Leader(_));
         let plan = if is_ahead && !mutant!(CutsWhoIsAhead) { Plan::Diff } else { plan(&self.positions, table) };
         let (sync, cursor) = match plan {
@@ -136,20 +136,20 @@ impl Zab {
         }
     }
 
-    /// The server fetches our newest snapshot, piece by piece, at its own pace.
+    /// Offers our newest snapshot, which the learner fetches chunk by chunk.
     fn start_snapshot(&mut self, peer: u16) {
         let Some(pointer) = self.snapshot else {
-            // Our log reaches back to the beginning, so whatever differs is not ours: only its operator can tell.
-            tracing::error!("server {peer} has a history that is not ours; it needs a new, empty data directory");
+            // Our log is complete, so the difference comes from a foreign history. An operator must resolve it.
+            tracing::error!(peer, "peer has a foreign history; it needs a new, empty data directory");
             self.forget_learner(peer);
-            return self.hang_up(peer, "its history is not ours");
+            return self.hang_up(peer, "peer has a foreign history");
         };
         crate::mark!("sync by snapshot");
         let Some(Feeding { epoch, learners, .. }) = self.role.feeding() else { return };
         let Some(learner) = learners.get_mut(&peer) else { return };
         learner.stage = Stage::Snapshot(pointer);
         (learner.feeding, learner.reading) = (None, false);
-        // The record that admits it may be one of those that it does not get any more.
+        // The snapshot may cover the admission record, which the learner would then never receive.
         learner.admission_proposed = false;
         learner.in_flight.clear();
         learner.in_flight_bytes = 0;
@@ -170,7 +170,7 @@ impl Zab {
         }
     }
 
-    /// The part of our snapshot that [`Effect::ReadSnapshot`] asked for; None: the file is gone.
+    /// Completes [`Effect::ReadSnapshot`]. `bytes` is `None` if the file is gone.
     pub fn snapshot_read(&mut self, peer: u16, pointer: SnapshotPointer, offset: u64, bytes: Option<&[u8]>) {
         let Some(Feeding { epoch, learners, .. }) = self.role.feeding() else { return };
         let fetches = |l: &&mut Learner| matches!(l.stage, Stage::Snapshot(p) if p == pointer);
@@ -178,12 +178,12 @@ impl Zab {
         learner.reading = false;
         match bytes {
             Some(bytes) => self.send(peer, &Message::SnapshotChunk { epoch, zxid: pointer.position.zxid, offset, bytes }),
-            None if self.snapshot == Some(pointer) => self.hang_up(peer, "our snapshot cannot be read"),
+            None if self.snapshot == Some(pointer) => self.hang_up(peer, "cannot read the local snapshot"),
             None => self.start_snapshot(peer),
         }
     }
 
-    // ---- batches on their way
+    // ---- sending batches
 
     pub(super) fn pump_all(&mut self) {
         let Some(feeding) = self.role.feeding() else { return };
@@ -192,7 +192,7 @@ impl Zab {
         }
     }
 
-    /// Sends what the follower may have and its window takes.
+    /// Sends the batches that the learner may receive, as far as its window allows.
     pub(super) fn pump(&mut self, peer: u16) {
         let (limit, committed, window_bytes) = (self.send_limit(peer), self.committed, self.config.peer_window_bytes);
         let Some(Feeding { epoch, round, learners }) = self.role.feeding() else { return };
@@ -215,13 +215,13 @@ impl Zab {
         }
     }
 
-    /// Observers see only what is committed, whoever feeds them.
+    /// Returns the last zxid that `peer` may receive. Observers receive only committed batches.
     fn send_limit(&self, peer: u16) -> Zxid {
         let votes = self.electorate.is_voter(peer) && matches!(self.role, Role::Leader(_));
         if votes || mutant!(ObserversGetUncommitted) { self.appended().zxid } else { self.committed.min(self.appended().zxid) }
     }
 
-    /// News of commits, for who has not heard of them with a batch, and a heartbeat, for all.
+    /// Sends the commit zxid to learners that have not received it with a batch, or to all of them if `beat` is set.
     pub(super) fn tell_learners(&mut self, beat: bool) {
         let committed = self.committed;
         let Some(Feeding { epoch, round, learners }) = self.role.feeding() else { return };
@@ -235,7 +235,7 @@ impl Zab {
         }
     }
 
-    /// Batches from the log for a peer; None: the log does not reach back so far any more.
+    /// Completes [`Effect::Feed`]. `batches` is `None` if the log no longer reaches back that far.
     pub fn fed(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
         self.now_ms = now_ms;
         let Some(Feeding { learners, .. }) = self.role.feeding() else { return };
@@ -247,7 +247,7 @@ impl Zab {
         learner.feeding = None;
         let Some(batches) = batches.filter(|b| !b.is_empty()) else { return self.start_snapshot(peer) };
         for batch in batches {
-            assert_eq!(batch.header().prev_chain, learner.cursor.chain, "the log is read on from where the peer is");
+            assert_eq!(batch.header().prev_chain, learner.cursor.chain, "a log read continues at the learner's cursor");
             if batch.position().zxid > limit {
                 break;
             }
@@ -257,22 +257,22 @@ impl Zab {
         self.pump(peer);
     }
 
-    /// What a server has on its medium, as it says.
+    /// Handles a learner's acknowledgement.
     pub(super) fn ack(&mut self, peer: u16, epoch: u32, upto: Position, round: u64, full: bool) {
         let (now_ms, known, base, committed) = (self.now_ms, self.positions.has(upto), self.positions.base(), self.committed);
         let (appended, leads) = (self.appended().zxid, matches!(self.role, Role::Leader(_)));
         let timeout_ms = self.config.election_timeout_ms;
         let Some(feeding) = self.role.feeding().filter(|feeding| feeding.epoch == epoch) else { return };
-        // Who feeds observers may have heard less than the one who did so before.
+        // Only the leader can check the round: a relay may be behind the observer's previous source.
         if leads && round > feeding.round {
-            return self.hang_up(peer, "it answers a heartbeat that was not sent");
+            return self.hang_up(peer, "acknowledgement of a heartbeat that was not sent");
         }
         let Some(learner) = feeding.learners.get_mut(&peer) else { return };
         learner.heard_ms = now_ms;
         learner.round = learner.round.max(round);
         learner.full = full;
         if upto.zxid == Zxid::ZERO {
-            return self.pump(peer); // it has nothing of ours yet
+            return self.pump(peer); // it has none of our batches yet
         }
         match learner.stage {
             Stage::Snapshot(pointer) if pointer.position == upto => {
@@ -281,9 +281,9 @@ impl Zab {
             }
             Stage::Snapshot(_) => return,
             Stage::Live if !known && upto.zxid > base.zxid && (leads || upto.zxid <= appended) => {
-                tracing::error!("server {peer} acknowledges {} of a history that is not ours", upto.zxid);
+                tracing::error!(peer, zxid = %upto.zxid, "peer acknowledged a zxid of a foreign history");
                 self.forget_learner(peer);
-                return self.hang_up(peer, "it acknowledges what we never sent");
+                return self.hang_up(peer, "acknowledgement of a batch that was not sent");
             }
             Stage::Live => {}
             Stage::Elsewhere(_) if !known => return,
@@ -299,25 +299,25 @@ impl Zab {
     }
 }
 
-/// A server that follows this leader, or takes its batches from this follower, for operators.
+/// Statistics of one learner of this leader or relay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LearnerFigures {
     pub server: u16,
-    /// Of the ensemble's voters; and whether its acknowledgements count if it is one: not those of one that has lost its disk.
+    /// Whether the server is a voter. A voter that lost its disk does not count towards quorums until it is readmitted.
     pub is_voter: bool,
     pub counts: bool,
-    /// It has our (e,0) on its medium, and has caught up.
+    /// The learner has made our (e,0) durable and has caught up.
     pub synced: bool,
-    /// Transactions it has not confirmed, as far as they are of this epoch.
+    /// Unacknowledged transactions of this epoch.
     pub behind_txns: u64,
-    /// Bytes sent to it and not confirmed.
+    /// Bytes sent but not acknowledged.
     pub in_flight_bytes: u64,
-    /// Who gives it its batches, if that is another server; 0: this one does.
+    /// The relay that replicates to it; 0 for this server.
     pub fed_by: u16,
 }
 
 impl Zab {
-    /// Who follows this leader; of another server, the observers that it feeds.
+    /// Returns the learners of a leader, or the observers of a relay.
     pub fn learners(&self) -> Vec<LearnerFigures> {
         let (epoch, learners) = match &self.role {
             Role::Leader(leader) => (leader.epoch, &leader.learners),
@@ -366,7 +366,7 @@ impl Learner {
         }
     }
 
-    /// One that another server feeds.
+    /// Creates the state of an observer that replicates from relay `by`.
     pub fn fed_elsewhere(vote: &Vote, by: u16, committed: Zxid, now_ms: u64) -> Learner {
         Learner::new(vote, Stage::Elsewhere(by), Position::default(), committed, now_ms)
     }
@@ -375,17 +375,17 @@ impl Learner {
         matches!(self.stage, Stage::Elsewhere(_))
     }
 
-    /// Whether it gets batches as they come, and no snapshot.
+    /// Whether the learner receives live batches rather than a snapshot.
     pub fn is_in_step(&self) -> bool {
         !matches!(self.stage, Stage::Snapshot(_))
     }
 
-    /// Whether it has taken on the leader's history, counts, and has room for growth.
+    /// Whether the learner is synced, counts towards quorums and has disk space.
     pub fn could_lead(&self) -> bool {
         self.counts && !self.full && matches!(self.stage, Stage::Live)
     }
 
-    /// The message with the next batch for this peer.
+    /// Records `batch` as sent and returns its message.
     fn send(&mut self, epoch: u32, committed: Zxid, round: u64, batch: Arc<Batch>) -> Outgoing {
         self.cursor = batch.position();
         self.told = committed;

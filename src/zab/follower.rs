@@ -1,6 +1,6 @@
-//! Following: promise the epoch, say what is on the medium, cut or fetch what the leader says, then take its batches in
-//! order and acknowledge what the disk has confirmed. An observer may take them from another server in the leader's place (`relay`).
-//! Refuses to acknowledge anything else, and to cut what is committed.
+//! The follower role: promise the epoch, report the durable log, truncate or fetch a snapshot as the leader directs, then append batches in
+//! order. An observer may receive them from a relay (`relay`). A follower acknowledges only durable batches and never truncates committed
+//! ones.
 
 use super::feeding::Learner;
 use super::message::{Message, Sync, Term};
@@ -16,42 +16,42 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
-    /// The promise, or what the log was given before, is on its way to the medium.
+    /// Waiting for the promise and earlier appends to become durable.
     Promising,
-    /// Whoever feeds us knows what we have.
+    /// The source has been sent our log positions.
     Joined,
     /// Fetching a snapshot.
     Snapshot(SnapshotPointer),
-    /// Takes batches.
+    /// Accepting batches.
     Active,
 }
 
 pub(super) struct Follower {
     pub epoch: u32,
     pub leader: u16,
-    /// Who gives us our batches: the leader, or for an observer another server perhaps; 0: that is not settled yet.
+    /// The server that replicates to us: the leader or, for an observer, a relay. 0 if not chosen yet.
     pub source: u16,
-    /// Names this try to follow: what was said for an earlier one rests on an older log.
+    /// Identifies this sync attempt. Messages for an earlier attempt refer to an older log.
     pub attempt: u64,
     pub stage: Stage,
-    /// What the leader says is committed; may be ahead of our log.
+    /// The leader's commit zxid, which may be ahead of our log.
     pub told: Zxid,
     pub round: u64,
-    /// The last word of the source.
+    /// Time of the last message from the source.
     pub heard_ms: u64,
-    /// When catching up got further.
+    /// Time of the last progress in catching up.
     pub progress_ms: u64,
     pub ack_due: bool,
-    /// Its (e,0) is committed here.
+    /// The leader's (e,0) is committed here.
     pub serving: bool,
-    /// Observers that take their batches from us.
+    /// Observers that this server relays to.
     pub behind: BTreeMap<u16, Learner>,
     pub relay: Relay,
 }
 
 impl Zab {
-    /// Turns to `leader`. A leader that only renews its epoch is no loss for clients. Who asks for a vote gets it, whoever feeds us later: it may
-    /// know a list in which we have one.
+    /// Becomes a follower of `leader`. An epoch renewal does not disconnect clients. A vote goes to the candidate even if we later use a
+    /// relay, because its membership may list us as a voter.
     pub(super) fn follow(&mut self, leader: u16, epoch: u32, term: Term) {
         if !self.follows(leader) && !matches!(self.role, Role::Looking(_)) {
             self.look(true);
@@ -77,7 +77,7 @@ impl Zab {
         });
     }
 
-    /// Tells the leader, or whoever feeds us, what we have, once that and the promise are on the medium.
+    /// Reports our log to the source once the log and the promise are durable.
     pub(super) fn ack_epoch(&mut self) {
         let settled = (self.settled() || mutant!(AcksEpochWhileWriting)) && (self.promising.is_none() || mutant!(ActsOnUnwrittenPromise));
         let promised = self.promise.epoch;
@@ -97,7 +97,7 @@ impl Zab {
         }
     }
 
-    /// The leader that knows what we have is told that we count from now on.
+    /// Notifies the leader that this server counts towards quorums again.
     pub(super) fn say_that_we_count(&mut self) {
         let Role::Follower(Follower { stage, leader, epoch, .. }) = self.role else { return };
         if stage != Stage::Promising {
@@ -119,7 +119,7 @@ impl Zab {
         self.start_over_if_stuck();
     }
 
-    /// The leader is there, but catching up with it gets nowhere. What our own disk takes is not its fault.
+    /// Reconnects if the source is alive but catching up has stalled. Waiting for our own disk is not a stall.
     fn start_over_if_stuck(&mut self) {
         let (now_ms, stall_ms, storing) = (self.now_ms, self.config.join_stall_ms, self.storing);
         let Role::Follower(follower) = &mut self.role else { return };
@@ -129,11 +129,11 @@ impl Zab {
         } else if now_ms >= follower.progress_ms + stall_ms {
             crate::mark!("a follower that gets nowhere starts over");
             follower.progress_ms = now_ms;
-            self.effects.push_back(Effect::Disconnect { peer: follower.source, why: "catching up with it gets nowhere" });
+            self.effects.push_back(Effect::Disconnect { peer: follower.source, why: "sync with the peer stalled" });
         }
     }
 
-    /// The follower that is fed by this server in this epoch, in a stage where it listens.
+    /// Returns the follower state if `peer` is our source in `epoch` and the current stage accepts its messages.
     fn following(&mut self, peer: u16, epoch: u32) -> Option<&mut Follower> {
         let Role::Follower(follower) = &mut self.role else { return None };
         (follower.source == peer && follower.epoch == epoch && follower.stage != Stage::Promising).then_some(follower)
@@ -151,21 +151,21 @@ impl Zab {
             (Sync::Diff, Stage::Joined) => follower.stage = Stage::Active,
             (Sync::Trunc(to), Stage::Joined) => self.cut(peer, epoch, to),
             (Sync::Snap(pointer), _) if pointer.position.zxid.epoch() <= epoch => self.fetch(peer, epoch, pointer),
-            _ => self.hang_up(peer, "what it says of our log makes no sense now"),
+            _ => self.hang_up(peer, "unexpected sync instruction"),
         }
     }
 
     fn cut(&mut self, peer: u16, epoch: u32, to: Position) {
         if mutant!(KeepsDivergedTail) {
-            self.following(peer, epoch).expect("it was just asked").stage = Stage::Active;
+            self.following(peer, epoch).expect("checked by the caller").stage = Stage::Active;
             return;
         }
         if !self.positions.has(to) {
             return self.send(peer, &Message::NeedSnapshot { epoch });
         }
         if to.zxid < self.committed {
-            tracing::error!("server {peer} leads without {}, which is committed: one of the two disks has lost data", self.committed);
-            return self.hang_up(peer, "it wants committed transactions to be cut");
+            tracing::error!(peer, zxid = %self.committed, "leader lacks a committed zxid; one of the two disks has lost data");
+            return self.hang_up(peer, "peer asked to truncate committed transactions");
         }
         assert!(self.settled(), "nothing is appended before the logs agree");
         self.forget_after(to);
@@ -178,11 +178,11 @@ impl Zab {
 
     fn fetch(&mut self, peer: u16, epoch: u32, pointer: SnapshotPointer) {
         if pointer.position.zxid < self.committed {
-            // The leader's next snapshot will be newer; until then it has nothing for us.
-            return self.hang_up(peer, "its snapshot is older than what is committed here");
+            // Wait for the leader's next snapshot, which will be newer.
+            return self.hang_up(peer, "peer's snapshot is older than the local commit zxid");
         }
         if !mutant!(AppendsToReplacedLog) {
-            // What came for the log it was to continue: there will be another one.
+            // Queued batches continue the log that the snapshot replaces.
             self.queue.clear();
         }
         let offset = match self.incoming {
@@ -206,13 +206,13 @@ impl Zab {
         }
         let end = offset + bytes.len() as u64;
         if end > pointer.bytes {
-            return self.hang_up(peer, "a snapshot longer than announced");
+            return self.hang_up(peer, "snapshot is longer than announced");
         }
         self.storing = true;
         self.effects.push_back(Effect::WriteSnapshot { pointer, offset, bytes: bytes.to_vec(), last: end == pointer.bytes });
     }
 
-    /// A part of the incoming snapshot is in its file; `end` is where the next one begins.
+    /// Reports that a snapshot chunk was written. `end` is the offset of the next chunk.
     pub fn snapshot_wrote(&mut self, pointer: SnapshotPointer, end: u64) {
         self.storing = false;
         self.ack_epoch();
@@ -229,21 +229,21 @@ impl Zab {
         }
     }
 
-    /// The incoming snapshot is not what was announced, or the disk has no room: from the start, on a new connection.
+    /// Reports that the incoming snapshot is invalid or the disk is full. The transfer restarts on a new connection.
     pub fn snapshot_failed(&mut self) {
         self.incoming = None;
         self.storing = false;
         self.ack_epoch();
         if let Role::Follower(follower) = &self.role {
-            self.effects.push_back(Effect::Disconnect { peer: follower.source, why: "its snapshot could not be stored" });
+            self.effects.push_back(Effect::Disconnect { peer: follower.source, why: "cannot store the peer's snapshot" });
         }
     }
 
-    /// The snapshot is this server's history now, durably; whatever the log held is gone.
+    /// Reports that the snapshot has durably replaced the log.
     pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
         self.now_ms = now_ms;
         crate::mark!("a snapshot from the leader was installed");
-        assert!(self.queue.is_empty() && self.storing, "nothing was taken for the log while it was replaced");
+        assert!(self.queue.is_empty() && self.storing, "no batch is queued while a snapshot replaces the log");
         self.incoming = None;
         self.storing = false;
         self.snapshot = Some(pointer);
@@ -267,7 +267,7 @@ impl Zab {
         self.count_if_admitted();
     }
 
-    /// A batch, a commit or a heartbeat.
+    /// Handles a batch, a commit or a heartbeat.
     pub(super) fn append(&mut self, peer: u16, epoch: u32, committed: Zxid, round: u64, batch: Option<RawBatch>) {
         let now_ms = self.now_ms;
         let Some(follower) = self.following(peer, epoch) else { return };
@@ -279,7 +279,7 @@ impl Zab {
         }
         let active = follower.stage == Stage::Active;
         if let Some(batch) = batch {
-            // Before the logs agree a batch belongs to an earlier try to follow.
+            // A batch that arrives before the logs agree belongs to an earlier sync attempt.
             if active {
                 follower.progress_ms = now_ms;
                 if let Err(why) = self.take(batch) {
@@ -292,19 +292,19 @@ impl Zab {
 
     /// Queues a batch that continues the log.
     fn take(&mut self, batch: RawBatch) -> Result<(), &'static str> {
-        let batch = batch.check().map_err(|_| "a batch that is none")?;
+        let batch = batch.check().map_err(|_| "malformed batch")?;
         let last = self.queue.back().map_or(self.appended(), Batch::position);
         let header = batch.header();
         let follows = header.first_zxid == last.zxid.next() || (header.first_zxid.counter() == 0 && header.first_zxid > last.zxid);
         let known = header.epoch <= self.promise.epoch && header.cluster == self.promise.cluster;
         if header.prev_chain != last.chain || !follows || !known {
-            return Err("a batch that does not continue our log");
+            return Err("batch does not continue the local log");
         }
         if batch.mixes_what_stands_alone() {
-            return Err("a transaction among others that must be alone in its batch");
+            return Err("batch mixes a standalone transaction with others");
         }
         if electorate::is_bad(&batch) {
-            return Err("a list of servers by which nobody could vote");
+            return Err("batch contains an invalid membership");
         }
         if self.queue.is_empty() {
             self.queued_since_ms = self.now_ms;
@@ -313,7 +313,7 @@ impl Zab {
         Ok(())
     }
 
-    /// What the leader says is committed and our log has may be applied.
+    /// Advances the commit zxid to the leader's, as far as our log reaches.
     pub(super) fn advance_follower(&mut self) {
         let appended = self.appended().zxid;
         let Role::Follower(follower) = &mut self.role else { return };
@@ -347,7 +347,7 @@ impl Zab {
         self.send(source, &Message::Ack { epoch, upto, round, full: self.full });
     }
 
-    /// The last heartbeat of the leader we follow that it is to hear of; 0 for none.
+    /// Returns the last heartbeat round to report to the leader, or 0.
     pub fn heard_round(&self) -> u64 {
         match &self.role {
             Role::Follower(follower) if follower.source == follower.leader => follower.round,

@@ -1,6 +1,5 @@
-//! Leading: every follower's log is made a prefix of ours and kept so (`feeding`), what a quorum has on its media is committed,
-//! and a leader that hears no quorum gives up.
-//! Refuses to count anything but what an acknowledgement says is durable.
+//! The leader role: keeps every follower's log a prefix of its own (`feeding`), commits what is durable on a quorum, and steps down when it
+//! loses contact with a quorum.
 
 mod room;
 
@@ -14,28 +13,28 @@ use crate::mutant;
 use crate::wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Heartbeats whose times are remembered, for touches and barriers.
+/// Number of heartbeat send times kept for session touches and barriers.
 const ROUNDS_KEPT: usize = 64;
 
 pub(super) struct Leader {
     pub epoch: u32,
-    /// The first epoch that this server has led without a gap up to this one: requests forwarded since then are good.
+    /// The first of the consecutive epochs that this server has led. Requests forwarded since then are valid.
     pub first: u32,
     pub established: bool,
     pub renew_to: Option<u32>,
     pub learners: BTreeMap<u16, Learner>,
-    /// Heartbeats sent so far, and when the last ones were.
+    /// Number of heartbeats sent.
     pub round: u64,
     rounds: VecDeque<(u64, u64)>,
     beat_wanted: bool,
     pub next_beat_ms: u64,
-    /// Nothing is proposed since then, so that others have everything and one of them can lead.
+    /// Start of a leadership transfer. Proposals pause so that a successor can catch up.
     yielding_since_ms: Option<u64>,
-    /// Who shall lead next; 0: whoever can.
+    /// The requested successor; 0 for any server.
     successor: u16,
-    /// What everybody was told of everybody's disks.
+    /// The watermarks last sent to followers.
     pub disks_shown: Vec<Seen>,
-    /// Or: since when this server has led without trying that.
+    /// Time of the election or of the last failed leadership transfer.
     kept_since_ms: u64,
 }
 
@@ -64,7 +63,7 @@ impl Zab {
         if let Role::Leader(leader) = &mut self.role { Some(leader) } else { None }
     }
 
-    /// A heartbeat goes out at the end of this turn, if this server leads.
+    /// Schedules a heartbeat for the end of this loop iteration, if this server leads.
     pub(super) fn want_beat(&mut self) {
         if let Some(leader) = self.leader() {
             leader.beat_wanted = true;
@@ -98,23 +97,23 @@ impl Zab {
         self.electorate.is_quorum(|server| server == me || hears(server))
     }
 
-    /// Whether our own disk is too far behind to lead. A leader alone with its disk has nobody to hand over to.
+    /// Whether the local disk lags too far to lead. False if there is no server to transfer leadership to.
     pub fn disk_lags(&self) -> bool {
         let long = self.lag_ms() >= self.config.disk_stall_ms;
         let lags = long || self.unconfirmed_bytes > self.config.disk_lag_bytes_max;
         lags && !self.electorate.is_alone() && !mutant!(SlowDiskLeadsOn)
     }
 
-    /// For how long a leader's disk has owed a confirmation.
+    /// Returns how long the leader's oldest write has been waiting to become durable.
     pub fn lag_ms(&self) -> u64 {
         let leads = matches!(self.role, Role::Leader(_)) && !self.electorate.is_alone();
         self.unconfirmed.front().filter(|_| leads).map_or(0, |(_, since_ms, _)| self.now_ms.saturating_sub(*since_ms))
     }
 
-    /// Asks a server that does not follow yet to do so.
+    /// Invites a server that is not following yet.
     pub(super) fn invite(&mut self, peer: u16) {
         let Role::Leader(leader) = &self.role else { return };
-        // Observers that others may feed need not come before those can.
+        // Observers that can use a relay wait until relays are available.
         let waits = self.config.relays && !leader.established && !self.electorate.is_voter(peer);
         if !leader.learners.contains_key(&peer) && !waits {
             let term = if leader.established { Term::Established } else { Term::Vote };
@@ -124,7 +123,7 @@ impl Zab {
         }
     }
 
-    /// It asks for votes: it does not follow us, whatever it did before.
+    /// Drops a learner whose pre-vote shows that it no longer follows us.
     pub(super) fn forget_learner(&mut self, peer: u16) {
         if let Some(feeding) = self.role.feeding() {
             feeding.learners.remove(&peer);
@@ -154,7 +153,7 @@ impl Zab {
                 self.invite_all();
             }
             if others_count {
-                // More than that may be committed now.
+                // The new membership may allow a further commit.
                 self.advance_commit();
             }
         }
@@ -172,7 +171,7 @@ impl Zab {
         observers.into_iter().for_each(|peer| self.pump(peer));
     }
 
-    /// The end of a turn: followers hear of new commits, and of a new heartbeat if one is due or a barrier waits for it.
+    /// Ends a loop iteration: sends new commits, and a heartbeat if one is due or a barrier needs it.
     pub fn flush(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         match &self.role {
@@ -188,7 +187,7 @@ impl Zab {
         let beat = std::mem::take(&mut leader.beat_wanted);
         if beat {
             leader.round += 1;
-            // Each barrier has a heartbeat of its own: thousands a second, perhaps.
+            // Each barrier sends a heartbeat, possibly thousands per second, so keep only a sample.
             if leader.rounds.back().is_none_or(|(_, sent_ms)| now_ms >= sent_ms + apart_ms) {
                 leader.rounds.push_back((leader.round, now_ms));
             }
@@ -202,17 +201,17 @@ impl Zab {
         }
     }
 
-    // ---- barriers and clocks, for the Node
+    // ---- barriers and clocks, for the sequencer
 
-    /// Asks for proof that this server still leads: from [`Zab::confirmed`] on reaching the returned round it did, at some
-    /// time after this call.
+    /// Starts a leadership check. Once [`Zab::confirmed`] reaches the returned round, this server was still the leader at some time after
+    /// this call.
     pub fn barrier(&mut self) -> u64 {
         let leader = self.leader().expect("only a leader is asked for barriers");
         leader.beat_wanted = true;
         leader.round + 1
     }
 
-    /// The highest round that a quorum has answered.
+    /// Returns the highest heartbeat round acknowledged by a quorum.
     pub fn confirmed(&self) -> u64 {
         let Role::Leader(leader) = &self.role else { return 0 };
         let me = self.me();
@@ -222,13 +221,13 @@ impl Zab {
         self.electorate.reached(counted)
     }
 
-    /// When heartbeat `round` was sent, or one shortly before it; None: too long ago, or never.
+    /// Returns the send time of heartbeat `round` or one shortly before it; `None` if it is too old or was never sent.
     pub fn round_sent_ms(&self, round: u64) -> Option<u64> {
         let Role::Leader(leader) = &self.role else { return None };
         leader.rounds.iter().rfind(|(r, _)| *r <= round).map(|(_, sent_ms)| *sent_ms)
     }
 
-    /// Whether `peer` follows us now: sessions that it holds may be alive without our hearing of them.
+    /// Whether `peer` is our learner. Its sessions may be alive although their touches have not arrived yet.
     pub fn is_followed_by(&self, peer: u16) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.learners.contains_key(&peer))
     }

@@ -1,11 +1,10 @@
-//! Who may count: a list of servers only once enough of them have everything, and a server with a new disk only once the others
-//! know of that disk.
+//! Checks for reconfigurations, and readmission of servers with a new disk. A membership is proposed only when a quorum of its voters has
+//! caught up.
 //!
-//! A server with a new disk counts again. It may have forgotten what it promised and acknowledged, so it follows without a vote
-//! until it has everything, the leader proposes a record that names its disk, a quorum without it has committed that record, and
-//! it has written down that it counts. From then on every quorum that needs it has a server that knows the record, and whoever
-//! wants its vote must have the record too: no promise of the old disk can build a quorum beside the new one.
-//! Refuses to let a server count by its own word alone, and an empty disk begin a new history where there was one.
+//! A server with a new disk may have forgotten promises and acknowledgements. It follows without a vote until it has caught up, a quorum
+//! without it has committed an `Admit` record for its disk, and it has persisted that it is a member. From then on any candidate that gets
+//! its vote has that record, so the old disk's promises cannot form a second quorum. A server never readmits itself, and an empty disk
+//! never bootstraps where a history is known to exist.
 
 use super::electorate::List;
 use super::feeding::Learner;
@@ -16,17 +15,17 @@ use crate::mutant;
 use crate::wire::zxid::Zxid;
 
 impl Zab {
-    /// Whether this server is to count again and no committed record has named its disk yet.
+    /// Whether this server still needs a committed `Admit` record for its disk.
     pub fn awaits_admission(&self) -> bool {
         !self.promise.member && self.admitted_at.is_none()
     }
 
-    /// Whether this server has a vote that does not count yet.
+    /// Whether this server is a voter that does not count towards quorums yet.
     pub fn awaits_vote(&self) -> bool {
         self.is_voter() && !self.promise.member
     }
 
-    /// Names this server's disk.
+    /// Returns this server's disk id.
     pub fn incarnation(&self) -> u128 {
         self.incarnation
     }
@@ -38,8 +37,8 @@ impl Zab {
 
     // ---- on the leader
 
-    /// A server with a new disk that has everything of ours: server and incarnation, for a record that admits it. Named once for
-    /// each try to follow. One without a vote is admitted too, so that it counts at once when it is given one.
+    /// Returns the server id and disk id of a caught-up learner that needs an `Admit` record, once per sync attempt. Observers are admitted
+    /// too, so that they count as soon as they are promoted.
     pub fn next_admission(&mut self) -> Option<(u16, u128)> {
         let Role::Leader(leader) = &mut self.role else { return None };
         let first = Zxid::begin(leader.epoch);
@@ -52,7 +51,7 @@ impl Zab {
         Some((*server, learner.incarnation))
     }
 
-    /// A follower has it on its medium that it counts.
+    /// Handles a follower's notice that it has persisted its admission.
     pub(super) fn counts(&mut self, peer: u16, epoch: u32) {
         if let Role::Leader(leader) = &mut self.role
             && leader.epoch == epoch
@@ -63,8 +62,7 @@ impl Zab {
         }
     }
 
-    /// Whether a list could be put into effect now: enough of its voters have everything and count. It would be refused for
-    /// as long as that takes otherwise.
+    /// Whether a quorum of `ensemble` is admitted and caught up. Otherwise proposing it would stall writes.
     pub fn could_commit(&self, ensemble: &Ensemble) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let first = Zxid::begin(leader.epoch);
@@ -75,22 +73,22 @@ impl Zab {
         ensemble.is_quorum(has_all) || mutant!(VotesBeforeCaughtUp)
     }
 
-    /// Whether a change of the list of servers is under way.
+    /// Whether a reconfiguration is in flight.
     pub fn changes_members(&self) -> bool {
         self.electorate.changes()
     }
 
-    /// The zxid of the newest list that is in the log; 0: the configuration.
+    /// Returns the zxid of the newest membership in the log; 0 for the static configuration.
     pub fn members_version(&self) -> Zxid {
         self.electorate.version()
     }
 
-    /// The list that the leader's snapshot has brought.
+    /// Adopts the membership from the leader's snapshot.
     pub fn take_list(&mut self, list: List) {
         self.electorate.replace(list);
     }
 
-    /// Whether this server leads an ensemble that it is no voter of any more: another one has to.
+    /// Whether this server leads although it is no longer a voter.
     pub(super) fn is_voted_out(&self) -> bool {
         !self.electorate.is_voter(self.me())
     }
@@ -107,7 +105,7 @@ impl Zab {
     /// A member's log therefore never ends before its admission, which is how peers tell it from a retired disk.
     pub(super) fn count_if_admitted(&mut self) {
         if self.admitted_at.is_some_and(|zxid| self.durable.zxid >= zxid) && !self.promise.member && self.promising.is_none() {
-            tracing::info!("this server has caught up, and counts again from now on");
+            tracing::info!("caught up and readmitted to the quorum");
             crate::mark!("a server with a new disk counts again");
             self.start_promise(Promise { member: true, ..self.promise });
         }

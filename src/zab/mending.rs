@@ -1,10 +1,8 @@
-//! A server whose log has a hole. It asks the others for what was there, from the last batch back to the first: each names the one
-//! before it by its hash, so nothing can take the place of what was lost. Until then it is as good as away: it says nothing of what it
-//! has and votes for nobody. Afterwards it is the server that it was, and nobody has to know.
+//! Repairs a corrupt range of the log from peers. Batches are fetched last to first, each verified by the chain hash in its successor.
+//! During repair the server neither reports its log nor votes. Afterwards it continues with the same disk id.
 //!
-//! Whatever was on the medium may have been acknowledged, and a quorum may rest on it. So it is given up only when the others have
-//! a leader, which has everything that was committed, and nobody lends it: then this server begins again like one with a new disk.
-//! Refuses to give it up for any other reason, however long that takes.
+//! The lost batches may have been acknowledged as part of a quorum. Repair is therefore abandoned only if no peer can supply them and the
+//! others have a leader, which holds everything committed. The server then rejoins as if with a new disk.
 
 use super::message::{Message, Outgoing, Term};
 use super::{Effect, Role, Zab};
@@ -15,24 +13,24 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-/// How long somebody may look through its log, in election timeouts, before the next one is asked.
+/// Election timeouts to wait for a repair response before asking the next peer.
 const PATIENCE_TIMEOUTS: u64 = 10;
 
-/// See the module heading.
+/// State of a log repair.
 pub(super) struct Mending {
     hole: Hole,
-    /// What was lent, the last batch first.
+    /// Batches received so far, last first.
     batches: Vec<Batch>,
     bytes: u64,
-    /// Who was asked last, and whether it owes an answer.
+    /// The peer that was asked last.
     asked: u16,
     waits: bool,
-    /// When to ask (again); the end of time: never.
+    /// Time of the next request; `u64::MAX` for never.
     pub next_ms: u64,
-    /// Who does not have what is missing now, and who did not when all had been asked.
+    /// Peers that lack the missing batch in the current round of requests.
     without: BTreeSet<u16>,
     refused: BTreeSet<u16>,
-    /// When somebody said last that it leads.
+    /// Last time a peer claimed to be the leader.
     led_ms: Option<u64>,
 }
 
@@ -42,7 +40,7 @@ impl Mending {
         Mending { hole, batches: Vec::new(), bytes: 0, asked: 0, waits: false, next_ms: now_ms, without, refused, led_ms: None }
     }
 
-    /// The last batch that is not here yet; None: all are.
+    /// Returns the last batch still missing, if any.
     fn missing(&self) -> Option<Missing> {
         let missing = self.batches.last().map_or(self.hole.last, |batch| Missing::before(batch.header()));
         (missing.chain != self.hole.after.chain).then_some(missing)
@@ -53,7 +51,7 @@ impl fmt::Display for Mending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}. ", self.hole)?;
         if self.refused.is_empty() {
-            return write!(f, "The other servers are asked for it");
+            return write!(f, "Requesting it from the other servers");
         }
         let refused: Vec<String> = self.refused.iter().map(ToString::to_string).collect();
         write!(f, "Nor can it be read by server {}: this one waits for a server that has it", refused.join(", "))
@@ -61,12 +59,12 @@ impl fmt::Display for Mending {
 }
 
 impl Zab {
-    /// What this server needs from others before it can say anything.
+    /// Returns the next batch needed to repair the log.
     pub fn missing(&self) -> Option<Missing> {
         if let Role::Mending(mending) = &self.role { mending.missing() } else { None }
     }
 
-    /// Whether its log has a hole.
+    /// Whether the log is being repaired.
     pub fn is_mending(&self) -> bool {
         matches!(self.role, Role::Mending(_))
     }
@@ -80,7 +78,7 @@ impl Zab {
         }
     }
 
-    /// Asks the next one, unless somebody owes an answer.
+    /// Sends a repair request to the next peer, unless one is in flight.
     pub(super) fn ask_for_missing(&mut self) {
         let (now_ms, timeout_ms) = (self.now_ms, self.config.election_timeout_ms);
         let Role::Mending(mending) = &mut self.role else { return };
@@ -101,26 +99,26 @@ impl Zab {
             None if mending.without.is_empty() => {}
             None if mending.led_ms.is_some_and(|led_ms| now_ms < led_ms + timeout_ms) => {
                 crate::mark!("what nobody lends is given up, since there is a leader");
-                tracing::error!("{}: no other server has it in its log any more", mending.hole);
+                tracing::error!(error = %mending.hole, "cannot repair log: no peer has the corrupt range");
                 mending.next_ms = u64::MAX;
                 self.effects.push_back(Effect::SetAside);
             }
-            // Somebody may be mended itself when they are asked again.
+            // A peer may have repaired its own log by the next round.
             None => mending.refused = std::mem::take(&mut mending.without),
         }
     }
 
-    /// Everything is here.
+    /// Writes the fetched batches back to the log.
     fn fill(&mut self) {
         let Role::Mending(mending) = &mut self.role else { return };
         mending.next_ms = u64::MAX;
         let mut batches = std::mem::take(&mut mending.batches);
         batches.reverse();
-        tracing::info!("{}: the other servers had all of it", mending.hole);
+        tracing::info!(error = %mending.hole, "fetched the corrupt log range from peers");
         self.effects.push_back(Effect::Fill { hole: mending.hole.clone(), batches });
     }
 
-    /// What others say is of no interest, but for one thing: whether they have a leader.
+    /// Notes whether the peers have a leader. Messages are otherwise ignored during repair.
     pub(super) fn hear_of_leader(&mut self, peer: u16, message: &Message<'_>) {
         if let Message::NewEpoch { term: Term::Established, members, .. } = message
             && self.may_lead(peer, *members)
@@ -130,7 +128,7 @@ impl Zab {
         }
     }
 
-    /// Somebody lends what was asked for, or does not have it.
+    /// Handles a repair response.
     pub(super) fn borrow(&mut self, peer: u16, missing: Missing, batch: Option<RawBatch>) {
         let Role::Mending(mending) = &mut self.role else { return };
         if mending.missing() != Some(missing) || mending.next_ms == u64::MAX {
@@ -143,29 +141,29 @@ impl Zab {
             Some(Ok(batch)) if batch.header().chain == missing.chain => {
                 mending.bytes += batch.frame().len() as u64;
                 if mending.bytes > mending.hole.bytes() {
-                    return self.hang_up(peer, "it lends more than was lost");
+                    return self.hang_up(peer, "repair response exceeds the corrupt range");
                 }
                 mending.batches.push(batch);
                 mending.without.clear();
-                // The same one has the one before it, most likely.
+                // The same peer probably has the previous batch too.
                 mending.asked = peer.saturating_sub(1);
             }
-            Some(_) => return self.hang_up(peer, "it lends something else than was asked for"),
+            Some(_) => return self.hang_up(peer, "repair response does not match the request"),
         }
         mending.waits = false;
         self.ask_for_missing();
     }
 
-    // ---- for others
+    // ---- serving repair requests
 
-    /// One batch at a time for each of them.
+    /// Handles a repair request. At most one per peer is in flight.
     pub(super) fn look_for(&mut self, peer: u16, missing: Missing) {
         if self.finding_for.insert(peer) {
             self.effects.push_back(Effect::Find { peer, missing });
         }
     }
 
-    /// What [`Effect::Find`] has found.
+    /// Completes [`Effect::Find`].
     pub fn found(&mut self, peer: u16, missing: Missing, batch: Option<Arc<Batch>>) {
         self.finding_for.remove(&peer);
         if self.up.contains(&peer) {

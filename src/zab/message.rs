@@ -1,6 +1,5 @@
-//! What servers say to each other, and its bytes: a length (u32), a kind (u8) and fixed little-endian fields; batches travel
-//! as they stand in the log. One stream for synchronisation and broadcast; a connection keeps the order.
-//! Decoding checks everything a stranger could get wrong. Refuses to act on any of it.
+//! Peer messages and their encoding: a length (u32), a kind (u8) and fixed little-endian fields. Batches are sent in their log format.
+//! Synchronisation and broadcast share one ordered stream. Decoding treats all input as untrusted.
 
 use super::witness::Seen;
 use crate::limits::{PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
@@ -13,27 +12,27 @@ use crate::wire::version;
 use crate::wire::zxid::Zxid;
 use std::sync::Arc;
 
-/// What a vote is for.
+/// The purpose of a `NewEpoch` message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Term {
-    /// One vote per epoch, from those whose history is not longer.
+    /// A normal election: one vote per epoch, from servers whose log is not longer.
     Vote,
-    /// The first epoch of an ensemble in which nobody has any history: everybody has to agree.
+    /// The first epoch of an ensemble without any history. Must be unanimous.
     Bootstrap,
-    /// The same, where an operator has said to enough servers that the ensemble is new.
+    /// A bootstrap by a majority, whose servers an operator has told that the ensemble is new.
     Found,
-    /// The epoch has its leader: no vote, come and follow.
+    /// An invitation to follow the epoch's existing leader. Not a vote.
     Established,
 }
 
 impl Term {
-    /// Whether the history begins with it.
+    /// Whether the epoch bootstraps the ensemble.
     pub fn is_first(self) -> bool {
         matches!(self, Term::Bootstrap | Term::Found)
     }
 }
 
-/// How a follower's log gets to the leader's.
+/// How a follower's log is synchronised with the leader's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sync {
     Diff,
@@ -44,55 +43,56 @@ pub enum Sync {
 /// One message between two servers. `epoch` is always the epoch of the leader (or candidate) that it belongs to.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Message<'a> {
-    /// Would you vote for me? Promises nothing.
+    /// Asks whether the receiver would vote for the sender. Promises nothing.
     PreVote {
         round: u64,
         last: Position,
-        /// The version of the asker's list of servers; 0: it wants no vote, or has only its configuration.
+        /// The sender's membership version; 0 if it wants no vote or has only its static configuration.
         members: Zxid,
-        /// The last epoch whose leader has told the asker that it leads no more.
+        /// The last epoch whose leader notified the sender that it stepped down.
         ended: u32,
     },
-    /// `promised` and `last` are on the medium. `leader`: whom I follow, 0 for nobody.
+    /// Response to `PreVote`. `promised` and `last` are durable. `leader` is the sender's leader, or 0.
     PreVoteReply {
         round: u64,
         granted: bool,
         member: bool,
-        /// An operator has said to the sender that the ensemble is new.
+        /// An operator has told the sender that the ensemble is new.
         founds: bool,
         cluster: u128,
         promised: u32,
         last: Position,
     },
-    /// I lead, or want to lead, `epoch`.
+    /// The sender leads, or campaigns for, `epoch`.
     NewEpoch {
         epoch: u32,
         term: Term,
         cluster: u128,
         last: Position,
-        /// The version of the caller's list of servers.
+        /// The sender's membership version.
         members: Zxid,
-        /// That the epoch uses. It stands in the bits above the term, where a release that knows of none had zeros.
+        /// The epoch's protocol version. Encoded in the bits above the term, which are zero in releases without versions.
         version: u16,
     },
-    /// `attempt` names this try to follow. Granted: promised durably, and `table` (the last batch end of each epoch, oldest first) is what is on the medium.
+    /// Response to `NewEpoch`. `attempt` identifies the sync attempt. If granted, the promise is durable and `table` describes the durable
+    /// log: the last batch end of each epoch, oldest first.
     AckEpoch {
         epoch: u32,
         attempt: u64,
         granted: bool,
         member: bool,
-        /// Of the sender's disk.
+        /// The sender's disk id.
         incarnation: u128,
         promised: u32,
         table: Vec<Position>,
     },
-    /// What to do before the first Append, for this try to follow and no other.
+    /// Tells the follower what to do before the first `Append`. Valid for one sync attempt only.
     SyncStart {
         epoch: u32,
         attempt: u64,
         sync: Sync,
     },
-    /// The follower could not do what SyncStart said: it needs a snapshot.
+    /// The follower could not carry out `SyncStart` and needs a snapshot.
     NeedSnapshot {
         epoch: u32,
     },
@@ -108,34 +108,34 @@ pub enum Message<'a> {
         offset: u64,
         bytes: &'a [u8],
     },
-    /// Proposals, commits and heartbeats. `round` counts the leader's heartbeats. The batch is not checked yet.
+    /// Proposals, commits and heartbeats. `round` counts the leader's heartbeats. The batch is not validated yet.
     Append {
         epoch: u32,
         committed: Zxid,
         round: u64,
         batch: Option<RawBatch>,
     },
-    /// Everything up to `upto` is on the medium; `round` is the last heartbeat seen. `full`: the disk has no room for growth.
+    /// The log is durable up to `upto`. `round` is the last heartbeat seen; `full` reports a full disk.
     Ack {
         epoch: u32,
         upto: Position,
         round: u64,
         full: bool,
     },
-    /// `sessions` were heard from; all sockets were drained after heartbeat `round` had come.
+    /// `sessions` were active. All sockets were drained after heartbeat `round` arrived.
     Touch {
         epoch: u32,
         round: u64,
         sessions: Vec<i64>,
     },
-    /// A client's write or sync: an encoded `Submit` of that shard, in that run of the server.
+    /// A client's write or sync: an encoded `Submit` from the given shard and server run.
     Forward {
         epoch: u32,
         boot: u32,
         shard: u16,
         submit: &'a [u8],
     },
-    /// The answer to a request forwarded in that run of the server, if it is no transaction; see `pipeline::message::Down`.
+    /// The response to a forwarded request that produced no transaction; see `pipeline::message::Down`.
     Answer {
         epoch: u32,
         boot: u32,
@@ -145,37 +145,37 @@ pub enum Message<'a> {
         after: Zxid,
         code: AnswerCode,
     },
-    /// I do not lead any more. `heir` has everything and shall go first; 0: whoever can.
+    /// The leader steps down. `heir` has the whole log and campaigns first; 0 for any server.
     StepDown {
         heir: u16,
     },
-    /// It is on my medium that I count: a committed record names my disk.
+    /// The sender has persisted its admission and counts towards quorums.
     Counts {
         epoch: u32,
     },
-    /// These disks have acknowledged so much.
+    /// Acknowledgement watermarks of disks.
     Seen {
         disks: Vec<Seen>,
     },
-    /// Observers may take the batches of this epoch from me, or not any more. From the leader itself: take them from me, you are about to vote.
+    /// The sender starts or stops relaying this epoch. From the leader: the observer is being promoted and must replicate directly.
     Feeds {
         epoch: u32,
         on: bool,
     },
-    /// An observer follows this epoch's leader, and takes its batches from `source`. The rest is as in AckEpoch.
+    /// An observer follows this epoch's leader but replicates from `source`. Other fields are as in `AckEpoch`.
     FedBy {
         epoch: u32,
         source: u16,
         member: bool,
         incarnation: u128,
     },
-    /// My log is damaged: who has this batch?
+    /// Repair request for a batch that is corrupt in the sender's log.
     Lacks(Missing),
-    /// Here it is. Without a batch: I cannot read it, or never had it.
+    /// Repair response. Has no batch if the sender lacks it or cannot read it.
     Lends(Missing, Option<RawBatch>),
 }
 
-/// What an Answer says.
+/// The outcome carried by an `Answer`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AnswerCode {
     Refused(Code),
@@ -183,8 +183,8 @@ pub enum AnswerCode {
     Synced,
 }
 
-/// A message on its way to a peer: the length of the frame and the fields, and the batch that follows them, which stays in
-/// the buffer that the log and the shards share. Cheap to clone.
+/// An encoded message: a head with the length and fields, and optionally a batch that stays in the buffer shared with the log and the
+/// shards. Cheap to clone.
 #[derive(Clone)]
 pub struct Outgoing {
     pub head: Arc<Vec<u8>>,
@@ -198,22 +198,22 @@ impl Outgoing {
         Outgoing { head: Arc::new(head), batch: None }
     }
 
-    /// An Append with this batch.
+    /// Encodes an `Append` with `batch`.
     pub fn append(epoch: u32, committed: Zxid, round: u64, batch: Arc<Batch>) -> Outgoing {
         let mut outgoing = Outgoing::new(&Message::Append { epoch, committed, round, batch: None });
         outgoing.bring(batch);
         outgoing
     }
 
-    /// The batch goes behind the fields.
+    /// Attaches `batch` after the fields.
     fn bring(&mut self, batch: Arc<Batch>) {
-        let head = Arc::get_mut(&mut self.head).expect("nobody else has it yet");
+        let head = Arc::get_mut(&mut self.head).expect("the head is not shared yet");
         let len = (head.len() - 4 + batch.bytes().len()) as u32;
         head[..4].copy_from_slice(&len.to_le_bytes());
         self.batch = Some(batch);
     }
 
-    /// A Lends.
+    /// Encodes a repair response.
     pub fn lends(missing: Missing, batch: Option<Arc<Batch>>) -> Outgoing {
         let mut outgoing = Outgoing::new(&Message::Lends(missing, None));
         if let Some(batch) = batch {
@@ -222,7 +222,7 @@ impl Outgoing {
         outgoing
     }
 
-    /// What follows the head.
+    /// Returns the bytes that follow the head.
     pub fn batch_bytes(&self) -> &[u8] {
         self.batch.as_ref().map_or(&[], |batch| batch.bytes())
     }
@@ -232,20 +232,20 @@ impl Outgoing {
         self.head.len() + self.batch_bytes().len()
     }
 
-    /// The whole frame in one piece.
+    /// Copies the whole frame into one buffer.
     pub fn to_frame(&self) -> Vec<u8> {
         [&self.head, self.batch_bytes()].concat()
     }
 }
 
-/// Why bytes are no message. The connection they came from is closed.
+/// A decoding error. The connection is closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadMessage {
-    #[error("a frame of {0} bytes")]
+    #[error("invalid frame length {0}")]
     Length(usize),
-    #[error("kind {0} is not known")]
+    #[error("unknown message kind {0}")]
     Kind(u8),
-    #[error("its fields do not fit its length")]
+    #[error("malformed message fields")]
     Shape,
 }
 
@@ -270,11 +270,11 @@ const LENDS: u8 = 18;
 const FEEDS: u8 = 19;
 const FED_BY: u8 = 20;
 
-/// Of a NewEpoch's byte for its term; the version takes the others.
+/// Bits of the `NewEpoch` term byte that hold the term. The rest hold the version.
 const TERM_BITS: u32 = 2;
 const _: () = assert!(version::NEWEST - version::OLDEST < 1 << (8 - TERM_BITS));
 
-/// The length of the whole frame at the start of `bytes`, its prefix included; None: more bytes are needed.
+/// Returns the length of the first frame in `bytes`, including its prefix; `None` if more bytes are needed.
 pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, BadMessage> {
     let Some((len, rest)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
     let len = u32::from_le_bytes(*len) as usize;
@@ -365,7 +365,7 @@ impl<'a> Reader<'a> {
         let batch = self.rest();
         (!batch.is_empty()).then(|| RawBatch::copy_of(batch))
     }
-    /// A count of items of `size` bytes each, which are all there.
+    /// Reads an item count and checks that so many items of `size` bytes follow.
     fn count(&mut self, size: usize) -> Result<usize, BadMessage> {
         let count = self.u32()? as usize;
         if count.checked_mul(size).is_some_and(|bytes| bytes <= self.0.len()) { Ok(count) } else { Err(BadMessage::Shape) }
@@ -534,7 +534,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The highest epoch that the sender says there is; 0 where it must be one that we know anyway.
+    /// Returns the highest epoch that the message claims; 0 for messages that must refer to a known epoch.
     pub fn epoch_claimed(&self) -> u32 {
         match self {
             Message::PreVoteReply { promised, .. } => *promised,
@@ -649,7 +649,7 @@ fn decode_fields<'a>(r: &mut Reader<'a>) -> Result<Message<'a>, BadMessage> {
     })
 }
 
-/// What an epoch is called for, and its version.
+/// Decodes the term and the protocol version.
 fn decode_term(r: &mut Reader<'_>) -> Result<(Term, u16), BadMessage> {
     let byte = r.u8()?;
     let term = match byte & ((1 << TERM_BITS) - 1) {
@@ -661,7 +661,7 @@ fn decode_term(r: &mut Reader<'_>) -> Result<(Term, u16), BadMessage> {
     Ok((term, version::OLDEST + u16::from(byte >> TERM_BITS)))
 }
 
-/// A table has an entry for every epoch, in order.
+/// Decodes an epoch table, which must be non-empty and ordered.
 fn decode_table(r: &mut Reader<'_>) -> Result<Vec<Position>, BadMessage> {
     let count = r.count(24)?;
     let table = (0..count).map(|_| r.position()).collect::<Result<Vec<_>, _>>()?;

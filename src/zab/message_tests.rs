@@ -1,6 +1,5 @@
-//! The bytes of peer messages: every kind reads back as what was written, and of everything else at most one message: bytes
-//! that were changed on the way are refused, or are exactly what some other message looks like.
-//! Refuses to ask what a message means.
+//! Tests of the peer message encoding: every kind round-trips, and corrupted bytes are either rejected or the canonical encoding of another
+//! message.
 
 use super::message::*;
 use super::witness::Seen;
@@ -113,7 +112,7 @@ fn an_append_is_the_same_bytes_with_its_batch_beside_it() {
 /// Kinds of messages, as they are numbered on the wire.
 const KINDS: std::ops::RangeInclusive<u8> = 1..=18;
 
-/// What a message is made of, whatever its kind.
+/// Random field values for a message of any kind.
 #[derive(Clone, Debug)]
 struct Draw {
     kind: u8,
@@ -122,13 +121,13 @@ struct Draw {
     numbers: [u64; 4],
     wide: [u128; 2],
     bytes: Vec<u8>,
-    /// How many epochs after the one before, counter and chain.
+    /// Epoch delta, counter and chain hash of each entry.
     table: Vec<(u8, u32, u128)>,
 }
 
 fn draw() -> impl Strategy<Value = Draw> {
     let table = prop::collection::vec((1..u8::MAX, any::<u32>(), any::<u128>()), 1..6);
-    // Numbers are small as often as not: zeros and ones are where a shifted field shows.
+    // Favour small numbers: zeros and ones expose shifted fields.
     let number = || prop_oneof![any::<u64>(), 0..3u64];
     let numbers = [number(), number(), number(), number()];
     let bytes = prop::collection::vec(any::<u8>(), 1..60);
@@ -200,7 +199,7 @@ impl Draw {
     }
 }
 
-/// What happens to bytes on the way.
+/// A corruption of bytes in transit.
 #[derive(Clone, Debug)]
 enum Mishap {
     Flip(usize, u8),
@@ -236,7 +235,7 @@ impl Mishap {
     }
 }
 
-/// Bytes are refused, or they are exactly what the message that was read from them looks like.
+/// Asserts that `fields` is rejected or is the canonical encoding of the decoded message.
 fn refused_or_canonical(fields: &[u8]) {
     if let Ok(message) = Message::decode(fields) {
         let mut again = Vec::new();

@@ -1,15 +1,15 @@
-//! Replication: the brain that decides who leads, what every log holds and what is committed. ZAB with the papers' phases
-//! and guarantees and fewer moving parts: the epoch is a record in the log, election and discovery are one exchange,
-//! synchronisation and broadcast one stream. docs/zab.md has the messages, the durable state and the invariants.
+//! The replication state machine: elects the leader, replicates the log and decides what is committed. It keeps the phases and guarantees
+//! of ZAB, with simplifications: the epoch is a log record, election and discovery are one exchange, and synchronisation and broadcast are
+//! one stream. docs/zab.md describes the messages, the durable state and the invariants.
 //!
 //! ```text
 //! Looking ── pre-votes ──> Candidate ── a quorum has promised ──> Leader: Establish ── (e,0) committed ──> Broadcast
 //!    ^                                                              │
-//!    └── silence, reset ── Follower: promise -> ack -> cut or snapshot -> appends, acks
+//!    └── silence, reset ── Follower: promise -> ack -> truncate or snapshot -> appends, acks
 //! ```
-//! An ensemble of one goes the same way, without messages. Time, the disk and the network are inputs, everything to be
-//! done is an [`Effect`]. Positions told to others come from what the disk has confirmed, never from memory.
-//! Refuses to know what a transaction is, but for the one that changes who counts ([`electorate`]): it moves batches.
+//! A single server takes the same path, without messages. Time, disk and network events are inputs; every output
+//! is an [`Effect`]. Positions reported to peers are always durable.
+//! Batches are opaque, except for membership ([`electorate`]) and admission records.
 
 mod bootstrap;
 mod election;
@@ -58,43 +58,43 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use witness::Witness;
 
-/// What a server knows before it starts.
+/// Configuration of the replication state machine.
 #[derive(Clone, Debug)]
 pub struct ZabConfig {
     pub server: u16,
-    /// The newest version that this server reads.
+    /// The newest protocol version that this server supports.
     pub version: u16,
-    /// Of the last list that is known to be committed, or of the configuration as long as there is none.
+    /// The last membership known to be committed, or else the static configuration.
     pub ensemble: Ensemble,
-    /// The zxid of the record that brought it; 0: the configuration.
+    /// The zxid of that membership; 0 for the static configuration.
     pub ensemble_since: Zxid,
-    /// Silence of a leader (or of a quorum, for a leader) after which it counts as gone.
+    /// How long a follower waits for its leader, or a leader for a quorum, before starting an election.
     pub election_timeout_ms: u64,
-    /// How often a leader is heard at least. Well below `election_timeout_ms`.
+    /// Maximum interval between heartbeats. Well below `election_timeout_ms`.
     pub heartbeat_ms: u64,
-    /// A batch that the own disk does not confirm for so long, or more bytes of them, make a leader hand over: it lags behind.
+    /// A leader steps down if a write takes this long to become durable, or if too many bytes are waiting.
     pub disk_stall_ms: u64,
     pub disk_lag_bytes_max: usize,
-    /// Sent to a peer and not acknowledged, in bytes, beyond which it is fed from the log.
+    /// Unacknowledged bytes per peer, above which it is served from the log on disk.
     pub peer_window_bytes: usize,
-    /// A follower that catches up and gets no further for so long starts over, on a new connection.
+    /// A follower reconnects if catching up makes no progress for this long.
     pub join_stall_ms: u64,
-    /// So does one that has caught up and confirms nothing of what it was sent.
+    /// A synced learner is disconnected if it acknowledges nothing for this long.
     pub ack_stall_ms: u64,
-    /// How often it is written down what was seen of the others' disks.
+    /// Interval at which acknowledgement watermarks are persisted.
     pub remember_every_ms: u64,
-    /// Whether this server gives observers their batches in the leader's place, and takes its own from such a server if it is an observer.
+    /// Whether this server relays batches to observers and, as an observer, replicates from a relay.
     pub relays: bool,
-    /// To how many, as long as there are others that could.
+    /// Observers per relay, as long as other relays are available.
     pub relay_seats: usize,
     /// How long an empty server waits for an existing ensemble to dial it before it bootstraps a new one.
     pub bootstrap_delay_ms: u64,
-    /// Random bits, different at every start: they spread election timers.
+    /// Seeds the election timer jitter. Differs at every start.
     pub seed: u64,
 }
 
 impl ZabConfig {
-    /// With the timeouts of a local network.
+    /// Returns a configuration with timeouts for a local network.
     pub fn new(server: u16, ensemble: Ensemble) -> ZabConfig {
         ZabConfig {
             server,
@@ -117,26 +117,26 @@ impl ZabConfig {
     }
 }
 
-/// What the medium said at start.
+/// The durable state recovered at startup.
 pub struct Start {
     pub promise: Promise,
     /// Every batch end of the log, the base first.
     pub positions: Positions,
-    /// Up to here the history is known to be committed; the State has it.
+    /// The last zxid known to be committed. The tree is loaded up to it.
     pub committed: Zxid,
     /// The batches after that.
     pub pending: Vec<Arc<Batch>>,
     /// The newest usable snapshot.
     pub snapshot: Option<SnapshotPointer>,
-    /// Names the disk: another one remembers nothing of what this one has promised.
+    /// The disk id. A replacement disk has a different one and none of this disk's promises.
     pub incarnation: u128,
-    /// The disk took the place of one that was damaged: however empty it is, there is a history.
+    /// The disk replaces a corrupt one, so a history exists even if the log is empty.
     pub after_damage: bool,
-    /// An operator has said that the ensemble is new: a majority may begin its history.
+    /// An operator has declared the ensemble new, so a majority may bootstrap it.
     pub founds: bool,
-    /// Nothing of the history can be said before this is made good.
+    /// A corrupt range that must be repaired before the server reports its log.
     pub hole: Option<Hole>,
-    /// Written down before the last stop.
+    /// The persisted acknowledgement watermarks.
     pub seen: Vec<Seen>,
 }
 
@@ -151,45 +151,45 @@ impl Start {
     }
 }
 
-/// What is to be done for the brain.
+/// An action that the driver performs for the state machine.
 pub enum Effect {
-    /// Hand the bytes to the connection, in this order.
+    /// Send the message, preserving order.
     Send { peer: u16, message: Outgoing },
-    /// What came from there makes no sense; a new connection starts afresh.
+    /// Close the connection after a protocol error or a stall. A new connection starts from scratch.
     Disconnect { peer: u16, why: &'static str },
-    /// Make it durable, then call [`Zab::promised`].
+    /// Make the promise durable, then call [`Zab::promised_durably`].
     Promise(Promise),
-    /// Cut the log. Takes effect at once for what is appended next.
+    /// Truncate the log. Takes effect before the next append.
     Truncate(Position),
-    /// Every shard may apply it. In order, each batch once.
+    /// The batch is committed and shards may apply it. Emitted in order, once per batch.
     Commit(Arc<Batch>),
     /// Read batches after a position from the log, then call [`Zab::fed`] with the token.
     Feed { after: Position, token: u64 },
-    /// Read a part of our snapshot for a peer, then call [`Zab::snapshot_read`].
+    /// Read a snapshot chunk for a peer, then call [`Zab::snapshot_read`].
     ReadSnapshot { peer: u16, pointer: SnapshotPointer, offset: u64 },
-    /// Store a part of a snapshot that comes from the leader, then call [`Zab::snapshot_wrote`]; after the last part
-    /// verify and install it, then call [`Zab::installed`].
+    /// Store a chunk of the incoming snapshot, then call [`Zab::snapshot_wrote`]. After the last chunk, verify and install the snapshot,
+    /// then call [`Zab::installed`].
     WriteSnapshot { pointer: SnapshotPointer, offset: u64, bytes: Vec<u8>, last: bool },
-    /// This disk has lost what it had acknowledged: its files are set aside, and the server begins again with an empty one.
+    /// The disk has lost acknowledged writes: quarantine its files and restart with an empty data directory.
     SetAside,
-    /// Write down what was seen of these disks, in the superblock.
+    /// Persist these watermarks in the superblock.
     Remember(Vec<Seen>),
-    /// Look for a batch that `peer` misses, then call [`Zab::found`].
+    /// Read the batch that `peer` needs for repair, then call [`Zab::found`].
     Find { peer: u16, missing: Missing },
-    /// These are all batches that were in the hole: put them back, and start again.
+    /// Write these batches over the corrupt range, then restart.
     Fill { hole: Hole, batches: Vec<Batch> },
     /// See [`Change`].
     Change(Change),
 }
 
-/// What became of this server.
+/// A role change of this server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
     /// Propose (epoch,0) next, then transactions once it is committed.
     Lead { epoch: u32 },
-    /// The leader's history is here up to its (epoch,0): requests may be forwarded.
+    /// The log is synced up to the leader's (epoch,0), so requests may be forwarded.
     Follow { epoch: u32, leader: u16 },
-    /// The way to a leader, or the leadership, is gone: what was under way may or may not have happened.
+    /// The leader or the leadership is lost. The outcome of requests in flight is unknown.
     Lost,
 }
 
@@ -201,7 +201,7 @@ enum Role {
     Mending(Box<Mending>),
 }
 
-/// What a server is right now, for operators and for the Node.
+/// The current role, as reported to operators and the sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
     Looking,
@@ -217,14 +217,14 @@ pub enum Standing {
     },
 }
 
-/// The replication brain of one server. See the module heading.
+/// The replication state machine of one server.
 pub struct Zab {
     config: ZabConfig,
     electorate: Electorate,
     role: Role,
-    /// On the medium.
+    /// The durable promise.
     promise: Promise,
-    /// On its way there.
+    /// The promise being written.
     promising: Option<Promise>,
     incarnation: u128,
     after_damage: bool,
@@ -232,42 +232,42 @@ pub struct Zab {
     bootstrap: BootstrapGuard,
     /// Set once a committed record has admitted this disk, which becomes a member when its log is durable up to this zxid.
     admitted_at: Option<Zxid>,
-    /// This server is about to stop: the others are no concern of it any more.
+    /// This server is shutting down and ignores its peers.
     has_left: bool,
     up: BTreeSet<u16>,
-    /// The newest version that each of them reads.
+    /// The newest protocol version that each peer supports.
     reads: BTreeMap<u16, u16>,
     positions: Positions,
     durable: Position,
     committed: Zxid,
     /// The last batch handed out as committed.
     published: Zxid,
-    /// Received, not yet given to the log, and since when the log has taken none of them.
+    /// Batches received but not yet passed to the log.
     queue: VecDeque<Batch>,
     queued_since_ms: u64,
-    /// In the log's hands or waiting for them, and not yet both durable and published.
+    /// Batches that are not yet both durable and published.
     recent: VecDeque<Arc<Batch>>,
     snapshot: Option<SnapshotPointer>,
-    /// A snapshot that has come in part, and how far.
+    /// A partly received snapshot and the next offset.
     incoming: Option<(SnapshotPointer, u64)>,
-    /// A part of it is being written, or the whole of it takes the place of the log: what this server has is in between.
+    /// A snapshot chunk is being written, or the snapshot is replacing the log.
     storing: bool,
-    /// The own disk has no room for growth.
+    /// The local disk is full.
     full: bool,
     loan: Option<Loan>,
     witness: Witness,
-    /// For whom a batch is being looked for.
+    /// Peers whose repair request is being served.
     finding_for: BTreeSet<u16>,
-    /// The last epoch whose leader, this server or another one, has said that it leads no more.
+    /// The last epoch whose leader announced that it stepped down.
     ended: u32,
-    /// Batches that the log has not confirmed: zxid, since when, and bytes.
+    /// Batches that are not durable yet: zxid, append time and size in bytes.
     unconfirmed: VecDeque<(Zxid, u64, usize)>,
     unconfirmed_bytes: usize,
     dice: u64,
-    /// Bounds what others may say of epochs.
+    /// Bounds the epochs that peers may claim.
     pace: Pace,
     feeders: Feeders,
-    /// Names reads from the log, over all epochs: what was read for an earlier one is of no use.
+    /// The next log read token. Unique across epochs, so that stale reads are ignored.
     next_token: u64,
     now_ms: u64,
     effects: VecDeque<Effect>,
@@ -329,13 +329,13 @@ impl Zab {
         zab
     }
 
-    // ---- what it knows
+    // ---- accessors
 
     pub fn server(&self) -> u16 {
         self.config.server
     }
 
-    /// The cluster that this server is in; changes once at most, while the log is empty.
+    /// Returns the cluster id. It changes at most once, while the log is empty.
     pub fn cluster(&self) -> u128 {
         self.promise.cluster
     }
@@ -371,7 +371,7 @@ impl Zab {
         self.electorate.is_alone()
     }
 
-    /// The epoch of its leader, or the last one it has promised.
+    /// Returns the current leader's epoch, or else the last promised one.
     pub fn epoch(&self) -> u32 {
         match &self.role {
             Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => self.promise.epoch,
@@ -384,11 +384,11 @@ impl Zab {
         self.effects.pop_front()
     }
 
-    /// When [`Zab::tick`] has something to do at the latest.
+    /// Returns the time by which [`Zab::tick`] must be called.
     pub fn deadline_ms(&self) -> u64 {
         match &self.role {
             Role::Looking(looking) if self.may_ask() => looking.fire_ms,
-            // The disk's answer comes first.
+            // The pre-vote waits for the pending disk write.
             Role::Looking(looking) => looking.fire_ms.max(self.now_ms + self.config.heartbeat_ms),
             Role::Candidate(candidate) => candidate.next_ms.min(candidate.until_ms),
             Role::Leader(leader) => leader.next_beat_ms,
@@ -413,7 +413,7 @@ impl Zab {
         }
     }
 
-    /// A connection to `peer`, which reads up to that version, is there, in both directions, with nothing sent or received on it.
+    /// Reports a fresh two-way connection to `peer`, which supports protocol versions up to `version`.
     pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
         self.now_ms = now_ms;
         if self.has_left {
@@ -431,7 +431,7 @@ impl Zab {
         }
     }
 
-    /// The connection to `peer` is gone, and what was on it.
+    /// Reports that the connection to `peer` and any messages in flight on it are lost.
     pub fn peer_down(&mut self, peer: u16, now_ms: u64) {
         self.now_ms = now_ms;
         self.up.remove(&peer);
@@ -446,15 +446,15 @@ impl Zab {
         }
     }
 
-    /// A message from `peer`. What is for the Node is given back: forwarded requests to a leader that takes them, answers
-    /// and touches of the right epoch.
+    /// Handles a message from `peer`. Returns it if it is for the sequencer: a valid forwarded request, or a response or session touch of
+    /// the right epoch.
     pub fn receive<'a>(&mut self, peer: u16, message: Message<'a>, now_ms: u64) -> Option<Message<'a>> {
         self.now_ms = now_ms;
         if self.has_left {
             return None;
         }
         if !self.pace.allows(message.epoch_claimed(), now_ms, self.config.heartbeat_ms) {
-            self.hang_up(peer, "it speaks of an epoch that elections cannot have reached");
+            self.hang_up(peer, "peer claims an implausibly high epoch");
             return None;
         }
         if let Message::PreVote { last, .. } | Message::PreVoteReply { last, .. } | Message::NewEpoch { last, .. } = message {
@@ -463,7 +463,7 @@ impl Zab {
         match message {
             Message::Lacks(missing) => self.look_for(peer, missing),
             Message::Lends(missing, batch) => self.borrow(peer, missing, batch),
-            // It has no more to say than one that is away.
+            // A server under repair behaves as if it were down.
             message if matches!(self.role, Role::Mending(_)) && !mutant!(DamagedLogVotes) => self.hear_of_leader(peer, &message),
             Message::PreVote { round, last, members, ended } => {
                 self.hear_of_end(peer, ended);
@@ -512,12 +512,12 @@ impl Zab {
         self.queue.front().map(|batch| batch.frame().len())
     }
 
-    /// For how long the log has taken nothing of what has come for it: its disk hangs, or has no room at all.
+    /// Returns how long the log has accepted none of the queued batches, because the disk hangs or is out of space.
     pub fn log_stalls_ms(&self) -> u64 {
         if self.queue.is_empty() { 0 } else { self.now_ms.saturating_sub(self.queued_since_ms) }
     }
 
-    /// The disk has no room for growth, or has some again.
+    /// Reports whether the local disk is full.
     pub fn set_full(&mut self, full: bool) {
         if std::mem::replace(&mut self.full, full) != full
             && let Role::Follower(follower) = &mut self.role
@@ -526,8 +526,8 @@ impl Zab {
         }
     }
 
-    /// The log has taken a batch: one of [`Zab::next_batch`], or one that this leader proposes. It may also get the latter
-    /// later, in the same order: followers have them at once, so that a leader's slow disk is nobody else's.
+    /// Reports an appended batch, from [`Zab::next_batch`] or proposed by this leader. A proposal may reach the log later, in the same
+    /// order: it is replicated at once, so a slow leader disk does not delay followers.
     pub fn log_took(&mut self, batch: Arc<Batch>) {
         self.positions.push(batch.position());
         self.electorate.took(&batch);
@@ -543,7 +543,7 @@ impl Zab {
         }
     }
 
-    /// The batches from this zxid on were never given to the log, and are not committed: this server does not lead any more.
+    /// Discards uncommitted proposals from `first_zxid` on, which had not reached the log when leadership was lost.
     pub fn forget_from(&mut self, first_zxid: Zxid) {
         let to = self.positions.before(first_zxid);
         assert!(to.zxid >= self.committed && to.zxid >= self.durable.zxid, "what is committed or durable is not forgotten");
@@ -551,7 +551,7 @@ impl Zab {
         self.ack_epoch();
     }
 
-    /// The log ends here.
+    /// Discards the in-memory state of batches after `to`.
     fn forget_after(&mut self, to: Position) {
         self.positions.truncate(to);
         self.electorate.forget_after(to.zxid);
@@ -562,7 +562,7 @@ impl Zab {
         }
     }
 
-    /// Everything up to `position` is on the medium.
+    /// Reports that the log is durable up to `position`.
     pub fn durable(&mut self, position: Position, now_ms: u64) {
         self.now_ms = now_ms;
         assert!(self.positions.has(position), "the log confirms what it was given");
@@ -584,7 +584,7 @@ impl Zab {
         self.count_if_admitted();
     }
 
-    /// A promise is on the medium.
+    /// Completes [`Effect::Promise`].
     pub fn promised_durably(&mut self, promise: Promise, now_ms: u64) {
         self.now_ms = now_ms;
         assert_eq!(self.promising, Some(promise), "one promise at a time");
@@ -607,7 +607,7 @@ impl Zab {
         self.count_if_admitted();
     }
 
-    /// A snapshot of our own was switched in, or the log lost its oldest segments.
+    /// Reports a new local snapshot or the removal of old log segments.
     pub fn log_kept(&mut self, base: Position, snapshot: Option<SnapshotPointer>) {
         if (base, snapshot) == (self.positions.base(), self.snapshot) {
             return;
@@ -622,7 +622,7 @@ impl Zab {
         self.config.server
     }
 
-    /// Whether nothing is between memory and medium.
+    /// Whether no disk write is in flight.
     fn settled(&self) -> bool {
         self.durable == self.appended() && self.queue.is_empty() && !self.storing
     }
@@ -631,8 +631,8 @@ impl Zab {
         matches!(&self.role, Role::Leader(leader) if leader.epoch == epoch)
     }
 
-    /// Whether this server leads, or renews its epoch, and has done so without a gap since `epoch`: a request that was
-    /// forwarded then is not overtaken by a later one.
+    /// Whether this server has led without interruption since `epoch`, including renewals. If so, a request forwarded in that epoch cannot
+    /// have been overtaken by a later one.
     fn has_led_since(&self, epoch: u32) -> bool {
         match &self.role {
             Role::Leader(leader) if mutant!(ForgetsForwardedOnRenewal) => leader.epoch == epoch,
@@ -652,7 +652,7 @@ impl Zab {
         }
     }
 
-    /// To everybody in the ensemble with a connection.
+    /// Sends `message` to the connected servers that satisfy `to`.
     fn broadcast(&mut self, message: &Message<'_>, to: impl Fn(u16) -> bool) {
         let message = Outgoing::new(message);
         for peer in self.up.iter().copied().filter(|peer| to(*peer)) {
@@ -660,7 +660,7 @@ impl Zab {
         }
     }
 
-    /// What came from `peer` makes no sense: a new connection starts afresh.
+    /// Disconnects `peer` after a protocol error.
     fn hang_up(&mut self, peer: u16, why: &'static str) {
         self.shun(peer);
         self.effects.push_back(Effect::Disconnect { peer, why });
@@ -672,14 +672,14 @@ impl Zab {
         self.effects.push_back(Effect::Promise(promise));
     }
 
-    /// 0..n, from the server's own dice.
+    /// Returns a pseudo-random number in `0..n`.
     fn roll(&mut self, n: u64) -> u64 {
         self.dice = self.dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.dice ^ (self.dice >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         (mixed ^ (mixed >> 31)) % n.max(1)
     }
 
-    /// Hands out what is committed and in the log's hands.
+    /// Emits the appended batches that are committed.
     fn publish(&mut self) {
         self.commit_admissions();
         let from = self.recent.partition_point(|b| b.position().zxid <= self.published);
@@ -692,14 +692,14 @@ impl Zab {
         }
     }
 
-    /// What is durable and published is found in the log from now on. Comes after observers got it: reading the log costs more.
+    /// Drops durable, published batches from memory. Call after sending to observers, which would otherwise need a log read.
     fn drop_settled(&mut self) {
         let upto = self.durable.zxid.min(self.published);
         while self.recent.pop_front_if(|batch| batch.position().zxid <= upto).is_some() {}
     }
 
-    /// Whatever this server was, it has no leader now. `at_once`: the others miss it too, and each stands in its turn. Who has no room
-    /// for growth leaves it to others to stand first.
+    /// Enters the looking state. `at_once` means that peers have lost the leader too, so servers campaign in priority order without a
+    /// timeout. A server with a full disk lets the others go first.
     fn look(&mut self, at_once: bool) {
         let (timeout_ms, heir) = (self.config.election_timeout_ms, self.heir());
         let yields_ms = if self.full { timeout_ms } else { 0 };
@@ -716,7 +716,7 @@ impl Zab {
             self.ended = leader.epoch;
         }
         match old {
-            // Also to those who have not heard of the last renewal yet: they follow all the same.
+            // Include followers that have not seen the last renewal yet.
             Role::Leader(_) | Role::Candidate(Candidate { renews: Some(_), .. }) => {
                 self.broadcast(&Message::StepDown { heir }, |_| true);
                 self.effects.push_back(Effect::Change(Change::Lost));
@@ -726,10 +726,10 @@ impl Zab {
         }
     }
 
-    // ---- for the Node
+    // ---- for the sequencer
 
-    /// This server is about to stop, and takes part in nothing any more: neither its vote nor what it would still write helps anybody. If it
-    /// leads others everything is committed, and they look for another leader at once.
+    /// Stops taking part in elections and replication before shutdown. On a leader, everything must be committed; its followers start an
+    /// election at once.
     pub fn leave(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.remember_disks();
@@ -745,15 +745,15 @@ impl Zab {
         self.has_left
     }
 
-    /// Sends a request of ours to the leader that we follow.
+    /// Forwards a request to the leader.
     pub fn forward(&mut self, boot: u32, shard: u16, submit: &[u8]) {
         let Role::Follower(follower) = &self.role else { unreachable!("only a follower forwards") };
         let (leader, epoch) = (follower.leader, follower.epoch);
         self.send(leader, &Message::Forward { epoch, boot, shard, submit });
     }
 
-    /// The answer to a forwarded request, for where it came from, also while this leader renews its epoch: nobody asks again. It goes
-    /// before all that is to be done still: some of that may tell of a commit that belongs behind it.
+    /// Builds the response to a forwarded request, also during an epoch renewal, because followers do not retry. Send it before any queued
+    /// effects, which may announce a commit that must follow it.
     pub fn answer(&self, origin: &Origin, after: Zxid, code: AnswerCode) -> Option<Outgoing> {
         let epoch = match &self.role {
             Role::Leader(leader) => leader.epoch,
@@ -765,7 +765,7 @@ impl Zab {
         self.up.contains(&server).then(|| Outgoing::new(&message))
     }
 
-    /// Tells the leader whom we heard from, and that all sockets were drained after its heartbeat `round`.
+    /// Reports active sessions to the leader, and that all sockets were drained after heartbeat `round`.
     pub fn touch(&mut self, round: u64, sessions: Vec<i64>) {
         if let Role::Follower(follower) = &self.role {
             let (leader, epoch) = (follower.leader, follower.epoch);

@@ -1,14 +1,14 @@
-//! Whether a follower keeps up. While clients write all the time nobody has everything that is committed at once, an observer least of
-//! all; so it counts who has what was committed an election timeout ago. Refuses to look at the log.
+//! Tracks whether a learner keeps up. Under constant writes no learner has every committed batch, so it is enough to have what was
+//! committed one election timeout ago.
 
 use crate::wire::zxid::Zxid;
 
-/// How a follower gets on.
+/// Catch-up progress of one learner.
 pub(super) struct Pace {
-    /// What was committed at some time, and when that was.
+    /// The commit zxid that the learner must reach next.
     goal: Zxid,
     since_ms: u64,
-    /// It had the last goal in time.
+    /// The learner reached the previous goal in time.
     was_in_time: bool,
 }
 
@@ -21,7 +21,7 @@ impl Pace {
         self.was_in_time && now_ms <= self.since_ms + timeout_ms
     }
 
-    /// It has everything up to `acked` on its medium.
+    /// Records that the learner's log is durable up to `acked`.
     pub fn acknowledged(&mut self, acked: Zxid, committed: Zxid, now_ms: u64, timeout_ms: u64) {
         if acked >= self.goal {
             self.was_in_time = acked >= committed || now_ms <= self.since_ms + timeout_ms;
@@ -34,7 +34,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// One transaction a millisecond is committed. Returns when it keeps up that has `rate` a millisecond, `lag_ms` late.
+    /// Returns when a learner that acknowledges `rate` transactions per ms, `lag_ms` late, keeps up with one commit per ms.
     fn keeps_up_at(behind: u32, rate: u32, lag_ms: u32) -> Option<u32> {
         let mut pace = Pace::new(Zxid::new(1, behind), 0);
         (lag_ms..20_000).find(|ms| {

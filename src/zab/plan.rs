@@ -1,17 +1,16 @@
-//! How a follower's log becomes a prefix of the leader's: from what the follower said of itself alone, in one round trip.
-//! Positions are compared by zxid and chain hash, so two histories with the same zxids are told apart.
-//! Refuses to guess: what cannot be reached by cutting and appending gets a snapshot.
+//! Plans how a follower's log becomes a prefix of the leader's, in one round trip. Positions are compared by zxid and chain hash, which
+//! distinguishes histories with equal zxids. If truncating and appending cannot work, the follower gets a snapshot.
 
 use super::positions::Positions;
 use crate::mutant;
 use crate::wire::batch::Position;
 
-/// What the leader does with a follower.
+/// How the leader syncs a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Plan {
-    /// It has a prefix of ours: batches after its end.
+    /// The follower's log is a prefix of ours: send the batches after it.
     Diff,
-    /// It cuts back to here first.
+    /// The follower first truncates to this position.
     Trunc(Position),
     Snap,
 }
@@ -21,7 +20,7 @@ pub enum Plan {
 pub fn plan(leader: &Positions, table: &[Position]) -> Plan {
     let Some(last) = table.last() else { return Plan::Snap };
     for theirs in table.iter().rev() {
-        // An epoch that we have nothing of is garbage as a whole.
+        // An epoch that is absent from our log is discarded entirely.
         let Some(ours) = leader.last_of(theirs.zxid.epoch()) else { continue };
         let common = if theirs.zxid <= ours.zxid { *theirs } else { ours };
         if common.zxid < leader.base().zxid || !leader.has(common) {

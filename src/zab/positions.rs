@@ -1,18 +1,17 @@
-//! Every batch end of the log as this server knows it: what positions are compared with. 24 bytes a batch; trimmed with the log.
-//! Refuses to hold batches.
+//! In-memory index of the log's batch ends, used to compare logs. Costs 24 bytes per batch and is trimmed with the log.
 
 use crate::wire::batch::Position;
 use crate::wire::zxid::Zxid;
 use std::collections::VecDeque;
 
-/// Batch ends, oldest first. The first is the base: what the log begins after.
+/// Batch ends, oldest first. The first is the base, the position just before the log starts.
 #[derive(Clone, Debug)]
 pub struct Positions {
     ends: VecDeque<Position>,
 }
 
 impl Positions {
-    /// `ends` must not be empty and must rise.
+    /// `ends` must be non-empty and strictly increasing.
     pub fn new(ends: impl IntoIterator<Item = Position>) -> Positions {
         let ends: VecDeque<Position> = ends.into_iter().collect();
         assert!(!ends.is_empty(), "a log has a base");
@@ -69,21 +68,21 @@ impl Positions {
         table
     }
 
-    /// Forgets what comes after `to`, which must be there.
+    /// Removes the entries after `to`, which must be present.
     pub fn truncate(&mut self, to: Position) {
         assert!(self.has(to), "a log is cut at a batch end that it has");
         let keep = self.ends.partition_point(|p| p.zxid <= to.zxid);
         self.ends.truncate(keep);
     }
 
-    /// Forgets what comes before `base`, at the most; the last one stays.
+    /// Removes entries before `base`, always keeping the last one.
     pub fn trim(&mut self, base: Position) {
         while self.ends.len() > 1 && self.ends[0].zxid < base.zxid {
             self.ends.pop_front();
         }
     }
 
-    /// Begins anew after a snapshot.
+    /// Resets the index after a snapshot is installed.
     pub fn restart(&mut self, base: Position) {
         self.ends.clear();
         self.ends.push_back(base);

@@ -1,12 +1,11 @@
-//! Who votes, and when some of them are enough. Majorities, weights and groups as in ZooKeeper's `group.N` and `weight.N`:
-//! a quorum is more than half of the weight in more than half of the groups that have any.
-//! Refuses to know who is alive: callers ask with a set.
+//! Quorum rules: majorities, weights and groups, as in ZooKeeper's `group.N` and `weight.N`. A quorum is more than half of the weight in
+//! more than half of the groups with non-zero weight.
 
 /// A server that votes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Voter {
     pub server: u16,
-    /// 0: it votes, but its vote never counts.
+    /// A voter with weight 0 never affects a quorum.
     pub weight: u64,
     /// Servers without groups are all in one.
     pub group: u64,
@@ -17,7 +16,7 @@ pub struct Voter {
 pub struct Ensemble {
     voters: Vec<Voter>,
     observers: Vec<u16>,
-    /// Group and the weight of all its voters, where that is not 0.
+    /// Id and total weight of each group with non-zero weight.
     groups: Vec<(u64, u64)>,
 }
 
@@ -65,7 +64,7 @@ impl Ensemble {
         self.voters.len() == 1 && self.observers.is_empty()
     }
 
-    /// Whether the voters for which `has` holds are enough.
+    /// Whether the voters that satisfy `has` form a quorum.
     pub fn is_quorum(&self, mut has: impl FnMut(u16) -> bool) -> bool {
         let mut won = 0;
         for (group, all) in &self.groups {

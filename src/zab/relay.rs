@@ -1,11 +1,10 @@
-//! Observers that take their batches from a follower, or from another observer, in the leader's place, as from ZooKeeper's observer
-//! masters: then many servers for readers cost the leader next to nothing. Who follows, has caught up and is configured to says that it
-//! feeds observers. Each observer chooses by itself, so that they are spread evenly, and goes elsewhere when its source is gone, silent or
-//! behind; to the leader if there is nobody else. Requests, and who was heard from, go to the leader itself all the time:
-//! nothing is lost with a source, and clients do not notice.
+//! Relays: observers replicate from a follower or another observer, as with ZooKeeper's observer masters, so that they cost the leader
+//! little. A caught-up learner that is configured to relay announces itself. Each observer picks a relay so that load is even, switches
+//! when it is down, silent or behind, and falls back to the leader. Requests and session touches always go directly to the leader, so
+//! losing a relay does not affect clients.
 //!
-//! A heartbeat is passed on when a new one has come, and not otherwise: whoever has no leader is silent, and is left.
-//! Refuses to make circles: see [`source_of`].
+//! A relay sends a heartbeat only when it receives one, so a relay without a leader goes silent and loses its observers. Relays never form
+//! a cycle: see [`source_of`].
 
 use super::election::Vote;
 use super::feeding::Learner;
@@ -15,26 +14,26 @@ use super::{Role, Zab};
 use crate::wire::version;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// So many observers take their batches from one server as long as others could feed them.
+/// Observers per relay, as long as other relays are available.
 pub(super) const RELAY_SEATS: usize = 8;
 
-/// An observer that is not fed by the leader tells it every so many heartbeats how far it is and whom it has heard from.
+/// Heartbeats between a relayed observer's reports of its progress and sessions to the leader.
 const REPORT_BEATS: u64 = 10;
 
-/// Who has been behind its leader for an election timeout feeds nobody for so many of them.
+/// Election timeouts for which a server stops relaying after it has lagged for one timeout.
 const RECOVERY_TIMEOUTS: u64 = 10;
 
-/// Other servers that feed observers, as far as we have heard.
+/// The peers known to offer relaying.
 #[derive(Default)]
 pub(super) struct Feeders {
-    /// The epoch in which each does.
+    /// The epoch of each peer's offer.
     offers: BTreeMap<u16, u32>,
-    /// Who made no sense, or was silent, and until when nothing is taken from it.
+    /// Relays to avoid after an error or a timeout, and until when.
     shunned: BTreeMap<u16, u64>,
 }
 
 impl Feeders {
-    /// Its connection is gone, and what was said on it.
+    /// Drops the offer of a disconnected peer.
     pub fn forget(&mut self, peer: u16) {
         self.offers.remove(&peer);
     }
@@ -44,17 +43,17 @@ impl Feeders {
     }
 }
 
-/// What a follower knows of being fed, and of feeding others.
+/// A follower's state as a relay or as the client of one.
 pub(super) struct Relay {
-    /// An observer waits so long for somebody who feeds it before it turns to the leader.
+    /// Time until which an observer waits for a relay before using the leader.
     pub wait_until_ms: u64,
     next_choice_ms: u64,
-    /// Observers have heard that this server feeds them.
+    /// This server has announced itself as a relay.
     feeds: bool,
-    /// Since when the leader has committed more than we have.
+    /// Time since which our log has been behind the leader's commit zxid.
     behind_since_ms: Option<u64>,
     feeds_from_ms: u64,
-    /// The last heartbeat that was passed on, and the last one that the leader was told of.
+    /// The last heartbeat round relayed to observers.
     passed_round: u64,
     pub reported_round: u64,
     next_report_ms: u64,
@@ -75,11 +74,11 @@ impl Relay {
     }
 }
 
-/// Who feeds the observer `me`; None: the leader. `voters` and `observers` feed others, `all` are those in the list of servers; each by id.
-/// One that is not listed yet, or not any more, takes the place that it would have.
+/// Returns the relay for observer `me`, or `None` for the leader. `voters` and `observers` are the available relays and `all` the observers
+/// in the membership, each sorted by id. An unlisted observer is ranked as if it were listed.
 ///
-/// First every voter gets `seats` observers in turn, then every observer as many of those after it. Nobody is ever fed by an observer with a
-/// higher id: so there are no circles, whatever each of them knows.
+/// Each voter is assigned `seats` observers first, then each observer as many with higher ids. An observer never replicates from one with a
+/// higher id, so cycles are impossible even when servers have different views.
 fn source_of(me: u16, all: &[u16], voters: &[u16], observers: &[u16], seats: usize) -> Option<u16> {
     let place = all.partition_point(|observer| *observer < me);
     let before = &observers[..observers.partition_point(|observer| *observer < me)];
@@ -93,12 +92,12 @@ fn source_of(me: u16, all: &[u16], voters: &[u16], observers: &[u16], seats: usi
 impl Zab {
     // ---- an observer
 
-    /// Whether this server may take its batches from others than the leader.
+    /// Whether this server may replicate from a relay.
     pub(super) fn is_fed_by_others(&self) -> bool {
         self.config.relays && !self.is_voter()
     }
 
-    /// From whom our batches should come; the leader, if nobody else feeds us.
+    /// Returns the preferred relay, or the leader if there is none.
     fn best_source(&self, leader: u16, epoch: u32) -> u16 {
         let feeds = |peer: u16| self.feeders.feeds(peer, epoch, self.now_ms);
         if !self.is_fed_by_others() || feeds(leader) {
@@ -109,7 +108,7 @@ impl Zab {
         source_of(self.me(), &self.electorate.observers(), &voters, &observers, self.config.relay_seats).unwrap_or(leader)
     }
 
-    /// Turns to who should feed us, if that is another one than before; at once if the one before does so no more.
+    /// Switches to the preferred source if it has changed; immediately if the current one has stopped relaying.
     pub(super) fn reconsider_source(&mut self) {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
         let Role::Follower(follower) = &self.role else { return };
@@ -127,10 +126,10 @@ impl Zab {
         }
     }
 
-    /// Takes our batches from there from now on. Clients do not notice.
+    /// Switches replication to `source` without affecting clients.
     fn turn_to(&mut self, source: u16) {
         let (now_ms, attempt) = (self.now_ms, self.roll(u64::MAX));
-        // What the log has not taken yet comes again.
+        // The new source resends batches that were not appended yet.
         self.queue.clear();
         let Role::Follower(follower) = &mut self.role else { return };
         let (leader, epoch, before) = (follower.leader, follower.epoch, follower.source);
@@ -147,21 +146,21 @@ impl Zab {
         self.ack_epoch();
     }
 
-    /// Nothing is taken from it for a while, if it is one that feeds observers.
+    /// Avoids `peer` as a relay for a while.
     pub(super) fn shun(&mut self, peer: u16) {
         if self.feeders.offers.contains_key(&peer) {
             self.feeders.shunned.insert(peer, self.now_ms + self.config.join_stall_ms);
         }
     }
 
-    /// Our source is silent. If that is because the leader is gone, too, the leader's silence comes next.
+    /// Avoids our silent relay. If the leader is down too, its own timeout follows.
     pub(super) fn shun_source(&mut self) {
         let Role::Follower(follower) = &self.role else { return };
         crate::mark!("an observer gives up a silent server that has fed it");
         self.shun(follower.source);
     }
 
-    /// A server feeds observers in this epoch, or does so no more.
+    /// Handles a peer's announcement that it starts or stops relaying.
     pub(super) fn hear_of_feeder(&mut self, peer: u16, epoch: u32, on: bool) {
         if on {
             self.feeders.offers.insert(peer, epoch);
@@ -171,14 +170,14 @@ impl Zab {
         self.reconsider_source();
     }
 
-    /// How often an observer that is not fed by the leader reports to it.
+    /// Returns the interval between a relayed observer's reports to the leader.
     pub(super) fn report_ms(&self) -> u64 {
         REPORT_BEATS * self.config.heartbeat_ms
     }
 
-    // ---- who feeds observers
+    // ---- a relay
 
-    /// An observer that follows our leader wants to take its batches from us.
+    /// Handles an observer's request to replicate from this server.
     pub(super) fn feed_observer(&mut self, peer: u16, epoch: u32, vote: &Vote) {
         match &self.role {
             Role::Follower(follower) if follower.epoch == epoch && follower.relay.feeds => self.start_sync(peer, vote),
@@ -187,7 +186,7 @@ impl Zab {
         }
     }
 
-    /// The end of a follower's turn: observers that it feeds hear what it has heard, and the leader hears of one that it does not feed.
+    /// Ends a follower's loop iteration: relays commits and heartbeats, and reports to the leader if this server uses a relay.
     pub(super) fn pass_on(&mut self) {
         if !self.config.relays {
             return;
@@ -212,7 +211,7 @@ impl Zab {
         }
     }
 
-    /// Says that this server feeds observers, or does so no more: because it has fallen behind its leader.
+    /// Starts or stops relaying, depending on whether this server keeps up with the leader.
     fn consider_feeding(&mut self) {
         let (now_ms, committed, timeout_ms) = (self.now_ms, self.committed, self.config.election_timeout_ms);
         let is_understood = self.version() >= version::RELAYS;
@@ -232,7 +231,7 @@ impl Zab {
         }
     }
 
-    /// Observers have to go elsewhere.
+    /// Stops relaying, so that observers pick another source.
     pub(super) fn withdraw(&mut self) {
         let Role::Follower(follower) = &mut self.role else { return };
         if std::mem::take(&mut follower.relay.feeds) {
@@ -247,7 +246,7 @@ impl Zab {
         self.broadcast(&Message::Feeds { epoch, on }, |peer| observers.contains(&peer));
     }
 
-    /// A new connection: whoever is at its other end may not know it.
+    /// Repeats the relay offer on a new connection.
     pub(super) fn offer_to(&mut self, peer: u16) {
         if let Role::Follower(follower) = &self.role
             && follower.relay.feeds
@@ -259,7 +258,7 @@ impl Zab {
 
     // ---- the leader
 
-    /// An observer takes its batches from `source`. It may have taken them from us before.
+    /// Handles an observer's notice that it replicates from `source`. It may have replicated from us before.
     pub(super) fn fed_by(&mut self, peer: u16, epoch: u32, source: u16, member: bool, incarnation: u128) {
         let (me, now_ms) = (self.me(), self.now_ms);
         let Some(feeding) = self.role.feeding().filter(|feeding| feeding.epoch == epoch && source != me) else { return };
@@ -272,7 +271,7 @@ impl Zab {
         }
     }
 
-    /// Who is about to vote has to have what is not committed yet, and that comes from the leader alone.
+    /// Makes observers that are being promoted replicate directly: voters need uncommitted batches, which only the leader sends.
     pub(super) fn call_voters_home(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let epoch = leader.epoch;
@@ -292,7 +291,7 @@ mod tests {
     #[test]
     fn every_observer_has_a_way_to_a_voter() {
         let all: Vec<u16> = (10..=60).collect();
-        // Some of them feed others, some do not.
+        // Only some of the observers relay.
         let feeding: Vec<u16> = all.iter().copied().filter(|observer| observer % 3 != 0).collect();
         let sources: BTreeMap<u16, u16> = all.iter().map(|me| (*me, source_of(*me, &all, &[2, 3], &feeding, 4).unwrap())).collect();
         let mut fed = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Replication step by step, on a harness without time of its own: messages arrive at once and in order, a disk confirms when
-//! the test says so. The simulator covers what nobody thinks of; these stories say what is meant.
+//! Step-by-step replication tests. The harness delivers messages immediately and in order, and the test controls time and disks. These
+//! tests document intended behaviour; the simulator explores the rest.
 
 use super::message::Term;
 use super::*;
@@ -15,12 +15,12 @@ mod relays;
 
 struct Server {
     zab: Zab,
-    /// Given to the log and not confirmed yet.
+    /// Appended but not durable yet.
     writing: VecDeque<Arc<Batch>>,
     published: Vec<Zxid>,
     changes: Vec<Change>,
     truncated: Vec<Position>,
-    /// What its log holds, and how often it was read for others.
+    /// The contents of the log.
     log: Vec<Arc<Batch>>,
     fed: usize,
 }
@@ -28,10 +28,10 @@ struct Server {
 struct Net {
     servers: BTreeMap<u16, Server>,
     now_ms: u64,
-    /// Servers whose disk confirms nothing, and servers whose log takes nothing.
+    /// Servers whose writes never become durable.
     stuck: BTreeSet<u16>,
     stalled: BTreeSet<u16>,
-    /// Connections that were given up: by whom, with whom; None: that is not expected.
+    /// Disconnects as (server, peer). `None` if the test expects none.
     given_up: Option<Vec<(u16, u16)>>,
     cut: BTreeSet<u16>,
 }
@@ -68,7 +68,7 @@ impl Net {
         &mut self.servers.get_mut(&server).unwrap().zab
     }
 
-    /// Time passes, and everything that follows from it happens.
+    /// Advances time and processes all resulting effects.
     fn wait(&mut self, ms: u64) {
         for _ in 0..ms / 10 {
             self.now_ms += 10;
@@ -203,7 +203,7 @@ fn what_a_quorum_has_on_its_media_is_committed() {
     net.stuck = (1..=3).filter(|id| *id != leader).collect();
     net.propose(leader, first.next());
     net.settle();
-    assert_eq!(net.servers[&leader].published.last(), Some(&first), "one medium is no quorum");
+    assert_eq!(net.servers[&leader].published.last(), Some(&first), "one disk is not a quorum");
     net.stuck.pop_first();
     net.settle();
     for server in net.servers.values() {
@@ -229,11 +229,11 @@ fn a_change_of_voters_takes_a_quorum_of_both_lists() {
     net.cut = others;
     net.propose(leader, Zxid::new(epoch, 2));
     net.wait(1000);
-    assert_eq!(net.leader(), Some((leader, epoch)), "it needs nobody any more");
+    assert_eq!(net.leader(), Some((leader, epoch)), "the leader is a quorum by itself");
     assert_eq!(net.zab(leader).committed(), Zxid::new(epoch, 2));
 }
 
-/// Three servers after so long: who leads, in which epoch, and the two others.
+/// Runs three servers for `after_ms`. Returns the network, the leader, its epoch and the followers.
 fn led(after_ms: u64) -> (Net, u16, u32, Vec<u16>) {
     let mut net = Net::new(3, 0, |_| Start::fresh(7));
     net.wait(after_ms);
@@ -259,7 +259,7 @@ fn a_server_that_knows_older_voters_follows_and_elects_the_new_ones() {
     let (leader, epoch) = net.leader().unwrap();
     let away = (1..=3).find(|id| *id != leader).unwrap();
     let stays = (1..=3).find(|id| *id != leader && *id != away).unwrap();
-    // A record has named the observer's disk: it may count.
+    // The observer's disk is admitted.
     net.zab(4).admitted();
     net.wait(100);
     net.cut = BTreeSet::from([away]);
@@ -306,7 +306,7 @@ fn a_leader_without_a_quorum_gives_up_and_its_successor_takes_the_next_epoch() {
     assert_eq!(net.servers[&old].changes.last(), Some(&Change::Lost));
     net.cut.clear();
     net.wait(1000);
-    assert_eq!(net.leader(), Some((new, epoch)), "who comes back disturbs nobody");
+    assert_eq!(net.leader(), Some((new, epoch)), "a returning server does not disrupt the leader");
     assert_eq!(net.servers[&old].changes.last(), Some(&Change::Follow { epoch, leader: new }));
 }
 
@@ -322,12 +322,12 @@ fn a_leader_that_leaves_is_succeeded_before_it_is_missed() {
     assert!(new != old && later > epoch);
     net.wait(1000);
     assert_eq!(net.leader(), Some((new, later)));
-    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Lost), "who is about to stop follows nobody");
+    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Lost), "a stopping server does not follow");
     let learners = net.zab(new).learners();
     assert!(learners.len() == 1 && learners[0].synced && learners[0].counts && learners[0].behind_txns == 0);
 }
 
-/// What a follower has asked meanwhile it does not ask again: it has not lost its leader.
+/// A follower does not retry forwarded requests during a renewal, because it has not lost its leader.
 #[test]
 fn a_leader_answers_while_it_renews_its_epoch() {
     let mut net = Net::new(3, 0, |_| Start::fresh(7));
@@ -344,7 +344,7 @@ fn a_leader_answers_while_it_renews_its_epoch() {
     assert_eq!(net.leader(), Some((leader, epoch + 1)));
 }
 
-/// One that was voted out while it stood for election, too: it has promised a later epoch, and could follow nobody.
+/// Includes a candidate removed from the voters: it has promised a later epoch and could otherwise never follow.
 #[test]
 fn a_leader_catches_up_with_whoever_has_promised_more() {
     let mut net = Net::new(3, 1, |_| Start::fresh(7));
@@ -364,7 +364,7 @@ fn a_leader_catches_up_with_whoever_has_promised_more() {
     assert_eq!(net.leader(), Some((leader, epoch + 2)));
 }
 
-/// A majority begins a history only if an operator has said to each of them that there is none.
+/// A majority bootstraps only if an operator has told each of its servers that the ensemble is new.
 #[test]
 fn a_majority_founds_an_ensemble_that_is_said_to_be_new() {
     let new = |founds| {
@@ -423,13 +423,12 @@ fn a_leader_that_falls_silent_is_succeeded_soon_after_it_is_missed() {
         let ZabConfig { election_timeout_ms, heartbeat_ms, .. } = ZabConfig::new(1, Ensemble::alone(1));
         net.wait(election_timeout_ms + 2 * heartbeat_ms);
         let successor = net.servers.iter().find(|(id, s)| **id != old && matches!(s.zab.standing(), Standing::Leading { .. }));
-        let (_, successor) = successor.expect("nobody waits for a second timeout");
+        let (_, successor) = successor.expect("the election takes only one timeout");
         assert_eq!(successor.zab.epoch(), epoch + 1, "at the first attempt");
     }
 }
 
-/// A voter and an observer are one release behind: nobody uses what they cannot read, until both come back as the release that the
-/// others are.
+/// A voter and an observer are one release behind. The newer version is used only after both are upgraded.
 #[test]
 fn a_newer_version_is_used_once_everybody_reads_it() {
     let mut net = Net::new(3, 1, |_| Start::fresh(7));
@@ -463,14 +462,14 @@ fn a_newer_version_is_used_once_everybody_reads_it() {
     assert!(matches!(net.zab(2).next_effect(), Some(Effect::Disconnect { peer: 4, .. })), "an older release came too late");
 }
 
-/// The leader's process is gone, and this server has noticed.
+/// Makes `server` notice that the leader is down.
 fn miss(net: &mut Net, server: u16, leader: u16) {
     let now_ms = net.now_ms;
     net.zab(server).peer_down(leader, now_ms);
     net.settle();
 }
 
-/// Who of two survivors notices first is refused by the other, which still hears the leader.
+/// The survivor that notices first is rejected by the other, which still considers the leader alive.
 #[test]
 fn a_dead_leader_is_succeeded_within_two_heartbeats_whoever_notices_first() {
     for phase in 0..40 {
@@ -510,7 +509,7 @@ fn who_waits_for_its_disk_asks_for_votes_as_soon_as_that_has_answered() {
     others.iter().for_each(|id| miss(&mut net, *id, old));
     net.wait(60);
     let leads = |net: &Net| others.iter().any(|id| matches!(net.servers[id].zab.standing(), Standing::Leading { .. }));
-    assert!(!leads(&net), "nobody says what is not on its medium");
+    assert!(!leads(&net), "a server reports only durable state");
     net.stuck.clear();
     net.settle();
     assert!(leads(&net));
@@ -552,7 +551,7 @@ fn who_misses_the_leader_is_believed_by_who_has_not_heard_it_for_a_while() {
     assert!(ask(heard_ms + 200));
     let behind = Position::default();
     net.zab(two).receive(one, Message::PreVote { round: 1, last: behind, members: Zxid::ZERO, ended: 0 }, heard_ms + 210);
-    assert_eq!(net.zab(two).standing(), Standing::Looking, "who asks has less: it stands itself");
+    assert_eq!(net.zab(two).standing(), Standing::Looking, "the requester's log is shorter, so this server campaigns");
     assert!(net.zab(two).deadline_ms() <= heard_ms + 210);
 }
 
@@ -571,7 +570,7 @@ fn a_follower_that_confirms_nothing_starts_over() {
         net.given_up = Some(Vec::new());
         net.wait(200);
         let expected = if full { vec![] } else { vec![(leader, follower)] };
-        assert_eq!(net.given_up, Some(expected), "one without room would get no further");
+        assert_eq!(net.given_up, Some(expected), "reconnecting would not help a full disk");
         net.stalled.clear();
         net.wait(500);
         assert_eq!(net.servers[&follower].published.last(), net.servers[&leader].published.last());
@@ -600,7 +599,7 @@ fn a_follower_whose_leader_sends_nothing_starts_over() {
     assert!(heard(stall_ms + 50).is_none(), "once is enough");
 }
 
-/// Long enough for a leader to try to get rid of its place.
+/// Long enough for a leader to attempt a leadership transfer.
 const KEPT_MS: u64 = 2000;
 
 #[test]
@@ -657,7 +656,7 @@ fn what_grows_is_refused_when_it_would_rest_on_full_disks() {
     assert!(net.zab(leader).lacks_room(), "of two that are there one is full");
     net.zab(one).set_full(false);
     net.wait(100);
-    assert!(!net.zab(leader).lacks_room(), "nobody is full, however few are there");
+    assert!(!net.zab(leader).lacks_room(), "no disk is full, however few servers are up");
 }
 
 #[test]
@@ -762,7 +761,7 @@ fn who_has_set_damaged_data_aside_begins_no_new_history() {
     };
     let mut net = Net::new(3, 0, |id| after_damage(id != 1));
     net.wait(2000);
-    assert_eq!(net.leader(), None, "all are empty, and one of them knows that there was something");
+    assert_eq!(net.leader(), None, "all logs are empty, but one server knows that a history exists");
 }
 
 #[test]

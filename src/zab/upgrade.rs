@@ -1,14 +1,12 @@
-//! Which version of messages and transactions an ensemble uses ([`crate::wire::version`]). A new epoch uses the newest one that every
-//! server of the list, observers too, reads, and so does everybody else who has a link; a leader that sees that a newer one has become
-//! possible goes on to the next epoch. Whoever takes part in an epoch has promised it before, and with it, in the same write, never to be a
-//! release that does not read its version: so no log ever holds what its server could not read after a restart.
-//! Refuses to go back.
+//! Negotiates the version of messages and transactions ([`crate::wire::version`]). A new epoch uses the newest version that all members,
+//! including observers, and all connected peers support. The leader renews its epoch when a newer version becomes possible. The version is
+//! persisted with the epoch promise and never decreases, so no log holds records that its server cannot read after a restart.
 
 use super::{Role, Zab};
 use crate::mutant;
 
 impl Zab {
-    /// The version that this server's epoch uses. What came later is neither sent nor logged.
+    /// Returns the protocol version of the current epoch. Newer features are neither sent nor logged.
     pub fn version(&self) -> u16 {
         self.promise.version
     }
@@ -21,7 +19,7 @@ impl Zab {
         common.max(self.promise.version)
     }
 
-    /// A leader goes on to another epoch once everybody reads a newer version.
+    /// Renews the leader's epoch once every server supports a newer version.
     pub(super) fn renew_for_version(&mut self) {
         if matches!(&self.role, Role::Leader(leader) if leader.established) && self.next_version() > self.version() {
             crate::mark!("an ensemble goes over to a newer version");
@@ -29,11 +27,11 @@ impl Zab {
         }
     }
 
-    /// Ends the links with servers whose release was good for the ensemble when they said hello, and is not any more.
+    /// Disconnects peers that do not support the version that the ensemble has moved to since their handshake.
     pub(super) fn part_with_older(&mut self) {
         let older = |(peer, reads): (&u16, &u16)| (*reads < self.promise.version).then_some(*peer);
         for peer in self.reads.iter().filter_map(older).collect::<Vec<_>>() {
-            self.hang_up(peer, "its release is older than what this ensemble uses");
+            self.hang_up(peer, "peer does not support the ensemble's protocol version");
         }
     }
 }

@@ -1,30 +1,29 @@
-//! Leaving the lead to another one: because an operator wants that, because this server stops, is no voter any more, or has no room.
-//! First nothing more is proposed; then somebody who has everything is named, and stands at once.
+//! Leadership transfer: on an operator's request, on shutdown, after removal from the voters, or with a full disk. The leader stops
+//! proposing, then names a successor that has the whole log and campaigns at once.
 //!
-//! Leading with disks that have no room: what makes the tree grow is refused when too few voters have any, and a leader
-//! that has none itself lets another one lead when enough others have some. Followers say with every acknowledgement
-//! whether they are full. Refuses to give leadership away when that would help nobody.
+//! Full disks: followers report them in every acknowledgement. Writes that grow the tree are rejected when too few voters have space. A
+//! leader with a full disk transfers leadership only if a quorum of the others has space.
 
 use crate::wire::zxid::Zxid;
 use crate::zab::feeding::Learner;
 use crate::zab::{Role, Zab};
 
-/// Who has just been elected all the same, or has tried in vain, keeps leadership for so many election timeouts.
+/// Election timeouts to wait after an election or a failed transfer before attempting a transfer.
 const KEPT_TIMEOUTS: u64 = 4;
 
-/// What becomes of an operator's wish that another server lead.
+/// The result of a leadership transfer request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandOver {
     Begun,
-    /// The server has no vote, does not count, is full or has not caught up.
+    /// The target is not a voter, awaits admission, has a full disk or has not caught up.
     Unable,
-    /// This leader has just begun, or makes way already.
+    /// The leader was just elected, or a transfer is already in flight.
     TooSoon,
 }
 
 impl Zab {
-    /// Whether what makes the tree grow must be refused: it would rest on disks that have no room for it. Who has not said yet
-    /// whether it follows a new leader is given a timeout.
+    /// Whether writes that grow the tree must be rejected because too few voters have disk space. After an election, voters get one timeout
+    /// to join.
     pub fn lacks_room(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return self.full };
         if !self.full && !leader.learners.values().any(|l| l.counts && l.full) {
@@ -36,19 +35,19 @@ impl Zab {
         !self.electorate.is_quorum(has_room)
     }
 
-    /// Whether others, without us, are enough, have room, and have everything up to `zxid`; or whoever shall lead next has.
+    /// Whether the requested successor, or else a quorum without this server, has disk space and the log up to `zxid`.
     fn others_could(&self, zxid: Zxid) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let has_all = |learner: &Learner| learner.could_lead() && learner.acked >= zxid;
         match leader.successor {
             0 => self.electorate.is_quorum(|server| leader.learners.get(&server).is_some_and(has_all)),
-            // This server votes for it.
+            // This server will vote for the successor.
             server => leader.learners.get(&server).is_some_and(has_all),
         }
     }
 
-    /// Who could lead next: of those that have most, and room, the one with the highest id. 0: this server does not lead, or nobody
-    /// could.
+    /// Returns the best successor: among servers with disk space, the longest log, then the highest id. 0 if there is none or this server
+    /// does not lead.
     pub(in crate::zab) fn heir(&self) -> u16 {
         let Role::Leader(leader) = &self.role else { return 0 };
         if leader.successor > 0 {
@@ -61,12 +60,12 @@ impl Zab {
         leader.learners.iter().filter(could).map(|(id, learner)| (learner.acked, *id)).max().map_or(0, |(_, id)| id)
     }
 
-    /// An operator wants `server` to lead. If it does not have everything within an election timeout this server goes on.
+    /// Starts a leadership transfer to `server`. The transfer is abandoned if it has not caught up within an election timeout.
     pub fn hand_over(&mut self, server: u16) -> HandOver {
         let (now_ms, timeout_ms) = (self.now_ms, self.config.election_timeout_ms);
         let (first, votes) = (Zxid::begin(self.epoch()), self.electorate.is_voter(server));
         let Some(leader) = self.leader().filter(|_| votes) else { return HandOver::Unable };
-        // Two operators who want different leaders must not keep everybody from working, and the others may still be catching up.
+        // Competing transfer requests must not stall the ensemble, and followers may still be catching up.
         if leader.yielding_since_ms.is_some() || now_ms < leader.kept_since_ms + timeout_ms {
             return HandOver::TooSoon;
         }
@@ -79,7 +78,7 @@ impl Zab {
         HandOver::Begun
     }
 
-    /// This server is going to stop. False: it does not lead, or the others are too few to go on without it.
+    /// Starts a leadership transfer before shutdown. Returns false if this server does not lead or the others are not a quorum.
     pub fn make_way(&mut self) -> bool {
         let (now_ms, heir, could) = (self.now_ms, self.heir(), self.others_could(Zxid::begin(self.epoch())));
         let Some(leader) = self.leader().filter(|leader| leader.established && could && heir > 0) else { return false };
@@ -88,8 +87,7 @@ impl Zab {
         true
     }
 
-    /// A leader whose disk is full lets one of the others lead, if enough of them have room: otherwise who leads next would be
-    /// no better off. So does one that is no voter any more, whatever its disk.
+    /// Starts a leadership transfer if this server is no longer a voter, or if its disk is full and a quorum of the others has space.
     pub(super) fn consider_yielding(&mut self) {
         let (now_ms, timeout_ms) = (self.now_ms, self.config.election_timeout_ms);
         let may = self.full && self.others_could(Zxid::begin(self.epoch()));
@@ -97,12 +95,12 @@ impl Zab {
         let Some(leader) = self.leader() else { return };
         match leader.yielding_since_ms {
             None if is_voted_out => {
-                tracing::info!("this server is no voter any more: another one shall lead");
+                tracing::info!("transferring leadership: this server is no longer a voter");
                 leader.yielding_since_ms = Some(now_ms);
             }
             Some(_) if is_voted_out => {}
             None if may && leader.established && now_ms >= leader.kept_since_ms + KEPT_TIMEOUTS * timeout_ms => {
-                tracing::warn!("the disk is full, and enough others have room: one of them shall lead");
+                tracing::warn!("transferring leadership: disk is full");
                 leader.yielding_since_ms = Some(now_ms);
             }
             Some(since_ms) if !may && leader.successor == 0 || now_ms >= since_ms + timeout_ms => {
@@ -114,13 +112,13 @@ impl Zab {
         }
     }
 
-    /// Whether the leader proposes nothing more, because another one shall lead. Once everything proposed is in the log and
-    /// committed [`Zab::yield_to_others`] is called.
+    /// Whether a leadership transfer is in flight. The caller stops proposing and calls [`Zab::yield_to_others`] once all proposals are
+    /// committed.
     pub fn is_yielding(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.yielding_since_ms.is_some())
     }
 
-    /// They look for another leader at once, if they have everything.
+    /// Steps down if the successors have the whole log, which starts an election at once.
     pub fn yield_to_others(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         if self.is_yielding() && self.others_could(self.appended().zxid) {

@@ -1,8 +1,8 @@
-//! Observers that take their batches from others than the leader.
+//! Tests of observers that replicate from relays.
 
 use super::*;
 
-/// Servers that all feed observers, each as many as `seats`, after a second.
+/// Runs an ensemble of relays, each with `seats` seats, for one second.
 fn relaying(voters: u16, observers: u16, seats: usize) -> (Net, u16, u32) {
     let configured = |config| ZabConfig { relays: true, relay_seats: seats, ..config };
     let mut net = Net::with(voters, observers, |_| Start::fresh(7), configured);
@@ -13,7 +13,7 @@ fn relaying(voters: u16, observers: u16, seats: usize) -> (Net, u16, u32) {
 }
 
 impl Net {
-    /// Who feeds each observer; 0: nobody.
+    /// Returns the source of each observer, or 0 if it has none.
     fn sources(&mut self) -> BTreeMap<u16, u16> {
         let observers: Vec<u16> = self.servers.keys().copied().filter(|id| !self.servers[id].zab.is_voter()).collect();
         let mut sources: BTreeMap<u16, u16> = observers.into_iter().map(|observer| (observer, 0)).collect();
@@ -25,7 +25,7 @@ impl Net {
         sources
     }
 
-    /// One transaction reaches everybody who is there.
+    /// Asserts that a transaction reaches every connected server.
     fn writes_reach_all(&mut self, leader: u16, zxid: Zxid) {
         self.propose(leader, zxid);
         self.wait(50);
@@ -60,7 +60,7 @@ fn observers_feed_observers_when_the_followers_have_enough() {
     net.writes_reach_all(leader, Zxid::new(epoch, 1));
 }
 
-/// Its clients keep their connections: it has not lost its leader.
+/// The observer's clients stay connected, because it has not lost its leader.
 #[test]
 fn an_observer_leaves_a_silent_server_and_keeps_its_leader() {
     let (mut net, leader, epoch) = relaying(5, 1, 8);
@@ -103,7 +103,7 @@ fn an_observer_gets_a_vote_although_another_server_feeds_it() {
     let (mut net, leader, epoch) = relaying(3, 1, 8);
     let others: Vec<u16> = (1..=3).filter(|id| *id != leader).collect();
     assert!(others.contains(&net.sources()[&4]));
-    // The new list needs the new voter: without it one of the others would have to do.
+    // The new membership has no quorum without the new voter.
     net.propose_voters(leader, Zxid::new(epoch, 1), &[leader, 4]);
     net.wait(500);
     assert_eq!(net.zab(leader).committed(), Zxid::new(epoch, 1));
@@ -112,12 +112,12 @@ fn an_observer_gets_a_vote_although_another_server_feeds_it() {
     assert_eq!(net.leader(), Some((leader, epoch)));
 }
 
-/// Another server was faster than the one that feeds it now: what that one lacks is not cut.
+/// An observer that is ahead of its new relay does not truncate its log.
 #[test]
 fn an_observer_that_is_ahead_waits() {
     let (mut net, leader, epoch) = relaying(5, 1, 8);
     let source = net.sources()[&6];
-    // Who is next in turn is a little late when the observer comes.
+    // The next relay lags slightly when the observer arrives.
     let next = (1..=5).find(|id| *id != leader && *id != source).unwrap();
     net.stalled.insert(next);
     net.propose(leader, Zxid::new(epoch, 1));
