@@ -18,9 +18,9 @@ fn files(page: &str) -> BTreeMap<&'static str, String> {
     let listed = ["traps.rs", "session_traps.rs", "pipeline/tests.rs", "test_wire_data.py", "test_fourletter.py", "test_traps.py"];
     assert_eq!(listed.iter().find(|file| !page.contains(*file)), None, "the page explains its short names");
     let file = |name: &str| match name {
-        "traps" => "src/pipeline/tests/traps.rs".to_owned(),
-        "sessions" => "src/pipeline/tests/session_traps.rs".to_owned(),
-        "stories" => "src/pipeline/tests.rs".to_owned(),
+        "traps" => "src/core/pipeline/tests/traps.rs".to_owned(),
+        "sessions" => "src/core/pipeline/tests/session_traps.rs".to_owned(),
+        "stories" => "src/core/pipeline/tests.rs".to_owned(),
         "words" => "tests/interop/test_fourletter.py".to_owned(),
         "real" => "tests/interop/test_traps.py".to_owned(),
         wire => format!("tests/interop/test_wire_{wire}.py"),
@@ -71,8 +71,8 @@ fn every_trap_has_its_row_and_every_test_exists() {
 #[test]
 fn a_test_that_does_not_exist_is_noticed() {
     let files = files(&text("docs/reference/compatibility.md"));
-    let column = "data `test_the_stat_of_a_new_node`, `no_such_test`, traps `nor_this`, `missing` in src/pipeline/auth.rs";
-    assert_eq!(missing(column, &files), ["`no_such_test`", "traps `nor_this`", "`missing` in src/pipeline/auth.rs"]);
+    let column = "data `test_the_stat_of_a_new_node`, `no_such_test`, traps `nor_this`, `missing` in src/core/acl/mod.rs";
+    assert_eq!(missing(column, &files), ["`no_such_test`", "traps `nor_this`", "`missing` in src/core/acl/mod.rs"]);
 }
 
 /// Comments in the code point to traps by number.

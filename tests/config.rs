@@ -563,8 +563,9 @@ fn every_limit_is_in_the_table_of_limits() {
         SETTINGS.iter().map(|s| s.key).filter(|key| key.starts_with("limits.") || key.starts_with("client.") && key.ends_with("_max"));
     let missing: Vec<&str> = keys.filter(|key| !table.contains(&format!("`{key}`"))).collect();
     assert!(missing.is_empty(), "{missing:?}");
-    let figures =
-        include_str!("../src/admin/metrics.rs").lines().filter_map(|line| line.trim().strip_prefix("(\"")?.split_once("\", limits."));
+    let figures = include_str!("../src/runtime/admin/metrics.rs")
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("(\"")?.split_once("\", limits."));
     let names: Vec<String> = figures.map(|(name, _)| format!("`zk_falconer_{name}`")).collect();
     assert_eq!((names.len(), names.iter().find(|name| !table.contains(*name))), (12, None));
 }

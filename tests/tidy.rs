@@ -93,7 +93,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 const BRAINS: &[&str] = &["wire", "tree", "watch", "log", "peer", "tls", "zab", "zookeeper", "pipeline", "server", "client"];
 
 const UNSAFE_ALLOWED: &[&str] = &[
-    "src/tree/heap.rs",
+    "src/core/tree/heap.rs",
     "src/wire/aligned.rs",
     "src/wire/archived.rs",
     "src/wire/text.rs",
@@ -103,8 +103,8 @@ const UNSAFE_ALLOWED: &[&str] = &[
     "src/runtime/ring/uring/vectored.rs",
     "src/runtime/mesh.rs",
     "src/runtime/commit_ring.rs",
-    "src/runtime/sys.rs",
-    "src/runtime/gssapi.rs",
+    "src/runtime/os/sys.rs",
+    "src/auth/gssapi.rs",
 ];
 
 fn sources(dir: &Path, found: &mut Vec<PathBuf>) {

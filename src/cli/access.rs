@@ -2,9 +2,9 @@
 //!
 //! Flags and environment variables override it. A TOML file is rejected if it has unknown keys, or passwords that other users can read.
 
-use super::error::CliError;
-use crate::config::{self, Login, Password, TlsError, jaas};
-use crate::tls::Store;
+use crate::error::CliError;
+use falconer_auth::tls::Store;
+use falconer_runtime::config::{self, Login, Password, TlsError, jaas};
 use rustls::ClientConfig;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};

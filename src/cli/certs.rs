@@ -1,10 +1,10 @@
 //! `falconer certs`: creates a CA and certificates for tests and small installations. All files are in one directory, and each certificate
 //! shares a PEM file with its key. Never overwrites a file, and signs only with a CA that it created.
 
-use super::Exit;
-use crate::logging::tell_line;
-use crate::tls::{Shown, read_store};
+use crate::Exit;
 use clap::{Args, Subcommand};
+use falconer_auth::tls::{Shown, read_store};
+use falconer_runtime::logging::tell_line;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     date_time_ymd,
@@ -172,7 +172,7 @@ fn write_new(file: &Path, text: &str, mode: u32) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::{Clients, LinkTls, Policy, client_config, is_for};
+    use falconer_auth::tls::{Clients, LinkTls, Policy, client_config, is_for};
 
     #[test]
     fn what_is_made_is_good_for_servers_and_clients() {
@@ -194,9 +194,9 @@ mod tests {
         assert_eq!((link.check_own("10.0.0.1", now), link.check_own("localhost", now)), (Ok(()), Ok(())));
         assert!(link.check_own("localhost", now + 11 * DAY.as_secs()).is_err());
         assert!(is_for(&server.certificates[0], "localhost") && !is_for(&server.certificates[0], "elsewhere"));
-        assert_eq!(crate::tls::check_chain(&server.certificates, &authority, now), Ok(()));
+        assert_eq!(falconer_auth::tls::check_chain(&server.certificates, &authority, now), Ok(()));
         client_config(&authority, Some(&store("alice.pem"))).unwrap();
         let policy = Policy { clients: Clients::Need, versions: Vec::new(), ciphers: Vec::new() };
-        crate::tls::Acceptor::new(&policy, &server, &authority).unwrap();
+        falconer_auth::tls::Acceptor::new(&policy, &server, &authority).unwrap();
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! Each write is conditional on the version that was read, so a concurrent change is never overwritten.
 
-use super::connection::{Connection, WINDOW};
-use super::error::CliError;
-use super::output::Output;
-use super::transfer::{Entry, request};
-use crate::limits::{FRAME_BYTES_MAX, MULTI_OPS_MAX};
-use crate::wire::acl_text::Encoded;
-use crate::wire::code::Code;
-use crate::wire::request::{AclList, MultiOps, OPEN_ACL, Request};
+use crate::connection::{Connection, WINDOW};
+use crate::error::CliError;
+use crate::output::Output;
+use crate::transfer::{Entry, request};
+use falconer_wire::acl_text::Encoded;
+use falconer_wire::code::Code;
+use falconer_wire::limits::{FRAME_BYTES_MAX, MULTI_OPS_MAX};
+use falconer_wire::request::{AclList, MultiOps, OPEN_ACL, Request};
 use serde::Serialize;
 use serde_json::json;
 use std::fmt::{self, Display};

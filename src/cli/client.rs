@@ -1,12 +1,12 @@
 //! Combines a client command with the options that all client commands share: the server and the output format.
 
-use super::commands::{ClientCommand, Run};
-use super::connection::{Connection, To};
-use super::error::CliError;
-use super::output::Output;
-use crate::wire::code::Code;
-use crate::wire::request::Request;
+use crate::commands::{ClientCommand, Run};
+use crate::connection::{Connection, To};
+use crate::error::CliError;
+use crate::output::Output;
 use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Subcommand};
+use falconer_wire::code::Code;
+use falconer_wire::request::Request;
 use std::io::Write;
 
 /// A client command and the shared options `O`.

@@ -3,18 +3,18 @@
 //!
 //! The caller's requests are never retried: a lost reply is returned as an error and the caller decides what to do.
 
-use super::access::Access;
-use super::error::CliError;
-use super::login::log_in;
-use super::secured::{self, Tls};
-use crate::client::{self, Pending, Reply, Session, Ticket};
-use crate::config::Login;
-use crate::survey::{Manner, Survey, survey};
-use crate::wire::code::Code;
-use crate::wire::extension::{Extension, Page};
-use crate::wire::request::{MultiOps, Request};
-use crate::wire::response::Response;
+use crate::access::Access;
+use crate::error::CliError;
+use crate::login::log_in;
+use crate::secured::{self, Tls};
 use clap::Args;
+use falconer_client::{Pending, Reply, Session, Ticket};
+use falconer_runtime::config::Login;
+use falconer_runtime::survey::{Manner, Survey, survey};
+use falconer_wire::code::Code;
+use falconer_wire::extension::{Extension, Page};
+use falconer_wire::request::{MultiOps, Request};
+use falconer_wire::response::Response;
 use rustls::ClientConfig;
 use signal_hook::iterator::Signals;
 use std::collections::VecDeque;
@@ -109,7 +109,7 @@ impl Answer {
 
     /// Decodes the response record.
     pub fn response(&self) -> Result<Response<'_>, CliError> {
-        Ok(Response::decode(self.to.opcode, &mut crate::wire::jute::Reader::new(&self.body))?)
+        Ok(Response::decode(self.to.opcode, &mut falconer_wire::jute::Reader::new(&self.body))?)
     }
 
     /// Converts an error code into an error that names `path`.
@@ -544,7 +544,7 @@ impl Link {
         state.session.receive(bytes);
         while let Some(event) = state.session.next_event()? {
             let incoming = match event {
-                client::Event::Reply(reply) => {
+                falconer_client::Event::Reply(reply) => {
                     if let Some(sent) = state.sent.pop_front() {
                         state.confirmed = sent;
                     }
@@ -553,14 +553,14 @@ impl Link {
                     }
                     Incoming::Answer(state.number, Answer { to: reply.to, err: reply.err, body: reply.body.to_vec() })
                 }
-                client::Event::Watch { kind, path, .. } => {
+                falconer_client::Event::Watch { kind, path, .. } => {
                     let event = Event::Watch { kind, path: self.shown_path(path).into() };
                     if let Some(listener) = &mut state.listener {
                         listener(&event);
                     }
                     Incoming::Event(event)
                 }
-                client::Event::Connected { .. } | client::Event::Expired => continue,
+                falconer_client::Event::Connected { .. } | falconer_client::Event::Expired => continue,
             };
             // The receiver may have been dropped.
             let _ = to.send(incoming);
@@ -643,7 +643,7 @@ fn greet(mut stream: TcpStream, ticket: Ticket, timeout_ms: u32, patience: Durat
         }
         session.receive(&buffer[..count]);
         match session.next_event()? {
-            Some(client::Event::Connected { .. }) => return Ok((stream, session)),
+            Some(falconer_client::Event::Connected { .. }) => return Ok((stream, session)),
             Some(_) => return Err(CliError::Expired),
             None => count = stream.read(&mut buffer).or_else(unanswered)?,
         }

@@ -2,13 +2,13 @@
 //!
 //! The password is never an argument, because arguments are visible in the process list and the shell history.
 
-use super::error::CliError;
-use super::{Exit, print};
-use crate::config::{self, ConfigError, Sources};
-use crate::logging::tell_line;
-use crate::pipeline::auth::digest_id;
-use crate::pipeline::digest::{self, Algorithm};
+use crate::error::CliError;
+use crate::{Exit, print};
 use clap::Args;
+use falconer_auth::digest::{self, Algorithm};
+use falconer_core::acl::digest_id;
+use falconer_runtime::config::{self, ConfigError, Sources};
+use falconer_runtime::logging::tell_line;
 use std::io::{self, IsTerminal, Read};
 use std::path::PathBuf;
 

@@ -3,13 +3,14 @@
 //!
 //! Changes no system setting. The only file it writes is a temporary one, which it removes.
 
-use super::Exit;
-use super::output::print;
-use crate::config::Config;
-use crate::limits::BLOCK_BYTES;
-use crate::runtime::{EPOLL_COST, Placements, Topology, locked_memory, open_files, probe};
-use crate::wire::aligned::AlignedBuf;
+use crate::Exit;
+use crate::output::print;
 use clap::Args;
+use falconer_runtime::config::Config;
+use falconer_runtime::probe;
+use falconer_runtime::{EPOLL_COST, Placements, Topology, locked_memory, open_files};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::limits::BLOCK_BYTES;
 use hdrhistogram::Histogram;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};

@@ -3,11 +3,11 @@
 //!
 //! A server that exits is reported but not restarted.
 
-use super::Exit;
-use super::ensemble_files::{Member, Plan};
-use crate::logging::tell_line;
-use crate::runtime::{die_with_parent, send_signal};
+use crate::Exit;
+use crate::ensemble_files::{Member, Plan};
 use clap::Args;
+use falconer_runtime::logging::tell_line;
+use falconer_runtime::{die_with_parent, send_signal};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io::{self, BufRead, BufReader, Read, Write};

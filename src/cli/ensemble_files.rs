@@ -2,11 +2,11 @@
 //!
 //! Configuration files are written once and never overwritten. Existing files must match the requested numbers of servers and observers.
 
-use super::ensemble::Ensemble;
-use crate::config::{self, Sources};
-use crate::runtime::files::INITIALIZE;
+use crate::ensemble::Ensemble;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use falconer_runtime::config::{self, Sources};
+use falconer_runtime::os::files::INITIALIZE;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;

@@ -1,10 +1,10 @@
 //! Errors of command-line operations, with their messages and exit codes.
 
-use super::Exit;
-use crate::client::ProtocolError;
-use crate::wire::code::Code;
-use crate::wire::jute::Malformed;
-use crate::wire::request::opcode;
+use crate::Exit;
+use falconer_client::ProtocolError;
+use falconer_wire::code::Code;
+use falconer_wire::jute::Malformed;
+use falconer_wire::request::opcode;
 use std::io::ErrorKind;
 
 #[derive(Debug, thiserror::Error)]

@@ -2,18 +2,18 @@
 //!
 //! The target must not contain ZooKeeper data: ZooKeeper would fall back to it if the new snapshot failed to load.
 
-use super::import::contents_lines;
-use super::output::print;
-use super::{Exit, Serve};
-use crate::config::{self, Config};
-use crate::log::recovery::{self, Recovered};
-use crate::logging::tell_line;
-use crate::runtime::files::FileDisk;
-use crate::runtime::hash_seed;
-use crate::server::load_state;
-use crate::wire::zxid::Zxid;
-use crate::zookeeper::{Contents, VERSION_DIR, snapshot_name, write_snapshot};
+use crate::import::contents_lines;
+use crate::output::print;
+use crate::{Exit, Serve};
 use clap::Args;
+use falconer_core::log::recovery::{self, Recovered};
+use falconer_core::pipeline::load_state;
+use falconer_core::zookeeper::{Contents, VERSION_DIR, snapshot_name, write_snapshot};
+use falconer_runtime::config::{self, Config};
+use falconer_runtime::hash_seed;
+use falconer_runtime::logging::tell_line;
+use falconer_runtime::os::files::FileDisk;
+use falconer_wire::zxid::Zxid;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, chown};

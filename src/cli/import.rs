@@ -3,17 +3,17 @@
 //! If the data cannot be fully verified, it prints warnings and writes nothing unless the user accepts them. ZooKeeper's files are never
 //! modified, so a rollback remains possible.
 
-use super::import_source::Source;
-use super::imported::store;
-use super::new_data_dir::prepare;
-use super::output::print;
-use super::{Exit, Serve, Settings};
-use crate::config::{self, Config};
-use crate::logging::tell_line;
-use crate::runtime::files::FileDisk;
-use crate::wire::zxid::Zxid;
-use crate::zookeeper::{Contents, Doubt, History};
+use crate::import_source::Source;
+use crate::imported::store;
+use crate::new_data_dir::prepare;
+use crate::output::print;
+use crate::{Exit, Serve, Settings};
 use clap::Args;
+use falconer_core::zookeeper::{Contents, Doubt, History};
+use falconer_runtime::config::{self, Config};
+use falconer_runtime::logging::tell_line;
+use falconer_runtime::os::files::FileDisk;
+use falconer_wire::zxid::Zxid;
 use std::path::PathBuf;
 
 /// Arguments of `falconer import`.

@@ -1,9 +1,9 @@
 //! Read-only access to one ZooKeeper server's data directory, for `import`. Lists its files, finds its last zxid and detects a process that
 //! still has them open.
 
-use crate::logging::tell_line;
-use crate::wire::zxid::Zxid;
-use crate::zookeeper::{self, Doubt, Failure, Files, History, VERSION_DIR};
+use falconer_core::zookeeper::{self, Doubt, Failure, Files, History, VERSION_DIR};
+use falconer_runtime::logging::tell_line;
+use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -2,10 +2,10 @@
 //!
 //! The cluster id is derived from that state, so servers that import the same state form one ensemble without coordinating.
 
-use super::new_data_dir::{EPOCH_JUMP, NewDataDir, NewDataDirError, Stored};
-use crate::runtime::files::FileDisk;
-use crate::wire::batch::Position;
-use crate::zookeeper::{Contents, History, Records};
+use crate::new_data_dir::{EPOCH_JUMP, NewDataDir, NewDataDirError, Stored};
+use falconer_core::zookeeper::{Contents, History, Records};
+use falconer_runtime::os::files::FileDisk;
+use falconer_wire::batch::Position;
 use std::convert::Infallible;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 

@@ -1,6 +1,6 @@
 //! Node data given as an argument or on standard input.
 
-use super::error::CliError;
+use crate::error::CliError;
 use clap::Args;
 use std::io::Read;
 

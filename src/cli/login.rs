@@ -2,17 +2,17 @@
 //!
 //! Authentication is mutual: the exchange fails unless the server also proves its identity.
 
-use super::error::CliError;
-use super::secured::host;
-use crate::client::ProtocolError;
-use crate::config::Login;
-use crate::limits::SASL_TOKEN_BYTES_MAX;
-use crate::pipeline::sasl;
-use crate::runtime::gssapi::Initiator;
-use crate::wire::code::Code;
-use crate::wire::jute::{self, Reader};
-use crate::wire::request::opcode;
-use crate::wire::response::{self, ReplyHeader};
+use crate::error::CliError;
+use crate::secured::host;
+use falconer_auth::gssapi::Initiator;
+use falconer_auth::sasl;
+use falconer_client::ProtocolError;
+use falconer_runtime::config::Login;
+use falconer_wire::code::Code;
+use falconer_wire::jute::{self, Reader};
+use falconer_wire::limits::SASL_TOKEN_BYTES_MAX;
+use falconer_wire::request::opcode;
+use falconer_wire::response::{self, ReplyHeader};
 use std::io::{ErrorKind, Read, Write};
 
 /// Size of the reply header, the token's length prefix and the largest token.

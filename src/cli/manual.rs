@@ -1,11 +1,11 @@
 //! Shell completions and man pages, generated from the same definitions as `--help`.
 
-use super::Exit;
-use super::output::print;
-use super::overview::definition;
-use crate::logging::tell_line;
+use crate::Exit;
+use crate::output::print;
+use crate::overview::definition;
 use clap::{Arg, Args, Command};
 use clap_complete::Shell;
+use falconer_runtime::logging::tell_line;
 use std::path::PathBuf;
 
 /// Print a shell completion script.

@@ -2,19 +2,19 @@
 //!
 //! The directory counts as empty until it is sealed, which is possible only after its snapshot has been loaded successfully.
 
-use crate::limits::SEGMENT_BYTES;
-use crate::log::disk::Errno;
-use crate::log::recovery::{self, Format, RecoveryError, format_with_snapshot};
-use crate::log::snapshot::{SnapshotFile, SnapshotPointer};
-use crate::runtime::files::FileDisk;
-use crate::runtime::hash_seed;
-use crate::server::{LoadError, load_snapshot};
-use crate::tree::snapshot::Walk;
-use crate::tree::{Applied, State, Want};
-use crate::wire::aligned::AlignedBuf;
-use crate::wire::batch::{BatchBuilder, Position};
-use crate::wire::txn::{Op, Origin, Txn};
-use crate::wire::zxid::Zxid;
+use falconer_core::log::disk::Errno;
+use falconer_core::log::recovery::{self, Format, RecoveryError, format_with_snapshot};
+use falconer_core::log::snapshot::{SnapshotFile, SnapshotPointer};
+use falconer_core::pipeline::{LoadError, load_snapshot};
+use falconer_core::tree::snapshot::Walk;
+use falconer_core::tree::{Applied, State, Want};
+use falconer_runtime::hash_seed;
+use falconer_runtime::os::files::FileDisk;
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{BatchBuilder, Position};
+use falconer_wire::limits::SEGMENT_BYTES;
+use falconer_wire::txn::{Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
 
 /// Gap between the old epoch and the new one. Clients may have seen later epochs than the tree's, and would be rejected without it. It also
 /// makes old servers that return by mistake reject clients of the new ensemble.

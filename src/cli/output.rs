@@ -2,14 +2,14 @@
 //!
 //! Node data is written unchanged, except that binary data is shown in hex on a terminal. Times are always in UTC.
 
-use super::Exit;
-use super::error::CliError;
-use crate::admin::date::date;
-use crate::logging::tell_line;
-use crate::tree::owner::Owner;
-use crate::wire::record::Stat;
+use crate::Exit;
+use crate::error::CliError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use falconer_core::tree::owner::Owner;
+use falconer_runtime::admin::date::date;
+use falconer_runtime::logging::tell_line;
+use falconer_wire::record::Stat;
 use serde::Serialize;
 use std::fmt::Display;
 use std::io::{self, BufRead, BufWriter, IsTerminal, Write};

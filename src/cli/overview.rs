@@ -1,6 +1,6 @@
 //! `falconer --help`: lists the commands in groups by purpose.
 
-use super::Arguments;
+use crate::Arguments;
 use clap::{Command, CommandFactory};
 
 /// Groups in display order. Commands that are in no group are listed under "More".

@@ -1,8 +1,8 @@
 //! Parsing and manipulation of node paths. Trailing slashes are ignored; otherwise invalid paths are rejected before connecting.
 
-pub use crate::tree::path::ROOT;
+pub use falconer_core::tree::path::ROOT;
 
-use crate::tree::path::validate;
+use falconer_core::tree::path::validate;
 
 /// Parses a node path.
 pub fn node(text: &str) -> Result<String, String> {

@@ -1,6 +1,6 @@
 //! Progress reporting and Ctrl-C handling for long operations. Progress goes to standard error if that is a terminal.
 
-use super::error::CliError;
+use crate::error::CliError;
 use signal_hook::consts::SIGINT;
 use signal_hook::flag;
 use std::io::{IsTerminal, Write};

@@ -1,13 +1,13 @@
 //! `falconer recover`: inspects the data directory of a server that fails to start, and reports what corruption would lose. Can also create
 //! a new ensemble from the directory (see `survivor`). Never modifies the directory.
 
-use super::output::print;
-use super::{Exit, survivor};
-use crate::log::loss::describe_loss;
-use crate::log::recovery::{Recovered, RecoveryError};
-use crate::logging::tell_line;
-use crate::runtime::files::FileDisk;
+use crate::output::print;
+use crate::{Exit, survivor};
 use clap::Args;
+use falconer_core::log::loss::describe_loss;
+use falconer_core::log::recovery::{Recovered, RecoveryError};
+use falconer_runtime::logging::tell_line;
+use falconer_runtime::os::files::FileDisk;
 use std::path::PathBuf;
 
 /// Arguments of `falconer recover`.

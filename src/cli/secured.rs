@@ -1,12 +1,12 @@
 //! TLS for the client commands, as a transparent tunnel. Two threads copy bytes between a loopback socket and the server, so that the
 //! caller gets a plain socket that it can read and write concurrently. There is no fallback to plain text.
 
-use super::access::Access;
-use super::error::CliError;
-use crate::config::Password;
-use crate::logging::tell_line;
-use crate::tls::meaning;
+use crate::access::Access;
+use crate::error::CliError;
 use clap::Args;
+use falconer_auth::tls::meaning;
+use falconer_runtime::config::Password;
+use falconer_runtime::logging::tell_line;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, Error};
 use std::io::{self, ErrorKind, Read, Write};

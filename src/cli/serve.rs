@@ -1,7 +1,7 @@
 //! Arguments of `falconer serve` and their mapping to settings.
 
-use crate::config::{Config, Flag, Sources};
 use clap::Args;
+use falconer_runtime::config::{Config, Flag, Sources};
 use std::path::PathBuf;
 
 /// Arguments of `falconer serve`.
@@ -79,8 +79,8 @@ impl Serve {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config;
     use clap::Parser;
+    use falconer_runtime::config;
 
     #[derive(Parser)]
     struct Line {

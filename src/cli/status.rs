@@ -1,16 +1,16 @@
 //! `falconer status`: prints a table of all servers of an ensemble, followed by the problems that `admin::findings` detects.
 
-use super::Exit;
-use super::connection::Connection;
-use super::error::CliError;
-use super::output::{Output, aligned, print};
-use super::secured::Tls;
-use crate::admin::findings::{Finding, Seen, Severity, findings, verdict};
-use crate::admin::membership;
-use crate::admin::status::{Disk, LearnerStatus, ServerStatus};
-use crate::logging::tell_line;
-use crate::survey::{self, Manner, survey};
+use crate::Exit;
+use crate::connection::Connection;
+use crate::error::CliError;
+use crate::output::{Output, aligned, print};
+use crate::secured::Tls;
 use clap::Args;
+use falconer_runtime::admin::findings::{Finding, Seen, Severity, findings, verdict};
+use falconer_runtime::admin::membership;
+use falconer_runtime::admin::status::{Disk, LearnerStatus, ServerStatus};
+use falconer_runtime::logging::tell_line;
+use falconer_runtime::survey::{self, Manner, survey};
 use serde_json::json;
 use std::fmt::Write as _;
 use std::io::IsTerminal;

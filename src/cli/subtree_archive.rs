@@ -4,17 +4,17 @@
 //! Each batch is checksummed and includes the previous batch's checksum. Only the last batch is marked committed, so truncation is
 //! detected.
 
-use super::backup::read_batch;
-use super::error::CliError;
-use super::transfer::Entry;
-use crate::limits::BATCH_BYTES_POOLED;
-use crate::tree::owner::Owner;
-use crate::tree::path::hash;
-use crate::wire::acl_text::Encoded;
-use crate::wire::aligned::AlignedBuf;
-use crate::wire::batch::{BatchBuilder, MAGIC, Position};
-use crate::wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn, Change, Op, Origin, Txn};
-use crate::wire::zxid::Zxid;
+use crate::backup::read_batch;
+use crate::error::CliError;
+use crate::transfer::Entry;
+use falconer_core::tree::owner::Owner;
+use falconer_core::tree::path::hash;
+use falconer_wire::acl_text::Encoded;
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{BatchBuilder, MAGIC, Position};
+use falconer_wire::limits::BATCH_BYTES_POOLED;
+use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn, Change, Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
 use std::io::{Read, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -3,15 +3,15 @@
 //! The new directory gets the server's whole log, committed or not, and a membership of this server alone. It has a new cluster id, so the
 //! other old servers are rejected until they are wiped. The old directory is not modified.
 
-use super::new_data_dir::{EPOCH_JUMP, NewDataDir, NewDataDirError, apply, random};
-use crate::log::recovery::Recovered;
-use crate::members::{Member, Members};
-use crate::runtime::files::{FileDisk, FilesError};
-use crate::runtime::hash_seed;
-use crate::server::{LoadError, load_state};
-use crate::tree::State;
-use crate::wire::batch::Position;
-use crate::wire::txn::Op;
+use crate::new_data_dir::{EPOCH_JUMP, NewDataDir, NewDataDirError, apply, random};
+use falconer_core::log::recovery::Recovered;
+use falconer_core::pipeline::{LoadError, load_state};
+use falconer_core::tree::State;
+use falconer_runtime::hash_seed;
+use falconer_runtime::os::files::{FileDisk, FilesError};
+use falconer_wire::batch::Position;
+use falconer_wire::members::{Member, Members};
+use falconer_wire::txn::Op;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -80,8 +80,8 @@ fn summary(found: &Recovered, new: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::Seen;
-    use crate::wire::zxid::Zxid;
+    use falconer_core::log::Seen;
+    use falconer_wire::zxid::Zxid;
 
     #[test]
     fn what_the_others_had_is_said() {

@@ -1,12 +1,12 @@
 //! `falconer tls check`: diagnoses a TLS connection step by step and suggests remedies. It continues after a failed check, so that one
 //! run reports every problem that a client can observe.
 
-use super::secured::{Tls, host};
-use super::{CliError, Exit};
-use crate::admin::date::date;
-use crate::logging::tell_line;
-use crate::tls::{BadCertificate, Onlooker, Shown, Store, check_chain, is_ca, is_for, meaning};
+use crate::secured::{Tls, host};
+use crate::{CliError, Exit};
 use clap::{Args, Subcommand};
+use falconer_auth::tls::{BadCertificate, Onlooker, Shown, Store, check_chain, is_ca, is_for, meaning};
+use falconer_runtime::admin::date::date;
+use falconer_runtime::logging::tell_line;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConnection, StreamOwned};
 use std::io::{self, ErrorKind, Read, Write};

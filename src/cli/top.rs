@@ -2,14 +2,14 @@
 //!
 //! Falconer servers report samples of the last minute. For Apache ZooKeeper, rates are the differences between two `cons` responses.
 
-use super::Exit;
-use super::output::print;
-use super::secured::Tls;
-use crate::admin::fourletter;
-use crate::admin::top::{Share, Slow, Top};
-use crate::logging::tell_line;
-use crate::survey::{Manner, four_letters, survey};
+use crate::Exit;
+use crate::output::print;
+use crate::secured::Tls;
 use clap::Args;
+use falconer_runtime::admin::fourletter;
+use falconer_runtime::admin::top::{Share, Slow, Top};
+use falconer_runtime::logging::tell_line;
+use falconer_runtime::survey::{Manner, four_letters, survey};
 use ratatui::Frame;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};

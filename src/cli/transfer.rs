@@ -1,23 +1,23 @@
 //! Reads and writes subtrees for `cp`, `dump` and `load`. Preserves data, ACLs and node types, and batches writes into multi transactions.
 //! Ephemeral nodes are skipped because they belong to a session.
 
-use super::commands::create::create_parents;
-use super::connection::{Connection, WINDOW};
-use super::error::CliError;
-use super::output::Data;
-use super::path;
-use super::progress::Progress;
-use super::walk::{Found, Walk};
-use crate::logging::tell_line;
-use crate::tree::owner::Owner;
-use crate::wire::acl_text::{self as acl, Encoded};
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::record::Stat;
-use crate::wire::request::{Create, OPEN_ACL, Request, opcode};
-use crate::wire::response::Response;
+use crate::commands::create::create_parents;
+use crate::connection::{Connection, WINDOW};
+use crate::error::CliError;
+use crate::output::Data;
+use crate::path;
+use crate::progress::Progress;
+use crate::walk::{Found, Walk};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use falconer_core::tree::owner::Owner;
+use falconer_runtime::logging::tell_line;
+use falconer_wire::acl_text::{self as acl, Encoded};
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::record::Stat;
+use falconer_wire::request::{Create, OPEN_ACL, Request, opcode};
+use falconer_wire::response::Response;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of nodes per transaction.

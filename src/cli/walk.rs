@@ -3,16 +3,16 @@
 //!
 //! The walk does not read node data; use [`data_of`] to fetch it in batches.
 
-use super::connection::{Connection, WINDOW};
-use super::error::CliError;
-use super::output::Output;
-use super::path;
-use crate::client::Reply;
-use crate::logging::tell_line;
-use crate::wire::code::Code;
-use crate::wire::record::Stat;
-use crate::wire::request::Request;
-use crate::wire::response::Response;
+use crate::connection::{Connection, WINDOW};
+use crate::error::CliError;
+use crate::output::Output;
+use crate::path;
+use falconer_client::Reply;
+use falconer_runtime::logging::tell_line;
+use falconer_wire::code::Code;
+use falconer_wire::record::Stat;
+use falconer_wire::request::Request;
+use falconer_wire::response::Response;
 
 /// Root of the server's reserved subtree.
 pub const SYSTEM: &str = "/zookeeper";

@@ -1,9 +1,9 @@
 //! Waits for watch events and prints them under ZooKeeper's event names.
 
-use super::connection::{Connection, Event};
-use super::error::CliError;
-use super::output::Output;
-use crate::wire::record::event;
+use crate::connection::{Connection, Event};
+use crate::error::CliError;
+use crate::output::Output;
+use falconer_wire::record::event;
 use serde::Serialize;
 use std::io::Write;
 

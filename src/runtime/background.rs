@@ -2,13 +2,13 @@
 //!
 //! Results are posted to the requesting core. A fatal disk error ends the process.
 
-use super::core::{Mail, PipelineMail, Server};
-use super::core_thread::AbortOnPanic;
-use super::files::FileDisk;
-use super::pipeline::die;
-use super::sys;
-use crate::pipeline::replica::LongRead;
-use crate::server::work::{Lane, Task, Worker};
+use crate::control::{Mail, PipelineMail, Server};
+use crate::core_thread::AbortOnPanic;
+use crate::os::files::FileDisk;
+use crate::os::sys;
+use crate::pipeline::die;
+use falconer_core::pipeline::work::{Lane, Task, Worker};
+use falconer_core::shard::LongRead;
 use std::sync::{Arc, mpsc};
 use std::thread;
 

@@ -3,10 +3,10 @@
 //! A thread polls the file contents, because a mounted secret is updated by swapping a symbolic link in a parent directory, which a watch
 //! on the file misses. If the new files are unusable, the previous ones stay in use, and the log and `mntr` report it.
 
-use super::core::{Mail, Server};
-use super::links::{Credentials, Current};
 use crate::config::{Config, Tls};
-use crate::tls::Acceptor;
+use crate::control::{Mail, Server};
+use crate::links::{Credentials, Current};
+use falconer_auth::tls::Acceptor;
 use rustls::ClientConfig;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};

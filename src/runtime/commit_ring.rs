@@ -4,7 +4,7 @@
 //! read it in place. Each reader's cursor marks what it has applied; a batch is reclaimed once all cursors have passed it. Batches are
 //! never dropped, copied or reordered: publishing fails while the ring is full.
 
-use super::atomic::{AtomicU64, Ordering, Padded, UnsafeCell};
+use crate::atomic::{AtomicU64, Ordering, Padded, UnsafeCell};
 use std::sync::Arc;
 
 struct Shared<T> {

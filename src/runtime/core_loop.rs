@@ -7,12 +7,12 @@
 //!
 //! The loop never awaits. It owns its thread until it exits, and blocks in its I/O ring when idle.
 
-use super::core::{Mail, Server};
-use super::pipeline::Pipeline;
-use super::ring::{EVENTS_MAX, Event, Ring};
-use super::shard::Shard;
-use super::sys;
-use crate::server::Now;
+use crate::control::{Mail, Server};
+use crate::os::sys;
+use crate::pipeline::Pipeline;
+use crate::ring::{EVENTS_MAX, Event, Ring};
+use crate::shard::Shard;
+use falconer_core::pipeline::Now;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,33 +3,33 @@
 //! The thread builds the state machines and then runs the event loop. The pipeline core first loads the `State`; the other cores wait for
 //! their view of it. A panic on any core aborts the process.
 
-use super::core::Server;
-use super::core_loop::CoreLoop;
-use super::files::FileDisk;
-use super::head_start::{HeadStart, replay_log};
-use super::memory;
-use super::pipeline::{Ends, Pipeline};
-use super::ring::{Host, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, Ring};
-use super::shard::{Shard, ShardEnds};
-use super::start::{Milestone, StartError};
-use super::sys;
 use crate::admin::{Loading, fourletter};
 use crate::config::{Config, EnsembleConfig};
-use crate::limits::SEGMENT_BYTES;
-use crate::limits::{LARGE_STEP_NODES, READ_WORK_MAX, TURN_WORK_MAX};
-use crate::log::recovery::Recovered;
-use crate::log::{Journal, LogConfig};
-use crate::members::Members;
-use crate::pipeline::auth::AuthConfig;
-use crate::pipeline::bounds::Bounds;
-use crate::pipeline::node::{LocalConfig, MembersConfig, Node, NodeConfig, ReapConfig};
-use crate::pipeline::prepare::PrepareConfig;
-use crate::pipeline::replica::{Replica, ReplicaConfig};
-use crate::pipeline::schemes::Schemes;
-use crate::server::{self, PipelineConfig, Tree, load_state};
-use crate::tree::View;
-use crate::zab::positions::Positions;
-use crate::zab::{Start, ZabConfig};
+use crate::control::Server;
+use crate::core_loop::CoreLoop;
+use crate::head_start::{HeadStart, replay_log};
+use crate::os::files::FileDisk;
+use crate::os::memory;
+use crate::os::sys;
+use crate::pipeline::{Ends, Pipeline};
+use crate::ring::{Host, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, Ring};
+use crate::shard::{Shard, ShardEnds};
+use crate::start::{Milestone, StartError};
+use falconer_core::acl::AuthConfig;
+use falconer_core::acl::schemes::Schemes;
+use falconer_core::log::recovery::Recovered;
+use falconer_core::log::{Journal, LogConfig};
+use falconer_core::pipeline::{self, PipelineConfig, Tree, load_state};
+use falconer_core::prepare::PrepareConfig;
+use falconer_core::sequencer::{LocalConfig, MembersConfig, Node, NodeConfig, ReapConfig};
+use falconer_core::shard::bounds::Bounds;
+use falconer_core::shard::{Replica, ReplicaConfig};
+use falconer_core::tree::View;
+use falconer_core::zab::positions::Positions;
+use falconer_core::zab::{Start, ZabConfig};
+use falconer_wire::limits::SEGMENT_BYTES;
+use falconer_wire::limits::{LARGE_STEP_NODES, READ_WORK_MAX, TURN_WORK_MAX};
+use falconer_wire::members::Members;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -211,7 +211,7 @@ fn build(seed: CoreSeed) -> Result<Option<CoreLoop>, StartError> {
         let (alone, cores, id) = (config.ensemble.is_none(), server.cores.len(), config.server.id);
         let large_step_nodes = (core < server.shards).then_some(LARGE_STEP_NODES);
         let brain_config = PipelineConfig { boot, server: id, cores, alone, tick_ms, hash_seed, large_step_nodes };
-        Ok(Pipeline::new(ends, server::Pipeline::new(brain_config, tree, node, journal), (boot, id), alone))
+        Ok(Pipeline::new(ends, pipeline::Pipeline::new(brain_config, tree, node, journal), (boot, id), alone))
     });
     let pipeline = pipeline.transpose()?;
     let Ok(view) = first_view.recv() else { return Ok(None) };
@@ -226,7 +226,7 @@ pub fn tick_ms(config: &Config) -> u64 {
     (u64::from(config.session.tick_time_ms) / 8).clamp(*TICK_MS.start(), *TICK_MS.end())
 }
 
-/// Returns a random secret for [`crate::tree::State::with_seed`].
+/// Returns a random secret for [`falconer_core::tree::State::with_seed`].
 pub fn hash_seed() -> u64 {
     let mut seed = [0; 8];
     getrandom::fill(&mut seed).expect("cannot get random bytes from the kernel");

@@ -1,9 +1,9 @@
 //! The client listeners: the client port (plaintext, TLS or both) and the TLS-only port. Every shard accepts on them.
 
-use super::core::{Core, Mail};
-use super::listener::{ListenError, Listener};
-use super::shields::Port;
 use crate::config::Config;
+use crate::control::{Core, Mail};
+use crate::os::listener::{ListenError, Listener};
+use crate::shields::Port;
 use std::fmt;
 
 /// Bound sockets that refuse connections until `open` is called.

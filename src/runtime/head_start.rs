@@ -3,16 +3,16 @@
 //! The snapshot that the superblock names is loaded while recovery scans the log, and is used only if recovery selects it. Batches are then
 //! applied while the next ones are read and verified.
 
-use super::core_thread::hash_seed;
-use super::files::FileDisk;
-use super::start::StartError;
-use super::sys;
-use crate::log::recovery::{Recovered, named_snapshot};
-use crate::log::snapshot::SnapshotPointer;
-use crate::server::{load_snapshot, replay};
-use crate::tree::State;
-use crate::wire::aligned::AlignedBuf;
-use crate::wire::batch::Batch;
+use crate::core_thread::hash_seed;
+use crate::os::files::FileDisk;
+use crate::os::sys;
+use crate::start::StartError;
+use falconer_core::log::recovery::{Recovered, named_snapshot};
+use falconer_core::log::snapshot::SnapshotPointer;
+use falconer_core::pipeline::{load_snapshot, replay};
+use falconer_core::tree::State;
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::Batch;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};

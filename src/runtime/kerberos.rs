@@ -3,12 +3,12 @@
 //! An exchange moves with its tokens: this thread owns it while processing one, and the connection's core owns it in between, so it is
 //! dropped with its connection.
 
-use super::core::{Mail, Server};
-use super::gssapi::{Acceptor, Keys};
-use super::sys;
 use crate::config::Sasl;
-use crate::pipeline::kerberos::{Exchange, Step};
-use crate::pipeline::message::ConnId;
+use crate::control::{Mail, Server};
+use crate::os::sys;
+use falconer_auth::gssapi::{Acceptor, Keys};
+use falconer_auth::kerberos::{Exchange, Step};
+use falconer_core::conn_id::ConnId;
 use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, mpsc};

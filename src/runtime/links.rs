@@ -17,16 +17,16 @@ mod discovery;
 mod listen;
 mod shake;
 
-use super::listener::{ListenError, Listener};
-use crate::members::Member;
-use crate::peer::{Introduction, SessionKeys};
-use crate::tls::{BadCertificate, Channel};
-use crate::wire::version;
+use crate::os::listener::{ListenError, Listener};
 use admission::Roster;
 pub(crate) use admission::{LinkAdmission, ReplicationView};
 pub use complaints::{About, Complaints, Kind};
 pub use credentials::{Credentials, Current};
 use dial::Word;
+use falconer_auth::tls::{BadCertificate, Channel};
+use falconer_core::peer::{Introduction, SessionKeys};
+use falconer_wire::members::Member;
+use falconer_wire::version;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
@@ -121,7 +121,7 @@ impl Identity {
         *self.0.lock().expect("lock is not poisoned") = standing;
     }
 
-    pub(super) fn get(&self) -> Standing {
+    pub(crate) fn get(&self) -> Standing {
         *self.0.lock().expect("lock is not poisoned")
     }
 }
@@ -191,7 +191,7 @@ impl Shared {
     }
 
     /// Passes an established link to the `established` callback.
-    fn hand_over(&self, stream: TcpStream, established: crate::peer::Established, tls: Option<Channel>) {
+    fn hand_over(&self, stream: TcpStream, established: falconer_core::peer::Established, tls: Option<Channel>) {
         let peer = established.peer;
         self.forget_complaints(About::Server(peer.server));
         if self.is_stopped() {

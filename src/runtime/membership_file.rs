@@ -5,7 +5,7 @@
 //! and a server with an empty data directory starts from that.
 
 use crate::config::{Config, EnsembleConfig, MembershipPath};
-use crate::members::Members;
+use falconer_wire::members::Members;
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -23,20 +23,20 @@ pub struct MembershipFileError {
 }
 
 /// The membership file of one server, and the ensemble as its configuration has it.
-pub(super) struct MembershipFile {
+pub(crate) struct MembershipFile {
     location: MembershipPath,
     configured: EnsembleConfig,
 }
 
 impl MembershipFile {
     /// Returns `None` if the membership cannot change.
-    pub(super) fn of(config: &Config) -> Option<MembershipFile> {
+    pub(crate) fn of(config: &Config) -> Option<MembershipFile> {
         let configured = config.ensemble.clone()?;
         Some(MembershipFile { location: configured.membership_path()?.clone(), configured })
     }
 
     /// Returns the ensemble that an empty server starts from, if its configuration is known to be stale.
-    pub(super) fn load(&self) -> Result<Option<EnsembleConfig>, MembershipFileError> {
+    pub(crate) fn load(&self) -> Result<Option<EnsembleConfig>, MembershipFileError> {
         let MembershipPath::Sidecar(path) = &self.location else { return Ok(None) };
         let error = |cause: String| MembershipFileError { path: path.clone(), cause };
         let text = match fs::read_to_string(path) {
@@ -58,7 +58,7 @@ impl MembershipFile {
     }
 
     /// Starts the thread that saves each membership sent to it. It ends when the sender is dropped.
-    pub(super) fn start(self) -> io::Result<mpsc::Sender<Members>> {
+    pub(crate) fn start(self) -> io::Result<mpsc::Sender<Members>> {
         let (sender, updates) = mpsc::channel();
         thread::Builder::new().name("membership".into()).spawn(move || {
             for members in updates {

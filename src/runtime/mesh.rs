@@ -9,7 +9,7 @@
 //!
 //! The rings never grow or block: the producer keeps whatever does not fit.
 
-use super::atomic::{AtomicU32, AtomicU64, Ordering, Padded, UnsafeCell};
+use crate::atomic::{AtomicU32, AtomicU64, Ordering, Padded, UnsafeCell};
 use std::collections::VecDeque;
 use std::mem::MaybeUninit;
 use std::sync::{Arc, Mutex};

@@ -9,13 +9,13 @@
 //!
 //! A descriptor is closed only after all operations on it have completed. A link is closed if its send queue exceeds the limit.
 
-use super::links::{Credentials, Link, LinkAdmission, Links, PeerAddress, ReplicationView};
-use super::ring::{Event, PIECES_MAX, Piece, Ring, Token};
-use crate::limits::PEER_QUEUE_BYTES_MAX;
-use crate::peer::{BadFrame, PING, Receiver, Room, Seal, frame_around};
-use crate::server::PeerNews;
-use crate::tls::{Channel, Failed};
-use crate::zab::message::Outgoing;
+use crate::links::{Credentials, Link, LinkAdmission, Links, PeerAddress, ReplicationView};
+use crate::ring::{Event, PIECES_MAX, Piece, Ring, Token};
+use falconer_auth::tls::{Channel, Failed};
+use falconer_core::peer::{BadFrame, PING, Receiver, Room, Seal, frame_around};
+use falconer_core::pipeline::PeerNews;
+use falconer_core::zab::message::Outgoing;
+use falconer_wire::limits::PEER_QUEUE_BYTES_MAX;
 use slab::Slab;
 use socket2::SockRef;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

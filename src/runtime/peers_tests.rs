@@ -2,17 +2,17 @@
 //! however the kernel splits them, and a failed link must close.
 
 use super::*;
-use crate::peer::{Established, Frame, Handshake, Introduction, Secret, SessionKeys};
-use crate::runtime::links::{Credentials, Current, Identity, LinksConfig, Standing};
-use crate::runtime::ring::Host;
-use crate::runtime::ring::tests::on_each_host;
-use crate::runtime::sys::Bell;
-use crate::tls::LinkTls;
-use crate::wire::aligned::AlignedBuf;
-use crate::wire::batch::{Batch, BatchBuilder};
-use crate::wire::txn::{Change, Op, Origin, Txn};
-use crate::wire::zxid::Zxid;
-use crate::zab::message::Message;
+use crate::links::{Credentials, Current, Identity, LinksConfig, Standing};
+use crate::os::sys::Bell;
+use crate::ring::Host;
+use crate::ring::tests::on_each_host;
+use falconer_auth::tls::LinkTls;
+use falconer_core::peer::{Established, Frame, Handshake, Introduction, Secret, SessionKeys};
+use falconer_core::zab::message::Message;
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{Batch, BatchBuilder};
+use falconer_wire::txn::{Change, Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;

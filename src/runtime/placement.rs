@@ -4,8 +4,8 @@
 //! order of [`Topology::best_first`], and the pipeline gets the best. Under a CPU quota the thread count follows the quota and threads are
 //! not pinned, because other containers share the CPUs. No thread is pinned if there are more threads than CPUs.
 
-use super::topology::{Topology, counted, cpu_list};
 use crate::config::{Pinning, Threads};
+use crate::os::topology::{Topology, counted, cpu_list};
 use std::fmt;
 
 /// Every shard processes every write, and this many serve more reads than a 25 Gbit/s network card can carry.
@@ -66,9 +66,9 @@ impl fmt::Display for Placements {
 
 #[cfg(test)]
 mod tests {
-    use super::super::topology::tests::machine;
     use super::*;
     use crate::config::{Pipeline, Runtime};
+    use crate::os::topology::tests::machine;
 
     fn threads(shards: Option<usize>, pinning: Pinning, pipeline: Pipeline) -> Threads {
         Threads { shards, pinning, pipeline, runtime: Runtime::Auto }

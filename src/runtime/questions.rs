@@ -3,11 +3,6 @@
 //! It collects a report from every core and aggregates them; `admin` formats the result. Slow directory scans and long connection lists
 //! therefore do not delay clients.
 
-use super::audit::AuditLog;
-use super::core::{Core, CoreReport, Mail, Server, TAKE};
-use super::core_thread::Progress;
-use super::links::Identity;
-use super::{memory, sys};
 use crate::admin::api::{WATCHERS_MAX, Watcher, Watchers};
 use crate::admin::history::{self, History, Totals};
 use crate::admin::status::{AdminListener, Disk, Memory};
@@ -16,16 +11,21 @@ use crate::admin::{
     Certificate, Host, LastSnapshot, Latency, LimitFigures, Lists, MemoryParts, Mode, ServerStats, Settings, Traffic, fourletter,
     membership,
 };
+use crate::audit::AuditLog;
 use crate::config::{Admin, Config};
-use crate::log::snapshot;
-use crate::pipeline::message::ConnId;
-use crate::pipeline::node::Waits;
-use crate::pipeline::replica::{self, ShardFigures, SomeWatch};
-use crate::pipeline::sampler::{Sample, SlowRequest};
-use crate::timing::{Sizes, Stage, Times};
-use crate::tree::View;
-use crate::watch::WatchPlace;
-use crate::wire::operation::Operation;
+use crate::control::{Core, CoreReport, Mail, Server, TAKE};
+use crate::core_thread::Progress;
+use crate::links::Identity;
+use crate::os::{memory, sys};
+use falconer_core::conn_id::ConnId;
+use falconer_core::log::snapshot;
+use falconer_core::sequencer::Waits;
+use falconer_core::shard::sampler::{Sample, SlowRequest};
+use falconer_core::shard::{self, ShardFigures, SomeWatch};
+use falconer_core::timing::{Sizes, Stage, Times};
+use falconer_core::tree::View;
+use falconer_core::watch::WatchPlace;
+use falconer_wire::operation::Operation;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -315,8 +315,8 @@ fn ephemerals(view: &View) -> Vec<(i64, Vec<String>)> {
     owners.map(|(id, _)| (id, view.ephemerals(id))).collect()
 }
 
-fn watcher(client: replica::Watcher) -> Watcher {
-    let replica::Watcher { session, address, from_above } = client;
+fn watcher(client: shard::Watcher) -> Watcher {
+    let shard::Watcher { session, address, from_above } = client;
     Watcher { session: format!("0x{session:x}"), address: address.to_string(), from_above }
 }
 

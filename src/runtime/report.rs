@@ -1,13 +1,13 @@
 //! Builds one core's stats report: its counters, plus the lists that a command asks for. `questions` aggregates the reports.
 
-use super::core::CoreReport;
-use super::shields::Shields;
 use crate::admin::fourletter::{SESSIONS, TOP};
 use crate::admin::{ConnectionStats, Lists, SessionStats};
-use crate::pipeline::conn::{Conn, Phase};
-use crate::pipeline::replica::Replica;
-use crate::server::Now;
-use crate::wire::request::opcode;
+use crate::control::CoreReport;
+use crate::shields::Shields;
+use falconer_core::pipeline::Now;
+use falconer_core::shard::Replica;
+use falconer_core::shard::conn::{Conn, Phase};
+use falconer_wire::request::opcode;
 
 /// Builds the report of `core` for the command `word`.
 pub fn of(core: usize, replica: &Replica, shields: &Shields, word: [u8; 4], now: Now) -> CoreReport {

@@ -12,11 +12,11 @@
 mod epoll;
 mod uring;
 
-use super::sys::Bell;
-use crate::log::Frame;
-use crate::peer::Room;
-use crate::wire::batch::Batch;
+use crate::os::sys::Bell;
 use epoll::Epoll;
+use falconer_core::log::Frame;
+use falconer_core::peer::Room;
+use falconer_wire::batch::Batch;
 use std::io;
 use std::os::fd::{OwnedFd, RawFd};
 use std::sync::Arc;
@@ -247,4 +247,4 @@ impl Ring {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -3,20 +3,21 @@
 //! It moves bytes to and from client sockets, applies committed batches, and exchanges requests and responses with the pipeline. It runs on
 //! every core; a core without clients only applies batches.
 
-use super::commit_ring::CommitReader;
-use super::core::{Core, CoreReport, Mail, PipelineMail, Server, TAKE};
-use super::kerberos::{self, Answer, Exchanges};
-use super::listener;
-use super::mesh::{ByteProducer, SlotConsumer};
-use super::questions::{Asker, Question};
-use super::report;
-use super::ring::{Event, Filled, Ring, Token};
-use super::shields::{Opened, Port, Shields};
-use super::sockets::{Gone, Sockets};
-use crate::pipeline::committed::Committed;
-use crate::pipeline::message::{ConnId, Down};
-use crate::pipeline::replica::{Action, LongRead, Replica};
-use crate::server::{Now, Order};
+use crate::commit_ring::CommitReader;
+use crate::control::{Core, CoreReport, Mail, PipelineMail, Server, TAKE};
+use crate::kerberos::{self, Answer, Exchanges};
+use crate::mesh::{ByteProducer, SlotConsumer};
+use crate::os::listener;
+use crate::questions::{Asker, Question};
+use crate::report;
+use crate::ring::{Event, Filled, Ring, Token};
+use crate::shields::{Opened, Port, Shields};
+use crate::sockets::{Gone, Sockets};
+use falconer_core::conn_id::ConnId;
+use falconer_core::handoff::committed::Committed;
+use falconer_core::handoff::message::Down;
+use falconer_core::pipeline::{Now, Order};
+use falconer_core::shard::{Action, LongRead, Replica};
 use std::net::SocketAddr;
 use std::os::fd::{OwnedFd, RawFd};
 use std::sync::atomic::Ordering;

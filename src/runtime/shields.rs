@@ -3,8 +3,8 @@
 //! A port that accepts both tells them apart by the first byte. A handshake costs as much as a thousand requests, so handshakes are queued
 //! and get a slice of each loop iteration. Thousands of reconnecting clients therefore do not stall the others.
 
-use crate::pipeline::message::ConnId;
-use crate::tls::{Acceptor, Failed, Session};
+use falconer_auth::tls::{Acceptor, Failed, Session};
+use falconer_core::conn_id::ConnId;
 use std::collections::VecDeque;
 
 /// First byte of a TLS handshake record. No ConnectRequest or four-letter command starts with it.

@@ -8,8 +8,8 @@
 //! While draining, our side is shut down for writing and further input is discarded: closing a socket with unread bytes resets the
 //! connection and may destroy a response in transit. A descriptor is closed only after all operations on it have completed.
 
-use super::ring::{Ring, Token};
-use crate::pipeline::message::ConnId;
+use crate::ring::{Ring, Token};
+use falconer_core::conn_id::ConnId;
 use socket2::SockRef;
 use std::collections::VecDeque;
 use std::net::{IpAddr, Shutdown};

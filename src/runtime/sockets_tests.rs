@@ -2,9 +2,9 @@
 //! and a descriptor outlives its operations. The tests stand in for the shard's state machine.
 
 use super::*;
-use crate::runtime::ring::tests::on_each_host;
-use crate::runtime::ring::{Event, Host};
-use crate::runtime::sys::Bell;
+use crate::os::sys::Bell;
+use crate::ring::tests::on_each_host;
+use crate::ring::{Event, Host};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;

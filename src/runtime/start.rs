@@ -3,41 +3,41 @@
 //!
 //! A startup failure is reported in one line and leaves the data unchanged. If any core fails to start or dies, the process exits.
 
-use super::audit::AuditLog;
-use super::background::{self, Background};
-use super::certificates::{self, Certificates, CertificatesError};
-use super::commit_ring::commit_ring;
-use super::core::{Mail, PipelineMail, Server};
-use super::core_thread::{CoreSeed, CoreThread, Progress, spawn};
-use super::doors::Doors;
-use super::files::{FileDisk, FilesError};
-use super::head_start::HeadStart;
-use super::http;
-use super::kerberos::{self, KerberosError};
-use super::learners;
-use super::links::{Current, Identity, Links, LinksConfig, LinksError, PeerAddress, Standing};
-use super::listener::ListenError;
-use super::membership_file::{MembershipFile, MembershipFileError};
-use super::memory;
-use super::mesh::{byte_ring, slot_ring};
-use super::pipeline::{EXIT_DISK_FAILED, Ends};
-use super::placement::Placements;
-use super::probe::{self, ProbeError};
-use super::questions;
-use super::readiness;
-use super::ring::Host;
-use super::shard::ShardEnds;
-use super::sys;
-use super::topology::Topology;
+use crate::audit::AuditLog;
+use crate::background::{self, Background};
+use crate::certificates::{self, Certificates, CertificatesError};
+use crate::commit_ring::commit_ring;
 use crate::config::{self, Config};
-use crate::limits::{COMMIT_RING_SLOTS, DOWN_RING_SLOTS, SEGMENT_BYTES, SHARDS_MAX, SUBMIT_RING_BYTES};
-use crate::log::mend;
-use crate::log::recovery::{self, Format, Recovered, RecoveryError};
+use crate::control::{Mail, PipelineMail, Server};
+use crate::core_thread::{CoreSeed, CoreThread, Progress, spawn};
+use crate::doors::Doors;
+use crate::head_start::HeadStart;
+use crate::http;
+use crate::kerberos::{self, KerberosError};
+use crate::learners;
+use crate::links::{Current, Identity, Links, LinksConfig, LinksError, PeerAddress, Standing};
 use crate::logging;
-use crate::pipeline::rates::Rates;
-use crate::server::{self, LoadError};
-use crate::wire::zxid::Zxid;
-use crate::zookeeper;
+use crate::membership_file::{MembershipFile, MembershipFileError};
+use crate::mesh::{byte_ring, slot_ring};
+use crate::os::files::{FileDisk, FilesError};
+use crate::os::listener::ListenError;
+use crate::os::memory;
+use crate::os::probe::{self, ProbeError};
+use crate::os::readiness;
+use crate::os::sys;
+use crate::os::topology::Topology;
+use crate::pipeline::{EXIT_DISK_FAILED, Ends};
+use crate::placement::Placements;
+use crate::questions;
+use crate::ring::Host;
+use crate::shard::ShardEnds;
+use falconer_core::log::mend;
+use falconer_core::log::recovery::{self, Format, Recovered, RecoveryError};
+use falconer_core::pipeline::{self, LoadError};
+use falconer_core::shard::rates::Rates;
+use falconer_core::zookeeper;
+use falconer_wire::limits::{COMMIT_RING_SLOTS, DOWN_RING_SLOTS, SEGMENT_BYTES, SHARDS_MAX, SUBMIT_RING_BYTES};
+use falconer_wire::zxid::Zxid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io;
@@ -52,7 +52,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// Interval between attempts to resolve this server's own peer address.
 const RESOLVE_EVERY: Duration = Duration::from_millis(500);
 /// Maximum wait at shutdown for client responses and then for the log's durability marker. No acknowledged write depends on the marker.
-const STOP_WAIT: Duration = Duration::from_millis(server::ANSWERS_MS + 700);
+const STOP_WAIT: Duration = Duration::from_millis(pipeline::ANSWERS_MS + 700);
 
 /// Size to which the descriptor table is grown at startup. Each entry costs the kernel 8 bytes.
 const DESCRIPTORS_RESERVED: u64 = 1 << 18;

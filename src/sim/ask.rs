@@ -2,12 +2,12 @@
 //! written from the protocol's description and shares only the primitive writers with the server's.
 //! Refuses to know answers.
 
-use crate::wire::create_mode::CreateMode;
-use crate::wire::extension::opcode as extension;
-use crate::wire::jute::{write_bool, write_buffer, write_i32, write_i64, write_string};
-use crate::wire::record::Acl;
-use crate::wire::request::opcode;
-use crate::wire::zxid::Zxid;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::extension::opcode as extension;
+use falconer_wire::jute::{write_bool, write_buffer, write_i32, write_i64, write_string};
+use falconer_wire::record::Acl;
+use falconer_wire::request::opcode;
+use falconer_wire::zxid::Zxid;
 
 /// Node data: None is null.
 pub type Data = Option<Vec<u8>>;
@@ -326,7 +326,7 @@ fn write_acl(out: &mut Vec<u8>, acl: &[Acl]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::request::Request;
+    use falconer_wire::request::Request;
 
     /// The server understands every request, and as what it is.
     #[test]

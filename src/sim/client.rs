@@ -5,19 +5,19 @@
 //! The world moves its bytes and says when its connection is there or gone; what arrives is judged by the checker.
 //! Refuses to retry: an operation whose connection broke stays unknown.
 
-use super::ask::{Ask, WatchLists};
-use super::checker::{Checker, Heard, Hello, Link, Welcome};
-use super::linear::{Call, Token};
-use super::model::access::SUPER;
-use super::plan::Focus;
-use super::random::Dice;
-use super::recipes::Recipe;
-use super::workload::Swarm;
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::jute::Reader;
-use crate::wire::record::{ConnectRequest, event, xid as xids};
-use crate::wire::zxid::Zxid;
+use crate::ask::{Ask, WatchLists};
+use crate::checker::{Checker, Heard, Hello, Link, Welcome};
+use crate::linear::{Call, Token};
+use crate::model::access::SUPER;
+use crate::plan::Focus;
+use crate::recipes::Recipe;
+use crate::workload::Swarm;
+use falconer_core::testing::random::Dice;
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::jute::Reader;
+use falconer_wire::record::{ConnectRequest, event, xid as xids};
+use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -348,9 +348,9 @@ impl Client {
         match if self.only_reads { 9 } else { dice.below(10) } {
             0..2 => {
                 let token = checker.registers.call(Call::Create(value));
-                let acl = vec![crate::wire::record::Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
+                let acl = vec![falconer_wire::record::Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
                 let create =
-                    Ask::Create { op: crate::wire::request::opcode::CREATE, path, data, acl, mode: CreateMode::Persistent, ttl_ms: 0 };
+                    Ask::Create { op: falconer_wire::request::opcode::CREATE, path, data, acl, mode: CreateMode::Persistent, ttl_ms: 0 };
                 self.ask(create, Some(token), checker, now_ms);
             }
             2..5 => {

@@ -1,11 +1,11 @@
 //! What happens to bytes that lie on a disk: bits flip, and a block turns up where another one should be. Which bytes follows
 //! from a number, so that a plan can name them. Refuses to know what the bytes mean.
 
-use super::disk::SimDisk;
-use super::random::Dice;
-use crate::limits::BLOCK_BYTES;
-use crate::log::disk::Disk;
-use crate::log::snapshot::zxid_of;
+use falconer_core::log::disk::Disk;
+use falconer_core::log::snapshot::zxid_of;
+use falconer_core::testing::disk::SimDisk;
+use falconer_core::testing::random::Dice;
+use falconer_wire::limits::BLOCK_BYTES;
 
 /// Blocks with something in them: file and offset.
 fn used_blocks(disk: &SimDisk) -> Vec<(String, u64)> {

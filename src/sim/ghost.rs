@@ -3,14 +3,14 @@
 //! against it; the first contradiction ends the run with the assertion's name (docs/zab.md lists them).
 //! Refuses to look into the servers: it knows only what they did.
 
-use super::lies::Known;
-use crate::wire::batch::{Batch, Position};
-use crate::wire::txn::ArchivedOp;
-use crate::wire::version;
-use crate::wire::zxid::Zxid;
-use crate::zab::electorate::members_in;
-use crate::zab::message::{Message, Term};
-use crate::zab::quorum::Ensemble;
+use crate::lies::Known;
+use falconer_core::zab::electorate::members_in;
+use falconer_core::zab::message::{Message, Term};
+use falconer_core::zab::quorum::Ensemble;
+use falconer_wire::batch::{Batch, Position};
+use falconer_wire::txn::ArchivedOp;
+use falconer_wire::version;
+use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The observer. Servers are indexed by their number.

@@ -2,15 +2,15 @@
 //! of every kind whose fields are nearly right, and now and then bytes that are no message.
 //! Refuses to claim that it knows newer servers than the others: they would have to believe that.
 
-use crate::log::snapshot::SnapshotPointer;
-use crate::wire::aligned::AlignedBuf;
-use crate::wire::batch::{BatchBuilder, Position};
-use crate::wire::code::Code;
-use crate::wire::raw_batch::RawBatch;
-use crate::wire::txn::{AclRef, Change, Op, Origin, Txn};
-use crate::wire::zxid::Zxid;
-use crate::zab::message::{AnswerCode, Message, Sync, Term};
-use crate::zab::witness::Seen;
+use falconer_core::log::snapshot::SnapshotPointer;
+use falconer_core::zab::message::{AnswerCode, Message, Sync, Term};
+use falconer_core::zab::witness::Seen;
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{BatchBuilder, Position};
+use falconer_wire::code::Code;
+use falconer_wire::raw_batch::RawBatch;
+use falconer_wire::txn::{AclRef, Change, Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
 
 /// What a liar knows: the better, the longer it is believed.
 #[derive(Clone, Debug, Default)]
@@ -245,8 +245,8 @@ impl Liar<'_, '_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::random::Dice;
-    use crate::zab::message::frame_len;
+    use falconer_core::testing::random::Dice;
+    use falconer_core::zab::message::frame_len;
 
     #[test]
     fn most_lies_are_messages() {

@@ -1,9 +1,9 @@
 //! The links of one simulated server with the others, as its pipeline hears of them: what comes on a link is cut into frames,
 //! and what is sent is meant for the link whose beginning was heard of last. Refuses to carry anything: the net does.
 
-use crate::peer::Frame;
-use crate::server::PeerNews;
-use crate::zab::message::frame_len;
+use falconer_core::peer::Frame;
+use falconer_core::pipeline::PeerNews;
+use falconer_core::zab::message::frame_len;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 struct Link {

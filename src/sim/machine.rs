@@ -1,11 +1,11 @@
 //! One machine: its disk, its clocks, the process that runs on it or does not, and what is wrong with it right now.
 //! Refuses to act: the world does.
 
-use super::disk::SimDisk;
-use super::process::Process;
-use super::random::Dice;
-use crate::server::Now;
-use crate::wire::version;
+use crate::process::Process;
+use falconer_core::pipeline::Now;
+use falconer_core::testing::disk::SimDisk;
+use falconer_core::testing::random::Dice;
+use falconer_wire::version;
 use std::rc::Rc;
 
 const WALL_MS: i64 = 1_700_000_000_000;
@@ -64,7 +64,7 @@ pub struct Machine {
     pub put_back: bool,
     /// Its configuration lists no other server.
     pub has_stale_config: bool,
-    /// See [`crate::log::recovery::Recovered::salted`]. It changes only where nothing else tells two runs apart.
+    /// See [`falconer_core::log::recovery::Recovered::salted`]. It changes only where nothing else tells two runs apart.
     pub salt: u64,
     pub next_incarnation: u64,
     /// The name of its process in origins.

@@ -1,7 +1,7 @@
 //! The network between servers: connections, not packets. What is sent on one arrives in order, whole or in pieces, after a
 //! while, unless the way is cut, when it waits, or the connection breaks, when it is lost. Refuses to look at the bytes.
 
-use super::random::Dice;
+use falconer_core::testing::random::Dice;
 use std::collections::{BTreeMap, VecDeque};
 
 /// One direction of a connection.

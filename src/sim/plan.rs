@@ -2,8 +2,8 @@
 //! the same way every time, so a failing one can be made smaller and kept as a file.
 //! Refuses to damage or replace the disk of a server that has nobody to ask.
 
-use super::random::Dice;
-use super::scenario::Story;
+use crate::scenario::Story;
+use falconer_core::testing::random::Dice;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

@@ -2,28 +2,29 @@
 //! and background threads. What reaches beyond the process comes out as [`Out`]. Refuses to decide, and to touch the disk but
 //! for starting and loading.
 
-use super::disk::SimDisk;
-use super::links::PeerLinks;
-use super::model::access::{self, SUPER};
-use crate::limits::{COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, LARGE_STEP_NODES, PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX};
-use crate::log::recovery::Recovered;
-use crate::log::snapshot::SnapshotPointer;
-use crate::log::{Frame, Journal, LogConfig, OpId};
-use crate::members::Members;
-use crate::pipeline::auth::AuthConfig;
-use crate::pipeline::committed::Committed;
-use crate::pipeline::message::{ConnId, Down, next_record};
-use crate::pipeline::node::{LocalConfig, MembersConfig, Node, NodeConfig, WaitingConfig};
-use crate::pipeline::prepare::PrepareConfig;
-use crate::pipeline::replica::{Action, LongRead, Replica, ReplicaConfig};
-use crate::server::work::{Done, Lane, Task, Worker};
-use crate::server::{Arrivals, Effect, LoadError, Now, Order, PeerNews, Pipeline, PipelineConfig, Tiding, Tree, load_state};
-use crate::tree::View;
-use crate::wire::batch::{Batch, Position};
-use crate::wire::zxid::Zxid;
-use crate::zab::message::Outgoing;
-use crate::zab::positions::Positions;
-use crate::zab::{Start, ZabConfig};
+use crate::links::PeerLinks;
+use crate::model::access::{self, SUPER};
+use falconer_core::acl::AuthConfig;
+use falconer_core::conn_id::ConnId;
+use falconer_core::handoff::committed::Committed;
+use falconer_core::handoff::message::{Down, next_record};
+use falconer_core::log::recovery::Recovered;
+use falconer_core::log::snapshot::SnapshotPointer;
+use falconer_core::log::{Frame, Journal, LogConfig, OpId};
+use falconer_core::pipeline::work::{Done, Lane, Task, Worker};
+use falconer_core::pipeline::{Arrivals, Effect, LoadError, Now, Order, PeerNews, Pipeline, PipelineConfig, Tiding, Tree, load_state};
+use falconer_core::prepare::PrepareConfig;
+use falconer_core::sequencer::{LocalConfig, MembersConfig, Node, NodeConfig, WaitingConfig};
+use falconer_core::shard::{Action, LongRead, Replica, ReplicaConfig};
+use falconer_core::testing::disk::SimDisk;
+use falconer_core::tree::View;
+use falconer_core::zab::message::Outgoing;
+use falconer_core::zab::positions::Positions;
+use falconer_core::zab::{Start, ZabConfig};
+use falconer_wire::batch::{Batch, Position};
+use falconer_wire::limits::{COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, LARGE_STEP_NODES, PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX};
+use falconer_wire::members::Members;
+use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -53,9 +54,9 @@ pub struct Settings {
     pub relays: bool,
     /// Little may wait anywhere.
     pub tight: bool,
-    /// See [`super::plan::Plan::small_writes`].
+    /// See [`crate::plan::Plan::small_writes`].
     pub small_writes: bool,
-    /// See [`super::plan::Plan::offloads`].
+    /// See [`crate::plan::Plan::offloads`].
     pub offloads: bool,
     /// What is seen of other disks is written down all the time, and logs are kept for whoever lags. Otherwise there are more snapshots.
     pub takes_notes: bool,

@@ -3,14 +3,14 @@
 //! that rise, each item taken once and none lost, each increment counted.
 //! Refuses to look at the servers: it knows what clients were told, and at the end what the model holds.
 
-use super::ask::Ask;
-use super::model::Model;
-use super::random::Dice;
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::jute::Reader;
-use crate::wire::record::Acl;
-use crate::wire::request::opcode;
+use crate::ask::Ask;
+use crate::model::Model;
+use falconer_core::testing::random::Dice;
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::jute::Reader;
+use falconer_wire::record::Acl;
+use falconer_wire::request::opcode;
 use std::collections::{BTreeMap, BTreeSet};
 
 const COUNTER: &str = "/counter";

@@ -2,7 +2,7 @@
 //! by the tests. A changed server may draw other numbers, so what is kept is the plan, not its seed alone.
 //! Refuses a file with anything in it that it does not know.
 
-use super::plan::Plan;
+use crate::plan::Plan;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
@@ -57,11 +57,11 @@ pub fn all(directory: &Path) -> Result<Vec<(String, Regression)>, BadRegression>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::world;
+    use crate::world;
 
     #[test]
     fn what_was_mended_stays_so() {
-        let kept = all(&Path::new(env!("CARGO_MANIFEST_DIR")).join(DIRECTORY)).unwrap();
+        let kept = all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions")).unwrap();
         assert!(!kept.is_empty());
         for (name, Regression { plan, .. }) in kept {
             println!("{name}");

@@ -2,8 +2,8 @@
 //! too rarely. Each is a plan like any other; most seeds tell one.
 //! Refuses to be exact: every time in it is rolled, so that a story is told in many ways.
 
-use super::plan::{Fault, Focus, Plan};
-use super::random::Dice;
+use crate::plan::{Fault, Focus, Plan};
+use falconer_core::testing::random::Dice;
 use serde::{Deserialize, Serialize};
 
 /// What can be told.
@@ -36,7 +36,7 @@ pub const STORIES: [Story; 10] = [
 
 impl Story {
     /// A story, or none: then faults are rolled.
-    pub(super) fn roll(dice: &mut Dice) -> Option<Story> {
+    pub(crate) fn roll(dice: &mut Dice) -> Option<Story> {
         use Story::*;
         // The rarer the moment that a story is after, the more often it is told.
         let often = [PingPong, PingPong, ReplacedDisk, ReplacedDisk, DeposedLeader, DeposedLeader, DeposedLeader];
@@ -45,7 +45,7 @@ impl Story {
     }
 
     /// Adds the story to a plan, and fits the plan to it.
-    pub(super) fn tell(self, plan: &mut Plan, dice: &mut Dice) {
+    pub(crate) fn tell(self, plan: &mut Plan, dice: &mut Dice) {
         // A separate generator, so that a new variant leaves the plans of the other seeds unchanged.
         let mut variant = Dice::new(plan.seed ^ 0x7e71);
         match self {

@@ -2,17 +2,17 @@
 //! requests it makes and how often (swarm testing: what is left out matters as much as what is in).
 //! Refuses quotas, which the reference does not model, and requests that cannot be encoded.
 
-use super::ask::{Ask, Data, Wish};
-use super::model::access::SUPER;
-use super::model::old_tree;
-use super::plan::Focus;
-use super::random::Dice;
-use crate::tree::replacement::PARTS;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::extension::opcode as extension;
-use crate::wire::record::Acl;
-use crate::wire::request::opcode;
-use crate::wire::zxid::Zxid;
+use crate::ask::{Ask, Data, Wish};
+use crate::model::access::SUPER;
+use crate::model::old_tree;
+use crate::plan::Focus;
+use falconer_core::testing::random::Dice;
+use falconer_core::tree::replacement::PARTS;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::extension::opcode as extension;
+use falconer_wire::record::Acl;
+use falconer_wire::request::opcode;
+use falconer_wire::zxid::Zxid;
 
 /// Classes of requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

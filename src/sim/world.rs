@@ -3,33 +3,33 @@
 //! order in which it was decided. After the faults everything heals, has to settle, and all States have to be equal.
 //! Refuses to decide what is right: clients, history, digests and the observer do.
 
-use super::ask::Wish;
-use super::checker::{Checker, Judged, Settings as CheckerSettings};
-use super::client::{Client, Tally};
-use super::disk::SimDisk;
-use super::ghost::Ghost;
-use super::machine::Machine;
-use super::net::Net;
-use super::plan::{Fault, Plan};
-use super::process::{Out, Process, Settings, waiting_config};
-use super::random::Dice;
-use crate::limits::BATCH_BYTES_POOLED;
-use crate::log::disk::Disk;
-use crate::log::mend::{self, Missing};
-use crate::log::recovery::{self, Format};
-use crate::log::segment::file_name;
-use crate::members::Members;
-use crate::pipeline::message::ConnId;
-use crate::pipeline::node::{Node, WaitingConfig};
-use crate::pipeline::replica::Census;
-use crate::server::Now;
-use crate::server::work::Lane;
-use crate::tree::View;
-use crate::wire::version;
-use crate::wire::zxid::Zxid;
-use crate::zab::Standing;
-use crate::zab::message::{Message, frame_len};
-use crate::zab::quorum::Ensemble;
+use crate::ask::Wish;
+use crate::checker::{Checker, Judged, Settings as CheckerSettings};
+use crate::client::{Client, Tally};
+use crate::ghost::Ghost;
+use crate::machine::Machine;
+use crate::net::Net;
+use crate::plan::{Fault, Plan};
+use crate::process::{Out, Process, Settings, waiting_config};
+use falconer_core::conn_id::ConnId;
+use falconer_core::log::disk::Disk;
+use falconer_core::log::mend::{self, Missing};
+use falconer_core::log::recovery::{self, Format};
+use falconer_core::log::segment::file_name;
+use falconer_core::pipeline::Now;
+use falconer_core::pipeline::work::Lane;
+use falconer_core::sequencer::{Node, WaitingConfig};
+use falconer_core::shard::Census;
+use falconer_core::testing::disk::SimDisk;
+use falconer_core::testing::random::Dice;
+use falconer_core::tree::View;
+use falconer_core::zab::Standing;
+use falconer_core::zab::message::{Message, frame_len};
+use falconer_core::zab::quorum::Ensemble;
+use falconer_wire::limits::BATCH_BYTES_POOLED;
+use falconer_wire::members::Members;
+use falconer_wire::version;
+use falconer_wire::zxid::Zxid;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
@@ -318,7 +318,7 @@ impl World {
         }
         if !self.ghost.is_quorum(|server| self.is_member(server)) && self.mends_in_vain() {
             // A change of servers was under way, and those that it needs have lost what they knew.
-            return crate::mark!("a change of servers waits for disks that are gone");
+            return falconer_wire::mark!("a change of servers waits for disks that are gone");
         }
         panic!("L1: nothing settles within {SETTLE_MS} ms of the last fault: {}", self.describe());
     }
@@ -355,7 +355,7 @@ impl World {
 
     /// Nothing is committed by an ensemble that has lost its memory (R4).
     fn stay_stopped(&mut self) {
-        crate::mark!("an ensemble that has lost too many disks stops");
+        falconer_wire::mark!("an ensemble that has lost too many disks stops");
         let committed = self.ghost.batches_committed();
         let end_us = self.now_us + QUIET_MS * 1000;
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
@@ -705,7 +705,7 @@ impl PopBefore for BinaryHeap<Reverse<(u64, u64, Event)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::plan::Focus;
+    use crate::plan::Focus;
 
     /// The paths that are rare, and that a run of these seeds must have taken.
     const RARE: [&str; 27] = [
@@ -763,11 +763,11 @@ mod tests {
 
     #[test]
     fn many_seeds_keep_every_promise_and_take_rare_paths() {
-        crate::marks::take_hits();
+        falconer_wire::marks::take_hits();
         let mut total = Tally::default();
         (160..220).for_each(|seed| total.add(&run(Plan::of_seed(seed)).tally));
         assert!(total.events > 100 && total.reads_checked > 1000 && total.writes_acknowledged > 1000, "{total:?}");
-        let hits = crate::marks::take_hits();
+        let hits = falconer_wire::marks::take_hits();
         let missed: Vec<&str> = RARE.into_iter().filter(|name| !hits.contains_key(name)).collect();
         let unlisted: Vec<&&str> = hits.keys().filter(|name| !RARE.contains(name) && !RAREST.contains(name)).collect();
         assert!(missed.is_empty() && unlisted.is_empty(), "missed {missed:?}, not listed {unlisted:?}");
@@ -809,9 +809,9 @@ mod tests {
     /// What clients have asked a leader for that is cut off is answered when it follows the next one.
     #[test]
     fn clients_of_a_deposed_leader_keep_their_connections() {
-        crate::marks::take_hits();
+        falconer_wire::marks::take_hits();
         let epochs: u64 = (0..20).map(|seed| one_fault(seed, Fault::Isolate { server: 0, for_ms: 700 }, 2500).epochs).sum();
-        let hits = crate::marks::take_hits();
+        let hits = falconer_wire::marks::take_hits();
         assert!(epochs >= 40 && hits.contains_key("clients of a deposed leader wait for the next one"), "{epochs} epochs, {hits:?}");
         assert!(!hits.contains_key("clients are sent away, since nobody knows what became of their requests"), "{hits:?}");
     }

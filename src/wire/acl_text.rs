@@ -1,7 +1,7 @@
 //! ACLs in the text format of ZooKeeper's command line: comma-separated `scheme:id:permissions` entries.
 
-use super::jute::{write_i32, write_string};
-use super::request::AclList;
+use crate::jute::{write_i32, write_string};
+use crate::request::AclList;
 
 /// Permission letters and their bits, in ZooKeeper's order.
 const PERMISSIONS: [(char, u32); 5] = [('c', 4), ('d', 8), ('r', 1), ('w', 2), ('a', 16)];
@@ -60,8 +60,8 @@ pub fn entry_text(permissions: u32, scheme: &str, id: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::request::OPEN_ACL;
     use super::*;
+    use crate::request::OPEN_ACL;
 
     #[test]
     fn lists_read_back() {

@@ -3,7 +3,7 @@
 //! This is the only module that uses rkyv's unchecked access. It is sound because every transaction was either serialized by this process
 //! or validated by [`check`] on entry.
 
-use super::txn::{ArchivedTxn, Txn};
+use crate::txn::{ArchivedTxn, Txn};
 use rkyv::api::low::LowSerializer;
 use rkyv::rancor::Failure;
 use rkyv::ser::allocator::{Arena, ArenaHandle};
@@ -42,7 +42,7 @@ pub fn check(bytes: &[u8]) -> bool {
 /// Reads a transaction in place.
 ///
 /// `bytes` must have been produced by [`write`] in this process or accepted by [`check`]. `Batch` guarantees this.
-pub(super) fn access(bytes: &[u8]) -> &ArchivedTxn<'_> {
+pub(crate) fn access(bytes: &[u8]) -> &ArchivedTxn<'_> {
     assert!(bytes.len() >= size_of::<ArchivedTxn<'_>>());
     // SAFETY: `Batch` passes only 8-byte aligned ranges that `write` filled or `check` accepted.
     unsafe { rkyv::access_unchecked::<ArchivedTxn<'_>>(bytes) }
@@ -51,13 +51,13 @@ pub(super) fn access(bytes: &[u8]) -> &ArchivedTxn<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::aligned::AlignedBuf;
-    use crate::wire::code::Code;
-    use crate::wire::txn::{AclRef, ArchivedChange, ArchivedOp, Change, Op, Origin};
-    use crate::wire::zxid::Zxid;
+    use crate::aligned::AlignedBuf;
+    use crate::code::Code;
+    use crate::txn::{AclRef, ArchivedChange, ArchivedOp, Change, Op, Origin};
+    use crate::zxid::Zxid;
 
     /// Different releases read each other's logs, so the encoding of an existing variant must never change. A new variant goes last and
-    /// gets a new protocol version ([`crate::wire::version`]).
+    /// gets a new protocol version ([`crate::version`]).
     #[test]
     fn every_kind_keeps_its_bytes() {
         let ops = [

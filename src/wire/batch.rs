@@ -11,11 +11,11 @@
 //! ```
 //! All integers are little-endian. A closed batch is never split, merged or modified.
 
-use super::aligned::AlignedBuf;
-use super::archived::{self, Scratch};
-use super::txn::{ArchivedOp, ArchivedTxn, Change, Op, Txn};
-use super::zxid::Zxid;
+use crate::aligned::AlignedBuf;
+use crate::archived::{self, Scratch};
 use crate::limits::{BATCH_BYTES_POOLED, BATCH_TXNS_MAX, BLOCK_BYTES, TXN_BYTES_MAX};
+use crate::txn::{ArchivedOp, ArchivedTxn, Change, Op, Txn};
+use crate::zxid::Zxid;
 use xxhash_rust::xxh3::Xxh3;
 
 /// Size of the local header, which precedes the batch header and is specific to one server's disk.
@@ -353,7 +353,7 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::txn::{Change, Op, Origin};
+    use crate::txn::{Change, Op, Origin};
 
     fn txn(zxid: Zxid, data: &[u8]) -> Txn<'_> {
         let change = Change::SetData { path: "/x", path_hash: 1, data: Some(data), version: 1 };

@@ -3,9 +3,9 @@
 //! Opcodes 500 to 506 come from ClickHouse Keeper and are encoded as its clients expect. Paged child listing (2000), leadership transfer
 //! (2001) and tree replacement (2002) are specific to Falconer. Other Keeper opcodes are rejected like any unknown opcode.
 
-use super::jute::{Malformed, Reader, write_bool, write_i32, write_string};
-use super::record::Stat;
-use super::request::Create;
+use crate::jute::{Malformed, Reader, write_bool, write_i32, write_string};
+use crate::record::Stat;
+use crate::request::Create;
 use std::borrow::Cow;
 
 /// Extension opcodes. They are far from ZooKeeper's range, so no stock client sends one.
@@ -118,7 +118,7 @@ impl Filter {
 
 impl<'a> Extension<'a> {
     /// Decodes the record of an extension request. Returns `None` if `op` is not an extension opcode.
-    pub(super) fn decode(op: i32, r: &mut Reader<'a>) -> Result<Option<Extension<'a>>, Malformed> {
+    pub(crate) fn decode(op: i32, r: &mut Reader<'a>) -> Result<Option<Extension<'a>>, Malformed> {
         Ok(Some(match op {
             opcode::FILTERED_LIST => Extension::FilteredList { path: r.required()?, watch: r.bool()?, filter: Filter::read(r)? },
             opcode::CHECK_NOT_EXISTS => Extension::CheckNotExists { path: r.required()?, version: r.i32()? },
@@ -187,7 +187,7 @@ impl<'a> Extension<'a> {
     }
 
     /// Appends the record, without header.
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Extension::FilteredList { path, watch, filter } => {
                 write_string(out, path);
@@ -230,9 +230,9 @@ impl<'a> Extension<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::request::{DecodeError, MultiOps, OPEN_ACL, Request, opcode as stock};
     use super::*;
-    use crate::wire::create_mode::CreateMode;
+    use crate::create_mode::CreateMode;
+    use crate::request::{DecodeError, MultiOps, OPEN_ACL, Request, opcode as stock};
 
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|b| format!("{b:02x}")).collect()

@@ -3,7 +3,7 @@
 //! Reading borrows from a slice and fails only with [`Malformed`]. Writing appends to a vector. A length or count from the wire is never
 //! trusted as an allocation size.
 
-use super::text;
+use crate::text;
 use std::borrow::Cow;
 
 /// The bytes are not a valid record.

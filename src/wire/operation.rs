@@ -1,7 +1,7 @@
 //! Request categories for metrics and reports. Equivalent opcodes share a category.
 
-use super::extension::opcode as more;
-use super::request::opcode;
+use crate::extension::opcode as more;
+use crate::request::opcode;
 
 /// A request category.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

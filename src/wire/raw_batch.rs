@@ -3,8 +3,8 @@
 //! The buffer reserves space for the local header, so the log can write it without a copy. Its contents are untrusted until
 //! [`RawBatch::check`] turns it into a [`Batch`].
 
-use super::aligned::AlignedBuf;
-use super::batch::{BadBatch, Batch, HEADER_BYTES, LOCAL_HEADER_BYTES};
+use crate::aligned::AlignedBuf;
+use crate::batch::{BadBatch, Batch, HEADER_BYTES, LOCAL_HEADER_BYTES};
 
 /// A received batch that has not been validated.
 pub struct RawBatch {
@@ -61,9 +61,9 @@ impl std::fmt::Debug for RawBatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::batch::BatchBuilder;
-    use crate::wire::txn::{Op, Origin, Txn};
-    use crate::wire::zxid::Zxid;
+    use crate::batch::BatchBuilder;
+    use crate::txn::{Op, Origin, Txn};
+    use crate::zxid::Zxid;
 
     fn batch() -> Batch {
         let mut builder = BatchBuilder::default();

@@ -1,6 +1,6 @@
 //! Plain records and constants of the client protocol: `Stat`, `Acl`, `Id` and the handshake. Layouts follow `zookeeper.jute`.
 
-use super::jute::{Malformed, Reader, write_bool, write_buffer, write_i32, write_i64};
+use crate::jute::{Malformed, Reader, write_bool, write_buffer, write_i32, write_i64};
 
 /// Reserved request ids.
 pub mod xid {

@@ -3,11 +3,11 @@
 //! A decoded request borrows from its frame. Lists are validated once and then iterated in place. Unknown opcodes and malformed records
 //! produce the same two errors as in ZooKeeper.
 
-use super::create_mode::CreateMode;
-use super::extension::{self, Extension};
-use super::jute::{Malformed, Reader, write_bool, write_buffer, write_i32, write_i64, write_string};
-use super::txn::AclRef;
+use crate::create_mode::CreateMode;
+use crate::extension::{self, Extension};
+use crate::jute::{Malformed, Reader, write_bool, write_buffer, write_i32, write_i64, write_string};
 use crate::limits::MULTI_OPS_MAX;
+use crate::txn::AclRef;
 use std::borrow::Cow;
 
 /// ZooKeeper's `ZooDefs.OpCode`.
@@ -45,7 +45,7 @@ pub mod opcode {
 
     /// Returns the abbreviation that `cons` prints. An extension uses that of the standard request it extends.
     pub fn short_name(op: i32) -> &'static str {
-        use super::super::extension::opcode as more;
+        use crate::extension::opcode as more;
         match op {
             CREATE | CREATE2 | CREATE_CONTAINER | CREATE_TTL | more::CREATE_IF_NOT_EXISTS => "CREA",
             DELETE | more::REMOVE_RECURSIVE | more::TRY_REMOVE => "DELE",
@@ -406,7 +406,7 @@ impl<'a> Request<'a> {
         write_i32(out, xid);
         write_i32(out, self.opcode());
         self.encode(out);
-        super::response::end_frame(out, mark);
+        crate::response::end_frame(out, mark);
     }
 }
 
@@ -430,11 +430,11 @@ fn is_read_of_keeper(op: i32) -> bool {
 }
 
 impl<'a> Create<'a> {
-    pub(super) fn read(r: &mut Reader<'a>) -> Result<Create<'a>, Malformed> {
+    pub(crate) fn read(r: &mut Reader<'a>) -> Result<Create<'a>, Malformed> {
         Ok(Create { path: r.required()?, data: r.buffer()?, acl: AclList::read(r)?, mode: r.i32()?.into() })
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         write_string(out, &self.path);
         write_buffer(out, self.data);
         self.acl.encode(out);
@@ -544,7 +544,7 @@ pub struct AclList<'a> {
 pub const OPEN_ACL: AclList<'static> = AclList { raw: b"\0\0\0\x01\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone" };
 
 impl<'a> AclList<'a> {
-    pub(super) fn read(r: &mut Reader<'a>) -> Result<AclList<'a>, Malformed> {
+    pub(crate) fn read(r: &mut Reader<'a>) -> Result<AclList<'a>, Malformed> {
         let start = *r;
         for _ in 0..r.vector(12)?.unwrap_or(0) {
             r.i32()?;
@@ -582,7 +582,7 @@ impl<'a> AclList<'a> {
         (0..count).map_while(move |_| Some(AclRef { perms: r.i32().ok()? as u32, scheme: plain(&mut r)?, id: plain(&mut r)? }))
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.raw);
     }
 }
@@ -607,7 +607,7 @@ impl Default for StringList<'_> {
 }
 
 impl<'a> StringList<'a> {
-    pub(super) fn read(r: &mut Reader<'a>) -> Result<StringList<'a>, Malformed> {
+    pub(crate) fn read(r: &mut Reader<'a>) -> Result<StringList<'a>, Malformed> {
         let start = *r;
         // ZooKeeper fails on a null list or a null element when it uses the list.
         for _ in 0..r.vector(4)?.ok_or(Malformed)? {
@@ -636,7 +636,7 @@ impl<'a> StringList<'a> {
         (0..count).map_while(move |_| r.required().ok())
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.raw);
     }
 }
@@ -689,10 +689,10 @@ impl<'a> MultiOps<'a> {
     pub fn encode_ops(ops: &[Request<'_>]) -> Vec<u8> {
         let mut raw = Vec::new();
         for op in ops {
-            super::response::multi_header(&mut raw, op.opcode(), false, -1);
+            crate::response::multi_header(&mut raw, op.opcode(), false, -1);
             op.encode(&mut raw);
         }
-        super::response::multi_end(&mut raw);
+        crate::response::multi_end(&mut raw);
         raw
     }
 

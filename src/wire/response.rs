@@ -1,11 +1,11 @@
 //! Encoding and decoding of responses and watch events. Encoding appends whole frames to an output buffer and allocates nothing else.
 
-use super::code::Code;
-use super::extension::opcode as extension;
-use super::jute::{Malformed, Reader, write_bool, write_buffer, write_i32, write_i64, write_string};
-use super::record::{ConnectResponse, STATE_SYNC_CONNECTED, Stat, xid as xids};
-use super::request::{AclList, StringList, opcode};
-use super::zxid::Zxid;
+use crate::code::Code;
+use crate::extension::opcode as extension;
+use crate::jute::{Malformed, Reader, write_bool, write_buffer, write_i32, write_i64, write_string};
+use crate::record::{ConnectResponse, STATE_SYNC_CONNECTED, Stat, xid as xids};
+use crate::request::{AclList, StringList, opcode};
+use crate::zxid::Zxid;
 use std::borrow::Cow;
 
 /// Starts a response frame and returns its offset. Append the record, then pass the offset to [`end_frame`].
@@ -100,7 +100,7 @@ impl ReplyHeader {
 /// A watch event as a client decodes it, after a header with the notification xid.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WatchEvent<'a> {
-    /// One of [`super::record::event`].
+    /// One of [`crate::record::event`].
     pub kind: i32,
     pub state: i32,
     pub path: Cow<'a, str>,

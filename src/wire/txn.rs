@@ -4,8 +4,8 @@
 //! Versions, names and owners are final results, so applying a transaction involves no decisions. A rejected write is also a transaction
 //! ([`Op::Error`]), so a client never sees an error that depends on uncommitted state.
 
-use super::code::Code;
-use super::zxid::Zxid;
+use crate::code::Code;
+use crate::zxid::Zxid;
 use rkyv::with::{InlineAsBox, Map};
 use rkyv::{Archive, Serialize};
 
@@ -173,7 +173,7 @@ pub struct AclRef<'a> {
 
 impl Change<'_> {
     /// Returns the serialized size of this change in a multi, excluding padding.
-    pub(super) fn archived_bytes(&self) -> usize {
+    pub(crate) fn archived_bytes(&self) -> usize {
         let of_entry = |entry: &AclRef<'_>| size_of::<ArchivedAclRef<'_>>() + entry.scheme.len() + entry.id.len();
         let (path, data, acl) = match self {
             Change::Create { path, data, acl, .. } => (*path, *data, acl),

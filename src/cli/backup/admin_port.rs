@@ -6,9 +6,9 @@
 use super::discovery::ClientPorts;
 use super::endpoint::Endpoint;
 use super::http_client::{Credentials, HttpClient, Route};
-use crate::cli::access::Access;
-use crate::cli::error::CliError;
-use crate::cli::secured::Tls;
+use crate::access::Access;
+use crate::error::CliError;
+use crate::secured::Tls;
 use clap::Args;
 use std::path::PathBuf;
 use std::time::Duration;

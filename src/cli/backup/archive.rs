@@ -6,16 +6,16 @@
 //! ```
 //! Each batch carries the hash of its predecessor, which exposes missing, corrupt and foreign batches.
 
-use crate::cli::error::CliError;
-use crate::log::snapshot::{self, BadSnapshot, SnapshotPointer};
-use crate::runtime::files::ReadOnly;
-use crate::runtime::hash_seed;
-use crate::tree::snapshot::Loader;
-use crate::tree::{Applied, State, Want};
-use crate::wire::batch::{BadBatch, Batch, HEADER_BYTES, Header, Position};
-use crate::wire::raw_batch::RawBatch;
-use crate::wire::txn::{ArchivedOp, ArchivedTxn};
-use crate::wire::zxid::Zxid;
+use crate::error::CliError;
+use falconer_core::log::snapshot::{self, BadSnapshot, SnapshotPointer};
+use falconer_core::tree::snapshot::Loader;
+use falconer_core::tree::{Applied, State, Want};
+use falconer_runtime::hash_seed;
+use falconer_runtime::os::files::ReadOnly;
+use falconer_wire::batch::{BadBatch, Batch, HEADER_BYTES, Header, Position};
+use falconer_wire::raw_batch::RawBatch;
+use falconer_wire::txn::{ArchivedOp, ArchivedTxn};
+use falconer_wire::zxid::Zxid;
 use serde_json::{Value, json};
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;

@@ -4,10 +4,10 @@
 //! is only a hint: behind port forwarding it can lead to another server, so the caller compares the status of both ports.
 
 use super::endpoint::Endpoint;
-use crate::admin::status::{AdminListener, ServerStatus};
-use crate::cli::error::CliError;
-use crate::cli::secured::host;
-use crate::survey::{self, Manner};
+use crate::error::CliError;
+use crate::secured::host;
+use falconer_runtime::admin::status::{AdminListener, ServerStatus};
+use falconer_runtime::survey::{self, Manner};
 use rustls::ClientConfig;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Address and TLS settings of one admin port.
 
-use crate::cli::error::CliError;
-use crate::cli::secured::host;
-use crate::survey;
+use crate::error::CliError;
+use crate::secured::host;
+use falconer_runtime::survey;
 use rustls::ClientConfig;
 use std::net::TcpStream;
 use std::sync::Arc;

@@ -6,10 +6,10 @@
 use super::discovery::{AdminPortStatus, ClientPorts, are_peers};
 use super::endpoint::Endpoint;
 use super::token::{self, LocalToken};
-use crate::admin::status::ServerStatus;
-use crate::cli::error::CliError;
-use crate::tree::View;
-use crate::tree::snapshot::Walk;
+use crate::error::CliError;
+use falconer_core::tree::View;
+use falconer_core::tree::snapshot::Walk;
+use falconer_runtime::admin::status::ServerStatus;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Bytes, Frame, Incoming};
 use hyper::client::conn::http1;

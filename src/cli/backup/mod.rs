@@ -28,10 +28,10 @@ pub use restore::Restore;
 pub use take::Backup;
 pub use verify::Verify;
 
-use super::Exit;
-use super::error::CliError;
-use crate::logging::tell_line;
+use crate::Exit;
+use crate::error::CliError;
 use clap::Subcommand;
+use falconer_runtime::logging::tell_line;
 
 /// The backup commands.
 #[derive(Subcommand, Debug)]

@@ -1,7 +1,7 @@
 //! Points in time as given on the command line.
 
-use crate::admin::date::log_date;
-use crate::wire::zxid::Zxid;
+use falconer_runtime::admin::date::log_date;
+use falconer_wire::zxid::Zxid;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A point in the transaction history.

@@ -1,10 +1,10 @@
 //! Output of `history`, `diff` and `inspect`, as text or JSON.
 
 use super::moment::utc;
-use crate::cli::error::CliError;
-use crate::cli::output::{Data, Output, hex_lines};
-use crate::wire::acl_text::entry_text;
-use crate::wire::zxid::Zxid;
+use crate::error::CliError;
+use crate::output::{Data, Output, hex_lines};
+use falconer_wire::acl_text::entry_text;
+use falconer_wire::zxid::Zxid;
 use serde::Serialize;
 use std::io::Write;
 

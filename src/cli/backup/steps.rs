@@ -1,9 +1,9 @@
 //! Describes the changes of a logged transaction. The descriptions are values of the JSON field `change` and must stay stable.
 
 use super::printer::Held;
-use crate::tree::PERMS_ALL;
-use crate::tree::owner::Owner;
-use crate::wire::txn::{ArchivedChange, ArchivedOp};
+use falconer_core::tree::PERMS_ALL;
+use falconer_core::tree::owner::Owner;
+use falconer_wire::txn::{ArchivedChange, ArchivedOp};
 use std::borrow::Cow;
 
 /// One change to the tree, or another effect of a transaction.

@@ -3,20 +3,20 @@
 //! Only nodes that differ are changed, in one transaction if it fits, and each write is conditional on the version that was read.
 //! Ephemeral nodes and `/zookeeper` are never changed.
 
-use crate::cli::changes::{Changes, Refusal, Tally};
-use crate::cli::commands::create::create_parents;
-use crate::cli::connection::Connection;
-use crate::cli::error::CliError;
-use crate::cli::output::Output;
-use crate::cli::path::{below, child, join};
-use crate::cli::status::confirm_on;
-use crate::cli::transfer::{Entry, Source};
-use crate::cli::walk::SYSTEM;
-use crate::tree::owner::Owner;
-use crate::tree::{AclId, NodeRef, View, path};
-use crate::wire::acl_text::Encoded;
-use crate::wire::code::Code;
+use crate::changes::{Changes, Refusal, Tally};
+use crate::commands::create::create_parents;
+use crate::connection::Connection;
+use crate::error::CliError;
+use crate::output::Output;
+use crate::path::{below, child, join};
+use crate::status::confirm_on;
+use crate::transfer::{Entry, Source};
+use crate::walk::SYSTEM;
 use clap::Args;
+use falconer_core::tree::owner::Owner;
+use falconer_core::tree::{AclId, NodeRef, View, path};
+use falconer_wire::acl_text::Encoded;
+use falconer_wire::code::Code;
 use serde::Serialize;
 use std::collections::BTreeMap;
 

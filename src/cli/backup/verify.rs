@@ -3,14 +3,14 @@
 
 use super::archive::{Archive, Base, check_base};
 use super::moment::{Moment, utc};
-use crate::cli::client::Format;
-use crate::cli::error::CliError;
-use crate::cli::output::Output;
-use crate::cli::progress::Bytes;
-use crate::cli::subtree_archive::read_archive;
-use crate::wire::batch::MAGIC;
-use crate::wire::zxid::Zxid;
+use crate::client::Format;
+use crate::error::CliError;
+use crate::output::Output;
+use crate::progress::Bytes;
+use crate::subtree_archive::read_archive;
 use clap::Args;
+use falconer_wire::batch::MAGIC;
+use falconer_wire::zxid::Zxid;
 use serde_json::json;
 use std::fs::File;
 use std::io::{BufRead, BufReader};

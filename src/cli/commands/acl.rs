@@ -2,16 +2,16 @@
 
 use super::consent::Consent;
 use super::{Connection, Output, Run};
-use crate::cli::connection::WINDOW;
-use crate::cli::error::CliError;
-use crate::cli::path;
-use crate::cli::progress::Progress;
-use crate::cli::walk::{self, Walk};
-use crate::wire::acl_text as acl;
-use crate::wire::code::Code;
-use crate::wire::request::Request;
-use crate::wire::response::Response;
+use crate::connection::WINDOW;
+use crate::error::CliError;
+use crate::path;
+use crate::progress::Progress;
+use crate::walk::{self, Walk};
 use clap::Args;
+use falconer_wire::acl_text as acl;
+use falconer_wire::code::Code;
+use falconer_wire::request::Request;
+use falconer_wire::response::Response;
 use serde::Serialize;
 use std::io::Write;
 

@@ -1,9 +1,9 @@
 //! Confirmation and dry runs for commands that change many nodes.
 
 use super::{Connection, Output};
-use crate::cli::error::CliError;
-use crate::cli::path;
-use crate::cli::status::confirm_on;
+use crate::error::CliError;
+use crate::path;
+use crate::status::confirm_on;
 use clap::Args;
 
 /// Changing more nodes than this needs confirmation.

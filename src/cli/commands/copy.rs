@@ -1,10 +1,10 @@
 //! `cp`, `dump` and `load`: copy nodes to another path, another server or a file.
 
 use super::{Connection, Output, Run};
-use crate::cli::error::CliError;
-use crate::cli::path::{self, Place};
-use crate::cli::subtree_archive::{ArchiveWriter, is_archive, read_archive};
-use crate::cli::transfer::{Entry, Source, Target};
+use crate::error::CliError;
+use crate::path::{self, Place};
+use crate::subtree_archive::{ArchiveWriter, is_archive, read_archive};
+use crate::transfer::{Entry, Source, Target};
 use clap::Args;
 use std::io::{BufRead, Write};
 

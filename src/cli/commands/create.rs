@@ -1,14 +1,14 @@
 //! `create`: creates a node of any type, optionally with its parents.
 
 use super::{Connection, Output, Run};
-use crate::cli::error::CliError;
-use crate::cli::input::Input;
-use crate::cli::path;
-use crate::wire::acl_text as acl;
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::request::{self, AclList, OPEN_ACL, Request};
+use crate::error::CliError;
+use crate::input::Input;
+use crate::path;
 use clap::Args;
+use falconer_wire::acl_text as acl;
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::request::{self, AclList, OPEN_ACL, Request};
 
 /// Create a node and print its path.
 #[derive(Args, Debug)]

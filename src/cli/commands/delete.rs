@@ -2,16 +2,16 @@
 
 use super::consent::Consent;
 use super::{Connection, Output, Run, each};
-use crate::cli::connection::WINDOW;
-use crate::cli::error::CliError;
-use crate::cli::path;
-use crate::cli::progress::Progress;
-use crate::cli::walk::{self, SYSTEM, Step, Walk};
-use crate::limits::REMOVE_NODES_MAX;
-use crate::wire::code::Code;
-use crate::wire::extension::Extension;
-use crate::wire::request::Request;
+use crate::connection::WINDOW;
+use crate::error::CliError;
+use crate::path;
+use crate::progress::Progress;
+use crate::walk::{self, SYSTEM, Step, Walk};
 use clap::Args;
+use falconer_wire::code::Code;
+use falconer_wire::extension::Extension;
+use falconer_wire::limits::REMOVE_NODES_MAX;
+use falconer_wire::request::Request;
 
 /// Nodes per transaction when the server cannot delete a subtree itself.
 const BATCH: usize = 1000;

@@ -1,9 +1,9 @@
 //! `du`: node counts and data sizes per subtree.
 
 use super::{Connection, Output, Run};
-use crate::cli::error::CliError;
-use crate::cli::path;
-use crate::cli::walk::{Step, Walk};
+use crate::error::CliError;
+use crate::path;
+use crate::walk::{Step, Walk};
 use clap::Args;
 use serde::Serialize;
 use std::io::Write;

@@ -1,10 +1,10 @@
 //! `find`: searches for nodes by name, type, size and age.
 
 use super::{Connection, Output, Run};
-use crate::cli::error::CliError;
-use crate::cli::output::kind;
-use crate::cli::path;
-use crate::cli::walk::{Found, Step, Walk};
+use crate::error::CliError;
+use crate::output::kind;
+use crate::path;
+use crate::walk::{Found, Step, Walk};
 use clap::{Args, ValueEnum};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

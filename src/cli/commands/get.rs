@@ -1,13 +1,13 @@
 //! `get`: prints node data.
 
 use super::{Connection, Output, Run, each};
-use crate::cli::error::CliError;
-use crate::cli::output::{Data, Node, hex_lines};
-use crate::cli::{path, watch};
-use crate::wire::request::Request;
+use crate::error::CliError;
+use crate::output::{Data, Node, hex_lines};
+use crate::{path, watch};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
+use falconer_wire::request::Request;
 use std::io::Write;
 
 /// Print the data of nodes.

@@ -1,10 +1,10 @@
 //! `grep`: searches node data with a regular expression.
 
 use super::{Connection, Output, Run};
-use crate::cli::error::CliError;
-use crate::cli::output::{Data, Node};
-use crate::cli::path;
-use crate::cli::walk::{Walk, data_of};
+use crate::error::CliError;
+use crate::output::{Data, Node};
+use crate::path;
+use crate::walk::{Walk, data_of};
 use clap::Args;
 use regex::bytes::{Regex, RegexBuilder};
 use std::io::Write;

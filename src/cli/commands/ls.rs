@@ -2,13 +2,13 @@
 //! all names at once.
 
 use super::{Connection, Output, Run, each};
-use crate::cli::error::CliError;
-use crate::cli::walk::Walk;
-use crate::cli::{path, watch};
-use crate::wire::extension::{Extension, Page};
-use crate::wire::record::Stat;
-use crate::wire::request::Request;
+use crate::error::CliError;
+use crate::walk::Walk;
+use crate::{path, watch};
 use clap::Args;
+use falconer_wire::extension::{Extension, Page};
+use falconer_wire::record::Stat;
+use falconer_wire::request::Request;
 use std::io::Write;
 
 /// Directories with at least this many children are read in pages.

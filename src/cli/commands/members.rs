@@ -2,18 +2,18 @@
 //! membership, conditional on the version that was read.
 
 use super::{Connection, Output, Run};
-use crate::admin::findings::{Seen, health};
-use crate::admin::status::{Disk, LearnerStatus, ServerStatus};
-use crate::cli::error::CliError;
-use crate::cli::output::aligned;
-use crate::cli::status::{behind, free};
-use crate::logging::tell_line;
-use crate::members::{Member, Members as List};
-use crate::tree::path::CONFIG;
-use crate::wire::code::Code;
-use crate::wire::extension::Extension;
-use crate::wire::request::{Reconfig, Request};
+use crate::error::CliError;
+use crate::output::aligned;
+use crate::status::{behind, free};
 use clap::{Args, ValueEnum};
+use falconer_core::tree::path::CONFIG;
+use falconer_runtime::admin::findings::{Seen, health};
+use falconer_runtime::admin::status::{Disk, LearnerStatus, ServerStatus};
+use falconer_runtime::logging::tell_line;
+use falconer_wire::code::Code;
+use falconer_wire::extension::Extension;
+use falconer_wire::members::{Member, Members as List};
+use falconer_wire::request::{Reconfig, Request};
 use serde::Serialize;
 use std::io::Write;
 use std::thread;

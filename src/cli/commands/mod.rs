@@ -22,11 +22,11 @@ mod tree;
 pub use ls::names_with;
 pub use reconfig::with_two_dashes;
 
-use super::connection::Connection;
-use super::error::CliError;
-use super::output::Output;
-use crate::logging::tell_line;
+use crate::connection::Connection;
+use crate::error::CliError;
+use crate::output::Output;
 use clap::Subcommand;
+use falconer_runtime::logging::tell_line;
 
 /// A command that talks to a server.
 pub trait Run {

@@ -3,13 +3,13 @@
 
 use super::create::create_parents;
 use super::{Connection, Output, Run};
-use crate::cli::error::CliError;
-use crate::cli::path;
-use crate::tree::Track;
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::request::{Create, OPEN_ACL, Request};
+use crate::error::CliError;
+use crate::path;
 use clap::Args;
+use falconer_core::tree::Track;
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::request::{Create, OPEN_ACL, Request};
 use serde::Serialize;
 use std::io::Write;
 

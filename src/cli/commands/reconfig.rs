@@ -2,10 +2,10 @@
 
 use super::members::{change, clients, read, show};
 use super::{Connection, Output, Run};
-use crate::cli::error::CliError;
-use crate::config::java_properties;
-use crate::members::Members as List;
+use crate::error::CliError;
 use clap::Args;
+use falconer_runtime::config::java_properties;
+use falconer_wire::members::Members as List;
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;

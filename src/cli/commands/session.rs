@@ -1,11 +1,11 @@
 //! Single-request commands: `whoami`, `ephemerals`, `count` and `sync`.
 
 use super::{Connection, Output, Run};
-use crate::cli::error::CliError;
-use crate::cli::path;
-use crate::wire::request::Request;
-use crate::wire::response::Response;
+use crate::error::CliError;
+use crate::path;
 use clap::Args;
+use falconer_wire::request::Request;
+use falconer_wire::response::Response;
 use serde::Serialize;
 use std::io::Write;
 

@@ -1,11 +1,11 @@
 //! `set`: replaces the data of a node.
 
 use super::{Connection, Output, Run};
-use crate::cli::error::CliError;
-use crate::cli::input::Input;
-use crate::cli::path;
-use crate::wire::request::Request;
+use crate::error::CliError;
+use crate::input::Input;
+use crate::path;
 use clap::Args;
+use falconer_wire::request::Request;
 
 /// Set the data of a node.
 #[derive(Args, Debug)]

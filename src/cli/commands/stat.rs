@@ -1,10 +1,10 @@
 //! `stat`: prints node metadata.
 
 use super::{Connection, Output, Run, each};
-use crate::cli::error::CliError;
-use crate::cli::{path, watch};
-use crate::wire::request::Request;
+use crate::error::CliError;
+use crate::{path, watch};
 use clap::Args;
+use falconer_wire::request::Request;
 
 /// Print the stat (metadata) of nodes.
 #[derive(Args, Debug)]

@@ -1,12 +1,12 @@
 //! Supervises a child process that may run only while a session and its ephemeral node exist.
 
 use super::Program;
-use crate::cli::connection::{Connection, Event};
-use crate::cli::error::CliError;
-use crate::logging::tell_line;
-use crate::runtime::{die_with_parent, send_signal};
-use crate::wire::code::Code;
-use crate::wire::request::Request;
+use crate::connection::{Connection, Event};
+use crate::error::CliError;
+use falconer_runtime::logging::tell_line;
+use falconer_runtime::{die_with_parent, send_signal};
+use falconer_wire::code::Code;
+use falconer_wire::request::Request;
 use signal_hook::consts::{SIGCHLD, SIGINT, SIGKILL, SIGTERM};
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};

@@ -2,13 +2,13 @@
 //! number wins. Node names follow Curator's, but any name that ends in a sequence number takes part.
 
 use super::persist;
-use crate::cli::commands::create::create_parents;
-use crate::cli::connection::{Connection, Event};
-use crate::cli::error::CliError;
-use crate::cli::path;
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::request::{Create, OPEN_ACL, Request};
+use crate::commands::create::create_parents;
+use crate::connection::{Connection, Event};
+use crate::error::CliError;
+use crate::path;
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::request::{Create, OPEN_ACL, Request};
 use signal_hook::consts::SIGCHLD;
 use std::time::Instant;
 

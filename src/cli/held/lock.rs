@@ -2,12 +2,12 @@
 
 use super::line::Place;
 use super::{Hold, Program, own_name, persist};
-use crate::cli::connection::{Connection, To};
-use crate::cli::error::CliError;
-use crate::cli::path;
-use crate::wire::code::Code;
-use crate::wire::request::Request;
+use crate::connection::{Connection, To};
+use crate::error::CliError;
+use crate::path;
 use clap::Args;
+use falconer_wire::code::Code;
+use falconer_wire::request::Request;
 use std::time::{Duration, Instant};
 
 /// Run a command while holding a lock.

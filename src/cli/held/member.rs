@@ -2,14 +2,14 @@
 
 use super::line::changed;
 use super::{Hold, Program, persist};
-use crate::cli::commands::create::{create, create_parents};
-use crate::cli::connection::{Connection, To};
-use crate::cli::error::CliError;
-use crate::cli::path;
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::request::{OPEN_ACL, Request};
+use crate::commands::create::{create, create_parents};
+use crate::connection::{Connection, To};
+use crate::error::CliError;
+use crate::path;
 use clap::Args;
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::request::{OPEN_ACL, Request};
 
 /// Run a command while registered as a group member.
 ///

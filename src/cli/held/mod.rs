@@ -14,10 +14,10 @@ pub use member::Member;
 pub use queue::Queue;
 pub use watch::Watch;
 
-use super::connection::{Connection, Event, To};
-use super::error::CliError;
-use crate::logging::tell_line;
+use crate::connection::{Connection, Event, To};
+use crate::error::CliError;
 use clap::Args;
+use falconer_runtime::logging::tell_line;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use std::process::ExitCode;
 

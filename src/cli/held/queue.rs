@@ -3,15 +3,15 @@
 
 use super::line::{changed, children};
 use super::{Hold, Program, persist};
-use crate::cli::commands::create::create_parents;
-use crate::cli::connection::{Connection, To};
-use crate::cli::error::CliError;
-use crate::cli::output::{Data, Node, Output};
-use crate::cli::path;
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::request::{Create, OPEN_ACL, Request};
+use crate::commands::create::create_parents;
+use crate::connection::{Connection, To};
+use crate::error::CliError;
+use crate::output::{Data, Node, Output};
+use crate::path;
 use clap::{Args, Subcommand};
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::request::{Create, OPEN_ACL, Request};
 use std::io::Write;
 
 /// Add items to a work queue, or take and process them.

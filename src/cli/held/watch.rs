@@ -2,12 +2,12 @@
 
 use super::guard::exit_code;
 use super::{Hold, Program, persist};
-use crate::cli::connection::{Connection, Event, To};
-use crate::cli::error::CliError;
-use crate::cli::output::Output;
-use crate::cli::{path, watch};
-use crate::wire::request::Request;
+use crate::connection::{Connection, Event, To};
+use crate::error::CliError;
+use crate::output::Output;
+use crate::{path, watch};
 use clap::Args;
+use falconer_wire::request::Request;
 use signal_hook::consts::SIGCHLD;
 
 /// Print changes as they happen, or run a command for each.

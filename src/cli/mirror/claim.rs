@@ -7,15 +7,15 @@
 //! ```
 
 use super::side::Pace;
-use crate::cli::commands::create::create_parents;
-use crate::cli::connection::Connection;
-use crate::cli::error::CliError;
-use crate::cli::held::own_name;
-use crate::cli::path::{below, child};
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::request::{Create, OPEN_ACL, Request};
-use crate::wire::zxid::Zxid;
+use crate::commands::create::create_parents;
+use crate::connection::Connection;
+use crate::error::CliError;
+use crate::held::own_name;
+use crate::path::{below, child};
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::request::{Create, OPEN_ACL, Request};
+use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::thread::sleep;
 use std::time::{Duration, Instant};

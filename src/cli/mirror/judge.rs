@@ -2,11 +2,11 @@
 //!
 //! The target's ephemeral nodes are never changed. Nodes that another client wrote in the target are replaced only with `--overwrite`.
 
-use crate::cli::changes::Changes;
-use crate::cli::path::{ROOT, below};
-use crate::cli::transfer::Entry;
-use crate::tree::owner::Owner;
-use crate::wire::record::Stat;
+use crate::changes::Changes;
+use crate::path::{ROOT, below};
+use crate::transfer::Entry;
+use falconer_core::tree::owner::Owner;
+use falconer_wire::record::Stat;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 

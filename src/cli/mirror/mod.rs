@@ -10,14 +10,14 @@ mod report;
 mod side;
 mod work;
 
-use super::Exit;
-use super::access::Access;
-use super::connection::To;
-use super::error::CliError;
-use super::path::{self, Place};
-use crate::config::Login;
-use crate::logging::tell_line;
+use crate::Exit;
+use crate::access::Access;
+use crate::connection::To;
+use crate::error::CliError;
+use crate::path::{self, Place};
 use clap::Args;
+use falconer_runtime::config::Login;
+use falconer_runtime::logging::tell_line;
 use std::path::PathBuf;
 use work::Work;
 

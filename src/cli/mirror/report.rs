@@ -1,9 +1,9 @@
 //! Output of a mirror: one line per state change, and periodic progress lines.
 
-use crate::admin::date::log_date;
-use crate::cli::changes::Tally;
-use crate::cli::error::CliError;
-use crate::cli::output::Output;
+use crate::changes::Tally;
+use crate::error::CliError;
+use crate::output::Output;
+use falconer_runtime::admin::date::log_date;
 use serde::Serialize;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

@@ -1,14 +1,14 @@
 //! The connection to a mirror's source or target, and the rate limiter.
 
 use super::judge::{Listed, Node};
-use crate::cli::access::Access;
-use crate::cli::connection::{Connection, Event};
-use crate::cli::error::CliError;
-use crate::cli::path::{below, join};
-use crate::cli::transfer::read_nodes;
-use crate::cli::walk::{Step, Walk};
-use crate::wire::code::Code;
-use crate::wire::request::Request;
+use crate::access::Access;
+use crate::connection::{Connection, Event};
+use crate::error::CliError;
+use crate::path::{below, join};
+use crate::transfer::read_nodes;
+use crate::walk::{Step, Walk};
+use falconer_wire::code::Code;
+use falconer_wire::request::Request;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

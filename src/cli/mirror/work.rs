@@ -6,17 +6,17 @@ use super::claim::{self, Copied, MIRRORS};
 use super::judge::{Conflict, Findings, Ledger, Node, side_by_side};
 use super::report::{Report, State};
 use super::side::{Pace, Side};
-use crate::cli::changes::{Changes, Refusal};
-use crate::cli::commands::create::create_parents;
-use crate::cli::error::CliError;
-use crate::cli::path::{ROOT, below, child, join};
-use crate::cli::transfer::{Entry, READ_AT_ONCE};
-use crate::cli::walk::SYSTEM;
-use crate::tree::owner::Owner;
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::request::{Create, OPEN_ACL, Request};
-use crate::wire::zxid::Zxid;
+use crate::changes::{Changes, Refusal};
+use crate::commands::create::create_parents;
+use crate::error::CliError;
+use crate::path::{ROOT, below, child, join};
+use crate::transfer::{Entry, READ_AT_ONCE};
+use crate::walk::SYSTEM;
+use falconer_core::tree::owner::Owner;
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::request::{Create, OPEN_ACL, Request};
+use falconer_wire::zxid::Zxid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 use std::collections::{BTreeSet, HashSet};
@@ -501,7 +501,7 @@ impl<'a> Work<'a> {
 }
 
 fn surplus(target: &Side, findings: &Findings) -> Vec<Entry> {
-    let entry = |(path, stat): (&str, &crate::wire::record::Stat)| Entry {
+    let entry = |(path, stat): (&str, &falconer_wire::record::Stat)| Entry {
         path: join(&target.top, path),
         data: None,
         acl: None,

@@ -1,8 +1,8 @@
 //! Tab completion for the shell: commands, options and node paths from the server.
 
 use super::{Line, Open};
-use crate::cli::commands::names_with;
-use crate::cli::path;
+use crate::commands::names_with;
+use crate::path;
 use clap::CommandFactory;
 use rustyline::completion::Completer;
 use rustyline::highlight::Highlighter;

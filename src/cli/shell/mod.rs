@@ -4,17 +4,17 @@
 mod completion;
 mod own;
 
-use super::access::Access;
-use super::client::{Format, With, explain};
-use super::commands::{Run, with_two_dashes};
-use super::connection::{Connection, Event, To};
-use super::error::CliError;
-use super::output::Output;
-use super::{Exit, watch};
-use crate::logging::tell_line;
+use crate::access::Access;
+use crate::client::{Format, With, explain};
+use crate::commands::{Run, with_two_dashes};
+use crate::connection::{Connection, Event, To};
+use crate::error::CliError;
+use crate::output::Output;
+use crate::{Exit, watch};
 use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
 use completion::Completion;
+use falconer_runtime::logging::tell_line;
 use own::OwnCommand;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;

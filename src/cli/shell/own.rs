@@ -1,10 +1,10 @@
 //! Commands that exist only in the shell, because they act on its session or history.
 
 use super::{Next, Running};
-use crate::cli::error::CliError;
-use crate::cli::path;
-use crate::wire::request::Request;
+use crate::error::CliError;
+use crate::path;
 use clap::{Subcommand, ValueEnum};
+use falconer_wire::request::Request;
 use std::sync::atomic::Ordering;
 
 #[derive(Subcommand, Debug)]
@@ -109,7 +109,7 @@ impl Running {
         Ok(Next::GoOn)
     }
 
-    fn with_session(&mut self, act: impl FnOnce(&mut crate::cli::connection::Connection) -> Result<(), CliError>) -> Result<(), CliError> {
+    fn with_session(&mut self, act: impl FnOnce(&mut crate::connection::Connection) -> Result<(), CliError>) -> Result<(), CliError> {
         self.connect()?;
         act(self.open.borrow_mut().as_mut().expect("it was just opened"))
     }

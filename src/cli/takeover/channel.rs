@@ -7,7 +7,7 @@
 //! ```
 //! Messages that are too long or fail MAC verification are rejected.
 
-use crate::config::Config;
+use falconer_runtime::config::Config;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io::{self, Error, Read, Write};

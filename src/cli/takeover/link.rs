@@ -3,9 +3,9 @@
 
 use super::old::Old;
 use super::standing::Standing;
-use crate::config::Config;
-use crate::members::Member;
-use crate::zookeeper::{Broken, Damage, Fault, Follower, Input, Mark, Packet, Phase, Vow, read_streamed};
+use falconer_core::zookeeper::{Broken, Damage, Fault, Follower, Input, Mark, Packet, Phase, Vow, read_streamed};
+use falconer_runtime::config::Config;
+use falconer_wire::members::Member;
 use std::convert::Infallible;
 use std::io::{self, Error, ErrorKind, Write};
 use std::net::{TcpStream, ToSocketAddrs};

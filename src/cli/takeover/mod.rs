@@ -13,13 +13,13 @@ mod shadow;
 mod standing;
 mod switch;
 
-use super::Exit;
-use super::output::print;
-use crate::config::{self, Config, EnsembleConfig, Sources};
-use crate::logging::tell_line;
-use crate::members::Member;
-use crate::zookeeper::{Mark, Right};
+use crate::Exit;
+use crate::output::print;
 use clap::{Args, Subcommand};
+use falconer_core::zookeeper::{Mark, Right};
+use falconer_runtime::config::{self, Config, EnsembleConfig, Sources};
+use falconer_runtime::logging::tell_line;
+use falconer_wire::members::Member;
 use new::{New, is_served, status_command};
 use serde::{Deserialize, Serialize};
 use standing::{obstacles, page};
@@ -64,7 +64,7 @@ enum Question {
     Seal { attempt: i64 },
     /// Start serving; a majority has committed.
     Open { attempt: i64 },
-    /// Leave the attempt and follow the old ensemble again, if still possible. Returns the resulting [`crate::zookeeper::Vow`]. `decided`
+    /// Leave the attempt and follow the old ensemble again, if still possible. Returns the resulting [`falconer_core::zookeeper::Vow`]. `decided`
     /// means that the attempt is known to have failed, so even a committed server may leave it.
     Release { attempt: i64, decided: bool },
 }

@@ -1,7 +1,7 @@
 //! The old ZooKeeper ensemble, as described by its zoo.cfg. Host names are resolved only when connecting.
 
-use crate::config::{Config, java_properties};
-use crate::members::{Member, Members};
+use falconer_runtime::config::{Config, java_properties};
+use falconer_wire::members::{Member, Members};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -140,7 +140,7 @@ fn servers(values: &BTreeMap<String, String>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config;
+    use falconer_runtime::config;
 
     fn read_text(text: &str, dynamic: &str) -> Result<Old, String> {
         let dir = tempfile::tempdir().unwrap();

@@ -2,8 +2,8 @@
 //!
 //! A server counts as gone only when its ports refuse connections.
 
-use crate::members::Member;
-use crate::runtime::send_signal;
+use falconer_runtime::send_signal;
+use falconer_wire::members::Member;
 use signal_hook::consts::SIGKILL;
 use std::io::{self, ErrorKind, IsTerminal, Read, Seek};
 use std::net::{TcpStream, ToSocketAddrs};

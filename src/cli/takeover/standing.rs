@@ -1,9 +1,9 @@
 //! Status of the shadow servers: formats the status table and lists the problems that prevent a switch. Does no I/O.
 
 use super::server_name;
-use crate::members::Member;
-use crate::wire::zxid::Zxid;
-use crate::zookeeper::{Barrier, Checked, Phase, Vow};
+use falconer_core::zookeeper::{Barrier, Checked, Phase, Vow};
+use falconer_wire::members::Member;
+use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::fmt::Write;
 

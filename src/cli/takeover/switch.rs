@@ -1,4 +1,4 @@
-//! `falconer takeover switch`: executes the steps of [`crate::zookeeper::Switch`].
+//! `falconer takeover switch`: executes the steps of [`falconer_core::zookeeper::Switch`].
 //!
 //! Each step's preconditions are checked first. Any failure before a majority of the new servers has committed to serving is rolled back.
 
@@ -7,10 +7,10 @@ use super::process::{PAUSE, Sight, look_at, look_at_all, run, watch_until_gone};
 use super::report::Report;
 use super::standing::{Found, Standing, obstacles};
 use super::{Failed, PATIENCE, Question, failed, no_way_back, server_name};
-use crate::cli::Exit;
-use crate::members::{Member, Members};
-use crate::zookeeper::{Mark, Right, Step, Switch as Steps};
+use crate::Exit;
 use clap::Args;
+use falconer_core::zookeeper::{Mark, Right, Step, Switch as Steps};
+use falconer_wire::members::{Member, Members};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::thread;
@@ -177,7 +177,7 @@ impl Attempt<'_> {
         Ok(Exit::Clean)
     }
 
-    /// Registers the attempt with every new server, which must precede all other steps: see [`crate::zookeeper::Vow`].
+    /// Registers the attempt with every new server, which must precede all other steps: see [`falconer_core::zookeeper::Vow`].
     fn begin(&self) -> Result<(), Failed> {
         let told = self.new.tell_all(&Question::Begin { attempt: self.id }, PATIENCE);
         let Some((server, why)) = told.into_iter().find_map(|(server, told)| Some((server, told.err()?))) else { return Ok(()) };

@@ -5,16 +5,16 @@
 //! reading times out, because the download keeps an old version of the tree in memory.
 
 use crate::admin::web::{Answer, Download};
-use crate::log::disk::Disk;
-use crate::log::feed::FeedError;
-use crate::log::snapshot;
-use crate::runtime::core::{PipelineMail, Server};
-use crate::runtime::files::FileDisk;
-use crate::runtime::sys;
-use crate::server::BackupSource;
-use crate::wire::batch::Position;
-use crate::wire::zxid::Zxid;
-use crate::zookeeper::write_snapshot;
+use crate::control::{PipelineMail, Server};
+use crate::os::files::FileDisk;
+use crate::os::sys;
+use falconer_core::log::disk::Disk;
+use falconer_core::log::feed::FeedError;
+use falconer_core::log::snapshot;
+use falconer_core::pipeline::BackupSource;
+use falconer_core::zookeeper::write_snapshot;
+use falconer_wire::batch::Position;
+use falconer_wire::zxid::Zxid;
 use http_body_util::Either;
 use hyper::Response;
 use hyper::body::{Body, Bytes, Frame};
@@ -205,7 +205,7 @@ fn past(source: &BackupSource, disk: &FileDisk, maker: &Maker) -> Result<(), Str
     let zxid = names.iter().filter_map(|name| snapshot::zxid_of(name)).filter(counts).min().ok_or("there is no snapshot on disk")?;
     let name = snapshot::file_name(zxid);
     let read = || {
-        let file = disk.open(&name)?.ok_or(crate::log::disk::Errno::EIO)?;
+        let file = disk.open(&name)?.ok_or(falconer_core::log::disk::Errno::EIO)?;
         let (mut offset, bytes) = (0, disk.len(&file)?);
         while offset < bytes {
             let mut piece = vec![0; PIECE_BYTES.min((bytes - offset) as usize)];
@@ -215,7 +215,7 @@ fn past(source: &BackupSource, disk: &FileDisk, maker: &Maker) -> Result<(), Str
                 break;
             }
         }
-        Ok::<_, crate::log::disk::Errno>(())
+        Ok::<_, falconer_core::log::disk::Errno>(())
     };
     read().map_err(|errno| format!("cannot read {name}: {errno}"))
 }

@@ -1,12 +1,12 @@
 //! An in-process client connection with the address and identities of an HTTP caller. Its requests are ordered, checked, logged and
 //! audited like any client's. The caller must already have been authorized by `rights`.
 
-use crate::client::{Event, Session, Ticket};
-use crate::runtime::core::{Mail, Server};
-use crate::wire::code::Code;
-use crate::wire::record::Id;
-use crate::wire::request::Request;
-use crate::wire::zxid::Zxid;
+use crate::control::{Mail, Server};
+use falconer_client::{Event, Session, Ticket};
+use falconer_wire::code::Code;
+use falconer_wire::record::Id;
+use falconer_wire::request::Request;
+use falconer_wire::zxid::Zxid;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream as Pair;

@@ -1,23 +1,23 @@
 //! Restores a running ensemble from an uploaded snapshot, in ZooKeeper's format or as Falconer's snapshot records.
 //!
-//! The upload is staged in the tree as it arrives ([`crate::tree::replacement`]), so it needs its own size in memory there. A ZooKeeper
+//! The upload is staged in the tree as it arrives ([`falconer_core::tree::replacement`]), so it needs its own size in memory there. A ZooKeeper
 //! snapshot is parsed completely first. Only after the whole upload has arrived does one request replace the tree.
 
 use super::link::{Link, Reply};
 use super::tree::user;
 use crate::admin::commands;
 use crate::admin::web::Answer;
-use crate::runtime::core::Server;
-use crate::tree::PERMS_ALL;
-use crate::tree::replacement::PARTS;
-use crate::wire::acl_text::Encoded;
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::extension::Extension;
-use crate::wire::record::Id;
-use crate::wire::request::{Create, OPEN_ACL, Request};
-use crate::wire::zxid::Zxid;
-use crate::zookeeper;
+use crate::control::Server;
+use falconer_core::tree::PERMS_ALL;
+use falconer_core::tree::replacement::PARTS;
+use falconer_core::zookeeper;
+use falconer_wire::acl_text::Encoded;
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::extension::Extension;
+use falconer_wire::record::Id;
+use falconer_wire::request::{Create, OPEN_ACL, Request};
+use falconer_wire::zxid::Zxid;
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Incoming};
 use std::borrow::Cow;

@@ -5,14 +5,15 @@
 //! `world:anyone` never counts. After a failed login, further logins from the same address wait one second.
 
 use crate::config::Config;
-use crate::pipeline::auth::{AuthConfig, authenticate, is_owner, same_secret};
-use crate::pipeline::guesses::Guesses;
-use crate::pipeline::identities::Identities;
-use crate::pipeline::schemes::OPERATOR;
-use crate::runtime::core_thread::auth_config;
-use crate::wire::record::{Acl, Id};
+use crate::core_thread::auth_config;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use falconer_auth::digest::same_secret;
+use falconer_core::acl::identities::Identities;
+use falconer_core::acl::schemes::OPERATOR;
+use falconer_core::acl::{AuthConfig, authenticate, is_owner};
+use falconer_core::shard::guesses::Guesses;
+use falconer_wire::record::{Acl, Id};
 use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
 use std::fmt::Write as _;
@@ -141,8 +142,8 @@ fn write_token(path: &Path) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pipeline::auth::digest_id;
-    use crate::pipeline::digest::DEFAULT;
+    use falconer_auth::digest::DEFAULT;
+    use falconer_core::acl::digest_id;
 
     fn entry(perms: i32, scheme: &str, id: String) -> Acl {
         Acl { perms, scheme: scheme.into(), id }

@@ -1,9 +1,9 @@
 //! The election port for ZooKeeper learners, with one thread per connection. It reports the current leader and never votes.
 
-use super::super::core::Server;
 use super::Doors;
-use crate::zookeeper::election::{Greeting, notification, read_notification};
-use crate::zookeeper::{Damage, Input};
+use crate::control::Server;
+use falconer_core::zookeeper::election::{Greeting, notification, read_notification};
+use falconer_core::zookeeper::{Damage, Input};
 use std::io::{self, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;

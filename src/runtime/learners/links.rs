@@ -2,12 +2,12 @@
 //!
 //! A learner whose send queue exceeds `QUEUE_BYTES_MAX` is disconnected; it reconnects and gets a new snapshot.
 
-use super::super::core::Server;
 use super::Doors;
-use crate::pipeline::message::ConnId;
-use crate::tree::View;
-use crate::zookeeper::packet::Said;
-use crate::zookeeper::{Fault, Input, write_streamed};
+use crate::control::Server;
+use falconer_core::conn_id::ConnId;
+use falconer_core::tree::View;
+use falconer_core::zookeeper::packet::Said;
+use falconer_core::zookeeper::{Fault, Input, write_streamed};
 use std::io::{self, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -6,17 +6,17 @@
 mod election;
 mod links;
 
-use super::core::{CoreReport, Mail, PipelineMail};
-use super::core_thread::{AbortOnPanic, Progress, tick_ms};
-use super::links::{About, Complaints, Kind};
-use super::listener::{ListenError, Listener};
-use super::shard::ShardEnds;
-use super::start::{Milestone, StartError};
 use crate::config::{self, Config};
-use crate::pipeline::learners::{Effect, Learners, LearnersConfig};
-use crate::pipeline::message::ConnId;
-use crate::server::{Now, Order};
-use crate::tree::View;
+use crate::control::{CoreReport, Mail, PipelineMail};
+use crate::core_thread::{AbortOnPanic, Progress, tick_ms};
+use crate::links::{About, Complaints, Kind};
+use crate::os::listener::{ListenError, Listener};
+use crate::shard::ShardEnds;
+use crate::start::{Milestone, StartError};
+use falconer_core::conn_id::ConnId;
+use falconer_core::pipeline::{Now, Order};
+use falconer_core::tree::View;
+use falconer_core::zk_learners::{Effect, Learners, LearnersConfig};
 use links::{Line, Mailbox, News, Piece};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpStream};

@@ -8,7 +8,7 @@
 //! certificate. Once it has data it closes these links, except for the one to its leader and those that its membership confirms.
 
 use super::PeerAddress;
-use crate::members::Members;
+use falconer_wire::members::Members;
 
 /// The replication state that admission depends on, passed in once per event loop iteration.
 pub(crate) struct ReplicationView<'a> {

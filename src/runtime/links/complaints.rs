@@ -3,8 +3,8 @@
 //! the peers that this server dials.
 
 use super::shake::Failure;
-use crate::peer::Refusal;
-use crate::tls::BadCertificate;
+use falconer_auth::tls::BadCertificate;
+use falconer_core::peer::Refusal;
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::mem::{Discriminant, discriminant};

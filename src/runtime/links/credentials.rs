@@ -2,8 +2,8 @@
 
 use super::PeerAddress;
 use crate::config::{Config, LinkFiles};
-use crate::peer::{Secret, Within};
-use crate::tls::{Channel, LinkTls};
+use falconer_auth::tls::{Channel, LinkTls};
+use falconer_core::peer::{Secret, Within};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 

@@ -3,8 +3,8 @@
 
 use super::shake::{Failure, Timed, nonce, shake};
 use super::{About, HANDSHAKE_TIMEOUT, Kind, PeerAddress, Shared};
-use crate::peer::{Established, Handshake, Refusal, Told};
-use crate::tls::{Channel, LinkTls};
+use falconer_auth::tls::{Channel, LinkTls};
+use falconer_core::peer::{Established, Handshake, Refusal, Told};
 use socket2::SockRef;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;

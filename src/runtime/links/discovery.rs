@@ -13,9 +13,9 @@
 use super::dial::connect;
 use super::shake::{Failure, Timed, io};
 use super::{Credentials, HANDSHAKE_TIMEOUT, PeerAddress, Shared};
-use crate::members::Members;
-use crate::peer::Refusal;
-use crate::tls::{BadCertificate, Channel};
+use falconer_auth::tls::{BadCertificate, Channel};
+use falconer_core::peer::Refusal;
+use falconer_wire::members::Members;
 use std::io::{Read, Write};
 use std::thread;
 use std::time::Duration;

@@ -6,10 +6,10 @@
 use super::dial::Word;
 use super::shake::{Failure, Timed, nonce, shake};
 use super::{About, HANDSHAKE_TIMEOUT, Kind, Shared, discovery};
-use crate::limits::{PEER_HANDSHAKES_MAX, PEER_HANDSHAKES_PER_ADDRESS_MAX};
-use crate::peer::{Established, Handshake, Refusal};
-use crate::runtime::listener::Listener;
-use crate::tls::{BadCertificate, Channel, LinkTls};
+use crate::os::listener::Listener;
+use falconer_auth::tls::{BadCertificate, Channel, LinkTls};
+use falconer_core::peer::{Established, Handshake, Refusal};
+use falconer_wire::limits::{PEER_HANDSHAKES_MAX, PEER_HANDSHAKES_PER_ADDRESS_MAX};
 use socket2::SockRef;
 use std::collections::HashMap;
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};

@@ -2,8 +2,8 @@
 //! TLS, the session buffers any extra bytes.
 
 use super::{Credentials, PeerAddress};
-use crate::peer::{Established, Handshake, Refusal};
-use crate::tls::{Channel, is_not_tls};
+use falconer_auth::tls::{Channel, is_not_tls};
+use falconer_core::peer::{Established, Handshake, Refusal};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};

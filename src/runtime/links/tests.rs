@@ -1,8 +1,8 @@
 //! Peer links over loopback sockets: connecting, reconnecting, and rejecting unauthorized or slow connections.
 
 use super::*;
-use crate::peer::Secret;
-use crate::tls::{Failed, LinkTls, read_store};
+use falconer_auth::tls::{Failed, LinkTls, read_store};
+use falconer_core::peer::Secret;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 

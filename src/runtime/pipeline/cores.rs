@@ -3,14 +3,14 @@
 //! Cores that have something to send to a client are woken at once; the others catch up later.
 
 use super::Pipeline;
-use crate::limits::{COMMIT_RING_SLOTS, SHARDS_MAX};
-use crate::pipeline::committed::Committed;
-use crate::pipeline::message::Down;
-use crate::runtime::core::Core;
-use crate::runtime::mesh::SlotProducer;
-use crate::runtime::ring::Ring;
-use crate::server::{Now, Tiding};
-use crate::wire::batch::Batch;
+use crate::control::Core;
+use crate::mesh::SlotProducer;
+use crate::ring::Ring;
+use falconer_core::handoff::committed::Committed;
+use falconer_core::handoff::message::Down;
+use falconer_core::pipeline::{Now, Tiding};
+use falconer_wire::batch::Batch;
+use falconer_wire::limits::{COMMIT_RING_SLOTS, SHARDS_MAX};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 

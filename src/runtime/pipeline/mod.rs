@@ -1,4 +1,4 @@
-//! I/O driver of `server::Pipeline`. Runs on exactly one core.
+//! I/O driver of `pipeline::Pipeline`. Runs on exactly one core.
 //!
 //! Its inputs are requests from all shards, peer messages and completed log writes. Its outputs are log writes, peer messages, committed
 //! batches and responses.
@@ -6,26 +6,26 @@
 mod cores;
 mod standing;
 
-use super::background::Background;
-use super::commit_ring::CommitProducer;
-use super::core::{CoreReport, Mail, PipelineMail, Server};
-use super::files::FileDisk;
-use super::links::{Identity, Link, PeerAddress, Standing};
-use super::mesh::{ByteConsumer, SlotProducer};
-use super::peers::Peers;
-use super::ring::{Event, Ring, Target};
-use super::start::Milestone;
-use crate::admin::Log;
-use crate::log::disk::Errno;
-use crate::log::{Failure, Frame, OpId};
+use crate::background::Background;
+use crate::commit_ring::CommitProducer;
+use crate::control::{CoreReport, Mail, PipelineMail, Server};
+use crate::links::{Identity, Link, PeerAddress, Standing};
 use crate::logging;
-use crate::members::Members;
-use crate::pipeline::committed::Committed;
-use crate::pipeline::message::Down;
-use crate::server::{self, Arrivals, Effect, Now, PeerNews};
-use crate::wire::batch::Batch;
-use crate::wire::zxid::Zxid;
+use crate::mesh::{ByteConsumer, SlotProducer};
+use crate::os::files::FileDisk;
+use crate::peers::Peers;
+use crate::ring::{Event, Ring, Target};
+use crate::start::Milestone;
 use cores::{BEHIND_MS, Lane};
+use falconer_core::handoff::committed::Committed;
+use falconer_core::handoff::message::Down;
+use falconer_core::log::disk::Errno;
+use falconer_core::log::{Failure, Frame, OpId};
+use falconer_core::pipeline::{self, Arrivals, Effect, Now, PeerNews};
+use falconer_core::timing::Log;
+use falconer_wire::batch::Batch;
+use falconer_wire::members::Members;
+use falconer_wire::zxid::Zxid;
 use standing::Record;
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -59,7 +59,7 @@ pub struct Ends {
 /// Feeds the pipeline state machine and carries out its effects.
 pub struct Pipeline {
     server: Arc<Server>,
-    brain: server::Pipeline,
+    brain: pipeline::Pipeline,
     commits: CommitProducer<Committed>,
     ups: Vec<ByteConsumer>,
     lanes: Vec<Lane>,
@@ -115,7 +115,7 @@ impl Arrivals for Waiting<'_> {
 
 impl Pipeline {
     /// `identity` is (boot, server id), as in the sequencer's configuration. `alone` is true for a standalone server.
-    pub fn new(ends: Ends, brain: server::Pipeline, identity: (u32, u16), alone: bool) -> Pipeline {
+    pub fn new(ends: Ends, brain: pipeline::Pipeline, identity: (u32, u16), alone: bool) -> Pipeline {
         let Ends { server, commits, ups, downs, disk, background, introduction, milestones, membership_file } = ends;
         Pipeline {
             server,
@@ -196,7 +196,7 @@ impl Pipeline {
         }
         if self.segments[index].is_none() {
             let opened = self.disk.segment(slot);
-            let failure = |errno| Failure { file: crate::log::segment::file_name(slot), offset, errno };
+            let failure = |errno| Failure { file: falconer_core::log::segment::file_name(slot), offset, errno };
             self.segments[index] = Some(opened.unwrap_or_else(|errno| die(&failure(errno))));
         }
         let file = self.segments[index].as_ref().expect("opened above").as_raw_fd();
@@ -242,10 +242,10 @@ impl Pipeline {
         let (promise, has_history) = (journal.superblock().promise(), journal.durable().zxid > Zxid::ZERO);
         self.introduction.set(Standing { cluster: promise.cluster, has_history, version: promise.version });
         let node = self.brain.node();
-        peers.enforce_admission(&super::links::ReplicationView {
+        peers.enforce_admission(&crate::links::ReplicationView {
             membership: node.logged_members().or(self.members.as_ref()),
             requested: node.requested_members(),
-            leader: if let crate::zab::Standing::Following { leader, .. } = node.standing() { Some(leader) } else { None },
+            leader: if let falconer_core::zab::Standing::Following { leader, .. } = node.standing() { Some(leader) } else { None },
             has_history,
             serving: node.serves(),
         });

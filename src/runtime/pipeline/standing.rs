@@ -2,12 +2,12 @@
 
 use super::Pipeline;
 use crate::admin::{Learner, Mode, Replication};
-use crate::pipeline::node::NodeFigures;
-use crate::runtime::start::Milestone;
-use crate::server::Now;
-use crate::timing::Times;
-use crate::zab::{LearnerFigures, Standing};
-use crate::zookeeper::election::Leader;
+use crate::start::Milestone;
+use falconer_core::pipeline::Now;
+use falconer_core::sequencer::NodeFigures;
+use falconer_core::timing::Times;
+use falconer_core::zab::{LearnerFigures, Standing};
+use falconer_core::zookeeper::election::Leader;
 use std::sync::atomic::Ordering;
 
 /// Time without a leader before the reason is logged, and the interval at which it is repeated.

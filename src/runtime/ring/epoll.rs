@@ -7,10 +7,10 @@
 mod writer;
 
 use super::{EVENTS_MAX, Event, Filled, Piece, Target, Token, Written};
-use crate::log::Frame;
-use crate::peer::Room;
-use crate::runtime::sys::Bell;
-use crate::wire::aligned::AlignedBuf;
+use crate::os::sys::Bell;
+use falconer_core::log::Frame;
+use falconer_core::peer::Room;
+use falconer_wire::aligned::AlignedBuf;
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;

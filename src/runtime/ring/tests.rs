@@ -1,7 +1,7 @@
 //! Tests of the ring against the kernel: an echo server on loopback, buffer exhaustion, cancellation, wake-ups and log writes.
 
 use super::*;
-use crate::wire::aligned::AlignedBuf;
+use falconer_wire::aligned::AlignedBuf;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
@@ -17,11 +17,11 @@ fn ring(host: Host, buffers: u16, bytes: u32) -> Ring {
 /// Runs each test on both backends.
 macro_rules! on_each_host {
     ($($test:ident)*) => {
-        mod uring { $(#[test] fn $test() { super::$test(crate::runtime::ring::Host::Uring) })* }
-        mod epoll { $(#[test] fn $test() { super::$test(crate::runtime::ring::Host::Epoll) })* }
+        mod uring { $(#[test] fn $test() { super::$test(crate::ring::Host::Uring) })* }
+        mod epoll { $(#[test] fn $test() { super::$test(crate::ring::Host::Epoll) })* }
     };
 }
-pub(in crate::runtime) use on_each_host;
+pub(crate) use on_each_host;
 
 on_each_host! {
     echoes_many_connections_with_few_buffers

@@ -7,8 +7,8 @@ mod provided;
 mod vectored;
 
 use super::{EVENTS_MAX, Event, Filled, Target, Token, WRITES_MAX, Written};
-use crate::log::Frame;
-use crate::runtime::sys::Bell;
+use crate::os::sys::Bell;
+use falconer_core::log::Frame;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 use provided::Provided;

@@ -4,10 +4,10 @@
 
 use super::sessions::Clock;
 use super::{Checker, End, Fate, Link, Wanted, violated};
-use crate::wire::code::Code;
-use crate::wire::record::ConnectResponse;
-use crate::wire::response::ReplyHeader;
-use crate::wire::zxid::Zxid;
+use falconer_wire::code::Code;
+use falconer_wire::record::ConnectResponse;
+use falconer_wire::response::ReplyHeader;
+use falconer_wire::zxid::Zxid;
 
 /// One that no transaction has told of.
 pub(super) struct Local {

@@ -24,15 +24,15 @@ mod whole;
 
 pub use replies::{Heard, Welcome};
 
-use super::ask::Ask;
-use super::linear::{Registers, Token};
-use super::model::{Asker, Ids, Model};
-use super::random::Dice;
-use super::recipes::{Recipe, Recipes};
-use crate::wire::code::Code;
-use crate::wire::record::Id;
-use crate::wire::txn::{ArchivedOrigin, Origin};
-use crate::wire::zxid::Zxid;
+use crate::ask::Ask;
+use crate::linear::{Registers, Token};
+use crate::model::{Asker, Ids, Model};
+use crate::recipes::{Recipe, Recipes};
+use falconer_core::testing::random::Dice;
+use falconer_wire::code::Code;
+use falconer_wire::record::Id;
+use falconer_wire::txn::{ArchivedOrigin, Origin};
+use falconer_wire::zxid::Zxid;
 use local::Local;
 use sequences::Sequences;
 use sessions::Clock;
@@ -357,7 +357,7 @@ impl Checker {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         conn.grew(bytes);
         if let Ask::Auth { credentials } = &*ask {
-            conn.ids = super::model::access::authenticated(&conn.ids, credentials).into();
+            conn.ids = crate::model::access::authenticated(&conn.ids, credentials).into();
             return conn.auths.push_back(conn.ids.clone());
         }
         if let Some(local) = self.locals.get_mut(&conn.session) {

@@ -2,13 +2,13 @@
 //! result. Refuses to skip any: an unknown origin, a second answer or a different result ends the run.
 
 use super::{Checker, ConnKey, End, Fate, Hello, Link, Wanted, violated};
-use crate::sim::ask::Ask;
-use crate::sim::model::{Change, Outcome, parent};
-use crate::wire::batch::Batch;
-use crate::wire::code::Code;
-use crate::wire::record::Acl;
-use crate::wire::txn::{ArchivedAclRef, ArchivedChange, ArchivedOp, ArchivedTxn, Origin};
-use crate::wire::zxid::Zxid;
+use crate::ask::Ask;
+use crate::model::{Change, Outcome, parent};
+use falconer_wire::batch::Batch;
+use falconer_wire::code::Code;
+use falconer_wire::record::Acl;
+use falconer_wire::txn::{ArchivedAclRef, ArchivedChange, ArchivedOp, ArchivedTxn, Origin};
+use falconer_wire::zxid::Zxid;
 use rkyv::option::ArchivedOption;
 use rkyv::vec::ArchivedVec;
 
@@ -149,7 +149,7 @@ impl Checker {
     }
 
     /// What a connection asked as its `sequence`-th, which must be its next and must be new.
-    fn take_submit(&mut self, link: Link, sequence: u32, zxid: Zxid) -> (Wanted, crate::sim::model::Ids) {
+    fn take_submit(&mut self, link: Link, sequence: u32, zxid: Zxid) -> (Wanted, crate::model::Ids) {
         let refusals = self.settings.refusals;
         let conn = self.conns.get_mut(&link).expect("keys name connections");
         let at = sequence.checked_sub(conn.first_sequence).map(|at| at as usize);
@@ -233,7 +233,7 @@ impl Checker {
     }
 
     /// Executes a write and compares.
-    fn write(&mut self, txn: &ArchivedTxn<'_>, session: i64, ask: &Ask, ids: &crate::sim::model::Ids) -> Outcome {
+    fn write(&mut self, txn: &ArchivedTxn<'_>, session: i64, ask: &Ask, ids: &crate::model::Ids) -> Outcome {
         let zxid = txn.zxid.to_native();
         let open = self.model.is_open(session) || self.is_local(session);
         let outcome = match open {

@@ -2,14 +2,14 @@
 
 use super::watching::Mode;
 use super::{Checker, Conn, End, Fate, Link, Waiting, violated};
-use crate::sim::ask::Ask;
-use crate::sim::linear::Reply;
-use crate::wire::code::Code;
-use crate::wire::jute::{Reader, write_i32, write_string};
-use crate::wire::record::{ConnectResponse, STATE_SYNC_CONNECTED, xid as xids};
-use crate::wire::request::opcode;
-use crate::wire::response::ReplyHeader;
-use crate::wire::zxid::Zxid;
+use crate::ask::Ask;
+use crate::linear::Reply;
+use falconer_wire::code::Code;
+use falconer_wire::jute::{Reader, write_i32, write_string};
+use falconer_wire::record::{ConnectResponse, STATE_SYNC_CONNECTED, xid as xids};
+use falconer_wire::request::opcode;
+use falconer_wire::response::ReplyHeader;
+use falconer_wire::zxid::Zxid;
 use std::rc::Rc;
 
 /// How a handshake ended.
@@ -267,7 +267,7 @@ impl Checker {
 }
 
 /// A read may leave a watch behind, as of the zxid at which it was answered.
-fn watch(conn: &mut Conn, model: &crate::sim::model::Model, ask: &Ask, err: Code) {
+fn watch(conn: &mut Conn, model: &crate::model::Model, ask: &Ask, err: Code) {
     match ask {
         Ask::GetData { path, watch: true } if err == Code::OK => conn.watching.register(model, path, Mode::Data),
         Ask::Exists { path, watch: true } if err == Code::OK || err == Code::NO_NODE => conn.watching.register(model, path, Mode::Data),

@@ -2,7 +2,7 @@
 //! restarts and changes of the leader. Refuses to look at the model's counters.
 
 use super::violated;
-use crate::wire::zxid::Zxid;
+use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 
 /// The last number given under each parent, which is a path and the zxid that created it.

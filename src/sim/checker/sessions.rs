@@ -3,7 +3,7 @@
 
 use super::sequences::Sequences;
 use super::{Checker, End, Link, violated};
-use crate::wire::zxid::Zxid;
+use falconer_wire::zxid::Zxid;
 
 /// What is known of an open session.
 pub(super) struct Clock {

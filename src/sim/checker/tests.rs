@@ -1,18 +1,18 @@
 //! Every check fails when it must: wrong histories and wrong frames, each beside the right one.
 
 use super::*;
-use crate::limits::BATCH_BYTES_POOLED;
-use crate::tree::State;
-use crate::wire::aligned::AlignedBuf;
-use crate::wire::batch::{Batch, BatchBuilder};
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::jute::write_string;
-use crate::wire::record::{Acl, ConnectResponse, Stat, event};
-use crate::wire::request::opcode;
-use crate::wire::response;
-use crate::wire::txn::{AclRef, Change, Op, Txn};
-use crate::wire::zxid::Zxid;
+use falconer_core::tree::State;
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{Batch, BatchBuilder};
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::jute::write_string;
+use falconer_wire::limits::BATCH_BYTES_POOLED;
+use falconer_wire::record::{Acl, ConnectResponse, Stat, event};
+use falconer_wire::request::opcode;
+use falconer_wire::response;
+use falconer_wire::txn::{AclRef, Change, Op, Txn};
+use falconer_wire::zxid::Zxid;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const PASSWORD: [u8; 16] = *b"0123456789abcdef";
@@ -52,7 +52,15 @@ fn created(path: &str, owner: i64, parent_creates: u32) -> Op<'_> {
 }
 
 fn made(path: &str, owner: i64, parent_creates: u32) -> Change<'_> {
-    Change::Create { path, path_hash: crate::tree::path::hash(path), data: None, acl: None, owner, parent_creates, with_stat: false }
+    Change::Create {
+        path,
+        path_hash: falconer_core::tree::path::hash(path),
+        data: None,
+        acl: None,
+        owner,
+        parent_creates,
+        with_stat: false,
+    }
 }
 
 fn was_set(path: &str, version: i32) -> Op<'_> {
@@ -481,7 +489,7 @@ fn watches_survive_a_reconnect() {
         let link = case.connect(1);
         let zxid = case.commit(link, 1, Op::AttachSession { timeout_ms: 4000 });
         case.welcome(link, 1);
-        let lists = crate::sim::ask::WatchLists { relative_zxid: seen, data: vec!["/a".into()], ..Default::default() };
+        let lists = crate::ask::WatchLists { relative_zxid: seen, data: vec!["/a".into()], ..Default::default() };
         let xid = case.send(link, Ask::SetWatches(lists));
         (case, link, xid, zxid)
     };

@@ -3,11 +3,11 @@
 //! kind is a violation.
 
 use super::violated;
-use crate::sim::ask::WatchLists;
-use crate::sim::model::access::{READ, permits};
-use crate::sim::model::{Ids, Model, Notice, NoticeKind, parent};
-use crate::wire::record::event;
-use crate::wire::zxid::Zxid;
+use crate::ask::WatchLists;
+use crate::model::access::{READ, permits};
+use crate::model::{Ids, Model, Notice, NoticeKind, parent};
+use falconer_wire::record::event;
+use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
@@ -123,7 +123,7 @@ impl Watching {
         std::iter::successors(parent(path), |above| parent(above)).any(|above| self.paths.get(above).is_some_and(|m| m & RECURSIVE != 0))
     }
 
-    fn owe(&mut self, zxid: Zxid, kind: i32, path: &str, acl: &[crate::wire::record::Acl]) {
+    fn owe(&mut self, zxid: Zxid, kind: i32, path: &str, acl: &[falconer_wire::record::Acl]) {
         let must = permits(acl, self.ids_before.as_ref().unwrap_or(&self.ids), READ);
         if must || permits(acl, &self.ids, READ) {
             self.due.push_back(Due { zxid, kind, path: path.into(), must });

@@ -2,8 +2,8 @@
 //! Refuses to compare different zxids.
 
 use super::{Checker, violated};
-use crate::tree::View;
-use crate::wire::record::Acl;
+use falconer_core::tree::View;
+use falconer_wire::record::Acl;
 
 impl Checker {
     /// B5: a server that has applied everything observed holds what the model holds, down to every list and owner.

@@ -1,10 +1,10 @@
 //! Access control as the contract has it: the schemes world, auth, digest, ip and super, in a few plain lines.
 //! Refuses to share code with the server.
 
-use crate::wire::code::Code;
-use crate::wire::record::{Acl, Id};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use falconer_wire::code::Code;
+use falconer_wire::record::{Acl, Id};
 use sha1::{Digest, Sha1};
 
 pub const READ: i32 = 1;

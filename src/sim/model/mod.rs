@@ -11,8 +11,8 @@ mod write;
 
 pub use write::{Change, Outcome};
 
-use crate::wire::record::{Acl, Id, Stat};
-use crate::wire::zxid::Zxid;
+use falconer_wire::record::{Acl, Id, Stat};
+use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
@@ -427,11 +427,11 @@ fn set_at(set: &BTreeSet<Rc<str>>, log: &VecDeque<(Zxid, Rc<str>, bool)>, zxid: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::ask::Ask;
-    use crate::wire::code::Code;
-    use crate::wire::create_mode::CreateMode;
-    use crate::wire::jute::Reader;
-    use crate::wire::request::opcode;
+    use crate::ask::Ask;
+    use falconer_wire::code::Code;
+    use falconer_wire::create_mode::CreateMode;
+    use falconer_wire::jute::Reader;
+    use falconer_wire::request::opcode;
 
     const ME: Asker<'_> = Asker { session: 7, ids: &[] };
 

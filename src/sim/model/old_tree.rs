@@ -2,12 +2,13 @@
 //! then. Refuses to be interesting: one session that ends at once, one node from the future.
 
 use super::{AclList, Model, Version, name, parent};
-use crate::tree::AclId;
-use crate::tree::snapshot::{NodeRecord, encode_acl, encode_end, encode_head, encode_session};
-use crate::tree::{Session, replacement::PARTS};
-use crate::wire::record::{Acl, Stat};
-use crate::wire::txn::Origin;
-use crate::wire::zxid::Zxid;
+use falconer_core::tree::AclId;
+use falconer_core::tree::Session;
+use falconer_core::tree::replacement::PARTS;
+use falconer_core::tree::snapshot::{NodeRecord, encode_acl, encode_end, encode_head, encode_session};
+use falconer_wire::record::{Acl, Stat};
+use falconer_wire::txn::Origin;
+use falconer_wire::zxid::Zxid;
 use std::rc::Rc;
 
 const ZXID: Zxid = Zxid(9);

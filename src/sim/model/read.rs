@@ -3,10 +3,10 @@
 
 use super::access::{self, permits};
 use super::{Asker, Model, Version, set_at};
-use crate::sim::ask::{Ask, write_multi_header};
-use crate::wire::code::Code;
-use crate::wire::jute::{write_buffer, write_i32, write_string};
-use crate::wire::zxid::Zxid;
+use crate::ask::{Ask, write_multi_header};
+use falconer_wire::code::Code;
+use falconer_wire::jute::{write_buffer, write_i32, write_string};
+use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::rc::Rc;

@@ -3,13 +3,13 @@
 
 use super::access::{self, permits};
 use super::{AclList, Asker, CONTAINER, List, Model, NoticeKind, TTL_MARK, TTL_MS_MAX, Version, old_tree, parent};
-use crate::sim::ask::{Ask, Wish, write_multi_header};
-use crate::wire::code::Code;
-use crate::wire::create_mode::CreateMode;
-use crate::wire::extension::opcode as extension;
-use crate::wire::jute::{write_buffer, write_i32, write_string};
-use crate::wire::record::Stat;
-use crate::wire::request::opcode;
+use crate::ask::{Ask, Wish, write_multi_header};
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::extension::opcode as extension;
+use falconer_wire::jute::{write_buffer, write_i32, write_string};
+use falconer_wire::record::Stat;
+use falconer_wire::request::opcode;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -297,7 +297,7 @@ impl Model {
         }
     }
 
-    fn shared(&self, acl: Vec<crate::wire::record::Acl>) -> AclList {
+    fn shared(&self, acl: Vec<falconer_wire::record::Acl>) -> AclList {
         if acl[..] == self.open[..] { self.open.clone() } else { acl.into() }
     }
 

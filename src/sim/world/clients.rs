@@ -2,7 +2,7 @@
 //! Refuses to judge: the checker does.
 
 use super::*;
-use crate::sim::checker::ConnKey;
+use crate::checker::ConnKey;
 
 /// A client and its connection.
 pub(super) struct Slot {

@@ -2,12 +2,12 @@
 //! Refuses to decide anything but how long it takes.
 
 use super::*;
-use crate::limits::SNAPSHOT_CHUNK_BYTES;
-use crate::log::disk::Errno;
-use crate::server::work::Unreliable;
-use crate::sim::disk::Fault as DiskFault;
-use crate::sim::process::{Notice, Write};
-use crate::wire::zxid::Zxid;
+use crate::process::{Notice, Write};
+use falconer_core::log::disk::Errno;
+use falconer_core::pipeline::work::Unreliable;
+use falconer_core::testing::disk::Fault as DiskFault;
+use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
+use falconer_wire::zxid::Zxid;
 
 /// Pieces in which a snapshot is sent: many, or all at once as a small one is on a real server.
 const SNAPSHOT_PIECES: [usize; 2] = [700, SNAPSHOT_CHUNK_BYTES];
@@ -48,7 +48,7 @@ impl World {
                 Out::Client { shard, conn, bytes, close } => self.shard_sends(server, incarnation, shard, conn, &bytes, close),
                 Out::SetAside => return self.set_aside(server),
                 Out::StartAgain => {
-                    crate::mark!("a damaged log is whole again");
+                    falconer_wire::mark!("a damaged log is whole again");
                     return self.crash(server, false, 1000);
                 }
                 Out::Died => return self.crash(server, false, 100_000),

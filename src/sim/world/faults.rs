@@ -1,13 +1,13 @@
 //! Faults as they strike, restarts after them, and the end of all faults. Refuses to choose: the plan does.
 
 use super::*;
-use crate::log::recovery::Recovered;
-use crate::server::{ANSWERS_MS, LoadError};
-use crate::sim::damage;
-use crate::sim::disk::Fault as DiskFault;
-use crate::sim::lies;
-use crate::sim::process::Thread;
-use crate::wire::version;
+use crate::damage;
+use crate::lies;
+use crate::process::Thread;
+use falconer_core::log::recovery::Recovered;
+use falconer_core::pipeline::{ANSWERS_MS, LoadError};
+use falconer_core::testing::disk::Fault as DiskFault;
+use falconer_wire::version;
 use std::rc::Rc;
 
 impl World {
@@ -228,7 +228,7 @@ impl World {
         let (mends, machine) = (self.is_mending(server), self.machine(server));
         let has_lost = mends || std::mem::take(&mut machine.put_back);
         assert!(has_lost, "A8: server {server} is told that it has lost what it has not");
-        crate::mark!("a disk has lost what it had acknowledged");
+        falconer_wire::mark!("a disk has lost what it had acknowledged");
         self.crash(server, false, 1000);
         self.put_in_empty_disk(server, true);
     }
@@ -373,7 +373,7 @@ impl World {
     /// What a running server reads back is not what it wrote. It ends; its next start decides what that means.
     pub(super) fn reads_badly(&self, process: &mut Process, server: u16, what: &dyn std::fmt::Display) {
         assert!(self.machines[&server].damaged, "the disk of server {server} works: {what}");
-        crate::mark!("a server reads damage and ends");
+        falconer_wire::mark!("a server reads damage and ends");
         process.outs.push(Out::Died);
     }
 
@@ -480,11 +480,11 @@ impl World {
         let (mut process, found) = match started {
             Ok(started) => started,
             Err(_) if read_failed => {
-                crate::mark!("a read fails at a start");
+                falconer_wire::mark!("a read fails at a start");
                 return self.after(50_000, Event::Restart { server });
             }
             Err(_) if machine.damaged => {
-                crate::mark!("a server sets damaged files aside");
+                falconer_wire::mark!("a server sets damaged files aside");
                 self.put_in_empty_disk(server, true);
                 return self.after(1000, Event::Restart { server });
             }

@@ -4,8 +4,8 @@
 //! writes and joins the thread.
 
 use super::{Target, Written, borrow, retried};
-use crate::log::Frame;
-use crate::runtime::sys::{self, Bell};
+use crate::os::sys::{self, Bell};
+use falconer_core::log::Frame;
 use rustix::io::ReadWriteFlags;
 use std::io::{self, IoSlice};
 use std::sync::{Arc, mpsc};

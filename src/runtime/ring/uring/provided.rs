@@ -4,8 +4,8 @@
 //! The kernel cycles through all buffers it has, so it starts with a few and gets more whenever it runs out; the rest stay untouched and
 //! use no physical memory.
 
-use crate::runtime::ring::Filled;
-use crate::wire::aligned::AlignedBuf;
+use crate::ring::Filled;
+use falconer_wire::aligned::AlignedBuf;
 use io_uring::IoUring;
 use io_uring::types::BufRingEntry;
 use std::io;

@@ -4,8 +4,8 @@
 //! receive in flight per socket.
 
 use super::{LINK_RECEIVE, LINK_SEND, Uring};
-use crate::peer::Room;
-use crate::runtime::ring::{Event, Piece, Token};
+use crate::ring::{Event, Piece, Token};
+use falconer_core::peer::Room;
 use io_uring::opcode;
 use io_uring::types::Fd;
 use slab::Slab;

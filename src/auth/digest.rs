@@ -1,0 +1,81 @@
+//! Hash algorithms for the `digest` scheme, by their Java names. All servers of an ensemble, and the clients that write ACLs, must use the
+//! same one. Weak algorithms are included for compatibility.
+
+use md5::Md5;
+use sha1::{Digest, Sha1};
+use sha2::{Sha224, Sha256, Sha384, Sha512, Sha512_224, Sha512_256};
+use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
+use std::fmt;
+
+/// A digest hash algorithm.
+#[derive(Clone, Copy)]
+pub struct Algorithm {
+    pub name: &'static str,
+    hash: fn(&[u8]) -> Vec<u8>,
+}
+
+fn hash<D: Digest>(bytes: &[u8]) -> Vec<u8> {
+    D::digest(bytes).to_vec()
+}
+
+/// ZooKeeper's default.
+pub const DEFAULT: Algorithm = Algorithm { name: "SHA1", hash: hash::<Sha1> };
+
+static ALL: [Algorithm; 12] = [
+    DEFAULT,
+    Algorithm { name: "SHA-224", hash: hash::<Sha224> },
+    Algorithm { name: "SHA-256", hash: hash::<Sha256> },
+    Algorithm { name: "SHA-384", hash: hash::<Sha384> },
+    Algorithm { name: "SHA-512", hash: hash::<Sha512> },
+    Algorithm { name: "SHA-512/224", hash: hash::<Sha512_224> },
+    Algorithm { name: "SHA-512/256", hash: hash::<Sha512_256> },
+    Algorithm { name: "SHA3-224", hash: hash::<Sha3_224> },
+    Algorithm { name: "SHA3-256", hash: hash::<Sha3_256> },
+    Algorithm { name: "SHA3-384", hash: hash::<Sha3_384> },
+    Algorithm { name: "SHA3-512", hash: hash::<Sha3_512> },
+    Algorithm { name: "MD5", hash: hash::<Md5> },
+];
+
+impl Algorithm {
+    /// Looks up an algorithm by any of its Java names, ignoring case.
+    pub fn named(name: &str) -> Option<Algorithm> {
+        let name = if ["SHA", "SHA-1"].iter().any(|other| name.eq_ignore_ascii_case(other)) { DEFAULT.name } else { name };
+        ALL.iter().find(|known| name.eq_ignore_ascii_case(known.name)).copied()
+    }
+
+    pub fn of(self, bytes: &[u8]) -> Vec<u8> {
+        (self.hash)(bytes)
+    }
+}
+
+impl PartialEq for Algorithm {
+    fn eq(&self, other: &Algorithm) -> bool {
+        self.name == other.name
+    }
+}
+
+impl Eq for Algorithm {}
+
+impl fmt::Debug for Algorithm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+/// Compares two secrets in constant time for a given length.
+pub fn same_secret(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && a.iter().zip(b).fold(0, |diff, (x, y)| diff | (x ^ y)) == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn javas_names_mean_these() {
+        let lengths = ALL.map(|algorithm| algorithm.of(b"").len());
+        assert_eq!(lengths, [20, 28, 32, 48, 64, 28, 32, 28, 32, 48, 64, 16]);
+        assert!(ALL.iter().all(|known| Algorithm::named(&known.name.to_lowercase()) == Some(*known)));
+        assert_eq!((Algorithm::named("sha-1"), Algorithm::named("SHA"), Algorithm::named("CRC32")), (Some(DEFAULT), Some(DEFAULT), None));
+    }
+}

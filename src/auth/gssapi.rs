@@ -1,0 +1,431 @@
+//! Bindings to the system's GSSAPI library, for Kerberos authentication in the server and the CLI.
+//!
+//! The library is loaded at run time, so it is needed only if Kerberos is used. Any call may block on a file (the keytab, the replay cache)
+//! and must not be made from an event loop. Only the Kerberos mechanism is accepted; `pipeline::kerberos` drives the exchange.
+
+use crate::kerberos::{Mechanism, NO_PROTECTION};
+use libloading::{Library, Symbol};
+use std::ffi::{CString, c_char, c_int, c_void};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::ptr::{null, null_mut};
+use std::sync::Arc;
+
+/// MIT Kerberos. Heimdal's library has a different name and different functions.
+const LIBRARY: &str = "libgssapi_krb5.so.2";
+/// Maximum number of messages fetched for one status code.
+const MESSAGES_MAX: usize = 8;
+
+/// 1.2.840.113554.1.2.2
+const KERBEROS: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 1, 2, 2];
+/// 1.2.840.113554.1.2.2.1, a Kerberos principal name.
+const PRINCIPAL: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 1, 2, 2, 1];
+/// 1.2.840.113554.1.2.1.4, a name like `zookeeper@zk1.example.com`.
+const SERVICE: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 1, 2, 1, 4];
+/// Flag by which a client requests mutual authentication.
+const MUTUAL: u32 = 2;
+const ACCEPT: c_int = 2;
+/// The error bits of a major status.
+const FAILED: u32 = 0xffff_0000;
+const CONTINUE_NEEDED: u32 = 1;
+/// Status code types: GSSAPI (major) and mechanism (minor).
+const STATUSES: [c_int; 2] = [1, 2];
+
+/// Opaque handle to a name, credential or context that the library owns.
+type Handle = *mut c_void;
+
+#[repr(C)]
+struct Buffer {
+    len: usize,
+    bytes: *mut c_void,
+}
+
+#[repr(C)]
+struct Oid {
+    len: u32,
+    bytes: *const c_void,
+}
+
+#[repr(C)]
+struct OidSet {
+    count: usize,
+    elements: *const Oid,
+}
+
+#[repr(C)]
+struct KeyValue {
+    key: *const c_char,
+    value: *const c_char,
+}
+
+#[repr(C)]
+struct Store {
+    count: u32,
+    elements: *const KeyValue,
+}
+
+impl Buffer {
+    const NONE: Buffer = Buffer { len: 0, bytes: null_mut() };
+
+    /// Wraps `bytes` for a call that only reads them.
+    fn of(bytes: &[u8]) -> Buffer {
+        Buffer { len: bytes.len(), bytes: bytes.as_ptr().cast_mut().cast() }
+    }
+}
+
+impl Oid {
+    /// Wraps `bytes` for a call that only reads them.
+    fn of(bytes: &'static [u8]) -> Oid {
+        Oid { len: bytes.len() as u32, bytes: bytes.as_ptr().cast() }
+    }
+}
+
+type Minor<'a> = &'a mut u32;
+type Release = unsafe extern "C" fn(Minor, *mut Handle) -> u32;
+type AcquireFrom = unsafe extern "C" fn(Minor, Handle, u32, *const OidSet, c_int, *const Store, *mut Handle, *mut Handle, *mut u32) -> u32;
+type AcceptContext = unsafe extern "C" fn(
+    Minor,
+    *mut Handle,
+    Handle,
+    *const Buffer,
+    *const c_void,
+    *mut Handle,
+    *mut Handle,
+    *mut Buffer,
+    *mut u32,
+    *mut u32,
+    *mut Handle,
+) -> u32;
+
+type InitContext = unsafe extern "C" fn(
+    Minor,
+    Handle,
+    *mut Handle,
+    Handle,
+    *const Oid,
+    u32,
+    u32,
+    *const c_void,
+    *const Buffer,
+    *mut Handle,
+    *mut Buffer,
+    *mut u32,
+    *mut u32,
+) -> u32;
+
+/// The library's functions. They stay valid because the library is never unloaded.
+struct Functions {
+    import_name: unsafe extern "C" fn(Minor, *const Buffer, *const Oid, *mut Handle) -> u32,
+    canonicalize_name: unsafe extern "C" fn(Minor, Handle, *const Oid, *mut Handle) -> u32,
+    display_name: unsafe extern "C" fn(Minor, Handle, *mut Buffer, *mut Handle) -> u32,
+    display_status: unsafe extern "C" fn(Minor, u32, c_int, *const Oid, *mut u32, *mut Buffer) -> u32,
+    acquire_cred_from: AcquireFrom,
+    accept_sec_context: AcceptContext,
+    init_sec_context: InitContext,
+    wrap: unsafe extern "C" fn(Minor, Handle, c_int, u32, *const Buffer, *mut c_int, *mut Buffer) -> u32,
+    unwrap: unsafe extern "C" fn(Minor, Handle, *const Buffer, *mut Buffer, *mut c_int, *mut u32) -> u32,
+    release_buffer: unsafe extern "C" fn(Minor, *mut Buffer) -> u32,
+    release_name: Release,
+    release_cred: Release,
+    delete_sec_context: unsafe extern "C" fn(Minor, *mut Handle, *mut Buffer) -> u32,
+}
+
+impl Functions {
+    fn load() -> Result<Functions, String> {
+        let missing = |error: libloading::Error| format!("cannot load {LIBRARY} ({error}): install it (Debian package libgssapi-krb5-2)");
+        // SAFETY: this is the system's library, whose initialisers are safe to run.
+        let library = Box::leak(Box::new(unsafe { Library::new(LIBRARY) }.map_err(missing)?));
+        macro_rules! function {
+            ($name:literal) => {{
+                // SAFETY: the types are those of RFC 2744 and of the library's header.
+                let found: Symbol<'static, _> = unsafe { library.get($name) }.map_err(missing)?;
+                *found
+            }};
+        }
+        Ok(Functions {
+            import_name: function!(b"gss_import_name"),
+            canonicalize_name: function!(b"gss_canonicalize_name"),
+            display_name: function!(b"gss_display_name"),
+            display_status: function!(b"gss_display_status"),
+            acquire_cred_from: function!(b"gss_acquire_cred_from"),
+            accept_sec_context: function!(b"gss_accept_sec_context"),
+            init_sec_context: function!(b"gss_init_sec_context"),
+            wrap: function!(b"gss_wrap"),
+            unwrap: function!(b"gss_unwrap"),
+            release_buffer: function!(b"gss_release_buffer"),
+            release_name: function!(b"gss_release_name"),
+            release_cred: function!(b"gss_release_cred"),
+            delete_sec_context: function!(b"gss_delete_sec_context"),
+        })
+    }
+
+    /// Converts a failure status to its error text.
+    fn check(&self, status: u32, minor: u32) -> Result<(), String> {
+        if status & FAILED == 0 {
+            return Ok(());
+        }
+        let mut messages = Vec::new();
+        for (code, kind) in [status, minor].into_iter().zip(STATUSES) {
+            let (mut more, mut ignored) = (0, 0);
+            for _ in 0..MESSAGES_MAX {
+                let mut text = Buffer::NONE;
+                // SAFETY: every pointer refers to a live local value.
+                let shown = unsafe { (self.display_status)(&mut ignored, code, kind, &Oid::of(KERBEROS), &raw mut more, &raw mut text) };
+                let message = String::from_utf8_lossy(&self.take(text)).into_owned();
+                if shown & FAILED == 0 && !message.is_empty() {
+                    messages.push(message);
+                }
+                if more == 0 {
+                    break;
+                }
+            }
+        }
+        Err(messages.join(": "))
+    }
+
+    /// Copies and releases a buffer that the library has filled.
+    fn take(&self, mut buffer: Buffer) -> Vec<u8> {
+        let mut found = Vec::new();
+        if !buffer.bytes.is_null() {
+            // SAFETY: the library wrote `len` bytes there, which stay valid until the buffer is released.
+            found.extend_from_slice(unsafe { std::slice::from_raw_parts(buffer.bytes.cast::<u8>(), buffer.len) });
+        }
+        let mut minor = 0;
+        // SAFETY: it was filled by the library, or is empty.
+        unsafe { (self.release_buffer)(&mut minor, &raw mut buffer) };
+        found
+    }
+}
+
+/// An owned GSSAPI name.
+struct Name<'a> {
+    functions: &'a Functions,
+    handle: Handle,
+}
+
+impl Name<'_> {
+    fn import<'a>(functions: &'a Functions, text: &str, kind: &'static [u8]) -> Result<Name<'a>, String> {
+        let mut name = Name { functions, handle: null_mut() };
+        let mut minor = 0;
+        // SAFETY: every pointer refers to a live local value.
+        let status = unsafe { (functions.import_name)(&mut minor, &Buffer::of(text.as_bytes()), &Oid::of(kind), &raw mut name.handle) };
+        functions.check(status, minor).map(|()| name)
+    }
+
+    /// Returns the canonical name, which includes the realm.
+    fn canonical(&self) -> Result<Name<'_>, String> {
+        let mut name = Name { functions: self.functions, handle: null_mut() };
+        let mut minor = 0;
+        // SAFETY: as above, and the handle comes from the library.
+        let status = unsafe { (self.functions.canonicalize_name)(&mut minor, self.handle, &Oid::of(KERBEROS), &raw mut name.handle) };
+        self.functions.check(status, minor).map(|()| name)
+    }
+
+    fn text(&self) -> Result<String, String> {
+        let (mut minor, mut text) = (0, Buffer::NONE);
+        // SAFETY: as above.
+        let status = unsafe { (self.functions.display_name)(&mut minor, self.handle, &raw mut text, null_mut()) };
+        let text = self.functions.take(text);
+        self.functions.check(status, minor)?;
+        String::from_utf8(text).map_err(|_| "the principal name is not valid UTF-8".into())
+    }
+}
+
+impl Drop for Name<'_> {
+    fn drop(&mut self) {
+        if !self.handle.is_null() {
+            // SAFETY: the handle comes from the library and is not used again.
+            unsafe { (self.functions.release_name)(&mut 0, &raw mut self.handle) };
+        }
+    }
+}
+
+/// The server's Kerberos credential.
+pub struct Keys {
+    functions: Arc<Functions>,
+    credential: Handle,
+    /// Default realm of the machine's Kerberos configuration.
+    pub default_realm: String,
+}
+
+// SAFETY: the library may be called from any thread, and the credential is never modified.
+unsafe impl Send for Keys {}
+// SAFETY: as above.
+unsafe impl Sync for Keys {}
+
+impl Keys {
+    /// Acquires the credential of `principal` from the keytab, or of all its principals if `None`.
+    pub fn open(keytab: &Path, principal: Option<&str>) -> Result<Keys, String> {
+        let functions = Arc::new(Functions::load()?);
+        let realm = Name::import(&functions, "anybody", PRINCIPAL).and_then(|name| name.canonical()?.text());
+        let realm =
+            realm.map_err(|error| format!("Kerberos is not configured on this machine (KRB5_CONFIG, or /etc/krb5.conf): {error}"))?;
+        let default_realm = realm.split_once('@').map_or(String::new(), |(_, realm)| realm.into());
+        let name = principal.map(|principal| Name::import(&functions, principal, PRINCIPAL)).transpose()?;
+        let file = CString::new(keytab.as_os_str().as_bytes()).map_err(|_| "the keytab path contains a NUL byte")?;
+        let place = KeyValue { key: c"keytab".as_ptr(), value: file.as_ptr() };
+        let (store, kerberos) = (Store { count: 1, elements: &raw const place }, Oid::of(KERBEROS));
+        let mechanisms = OidSet { count: 1, elements: &raw const kerberos };
+        let (mut minor, mut credential) = (0, null_mut());
+        let wanted = name.as_ref().map_or(null_mut(), |name| name.handle);
+        // SAFETY: every pointer refers to a live value, or is null where the argument is optional.
+        let status = unsafe {
+            let (mechanisms, store) = (&raw const mechanisms, &raw const store);
+            (functions.acquire_cred_from)(&mut minor, wanted, 0, mechanisms, ACCEPT, store, &raw mut credential, null_mut(), null_mut())
+        };
+        functions.check(status, minor)?;
+        drop(name);
+        Ok(Keys { functions, credential, default_realm })
+    }
+}
+
+impl Drop for Keys {
+    fn drop(&mut self) {
+        // SAFETY: the handle comes from the library and is not used again.
+        unsafe { (self.functions.release_cred)(&mut 0, &raw mut self.credential) };
+    }
+}
+
+/// The security context of one exchange.
+struct Context {
+    functions: Arc<Functions>,
+    handle: Handle,
+}
+
+// SAFETY: the library may be called from any thread, provided that one thread at a time uses a context. Ownership ensures that.
+unsafe impl Send for Context {}
+
+impl Context {
+    fn new(functions: Arc<Functions>) -> Context {
+        Context { functions, handle: null_mut() }
+    }
+
+    /// Signs a message. The context must be established.
+    fn wrap(&mut self, text: &[u8]) -> Result<Vec<u8>, String> {
+        let (mut minor, mut token) = (0, Buffer::NONE);
+        // SAFETY: every pointer refers to a live value; the library rejects a context that is not established.
+        let status = unsafe { (self.functions.wrap)(&mut minor, self.handle, 0, 0, &Buffer::of(text), null_mut(), &raw mut token) };
+        let token = self.functions.take(token);
+        self.functions.check(status, minor).map(|()| token)
+    }
+
+    fn unwrap(&mut self, token: &[u8]) -> Result<Vec<u8>, String> {
+        let (mut minor, mut text) = (0, Buffer::NONE);
+        // SAFETY: as above.
+        let status = unsafe { (self.functions.unwrap)(&mut minor, self.handle, &Buffer::of(token), &raw mut text, null_mut(), null_mut()) };
+        let text = self.functions.take(text);
+        self.functions.check(status, minor).map(|()| text)
+    }
+}
+
+impl Drop for Context {
+    fn drop(&mut self) {
+        if !self.handle.is_null() {
+            // SAFETY: the handle comes from the library and is not used again.
+            unsafe { (self.functions.delete_sec_context)(&mut 0, &raw mut self.handle, null_mut()) };
+        }
+    }
+}
+
+/// The server's end of an exchange.
+pub struct Acceptor {
+    keys: Arc<Keys>,
+    context: Context,
+}
+
+impl Acceptor {
+    pub fn new(keys: Arc<Keys>) -> Acceptor {
+        Acceptor { context: Context::new(keys.functions.clone()), keys }
+    }
+}
+
+impl Mechanism for Acceptor {
+    fn accept(&mut self, token: &[u8]) -> Result<(Vec<u8>, Option<String>), String> {
+        let functions = &self.keys.functions;
+        let mut client = Name { functions, handle: null_mut() };
+        let (mut minor, mut answer) = (0, Buffer::NONE);
+        // SAFETY: every pointer refers to a live value, or is null where the argument is optional.
+        let status = unsafe {
+            let (context, client) = (&raw mut self.context.handle, &raw mut client.handle);
+            let (token, unwanted) = (Buffer::of(token), null_mut());
+            let accept = functions.accept_sec_context;
+            accept(
+                &mut minor,
+                context,
+                self.keys.credential,
+                &token,
+                null(),
+                client,
+                unwanted,
+                &raw mut answer,
+                null_mut(),
+                null_mut(),
+                unwanted,
+            )
+        };
+        let answer = functions.take(answer);
+        functions.check(status, minor)?;
+        let is_over = status & CONTINUE_NEEDED == 0;
+        Ok((answer, if is_over { Some(client.text()?) } else { None }))
+    }
+
+    fn wrap(&mut self, text: &[u8]) -> Result<Vec<u8>, String> {
+        self.context.wrap(text)
+    }
+
+    fn unwrap(&mut self, token: &[u8]) -> Result<Vec<u8>, String> {
+        self.context.unwrap(token)
+    }
+}
+
+/// The client's end of an exchange. It needs a ticket, for example from `kinit`, and requires mutual authentication.
+pub struct Initiator {
+    service: String,
+    context: Context,
+}
+
+impl Initiator {
+    pub fn new(host: &str) -> Result<Initiator, String> {
+        Ok(Initiator { service: format!("zookeeper@{host}"), context: Context::new(Arc::new(Functions::load()?)) })
+    }
+
+    /// Processes the server's last token, which is empty on the first call. Returns the token for the server, which may be empty, and
+    /// whether the context is established.
+    pub fn step(&mut self, token: &[u8]) -> Result<(Vec<u8>, bool), String> {
+        let functions = self.context.functions.clone();
+        let service = Name::import(&functions, &self.service, SERVICE)?;
+        let (mut minor, mut answer) = (0, Buffer::NONE);
+        // SAFETY: every pointer refers to a live value, or is null to select a default or omit an output.
+        let status = unsafe {
+            let (context, kerberos, token, unwanted) = (&raw mut self.context.handle, Oid::of(KERBEROS), Buffer::of(token), null_mut());
+            let init = functions.init_sec_context;
+            let (flags, answer) = (MUTUAL, &raw mut answer);
+            init(
+                &mut minor,
+                null_mut(),
+                context,
+                service.handle,
+                &kerberos,
+                flags,
+                0,
+                null(),
+                &token,
+                unwanted,
+                answer,
+                null_mut(),
+                null_mut(),
+            )
+        };
+        let answer = functions.take(answer);
+        functions.check(status, minor)?;
+        Ok((answer, status & CONTINUE_NEEDED == 0))
+    }
+
+    /// Selects "no security layer" from the server's offer, and fails if that is not offered. Use TLS to protect messages.
+    pub fn choose(&mut self, offer: &[u8]) -> Result<Vec<u8>, String> {
+        match self.context.unwrap(offer)?.first() {
+            Some(offered) if offered & NO_PROTECTION != 0 => self.context.wrap(&[NO_PROTECTION, 0, 0, 0]),
+            _ => Err("the server requires SASL message signing or encryption, which is not supported".into()),
+        }
+    }
+}

@@ -1,0 +1,465 @@
+//! TLS 1.3 between servers.
+//!
+//! A peer states its id inside the session, so the TLS handshake only proves that it holds the key of its certificate. The peer is
+//! unauthenticated until [`LinkTls::vouch`] has said which ids that certificate is valid for. A server without a certificate generates
+//! one and relies on the peer secret; [`Channel::binding`] ties the proof of the secret to the session, so that it cannot be relayed.
+
+use super::acceptor::{BadTls, certified_key, provider};
+use super::certificate::Certificate;
+use super::trust::ClientVerifier;
+use super::{Clients, Failed, Policy, Store};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_name};
+use rustls::crypto::{CryptoProvider, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::TLS13;
+use rustls::{
+    CertificateError, ClientConfig, ClientConnection, Connection, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
+    ServerConnection, SignatureScheme,
+};
+use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The reason why a peer's certificate is rejected. Displays as a clause about the peer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
+pub enum BadCertificate {
+    #[error("its certificate has expired")]
+    Expired,
+    #[error("its certificate is not valid yet; check the clocks")]
+    NotYetValid,
+    #[error("its certificate was revoked")]
+    Revoked,
+    #[error("its certificate was not issued by a CA that this server trusts")]
+    Foreign,
+    #[error("its certificate does not match its host in the membership; issue one for that host")]
+    Name,
+    #[error("its certificate is not a server certificate: issue one with the extended key usages serverAuth and clientAuth")]
+    Purpose,
+    #[error("its certificate is unusable: it is corrupt, is X.509 version 1, or has an obsolete signature algorithm")]
+    Unusable,
+}
+
+impl From<Error> for BadCertificate {
+    fn from(error: Error) -> BadCertificate {
+        use CertificateError as Bad;
+        match error {
+            Error::InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. }) => BadCertificate::Expired,
+            Error::InvalidCertificate(Bad::NotValidYet | Bad::NotValidYetContext { .. }) => BadCertificate::NotYetValid,
+            Error::InvalidCertificate(Bad::Revoked) => BadCertificate::Revoked,
+            Error::InvalidCertificate(Bad::UnknownIssuer | Bad::BadSignature) => BadCertificate::Foreign,
+            Error::InvalidCertificate(Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. }) => BadCertificate::Purpose,
+            _ => BadCertificate::Unusable,
+        }
+    }
+}
+
+/// The strongest suite, so that no setting can ask for more. The extra cost is negligible for whole batches.
+const CIPHER: &str = "TLS_AES_256_GCM_SHA384";
+
+/// The rules for verifying peer certificates.
+struct Vouching {
+    trust: ClientVerifier,
+    /// Require the certificate to match the peer's host.
+    checks_names: bool,
+}
+
+/// TLS configuration shared by all peer links of a server. Cheap to clone.
+#[derive(Clone)]
+pub struct LinkTls {
+    dials: Arc<ClientConfig>,
+    listens: Arc<ServerConfig>,
+    own: Arc<CertifiedKey>,
+    /// `None` if peer certificates are not verified.
+    vouching: Option<Arc<Vouching>>,
+    /// Expiry of this server's certificate, in Unix seconds; `None` if it was generated at startup.
+    pub expires_unix_s: Option<i64>,
+}
+
+impl LinkTls {
+    /// Generates a self-signed certificate and verifies no peer certificate.
+    pub fn without_certificates() -> LinkTls {
+        let made = rcgen::generate_simple_self_signed(["falconer".to_owned()]).expect("key generation succeeds for a valid name");
+        let own = Store {
+            keys: vec![PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()).into()],
+            certificates: vec![made.cert.der().clone()],
+            ..Store::default()
+        };
+        LinkTls { expires_unix_s: None, ..LinkTls::new(&own, None, false).expect("a generated certificate is usable") }
+    }
+
+    /// Builds the configuration from this server's key store `own`. Peer certificates are verified only if `trusted` is given.
+    pub fn new(own: &Store, trusted: Option<&Store>, checks_names: bool) -> Result<LinkTls, BadTls> {
+        let policy = Policy { clients: Clients::Need, versions: vec!["TLSv1.3".into()], ciphers: vec![CIPHER.into()] };
+        let provider = Arc::new(provider(&policy)?.0);
+        let own = Arc::new(certified_key(&provider, own)?);
+        let expires_unix_s = Some(Certificate::read(&own.cert[0]).ok_or(BadTls::NoCertificate)?.valid.1);
+        let shown = Arc::new(SingleCertAndKey::from(own.clone()));
+        let anybody = Arc::new(Anybody(provider.clone()));
+        let mut dials = ClientConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&[&TLS13])
+            .map_err(|_| BadTls::Versions)?
+            .dangerous()
+            .with_custom_certificate_verifier(anybody.clone())
+            .with_client_cert_resolver(shown.clone());
+        dials.enable_sni = false;
+        dials.resumption = Resumption::disabled();
+        let mut listens = ServerConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&[&TLS13])
+            .map_err(|_| BadTls::Versions)?
+            .with_client_cert_verifier(anybody)
+            .with_cert_resolver(shown);
+        listens.send_tls13_tickets = 0;
+        listens.session_storage = Arc::new(NoServerSessionStorage {});
+        let vouching =
+            trusted.map(|store| ClientVerifier::new(&provider, store, true).map(|trust| Arc::new(Vouching { trust, checks_names })));
+        Ok(LinkTls { dials: Arc::new(dials), listens: Arc::new(listens), own, vouching: vouching.transpose()?, expires_unix_s })
+    }
+
+    /// See [`Certificate::unfit_for_server`]. Returns `None` for a generated certificate.
+    pub fn unfit(&self, unix_s: i64) -> Option<&'static str> {
+        self.expires_unix_s.and_then(|_| Certificate::read(&self.own.cert[0])?.unfit_for_server(unix_s))
+    }
+
+    /// Returns true if peer certificates are verified.
+    pub fn vouches(&self) -> bool {
+        self.vouching.is_some()
+    }
+
+    /// Starts the session of an outgoing connection.
+    pub fn dial(&self) -> Channel {
+        // The name is neither sent nor compared.
+        let name = ServerName::try_from("falconer").expect("a host name");
+        Channel::new(ClientConnection::new(self.dials.clone(), name).expect("the configuration is complete").into())
+    }
+
+    /// Starts the session of an accepted connection.
+    pub fn listen(&self) -> Channel {
+        Channel::new(ServerConnection::new(self.listens.clone()).expect("the configuration is complete").into())
+    }
+
+    /// Verifies the peer's certificate and returns the ids among `servers`, given as (id, host), that it is valid for.
+    pub fn vouch<'a>(
+        &self,
+        channel: &Channel,
+        servers: impl Iterator<Item = (u16, &'a str)>,
+        now_unix_s: u64,
+    ) -> Result<Vec<u16>, BadCertificate> {
+        self.judge(channel.0.peer_certificates().unwrap_or_default(), servers, now_unix_s)
+    }
+
+    /// Verifies this server's own certificate for `host`, as a peer with the same trust store would.
+    pub fn check_own(&self, host: &str, now_unix_s: u64) -> Result<(), BadCertificate> {
+        match self.judge(&self.own.cert, [(0, host)].into_iter(), now_unix_s)?.is_empty() {
+            true => Err(BadCertificate::Name),
+            false => Ok(()),
+        }
+    }
+
+    fn judge<'a>(
+        &self,
+        chain: &[CertificateDer<'_>],
+        servers: impl Iterator<Item = (u16, &'a str)>,
+        now_unix_s: u64,
+    ) -> Result<Vec<u16>, BadCertificate> {
+        let Some(vouching) = &self.vouching else { return Ok(servers.map(|(server, _)| server).collect()) };
+        let (own, others) = chain.split_first().ok_or(BadCertificate::Unusable)?;
+        let verdict = vouching.trust.verify_client_cert(own, others, UnixTime::since_unix_epoch(Duration::from_secs(now_unix_s)));
+        verdict.map_err(|error| match BadCertificate::from(error) {
+            // Self-signed certificates often have CA:TRUE, which webpki reports before the unknown issuer.
+            BadCertificate::Unusable if Certificate::read(own).is_some_and(|own| own.issuer == own.subject) => BadCertificate::Foreign,
+            bad => bad,
+        })?;
+        // The verifier checks for clientAuth, which client certificates have too, and checks no usage of a pinned certificate.
+        if !Certificate::read(own).ok_or(BadCertificate::Unusable)?.is_for_servers {
+            return Err(BadCertificate::Purpose);
+        }
+        Ok(servers.filter(|(_, host)| !vouching.checks_names || names(own, host)).map(|(server, _)| server).collect())
+    }
+}
+
+/// Returns true if the certificate matches `host`. Uses the common name if there are no alternative names, as in ZooKeeper's manual.
+pub(super) fn names(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    let Some(fields) = Certificate::read(certificate) else { return false };
+    if fields.alternative_names.is_none() {
+        return fields.common_name().is_some_and(|name| name.eq_ignore_ascii_case(host));
+    }
+    let (Ok(parsed), Ok(name)) = (ParsedCertificate::try_from(certificate), ServerName::try_from(host)) else { return false };
+    verify_server_name(&parsed, &name).is_ok()
+}
+
+/// One end of a TLS session between two servers. Both ends have the same interface.
+pub struct Channel(Connection);
+
+impl Channel {
+    fn new(mut tls: Connection) -> Channel {
+        tls.set_buffer_limit(None);
+        Channel(tls)
+    }
+
+    /// Completes the TLS handshake on a blocking socket.
+    pub fn shake_hands(&mut self, socket: &mut (impl Read + Write)) -> io::Result<()> {
+        while self.0.is_handshaking() {
+            self.0.complete_io(socket)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the channel binding: 32 bytes that only the two ends of this session know.
+    pub fn binding(&self) -> [u8; 32] {
+        self.0.export_keying_material([0; 32], b"EXPORTER-falconer-peer-link", None).expect("the handshake is complete")
+    }
+
+    /// Returns a plaintext stream over a blocking socket.
+    pub fn over<'a, S: Read + Write>(&'a mut self, socket: &'a mut S) -> Over<'a, S> {
+        Over { tls: &mut self.0, socket }
+    }
+
+    /// Encrypts the concatenation of `parts` and returns the TLS records.
+    pub fn seal<'a>(&mut self, parts: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+        let parts: Vec<IoSlice<'_>> = parts.filter(|part| !part.is_empty()).map(IoSlice::new).collect();
+        let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        // A failed session accepts no data. The failure closes the link elsewhere.
+        let _ = self.0.writer().write_vectored(&parts);
+        let mut records = Vec::with_capacity(bytes + (bytes / RECORD_BYTES + 2) * RECORD_OVERHEAD_BYTES);
+        while self.0.wants_write() {
+            self.0.write_tls(&mut records).expect("writing to a Vec cannot fail");
+        }
+        records
+    }
+
+    /// Decrypts `received` and passes the plaintext to `take` in chunks, starting with any that was already buffered.
+    pub fn open<E: From<Failed>>(&mut self, mut received: &[u8], mut take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        loop {
+            let mut reader = self.0.reader();
+            while let Ok(text) = reader.fill_buf()
+                && !text.is_empty()
+            {
+                take(text)?;
+                let len = text.len();
+                reader.consume(len);
+            }
+            // rustls reads nothing after the peer has closed the session.
+            if received.is_empty() || self.0.read_tls(&mut received).is_ok_and(|len| len == 0) {
+                return Ok(());
+            }
+            self.0.process_new_packets().map_err(Failed::from)?;
+        }
+    }
+}
+
+/// Returns true if `error` indicates that the other end does not speak TLS.
+pub fn is_not_tls(error: &io::Error) -> bool {
+    matches!(error.get_ref().and_then(|inner| inner.downcast_ref()), Some(Error::InvalidMessage(_)))
+}
+
+/// Maximum plaintext per record, and the maximum overhead that a record adds.
+const RECORD_BYTES: usize = 16 << 10;
+const RECORD_OVERHEAD_BYTES: usize = 22;
+
+/// See [`Channel::over`].
+pub struct Over<'a, S> {
+    tls: &'a mut Connection,
+    socket: &'a mut S,
+}
+
+impl<S: Read + Write> Over<'_, S> {
+    /// Waits for plaintext and returns true if its first record starts with `prefix`. Consumes nothing.
+    #[doc(hidden)]
+    pub fn starts_with(&mut self, prefix: &[u8]) -> io::Result<bool> {
+        loop {
+            match self.tls.reader().fill_buf().map(|text| text.starts_with(prefix)) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.tls.complete_io(self.socket)?,
+                outcome => return outcome,
+            };
+        }
+    }
+}
+
+impl<S: Read + Write> Read for Over<'_, S> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.tls.reader().read(into) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.tls.complete_io(self.socket)?,
+                outcome => return outcome,
+            };
+        }
+    }
+}
+
+impl<S: Read + Write> Write for Over<'_, S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let len = self.tls.writer().write(bytes)?;
+        self.flush()?;
+        Ok(len)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        while self.tls.wants_write() {
+            self.tls.write_tls(self.socket)?;
+        }
+        Ok(())
+    }
+}
+
+const OLD: &str = "TLS 1.2 is not supported between servers";
+
+/// Accepts any certificate whose key the peer holds. [`LinkTls::vouch`] verifies the certificate afterwards.
+#[derive(Debug)]
+struct Anybody(Arc<CryptoProvider>);
+
+impl Anybody {
+    fn check(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+    }
+}
+
+impl ServerCertVerifier for Anybody {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(Error::General(OLD.into()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.check(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+impl ClientCertVerifier for Anybody {
+    fn verify_client_cert(&self, _: &CertificateDer<'_>, _: &[CertificateDer<'_>], _: UnixTime) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(Error::General(OLD.into()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.check(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::read_store;
+
+    fn store(bytes: &[u8]) -> Store {
+        read_store(bytes, "").unwrap()
+    }
+
+    macro_rules! certified {
+        ($name:literal) => {
+            LinkTls::new(&store(include_bytes!(concat!("../../../tests/tls/", $name))), Some(&store(AUTHORITY)), true).unwrap()
+        };
+    }
+
+    const AUTHORITY: &[u8] = include_bytes!("../../../tests/tls/ca.pem");
+    /// A time in 2030.
+    const NOW: u64 = 1_900_000_000;
+
+    fn pair(dials: &LinkTls, listens: &LinkTls) -> [Channel; 2] {
+        let (mut one, mut other) = (dials.dial(), listens.listen());
+        for _ in 0..4 {
+            for _ in 0..2 {
+                let said = one.seal([].into_iter());
+                other.open(&said, |_| Ok::<_, Failed>(())).unwrap();
+                std::mem::swap(&mut one, &mut other);
+            }
+        }
+        assert!(!one.0.is_handshaking() && !other.0.is_handshaking());
+        [one, other]
+    }
+
+    #[test]
+    fn batches_go_through_whole_however_they_are_cut() {
+        let tls = LinkTls::without_certificates();
+        let [mut one, mut other] = pair(&tls, &LinkTls::without_certificates());
+        assert_eq!(one.0.negotiated_cipher_suite().unwrap().suite(), rustls::CipherSuite::TLS13_AES_256_GCM_SHA384);
+        assert_eq!(one.binding(), other.binding());
+        assert_ne!(one.binding(), pair(&tls, &tls)[0].binding());
+        let parts: Vec<Vec<u8>> = [0, 1, 100_000, 4, 70_000].map(|len| (0..len).map(|i| (i * 7) as u8).collect()).into();
+        for piece_bytes in [777, 65_536, usize::MAX] {
+            let sealed = one.seal(parts.iter().map(Vec::as_slice));
+            assert!(sealed.len() < 170_005 + 12 * RECORD_OVERHEAD_BYTES, "small parts share records: {}", sealed.len());
+            let mut text = Vec::new();
+            for piece in sealed.chunks(piece_bytes) {
+                let keep = |part: &[u8]| -> Result<(), Failed> {
+                    text.extend_from_slice(part);
+                    Ok(())
+                };
+                other.open(piece, keep).unwrap();
+            }
+            assert!(text == parts.concat());
+        }
+        let mut sealed = one.seal([&b"changed"[..]].into_iter());
+        *sealed.last_mut().unwrap() ^= 1;
+        assert!(other.open(&sealed, |_| Ok::<_, Failed>(())).is_err());
+    }
+
+    #[test]
+    fn a_certificate_is_good_for_the_hosts_that_it_names() {
+        let judge = |shown: &LinkTls| {
+            let servers = [(1, "127.0.0.1"), (2, "localhost"), (3, "10.0.0.3"), (4, "ALICE")];
+            certified!("server.pem").vouch(&pair(shown, &certified!("server.pem"))[1], servers.into_iter(), NOW)
+        };
+        assert_eq!(judge(&certified!("server.pem")), Ok(vec![1, 2]));
+        assert_eq!(judge(&certified!("alice.pem")), Ok(vec![4]), "falls back to the common name");
+        assert_eq!(judge(&certified!("expired.pem")), Err(BadCertificate::Expired));
+        assert_eq!(judge(&certified!("foreign.pem")), Err(BadCertificate::Foreign));
+        assert_eq!(judge(&certified!("self.pem")), Err(BadCertificate::Foreign));
+        assert_eq!(judge(&LinkTls::without_certificates()), Err(BadCertificate::Foreign));
+        assert_eq!(certified!("server.pem").check_own("10.0.0.1", NOW), Err(BadCertificate::Name));
+        assert_eq!(certified!("server.pem").check_own("localhost", 0), Err(BadCertificate::NotYetValid));
+    }
+}

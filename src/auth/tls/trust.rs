@@ -1,0 +1,234 @@
+//! Decides which certificates a trust store authenticates. Every verifier in this crate is built from a [`TrustStore`].
+//!
+//! The rules are Java's:
+//! * An entry that is a CA is a trust anchor; webpki verifies the chains that lead to it.
+//! * Every entry is pinned: it authenticates its own holder, whatever its issuer. Self-signed certificates rely on this.
+//! * An entry that is not a CA authenticates nothing else.
+//!
+//! Unlike in Java, a pinned certificate must also be within its validity period and absent from the revocation lists.
+//! Revocation lists come from files only.
+
+use super::acceptor::BadTls;
+use super::certificate::Certificate;
+use super::store::Store;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use std::sync::Arc;
+use x509_parser::x509::X509Version;
+use x509_parser::{parse_x509_certificate, parse_x509_crl};
+
+/// Returns true if a trust store entry may sign other certificates.
+///
+/// Version 3 needs `CA:TRUE`, and `keyCertSign` if it has a key usage. Older versions have no extensions and count if self-issued.
+#[doc(hidden)]
+pub fn is_ca(der: &CertificateDer<'_>) -> bool {
+    let Ok((_, certificate)) = parse_x509_certificate(der) else { return false };
+    if certificate.version() != X509Version::V3 {
+        return certificate.subject().as_raw() == certificate.issuer().as_raw();
+    }
+    certificate.is_ca() && certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
+}
+
+/// The entries of a trust store, sorted by what they may authenticate.
+#[derive(Debug)]
+pub(super) struct TrustStore {
+    /// The entries that are CAs. May be empty.
+    anchors: Arc<RootCertStore>,
+    /// All entries.
+    pinned: Vec<CertificateDer<'static>>,
+    /// The entries that a revocation list names.
+    revoked: Vec<CertificateDer<'static>>,
+    /// Subjects of all entries, sent to clients as the acceptable issuers.
+    subjects: Vec<DistinguishedName>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl TrustStore {
+    fn new(provider: &CryptoProvider, store: &Store) -> Result<TrustStore, BadTls> {
+        let (mut all, mut anchors) = (RootCertStore::empty(), RootCertStore::empty());
+        all.add_parsable_certificates(store.trusted.iter().cloned());
+        anchors.add_parsable_certificates(store.trusted.iter().filter(|der| is_ca(der)).cloned());
+        if all.is_empty() {
+            return Err(BadTls::NoTrust);
+        }
+        Ok(TrustStore {
+            anchors: Arc::new(anchors),
+            pinned: store.trusted.clone(),
+            revoked: revoked_entries(store)?,
+            subjects: all.subjects(),
+            algorithms: provider.signature_verification_algorithms,
+        })
+    }
+
+    /// Verifies `certificate` as a pinned entry. Returns `None` if it is not an entry, so that its chain decides.
+    fn verify_pinned(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Option<Result<(), Error>> {
+        if !self.pinned.contains(certificate) {
+            return None;
+        }
+        let now = now.as_secs() as i64;
+        let error = match Certificate::read(certificate) {
+            None => CertificateError::BadEncoding,
+            Some(fields) if now < fields.valid.0 => CertificateError::NotValidYet,
+            Some(fields) if now > fields.valid.1 => CertificateError::Expired,
+            Some(_) if self.revoked.contains(certificate) => CertificateError::Revoked,
+            Some(_) => return Some(Ok(())),
+        };
+        Some(Err(error.into()))
+    }
+}
+
+/// Returns the entries of `store` that its revocation lists name, by issuer and serial number.
+///
+/// The lists' signatures are not verified: the issuer of a pinned certificate need not be in the store, and the operator supplies both.
+fn revoked_entries(store: &Store) -> Result<Vec<CertificateDer<'static>>, BadTls> {
+    let mut revoked = Vec::new();
+    for der in &store.revocations {
+        let (_, list) = parse_x509_crl(der).map_err(|error| BadTls::Revocations(error.to_string()))?;
+        let is_listed = |entry: &&CertificateDer<'_>| {
+            parse_x509_certificate(entry).is_ok_and(|(_, entry)| {
+                entry.issuer().as_raw() == list.issuer().as_raw()
+                    && list.iter_revoked_certificates().any(|listed| *listed.serial() == entry.serial)
+            })
+        };
+        revoked.extend(store.trusted.iter().filter(is_listed).cloned());
+    }
+    Ok(revoked)
+}
+
+fn revocation_lists(store: &Store) -> impl Iterator<Item = CertificateRevocationListDer<'static>> {
+    store.revocations.iter().cloned().map(CertificateRevocationListDer::from)
+}
+
+/// Maps the result of building a webpki verifier. A store without a CA has no such verifier.
+fn chain_verifier<V>(built: Result<V, VerifierBuilderError>) -> Result<Option<V>, BadTls> {
+    match built {
+        Ok(verifier) => Ok(Some(verifier)),
+        Err(VerifierBuilderError::NoRootAnchors) => Ok(None),
+        Err(VerifierBuilderError::InvalidCrl(why)) => Err(BadTls::Revocations(format!("{why:?}"))),
+        Err(_) => Err(BadTls::NoTrust),
+    }
+}
+
+/// Verifies the certificates of clients and of peers.
+#[derive(Debug)]
+pub(super) struct ClientVerifier {
+    store: TrustStore,
+    chains: Option<Arc<dyn ClientCertVerifier>>,
+    /// Reject clients that present no certificate.
+    mandatory: bool,
+}
+
+impl ClientVerifier {
+    pub(super) fn new(provider: &Arc<CryptoProvider>, trusted: &Store, mandatory: bool) -> Result<ClientVerifier, BadTls> {
+        let store = TrustStore::new(provider, trusted)?;
+        let builder = WebPkiClientVerifier::builder_with_provider(store.anchors.clone(), provider.clone());
+        // An issuer without a revocation list has revoked nothing.
+        let chains = chain_verifier(builder.with_crls(revocation_lists(trusted)).allow_unknown_revocation_status().build())?;
+        Ok(ClientVerifier { store, chains, mandatory })
+    }
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        match self.store.verify_pinned(end_entity, now) {
+            Some(verdict) => verdict.map(|()| ClientCertVerified::assertion()),
+            None => self.chains.as_ref().ok_or(CertificateError::UnknownIssuer)?.verify_client_cert(end_entity, intermediates, now),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &self.store.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.store.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.store.algorithms.supported_schemes()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.store.subjects
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.mandatory
+    }
+}
+
+/// Verifies a server's certificate on behalf of a client. Pinned or not, the certificate must name the server.
+#[derive(Debug)]
+pub(super) struct ServerVerifier {
+    store: TrustStore,
+    chains: Option<Arc<WebPkiServerVerifier>>,
+}
+
+impl ServerVerifier {
+    pub(super) fn new(provider: &Arc<CryptoProvider>, trusted: &Store) -> Result<ServerVerifier, BadTls> {
+        let store = TrustStore::new(provider, trusted)?;
+        let builder = WebPkiServerVerifier::builder_with_provider(store.anchors.clone(), provider.clone());
+        let chains = chain_verifier(builder.with_crls(revocation_lists(trusted)).allow_unknown_revocation_status().build())?;
+        Ok(ServerVerifier { store, chains })
+    }
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Some(verdict) = self.store.verify_pinned(end_entity, now) else {
+            let chains = self.chains.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+            return chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        };
+        verdict?;
+        verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &self.store.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.store.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.store.algorithms.supported_schemes()
+    }
+}

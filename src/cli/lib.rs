@@ -1,0 +1,243 @@
+//! The command line: argument definitions and dispatch. `main` runs `serve` itself. The client commands work with any server that
+//! speaks the ZooKeeper protocol, so no other client needs to be installed. Results go to standard output and diagnostics to standard
+//! error. Session logic that library users need belongs in `client`, not here.
+
+mod access;
+mod backup;
+mod certs;
+mod changes;
+mod client;
+mod commands;
+mod connection;
+mod digest;
+pub mod doctor;
+mod ensemble;
+mod ensemble_files;
+mod error;
+mod export;
+mod held;
+mod import;
+mod import_source;
+mod imported;
+mod input;
+mod login;
+mod manual;
+mod mirror;
+mod new_data_dir;
+mod output;
+mod overview;
+mod path;
+mod progress;
+mod recover;
+mod secured;
+mod serve;
+mod shell;
+mod status;
+mod subtree_archive;
+mod survivor;
+mod takeover;
+mod tls_check;
+mod top;
+mod transfer;
+mod walk;
+mod watch;
+
+pub use backup::{BackupCommand, run as backup};
+pub use certs::{Certs, run as certs};
+pub use client::Client;
+pub use digest::{Digest, run as digest};
+pub use doctor::{Doctor, run as doctor};
+pub use ensemble::{Ensemble, run as ensemble};
+pub use export::{Export, run as export};
+pub use held::{Elect, Lock, Member, Queue, Watch, run as hold};
+pub use import::{Import, run as import};
+pub use login::Exchange;
+pub use manual::{Completions, Man, completions, man};
+pub use mirror::{Mirror, run as mirror};
+pub use output::print;
+pub use recover::{Recover, run as recover};
+pub use secured::Tls;
+pub use serve::{Serve, Settings};
+pub use shell::{Shell, run as shell};
+pub use status::{Status, run as status};
+pub use takeover::{Takeover, run as takeover};
+pub use tls_check::{TlsCommand, run as tls};
+pub use top::{TopArguments, run as top};
+
+use clap::{FromArgMatches, Parser, Subcommand};
+use commands::with_two_dashes;
+use error::CliError;
+use falconer_runtime::logging::tell_line;
+use overview::definition;
+
+/// Exit codes. Scripts and service managers rely on the numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub enum Exit {
+    /// The command succeeded, or the server stopped on request.
+    Clean = 0,
+    /// The operation failed, for example because a node does not exist or a port is in use.
+    Failed = 1,
+    /// The command line or the configuration is invalid. Retrying will not help.
+    Usage = 2,
+    /// Stored data is corrupt. An operator must intervene.
+    Corrupt = 3,
+    /// A disk read or write failed. The process stops immediately, without retrying.
+    Disk = 4,
+    /// No server responded, or the session was lost. Retrying may help. A request in flight may or may not have been applied.
+    Unavailable = 75,
+}
+
+impl From<Exit> for std::process::ExitCode {
+    fn from(exit: Exit) -> std::process::ExitCode {
+        std::process::ExitCode::from(exit as u8)
+    }
+}
+
+/// A ZooKeeper-compatible coordination server and its client.
+#[derive(Parser, Debug)]
+#[command(name = "falconer", version, args_conflicts_with_subcommands = true)]
+pub struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+impl Arguments {
+    /// Parses the command line. Exits the process on a usage error or after printing help.
+    pub fn read() -> Arguments {
+        let words: Vec<_> = with_two_dashes(std::env::args_os()).collect();
+        let matches = definition().try_get_matches_from(&words).unwrap_or_else(|error| {
+            // Parse again without environment variables, so that the error mentions only what the user typed.
+            let plain = error.use_stderr().then(|| without_environment(definition()).try_get_matches_from(&words).err()).flatten();
+            plain.unwrap_or(error).exit()
+        });
+        Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    }
+
+    /// Returns the command to run. The default is `serve`.
+    pub fn into_command(self) -> Command {
+        self.command.unwrap_or(Command::Serve(Serve { config: None, settings: self.settings }))
+    }
+}
+
+fn without_environment(program: clap::Command) -> clap::Command {
+    program.mut_args(|argument| argument.env(None::<&'static str>)).mut_subcommands(without_environment)
+}
+
+/// The subcommands.
+#[derive(Subcommand, Debug)]
+pub enum Command {
+    /// Run a server.
+    Serve(Serve),
+    /// Run a local ensemble for development and testing.
+    Ensemble(Ensemble),
+    Status(Status),
+    Top(TopArguments),
+    Certs(Certs),
+    Tls(TlsCommand),
+    /// Import the data of a stopped ZooKeeper.
+    Import(Import),
+    /// Export the data as a ZooKeeper snapshot.
+    Export(Export),
+    Takeover(Takeover),
+    Mirror(Mirror),
+    #[command(flatten)]
+    Backup(BackupCommand),
+    /// Diagnose the data directory of a server that does not start.
+    Recover(Recover),
+    /// Check whether this machine is suitable for a server.
+    Doctor(Doctor),
+    #[command(flatten)]
+    Client(Client),
+    Shell(Shell),
+    Watch(Watch),
+    Lock(Lock),
+    Elect(Elect),
+    Member(Member),
+    Queue(Queue),
+    Completions(Completions),
+    Man(Man),
+    Digest(Digest),
+}
+
+/// Runs a client command and returns its exit code.
+pub fn run(client: &Client) -> Exit {
+    match client.run() {
+        Ok(()) => Exit::Clean,
+        Err(error) if error.is_closed_pipe() => Exit::Clean,
+        Err(CliError::Nothing) => Exit::Failed,
+        Err(error) => {
+            tell_line!("{error}");
+            error.exit()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<Arguments, clap::Error> {
+        Arguments::try_parse_from(line.split(' ').filter(|word| !word.is_empty()))
+    }
+
+    #[test]
+    fn alone_it_is_serve() {
+        for (alone, spelled_out) in
+            [("falconer", "falconer serve"), ("falconer --client-port 7 --check", "falconer serve --client-port 7 --check")]
+        {
+            let (Command::Serve(one), Command::Serve(other)) =
+                (parse(alone).unwrap().into_command(), parse(spelled_out).unwrap().into_command())
+            else {
+                panic!("both command lines must parse as serve")
+            };
+            assert_eq!(one, other);
+        }
+        assert!(parse("falconer --check ls /").is_err());
+    }
+
+    #[test]
+    fn client_commands() {
+        for good in [
+            "falconer ls /",
+            "falconer ls -s / /a --server a:1,b:2/chroot",
+            "falconer ls -R /",
+            "falconer ls",
+            "falconer get -s /a/ --auth digest:u:p --json",
+            "falconer create /a",
+            "falconer create /a x -s --ttl 1000",
+            "falconer create /a --stdin -c",
+            "falconer create -p /a/b x world:anyone:r",
+            "falconer deleteall /a",
+            "falconer set /a x --version 3 -s",
+            "falconer delete /a /b --version -1",
+            "falconer delete -r /a",
+            "falconer stat /a --timeout 1",
+            "falconer getAcl /a",
+            "falconer setAcl -R /a world:anyone:r --yes",
+            "falconer getAllChildrenNumber /a",
+            "falconer getEphemerals",
+            "falconer reconfig --remove 1 --add 2=a:1:2;3 -v 1f",
+            "falconer queue take /a --json -- cat",
+        ] {
+            assert!(parse(good).is_ok(), "{good}: {}", parse(good).unwrap_err());
+        }
+        for bad in [
+            "falconer ls a",
+            "falconer ls -s -R /",
+            "falconer ls /a//b",
+            "falconer frob",
+            "falconer set /a x --stdin",
+            "falconer create /a -c -s",
+            "falconer delete -r /a --version 3",
+            "falconer reconfig",
+            "falconer reconfig --remove 1 --members server.2=a:1:2;3",
+            "falconer serve --client-port 70000",
+            "falconer ls / --timeout 0",
+        ] {
+            assert_eq!(parse(bad).unwrap_err().exit_code(), Exit::Usage as i32, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! A client's identities, indexed for fast comparison with long ACLs, and a per-request cache of ACL results. `auth` evaluates the ACLs.
+
+use super::AuthConfig;
+use falconer_wire::jute::{self, Malformed, Reader};
+use falconer_wire::record::{Acl, Id};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// All identities of one connection.
+#[derive(Default, Debug)]
+pub struct Identities {
+    /// In the order in which they were added.
+    list: Vec<Id>,
+    /// Indexes into `list`, sorted by scheme and id.
+    sorted: Vec<u32>,
+    address: Option<IpAddr>,
+    is_super: bool,
+    encoded: Vec<u8>,
+}
+
+impl Identities {
+    pub fn new(list: Vec<Id>) -> Identities {
+        let mut encoded = Vec::new();
+        jute::write_i32(&mut encoded, list.len() as i32);
+        for id in &list {
+            jute::write_string(&mut encoded, &id.scheme);
+            jute::write_string(&mut encoded, &id.id);
+        }
+        let mut sorted: Vec<u32> = (0..list.len() as u32).collect();
+        sorted.sort_unstable_by_key(|at| key(&list[*at as usize]));
+        let address = list.iter().find(|id| id.scheme == "ip").and_then(|id| id.id.parse().ok());
+        let is_super = list.iter().any(|id| id.scheme == "super");
+        Identities { list, sorted, address, is_super, encoded }
+    }
+
+    /// Decodes the output of [`Identities::encoded`].
+    pub fn decode(encoded: &[u8]) -> Result<Identities, Malformed> {
+        let mut reader = Reader::new(encoded);
+        let count = reader.vector(8)?.unwrap_or(0);
+        let id = |_| Ok(Id { scheme: reader.utf8()?.into(), id: reader.utf8()?.into() });
+        (0..count).map(id).collect::<Result<_, _>>().map(Identities::new)
+    }
+
+    /// Returns these identities plus those in `added` that are new.
+    pub fn with(&self, added: Vec<Id>) -> Identities {
+        let mut list = self.list.clone();
+        for id in added {
+            if !list.contains(&id) {
+                list.push(id);
+            }
+        }
+        Identities::new(list)
+    }
+
+    pub fn list(&self) -> &[Id] {
+        &self.list
+    }
+
+    /// Returns the form sent to the leader: a jute vector of Id.
+    pub fn encoded(&self) -> &[u8] {
+        &self.encoded
+    }
+
+    /// Returns the client's IP address.
+    pub fn address(&self) -> Option<IpAddr> {
+        self.address
+    }
+
+    /// Returns the first identity that is not an address, as `scheme:id` without secrets, or an empty string.
+    pub fn name(&self) -> String {
+        let Some(Id { scheme, id }) = self.list.iter().find(|id| id.scheme != "ip") else { return String::new() };
+        let id = if scheme == "digest" { id.split(':').next().unwrap_or_default() } else { id };
+        format!("{scheme}:{id}")
+    }
+
+    /// Returns whether the client bypasses all ACL checks.
+    pub fn is_super(&self) -> bool {
+        self.is_super
+    }
+
+    /// Returns whether any identity has this scheme.
+    pub fn have(&self, scheme: &str) -> bool {
+        let at = self.sorted.partition_point(|at| *self.list[*at as usize].scheme < *scheme);
+        self.sorted.get(at).is_some_and(|at| self.list[*at as usize].scheme == scheme)
+    }
+
+    pub fn contain(&self, scheme: &str, id: &str) -> bool {
+        self.sorted.binary_search_by_key(&(scheme, id), |at| key(&self.list[*at as usize])).is_ok()
+    }
+}
+
+fn key(id: &Id) -> (&str, &str) {
+    (&id.scheme, &id.id)
+}
+
+/// ACL length up to which evaluating it again is cheaper than caching.
+const SHORT: usize = 8;
+
+/// Caches the results for long ACLs during one request, so that a thousand operations on nodes with the same ACL evaluate it once. ACLs are
+/// keyed by memory address: the `State` does not change during a request, and ACLs proposed in a multi live until it ends.
+#[derive(Default)]
+pub struct Verdicts {
+    long: RefCell<BTreeMap<(usize, i32), bool>>,
+    compared: Cell<usize>,
+}
+
+impl Verdicts {
+    /// Like [`super::permits`], with caching.
+    pub fn permits(&self, config: &AuthConfig, acl: &[Acl], need: i32, ids: &Identities) -> bool {
+        if acl.len() <= SHORT {
+            return super::permits(config, acl, need, ids);
+        }
+        let compare = || {
+            self.compared.set(self.compared.get() + acl.len());
+            super::permits(config, acl, need, ids)
+        };
+        *self.long.borrow_mut().entry((acl.as_ptr() as usize, need)).or_insert_with(compare)
+    }
+
+    /// Returns the number of entries of long ACLs that were evaluated.
+    pub fn compared(&self) -> usize {
+        self.compared.get()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(scheme: &str, id: &str) -> Id {
+        Id { scheme: scheme.into(), id: id.into() }
+    }
+
+    #[test]
+    fn identities_read_back_and_are_found() {
+        let ids = Identities::new(vec![id("ip", "10.0.0.7"), id("digest", "b:x")]).with(vec![id("digest", "a:y"), id("digest", "b:x")]);
+        assert_eq!((ids.list().len(), ids.address()), (3, Some("10.0.0.7".parse().unwrap())));
+        assert_eq!((ids.name().as_str(), Identities::new(vec![id("ip", "::1")]).name().as_str()), ("digest:b", ""));
+        let again = Identities::decode(ids.encoded()).unwrap();
+        assert_eq!(again.list(), ids.list());
+        assert!(again.contain("digest", "a:y") && !again.contain("digest", "c:y") && !again.is_super());
+        assert!(again.have("digest") && again.have("ip") && !again.have("hi") && !again.have("sasl"));
+        assert!(Identities::decode(&ids.encoded()[..20]).is_err());
+    }
+
+    #[test]
+    fn a_long_list_is_compared_once_per_request() {
+        let entry = |n: usize| Acl { perms: 1, scheme: "digest".into(), id: format!("u{n}:x") };
+        let (list, other): (Vec<Acl>, Vec<Acl>) = ((0..1000).map(entry).collect(), (0..500).map(entry).collect());
+        let ids = Identities::new((990..3000).map(|n| id("digest", &format!("u{n}:x"))).collect());
+        let (verdicts, config) = (Verdicts::default(), AuthConfig::default());
+        for _ in 0..100 {
+            assert!(verdicts.permits(&config, &list, 1, &ids) && !verdicts.permits(&config, &other, 1, &ids));
+        }
+        assert_eq!(verdicts.compared(), 1500);
+    }
+}

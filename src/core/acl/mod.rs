@@ -1,0 +1,321 @@
+//! ACL evaluation and validation, and the authentication of auth packets. Implements ZooKeeper's built-in schemes world, auth, digest, ip
+//! and super.
+
+pub mod identities;
+pub(crate) mod root_acl;
+pub mod schemes;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use falconer_auth::digest::same_secret;
+use falconer_auth::digest::{self, Algorithm};
+use falconer_wire::limits::{ACL_BYTES_MAX, ACL_ENTRIES_MAX};
+use falconer_wire::record::{Acl, Id};
+use falconer_wire::txn::AclRef;
+use identities::Identities;
+use schemes::Schemes;
+use std::net::IpAddr;
+
+/// Permission bits, as on the wire.
+pub mod perm {
+    pub const READ: i32 = 1;
+    pub const WRITE: i32 = 2;
+    pub const CREATE: i32 = 4;
+    pub const DELETE: i32 = 8;
+    pub const ADMIN: i32 = 16;
+    pub const ALL: i32 = 31;
+}
+
+/// The server's settings for access control.
+#[derive(Clone, Debug)]
+pub struct AuthConfig {
+    /// Skip all ACL checks (`skipACL`).
+    pub skip_acl: bool,
+    /// `user:base64(hash)` of the super user, if there is one.
+    pub super_digest: Option<String>,
+    /// Whether the digest scheme is enabled (`DigestAuthenticationProvider.enabled`).
+    pub digest_enabled: bool,
+    pub digest_algorithm: Algorithm,
+    pub schemes: Schemes,
+    /// Maximum number of distinct entries in one ACL.
+    pub acl_entries_max: usize,
+    /// Maximum stored size of one ACL; never more than [`ACL_BYTES_MAX`].
+    pub acl_bytes_max: usize,
+}
+
+impl AuthConfig {
+    /// Returns whether an `auth` entry expands to identities of this scheme.
+    fn authenticates(&self, scheme: &str) -> bool {
+        matches!(scheme, "digest" if self.digest_enabled) || self.schemes.authenticates(scheme)
+    }
+}
+
+impl Default for AuthConfig {
+    fn default() -> AuthConfig {
+        AuthConfig {
+            skip_acl: false,
+            super_digest: None,
+            digest_enabled: false,
+            digest_algorithm: digest::DEFAULT,
+            schemes: Schemes::NONE,
+            acl_entries_max: ACL_ENTRIES_MAX,
+            acl_bytes_max: ACL_BYTES_MAX,
+        }
+    }
+}
+
+/// Including duplicates, a requested ACL may have this multiple of `acl_entries_max` entries.
+const REPEATED: usize = 10;
+
+/// The reason an ACL is rejected. Clients see INVALIDACL for both.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BadAcl {
+    Invalid,
+    /// Exceeds the ACL size limits.
+    TooLong,
+}
+
+/// Returns whether `acl` grants `ids` any of the permissions in `need`. An empty ACL allows everything, as does an identity of the `super`
+/// scheme (ZooKeeperServer.checkACL). The time is linear in the ACL's length and logarithmic in the number of identities.
+pub fn permits(config: &AuthConfig, acl: &[Acl], need: i32, ids: &Identities) -> bool {
+    config.skip_acl || acl.is_empty() || ids.is_super() || acl.iter().any(|entry| entry.perms & need != 0 && matches(config, entry, ids))
+}
+
+/// Whether the client is an operator: the super user, or an identity that one entry of the stored root ACL gives all permissions.
+/// Only an operator can add such an entry (`root_acl`).
+pub fn is_owner(root: &[Acl], ids: &Identities) -> bool {
+    ids.is_super() || root.iter().any(|entry| root_acl::grants_all(entry.perms) && ids.contain(&entry.scheme, &entry.id))
+}
+
+fn matches(config: &AuthConfig, entry: &Acl, ids: &Identities) -> bool {
+    match entry.scheme.as_str() {
+        "world" => entry.id == "anyone",
+        "ip" => ids.address().is_some_and(|address| ip_matches(address, &entry.id)),
+        "sasl" => config.schemes.sasl_matches(ids, &entry.id),
+        scheme => ids.contain(scheme, &entry.id),
+    }
+}
+
+/// Returns whether an IPv4 or IPv6 address matches `addr` or `addr/bits`.
+pub(crate) fn ip_matches(address: IpAddr, wanted: &str) -> bool {
+    let Some((network, bits)) = parse_cidr(wanted) else { return false };
+    match (address, network) {
+        (IpAddr::V4(a), IpAddr::V4(n)) => (a.to_bits() ^ n.to_bits()).checked_shr(32 - bits).unwrap_or(0) == 0,
+        (IpAddr::V6(a), IpAddr::V6(n)) => (a.to_bits() ^ n.to_bits()).checked_shr(128 - bits).unwrap_or(0) == 0,
+        _ => false,
+    }
+}
+
+fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
+    let (address, bits) = match text.split_once('/') {
+        Some((address, bits)) => (address, Some(bits)),
+        None => (text, None),
+    };
+    let address: IpAddr = address.parse().ok()?;
+    let width = if address.is_ipv4() { 32 } else { 128 };
+    let bits = bits.map_or(Some(width), |bits| bits.parse().ok())?;
+    (bits <= width).then_some((address, bits))
+}
+
+/// Returns the id for `addauth digest`: the text before the first colon, a colon, and base64(hash(credentials)).
+pub fn digest_id(algorithm: Algorithm, credentials: &[u8]) -> String {
+    let user = credentials.split(|&b| b == b':').next().unwrap_or(&[]);
+    format!("{}:{}", String::from_utf8_lossy(user), STANDARD.encode(algorithm.of(credentials)))
+}
+
+/// Returns whether `digest` credentials name the super user, regardless of whether the password is correct.
+pub fn claims_super(config: &AuthConfig, credentials: &[u8]) -> bool {
+    let user = |text: &[u8]| text.split(|byte| *byte == b':').next().map(<[u8]>::to_vec);
+    config.super_digest.as_ref().is_some_and(|digest| user(digest.as_bytes()) == user(credentials))
+}
+
+/// Returns the identities that an auth packet adds, or `None` if it fails (AUTHFAILED, and the connection is closed).
+pub fn authenticate(config: &AuthConfig, scheme: &str, credentials: &[u8], address: IpAddr) -> Option<Vec<Id>> {
+    let id = |scheme: &str, id: String| Id { scheme: scheme.into(), id };
+    match scheme {
+        "ip" => Some(vec![id("ip", address.to_string())]),
+        "digest" if config.digest_enabled => {
+            let digest = digest_id(config.digest_algorithm, credentials);
+            let mut ids = Vec::with_capacity(2);
+            if config.super_digest.as_ref().is_some_and(|known| same_secret(known.as_bytes(), digest.as_bytes())) {
+                ids.push(id("super", String::new()));
+            }
+            ids.push(id("digest", digest));
+            Some(ids)
+        }
+        _ => None,
+    }
+}
+
+/// Validates a requested ACL and returns the one to store (PrepRequestProcessor.fixupACL). Duplicates are removed, `auth` expands to one
+/// entry per authenticated identity, and every other entry must be valid for its scheme.
+///
+/// Unlike in ZooKeeper, the size is limited, because the result must fit a transaction. The number of duplicates is limited too, because
+/// detecting them takes time.
+pub fn fix_acl<'a>(
+    config: &AuthConfig,
+    requested: impl Iterator<Item = AclRef<'a>>,
+    ids: &'a Identities,
+) -> Result<Vec<AclRef<'a>>, BadAcl> {
+    let mut fixed: Vec<AclRef<'a>> = Vec::new();
+    let mut bytes = 0;
+    // Sorted.
+    let mut seen: Vec<AclRef<'a>> = Vec::new();
+    for (count, entry) in requested.enumerate() {
+        if count >= config.acl_entries_max.saturating_mul(REPEATED) {
+            return Err(BadAcl::TooLong);
+        }
+        let Err(at) = seen.binary_search_by_key(&by_content(&entry), by_content) else { continue };
+        if seen.len() == config.acl_entries_max {
+            return Err(BadAcl::TooLong);
+        }
+        seen.insert(at, entry);
+        let before = fixed.len();
+        match entry.scheme {
+            "world" if entry.id == "anyone" => fixed.push(entry),
+            "auth" => {
+                let authenticated = ids.list().iter().filter(|id| config.authenticates(&id.scheme));
+                fixed.extend(authenticated.map(|id| AclRef { perms: entry.perms, scheme: &id.scheme, id: &id.id }));
+                if fixed.len() == before {
+                    return Err(BadAcl::Invalid);
+                }
+            }
+            "ip" if parse_cidr(entry.id).is_some() => fixed.push(entry),
+            "digest" if config.digest_enabled && is_digest_id(entry.id) => fixed.push(entry),
+            scheme if config.schemes.is_valid(scheme, entry.id) => fixed.push(entry),
+            _ => return Err(BadAcl::Invalid),
+        }
+        bytes += stored_bytes(&fixed[before..]);
+        if bytes > config.acl_bytes_max {
+            return Err(BadAcl::TooLong);
+        }
+    }
+    if fixed.is_empty() { Err(BadAcl::Invalid) } else { Ok(fixed) }
+}
+
+fn by_content<'a>(entry: &AclRef<'a>) -> (u32, &'a str, &'a str) {
+    (entry.perms, entry.scheme, entry.id)
+}
+
+/// Returns the approximate size of an ACL in a transaction.
+pub fn stored_bytes(acl: &[AclRef<'_>]) -> usize {
+    const ENTRY: usize = 32;
+    acl.iter().map(|entry| ENTRY + entry.scheme.len() + entry.id.len()).sum()
+}
+
+/// Returns the approximate size of an ACL in a response.
+pub fn acl_bytes(acl: &[Acl]) -> usize {
+    const ENTRY: usize = 12;
+    acl.iter().map(|entry| ENTRY + entry.scheme.len() + entry.id.len()).sum()
+}
+
+/// Java's `id.split(":").length == 2`: trailing empty parts do not count.
+fn is_digest_id(id: &str) -> bool {
+    let trimmed = id.trim_end_matches(':');
+    !trimmed.is_empty() && trimmed.split(':').count() == 2
+}
+
+/// Hides the hash of a digest id as `user:x`, for clients without ADMIN permission on the node.
+pub fn redacted(id: &str) -> String {
+    format!("{}:x", id.split(':').next().unwrap_or(""))
+}
+
+/// Returns whether `acl` is the default open ACL.
+pub fn is_open(acl: &[AclRef<'_>]) -> bool {
+    matches!(acl, [AclRef { perms: 31, scheme: "world", id: "anyone" }])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: AuthConfig = AuthConfig {
+        skip_acl: false,
+        super_digest: None,
+        digest_enabled: true,
+        digest_algorithm: digest::DEFAULT,
+        schemes: Schemes::NONE,
+        acl_entries_max: ACL_ENTRIES_MAX,
+        acl_bytes_max: ACL_BYTES_MAX,
+    };
+
+    fn acl(perms: i32, scheme: &str, id: &str) -> Acl {
+        Acl { perms, scheme: scheme.into(), id: id.into() }
+    }
+
+    fn ids<const N: usize>(ids: [(&str, &str); N]) -> Identities {
+        Identities::new(ids.iter().map(|(scheme, id)| Id { scheme: (*scheme).into(), id: (*id).into() }).collect())
+    }
+
+    fn entry<'a>(scheme: &'a str, id: &'a str) -> AclRef<'a> {
+        AclRef { perms: 31, scheme, id }
+    }
+
+    #[test]
+    fn addresses_match_by_prefix() {
+        for (address, wanted, expected) in [
+            ("10.1.2.3", "10.1.2.3", true),
+            ("10.1.2.3", "10.1.0.0/16", true),
+            ("10.2.2.3", "10.1.0.0/16", false),
+            ("10.2.2.3", "0.0.0.0/0", true),
+            ("10.2.2.3", "10.0.0.0/33", false),
+            ("fe80::1", "fe80::/10", true),
+            ("::1", "fe80::/10", false),
+            ("::1", "127.0.0.1", false),
+        ] {
+            assert_eq!(permits(&CONFIG, &[acl(1, "ip", wanted)], 1, &ids([("ip", address)])), expected, "{address} {wanted}");
+        }
+    }
+
+    #[test]
+    fn the_digest_is_zookeepers() {
+        assert_eq!(digest_id(digest::DEFAULT, b"user:password"), "user:tpUq/4Pn5A64fVZyQ0gOJ8ZWqkY=");
+        let longer = Algorithm::named("SHA-256").unwrap();
+        assert_eq!(digest_id(longer, b"super:test"), "super:wjySwxg860UATFtciuZ1lpzrCHrPeov6SPu/ZD56uig=");
+    }
+
+    #[test]
+    fn permissions_need_a_matching_entry() {
+        let list = [acl(perm::READ, "world", "anyone"), acl(perm::ALL, "digest", "bob:h")];
+        let nobody = ids([("ip", "1.2.3.4")]);
+        let bob = ids([("ip", "1.2.3.4"), ("digest", "bob:h")]);
+        assert!(permits(&CONFIG, &list, perm::READ, &nobody));
+        assert!(!permits(&CONFIG, &list, perm::WRITE, &nobody));
+        assert!(permits(&CONFIG, &list, perm::WRITE, &bob));
+        assert!(permits(&CONFIG, &[], perm::WRITE, &nobody));
+        assert!(permits(&CONFIG, &list, perm::ADMIN, &ids([("super", "")])));
+    }
+
+    #[test]
+    fn lists_are_fixed_as_zookeeper_does() {
+        let bob = ids([("ip", "1.2.3.4"), ("digest", "bob:h")]);
+        let fix = |list: &[AclRef<'static>]| fix_acl(&CONFIG, list.iter().copied(), &bob);
+        assert_eq!(fix(&[]), Err(BadAcl::Invalid));
+        assert_eq!(fix(&[entry("world", "anyone"), entry("world", "anyone")]).unwrap().len(), 1);
+        assert_eq!(fix(&[entry("world", "all")]), Err(BadAcl::Invalid));
+        assert_eq!(fix(&[entry("auth", "ignored")]).unwrap(), [entry("digest", "bob:h")]);
+        for (id, valid) in [("u:h", true), ("u:", false), ("u:h:", true), ("a:b:c", false), ("", false), (":h", true)] {
+            assert_eq!(fix(&[AclRef { perms: 1, scheme: "digest", id }]).is_ok(), valid, "{id}");
+        }
+        assert_eq!(fix(&[entry("ip", "10.0.0.0/8")]).unwrap().len(), 1);
+        assert_eq!(fix(&[entry("ip", "10.0.0.0/99")]), Err(BadAcl::Invalid));
+        assert_eq!(fix(&[entry("sasl", "x")]), Err(BadAcl::Invalid));
+        assert_eq!(fix_acl(&CONFIG, [entry("auth", "")].into_iter(), &ids([("ip", "1.2.3.4")])), Err(BadAcl::Invalid));
+    }
+
+    #[test]
+    fn a_list_never_outgrows_a_transaction() {
+        let many = Identities::new((0..30).map(|n| Id { scheme: "digest".into(), id: format!("{n:02000}") }).collect());
+        let bob = ids([("digest", "b:h")]);
+        let entries = |count: u32| (0..count).map(|perms| AclRef { perms, scheme: "auth", id: "" });
+        assert_eq!(fix_acl(&CONFIG, entries(10), &many).map(|list| list.len()), Ok(300));
+        assert_eq!(fix_acl(&CONFIG, entries(100), &many), Err(BadAcl::TooLong));
+        assert!(fix_acl(&CONFIG, entries(ACL_ENTRIES_MAX as u32), &bob).is_ok());
+        assert_eq!(fix_acl(&CONFIG, entries(ACL_ENTRIES_MAX as u32 + 1), &bob), Err(BadAcl::TooLong));
+        let narrow = AuthConfig { acl_entries_max: 2, ..CONFIG };
+        assert_eq!(fix_acl(&narrow, entries(3), &bob), Err(BadAcl::TooLong));
+        let repeated = |count| std::iter::repeat_n(entry("world", "anyone"), count);
+        assert_eq!(fix_acl(&narrow, repeated(20), &bob).map(|list| list.len()), Ok(1));
+        assert_eq!(fix_acl(&narrow, repeated(21), &bob), Err(BadAcl::TooLong));
+    }
+}

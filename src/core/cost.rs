@@ -1,0 +1,160 @@
+//! The cost model for client requests, and the admission rule for the shared budgets: shard time, pipeline time and response memory.
+//!
+//! Work is measured in nanoseconds of one core and memory in bytes. Copying a byte takes about a nanosecond, so the two share one unit.
+//! Costs are rounded-up worst cases on an ordinary machine. They only decide which request waits and never affect results. No time is
+//! measured, so a request has the same cost on every machine.
+
+use crate::acl;
+use crate::tree::{NodeRef, View, path};
+use falconer_wire::batch::Batch;
+use falconer_wire::extension::Extension;
+use falconer_wire::limits::{GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, PAGE_BYTES_MAX, REMOVE_NODES_MAX, SMALL_SHARE};
+use falconer_wire::request::Request;
+use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
+
+/// Receiving a request, or responding to a small one.
+pub const REQUEST: u64 = 200;
+/// Validating, logging and applying a write.
+pub const WRITE: u64 = 2000;
+/// Each byte of a write: it is copied, checksummed, replicated and written to disk.
+pub const BYTE_WRITTEN: u64 = 6;
+/// Each byte of a write on its shard: a multi is decoded once for validation and again for its cost.
+pub const BYTE_DECODED: u64 = 2;
+/// Each level of a path: comparing the name, updating subtree counts, and looking up watches and quotas.
+pub const LEVEL: u64 = 250;
+/// Visiting one child of a node or one ephemeral node of a session, excluding its name.
+pub const CHILD: u64 = 300;
+/// Writing a child's name into a list.
+pub const NAME: u64 = 100;
+/// Setting or removing one watch, and hashing and storing each byte of its path.
+pub const WATCH: u64 = 500;
+pub const WATCH_BYTE: u64 = 3;
+/// Looking up the recursive watches of one level.
+pub const LOOKUP: u64 = 50;
+/// Notifying one watcher of a change.
+pub const EVENT: u64 = 250;
+/// Evaluating one ACL entry.
+pub const ACL_ENTRY: u64 = 150;
+/// Minimum for setting an ACL, because pending writes may be making the node large.
+const ACL_SET_MIN: u64 = 20_000;
+/// Each byte of a connection's identities, which are copied and sorted when one is added.
+pub const IDENTITIES_BYTE: u64 = 8;
+/// Removing one node of a subtree or session, on the leader and on every other server.
+pub const NODE: u64 = 1000;
+
+/// Returns whether a connection that uses `own` of a shared budget may take `price` more. While the total `all` is below `most`, any
+/// request is admitted. Above it, each connection keeps a small budget so that small requests always make progress.
+pub fn may_take(all: u64, most: u64, own: u64, price: u64) -> bool {
+    all < most || own + price <= SMALL_SHARE
+}
+
+/// Returns an upper bound on the cost of a write. `bytes`: the size of its record.
+pub fn of_write(state: &View, session: i64, request: &Request<'_>, bytes: usize) -> u64 {
+    let steps = match request {
+        Request::Multi(ops) => ops.iter().map(|op| WRITE + step(state, session, &op)).sum(),
+        other => step(state, session, other),
+    };
+    WRITE + bytes as u64 * BYTE_WRITTEN + steps
+}
+
+/// Returns the path- and node-dependent cost of one change.
+fn step(state: &View, session: i64, request: &Request<'_>) -> u64 {
+    let levels = request.path().map_or(0, path::levels) as u64;
+    let nodes = match request {
+        // Each node may have its own parent, which changes too.
+        Request::CloseSession => 2 * weight_owned(state, session) * NODE,
+        // The node is copied with its data.
+        Request::SetAcl { path, .. } => state.find(path).map_or(0, |node| node.data_bytes() as u64).max(ACL_SET_MIN),
+        other => weight_removed(state, other) * NODE,
+    };
+    levels * LEVEL + nodes
+}
+
+/// Estimates the size of a request's response in the current state, including headers.
+pub fn reply_bytes(state: &View, session: i64, request: &Request<'_>) -> usize {
+    /// Headers, a Stat, a path.
+    const SMALL: usize = 256;
+    const NAME: usize = 40;
+    const DATA: usize = 1024;
+    let children = |path: &str, each: usize| state.find(path).map_or(0, |node| node.num_children() as usize * each);
+    let record = match request {
+        Request::GetData { path, .. } => state.find(path).map_or(0, |node| node.data_bytes()),
+        Request::GetChildren { path, .. }
+        | Request::GetChildren2 { path, .. }
+        | Request::Extension(Extension::FilteredList { path, .. }) => children(path, NAME),
+        Request::Extension(Extension::ListWithStatsAndData { path, data, .. }) => {
+            children(path, NAME + SMALL + if *data { DATA } else { 0 })
+        }
+        Request::Extension(Extension::ChildrenPage(_)) => PAGE_BYTES_MAX,
+        Request::GetAcl { path } => state.find(path).map_or(0, |node| acl::acl_bytes(state.acl(node.acl_id()))),
+        Request::GetEphemerals { .. } => state.session(session).map_or(0, |s| s.ephemeral_count() * 2 * NAME),
+        Request::SetWatches(set) | Request::SetWatches2(set) => set.len() * WATCH as usize,
+        Request::MultiRead(ops) => ops.iter().map(|op| reply_bytes(state, session, &op)).sum::<usize>().min(MULTI_READ_BYTES_MAX),
+        _ => 0,
+    };
+    SMALL + record.min(GATHERED_BYTES_MAX)
+}
+
+/// Like [`reply_bytes`], for a frame queued behind writes of its own connection, which may enlarge the result. `written_bytes`: the size of
+/// the largest of those writes.
+pub fn held_reply_bytes(state: &View, session: i64, frame: &[u8], written_bytes: usize) -> usize {
+    let of = |request: &Request<'_>| match request {
+        Request::Ping | Request::Exists { .. } => reply_bytes(state, session, request),
+        _ => reply_bytes(state, session, request).max(written_bytes),
+    };
+    let Some((op, body)) = frame.get(4..).and_then(|rest| rest.split_first_chunk::<4>()) else { return 0 };
+    match Request::decode_of_keeper(i32::from_be_bytes(*op), body) {
+        Ok(Request::MultiRead(ops)) => ops.iter().map(|op| of(&op)).sum::<usize>().min(MULTI_READ_BYTES_MAX),
+        Ok(request) => of(&request),
+        Err(_) => REQUEST as usize,
+    }
+}
+
+/// Like [`nodes_of_steps`], for a request of this session.
+pub fn nodes_asked(state: &View, session: i64, request: &Request<'_>) -> u64 {
+    match request {
+        Request::CloseSession => weight_owned(state, session),
+        Request::Multi(ops) if ops.removes_subtree => ops.iter().map(|op| weight_removed(state, &op).max(1)).sum(),
+        Request::Multi(ops) => ops.count as u64,
+        other => weight_removed(state, other),
+    }
+}
+
+fn weight_removed(state: &View, request: &Request<'_>) -> u64 {
+    let Request::Extension(Extension::RemoveRecursive { path, nodes_max }) = request else { return 0 };
+    // A subtree that is too large now may shrink before the request is executed.
+    let weight = |node: NodeRef<'_>| if node.descendants() < *nodes_max { node.weight_below() } else { *nodes_max as usize };
+    state.find(path).map_or(0, weight).min(REMOVE_NODES_MAX) as u64
+}
+
+/// Estimates the nodes that a batch changes in multis or removes with subtrees and sessions: work that its transaction count does not show.
+pub fn nodes_of_steps(state: &View, batch: &Batch) -> u64 {
+    let of_change = |change: &ArchivedChange<'_>| match change {
+        ArchivedChange::DeleteTree { path, .. } => state.find(path).map_or(0, |node| 1 + node.weight_below() as u64),
+        _ => 0,
+    };
+    let of_txn = |txn: &ArchivedTxn<'_>| match &txn.op {
+        ArchivedOp::Change(change) => of_change(change),
+        ArchivedOp::Multi(changes) => changes.iter().map(|change| of_change(change).max(1)).sum(),
+        ArchivedOp::CloseSession => weight_owned(state, txn.session.to_native()),
+        _ => 0,
+    };
+    batch.txns().map(of_txn).sum()
+}
+
+/// Returns the total [`path::weight`] of the session's ephemeral nodes.
+pub fn weight_owned(state: &View, session: i64) -> u64 {
+    state.session(session).map_or(0, |session| session.ephemeral_weight() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn beyond_the_common_share_everybody_has_a_small_one() {
+        assert!(may_take(9, 10, 0, u64::MAX));
+        assert!(may_take(10, 10, 0, SMALL_SHARE) && may_take(10, 10, SMALL_SHARE - 1, 1));
+        assert!(!may_take(10, 10, 0, SMALL_SHARE + 1) && !may_take(10, 10, 1, SMALL_SHARE));
+    }
+}

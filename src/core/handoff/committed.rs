@@ -1,0 +1,187 @@
+//! A committed batch as delivered to the shards: its transactions, their results and the resulting view of the tree.
+//!
+//! The owner of the `State` builds it once. It is immutable, and every shard reads it in place.
+//!
+//! The changes that watches need are always included, because a shard can set watches before it applies the batch. A read queued between
+//! two writes of its connection must see the first and not the second, so it gets a view from the middle of the batch. A value without a
+//! batch carries a compacted view of the unchanged tree.
+
+use crate::tree::{Applied, ChangeKind, Changed, OpResult, Session, State, View, Want};
+use falconer_wire::batch::Batch;
+use falconer_wire::record::Acl;
+use falconer_wire::text;
+use falconer_wire::txn::{ArchivedOp, ArchivedTxn, Origin};
+use falconer_wire::zxid::Zxid;
+use std::borrow::Cow;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// An applied batch and its results, shared by all shards.
+pub struct Committed {
+    batch: Option<Arc<Batch>>,
+    steps: Vec<Entry>,
+    /// The results of all transactions, concatenated; likewise `changes`.
+    results: Vec<OpResult>,
+    changes: Vec<Change>,
+    view: Arc<View>,
+    times: Option<BatchTimes>,
+}
+
+/// Timestamps of a batch on the event loop's clock; 0 for a stage not reached.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct BatchTimes {
+    /// The batch's last zxid.
+    pub zxid: Zxid,
+    /// When the batch was passed to the log, which on a leader is when it was ordered.
+    pub ordered_us: u64,
+    /// When it became durable locally.
+    pub durable_us: u64,
+    /// When it was known to be durable on a quorum.
+    pub committed_us: u64,
+}
+
+impl BatchTimes {
+    /// Returns the time to local durability, and from then to the commit. The second is 0 if a quorum was faster than the local disk.
+    pub fn log_and_quorum_us(&self) -> (u64, u64) {
+        let durable_us = if self.durable_us > 0 { self.durable_us } else { self.committed_us };
+        (durable_us - self.ordered_us, self.committed_us - durable_us)
+    }
+}
+
+/// The outcome of one transaction.
+#[derive(Clone, Copy)]
+pub struct Step<'a> {
+    /// The tree before the transaction, if reads of its connection precede it.
+    pub before: Option<&'a Arc<View>>,
+    /// One result per change, if a client of this server made the request or the transaction replaces the tree.
+    pub results: &'a [OpResult],
+    /// The node changes, for matching against watches.
+    pub changes: &'a [Change],
+    /// The session that the transaction attaches to a connection of this server.
+    pub session: Option<&'a Session>,
+    /// See [`Applied::has_skipped`].
+    pub has_skipped: bool,
+}
+
+/// The stored form of a [`Step`].
+struct Entry {
+    before: Option<Arc<View>>,
+    results: Range<usize>,
+    changes: Range<usize>,
+    session: Option<Box<Session>>,
+    has_skipped: bool,
+}
+
+/// A change of one node. An ACL is `None` if it is open to everyone.
+pub struct Change {
+    pub kind: ChangeKind,
+    path: Place,
+    /// The node's ACL, even if the node was deleted.
+    pub acl: Option<Arc<[Acl]>>,
+    /// The parent's ACL; for the root, its own.
+    pub parent_acl: Option<Arc<[Acl]>>,
+}
+
+/// The location of a path. Most are a byte range of the batch.
+enum Place {
+    There(Range<usize>),
+    Here(Box<str>),
+}
+
+impl Change {
+    fn of(state: &State, batch: &Batch, changed: Changed<'_>) -> Change {
+        let path = match changed.path {
+            Cow::Borrowed(path) => {
+                let start = path.as_ptr() as usize - batch.bytes().as_ptr() as usize;
+                Place::There(start..start + path.len())
+            }
+            Cow::Owned(path) => Place::Here(path.into()),
+        };
+        Change { kind: changed.kind, path, acl: state.closed_acl(changed.acl), parent_acl: state.closed_acl(changed.parent_acl) }
+    }
+}
+
+impl Committed {
+    /// Applies `batch`, which must be the next in the history. `boot` and `server` identify the origins of this run.
+    pub fn new(state: &mut State, batch: Arc<Batch>, boot: u32, server: u16) -> Committed {
+        let count = batch.header().count as usize;
+        let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(count), Vec::with_capacity(count));
+        let (mut applied, mut ahead) = (Applied::default(), State::ahead(batch.txns()));
+        for txn in batch.txns() {
+            ahead.step(state);
+            let own = txn.origin.boot == boot && txn.origin.server == server;
+            let behind_reads = own && txn.origin.sequence.to_native() & Origin::BEHIND_READS != 0;
+            let before = behind_reads.then(|| state.publish());
+            // Every shard needs to know whether a replacement succeeded.
+            let wants_results = own || matches!(txn.op, ArchivedOp::Replace);
+            state.apply(txn, &mut applied, Want { results: wants_results, paths: true });
+            let (first_result, first_change) = (results.len(), changes.len());
+            results.extend_from_slice(&applied.results);
+            changes.extend(applied.changes.drain(..).map(|changed| Change::of(state, &batch, changed)));
+            let attaches = matches!(txn.op, ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. });
+            let session = if own && attaches { state.session(txn.session.to_native()).map(Box::new) } else { None };
+            let (results, changes) = (first_result..results.len(), first_change..changes.len());
+            steps.push(Entry { before, results, changes, session, has_skipped: applied.has_skipped });
+        }
+        drop((applied, ahead));
+        Committed { steps, results, changes, view: state.publish(), batch: Some(batch), times: None }
+    }
+
+    /// Describes a batch that replaces the tree `before` with `state`, unless `result` is an error.
+    pub fn replaced(state: &mut State, before: Arc<View>, batch: Arc<Batch>, result: OpResult) -> Committed {
+        let step = Entry { before: Some(before), results: 0..1, changes: 0..0, session: None, has_skipped: false };
+        Committed { steps: vec![step], results: vec![result], batch: Some(batch), ..Committed::nothing(state.publish()) }
+    }
+
+    /// Wraps a view without a batch. Cores that switch to it release the memory of older versions.
+    pub fn nothing(view: Arc<View>) -> Committed {
+        Committed { batch: None, steps: Vec::new(), results: Vec::new(), changes: Vec::new(), view, times: None }
+    }
+
+    /// Attaches the batch's timestamps.
+    pub fn timed(self, times: Option<BatchTimes>) -> Committed {
+        Committed { times, ..self }
+    }
+
+    /// Returns the batch's timestamps, if they were recorded.
+    pub fn times(&self) -> Option<&BatchTimes> {
+        self.times.as_ref()
+    }
+
+    pub fn batch(&self) -> Option<&Arc<Batch>> {
+        self.batch.as_ref()
+    }
+
+    /// Returns the tree after the last transaction.
+    pub fn view(&self) -> &Arc<View> {
+        &self.view
+    }
+
+    /// Returns the transactions in order, with their outcomes.
+    pub fn steps(&self) -> impl Iterator<Item = (&ArchivedTxn<'_>, Step<'_>)> {
+        self.batch.iter().flat_map(|batch| batch.txns()).enumerate().map(|(index, txn)| (txn, self.step(index)))
+    }
+
+    #[inline]
+    pub fn step(&self, index: usize) -> Step<'_> {
+        let Entry { before, results, changes, session, has_skipped } = &self.steps[index];
+        let (results, changes) = (&self.results[results.clone()], &self.changes[changes.clone()]);
+        Step { before: before.as_ref(), results, changes, session: session.as_deref(), has_skipped: *has_skipped }
+    }
+
+    /// Returns the path of a change in this batch.
+    pub fn path<'a>(&'a self, change: &'a Change) -> &'a str {
+        match &change.path {
+            Place::There(range) => {
+                let batch = self.batch.as_ref().expect("a change belongs to a batch");
+                text::of(&batch.bytes()[range.clone()]).expect("paths are UTF-8")
+            }
+            Place::Here(path) => path,
+        }
+    }
+
+    /// Discards everything but the batch.
+    pub fn into_batch(self) -> Option<Arc<Batch>> {
+        self.batch
+    }
+}

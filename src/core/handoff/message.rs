@@ -1,0 +1,318 @@
+//! Messages between cores: requests from a shard up to the sequencer, and responses without a transaction back down.
+//!
+//! Up messages are byte records, so that a ring can carry them without allocating. Down messages are plain values. A submit is forwarded to
+//! a remote leader in the same encoding, so records from peers are fully validated. Request bodies keep their original jute bytes.
+
+use crate::acl::identities::Identities;
+use crate::conn_id::ConnId;
+use falconer_wire::code::Code;
+use falconer_wire::extension;
+use falconer_wire::limits::FRAME_BYTES_CEILING;
+use falconer_wire::request::{Request, opcode};
+use falconer_wire::zxid::Zxid;
+
+/// Opcodes of internal requests, outside ZooKeeper's range.
+pub mod op {
+    /// Body: [`super::Terms`].
+    pub const CREATE_SESSION: i32 = -10;
+    /// Body: [`super::Terms`]. The session moves to the submitting connection.
+    pub const ATTACH_SESSION: i32 = -12;
+    /// An internal sync: later reads see every write acknowledged before they arrived. No body.
+    pub const BARRIER: i32 = -13;
+    /// Tells the leader that a local session has ended, so that it can drop the client's identities. No body and no response.
+    pub const FORGET: i32 = -14;
+    /// A leadership transfer request resubmitted after a leader change. The new leader reports whether it is the target and never steps
+    /// down for it, so each request ends at most one leadership. Body: as for LEAD.
+    pub const LEADS: i32 = -15;
+}
+
+/// The parameters for creating or resuming a session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Terms {
+    pub timeout_ms: i32,
+    pub password: [u8; 16],
+}
+
+impl Terms {
+    const BYTES: usize = 20;
+
+    pub fn encode(&self) -> [u8; Terms::BYTES] {
+        let mut bytes = [0; Terms::BYTES];
+        bytes[..4].copy_from_slice(&self.timeout_ms.to_be_bytes());
+        bytes[4..].copy_from_slice(&self.password);
+        bytes
+    }
+
+    /// Returns `None` for bytes that no shard would encode. A shard clamps the timeout, so it is never negative.
+    pub fn decode(bytes: &[u8]) -> Option<Terms> {
+        let (timeout_ms, password) = bytes.split_first_chunk::<4>()?;
+        let terms = Terms { timeout_ms: i32::from_be_bytes(*timeout_ms), password: password.try_into().ok()? };
+        (terms.timeout_ms >= 0).then_some(terms)
+    }
+}
+
+/// The details of a local session, attached to its requests: see `node::local`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Local {
+    /// The parameters that the session keeps when it is upgraded.
+    pub terms: Terms,
+    /// The last zxid at which the session is known to have been local.
+    pub as_of: Zxid,
+}
+
+/// Returns whether the sequencer orders requests with this opcode. All others are served by the shard.
+pub fn goes_up(op: i32) -> bool {
+    use opcode::*;
+    let ours = matches!(
+        op,
+        CREATE | CREATE2 | CREATE_CONTAINER | CREATE_TTL | DELETE | SET_DATA | SET_ACL | MULTI | RECONFIG | SYNC | CLOSE_SESSION
+    );
+    ours || extension::opcode::is_write(op) || op == extension::opcode::LEAD
+}
+
+/// A write or sync submitted to the sequencer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Submit<'a> {
+    pub conn: ConnId,
+    pub sequence: u32,
+    /// The leader generation known to the shard. Requests of an older one are dropped, so that none overtakes an abandoned request.
+    pub route: u32,
+    pub opcode: i32,
+    pub session: i64,
+    /// Set for a local session, by the sequencer of the request's server and never by a shard.
+    pub local: Option<Local>,
+    /// The connection's identities as a jute vector of Id, or `None` if they were already sent in this leader generation.
+    pub ids: Option<&'a [u8]>,
+    /// The request record as received, without its header.
+    pub body: &'a [u8],
+}
+
+/// Splits off the first submitted record. Returns it without its length prefix, and the remaining bytes.
+pub fn next_record(submits: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = submits.split_first_chunk::<4>()?;
+    Some(rest.split_at(u32::from_le_bytes(*len) as usize))
+}
+
+/// A record from a shard to the sequencer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Up<'a> {
+    Submit(Submit<'a>),
+    /// The session was active since this shard's last report.
+    Touch {
+        session: i64,
+    },
+    /// The shard had drained its sockets at this time, so untouched sessions really were idle until then.
+    Report {
+        at_ms: u64,
+    },
+}
+
+const SUBMIT: u32 = 1;
+const TOUCH: u32 = 2;
+const REPORT: u32 = 3;
+/// Like [`SUBMIT`], with a [`Local`] after the fixed part.
+const LOCAL_SUBMIT: u32 = 4;
+const LOCAL_BYTES: usize = Terms::BYTES + 8;
+
+/// The identities length that means "no identities in this record".
+const AS_BEFORE: u32 = u32::MAX;
+
+/// Bytes of the fixed part of a Submit record.
+const SUBMIT_HEADER: usize = 40;
+
+impl<'a> Submit<'a> {
+    /// Parses a record, given its kind and the bytes after it.
+    fn parse(kind: u32, fields: &'a [u8]) -> Option<Submit<'a>> {
+        let (head, rest) = fields.split_at_checked(SUBMIT_HEADER - 4)?;
+        let (local, rest) = match kind {
+            SUBMIT => (None, rest),
+            LOCAL_SUBMIT => {
+                let (local, rest) = rest.split_at_checked(LOCAL_BYTES)?;
+                let (terms, as_of) = local.split_last_chunk::<8>()?;
+                (Some(Local { terms: Terms::decode(terms)?, as_of: Zxid(u64::from_le_bytes(*as_of)) }), rest)
+            }
+            _ => return None,
+        };
+        let u32_at = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
+        let u64_at = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("eight bytes"));
+        let (ids_len, body_len) = (u32_at(28), u32_at(32) as usize);
+        let (ids, body) = match ids_len {
+            AS_BEFORE => (None, rest),
+            len => rest.split_at_checked(len as usize).map(|(ids, body)| (Some(ids), body))?,
+        };
+        (body.len() == body_len).then(|| Submit {
+            conn: ConnId(u64_at(0)),
+            sequence: u32_at(8),
+            route: u32_at(12),
+            opcode: u32_at(16) as i32,
+            session: u64_at(20) as i64,
+            local,
+            ids,
+            body,
+        })
+    }
+
+    /// Encodes the record as it is sent between servers, without a length prefix.
+    pub fn record(&self) -> Vec<u8> {
+        let mut record = Vec::new();
+        Up::Submit(*self).encode(&mut record);
+        record.drain(..4);
+        record
+    }
+
+    /// Decodes a record from another server, without its length prefix. Returns `None` if no shard could have sent it.
+    pub fn from_peer(record: &'a [u8]) -> Option<Submit<'a>> {
+        let (kind, fields) = record.split_first_chunk::<4>()?;
+        Submit::parse(u32::from_le_bytes(*kind), fields).filter(Submit::is_sound)
+    }
+
+    /// Returns whether the identities and the body are valid for the opcode.
+    fn is_sound(&self) -> bool {
+        let sound_body = match self.opcode {
+            op::CREATE_SESSION | op::ATTACH_SESSION => Terms::decode(self.body).is_some(),
+            _ if self.body.len() > FRAME_BYTES_CEILING => false,
+            op::BARRIER | op::FORGET => self.body.is_empty(),
+            op::LEADS => Request::decode(extension::opcode::LEAD, self.body).is_ok(),
+            opcode::CLOSE_SESSION | opcode::SYNC => true,
+            _ => goes_up(self.opcode) && Request::decode(self.opcode, self.body).is_ok(),
+        };
+        sound_body && self.ids.is_none_or(|ids| Identities::decode(ids).is_ok())
+    }
+}
+
+impl<'a> Up<'a> {
+    /// Appends the record to `out`, preceded by its length (u32, little endian, of what follows).
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match *self {
+            Up::Submit(s) => {
+                let ids = s.ids.unwrap_or_default();
+                let (kind, local_bytes) = if s.local.is_some() { (LOCAL_SUBMIT, LOCAL_BYTES) } else { (SUBMIT, 0) };
+                let len = SUBMIT_HEADER + local_bytes + ids.len() + s.body.len();
+                out.reserve(4 + len);
+                let mut head = [0; 4 + SUBMIT_HEADER];
+                head[0..4].copy_from_slice(&(len as u32).to_le_bytes());
+                head[4..8].copy_from_slice(&kind.to_le_bytes());
+                head[8..16].copy_from_slice(&s.conn.0.to_le_bytes());
+                head[16..20].copy_from_slice(&s.sequence.to_le_bytes());
+                head[20..24].copy_from_slice(&s.route.to_le_bytes());
+                head[24..28].copy_from_slice(&s.opcode.to_le_bytes());
+                head[28..36].copy_from_slice(&s.session.to_le_bytes());
+                head[36..40].copy_from_slice(&s.ids.map_or(AS_BEFORE, |ids| ids.len() as u32).to_le_bytes());
+                head[40..44].copy_from_slice(&(s.body.len() as u32).to_le_bytes());
+                out.extend_from_slice(&head);
+                if let Some(Local { terms, as_of }) = s.local {
+                    out.extend_from_slice(&terms.encode());
+                    out.extend_from_slice(&as_of.0.to_le_bytes());
+                }
+                out.extend_from_slice(ids);
+                out.extend_from_slice(s.body);
+            }
+            Up::Touch { session } => {
+                out.extend_from_slice(&12u32.to_le_bytes());
+                out.extend_from_slice(&TOUCH.to_le_bytes());
+                out.extend_from_slice(&session.to_le_bytes());
+            }
+            Up::Report { at_ms } => {
+                out.extend_from_slice(&12u32.to_le_bytes());
+                out.extend_from_slice(&REPORT.to_le_bytes());
+                out.extend_from_slice(&at_ms.to_le_bytes());
+            }
+        }
+    }
+
+    /// Decodes a record without its length prefix. Panics if it is malformed, since only the local encoder produces these.
+    pub fn decode(record: &'a [u8]) -> Up<'a> {
+        let u32_at = |at: usize| u32::from_le_bytes(record[at..at + 4].try_into().expect("four bytes"));
+        let u64_at = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("eight bytes"));
+        match u32_at(0) {
+            kind @ (SUBMIT | LOCAL_SUBMIT) => {
+                Up::Submit(Submit::parse(kind, &record[4..]).expect("a submit record matches its declared length"))
+            }
+            TOUCH => Up::Touch { session: u64_at(4) as i64 },
+            REPORT => Up::Report { at_ms: u64_at(4) },
+            kind => panic!("unknown up record {kind}"),
+        }
+    }
+}
+
+/// A message from the sequencer to a shard, other than a committed batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Down {
+    /// A response without a transaction. The shard delivers it once it has applied everything up to `after`.
+    Answer { conn: ConnId, sequence: u32, after: Zxid, what: Answer },
+    /// The current leader generation. If it changed, connections with requests in flight close at once, because their outcome is unknown.
+    /// If `open` is false, the server has been unable to serve for too long: all connections close and no handshake is accepted.
+    Route { number: u32, open: bool },
+    /// A local session has ended or moved. Its connection closes, unless that is `asker`.
+    Left { session: i64, ended: bool, asker: Option<ConnId> },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Answer {
+    /// Rejected without a transaction, for example because the disk is full.
+    Refused { code: Code },
+    /// The connection is unusable, for example because its session moved or is unknown. Close it without a response.
+    Drop,
+    /// A sync has completed.
+    Synced,
+    /// The connection now owns this local session.
+    Attached { session: i64, terms: Terms },
+    /// The local session was closed as requested.
+    Closed,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_read_back() {
+        let (conn, ids) = (ConnId::new(7, 3), Some(&b"who"[..]));
+        let submit = Submit { conn, sequence: 9, route: 2, opcode: 5, session: -8, local: None, ids, body: b"what is wanted" };
+        let as_before = Submit { ids: None, ..submit };
+        let local = Local { terms: Terms { timeout_ms: 7000, password: [3; 16] }, as_of: Zxid::new(2, 9) };
+        let of_local = Submit { local: Some(local), ..submit };
+        for up in
+            [Up::Submit(submit), Up::Submit(as_before), Up::Submit(of_local), Up::Touch { session: -1 }, Up::Report { at_ms: 1 << 40 }]
+        {
+            let mut bytes = Vec::new();
+            up.encode(&mut bytes);
+            assert_eq!(u32::from_le_bytes(bytes[..4].try_into().unwrap()) as usize, bytes.len() - 4);
+            assert_eq!(Up::decode(&bytes[4..]), up);
+        }
+    }
+
+    #[test]
+    fn a_peers_submit_is_read_with_care() {
+        let record = |submit: Submit<'_>| {
+            let mut bytes = Vec::new();
+            Up::Submit(submit).encode(&mut bytes);
+            bytes.split_off(4)
+        };
+        let sound = Submit {
+            conn: ConnId::new(7, 3),
+            sequence: 9,
+            route: 2,
+            opcode: op::CREATE_SESSION,
+            session: 0,
+            local: Some(Local { terms: Terms { timeout_ms: 1, password: [0; 16] }, as_of: Zxid::ZERO }),
+            ids: Some(&[0, 0, 0, 0]),
+            body: &[1; 20],
+        };
+        let bytes = record(sound);
+        assert_eq!(Submit::from_peer(&bytes), Some(sound));
+        for len in 0..bytes.len() {
+            assert_eq!(Submit::from_peer(&bytes[..len]), None, "cut to {len}");
+        }
+        let bad = [
+            Submit { body: &[1; 19], ..sound },
+            Submit { ids: Some(&[0, 0, 0, 9]), ..sound },
+            Submit { opcode: opcode::SET_DATA, ..sound },
+            Submit { opcode: opcode::GET_DATA, body: &[0, 0, 0, 1, b'/', 0], ..sound },
+        ];
+        assert!(bad.into_iter().all(|submit| Submit::from_peer(&record(submit)).is_none()));
+        let mut touch = Vec::new();
+        Up::Touch { session: 1 }.encode(&mut touch);
+        assert_eq!(Submit::from_peer(&touch[4..]), None);
+    }
+}

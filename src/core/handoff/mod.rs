@@ -1,0 +1,4 @@
+//! Values that pass between the shards and the sequencer: requests, responses and committed batches.
+
+pub mod committed;
+pub mod message;

@@ -1,0 +1,193 @@
+//! Scans the log from the snapshot to its end and checks that the end is legitimate. Read-only.
+//!
+//! Segments older than the snapshot are also scanned, for lagging peers. Corrupt ones are dropped, because recovery does not need them.
+
+use super::disk::Disk;
+use super::recovery::{RecoveryError, corrupt, io, judge};
+use super::scan::{End, ScanFault, Segment, SegmentReader, Step, Walk, any_headers};
+use super::segment::{FIRST_FRAME, Place, SegmentHeader, file_name};
+use super::superblock::Superblock;
+use falconer_wire::batch::{Header, Position};
+use falconer_wire::zxid::Zxid;
+
+/// Totals of the batches logged since the snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Since {
+    pub payload_bytes: u64,
+    pub frame_bytes: u64,
+    pub txns: u64,
+}
+
+impl Since {
+    pub fn add(&mut self, batch: &Header, frame_bytes: u64) {
+        self.payload_bytes += u64::from(batch.bytes);
+        self.frame_bytes += frame_bytes;
+        self.txns += u64::from(batch.count);
+    }
+}
+
+/// The result of scanning the log from the snapshot on.
+pub(super) struct Log {
+    pub tail: Position,
+    /// The highest commit watermark in any batch.
+    pub committed: Zxid,
+    pub end: u64,
+    pub marked: bool,
+    pub vouched: Position,
+    pub since: Since,
+    pub cut: Option<(String, u64)>,
+    /// Offsets of frames in the last segment that lie beyond the end of the log.
+    pub orphans: Vec<u64>,
+    pub segments: Vec<Segment>,
+    /// Every batch boundary, including the base of the first segment.
+    pub positions: Vec<Position>,
+}
+
+pub(super) fn open<'d, D: Disk>(disk: &'d D, superblock: &Superblock, slot: u32) -> Result<SegmentReader<'d, D>, RecoveryError> {
+    let opened = SegmentReader::open(disk, slot, superblock.segment_bytes).map_err(|e| io(disk, &file_name(slot), 0, e))?;
+    Ok(opened.expect("the segment's header was just read"))
+}
+
+/// Verifies checksums and the hash chain across the segments in `run`. `floor` is the snapshot's position, or the start of the history.
+pub(super) fn follow<D: Disk>(disk: &D, superblock: &Superblock, run: &[SegmentHeader], floor: Position) -> Result<Log, RecoveryError> {
+    let mut log = Log {
+        tail: floor,
+        committed: floor.zxid,
+        end: FIRST_FRAME,
+        marked: true,
+        vouched: floor,
+        since: Since::default(),
+        cut: None,
+        orphans: Vec::new(),
+        segments: Vec::new(),
+        positions: vec![run.first().map_or(floor, |first| first.base)],
+    };
+    for (index, header) in run.iter().enumerate() {
+        log.segment(disk, superblock, header, run.get(index + 1), floor)?;
+    }
+    match run.last() {
+        Some(last) if log.tail.zxid < floor.zxid => {
+            Err(corrupt(disk, last.slot, log.end, log.tail.zxid, "the log ends before the snapshot"))
+        }
+        _ => Ok(log),
+    }
+}
+
+impl Log {
+    fn segment<D: Disk>(
+        &mut self,
+        disk: &D,
+        superblock: &Superblock,
+        header: &SegmentHeader,
+        next: Option<&SegmentHeader>,
+        floor: Position,
+    ) -> Result<(), RecoveryError> {
+        let slot = header.slot;
+        let mut reader = open(disk, superblock, slot)?;
+        let mut walk = Walk::new(*header, next.map(|next| next.base));
+        let mut segment = Segment::new(*header);
+        check_floor(disk, header, walk.place(), walk.position, floor)?;
+        let end = loop {
+            match walk.next(&mut reader).map_err(|fault| judge(disk, slot, walk.position.zxid, fault))? {
+                Step::End(end) => break end,
+                Step::Batch(batch, frame) => {
+                    if batch.first_zxid > floor.zxid {
+                        self.since.add(&batch, frame.len() as u64);
+                    } else if batch.last_zxid > floor.zxid {
+                        return Err(corrupt(disk, slot, walk.offset, floor.zxid, "the snapshot's zxid is inside this batch"));
+                    }
+                    check_floor(disk, header, walk.place(), walk.position, floor)?;
+                    self.committed = self.committed.max(batch.committed);
+                    self.positions.push(walk.position);
+                    segment.note(walk.position, walk.offset);
+                }
+            }
+        };
+        self.orphans = judge_end(disk, &mut reader, &walk, end, next.is_some(), slot)?;
+        (self.tail, self.end, self.marked, self.vouched) = (walk.position, walk.offset, walk.marked, walk.vouched);
+        let torn = next.is_none() && matches!(end, End::Torn | End::Garbage);
+        self.cut = torn.then(|| (disk.path(&file_name(slot)), walk.offset));
+        self.segments.push(segment);
+        Ok(())
+    }
+
+    /// Prepends segments older than the snapshot, back to the first unreadable one. Returns the slots of the segments left out.
+    pub fn reach_back<D: Disk>(&mut self, disk: &D, superblock: &Superblock, older: &[SegmentHeader]) -> Vec<u32> {
+        for (index, header) in older.iter().enumerate().rev() {
+            let base = self.positions[0];
+            let Some((segment, ends)) = read_older(disk, superblock, header, base) else {
+                return older[..=index].iter().map(|header| header.slot).collect();
+            };
+            self.segments.insert(0, segment);
+            self.positions.splice(0..1, ends);
+        }
+        Vec::new()
+    }
+}
+
+/// Reads a segment older than the snapshot and returns its batch boundaries from its base to `until`, or `None` if it is unreadable.
+fn read_older<D: Disk>(disk: &D, superblock: &Superblock, header: &SegmentHeader, until: Position) -> Option<(Segment, Vec<Position>)> {
+    let mut reader = SegmentReader::open(disk, header.slot, superblock.segment_bytes).ok()??;
+    let mut walk = Walk::new(*header, Some(until));
+    let (mut segment, mut ends) = (Segment::new(*header), vec![header.base]);
+    loop {
+        match walk.next(&mut reader).ok()? {
+            Step::Batch(..) => {
+                ends.push(walk.position);
+                segment.note(walk.position, walk.offset);
+            }
+            Step::End(End::Continued) => return Some((segment, ends)),
+            Step::End(_) => return None,
+        }
+    }
+}
+
+/// Checks that the log has the snapshot's chain hash if it is at the snapshot's zxid.
+fn check_floor<D: Disk>(disk: &D, segment: &SegmentHeader, at: Place, now: Position, floor: Position) -> Result<(), RecoveryError> {
+    if now.zxid == floor.zxid && now.chain != floor.chain {
+        return Err(corrupt(disk, segment.slot, at.offset, now.zxid, "the log and the snapshot have different histories"));
+    }
+    Ok(())
+}
+
+/// Checks that a segment's frames may end here. An inner segment must reach the base of the next. In the last segment, no later frame may
+/// record anything beyond this point as durable. Returns the offsets of the later frames.
+fn judge_end<D: Disk>(
+    disk: &D,
+    reader: &mut SegmentReader<'_, D>,
+    walk: &Walk,
+    end: End,
+    in_the_middle: bool,
+    slot: u32,
+) -> Result<Vec<u64>, RecoveryError> {
+    let after = walk.position.zxid;
+    if end == End::Continued {
+        return Ok(Vec::new());
+    }
+    if in_the_middle {
+        return Err(corrupt(disk, slot, walk.offset, after, "the batch that precedes the next segment is missing"));
+    }
+    match walk.objection(reader).map_err(|fault: ScanFault| judge(disk, slot, after, fault))? {
+        Err(why) => Err(corrupt(disk, slot, walk.offset, after, why)),
+        Ok(orphans) => Ok(orphans),
+    }
+}
+
+/// Checks that a slot with an unreadable header is blank. A header torn at the start of reuse has no frames of its generation, so a frame
+/// newer than every known segment proves corruption.
+pub(super) fn refuse_hidden_frames<D: Disk>(
+    disk: &D,
+    superblock: &Superblock,
+    slot: u32,
+    last: Option<&SegmentHeader>,
+    tail_zxid: Zxid,
+) -> Result<(), RecoveryError> {
+    let mut reader = open(disk, superblock, slot)?;
+    let last = last.map_or(superblock.log_floor.saturating_sub(1), |header| header.generation);
+    let mut hidden = false;
+    any_headers(&mut reader, |local, _| hidden |= local.generation > last).map_err(|fault| judge(disk, slot, tail_zxid, fault))?;
+    if hidden {
+        return Err(corrupt(disk, slot, 0, tail_zxid, "the segment contains batches but its header is unreadable"));
+    }
+    Ok(())
+}

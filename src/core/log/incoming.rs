@@ -1,0 +1,148 @@
+//! Receives a snapshot from a peer. It is written in chunks under its final name and then verified against the announced pointer.
+//!
+//! The file has no effect until `Journal::install` records it in the superblock. If that never happens, the next startup removes it.
+
+use super::disk::{Disk, Errno};
+use super::snapshot::{BadSnapshot, SnapshotPointer, read};
+
+/// Amount of unsynced data that triggers an fsync.
+const SYNC_BYTES: u64 = 16 << 20;
+
+/// A snapshot being received on the background thread. It survives a lost link and resumes where it stopped. Dropping it unfinished leaves
+/// an unreferenced file; [`IncomingSnapshot::abandon`] removes the file.
+pub struct IncomingSnapshot<D: Disk> {
+    disk: D,
+    file: D::File,
+    cluster: u128,
+    pointer: SnapshotPointer,
+    received: u64,
+    synced: u64,
+}
+
+impl<D: Disk> IncomingSnapshot<D> {
+    /// Creates the file, replacing any of the same name. Call only if `Journal::receivable` returns true.
+    pub fn create(disk: D, cluster: u128, pointer: SnapshotPointer) -> Result<IncomingSnapshot<D>, Errno> {
+        let file = disk.create(&pointer.file_name())?;
+        Ok(IncomingSnapshot { disk, file, cluster, pointer, received: 0, synced: 0 })
+    }
+
+    /// Returns the announced snapshot.
+    pub fn pointer(&self) -> SnapshotPointer {
+        self.pointer
+    }
+
+    /// Returns the number of bytes received, which is the offset at which the sender must resume.
+    pub fn received(&self) -> u64 {
+        self.received
+    }
+
+    /// Writes the next chunk. A chunk at the wrong offset or past the announced length has no effect and returns
+    /// [`BadSnapshot::Misplaced`].
+    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), BadSnapshot> {
+        if offset != self.received || bytes.len() as u64 > self.pointer.bytes - self.received {
+            return Err(BadSnapshot::Misplaced(self.received));
+        }
+        self.disk.write_at(&self.file, offset, bytes)?;
+        self.received += bytes.len() as u64;
+        if self.received - self.synced >= SYNC_BYTES {
+            self.disk.sync(&self.file)?;
+            self.synced = self.received;
+        }
+        Ok(())
+    }
+
+    /// Syncs the file and its directory, then verifies that it is the announced snapshot. On success, the caller may install it. If
+    /// verification fails, the file is removed. Only [`BadSnapshot::Io`] indicates a problem with the local disk.
+    pub fn finish(self) -> Result<SnapshotPointer, BadSnapshot> {
+        let checked = self.check();
+        match checked {
+            Ok(()) => Ok(self.pointer),
+            // A disk failure ends the process, so do not try to remove the file.
+            Err(BadSnapshot::Io(errno)) if !errno.is_full() => Err(BadSnapshot::Io(errno)),
+            Err(bad) => {
+                self.abandon()?;
+                Err(bad)
+            }
+        }
+    }
+
+    fn check(&self) -> Result<(), BadSnapshot> {
+        self.disk.sync(&self.file)?;
+        self.disk.sync_names()?;
+        let found = read(&self.disk, &self.pointer.file_name(), self.cluster, |_| (), |_| ())?;
+        if found == self.pointer { Ok(()) } else { Err(BadSnapshot::Other) }
+    }
+
+    /// Removes the partial file.
+    pub fn abandon(self) -> Result<(), Errno> {
+        self.disk.remove(&self.pointer.file_name())?;
+        self.disk.sync_names()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::outgoing::OutgoingSnapshots;
+    use crate::log::snapshot::SnapshotFile;
+    use crate::testing::disk::SimDisk;
+    use falconer_wire::batch::Position;
+    use falconer_wire::zxid::Zxid;
+
+    fn sender() -> (SimDisk, SnapshotPointer) {
+        let disk = SimDisk::new(1);
+        let mut file = SnapshotFile::create(&disk, 5, Position { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
+        (0..50).for_each(|i| file.push(&vec![i; 1000 * usize::from(i)]).unwrap());
+        let pointer = file.finish().unwrap();
+        (disk, pointer)
+    }
+
+    /// Sends the next `pieces` chunks.
+    fn send(from: &SimDisk, pointer: &SnapshotPointer, to: &mut IncomingSnapshot<&SimDisk>, pieces: u64) {
+        let (mut outgoing, mut buf) = (OutgoingSnapshots::default(), vec![0; 70_000]);
+        for _ in 0..pieces {
+            let len = outgoing.read(from, 5, 2, pointer, to.received(), &mut buf).unwrap();
+            to.write(to.received(), &buf[..len]).unwrap();
+        }
+    }
+
+    #[test]
+    fn what_was_announced_arrives() {
+        let ((from, pointer), disk) = (sender(), SimDisk::new(2));
+        let mut incoming = IncomingSnapshot::create(&disk, 5, pointer).unwrap();
+        send(&from, &pointer, &mut incoming, 3);
+        let received = incoming.received();
+        assert_eq!(incoming.write(received - 1, b"x"), Err(BadSnapshot::Misplaced(received)));
+        assert_eq!(incoming.write(received + 1, b"x"), Err(BadSnapshot::Misplaced(received)));
+        send(&from, &pointer, &mut incoming, pointer.bytes.div_ceil(70_000) - 3);
+        assert_eq!(incoming.received(), pointer.bytes);
+        assert_eq!(incoming.write(pointer.bytes, b"x"), Err(BadSnapshot::Misplaced(pointer.bytes)));
+        assert_eq!(incoming.finish(), Ok(pointer));
+        disk.power_on_worst();
+        assert_eq!(read(&disk, &pointer.file_name(), 5, |_| (), |_| ()), Ok(pointer));
+    }
+
+    #[test]
+    fn anything_else_is_refused_and_removed() {
+        let (from, pointer) = sender();
+        for (what, announced) in [
+            ("digest", SnapshotPointer { digest: pointer.digest ^ 1, ..pointer }),
+            ("chain", SnapshotPointer { position: Position { chain: 8, ..pointer.position }, ..pointer }),
+            ("zxid", SnapshotPointer { position: Position { zxid: Zxid(9), ..pointer.position }, ..pointer }),
+            ("length", SnapshotPointer { bytes: pointer.bytes + 1, ..pointer }),
+        ] {
+            let disk = SimDisk::new(2);
+            let mut incoming = IncomingSnapshot::create(&disk, 5, announced).unwrap();
+            send(&from, &pointer, &mut incoming, pointer.bytes.div_ceil(70_000));
+            assert!(matches!(incoming.finish(), Err(bad) if !matches!(bad, BadSnapshot::Io(_))), "{what}");
+            assert!(disk.open(&announced.file_name()).unwrap().is_none(), "{what}");
+        }
+        let disk = SimDisk::new(2);
+        let mut incoming = IncomingSnapshot::create(&disk, 5, pointer).unwrap();
+        send(&from, &pointer, &mut incoming, 3);
+        assert!(incoming.finish().is_err(), "an incomplete snapshot is rejected");
+        let mut incoming = IncomingSnapshot::create(&disk, 6, pointer).unwrap();
+        send(&from, &pointer, &mut incoming, pointer.bytes.div_ceil(70_000));
+        assert_eq!(incoming.finish(), Err(BadSnapshot::Header), "another ensemble's snapshot is rejected");
+    }
+}

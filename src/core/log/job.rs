@@ -1,0 +1,47 @@
+//! Slow disk work that the `Journal` delegates to a background thread, one job at a time.
+//!
+//! A promise may have to wait for the running job, so jobs are short: a segment is prepared in slices.
+
+use super::disk::{Disk, Errno};
+use super::segment;
+use super::snapshot;
+use super::superblock::{FILE_NAME, Superblock};
+use falconer_wire::zxid::Zxid;
+
+/// A background job of the `Journal`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Job {
+    /// Writes zeros to the range `from..to` of a new segment file of length `bytes`. Creates the file if `from` is 0.
+    PrepareSegment {
+        slot: u32,
+        bytes: u64,
+        from: u64,
+        to: u64,
+    },
+    WriteSuperblock(Box<Superblock>),
+    RemoveSnapshot {
+        zxid: Zxid,
+    },
+}
+
+impl Job {
+    /// Runs the job to completion.
+    pub fn run<D: Disk>(&self, disk: &D) -> Result<(), Errno> {
+        match self {
+            Job::PrepareSegment { slot, bytes, from, to } => segment::prepare_slice(disk, *slot, *bytes, *from..*to),
+            Job::WriteSuperblock(superblock) => superblock.write(disk, 1),
+            Job::RemoveSnapshot { zxid } => {
+                disk.remove(&snapshot::file_name(*zxid))?;
+                disk.sync_names()
+            }
+        }
+    }
+
+    pub(super) fn file_name(&self) -> String {
+        match self {
+            Job::PrepareSegment { slot, .. } => segment::file_name(*slot),
+            Job::WriteSuperblock(_) => FILE_NAME.to_string(),
+            Job::RemoveSnapshot { zxid } => snapshot::file_name(*zxid),
+        }
+    }
+}

@@ -1,0 +1,439 @@
+//! The `Journal`: the state machine of the log in a running server. It turns batches into write effects, and treats a batch as durable only
+//! after its write has completed.
+//!
+//! ```text
+//! append(batches) ── stamps the local headers ──> Write ──> written(Ok) ──> Durable(position)
+//!          └── segment full: Write(header of the next segment) ──> written(Ok) ──> Write(the batches)
+//! idle for 5 ms ──> Write(mark): tells recovery that the last batch was durable
+//! snapshot_written ──> Background(WriteSuperblock), once the local log has reached it ──> older segments may be reused
+//! promise ──> Background(WriteSuperblock) ──> Promised
+//! truncate ── nothing is written: the next append starts a segment at the truncation point
+//! install ──> Background(WriteSuperblock): records the new snapshot, invalidates the log ──> Installed
+//! ```
+//! At most one write is in flight. It holds one batch, or several that queued up during the previous write. A failed write is never
+//! retried: it ends the process. The journal reads no clock and does no I/O.
+
+use super::Job;
+use super::disk::Errno;
+use super::feed::ReaderMap;
+use super::recovery::Recovered;
+use super::segment::{FIRST_FRAME, LocalHeader, Place, SegmentHeader, file_name};
+use super::snapshot::SnapshotPointer;
+use super::space::{LogConfig, Space};
+use super::superblock::{Promise, Seen, Superblock};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{Batch, Position};
+use falconer_wire::limits::BLOCK_BYTES;
+use falconer_wire::zxid::Zxid;
+use std::sync::Arc;
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+
+/// Identifies a write until it completes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OpId(pub u64);
+
+/// The bytes of one write: whole blocks, aligned in memory and in the file.
+#[derive(Clone)]
+pub enum Frame {
+    Batch(Arc<Batch>),
+    /// Consecutive batches and their concatenated frames.
+    Batches(Arc<[Arc<Batch>]>, Arc<AlignedBuf>),
+    /// A segment header or a durability mark.
+    Block(Arc<AlignedBuf>),
+}
+
+impl Frame {
+    fn of(batches: &[Arc<Batch>]) -> Frame {
+        if let [one] = batches {
+            return Frame::Batch(one.clone());
+        }
+        let mut bytes = AlignedBuf::with_capacity(batches.iter().map(|batch| batch.frame().len()).sum());
+        let mut end = 0;
+        for frame in batches.iter().map(|batch| batch.frame()) {
+            bytes[end..end + frame.len()].copy_from_slice(frame);
+            end += frame.len();
+        }
+        Frame::Batches(batches.into(), Arc::new(bytes))
+    }
+
+    /// Returns the batches that this write adds to the log.
+    pub fn batches(&self) -> &[Arc<Batch>] {
+        match self {
+            Frame::Batch(batch) => std::slice::from_ref(batch),
+            Frame::Batches(batches, _) => batches,
+            Frame::Block(_) => &[],
+        }
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Frame::Batch(batch) => batch.frame(),
+            Frame::Batches(_, bytes) | Frame::Block(bytes) => bytes,
+        }
+    }
+}
+
+/// A failed disk operation. The process exits with the corresponding exit code.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("cannot write {file} at byte {offset}: {errno}")]
+pub struct Failure {
+    pub file: String,
+    pub offset: u64,
+    pub errno: Errno,
+}
+
+/// An action for the event loop.
+pub enum Effect {
+    /// Write the frame durably (`O_DSYNC`) to the slot's file, then call [`Journal::written`]. A short write is an error.
+    Write { op: OpId, slot: u32, offset: u64, frame: Frame },
+    /// Every batch up to this position is on stable storage.
+    Durable(Position),
+    /// Call [`Job::run`] on a thread that runs no slower work, then call [`Journal::background_done`].
+    Background(Job),
+    /// The promise is on stable storage, so the server may act on it.
+    Promised(Promise),
+    /// The snapshot has replaced this server's history. [`Journal::appended`] and [`Journal::durable`] return its position.
+    Installed(SnapshotPointer),
+    /// End the process. The server must send nothing more that depends on this disk.
+    Fatal(Failure),
+}
+
+enum What {
+    /// A segment header, with the batches to write after it.
+    Header(Frame),
+    Batches,
+    Mark,
+}
+
+/// The write in flight.
+struct Flight {
+    op: OpId,
+    what: What,
+    slot: u32,
+    offset: u64,
+    /// True if the log was truncated or replaced after the write was issued, so the write is no longer part of it.
+    void: bool,
+}
+
+/// The state machine that appends to the log and manages its segments, snapshots and superblock.
+pub struct Journal {
+    space: Space,
+    config: LogConfig,
+    /// Offset of the next frame in the current segment.
+    end: u64,
+    appended: Position,
+    durable: Position,
+    flight: Option<Flight>,
+    next_op: u64,
+    /// Time at which the last batch became durable, while no later frame records that.
+    unmarked_since_ms: Option<u64>,
+    now_ms: u64,
+    failed: bool,
+}
+
+impl Journal {
+    /// Creates the journal for a recovered log. `seed` salts the segments; it must be secret and random for each startup.
+    pub fn new(recovered: &Recovered, config: LogConfig, seed: u128) -> Journal {
+        Journal {
+            space: Space::new(recovered, config, seed),
+            config,
+            end: recovered.end,
+            appended: recovered.tail,
+            durable: recovered.tail,
+            flight: None,
+            next_op: 0,
+            unmarked_since_ms: (!recovered.marked).then_some(0),
+            now_ms: 0,
+            failed: false,
+        }
+    }
+
+    /// Returns the position of the last batch on stable storage.
+    pub fn durable(&self) -> Position {
+        self.durable
+    }
+
+    /// Returns the position of the last batch passed to [`Journal::append`].
+    pub fn appended(&self) -> Position {
+        self.appended
+    }
+
+    /// Returns the superblock that is on stable storage.
+    pub fn superblock(&self) -> &Superblock {
+        self.space.superblock()
+    }
+
+    /// Returns the size of the largest frame that fits in a segment.
+    pub fn frame_bytes_max(&self) -> u64 {
+        self.space.segment_bytes() - 2 * BLOCK
+    }
+
+    /// Returns the oldest position that [`super::feed::read`] can start from.
+    pub fn log_base(&self) -> Position {
+        self.space.base().unwrap_or(self.appended)
+    }
+
+    /// Returns a map of the current log, for [`super::feed::read`] on another thread.
+    pub fn reader_map(&self) -> ReaderMap {
+        self.space.reader_map(self.durable)
+    }
+
+    /// Retains the batches after this zxid for a lagging peer, within `LogConfig::slots_for_peers` segments and the free disk space.
+    /// Retention never blocks appends: if no other slot is available, the oldest segment is reused.
+    pub fn retain(&mut self, after: Option<Zxid>) {
+        self.space.retain_for_peers(after);
+    }
+
+    /// Returns whether a batch of any size can be appended: no write is in flight, the log is not being replaced, and there is space.
+    pub fn ready(&self) -> bool {
+        let free = !self.failed && self.flight.is_none() && !self.space.switching();
+        free && (self.space.available() > 0 || self.fits(self.frame_bytes_max()))
+    }
+
+    /// Returns whether a frame, followed by a durability mark, fits in the current segment.
+    fn fits(&self, frame_bytes: u64) -> bool {
+        self.space.current().is_some() && self.end + frame_bytes + BLOCK <= self.space.segment_bytes()
+    }
+
+    /// Returns whether disk space is low, in which case requests that grow the tree must be rejected. Clears once space is available.
+    pub fn space_low(&self) -> bool {
+        self.space.low()
+    }
+
+    /// Returns the time at which [`Journal::tick`] next has work to do, on the caller's clock.
+    pub fn deadline_ms(&self) -> Option<u64> {
+        let mark = self.unmarked_since_ms.filter(|_| self.flight.is_none()).map(|since| since + self.config.mark_idle_ms);
+        [mark, self.space.retry_at_ms(self.now_ms)].into_iter().flatten().min()
+    }
+
+    /// Starts a write of `first` and any batches queued after it. Grouping lets a lagging server with a slow disk catch up. `next` receives
+    /// the remaining byte budget and returns the next batch if its frame fits.
+    ///
+    /// Call only when [`Journal::ready`]. The batches must be consecutive and follow [`Journal::appended`], and the first frame must not
+    /// exceed [`Journal::frame_bytes_max`].
+    pub fn append(&mut self, first: Batch, mut next: impl FnMut(u64) -> Option<Batch>, out: &mut Vec<Effect>) -> Vec<Arc<Batch>> {
+        assert!(self.ready(), "append called while the journal is not ready");
+        let frame_bytes = first.frame().len() as u64;
+        assert!(frame_bytes <= self.frame_bytes_max(), "the batch is too large for a segment");
+        let rotates = !self.fits(frame_bytes);
+        let segment = if rotates { self.rotate() } else { *self.space.current().expect("the frame fits in the current segment") };
+        let (start, mut end, mut batches, mut batch) = (self.end, self.end, Vec::new(), Some(first));
+        while let Some(one) = batch {
+            let one = self.stamp(one, &segment, start, end);
+            end += one.frame().len() as u64;
+            batches.push(one);
+            let in_segment = self.space.segment_bytes() - BLOCK - end;
+            batch = next(in_segment.min((start + self.config.write_bytes_max).saturating_sub(end)));
+        }
+        self.unmarked_since_ms = None;
+        let frame = Frame::of(&batches);
+        if rotates {
+            let block = Frame::Block(Arc::new(segment.block()));
+            self.issue(What::Header(frame), &segment, 0, block, out);
+            self.space.pump(self.durable.zxid, self.now_ms, out);
+        } else {
+            self.issue(What::Batches, &segment, self.end, frame, out);
+        }
+        batches
+    }
+
+    /// Fills in the batch's local header for `offset`. Only one write is in flight, so everything before its `start` is already durable.
+    fn stamp(&mut self, mut batch: Batch, segment: &SegmentHeader, start: u64, offset: u64) -> Arc<Batch> {
+        let header = *batch.header();
+        assert_eq!(header.prev_chain, self.appended.chain, "a batch must continue the hash chain");
+        assert!(header.first_zxid > self.appended.zxid && header.cluster == self.space.superblock().cluster);
+        let durable_upto = Place { sequence: segment.sequence, offset: start };
+        LocalHeader::new(segment, offset, header.bytes, durable_upto).stamp(&mut batch);
+        self.space.note(self.appended, offset);
+        self.appended = batch.position();
+        self.space.count(&header, batch.frame().len() as u64);
+        Arc::new(batch)
+    }
+
+    fn rotate(&mut self) -> SegmentHeader {
+        self.end = FIRST_FRAME;
+        self.space.take(self.appended)
+    }
+
+    fn issue(&mut self, what: What, segment: &SegmentHeader, offset: u64, frame: Frame, out: &mut Vec<Effect>) {
+        assert!(self.flight.is_none(), "a write is already in flight");
+        let op = OpId(self.next_op);
+        self.next_op += 1;
+        if offset > 0 {
+            assert_eq!(offset, self.end);
+            self.end += frame.bytes().len() as u64;
+            assert!(self.end <= self.space.segment_bytes());
+        }
+        self.flight = Some(Flight { op, what, slot: segment.slot, offset, void: false });
+        out.push(Effect::Write { op, slot: segment.slot, offset, frame });
+    }
+
+    /// Handles the completion of write `op`. This is the only event that makes batches durable.
+    pub fn written(&mut self, op: OpId, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<Effect>) {
+        self.now_ms = now_ms;
+        let Flight { op: expected, what, slot, offset, void } = self.flight.take().expect("a write is in flight");
+        assert_eq!(op, expected);
+        if let Err(errno) = result
+            && !falconer_wire::mutant!(GoesOnAfterFailedWrite)
+        {
+            return self.fail(Failure { file: file_name(slot), offset, errno }, out);
+        }
+        match what {
+            _ if void => self.space.pump(self.durable.zxid, now_ms, out),
+            What::Header(frame) => {
+                self.space.begun();
+                let segment = *self.space.current().expect("the segment was just started");
+                self.issue(What::Batches, &segment, self.end, frame, out);
+            }
+            What::Mark => self.unmarked_since_ms = None,
+            What::Batches => {
+                self.durable = self.appended;
+                self.unmarked_since_ms = Some(now_ms);
+                out.push(Effect::Durable(self.durable));
+                self.space.pump(self.durable.zxid, now_ms, out);
+            }
+        }
+    }
+
+    /// Truncates the log to `to`, discarding uncommitted batches. `to` must be a batch boundary of this log and not before the snapshot.
+    ///
+    /// The truncation takes effect in memory at once, but becomes durable only with the next segment header. Until then a crash restores
+    /// the longer log, so nothing may depend on the truncation yet. A write in flight is awaited but not reported as durable.
+    pub fn truncate(&mut self, to: Position, out: &mut Vec<Effect>) {
+        assert!(!self.space.switching(), "the log is being replaced");
+        if self.failed || to == self.appended {
+            return;
+        }
+        assert!(to.zxid < self.appended.zxid && to.zxid <= self.durable.zxid, "cannot truncate inside the write in flight");
+        assert!(to.zxid != self.durable.zxid || to == self.durable, "the truncation point is not in this log");
+        self.space.truncate(to);
+        (self.appended, self.durable) = (to, to);
+        self.abandon_flight();
+        self.space.pump(self.durable.zxid, self.now_ms, out);
+    }
+
+    /// Voids the write in flight and cancels the pending durability mark.
+    fn abandon_flight(&mut self) {
+        self.unmarked_since_ms = None;
+        if let Some(flight) = &mut self.flight {
+            flight.void = true;
+        }
+    }
+
+    /// Persists a promise. [`Effect::Promised`] reports it once it is durable, or immediately if it already is. A promise that is
+    /// superseded before its write starts is never reported.
+    ///
+    /// The epoch must not decrease. The cluster id may change only while there is no batch and no snapshot, and [`Journal::ready`] is false
+    /// during that change.
+    pub fn promise(&mut self, promise: Promise, out: &mut Vec<Effect>) {
+        if self.failed {
+            return;
+        }
+        let empty = self.appended == Position::default() && self.flight.is_none() && self.space.without_snapshot();
+        if self.space.promise(promise, empty) {
+            out.push(Effect::Promised(promise));
+        }
+        self.space.pump(self.durable.zxid, self.now_ms, out);
+    }
+
+    /// Persists the acknowledgement watermarks of as many disks as fit in the superblock.
+    pub fn remember(&mut self, disks: &[Seen], out: &mut Vec<Effect>) {
+        if !self.failed {
+            self.space.remember(disks);
+            self.space.pump(self.durable.zxid, self.now_ms, out);
+        }
+    }
+
+    /// Returns whether the watermarks are durable and no superblock write is in flight.
+    pub fn is_written_down(&self) -> bool {
+        self.space.is_written_down()
+    }
+
+    /// Returns whether `IncomingSnapshot` may write this snapshot's file: it is newer than the local snapshot, and no file with its name is
+    /// being removed. Otherwise, retry later or install the existing file.
+    pub fn receivable(&self, pointer: &SnapshotPointer) -> bool {
+        !self.failed && self.space.receivable(pointer)
+    }
+
+    /// Replaces the whole log with a complete, verified snapshot from a peer. One superblock write atomically records the snapshot and
+    /// invalidates all existing segments.
+    ///
+    /// Nothing can be appended until [`Effect::Installed`], and a write in flight is not reported as durable. The snapshot must not be
+    /// older than what this server knows to be committed. A local snapshot in progress finishes normally and is then discarded.
+    pub fn install(&mut self, pointer: SnapshotPointer, out: &mut Vec<Effect>) {
+        if self.failed {
+            return;
+        }
+        self.space.install(pointer);
+        self.abandon_flight();
+        self.space.pump(self.durable.zxid, self.now_ms, out);
+    }
+
+    fn fail(&mut self, failure: Failure, out: &mut Vec<Effect>) {
+        self.failed = true;
+        out.push(Effect::Fatal(failure));
+    }
+
+    /// Writes a durability mark after an idle period, and retries background work that failed for lack of space. Call once after
+    /// [`Journal::new`] to start the first jobs, then at each [`Journal::deadline_ms`].
+    pub fn tick(&mut self, now_ms: u64, out: &mut Vec<Effect>) {
+        self.now_ms = now_ms;
+        if self.failed {
+            return;
+        }
+        self.space.pump(self.durable.zxid, now_ms, out);
+        let idle = self.unmarked_since_ms.is_some_and(|since| now_ms >= since + self.config.mark_idle_ms);
+        if idle && self.flight.is_none() {
+            let segment = *self.space.current().expect("an unmarked batch is in the current segment");
+            let here = Place { sequence: segment.sequence, offset: self.end };
+            let mark = LocalHeader::new(&segment, self.end, 0, here).mark(self.appended);
+            self.issue(What::Mark, &segment, self.end, Frame::Block(Arc::new(mark)), out);
+        }
+    }
+
+    /// Handles the completion of the last [`Effect::Background`] job.
+    pub fn background_done(&mut self, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<Effect>) {
+        self.now_ms = now_ms;
+        let switched = match self.space.job_done(result, now_ms) {
+            Err(failure) => return self.fail(failure, out),
+            Ok(_) if self.failed => return,
+            Ok(switched) => switched,
+        };
+        out.extend(switched.promised.map(Effect::Promised));
+        if let Some(pointer) = switched.installed {
+            (self.appended, self.durable) = (pointer.position, pointer.position);
+            out.push(Effect::Installed(pointer));
+        }
+        self.space.pump(self.durable.zxid, now_ms, out);
+    }
+
+    /// Returns whether a snapshot is due and none is in progress.
+    pub fn wants_snapshot(&self) -> bool {
+        !self.failed && self.durable.zxid > self.space.floor() && self.space.wants_snapshot(self.now_ms)
+    }
+
+    /// Records the start of a snapshot, at a committed batch boundary after the snapshot in [`Journal::superblock`].
+    pub fn snapshot_started(&mut self) {
+        self.space.snapshot_started();
+    }
+
+    /// Records that the snapshot in progress was cancelled and its file removed, because the state is being replaced.
+    pub fn snapshot_cancelled(&mut self) {
+        self.space.snapshot_cancelled();
+    }
+
+    /// Handles the result of writing a snapshot (see `SnapshotFile::finish`). Every error except a full disk is fatal.
+    pub fn snapshot_written(&mut self, result: Result<SnapshotPointer, Errno>, now_ms: u64, out: &mut Vec<Effect>) {
+        self.now_ms = now_ms;
+        match result {
+            Ok(pointer) => self.space.snapshot_written(pointer),
+            Err(errno) if errno.is_full() => self.space.snapshot_refused(now_ms),
+            Err(errno) => {
+                let file = "snapshot".to_string();
+                return self.fail(Failure { file, offset: 0, errno }, out);
+            }
+        }
+        self.space.pump(self.durable.zxid, now_ms, out);
+    }
+}

@@ -1,0 +1,150 @@
+//! Reads the recovered history: first the snapshot's chunks, then every later batch. The caller's closures build the state from them.
+
+use super::disk::Disk;
+use super::recovery::{Recovered, RecoveryError, io, judge};
+use super::scan::{FaultKind, ScanFault, SegmentReader, Step, Walk};
+use super::segment::file_name;
+use super::snapshot;
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::Batch;
+use falconer_wire::limits::BATCH_BYTES_POOLED;
+use falconer_wire::zxid::Zxid;
+
+impl Recovered {
+    /// Returns the number of bytes that [`Recovered::load_snapshot`] and [`Recovered::replay`] read in total.
+    pub fn bytes_to_load(&self) -> u64 {
+        let segments = &self.segments[self.first_segment..];
+        let log = (segments.len() as u64).saturating_sub(1) * self.superblock.segment_bytes;
+        self.snapshot_bytes() + log + if segments.is_empty() { 0 } else { self.end }
+    }
+
+    fn snapshot_bytes(&self) -> u64 {
+        self.snapshot.map_or(0, |s| s.bytes)
+    }
+
+    /// Calls `on_chunk` with each chunk of the snapshot, if there is one, and `progress` with the bytes done and the total. The chunks are
+    /// valid only if this returns `Ok`.
+    pub fn load_snapshot<D: Disk>(
+        &self,
+        disk: &D,
+        on_chunk: impl FnMut(&[u8]),
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<(), RecoveryError> {
+        let Some(pointer) = self.snapshot else { return Ok(()) };
+        let (mut done, total) = (0, self.bytes_to_load());
+        let name = pointer.file_name();
+        let read = snapshot::read(disk, &name, self.superblock.cluster, on_chunk, |bytes| {
+            done += bytes;
+            progress(done, total);
+        });
+        let path = disk.path(&name);
+        match read {
+            Ok(found) if found == pointer => Ok(()),
+            Ok(_) => Err(RecoveryError::Snapshot { path, bad: snapshot::BadSnapshot::Other }),
+            Err(bad) => Err(RecoveryError::Snapshot { path, bad }),
+        }
+    }
+
+    /// Calls `on_batch`, in order, with each fully validated batch after the snapshot whose last zxid is at most `until`. Reports
+    /// `progress` like [`Recovered::load_snapshot`]. A standalone server passes the tail's zxid.
+    pub fn replay<D: Disk>(
+        &self,
+        disk: &D,
+        until: Zxid,
+        mut on_batch: impl FnMut(&Batch),
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<(), RecoveryError> {
+        let total = self.bytes_to_load();
+        let start = self.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
+        let (mut replay, snapshot_bytes) = (Replay::new(start, until), self.snapshot_bytes());
+        let take = |batch: Batch| {
+            on_batch(&batch);
+            Some(batch.into_buffer())
+        };
+        replay.run(self, disk, self.first_segment, take, |done| progress(snapshot_bytes + done, total))?;
+        assert!(until < self.tail.zxid || replay.reached == self.tail.zxid, "replay ends where recovery said the log ends");
+        progress(total, total);
+        Ok(())
+    }
+
+    /// Loads all batches from `after` to the tail into memory. `after` must be a batch boundary and not before the snapshot. With
+    /// [`Recovered::committed`], these are the logged batches that are not known to be committed.
+    pub fn pending<D: Disk>(&self, disk: &D, after: Zxid) -> Result<Vec<Batch>, RecoveryError> {
+        let reaching = self.segments.iter().rposition(|segment| segment.header.base.zxid <= after).unwrap_or(0).max(self.first_segment);
+        let mut batches = Vec::new();
+        let take = |batch: Batch| {
+            batches.push(batch);
+            None
+        };
+        Replay::new(after, Zxid::MAX).run(self, disk, reaching, take, |_| ())?;
+        Ok(batches)
+    }
+}
+
+/// Reads the whole batches in a range of zxids.
+struct Replay {
+    /// The last zxid passed to the caller.
+    reached: Zxid,
+    until: Zxid,
+    spare: AlignedBuf,
+}
+
+impl Replay {
+    fn new(after: Zxid, until: Zxid) -> Replay {
+        Replay { reached: after, until, spare: AlignedBuf::with_capacity(BATCH_BYTES_POOLED) }
+    }
+
+    /// Passes each batch to `take`, which may return its buffer for reuse. `progress` receives the bytes done since segment `first`.
+    fn run<D: Disk>(
+        &mut self,
+        found: &Recovered,
+        disk: &D,
+        first: usize,
+        mut take: impl FnMut(Batch) -> Option<AlignedBuf>,
+        mut progress: impl FnMut(u64),
+    ) -> Result<(), RecoveryError> {
+        let bytes = found.superblock.segment_bytes;
+        for (index, segment) in found.segments.iter().enumerate().skip(first) {
+            let slot = segment.header.slot;
+            let next = found.segments.get(index + 1).map(|next| next.header.base);
+            let opened = SegmentReader::open(disk, slot, bytes).map_err(|errno| io(disk, &file_name(slot), 0, errno))?;
+            let reader = opened.expect("recovery has read this file");
+            let done = (index - first) as u64 * bytes;
+            let walk = Walk::resume(segment.header, next, segment.seek(self.reached));
+            let run = self.segment(walk, reader, &mut take, |offset| progress(done + offset));
+            run.map_err(|fault| judge(disk, slot, self.reached, fault))?;
+        }
+        Ok(())
+    }
+
+    fn segment<D: Disk>(
+        &mut self,
+        mut walk: Walk,
+        mut reader: SegmentReader<'_, D>,
+        take: &mut impl FnMut(Batch) -> Option<AlignedBuf>,
+        mut progress: impl FnMut(u64),
+    ) -> Result<(), ScanFault> {
+        while let Step::Batch(batch, frame) = walk.next(&mut reader)? {
+            if batch.first_zxid <= self.reached {
+                continue;
+            }
+            if batch.last_zxid > self.until {
+                break;
+            }
+            let offset = walk.offset - frame.len() as u64;
+            let spare = std::mem::replace(&mut self.spare, AlignedBuf::with_capacity(0));
+            let checked = Batch::check(copy(frame, spare)).map_err(|bad| ScanFault { offset, kind: FaultKind::Batch(bad) })?;
+            self.reached = batch.last_zxid;
+            self.spare = take(checked).unwrap_or_else(|| AlignedBuf::with_capacity(0));
+            progress(walk.offset);
+        }
+        Ok(())
+    }
+}
+
+/// Copies a frame, reusing `spare` if it is large enough.
+pub(super) fn copy(frame: &[u8], spare: AlignedBuf) -> AlignedBuf {
+    let mut buf = if frame.len() <= spare.len() { spare } else { AlignedBuf::with_capacity(frame.len()) };
+    buf[..frame.len()].copy_from_slice(frame);
+    buf
+}

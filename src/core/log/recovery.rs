@@ -1,0 +1,452 @@
+//! Recovery at startup: reads a data directory and determines the server's persistent state and the end of its log.
+//!
+//! Everything is read and validated by the rules in `log` before anything is modified. Only then is a torn tail truncated and the boot
+//! counter incremented.
+//!
+//! ```text
+//! inspect: superblock -> slots -> newest usable snapshot -> frames from there to the end -> torn or corrupt?
+//! open:    sync -> inspect -> truncate the torn tail -> superblock{boot + 1}
+//! ```
+//! Corruption is reported as an error and never skipped. `mend` repairs it for members of an ensemble.
+
+use super::disk::{Disk, Errno};
+use super::follow::{Since, follow, refuse_hidden_frames};
+use super::mend::Hole;
+use super::scan::{FaultKind, ScanFault, Segment};
+use super::segment::{LocalHeader, SEGMENT_BYTES_SERVING_MIN, SegmentHeader, file_name, slot_of};
+use super::slots::Slots;
+use super::snapshot::{self, BadSnapshot, SnapshotPointer};
+use super::superblock::{self, BadSuperblock, Promise, Superblock};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{BadBatch, Position};
+use falconer_wire::limits::BLOCK_BYTES;
+use falconer_wire::version;
+use falconer_wire::zxid::Zxid;
+use std::collections::BTreeSet;
+
+use super::format::is_unfinished;
+pub use super::format::{Format, SLOTS_AT_FORMAT, format, format_with_snapshot, prepare, unformat};
+
+/// The reason why the data directory cannot be used. Nothing has been modified.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RecoveryError {
+    #[error("{directory} contains no data")]
+    Unformatted { directory: String },
+    #[error("an import or a takeover into {directory} was interrupted: run it again")]
+    Unfinished { directory: String },
+    #[error("{directory} already contains data")]
+    Formatted { directory: String },
+    #[error("{path}: {bad}, but the directory contains a log or snapshots")]
+    Superblock { path: String, bad: BadSuperblock },
+    #[error("{path}: I/O error at byte {offset}: {errno}")]
+    Io { path: String, offset: u64, errno: Errno },
+    #[error("{path} belongs to {what}")]
+    Foreign { path: String, what: &'static str },
+    #[error("{path}: {bad}")]
+    Version { path: String, bad: BadSuperblock },
+    #[error("{path}: written by a newer version")]
+    Newer { path: String },
+    #[error("{0}")]
+    Corrupt(Corruption),
+    #[error("{path}: {bad}, and the log does not reach back far enough to recover without it")]
+    Snapshot { path: String, bad: BadSnapshot },
+}
+
+impl RecoveryError {
+    /// Returns a description if the error is corruption, which means that the disk works and peers may still have the data.
+    pub fn damage(&self) -> Option<String> {
+        match self {
+            RecoveryError::Corrupt(Corruption { path, offset, after, why, .. }) => {
+                Some(format!("{path}: corrupt at byte {offset}, after zxid {after}: {why}"))
+            }
+            RecoveryError::Superblock { bad: BadSuperblock::Lost | BadSuperblock::Fork(_), .. } => Some(self.to_string()),
+            RecoveryError::Snapshot { bad, .. } if !matches!(bad, BadSnapshot::Io(_)) => Some(self.to_string()),
+            _ => None,
+        }
+    }
+}
+
+/// The location and cause of corruption in durable data.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Corruption {
+    pub slot: u32,
+    pub path: String,
+    pub directory: String,
+    pub offset: u64,
+    /// The last zxid before the corruption.
+    pub after: Zxid,
+    pub why: &'static str,
+}
+
+impl std::fmt::Display for Corruption {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Corruption { path, offset, after, why, directory, .. } = self;
+        write!(f, "{path}: corrupt at byte {offset}, after zxid {after}: {why}. Nothing was changed. ")?;
+        write!(f, "`falconer recover --data-dir {directory} --show` reports the data that would be lost by discarding the corrupt part")
+    }
+}
+
+/// The state recovered from a data directory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Recovered {
+    /// The superblock on disk. After [`open`], its `boot` is the number of this startup.
+    pub superblock: Superblock,
+    pub(super) salt: u64,
+    /// The last batch in the log. A member of an ensemble learns from its peers how much of the log is committed.
+    pub tail: Position,
+    /// The highest zxid known to be committed: the snapshot's, or the highest commit watermark in the log.
+    pub committed: Zxid,
+    /// The snapshot to load. `None` means starting from an empty state.
+    pub snapshot: Option<SnapshotPointer>,
+    /// File and offset of a torn tail that was truncated. It held nothing acknowledged.
+    pub cut: Option<(String, u64)>,
+    /// Path and error of the superblock's snapshot, if it was unusable and recovery started from an earlier point.
+    pub fell_back: Option<(String, BadSnapshot)>,
+    /// All segments of the log, oldest first.
+    pub(super) segments: Vec<Segment>,
+    pub(super) positions: Vec<Position>,
+    /// Slots that hold no part of the log.
+    pub(super) blank: Vec<u32>,
+    /// The highest generation ever assigned to a segment.
+    pub(super) generation: u64,
+    /// Index in `segments` of the first segment needed for replay.
+    pub(super) first_segment: usize,
+    /// Offset of the next frame in the last segment.
+    pub(super) end: u64,
+    /// Offsets of frames after `end` that were part of the same write as a torn frame.
+    pub(super) orphans: Vec<u64>,
+    pub(super) marked: bool,
+    /// The last batch that a later frame records as durable. Batches after it belong to the last write.
+    pub vouched: Position,
+    pub(super) since: Since,
+    /// Snapshots on disk that can serve as a fallback, oldest first, including `snapshot`.
+    pub(super) snapshots: Vec<Zxid>,
+    /// Snapshot files newer than `snapshot`, which are to be removed.
+    pub(super) garbage: Vec<Zxid>,
+    /// A corrupt range that peers must repair before any history is loaded. See [`super::mend`].
+    pub hole: Option<Hole>,
+    pub(super) spare: usize,
+}
+
+impl Recovered {
+    /// Returns an empty log at `tail`, as [`open`] would find in a new directory, for a server without storage.
+    pub fn nothing(cluster: u128, server: u16, tail: Position) -> Recovered {
+        let superblock = Superblock {
+            sequence: 1,
+            parent: 0,
+            cluster,
+            server: u64::from(server),
+            incarnation: cluster,
+            promised_epoch: tail.zxid.epoch(),
+            promised_to: 0,
+            member: true,
+            version: version::OLDEST,
+            after_damage: false,
+            founds: false,
+            log_floor: 0,
+            boot: 1,
+            segment_bytes: SEGMENT_BYTES_SERVING_MIN,
+            slots: SLOTS_AT_FORMAT,
+            snapshot: None,
+            seen: Default::default(),
+        };
+        Recovered {
+            salt: 0,
+            superblock,
+            tail,
+            committed: tail.zxid,
+            snapshot: None,
+            cut: None,
+            fell_back: None,
+            segments: Vec::new(),
+            positions: vec![tail],
+            blank: (0..SLOTS_AT_FORMAT).collect(),
+            generation: 0,
+            first_segment: 0,
+            end: 0,
+            orphans: Vec::new(),
+            marked: true,
+            vouched: tail,
+            since: Since::default(),
+            snapshots: Vec::new(),
+            garbage: Vec::new(),
+            hole: None,
+            spare: 0,
+        }
+    }
+
+    /// Mixes a random number into the run id, because an old copy of the disk would repeat earlier boot numbers.
+    pub fn salted(self, salt: u64) -> Recovered {
+        Recovered { salt, ..self }
+    }
+
+    /// Returns the id of this run for transaction origins. It differs between runs even if the disk was replaced and the boot counter
+    /// restarted.
+    pub fn run(&self) -> u32 {
+        let mut bytes = [0; 20];
+        bytes[..16].copy_from_slice(&self.superblock.incarnation.to_le_bytes());
+        bytes[16..].copy_from_slice(&self.superblock.boot.to_le_bytes());
+        if falconer_wire::mutant!(RunsShareName) {
+            self.superblock.boot
+        } else {
+            xxhash_rust::xxh3::xxh3_64_with_seed(&bytes, self.salt) as u32
+        }
+    }
+
+    /// Returns whether the history is empty.
+    pub fn is_empty(&self) -> bool {
+        self.tail == Position::default()
+    }
+
+    /// Returns the server's durable promise.
+    pub fn promise(&self) -> Promise {
+        self.superblock.promise()
+    }
+
+    /// Returns the highest zxid that this server has seen any disk acknowledge, if it is beyond the local log.
+    pub fn missing(&self) -> Option<Zxid> {
+        self.superblock.seen.iter().map(|seen| seen.zxid).max().filter(|zxid| *zxid > self.tail.zxid)
+    }
+
+    /// Returns every batch boundary in the log, oldest first, starting with the base of the oldest segment. The list reaches back before
+    /// the snapshot if older segments are intact.
+    pub fn positions(&self) -> &[Position] {
+        &self.positions
+    }
+}
+
+/// Syncs and reads the directory, truncates a torn tail and increments the boot counter.
+pub fn open<D: Disk>(disk: &D) -> Result<Recovered, RecoveryError> {
+    open_as(disk, false, || ())
+}
+
+/// Like [`open`]. `is_new` is the operator's request to bootstrap a new ensemble; it is ignored if the directory has a history or replaces
+/// a corrupt one. `settled` is called once reads are known to come from stable storage.
+pub fn open_as<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<Recovered, RecoveryError> {
+    settle(disk)?;
+    settled();
+    let mut found = inspect(disk)?;
+    if let Some(last) = found.segments.last() {
+        let name = file_name(last.header.slot);
+        let torn = found.cut.iter().map(|cut| cut.1).chain(found.orphans.drain(..));
+        cut_tail(disk, &name, &torn.collect::<BTreeSet<u64>>()).map_err(|e| io(disk, &name, found.end, e))?;
+    }
+    let founds = found.superblock.founds || is_new && found.is_empty() && !found.superblock.after_damage;
+    let next = Superblock { boot: found.superblock.boot + 1, snapshot: found.snapshot, founds, ..found.superblock.successor() };
+    next.write(disk, found.spare).map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
+    found.superblock = next;
+    Ok(found)
+}
+
+/// Syncs every file and drops its cached pages, so that recovery reads stable storage. A cached block may not be durable, and an fsync that
+/// follows a failed one can succeed without writing anything.
+fn settle<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
+    if falconer_wire::mutant!(TrustsPageCache) {
+        return Ok(());
+    }
+    for name in disk.list().map_err(|e| io(disk, "", 0, e))? {
+        let synced = disk.open(&name).and_then(|file| match file {
+            Some(file) => disk.sync(&file).and_then(|()| disk.forget_cache(&file)),
+            None => Ok(()),
+        });
+        synced.map_err(|e| io(disk, &name, 0, e))?;
+    }
+    disk.sync_names().map_err(|e| io(disk, superblock::FILE_NAME, 0, e))
+}
+
+/// Zeroes the first block of each frame of a torn write, so that a later torn write cannot complete one and a later scan cannot run into
+/// one.
+fn cut_tail<D: Disk>(disk: &D, name: &str, torn: &BTreeSet<u64>) -> Result<(), Errno> {
+    if torn.is_empty() {
+        return Ok(());
+    }
+    let file = disk.open(name)?.ok_or(Errno::EIO)?;
+    torn.iter().try_for_each(|offset| disk.write_at(&file, *offset, &AlignedBuf::with_capacity(BLOCK_BYTES)))?;
+    disk.sync(&file)
+}
+
+/// Returns the superblock's snapshot and cluster id without validating the snapshot. [`open`] validates it.
+pub fn named_snapshot<D: Disk>(disk: &D) -> Option<(SnapshotPointer, u128)> {
+    let (superblock, _) = read_superblock(disk).ok()?;
+    Some((superblock.snapshot?, superblock.cluster))
+}
+
+/// Reads and validates the directory without modifying it.
+pub fn inspect<D: Disk>(disk: &D) -> Result<Recovered, RecoveryError> {
+    let (superblock, spare) = read_superblock(disk)?;
+    let slots = Slots::read(disk, &superblock)?;
+    let snapshots = Snapshots::list(disk, &superblock)?;
+    let start = choose_start(disk, &superblock, &slots, &snapshots)?;
+    let floor = start.snapshot.map_or(Position::default(), |s| s.position);
+    let (older, needed) = slots.run.split_at(start.first_segment);
+    let mut log = follow(disk, &superblock, needed, floor)?;
+    for slot in &slots.unreadable {
+        refuse_hidden_frames(disk, &superblock, *slot, slots.run.last(), log.tail.zxid)?;
+    }
+    let needed = log.segments.len();
+    let given_up = log.reach_back(disk, &superblock, older);
+    let mut blank = [slots.blank, slots.unreadable, given_up].concat();
+    blank.sort_unstable();
+    let known = superblock.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
+    Ok(Recovered {
+        salt: 0,
+        superblock,
+        tail: log.tail,
+        committed: log.committed.max(known).min(log.tail.zxid),
+        snapshot: start.snapshot,
+        cut: log.cut,
+        orphans: log.orphans,
+        fell_back: start.fell_back,
+        first_segment: log.segments.len() - needed,
+        segments: log.segments,
+        positions: log.positions,
+        blank,
+        generation: slots.generation,
+        end: log.end,
+        marked: log.marked,
+        vouched: log.vouched,
+        since: log.since,
+        snapshots: snapshots.zxids.iter().copied().filter(|zxid| *zxid <= floor.zxid).collect(),
+        garbage: snapshots.zxids.iter().copied().filter(|zxid| *zxid > floor.zxid).collect(),
+        hole: None,
+        spare,
+    })
+}
+
+pub(super) fn io<D: Disk>(disk: &D, name: &str, offset: u64, errno: Errno) -> RecoveryError {
+    RecoveryError::Io { path: disk.path(name), offset, errno }
+}
+
+pub(super) fn corrupt<D: Disk>(disk: &D, slot: u32, offset: u64, after: Zxid, why: &'static str) -> RecoveryError {
+    let path = disk.path(&file_name(slot));
+    RecoveryError::Corrupt(Corruption { slot, path, directory: disk.directory(), offset, after, why })
+}
+
+/// Converts a scan fault into a recovery error.
+pub(super) fn judge<D: Disk>(disk: &D, slot: u32, after: Zxid, fault: ScanFault) -> RecoveryError {
+    let path = disk.path(&file_name(slot));
+    match fault.kind {
+        FaultKind::Io(errno) => RecoveryError::Io { path, offset: fault.offset, errno },
+        FaultKind::Batch(BadBatch::Format(_)) => RecoveryError::Newer { path },
+        FaultKind::Batch(_) => corrupt(disk, slot, fault.offset, after, "a batch with a valid checksum is malformed"),
+        FaultKind::Misfit(why) => corrupt(disk, slot, fault.offset, after, why),
+    }
+}
+
+pub(super) fn read_superblock<D: Disk>(disk: &D) -> Result<(Superblock, usize), RecoveryError> {
+    let path = disk.path(superblock::FILE_NAME);
+    match Superblock::read(disk) {
+        Ok(Some(found)) => Ok(found),
+        Err(BadSuperblock::Io(errno)) => Err(RecoveryError::Io { path, offset: 0, errno }),
+        Err(bad @ BadSuperblock::Fork(_)) => Err(RecoveryError::Superblock { path, bad }),
+        Err(bad @ BadSuperblock::Version(_)) => Err(RecoveryError::Version { path, bad }),
+        Ok(None) | Err(BadSuperblock::Lost) => Err(without_superblock(disk)?),
+    }
+}
+
+/// Classifies a directory without a superblock. Formatting writes it last, so a directory with no sign of use is merely unformatted.
+fn without_superblock<D: Disk>(disk: &D) -> Result<RecoveryError, RecoveryError> {
+    let (directory, path) = (disk.directory(), disk.path(superblock::FILE_NAME));
+    let names = disk.list().map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
+    for name in names.iter().filter(|name| slot_of(name).is_some()) {
+        if segment_was_used(disk, name).map_err(|e| io(disk, name, 0, e))? {
+            return Ok(RecoveryError::Superblock { path, bad: BadSuperblock::Lost });
+        }
+    }
+    let has_snapshot = names.iter().any(|name| snapshot::zxid_of(name).is_some());
+    let unfinished = is_unfinished(disk).map_err(|e| io(disk, "", 0, e))?;
+    Ok(match (has_snapshot, unfinished) {
+        (false, _) => RecoveryError::Unformatted { directory },
+        (true, true) => RecoveryError::Unfinished { directory },
+        (true, false) => RecoveryError::Superblock { path, bad: BadSuperblock::Lost },
+    })
+}
+
+fn segment_was_used<D: Disk>(disk: &D, name: &str) -> Result<bool, Errno> {
+    let Some(file) = disk.open(name)? else { return Ok(false) };
+    let mut blocks = AlignedBuf::with_capacity(2 * BLOCK_BYTES);
+    if disk.len(&file)? < blocks.len() as u64 {
+        return Ok(false);
+    }
+    disk.read_at(&file, 0, &mut blocks)?;
+    Ok(SegmentHeader::decode(&blocks[..BLOCK_BYTES]).is_some() || LocalHeader::decode(&blocks[BLOCK_BYTES..]).is_some())
+}
+
+/// Snapshot files in the directory, oldest first.
+struct Snapshots {
+    zxids: Vec<Zxid>,
+}
+
+impl Snapshots {
+    fn list<D: Disk>(disk: &D, superblock: &Superblock) -> Result<Snapshots, RecoveryError> {
+        let names = disk.list().map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
+        let mut zxids: Vec<Zxid> = names.iter().filter_map(|name| snapshot::zxid_of(name)).collect();
+        zxids.extend(superblock.snapshot.map(|pointer| pointer.position.zxid));
+        zxids.sort_unstable();
+        zxids.dedup();
+        Ok(Snapshots { zxids })
+    }
+}
+
+struct Start {
+    snapshot: Option<SnapshotPointer>,
+    first_segment: usize,
+    fell_back: Option<(String, BadSnapshot)>,
+}
+
+/// Chooses the newest valid snapshot that the log continues: the superblock's, else an older one, else none if the log reaches back to the
+/// start of the history.
+fn choose_start<D: Disk>(disk: &D, superblock: &Superblock, slots: &Slots, files: &Snapshots) -> Result<Start, RecoveryError> {
+    let Some(pointer) = superblock.snapshot else {
+        let start = Start { snapshot: None, first_segment: 0, fell_back: None };
+        return match slots.run.first() {
+            Some(first) if first.base != Position::default() => Err(gap(disk, slots, first)),
+            _ => Ok(start),
+        };
+    };
+    let bad = match verify(disk, superblock, pointer.position.zxid) {
+        Ok(found) if found == pointer => {
+            // After a peer's snapshot has replaced the log, there may be no segment yet.
+            let alone = slots.run.is_empty() && superblock.log_floor > 0;
+            let reaching = slots.reaching(pointer.position.zxid).or(alone.then_some(0));
+            let first_segment = reaching.ok_or_else(|| lost_log(disk, slots, pointer.position.zxid))?;
+            return Ok(Start { snapshot: Some(pointer), first_segment, fell_back: None });
+        }
+        Ok(_) => BadSnapshot::Other,
+        Err(bad) => bad,
+    };
+    let path = disk.path(&pointer.file_name());
+    if let BadSnapshot::Format(_) = bad {
+        return Err(RecoveryError::Newer { path });
+    }
+    let older = files.zxids.iter().rev().filter(|zxid| **zxid < pointer.position.zxid);
+    for zxid in older {
+        if let (Some(first_segment), Ok(found)) = (slots.reaching(*zxid), verify(disk, superblock, *zxid)) {
+            return Ok(Start { snapshot: Some(found), first_segment, fell_back: Some((path, bad)) });
+        }
+    }
+    match slots.run.first() {
+        Some(first) if first.base == Position::default() => Ok(Start { snapshot: None, first_segment: 0, fell_back: Some((path, bad)) }),
+        _ => Err(RecoveryError::Snapshot { path, bad }),
+    }
+}
+
+fn verify<D: Disk>(disk: &D, superblock: &Superblock, zxid: Zxid) -> Result<SnapshotPointer, BadSnapshot> {
+    let found = snapshot::read(disk, &snapshot::file_name(zxid), superblock.cluster, |_| (), |_| ())?;
+    if found.position.zxid == zxid { Ok(found) } else { Err(BadSnapshot::Header) }
+}
+
+fn gap<D: Disk>(disk: &D, slots: &Slots, first: &SegmentHeader) -> RecoveryError {
+    let slot = slots.unreadable.first().copied().unwrap_or(first.slot);
+    corrupt(disk, slot, 0, first.base.zxid, "the log between the snapshot and this segment is missing or unreadable")
+}
+
+fn lost_log<D: Disk>(disk: &D, slots: &Slots, zxid: Zxid) -> RecoveryError {
+    match slots.run.first() {
+        Some(first) => gap(disk, slots, first),
+        None => {
+            let slot = slots.unreadable.first().copied().unwrap_or(0);
+            corrupt(disk, slot, 0, zxid, "the log at the snapshot's zxid is missing or unreadable")
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! Scans the frames of one segment and reports where and why they end.
+//!
+//! Recovery uses it to verify checksums and the hash chain, and replay to read the batches. The scan collects the evidence; `recovery`
+//! decides whether an end is a torn tail or corruption.
+
+use super::disk::{Disk, Errno};
+use super::segment::{FIRST_FRAME, LocalHeader, Place, SegmentHeader, file_name};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{BadBatch, Header, LOCAL_HEADER_BYTES, Position};
+use falconer_wire::limits::BLOCK_BYTES;
+use falconer_wire::zxid::Zxid;
+use std::sync::Arc;
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+/// Read size, large enough to reach a disk's full throughput.
+const READ_BYTES: usize = 1 << 20;
+
+/// A failed scan, with the byte offset in the segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct ScanFault {
+    pub offset: u64,
+    pub kind: FaultKind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum FaultKind {
+    Io(Errno),
+    /// A frame has a valid checksum but is inconsistent with the log.
+    Misfit(&'static str),
+    Batch(BadBatch),
+}
+
+/// A buffered sequential reader of one segment file.
+pub(super) struct SegmentReader<'d, D: Disk> {
+    disk: &'d D,
+    file: D::File,
+    bytes: u64,
+    buf: AlignedBuf,
+    start: u64,
+    filled: usize,
+}
+
+impl<'d, D: Disk> SegmentReader<'d, D> {
+    /// Opens a segment. Returns `None` if the file is missing or is not `bytes` long.
+    pub fn open(disk: &'d D, slot: u32, bytes: u64) -> Result<Option<SegmentReader<'d, D>>, Errno> {
+        let Some(file) = disk.open(&file_name(slot))? else { return Ok(None) };
+        if disk.len(&file)? != bytes {
+            return Ok(None);
+        }
+        let buf = AlignedBuf::with_capacity(READ_BYTES.min(bytes as usize));
+        Ok(Some(SegmentReader { disk, file, bytes, buf, start: 0, filled: 0 }))
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Reads the current header from the file, bypassing the buffer.
+    pub fn header(&self) -> Result<Option<SegmentHeader>, ScanFault> {
+        let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
+        let read = self.disk.read_at(&self.file, 0, &mut block);
+        read.map_err(|errno| ScanFault { offset: 0, kind: FaultKind::Io(errno) })?;
+        Ok(SegmentHeader::decode(&block))
+    }
+
+    /// Returns `len` bytes at `offset`. The range must be block-aligned and inside the file.
+    pub fn view(&mut self, offset: u64, len: usize) -> Result<&[u8], ScanFault> {
+        assert!(offset + len as u64 <= self.bytes, "read past the end of the segment");
+        let inside = offset >= self.start && offset + len as u64 <= self.start + self.filled as u64;
+        if !inside {
+            self.fill(offset, len)?;
+        }
+        let at = (offset - self.start) as usize;
+        Ok(&self.buf[at..at + len])
+    }
+
+    fn fill(&mut self, offset: u64, len: usize) -> Result<(), ScanFault> {
+        if len > self.buf.len() {
+            self.buf = AlignedBuf::with_capacity(len);
+        }
+        let want = (self.buf.len() as u64).min(self.bytes - offset) as usize;
+        self.filled = 0;
+        let read = self.disk.read_at(&self.file, offset, &mut self.buf[..want]);
+        read.map_err(|errno| ScanFault { offset, kind: FaultKind::Io(errno) })?;
+        (self.start, self.filled) = (offset, want);
+        Ok(())
+    }
+}
+
+/// A seek point: the frame at `offset` follows the batch `after`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Seek {
+    pub after: Position,
+    pub offset: u64,
+}
+
+/// A segment of the log with its seek points, in order and about [`SEEK_BYTES`] apart.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Segment {
+    pub header: SegmentHeader,
+    pub seeks: Arc<Vec<Seek>>,
+}
+
+/// Minimum distance between seek points.
+const SEEK_BYTES: u64 = 1 << 20;
+
+impl Segment {
+    pub fn new(header: SegmentHeader) -> Segment {
+        Segment { header, seeks: Arc::default() }
+    }
+
+    /// Records that the frame at `offset` follows the batch `after`. Offsets must ascend.
+    pub fn note(&mut self, after: Position, offset: u64) {
+        let last = self.seeks.last().map_or(FIRST_FRAME, |seek| seek.offset);
+        if offset >= last + SEEK_BYTES {
+            Arc::make_mut(&mut self.seeks).push(Seek { after, offset });
+        }
+    }
+
+    /// Returns the last seek point at or before zxid `after`.
+    pub fn seek(&self, after: Zxid) -> Seek {
+        let first = Seek { after: self.header.base, offset: FIRST_FRAME };
+        self.seeks.iter().copied().take_while(|seek| seek.after.zxid <= after).last().unwrap_or(first)
+    }
+}
+
+/// The reason why a scan ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum End {
+    /// The next segment continues from here. Any later frames in this segment were truncated.
+    Continued,
+    /// Zeros, or the end of the file.
+    Clean,
+    /// A frame of an earlier generation.
+    Stale,
+    /// A frame of this generation whose body fails its checksum.
+    Torn,
+    /// Anything else.
+    Garbage,
+}
+
+/// The result of one scan step.
+pub(super) enum Step<'a> {
+    /// A batch header and the whole frame, starting with the local header.
+    Batch(Header, &'a [u8]),
+    End(End),
+}
+
+/// A scan of one segment.
+pub(super) struct Walk {
+    segment: SegmentHeader,
+    /// The base of the next segment, where the scan stops.
+    until: Option<Position>,
+    /// Offset of the next frame.
+    pub offset: u64,
+    /// Position of the last batch scanned.
+    pub position: Position,
+    /// False if the last frame scanned was a batch rather than a durability mark.
+    pub marked: bool,
+    /// The last batch that a later frame records as durable.
+    pub vouched: Position,
+}
+
+impl Walk {
+    /// Starts a scan at the first frame. It ends at `until`, or where the frames end.
+    pub fn new(segment: SegmentHeader, until: Option<Position>) -> Walk {
+        Walk { segment, until, offset: FIRST_FRAME, position: segment.base, marked: true, vouched: segment.base }
+    }
+
+    /// Like [`Walk::new`], but starts at `seek`.
+    pub fn resume(segment: SegmentHeader, until: Option<Position>, seek: Seek) -> Walk {
+        Walk { offset: seek.offset, position: seek.after, ..Walk::new(segment, until) }
+    }
+
+    pub fn place(&self) -> Place {
+        Place { sequence: self.segment.sequence, offset: self.offset }
+    }
+
+    fn fault(&self, kind: FaultKind) -> ScanFault {
+        ScanFault { offset: self.offset, kind }
+    }
+
+    /// Returns the next batch, skipping durability marks.
+    pub fn next<'a, D: Disk>(&mut self, reader: &'a mut SegmentReader<'_, D>) -> Result<Step<'a>, ScanFault> {
+        loop {
+            if self.until == Some(self.position) {
+                return Ok(Step::End(End::Continued));
+            }
+            let local = self.header_here(reader)?;
+            if local.is_ok_and(|local| local.durable_upto == self.place()) {
+                self.vouched = self.position;
+            }
+            let frame_bytes = match local {
+                Err(end) => return Ok(Step::End(end)),
+                Ok(local) if local.length == 0 => {
+                    self.offset += BLOCK;
+                    self.marked = true;
+                    continue;
+                }
+                Ok(local) => local.frame_bytes(),
+            };
+            let frame = reader.view(self.offset, frame_bytes as usize)?;
+            let header = Header::decode(&frame[LOCAL_HEADER_BYTES..]).map_err(|bad| self.fault(FaultKind::Batch(bad)))?;
+            self.check_follows(&header, frame_bytes)?;
+            self.offset += frame_bytes;
+            self.position = Position { zxid: header.last_zxid, chain: header.chain };
+            self.marked = false;
+            return Ok(Step::Batch(header, frame));
+        }
+    }
+
+    /// Returns the local header of the intact frame at the current offset, or the reason why there is none.
+    fn header_here<D: Disk>(&self, reader: &mut SegmentReader<'_, D>) -> Result<Result<LocalHeader, End>, ScanFault> {
+        if self.offset + BLOCK > reader.bytes() {
+            return Ok(Err(End::Clean));
+        }
+        let block = reader.view(self.offset, BLOCK_BYTES)?;
+        let Some(local) = LocalHeader::decode(block) else {
+            let clean = block.iter().all(|byte| *byte == 0);
+            return Ok(Err(if clean { End::Clean } else { End::Garbage }));
+        };
+        if !local.belongs(&self.segment, self.offset) {
+            return Ok(Err(End::Stale));
+        }
+        if self.offset + local.frame_bytes() > reader.bytes() {
+            return Err(self.fault(FaultKind::Misfit("a frame is longer than its segment")));
+        }
+        let frame = reader.view(self.offset, local.frame_bytes() as usize)?;
+        Ok(if local.body_intact(frame) { Ok(local) } else { Err(End::Torn) })
+    }
+
+    fn check_follows(&self, header: &Header, frame_bytes: u64) -> Result<(), ScanFault> {
+        let misfit = |why| Err(self.fault(FaultKind::Misfit(why)));
+        let length = (LOCAL_HEADER_BYTES as u64 + u64::from(header.bytes)).next_multiple_of(BLOCK);
+        let (last, first) = (self.position.zxid, header.first_zxid);
+        if header.cluster != self.segment.cluster {
+            return misfit("a batch belongs to another cluster");
+        }
+        if length != frame_bytes {
+            return misfit("a batch and its frame differ in length");
+        }
+        if header.prev_chain != self.position.chain {
+            return misfit("a batch does not continue the hash chain");
+        }
+        if first != last.next() && first.epoch() <= last.epoch() {
+            return misfit("zxids are missing");
+        }
+        Ok(())
+    }
+
+    /// Searches the rest of the segment for evidence that the log cannot end at the current offset. Evidence is a frame of this generation
+    /// that records a later offset as durable, or one at the wrong offset. The latter is a misdirected write, which may have overwritten
+    /// durable data.
+    ///
+    /// If there is no evidence, returns the offsets of the frames that were written together with the missing one.
+    pub fn objection<D: Disk>(&self, reader: &mut SegmentReader<'_, D>) -> Result<Result<Vec<u64>, &'static str>, ScanFault> {
+        let (mut offset, mut orphans) = (self.offset, Vec::new());
+        while offset + BLOCK <= reader.bytes() {
+            let block = reader.view(offset, BLOCK_BYTES)?;
+            if let Some(local) = LocalHeader::decode(block).filter(|local| local.is_of(&self.segment)) {
+                if local.at.offset != offset {
+                    return Ok(Err("a misdirected write left a frame at the wrong offset, here or later in the segment"));
+                }
+                if local.durable_upto > self.place() {
+                    return Ok(Err("a later frame records this data as durable"));
+                }
+                orphans.push(offset);
+            }
+            offset += BLOCK;
+        }
+        Ok(Ok(orphans))
+    }
+}
+
+/// Calls `found` with every intact, correctly placed local header in the file, of any generation.
+pub(super) fn any_headers<D: Disk>(
+    reader: &mut SegmentReader<'_, D>,
+    mut found: impl FnMut(LocalHeader, Option<Header>),
+) -> Result<(), ScanFault> {
+    let mut offset = FIRST_FRAME;
+    while offset + BLOCK <= reader.bytes() {
+        let block = reader.view(offset, BLOCK_BYTES)?;
+        if let Some(local) = LocalHeader::decode(block).filter(|local| local.at.offset == offset) {
+            found(local, Header::decode(&block[LOCAL_HEADER_BYTES..]).ok());
+        }
+        offset += BLOCK;
+    }
+    Ok(())
+}

@@ -1,0 +1,90 @@
+//! Determines which segment files make up the log, from their headers alone.
+//!
+//! The header with the highest generation is the end of the log, and each header names the generation of its predecessor. Every slot
+//! outside that chain is blank: never used, disconnected from the chain, truncated, or below the superblock's log floor.
+
+use super::disk::Disk;
+use super::recovery::{RecoveryError, corrupt, io, judge};
+use super::scan::SegmentReader;
+use super::segment::{SLOTS_MAX, SegmentHeader, file_name};
+use super::superblock::Superblock;
+use falconer_wire::limits::BLOCK_BYTES;
+use falconer_wire::zxid::Zxid;
+use std::collections::BTreeMap;
+
+/// The classification of all slots by their headers.
+pub(super) struct Slots {
+    /// The longest chain of consecutive segments that leads to the end of the log, oldest first.
+    pub run: Vec<SegmentHeader>,
+    pub blank: Vec<u32>,
+    /// Slots that are not zeroed but have no intact header.
+    pub unreadable: Vec<u32>,
+    /// The highest generation known to have been assigned.
+    pub generation: u64,
+}
+
+impl Slots {
+    pub fn read<D: Disk>(disk: &D, superblock: &Superblock) -> Result<Slots, RecoveryError> {
+        assert!(superblock.slots <= SLOTS_MAX);
+        // Start at the log floor, so that the next floor is higher than all earlier ones.
+        let generation = superblock.log_floor;
+        let mut slots = Slots { run: Vec::new(), blank: Vec::new(), unreadable: Vec::new(), generation };
+        let mut headers = BTreeMap::new();
+        for slot in 0..superblock.slots {
+            let Some(header) = slots.read_one(disk, superblock, slot)? else { continue };
+            if headers.insert(header.generation, header).is_some() {
+                return Err(corrupt(disk, slot, 0, header.base.zxid, "two segments have the same generation"));
+            }
+        }
+        slots.follow(headers);
+        Ok(slots)
+    }
+
+    /// Returns the slot's header if the segment may be part of the log. Otherwise records the slot as blank or unreadable.
+    fn read_one<D: Disk>(&mut self, disk: &D, superblock: &Superblock, slot: u32) -> Result<Option<SegmentHeader>, RecoveryError> {
+        let name = file_name(slot);
+        let opened = SegmentReader::open(disk, slot, superblock.segment_bytes).map_err(|e| io(disk, &name, 0, e))?;
+        let Some(mut reader) = opened else {
+            return Err(corrupt(disk, slot, 0, Zxid::ZERO, "the file is missing or has the wrong length"));
+        };
+        let blocks = reader.view(0, 2 * BLOCK_BYTES).map_err(|fault| judge(disk, slot, Zxid::ZERO, fault))?;
+        let Some(header) = SegmentHeader::decode(&blocks[..BLOCK_BYTES]) else {
+            let clean = blocks.iter().all(|byte| *byte == 0);
+            if clean {
+                self.blank.push(slot)
+            } else {
+                self.unreadable.push(slot)
+            }
+            return Ok(None);
+        };
+        self.generation = self.generation.max(header.generation);
+        if header.generation < superblock.log_floor && !falconer_wire::mutant!(ReplacedSegmentsComeBack) {
+            self.blank.push(slot);
+            return Ok(None);
+        }
+        if header.cluster != superblock.cluster || header.server != superblock.server {
+            return Err(RecoveryError::Foreign { path: disk.path(&name), what: "another server" });
+        }
+        if header.slot != slot {
+            return Err(RecoveryError::Foreign { path: disk.path(&name), what: "another slot: it was renamed or copied" });
+        }
+        Ok(Some(header))
+    }
+
+    fn follow(&mut self, mut headers: BTreeMap<u64, SegmentHeader>) {
+        let mut next = headers.pop_last().map(|(_, last)| last);
+        while let Some(header) = next {
+            self.run.push(header);
+            let before = headers.get(&header.previous);
+            let continues = before.is_some_and(|before| before.sequence.checked_add(1) == Some(header.sequence));
+            next = if continues { headers.remove(&header.previous) } else { None };
+        }
+        self.run.reverse();
+        self.blank.extend(headers.into_values().map(|header| header.slot));
+    }
+
+    /// Returns the index of the segment that holds, or would hold, the batch after `zxid`.
+    pub fn reaching(&self, zxid: Zxid) -> Option<usize> {
+        self.run.iter().rposition(|header| header.base.zxid <= zxid)
+    }
+}

@@ -1,0 +1,457 @@
+//! The format of the files `snapshot.<zxid>`: the state at one batch boundary as a sequence of checksummed chunks. The chunk contents are
+//! defined by `tree` and are opaque here.
+//!
+//! ```text
+//! header   64   magic u32   format u32   cluster u128   zxid u64   chain u128   zeros   crc32c u32 (at 60)
+//! chunk    16   magic u32   index u32    length u32     crc32c u32 over the 12 bytes before and the payload
+//!               payload
+//! trailer  64   magic u32   zero u32     chunks u64     payload bytes u64   digest u128 over all before   zeros   crc32c u32 (at 60)
+//! ```
+//! A snapshot is written under its final name and takes effect only when the superblock references it. Each chunk is verified before it is
+//! passed on, but the file as a whole is known to be valid only once its trailer has been checked.
+
+use super::disk::{Disk, Errno};
+use crc32c::{crc32c, crc32c_append};
+use falconer_wire::batch::Position;
+use falconer_wire::zxid::Zxid;
+use xxhash_rust::xxh3::Xxh3;
+
+const HEADER_MAGIC: u32 = u32::from_le_bytes(*b"FSNP");
+const CHUNK_MAGIC: u32 = u32::from_le_bytes(*b"FCHK");
+const TRAILER_MAGIC: u32 = u32::from_le_bytes(*b"FEND");
+const FORMAT: u32 = 1;
+const END_BYTES: usize = 64;
+const CHUNK_HEADER_BYTES: usize = 16;
+/// The largest payload of one chunk.
+pub const CHUNK_BYTES_MAX: usize = 256 << 20;
+/// Bytes written per fsync. Kept small because a log write may have to wait for them.
+const WRITE_BYTES: usize = 2 << 20;
+/// Read size for verifying written data.
+const READ_BACK_BYTES: usize = 64 << 10;
+
+/// Identifies a complete snapshot, with the length and digest to verify its file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SnapshotPointer {
+    /// The batch boundary at which the snapshot was taken.
+    pub position: Position,
+    /// Length of the file.
+    pub bytes: u64,
+    /// xxh3-128 over everything before the trailer.
+    pub digest: u128,
+}
+
+impl SnapshotPointer {
+    pub fn file_name(&self) -> String {
+        file_name(self.position.zxid)
+    }
+}
+
+/// Returns the file name of the snapshot at `zxid`.
+pub fn file_name(zxid: Zxid) -> String {
+    format!("snapshot.{zxid:016x}")
+}
+
+/// Returns the zxid in a snapshot file name, or `None` for any other name.
+pub fn zxid_of(name: &str) -> Option<Zxid> {
+    let digits = name.strip_prefix("snapshot.")?;
+    (digits.len() == 16).then(|| Zxid::from_hex(digits).ok()).flatten()
+}
+
+/// The reason why a file is not the expected snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum BadSnapshot {
+    #[error("the snapshot file does not exist")]
+    Missing,
+    #[error("the snapshot header is corrupt or belongs to another snapshot")]
+    Header,
+    #[error("written by a newer version (format {0})")]
+    Format(u32),
+    #[error("snapshot chunk {0} is corrupt")]
+    Chunk(u32),
+    #[error("the snapshot trailer is missing or does not match the contents")]
+    Trailer,
+    #[error("the file differs from the snapshot that the superblock references or the peer announced")]
+    Other,
+    /// A received chunk has the wrong offset or length. The value is the expected offset.
+    #[error("a snapshot chunk is out of order or too long: expected data at byte {0}")]
+    Misplaced(u64),
+    #[error(transparent)]
+    Io(#[from] Errno),
+}
+
+fn get<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+    bytes[at..at + N].try_into().expect("a fixed-size range")
+}
+
+/// Encodes chunks into the file format. It does no I/O: it appends to a buffer that the caller drains.
+pub struct Encoder {
+    position: Position,
+    hash: Xxh3,
+    chunks: u32,
+    payload_bytes: u64,
+    bytes: u64,
+}
+
+impl Encoder {
+    /// Appends the header.
+    pub fn new(cluster: u128, position: Position, out: &mut Vec<u8>) -> Encoder {
+        let mut header = [0; END_BYTES];
+        header[0..4].copy_from_slice(&HEADER_MAGIC.to_le_bytes());
+        header[4..8].copy_from_slice(&FORMAT.to_le_bytes());
+        header[8..24].copy_from_slice(&cluster.to_le_bytes());
+        header[24..32].copy_from_slice(&position.zxid.0.to_le_bytes());
+        header[32..48].copy_from_slice(&position.chain.to_le_bytes());
+        let crc = crc32c(&header[..60]);
+        header[60..64].copy_from_slice(&crc.to_le_bytes());
+        let mut encoder = Encoder { position, hash: Xxh3::new(), chunks: 0, payload_bytes: 0, bytes: 0 };
+        encoder.emit(&header, out);
+        encoder
+    }
+
+    fn emit(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
+        self.hash.update(bytes);
+        self.bytes += bytes.len() as u64;
+        out.extend_from_slice(bytes);
+    }
+
+    /// Appends a chunk of at most [`CHUNK_BYTES_MAX`] bytes. Loading preserves chunk boundaries.
+    pub fn chunk(&mut self, payload: &[u8], out: &mut Vec<u8>) {
+        assert!(payload.len() <= CHUNK_BYTES_MAX, "the snapshot chunk is too large");
+        let mut header = [0; CHUNK_HEADER_BYTES];
+        header[0..4].copy_from_slice(&CHUNK_MAGIC.to_le_bytes());
+        header[4..8].copy_from_slice(&self.chunks.to_le_bytes());
+        header[8..12].copy_from_slice(&(payload.len() as u32).to_le_bytes());
+        let crc = crc32c_append(crc32c(&header[..12]), payload);
+        header[12..16].copy_from_slice(&crc.to_le_bytes());
+        self.emit(&header, out);
+        self.emit(payload, out);
+        self.chunks += 1;
+        self.payload_bytes += payload.len() as u64;
+    }
+
+    /// Appends the trailer.
+    pub fn finish(&mut self, out: &mut Vec<u8>) -> SnapshotPointer {
+        let digest = self.hash.digest128();
+        let mut trailer = [0; END_BYTES];
+        trailer[0..4].copy_from_slice(&TRAILER_MAGIC.to_le_bytes());
+        trailer[8..16].copy_from_slice(&u64::from(self.chunks).to_le_bytes());
+        trailer[16..24].copy_from_slice(&self.payload_bytes.to_le_bytes());
+        trailer[24..40].copy_from_slice(&digest.to_le_bytes());
+        let crc = crc32c(&trailer[..60]);
+        trailer[60..64].copy_from_slice(&crc.to_le_bytes());
+        self.emit(&trailer, out);
+        SnapshotPointer { position: self.position, bytes: self.bytes, digest }
+    }
+}
+
+/// A snapshot file being written on the background thread. Dropping it unfinished leaves an unreferenced file; [`SnapshotFile::abandon`]
+/// removes the file.
+pub struct SnapshotFile<D: Disk> {
+    disk: D,
+    file: D::File,
+    name: String,
+    encoder: Encoder,
+    pending: Vec<u8>,
+    written: u64,
+}
+
+impl<D: Disk> SnapshotFile<D> {
+    /// Creates the file for the snapshot at `position`.
+    pub fn create(disk: D, cluster: u128, position: Position) -> Result<SnapshotFile<D>, Errno> {
+        let name = file_name(position.zxid);
+        let file = disk.create(&name)?;
+        let mut pending = Vec::with_capacity(2 * WRITE_BYTES);
+        let encoder = Encoder::new(cluster, position, &mut pending);
+        Ok(SnapshotFile { disk, file, name, encoder, pending, written: 0 })
+    }
+
+    /// Returns the number of bytes encoded so far, for rate limiting.
+    pub fn bytes(&self) -> u64 {
+        self.encoder.bytes
+    }
+
+    /// Adds one chunk.
+    pub fn push(&mut self, payload: &[u8]) -> Result<(), Errno> {
+        self.encoder.chunk(payload, &mut self.pending);
+        if self.pending.len() < WRITE_BYTES { Ok(()) } else { self.flush() }
+    }
+
+    /// Writes, syncs and reads back the pending bytes, then drops them from the page cache. A snapshot is as large as the tree and rarely
+    /// read, and reusing a few pages is cheaper than allocating pages for all of it.
+    fn flush(&mut self) -> Result<(), Errno> {
+        self.disk.write_at(&self.file, self.written, &self.pending)?;
+        self.disk.sync(&self.file)?;
+        let mut read = vec![0; READ_BACK_BYTES];
+        for piece in self.pending.chunks(READ_BACK_BYTES) {
+            self.disk.read_at(&self.file, self.written, &mut read[..piece.len()])?;
+            if read[..piece.len()] != *piece {
+                return Err(Errno::EIO);
+            }
+            self.written += piece.len() as u64;
+        }
+        self.pending.clear();
+        self.disk.forget_cache(&self.file)
+    }
+
+    /// Writes the trailer and syncs the directory. The journal must not be notified before this succeeds.
+    pub fn finish(mut self) -> Result<SnapshotPointer, Errno> {
+        let pointer = self.encoder.finish(&mut self.pending);
+        self.flush()?;
+        self.disk.sync_names()?;
+        Ok(pointer)
+    }
+
+    /// Removes the partial file.
+    pub fn abandon(self) -> Result<(), Errno> {
+        self.disk.remove(&self.name)?;
+        self.disk.sync_names()
+    }
+}
+
+/// Returns the cluster id and position from a snapshot's header. Only [`read`] verifies the rest of the file.
+pub fn describe<D: Disk>(disk: &D, name: &str) -> Result<(u128, Position), BadSnapshot> {
+    let file = disk.open(name)?.ok_or(BadSnapshot::Missing)?;
+    if disk.len(&file)? < 2 * END_BYTES as u64 {
+        return Err(BadSnapshot::Trailer);
+    }
+    let mut header = [0; END_BYTES];
+    disk.read_at(&file, 0, &mut header)?;
+    let cluster = u128::from_le_bytes(get(&header, 8));
+    Ok((cluster, decode_header(&header, cluster)?))
+}
+
+/// Reads and verifies a snapshot, passes each chunk to `on_chunk` and returns the snapshot's pointer. `progress` receives the size of each
+/// chunk read. The chunks are valid only if this returns `Ok`.
+pub fn read<D: Disk>(
+    disk: &D,
+    name: &str,
+    cluster: u128,
+    mut on_chunk: impl FnMut(&[u8]),
+    mut progress: impl FnMut(u64),
+) -> Result<SnapshotPointer, BadSnapshot> {
+    let file = disk.open(name)?.ok_or(BadSnapshot::Missing)?;
+    let bytes = disk.len(&file)?;
+    if bytes < 2 * END_BYTES as u64 {
+        return Err(BadSnapshot::Trailer);
+    }
+    let mut header = [0; END_BYTES];
+    disk.read_at(&file, 0, &mut header)?;
+    let position = decode_header(&header, cluster)?;
+    let mut hash = Xxh3::new();
+    hash.update(&header);
+    let (mut offset, mut chunks, mut payload_bytes) = (END_BYTES as u64, 0u32, 0u64);
+    let mut chunk = Vec::new();
+    let end = bytes - END_BYTES as u64;
+    while offset < end {
+        read_chunk(disk, &file, chunks, offset, end, &mut chunk)?;
+        let payload = &chunk[CHUNK_HEADER_BYTES..];
+        on_chunk(payload);
+        hash.update(&chunk);
+        offset += chunk.len() as u64;
+        chunks += 1;
+        payload_bytes += payload.len() as u64;
+        progress(chunk.len() as u64);
+    }
+    let mut trailer = [0; END_BYTES];
+    disk.read_at(&file, end, &mut trailer)?;
+    let digest = hash.digest128();
+    check_trailer(&trailer, chunks, payload_bytes, digest)?;
+    Ok(SnapshotPointer { position, bytes, digest })
+}
+
+/// Verifies a snapshot file as a stream of bytes, in slices of any size.
+#[derive(Clone)]
+pub(super) struct Checker {
+    cluster: u128,
+    pointer: SnapshotPointer,
+    passed: u64,
+    /// Hash of everything before the trailer.
+    hash: Xxh3,
+    chunks: u32,
+    payload_bytes: u64,
+    /// The bytes seen so far of the current header, chunk header or trailer.
+    head: Vec<u8>,
+    /// Remaining payload bytes, running checksum and expected checksum of the current chunk.
+    left: usize,
+    crc: u32,
+    sum: u32,
+}
+
+impl Checker {
+    pub fn new(cluster: u128, pointer: SnapshotPointer) -> Result<Checker, BadSnapshot> {
+        if pointer.bytes < 2 * END_BYTES as u64 {
+            return Err(BadSnapshot::Trailer);
+        }
+        let (hash, head) = (Xxh3::new(), Vec::new());
+        Ok(Checker { cluster, pointer, passed: 0, hash, chunks: 0, payload_bytes: 0, head, left: 0, crc: 0, sum: 0 })
+    }
+
+    /// Returns the number of bytes processed.
+    pub fn passed(&self) -> u64 {
+        self.passed
+    }
+
+    /// Processes the next bytes. The file is verified once `pointer.bytes` have been processed.
+    pub fn pass(&mut self, mut bytes: &[u8]) -> Result<(), BadSnapshot> {
+        while !bytes.is_empty() {
+            let len = if self.left > 0 { self.payload(bytes)? } else { self.heading(bytes)? };
+            self.passed += len as u64;
+            bytes = &bytes[len..];
+        }
+        Ok(())
+    }
+
+    fn payload(&mut self, bytes: &[u8]) -> Result<usize, BadSnapshot> {
+        let part = &bytes[..self.left.min(bytes.len())];
+        self.hash.update(part);
+        self.crc = crc32c_append(self.crc, part);
+        self.payload_bytes += part.len() as u64;
+        self.left -= part.len();
+        self.end_chunk()?;
+        Ok(part.len())
+    }
+
+    /// Verifies the chunk's checksum if its whole payload has been processed.
+    fn end_chunk(&mut self) -> Result<(), BadSnapshot> {
+        if self.left == 0 {
+            if self.crc != self.sum {
+                return Err(BadSnapshot::Chunk(self.chunks));
+            }
+            self.chunks += 1;
+        }
+        Ok(())
+    }
+
+    fn heading(&mut self, bytes: &[u8]) -> Result<usize, BadSnapshot> {
+        let start = self.passed - self.head.len() as u64;
+        let end = self.pointer.bytes - END_BYTES as u64;
+        let whole = if start == 0 || start == end { END_BYTES } else { CHUNK_HEADER_BYTES };
+        let part = &bytes[..(whole - self.head.len()).min(bytes.len())];
+        self.head.extend_from_slice(part);
+        if self.head.len() == whole {
+            let head = std::mem::take(&mut self.head);
+            match start {
+                0 if decode_header(&head, self.cluster)? != self.pointer.position => return Err(BadSnapshot::Other),
+                0 => self.hash.update(&head),
+                _ if start == end => self.end(&head)?,
+                _ => self.begin_chunk(&head, end.checked_sub(start + whole as u64))?,
+            }
+        }
+        Ok(part.len())
+    }
+
+    /// Starts a chunk. `room` is the maximum payload length, or `None` if even the chunk header overlaps the trailer.
+    fn begin_chunk(&mut self, head: &[u8], room: Option<u64>) -> Result<(), BadSnapshot> {
+        self.left = chunk_len(head, self.chunks, room.ok_or(BadSnapshot::Chunk(self.chunks))?)?;
+        self.hash.update(head);
+        (self.crc, self.sum) = (crc32c(&head[..12]), u32::from_le_bytes(get(head, 12)));
+        self.end_chunk()
+    }
+
+    fn end(&self, trailer: &[u8]) -> Result<(), BadSnapshot> {
+        let digest = self.hash.digest128();
+        check_trailer(trailer, self.chunks, self.payload_bytes, digest)?;
+        if digest == self.pointer.digest { Ok(()) } else { Err(BadSnapshot::Other) }
+    }
+}
+
+fn decode_header(header: &[u8], cluster: u128) -> Result<Position, BadSnapshot> {
+    let intact = u32::from_le_bytes(get(header, 0)) == HEADER_MAGIC && u32::from_le_bytes(get(header, 60)) == crc32c(&header[..60]);
+    if !intact {
+        return Err(BadSnapshot::Header);
+    }
+    match u32::from_le_bytes(get(header, 4)) {
+        FORMAT if u128::from_le_bytes(get(header, 8)) != cluster => Err(BadSnapshot::Header),
+        FORMAT => Ok(Position { zxid: Zxid(u64::from_le_bytes(get(header, 24))), chain: u128::from_le_bytes(get(header, 32)) }),
+        newer => Err(BadSnapshot::Format(newer)),
+    }
+}
+
+/// Reads the chunk at `offset`, including its header, into `chunk` and verifies its checksum.
+fn read_chunk<D: Disk>(disk: &D, file: &D::File, index: u32, offset: u64, end: u64, chunk: &mut Vec<u8>) -> Result<(), BadSnapshot> {
+    let payload_at = offset + CHUNK_HEADER_BYTES as u64;
+    if payload_at > end {
+        return Err(BadSnapshot::Chunk(index));
+    }
+    chunk.resize(CHUNK_HEADER_BYTES, 0);
+    disk.read_at(file, offset, chunk)?;
+    let len = chunk_len(chunk, index, end - payload_at)?;
+    chunk.resize(CHUNK_HEADER_BYTES + len, 0);
+    disk.read_at(file, payload_at, &mut chunk[CHUNK_HEADER_BYTES..])?;
+    let crc = crc32c_append(crc32c(&chunk[..12]), &chunk[CHUNK_HEADER_BYTES..]);
+    if crc == u32::from_le_bytes(get(chunk, 12)) { Ok(()) } else { Err(BadSnapshot::Chunk(index)) }
+}
+
+fn chunk_len(header: &[u8], index: u32, left: u64) -> Result<usize, BadSnapshot> {
+    let len = u32::from_le_bytes(get(header, 8)) as usize;
+    let sane = u32::from_le_bytes(get(header, 0)) == CHUNK_MAGIC && u32::from_le_bytes(get(header, 4)) == index;
+    if sane && len <= CHUNK_BYTES_MAX && len as u64 <= left { Ok(len) } else { Err(BadSnapshot::Chunk(index)) }
+}
+
+fn check_trailer(trailer: &[u8], chunks: u32, payload_bytes: u64, digest: u128) -> Result<(), BadSnapshot> {
+    let matches = u32::from_le_bytes(get(trailer, 0)) == TRAILER_MAGIC
+        && u32::from_le_bytes(get(trailer, 60)) == crc32c(&trailer[..60])
+        && u64::from_le_bytes(get(trailer, 8)) == u64::from(chunks)
+        && u64::from_le_bytes(get(trailer, 16)) == payload_bytes
+        && u128::from_le_bytes(get(trailer, 24)) == digest;
+    if matches { Ok(()) } else { Err(BadSnapshot::Trailer) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::disk::SimDisk;
+
+    fn write(disk: &SimDisk, chunks: &[&[u8]]) -> SnapshotPointer {
+        let mut file = SnapshotFile::create(disk, 5, Position { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
+        for chunk in chunks {
+            file.push(chunk).unwrap();
+        }
+        file.finish().unwrap()
+    }
+
+    #[test]
+    fn chunks_read_back_as_they_were() {
+        let disk = SimDisk::new(1);
+        let large = vec![3; 3 << 20];
+        let pointer = write(&disk, &[b"one", b"", &large, b"four"]);
+        assert_eq!(pointer.file_name(), "snapshot.0000000100000007");
+        let mut chunks = Vec::new();
+        let mut bytes = 0;
+        let read = read(&disk, &pointer.file_name(), 5, |c| chunks.push(c.to_vec()), |b| bytes += b).unwrap();
+        assert_eq!(read, pointer);
+        assert_eq!(bytes + 2 * END_BYTES as u64, pointer.bytes);
+        assert_eq!(chunks, [b"one".to_vec(), vec![], large, b"four".to_vec()]);
+    }
+
+    #[test]
+    fn every_flipped_bit_and_every_short_file_is_noticed() {
+        let disk = SimDisk::new(1);
+        let pointer = write(&disk, &[b"some state", b"and more"]);
+        for at in 0..pointer.bytes {
+            disk.flip(&pointer.file_name(), at, 1 << (at % 8));
+            assert!(read(&disk, &pointer.file_name(), 5, |_| (), |_| ()).is_err(), "byte {at}");
+            disk.flip(&pointer.file_name(), at, 1 << (at % 8));
+        }
+        for len in 0..pointer.bytes {
+            let copy = disk.fork();
+            copy.cut(&pointer.file_name(), len);
+            assert!(read(&copy, &pointer.file_name(), 5, |_| (), |_| ()).is_err(), "length {len}");
+        }
+        assert!(read(&disk, &pointer.file_name(), 5, |_| (), |_| ()).is_ok());
+    }
+
+    #[test]
+    fn a_piece_that_cannot_be_read_back_fails_at_once() {
+        let disk = SimDisk::new(1);
+        let mut file = SnapshotFile::create(&disk, 5, Position { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
+        disk.strike_read((WRITE_BYTES / READ_BACK_BYTES) as u64);
+        assert_eq!(file.push(&vec![3; WRITE_BYTES]), Err(Errno::EIO));
+    }
+
+    #[test]
+    fn names() {
+        assert_eq!(zxid_of("snapshot.00000001000000ff"), Some(Zxid::new(1, 0xff)));
+        assert_eq!((zxid_of("snapshot.1"), zxid_of("log.0000")), (None, None));
+    }
+}

@@ -1,0 +1,473 @@
+//! Disk space management for the log: slot allocation, segment reuse, snapshot scheduling and the background jobs for them.
+//!
+//! One job runs at a time; the event loop executes it and reports the result. A segment is reused only after the record that makes it
+//! obsolete is on stable storage: a superblock, or the header of the segment that follows a truncation.
+
+use super::disk::Errno;
+use super::feed::ReaderMap;
+use super::follow::Since;
+use super::recovery::Recovered;
+use super::scan::Segment;
+use super::segment::{SLOTS_MAX, SegmentHeader};
+use super::snapshot::SnapshotPointer;
+use super::superblock::{Promise, SEEN_MAX, Seen, Superblock};
+use super::{Effect, Failure, Job};
+use falconer_wire::batch::{Header, Position};
+use falconer_wire::zxid::Zxid;
+use std::collections::{BTreeSet, VecDeque};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Number of slots kept ready for rotation.
+const READY_SLOTS: usize = 2;
+/// A snapshot is also due when the log, including frame padding, reaches this multiple of the payload threshold.
+const PADDING_FACTOR: u64 = 8;
+/// A snapshot up to this size may be larger than the log that it makes obsolete.
+const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
+
+/// Tunable settings of the log. The segment size is not among them; it is fixed when the directory is formatted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LogConfig {
+    /// Minimum number of segment files. More are created on demand. Surplus segments retain older history.
+    pub slots: u32,
+    /// Maximum number of segment files when retaining batches for lagging peers. See `Journal::retain`.
+    pub slots_for_peers: u32,
+    /// Maximum number of segment files when retaining the log back to the previous snapshot, the fallback if the newest is unreadable.
+    pub slots_for_fallback: u32,
+    /// Bytes of a new segment zero-filled per job. A promise waits for at most one job.
+    pub prepare_bytes: u64,
+    /// Maximum size of a write that groups queued batches. The default takes a disk a few milliseconds.
+    pub write_bytes_max: u64,
+    /// Logged payload after which a snapshot is due. The size of the last snapshot applies instead if it is larger.
+    pub snapshot_payload_bytes: u64,
+    /// Number of transactions after which a snapshot is also due, if snapshots are small or smaller than the logged payload.
+    pub snapshot_txns: u64,
+    /// Number of complete snapshots to keep, at least 1.
+    pub snapshots_retained: usize,
+    /// Idle time after which a mark is written to record that the last batch is durable.
+    pub mark_idle_ms: u64,
+    /// Delay before retrying an operation that failed because the disk was full.
+    pub retry_ms: u64,
+}
+
+impl Default for LogConfig {
+    fn default() -> LogConfig {
+        LogConfig {
+            slots: 4,
+            slots_for_peers: 8,
+            slots_for_fallback: 0,
+            prepare_bytes: 512 << 10,
+            write_bytes_max: 1 << 20,
+            snapshot_payload_bytes: 64 << 20,
+            snapshot_txns: 1_000_000,
+            snapshots_retained: 3,
+            mark_idle_ms: 5,
+            retry_ms: 2_000,
+        }
+    }
+}
+
+/// The changes that a completed superblock write has made durable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Switched {
+    pub promised: Option<Promise>,
+    pub installed: Option<SnapshotPointer>,
+}
+
+pub(super) struct Space {
+    config: LogConfig,
+    seed: u128,
+    /// The superblock on stable storage.
+    superblock: Superblock,
+    /// Segments of the log, oldest first. The last is the one being written.
+    segments: VecDeque<Segment>,
+    /// True if the last segment was truncated. It accepts no more frames, and the truncated ones stay in the file.
+    sealed: bool,
+    /// Slots of truncated segments. Recovery would still use them until the next segment header is durable, so they must not be reused.
+    cut: Vec<u32>,
+    /// Sequence number for the next segment if `segments` is empty.
+    sequence: u64,
+    blank: BTreeSet<u32>,
+    generation: u64,
+    job: Option<Job>,
+    /// Bytes zero-filled so far in the next slot's file, which the superblock does not count yet.
+    prepared: u64,
+    /// Superblock updates that were requested but are not yet durable.
+    promise: Option<Promise>,
+    install: Option<SnapshotPointer>,
+    seen: Option<[Seen; SEEN_MAX]>,
+    /// Lagging peers still need the batches after this zxid.
+    retained: Option<Zxid>,
+    /// A complete local snapshot that the superblock does not reference yet.
+    incoming: Option<SnapshotPointer>,
+    snapshots: VecDeque<Zxid>,
+    remove: VecDeque<Zxid>,
+    since: Since,
+    /// Log growth before the snapshot in progress, restored if that snapshot is cancelled.
+    before_cut: Option<Since>,
+    /// True if a snapshot is due immediately: recovery could not use the newest one, or the last attempt found the disk full.
+    overdue: bool,
+    segment_refused: bool,
+    snapshot_refused: bool,
+    retry_at_ms: u64,
+}
+
+impl Space {
+    pub fn new(recovered: &Recovered, config: LogConfig, seed: u128) -> Space {
+        assert!(config.snapshots_retained > 0, "at least one snapshot must be retained");
+        Space {
+            config,
+            seed,
+            superblock: recovered.superblock,
+            segments: recovered.segments.iter().cloned().collect(),
+            sealed: false,
+            cut: Vec::new(),
+            sequence: 1,
+            blank: recovered.blank.iter().copied().collect(),
+            generation: recovered.generation,
+            job: None,
+            prepared: 0,
+            promise: None,
+            install: None,
+            seen: None,
+            retained: None,
+            incoming: None,
+            snapshots: recovered.snapshots.iter().copied().collect(),
+            remove: recovered.garbage.iter().copied().collect(),
+            since: recovered.since,
+            before_cut: None,
+            overdue: recovered.fell_back.is_some(),
+            segment_refused: false,
+            snapshot_refused: false,
+            retry_at_ms: 0,
+        }
+    }
+
+    pub fn segment_bytes(&self) -> u64 {
+        self.superblock.segment_bytes
+    }
+
+    pub fn superblock(&self) -> &Superblock {
+        &self.superblock
+    }
+
+    /// Returns the segment being written.
+    pub fn current(&self) -> Option<&SegmentHeader> {
+        self.segments.back().filter(|_| !self.sealed).map(|segment| &segment.header)
+    }
+
+    /// Returns the position at which the oldest segment starts.
+    pub fn base(&self) -> Option<Position> {
+        self.segments.front().map(|segment| segment.header.base)
+    }
+
+    /// Returns the zxid of the superblock's snapshot.
+    pub fn floor(&self) -> Zxid {
+        self.superblock.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid)
+    }
+
+    /// Returns the zxid that recovery would start from if the newest snapshot were unreadable. Zero means the empty state.
+    fn fallback(&self) -> Zxid {
+        let before = self.snapshots.iter().rev().nth(1).copied();
+        // A snapshot that replaced the log has no fallback.
+        before.unwrap_or(if self.superblock.log_floor > 0 { self.floor() } else { Zxid::ZERO })
+    }
+
+    /// Returns the number of usable slots: the blank ones, plus up to `READY_SLOTS` segments that lie entirely before the snapshot.
+    pub fn available(&self) -> usize {
+        self.before(self.floor())
+    }
+
+    /// Counts the blank slots, plus up to `READY_SLOTS` segments that hold nothing after `zxid`.
+    fn before(&self, zxid: Zxid) -> usize {
+        let superfluous = self.segments.iter().skip(1).take(READY_SLOTS).take_while(|next| next.header.base.zxid <= zxid);
+        self.blank.len() + superfluous.count()
+    }
+
+    /// Allocates the next segment. It prefers a blank slot to the oldest obsolete segment, to retain as much history as possible.
+    pub fn take(&mut self, base: Position) -> SegmentHeader {
+        assert!(self.available() > 0, "the journal is not ready");
+        let slot = self.blank.pop_first().unwrap_or_else(|| self.segments.pop_front().expect("available").header.slot);
+        self.generation += 1;
+        let mut salted = [0; 24];
+        salted[..16].copy_from_slice(&self.seed.to_le_bytes());
+        salted[16..].copy_from_slice(&self.generation.to_le_bytes());
+        let last = self.segments.back().map(|last| last.header);
+        let header = SegmentHeader {
+            cluster: self.superblock.cluster,
+            server: self.superblock.server,
+            sequence: last.map_or(self.sequence, |last| last.sequence + 1),
+            generation: self.generation,
+            salt: xxh3_64(&salted),
+            base,
+            previous: last.map_or(0, |last| last.generation),
+            slot,
+        };
+        self.segments.push_back(Segment::new(header));
+        self.sealed = false;
+        header
+    }
+
+    /// Records that the newest segment's header is durable, which frees the slots of truncated segments.
+    pub fn begun(&mut self) {
+        self.blank.extend(self.cut.drain(..));
+    }
+
+    /// Truncates the log so that it ends at `to`.
+    pub fn truncate(&mut self, to: Position) {
+        assert!(to.zxid >= self.floor(), "cannot truncate the log before the snapshot");
+        assert!(
+            self.incoming.is_none_or(|pointer| pointer.position.zxid <= to.zxid),
+            "cannot truncate the log before a completed snapshot"
+        );
+        while let Some(last) = self.segments.pop_back_if(|last| last.header.base.zxid >= to.zxid) {
+            assert!(last.header.base.zxid > to.zxid || last.header.base == to, "the truncation point is not in this log");
+            self.cut.push(last.header.slot);
+            self.sequence = last.header.sequence;
+        }
+        self.sealed = true;
+    }
+
+    /// Records that the frame at `offset` of the current segment follows the batch `after`.
+    pub fn note(&mut self, after: Position, offset: u64) {
+        self.segments.back_mut().expect("a segment is being written").note(after, offset);
+    }
+
+    pub fn reader_map(&self, durable: Position) -> ReaderMap {
+        ReaderMap { segments: self.segments.iter().cloned().collect(), segment_bytes: self.segment_bytes(), durable }
+    }
+
+    /// See `Journal::retain`.
+    pub fn retain_for_peers(&mut self, after: Option<Zxid>) {
+        self.retained = after;
+    }
+
+    /// Counts an appended batch towards the next snapshot.
+    pub fn count(&mut self, batch: &Header, frame_bytes: u64) {
+        self.since.add(batch, frame_bytes);
+    }
+
+    /// Returns whether a snapshot is due. None starts while removals are pending, because one might target the new file's name.
+    pub fn wants_snapshot(&self, now_ms: u64) -> bool {
+        let refused = self.snapshot_refused && now_ms < self.retry_at_ms;
+        let removing = !self.remove.is_empty() || matches!(self.job, Some(Job::RemoveSnapshot { .. }));
+        if self.before_cut.is_some() || self.install.is_some() || refused || removing || self.since.txns == 0 {
+            return false;
+        }
+        let last_bytes = self.superblock.snapshot.map_or(0, |s| s.bytes);
+        let due_bytes = self.config.snapshot_payload_bytes.max(last_bytes);
+        let small = last_bytes <= self.config.snapshot_payload_bytes.min(SMALL_SNAPSHOT_BYTES.max(self.since.payload_bytes));
+        self.overdue
+            || self.since.payload_bytes >= due_bytes
+            || self.since.frame_bytes / PADDING_FACTOR >= due_bytes
+            || (small && self.since.txns >= self.config.snapshot_txns)
+            || (self.segment_refused && self.available() == 0)
+    }
+
+    pub fn snapshot_started(&mut self) {
+        assert!(self.before_cut.is_none(), "a snapshot is already in progress");
+        self.before_cut = Some(std::mem::take(&mut self.since));
+    }
+
+    /// Records that the local snapshot is complete, synced and verified.
+    pub fn snapshot_written(&mut self, pointer: SnapshotPointer) {
+        assert!(self.before_cut.is_some() && self.incoming.is_none(), "no snapshot is being written");
+        self.snapshot_refused = false;
+        match self.install {
+            None if pointer.position.zxid > self.floor() => self.incoming = Some(pointer),
+            _ => self.overtaken(pointer),
+        }
+    }
+
+    /// Discards a local snapshot that a peer's snapshot has superseded.
+    fn overtaken(&mut self, pointer: SnapshotPointer) {
+        self.before_cut = None;
+        let names = [self.install, self.superblock.snapshot].map(|named| named.map(|p| p.position.zxid));
+        if !names.contains(&Some(pointer.position.zxid)) {
+            self.remove.push_back(pointer.position.zxid);
+        }
+    }
+
+    /// See `Journal::receivable`.
+    pub fn receivable(&self, pointer: &SnapshotPointer) -> bool {
+        let zxid = pointer.position.zxid;
+        let named_like_ours = self.incoming.is_some_and(|own| own.position.zxid == zxid);
+        zxid > self.floor() && !named_like_ours && !self.remove.contains(&zxid) && self.job != Some(Job::RemoveSnapshot { zxid })
+    }
+
+    /// See `Journal::install`.
+    pub fn install(&mut self, pointer: SnapshotPointer) {
+        assert!(self.install.is_none(), "a snapshot is already being installed");
+        assert!(pointer.position.zxid >= self.floor(), "cannot install a snapshot older than the current one");
+        self.install = Some(pointer);
+    }
+
+    /// See `Journal::promise`. Returns true if the promise is already durable.
+    pub fn promise(&mut self, promise: Promise, log_is_empty: bool) -> bool {
+        let last = self.promise.unwrap_or(self.superblock.promise());
+        assert!(promise.epoch >= last.epoch, "the promised epoch must not decrease");
+        assert!(promise.cluster == last.cluster || log_is_empty, "cannot change the cluster id of a non-empty log");
+        if self.promise.is_none() && !matches!(self.job, Some(Job::WriteSuperblock(_))) && promise == last {
+            return true;
+        }
+        self.promise = Some(promise);
+        false
+    }
+
+    /// See `Journal::remember`.
+    pub fn remember(&mut self, disks: &[Seen]) {
+        let seen = self.seen.insert(Default::default());
+        seen.iter_mut().zip(disks).for_each(|(seen, disk)| *seen = *disk);
+    }
+
+    /// Returns whether the watermarks are durable and no superblock write is in flight.
+    pub fn is_written_down(&self) -> bool {
+        self.seen.is_none() && !matches!(self.job, Some(Job::WriteSuperblock(_)))
+    }
+
+    /// Returns whether the log is about to be replaced, which blocks appends.
+    pub fn switching(&self) -> bool {
+        self.install.is_some() || self.promise.is_some_and(|promise| promise.cluster != self.superblock.cluster)
+    }
+
+    /// Returns whether no snapshot exists or is in progress.
+    pub fn without_snapshot(&self) -> bool {
+        self.superblock.snapshot.is_none() && self.incoming.is_none() && self.install.is_none() && self.before_cut.is_none()
+    }
+
+    /// Cancels the snapshot in progress. The log growth before it counts towards the next one again.
+    pub fn snapshot_cancelled(&mut self) {
+        let before = self.before_cut.take().expect("a snapshot is in progress");
+        self.since.payload_bytes += before.payload_bytes;
+        self.since.frame_bytes += before.frame_bytes;
+        self.since.txns += before.txns;
+    }
+
+    /// Handles a snapshot that failed because the disk is full: removes all but the newest snapshot and schedules a retry.
+    pub fn snapshot_refused(&mut self, now_ms: u64) {
+        self.snapshot_cancelled();
+        self.overdue = true;
+        self.snapshot_refused = true;
+        self.retry_at_ms = now_ms + self.config.retry_ms;
+        self.retain(1);
+    }
+
+    pub fn low(&self) -> bool {
+        self.snapshot_refused || (self.segment_refused && self.available() < READY_SLOTS)
+    }
+
+    /// Returns the time of the next retry after a full disk.
+    pub fn retry_at_ms(&self, now_ms: u64) -> Option<u64> {
+        let waits = (self.segment_refused || self.snapshot_refused) && self.retry_at_ms > now_ms;
+        waits.then_some(self.retry_at_ms)
+    }
+
+    /// Starts the next job if one is due and none is running.
+    pub fn pump(&mut self, durable_zxid: Zxid, now_ms: u64, out: &mut Vec<Effect>) {
+        if self.job.is_none() {
+            self.job = self.next_job(durable_zxid, now_ms);
+            out.extend(self.job.clone().map(Effect::Background));
+        }
+    }
+
+    fn next_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<Job> {
+        let arrived = self.incoming.filter(|pointer| pointer.position.zxid <= durable_zxid && self.install.is_none());
+        let prepared = self.prepared == self.segment_bytes();
+        if prepared || arrived.is_some() || self.install.is_some() || self.promise.is_some() || self.seen.is_some() {
+            let slots = self.superblock.slots + u32::from(prepared);
+            let snapshot = self.install.or(arrived).or(self.superblock.snapshot);
+            let next = self.superblock.successor().promising(self.promise.unwrap_or(self.superblock.promise()));
+            let mut log_floor = self.superblock.log_floor;
+            if self.switching() {
+                // The new floor is above every existing segment and every earlier floor.
+                self.generation += 1;
+                log_floor = if falconer_wire::mutant!(SnapshotKeepsOldLog) { log_floor } else { self.generation };
+            }
+            let seen = self.seen.take().unwrap_or(self.superblock.seen);
+            return Some(Job::WriteSuperblock(Box::new(Superblock { slots, snapshot, log_floor, seen, ..next })));
+        }
+        if let Some(zxid) = self.remove.pop_front() {
+            return Some(Job::RemoveSnapshot { zxid });
+        }
+        let slot = self.superblock.slots;
+        // Truncated slots become free only once a new segment starts, which itself needs one free slot.
+        let few_before = |zxid| self.before(zxid) == 0 || self.before(zxid) + self.cut.len() < READY_SLOTS;
+        let kept = self.retained.map_or(self.floor(), |after| after.min(self.floor()));
+        let for_peers = slot < self.config.slots_for_peers && few_before(kept);
+        let for_fallback = slot < self.config.slots_for_fallback && few_before(self.fallback());
+        let few = slot < self.config.slots || few_before(self.floor()) || for_peers || for_fallback || self.prepared > 0;
+        let may = slot < SLOTS_MAX && !(self.segment_refused && now_ms < self.retry_at_ms);
+        (few && may).then(|| {
+            let (bytes, from) = (self.segment_bytes(), self.prepared);
+            Job::PrepareSegment { slot, bytes, from, to: bytes.min(from + self.config.prepare_bytes) }
+        })
+    }
+
+    /// Handles the result of the running job. An error is fatal.
+    pub fn job_done(&mut self, result: Result<(), Errno>, now_ms: u64) -> Result<Switched, Failure> {
+        let job = self.job.take().expect("a job is running");
+        match (&job, result) {
+            (Job::PrepareSegment { to, .. }, Ok(())) => {
+                self.segment_refused = false;
+                self.prepared = *to;
+            }
+            (Job::PrepareSegment { .. }, Err(errno)) if errno.is_full() => {
+                self.segment_refused = true;
+                self.prepared = 0;
+                self.retry_at_ms = now_ms + self.config.retry_ms;
+            }
+            (Job::WriteSuperblock(written), Ok(())) => return Ok(self.switch(**written)),
+            (Job::RemoveSnapshot { .. }, Ok(())) => {}
+            (_, Err(errno)) => return Err(Failure { file: job.file_name(), offset: 0, errno }),
+        }
+        Ok(Switched::default())
+    }
+
+    fn switch(&mut self, written: Superblock) -> Switched {
+        assert_eq!(written.sequence, self.superblock.sequence + 1);
+        let before = std::mem::replace(&mut self.superblock, written);
+        if written.slots > before.slots {
+            self.blank.insert(before.slots);
+            self.prepared = 0;
+        }
+        if written.log_floor > before.log_floor {
+            self.discard_log();
+        }
+        let installed = self.install.take_if(|pointer| written.log_floor > before.log_floor && written.snapshot == Some(*pointer));
+        if let Some(pointer) = installed {
+            self.since = Since::default();
+            if let Some(own) = self.incoming.take() {
+                self.overtaken(own);
+            }
+            self.named(pointer, 1);
+        } else if let Some(pointer) = written.snapshot.filter(|new| Some(*new) != before.snapshot) {
+            assert_eq!(self.incoming.take(), Some(pointer));
+            self.before_cut = None;
+            self.named(pointer, self.config.snapshots_retained);
+        }
+        let asked = self.promise.take_if(|promise| *promise == written.promise());
+        let promised = asked.or(Some(written.promise()).filter(|promise| *promise != before.promise()));
+        Switched { promised, installed }
+    }
+
+    /// Records that the superblock references a new snapshot, and keeps only the newest `count`.
+    fn named(&mut self, pointer: SnapshotPointer, count: usize) {
+        self.overdue = false;
+        self.snapshots.retain(|zxid| *zxid != pointer.position.zxid);
+        self.snapshots.push_back(pointer.position.zxid);
+        self.retain(count);
+    }
+
+    /// Frees all segments after the log floor has risen above them.
+    fn discard_log(&mut self) {
+        self.blank.extend(self.segments.drain(..).map(|segment| segment.header.slot));
+        self.begun();
+        self.sealed = false;
+        self.sequence = 1;
+    }
+
+    fn retain(&mut self, count: usize) {
+        while self.snapshots.len() > count {
+            self.remove.extend(self.snapshots.pop_front());
+        }
+    }
+}

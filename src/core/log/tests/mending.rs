@@ -1,0 +1,97 @@
+//! Tests of repairing a corrupt log from another server's disk without losing data.
+
+use crate::log::Journal;
+use crate::log::mend::{self, Missing};
+use crate::log::recovery::{Recovered, inspect};
+use crate::log::segment::file_name;
+use crate::testing::disk::SimDisk;
+use crate::testing::log_model::{Model, SEGMENT_BYTES, Server};
+use falconer_wire::batch::Batch;
+use falconer_wire::limits::BLOCK_BYTES;
+
+fn quiet(seed: u64, steps: u32) -> (SimDisk, Model) {
+    let (disk, mut model) = (SimDisk::new(seed), Model::default());
+    Server::run(&disk, &mut model, seed, steps).unwrap().tick(&mut model, 1000).unwrap();
+    (disk, model)
+}
+
+fn lend(from: &SimDisk, found: &Recovered, missing: Missing) -> Option<Batch> {
+    let journal = Journal::new(found, crate::testing::log_model::CONFIG, 1);
+    mend::find(from, &journal.reader_map(), missing).unwrap()
+}
+
+/// Repairs each corrupt range in turn from the other disk. Returns false if one cannot be repaired.
+fn mends(damaged: &SimDisk, other: &SimDisk) -> bool {
+    let lender = mend::open(&other.fork(), false, || ()).unwrap();
+    for _ in 0..50 {
+        let Ok(found) = mend::open(damaged, false, || ()) else { return false };
+        let Some(hole) = found.hole else { return true };
+        let (mut batches, mut missing) = (Vec::new(), hole.last);
+        while missing.chain != hole.after.chain {
+            let Some(batch) = lend(other, &lender, missing) else { return false };
+            missing = Missing::before(batch.header());
+            batches.insert(0, batch);
+        }
+        mend::fill(damaged, &hole, batches).unwrap();
+    }
+    panic!("the repair does not terminate");
+}
+
+#[test]
+fn what_was_lost_anywhere_in_the_log_comes_back() {
+    let (mut mended, mut lost) = (0, 0);
+    for seed in 2..6 {
+        let (disk, model) = quiet(seed, 70);
+        for slot in 0..inspect(&disk).unwrap().superblock.slots {
+            for at in (BLOCK_BYTES as u64..SEGMENT_BYTES).step_by(BLOCK_BYTES) {
+                let copy = disk.fork();
+                // Zero two blocks, so that a batch is lost together with the frame that identifies it.
+                copy.zero(&file_name(slot), at, (2 * BLOCK_BYTES as u64).min(SEGMENT_BYTES - at));
+                if inspect(&copy).is_ok() {
+                    continue;
+                }
+                if !mends(&copy, &disk) {
+                    lost += 1;
+                    continue;
+                }
+                mended += 1;
+                let found = inspect(&copy).unwrap();
+                assert_eq!((model.check(&copy, &found), found.cut), (model.history.len(), None), "slot {slot} byte {at}");
+            }
+        }
+    }
+    assert!(mended > 50 && lost * 10 < mended, "{mended} repaired, {lost} not");
+}
+
+/// Each log has the batches that the other lacks.
+#[test]
+fn two_damaged_logs_mend_each_other() {
+    let (first, model) = quiet(3, 12);
+    let second = first.fork();
+    let blocks: Vec<u64> = (1..SEGMENT_BYTES / BLOCK_BYTES as u64).map(|block| block * BLOCK_BYTES as u64).collect();
+    let breaks = |at: u64| {
+        let copy = first.fork();
+        copy.flip("log.0000", at + 100, 1);
+        inspect(&copy).is_err()
+    };
+    let places: Vec<u64> = blocks.into_iter().filter(|at| breaks(*at)).collect();
+    assert!(places.len() > 2, "{places:?}");
+    first.flip("log.0000", places[0] + 100, 1);
+    second.flip("log.0000", places[2] + 100, 1);
+    let second_before = second.fork();
+    assert!(mends(&second, &first) && mends(&first, &second_before));
+    for disk in [first, second] {
+        assert_eq!(model.check(&disk, &inspect(&disk).unwrap()), model.history.len());
+    }
+}
+
+/// A log that has lost the same batch cannot supply it.
+#[test]
+fn what_is_gone_everywhere_is_not_made_up() {
+    let (disk, _) = quiet(2, 3);
+    let found = inspect(&disk).unwrap();
+    let last = found.end - 2 * BLOCK_BYTES as u64;
+    disk.flip("log.0000", last + 100, 1);
+    assert!(mend::open(&disk.fork(), false, || ()).unwrap().hole.is_some());
+    assert!(!mends(&disk.fork(), &disk));
+}

@@ -1,0 +1,283 @@
+//! The peer handshake. Both sides introduce themselves and then prove that they know the peer secret, the dialler first. The proofs and
+//! session keys cover both Hello messages, including their nonces, so they cannot be replayed on another connection.
+//!
+//! ```text
+//! dialler ── Hello ──> listener ── Hello ──> dialler ── Proof ──> listener ── Proof ──> dialler
+//!
+//! Hello 80    "FLNK" | reads u16 | uses u16 | flags u16 | from u16 | to u16 | 0 u16 | cluster u128 | incarnation u128 | nonce 32
+//! Proof 68    "FPRF" | MAC 32 | MAC 32 with the old secret, or the first MAC repeated
+//! Refusal 8   "FREF" | code u16 | 0 u16; may replace any other message and ends the connection
+//! ```
+//! The listener sends its proof only after verifying the dialler's, so connecting yields no material for guessing the secret. With a
+//! secret or certificates, the handshake runs inside TLS and is bound to that session. It never reads past its last message.
+
+use super::refusal::Refusal;
+use super::seal::{Seal, SessionKeys};
+use super::secret::Secret;
+use falconer_auth::tls::BadCertificate;
+
+const HELLO: &[u8; 4] = b"FLNK";
+const PROOF: &[u8; 4] = b"FPRF";
+const REFUSAL: &[u8; 4] = b"FREF";
+const HELLO_BYTES: usize = 80;
+const PROOF_BYTES: usize = 68;
+const REFUSAL_BYTES: usize = 8;
+/// Maximum number of bytes read from an unauthenticated peer.
+pub const HANDSHAKE_BYTES_MAX: usize = HELLO_BYTES + PROOF_BYTES;
+
+const HAS_HISTORY: u16 = 1;
+const HAS_SECRET: u16 = 2;
+
+/// A server's description of itself in its Hello.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Introduction {
+    pub server: u16,
+    pub cluster: u128,
+    /// True if it holds data. Otherwise `cluster` is not compared.
+    pub has_history: bool,
+    /// Random, and different after every restart.
+    pub incarnation: u128,
+    /// The protocol version ([`falconer_wire::version`]) that it believes its ensemble uses, and the newest version that it can read.
+    pub uses: u16,
+    pub reads: u16,
+}
+
+/// The result of a successful handshake.
+pub struct Established {
+    pub peer: Introduction,
+    pub keys: SessionKeys,
+}
+
+/// Properties of the TLS session that carries a handshake.
+pub struct Within {
+    /// The channel binding, known only to the two ends.
+    pub binding: [u8; 32],
+    /// The ids that the peer's certificate is valid for.
+    pub vouched: Result<Vec<u16>, BadCertificate>,
+}
+
+/// First bytes of a TLS handshake record and of an alert record.
+const TLS_RECORDS: [[u8; 2]; 2] = [[0x16, 3], [0x15, 3]];
+
+enum Role {
+    Dials { peer: u16 },
+    Listens { known: Vec<u16>, takes_new: bool },
+}
+
+/// The state machine for one side of a handshake.
+pub struct Handshake {
+    role: Role,
+    me: Introduction,
+    secret: Secret,
+    nonce: [u8; 32],
+    within: Option<Within>,
+    /// The Hello messages exchanged so far.
+    mine: [u8; HELLO_BYTES],
+    theirs: Option<(Introduction, [u8; HELLO_BYTES])>,
+    input: Vec<u8>,
+}
+
+fn hello(me: &Introduction, to: u16, secret: &Secret, nonce: &[u8; 32]) -> [u8; HELLO_BYTES] {
+    let flags = if me.has_history { HAS_HISTORY } else { 0 } | if secret.is_shared() { HAS_SECRET } else { 0 };
+    let mut bytes = [0; HELLO_BYTES];
+    bytes[0..4].copy_from_slice(HELLO);
+    for (at, field) in [me.reads, me.uses, flags, me.server, to].into_iter().enumerate() {
+        bytes[4 + 2 * at..6 + 2 * at].copy_from_slice(&field.to_le_bytes());
+    }
+    bytes[16..32].copy_from_slice(&me.cluster.to_le_bytes());
+    bytes[32..48].copy_from_slice(&me.incarnation.to_le_bytes());
+    bytes[48..80].copy_from_slice(nonce);
+    bytes
+}
+
+fn u16_at(bytes: &[u8], at: usize) -> u16 {
+    u16::from_le_bytes(bytes[at..at + 2].try_into().expect("two bytes"))
+}
+
+fn u128_at(bytes: &[u8], at: usize) -> u128 {
+    u128::from_le_bytes(bytes[at..at + 16].try_into().expect("sixteen bytes"))
+}
+
+impl Handshake {
+    /// Starts a handshake with `peer` and appends the first message to `out`. `nonce` must be random.
+    pub fn dial(me: Introduction, peer: u16, secret: Secret, nonce: [u8; 32], out: &mut Vec<u8>) -> Handshake {
+        let mine = hello(&me, peer, &secret, &nonce);
+        out.extend_from_slice(&mine);
+        Handshake { role: Role::Dials { peer }, me, secret, nonce, within: None, mine, theirs: None, input: Vec::new() }
+    }
+
+    /// Starts the handshake of an accepted connection. Only the ids in `known` are accepted.
+    pub fn listen(me: Introduction, known: Vec<u16>, secret: Secret, nonce: [u8; 32]) -> Handshake {
+        let mine = [0; HELLO_BYTES];
+        let role = Role::Listens { known, takes_new: false };
+        Handshake { role, me, secret, nonce, within: None, mine, theirs: None, input: Vec::new() }
+    }
+
+    /// Like [`Handshake::listen`], but also accepts unknown ids. The caller must ensure that the credentials imply admission.
+    pub fn listen_to_new(me: Introduction, known: Vec<u16>, secret: Secret, nonce: [u8; 32]) -> Handshake {
+        Handshake { role: Role::Listens { known, takes_new: true }, ..Handshake::listen(me, Vec::new(), secret, nonce) }
+    }
+
+    /// Binds the handshake to a TLS session. Must be called before [`Handshake::receive`].
+    pub fn within(&mut self, session: Within) {
+        self.within = Some(session);
+    }
+
+    /// Returns the maximum number of bytes to read next.
+    pub fn wanted(&self) -> usize {
+        self.step_bytes() - self.input.len()
+    }
+
+    /// Returns the length of the next message, as far as its first bytes determine it.
+    fn step_bytes(&self) -> usize {
+        match self.input.first_chunk::<4>() {
+            Some(HELLO) => HELLO_BYTES,
+            Some(PROOF) => PROOF_BYTES,
+            _ => REFUSAL_BYTES,
+        }
+    }
+
+    /// Returns the unverified id in the peer's Hello, once it has arrived.
+    pub fn claimed(&self) -> Option<u16> {
+        self.theirs.as_ref().map(|(theirs, _)| theirs.server)
+    }
+
+    /// Consumes at most [`Handshake::wanted`] bytes and appends any response, including a refusal, to `out`.
+    pub fn receive(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Option<Established>, Refusal> {
+        assert!(bytes.len() <= self.wanted(), "the caller reads at most `wanted` bytes");
+        self.input.extend_from_slice(bytes);
+        let result = self.step(out);
+        if let Err(refusal) = result
+            && let Some(code) = refusal.code()
+        {
+            out.extend_from_slice(REFUSAL);
+            out.extend_from_slice(&code.to_le_bytes());
+            out.extend_from_slice(&[0; 2]);
+        }
+        result
+    }
+
+    fn step(&mut self, out: &mut Vec<u8>) -> Result<Option<Established>, Refusal> {
+        let expected = if self.theirs.is_none() { HELLO } else { PROOF };
+        let seen = self.input.len().min(4);
+        if self.input[..seen] != expected[..seen] && self.input[..seen] != REFUSAL[..seen] {
+            let is_tls = self.within.is_none() && TLS_RECORDS.iter().any(|start| self.input.starts_with(start));
+            return Err(if is_tls { Refusal::Encrypted } else { Refusal::Stranger });
+        }
+        if self.wanted() > 0 {
+            return Ok(None);
+        }
+        let input = std::mem::take(&mut self.input);
+        match input.first_chunk::<4>() {
+            Some(HELLO) => self.hello(input.as_slice().try_into().expect("a whole Hello"), out).map(|()| None),
+            Some(PROOF) => self.proof(input[4..].as_chunks().0.try_into().expect("a whole Proof"), out).map(Some),
+            _ => Err(Refusal::told(u16_at(&input, 4))),
+        }
+    }
+
+    fn hello(&mut self, bytes: &[u8; HELLO_BYTES], out: &mut Vec<u8>) -> Result<(), Refusal> {
+        let (reads, uses, flags, to) = (u16_at(bytes, 4), u16_at(bytes, 6), u16_at(bytes, 8), u16_at(bytes, 12));
+        if reads < self.me.uses {
+            return Err(Refusal::TooOld { reads, uses: self.me.uses });
+        }
+        if uses > self.me.reads {
+            return Err(Refusal::TooNew { uses, reads: self.me.reads });
+        }
+        let server = u16_at(bytes, 10);
+        let (cluster, has_history, incarnation) = (u128_at(bytes, 16), flags & HAS_HISTORY != 0, u128_at(bytes, 32));
+        let theirs = Introduction { server, cluster, has_history, incarnation, uses, reads };
+        self.theirs = Some((theirs, *bytes));
+        // First, so that every later refusal concerns a peer with a trusted server certificate.
+        if let Some(Within { vouched: Err(bad), .. }) = &self.within {
+            return Err(Refusal::Certificate(*bad));
+        }
+        self.check_names(server, to)?;
+        self.check_certificate_name(server)?;
+        match (self.secret.is_shared(), flags & HAS_SECRET != 0) {
+            (true, false) => return Err(Refusal::SecretMissing),
+            (false, true) => return Err(Refusal::SecretUnexpected),
+            _ => {}
+        }
+        match self.role {
+            Role::Listens { .. } => {
+                self.mine = hello(&self.me, server, &self.secret, &self.nonce);
+                out.extend_from_slice(&self.mine);
+            }
+            Role::Dials { .. } => self.prove(out),
+        }
+        Ok(())
+    }
+
+    /// Checks both ids and the direction of the connection.
+    fn check_names(&self, from: u16, to: u16) -> Result<(), Refusal> {
+        let me = self.me.server;
+        match &self.role {
+            Role::Dials { peer } if from != *peer => Err(Refusal::NotDialled { wanted: *peer, found: from }),
+            _ if to != me => Err(Refusal::NotMe(to)),
+            _ if from == me => Err(Refusal::Mine(from)),
+            // An unknown server may dial in either direction, because no member dials it.
+            _ if self.is_new(from) => Ok(()),
+            Role::Listens { known, .. } if !known.contains(&from) => Err(Refusal::Unknown(from)),
+            Role::Listens { .. } if from < me => Err(Refusal::Direction(from)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns true if `from` is unknown and unknown ids are accepted.
+    fn is_new(&self, from: u16) -> bool {
+        matches!(&self.role, Role::Listens { known, takes_new: true } if !known.contains(&from))
+    }
+
+    fn check_certificate_name(&self, from: u16) -> Result<(), Refusal> {
+        match self.within.as_ref().map(|session| &session.vouched) {
+            // An unknown server has no address to compare with. The link is verified again when the membership lists it.
+            Some(Ok(_)) if self.is_new(from) => Ok(()),
+            Some(Ok(servers)) if !servers.contains(&from) => Err(Refusal::Certificate(BadCertificate::Name)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Hashes both Hello messages, the dialler's first, and the channel binding.
+    fn transcript(&self) -> [u8; 32] {
+        let theirs = &self.theirs.as_ref().expect("both Hello messages were exchanged").1;
+        let (first, second) = match self.role {
+            Role::Dials { .. } => (&self.mine, theirs),
+            Role::Listens { .. } => (theirs, &self.mine),
+        };
+        let binding = self.within.as_ref().map_or(&[][..], |session| &session.binding);
+        *blake3::Hasher::new().update(first).update(second).update(binding).finalize().as_bytes()
+    }
+
+    /// Returns the labels of this side and of the peer in proofs.
+    fn sides(&self) -> (&'static str, &'static str) {
+        if matches!(self.role, Role::Dials { .. }) { ("dials", "listens") } else { ("listens", "dials") }
+    }
+
+    fn prove(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(PROOF);
+        self.secret.prove(self.sides().0, &self.transcript()).iter().for_each(|mac| out.extend_from_slice(mac.as_bytes()));
+    }
+
+    fn proof(&mut self, macs: &[[u8; 32]; 2], out: &mut Vec<u8>) -> Result<Established, Refusal> {
+        let transcript = self.transcript();
+        self.secret = self.secret.in_common(self.sides().1, &transcript, macs).ok_or(Refusal::SecretWrong)?;
+        let (peer, _) = self.theirs.expect("a Proof comes after a Hello");
+        // Compared only after the proof, which authenticates the cluster id.
+        if peer.has_history && self.me.has_history && peer.cluster != self.me.cluster {
+            return Err(Refusal::Cluster { ours: self.me.cluster, theirs: peer.cluster });
+        }
+        if matches!(self.role, Role::Listens { .. }) {
+            self.prove(out);
+        }
+        if self.within.is_some() {
+            return Ok(Established { peer, keys: SessionKeys { send: Seal::within_tls(), receive: Seal::within_tls() } });
+        }
+        let towards_listener = Seal::new(self.secret.session_key("falconer peer link 1: from who dialled", &transcript));
+        let towards_dialler = Seal::new(self.secret.session_key("falconer peer link 1: to who dialled", &transcript));
+        let keys = match self.role {
+            Role::Dials { .. } => SessionKeys { send: towards_listener, receive: towards_dialler },
+            Role::Listens { .. } => SessionKeys { send: towards_dialler, receive: towards_listener },
+        };
+        Ok(Established { peer, keys })
+    }
+}

@@ -1,0 +1,112 @@
+//! Applies committed batches to the `State`, strictly in order.
+//!
+//! Most are applied inline. A batch that changes very many nodes would stall reads on the pipeline's core, so the `State` is lent to a
+//! background thread for it. Until it returns, the pipeline pauses while the shard on its core keeps running. The same applies while a
+//! leader validates such a transaction.
+
+use super::work::{Done, Task};
+use super::{Effect, Pipeline, PipelineConfig, Tiding};
+use crate::cost::nodes_of_steps;
+use crate::handoff::committed::{BatchTimes, Committed};
+use crate::sequencer::{Check, Checked};
+use crate::tree::State;
+use falconer_wire::batch::Batch;
+use std::sync::Arc;
+
+/// A batch that changes very many nodes, and the `State` to apply it to.
+pub struct LargeStep {
+    state: Box<State>,
+    batch: Arc<Batch>,
+    times: Option<BatchTimes>,
+    config: PipelineConfig,
+}
+
+impl LargeStep {
+    /// Applies the batch. Returns the new `State` and the results.
+    pub fn apply(mut self) -> (Box<State>, Committed) {
+        let committed = Committed::new(&mut self.state, self.batch, self.config.boot, self.config.server);
+        (self.state, committed.timed(self.times))
+    }
+}
+
+/// A large request, and the `State` to validate it against.
+pub struct LongCheck {
+    state: Box<State>,
+    check: Check,
+}
+
+impl LongCheck {
+    pub fn run(self) -> Done {
+        let checked = self.check.run(&self.state);
+        Done::Checked(Box::new((self.state, checked)))
+    }
+}
+
+impl Pipeline {
+    /// Validates the sequencer's pending large request, if any.
+    pub(super) fn check_long_request(&mut self) {
+        if self.is_busy() {
+            return;
+        }
+        let Some(check) = self.node.next_check() else { return };
+        if self.config.large_step_nodes.is_some() {
+            self.effects.push_back(Effect::Work(Task::Check(Box::new(LongCheck { state: self.tree.lend(), check }))));
+        } else {
+            self.node.checked(check.run(self.tree.state()));
+        }
+    }
+
+    pub(super) fn checked(&mut self, state: Box<State>, checked: Checked) {
+        self.tree.take_back(state, None);
+        self.node.checked(checked);
+        self.publish_unapplied();
+    }
+
+    /// Applies a committed batch and publishes it to the shards, now or when a background thread finishes.
+    pub(super) fn publish(&mut self, batch: Arc<Batch>, times: Option<BatchTimes>) {
+        if self.is_busy() || !self.unapplied.is_empty() {
+            self.unapplied.push_back(batch);
+        } else if batch.replaces_tree() {
+            self.begin_replacement(batch);
+        } else if self.config.large_step_nodes.is_some_and(|nodes| nodes_of_steps(self.tree.state(), &batch) >= nodes) {
+            self.unapplied.push_back(batch.clone());
+            let step = LargeStep { state: self.tree.lend(), batch, times, config: self.config };
+            self.effects.push_back(Effect::Work(Task::Apply(step)));
+        } else {
+            let committed = self.tree.apply(batch, self.config.boot, self.config.server);
+            self.tidings.push_back(Tiding::Batch(Arc::new(committed.timed(times))));
+        }
+    }
+
+    /// Returns the committed batches not yet delivered to the shards, in order.
+    pub fn untold(&self) -> impl Iterator<Item = &Arc<Batch>> {
+        let applied = self.tidings.iter().filter_map(|tiding| if let Tiding::Batch(committed) = tiding { committed.batch() } else { None });
+        applied.chain(&self.unapplied)
+    }
+
+    /// Returns whether a background thread has the `State`. If so, iterations do nothing until [`Pipeline::done`] brings it back.
+    pub fn is_busy(&self) -> bool {
+        self.tree.is_lent()
+    }
+
+    /// Handles a large batch that a background thread has applied.
+    pub(super) fn applied(&mut self, state: Box<State>, committed: Committed) {
+        self.tree.take_back(state, Some(&committed));
+        if self.installing.is_some() {
+            // A newer snapshot from a peer has arrived in the meantime.
+            return self.swap_when_ready();
+        }
+        self.unapplied.pop_front();
+        self.go_on_behind(committed);
+    }
+
+    /// Publishes a batch that was applied in the background, then the batches queued behind it.
+    pub(super) fn go_on_behind(&mut self, committed: Committed) {
+        self.tidings.push_back(Tiding::Batch(Arc::new(committed)));
+        self.publish_unapplied();
+    }
+
+    fn publish_unapplied(&mut self) {
+        std::mem::take(&mut self.unapplied).into_iter().for_each(|batch| self.publish(batch, None));
+    }
+}

@@ -1,0 +1,70 @@
+//! The source of online backups: the tree as of the last committed batch in snapshot format, and the committed batches in the log.
+//!
+//! The pipeline captures a view and a log position once; a thread that may block does all the reading. Uncommitted data is never included.
+
+use crate::log::disk::Disk;
+use crate::log::feed::{self, FeedError, ReaderMap};
+use crate::log::snapshot::Encoder;
+use crate::tree::View;
+use crate::tree::snapshot::Walk;
+use falconer_wire::batch::Position;
+use falconer_wire::limits::FEED_BYTES;
+use falconer_wire::zxid::Zxid;
+use std::sync::Arc;
+
+/// Size of a snapshot chunk, and of each buffer passed to the caller.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// The server's tree and log at one point in time.
+pub struct BackupSource {
+    pub view: Arc<View>,
+    /// The end of the last batch included in `view`.
+    pub position: Position,
+    pub cluster: u128,
+    pub log: ReaderMap,
+    /// Where the log begins.
+    pub log_base: Position,
+    /// The zxid of the current snapshot on disk.
+    pub snapshot_zxid: Option<Zxid>,
+}
+
+impl BackupSource {
+    /// Streams a snapshot file in chunks until `take` returns false. Releases the view as early as possible.
+    pub fn snapshot(self, mut take: impl FnMut(Vec<u8>) -> bool) {
+        let (mut walk, mut chunk, mut out) = (Walk::new(self.view), Vec::with_capacity(2 * CHUNK_BYTES), Vec::new());
+        let mut encoder = Encoder::new(self.cluster, self.position, &mut out);
+        let mut more = true;
+        while more {
+            chunk.clear();
+            more = walk.write(CHUNK_BYTES, &mut chunk);
+            encoder.chunk(&chunk, &mut out);
+            if !take(std::mem::take(&mut out)) {
+                return;
+            }
+        }
+        drop(walk);
+        encoder.finish(&mut out);
+        take(out);
+    }
+
+    /// Streams the batches after `after`, concatenated in wire format, until `take` returns false.
+    pub fn batches<D: Disk>(&self, disk: &D, mut after: Position, mut take: impl FnMut(Vec<u8>) -> bool) -> Result<(), FeedError> {
+        if after.zxid == self.position.zxid && after != self.position {
+            return Err(FeedError::Gone);
+        }
+        while after.zxid < self.position.zxid {
+            let mut out = Vec::new();
+            for batch in feed::read(disk, &self.log, after, FEED_BYTES)? {
+                // A follower's log can extend past the last known commit.
+                if batch.position().zxid <= self.position.zxid {
+                    out.extend_from_slice(batch.bytes());
+                    after = batch.position();
+                }
+            }
+            if out.is_empty() || !take(out) {
+                break;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,60 @@
+//! Loads a `State` from the data directory: a snapshot, then the log after it. Modifies no file; the caller decides how much to replay.
+
+use crate::log::disk::Disk;
+use crate::log::recovery::{Recovered, RecoveryError};
+use crate::log::snapshot::{self, SnapshotPointer};
+use crate::tree::snapshot::{BadSnapshot, Loader};
+use crate::tree::{Applied, State, Want};
+use falconer_wire::batch::Batch;
+use falconer_wire::zxid::Zxid;
+
+/// An error while loading a `State`.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    #[error(transparent)]
+    Recovery(#[from] RecoveryError),
+    #[error("the snapshot is corrupt: {0}")]
+    File(#[from] snapshot::BadSnapshot),
+    #[error("the snapshot does not match the one that was stored")]
+    Other,
+    #[error("the snapshot has valid checksums but malformed records: {0}")]
+    Records(#[from] BadSnapshot),
+}
+
+/// Loads the `State` up to zxid `until`. `seed`: see [`State::with_seed`]. `report` is called with the bytes read so far.
+pub fn load_state<D: Disk>(disk: &D, recovered: &Recovered, until: Zxid, seed: u64, report: impl Fn(u64)) -> Result<State, LoadError> {
+    let mut state = if recovered.snapshot.is_some() {
+        let mut loader = Loader::with_seed(true, seed);
+        recovered.load_snapshot(disk, |chunk| loader.push(chunk), |bytes, _total| report(bytes))?;
+        loader.finish()?
+    } else {
+        State::with_seed(true, seed)
+    };
+    recovered.replay(disk, until, |batch| replay(&mut state, batch), |bytes, _total| report(bytes))?;
+    Ok(state)
+}
+
+/// Loads the `State` from a snapshot of this ensemble. `progress` is called as bytes are read.
+pub fn load_snapshot<D: Disk>(
+    disk: &D,
+    pointer: &SnapshotPointer,
+    cluster: u128,
+    seed: u64,
+    progress: impl FnMut(u64),
+) -> Result<State, LoadError> {
+    let mut loader = Loader::with_seed(true, seed);
+    let read = snapshot::read(disk, &pointer.file_name(), cluster, |chunk| loader.push(chunk), progress)?;
+    if read != *pointer {
+        return Err(LoadError::Other);
+    }
+    Ok(loader.finish()?)
+}
+
+/// Applies the next batch of the log without producing responses or watch events.
+pub fn replay(state: &mut State, batch: &Batch) {
+    let (mut applied, mut ahead) = (Applied::default(), State::ahead(batch.txns()));
+    for txn in batch.txns() {
+        ahead.step(state);
+        state.apply(txn, &mut applied, Want { results: false, paths: false });
+    }
+}

@@ -1,0 +1,449 @@
+//! The write pipeline: connects the sequencer, which orders writes, to the journal, which stores them, and applies commits to the `State`.
+//!
+//! It runs on exactly one core. In every loop iteration the host calls [`Pipeline::written`] for each completed log write,
+//! [`Pipeline::done`] and similar methods for messages from other threads, and [`Pipeline::turn`] once its shard has applied what was
+//! published. After each call the host executes the effects and delivers the shard messages.
+
+use super::install::Installing;
+use super::stopping::Stage;
+use super::work::{Cut, Done, Task};
+use super::{Arrivals, BackupSource, Effect, Now, PeerNews, Tiding, Timeline, Tree};
+use crate::handoff::message::Up;
+use crate::log::disk::Errno;
+use crate::log::snapshot::SnapshotPointer;
+use crate::log::{self, Journal, OpId};
+use crate::sequencer::{Node, NodeEffect};
+use crate::zab::{self, Standing};
+use falconer_wire::batch::Batch;
+use falconer_wire::request::leading_path;
+use falconer_wire::zxid::Zxid;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Maximum requests taken from one shard per loop iteration. Preparing one takes about a microsecond.
+const REQUESTS_PER_TURN: usize = 256;
+/// Compaction interval when idle. At this rate a million nodes are freed in about three seconds.
+const TIDY_EVERY_MS: u64 = 3;
+
+/// Configuration of the pipeline.
+#[derive(Clone, Copy, Debug)]
+pub struct PipelineConfig {
+    /// The server's start count and id, which together identify the origins of this run.
+    pub boot: u32,
+    pub server: u16,
+    /// Number of cores that read the tree.
+    pub cores: usize,
+    /// The server has no peers.
+    pub alone: bool,
+    /// Interval between session expiry checks.
+    pub tick_ms: u64,
+    /// A secret for [`crate::tree::State::with_seed`].
+    pub hash_seed: u64,
+    /// Number of changed nodes from which a batch is applied on a background thread, which then also validates large requests. `None` if
+    /// this core has no clients to delay.
+    pub large_step_nodes: Option<u64>,
+}
+
+/// A local snapshot being written.
+struct Writing {
+    /// Cleared to cancel the snapshot.
+    still: Arc<AtomicBool>,
+    since_ms: u64,
+}
+
+/// Drives the sequencer, the journal and the tree of one server.
+pub struct Pipeline {
+    pub(super) config: PipelineConfig,
+    pub(super) tree: Tree,
+    pub(super) node: Node,
+    pub(super) journal: Journal,
+    /// Journal effects not yet handled.
+    wanted: Vec<log::Effect>,
+    pub(super) effects: VecDeque<Effect>,
+    pub(super) tidings: VecDeque<Tiding>,
+    writing: Option<Writing>,
+    /// Set while a peer's snapshot is being installed.
+    pub(super) installing: Option<Installing>,
+    /// Committed batches waiting for a background thread, which is validating a request or applying the first of them.
+    pub(super) unapplied: VecDeque<Arc<Batch>>,
+    timeline: Timeline,
+    next_tick_ms: u64,
+    /// The applied zxid at the last tick.
+    tidied_at: Zxid,
+    /// Every core has its view of the tree.
+    begun: bool,
+    pub(super) stage: Stage,
+}
+
+impl Pipeline {
+    pub fn new(config: PipelineConfig, tree: Tree, mut node: Node, journal: Journal) -> Pipeline {
+        node.restore_admissions(tree.state());
+        Pipeline {
+            config,
+            tree,
+            node,
+            journal,
+            wanted: Vec::new(),
+            effects: VecDeque::new(),
+            tidings: VecDeque::new(),
+            writing: None,
+            installing: None,
+            unapplied: VecDeque::new(),
+            timeline: Timeline::default(),
+            next_tick_ms: 0,
+            tidied_at: Zxid::ZERO,
+            begun: false,
+            stage: Stage::Running,
+        }
+    }
+
+    pub fn tree(&self) -> &Tree {
+        &self.tree
+    }
+
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    pub fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    pub fn timeline(&self) -> &Timeline {
+        &self.timeline
+    }
+
+    /// Returns whether this server is the leader.
+    fn leads(&self) -> bool {
+        matches!(self.node.standing(), Standing::Leading { .. })
+    }
+
+    /// Returns the source for a backup, or `None` while a peer's snapshot is being installed.
+    pub fn backup_source(&self) -> Option<BackupSource> {
+        let journal = &self.journal;
+        self.installing.is_none().then(|| BackupSource {
+            view: self.tree.view().clone(),
+            position: self.tree.position(),
+            cluster: journal.superblock().cluster,
+            log: journal.reader_map(),
+            log_base: journal.log_base(),
+            snapshot_zxid: journal.superblock().snapshot.map(|snapshot| snapshot.position.zxid),
+        })
+    }
+
+    // ---- outputs
+
+    pub fn next_effect(&mut self) -> Option<Effect> {
+        self.effects.pop_front()
+    }
+
+    /// Returns the next message for the shards. Call [`Pipeline::told`] after delivering it; until then it blocks all later messages.
+    pub fn tiding(&self) -> Option<&Tiding> {
+        self.tidings.front()
+    }
+
+    pub fn told(&mut self) {
+        self.tidings.pop_front();
+    }
+
+    // ---- loop iteration
+
+    /// Starts the pipeline and allows log writes. Call once every core has its view of the tree.
+    pub fn begin(&mut self, now: Now) {
+        self.begun = true;
+        self.journal.tick(now.ms, &mut self.wanted);
+        self.settle(now);
+    }
+
+    /// Reports the completion of a log write.
+    pub fn written(&mut self, op: OpId, result: Result<(), Errno>, now: Now) {
+        self.timeline.write_ended(now.us);
+        self.journal.written(op, result, now.ms, &mut self.wanted);
+        self.settle(now);
+    }
+
+    /// Runs one loop iteration: orders the new requests and starts the next log write.
+    pub fn turn(&mut self, arrivals: &mut impl Arrivals, now: Now) {
+        if self.is_busy() {
+            return;
+        }
+        self.node.applied(self.tree.state(), now.ms, now.wall_ms);
+        self.take_news(arrivals, now);
+        self.go_on_stopping(now);
+        if self.stage != Stage::Leaving {
+            self.take_requests(arrivals, now);
+        }
+        self.tick(now);
+        self.settle(now);
+        self.check_long_request();
+        self.append(now);
+        self.node.flush(now.ms);
+        self.settle(now);
+        self.keep_log(now);
+    }
+
+    fn take_news(&mut self, arrivals: &mut impl Arrivals, now: Now) {
+        while let Some(news) = arrivals.next_news() {
+            match news {
+                PeerNews::Up { peer, version } => self.node.peer_up(peer, version, now.ms),
+                PeerNews::Down { peer, .. } => self.node.peer_down(peer, now.ms),
+                PeerNews::Message { peer, frame } => {
+                    let taken = self.node.peer_frame(peer, &frame.fields, frame.batch, self.tree.state(), now.ms, now.wall_ms);
+                    if taken.is_none() {
+                        arrivals.refuse(peer, "received a malformed message");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns whether requests are accepted in this iteration. They are not while earlier messages wait for space in the shards' rings.
+    pub fn admits(&self) -> bool {
+        self.stage != Stage::Leaving && self.tidings.is_empty() && self.node.admits()
+    }
+
+    fn take_requests(&mut self, arrivals: &mut impl Arrivals, now: Now) {
+        if !self.tidings.is_empty() {
+            return;
+        }
+        let Pipeline { node, tree, config, .. } = self;
+        for shard in 0..config.cores {
+            if !node.admits() {
+                return;
+            }
+            if let Some(mut prefetch) = tree.state().prefetch().filter(|_| node.proposes()) {
+                arrivals.peek(shard, REQUESTS_PER_TURN, |record| {
+                    if let Up::Submit(submit) = Up::decode(record)
+                        && let Some(path) = leading_path(submit.opcode, submit.body)
+                    {
+                        prefetch.add(path);
+                    }
+                });
+            }
+            arrivals.requests(shard, REQUESTS_PER_TURN, |record| {
+                node.up(shard as u16, Up::decode(record), tree.state(), now.ms, now.wall_ms);
+                node.admits()
+            });
+        }
+    }
+
+    fn tick_due_ms(&self) -> u64 {
+        self.next_tick_ms.min(self.node.pause_end_ms())
+    }
+
+    fn tick(&mut self, now: Now) {
+        // A standalone server has no replication deadlines; only the regular tick applies.
+        let due = now.ms >= self.tick_due_ms() || self.node.has_more() || !self.config.alone && now.ms >= self.node.deadline_ms();
+        let stopped = self.stage == Stage::Leaving && self.config.alone;
+        if due && self.begun && !stopped {
+            self.next_tick_ms = now.ms + self.config.tick_ms;
+            self.node.tick(self.tree.state(), now.ms, now.wall_ms);
+            if self.installing.is_none() && self.tidings.is_empty() {
+                self.tidy(now);
+            }
+        }
+    }
+
+    /// Compacts the tree. Under load each batch does part of that work; when idle, the next tick is brought forward.
+    fn tidy(&mut self, now: Now) {
+        let is_idle = std::mem::replace(&mut self.tidied_at, self.tree.position().zxid) == self.tidied_at;
+        if let Some(committed) = self.tree.tidy() {
+            self.tidings.push_back(Tiding::Batch(Arc::new(committed)));
+            if is_idle {
+                self.next_tick_ms = self.next_tick_ms.min(now.ms + TIDY_EVERY_MS);
+            }
+        } else if is_idle {
+            self.tree.state_mut().drop_spares();
+            self.node.drop_spares();
+        }
+    }
+
+    /// Passes the next batches to the journal while it is ready for them.
+    fn append(&mut self, now: Now) {
+        while self.journal.ready()
+            && let Some(batch) = self.node.next_batch()
+        {
+            assert!(self.installing.is_none(), "no batch of the old log remains while a snapshot is installed");
+            let Pipeline { journal, node, wanted, .. } = self;
+            for batch in journal.append(batch, |bytes| node.next_batch_within(bytes), wanted) {
+                self.timeline.ordered(&batch, self.leads(), now.us);
+                self.node.log_took(batch, now.ms);
+            }
+            self.settle(now);
+        }
+    }
+
+    /// Writes the durability marker, updates log retention and starts a snapshot if one is due.
+    fn keep_log(&mut self, now: Now) {
+        if self.journal.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now.ms) {
+            self.journal.tick(now.ms, &mut self.wanted);
+            self.settle(now);
+        }
+        self.node.set_space_low(self.journal.space_low());
+        if self.installing.is_some() {
+            return;
+        }
+        let snapshot = self.journal.superblock().snapshot;
+        self.node.log_kept(self.journal.log_base(), snapshot);
+        self.journal.retain(self.node.held_by_others());
+        // Only committed batches are applied; a follower's log may hold more.
+        let from_zxid = self.journal.durable().zxid.min(self.node.committed());
+        let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
+        let has_come = self.tree.position().zxid >= from_zxid && from_zxid > floor;
+        if self.stage == Stage::Running && has_come && self.node.serves() && self.journal.wants_snapshot() {
+            self.begin_snapshot(now);
+        }
+    }
+
+    fn begin_snapshot(&mut self, now: Now) {
+        self.journal.snapshot_started();
+        let still = Arc::new(AtomicBool::new(true));
+        self.writing = Some(Writing { still: still.clone(), since_ms: now.ms });
+        let (view, position, cluster) = (self.tree.view().clone(), self.tree.position(), self.journal.superblock().cluster);
+        self.effects.push_back(Effect::Work(Task::Snapshot(Cut { view, position, cluster, still })));
+    }
+
+    // ---- between the sequencer and the journal
+
+    /// Routes effects between the sequencer and the journal until both are idle, and queues the remaining ones for the host.
+    pub(super) fn settle(&mut self, now: Now) {
+        loop {
+            while let Some(effect) = self.node.next_effect() {
+                self.see_to_node(effect, now);
+            }
+            if self.wanted.is_empty() {
+                return;
+            }
+            let mut wanted = std::mem::take(&mut self.wanted);
+            wanted.drain(..).for_each(|effect| self.see_to_journal(effect, now));
+            if self.wanted.is_empty() {
+                self.wanted = wanted;
+            }
+        }
+    }
+
+    fn see_to_journal(&mut self, effect: log::Effect, now: Now) {
+        match effect {
+            log::Effect::Write { op, slot, offset, frame } => {
+                self.timeline.write_begins(now.us);
+                self.effects.push_back(Effect::Write { op, slot, offset, frame });
+            }
+            log::Effect::Durable(position) => {
+                self.timeline.durable(position.zxid, now.us);
+                self.node.durable(position, now.ms);
+            }
+            log::Effect::Background(job) => self.effects.push_back(Effect::Work(Task::Job(job))),
+            log::Effect::Promised(promise) => self.node.promised(promise, now.ms),
+            log::Effect::Installed(pointer) => self.begin_install(pointer),
+            log::Effect::Fatal(failure) => self.effects.push_back(Effect::Fatal(failure)),
+        }
+    }
+
+    fn see_to_node(&mut self, effect: NodeEffect, now: Now) {
+        match effect {
+            NodeEffect::Publish(batch) => {
+                assert!(self.installing.is_none(), "nothing is published while a snapshot is installed");
+                let times = self.timeline.committed(&batch, self.leads(), now.us);
+                self.publish(batch, times);
+            }
+            NodeEffect::Down { shard, message } => self.tidings.push_back(Tiding::Answer { shard, message }),
+            NodeEffect::Members(members) => self.effects.push_back(Effect::Members(members)),
+            NodeEffect::Replication(effect) => self.see_to_replication(effect, now),
+        }
+    }
+
+    fn see_to_replication(&mut self, effect: zab::Effect, now: Now) {
+        let cluster = self.journal.superblock().cluster;
+        let effect = match effect {
+            zab::Effect::Send { peer, message } => Effect::Send { peer, message },
+            zab::Effect::Disconnect { peer, why } => Effect::Disconnect { peer, why },
+            zab::Effect::SetAside => Effect::SetAside,
+            zab::Effect::Remember(disks) => return self.journal.remember(&disks, &mut self.wanted),
+            zab::Effect::Find { peer, missing } => Effect::Work(Task::Find { log: self.journal.reader_map(), peer, missing }),
+            zab::Effect::Fill { hole, batches } => Effect::Work(Task::Fill { hole, batches }),
+            zab::Effect::Promise(promise) => return self.journal.promise(promise, &mut self.wanted),
+            zab::Effect::Truncate(to) => return self.journal.truncate(to, &mut self.wanted),
+            zab::Effect::Feed { after, token } => Effect::Work(Task::Feed { log: self.journal.reader_map(), after, token }),
+            zab::Effect::ReadSnapshot { peer, pointer, offset } => {
+                if offset == 0 {
+                    self.timeline.snapshot_sent();
+                }
+                Effect::Work(Task::ReadPiece { peer, pointer, cluster, offset })
+            }
+            zab::Effect::WriteSnapshot { pointer, offset, bytes, last } => {
+                if !self.makes_way_for(&pointer) {
+                    return self.node.snapshot_wrote(pointer, None, now.ms);
+                }
+                if offset == 0 {
+                    tracing::info!(zxid = %pointer.position.zxid, size_mib = pointer.bytes >> 20, "fetching the leader's snapshot");
+                }
+                Effect::Work(Task::StorePiece { pointer, cluster, offset, bytes, last })
+            }
+            zab::Effect::Commit(_) | zab::Effect::Change(_) => unreachable!("the sequencer handles commits and role changes"),
+        };
+        self.effects.push_back(effect);
+    }
+
+    /// Returns whether a chunk of the leader's snapshot can be stored. A local snapshot in progress is obsolete and could have the same
+    /// file name, so it is cancelled and must finish first.
+    fn makes_way_for(&mut self, pointer: &SnapshotPointer) -> bool {
+        if let Some(writing) = &self.writing {
+            falconer_wire::mark!("a snapshot of our own gives way to the leader's");
+            writing.still.store(false, Ordering::Relaxed);
+        }
+        self.writing.is_none() && self.journal.receivable(pointer)
+    }
+
+    // ---- background completions
+
+    /// Reports the completion of a background task.
+    pub fn done(&mut self, done: Done, now: Now) {
+        match done {
+            Done::Job(result) => self.journal.background_done(result, now.ms, &mut self.wanted),
+            Done::SnapshotWritten(result) => {
+                if let Some(writing) = self.writing.take() {
+                    self.timeline.snapshot(now.ms - writing.since_ms);
+                }
+                self.journal.snapshot_written(result, now.ms, &mut self.wanted);
+            }
+            Done::SnapshotCancelled => {
+                self.writing = None;
+                self.journal.snapshot_cancelled();
+            }
+            Done::SnapshotReceived(pointer) if self.journal.receivable(&pointer) => self.journal.install(pointer, &mut self.wanted),
+            Done::SnapshotReceived(pointer) => self.node.snapshot_wrote(pointer, None, now.ms),
+            Done::PieceStored { pointer, end } => self.node.snapshot_wrote(pointer, end, now.ms),
+            Done::PieceRead { peer, pointer, offset, bytes } => self.node.snapshot_read(peer, pointer, offset, bytes.as_deref(), now.ms),
+            Done::Loaded(state) => self.loaded(state),
+            Done::Applied((state, committed)) => self.applied(state, committed),
+            Done::Checked(done) => self.checked(done.0, done.1),
+            Done::Replaced(made) => self.replaced(made),
+            Done::Fed { token, batches } => self.node.fed(token, batches, now.ms),
+            Done::Found { peer, missing, batch } => self.node.found(peer, missing, batch, now.ms),
+            Done::Filled => self.effects.push_back(Effect::StartAgain),
+        }
+        self.settle(now);
+    }
+
+    /// Reuses the buffer of a batch that all shards have applied and nothing else references.
+    pub fn recycle(&mut self, batch: Batch) {
+        self.node.recycle(batch);
+    }
+
+    // ---- deadlines
+
+    /// Returns when the next iteration is due if no event arrives. A deadline that has already passed is waiting for a completion, and is
+    /// checked again after `patience_ms`.
+    pub fn deadline_ms(&self, now: Now, patience_ms: u64) -> u64 {
+        if self.is_busy() {
+            return now.ms + patience_ms;
+        }
+        let later = |ms: u64| if ms > now.ms { ms } else { now.ms + patience_ms };
+        // Nothing is due before `begin`, which wakes the loop itself.
+        let tick_ms = if self.begun { self.tick_due_ms() } else { now.ms + self.config.tick_ms };
+        let node_ms = (!self.config.alone && self.begun).then(|| later(self.node.deadline_ms()));
+        let first = [node_ms, self.journal.deadline_ms().map(later)].into_iter().flatten().min();
+        first.map_or(tick_ms, |ms| ms.min(tick_ms))
+    }
+}

@@ -1,0 +1,206 @@
+//! Tests of work that runs on background threads: other clients are served meanwhile, and none sees a partial result.
+
+use super::*;
+use falconer_wire::extension::Extension;
+use falconer_wire::limits::LARGE_STEP_NODES;
+
+/// Creates `/d` with the given number of children.
+fn grow(server: &mut Server, client: Client, children: u64, mode: CreateMode) {
+    server.call(client, &create("/d"));
+    let paths: Vec<String> = (0..children).map(|n| format!("/d/{n}")).collect();
+    let raw = MultiOps::encode_ops(&paths.iter().map(|path| create_as(path, mode)).collect::<Vec<_>>());
+    assert_eq!(server.large_step(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())).0.err, Code::OK);
+}
+
+#[test]
+fn reads_go_on_while_a_long_multi_is_checked() {
+    let mut server = Server::new();
+    let (one, other) = (server.session(0), server.session(0));
+    // The last operation fails, so there is nothing to apply.
+    let ops: Vec<_> = (0..LARGE_STEP_NODES as i32).chain([0]).map(|version| set("/", version)).collect();
+    server.without_background(|server| {
+        server.send(one, 1, &Request::Multi(MultiOps::from_encoded(&MultiOps::encode_ops(&ops)).unwrap()));
+        server.settle();
+        assert_eq!(server.err(other, &get("/", false)), Code::OK);
+        assert!(server.frames(one).is_empty());
+    });
+    assert_eq!((server.frames(one).len(), server.err(other, &set("/", 0))), (1, Code::OK));
+}
+
+#[test]
+fn reads_go_on_while_many_nodes_are_removed() {
+    let removal = Request::Extension(Extension::RemoveRecursive { path: "/d".into(), nodes_max: 100_000 });
+    for request in [removal, Request::CloseSession] {
+        let mut server = Server::new();
+        let (one, reader, writer) = (server.session(0), server.session(0), server.session(0));
+        grow(&mut server, one, LARGE_STEP_NODES, CreateMode::Ephemeral);
+        server.without_background(|server| {
+            server.send(one, 1, &request);
+            server.send(writer, 1, &set("/d/7", -1));
+            server.settle();
+            assert_eq!(server.err(reader, &get("/d/7", true)), Code::OK);
+            assert!(server.frames(one).is_empty() && server.frames(writer).is_empty());
+        });
+        assert_eq!((server.frames(one)[0].0.err, server.frames(writer)[0].0.err), (Code::OK, Code::NO_NODE));
+        assert_eq!(server.frames(reader).len(), 1, "a watch that was set meanwhile fires");
+        assert_eq!(server.err(reader, &get("/d/7", false)), Code::NO_NODE);
+    }
+}
+
+#[test]
+fn nodes_with_long_or_deep_paths_count_as_many() {
+    let long = "x".repeat(256_000);
+    for (levels, folder, name, most) in [(1, &*long, "", 99), (1, "f", &*long, 99), (1000, "f", "", 1408)] {
+        let mut server = Server::new();
+        let (client, folder) = (server.session(0), format!("{}/{folder}", "/d".repeat(levels)));
+        (1..=levels).map(|level| "/d".repeat(level)).chain([folder.clone()]).for_each(|path| drop(server.call(client, &create(&path))));
+        let path = |n| format!("{folder}/{name}{n}");
+        let mut creates = (0..2000).map(|n| server.err(client, &create_as(&path(n), CreateMode::Ephemeral)));
+        assert_eq!(creates.position(|code| code == Code::SYSTEM_ERROR), Some(most));
+        let removal = Request::Extension(Extension::RemoveRecursive { path: folder.clone().into(), nodes_max: 2000 });
+        server.send(client, 1, &create(&path(most)));
+        server.send(client, 2, &removal);
+        server.settle();
+        assert_eq!(server.frames(client)[1].0.err, Code::NOT_EMPTY, "while one more is proposed");
+        assert_eq!(server.large_step(client, &removal).0.err, Code::NOT_EMPTY);
+        server.call(client, &delete(&path(0)));
+        assert_eq!(server.large_step(client, &removal).0.err, Code::OK);
+    }
+}
+
+/// Returns a server in which listing `/d` is a long read, and two clients on one shard.
+fn with_long_list() -> (Server, Client, Client) {
+    let mut server = Server::with(Setup { replica: ReplicaConfig { read_work_max: 5000, ..ReplicaConfig::default() }, ..Setup::default() });
+    let (one, other) = (server.session(0), server.session(0));
+    grow(&mut server, one, 100, CreateMode::Persistent);
+    (server, one, other)
+}
+
+fn list(watch: bool) -> Request<'static> {
+    Request::GetChildren { path: "/d".into(), watch }
+}
+
+fn xids(frames: &[Frame]) -> Vec<i32> {
+    frames.iter().map(|(header, _)| header.xid).collect()
+}
+
+#[test]
+fn a_long_list_is_of_the_moment_when_it_was_asked_for_and_comes_before_its_event() {
+    let (mut server, one, other) = with_long_list();
+    server.without_background(|server| {
+        server.send(one, 1, &list(true));
+        server.send(one, 2, &get("/d/7", false));
+        assert_eq!(server.err(other, &delete("/d/7")), Code::OK);
+        assert!(server.frames(one).is_empty());
+    });
+    let frames = server.frames(one);
+    assert_eq!((xids(&frames), Reader::new(&frames[0].1).i32(), frames[2].0.err), (vec![1, -1, 2], Ok(100), Code::NO_NODE));
+}
+
+#[test]
+fn long_lists_between_writes_see_those_before_them_and_are_answered_before_the_end() {
+    let (mut server, one, _) = with_long_list();
+    let requests = [delete("/d/1"), list(false), delete("/d/2"), list(false), Request::CloseSession];
+    (1..).zip(&requests).for_each(|(xid, request)| server.send(one, xid, request));
+    server.without_background(Server::settle);
+    let frames = server.frames(one);
+    assert_eq!((xids(&frames), [1, 3].map(|at| Reader::new(&frames[at].1).i32())), (vec![1, 2, 3, 4, 5], [Ok(99), Ok(98)]));
+}
+
+#[test]
+fn who_leaves_before_a_long_list_is_made_leaves_nothing_behind() {
+    let (mut server, one, other) = with_long_list();
+    [one, other].into_iter().for_each(|client| server.send(client, 1, &list(true)));
+    let under_way = server.shards[0].next_long_read().unwrap();
+    assert!(server.shards[0].next_long_read().is_none(), "one at a time");
+    [one, other].into_iter().for_each(|client| server.hang_up(client));
+    let shard = &mut server.shards[0];
+    shard.long_reply(under_way.answer());
+    assert!(shard.next_long_read().is_none() && shard.watches().is_empty() && shard.figures().queued_bytes == 0);
+}
+
+/// Sets up many watchers of every change to `/a` and one watcher of another node, all on one shard, and submits the changes to `/a`.
+fn before_many_events(changes: usize) -> (Server, Vec<Client>, Client) {
+    let mut server = Server::new();
+    let (crowd, other): (Vec<Client>, _) = ((0..30).map(|_| server.session(0)).collect(), server.session(0));
+    server.call(other, &create("/a"));
+    server.call(other, &get("/zookeeper", true));
+    crowd.iter().for_each(|client| drop(server.call(*client, &Request::AddWatch { path: "/".into(), mode: 1 })));
+    let raw = MultiOps::encode_ops(&vec![set("/a", -1); changes]);
+    server.send(other, 1, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
+    server.pass(1);
+    (server, crowd, other)
+}
+
+#[test]
+fn many_events_take_many_turns_and_only_those_wait_whom_they_concern() {
+    let (mut server, crowd, other) = before_many_events(10_000);
+    crowd[..20].iter().for_each(|client| server.send(*client, 7, &set("/a", -1)));
+    server.prepare();
+    server.commit();
+    crowd.iter().chain([&other]).for_each(|client| server.send(*client, 8, &get("/a", false)));
+    server.act();
+    assert_eq!(xids(&server.frames(other)), [1, 8]);
+    assert!(server.shards[0].figures().events.iter().sum::<u64>() < 150_000, "of 300,000");
+    server.settle();
+    for (at, client) in crowd.into_iter().enumerate() {
+        let mut expected = [vec![-1; 10_020], vec![8]].concat();
+        if at < 20 {
+            expected.insert(10_001 + at, 7);
+        }
+        assert!(xids(&server.frames(client)) == expected, "client {at}");
+    }
+    assert_eq!(server.shards[0].figures().queued_bytes, 0);
+}
+
+#[test]
+fn who_reads_between_writes_has_all_events_first_or_is_closed() {
+    let (mut server, crowd, other) = before_many_events(20_000);
+    for client in crowd.iter().chain([&other]) {
+        (1..).zip([delete("/none"), get("/a", false), delete("/none")]).for_each(|(xid, request)| server.send(*client, xid, &request));
+    }
+    server.settle();
+    server.wait(1000);
+    let (first, last) = (crowd[0], crowd[29]);
+    assert!(xids(&server.frames(first)) == [vec![-1; 20_000], vec![1, 2, 3]].concat());
+    assert!(server.is_closed(last) && xids(&server.frames(last)).iter().all(|xid| *xid == -1));
+    assert_eq!(xids(&server.frames(other)), [1, 1, 2, 3]);
+}
+
+#[test]
+fn events_that_come_faster_than_they_go_end_their_watchers() {
+    let (mut server, crowd, other) = before_many_events(1);
+    let long = format!("/{}", "x".repeat(1_000_000));
+    let writer = server.session(0);
+    server.call(writer, &create(&long));
+    for _ in 0..=falconer_wire::limits::ARREARS_BYTES_MAX / long.len() {
+        server.pass(0);
+        server.send(writer, 1, &set(&long, -1));
+        server.prepare();
+        server.commit();
+    }
+    assert!(server.shards[0].watches().arrears_bytes() > falconer_wire::limits::ARREARS_BYTES_MAX);
+    server.settle();
+    assert!(crowd.iter().all(|client| server.is_closed(*client)) && !server.is_closed(other));
+}
+
+#[test]
+fn the_changes_of_a_large_step_are_matched_in_many_turns_and_others_read_meanwhile() {
+    let mut server = Server::new();
+    let [one, concerned, other, late] = [0; 4].map(|shard| server.session(shard));
+    server.call(one, &create("/d"));
+    let raw = MultiOps::encode_ops(&vec![create_as("/d/", CreateMode::PersistentSequential); 10_000]);
+    (0..4).for_each(|_| drop(server.large_step(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()))));
+    server.call(concerned, &get("/d", true));
+    server.call(other, &get("/zookeeper", true));
+    server.send(one, 1, &Request::Extension(Extension::RemoveRecursive { path: "/d".into(), nodes_max: 100_000 }));
+    server.prepare();
+    server.commit();
+    let readers = [concerned, other, late];
+    readers.iter().for_each(|client| server.send(*client, 2, &Request::Exists { path: "/d".into(), watch: true }));
+    server.act();
+    let codes = readers.map(|client| server.frames(client).pop().map(|reply| reply.0.err));
+    assert_eq!(codes, [None, Some(Code::NO_NODE), Some(Code::NO_NODE)]);
+    server.settle();
+    assert_eq!(readers.map(|client| xids(&server.frames(client))), [vec![-1, 2], vec![], vec![]]);
+}

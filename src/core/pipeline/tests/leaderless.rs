@@ -1,0 +1,135 @@
+//! Tests of linearizable reads, and of clients of a server without a leader. Elections are tested in `zab` and the simulator.
+
+use super::*;
+use crate::handoff::message::Down;
+
+fn strict() -> Server {
+    let replica = ReplicaConfig { linearizable_reads: true, ..ReplicaConfig::default() };
+    Server::with(Setup { replica, ..Setup::default() })
+}
+
+fn turn(server: &mut Server) {
+    let now_us = server.now.us;
+    server.shards.iter_mut().for_each(|shard| shard.begin_turn(now_us));
+}
+
+#[test]
+fn a_strict_read_waits_for_a_barrier() {
+    let mut server = strict();
+    let one = server.session(0);
+    turn(&mut server);
+    server.send(one, 7, &get("/zookeeper", false));
+    server.act();
+    assert!(server.frames(one).is_empty(), "the barrier is not confirmed yet");
+    server.settle();
+    let frames = server.frames(one);
+    assert_eq!(frames.iter().map(|f| (f.0.xid, f.0.err)).collect::<Vec<_>>(), [(7, Code::OK)], "the barrier has no response of its own");
+    assert_eq!(server.shards[0].figures().outstanding, 0);
+}
+
+#[test]
+fn what_comes_in_one_turn_shares_a_barrier() {
+    let mut server = strict();
+    let one = server.session(0);
+    let outstanding = |server: &Server| server.shards[0].figures().outstanding;
+    turn(&mut server);
+    server.send(one, 1, &get("/zookeeper", false));
+    server.send(one, 2, &get("/zookeeper", false));
+    assert_eq!(outstanding(&server), 3, "two reads behind one barrier");
+    turn(&mut server);
+    server.send(one, 3, &get("/zookeeper", false));
+    assert_eq!(outstanding(&server), 5, "a later read needs another barrier");
+    server.settle();
+    assert_eq!(server.frames(one).iter().map(|f| f.0.xid).collect::<Vec<_>>(), [1, 2, 3]);
+    // Order is also kept relative to writes, and pings need no barrier.
+    turn(&mut server);
+    server.send(one, 4, &Request::Ping);
+    server.act();
+    assert_eq!(server.frames(one).len(), 1);
+    for (xid, request) in [(5, create("/a")), (6, get("/a", false)), (7, delete("/a")), (8, get("/a", false))] {
+        server.send(one, xid, &request);
+    }
+    server.settle();
+    let frames = server.frames(one);
+    let expected = [(5, Code::OK), (6, Code::OK), (7, Code::OK), (8, Code::NO_NODE)];
+    assert_eq!(frames.iter().map(|f| (f.0.xid, f.0.err)).collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn without_a_leader_nobody_shakes_hands_and_operators_are_answered() {
+    // The sequencer is the leader but has not notified the shards.
+    let word_argument = |word, _: &[u8]| (word == *b"ruok").then_some(0);
+    let replica = ReplicaConfig { alone: false, word_argument, ..ReplicaConfig::default() };
+    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let request =
+        ConnectRequest { protocol_version: 0, last_zxid_seen: 0, timeout_ms: 5000, session: 0, password: &[0; 16], read_only: None };
+    let mut handshake = Vec::new();
+    request.encode(&mut handshake);
+    let refused = server.open(0);
+    server.shards[0].receive(refused.conn, &handshake);
+    server.act();
+    assert!(server.is_closed(refused) && server.take_received(refused).is_empty(), "closed without a response");
+    let operator = server.open(0);
+    server.shards[0].receive(operator.conn, b"ruok");
+    server.act();
+    assert_eq!(server.take_received(operator), b"imok");
+    server.shards[0].down(Down::Route { number: 0, open: true });
+    let served = server.session(0);
+    assert_eq!(server.err(served, &create("/a")), Code::OK);
+}
+
+#[test]
+fn every_server_shows_the_list_of_servers_that_it_has() {
+    let membership = "server.1=a:1:1:participant\nversion=0".to_owned();
+    let replica = ReplicaConfig { membership: membership.clone(), ..ReplicaConfig::default() };
+    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let one = server.session(0);
+    let (_, body) = server.call(one, &get("/zookeeper/config", false));
+    let mut reader = Reader::new(&body);
+    assert_eq!(reader.buffer(), Ok(Some(membership.as_bytes())));
+    let stat = Stat::decode(&mut reader).unwrap();
+    assert_eq!((stat.version, stat.aversion, stat.data_length), (-1, -1, membership.len() as i32));
+    let (_, body) = server.call(one, &Request::Exists { path: "/zookeeper/config".into(), watch: false });
+    assert_eq!(Stat::decode(&mut Reader::new(&body)).unwrap(), stat);
+}
+
+#[test]
+fn without_a_leader_those_who_only_read_are_served() {
+    let replica = ReplicaConfig { alone: false, read_only_mode: true, ..ReplicaConfig::default() };
+    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let shake = |server: &mut Server, session: i64, password: &[u8; 16], read_only: Option<bool>| {
+        let client = server.open(0);
+        let mut handshake = Vec::new();
+        ConnectRequest { protocol_version: 0, last_zxid_seen: 0, timeout_ms: 5000, session, password, read_only }.encode(&mut handshake);
+        server.shards[0].receive(client.conn, &handshake);
+        server.act();
+        let answer = Some(server.take_received(client)).filter(|answer| !answer.is_empty());
+        (client, answer.map(|answer| ConnectResponse::decode(&answer[4..]).map(|hello| (hello.session, hello.read_only)).unwrap()))
+    };
+    assert!([None, Some(false)].into_iter().all(|flag| shake(&mut server, 0, &[0; 16], flag).1.is_none()));
+    assert_eq!(shake(&mut server, 77, &[0; 16], Some(true)).1, None, "another server may know it");
+    let (reader, hello) = shake(&mut server, 0, &[0; 16], Some(true));
+    assert!(hello.is_some_and(|(session, read_only)| session > 0 && read_only == Some(true)));
+    for (xid, request) in [(1, get("/zookeeper", true)), (2, create("/a")), (3, Request::Sync { path: "/".into() }), (4, get("/a", false))]
+    {
+        server.send(reader, xid, &request);
+    }
+    server.act();
+    let answers: Vec<_> = server.frames(reader).iter().map(|f| (f.0.xid, f.0.err)).collect();
+    assert_eq!(answers, [(1, Code::OK), (2, Code::NOT_READ_ONLY), (3, Code::NOT_READ_ONLY), (4, Code::NO_NODE)]);
+    // An idle client is closed.
+    let (silent, _) = shake(&mut server, 0, &[0; 16], Some(true));
+    for now_ms in [4000, 8000] {
+        server.shards[0].begin_turn(now_ms * 1000);
+        server.send(reader, -2, &Request::Ping);
+        server.shards[0].tick();
+        server.act();
+    }
+    assert!(server.is_closed(silent) && !server.is_closed(reader));
+    // Once there is a leader, read-only clients are disconnected so that they get global sessions.
+    server.shards[0].down(Down::Route { number: 0, open: true });
+    server.act();
+    assert!(server.is_closed(reader));
+    let served = server.session(0);
+    assert_eq!(server.err(served, &create("/a")), Code::OK);
+}

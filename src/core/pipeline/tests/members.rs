@@ -1,0 +1,88 @@
+//! Tests of the membership: the first leader logs it, and clients change it subject to ZooKeeper's checks in ZooKeeper's order.
+
+use super::*;
+use crate::sequencer::MembersConfig;
+use falconer_auth::digest;
+use falconer_wire::members::Members;
+use falconer_wire::request::Reconfig;
+
+const ONE: &str = "server.1=a:1:2:participant;0.0.0.0:9";
+const CONFIG: &str = "/zookeeper/config";
+
+fn ensemble(configured: Option<&str>, may_change: bool) -> Server {
+    let members = MembersConfig { configured: configured.map(|text| Members::parse(text).unwrap()), known: None, may_change };
+    let mut replica = ReplicaConfig { server: 1, ..ReplicaConfig::default() };
+    replica.auth.super_digest = Some(crate::acl::digest_id(digest::DEFAULT, b"super:secret"));
+    Server::with(Setup { replica, members, ..Setup::default() })
+}
+
+fn wanted<'a>(members: &'a str, version: i64) -> Request<'a> {
+    Request::Reconfig(Reconfig { joining: None, leaving: None, members: Some(members.into()), version })
+}
+
+/// Builds an incremental reconfig with joining and leaving servers.
+fn changed<'a>(joining: &'a str, leaving: &'a str) -> Request<'a> {
+    Request::Reconfig(Reconfig { joining: Some(joining.into()), leaving: Some(leaving.into()), members: None, version: -1 })
+}
+
+impl Server {
+    fn operator(&mut self) -> Client {
+        let client = self.session(0);
+        let credentials = Request::Auth { scheme: "digest".into(), credentials: Some(b"super:secret") };
+        self.call(client, &credentials);
+        client
+    }
+
+    fn list(&mut self, client: Client) -> (String, Stat) {
+        let (_, body) = self.call(client, &get(CONFIG, false));
+        data_and_stat(&body)
+    }
+}
+
+fn data_and_stat(body: &[u8]) -> (String, Stat) {
+    let mut reader = Reader::new(body);
+    let text = String::from_utf8(reader.buffer().unwrap().unwrap().to_vec()).unwrap();
+    (text, Stat::decode(&mut reader).unwrap())
+}
+
+#[test]
+fn a_server_of_its_own_has_no_peers_to_change() {
+    for (may_change, refusal) in [(false, Code::RECONFIG_DISABLED), (true, Code::UNIMPLEMENTED)] {
+        let mut server = ensemble(None, may_change);
+        let client = server.session(0);
+        assert_eq!(server.err(client, &wanted(ONE, -1)), refusal);
+        assert_eq!(server.list(client).0, "");
+    }
+}
+
+#[test]
+fn the_first_leader_writes_down_who_is_in_the_ensemble() {
+    let mut server = ensemble(Some(ONE), false);
+    let client = server.operator();
+    let (text, stat) = server.list(client);
+    assert_eq!((text, stat.version, stat.mzxid), (format!("{ONE}\nversion=100000001"), -1, 0x1_0000_0001));
+    assert_eq!(server.err(client, &wanted(ONE, -1)), Code::RECONFIG_DISABLED);
+    let by_hand = Request::SetData { path: CONFIG.into(), data: Some(b"x"), version: -1 };
+    assert_eq!(server.err(client, &by_hand), Code::BAD_ARGUMENTS);
+}
+
+#[test]
+fn changes_are_checked_in_order_and_shown() {
+    let mut server = ensemble(Some(ONE), true);
+    let (anybody, operator) = (server.session(1), server.operator());
+    let moved = "server.1=b:1:2:participant;0.0.0.0:9";
+    assert_eq!(server.err(operator, &wanted(moved, 7)), Code::BAD_VERSION);
+    assert_eq!(server.err(anybody, &wanted("server.1=x", -1)), Code::BAD_ARGUMENTS);
+    assert_eq!(server.err(anybody, &changed("", "1")), Code::BAD_ARGUMENTS);
+    assert_eq!(server.err(anybody, &changed("server.2=c:1:2;9", "")), Code::NEW_CONFIG_NO_QUORUM);
+    assert_eq!(server.err(anybody, &wanted(moved, -1)), Code::NO_AUTH);
+    let (header, body) = server.call(operator, &wanted(moved, 0x1_0000_0001));
+    assert_eq!(header.err, Code::OK);
+    let (text, stat) = data_and_stat(&body);
+    // The response comes with a separate transaction after the membership.
+    assert_eq!((text.as_str(), stat.mzxid as u64), (format!("{moved}\nversion={:x}", header.zxid - 1).as_str(), header.zxid as u64 - 1));
+    assert_eq!(server.list(anybody), (text, stat));
+    // An observer is not part of any quorum, so it need not be connected yet.
+    assert_eq!(server.err(operator, &changed("server.2=c:1:2:observer;9", "")), Code::OK);
+    assert!(server.list(anybody).0.contains("\nserver.2=c:1:2:observer;0.0.0.0:9\n"));
+}

@@ -1,0 +1,82 @@
+//! Tests of replacing the whole tree with one that an operator has uploaded in parts.
+
+use super::*;
+use crate::tree::replacement::PARTS;
+use crate::tree::snapshot::Walk;
+use falconer_auth::digest;
+use falconer_wire::extension::Extension;
+
+const REPLACE: Request<'static> = Request::Extension(Extension::Replace);
+
+fn guarded() -> Server {
+    let mut replica = ReplicaConfig { server: 1, ..ReplicaConfig::default() };
+    replica.auth.super_digest = Some(crate::acl::digest_id(digest::DEFAULT, b"super:secret"));
+    Server::with(Setup { replica, ..Setup::default() })
+}
+
+fn become_super(server: &mut Server, client: Client) {
+    let credentials = Request::Auth { scheme: "digest".into(), credentials: Some(b"super:secret") };
+    assert_eq!(server.err(client, &credentials), Code::OK);
+}
+
+/// Returns the current tree in snapshot format.
+fn snapshot(server: &Server) -> Vec<u8> {
+    let (mut walk, mut records) = (Walk::new(server.pipeline.tree().view().clone()), Vec::new());
+    while walk.write(records.len() + 1, &mut records) {}
+    records
+}
+
+fn lay_down(server: &mut Server, client: Client, records: &[u8], part_bytes: usize) {
+    assert_eq!(server.err(client, &create(PARTS)), Code::OK);
+    for part in records.chunks(part_bytes) {
+        let path = format!("{PARTS}/").into();
+        let part = Request::Create(Create { path, data: Some(part), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential });
+        assert_eq!(server.err(client, &part), Code::OK);
+    }
+}
+
+#[test]
+fn everything_is_what_it_was_and_nobody_has_a_session() {
+    let mut server = guarded();
+    let (writer, operator) = (server.session(0), server.session(1));
+    [create("/a"), create("/a/b"), create_as("/held", CreateMode::Ephemeral)]
+        .iter()
+        .for_each(|request| assert_eq!(server.err(writer, request), Code::OK));
+    let (records, before) = (snapshot(&server), server.pipeline.tree().view().clone());
+    [create("/later"), Request::Delete { path: "/a/b".into(), version: -1 }]
+        .iter()
+        .for_each(|request| assert_eq!(server.err(writer, request), Code::OK));
+    become_super(&mut server, operator);
+    lay_down(&mut server, operator, &records, 37);
+    let (header, _) = server.call(operator, &REPLACE);
+    assert_eq!(header.err, Code::OK);
+    assert!(server.is_closed(writer) && server.is_closed(operator));
+    let now = server.pipeline.tree().view().clone();
+    let stat = |path| (before.find(path).map(|node| node.stat()), now.find(path).map(|node| node.stat()));
+    assert!(["/a", "/a/b"].map(stat).iter().all(|(before, now)| before.is_some() && before == now));
+    assert!(["/later", "/held", PARTS].iter().all(|path| now.find(path).is_none()));
+    assert_eq!((now.session_count(), now.ephemeral_count(), now.applied()), (0, 0, header.zxid.into()));
+    assert_eq!(now.digest(), now.digest().map(|_| now.compute_digest()));
+    // A new client sees the new tree too.
+    let reader = server.session(0);
+    assert_eq!(server.err(reader, &get("/a/b", false)), Code::OK);
+    assert_eq!(server.err(reader, &create("/a/c")), Code::OK);
+}
+
+#[test]
+fn what_makes_no_sense_changes_nothing() {
+    let mut server = guarded();
+    let (stranger, operator) = (server.session(0), server.session(1));
+    assert_eq!(server.err(stranger, &REPLACE), Code::NO_AUTH);
+    become_super(&mut server, operator);
+    assert_eq!(server.err(operator, &REPLACE), Code::BAD_ARGUMENTS);
+    let records = snapshot(&server);
+    lay_down(&mut server, operator, &records[..records.len() - 1], 1000);
+    let count = server.pipeline.tree().view().node_count();
+    assert_eq!(server.err(operator, &REPLACE), Code::BAD_ARGUMENTS);
+    assert_eq!(server.pipeline.tree().view().node_count(), count);
+    // Parts uploaded by other sessions are ignored.
+    become_super(&mut server, stranger);
+    assert_eq!(server.err(stranger, &REPLACE), Code::BAD_ARGUMENTS);
+    assert!(!server.is_closed(stranger) && !server.is_closed(operator));
+}

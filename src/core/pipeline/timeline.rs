@@ -1,0 +1,105 @@
+//! Per-batch timestamps, from which the fsync, quorum and commit latency metrics are derived. They never affect behaviour.
+
+use crate::handoff::committed::BatchTimes;
+use crate::timing::Log;
+use falconer_wire::batch::Batch;
+use falconer_wire::zxid::Zxid;
+use std::collections::VecDeque;
+
+/// Maximum number of in-flight batches that are timed. Further ones are not.
+const BATCHES_MAX: usize = 8192;
+
+/// Tracks batches from ordering to commit.
+#[derive(Default)]
+pub struct Timeline {
+    /// Start time of the log write in flight.
+    writing_us: Option<u64>,
+    log: Log,
+    under_way: VecDeque<BatchTimes>,
+}
+
+impl Timeline {
+    pub fn write_begins(&mut self, now_us: u64) {
+        self.writing_us = Some(now_us);
+    }
+
+    pub fn write_ended(&mut self, now_us: u64) {
+        if let Some(began_us) = self.writing_us.take() {
+            self.log.syncs.record(now_us - began_us);
+        }
+    }
+
+    /// Records that the batch was passed to the log. `leads`: this server proposed it.
+    pub fn ordered(&mut self, batch: &Batch, leads: bool, now_us: u64) {
+        let txns = batch.txns().len() as u64;
+        *(if leads { &mut self.log.proposed } else { &mut self.log.received }) += txns;
+        self.log.sizes.record(batch.frame().len() as u64);
+        self.begin(batch.position().zxid, now_us);
+    }
+
+    fn begin(&mut self, zxid: Zxid, now_us: u64) {
+        if self.under_way.len() < BATCHES_MAX {
+            self.under_way.push_back(BatchTimes { zxid, ordered_us: now_us, ..BatchTimes::default() });
+        }
+    }
+
+    pub fn durable(&mut self, zxid: Zxid, now_us: u64) {
+        let fresh = self.under_way.iter_mut().rev().skip_while(|batch| batch.zxid > zxid).take_while(|batch| batch.durable_us == 0);
+        fresh.for_each(|batch| batch.durable_us = now_us);
+    }
+
+    /// Records the commit and returns the batch's times, if known. `leads`: this server proposed it.
+    pub fn committed(&mut self, batch: &Batch, leads: bool, now_us: u64) -> Option<BatchTimes> {
+        *(if leads { &mut self.log.committed } else { &mut self.log.learned }) += batch.txns().len() as u64;
+        self.end(batch.position().zxid, now_us)
+    }
+
+    fn end(&mut self, zxid: Zxid, now_us: u64) -> Option<BatchTimes> {
+        let mut last = None;
+        while let Some(mut batch) = self.under_way.pop_front_if(|batch| batch.zxid <= zxid) {
+            batch.committed_us = now_us;
+            // A quorum of other servers may have been faster than the local disk.
+            if batch.durable_us > 0 {
+                self.log.quorums.record(now_us - batch.durable_us);
+            }
+            self.log.commits.record(now_us - batch.ordered_us);
+            last = Some(batch);
+        }
+        last.filter(|batch| batch.zxid == zxid)
+    }
+
+    /// Records the duration of a snapshot write.
+    pub fn snapshot(&mut self, took_ms: u64) {
+        self.log.snapshots.record(took_ms * 1000);
+    }
+
+    /// Counts a snapshot sent to a lagging server.
+    pub fn snapshot_sent(&mut self) {
+        self.log.snapshots_sent += 1;
+    }
+
+    /// Returns the statistics since startup.
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_batch_has_its_times() {
+        let mut timeline = Timeline::default();
+        timeline.write_begins(10);
+        [(1, 10), (5, 11), (9, 30)].into_iter().for_each(|(zxid, now_us)| timeline.begin(Zxid(zxid), now_us));
+        timeline.write_ended(50);
+        timeline.durable(Zxid(5), 50);
+        let times = |zxid, ordered_us, durable_us| BatchTimes { zxid: Zxid(zxid), ordered_us, durable_us, committed_us: 90 };
+        let ended = [1, 5, 9, 10].map(|zxid| timeline.end(Zxid(zxid), 90));
+        assert_eq!(ended, [Some(times(1, 10, 50)), Some(times(5, 11, 50)), Some(times(9, 30, 0)), None]);
+        assert_eq!([times(5, 11, 50), times(9, 30, 0)].map(|batch| batch.log_and_quorum_us()), [(39, 40), (60, 0)]);
+        let log = timeline.log();
+        assert_eq!((log.syncs.count(), log.syncs.sum_us(), log.quorums.sum_us(), log.commits.sum_us()), (1, 40, 80, 219));
+    }
+}

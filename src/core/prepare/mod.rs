@@ -1,0 +1,630 @@
+//! Validates writes and turns them into changes.
+//!
+//! Performs the checks of ZooKeeper's PrepRequestProcessor in the same order, against the `State` plus the overlay of proposed changes.
+//! There is one function per kind of write. The result goes into the batch unchanged; nothing is applied here.
+
+pub(crate) mod extension_writes;
+pub mod overlay;
+pub mod quota;
+pub(crate) mod removals;
+
+use crate::acl::identities::{Identities, Verdicts};
+use crate::acl::root_acl;
+use crate::acl::{self, AuthConfig, BadAcl, perm};
+use crate::cost;
+use crate::tree::owner::{Owner, TTL_MS_MAX};
+use crate::tree::{AclId, State, path as paths};
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, REMOVE_NODES_MAX, TXN_BYTES_MAX};
+use falconer_wire::request::{self as wire, AclList, Request, opcode};
+use falconer_wire::txn::{AclRef, Change, Op};
+use falconer_wire::zxid::Zxid;
+use overlay::{AclView, NodeView, Overlay};
+use quota::{Freed, Growth, Quotas};
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// Settings that affect validation.
+#[derive(Clone, Debug, Default)]
+pub struct PrepareConfig {
+    pub auth: AuthConfig,
+    /// Whether TTL nodes are enabled (`extendedTypesEnabled`).
+    pub extended_types_enabled: bool,
+    /// Whether hard quotas reject writes and soft ones are logged (`enforceQuota`).
+    pub enforce_quota: bool,
+    /// Whether `/zookeeper/config` holds the ensemble's membership, which only reconfig may change.
+    pub lists_members: bool,
+    /// See [`Overlay::new`].
+    pub hash_key: u64,
+}
+
+/// The largest counter used as a sequence suffix. Above it, sequential creates are rejected.
+const SEQUENCE_MAX: u32 = i32::MAX as u32;
+
+/// Size limit for the changes of one multi. The rest of a transaction is reserved for its own fields.
+const MULTI_BYTES_MAX: usize = TXN_BYTES_MAX - (64 << 10);
+
+/// Minimum interval between warnings about writes that exceed a limit, over all limits.
+const WARN_EVERY_MS: i64 = 1000;
+
+/// The context of a write: its client, zxid and time, and the state to validate it against.
+pub struct Asker<'a> {
+    pub state: &'a State,
+    pub session: i64,
+    pub ids: &'a Identities,
+    pub zxid: Zxid,
+    pub time_ms: i64,
+    /// The session is local and cannot be upgraded, so it cannot own ephemeral nodes.
+    pub owns_nothing: bool,
+    verdicts: Verdicts,
+}
+
+impl<'a> Asker<'a> {
+    pub fn new(state: &'a State, session: i64, ids: &'a Identities, zxid: Zxid, time_ms: i64) -> Asker<'a> {
+        Asker { state, session, ids, zxid, time_ms, owns_nothing: false, verdicts: Verdicts::default() }
+    }
+}
+
+/// A validated change that is not yet in a batch.
+pub enum Planned<'r> {
+    Create {
+        path: Cow<'r, str>,
+        data: Option<&'r [u8]>,
+        acl: StoredAcl<'r>,
+        owner: i64,
+        parent_creates: u32,
+        with_stat: bool,
+    },
+    Delete {
+        path: Cow<'r, str>,
+    },
+    SetData {
+        path: Cow<'r, str>,
+        data: Option<&'r [u8]>,
+        version: i32,
+    },
+    SetAcl {
+        path: Cow<'r, str>,
+        acl: StoredAcl<'r>,
+        aversion: i32,
+    },
+    Check,
+    /// `weight` is the total weight of the removed nodes.
+    DeleteTree {
+        path: Cow<'r, str>,
+        weight: usize,
+    },
+    CreateSkipped {
+        path: Cow<'r, str>,
+    },
+    DeleteSkipped,
+}
+
+/// `None` is the open ACL.
+type StoredAcl<'r> = Option<Vec<AclRef<'r>>>;
+
+impl Planned<'_> {
+    /// Returns an upper bound on the change's size in a transaction.
+    fn bytes_max(&self) -> usize {
+        const FIXED: usize = 128;
+        let of_acl = |acl: &StoredAcl<'_>| acl.as_ref().map_or(0, |list| acl::stored_bytes(list));
+        FIXED
+            + match self {
+                Planned::Create { path, data, acl, .. } => path.len() + data.map_or(0, <[u8]>::len) + of_acl(acl),
+                Planned::Delete { path, .. } | Planned::DeleteTree { path, .. } | Planned::CreateSkipped { path } => path.len(),
+                Planned::SetData { path, data, .. } => path.len() + data.map_or(0, <[u8]>::len),
+                Planned::SetAcl { path, acl, .. } => path.len() + of_acl(acl),
+                Planned::Check | Planned::DeleteSkipped => 0,
+            }
+    }
+
+    /// Returns the [`paths::weight`] of a recursive removal: applying it costs as much as that many deletes.
+    fn weight_removed(&self) -> usize {
+        if let Planned::DeleteTree { weight, .. } = self { *weight } else { 0 }
+    }
+
+    /// Returns the change in its transaction form.
+    pub fn change(&self) -> Change<'_> {
+        match self {
+            Planned::Create { path, data, acl, owner, parent_creates, with_stat } => Change::Create {
+                path,
+                path_hash: paths::hash(path),
+                data: *data,
+                acl: acl.clone(),
+                owner: *owner,
+                parent_creates: *parent_creates,
+                with_stat: *with_stat,
+            },
+            Planned::Delete { path } => Change::Delete { path, path_hash: paths::hash(path) },
+            Planned::SetData { path, data, version } => {
+                Change::SetData { path, path_hash: paths::hash(path), data: *data, version: *version }
+            }
+            Planned::SetAcl { path, acl, aversion } => {
+                Change::SetAcl { path, path_hash: paths::hash(path), acl: acl.clone(), aversion: *aversion }
+            }
+            Planned::Check => Change::Check,
+            Planned::DeleteTree { path, .. } => Change::DeleteTree { path, path_hash: paths::hash(path) },
+            Planned::CreateSkipped { path } => Change::CreateSkipped { path },
+            Planned::DeleteSkipped => Change::DeleteSkipped,
+        }
+    }
+}
+
+/// The outcome of validating a write.
+pub enum Decision<'r> {
+    Change(Result<Planned<'r>, Code>),
+    /// Err carries one code per operation.
+    Multi(Result<Vec<Planned<'r>>, Vec<Code>>),
+}
+
+impl Decision<'_> {
+    /// Returns the outcome in its transaction form.
+    pub fn op(&self) -> Op<'_> {
+        match self {
+            Decision::Change(Ok(planned)) => Op::Change(planned.change()),
+            Decision::Change(Err(code)) => Op::Error { code: *code },
+            Decision::Multi(Ok(planned)) => Op::Multi(planned.iter().map(Planned::change).collect()),
+            Decision::Multi(Err(codes)) => Op::MultiError { codes: codes.clone() },
+        }
+    }
+
+    /// See [`cost::nodes_of_steps`].
+    pub fn nodes(&self) -> u64 {
+        match self {
+            Decision::Change(planned) => planned.as_ref().map_or(0, Planned::weight_removed) as u64,
+            Decision::Multi(planned) => planned.iter().flatten().map(|change| change.weight_removed().max(1) as u64).sum(),
+        }
+    }
+}
+
+/// Increments a version as ZooKeeper does, skipping -1, which means "any" in requests.
+fn next_version(current: i32) -> i32 {
+    match current.wrapping_add(1) {
+        -1 => 0,
+        next => next,
+    }
+}
+
+fn check_version(current: i32, expected: i32) -> Result<i32, Code> {
+    if expected == -1 || expected == current { Ok(next_version(current)) } else { Err(Code::BAD_VERSION) }
+}
+
+/// Returns the parent of the path in a create or delete, or BADARGUMENTS.
+pub(crate) fn parent_of(path: &str) -> Result<&str, Code> {
+    // "/" counts as its own parent here; later checks reject it.
+    let parent = if path == paths::ROOT { Some(paths::ROOT) } else { paths::parent(path) };
+    parent.filter(|_| !path.contains('\0')).ok_or(Code::BAD_ARGUMENTS)
+}
+
+/// Validates writes, and tracks the changes that are proposed but not yet applied.
+#[derive(Default)]
+pub struct Prepare {
+    pub config: PrepareConfig,
+    pub overlay: Overlay,
+    pub quotas: Quotas,
+    /// Weight removed so far by recursive removals in the current multi.
+    pub(crate) weight_removed: usize,
+    /// The earliest time of the next warning.
+    pub(crate) next_warning_ms: i64,
+}
+
+impl Prepare {
+    pub fn new(config: PrepareConfig) -> Prepare {
+        Prepare { overlay: Overlay::new(config.hash_key), config, ..Prepare::default() }
+    }
+
+    pub(crate) fn view(&self, asker: &Asker<'_>, path: &str) -> Option<NodeView> {
+        if let Some(proposed) = self.overlay.get(path) {
+            return proposed.cloned();
+        }
+        let known = asker.state.find(path).map(|node| NodeView {
+            version: node.version(),
+            aversion: node.aversion(),
+            czxid: node.czxid(),
+            mzxid: node.mzxid(),
+            pzxid: node.pzxid(),
+            ctime_ms: node.ctime_ms(),
+            creates: node.creates(),
+            num_children: node.num_children(),
+            owner: node.owner(),
+            mtime_ms: node.mtime_ms(),
+            data_bytes: node.data_bytes(),
+            acl: AclView::Interned(node.acl_id()),
+        });
+        known.filter(|node| !self.overlay.goes_with_session(node.owner))
+    }
+
+    /// Returns NOAUTH unless the client has one of the permissions on the node.
+    pub(crate) fn require(&self, asker: &Asker<'_>, node: &NodeView, need: i32) -> Result<(), Code> {
+        self.require_of(asker, &node.acl, need)
+    }
+
+    pub(crate) fn require_of(&self, asker: &Asker<'_>, acl: &AclView, need: i32) -> Result<(), Code> {
+        if matches!(acl, AclView::Interned(AclId::OPEN)) {
+            return Ok(());
+        }
+        let allowed = asker.verdicts.permits(&self.config.auth, acl.list(asker.state), need, asker.ids);
+        if allowed { Ok(()) } else { Err(Code::NO_AUTH) }
+    }
+
+    /// Whether the client is an operator according to the root ACL as proposed so far.
+    pub(crate) fn is_owner(&self, asker: &Asker<'_>) -> bool {
+        let root = self.view(asker, paths::ROOT).expect("it is always there");
+        acl::is_owner(root.acl.list(asker.state), asker.ids)
+    }
+
+    fn fix_acl<'r>(&mut self, asker: &Asker<'r>, list: &AclList<'r>) -> Result<StoredAcl<'r>, Code> {
+        if list.is_open() {
+            return Ok(None);
+        }
+        if let Some(at) = list.null_id_at() {
+            let before = acl::fix_acl(&self.config.auth, list.iter().take(at), asker.ids);
+            return Err(if at == 0 || before.is_ok() { Code::MARSHALLING_ERROR } else { Code::INVALID_ACL });
+        }
+        let fixed = acl::fix_acl(&self.config.auth, list.iter(), asker.ids).map_err(|bad| {
+            if bad == BadAcl::TooLong {
+                self.warn(asker, "write rejected: ACL exceeds acl_entries_max or acl_bytes_max");
+            }
+            Code::INVALID_ACL
+        })?;
+        Ok((!acl::is_open(&fixed)).then_some(fixed))
+    }
+
+    /// Discards all proposals, after a change of leadership.
+    pub fn reset(&mut self) {
+        self.overlay = Overlay::new(self.config.hash_key);
+        self.quotas.reset();
+    }
+
+    /// Logs a warning, at most once per second over all messages.
+    pub(crate) fn warn(&mut self, asker: &Asker<'_>, what: &str) {
+        if asker.time_ms >= self.next_warning_ms {
+            self.next_warning_ms = asker.time_ms + WARN_EVERY_MS;
+            tracing::warn!(session = %format_args!("0x{:x}", asker.session), "{what}");
+        }
+    }
+
+    /// Drops the proposals up to `zxid`, which the `State` has applied.
+    pub fn applied(&mut self, zxid: Zxid) {
+        self.overlay.applied(zxid);
+        self.quotas.applied(zxid);
+    }
+
+    /// Moves the proposals into the returned value, leaving only the settings and statistics.
+    pub fn take(&mut self) -> Prepare {
+        std::mem::replace(self, Prepare { quotas: self.quotas.figures_alone(), ..Prepare::new(self.config.clone()) })
+    }
+
+    /// Validates a single change or a multi, and records its effects in the overlay.
+    pub fn decide<'r>(&mut self, asker: &Asker<'r>, request: &Request<'r>) -> Decision<'r> {
+        match request {
+            Request::Multi(ops) => Decision::Multi(self.multi(asker, ops)),
+            other => Decision::Change(self.change(asker, other)),
+        }
+    }
+
+    /// Validates one change and records it in the overlay.
+    pub fn change<'r>(&mut self, asker: &Asker<'r>, request: &Request<'r>) -> Result<Planned<'r>, Code> {
+        match request {
+            Request::Create(create) => self.create(asker, opcode::CREATE, create, -1),
+            Request::Create2(create) => self.create(asker, opcode::CREATE2, create, -1),
+            Request::CreateContainer(create) => self.create(asker, opcode::CREATE_CONTAINER, create, -1),
+            Request::CreateTtl(create, ttl_ms) => self.create(asker, opcode::CREATE_TTL, create, *ttl_ms),
+            Request::Delete { path, version } => self.delete(asker, path, *version),
+            Request::SetData { path, data, version } => self.set_data(asker, path, *data, *version),
+            Request::SetAcl { path, acl, version } => self.set_acl(asker, path, acl, *version),
+            Request::Check { path, version } => self.check(asker, path, *version),
+            Request::Extension(extension) => self.extension(asker, extension),
+            other => unreachable!("{other:?} is not a change"),
+        }
+    }
+
+    pub(crate) fn create<'r>(&mut self, asker: &Asker<'r>, op: i32, create: &wire::Create<'r>, ttl_ms: i64) -> Result<Planned<'r>, Code> {
+        check_mode(op, create.mode, ttl_ms, self.config.extended_types_enabled)?;
+        let owner = owner_of(op, create.mode, asker.session, ttl_ms);
+        if asker.owns_nothing && matches!(owner, Owner::Session(_)) {
+            return Err(Code::EPHEMERAL_ON_LOCAL_SESSION);
+        }
+        let requested = &create.path;
+        let parent_path = parent_of(requested)?;
+        let acl = self.fix_acl(asker, &create.acl)?;
+        let mut parent = self.view(asker, parent_path).ok_or(Code::NO_NODE)?;
+        self.require(asker, &parent, perm::CREATE)?;
+        let path = match create.mode.is_sequential() {
+            true if parent.creates > SEQUENCE_MAX => return Err(Code::SYSTEM_ERROR),
+            true => Cow::Owned(format!("{requested}{}", paths::sequential_suffix(parent.creates as i32))),
+            false => requested.clone(),
+        };
+        if !paths::validate(&path) {
+            return Err(Code::BAD_ARGUMENTS);
+        }
+        if self.view(asker, &path).is_some() {
+            return Err(Code::NODE_EXISTS);
+        }
+        if is_ephemeral(parent.owner) {
+            return Err(Code::NO_CHILDREN_FOR_EPHEMERALS);
+        }
+        if create.mode.is_ephemeral() && self.owns_enough(asker, &path) {
+            self.warn(asker, "create rejected: the session has reached the limit on ephemeral nodes");
+            return Err(Code::SYSTEM_ERROR);
+        }
+        let data_bytes = create.data.map_or(0, <[u8]>::len);
+        let growth = Growth { nodes: 1, bytes: data_bytes as i64 };
+        self.check_quota(asker, &path, growth)?;
+        self.grow(asker, &path, growth);
+        let owner = owner.raw();
+        parent.creates =
+            if falconer_wire::mutant!(SequenceFromChildCount) { parent.num_children } else { parent.creates.saturating_add(1) };
+        parent.num_children += 1;
+        parent.pzxid = asker.zxid;
+        let parent_creates = parent.creates;
+        self.overlay.set(parent_path, asker.zxid, Some(parent));
+        let acl_view = proposed_acl(&acl);
+        let node = NodeView {
+            version: 0,
+            aversion: 0,
+            czxid: asker.zxid,
+            mzxid: asker.zxid,
+            pzxid: asker.zxid,
+            ctime_ms: asker.time_ms,
+            creates: 0,
+            num_children: 0,
+            owner,
+            mtime_ms: asker.time_ms,
+            data_bytes,
+            acl: acl_view,
+        };
+        self.overlay.set(&path, asker.zxid, Some(node));
+        let with_stat = op != opcode::CREATE;
+        Ok(Planned::Create { path, data: create.data, acl, owner, parent_creates, with_stat })
+    }
+
+    /// Returns whether this node would take the session over its ephemeral weight limit. Proposed nodes are assumed to weigh the same.
+    fn owns_enough(&self, asker: &Asker<'_>, path: &str) -> bool {
+        let coming = (1 + self.overlay.changes_owned_by(asker.session)) * paths::weight(path) as usize;
+        cost::weight_owned(asker.state, asker.session) as usize + coming > EPHEMERALS_PER_SESSION_MAX
+    }
+
+    pub(crate) fn delete<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, version: i32) -> Result<Planned<'r>, Code> {
+        let node = self.deletable(asker, path)?;
+        check_version(node.version, version)?;
+        if node.num_children > 0 {
+            return Err(Code::NOT_EMPTY);
+        }
+        self.remove(asker, path);
+        Ok(Planned::Delete { path: path.clone() })
+    }
+
+    /// Returns the node if its path and its parent's ACL allow the client to delete it.
+    pub(crate) fn deletable(&self, asker: &Asker<'_>, path: &str) -> Result<NodeView, Code> {
+        let parent_path = parent_of(path)?;
+        if paths::is_special(path) {
+            return Err(Code::BAD_ARGUMENTS);
+        }
+        let parent = self.view(asker, parent_path).ok_or(Code::NO_NODE)?;
+        self.require(asker, &parent, perm::DELETE)?;
+        self.view(asker, path).ok_or(Code::NO_NODE)
+    }
+
+    /// Records the deletion of a node and updates its parent.
+    pub(crate) fn remove(&mut self, asker: &Asker<'_>, path: &str) {
+        self.shrink(asker, path);
+        self.leave_parent(asker, path);
+        self.overlay.set(path, asker.zxid, None);
+    }
+
+    /// Decrements the child count of the node's parent.
+    pub(crate) fn leave_parent(&mut self, asker: &Asker<'_>, path: &str) {
+        self.lose_children(asker, parent_of(path).expect("a node's path has a parent"), 1);
+    }
+
+    fn lose_children(&mut self, asker: &Asker<'_>, path: &str, children: u32) {
+        let mut parent = self.view(asker, path).expect("a node's parent exists");
+        parent.num_children -= children;
+        parent.pzxid = parent.pzxid.max(asker.zxid);
+        self.overlay.set(path, asker.zxid, Some(parent));
+    }
+
+    /// Releases the node's quota usage.
+    fn shrink(&mut self, asker: &Asker<'_>, path: &str) {
+        if self.bounded(asker) {
+            let bytes = self.view(asker, path).map_or(0, |node| node.data_bytes as i64);
+            self.grow(asker, path, Growth { nodes: -1, bytes: -bytes });
+        }
+    }
+
+    fn set_data<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, data: Option<&'r [u8]>, version: i32) -> Result<Planned<'r>, Code> {
+        let mut node = self.existing(asker, path, perm::WRITE)?;
+        if self.config.lists_members && path == paths::CONFIG {
+            return Err(Code::BAD_ARGUMENTS);
+        }
+        let data_bytes = data.map_or(0, <[u8]>::len);
+        let growth = Growth { nodes: 0, bytes: data_bytes as i64 - node.data_bytes as i64 };
+        self.check_quota(asker, path, growth)?;
+        node.version = check_version(node.version, version)?;
+        self.grow(asker, path, growth);
+        (node.mzxid, node.mtime_ms, node.data_bytes) = (asker.zxid, asker.time_ms, data_bytes);
+        let version = node.version;
+        self.overlay.set(path, asker.zxid, Some(node));
+        Ok(Planned::SetData { path: path.clone(), data, version })
+    }
+
+    /// Returns whether any quota is enforced, which is rarely the case.
+    pub(crate) fn bounded(&self, asker: &Asker<'_>) -> bool {
+        self.config.enforce_quota && asker.state.has_quotas()
+    }
+
+    fn check_quota(&mut self, asker: &Asker<'_>, path: &str, growth: Growth) -> Result<(), Code> {
+        if self.bounded(asker) { self.quotas.check(asker, path, growth) } else { Ok(()) }
+    }
+
+    fn grow(&mut self, asker: &Asker<'_>, path: &str, growth: Growth) {
+        if self.bounded(asker) {
+            self.quotas.proposed(asker, path, growth);
+        }
+    }
+
+    fn set_acl<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, acl: &AclList<'r>, version: i32) -> Result<Planned<'r>, Code> {
+        if !paths::validate(path) {
+            return Err(Code::BAD_ARGUMENTS);
+        }
+        let mut acl = self.fix_acl(asker, acl)?;
+        let mut node = self.existing(asker, path, perm::ADMIN)?;
+        node.aversion = check_version(node.aversion, version)?;
+        if path == paths::ROOT
+            && !self.is_owner(asker)
+            && let Some(requested) = &mut acl
+            && root_acl::withhold_operator_rights(requested, node.acl.list(asker.state))
+        {
+            self.warn(asker, "the ACL of / was set by a client that is not an operator; its new entries grant no operator rights");
+        }
+        node.acl = proposed_acl(&acl);
+        let aversion = node.aversion;
+        self.overlay.set(path, asker.zxid, Some(node));
+        Ok(Planned::SetAcl { path: path.clone(), acl, aversion })
+    }
+
+    fn check<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, version: i32) -> Result<Planned<'r>, Code> {
+        let node = self.existing(asker, path, perm::READ)?;
+        check_version(node.version, version)?;
+        Ok(Planned::Check)
+    }
+
+    pub(crate) fn existing(&self, asker: &Asker<'_>, path: &str, need: i32) -> Result<NodeView, Code> {
+        // An existing node has a valid path, so only a missing one needs validating.
+        let missing = || if paths::validate(path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };
+        let node = self.view(asker, path).ok_or_else(missing)?;
+        self.require(asker, &node, need)?;
+        Ok(node)
+    }
+
+    /// Validates a multi: either all its changes are recorded, or none.
+    fn multi<'r>(&mut self, asker: &Asker<'r>, ops: &wire::MultiOps<'r>) -> Result<Vec<Planned<'r>>, Vec<Code>> {
+        self.overlay.begin();
+        self.quotas.begin();
+        let mut planned = Vec::with_capacity(ops.count);
+        let mut codes = Vec::with_capacity(ops.count);
+        let mut bytes = 0;
+        for request in ops.iter() {
+            if codes.last().is_some_and(|&c| c != Code::OK) {
+                codes.push(Code::RUNTIME_INCONSISTENCY); // not attempted
+                continue;
+            }
+            match self.change(asker, &as_in_multi(request)) {
+                Ok(change) => {
+                    bytes += change.bytes_max();
+                    self.weight_removed += change.weight_removed();
+                    planned.push(change);
+                    // Many small operations, or an expanded `auth` ACL in each, can make the transaction larger than the request.
+                    if bytes > MULTI_BYTES_MAX {
+                        self.warn(asker, "multi rejected: exceeds the maximum transaction size");
+                    }
+                    codes.push(match () {
+                        _ if bytes > MULTI_BYTES_MAX => Code::BAD_ARGUMENTS,
+                        _ if self.weight_removed > REMOVE_NODES_MAX => Code::NOT_EMPTY,
+                        _ => Code::OK,
+                    });
+                }
+                Err(refused) => codes.push(refused),
+            }
+        }
+        self.weight_removed = 0;
+        if codes.iter().all(|&c| c == Code::OK) {
+            self.overlay.keep();
+            return Ok(planned);
+        }
+        self.overlay.take_back();
+        self.quotas.take_back();
+        Err(codes)
+    }
+
+    /// Records the deletion of the session's ephemeral nodes, both applied and proposed.
+    pub fn close_session(&mut self, asker: &Asker<'_>) {
+        let proposed = self.overlay.owned_by(asker.session);
+        // Each parent with the number of children it loses. Siblings are usually adjacent.
+        let (mut families, mut freed) = (Vec::<(String, u32)>::new(), Freed::default());
+        let mut goes = |path: &str| {
+            let parent = paths::parent(path).expect("the root is not ephemeral");
+            match families.last_mut() {
+                Some((last, children)) if last == parent => *children += 1,
+                _ => families.push((parent.to_owned(), 1)),
+            }
+            if self.bounded(asker) {
+                freed.add(asker.state, path, || self.view(asker, path).map_or(0, |node| node.data_bytes));
+            }
+        };
+        proposed.iter().for_each(|path| goes(path));
+        asker.state.for_each_ephemeral(asker.session, |path| {
+            if self.overlay.get(path).is_none() {
+                goes(path);
+            }
+        });
+        if families.is_empty() {
+            return;
+        }
+        families.into_iter().for_each(|(parent, children)| self.lose_children(asker, &parent, children));
+        self.quotas.free(asker, freed);
+        proposed.iter().for_each(|path| self.overlay.set(path, asker.zxid, None));
+        self.overlay.end_session(asker.session, asker.zxid);
+    }
+
+    /// Plans the deletion of an unused container or expired TTL node. Returns `None` if a proposed change keeps it alive.
+    pub fn reap<'r>(&mut self, asker: &Asker<'r>, path: &'r str) -> Option<Planned<'r>> {
+        let node = self.view(asker, path)?;
+        let due = match Owner::of(node.owner) {
+            Owner::None | Owner::Session(_) => false,
+            Owner::Container => true,
+            Owner::Ttl(ttl_ms) => node.mtime_ms.saturating_add(ttl_ms) < asker.time_ms,
+        };
+        if !due || node.num_children > 0 {
+            return None;
+        }
+        self.remove(asker, path);
+        Some(Planned::Delete { path: Cow::Borrowed(path) })
+    }
+}
+
+/// Within a multi, the mode of a create can change its opcode and thus its effect and response. Container mode always does, and createTTL
+/// without a TTL mode is a plain create (ZooKeeper's MultiOperationRecord and Op).
+fn as_in_multi(request: Request<'_>) -> Request<'_> {
+    match request {
+        Request::Create(create) | Request::Create2(create) | Request::CreateTtl(create, _) if create.mode == CreateMode::Container => {
+            Request::CreateContainer(create)
+        }
+        Request::CreateTtl(create, _) if !create.mode.has_ttl() => Request::Create(create),
+        other => other,
+    }
+}
+
+fn proposed_acl(acl: &StoredAcl<'_>) -> AclView {
+    let Some(list) = acl else { return AclView::Interned(AclId::OPEN) };
+    let owned = list.iter().map(|a| falconer_wire::record::Acl { perms: a.perms as i32, scheme: a.scheme.into(), id: a.id.into() });
+    AclView::Proposed(Arc::from_iter(owned))
+}
+
+/// Returns whether an owner value is a session rather than a container or TTL marker.
+fn is_ephemeral(owner: i64) -> bool {
+    matches!(Owner::of(owner), Owner::Session(_))
+}
+
+/// Validates a create mode against its opcode: TTL nodes need createTTL and the feature enabled, and their TTL must be in range.
+fn check_mode(op: i32, mode: CreateMode, ttl_ms: i64, ttl_enabled: bool) -> Result<(), Code> {
+    if mode.has_ttl() && !ttl_enabled {
+        return Err(Code::UNIMPLEMENTED);
+    }
+    let right_opcode = mode.has_ttl() == (op == opcode::CREATE_TTL);
+    let right_ttl = !mode.has_ttl() || (1..=TTL_MS_MAX).contains(&ttl_ms);
+    let known = !matches!(mode, CreateMode::Unknown(_));
+    if known && right_opcode && right_ttl { Ok(()) } else { Err(Code::BAD_ARGUMENTS) }
+}
+
+/// Returns the new node's owner. Only the createContainer opcode creates containers, and it does so regardless of the mode.
+fn owner_of(op: i32, mode: CreateMode, session: i64, ttl_ms: i64) -> Owner {
+    match mode {
+        _ if op == opcode::CREATE_CONTAINER => Owner::Container,
+        CreateMode::Ephemeral | CreateMode::EphemeralSequential => Owner::Session(session),
+        CreateMode::Ttl | CreateMode::TtlSequential => Owner::Ttl(ttl_ms),
+        _ => Owner::None,
+    }
+}

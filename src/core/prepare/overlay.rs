@@ -1,0 +1,386 @@
+//! The overlay of proposed but unapplied changes, which `prepare` consults before the `State`. An entry stays until the `State` has applied
+//! its transaction.
+
+use super::removals::Removals;
+use crate::id_map::IdMap;
+use crate::tree::owner::Owner;
+use crate::tree::{AclId, State};
+use falconer_wire::record::{Acl, Stat};
+use falconer_wire::zxid::Zxid;
+use hashbrown::HashTable;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound::{Excluded, Included};
+use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The ACL of a node, which may not be applied yet.
+#[derive(Clone, Debug)]
+pub enum AclView {
+    /// An entry of the `State`'s ACL table.
+    Interned(AclId),
+    /// Proposed with the node or by a setACL.
+    Proposed(Arc<[Acl]>),
+}
+
+impl AclView {
+    pub fn list<'a>(&'a self, state: &'a State) -> &'a [Acl] {
+        match self {
+            AclView::Interned(id) => state.acl(*id),
+            AclView::Proposed(list) => list,
+        }
+    }
+}
+
+/// A node including its proposed changes.
+#[derive(Clone, Debug)]
+pub struct NodeView {
+    pub version: i32,
+    pub aversion: i32,
+    pub czxid: Zxid,
+    pub mzxid: Zxid,
+    pub pzxid: Zxid,
+    /// Milliseconds since the Unix epoch.
+    pub ctime_ms: i64,
+    /// Children ever created under it (ZooKeeper's internal cversion).
+    pub creates: u32,
+    pub num_children: u32,
+    /// 0, a session, or an encoded container or TTL.
+    pub owner: i64,
+    /// Milliseconds since the Unix epoch.
+    pub mtime_ms: i64,
+    /// Bytes of data.
+    pub data_bytes: usize,
+    pub acl: AclView,
+}
+
+impl NodeView {
+    /// Returns the Stat that a client will see once all proposals are applied.
+    pub fn stat(&self) -> Stat {
+        Stat {
+            czxid: self.czxid.into(),
+            mzxid: self.mzxid.into(),
+            ctime: self.ctime_ms,
+            mtime: self.mtime_ms,
+            version: self.version,
+            cversion: (self.creates as i32).wrapping_mul(2).wrapping_sub(self.num_children as i32),
+            aversion: self.aversion,
+            ephemeral_owner: if let Owner::Session(id) = Owner::of(self.owner) { id } else { 0 },
+            data_length: self.data_bytes as i32,
+            num_children: self.num_children as i32,
+            pzxid: self.pzxid.into(),
+        }
+    }
+}
+
+/// The state of one node after one transaction.
+struct Step {
+    zxid: Zxid,
+    hash: u64,
+    /// Set only in the newest entry of a path.
+    path: Option<Box<str>>,
+    /// The number of the previous entry for the same path.
+    before: Option<u64>,
+    /// `None` if the node is deleted.
+    node: Option<NodeView>,
+}
+
+impl Step {
+    /// Returns the session that owns the node, if it is ephemeral.
+    fn session(&self) -> Option<i64> {
+        if let Owner::Session(session) = Owner::of(self.node.as_ref()?.owner) { Some(session) } else { None }
+    }
+}
+
+/// Entries in zxid order, numbered consecutively since creation. They are added and removed only at the ends, which stay in cache.
+#[derive(Default)]
+struct Steps {
+    queue: VecDeque<Step>,
+    first: u64,
+}
+
+impl Steps {
+    fn next_number(&self) -> u64 {
+        self.first + self.queue.len() as u64
+    }
+
+    fn get(&self, number: u64) -> &Step {
+        &self.queue[(number - self.first) as usize]
+    }
+
+    fn get_mut(&mut self, number: u64) -> &mut Step {
+        &mut self.queue[(number - self.first) as usize]
+    }
+
+    fn is_of(&self, number: u64, hash: u64, path: &str) -> bool {
+        let step = self.get(number);
+        step.hash == hash && step.path.as_deref() == Some(path)
+    }
+}
+
+/// Capacity above this many entries is freed when the overlay becomes empty.
+const STEPS_KEPT: usize = 4096;
+
+/// Proposed changes by path.
+#[derive(Default)]
+pub struct Overlay {
+    /// Secret seed for path hashes, because clients can find any number of collisions of [`crate::tree::path::hash`].
+    key: u64,
+    steps: Steps,
+    /// The number of each path's newest entry.
+    newest: HashTable<u64>,
+    /// Per session, the numbers of the entries for its ephemeral nodes.
+    owned: IdMap<i64, VecDeque<u64>>,
+    /// Subtrees and sessions that are removed as a whole.
+    removals: Removals,
+    /// All paths in order. Built on the first subtree query and kept until the overlay is empty.
+    sorted: Option<BTreeSet<Box<str>>>,
+    /// While a multi is being prepared, the number of its first entry.
+    multi_from: Option<u64>,
+}
+
+impl Overlay {
+    pub fn new(key: u64) -> Overlay {
+        Overlay { key, ..Overlay::default() }
+    }
+
+    fn hash(&self, path: &str) -> u64 {
+        xxh3_64_with_seed(path.as_bytes(), self.key)
+    }
+
+    /// Returns `None` if the overlay has nothing for `path`, and `Some(None)` if its deletion is proposed.
+    pub fn get(&self, path: &str) -> Option<Option<&NodeView>> {
+        let hash = self.hash(path);
+        match self.newest.find(hash, |number| self.steps.is_of(*number, hash, path)) {
+            _ if falconer_wire::mutant!(PreparesAgainstStateAlone) => None,
+            Some(number) => Some(self.steps.get(*number).node.as_ref()),
+            None => self.removals.cover(path).then_some(None),
+        }
+    }
+
+    /// Returns whether a node of the `State` that has no overlay entry is deleted by the proposed close of its `owner` session.
+    pub fn goes_with_session(&self, owner: i64) -> bool {
+        self.removals.take(owner)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.newest.is_empty()
+    }
+
+    /// Sets the state of `path` after transaction `zxid`.
+    pub fn set(&mut self, path: &str, zxid: Zxid, node: Option<NodeView>) {
+        let (hash, number) = (self.hash(path), self.steps.next_number());
+        let Overlay { steps, newest, sorted, .. } = self;
+        let before = newest.find_mut(hash, |other| steps.is_of(*other, hash, path)).map(|other| std::mem::replace(other, number));
+        let path = before.and_then(|before| steps.get_mut(before).path.take()).unwrap_or_else(|| {
+            newest.insert_unique(hash, number, |other| steps.get(*other).hash);
+            sorted.as_mut().map(|sorted| sorted.insert(path.into()));
+            path.into()
+        });
+        let step = Step { zxid, hash, path: Some(path), before, node };
+        if let Some(session) = step.session() {
+            self.owned.entry(session).or_default().push_back(number);
+        }
+        steps.queue.push_back(step);
+    }
+
+    /// Records that `zxid` deletes `top` and its descendants. `nodes`: an upper bound on their number in the `State`.
+    pub fn remove_subtree(&mut self, top: &str, zxid: Zxid, nodes: usize) {
+        for proposed in self.subtree(top) {
+            self.set(&proposed, zxid, None);
+        }
+        self.set(top, zxid, None);
+        self.removals.remove_below(top, zxid, nodes);
+    }
+
+    /// Records that `zxid` deletes the session's ephemeral nodes in the `State`.
+    pub fn end_session(&mut self, session: i64, zxid: Zxid) {
+        self.removals.end_session(session, zxid);
+    }
+
+    /// Starts a multi, whose changes can be rolled back.
+    pub fn begin(&mut self) {
+        assert!(self.multi_from.is_none(), "multis do not nest");
+        self.multi_from = Some(self.steps.next_number());
+        self.removals.begin();
+    }
+
+    /// Keeps the changes made since `begin`.
+    pub fn keep(&mut self) {
+        self.multi_from.take().expect("keep follows begin");
+        self.removals.keep();
+    }
+
+    /// Rolls back the changes made since `begin`.
+    pub fn take_back(&mut self) {
+        self.removals.take_back();
+        for number in (self.multi_from.take().expect("take_back follows begin")..self.steps.next_number()).rev() {
+            let step = self.steps.queue.pop_back().expect("counted");
+            self.forget_owned(&step, VecDeque::pop_back);
+            let Some(before) = step.before else {
+                self.forget_path(&step, number);
+                continue;
+            };
+            *self.newest.find_mut(step.hash, |newest| *newest == number).expect("the popped entry is the newest of its path") = before;
+            self.steps.get_mut(before).path = step.path;
+        }
+    }
+
+    /// Drops the entries up to `zxid`, which the `State` has applied.
+    pub fn applied(&mut self, zxid: Zxid) {
+        while let Some(step) = self.steps.queue.pop_front_if(|step| step.zxid <= zxid) {
+            self.forget_owned(&step, VecDeque::pop_front);
+            self.forget_path(&step, self.steps.first);
+            self.steps.first += 1;
+        }
+        self.removals.applied(zxid);
+        if self.is_empty() {
+            self.sorted = None;
+            if self.steps.queue.capacity() > STEPS_KEPT {
+                (self.steps.queue, self.newest) = Default::default();
+            }
+        }
+    }
+
+    /// Removes the path from the indexes if the dropped entry was its newest.
+    fn forget_path(&mut self, step: &Step, number: u64) {
+        if let Some(path) = &step.path {
+            self.newest.find_entry(step.hash, |newest| *newest == number).expect("an entry that holds its path is indexed").remove();
+            self.sorted.as_mut().map(|sorted| sorted.remove(path));
+        }
+    }
+
+    /// Removes a dropped entry from its session's list. `pop` selects the end at which it is.
+    fn forget_owned(&mut self, step: &Step, pop: fn(&mut VecDeque<u64>) -> Option<u64>) {
+        let Some(session) = step.session() else { return };
+        let numbers = self.owned.get_mut(&session).expect("every entry of a session is indexed");
+        pop(numbers);
+        if numbers.is_empty() {
+            self.owned.remove(&session);
+        }
+    }
+
+    /// Returns an upper bound on the number of paths with an entry plus the nodes of the `State` in removed subtrees.
+    pub fn len(&self) -> usize {
+        self.newest.len() + self.removals.nodes()
+    }
+
+    /// Returns the paths at or below `root` that have an entry, in order.
+    fn within(&mut self, root: &str) -> impl Iterator<Item = &str> {
+        let Overlay { steps, sorted, .. } = self;
+        let sorted = sorted.get_or_insert_with(|| steps.queue.iter().filter_map(|step| step.path.clone()).collect());
+        // '0' comes right after '/'.
+        let (from, to) = (format!("{root}/"), format!("{root}0"));
+        let below = sorted.range::<str, _>((Included(from.as_str()), Excluded(to.as_str())));
+        sorted.get(root).into_iter().chain(below).map(|path| &**path)
+    }
+
+    /// Returns whether the subtree at `root` may differ from the `State`. A bulk removal is covered, since it also changes the parent.
+    pub fn may_touch(&mut self, root: &str) -> bool {
+        !self.is_empty() && self.within(root).next().is_some()
+    }
+
+    /// Returns the paths of the proposed nodes at or below `root`, in order. Takes time proportional to the entries in that subtree.
+    pub fn subtree(&mut self, root: &str) -> Vec<String> {
+        let mut paths: Vec<String> = self.within(root).map(str::to_owned).collect();
+        paths.retain(|path| matches!(self.get(path), Some(Some(_))));
+        paths
+    }
+
+    /// Returns the number of proposed changes to the session's ephemeral nodes.
+    pub fn changes_owned_by(&self, session: i64) -> usize {
+        self.owned.get(&session).map_or(0, VecDeque::len)
+    }
+
+    /// Returns the sorted paths of the session's proposed nodes. Takes time proportional to their number.
+    pub fn owned_by(&self, session: i64) -> Vec<String> {
+        let steps = self.owned.get(&session).into_iter().flatten().map(|number| self.steps.get(*number));
+        let mut paths: Vec<String> = steps.filter_map(|step| step.path.as_deref().map(str::to_owned)).collect();
+        paths.sort_unstable();
+        paths
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(version: i32) -> Option<NodeView> {
+        let acl = AclView::Interned(AclId::OPEN);
+        let (czxid, mzxid, pzxid, ctime_ms) = (Zxid::ZERO, Zxid::ZERO, Zxid::ZERO, 0);
+        Some(NodeView {
+            version,
+            aversion: 0,
+            czxid,
+            mzxid,
+            pzxid,
+            ctime_ms,
+            creates: 0,
+            num_children: 0,
+            owner: 7,
+            mtime_ms: 0,
+            data_bytes: 0,
+            acl,
+        })
+    }
+
+    fn version(overlay: &Overlay, path: &str) -> Option<Option<i32>> {
+        overlay.get(path).map(|n| n.map(|n| n.version))
+    }
+
+    #[test]
+    fn entries_go_only_when_their_last_change_is_applied() {
+        let mut overlay = Overlay::default();
+        overlay.set("/a", Zxid(10), node(1));
+        overlay.set("/b", Zxid(11), node(2));
+        overlay.set("/a", Zxid(12), None);
+        overlay.applied(Zxid(11));
+        assert_eq!((version(&overlay, "/a"), version(&overlay, "/b")), (Some(None), None));
+        overlay.applied(Zxid(12));
+        assert!(overlay.is_empty());
+    }
+
+    #[test]
+    fn what_a_session_owns_and_what_is_below_a_node() {
+        let mut overlay = Overlay::default();
+        let paths = ["/a", "/a/b", "/a/b/c", "/a-", "/a0", "/ab"];
+        (1..).zip(paths).for_each(|(zxid, path)| overlay.set(path, Zxid(zxid), node(1)));
+        assert_eq!((overlay.owned_by(7).len(), overlay.owned_by(8).len()), (6, 0));
+        assert_eq!(overlay.subtree("/a"), ["/a", "/a/b", "/a/b/c"]);
+        overlay.set("/a/b", Zxid(7), None);
+        overlay.set("/a/d", Zxid(8), node(1));
+        assert_eq!(overlay.subtree("/a"), ["/a", "/a/b/c", "/a/d"]);
+        overlay.applied(Zxid(5));
+        assert_eq!((overlay.subtree("/a"), overlay.owned_by(7)), (vec!["/a/d".to_owned()], vec!["/a/d".to_owned(), "/ab".to_owned()]));
+        overlay.applied(Zxid(8));
+        assert!(overlay.is_empty() && overlay.owned.is_empty() && overlay.sorted.is_none());
+    }
+
+    #[test]
+    fn the_room_of_a_long_multi_is_given_back() {
+        let mut overlay = Overlay::default();
+        (0..3 * STEPS_KEPT).map(|n| format!("/{n}")).for_each(|path| overlay.set(&path, Zxid(1), node(1)));
+        overlay.applied(Zxid(1));
+        assert!(overlay.steps.queue.capacity().max(overlay.newest.capacity()) <= STEPS_KEPT);
+        overlay.set("/a", Zxid(2), node(3));
+        assert_eq!(version(&overlay, "/a"), Some(Some(3)));
+    }
+
+    #[test]
+    fn a_refused_multi_leaves_no_trace() {
+        let mut overlay = Overlay::default();
+        overlay.set("/a", Zxid(10), node(1));
+        overlay.begin();
+        overlay.set("/a", Zxid(11), None);
+        overlay.set("/b", Zxid(11), node(1));
+        overlay.set("/b", Zxid(11), node(2));
+        overlay.take_back();
+        assert_eq!((version(&overlay, "/a"), version(&overlay, "/b")), (Some(Some(1)), None));
+        assert_eq!((overlay.owned_by(7), overlay.changes_owned_by(7)), (vec!["/a".to_owned()], 1));
+        overlay.begin();
+        overlay.set("/a", Zxid(11), None);
+        overlay.keep();
+        assert_eq!(version(&overlay, "/a"), Some(None));
+        overlay.applied(Zxid(11));
+        assert!(overlay.is_empty());
+    }
+}

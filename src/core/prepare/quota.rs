@@ -1,0 +1,143 @@
+//! Quota enforcement.
+//!
+//! A write's growth is checked against the innermost quota, on top of both applied and proposed usage, so that writes in flight cannot
+//! overshoot a hard limit. A limit takes effect when its node is applied. The `State` maintains the stats nodes.
+
+use super::Asker;
+use crate::tree::State;
+use falconer_wire::code::Code;
+use falconer_wire::zxid::Zxid;
+use std::collections::{BTreeMap, VecDeque};
+
+/// Minimum interval between warnings about exceeded quotas, over all quotas.
+const WARN_EVERY_MS: i64 = 1000;
+
+/// A change in node count and data bytes.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Growth {
+    pub nodes: i64,
+    pub bytes: i64,
+}
+
+impl Growth {
+    fn add(&mut self, other: Growth) {
+        (self.nodes, self.bytes) = (self.nodes + other.nodes, self.bytes + other.bytes);
+    }
+
+    fn minus(self) -> Growth {
+        Growth { nodes: -self.nodes, bytes: -self.bytes }
+    }
+}
+
+/// Tracks the proposed but unapplied growth of subtrees with a quota, and checks writes against it.
+#[derive(Default)]
+pub struct Quotas {
+    sums: BTreeMap<Box<str>, Growth>,
+    /// In zxid order.
+    order: VecDeque<(Zxid, Box<str>, Growth)>,
+    /// Length of `order` when the current multi began.
+    mark: usize,
+    next_warning_ms: i64,
+    /// Rejected writes since startup, by first component of the quota's path.
+    refused: BTreeMap<String, u64>,
+}
+
+/// The usage freed by a bulk deletion, by quota root.
+#[derive(Default)]
+pub struct Freed<'s>(BTreeMap<&'s str, Growth>);
+
+impl<'s> Freed<'s> {
+    /// Adds the deletion of the node at `path`.
+    pub fn add(&mut self, state: &'s State, path: &str, data_bytes: impl FnOnce() -> usize) {
+        if let Some(top) = state.quota_top(path) {
+            self.0.entry(top).or_default().add(Growth { nodes: -1, bytes: -(data_bytes() as i64) });
+        }
+    }
+}
+
+impl Quotas {
+    /// Returns a copy with the statistics but no proposals.
+    pub fn figures_alone(&self) -> Quotas {
+        Quotas { refused: self.refused.clone(), ..Quotas::default() }
+    }
+
+    /// Returns QUOTAEXCEEDED if `growth` at `path` exceeds a hard limit; exceeding a soft limit is only logged. As in ZooKeeper, a hard
+    /// limit overrides the soft one, and a data change that leaves the subtree over its limit is rejected even if it shrinks the node.
+    pub fn check(&mut self, asker: &Asker<'_>, path: &str, growth: Growth) -> Result<(), Code> {
+        let Some(quota) = asker.state.quota(path) else { return Ok(()) };
+        let proposed = self.sums.get(quota.top).copied().unwrap_or_default();
+        let (limits, used) = (quota.limits, quota.used);
+        let checks = [
+            ("count", growth.nodes, used.count.saturating_add(proposed.nodes), limits.count, limits.count_hard),
+            ("bytes", growth.bytes, used.bytes.saturating_add(proposed.bytes), limits.bytes, limits.bytes_hard),
+        ];
+        for (what, grown, now, soft, hard) in checks {
+            let limit = if hard > -1 { hard } else { soft };
+            let wanted = now.saturating_add(grown);
+            if grown == 0 || limit < 0 || wanted <= limit {
+                continue;
+            }
+            let kind = if hard > -1 { "hard" } else { "soft" };
+            if asker.time_ms >= self.next_warning_ms {
+                self.next_warning_ms = asker.time_ms + WARN_EVERY_MS;
+                tracing::warn!(path = %quota.top, resource = %what, usage = wanted, limit, %kind, "quota exceeded");
+            }
+            if hard > -1 {
+                let namespace = quota.top.split('/').nth(1).unwrap_or_default();
+                *self.refused.entry(namespace.to_owned()).or_default() += 1;
+                return Err(Code::QUOTA_EXCEEDED);
+            }
+        }
+        Ok(())
+    }
+
+    pub fn refused(&self) -> &BTreeMap<String, u64> {
+        &self.refused
+    }
+
+    /// Discards all proposals.
+    pub fn reset(&mut self) {
+        *self = Quotas { refused: std::mem::take(&mut self.refused), ..Quotas::default() };
+    }
+
+    /// Records a proposed change at `path`.
+    pub fn proposed(&mut self, asker: &Asker<'_>, path: &str, growth: Growth) {
+        if let Some(quota) = asker.state.quota(path) {
+            self.sums.entry(quota.top.into()).or_default().add(growth);
+            self.order.push_back((asker.zxid, quota.top.into(), growth));
+        }
+    }
+
+    /// Records a proposed bulk deletion.
+    pub fn free(&mut self, asker: &Asker<'_>, freed: Freed<'_>) {
+        freed.0.into_iter().for_each(|(top, growth)| self.proposed(asker, top, growth));
+    }
+
+    /// Starts a multi, whose proposals can be rolled back.
+    pub fn begin(&mut self) {
+        self.mark = self.order.len();
+    }
+
+    /// Rolls back the proposals made since `begin`.
+    pub fn take_back(&mut self) {
+        while self.order.len() > self.mark {
+            let (_, top, growth) = self.order.pop_back().expect("longer than the mark");
+            self.settle(top, growth);
+        }
+    }
+
+    /// Drops the proposals up to `zxid`, which the `State` now counts.
+    pub fn applied(&mut self, zxid: Zxid) {
+        while let Some((_, top, growth)) = self.order.pop_front_if(|(at, ..)| *at <= zxid) {
+            self.settle(top, growth);
+        }
+    }
+
+    fn settle(&mut self, top: Box<str>, growth: Growth) {
+        let sum = self.sums.entry(top.clone()).or_default();
+        sum.add(growth.minus());
+        if *sum == Growth::default() {
+            self.sums.remove(&top);
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The identities of clients whose requests this server orders or forwards.
+//!
+//! A connection sends its identities once, not with every request. The leader tracks all clients; any other server tracks its own and sends
+//! their identities once to each leader. Identities belong to the connection that owns the session and never apply to another connection of
+//! that session. If they have been evicted, the request is not evaluated: the connection closes, and the client's next connection sends
+//! them again.
+
+use crate::acl::identities::Identities;
+use crate::id_map::IdMap;
+use falconer_wire::limits::IDENTITIES_ALL_BYTES_MAX;
+use falconer_wire::txn::Origin;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Client identities by session, within a shared memory budget.
+#[derive(Default)]
+pub(super) struct Clients {
+    by_session: IdMap<i64, Client>,
+    /// The same sessions ordered by encoded size. When the budget is exceeded, the largest are evicted first.
+    by_bytes: BTreeSet<(usize, i64)>,
+    bytes: usize,
+    /// Connections, by session, that are about to close because a request arrived after their identities were evicted. Their later requests
+    /// must not be executed either.
+    dropped: IdMap<i64, Origin>,
+    /// Incremented whenever the leader is lost.
+    leader: u32,
+}
+
+struct Client {
+    /// The origin of any request of the owning connection.
+    asker: Origin,
+    ids: Arc<Identities>,
+    /// The leader generation to which the identities were last sent.
+    told: Option<u32>,
+    /// Wall-clock time at which the identity was last written to the log.
+    logged_ms: Option<i64>,
+}
+
+/// Interval after which a client's identity is logged again, because old log segments are eventually deleted.
+const LOGGED_AGAIN_MS: i64 = 3_600_000;
+
+impl Client {
+    fn is(&self, asker: &Origin) -> bool {
+        self.asker.is_connection_of(asker) || falconer_wire::mutant!(TrustsAnotherConnection)
+    }
+}
+
+impl Clients {
+    /// Records the identities of the connection that owns `session`.
+    pub fn tell(&mut self, session: i64, asker: &Origin, ids: Identities) {
+        self.remove(session);
+        let bytes = ids.encoded().len();
+        self.by_session.insert(session, Client { asker: *asker, ids: Arc::new(ids), told: None, logged_ms: None });
+        self.by_bytes.insert((bytes, session));
+        self.bytes += bytes;
+        while self.bytes > IDENTITIES_ALL_BYTES_MAX
+            && let Some((_, longest)) = self.by_bytes.last().copied()
+        {
+            self.remove(longest);
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_session.is_empty()
+    }
+
+    pub fn identities(&self, session: i64, asker: &Origin) -> Option<Arc<Identities>> {
+        self.by_session.get(&session).filter(|client| client.is(asker)).map(|client| client.ids.clone())
+    }
+
+    /// Marks the connection as closing because its identities are unknown.
+    pub fn drop_connection(&mut self, session: i64, asker: &Origin) {
+        self.dropped.insert(session, *asker);
+    }
+
+    pub fn is_dropped(&self, session: i64, asker: &Origin) -> bool {
+        self.dropped.get(&session).is_some_and(|dropped| dropped.is_connection_of(asker))
+    }
+
+    /// Returns the client's identities if the current leader has not received them yet, and marks them as sent.
+    pub fn news_for_leader(&mut self, session: i64, asker: &Origin) -> Option<Arc<Identities>> {
+        let client = self.by_session.get_mut(&session).filter(|client| client.is(asker))?;
+        (client.told.replace(self.leader) != Some(self.leader)).then(|| client.ids.clone())
+    }
+
+    /// Returns whether the client's identity is due to be logged, and if so marks it as logged.
+    pub fn is_news_for_history(&mut self, session: i64, now_ms: i64) -> bool {
+        let Some(client) = self.by_session.get_mut(&session) else { return false };
+        let is_news = client.logged_ms.is_none_or(|logged_ms| now_ms.saturating_sub(logged_ms) >= LOGGED_AGAIN_MS);
+        if is_news {
+            client.logged_ms = Some(now_ms);
+        }
+        is_news
+    }
+
+    /// Starts a new leader generation, so that all identities are sent again.
+    pub fn meet_another_leader(&mut self) {
+        self.leader += 1;
+    }
+
+    /// Drops the clients of all other servers, which keep track of their own.
+    pub fn keep_only(&mut self, server: u16) {
+        self.dropped.clear();
+        self.keep(|client| client.asker.server == server);
+    }
+
+    /// Drops the clients of a disconnected server, which resends their identities to the next leader.
+    pub fn forget_server(&mut self, server: u16) {
+        self.keep(|client| client.asker.server != server);
+    }
+
+    fn keep(&mut self, keeps: impl Fn(&Client) -> bool) {
+        let gone = self.by_session.iter().filter(|(_, client)| !keeps(client));
+        let gone: Vec<i64> = gone.map(|(session, _)| *session).collect();
+        gone.into_iter().for_each(|session| self.forget(session));
+    }
+
+    /// Drops all clients. Called when all sessions have ended.
+    pub fn forget_all(&mut self) {
+        *self = Clients { leader: self.leader, ..Clients::default() };
+    }
+
+    /// Drops a session that `server` reports as ended, provided its client was connected to that server.
+    pub fn forget_of(&mut self, server: u16, session: i64) {
+        if self.by_session.get(&session).is_some_and(|client| client.asker.server == server) {
+            self.forget(session);
+        }
+    }
+
+    /// Returns whether the current leader has received the identities of the session's client.
+    pub fn is_told(&self, session: i64) -> bool {
+        self.by_session.get(&session).is_some_and(|client| client.told == Some(self.leader))
+    }
+
+    /// Drops a session that has ended or moved.
+    pub fn forget(&mut self, session: i64) {
+        self.remove(session);
+        self.dropped.remove(&session);
+    }
+
+    fn remove(&mut self, session: i64) {
+        if let Some(Client { ids, .. }) = self.by_session.remove(&session) {
+            let bytes = ids.encoded().len();
+            self.by_bytes.remove(&(bytes, session));
+            self.bytes -= bytes;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use falconer_wire::record::Id;
+
+    #[test]
+    fn the_longest_are_forgotten_first() {
+        let (asker, ids) = (Origin::default(), |bytes| Identities::new(vec![Id { scheme: "digest".into(), id: "i".repeat(bytes) }]));
+        let mut clients = Clients::default();
+        (1..9).for_each(|session| clients.tell(-session, &asker, ids(100)));
+        let most = (IDENTITIES_ALL_BYTES_MAX / 60_000) as i64;
+        (0..=most).for_each(|session| clients.tell(session, &asker, ids(60_000)));
+        assert!((1..9).all(|session| clients.identities(-session, &asker).is_some()));
+        let known = (0..=most).filter(|session| clients.identities(*session, &asker).is_some()).count() as i64;
+        assert!(known >= most - 1 && clients.bytes <= IDENTITIES_ALL_BYTES_MAX, "{known} of {most}");
+        clients.tell(-1, &asker, ids(7));
+        (-9..=most).for_each(|session| clients.forget(session));
+        assert!(clients.bytes == 0 && clients.by_bytes.is_empty());
+    }
+}

@@ -1,0 +1,244 @@
+//! Local sessions: sessions that only this server knows, because they own no ephemeral nodes.
+//!
+//! They never appear in the log. This server creates, times and ends them, and vouches for them with each write. A request that creates an
+//! ephemeral node upgrades the session to a global one: the leader proposes it with the same id, password and timeout just before the
+//! request. Once an upgrade may be in flight, only the leader can move the session to another connection.
+
+use super::*;
+use crate::handoff::message::{Local, Terms, op};
+use crate::tree::owner::Owner;
+use crate::zookeeper;
+use falconer_auth::digest::same_secret;
+use falconer_wire::code::Code;
+use falconer_wire::request::{Request, opcode};
+use falconer_wire::txn::ArchivedOp;
+
+/// Settings for local sessions, which are disabled by default.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LocalConfig {
+    pub enabled: bool,
+    /// Whether creating an ephemeral node upgrades a local session to a global one. If false, the request is rejected.
+    pub upgrading: bool,
+    /// Maximum number of local and global sessions on this server; 0 for no limit.
+    pub sessions_max: usize,
+}
+
+struct Session {
+    terms: Terms,
+    owner: Origin,
+    /// A request that upgrades the session has been submitted.
+    in_doubt: bool,
+}
+
+/// The local sessions of this server.
+pub(super) struct LocalSessions {
+    by_id: IdMap<i64, Session>,
+    deadlines: Deadlines,
+    /// Number of session ids issued since the server started.
+    begun: u32,
+    /// The last committed zxid that has been scanned for upgrades.
+    as_of: Zxid,
+}
+
+/// Marks local session ids, in the byte below the server id. No transaction generates such an id before epoch 0xff0000.
+const MARK: i64 = 0xff << 48;
+
+impl LocalSessions {
+    pub fn new(shards: usize, gap_ms: u64) -> LocalSessions {
+        LocalSessions { by_id: IdMap::default(), deadlines: Deadlines::new(shards, gap_ms), begun: 0, as_of: Zxid::ZERO }
+    }
+
+    pub fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Returns each session with the time at which it expires unless it is touched.
+    pub fn expiries(&self) -> impl Iterator<Item = (i64, u64)> {
+        self.deadlines.all()
+    }
+
+    fn next_id(&mut self, server: u16, boot: u32, is_taken: impl Fn(i64) -> bool) -> i64 {
+        let run = i64::from(server & 0x7f) << 56 | MARK | i64::from(boot & 0xffff) << 32;
+        loop {
+            self.begun = self.begun.wrapping_add(1);
+            let id = run | i64::from(self.begun);
+            if !is_taken(id) && !self.by_id.contains_key(&id) {
+                return id;
+            }
+        }
+    }
+
+    /// Makes `owner` the session's connection and restarts its timeout.
+    fn own(&mut self, id: i64, terms: Terms, owner: Origin, now_ms: u64) {
+        let ours_ms = self.deadlines.turn(now_ms);
+        self.deadlines.start(id, terms.timeout_ms, Holder::Shard(owner.shard), ours_ms);
+        self.by_id.insert(id, Session { terms, owner, in_doubt: false });
+    }
+
+    fn remove(&mut self, id: i64) -> Option<Session> {
+        self.deadlines.remove(id);
+        self.by_id.remove(&id)
+    }
+
+    fn is_owned_by(&self, id: i64, origin: &Origin) -> bool {
+        self.by_id.get(&id).is_some_and(|session| session.owner.is_connection_of(origin))
+    }
+
+    /// Returns the session if it can move without the leader: it is known here, the password matches and no upgrade is pending.
+    fn may_move(&self, id: i64, password: &[u8; 16]) -> Option<&Session> {
+        self.by_id.get(&id).filter(|session| !session.in_doubt && same_secret(&session.terms.password, password))
+    }
+
+    /// Records activity of the client. Returns false if the leader must be notified as well.
+    pub fn touch(&mut self, id: i64, shard: u16, now_ms: u64) -> bool {
+        let Some(session) = self.by_id.get(&id) else { return false };
+        let ours_ms = self.deadlines.turn(now_ms);
+        self.deadlines.touch(id, Holder::Shard(shard), ours_ms);
+        !session.in_doubt
+    }
+
+    pub fn report(&mut self, shard: u16, at_ms: u64) {
+        self.deadlines.report(Holder::Shard(shard), at_ms);
+    }
+
+    /// Removes and returns the local sessions that a committed batch upgrades.
+    pub fn pass(&mut self, batch: &Batch) -> Vec<(i64, Moved)> {
+        self.as_of = batch.position().zxid;
+        if self.by_id.is_empty() || mutant!(UpgradeGoesUnnoticed) {
+            return Vec::new();
+        }
+        let begun = batch.txns().filter(|txn| matches!(txn.op, ArchivedOp::CreateSession { .. }));
+        let upgraded = begun.filter_map(|txn| {
+            let (id, at) = (txn.session.to_native(), txn.zxid.to_native());
+            self.remove(id).map(|session| (id, Moved { at, owner: session.owner, password: session.terms.password }))
+        });
+        upgraded.collect()
+    }
+
+    /// Returns the session details that the leader needs for this request. `upgrades`: whether upgrading is enabled.
+    fn vouch(&mut self, origin: &Origin, submit: &Submit<'_>, upgrades: bool) -> Option<Local> {
+        let session = self.by_id.get_mut(&submit.session)?;
+        if submit.opcode != op::ATTACH_SESSION && !session.owner.is_connection_of(origin) {
+            return None;
+        }
+        let makes_ephemeral = || Request::decode(submit.opcode, submit.body).is_ok_and(|request| request.makes_ephemeral());
+        session.in_doubt |= upgrades && makes_ephemeral();
+        Some(Local { terms: session.terms, as_of: self.as_of })
+    }
+}
+
+impl Node {
+    /// Attaches the local session's details to a request for the leader. With local sessions disabled the request is unchanged; it may
+    /// already carry a local session of a ZooKeeper learner.
+    pub(super) fn vouched<'s>(&mut self, origin: &Origin, submit: &Submit<'s>) -> Submit<'s> {
+        if !self.config.local.enabled {
+            return *submit;
+        }
+        let upgrades = self.config.local.upgrading;
+        Submit { local: self.local.vouch(origin, submit, upgrades), ..*submit }
+    }
+
+    /// Creates, moves or closes a local session. Returns false if the request must go to the leader.
+    pub(super) fn settle_locally(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, now_ms: u64) -> bool {
+        let what = match submit.opcode {
+            op::CREATE_SESSION => self.begin_locally(origin, submit, state, now_ms),
+            op::ATTACH_SESSION => {
+                let terms = Terms::decode(submit.body).expect("the shard encodes valid session parameters");
+                match self.local.may_move(submit.session, &terms.password).map(|session| session.owner) {
+                    Some(before) => {
+                        let message = Down::Left { session: submit.session, ended: false, asker: None };
+                        self.effects.push_back(NodeEffect::Down { shard: before.shard, message });
+                        self.local.own(submit.session, terms, *origin, now_ms);
+                        Answer::Attached { session: submit.session, terms }
+                    }
+                    // A read-only client, and there is no leader to look its session up.
+                    None if self.shut => Answer::Drop,
+                    None => return false,
+                }
+            }
+            // Earlier requests of the connection have completed: see `Replica::write`.
+            opcode::CLOSE_SESSION if self.local.is_owned_by(submit.session, origin) => {
+                self.end_locally(submit.session, Some(origin));
+                Answer::Closed
+            }
+            _ => return false,
+        };
+        let message = Down::Answer { conn: submit.conn, sequence: submit.sequence, after: Zxid::ZERO, what };
+        self.effects.push_back(NodeEffect::Down { shard: origin.shard, message });
+        true
+    }
+
+    fn begin_locally(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, now_ms: u64) -> Answer {
+        let most = self.config.local.sessions_max;
+        if most > 0 && state.session_count() + self.local.len() >= most {
+            return Answer::Refused { code: Code::QUOTA_EXCEEDED };
+        }
+        let mut terms = Terms::decode(submit.body).expect("the shard encodes valid session parameters");
+        let session = self.local.next_id(self.server(), self.config.boot, |id| state.session(id).is_some());
+        if self.config.zookeeper_passwords {
+            terms.password = zookeeper::password(session);
+        }
+        self.local.own(session, terms, *origin, now_ms);
+        Answer::Attached { session, terms }
+    }
+
+    /// Ends a local session. `asker`: the connection that requested this, if any.
+    fn end_locally(&mut self, session: i64, asker: Option<&Origin>) {
+        self.local.remove(session);
+        if self.clients.is_told(session)
+            && let Standing::Following { serving: true, .. } = self.zab.standing()
+        {
+            let no_conn = ConnId(u64::MAX);
+            let submit = Submit { conn: no_conn, sequence: 0, route: 0, opcode: op::FORGET, session, local: None, ids: None, body: &[] };
+            self.zab.forward(self.config.boot, 0, &submit.record());
+        }
+        self.clients.forget(session);
+        for shard in 0..self.config.shards as u16 {
+            let asker = asker.filter(|origin| origin.shard == shard).map(|origin| ConnId(origin.conn));
+            self.effects.push_back(NodeEffect::Down { shard, message: Down::Left { session, ended: true, asker } });
+        }
+    }
+
+    /// Ends all local sessions, because the tree was replaced or it is unknown whether they were upgraded.
+    pub(super) fn end_local_sessions(&mut self) {
+        let all: Vec<i64> = self.local.by_id.keys().copied().collect();
+        all.into_iter().for_each(|session| self.end_locally(session, None));
+    }
+
+    /// Expires local sessions. None expires while the server is closed to clients, since they cannot reach it.
+    pub(super) fn expire_locally(&mut self, now_ms: u64) {
+        if self.shut || self.local.by_id.is_empty() {
+            return;
+        }
+        let ours_ms = self.local.deadlines.turn(now_ms);
+        while let Some(session) = self.local.deadlines.due(ours_ms, |_| false) {
+            self.expired += 1;
+            self.end_locally(session, None);
+        }
+    }
+
+    /// Proposes the upgrade of a local session to a global one, owned by `owner`.
+    pub(super) fn upgrade(&mut self, owner: &Origin, session: i64, terms: Terms, now_ms: u64, wall_ms: i64) {
+        falconer_wire::mark!("a local session becomes everybody's");
+        let zxid = self.next_zxid();
+        if owner.server != self.server() {
+            self.upgraded.insert(session, (owner.server, zxid));
+        }
+        self.begin_session(zxid, owner, session, terms, now_ms, wall_ms);
+    }
+
+    /// Returns whether the request's server claims a local session that has not been upgraded in the meantime.
+    pub(super) fn is_local(&self, submit: &Submit<'_>) -> bool {
+        // A ZooKeeper learner can send any value as a session id.
+        let may_be_session = matches!(Owner::of(submit.session), Owner::Session(_));
+        submit.local.is_some() && may_be_session && !self.upgraded.contains_key(&submit.session)
+    }
+
+    /// Drops the upgrade records that `server` has seen, as shown by the request's `as_of`.
+    pub(super) fn forget_upgraded(&mut self, server: u16, submit: &Submit<'_>) {
+        if let Some(Local { as_of, .. }) = submit.local {
+            // A deferred request of the session is older and still needs the record.
+            self.upgraded.retain(|session, (from, at)| *from != server || *at > as_of || self.parked.has_aside(*session));
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Ensemble membership and leadership transfer.
+//!
+//! The first leader logs the membership from its configuration; after that, clients change it with reconfig. Requests get ZooKeeper's
+//! checks in ZooKeeper's order. The replication layer decides when a membership takes effect.
+
+use super::*;
+use crate::acl::perm;
+use crate::handoff::message::op;
+use crate::prepare::Asker;
+use crate::tree::path::CONFIG;
+use crate::zab::HandOver;
+use crate::zab::electorate::List;
+use falconer_wire::code::Code;
+use falconer_wire::extension::Extension;
+use falconer_wire::extension::opcode::LEAD;
+use falconer_wire::members::{BadMembers, Members};
+use falconer_wire::request::{Reconfig, Request};
+use falconer_wire::zxid::Zxid;
+
+/// A proposed membership change. Nothing else is proposed until it commits.
+pub(super) struct Changing {
+    zxid: Zxid,
+    /// Session and origin of the request.
+    asker: Option<(i64, Origin)>,
+}
+
+/// The ensemble's membership, and whether reconfig is enabled.
+#[derive(Clone, Debug, Default)]
+pub struct MembersConfig {
+    /// The membership in the configuration. `None` for a standalone server.
+    pub configured: Option<Members>,
+    /// The membership in this server's log or snapshot. Takes precedence over `configured`.
+    pub known: Option<Members>,
+    /// `reconfigEnabled`.
+    pub may_change: bool,
+}
+
+impl MembersConfig {
+    /// Returns the membership in effect at startup and the zxid that established it. `server`: this server's id.
+    pub fn at_start(&self, server: u16) -> (Ensemble, Zxid) {
+        let list = self.known.as_ref().filter(|_| self.configured.is_some()).or(self.configured.as_ref());
+        list.map_or_else(|| (Ensemble::alone(server), Zxid::ZERO), |members| (Ensemble::from(members), Zxid(members.version)))
+    }
+}
+
+impl Node {
+    /// Returns the last membership record appended since the start, committed or not.
+    #[doc(hidden)]
+    pub fn logged_members(&self) -> Option<&Members> {
+        self.zab.logged_members()
+    }
+
+    /// Returns the membership of the last authorized reconfig request, if it failed because its new voters had not caught up.
+    /// The request admits them, so that they can catch up before the retry. It lapses with the leader's epoch.
+    #[doc(hidden)]
+    pub fn requested_members(&self) -> Option<&Members> {
+        let (requested_in, members) = self.requested.as_ref()?;
+        matches!(self.zab.standing(), Standing::Leading { epoch, .. } if epoch == *requested_in).then_some(members)
+    }
+
+    /// Proposes this leader's configured membership if the ensemble has none logged yet.
+    pub(super) fn write_list_down(&mut self, state: &State, wall_ms: i64) {
+        self.list_due = false;
+        if state.members().is_none()
+            && let Some(members) = self.config.members.configured.clone()
+        {
+            let zxid = self.next_zxid();
+            self.propose_members(zxid, wall_ms, members, None);
+        }
+    }
+
+    /// Validates a reconfig request and returns the resulting membership.
+    pub(super) fn reconfigured(&mut self, asker: &Asker<'_>, wanted: &Reconfig<'_>) -> Result<Members, Code> {
+        if !self.config.members.may_change {
+            return Err(Code::RECONFIG_DISABLED);
+        }
+        if self.config.members.configured.is_none() {
+            return Err(Code::UNIMPLEMENTED);
+        }
+        let current = asker.state.members().ok_or(Code::RECONFIG_IN_PROGRESS)?;
+        let current = Members::parse(current).expect("membership was validated before it was proposed");
+        if wanted.version != -1 && wanted.version as u64 != current.version {
+            return Err(Code::BAD_VERSION);
+        }
+        let members = match &wanted.members {
+            Some(all) => Members::parse(all),
+            None => current.changed(wanted.joining.as_deref(), wanted.leaving.as_deref()),
+        };
+        let members = members.and_then(|members| match members.servers().iter().find(|server| !server.has_valid_hosts()) {
+            Some(server) if !mutant!(ProposesMalformedHost) => Err(BadMembers::Server(server.to_string())),
+            _ => Ok(members),
+        });
+        let members = members.map_err(|bad| {
+            self.prepare.warn(asker, &format!("reconfig rejected: invalid membership: {bad}"));
+            Code::BAD_ARGUMENTS
+        })?;
+        if !self.zab.could_commit(&Ensemble::from(&members)) {
+            let what = "reconfig rejected: too few of the new voters are connected and caught up to form a quorum";
+            self.prepare.warn(asker, what);
+            if self.prepare.existing(asker, CONFIG, perm::WRITE).is_ok() {
+                self.requested = Some((self.zab.epoch(), members));
+            }
+            return Err(Code::NEW_CONFIG_NO_QUORUM);
+        }
+        self.prepare.existing(asker, CONFIG, perm::WRITE)?;
+        self.requested = None;
+        Ok(members)
+    }
+
+    /// Handles a request to transfer leadership, which needs the same permission as reconfig. A leader that steps down does not respond.
+    /// Instead the next leader is asked whether it is the requested one ([`op::LEADS`]).
+    pub(super) fn lead(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, wall_ms: i64) {
+        let Some(ids) = self.asker(submit.session, origin) else { return };
+        let Ok(Request::Extension(Extension::Lead { server })) = Request::decode(LEAD, submit.body) else {
+            unreachable!("request was validated on arrival")
+        };
+        let zxid = self.next_zxid();
+        let may = self.prepare.existing(&Asker::new(state, submit.session, &ids, zxid, wall_ms), CONFIG, perm::WRITE);
+        if may.is_err() {
+            return self.answer(origin, Answer::Refused { code: Code::NO_AUTH });
+        }
+        let server = u16::try_from(server).unwrap_or(0);
+        if server == self.server() || mutant!(NamesLeaderTooEarly) {
+            return self.answer_after_barrier(origin);
+        }
+        if submit.opcode == op::LEADS {
+            falconer_wire::mark!("a wish for a leader ends, since another one was elected");
+            return self.answer(origin, Answer::Refused { code: Code::RECONFIG_IN_PROGRESS });
+        }
+        match self.zab.hand_over(server) {
+            HandOver::Begun => self.making_way = Some(*origin),
+            HandOver::Unable => self.answer(origin, Answer::Refused { code: Code::NEW_CONFIG_NO_QUORUM }),
+            HandOver::TooSoon => self.answer(origin, Answer::Refused { code: Code::RECONFIG_IN_PROGRESS }),
+        }
+    }
+
+    /// Fails the transfer request if its target did not catch up in time. This server stays leader and accepts a new request.
+    pub(super) fn go_on_leading(&mut self) {
+        if !self.zab.is_yielding()
+            && let Some(origin) = self.making_way.take()
+        {
+            self.answer(&origin, Answer::Refused { code: Code::RECONFIG_IN_PROGRESS });
+        }
+    }
+
+    /// Proposes a membership whose version is `zxid`, in a batch of its own so that the replication layer can find it. `asker`: session and
+    /// origin of the request.
+    pub(super) fn propose_members(&mut self, zxid: Zxid, wall_ms: i64, mut members: Members, asker: Option<(i64, Origin)>) {
+        members.version = zxid.0;
+        let text = members.to_string();
+        self.close_open_batch();
+        self.propose(zxid, wall_ms, 0, &Origin::default(), Op::Members { text: &text });
+        self.close_open_batch();
+        self.changing = Some(Changing { zxid, asker });
+    }
+
+    /// Adopts a possibly uncommitted membership change from the log, which a new leader must complete.
+    pub(super) fn take_change_on(&mut self) {
+        if self.changing.is_none() && self.zab.changes_members() {
+            self.changing = Some(Changing { zxid: self.zab.members_version(), asker: None });
+        }
+    }
+
+    /// Proposes `MembersSettled` once the pending membership is applied. It tells servers that know the change only from their logs that
+    /// they no longer need the removed servers, and it completes the client's request.
+    pub(super) fn settle_members(&mut self, applied: Zxid, wall_ms: i64) {
+        if self.zab.wants_renewal() || !matches!(self.zab.standing(), Standing::Leading { .. }) {
+            return;
+        }
+        if let Some(Changing { asker, .. }) = self.changing.take_if(|changing| changing.zxid <= applied) {
+            let (session, origin) = asker.unwrap_or_default();
+            let zxid = self.next_zxid();
+            self.propose(zxid, wall_ms, session, &origin, Op::MembersSettled);
+        }
+    }
+
+    /// Adopts the membership of a state loaded from a snapshot.
+    pub(super) fn take_list_of(&mut self, state: &State) {
+        let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else { return };
+        self.zab.take_list(List { since: Zxid(members.version), ensemble: Ensemble::from(&members) });
+        self.effects.push_back(NodeEffect::Members(members));
+    }
+}

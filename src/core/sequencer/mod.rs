@@ -1,0 +1,782 @@
+//! The sequencer: the state machine that orders writes on the pipeline core.
+//!
+//! On a leader, requests arrive from shards and followers. `prepare` turns each into a transaction with the next zxid, transactions collect
+//! in the open batch, and batches that are durable on a quorum are published. On a follower, the sequencer forwards requests to the leader
+//! and publishes what the leader commits. Without a leader, requests wait in a bounded queue.
+//!
+//! Replication is delegated to `zab`, even on a standalone server. The sequencer does no I/O and reads no clock: it returns effects.
+
+mod check;
+mod clients;
+pub mod deadlines;
+mod local;
+mod members;
+mod pace;
+mod replacement;
+mod replication;
+mod requests;
+mod waiting;
+
+pub use check::{Check, Checked};
+pub use local::LocalConfig;
+pub use members::MembersConfig;
+
+use crate::conn_id::ConnId;
+use crate::handoff::message::{Answer, Down, Submit, Up};
+use crate::id_map::IdMap;
+use crate::log::Promise;
+use crate::log::mend::Missing;
+use crate::log::snapshot::SnapshotPointer;
+use crate::prepare::{Prepare, PrepareConfig};
+use crate::tree::State;
+use crate::zab::quorum::Ensemble;
+use crate::zab::{self, LearnerFigures, Standing, Start, Zab, ZabConfig};
+use check::Checking;
+use clients::Clients;
+use deadlines::{Deadlines, Holder};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{Batch, BatchBuilder, Full, Position};
+use falconer_wire::limits::{
+    BATCH_BYTES_POOLED, EXPIRED_NODES_PER_TURN, FORWARDED_BYTES_MAX, LARGE_STEP_NODES, PARKED_BYTES_MAX, PROPOSED_BYTES_MAX,
+};
+use falconer_wire::members::Members;
+use falconer_wire::mutant;
+use falconer_wire::txn::{Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
+use local::LocalSessions;
+use members::Changing;
+use pace::Pace;
+use replication::{Pending, Promised, Touches};
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use waiting::{Forwarded, Parked, Undecided};
+
+/// Configuration of the sequencer.
+#[derive(Clone, Debug)]
+pub struct NodeConfig {
+    /// Identifies this run of the server (see `Recovered::run`). Part of every origin.
+    pub boot: u32,
+    pub shards: usize,
+    /// An event loop pause longer than this does not count toward session timeouts.
+    pub tick_ms: u64,
+    /// All client connections are closed after this long without a leader.
+    pub leaderless_ms: u64,
+    /// The zxid counter value at which the leader starts a new epoch.
+    pub counter_max: u32,
+    pub waiting: WaitingConfig,
+    /// Memory limit of the tree. Above it, writes that could grow the tree are rejected.
+    pub tree_bytes_max: usize,
+    /// Number of changed nodes from which a transaction counts as large: see `pace`.
+    pub large_step_nodes: u64,
+    /// Derive session passwords as ZooKeeper does, instead of using the connection's random bytes.
+    pub zookeeper_passwords: bool,
+    pub members: MembersConfig,
+    pub local: LocalConfig,
+    pub prepare: PrepareConfig,
+    pub reap: ReapConfig,
+    pub zab: ZabConfig,
+}
+
+/// Leaves headroom for requests in flight when an epoch's counter runs out.
+const COUNTER_MAX: u32 = u32::MAX - (1 << 20);
+
+impl NodeConfig {
+    /// Returns the configuration of a standalone server in its first run.
+    pub fn alone(server: u16, shards: usize) -> NodeConfig {
+        NodeConfig {
+            boot: 1,
+            shards,
+            tick_ms: 1000,
+            leaderless_ms: 4000,
+            counter_max: COUNTER_MAX,
+            waiting: WaitingConfig::default(),
+            tree_bytes_max: usize::MAX,
+            large_step_nodes: LARGE_STEP_NODES,
+            zookeeper_passwords: false,
+            members: MembersConfig::default(),
+            local: LocalConfig::default(),
+            prepare: PrepareConfig::default(),
+            reap: ReapConfig::default(),
+            zab: ZabConfig::new(server, Ensemble::alone(server)),
+        }
+    }
+}
+
+/// Queue limits in bytes. When one is reached, the sequencer stops reading from the shards' rings.
+#[derive(Clone, Copy, Debug)]
+pub struct WaitingConfig {
+    /// Proposed by this leader and not committed.
+    pub proposed_bytes_max: usize,
+    /// Requests forwarded to the leader and not completed.
+    pub forwarded_bytes_max: usize,
+    /// Requests waiting for a leader.
+    pub parked_bytes_max: usize,
+}
+
+impl Default for WaitingConfig {
+    fn default() -> WaitingConfig {
+        WaitingConfig {
+            proposed_bytes_max: PROPOSED_BYTES_MAX,
+            forwarded_bytes_max: FORWARDED_BYTES_MAX,
+            parked_bytes_max: PARKED_BYTES_MAX,
+        }
+    }
+}
+
+/// Current sizes of the sequencer's queues, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Waits {
+    pub proposed_bytes: usize,
+    pub forwarded_bytes: usize,
+    /// Size of the largest forwarded request.
+    pub longest_bytes: usize,
+    pub parked_bytes: usize,
+    /// How long the leader has been waiting for its own disk to confirm a write.
+    pub lag_ms: u64,
+}
+
+/// Automatic deletion of container and TTL nodes (ZooKeeper's `znode.container.*`).
+#[derive(Clone, Copy, Debug)]
+pub struct ReapConfig {
+    pub interval_ms: u64,
+    /// Maximum deletions per minute.
+    pub per_minute_max: usize,
+    /// Age at which a container that never had a child is deleted; 0 for never.
+    pub never_used_ms: i64,
+}
+
+impl Default for ReapConfig {
+    fn default() -> ReapConfig {
+        ReapConfig { interval_ms: 60_000, per_minute_max: 10_000, never_used_ms: 0 }
+    }
+}
+
+/// An action that the sequencer asks its caller to perform.
+pub enum NodeEffect {
+    /// A committed batch for all shards to apply. Responses that precede it have already been emitted.
+    Publish(Arc<Batch>),
+    Down {
+        shard: u16,
+        message: Down,
+    },
+    /// The new membership. The host keeps connections to these servers.
+    Members(Members),
+    /// A log or network effect of the replication layer. Never a commit or a role change, which the sequencer handles itself.
+    Replication(zab::Effect),
+}
+
+/// Replication statistics: see [`Node::figures`].
+#[derive(Clone, Debug, Default)]
+pub struct NodeFigures {
+    pub epoch: u32,
+    /// Responses waiting for a quorum to confirm that this server is still the leader.
+    pub barriers_waiting: usize,
+    /// On a leader, the servers that follow it.
+    pub learners: Vec<LearnerFigures>,
+}
+
+/// A session that transaction `at` creates or moves to another connection.
+struct Moved {
+    at: Zxid,
+    owner: Origin,
+    /// The client of an upgraded local session knows the password before the local `State` has the session.
+    password: [u8; 16],
+}
+
+/// Orders, forwards and publishes writes.
+pub struct Node {
+    config: NodeConfig,
+    zab: Zab,
+    prepare: Prepare,
+    deadlines: Deadlines,
+    builder: BatchBuilder,
+    /// Closed batches waiting for the log.
+    closed: VecDeque<Batch>,
+    /// Batches sent to followers before the local log could accept them, in log order.
+    ahead: VecDeque<Arc<Batch>>,
+    forwarded: Forwarded,
+    undecided: Undecided,
+    promised: VecDeque<Promised>,
+    /// Committed batches held back until the responses that precede them arrive.
+    held: VecDeque<Arc<Batch>>,
+    /// The most recent leader.
+    followed: u16,
+    spares: Vec<AlignedBuf>,
+    /// Last zxid and size of each batch that is closed but not yet published.
+    proposed: VecDeque<(Zxid, usize)>,
+    proposed_bytes: usize,
+    last_proposed: Zxid,
+    chain: u128,
+    /// Set while leading: the epoch, and whether its first record (e,0) is applied locally so that requests are accepted.
+    leading: Option<(u32, bool)>,
+    /// The tree exceeds its memory limit.
+    tree_is_full: bool,
+    /// `deadlines` has been initialized for this leadership.
+    clocks_run: bool,
+    /// The leader generation. Incremented when the requests in flight are abandoned.
+    route: u32,
+    parked: Parked,
+    pending: VecDeque<Pending>,
+    touches: Touches,
+    leaderless_since_ms: Option<u64>,
+    /// Client connections are closed because this server cannot serve requests.
+    shut: bool,
+    /// Sessions closed (`closing`), or created or moved (`moved`), by a transaction not yet applied locally.
+    closing: IdMap<i64, Zxid>,
+    moved: IdMap<i64, Moved>,
+    /// Caches the last session lookup (session, applied zxid, owner), because a session's requests arrive in bursts.
+    last_owner: Cell<Option<((i64, Zxid), Origin)>>,
+    local: LocalSessions,
+    /// Upgraded local sessions of other servers: the server, and the zxid of the upgrade, which it may not have seen yet.
+    upgraded: IdMap<i64, (u16, Zxid)>,
+    clients: Clients,
+    changing: Option<Changing>,
+    /// See [`Node::requested_members`]; with the epoch of the request.
+    requested: Option<(u32, falconer_wire::members::Members)>,
+    /// The zxid of a proposed restore, which replaces the whole tree.
+    replacing: Option<Zxid>,
+    checking: Option<Checking>,
+    pace: Pace,
+    /// A session expiry is waiting until the next large transaction is allowed.
+    expiry_waits: bool,
+    /// The origin of the leadership transfer request in progress.
+    making_way: Option<Origin>,
+    /// This leader has not yet checked whether the ensemble has a logged membership.
+    list_due: bool,
+    /// The next `State` comes from another server's snapshot.
+    has_new_state: bool,
+    /// More sessions are due to expire than this loop iteration could handle.
+    expires_more: bool,
+    /// The server is stopping and proposes nothing more.
+    leaving: bool,
+    next_reap_ms: u64,
+    /// Number of sessions that this server has expired.
+    expired: u64,
+    effects: VecDeque<NodeEffect>,
+}
+
+impl Node {
+    /// Creates a sequencer from the state recovered from stable storage.
+    pub fn new(config: NodeConfig, start: Start, now_ms: u64) -> Node {
+        let zab = Zab::new(config.zab.clone(), start, now_ms);
+        let tail = zab.appended();
+        Node {
+            prepare: Prepare::new(config.prepare.clone()),
+            deadlines: Deadlines::new(config.shards, config.tick_ms),
+            builder: BatchBuilder::default(),
+            closed: VecDeque::new(),
+            ahead: VecDeque::new(),
+            forwarded: Forwarded::default(),
+            undecided: Undecided::default(),
+            promised: VecDeque::new(),
+            held: VecDeque::new(),
+            followed: 0,
+            spares: Vec::new(),
+            proposed: VecDeque::new(),
+            proposed_bytes: 0,
+            last_proposed: tail.zxid,
+            chain: tail.chain,
+            leading: None,
+            tree_is_full: false,
+            clocks_run: false,
+            route: 0,
+            parked: Parked::default(),
+            pending: VecDeque::new(),
+            touches: Touches::new(config.shards),
+            leaderless_since_ms: Some(now_ms),
+            // An ensemble member stays closed to clients until it has a leader.
+            shut: !zab.is_alone() || config.members.configured.is_some(),
+            closing: IdMap::default(),
+            moved: IdMap::default(),
+            last_owner: Cell::new(None),
+            local: LocalSessions::new(config.shards, config.tick_ms),
+            upgraded: IdMap::default(),
+            clients: Clients::default(),
+            changing: None,
+            requested: None,
+            replacing: None,
+            checking: None,
+            pace: Pace::Free,
+            expiry_waits: false,
+            making_way: None,
+            list_due: false,
+            has_new_state: false,
+            expires_more: false,
+            leaving: false,
+            next_reap_ms: now_ms + config.reap.interval_ms,
+            expired: 0,
+            effects: config.members.known.clone().map(NodeEffect::Members).into_iter().collect(),
+            zab,
+            config,
+        }
+    }
+
+    // ---- queries
+
+    fn server(&self) -> u16 {
+        self.zab.server()
+    }
+
+    /// Returns whether requests can be processed, as the leader or by forwarding to one.
+    pub fn serves(&self) -> bool {
+        match self.zab.standing() {
+            Standing::Leading { .. } => matches!(self.leading, Some((_, true))),
+            Standing::Following { serving, .. } => serving,
+            Standing::Looking => false,
+        }
+    }
+
+    /// Returns whether client connections are accepted.
+    pub fn takes_clients(&self) -> bool {
+        self.serves() && !self.shut
+    }
+
+    /// Returns whether startup is complete: the server accepts clients, and the ensemble can rely on it if another server fails.
+    pub fn has_started(&self) -> bool {
+        self.takes_clients() && !self.zab.awaits_vote()
+    }
+
+    /// Whether this server serves and its disk is admitted, so that it no longer replays past memberships.
+    #[doc(hidden)]
+    pub fn has_caught_up(&self) -> bool {
+        self.takes_clients() && !self.zab.awaits_admission()
+    }
+
+    /// Returns whether this server is a voter.
+    pub fn votes(&self) -> bool {
+        self.zab.is_voter()
+    }
+
+    pub fn standing(&self) -> Standing {
+        self.zab.standing()
+    }
+
+    /// See [`Zab::obstacle`].
+    pub fn obstacle(&self) -> Option<String> {
+        self.zab.obstacle()
+    }
+
+    /// Returns whether the log has a corrupt range that must first be repaired from other servers.
+    pub fn is_mending(&self) -> bool {
+        self.zab.is_mending()
+    }
+
+    /// Returns the next batch that the repair needs.
+    pub fn missing(&self) -> Option<Missing> {
+        self.zab.missing()
+    }
+
+    /// Returns whether the local log has a batch that ends at `position`, with the same history.
+    pub fn has(&self, position: Position) -> bool {
+        self.zab.has(position)
+    }
+
+    pub fn committed(&self) -> Zxid {
+        self.zab.committed()
+    }
+
+    /// Returns whether any request has a zxid but has not been passed to the replication layer.
+    fn holds_proposals(&self) -> bool {
+        self.checking.is_some() || !self.builder.is_empty() || !self.closed.is_empty()
+    }
+
+    /// Returns whether every proposal is logged and committed.
+    fn is_settled(&self) -> bool {
+        let idle = !self.holds_proposals() && self.ahead.is_empty() && self.changing.is_none();
+        idle && self.zab.appended().zxid == self.zab.committed()
+    }
+
+    /// After [`Node::leave`], returns whether the other servers no longer wait for this one.
+    pub fn has_left(&self) -> bool {
+        self.zab.has_left()
+    }
+
+    /// See [`Zab::held_by_others`].
+    pub fn held_by_others(&self) -> Option<Zxid> {
+        self.zab.held_by_others()
+    }
+
+    /// Returns replication statistics.
+    pub fn figures(&self) -> NodeFigures {
+        NodeFigures { epoch: self.zab.epoch(), barriers_waiting: self.pending.len(), learners: self.zab.learners() }
+    }
+
+    /// Returns the number of local sessions.
+    pub fn local_sessions(&self) -> usize {
+        self.local.len()
+    }
+
+    /// Returns the number of sessions that this server has expired since startup, as leader or as owner of a local session.
+    pub fn sessions_expired(&self) -> u64 {
+        self.expired
+    }
+
+    /// Returns the number of writes rejected by quotas while leading, by first path component, since startup.
+    pub fn quota_refusals(&self) -> &BTreeMap<String, u64> {
+        self.prepare.quotas.refused()
+    }
+
+    /// Returns false if the caller must stop reading the shards' rings until the disk or the leader catches up, or a leader is elected.
+    pub fn admits(&self) -> bool {
+        self.has_room() && self.forwards_more() && self.parked.bytes() < self.config.waiting.parked_bytes_max
+    }
+
+    /// Returns whether this leader may propose more.
+    fn has_room(&self) -> bool {
+        self.proposed_bytes < self.config.waiting.proposed_bytes_max
+    }
+
+    /// Returns the current queue sizes.
+    pub fn waits(&self) -> Waits {
+        Waits {
+            proposed_bytes: self.proposed_bytes,
+            forwarded_bytes: self.forwarded.bytes(),
+            longest_bytes: self.forwarded.longest_bytes(),
+            parked_bytes: self.parked.bytes(),
+            lag_ms: self.zab.lag_ms(),
+        }
+    }
+
+    /// Returns how long a leader may wait for its own disk to confirm a write.
+    pub fn disk_stall_ms(&self) -> u64 {
+        self.config.zab.disk_stall_ms
+    }
+
+    /// Returns the latest time at which the replication layer needs [`Node::tick`].
+    pub fn deadline_ms(&self) -> u64 {
+        self.zab.deadline_ms()
+    }
+
+    /// Returns each session with the time (on the `now_ms` clock) at which it expires unless it is touched. Only the leader knows this for
+    /// global sessions.
+    pub fn session_expiries(&self) -> impl Iterator<Item = (i64, u64)> {
+        self.deadlines.all().chain(self.local.expiries())
+    }
+
+    // ---- inputs
+
+    /// See [`Zab::make_way`].
+    pub fn make_way(&mut self) -> bool {
+        self.zab.make_way()
+    }
+
+    /// Begins shutdown: nothing more is proposed. Once all proposals have committed, a leader notifies its followers so that they need not
+    /// wait for a timeout.
+    pub fn leave(&mut self) {
+        self.leaving = true;
+        self.zab.remember_disks();
+    }
+
+    /// Reports whether the local disk is low on space. Writes that grow the tree are rejected if too few disks have space.
+    pub fn set_space_low(&mut self, space_low: bool) {
+        self.zab.set_full(space_low);
+    }
+
+    /// Reports how far `state` has been applied. Call before `up` in every loop iteration.
+    pub fn applied(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
+        let zxid = state.applied();
+        self.prepare.applied(zxid);
+        self.pause_if_applied(zxid, now_ms);
+        self.settle_replacement(state, now_ms);
+        if std::mem::take(&mut self.has_new_state) {
+            self.take_list_of(state);
+        }
+        if !self.closing.is_empty() {
+            self.closing.retain(|_, at| *at > zxid);
+        }
+        if !self.moved.is_empty() {
+            self.moved.retain(|_, moved| moved.at > zxid);
+        }
+        if let Some((epoch, false)) = self.leading
+            && zxid >= Zxid::begin(epoch)
+            && self.zab.committed() >= Zxid::begin(epoch)
+        {
+            self.leading = Some((epoch, true));
+            self.resume(self.server());
+            // A leader that only renewed its epoch has tracked the sessions throughout.
+            if !std::mem::replace(&mut self.clocks_run, true) {
+                self.restart_clocks(state, now_ms);
+            }
+            self.list_due = true;
+        }
+        if matches!(self.leading, Some((_, true))) {
+            self.settle_members(zxid, wall_ms);
+            if self.list_due && self.proposes() {
+                self.write_list_down(state, wall_ms);
+            }
+        }
+        self.go_on_leading();
+        self.look_at_memory(state);
+        self.unpark(state, now_ms, wall_ms);
+    }
+
+    fn look_at_memory(&mut self, state: &State) {
+        let (bytes, max) = (state.memory_bytes(), self.config.tree_bytes_max);
+        match std::mem::replace(&mut self.tree_is_full, bytes > max) {
+            false if bytes > max => {
+                tracing::warn!(tree_mib = bytes >> 20, "tree memory exceeds limits.tree_bytes_max; only deletes are accepted");
+            }
+            true if bytes <= max => tracing::info!(tree_mib = bytes >> 20, "tree memory is below its limit; writes are accepted again"),
+            _ => {}
+        }
+    }
+
+    /// Gives every session its full timeout, as a new leader must.
+    fn restart_clocks(&mut self, state: &State, now_ms: u64) {
+        self.deadlines = Deadlines::new(self.config.shards, self.config.tick_ms);
+        let ours_ms = self.deadlines.turn(now_ms);
+        for (id, session) in state.sessions() {
+            let owner = session.owner;
+            let holder = match owner {
+                _ if owner.server != self.server() => Holder::Server(owner.server),
+                _ if owner.boot == self.config.boot && usize::from(owner.shard) < self.config.shards => Holder::Shard(owner.shard),
+                _ => Holder::Nobody,
+            };
+            self.deadlines.start(id, session.timeout_ms, holder, ours_ms);
+        }
+    }
+
+    /// Handles one record from a shard's ring.
+    pub fn up(&mut self, shard: u16, up: Up<'_>, state: &State, now_ms: u64, wall_ms: i64) {
+        match up {
+            Up::Submit(submit) if submit.route != self.route => {}
+            Up::Submit(submit) => self.request(shard, &submit, state, now_ms, wall_ms),
+            Up::Touch { session } if self.local.touch(session, shard, now_ms) => {}
+            Up::Touch { session } if self.leading.is_some() => {
+                let ours_ms = self.deadlines.turn(now_ms);
+                self.deadlines.touch(session, Holder::Shard(shard), ours_ms);
+            }
+            Up::Touch { session } => self.touches.heard(session),
+            Up::Report { at_ms } => {
+                self.deadlines.report(Holder::Shard(shard), at_ms);
+                self.local.report(shard, at_ms);
+                self.touches.drained(shard, at_ms);
+            }
+        }
+    }
+
+    /// Advances time: expires sessions and deletes unused container and TTL nodes.
+    pub fn tick(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
+        self.zab.tick(now_ms);
+        self.collect(now_ms);
+        self.shut_if_useless(now_ms);
+        self.expire_locally(now_ms);
+        (self.expires_more, self.expiry_waits) = (false, false);
+        if now_ms >= self.pause_end_ms() {
+            self.allow_large_step();
+        }
+        if !self.proposes() {
+            return;
+        }
+        self.expire(state, now_ms, wall_ms);
+        self.admit_servers(wall_ms);
+        if now_ms >= self.next_reap_ms && !self.ends_large_session() {
+            self.next_reap_ms = now_ms + self.config.reap.interval_ms;
+            self.reap(state, wall_ms);
+        }
+        // Last, so that clients' large transactions cannot starve the expiry of a large session.
+        self.unpark(state, now_ms, wall_ms);
+    }
+
+    /// Expires due sessions until their nodes add up to `EXPIRED_NODES_PER_TURN`. The rest wait for the next loop iteration.
+    fn expire(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
+        let ours_ms = self.deadlines.turn(now_ms);
+        let mut nodes = 0;
+        while let Some(session) = self.deadlines.due(ours_ms, |server| self.zab.is_followed_by(server)) {
+            let weight = crate::cost::weight_owned(state, session);
+            if self.ends_large_session() || self.pace != Pace::Free && weight >= self.config.large_step_nodes {
+                self.expiry_waits = true;
+                return;
+            }
+            if nodes >= EXPIRED_NODES_PER_TURN {
+                self.expires_more = true;
+                return;
+            }
+            nodes += 1 + weight as usize;
+            self.deadlines.remove(session);
+            self.expired += 1;
+            self.close_session(session, Origin::default(), state, wall_ms);
+        }
+    }
+
+    /// Returns whether [`Node::tick`] left work for the next loop iteration.
+    pub fn has_more(&self) -> bool {
+        self.expires_more
+    }
+
+    // ---- proposals
+
+    /// Returns whether transactions may be proposed.
+    pub fn proposes(&self) -> bool {
+        // The replication layer does not report a leader as leading while it renews its epoch.
+        let leads = matches!(self.zab.standing(), Standing::Leading { .. }) || mutant!(ProposesWhileRenewing);
+        leads
+            && matches!(self.leading, Some((_, applied)) if applied || mutant!(ProposesBeforeApplied))
+            && !self.zab.wants_renewal()
+            && !self.zab.is_yielding()
+            // The leadership transfer request gets its response first.
+            && self.making_way.is_none()
+            && (self.changing.is_none() || mutant!(TwoChangesAtOnce))
+            && (self.replacing.is_none() || mutant!(JudgesByReplacedTree))
+            && !self.ends_large_session()
+            && self.checking.is_none()
+            // A leader removed from the voters is about to step down.
+            && self.zab.is_voter()
+            && !self.leaving
+    }
+
+    /// Proposes (e,0), the first record of this epoch. Nothing is served before it is committed.
+    fn begin_epoch(&mut self, epoch: u32) {
+        assert!(self.ahead.is_empty(), "a candidate's log holds all its batches");
+        let tail = self.zab.appended();
+        self.leading = Some((epoch, false));
+        self.chain = tail.chain;
+        self.last_proposed = Zxid::begin(epoch);
+        self.drop_proposals();
+        self.take_change_on();
+        let op = Op::NewEpoch { leader: self.server() };
+        let txn = Txn { zxid: self.last_proposed, time_ms: 0, session: 0, origin: Origin::default(), op };
+        self.builder.push(&txn).expect("an empty batch takes any small transaction");
+        self.close_open_batch();
+    }
+
+    /// Discards proposals that have not reached the log, and resets the overlay, which logged ones do not need.
+    fn drop_proposals(&mut self) {
+        self.builder.clear();
+        self.closed.clear();
+        self.proposed.clear();
+        self.proposed_bytes = 0;
+        self.closing.clear();
+        self.checking = None;
+        self.allow_large_step();
+        self.moved.clear();
+        self.prepare.reset();
+    }
+
+    /// Returns the zxid of the next transaction.
+    fn next_zxid(&mut self) -> Zxid {
+        if self.last_proposed.counter() >= self.config.counter_max {
+            self.zab.renew_soon();
+        }
+        assert!(self.last_proposed.counter() < u32::MAX, "the epoch is renewed before its counter overflows");
+        self.last_proposed.next()
+    }
+
+    fn propose(&mut self, zxid: Zxid, time_ms: i64, session: i64, origin: &Origin, op: Op<'_>) {
+        let txn = Txn { zxid, time_ms, session, origin: *origin, op };
+        if self.builder.push(&txn) == Err(Full) {
+            self.close_open_batch();
+            self.builder.push(&txn).expect("the limits guarantee that one transaction fits an empty batch");
+        }
+        self.last_proposed = zxid;
+    }
+
+    fn close_open_batch(&mut self) {
+        if self.builder.is_empty() {
+            return;
+        }
+        let spare = self.spares.pop().unwrap_or_else(|| AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
+        let batch = self.builder.close(self.zab.cluster(), self.zab.committed(), self.chain, spare);
+        self.chain = batch.header().chain;
+        self.proposed_bytes += batch.frame().len();
+        self.proposed.push_back((batch.position().zxid, batch.frame().len()));
+        self.closed.push_back(batch);
+    }
+
+    // ---- the log
+
+    /// Returns the next batch for the log. Call when the log is ready for one.
+    pub fn next_batch(&mut self) -> Option<Batch> {
+        if let Some(batch) = self.ahead.pop_front() {
+            return Some(batch.copy(self.spares.pop().unwrap_or_else(|| AlignedBuf::with_capacity(0))));
+        }
+        if self.leading.is_none() {
+            return self.zab.next_batch();
+        }
+        if self.closed.is_empty() {
+            self.close_open_batch();
+        }
+        self.closed.pop_front()
+    }
+
+    /// Returns the next batch if it is already closed and its frame is at most `bytes` long.
+    pub fn next_batch_within(&mut self, bytes: u64) -> Option<Batch> {
+        let frame_bytes = match self.ahead.front() {
+            Some(batch) => batch.frame().len(),
+            None if self.leading.is_none() => self.zab.next_frame_bytes()?,
+            None => self.closed.front()?.frame().len(),
+        };
+        if frame_bytes as u64 <= bytes { self.next_batch() } else { None }
+    }
+
+    /// Reports that the log has accepted the batch.
+    pub fn log_took(&mut self, batch: Arc<Batch>, now_ms: u64) {
+        if batch.position().zxid > self.zab.appended().zxid {
+            self.zab.log_took(batch);
+            self.collect(now_ms);
+        }
+    }
+
+    /// While the local log is busy, sends a batch to the followers as soon as the previous one commits, so that a slow leader disk does not
+    /// stall the ensemble. The replication layer limits how far the disk may lag.
+    fn send_ahead(&mut self, now_ms: u64) {
+        let alone = self.zab.is_alone();
+        let follows_up = |zab: &Zab| zab.appended().zxid <= zab.committed() && !zab.disk_lags();
+        while self.leading.is_some() && !alone && follows_up(&self.zab) {
+            if self.closed.is_empty() {
+                self.close_open_batch();
+            }
+            let Some(batch) = self.closed.pop_front().map(Arc::new) else { return };
+            falconer_wire::mark!("a batch is sent ahead of the leader's own log");
+            self.ahead.push_back(batch.clone());
+            self.zab.log_took(batch);
+            self.collect(now_ms);
+        }
+    }
+
+    /// On loss of leadership, drops the uncommitted batches that were sent ahead. Committed ones still go into the local log.
+    fn drop_ahead(&mut self) {
+        let committed = self.zab.committed();
+        let kept = self.ahead.partition_point(|batch| batch.position().zxid <= committed);
+        if let Some(first) = self.ahead.get(kept) {
+            falconer_wire::mark!("what was sent ahead is forgotten with the leadership");
+            self.zab.forget_from(first.header().first_zxid);
+            self.ahead.truncate(kept);
+        }
+    }
+
+    /// Reports that the local log is durable up to `position`.
+    pub fn durable(&mut self, position: Position, now_ms: u64) {
+        self.zab.durable(position, now_ms);
+        self.collect(now_ms);
+    }
+
+    /// Reports that a promise is durable.
+    pub fn promised(&mut self, promise: Promise, now_ms: u64) {
+        self.zab.promised_durably(promise, now_ms);
+        self.collect(now_ms);
+    }
+
+    /// Reports the log's base and current snapshot, which change when the journal switches snapshots or drops segments.
+    pub fn log_kept(&mut self, base: Position, snapshot: Option<SnapshotPointer>) {
+        self.zab.log_kept(base, snapshot);
+    }
+
+    /// Reuses the buffer of a batch that all shards and the log have finished with.
+    pub fn recycle(&mut self, batch: Batch) {
+        let buffer = batch.into_buffer();
+        if buffer.len() == BATCH_BYTES_POOLED && self.spares.len() < 16 {
+            self.spares.push(buffer);
+        }
+    }
+
+    /// Frees the spare batch buffers of an idle server.
+    pub fn drop_spares(&mut self) {
+        self.spares.clear();
+    }
+
+    pub fn next_effect(&mut self) -> Option<NodeEffect> {
+        self.effects.pop_front()
+    }
+}

@@ -1,0 +1,84 @@
+//! Pacing of large transactions: long multis, large recursive deletes, and the close of a session with many ephemeral nodes.
+//!
+//! All writes wait while one is applied, so the leader orders one at a time, whichever server it comes from, and pauses after each.
+//! Meanwhile further large requests are deferred and other requests overtake them. Requests of one session are never reordered.
+
+use super::waiting::ParkedRequest;
+use super::*;
+use crate::cost;
+use falconer_wire::request::Request;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// A large transaction may be proposed. No request is deferred.
+    Free,
+    /// A large transaction is proposed but not applied. If it `ends_session`, it is not in the overlay, so nothing is proposed after it.
+    Step {
+        zxid: Zxid,
+        nodes: u64,
+        ends_session: bool,
+    },
+    Pause {
+        until_ms: u64,
+    },
+}
+
+impl Node {
+    /// Notes that the next transaction changes `nodes` nodes. Returns whether it is large.
+    pub(super) fn begin_step(&mut self, zxid: Zxid, nodes: u64, ends_session: bool) -> bool {
+        let is_large = nodes >= self.config.large_step_nodes;
+        if is_large {
+            // Earlier writes need not wait for it.
+            self.close_open_batch();
+            self.pace = Pace::Step { zxid, nodes, ends_session };
+        }
+        is_large
+    }
+
+    /// Starts the pause once the large transaction is applied. The pause lasts about as long as applying it took.
+    pub(super) fn pause_if_applied(&mut self, applied: Zxid, now_ms: u64) {
+        if let Pace::Step { zxid, nodes, .. } = self.pace
+            && zxid <= applied
+        {
+            self.pace = Pace::Pause { until_ms: now_ms + (nodes * cost::NODE).div_ceil(1_000_000) };
+        }
+    }
+
+    /// Returns when [`Node::tick`] must end the pause after a large transaction, or `u64::MAX` if there is no pause.
+    pub fn pause_end_ms(&self) -> u64 {
+        if let Pace::Pause { until_ms } = self.pace { until_ms } else { u64::MAX }
+    }
+
+    pub(super) fn allow_large_step(&mut self) {
+        self.pace = Pace::Free;
+        self.parked.recall();
+    }
+
+    pub(super) fn ends_large_session(&self) -> bool {
+        matches!(self.pace, Pace::Step { ends_session: true, .. })
+    }
+
+    /// Defers the request if pacing requires it; otherwise returns it.
+    pub(super) fn keep_pace(&mut self, mut request: ParkedRequest, state: &State) -> Option<ParkedRequest> {
+        if self.pace == Pace::Free {
+            return Some(request);
+        }
+        request.is_large = request.is_large || nodes_asked(&request.submit(), state) >= self.config.large_step_nodes;
+        let is_behind = self.parked.has_aside(request.submit().session) && !mutant!(RequestsPassTheirSession);
+        if !request.is_large && !is_behind {
+            return Some(request);
+        }
+        falconer_wire::mark!("a request is set aside behind a large step");
+        self.parked.set_aside(request);
+        // Deferred requests must leave queue capacity for those that overtake them.
+        let WaitingConfig { forwarded_bytes_max, parked_bytes_max, .. } = self.config.waiting;
+        if self.parked.aside_bytes() > forwarded_bytes_max.min(parked_bytes_max) / 2 && !self.expiry_waits {
+            self.allow_large_step();
+        }
+        None
+    }
+}
+
+fn nodes_asked(submit: &Submit<'_>, state: &State) -> u64 {
+    Request::decode(submit.opcode, submit.body).map_or(0, |request| cost::nodes_asked(state, submit.session, &request))
+}

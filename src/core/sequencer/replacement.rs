@@ -1,0 +1,40 @@
+//! Proposes the replacement of the whole tree on all servers ([`crate::tree::replacement`]).
+//!
+//! Later requests must be validated against the new tree, so nothing more is proposed until it is applied. The ACL of `/` must grant the
+//! caller all permissions by name.
+
+use super::*;
+use crate::prepare::Asker;
+use falconer_wire::code::Code;
+use falconer_wire::version;
+
+impl Node {
+    pub(super) fn replace(&mut self, origin: &Origin, session: i64, state: &State, wall_ms: i64) {
+        let Some(ids) = self.asker(session, origin) else { return };
+        self.identify(session, &ids, wall_ms);
+        let zxid = self.next_zxid();
+        if !self.prepare.is_owner(&Asker::new(state, session, &ids, zxid, wall_ms)) {
+            return self.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::NO_AUTH });
+        }
+        if self.zab.version() < version::IDENTITIES_AND_TREES {
+            return self.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::UNIMPLEMENTED });
+        }
+        self.close_open_batch();
+        self.propose(zxid, wall_ms, session, origin, Op::Replace);
+        self.close_open_batch();
+        self.replacing = Some(zxid);
+    }
+
+    /// Drops all session state after the tree was replaced, since the new tree has no sessions.
+    pub fn begin_anew(&mut self) {
+        self.end_local_sessions();
+        self.clients.forget_all();
+    }
+
+    /// Resumes proposing once this leader's tree replacement has been applied.
+    pub(super) fn settle_replacement(&mut self, state: &State, now_ms: u64) {
+        if self.replacing.take_if(|zxid| *zxid <= state.applied()).is_some() {
+            self.restart_clocks(state, now_ms);
+        }
+    }
+}

@@ -1,0 +1,563 @@
+//! The sequencer's interface to other servers: requests waiting for a leader, responses waiting for a leadership check, session activity
+//! reports, and the effects of the replication layer. Elections, commits and log truncation are decided by `zab`.
+
+use super::waiting::ParkedRequest;
+use super::*;
+use crate::handoff::message::op;
+use crate::zab::electorate::members_in;
+use crate::zab::message::{AnswerCode, BadMessage, Message};
+use crate::zab::witness::Seen;
+use crate::zab::{Change, Effect};
+use falconer_wire::code::Code;
+use falconer_wire::extension::opcode::LEAD;
+use falconer_wire::mutant;
+use falconer_wire::raw_batch::RawBatch;
+use falconer_wire::request::opcode;
+use falconer_wire::txn::ArchivedOp;
+use falconer_wire::zxid::Zxid;
+use std::collections::{BTreeSet, HashSet};
+
+/// A response that is held until a quorum has confirmed heartbeat `round`.
+pub(super) struct Pending {
+    round: u64,
+    origin: Origin,
+    after: Zxid,
+    what: Answer,
+}
+
+/// The leader's response to a request of this server. It is valid once everything up to `after` is committed. If the leader is lost first,
+/// the request's outcome is as unknown as that of the requests before it.
+pub(super) struct Promised {
+    shard: u16,
+    conn: u64,
+    sequence: u32,
+    after: Zxid,
+    what: Answer,
+}
+
+/// A follower's record of active sessions, and of when each shard last drained its sockets.
+pub(super) struct Touches {
+    sessions: BTreeSet<i64>,
+    /// Per shard, on the local clock.
+    drained_ms: Vec<u64>,
+    /// The heartbeat round that the next report covers, and when it arrived.
+    heard: Option<(u64, u64)>,
+    reported: u64,
+}
+
+impl Touches {
+    pub fn new(shards: usize) -> Touches {
+        Touches { sessions: BTreeSet::new(), drained_ms: vec![0; shards], heard: None, reported: 0 }
+    }
+
+    pub fn heard(&mut self, session: i64) {
+        self.sessions.insert(session);
+    }
+
+    pub fn drained(&mut self, shard: u16, at_ms: u64) {
+        let drained = &mut self.drained_ms[usize::from(shard)];
+        *drained = (*drained).max(at_ms);
+    }
+
+    /// Returns a report for the leader if every shard has drained its sockets since a heartbeat arrived.
+    fn report(&mut self, round: u64, now_ms: u64) -> Option<(u64, Vec<i64>)> {
+        if round != self.reported && self.heard.is_none() {
+            self.heard = Some((round, now_ms));
+        }
+        let (round, at_ms) = self.heard?;
+        if self.drained_ms.iter().any(|drained_ms| *drained_ms < at_ms) {
+            return None;
+        }
+        self.heard = None;
+        self.reported = round;
+        let sessions = std::mem::take(&mut self.sessions);
+        Some((round, if mutant!(FollowerReadsIgnored) { Vec::new() } else { sessions.into_iter().collect() }))
+    }
+
+    /// Resets the heartbeat rounds for a new leader. Recorded session activity is kept.
+    fn restart(&mut self) {
+        self.heard = None;
+        self.reported = 0;
+    }
+}
+
+impl Node {
+    // ---- other servers
+
+    /// Reports a new connection to `peer`, which supports protocol versions up to `version`.
+    pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
+        self.zab.peer_up(peer, version, now_ms);
+        self.collect(now_ms);
+    }
+
+    pub fn peer_down(&mut self, peer: u16, now_ms: u64) {
+        self.parked.forget(peer);
+        self.clients.forget_server(peer);
+        self.zab.peer_down(peer, now_ms);
+        self.collect(now_ms);
+    }
+
+    /// Handles one frame from `peer`, without its length prefix. A batch in the frame arrives in a separate buffer. Returns `None` if the
+    /// connection must be closed.
+    pub fn peer_frame(
+        &mut self,
+        peer: u16,
+        fields: &[u8],
+        batch: Option<RawBatch>,
+        state: &State,
+        now_ms: u64,
+        wall_ms: i64,
+    ) -> Option<()> {
+        let message = match batch {
+            Some(batch) => Message::with_batch(fields, batch),
+            None => Message::decode(fields),
+        };
+        self.receive(peer, message, state, now_ms, wall_ms)
+    }
+
+    fn receive(&mut self, peer: u16, message: Result<Message<'_>, BadMessage>, state: &State, now_ms: u64, wall_ms: i64) -> Option<()> {
+        let message = match message {
+            Ok(message) => message,
+            Err(bad) => return self.bad_peer(peer, &bad),
+        };
+        if let Some(message) = self.zab.receive(peer, message, now_ms) {
+            self.peer_message(peer, &message, state, now_ms, wall_ms)?;
+        }
+        self.collect(now_ms);
+        Some(())
+    }
+
+    fn bad_peer(&self, peer: u16, why: &dyn std::fmt::Display) -> Option<()> {
+        tracing::error!(peer, error = %why, "closing peer connection: malformed message");
+        None
+    }
+
+    fn peer_message(&mut self, peer: u16, message: &Message<'_>, state: &State, now_ms: u64, wall_ms: i64) -> Option<()> {
+        match message {
+            Message::Forward { boot, shard, submit: record, .. } => {
+                let Some(submit) = Submit::from_peer(record) else { return self.bad_peer(peer, &"invalid forwarded request") };
+                if self.orders_at_once() {
+                    let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot: *boot, server: peer, shard: *shard };
+                    self.submit(&origin, &submit, state, now_ms, wall_ms);
+                } else if self.parked.bytes_of(peer) <= self.config.waiting.forwarded_bytes_max {
+                    self.park(ParkedRequest::new(peer, *boot, *shard, record.to_vec()), state, now_ms, wall_ms);
+                } else {
+                    // A follower limits what it forwards, so the excess comes from several attempts to follow.
+                    let why = "too many forwarded requests are queued";
+                    self.effects.push_back(NodeEffect::Replication(Effect::Disconnect { peer, why }));
+                }
+            }
+            Message::Answer { boot, shard, conn, sequence, after, code, .. } => {
+                // Ignore responses to requests that are from an earlier run, unknown or already completed.
+                if *boot != self.config.boot || !self.forwarded.has(*shard, *conn, *sequence) {
+                    return Some(());
+                }
+                let what = match code {
+                    AnswerCode::Refused(code) => Answer::Refused { code: *code },
+                    AnswerCode::Drop => Answer::Drop,
+                    AnswerCode::Synced => Answer::Synced,
+                };
+                self.promised.push_back(Promised { shard: *shard, conn: *conn, sequence: *sequence, after: *after, what });
+                self.keep_promises(self.zab.committed());
+                self.release_held();
+            }
+            Message::Touch { round, sessions, .. } => {
+                let ours_ms = self.deadlines.turn(now_ms);
+                sessions.iter().for_each(|session| self.deadlines.touch(*session, Holder::Server(peer), ours_ms));
+                if let Some(sent_ms) = self.zab.round_sent_ms(*round) {
+                    self.deadlines.report(Holder::Server(peer), sent_ms);
+                }
+            }
+            _ => return self.bad_peer(peer, &"unexpected message type"),
+        }
+        Some(())
+    }
+
+    /// Orders or forwards parked requests for as long as that is possible.
+    pub(super) fn unpark(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
+        while !self.parked.is_empty() {
+            let forwards = matches!(self.zab.standing(), Standing::Following { serving: true, .. });
+            let orders = self.proposes() && self.has_room();
+            if !self.forwards_more() || !forwards && !orders {
+                return;
+            }
+            let Some(request) = self.parked.pop().and_then(|request| self.keep_pace(request, state)) else { continue };
+            let (&ParkedRequest { server, boot, shard, .. }, submit) = (&request, request.submit());
+            match (forwards, server == self.server()) {
+                (true, true) => self.forward(shard, &submit, state),
+                (true, false) => {}
+                (false, true) => self.order_own(shard, &submit, state, now_ms, wall_ms),
+                (false, false) => {
+                    let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot, server, shard };
+                    self.submit(&origin, &submit, state, now_ms, wall_ms);
+                }
+            }
+        }
+        self.collect(now_ms);
+    }
+
+    // ---- responses
+
+    /// Queues a response that has no transaction, in request order.
+    pub(super) fn answer(&mut self, origin: &Origin, what: Answer) {
+        self.pending.push_back(Pending { round: 0, origin: *origin, after: self.last_proposed, what });
+        self.release_answers(None);
+    }
+
+    /// Queues the response to a `sync` until a quorum confirms that this server was still the leader after the request arrived (a read
+    /// index). A later read then sees every acknowledged write. ZooKeeper responds at once, even from a deposed leader.
+    pub(super) fn answer_after_barrier(&mut self, origin: &Origin) {
+        let round = if mutant!(SyncWithoutQuorum) { 0 } else { self.zab.barrier() };
+        self.pending.push_back(Pending { round, origin: *origin, after: self.last_proposed, what: Answer::Synced });
+    }
+
+    /// Releases the responses whose barrier is confirmed, and all that precede transaction `before`, whose commit also proves the barrier.
+    fn release_answers(&mut self, before: Option<Zxid>) {
+        let confirmed = if self.pending.is_empty() { 0 } else { self.zab.confirmed() };
+        while let Some(Pending { origin, after, what, .. }) =
+            self.pending.pop_front_if(|p| p.round <= confirmed || before.is_some_and(|zxid| p.after < zxid))
+        {
+            let Origin { conn, sequence, server, shard, .. } = origin;
+            if server == self.server() {
+                if self.may_be_deposed() && !mutant!(AnswersUncommitted) {
+                    self.promised.push_back(Promised { shard, conn, sequence, after, what });
+                } else {
+                    self.forwarded.done(shard, conn, sequence);
+                    self.effects.push_back(NodeEffect::Down { shard, message: Down::Answer { conn: ConnId(conn), sequence, after, what } });
+                }
+                continue;
+            }
+            let code = match what {
+                Answer::Refused { code } => AnswerCode::Refused(code),
+                Answer::Drop => AnswerCode::Drop,
+                Answer::Synced => AnswerCode::Synced,
+                Answer::Attached { .. } | Answer::Closed => unreachable!("responses about local sessions never go through the leader"),
+            };
+            if let Some(message) = self.zab.answer(&origin, after, code) {
+                self.effects.push_back(NodeEffect::Replication(Effect::Send { peer: server, message }));
+            }
+        }
+        // During a commit, `pass` releases them up to the batch's zxid.
+        if before.is_none() {
+            self.keep_promises(self.zab.committed());
+        }
+    }
+
+    // ---- replication effects
+
+    /// Reports the result of searching the log for a batch that `peer` needs for a repair.
+    pub fn found(&mut self, peer: u16, missing: Missing, batch: Option<Batch>, now_ms: u64) {
+        self.zab.found(peer, missing, batch.map(Arc::new));
+        self.collect(now_ms);
+    }
+
+    /// Sends commits, heartbeats, acknowledgements and activity reports. Call at the end of each loop iteration.
+    pub fn flush(&mut self, now_ms: u64) {
+        if self.zab.wants_renewal() && !self.holds_proposals() {
+            self.zab.renew(now_ms);
+        }
+        let leads = matches!(self.zab.standing(), Standing::Leading { .. });
+        if self.leaving && !self.zab.has_left() && (!leads || self.is_settled()) {
+            self.zab.leave(now_ms);
+        }
+        if self.zab.is_yielding() && self.is_settled() {
+            self.zab.yield_to_others(now_ms);
+        }
+        if let Standing::Following { serving: true, .. } = self.zab.standing()
+            && let Some((round, sessions)) = self.touches.report(self.zab.heard_round(), now_ms)
+        {
+            self.zab.touch(round, sessions);
+        }
+        self.send_ahead(now_ms);
+        self.zab.flush(now_ms);
+        self.collect(now_ms);
+        self.release_answers(None);
+        self.collect(now_ms);
+    }
+
+    /// Handles the replication layer's commits and role changes, and passes its other effects on.
+    pub(super) fn collect(&mut self, now_ms: u64) {
+        while let Some(effect) = self.zab.next_effect() {
+            match effect {
+                Effect::Commit(batch) => self.commit(batch),
+                Effect::Change(change) => self.change(change, now_ms),
+                effect => self.effects.push_back(NodeEffect::Replication(effect)),
+            }
+        }
+    }
+
+    /// Publishes a committed batch, or holds it until the responses that precede it arrive. A relayed observer gets commits from its relay
+    /// but responses from the leader, so either can overtake the other.
+    fn commit(&mut self, batch: Arc<Batch>) {
+        if self.held.is_empty() && !self.awaits_answers(&batch) {
+            return self.pass(batch);
+        }
+        falconer_wire::mark!("a batch waits for answers that come another way");
+        self.held.push_back(batch);
+    }
+
+    /// Returns whether the batch contains a request of this server whose predecessor has no response yet. A connection's responses arrive
+    /// in order, so only the immediate predecessor is checked.
+    fn awaits_answers(&self, batch: &Batch) -> bool {
+        if !self.config.zab.relays || self.leading.is_some() || self.forwarded.is_empty() || mutant!(AnswersAreOvertaken) {
+            return false;
+        }
+        let mut here = HashSet::new();
+        batch.txns().map(|txn| &txn.origin).any(|origin| {
+            let is_ours = (origin.server.to_native(), origin.boot.to_native()) == (self.server(), self.config.boot);
+            let (shard, conn) = (origin.shard.to_native(), origin.conn.to_native());
+            let number = origin.sequence.to_native() & !Origin::BEHIND_READS;
+            let before = number.checked_sub(1).unwrap_or(Origin::NUMBERS - 1);
+            let is_open = |sequence| self.forwarded.has(shard, conn, sequence) && !self.is_promised(shard, conn, sequence);
+            let waits = is_ours && !here.contains(&(shard, conn, before)) && (is_open(before) || is_open(before | Origin::BEHIND_READS));
+            if is_ours {
+                here.insert((shard, conn, number));
+            }
+            waits
+        })
+    }
+
+    /// Returns whether the response has arrived and only waits for a commit.
+    fn is_promised(&self, shard: u16, conn: u64, sequence: u32) -> bool {
+        self.promised.iter().any(|answer| (answer.shard, answer.conn, answer.sequence) == (shard, conn, sequence))
+    }
+
+    /// Publishes the held batches that no longer wait for a response.
+    fn release_held(&mut self) {
+        while self.held.front().is_some_and(|batch| !self.awaits_answers(batch))
+            && let Some(batch) = self.held.pop_front()
+        {
+            self.pass(batch);
+        }
+    }
+
+    fn pass(&mut self, batch: Arc<Batch>) {
+        let zxid = batch.position().zxid;
+        self.release_answers(Some(if mutant!(SyncAnsweredLate) { batch.header().first_zxid } else { zxid }));
+        while let Some((_, bytes)) = self.proposed.pop_front_if(|(proposed, _)| *proposed <= zxid) {
+            self.proposed_bytes -= bytes;
+        }
+        self.keep_promises(zxid);
+        let upgraded = self.local.pass(&batch);
+        if self.leading.is_none() {
+            // Their clients continue before the local `State` has the sessions. A leader recorded them when it proposed the upgrade.
+            self.moved.extend(upgraded);
+        }
+        self.count_answered(&batch);
+        self.forget_clients(&batch);
+        self.look_for_undecided(&batch);
+        if let Some(members) = members_in(&batch) {
+            tracing::info!(members = %members.in_one_line(), "ensemble membership committed");
+            self.effects.push_back(NodeEffect::Members(members));
+        }
+        self.effects.push_back(NodeEffect::Publish(batch));
+    }
+
+    /// Releases the leader's responses that depend only on committed transactions.
+    fn keep_promises(&mut self, committed: Zxid) {
+        while let Some(Promised { shard, conn, sequence, after, what }) = self.promised.pop_front_if(|answer| answer.after <= committed) {
+            if self.forwarded.done(shard, conn, sequence) {
+                self.effects.push_back(NodeEffect::Down { shard, message: Down::Answer { conn: ConnId(conn), sequence, after, what } });
+            }
+        }
+    }
+
+    /// Drops the identities of sessions that the batch closes or moves. A leader has already done so when proposing.
+    fn forget_clients(&mut self, batch: &Batch) {
+        if self.leading.is_none() && !self.clients.is_empty() {
+            let left = batch.txns().filter(|txn| matches!(txn.op, ArchivedOp::CloseSession | ArchivedOp::AttachSession { .. }));
+            left.for_each(|txn| self.clients.forget(txn.session.to_native()));
+        }
+    }
+
+    /// Proposes the admission of servers with a new disk once they have caught up.
+    pub(super) fn admit_servers(&mut self, wall_ms: i64) {
+        while let Some((server, incarnation)) = self.zab.next_admission() {
+            tracing::info!(peer = server, "admitting server with a new disk as a voter: it has caught up");
+            let zxid = self.next_zxid();
+            let op = Op::Admit { server, incarnation: incarnation.to_le_bytes() };
+            self.propose(zxid, wall_ms, 0, &Origin::default(), op);
+        }
+    }
+
+    /// Hands replication the admissions that were replayed into `state` at startup.
+    pub(crate) fn restore_admissions(&mut self, state: &State) {
+        self.zab.restore_admissions(state.admissions().map(|(server, incarnation, zxid)| Seen { server, incarnation, zxid }));
+    }
+
+    /// Removes the requests that the batch commits from `forwarded`.
+    fn count_answered(&mut self, batch: &Batch) {
+        if self.forwarded.is_empty() {
+            return;
+        }
+        for origin in batch.txns().map(|txn| &txn.origin) {
+            if (origin.server.to_native(), origin.boot.to_native()) == (self.server(), self.config.boot) {
+                self.forwarded.done(origin.shard.to_native(), origin.conn.to_native(), origin.sequence.to_native());
+            }
+        }
+    }
+
+    fn change(&mut self, change: Change, now_ms: u64) {
+        match change {
+            Change::Lead { epoch } => {
+                self.begin_epoch(epoch);
+                self.found_leader();
+            }
+            Change::Follow { leader, .. } => {
+                self.touches.restart();
+                self.found_leader();
+                self.resume(leader);
+            }
+            Change::Lost => self.lost(now_ms),
+        }
+    }
+
+    /// Handles the loss of the leader, whether this server or another. Client connections stay open: the next leader's history decides the
+    /// outcome of the requests in flight.
+    fn lost(&mut self, now_ms: u64) {
+        let me = self.server();
+        if self.leading.take().is_some() {
+            if !self.forwarded.is_empty() {
+                falconer_wire::mark!("clients of a deposed leader wait for the next one");
+            }
+            self.drop_proposals();
+            self.drop_ahead();
+            self.clients.keep_only(me);
+            self.upgraded.clear();
+            self.clocks_run = false;
+        }
+        (self.changing, self.replacing, self.making_way) = (None, None, None);
+        self.clients.meet_another_leader();
+        self.pending.clear();
+        self.promised.clear();
+        self.parked.keep_only(me);
+        self.undecided.add(&mut self.forwarded);
+        self.release_held();
+        self.leaderless_since_ms = Some(now_ms);
+        if mutant!(ForgetsRequestsUnderWay) {
+            self.undecided.clear();
+        }
+    }
+
+    /// Abandons the requests in flight because their outcome cannot be determined. Their connections close.
+    fn give_up(&mut self) {
+        falconer_wire::mark!("clients are sent away, since nobody knows what became of their requests");
+        self.undecided.clear();
+        self.parked.keep_only(self.server());
+        self.parked.forget(self.server());
+        self.route = self.route.wrapping_add(1);
+        self.tell_route();
+    }
+
+    /// Called once this server has the history of `leader`. Requests missing from it were never executed and are resubmitted before all
+    /// others. If the same remote server leads again, it may still have them queued, so they are abandoned instead.
+    pub(super) fn resume(&mut self, leader: u16) {
+        if !self.undecided.is_empty() {
+            if self.followed == leader && leader != self.server() && !mutant!(AskedAgainTooSoon) {
+                falconer_wire::mark!("requests under way are given up, since the same server leads again");
+                self.give_up();
+            } else {
+                falconer_wire::mark!("requests under way go to the next leader");
+                let requests = self.undecided.take(self.server(), self.config.boot, self.zab.version());
+                self.parked.push_front(requests);
+            }
+        }
+        self.followed = leader;
+    }
+
+    /// Resolves undecided requests that appear in the batch, and reconstructs the lost responses that preceded them.
+    fn look_for_undecided(&mut self, batch: &Batch) {
+        if self.undecided.is_empty() || mutant!(RequestsHappenTwice) {
+            return;
+        }
+        for txn in batch.txns() {
+            let origin = &txn.origin;
+            if (origin.server.to_native(), origin.boot.to_native()) != (self.server(), self.config.boot) {
+                continue;
+            }
+            let (shard, conn, after) = (origin.shard.to_native(), origin.conn.to_native(), txn.zxid.to_native().previous());
+            for (sequence, record) in self.undecided.found(shard, conn, origin.sequence.to_native()) {
+                let Up::Submit(submit) = Up::decode(&record) else { unreachable!("only submits are forwarded") };
+                let what = match submit.opcode {
+                    // The later transaction proves that the leader was still leading.
+                    opcode::SYNC | op::BARRIER => Answer::Synced,
+                    LEAD | op::LEADS => Answer::Refused { code: Code::RECONFIG_IN_PROGRESS },
+                    // A write without a transaction was rejected.
+                    _ => Answer::Refused { code: Code::SYSTEM_ERROR },
+                };
+                self.effects.push_back(NodeEffect::Down { shard, message: Down::Answer { conn: ConnId(conn), sequence, after, what } });
+            }
+        }
+    }
+
+    fn found_leader(&mut self) {
+        self.leaderless_since_ms = None;
+        if std::mem::take(&mut self.shut) {
+            self.tell_route();
+        }
+    }
+
+    fn tell_route(&mut self) {
+        let message = Down::Route { number: self.route, open: !self.shut };
+        for shard in 0..self.config.shards {
+            self.effects.push_back(NodeEffect::Down { shard: shard as u16, message });
+        }
+    }
+
+    /// Closes the server to clients if for `leaderless_ms` it has had no leader, or its log has accepted nothing from the leader. Their
+    /// writes cannot complete here, so they should connect to another server.
+    pub(super) fn shut_if_useless(&mut self, now_ms: u64) {
+        let leaderless_ms = self.leaderless_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+        let stalls_ms = self.zab.log_stalls_ms();
+        if self.leaderless_since_ms.is_none() && stalls_ms == 0 {
+            return self.found_leader();
+        }
+        if leaderless_ms.max(stalls_ms) >= self.config.leaderless_ms && !self.shut {
+            if self.leaderless_since_ms.is_none() {
+                falconer_wire::mark!("a follower whose log stands still sends its clients away");
+                tracing::warn!(stalled_ms = stalls_ms, "log writes are stalled; disconnecting clients");
+            }
+            self.shut = true;
+            self.route = self.route.wrapping_add(1);
+            self.parked.clear();
+            self.undecided.clear();
+            self.tell_route();
+        }
+    }
+
+    // ---- completions of background work
+
+    /// Completes [`Effect::Feed`]. `None`: the log no longer reaches back that far.
+    pub fn fed(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
+        self.zab.fed(token, batches, now_ms);
+        self.collect(now_ms);
+    }
+
+    /// Completes [`Effect::ReadSnapshot`]. `None`: the file no longer exists.
+    pub fn snapshot_read(&mut self, peer: u16, pointer: SnapshotPointer, offset: u64, bytes: Option<&[u8]>, now_ms: u64) {
+        self.zab.snapshot_read(peer, pointer, offset, bytes);
+        self.collect(now_ms);
+    }
+
+    /// Completes [`Effect::WriteSnapshot`]. `end`: the offset of the next chunk, or `None` if storing failed.
+    pub fn snapshot_wrote(&mut self, pointer: SnapshotPointer, end: Option<u64>, now_ms: u64) {
+        match end {
+            Some(end) => self.zab.snapshot_wrote(pointer, end),
+            None => self.zab.snapshot_failed(),
+        }
+        self.collect(now_ms);
+    }
+
+    /// Reports that the snapshot is installed and every shard has switched to its state.
+    pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
+        self.forwarded.clear();
+        self.held.clear();
+        // Clients were disconnected. Their latest requests must not be executed without the earlier ones.
+        self.give_up();
+        // The skipped transactions may have upgraded and closed any local session.
+        self.end_local_sessions();
+        self.zab.installed(pointer, now_ms);
+        self.has_new_state = true;
+        self.collect(now_ms);
+    }
+}

@@ -1,0 +1,305 @@
+//! Queues of requests that wait for a leader, for the leader's response, or for the next leader's history.
+//!
+//! The queues only report their sizes; the sequencer enforces the limits.
+
+use crate::acl::identities::Identities;
+use crate::handoff::message::{Submit, Up, op};
+use crate::id_map::IdMap;
+use falconer_wire::extension::opcode::LEAD;
+use falconer_wire::version::RELAYS;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// Requests in arrival order that wait for a leader, or for this leader to start or to have capacity.
+#[derive(Default)]
+pub(super) struct Parked {
+    requests: VecDeque<ParkedRequest>,
+    aside: Aside,
+    /// Total of `requests` and `aside`.
+    bytes: usize,
+    by_server: BTreeMap<u16, usize>,
+}
+
+/// An encoded request and its source.
+pub(super) struct ParkedRequest {
+    pub server: u16,
+    pub boot: u32,
+    pub shard: u16,
+    record: Vec<u8>,
+    /// The request is known to be a large transaction.
+    pub is_large: bool,
+}
+
+impl ParkedRequest {
+    pub fn new(server: u16, boot: u32, shard: u16, record: Vec<u8>) -> ParkedRequest {
+        ParkedRequest { server, boot, shard, record, is_large: false }
+    }
+
+    pub fn submit(&self) -> Submit<'_> {
+        let Up::Submit(submit) = Up::decode(&self.record) else { unreachable!("only submits are parked") };
+        submit
+    }
+}
+
+/// Deferred requests, which others may overtake: see `pace`.
+#[derive(Default)]
+struct Aside {
+    requests: Vec<ParkedRequest>,
+    sessions: BTreeSet<i64>,
+    bytes: usize,
+}
+
+impl Parked {
+    fn count(&mut self, request: &ParkedRequest) {
+        self.bytes += request.record.len();
+        *self.by_server.entry(request.server).or_default() += request.record.len();
+    }
+
+    pub fn push(&mut self, request: ParkedRequest) {
+        self.count(&request);
+        self.requests.push_back(request);
+    }
+
+    /// Defers the request that was popped last until [`Parked::recall`].
+    pub fn set_aside(&mut self, request: ParkedRequest) {
+        self.count(&request);
+        self.aside.bytes += request.record.len();
+        self.aside.sessions.insert(request.submit().session);
+        self.aside.requests.push(request);
+    }
+
+    /// Moves the deferred requests back to the front of the queue.
+    pub fn recall(&mut self) {
+        std::mem::take(&mut self.aside).requests.into_iter().rev().for_each(|request| self.requests.push_front(request));
+    }
+
+    pub fn has_aside(&self, session: i64) -> bool {
+        self.aside.sessions.contains(&session)
+    }
+
+    pub fn aside_bytes(&self) -> usize {
+        self.aside.bytes
+    }
+
+    pub fn pop(&mut self) -> Option<ParkedRequest> {
+        let request = self.requests.pop_front()?;
+        self.bytes -= request.record.len();
+        *self.by_server.entry(request.server).or_default() -= request.record.len();
+        Some(request)
+    }
+
+    /// Puts `requests` at the front of the queue, keeping their order.
+    pub fn push_front(&mut self, requests: Vec<ParkedRequest>) {
+        for request in requests.into_iter().rev() {
+            self.count(&request);
+            self.requests.push_front(request);
+        }
+    }
+
+    pub fn clear(&mut self) {
+        *self = Parked::default();
+    }
+
+    /// Drops the requests of all other servers, which resubmit their own.
+    pub fn keep_only(&mut self, server: u16) {
+        self.recall();
+        self.requests.retain(|request| request.server == server);
+        self.by_server.retain(|other, _| *other == server);
+        self.bytes = self.bytes_of(server);
+    }
+
+    /// Drops the requests of a disconnected server, which resubmits them itself.
+    pub fn forget(&mut self, server: u16) {
+        if let Some(bytes) = self.by_server.remove(&server).filter(|bytes| *bytes > 0) {
+            self.recall();
+            self.requests.retain(|request| request.server != server);
+            self.bytes -= bytes;
+        }
+    }
+
+    /// Ignores deferred requests.
+    pub fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the bytes queued for one server.
+    pub fn bytes_of(&self, server: u16) -> usize {
+        self.by_server.get(&server).copied().unwrap_or(0)
+    }
+}
+
+/// A local request that has been sent to a leader.
+struct Sent {
+    /// Position in sending order.
+    number: u64,
+    sequence: u32,
+    record: Vec<u8>,
+    /// The client's identities when the request was sent.
+    who: Option<Arc<Identities>>,
+}
+
+impl Sent {
+    /// Re-encodes the request for a new leader with its original identities, since the client may have added more. A leadership transfer
+    /// becomes a query whether the new leader is the target, if the ensemble's protocol `version` supports that.
+    fn told_again(self, version: u16) -> Vec<u8> {
+        let Up::Submit(submit) = Up::decode(&self.record) else { unreachable!("only submits are forwarded") };
+        let opcode = if submit.opcode == LEAD && version >= RELAYS { op::LEADS } else { submit.opcode };
+        if self.who.is_none() && opcode == submit.opcode {
+            return self.record;
+        }
+        let ids = self.who.as_ref().map(|who| who.encoded()).or(submit.ids);
+        Submit { opcode, ids, ..submit }.record()
+    }
+}
+
+/// Local requests sent to the leader, which may be this server, for which no transaction or response has arrived.
+#[derive(Default)]
+pub(super) struct Forwarded {
+    requests: IdMap<(u16, u64, u32), Sent>,
+    next_number: u64,
+    bytes: usize,
+}
+
+impl Forwarded {
+    /// Records a request, keyed by shard, connection and sequence number.
+    pub fn sent(&mut self, shard: u16, conn: u64, sequence: u32, record: Vec<u8>, who: Option<Arc<Identities>>) {
+        self.bytes += record.len();
+        self.requests.insert((shard, conn, sequence), Sent { number: self.next_number, sequence, record, who });
+        self.next_number += 1;
+    }
+
+    pub fn has(&self, shard: u16, conn: u64, sequence: u32) -> bool {
+        self.requests.contains_key(&(shard, conn, sequence))
+    }
+
+    /// Removes a request. Returns false if it was not outstanding.
+    pub fn done(&mut self, shard: u16, conn: u64, sequence: u32) -> bool {
+        let request = self.requests.remove(&(shard, conn, sequence));
+        self.bytes -= request.as_ref().map_or(0, |request| request.record.len());
+        request.is_some()
+    }
+
+    pub fn clear(&mut self) {
+        self.requests.clear();
+        self.bytes = 0;
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the size of the largest request, in linear time.
+    pub fn longest_bytes(&self) -> usize {
+        self.requests.values().map(|request| request.record.len()).max().unwrap_or(0)
+    }
+}
+
+/// Requests that were in flight when the leader was lost. Each is either in the next leader's history or was never executed. A leader
+/// preserves each connection's order, so finding one request also resolves those before it.
+#[derive(Default)]
+pub(super) struct Undecided {
+    /// By shard and connection, oldest first.
+    by_conn: IdMap<(u16, u64), VecDeque<Sent>>,
+}
+
+impl Undecided {
+    /// Takes over all forwarded requests after the leader is lost.
+    pub fn add(&mut self, forwarded: &mut Forwarded) {
+        let mut requests: Vec<_> = forwarded.requests.drain().collect();
+        forwarded.bytes = 0;
+        requests.sort_unstable_by_key(|(_, sent)| sent.number);
+        for ((shard, conn, _), sent) in requests {
+            self.by_conn.entry((shard, conn)).or_default().push_back(sent);
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_conn.is_empty()
+    }
+
+    pub fn clear(&mut self) {
+        self.by_conn.clear();
+    }
+
+    /// Resolves a request that was found in the history. Returns the sequence numbers and records of the connection's earlier requests: the
+    /// old leader responded to them without a transaction, and those responses were lost.
+    pub fn found(&mut self, shard: u16, conn: u64, sequence: u32) -> Vec<(u32, Vec<u8>)> {
+        let Some(requests) = self.by_conn.get_mut(&(shard, conn)) else { return Vec::new() };
+        let Some(at) = requests.iter().position(|sent| sent.sequence == sequence) else { return Vec::new() };
+        let before = requests.drain(..=at).take(at).map(|sent| (sent.sequence, sent.record)).collect();
+        if requests.is_empty() {
+            self.by_conn.remove(&(shard, conn));
+        }
+        before
+    }
+
+    /// Takes the remaining requests, in their original order. Call once the new leader's history is known not to contain them.
+    pub fn take(&mut self, server: u16, boot: u32, version: u16) -> Vec<ParkedRequest> {
+        let requests = self.by_conn.drain().flat_map(|((shard, _), requests)| requests.into_iter().map(move |sent| (shard, sent)));
+        let mut requests: Vec<(u16, Sent)> = requests.collect();
+        requests.sort_unstable_by_key(|(_, sent)| sent.number);
+        requests.into_iter().map(|(shard, sent)| ParkedRequest::new(server, boot, shard, sent.told_again(version))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conn_id::ConnId;
+    use falconer_wire::request::opcode;
+
+    #[test]
+    fn what_is_done_no_longer_counts() {
+        let mut forwarded = Forwarded::default();
+        forwarded.sent(0, 7, 1, vec![0; 100], None);
+        forwarded.sent(1, 7, 1, vec![0; 50], None);
+        forwarded.done(0, 7, 1);
+        forwarded.done(0, 7, 1);
+        assert_eq!(forwarded.bytes(), 50);
+        forwarded.clear();
+        assert!(forwarded.is_empty() && forwarded.bytes() == 0);
+    }
+
+    #[test]
+    fn parked_requests_keep_their_order_and_go_with_their_server() {
+        let mut parked = Parked::default();
+        [(1, "one"), (2, "three"), (1, "two")]
+            .iter()
+            .for_each(|(server, record)| parked.push(ParkedRequest::new(*server, 1, 0, record.as_bytes().to_vec())));
+        assert_eq!((parked.bytes(), parked.bytes_of(1)), (11, 6));
+        parked.forget(2);
+        assert_eq!(parked.bytes(), 6);
+        assert_eq!(parked.pop().map(|request| request.record), Some(b"one".to_vec()));
+        assert_eq!(parked.bytes(), 3);
+    }
+
+    #[test]
+    fn what_a_leader_took_with_it_is_found_or_sent_again_in_order() {
+        let (mut forwarded, mut undecided) = (Forwarded::default(), Undecided::default());
+        let record = |conn, sequence, opcode| {
+            let submit = Submit { conn: ConnId(conn), sequence, route: 0, opcode, session: 1, local: None, ids: None, body: &[0, 0, 0, 3] };
+            submit.record()
+        };
+        for (conn, sequence) in [(7, 1), (8, 1), (7, 2), (7, 3), (8, 2)] {
+            forwarded.sent(0, conn, sequence, record(conn, sequence, opcode::SYNC), None);
+        }
+        forwarded.sent(0, 8, 3, record(8, 3, LEAD), None);
+        undecided.add(&mut forwarded);
+        assert!(forwarded.is_empty() && forwarded.bytes() == 0);
+        assert_eq!(undecided.found(0, 7, 2), [(1, record(7, 1, opcode::SYNC))]);
+        assert_eq!(undecided.found(0, 7, 2), []);
+        let again: Vec<Vec<u8>> = undecided.take(1, 1, RELAYS).into_iter().map(|request| request.record).collect();
+        let sync = opcode::SYNC;
+        // A leadership transfer is never executed twice.
+        assert_eq!(again, [record(8, 1, sync), record(7, 3, sync), record(8, 2, sync), record(8, 3, op::LEADS)]);
+        assert!(undecided.is_empty());
+    }
+}

@@ -1,0 +1,159 @@
+//! Limits the write work that all shards together have in the pipeline.
+//!
+//! A small write waits for everything already in the pipeline. To keep that delay independent of the number of shards, writes beyond a
+//! connection's small budget need *credit*, which shards borrow from one pool in FIFO order. For an *expensive* write, one that uses a
+//! shard's whole budget, the shard reserves a time slot instead. Small writes never touch the shared state.
+
+use falconer_wire::limits::{LENT_WORK_MAX, ORDERED_WORK_MAX};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Minimum amount borrowed at a time: a few hundred small writes.
+const LOAN_MIN: u64 = 500_000;
+
+/// Pipeline time shared by the shards of a server. The atomics protect no memory; they only decide which shard waits.
+#[derive(Default, Debug)]
+pub struct CreditPool {
+    lent: AtomicU64,
+    /// A shard that has to wait takes a ticket.
+    next_ticket: AtomicU64,
+    served_ticket: AtomicU64,
+    dear_until_us: AtomicU64,
+}
+
+impl CreditPool {
+    fn lend(&self, ticket: u64, work: u64) -> bool {
+        let more = |lent| (lent < LENT_WORK_MAX).then_some(lent + work);
+        self.served_ticket.load(Relaxed) == ticket && self.lent.try_update(Relaxed, Relaxed, more).is_ok()
+    }
+}
+
+/// One shard's account.
+#[derive(Default)]
+pub(super) struct Credit {
+    pool: Arc<CreditPool>,
+    /// Credit not yet returned: `unspent`, `under_way` and that of completed writes.
+    borrowed: u64,
+    unspent: u64,
+    under_way: u64,
+    ticket: Option<u64>,
+    /// Start of the time slot reserved for a waiting expensive write.
+    dear_from_us: Option<u64>,
+}
+
+impl Credit {
+    pub fn new(pool: Arc<CreditPool>) -> Credit {
+        Credit { pool, ..Credit::default() }
+    }
+
+    /// Returns whether a write of this cost may be submitted now. If not, the shard joins the queue.
+    pub fn covers(&mut self, price: u64, now_us: u64) -> bool {
+        if price >= ORDERED_WORK_MAX {
+            return self.has_turn(price, now_us);
+        }
+        if self.unspent < price && self.ticket.is_none() {
+            self.settle();
+            if !self.borrow(self.pool.next_ticket.load(Relaxed), price.max(LOAN_MIN)) {
+                self.ticket = Some(self.pool.next_ticket.fetch_add(1, Relaxed));
+            }
+        }
+        self.unspent >= price
+    }
+
+    /// Reserves a slot twice as long as the write's cost, so that the pipeline is free of expensive writes half of the time.
+    fn has_turn(&mut self, price: u64, now_us: u64) -> bool {
+        let reserve = || self.pool.dear_until_us.update(Relaxed, Relaxed, |until_us| until_us.max(now_us) + 2 * price / 1000);
+        *self.dear_from_us.get_or_insert_with(reserve) <= now_us
+    }
+
+    fn borrow(&mut self, ticket: u64, work: u64) -> bool {
+        let is_lent = self.pool.lend(ticket, work);
+        if is_lent {
+            (self.borrowed, self.unspent) = (self.borrowed + work, self.unspent + work);
+        }
+        is_lent
+    }
+
+    /// Spends the credit for a write that `covers` allowed.
+    pub fn spend(&mut self, price: u64) {
+        if price >= ORDERED_WORK_MAX {
+            self.dear_from_us = None;
+        } else {
+            (self.unspent, self.under_way) = (self.unspent - price, self.under_way + price);
+        }
+    }
+
+    /// Records the completion of any write. Writes complete roughly in order, so it hardly matters which of them used credit.
+    pub fn done(&mut self, price: u64) {
+        self.under_way = self.under_way.saturating_sub(price);
+    }
+
+    /// Borrows enough for any waiting write, if this shard is first in the queue and the pool has capacity.
+    pub fn claim(&mut self) {
+        let Some(ticket) = self.ticket else { return };
+        self.settle();
+        if self.borrow(ticket, ORDERED_WORK_MAX) {
+            self.pool.served_ticket.store(ticket + 1, Relaxed);
+            self.ticket = None;
+        }
+    }
+
+    /// Returns all credit that is not in flight to the pool.
+    pub fn settle(&mut self) {
+        if self.borrowed > self.under_way {
+            self.pool.lent.fetch_sub(self.borrowed - self.under_way, Relaxed);
+            (self.borrowed, self.unspent) = (self.under_way, 0);
+        }
+    }
+
+    /// Returns whether the shard holds a ticket. If so it must not sleep for long, even if its writer is gone: other shards queue behind
+    /// it.
+    pub fn is_in_line(&self) -> bool {
+        self.ticket.is_some()
+    }
+
+    pub fn under_way(&self) -> u64 {
+        self.under_way
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PRICE: u64 = ORDERED_WORK_MAX - 1;
+
+    fn turn(shard: &mut Credit) -> bool {
+        shard.claim();
+        let writes = shard.covers(PRICE, 0);
+        if writes {
+            shard.spend(PRICE);
+        }
+        shard.settle();
+        writes
+    }
+
+    #[test]
+    fn shards_that_never_rest_get_equal_parts_of_one_budget() {
+        let pool = Arc::<CreditPool>::default();
+        let (mut shards, mut written) = ([(); 16].map(|()| Credit::new(pool.clone())), [0; 16]);
+        let mut under_way = std::collections::VecDeque::new();
+        for _ in 0..1600 {
+            under_way.extend((0..16).filter(|k| turn(&mut shards[*k])));
+            assert!(under_way.len() as u64 * PRICE < LENT_WORK_MAX + PRICE);
+            if let Some(k) = under_way.pop_front() {
+                shards[k].done(PRICE);
+                written[k] += 1;
+            }
+        }
+        assert!(written.iter().all(|count| (95..=105).contains(count)), "{written:?}");
+        // The writers disconnect while their shards are queued.
+        under_way.into_iter().for_each(|k| shards[k].done(PRICE));
+        for k in (0..16).cycle().take(16 * 17) {
+            shards[k].claim();
+            shards[k].settle();
+        }
+        assert!(!shards.iter().any(Credit::is_in_line) && pool.lent.load(Relaxed) == 0);
+    }
+}

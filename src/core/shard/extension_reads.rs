@@ -1,0 +1,146 @@
+//! The extensions that a shard serves from its view: filtered lists, lists with Stats and data, paged child lists, and checks outside a
+//! multi. A child's Stat, data and type are revealed only to clients that may read the child.
+
+use super::reads::{Answer, Reads};
+use crate::cost;
+use crate::extension::stat_matches;
+use crate::tree::NodeRef;
+use crate::tree::owner::Owner;
+use crate::watch::WatchKind;
+use falconer_wire::code::Code;
+use falconer_wire::extension::{Extension, Filter, Page};
+use falconer_wire::jute;
+use falconer_wire::limits::{GATHERED_BYTES_MAX, PAGE_BYTES_MAX};
+use falconer_wire::request::opcode;
+
+/// The fields that a list includes for each child besides its name.
+#[derive(Clone, Copy)]
+struct Columns {
+    stats: bool,
+    data: bool,
+}
+
+impl Reads<'_> {
+    /// Appends the response record of an extension. `watch`: whether to set the watch that the request asks for.
+    pub(crate) fn extension(&mut self, extension: &Extension<'_>, watch: bool, out: &mut Vec<u8>) -> Answer {
+        let path = match extension {
+            Extension::FilteredList { path, filter: Filter::All, .. } => {
+                self.get_children(path, false, true, out)?;
+                path
+            }
+            Extension::FilteredList { path, filter, .. } => {
+                self.list(path, *filter, None, out)?;
+                path
+            }
+            Extension::ListWithStatsAndData { path, filter, stats, data, .. } => {
+                self.list(path, *filter, Some(Columns { stats: *stats, data: *data }), out)?;
+                path
+            }
+            Extension::ChildrenPage(page) => {
+                self.page(page, out)?;
+                &page.path
+            }
+            Extension::CheckNotExists { path, version } => return self.check_not_exists(path, *version),
+            Extension::CheckStat { path, version, stat } => {
+                let is = self.readable(path)?.stat();
+                let held = (*version == -1 || *version == is.version) && stat_matches(&is, stat);
+                return if held { Ok(()) } else { Err(Code::BAD_VERSION) };
+            }
+            other => unreachable!("{other:?} is not served by a shard"),
+        };
+        if watch && extension.watches() {
+            self.watches.add(path, self.conn, WatchKind::Child);
+        }
+        Ok(())
+    }
+
+    fn check_not_exists(&self, path: &str, version: i32) -> Answer {
+        match self.readable(path) {
+            Ok(node) if version == -1 || version == node.version() => Err(Code::NODE_EXISTS),
+            Ok(_) | Err(Code::NO_NODE) => Ok(()),
+            Err(refused) => Err(refused),
+        }
+    }
+
+    /// Lists the children that pass the filter. If the list reveals more than names, one unreadable child fails the request.
+    fn list(&self, path: &str, filter: Filter, columns: Option<Columns>, out: &mut Vec<u8>) -> Answer {
+        let node = self.readable(path)?;
+        let Columns { stats, data } = columns.unwrap_or(Columns { stats: false, data: false });
+        let tells_more = filter != Filter::All || stats || data;
+        let mut shown: Vec<NodeRef<'_>> = Vec::new();
+        let mut bytes = 0;
+        self.spend(u64::from(node.num_children()) * cost::CHILD);
+        if self.spent.get() > GATHERED_BYTES_MAX as u64 {
+            return Err(Code::BAD_ARGUMENTS);
+        }
+        self.may_gather(0)?;
+        for child in node.child_nodes() {
+            // The child was looked up by its full path.
+            self.spend((path.len() + child.name().len()) as u64 / 1024 * cost::CHILD);
+            if !passes(filter, &child) {
+                self.may_gather(bytes)?;
+                continue;
+            }
+            if tells_more && !self.may_read(child) {
+                return Err(Code::NO_AUTH);
+            }
+            bytes += 4 + child.name().len() + if stats { 68 } else { 0 } + if data { 4 + child.data_bytes() } else { 0 };
+            self.may_gather(bytes)?;
+            shown.push(child);
+        }
+        jute::write_i32(out, shown.len() as i32);
+        shown.iter().for_each(|child| jute::write_string(out, child.name()));
+        node.stat().encode(out);
+        if columns.is_some() {
+            jute::write_i32(out, if stats { shown.len() as i32 } else { 0 });
+            shown.iter().filter(|_| stats).for_each(|child| child.stat().encode(out));
+            jute::write_i32(out, if data { shown.len() as i32 } else { 0 });
+            shown.iter().filter(|_| data).for_each(|child| jute::write_buffer(out, child.data()));
+        }
+        Ok(())
+    }
+
+    /// Lists one page of children. The cost depends on the page size, not on the number of children.
+    fn page(&self, page: &Page<'_>, out: &mut Vec<u8>) -> Answer {
+        let (Ok(names_max), Ok(bytes_max)) = (usize::try_from(page.names_max), usize::try_from(page.bytes_max)) else {
+            return Err(Code::BAD_ARGUMENTS);
+        };
+        let names_max = if names_max == 0 { usize::MAX } else { names_max };
+        let bytes_max = if bytes_max == 0 { PAGE_BYTES_MAX } else { bytes_max.min(PAGE_BYTES_MAX) };
+        let node = self.readable(&page.path)?;
+        let mark = out.len();
+        jute::write_i32(out, 0);
+        let (mut count, mut more) = (0, false);
+        for name in node.children_after(&page.after) {
+            let bytes = out.len() - mark - 4;
+            more = count == names_max || count > 0 && bytes + 4 + name.len() > bytes_max;
+            if more {
+                break;
+            }
+            jute::write_string(out, name);
+            count += 1;
+        }
+        out[mark..mark + 4].copy_from_slice(&(count as i32).to_be_bytes());
+        self.spend(cost::CHILD + count as u64 * cost::NAME);
+        jute::write_bool(out, more);
+        node.stat().encode(out);
+        Ok(())
+    }
+}
+
+fn passes(filter: Filter, child: &NodeRef<'_>) -> bool {
+    let ephemeral = || matches!(Owner::of(child.owner()), Owner::Session(_));
+    match filter {
+        Filter::All => true,
+        Filter::Persistent => !ephemeral(),
+        Filter::Ephemeral => ephemeral(),
+    }
+}
+
+/// Returns the result type within a multiRead. Keeper reports a filtered list as getChildren2, which has the same record.
+pub(crate) fn kind_in_multi_read(extension: &Extension<'_>) -> i32 {
+    match extension {
+        Extension::FilteredList { .. } => opcode::GET_CHILDREN2,
+        other => other.opcode(),
+    }
+}

@@ -1,0 +1,488 @@
+//! Builds the responses that a shard produces itself: reads from its view, watch registrations, and errors that depend only on the request
+//! (malformed, unknown opcode). Follows ZooKeeper's FinalRequestProcessor, with one function per opcode.
+
+use super::bounds::Bounds;
+use super::extension_reads::kind_in_multi_read;
+use crate::acl::identities::{Identities, Verdicts};
+use crate::acl::root_acl;
+use crate::acl::{self, AuthConfig, perm};
+use crate::conn_id::ConnId;
+use crate::cost;
+use crate::extension;
+use crate::tree::{AclId, NodeRef, View, path};
+use crate::watch::{WatchKind, WatcherType, Watches, watch_bytes};
+use falconer_wire::code::Code;
+use falconer_wire::jute;
+use falconer_wire::limits::{GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, SMALL_SHARE};
+use falconer_wire::record::{Acl, Stat, event, xid as xids};
+use falconer_wire::request::{DecodeError, Request, WatchList, opcode};
+use falconer_wire::response;
+use falconer_wire::zxid::Zxid;
+use std::cell::Cell;
+
+/// The context for serving a read.
+pub struct Reads<'a> {
+    pub state: &'a View,
+    pub watches: &'a mut Watches,
+    pub listed: &'a mut Listed,
+    pub auth: &'a AuthConfig,
+    /// A request that would exceed these watch limits is rejected with SYSTEMERROR.
+    pub bounds: &'a Bounds,
+    pub conn: ConnId,
+    pub session: i64,
+    pub ids: &'a Identities,
+    pub verdicts: Verdicts,
+    /// Work done, excluding the response bytes and long ACLs: see `work`.
+    pub spent: Cell<u64>,
+    /// Lists and multiReads that cost more are abandoned: see [`After::TooLong`].
+    pub work_max: u64,
+    /// The client has read Keeper's feature nodes, which marks it as a ClickHouse Keeper client.
+    pub of_keeper: bool,
+    /// The content of `/zookeeper/config` until the ensemble has a logged membership. If empty, the tree's content is used.
+    pub membership: &'a str,
+}
+
+/// Caches the last long child list, because all watchers of a changed node request the same list.
+#[derive(Default)]
+pub struct Listed {
+    path: String,
+    /// The zxid of the last change to the children, which identifies the list.
+    pzxid: i64,
+    names: Vec<u8>,
+}
+
+impl Listed {
+    fn is(&self, path: &str, pzxid: i64) -> bool {
+        !self.names.is_empty() && self.pzxid == pzxid && self.path == path
+    }
+}
+
+/// Sizes worth caching. A shorter list is as fast to encode as to look up; a longer one would hold too much memory.
+const LISTED_BYTES: std::ops::Range<usize> = 1 << 10..1 << 20;
+
+/// The state of the connection after a read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum After {
+    Open,
+    Close,
+    /// Still open. The request was rejected by a watch limit.
+    TooManyWatches(TooMany),
+    /// Still open, with no response yet, because the read costs more than `work_max`. The requested watch is set.
+    TooLong,
+}
+
+/// An exceeded watch limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TooMany {
+    pub most: usize,
+    pub what: &'static str,
+}
+
+pub(crate) type Answer = Result<(), Code>;
+
+/// Internal code that propagates [`After::TooLong`] up the call stack. It is never sent to a client.
+const TOO_LONG: Code = Code::RUNTIME_INCONSISTENCY;
+
+impl Reads<'_> {
+    /// Serves a request and appends its response to `out`, after any watch events that must precede it.
+    pub fn answer(&mut self, xid: i32, op: i32, body: &[u8], out: &mut Vec<u8>) -> After {
+        let zxid = self.state.applied();
+        let decode = if self.of_keeper { Request::decode_of_keeper } else { Request::decode };
+        let request = match decode(op, body) {
+            Ok(request) => request,
+            Err(DecodeError::Unimplemented) => {
+                // As in ZooKeeper, the response carries the placeholder for "no zxid".
+                response::reply(out, xid, Zxid::MAX, Code::UNIMPLEMENTED);
+                return After::Close;
+            }
+            Err(DecodeError::Malformed) => {
+                let mark = response::begin_reply(out, xid, zxid, Code::MARSHALLING_ERROR);
+                // ZooKeeper detects writes inside a multiRead only after it has begun the response.
+                if op == opcode::MULTI_READ && Request::decode(opcode::MULTI, body).is_ok() {
+                    response::multi_end(out);
+                }
+                response::end_frame(out, mark);
+                return After::Open;
+            }
+        };
+        let xid = if op == opcode::PING { xids::PING } else { xid };
+        if let Some(most) = self.too_many_watches(&request) {
+            response::reply(out, xid, zxid, Code::SYSTEM_ERROR);
+            return After::TooManyWatches(most);
+        }
+        if let Request::SetWatches(set) | Request::SetWatches2(set) = &request {
+            set.iter().for_each(|(list, path)| self.set_watch(list, &path, set.relative_zxid, out));
+        }
+        let mark = response::begin_reply(out, xid, zxid, Code::OK);
+        match self.body(&request, out) {
+            Ok(()) => response::end_frame(out, mark),
+            Err(TOO_LONG) => {
+                out.truncate(mark);
+                if let (Some(path), (1, _)) = (request.path(), registers(&request)) {
+                    self.watches.add(path, self.conn, WatchKind::Child);
+                }
+                return After::TooLong;
+            }
+            Err(refused) => {
+                out.truncate(mark);
+                response::reply(out, xid, zxid, refused);
+            }
+        }
+        After::Open
+    }
+
+    /// Returns the cost of the read, given the size of its response.
+    pub fn work(&self, reply_bytes: usize) -> u64 {
+        reply_bytes as u64 + self.verdicts.compared() as u64 * cost::ACL_ENTRY + self.spent.get()
+    }
+
+    pub(crate) fn spend(&self, work: u64) {
+        self.spent.set(self.spent.get() + work);
+    }
+
+    /// Checks whether a read that has accumulated `bytes` may continue.
+    pub(crate) fn may_gather(&self, bytes: usize) -> Answer {
+        match self.work(bytes) > self.work_max {
+            true => Err(TOO_LONG),
+            false if bytes > GATHERED_BYTES_MAX => Err(Code::BAD_ARGUMENTS),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the limit that the request's watches could exceed; watches that already exist are counted again. When the shard's total is
+    /// exceeded, each connection may still have a few.
+    pub fn too_many_watches(&self, request: &Request<'_>) -> Option<TooMany> {
+        let (count, bytes) = registers(request);
+        if count == 0 {
+            return None;
+        }
+        let bounds = self.bounds;
+        let (all_bytes, own_bytes) = (self.watches.bytes(), self.watches.bytes_of(self.conn));
+        let beyond = |have: usize, wanted: usize, most: usize, what| (have + wanted > most).then_some(TooMany { most, what });
+        beyond(self.watches.watched_by(self.conn), count, bounds.watches_per_connection_max, "watches per connection")
+            .or_else(|| beyond(own_bytes, bytes, bounds.watch_bytes_per_connection_max, "bytes of watches per connection"))
+            .or_else(|| {
+                beyond(own_bytes, bytes, SMALL_SHARE as usize, "").and_then(|_| {
+                    beyond(self.watches.watch_count(), count, bounds.watches_max, "watches")
+                        .or_else(|| beyond(all_bytes, bytes, bounds.watch_bytes_max, "bytes of watches"))
+                })
+            })
+    }
+
+    fn body(&mut self, request: &Request<'_>, out: &mut Vec<u8>) -> Answer {
+        match request {
+            Request::Ping | Request::SetWatches(_) | Request::SetWatches2(_) => Ok(()),
+            Request::Exists { path, watch } => self.exists(path, *watch, out),
+            Request::GetData { path, watch } => self.get_data(path, *watch, out),
+            Request::GetChildren { path, watch } => self.get_children(path, *watch, false, out),
+            Request::GetChildren2 { path, watch } => self.get_children(path, *watch, true, out),
+            Request::GetAcl { path } => self.get_acl(path, out),
+            Request::MultiRead(ops) => self.multi_read(ops.iter(), out),
+            Request::GetEphemerals { prefix } => self.get_ephemerals(prefix, out),
+            Request::GetAllChildrenNumber { path } => self.get_all_children_number(path, out),
+            Request::WhoAmI => self.who_am_i(out),
+            Request::AddWatch { path, mode } => self.add_watch(path, *mode, out),
+            Request::CheckWatches { path, kind } => self.check_watches(path, *kind),
+            Request::RemoveWatches { path, kind } => self.remove_watches(path, *kind),
+            Request::Extension(extension) => self.extension(extension, true, out),
+            other => unreachable!("{other:?} is not served by a shard"),
+        }
+    }
+
+    fn permits(&self, acl: &[Acl], need: i32) -> bool {
+        self.verdicts.permits(self.auth, acl, need, self.ids)
+    }
+
+    /// Looks up the node that a read names. As in ZooKeeper, the empty path also means the root.
+    fn find(&self, path: &str) -> Option<NodeRef<'_>> {
+        self.state.find(if path.is_empty() { path::ROOT } else { path })
+    }
+
+    pub(crate) fn may_read(&self, node: NodeRef<'_>) -> bool {
+        node.acl_id() == AclId::OPEN || self.permits(self.state.acl(node.acl_id()), perm::READ)
+    }
+
+    pub(crate) fn readable(&self, path: &str) -> Result<NodeRef<'_>, Code> {
+        let node = self.find(path).ok_or(Code::NO_NODE)?;
+        if self.may_read(node) { Ok(node) } else { Err(Code::NO_AUTH) }
+    }
+
+    fn exists(&mut self, path: &str, watch: bool, out: &mut Vec<u8>) -> Answer {
+        if path.contains('\0') {
+            return Err(Code::BAD_ARGUMENTS);
+        }
+        let found = match (self.readable(path), extension::virtual_node(path)) {
+            (Err(Code::NO_NODE), Some(data)) => Ok(extension::virtual_stat(data)),
+            (found, _) => found.map(|node| self.shown(path, node).1),
+        };
+        if watch && found != Err(Code::NO_AUTH) {
+            self.watches.add(path, self.conn, WatchKind::Data);
+        }
+        found?.encode(out);
+        Ok(())
+    }
+
+    fn get_data(&mut self, path: &str, watch: bool, out: &mut Vec<u8>) -> Answer {
+        let virtual_node = extension::virtual_node(path);
+        self.of_keeper |= virtual_node.is_some();
+        let (data, stat) = match (self.readable(path), virtual_node) {
+            (Err(Code::NO_NODE), Some(data)) => (Some(data), extension::virtual_stat(data)),
+            (found, _) => found.map(|node| self.shown(path, node))?,
+        };
+        jute::write_buffer(out, data);
+        stat.encode(out);
+        if watch {
+            self.watches.add(path, self.conn, WatchKind::Data);
+        }
+        Ok(())
+    }
+
+    /// Returns a node's data and Stat as clients see them. Until the ensemble has a logged membership, each server reports its configured
+    /// one.
+    fn shown<'n>(&'n self, path: &str, node: NodeRef<'n>) -> (Option<&'n [u8]>, Stat) {
+        if path != path::CONFIG || self.membership.is_empty() || self.state.members().is_some() {
+            return (node.data(), node.stat());
+        }
+        let stat = Stat { version: -1, data_length: self.membership.len() as i32, ..node.stat() };
+        (Some(self.membership.as_bytes()), stat)
+    }
+
+    pub(crate) fn get_children(&mut self, path: &str, watch: bool, with_stat: bool, out: &mut Vec<u8>) -> Answer {
+        let node = self.readable(path)?;
+        let (mark, stat) = (out.len(), node.stat());
+        if self.listed.is(path, stat.pzxid) {
+            out.extend_from_slice(&self.listed.names);
+        } else {
+            self.spend(u64::from(node.num_children()) * cost::NAME);
+            jute::write_i32(out, node.num_children() as i32);
+            for name in node.children() {
+                jute::write_string(out, name);
+                self.may_gather(out.len() - mark)?;
+            }
+            if LISTED_BYTES.contains(&(out.len() - mark)) {
+                *self.listed = Listed { path: path.into(), pzxid: stat.pzxid, names: out[mark..].to_vec() };
+            }
+        }
+        if with_stat {
+            stat.encode(out);
+        }
+        if watch {
+            self.watches.add(path, self.conn, WatchKind::Child);
+        }
+        Ok(())
+    }
+
+    fn get_acl(&self, path: &str, out: &mut Vec<u8>) -> Answer {
+        let node = self.find(path).ok_or(Code::NO_NODE)?;
+        let acl = self.state.acl(node.acl_id());
+        if !self.permits(acl, perm::READ | perm::ADMIN) {
+            return Err(Code::NO_AUTH);
+        }
+        let administers = self.permits(acl, perm::ADMIN);
+        let joined = matches!(path, "" | path::ROOT).then(|| root_acl::as_requested(acl));
+        let acl = joined.as_deref().unwrap_or(acl);
+        jute::write_i32(out, acl.len() as i32);
+        for entry in acl {
+            jute::write_i32(out, entry.perms);
+            jute::write_string(out, &entry.scheme);
+            match entry.scheme == "digest" && !administers {
+                true => jute::write_string(out, &acl::redacted(&entry.id)),
+                false => jute::write_string(out, &entry.id),
+            }
+        }
+        node.stat().encode(out);
+        Ok(())
+    }
+
+    /// Serves a multiRead. Every operation gets its own result, and watch flags are ignored as in ZooKeeper. A result that would make the
+    /// response too long becomes an error. Work that is discarded or not visible in the response has the same limit.
+    fn multi_read<'r>(&mut self, ops: impl Iterator<Item = Request<'r>>, out: &mut Vec<u8>) -> Answer {
+        let (mark, mut dropped_bytes) = (out.len(), 0);
+        for (done, op) in (0..).zip(ops) {
+            let start = out.len();
+            let (kept, in_vain) = (start - mark, self.work(dropped_bytes) - done * cost::REQUEST);
+            // Results are sized in advance only once the response is large, which ordinary requests never reach.
+            let fits = in_vain <= MULTI_READ_BYTES_MAX as u64
+                && (kept <= SMALL_SHARE as usize || kept + cost::reply_bytes(self.state, self.session, &op) <= MULTI_READ_BYTES_MAX);
+            let kind = match &op {
+                Request::Extension(one) => kind_in_multi_read(one),
+                _ => op.opcode(),
+            };
+            response::multi_header(out, kind, false, Code::OK.0);
+            let result = match &op {
+                _ if !fits => Err(Code::BAD_ARGUMENTS),
+                Request::GetData { path, .. } => self.get_data(path, false, out),
+                Request::GetChildren { path, .. } => self.get_children(path, false, false, out),
+                Request::GetChildren2 { path, .. } => self.get_children(path, false, true, out),
+                Request::Exists { path, .. } => self.exists(path, false, out),
+                Request::Extension(one) => self.extension(one, false, out),
+                other => unreachable!("the decoder allows only reads in a multiRead, found {other:?}"),
+            };
+            self.spend(cost::REQUEST);
+            if result == Err(TOO_LONG) || self.work(out.len() - mark) > self.work_max {
+                return Err(TOO_LONG);
+            }
+            let fits = out.len() - mark <= MULTI_READ_BYTES_MAX;
+            if let Err(refused) = result.and(if fits { Ok(()) } else { Err(Code::BAD_ARGUMENTS) }) {
+                dropped_bytes += out.len() - start;
+                out.truncate(start);
+                match self.of_keeper {
+                    // Keeper clients expect the requested type and no record.
+                    true => response::multi_header(out, kind, false, refused.0),
+                    false => response::multi_error(out, refused),
+                }
+            }
+        }
+        response::multi_end(out);
+        Ok(())
+    }
+
+    fn get_ephemerals(&self, prefix: &str, out: &mut Vec<u8>) -> Answer {
+        let mark = out.len();
+        jute::write_i32(out, 0);
+        let mut count = 0i32;
+        // Java's trim removes only ASCII control characters and spaces.
+        let all = matches!(prefix.trim_matches(|c| c <= ' '), "" | "/");
+        let prefix = if all { "" } else { prefix };
+        self.spend(cost::weight_owned(self.state, self.session) * cost::CHILD);
+        self.may_gather(0)?;
+        for path in self.state.ephemerals(self.session).into_iter().filter(|path| path.starts_with(prefix)) {
+            jute::write_string(out, &path);
+            count += 1;
+        }
+        out[mark..mark + 4].copy_from_slice(&count.to_be_bytes());
+        Ok(())
+    }
+
+    fn get_all_children_number(&self, path: &str, out: &mut Vec<u8>) -> Answer {
+        let node = self.readable(path)?;
+        // ZooKeeper's table holds the root as "" and as "/". It counts neither for "/" (T47), and "/" for "".
+        let number = match path {
+            "/" => self.state.node_count() as i32 - 1,
+            "" => self.state.node_count() as i32,
+            _ => node.descendants() as i32,
+        };
+        jute::write_i32(out, number);
+        Ok(())
+    }
+
+    fn who_am_i(&self, out: &mut Vec<u8>) -> Answer {
+        self.spend(self.ids.list().len() as u64 * cost::NAME);
+        jute::write_i32(out, self.ids.list().len() as i32);
+        for id in self.ids.list() {
+            jute::write_string(out, &id.scheme);
+            let user = if id.scheme == "digest" { id.id.split(':').next().unwrap_or("") } else { &id.id };
+            jute::write_string(out, user);
+        }
+        Ok(())
+    }
+
+    fn add_watch(&mut self, path: &str, mode: i32, out: &mut Vec<u8>) -> Answer {
+        let kind = match mode {
+            0 => WatchKind::Persistent,
+            1 => WatchKind::PersistentRecursive,
+            _ => return Err(Code::MARSHALLING_ERROR),
+        };
+        self.spend(cost::WATCH);
+        self.watches.add(path, self.conn, kind);
+        jute::write_i32(out, Code::OK.0);
+        Ok(())
+    }
+
+    fn check_watches(&self, path: &str, kind: i32) -> Answer {
+        let kind = WatcherType::from_wire(kind).ok_or(Code::MARSHALLING_ERROR)?;
+        if self.watches.check(path, self.conn, kind) { Ok(()) } else { Err(Code::NO_WATCHER) }
+    }
+
+    fn remove_watches(&mut self, path: &str, kind: i32) -> Answer {
+        let kind = WatcherType::from_wire(kind).ok_or(Code::MARSHALLING_ERROR)?;
+        self.spend(cost::WATCH);
+        if self.watches.remove(path, self.conn, kind) { Ok(()) } else { Err(Code::NO_WATCHER) }
+    }
+
+    /// Restores a watch after a reconnect: fires it at once if the node has changed, and otherwise sets it again. As with any event, a
+    /// client that may not read the node is not notified and loses the watch. ZooKeeper does notify it.
+    pub fn set_watch(&mut self, list: WatchList, path: &str, seen: i64, out: &mut Vec<u8>) {
+        self.spend(cost::WATCH + path.len() as u64 * cost::WATCH_BYTE);
+        let (kind, changed) = match list {
+            WatchList::Data => (WatchKind::Data, event::NODE_DATA_CHANGED),
+            WatchList::Exist => (WatchKind::Data, event::NODE_CREATED),
+            WatchList::Child => (WatchKind::Child, event::NODE_CHILDREN_CHANGED),
+            WatchList::Persistent => return self.watches.add(path, self.conn, WatchKind::Persistent),
+            WatchList::PersistentRecursive => return self.watches.add(path, self.conn, WatchKind::PersistentRecursive),
+        };
+        let Some(node) = self.find(path) else {
+            let is_watched = list == WatchList::Exist || list == WatchList::Data && extension::virtual_node(path).is_some();
+            return match is_watched {
+                true => self.watches.add(path, self.conn, kind),
+                false => response::watch_event(out, Zxid::MAX, event::NODE_DELETED, path),
+            };
+        };
+        let has_changed = match list {
+            WatchList::Data => node.stat().mzxid > seen,
+            WatchList::Child => node.stat().pzxid > seen,
+            _ => true,
+        };
+        if !has_changed {
+            self.watches.add(path, self.conn, kind);
+        } else if self.may_read(node) {
+            response::watch_event(out, Zxid::MAX, changed, path);
+        }
+    }
+}
+
+/// Returns the number of watches that a request may set, and their size in bytes.
+pub(crate) fn registers(request: &Request<'_>) -> (usize, usize) {
+    match request {
+        Request::Exists { path, watch: true }
+        | Request::GetData { path, watch: true }
+        | Request::GetChildren { path, watch: true }
+        | Request::GetChildren2 { path, watch: true }
+        | Request::AddWatch { path, .. } => (1, watch_bytes(path.len())),
+        Request::SetWatches(set) | Request::SetWatches2(set) => (set.len(), set.len() * watch_bytes(0) + set.path_bytes()),
+        Request::Extension(extension) if extension.watches() => (1, watch_bytes(extension.path().len())),
+        _ => (0, 0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::State;
+    use falconer_wire::jute::Reader;
+    use falconer_wire::response::ReplyHeader;
+
+    #[test]
+    fn a_full_shard_takes_no_more_watches() {
+        let (state, mut watches, auth, ids) =
+            (State::new(false), Watches::new([0; 16]), AuthConfig::default(), Identities::new(Vec::new()));
+        let bounds = Bounds { watches_per_connection_max: 0, ..Bounds::default() };
+        let (watches, conn) = (&mut watches, ConnId::new(0, 0));
+        let mut reads = Reads {
+            state: &state,
+            watches,
+            listed: &mut Listed::default(),
+            auth: &auth,
+            bounds: &bounds,
+            conn,
+            session: 1,
+            ids: &ids,
+            verdicts: Verdicts::default(),
+            spent: Cell::new(0),
+            work_max: u64::MAX,
+            of_keeper: false,
+            membership: "",
+        };
+        let mut err = |request: Request<'_>| {
+            let (mut body, mut out) = (Vec::new(), Vec::new());
+            request.encode(&mut body);
+            let after = reads.answer(1, request.opcode(), &body, &mut out);
+            assert_ne!(after, After::Close);
+            (ReplyHeader::decode(&mut Reader::new(&out[4..])).unwrap().err, matches!(after, After::TooManyWatches(_)))
+        };
+        assert_eq!(err(Request::GetData { path: "/".into(), watch: true }), (Code::SYSTEM_ERROR, true));
+        assert_eq!(err(Request::AddWatch { path: "/".into(), mode: 0 }), (Code::SYSTEM_ERROR, true));
+        assert_eq!(err(Request::GetData { path: "/".into(), watch: false }), (Code::OK, false));
+        assert!(reads.watches.is_empty());
+    }
+}

@@ -1,0 +1,297 @@
+//! Samples a shard's requests, and keeps its slowest writes and most expensive reads until they are collected.
+//!
+//! One sample is taken per fixed amount of work, so expensive requests are always seen and cheap ones cost little to count. That interval
+//! adapts to the load; under light load every request is sampled. The collector aggregates the samples.
+
+use super::meter::COUNTS;
+use crate::cost::REQUEST;
+use crate::handoff::committed::BatchTimes;
+use falconer_wire::operation::Operation;
+use std::net::IpAddr;
+
+/// Target number of samples per collection, and the number above which the sampling rate drops at once.
+const WANTED: usize = 512;
+const FULL: usize = 4 * WANTED;
+/// Bounds of the sampling interval. The minimum is the cost of the cheapest request.
+const EVERY_MIN: u64 = REQUEST;
+const EVERY_MAX: u64 = 1 << 24;
+const SLOWEST: usize = 16;
+const PATH_BYTES_MAX: usize = 128;
+
+/// A sampled request, which represents `weight` similar ones.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Sample {
+    pub weight: f64,
+    pub address: IpAddr,
+    pub session: i64,
+    /// The client's identity other than its address; empty if it is anonymous.
+    pub identity: String,
+    pub operation: Operation,
+    /// A prefix of the request's path; empty if it has none.
+    pub path: String,
+    /// Size of the request, plus that of the response for a read.
+    pub bytes: usize,
+    /// The request's cost: see `work`.
+    pub work: u64,
+}
+
+/// A slow request. Times are on the event loop's clock.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SlowRequest {
+    pub came_us: u64,
+    /// For a write, the timestamps of its batch if known.
+    pub batch: Option<BatchTimes>,
+    /// Start of the loop iteration in which it completed.
+    pub turn_us: u64,
+    /// End of that iteration, when the response was sent; 0 until then.
+    pub left_us: u64,
+    /// The request's cost: see `work`.
+    pub work: u64,
+    pub address: IpAddr,
+    pub session: i64,
+    pub operation: Operation,
+    pub path: String,
+}
+
+impl SlowRequest {
+    /// Returns the latency of a write or the cost of a read, in microseconds. All reads of an iteration have the same latency, so only
+    /// their cost shows which caused it.
+    fn rank(&self) -> u64 {
+        if self.operation.is_write() { self.turn_us - self.came_us } else { self.work / 1000 }
+    }
+}
+
+/// The highest-ranked requests of one kind.
+#[derive(Debug, Default)]
+struct Slowest {
+    requests: Vec<SlowRequest>,
+    /// The lowest rank kept, once the list is full.
+    floor: u64,
+}
+
+impl Slowest {
+    fn add(&mut self, request: SlowRequest) {
+        self.requests.push(request);
+        if self.requests.len() > SLOWEST {
+            self.requests.sort_unstable_by_key(|request| std::cmp::Reverse(request.rank()));
+            self.requests.truncate(SLOWEST);
+            self.floor = self.requests.last().map_or(0, SlowRequest::rank);
+        }
+    }
+}
+
+/// The request sampler of one shard.
+#[derive(Debug)]
+pub struct Sampler {
+    /// The sampling interval, in work. A more expensive request is always sampled, with weight 1.
+    every: u64,
+    /// Work until the next sample.
+    left: i64,
+    random: u32,
+    samples: Vec<Sample>,
+    /// Number of samples at which the interval doubles.
+    full: usize,
+    reads: Slowest,
+    writes: Slowest,
+    /// A request below this cost is neither sampled for its cost alone nor an expensive read.
+    cheap: u64,
+    /// Some kept requests completed in the current loop iteration.
+    is_open: bool,
+}
+
+impl Default for Sampler {
+    fn default() -> Sampler {
+        let (reads, writes) = (Slowest::default(), Slowest::default());
+        Sampler { every: EVERY_MIN, left: 0, random: 1, samples: Vec::new(), full: FULL, reads, writes, cheap: EVERY_MIN, is_open: false }
+    }
+}
+
+impl Sampler {
+    /// Returns whether a request of this cost can be skipped. Call exactly once per request.
+    #[inline]
+    pub fn passes(&mut self, work: u64) -> bool {
+        self.left -= work as i64;
+        self.left > 0 && work < self.cheap
+    }
+
+    /// For a request that was not skipped, returns its weight if it is to be sampled.
+    pub fn weigh(&mut self, work: u64) -> Option<f64> {
+        if work >= self.every {
+            self.left += work as i64;
+            return Some(1.0);
+        }
+        (self.left <= 0).then(|| self.go_on(work))
+    }
+
+    fn go_on(&mut self, work: u64) -> f64 {
+        // Randomize between 0.5 and 1.5 intervals, to avoid aliasing with periodic request patterns.
+        self.random = self.random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        self.left += (self.every / 2 + u64::from(self.random >> 8) % self.every) as i64;
+        self.every as f64 / work as f64
+    }
+
+    /// Stores the sample for which [`Sampler::weigh`] returned a weight.
+    pub fn take(&mut self, sample: Sample) {
+        self.samples.push(sample);
+        if self.samples.len() >= self.full {
+            self.every = (2 * self.every).min(EVERY_MAX);
+            self.full += WANTED;
+            self.compare();
+        }
+    }
+
+    /// Returns whether a read of this cost is among the most expensive so far.
+    pub fn is_dear(&self, work: u64) -> bool {
+        work >= self.dear()
+    }
+
+    fn dear(&self) -> u64 {
+        (self.reads.floor + 1) * 1000
+    }
+
+    /// Recomputes `cheap` after either of its bounds has changed.
+    fn compare(&mut self) {
+        self.cheap = self.every.min(self.dear());
+    }
+
+    /// Returns whether a write with this latency is among the slowest so far.
+    #[inline]
+    pub fn is_slow(&self, us: u64) -> bool {
+        COUNTS && us > self.writes.floor
+    }
+
+    /// Keeps a slow request that completed in this loop iteration.
+    pub fn keep(&mut self, request: SlowRequest) {
+        self.is_open = true;
+        if request.operation.is_write() { &mut self.writes } else { &mut self.reads }.add(request);
+        self.compare();
+    }
+
+    /// Returns whether [`Sampler::sent`] has anything to record.
+    pub fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    /// Records that the responses of this loop iteration have been sent.
+    pub fn sent(&mut self, now_us: u64) {
+        if std::mem::take(&mut self.is_open) {
+            let kept = self.reads.requests.iter_mut().chain(&mut self.writes.requests);
+            kept.filter(|request| request.left_us == 0).for_each(|request| request.left_us = now_us);
+        }
+    }
+
+    /// Takes everything recorded since the last call, except slow requests of the current iteration.
+    pub fn drain(&mut self) -> (Vec<Sample>, Vec<SlowRequest>) {
+        self.every = (self.distance(self.distance(f64::MAX)) as u64).clamp(EVERY_MIN, EVERY_MAX);
+        self.full = FULL;
+        self.left = self.left.min(self.every as i64);
+        let kept = [&mut self.reads, &mut self.writes].map(|slowest| std::mem::take(slowest).requests);
+        let (done, open): (Vec<_>, Vec<_>) = kept.into_iter().flatten().partition(|request| request.left_us > 0);
+        open.into_iter().for_each(|request| self.keep(request));
+        self.compare();
+        (std::mem::take(&mut self.samples), done)
+    }
+
+    /// Returns the interval that would have produced the target number of samples, with each request's cost capped at `most` so that a few
+    /// expensive requests do not hide the others.
+    fn distance(&self, most: f64) -> f64 {
+        self.samples.iter().map(|sample| sample.weight * (sample.work as f64).min(most)).sum::<f64>() / WANTED as f64
+    }
+}
+
+/// Returns a prefix of the request's path, or an empty string if it has none.
+pub fn path_of(operation: Operation, body: &[u8]) -> String {
+    use Operation::{CloseSession, Multi, MultiRead, Other, Ping};
+    shortened(if matches!(operation, Multi | MultiRead | CloseSession | Ping | Other) { "" } else { first_string(body) })
+}
+
+fn first_string(body: &[u8]) -> &str {
+    let Some((len, rest)) = body.split_first_chunk::<4>() else { return "" };
+    let path = rest.get(..i32::from_be_bytes(*len).max(0) as usize).unwrap_or_default();
+    // The body of setWatches does not start with a path.
+    std::str::from_utf8(path).ok().filter(|path| path.starts_with('/')).unwrap_or_default()
+}
+
+pub fn shortened(text: &str) -> String {
+    text[..text.floor_char_boundary(PATH_BYTES_MAX)].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use falconer_wire::request::Request;
+
+    const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
+    fn ask(sampler: &mut Sampler, requests: u32, work: u64) {
+        for _ in 0..requests {
+            if !sampler.passes(work)
+                && let Some(weight) = sampler.weigh(work)
+            {
+                let (address, identity, path) = (HERE, String::new(), String::new());
+                sampler.take(Sample { weight, address, session: 7, identity, operation: Operation::GetData, path, bytes: 100, work });
+            }
+        }
+    }
+
+    #[test]
+    fn samples_stand_for_all_and_stay_few() {
+        let mut sampler = Sampler::default();
+        ask(&mut sampler, 100, 400);
+        let (few, _) = sampler.drain();
+        assert!(few.len() == 100 && few.iter().all(|sample| sample.weight == 1.0), "sampling is exact under light load");
+        for round in 0..5 {
+            // Two requests cost as much as all others together.
+            ask(&mut sampler, 100_000, 400);
+            ask(&mut sampler, 2, 20_000_000);
+            ask(&mut sampler, 100_000, 400);
+            let (samples, _) = sampler.drain();
+            let (dear, cheap): (Vec<_>, Vec<_>) = samples.iter().partition(|sample| sample.work > 400);
+            assert!(dear.len() == 2 && dear.iter().all(|sample| sample.weight == 1.0), "{dear:?}");
+            let all: f64 = cheap.iter().map(|sample| sample.weight).sum();
+            assert!((150_000.0..250_000.0).contains(&all), "{all}");
+            assert!(round == 0 || (WANTED / 2..WANTED * 2).contains(&cheap.len()), "{}", cheap.len());
+        }
+    }
+
+    #[test]
+    fn a_request_says_what_it_is_about() {
+        let path = |request: &Request<'_>| {
+            let mut frame = Vec::new();
+            request.encode_frame(1, &mut frame);
+            path_of(Operation::of(request.opcode()), &frame[12..])
+        };
+        assert_eq!(path(&Request::GetData { path: "/app/config".into(), watch: false }), "/app/config");
+        assert_eq!(path(&Request::GetChildren { path: "/é".repeat(100).into(), watch: false }).len(), PATH_BYTES_MAX - 1);
+        assert_eq!(path(&Request::Ping), "");
+    }
+
+    fn slow(operation: Operation, turn_us: u64, work: u64) -> SlowRequest {
+        let (address, path) = (HERE, String::new());
+        SlowRequest { came_us: 50, batch: None, turn_us, left_us: 0, work, address, session: 1, operation, path }
+    }
+
+    #[test]
+    fn the_slowest_writes_and_the_dearest_reads_are_kept_until_their_turn_ends() {
+        let mut sampler = Sampler::default();
+        for us in (1..=100).map(|us| us * 37 % 101) {
+            if sampler.is_slow(1000 * us) {
+                sampler.keep(slow(Operation::Create, 50 + 1000 * us, 0));
+            }
+            if sampler.is_dear(1000 * us) {
+                sampler.keep(slow(Operation::GetChildren, 50, 1000 * us));
+            }
+        }
+        assert!(sampler.drain().1.is_empty() && sampler.is_open());
+        sampler.sent(200_000);
+        let ranks = |requests: &[SlowRequest], is_write| {
+            let mut ranks: Vec<u64> = requests.iter().filter(|r| r.operation.is_write() == is_write).map(SlowRequest::rank).collect();
+            ranks.sort_unstable();
+            ranks
+        };
+        let (_, kept) = sampler.drain();
+        assert_eq!(ranks(&kept, false), (85..=100).collect::<Vec<_>>());
+        assert_eq!(ranks(&kept, true), (85..=100).map(|ms| 1000 * ms).collect::<Vec<_>>());
+        assert!(kept.iter().all(|request| request.left_us == 200_000) && sampler.is_slow(1) && sampler.is_dear(1000));
+    }
+}

@@ -1,0 +1,40 @@
+//! Shared scenario steps: opening the directory as a server does, and restoring power after a cut, sometimes with another cut during
+//! recovery.
+
+use crate::log::disk::Disk;
+use crate::log::recovery::{self, Format, Recovered, RecoveryError};
+use crate::testing::disk::{Fault, SimDisk};
+use crate::testing::random::Dice;
+
+/// Opens the directory, formatting it first if necessary. `formatted` tracks whether formatting is known to have completed.
+pub fn open<D: Disk>(disk: &D, format: &Format, formatted: &mut bool) -> Result<Recovered, RecoveryError> {
+    match recovery::open(disk) {
+        Err(RecoveryError::Unformatted { .. }) => {
+            assert!(!*formatted, "a formatted directory stays formatted");
+            recovery::format(disk, format)?;
+            *formatted = true;
+            recovery::open(disk)
+        }
+        other => {
+            *formatted |= other.is_ok();
+            other
+        }
+    }
+}
+
+fn back(disk: &SimDisk, dice: &mut Dice) {
+    match dice.below(4) {
+        0 => disk.power_on_worst(),
+        _ => disk.power_on(dice.roll()),
+    }
+}
+
+/// Restores power. Then, repeatedly and with probability one half, cuts it again early in the next startup.
+pub fn on(disk: &SimDisk, dice: &mut Dice, mut restart: impl FnMut(&SimDisk)) {
+    back(disk, dice);
+    while dice.below(2) == 0 {
+        disk.strike(disk.ops() + 1 + dice.below(8) as u64, Fault::PowerCut);
+        restart(disk);
+        back(disk, dice);
+    }
+}

@@ -1,0 +1,280 @@
+//! Interned ACLs. Each distinct ACL is stored once and identified by a small id that is valid only within its `State`.
+//!
+//! An unreferenced ACL stays readable at least until the next transaction, because watch events for a deleted node are filtered by its ACL.
+//! Permissions are checked where requests are prepared and served, not here.
+
+use super::index::Index;
+use super::slab::Slab;
+use falconer_wire::record::Acl;
+use std::sync::Arc;
+use xxhash_rust::xxh3::Xxh3;
+
+/// Identifies an interned ACL within one `State`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct AclId(pub u32);
+
+impl AclId {
+    /// `world:anyone` with all permissions. Never freed.
+    pub const OPEN: AclId = AclId(0);
+}
+
+/// The permissions of [`AclId::OPEN`]: READ 1, WRITE 2, CREATE 4, DELETE 8, ADMIN 16.
+pub const PERMS_ALL: i32 = 31;
+
+/// One borrowed entry: permissions, scheme, id.
+pub(super) type Entry<'a> = (i32, &'a str, &'a str);
+
+/// Number of ACLs per part of [`AclLists`]. A part is the unit of copy-on-write.
+const PART: usize = 64;
+type Part = [Option<Listed>; PART];
+
+#[derive(Clone)]
+struct Listed {
+    list: Arc<[Acl]>,
+    /// Content hash for the digest. It is the same on every server, so clients can construct collisions.
+    hash: u64,
+    /// Secretly keyed content hash for the index.
+    keyed_hash: u32,
+}
+
+/// ACLs by id. A clone is a cheap immutable snapshot: versions of the tree share unchanged parts.
+#[derive(Clone, Default)]
+pub(super) struct AclLists {
+    /// `None` for a part without ACLs. Ids may be sparse.
+    parts: Arc<Vec<Option<Arc<Part>>>>,
+}
+
+impl AclLists {
+    fn listed(&self, id: u32) -> &Listed {
+        let part = self.parts.get(id as usize / PART).and_then(Option::as_ref);
+        part.and_then(|part| part[id as usize % PART].as_ref()).expect("a referenced ACL exists")
+    }
+
+    pub(super) fn get(&self, id: AclId) -> &[Acl] {
+        &self.listed(id.0).list
+    }
+
+    pub(super) fn share(&self, id: AclId) -> Arc<[Acl]> {
+        self.listed(id.0).list.clone()
+    }
+
+    /// Returns a hash of the ACL's content that is the same in every `State`.
+    pub(super) fn hash(&self, id: AclId) -> u64 {
+        self.listed(id.0).hash
+    }
+
+    fn set(&mut self, id: u32, list: Option<Listed>) {
+        let (parts, part) = (Arc::make_mut(&mut self.parts), id as usize / PART);
+        if parts.len() <= part {
+            parts.resize(part + 1, None);
+        }
+        let part = parts[part].get_or_insert_with(|| Arc::new([const { None }; PART]));
+        Arc::make_mut(part)[id as usize % PART] = list;
+    }
+}
+
+/// The writer's bookkeeping for the ACLs. Methods that change ACLs take the [`AclLists`] as an argument.
+pub(super) struct AclTable {
+    /// Number of nodes that refer to each ACL.
+    refs: Slab<u32>,
+    /// ACL ids by keyed content hash.
+    by_content: Index,
+    key: u64,
+    /// ACLs whose reference count reached zero. They may have been referenced again since.
+    unused: Vec<u32>,
+    /// Memory used by all ACLs, as estimated by [`list_bytes`].
+    bytes: usize,
+    /// Budget for freeing. Every allocation adds to it, so that freeing keeps pace.
+    allowance_bytes: isize,
+}
+
+/// Estimates the memory used by an ACL.
+fn list_bytes(list: &[Acl]) -> usize {
+    const TABLES: usize = 64;
+    TABLES
+        + list.iter().map(|acl| size_of::<Acl>() + acl.scheme.len().next_multiple_of(8) + acl.id.len().next_multiple_of(8)).sum::<usize>()
+}
+
+fn world(perms: i32) -> Acl {
+    Acl { perms, scheme: "world".into(), id: "anyone".into() }
+}
+
+fn entry(acl: &Acl) -> Entry<'_> {
+    (acl.perms, &acl.scheme, &acl.id)
+}
+
+fn is_list<'a>(list: &[Acl], entries: impl Iterator<Item = Entry<'a>>) -> bool {
+    let mut rest = list.iter();
+    entries.into_iter().all(|wanted| rest.next().is_some_and(|acl| entry(acl) == wanted)) && rest.next().is_none()
+}
+
+fn content_hash<'a>(entries: impl Iterator<Item = Entry<'a>>, key: u64) -> u64 {
+    let mut hash = Xxh3::with_seed(key);
+    for (perms, scheme, id) in entries {
+        hash.update(&perms.to_le_bytes());
+        for text in [scheme, id] {
+            hash.update(&(text.len() as u64).to_le_bytes());
+            hash.update(text.as_bytes());
+        }
+    }
+    hash.digest()
+}
+
+impl AclTable {
+    /// Creates a table that holds only the open ACL. `key` must be random and secret.
+    pub(super) fn new(lists: &mut AclLists, key: u64) -> AclTable {
+        let mut table = AclTable { refs: Slab::new(), by_content: Index::new(), key, unused: Vec::new(), bytes: 0, allowance_bytes: 0 };
+        let open = table.intern(lists, [(PERMS_ALL, "world", "anyone")].into_iter());
+        assert_eq!(open, AclId::OPEN);
+        table
+    }
+
+    /// Returns the id of this ACL, interning it if necessary, and adds a reference.
+    pub(super) fn intern<'a>(&mut self, lists: &mut AclLists, entries: impl Iterator<Item = Entry<'a>> + Clone) -> AclId {
+        let keyed_hash = content_hash(entries.clone(), self.key) as u32;
+        let same = |id| lists.listed(id).keyed_hash == keyed_hash && is_list(lists.get(AclId(id)), entries.clone());
+        let id = match self.by_content.find(keyed_hash, same) {
+            Some(id) => id,
+            None => {
+                let list = entries.map(|(perms, scheme, id)| Acl { perms, scheme: scheme.into(), id: id.into() }).collect();
+                let id = self.refs.insert(0);
+                self.list(lists, id, list, keyed_hash);
+                id
+            }
+        };
+        self.add_ref(AclId(id))
+    }
+
+    fn list(&mut self, lists: &mut AclLists, id: u32, list: Arc<[Acl]>, keyed_hash: u32) {
+        let (hash, bytes) = (content_hash(list.iter().map(entry), 0), list_bytes(&list));
+        self.bytes += bytes;
+        self.allowance_bytes += bytes as isize;
+        lists.set(id, Some(Listed { list, hash, keyed_hash }));
+        self.by_content.insert(keyed_hash, id, |id| lists.listed(id).keyed_hash);
+    }
+
+    /// Stores an ACL from a snapshot under `id`, without references. Returns false if the id or an equal ACL already exists.
+    pub(super) fn define(&mut self, lists: &mut AclLists, id: AclId, list: Vec<Acl>) -> bool {
+        let keyed_hash = content_hash(list.iter().map(entry), self.key) as u32;
+        if self.contains(id) || self.by_content.find(keyed_hash, |id| *lists.get(AclId(id)) == *list).is_some() {
+            return false;
+        }
+        self.refs.insert_at(id.0, 0);
+        self.list(lists, id.0, list.into(), keyed_hash);
+        true
+    }
+
+    pub(super) fn contains(&self, id: AclId) -> bool {
+        self.refs.contains(id.0)
+    }
+
+    /// Returns whether every ACL is referenced.
+    pub(super) fn all_used(&self) -> bool {
+        self.by_content.slots().all(|id| *self.refs.get(id) > 0)
+    }
+
+    pub(super) fn add_ref(&mut self, id: AclId) -> AclId {
+        *self.refs.get_mut(id.0) += 1;
+        id
+    }
+
+    pub(super) fn drop_ref(&mut self, id: AclId) {
+        let refs = self.refs.get_mut(id.0);
+        assert!(*refs > 0, "ACL {} has no references", id.0);
+        *refs -= 1;
+        if *refs == 0 && id != AclId::OPEN {
+            self.unused.push(id.0);
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Frees about `bytes` of unreferenced ACLs, or returns false if there are none. Called between transactions. The work is bounded
+    /// because one transaction can leave gigabytes unreferenced.
+    pub(super) fn free_unused(&mut self, lists: &mut AclLists, bytes: usize) -> bool {
+        if self.unused.is_empty() {
+            self.allowance_bytes = 0;
+            return false;
+        }
+        self.allowance_bytes += bytes as isize;
+        while let Some(id) = self.unused.pop_if(|_| self.allowance_bytes > 0) {
+            if !self.refs.contains(id) || *self.refs.get(id) > 0 {
+                continue;
+            }
+            self.refs.remove(id);
+            let Listed { list, keyed_hash, .. } = lists.listed(id);
+            let freed = list_bytes(list);
+            self.bytes -= freed;
+            self.allowance_bytes -= freed as isize;
+            self.by_content.remove(*keyed_hash, id);
+            lists.set(id, None);
+        }
+        true
+    }
+
+    /// Interns the read-only ACL of `/zookeeper/config`.
+    pub(super) fn intern_read_only(&mut self, lists: &mut AclLists) -> AclId {
+        let read = world(1);
+        self.intern(lists, [entry(&read)].into_iter())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_lists_share_a_number_that_is_reused() {
+        let mut lists = AclLists::default();
+        let mut table = AclTable::new(&mut lists, 0);
+        let bob = [(31, "digest", "bob:x")];
+        let id = table.intern(&mut lists, bob.into_iter());
+        assert_eq!((id, table.intern(&mut lists, bob.into_iter())), (AclId(1), id));
+        assert_eq!(table.intern(&mut lists, [(31, "world", "anyone")].into_iter()), AclId::OPEN);
+        assert_eq!(table.intern(&mut lists, [(31, "digest", "bo"), (1, "ip", "b:x")].into_iter()), AclId(2));
+        table.drop_ref(id);
+        table.free_unused(&mut lists, 1000);
+        assert_eq!(lists.get(id)[0].id, "bob:x");
+        table.drop_ref(id);
+        assert_eq!(lists.get(id)[0].id, "bob:x");
+        table.free_unused(&mut lists, 1000);
+        assert!(!table.contains(id));
+        assert_eq!(table.intern(&mut lists, [(1, "ip", "10.0.0.1")].into_iter()), id);
+    }
+
+    #[test]
+    fn a_list_used_again_in_the_same_transaction_stays() {
+        let mut lists = AclLists::default();
+        let mut table = AclTable::new(&mut lists, 0);
+        let id = table.intern(&mut lists, [(31, "digest", "bob:x")].into_iter());
+        table.drop_ref(id);
+        assert_eq!(table.intern(&mut lists, [(31, "digest", "bob:x")].into_iter()), id);
+        table.free_unused(&mut lists, 1000);
+        assert!(table.contains(id));
+    }
+
+    #[test]
+    fn memory_is_counted_and_goes_a_little_at_a_time() {
+        let mut lists = AclLists::default();
+        let mut table = AclTable::new(&mut lists, 0);
+        let (empty, long) = (table.bytes(), "x".repeat(10_000));
+        let ids: Vec<AclId> = (0..100).map(|perms| table.intern(&mut lists, [(perms, "digest", &*long)].into_iter())).collect();
+        assert!(!table.free_unused(&mut lists, 0) && table.bytes() > 1_000_000);
+        ids.into_iter().for_each(|id| table.drop_ref(id));
+        let steps = (0..).take_while(|_| table.free_unused(&mut lists, 105_000)).count();
+        assert_eq!((steps, table.bytes()), (10, empty));
+    }
+
+    #[test]
+    fn a_snapshot_may_leave_gaps_between_numbers() {
+        let mut lists = AclLists::default();
+        let mut table = AclTable::new(&mut lists, 0);
+        let list = vec![Acl { perms: 1, scheme: "ip".into(), id: "10.0.0.1".into() }];
+        assert!(table.define(&mut lists, AclId(3), list.clone()));
+        assert!(!table.define(&mut lists, AclId(4), list) && !table.define(&mut lists, AclId(3), vec![]));
+        assert_eq!(table.intern(&mut lists, [(2, "ip", "10.0.0.1")].into_iter()), AclId(1));
+        assert_eq!(table.refs.len(), 3);
+    }
+}

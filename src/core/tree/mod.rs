@@ -1,0 +1,196 @@
+//! The replicated state as of one zxid: znodes, ACLs, sessions, and the index of nodes to reap.
+//!
+//! [`State::apply`] advances the state. A [`View`] is an immutable published version that any thread can read. The state is a function of
+//! the history, so servers that applied the same transactions give the same responses. [`View::digest`] verifies this.
+//!
+//! ```text
+//! View ── Root ── Nodes ── Trie: keyed hash of the path -> block: stat, name, data
+//!  │       │        └───── Table: records of parents and owned nodes ── Ordered: names of the children
+//!  │       └──── Sessions ── Ordered: id -> record ── Ordered: numbers of ephemeral nodes
+//!  └── AclLists           nodes and sessions live in the Heap; versions share unchanged blocks
+//! State = newest View + writer-only indexes: AclTable, ReapIndex, Quotas
+//! ```
+//! The module uses no clock, I/O or randomness. Applying cannot fail: prepare has made all decisions, and an inconsistent change is
+//! skipped. Prepare also enforces permissions, versions and quotas; this module only tracks quota usage.
+
+mod acl;
+mod ahead;
+mod apply;
+mod digest;
+mod heap;
+pub(crate) mod index;
+#[cfg(test)]
+mod model;
+mod nodes;
+mod ordered;
+pub mod owner;
+pub mod path;
+mod quota;
+#[cfg(test)]
+mod quota_tests;
+mod reap;
+mod removal;
+pub mod replacement;
+mod search;
+mod session;
+pub(crate) mod slab;
+pub mod snapshot;
+mod table;
+mod tidy;
+mod trie;
+mod versions;
+mod view;
+
+pub use acl::{AclId, PERMS_ALL};
+pub use apply::{Applied, ChangeKind, Changed, OpResult, Want};
+pub use quota::{Quota, Track};
+pub use search::Found;
+pub use session::Session;
+pub use trie::TOGETHER as PREFETCHED_TOGETHER;
+pub use view::{NodeRef, View};
+
+use acl::{AclLists, AclTable};
+use falconer_wire::zxid::Zxid;
+use heap::Heap;
+use nodes::{Birth, Head, Nodes};
+use quota::Quotas;
+use reap::ReapIndex;
+use session::Sessions;
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::Arc;
+use view::Root;
+
+/// The mutable state that transactions are applied to. It is read through its [`View`].
+pub struct State {
+    heap: Heap,
+    /// The version being built.
+    view: View,
+    acls: AclTable,
+    reap: ReapIndex,
+    quotas: Quotas,
+    /// Cached hashes of long data ([`digest::LONG_DATA_BYTES`]), keyed by the secret and the public hash of the path.
+    long_data: BTreeMap<(u64, u64), u128>,
+    /// Position of the compaction in progress, if any.
+    tidying: Option<tidy::Next>,
+    last_parent: apply::LastParent,
+    /// By server id: the disk that was admitted last, and the zxid of its first admission. Snapshots do not include this.
+    admissions: BTreeMap<u16, (u128, Zxid)>,
+}
+
+impl Deref for State {
+    type Target = View;
+
+    fn deref(&self) -> &View {
+        &self.view
+    }
+}
+
+impl State {
+    /// Returns the state before the first transaction: `/`, `/zookeeper`, `/zookeeper/quota` and `/zookeeper/config`, with empty data and
+    /// zero stats as in ZooKeeper. `/zookeeper/config` is read-only and has aversion -1.
+    pub fn new(with_digest: bool) -> State {
+        State::with_seed(with_digest, 0)
+    }
+
+    /// Like [`State::new`], with a secret random `seed` that prevents clients from choosing colliding paths. The seed does not affect any
+    /// result.
+    pub fn with_seed(with_digest: bool, seed: u64) -> State {
+        let mut state = State::empty(with_digest, seed);
+        let read_only = state.acls.intern_read_only(&mut state.view.acls);
+        let open = state.acls.add_ref(AclId::OPEN);
+        let (heap, root) = state.parts();
+        let node = Nodes::store(heap, &Head::of(Zxid::ZERO, 0, open.0, nodes::ROOT), "", Some(b""));
+        let mut top = root.nodes.spot(node, path::ROOT);
+        root.nodes.index(heap, top);
+        assert_eq!(root.nodes.number(heap, &mut top), nodes::ROOT);
+        root.data_bytes = path::ROOT.len() as u64;
+        let mut parent = nodes::ROOT;
+        for path in ["/zookeeper", "/zookeeper/quota", "/zookeeper/config"] {
+            let acl = if path == "/zookeeper/config" { read_only } else { state.acls.add_ref(AclId::OPEN) };
+            let birth = Birth { head: Head::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, path, data: Some(b"") };
+            let (heap, root) = state.parts();
+            let mut spot = root.nodes.locate(heap.mem(), path);
+            root.nodes.create(heap, &mut spot, &birth);
+            root.data_bytes += path.len() as u64;
+            match path {
+                "/zookeeper" => parent = root.nodes.number(heap, &mut spot),
+                "/zookeeper/config" => {
+                    let number = root.nodes.number(heap, &mut spot);
+                    root.nodes.change_extra(heap, number, |extra| extra.aversion = -1);
+                }
+                _ => {}
+            }
+        }
+        // System nodes do not count as child creations.
+        for parent in [nodes::ROOT, parent] {
+            let (heap, root) = state.parts();
+            root.nodes.change_extra(heap, parent, |extra| extra.creates = 0);
+        }
+        state.view.root.digest = with_digest.then(|| state.compute_digest());
+        state
+    }
+
+    fn empty(with_digest: bool, seed: u64) -> State {
+        let (mut heap, mut acls) = (Heap::new(), AclLists::default());
+        let table = AclTable::new(&mut acls, seed);
+        let root = Root {
+            nodes: Nodes::new(&mut heap, seed),
+            sessions: Sessions::default(),
+            digest: with_digest.then_some(0),
+            applied: Zxid::ZERO,
+            ephemeral_count: 0,
+            data_bytes: 0,
+            skipped: 0,
+        };
+        let view = View { reader: heap.own_reader(), acls, root };
+        let (reap, quotas, long_data, last_parent) = Default::default();
+        State { heap, view, acls: table, reap, quotas, long_data, tidying: None, last_parent, admissions: BTreeMap::new() }
+    }
+
+    /// The latest admission of each server since the snapshot that this state was loaded from: server id, disk id and zxid.
+    pub(crate) fn admissions(&self) -> impl Iterator<Item = (u16, u128, Zxid)> {
+        self.admissions.iter().map(|(server, (disk, zxid))| (*server, *disk, *zxid))
+    }
+
+    fn admit(&mut self, server: u16, disk: u128, zxid: Zxid) {
+        if self.admissions.get(&server).is_none_or(|(known, _)| *known != disk) {
+            self.admissions.insert(server, (disk, zxid));
+        }
+    }
+
+    /// Publishes the current state as an immutable view for any thread. This is cheap, but later changes copy the blocks they modify.
+    pub fn publish(&mut self) -> Arc<View> {
+        Arc::new(View { reader: self.heap.publish(), acls: self.view.acls.clone(), root: self.view.root })
+    }
+
+    /// Returns the memory used by nodes, sessions, ACLs and quotas, including nodes that only older views reach.
+    pub fn memory_bytes(&self) -> usize {
+        self.heap.used_bytes() + self.acls.bytes() + self.quotas.bytes
+    }
+
+    /// Returns whether publishing more versions would free a significant amount of memory.
+    pub fn has_garbage(&self) -> bool {
+        self.heap.has_garbage()
+    }
+
+    /// Returns the memory that the heap holds from the operating system, including free slots between objects.
+    pub fn resident_bytes(&self) -> usize {
+        self.heap.resident_bytes()
+    }
+
+    /// Returns the empty containers that once had children.
+    pub fn idle_containers(&self) -> impl Iterator<Item = NodeRef<'_>> {
+        self.reap.containers().map(|number| self.numbered(number))
+    }
+
+    /// Returns the containers created before `before_ms` (Unix time) that never had a child, oldest first.
+    pub fn unused_containers(&self, before_ms: i64) -> impl Iterator<Item = NodeRef<'_>> {
+        self.reap.unused_before(before_ms).map(|number| self.numbered(number))
+    }
+
+    /// Returns the childless TTL nodes that expired before `now_ms` (Unix time), oldest first.
+    pub fn expired_ttl(&self, now_ms: i64) -> impl Iterator<Item = NodeRef<'_>> {
+        self.reap.expired_before(now_ms).map(|number| self.numbered(number))
+    }
+}

@@ -1,0 +1,633 @@
+//! Storage of znodes in the heap.
+//!
+//! Each node is one immutable block that holds its stat, name and data. A lookup uses a keyed hash of the path and then verifies each
+//! component along the parents. Only a node that has had children, has an owner or has changed its ACL gets a number and a table record.
+//! Blocks move, so children refer to their parent by number.
+//!
+//! ```text
+//! block   czxid   ctime   parent | number << 32   data length | ACL << 32 | changed << 63
+//!         if changed: mzxid   mtime   version         name length u8 (255: a u32 follows)   name   data
+//! ```
+//! This module knows nothing of transactions. An operation that would break the tree's structure panics.
+
+use super::heap::{Handle, Heap, Mem, bytes, bytes_mut};
+use super::ordered::{Iter, Ordered};
+use super::path;
+use super::table::{RECORD_WORDS, Table};
+use super::trie::{NODE_LINES, TOGETHER, Trie};
+use falconer_wire::text;
+use falconer_wire::zxid::Zxid;
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The number of `/`.
+pub(super) const ROOT: u32 = 0;
+/// The number of a node that has no record.
+pub(super) const NONE: u32 = u32::MAX;
+/// Data length that encodes null data.
+const NULL: u32 = u32::MAX;
+/// Flag: the node was modified after creation, so its block has the long header.
+const CHANGED: u64 = 1 << 63;
+const PLAIN_WORDS: usize = 4;
+const CHANGED_WORDS: usize = 7;
+/// Exclusive upper bound of ACL ids.
+const ACLS_MAX: u32 = 1 << 31;
+
+/// A znode's block in the heap.
+#[derive(Clone, Copy)]
+pub(super) struct Node<'a> {
+    words: &'a [u64],
+}
+
+/// The header fields of a node's block.
+#[derive(Clone, Copy)]
+pub(super) struct Head {
+    pub(super) czxid: Zxid,
+    pub(super) mzxid: Zxid,
+    pub(super) ctime_ms: i64,
+    pub(super) mtime_ms: i64,
+    pub(super) version: i32,
+    pub(super) acl: u32,
+    /// The parent's number.
+    pub(super) parent: u32,
+    /// The node's own number, or [`NONE`].
+    pub(super) number: u32,
+}
+
+impl Head {
+    pub(super) fn of(czxid: Zxid, ctime_ms: i64, acl: u32, parent: u32) -> Head {
+        Head { czxid, mzxid: czxid, ctime_ms, mtime_ms: ctime_ms, version: 0, acl, parent, number: NONE }
+    }
+
+    fn is_changed(&self) -> bool {
+        self.mzxid != self.czxid || self.mtime_ms != self.ctime_ms || self.version != 0
+    }
+
+    fn relations(&self) -> u64 {
+        u64::from(self.parent) | u64::from(self.number) << 32
+    }
+
+    fn words(&self) -> usize {
+        if self.is_changed() { CHANGED_WORDS } else { PLAIN_WORDS }
+    }
+
+    /// Writes the header and returns the rest of the block, which holds the length-prefixed name and the data.
+    fn write<'o>(&self, out: &'o mut [u64], data: Option<&[u8]>) -> &'o mut [u8] {
+        assert!(self.acl < ACLS_MAX, "more than 2 billion ACLs");
+        let sizes = u64::from(data.map_or(NULL, |d| d.len() as u32)) | u64::from(self.acl) << 32;
+        let plain = [self.czxid.0, self.ctime_ms as u64, self.relations(), sizes];
+        if !self.is_changed() {
+            out[..PLAIN_WORDS].copy_from_slice(&plain);
+            return bytes_mut(&mut out[PLAIN_WORDS..]);
+        }
+        let [czxid, ctime_ms, relations, sizes] = plain;
+        let changes = [self.mzxid.0, self.mtime_ms as u64, u64::from(self.version as u32)];
+        out[..CHANGED_WORDS].copy_from_slice(&[czxid, ctime_ms, relations, sizes | CHANGED, changes[0], changes[1], changes[2]]);
+        bytes_mut(&mut out[CHANGED_WORDS..])
+    }
+}
+
+impl<'a> Node<'a> {
+    #[inline]
+    pub(super) fn at(mem: Mem<'a>, handle: Handle) -> Node<'a> {
+        Node { words: mem.words(handle) }
+    }
+
+    fn is_changed(self) -> bool {
+        self.words[3] & CHANGED != 0
+    }
+
+    #[inline]
+    pub(super) fn fields(self) -> Head {
+        let [czxid, ctime_ms, _, sizes] = *self.words.first_chunk().expect("every block has a header");
+        let fields = Head { number: self.number(), ..Head::of(Zxid(czxid), ctime_ms as i64, self.acl(), self.parent()) };
+        if sizes & CHANGED == 0 {
+            return fields;
+        }
+        let [.., mzxid, mtime_ms, version] = *self.words.first_chunk::<CHANGED_WORDS>().expect("a modified node has the long header");
+        Head { mzxid: Zxid(mzxid), mtime_ms: mtime_ms as i64, version: version as i32, ..fields }
+    }
+
+    pub(super) fn parent(self) -> u32 {
+        self.words[2] as u32
+    }
+
+    pub(super) fn number(self) -> u32 {
+        (self.words[2] >> 32) as u32
+    }
+
+    pub(super) fn acl(self) -> u32 {
+        (self.words[3] >> 32) as u32 & (ACLS_MAX - 1)
+    }
+
+    /// Returns the bytes after the header: the length-prefixed name and the data.
+    fn rest(self) -> &'a [u8] {
+        bytes(&self.words[if self.is_changed() { CHANGED_WORDS } else { PLAIN_WORDS }..])
+    }
+
+    /// Returns the range of the name within `rest`.
+    #[inline]
+    fn name_range(self) -> std::ops::Range<usize> {
+        let rest = self.rest();
+        match rest[0] {
+            255 => 5..5 + u32::from_le_bytes(rest[1..5].try_into().expect("four bytes")) as usize,
+            len => 1..1 + len as usize,
+        }
+    }
+
+    /// The last component of the node's path; empty for the root.
+    #[inline]
+    pub(super) fn name_bytes(self) -> &'a [u8] {
+        &self.rest()[self.name_range()]
+    }
+
+    pub(super) fn name(self) -> &'a str {
+        text::of(self.name_bytes()).expect("names are UTF-8")
+    }
+
+    #[inline]
+    pub(super) fn data(self) -> Option<&'a [u8]> {
+        let (len, start) = (self.words[3] as u32, self.name_range().end);
+        (len != NULL).then(|| &self.rest()[start..start + len as usize])
+    }
+
+    /// Returns the data length, or 0 for null data.
+    pub(super) fn data_bytes(self) -> u32 {
+        if self.words[3] as u32 == NULL { 0 } else { self.words[3] as u32 }
+    }
+}
+
+/// Compares names of equal length. Most names are short enough that calling `memcmp` would cost more than the comparison.
+#[inline(always)]
+fn is_same(one: &[u8], other: &[u8]) -> bool {
+    match one.len() {
+        4..8 => one.first_chunk::<4>() == other.first_chunk() && one.last_chunk::<4>() == other.last_chunk(),
+        8..=16 => one.first_chunk::<8>() == other.first_chunk() && one.last_chunk::<8>() == other.last_chunk(),
+        _ => one == other,
+    }
+}
+
+/// Totals over a set of nodes. Only `weight` may wrap.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sums {
+    pub(super) nodes: u32,
+    /// See [`path::weight`].
+    pub(super) weight: u32,
+    pub(super) data_bytes: u64,
+}
+
+impl Sums {
+    pub(super) fn of_node(path: &str, data_bytes: usize) -> Sums {
+        Sums { nodes: 1, weight: path::weight(path), data_bytes: data_bytes as u64 }
+    }
+
+    pub(super) fn plus(self, other: Sums) -> Sums {
+        Sums {
+            nodes: self.nodes.strict_add(other.nodes),
+            weight: self.weight.wrapping_add(other.weight),
+            data_bytes: self.data_bytes.strict_add(other.data_bytes),
+        }
+    }
+
+    fn minus(self, other: Sums) -> Sums {
+        Sums {
+            nodes: self.nodes.strict_sub(other.nodes),
+            weight: self.weight.wrapping_sub(other.weight),
+            data_bytes: self.data_bytes.strict_sub(other.data_bytes),
+        }
+    }
+}
+
+/// The table record of a numbered node: the fields that most nodes do not need.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Extra {
+    pub(super) pzxid: Zxid,
+    /// ZooKeeper's encoding, see [`super::owner`].
+    pub(super) owner: i64,
+    /// Number of children ever created: ZooKeeper's internal cversion.
+    pub(super) creates: u32,
+    pub(super) aversion: i32,
+    /// Current number of children.
+    pub(super) count: u32,
+    /// Totals over all descendants.
+    pub(super) below: Sums,
+    /// Names of the children.
+    pub(super) children: Ordered<false>,
+    /// The node's block and its parent's number.
+    pub(super) node: Handle,
+    pub(super) parent: u32,
+}
+
+impl Extra {
+    fn read(words: &[u64]) -> Extra {
+        Extra {
+            pzxid: Zxid(words[0]),
+            owner: words[1] as i64,
+            creates: words[2] as u32,
+            aversion: (words[2] >> 32) as i32,
+            count: words[3] as u32,
+            below: Sums { nodes: (words[3] >> 32) as u32, weight: (words[6] >> 32) as u32, data_bytes: words[7] },
+            children: Ordered { top: Handle::of(words[4]) },
+            node: Handle::of(words[5]),
+            parent: words[6] as u32,
+        }
+    }
+
+    fn words(&self) -> [u64; RECORD_WORDS] {
+        [
+            self.pzxid.0,
+            self.owner as u64,
+            u64::from(self.creates) | u64::from(self.aversion as u32) << 32,
+            u64::from(self.count) | u64::from(self.below.nodes) << 32,
+            self.children.top.bits(),
+            self.node.bits(),
+            u64::from(self.parent) | u64::from(self.below.weight) << 32,
+            self.below.data_bytes,
+        ]
+    }
+}
+
+/// The initial contents of a node.
+pub(super) struct Birth<'a> {
+    pub(super) head: Head,
+    pub(super) owner: i64,
+    pub(super) path: &'a str,
+    pub(super) data: Option<&'a [u8]>,
+}
+
+/// A node's current block and the keyed hash of its path.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Spot {
+    pub(super) handle: Handle,
+    pub(super) key: u64,
+}
+
+/// The root of the node storage. A copy taken when a version is published is a snapshot of that version.
+#[derive(Clone, Copy)]
+pub(super) struct Nodes {
+    index: Trie,
+    extras: Table,
+    len: u64,
+    /// Secret hash key that prevents clients from choosing colliding paths.
+    seed: u64,
+}
+
+impl Nodes {
+    pub(super) fn new(heap: &mut Heap, seed: u64) -> Nodes {
+        Nodes { index: Trie::new(heap), extras: Table::new(heap), len: 0, seed }
+    }
+
+    pub(super) fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// Returns the number of nodes.
+    pub(super) fn len(self) -> usize {
+        self.len as usize
+    }
+
+    /// Returns an exclusive upper bound of all node numbers.
+    pub(super) fn numbers(self) -> u32 {
+        self.extras.numbers()
+    }
+
+    /// Prefetches the nodes for up to [`TOGETHER`] keys.
+    pub(super) fn prefetch(self, mem: Mem<'_>, keys: &[u64]) {
+        self.index.prefetch(mem, keys);
+    }
+
+    /// Like `prefetch`, but also prefetches the nodes' records and ancestors.
+    pub(super) fn prefetch_families(self, mem: Mem<'_>, keys: &[u64]) {
+        self.prefetch(mem, keys);
+        let nodes = keys.iter().filter_map(|key| self.index.find(mem, *key, |_| true)).map(|handle| Node::at(mem, handle));
+        self.prefetch_lineages(mem, nodes.map(|node| if node.number() == NONE { node.parent() } else { node.number() }).collect());
+    }
+
+    /// Prefetches the records, blocks and first child names of up to [`TOGETHER`] numbered nodes and of their ancestors, until the
+    /// ancestors converge.
+    pub(super) fn prefetch_lineages(self, mem: Mem<'_>, mut numbers: SmallVec<[u32; TOGETHER]>) {
+        numbers.dedup();
+        while numbers.len() > 1 {
+            self.extras.prefetch(mem, &numbers);
+            for number in &mut numbers {
+                let extra = Extra::read(self.extras.get(mem, *number));
+                mem.prefetch(extra.node, 2);
+                if extra.count > 0 {
+                    mem.prefetch(extra.children.top, 1);
+                }
+                *number = extra.parent;
+            }
+            numbers.dedup();
+        }
+    }
+
+    /// Returns the keyed hash of a path.
+    pub(super) fn key(self, path: impl AsRef<[u8]>) -> u64 {
+        xxh3_64_with_seed(path.as_ref(), self.seed)
+    }
+
+    #[inline]
+    pub(super) fn extra(self, mem: Mem<'_>, number: u32) -> Option<Extra> {
+        (number != NONE).then(|| Extra::read(self.extras.get(mem, number)))
+    }
+
+    /// Changes the record of a node that has a number.
+    #[inline]
+    pub(super) fn change_extra(&mut self, heap: &mut Heap, number: u32, change: impl FnOnce(&mut Extra)) {
+        let words = self.extras.get_mut(heap, number);
+        let mut extra = Extra::read(words);
+        change(&mut extra);
+        words.copy_from_slice(&extra.words());
+    }
+
+    #[inline]
+    pub(super) fn find(self, mem: Mem<'_>, path: &str) -> Option<Spot> {
+        Some(self.locate(mem, path)).filter(|spot| !spot.handle.is_none())
+    }
+
+    /// Returns the names and locations of the children of the node at `path`, in name order. Children are scattered in memory, so they are
+    /// prefetched in groups.
+    pub(super) fn spots<'a>(self, mem: Mem<'a>, parent: u32, mut path: String) -> impl Iterator<Item = (&'a str, Spot)> + use<'a> {
+        if path.len() > 1 {
+            path.push('/');
+        }
+        let above = path.len();
+        let mut names = self.children(mem, parent, None).into_iter().flatten().map(move |(name, _)| {
+            let name = text::of(name).expect("names are UTF-8");
+            path.truncate(above);
+            path.push_str(name);
+            (name, self.key(&path))
+        });
+        let parts = std::iter::from_fn(move || {
+            let part: SmallVec<[(&str, u64); TOGETHER]> = names.by_ref().take(TOGETHER).collect();
+            self.prefetch(mem, &part.iter().map(|(_, key)| *key).collect::<SmallVec<[u64; TOGETHER]>>());
+            (!part.is_empty()).then_some(part)
+        });
+        parts.flatten().map(move |(name, key)| (name, self.child(mem, parent, name, key)))
+    }
+
+    /// Returns the location of a child that is known to exist. `key` is the keyed hash of its path.
+    pub(super) fn child(self, mem: Mem<'_>, parent: u32, name: &str, key: u64) -> Spot {
+        let is_it = |node: Node<'_>| node.parent() == parent && node.name_bytes() == name.as_bytes();
+        Spot { handle: self.index.find(mem, key, |handle| is_it(Node::at(mem, handle))).expect("a listed child is indexed"), key }
+    }
+
+    /// Returns the block of the node with this number.
+    #[inline]
+    pub(super) fn numbered(self, mem: Mem<'_>, number: u32) -> Handle {
+        Extra::read(self.extras.get(mem, number)).node
+    }
+
+    /// Returns the location for `path`. Its handle is null if the node does not exist.
+    #[inline]
+    pub(super) fn locate(self, mem: Mem<'_>, path: &str) -> Spot {
+        let key = self.key(path);
+        let found = self.index.find(mem, key, |handle| self.is_at(mem, handle, path));
+        Spot { handle: found.unwrap_or(Handle::NONE), key }
+    }
+
+    #[inline(always)]
+    fn parent_node<'a>(self, mem: Mem<'a>, node: Node<'a>) -> Node<'a> {
+        Node::at(mem, self.numbered(mem, node.parent()))
+    }
+
+    /// Returns whether the node has this path, comparing components from last to first. The root has an empty name and is its own parent.
+    #[inline]
+    fn is_at(self, mem: Mem<'_>, handle: Handle, path: &str) -> bool {
+        let (mut node, mut rest) = (Node::at(mem, handle), path.as_bytes());
+        loop {
+            let name = node.name_bytes();
+            let Some(slash) = rest.len().checked_sub(name.len() + 1) else { return false };
+            if rest[slash] != b'/' || !is_same(&rest[slash + 1..], name) {
+                return false;
+            }
+            if node.parent() == ROOT {
+                return slash == 0;
+            }
+            (node, rest) = (self.parent_node(mem, node), &rest[..slash]);
+        }
+    }
+
+    /// Appends the full path to `out`.
+    pub(super) fn push_path<'a>(self, mem: Mem<'a>, mut node: Node<'a>, out: &mut String) {
+        if node.number() == ROOT {
+            return out.push('/');
+        }
+        let mut lineage = SmallVec::<[&str; 16]>::from_slice(&[node.name()]);
+        while node.parent() != ROOT {
+            node = self.parent_node(mem, node);
+            lineage.push(node.name());
+        }
+        out.reserve(lineage.iter().map(|name| 1 + name.len()).sum());
+        for name in lineage.iter().rev() {
+            out.push('/');
+            out.push_str(name);
+        }
+    }
+
+    /// Stores a node's block without linking it to a parent or adding it to the index.
+    pub(super) fn store(heap: &mut Heap, fields: &Head, name: &str, data: Option<&[u8]>) -> Handle {
+        let data_bytes = data.map_or(0, <[u8]>::len);
+        assert!(data_bytes < NULL as usize, "data is far below 4 GiB");
+        let name_start = if name.len() < 255 { 1 } else { 5 };
+        let name_end = name_start + name.len();
+        let handle = heap.alloc(fields.words() + (name_end + data_bytes).div_ceil(8));
+        let rest = fields.write(heap.words_mut(handle), data);
+        rest[0] = name.len().min(255) as u8;
+        if name_start > 1 {
+            rest[1..name_start].copy_from_slice(&(name.len() as u32).to_le_bytes());
+        }
+        rest[name_start..name_end].copy_from_slice(name.as_bytes());
+        rest[name_end..name_end + data_bytes].copy_from_slice(data.unwrap_or_default());
+        handle
+    }
+
+    /// Sets the parent of a stored node, in its block and its record. Returns the node's number, assigning one first if it `needs` one.
+    pub(super) fn adopt(&mut self, heap: &mut Heap, node: Handle, parent: u32, needs: bool) -> u32 {
+        let mut fields = Head { parent, ..Node::at(heap.mem(), node).fields() };
+        if needs && fields.number == NONE {
+            fields.number = self.add_extra(heap, node, &fields);
+        }
+        heap.words_mut(node)[2] = fields.relations();
+        if fields.number != NONE {
+            self.change_extra(heap, fields.number, |extra| extra.parent = parent);
+        }
+        fields.number
+    }
+
+    /// Returns the location of a stored node that has this path.
+    pub(super) fn spot(&self, handle: Handle, path: &str) -> Spot {
+        Spot { handle, key: self.key(path) }
+    }
+
+    /// Adds a stored node to the index.
+    pub(super) fn index(&mut self, heap: &mut Heap, spot: Spot) {
+        self.index.insert(heap, spot.key, spot.handle);
+        self.len += 1;
+    }
+
+    /// Creates a node at a vacant location from `locate` and adds it to its parent, which must have a number.
+    pub(super) fn create(&mut self, heap: &mut Heap, spot: &mut Spot, birth: &Birth<'_>) {
+        let Birth { head, owner, path, data } = birth;
+        let (name, parent, mut number) = (path::name(path), head.parent, NONE);
+        if *owner != 0 {
+            number = self.add_extra(heap, Handle::NONE, head);
+        }
+        let handle = Nodes::store(heap, &Head { number, ..*head }, name, *data);
+        if *owner != 0 {
+            self.change_extra(heap, number, |extra| (extra.owner, extra.node) = (*owner, handle));
+        }
+        spot.handle = handle;
+        self.index(heap, *spot);
+        let mut children = Extra::read(self.extras.get(heap.mem(), parent)).children;
+        children.insert(heap, name.as_bytes(), 0);
+        let new = Sums::of_node(path, data.map_or(0, <[u8]>::len));
+        let recount = |below: Sums| below.plus(new);
+        self.change_family(heap, parent, recount, |extra| {
+            (extra.children, extra.count, extra.pzxid) = (children, extra.count + 1, head.czxid);
+            extra.creates = extra.creates.wrapping_add(1);
+        });
+    }
+
+    /// Applies `change` to the parent's record, and `recount` to the descendant totals of the parent and all its ancestors.
+    fn change_family(&mut self, heap: &mut Heap, parent: u32, recount: impl Fn(Sums) -> Sums, change: impl FnOnce(&mut Extra)) {
+        let grow = |extra: &mut Extra| {
+            extra.below = recount(extra.below);
+            extra.parent
+        };
+        let (mut number, mut next) = (parent, ROOT);
+        self.change_extra(heap, parent, |extra| {
+            change(extra);
+            next = grow(extra);
+        });
+        while number != ROOT {
+            number = next;
+            self.change_extra(heap, number, |extra| next = grow(extra));
+        }
+    }
+
+    /// Returns the node's number, assigning one if necessary.
+    pub(super) fn number(&mut self, heap: &mut Heap, spot: &mut Spot) -> u32 {
+        let fields = Node::at(heap.mem(), spot.handle).fields();
+        if fields.number != NONE {
+            return fields.number;
+        }
+        let number = self.add_extra(heap, spot.handle, &fields);
+        self.rewrite(heap, spot, &Head { number, ..fields }, None);
+        number
+    }
+
+    /// Adds a record for a node and returns its number. The caller must store the number in the node's block.
+    pub(super) fn add_extra(&mut self, heap: &mut Heap, node: Handle, fields: &Head) -> u32 {
+        self.extras.insert(heap, Extra { pzxid: fields.czxid, node, parent: fields.parent, ..Extra::default() }.words())
+    }
+
+    /// Replaces the node's block. If `data` is `None`, the existing data is kept.
+    pub(super) fn rewrite(&mut self, heap: &mut Heap, spot: &mut Spot, fields: &Head, data: Option<Option<&[u8]>>) {
+        let (old, now) = (spot.handle, Node::at(heap.mem(), spot.handle));
+        let (room, name_end) = (now.words.len(), now.name_range().end);
+        let data_bytes = data.map_or(now.data_bytes() as usize, |data| data.map_or(0, <[u8]>::len));
+        let grown_bytes = data_bytes as i64 - i64::from(now.data_bytes());
+        let words = fields.words() + (name_end + data_bytes).div_ceil(8);
+        // Keep the block size stable under small changes of the data, so that later rewrites can reuse the freed slot.
+        let handle = heap.alloc(if words <= room && words > room / 2 { room } else { words });
+        let (from, to) = heap.pair(old, handle);
+        let from = Node { words: from };
+        let data = data.unwrap_or(from.data());
+        let rest = fields.write(to, data);
+        rest[..name_end].copy_from_slice(&from.rest()[..name_end]);
+        rest[name_end..name_end + data_bytes].copy_from_slice(data.unwrap_or_default());
+        self.index.replace(heap, spot.key, old, handle);
+        if fields.number != NONE {
+            self.change_extra(heap, fields.number, |extra| extra.node = handle);
+        }
+        if grown_bytes != 0 && fields.number != ROOT {
+            let recount = |below: Sums| Sums { data_bytes: below.data_bytes.strict_add_signed(grown_bytes), ..below };
+            self.change_family(heap, fields.parent, recount, |_| ());
+        }
+        heap.give_up(old);
+        spot.handle = handle;
+    }
+
+    /// Compacts the part of the tree that starts at `at`. Returns the numbers of its nodes and the start of the next part, or `None` after
+    /// the last. Adds the length of the names and paths read to `read_bytes`.
+    pub(super) fn renew_part(&mut self, heap: &mut Heap, at: u64, read_bytes: &mut usize) -> (SmallVec<[u32; 32]>, Option<u64>) {
+        self.index.renew(heap, at);
+        let (nodes, next) = self.index.nodes_around(heap.mem(), at);
+        let nodes: SmallVec<[Handle; 32]> = nodes.collect();
+        (nodes.into_iter().map(|node| self.renew(heap, node, read_bytes)).collect(), next)
+    }
+
+    /// Moves the node's block, its record and its entry in the parent's child list out of closed chunks. Returns its number.
+    fn renew(&mut self, heap: &mut Heap, handle: Handle, read_bytes: &mut usize) -> u32 {
+        let node = Node::at(heap.mem(), handle);
+        let (fields, name) = (node.fields(), SmallVec::<[u8; 64]>::from_slice(node.name_bytes()));
+        *read_bytes += name.len();
+        if heap.is_closed(handle) {
+            let mut path = String::new();
+            self.push_path(heap.mem(), node, &mut path);
+            *read_bytes += path.len();
+            self.rewrite(heap, &mut Spot { handle, key: self.key(&path) }, &fields, None);
+        }
+        if fields.number != NONE && self.extras.passes(heap.mem(), fields.number, |block| heap.is_closed(block)) {
+            self.extras.get_mut(heap, fields.number);
+        }
+        let mut siblings = Extra::read(self.extras.get(heap.mem(), fields.parent)).children;
+        if fields.number != ROOT && siblings.passes(heap.mem(), &name, |block| heap.is_closed(block)) {
+            siblings.own(heap, &name);
+            self.change_extra(heap, fields.parent, |extra| extra.children = siblings);
+        }
+        fields.number
+    }
+
+    /// Unlinks children from their parent; this is fastest in name order. `gone` totals the children and their descendants, and `zxid` is
+    /// that of the deletion.
+    pub(super) fn leave<'n>(
+        &mut self,
+        heap: &mut Heap,
+        parent: u32,
+        names: impl ExactSizeIterator<Item = &'n str>,
+        gone: Sums,
+        zxid: Zxid,
+    ) {
+        let Extra { mut children, count, .. } = Extra::read(self.extras.get(heap.mem(), parent));
+        let count = count - names.len() as u32;
+        if count == 0 {
+            children.clear(heap);
+        } else {
+            children.remove(heap, names);
+        }
+        let recount = |below: Sums| below.minus(gone);
+        self.change_family(heap, parent, recount, |extra| {
+            (extra.children, extra.count, extra.pzxid) = (children, count, extra.pzxid.max(zxid));
+        });
+    }
+
+    /// Removes a node whose descendants have all been removed. The caller then unlinks it from its parent or removes the parent too.
+    pub(super) fn remove(&mut self, heap: &mut Heap, spot: Spot) {
+        let number = Node::at(heap.mem(), spot.handle).number();
+        if let Some(Extra { mut children, .. }) = self.extra(heap.mem(), number) {
+            children.clear(heap);
+            self.extras.remove(heap, number);
+        }
+        self.index.remove(heap, spot.key, spot.handle);
+        heap.give_up(spot.handle);
+        self.len -= 1;
+    }
+
+    /// Returns the child names in order, starting after `after` if it is given.
+    pub(super) fn children<'a>(self, mem: Mem<'a>, number: u32, after: Option<&str>) -> Option<Iter<'a, false>> {
+        let children = self.extra(mem, number)?.children;
+        Some(after.map_or_else(|| children.iter(mem), |name| children.iter_after(mem, name.as_bytes())))
+    }
+
+    /// Returns the nodes of the small part of the tree at `at`, and the start of the next part or `None` after the last. Start with 0.
+    pub(super) fn part(self, mem: Mem<'_>, at: u64) -> (impl Iterator<Item = Node<'_>> + use<'_>, Option<u64>) {
+        let (nodes, next) = self.index.nodes_around(mem, at);
+        // Callers iterate over all parts, so prefetch the next one.
+        if let Some(next) = next {
+            self.index.nodes_around(mem, next).0.for_each(|handle| mem.prefetch(handle, NODE_LINES));
+        }
+        (nodes.map(move |handle| Node::at(mem, handle)), next)
+    }
+}

@@ -1,0 +1,181 @@
+//! Validation, splitting and hashing of paths.
+//!
+//! A path is an absolute, `/`-separated UTF-8 string without a trailing slash; `/` alone is the root. Only the client's frame size limits
+//! its length. Paths are never normalized: an invalid path matches no node.
+
+use falconer_wire::limits::REMOVE_NODES_MAX;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The root.
+pub const ROOT: &str = "/";
+/// The node that holds the ensemble's membership.
+pub const CONFIG: &str = "/zookeeper/config";
+
+/// Returns whether `path` is one of the system nodes that always exist.
+pub fn is_special(path: &str) -> bool {
+    matches!(path, ROOT | "/zookeeper" | "/zookeeper/quota" | CONFIG)
+}
+
+/// Returns the xxh3-64 hash of the path, for transactions and digests. It is unkeyed, so clients can construct collisions: do not use it
+/// for hash tables.
+pub fn hash(path: &str) -> u64 {
+    xxh3_64(path.as_bytes())
+}
+
+/// A path with its precomputed hash.
+#[derive(Clone, Copy)]
+pub(super) struct Hashed<'p> {
+    pub(super) path: &'p str,
+    pub(super) hash: u64,
+}
+
+impl<'p> Hashed<'p> {
+    pub(super) fn of(path: &'p str) -> Hashed<'p> {
+        Hashed { path, hash: hash(path) }
+    }
+}
+
+/// Returns whether ZooKeeper's `PathUtils.validatePath` accepts `path`.
+///
+/// It rejects a missing leading slash, a trailing slash, empty components, `.` and `..`, control characters, private-use characters and
+/// UTF-16 surrogates, and therefore every character outside the Basic Multilingual Plane.
+pub fn validate(path: &str) -> bool {
+    let Some(rest) = path.strip_prefix('/') else { return false };
+    rest.is_empty() || is_plain(path.as_bytes()) || rest.split('/').all(valid_component)
+}
+
+/// Branch-free fast path for nearly all paths: printable ASCII with no component that is empty or starts with a dot.
+fn is_plain(path: &[u8]) -> bool {
+    let is_odd = |(before, byte): (&u8, &u8)| !(b' '..=b'~').contains(byte) | (*before == b'/') & matches!(byte, b'/' | b'.');
+    !path.iter().zip(&path[1..]).fold(path.ends_with(b"/"), |any, pair| any | is_odd(pair))
+}
+
+fn last_slash(path: &str) -> Option<usize> {
+    memchr::memrchr(b'/', path.as_bytes())
+}
+
+fn valid_component(component: &str) -> bool {
+    !matches!(component, "" | "." | "..") && component.chars().all(valid_char)
+}
+
+fn valid_char(c: char) -> bool {
+    !matches!(c, '\u{0}'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..='\u{ffff}' | '\u{10000}'..)
+}
+
+/// Returns the parent path (`/` for `/a`), or `None` for the root and for a string without a slash.
+pub fn parent(path: &str) -> Option<&str> {
+    match last_slash(path) {
+        Some(0) if path.len() > 1 => Some(ROOT),
+        Some(0) | None => None,
+        Some(at) => Some(&path[..at]),
+    }
+}
+
+/// The last component: `b` for `/a/b`, empty for the root.
+pub fn name(path: &str) -> &str {
+    last_slash(path).map_or(path, |at| &path[at + 1..])
+}
+
+/// Returns whether `path` is `ancestor` or one of its descendants.
+pub fn is_within(path: &str, ancestor: &str) -> bool {
+    ancestor == ROOT || path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Returns the number of nodes that this path counts as against the limit on deletions per transaction.
+///
+/// A deletion builds each full path and updates every ancestor, so the weight is 1 plus 1 per 256 bytes, with each level counting as 16
+/// bytes. Sums of weights may wrap, but not for as few nodes as one transaction may delete.
+pub fn weight(path: &str) -> u32 {
+    const WEIGHT_MAX: usize = u32::MAX as usize / REMOVE_NODES_MAX;
+    (1 + (path.len() + 16 * levels(path)) / 256).min(WEIGHT_MAX) as u32
+}
+
+/// Counts the slashes, eight bytes at a time. Most paths are too short to gain from wider vectors.
+pub fn levels(path: &str) -> usize {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    const LOW_BITS: u64 = 0x7f * ONES;
+    let in_word = |word: &[u8; 8]| {
+        let other = u64::from_ne_bytes(*word) ^ (u64::from(b'/') * ONES);
+        // Sets 1 in each zero byte. The multiplication sums the bytes into the top one.
+        let zeros = !(((other & LOW_BITS) + LOW_BITS) | other | LOW_BITS) >> 7;
+        (zeros.wrapping_mul(ONES) >> 56) as usize
+    };
+    let (words, rest) = path.as_bytes().as_chunks();
+    words.iter().map(in_word).sum::<usize>() + rest.iter().filter(|byte| **byte == b'/').count()
+}
+
+/// Returns the suffix of a sequential node: the parent's number of child creations, formatted as Java's `%010d`.
+pub fn sequential_suffix(creates: i32) -> String {
+    format!("{creates:010}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rules_are_those_of_zookeeper() {
+        let good = ["/", "/a", "/a/b", "/...", "/a..", "/.a", "/a b", "/\u{a0}", "/\u{d7ff}", "/\u{f900}", "/\u{ffef}", "/\u{7e}", "/ä/漢"];
+        let bad = [
+            "",
+            "a",
+            "a/b",
+            "/a/",
+            "//",
+            "//a",
+            "/a//b",
+            "/.",
+            "/..",
+            "/a/.",
+            "/a/..",
+            "/./a",
+            "/../a",
+            "/\u{0}",
+            "/a\u{0}",
+            "/\u{1}",
+            "/\u{1f}",
+            "/\u{7f}",
+            "/\u{9f}",
+            "/\u{e000}",
+            "/\u{f8ff}",
+            "/\u{fff0}",
+            "/\u{fffd}",
+            "/\u{ffff}",
+            "/\u{10000}",
+            "/😀",
+        ];
+        assert_eq!(good.iter().find(|p| !validate(p)), None);
+        assert_eq!(bad.iter().find(|p| validate(p)), None);
+    }
+
+    #[test]
+    fn paths_split_at_the_last_slash() {
+        assert_eq!((parent("/a/b"), name("/a/b")), (Some("/a"), "b"));
+        assert_eq!((parent("/a"), name("/a")), (Some("/"), "a"));
+        assert_eq!((parent("/"), name("/")), (None, ""));
+        assert_eq!((parent("a"), name("a")), (None, "a"));
+        assert_eq!(parent(""), None);
+    }
+
+    #[test]
+    fn every_slash_is_a_level() {
+        let path = "/a//.0/\u{af}\u{2f80}/////////long-name/b/ä";
+        for (end, _) in path.char_indices() {
+            assert_eq!(levels(&path[..end]), path[..end].matches('/').count());
+        }
+    }
+
+    #[test]
+    fn within_stops_at_component_borders() {
+        assert!(is_within("/a/b", "/a") && is_within("/a", "/a") && is_within("/a", "/"));
+        assert!(!is_within("/ab", "/a") && !is_within("/", "/a"));
+    }
+
+    #[test]
+    fn suffixes_look_like_javas() {
+        assert_eq!(
+            [0, 42, i32::MAX, -1, i32::MIN].map(sequential_suffix),
+            ["0000000000", "0000000042", "2147483647", "-000000001", "-2147483648"]
+        );
+    }
+}

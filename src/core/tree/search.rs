@@ -1,0 +1,86 @@
+//! Full scans of a view: searching by name and summing the size of a subtree.
+//!
+//! A scan takes seconds for millions of nodes, so it must not run on a thread that serves clients.
+
+use super::{NodeRef, View};
+use regex::{RegexBuilder, escape};
+use std::collections::BTreeSet;
+
+/// The result of a search.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Found {
+    /// The first matching paths, sorted.
+    pub paths: Vec<String>,
+    /// Total number of matches.
+    pub total: u64,
+}
+
+impl View {
+    /// Finds the descendants of `path` whose names contain `text`, ignoring case. A node is visible only if `may_list` accepts its parent.
+    pub fn search(&self, path: &str, text: &str, most: usize, may_list: impl Fn(NodeRef<'_>) -> bool) -> Found {
+        let Ok(wanted) = RegexBuilder::new(&escape(text)).case_insensitive(true).build() else { return Found::default() };
+        let above = if path == "/" { "/".to_owned() } else { format!("{path}/") };
+        let (mut paths, mut total, mut next) = (BTreeSet::new(), 0, Some(0));
+        while let Some(at) = next {
+            let (nodes, beyond) = self.part(at);
+            for path in nodes.filter(|node| wanted.is_match(node.name())).map(|node| node.path()) {
+                let is_seen = || super::path::parent(&path).and_then(|parent| self.find(parent)).is_some_and(&may_list);
+                if path.len() > above.len() && path.starts_with(&above) && is_seen() {
+                    total += 1;
+                    paths.insert(path);
+                    if paths.len() > most {
+                        paths.pop_last();
+                    }
+                }
+            }
+            next = beyond;
+        }
+        Found { paths: paths.into_iter().collect(), total }
+    }
+}
+
+impl NodeRef<'_> {
+    /// Returns the total data size of all descendants.
+    pub fn bytes_below(&self) -> u64 {
+        let (mut bytes, mut levels) = (0, vec![self.child_nodes()]);
+        while let Some(level) = levels.last_mut() {
+            match level.next() {
+                Some(node) => {
+                    bytes += node.data_bytes() as u64;
+                    if node.num_children() > 0 {
+                        levels.push(node.child_nodes());
+                    }
+                }
+                None => drop(levels.pop()),
+            }
+        }
+        bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::model::{OwnedChange, OwnedOp, batch_of};
+    use super::super::{Applied, State, Want};
+    use falconer_wire::zxid::Zxid;
+
+    #[test]
+    fn names_and_bytes_below() {
+        let mut state = State::new(false);
+        // Each path comes with its parent's number of child creations.
+        let nodes = [("/a", 1), ("/a/Lock-1", 1), ("/a/lock-2", 2), ("/a/lock-2/locked", 1), ("/b", 2), ("/b/lock-3", 1), ("/lock-", 3)];
+        for (at, (path, parent_creates)) in nodes.into_iter().enumerate() {
+            let create = OwnedChange::Create { path: path.into(), data: Some(vec![0; at]), acl: 0, owner: 0, parent_creates };
+            let batch = batch_of(Zxid::new(1, at as u32 + 1), &OwnedOp::One(create));
+            batch.txns().for_each(|txn| state.apply(txn, &mut Applied::default(), Want::default()));
+        }
+        let search = |path, text, most| {
+            let found = state.search(path, text, most, |parent| parent.name() != "b");
+            (found.paths.join(" "), found.total)
+        };
+        assert_eq!(search("/", "lock-", 2), ("/a/Lock-1 /a/lock-2".into(), 3));
+        assert_eq!(search("/a", "LOCK", 9), ("/a/Lock-1 /a/lock-2 /a/lock-2/locked".into(), 3));
+        assert_eq!(search("/", ".*", 9), (String::new(), 0));
+        assert_eq!(["/a", "/b", "/lock-"].map(|path| state.find(path).unwrap().bytes_below()), [1 + 2 + 3, 5, 0]);
+    }
+}

@@ -1,0 +1,133 @@
+//! Heap compaction, which returns memory to the operating system after many nodes have been deleted.
+//!
+//! Live objects are copied out of sparse chunks. One pass visits the whole tree in small parts, interleaved with other work. Only memory
+//! locations change: readers see the same contents, and older versions keep their own copies.
+
+use super::State;
+use super::owner::Owner;
+
+/// Budget of name and path bytes per part. With longer paths, a call processes fewer parts.
+const PART_BYTES: usize = 8 << 10;
+/// Bytes of ACLs that take about as long to free as one part takes to compact.
+const ACL_BYTES_PER_PART: usize = 64 << 10;
+
+/// The position at which a compaction pass resumes.
+#[derive(Clone, Copy)]
+pub(super) enum Next {
+    /// The part of the tree that starts at this position.
+    Nodes(u64),
+    /// The sessions after this id.
+    Sessions(Option<i64>),
+}
+
+impl State {
+    /// Compacts up to `parts` parts of about 30 nodes at most. Returns false if there was nothing to do. The memory is released once a new
+    /// version is published and the older ones are no longer read.
+    pub fn tidy(&mut self, parts: usize) -> bool {
+        if self.tidying.is_none() && self.heap.close_sparse_chunks() {
+            self.tidying = Some(Next::Nodes(0));
+        }
+        let goes_on = self.acls.free_unused(&mut self.view.acls, parts * ACL_BYTES_PER_PART) || self.tidying.is_some();
+        let mut read_bytes = 0;
+        for _ in 0..parts {
+            let Some(next) = self.tidying.filter(|_| read_bytes < parts * PART_BYTES) else { break };
+            self.tidying = match next {
+                Next::Nodes(at) => Some(self.tidy_nodes(at, &mut read_bytes).map_or(Next::Sessions(None), Next::Nodes)),
+                Next::Sessions(after) => {
+                    let (heap, root) = self.parts();
+                    root.sessions.renew_next(heap, after).map(|id| Next::Sessions(Some(id)))
+                }
+            };
+        }
+        goes_on
+    }
+
+    /// Releases the empty chunks that are kept for future writes. Call when the server is idle.
+    pub fn drop_spares(&mut self) {
+        self.heap.release_spare(0);
+    }
+
+    fn tidy_nodes(&mut self, at: u64, read_bytes: &mut usize) -> Option<u64> {
+        let (heap, root) = self.parts();
+        let (nodes, next) = root.nodes.renew_part(heap, at, read_bytes);
+        for number in nodes {
+            let owner = root.nodes.extra(heap.mem(), number).map_or(0, |extra| extra.owner);
+            if let Owner::Session(id) = Owner::of(owner) {
+                root.sessions.renew_nodes(heap, id, number);
+            }
+        }
+        next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::model::{OwnedChange, OwnedOp, batch_of};
+    use super::super::{Applied, State, Want};
+    use falconer_wire::zxid::Zxid;
+
+    fn apply(state: &mut State, op: &OwnedOp) {
+        let batch = batch_of(state.applied().max(Zxid::begin(1)).next(), op);
+        batch.txns().for_each(|txn| state.apply(txn, &mut Applied::default(), Want::default()));
+    }
+
+    fn path(i: u32) -> String {
+        format!("/{}/node-{i:08}", i % 7)
+    }
+
+    #[test]
+    fn chunks_that_are_emptied_one_after_the_other_go_back() {
+        let mut heap = super::super::heap::Heap::new();
+        let objects: Vec<_> = (0..10_000).map(|_| heap.alloc(400)).collect();
+        let full_bytes = heap.resident_bytes();
+        objects.into_iter().for_each(|object| heap.give_up(object));
+        heap.publish();
+        assert!(heap.resident_bytes() > full_bytes / 10 * 9, "chunks are released gradually");
+        while heap.has_garbage() {
+            heap.publish();
+        }
+        assert!(heap.resident_bytes() < full_bytes / 4, "{} of {full_bytes}", heap.resident_bytes());
+        (0..4).for_each(|_| heap.release_spare(0));
+        assert!(heap.resident_bytes() <= 128 << 10, "{} bytes without any object", heap.resident_bytes());
+    }
+
+    /// Creates many nodes of different sizes, some of them ephemeral, then deletes all but a few.
+    #[test]
+    fn memory_of_deleted_nodes_comes_back_and_nothing_else_changes() {
+        const COUNT: u32 = 60_000;
+        let mut state = State::new(true);
+        apply(&mut state, &OwnedOp::CreateSession(0x77));
+        let create =
+            |path, len, owner, parent_creates| OwnedChange::Create { path, data: Some(vec![7; len]), acl: 0, owner, parent_creates };
+        apply(&mut state, &OwnedOp::Multi((0..7).map(|i| create(format!("/{i}"), 0, 0, i + 1)).collect()));
+        for first in (0..COUNT).step_by(500) {
+            let owner = |i| if i % 3 == 0 { 0x77 } else { 0 };
+            let changes = (first..first + 500).map(|i| create(path(i), 500 + i as usize % 3 * 100, owner(i), i / 7 + 1)).collect();
+            apply(&mut state, &OwnedOp::Multi(changes));
+            state.publish();
+        }
+        let before = state.resident_bytes();
+        for first in (0..COUNT).step_by(500) {
+            let doomed = (first..first + 500).filter(|i| i % 50 != 0);
+            apply(&mut state, &OwnedOp::Multi(doomed.map(|i| OwnedChange::Delete { path: path(i) }).collect()));
+            state.publish();
+        }
+        (0..50).for_each(|_| drop(state.publish()));
+        let (held, mut steps) = (state.publish(), 0);
+        while state.tidy(10) {
+            state.publish();
+            steps += 1;
+        }
+        assert!(steps > 10, "compaction took several steps");
+        let digest = held.digest();
+        assert_eq!(Some(held.compute_digest()), digest);
+        drop(held);
+        (0..50).for_each(|_| drop(state.publish()));
+        assert!(state.resident_bytes() < before / 3, "{} of {before} bytes", state.resident_bytes());
+        assert_eq!((state.digest(), Some(state.compute_digest())), (digest, digest));
+        assert_eq!(state.ephemerals(0x77).len(), (0..COUNT).filter(|i| i % 150 == 0).count());
+        apply(&mut state, &OwnedOp::Close(0x77));
+        (0..COUNT).filter(|i| i % 50 == 0 && i % 3 != 0).for_each(|i| assert!(state.find(&path(i)).is_some()));
+        assert_eq!(state.digest(), Some(state.compute_digest()));
+    }
+}

@@ -1,0 +1,335 @@
+//! Backlog of watch events that could not be delivered immediately.
+//!
+//! One transaction can produce millions of notifications (changes times watchers). The backlog stores each event once, with the watched
+//! paths that it affects, at a cost independent of the number of watchers. Each connection catches up later: before its next response, or
+//! when the round-robin reaches it.
+//!
+//! Invariants:
+//! * A connection's watches change only after it has caught up, so it receives exactly the events that immediate delivery would give it.
+//! * While the backlog is not empty, every new event goes into it, so events are never reordered.
+
+use super::{ANCHOR, ONE_SHOT, RECURSIVE, Watches, modes_fired_by};
+use crate::conn_id::ConnId;
+use falconer_wire::record::Acl;
+use std::cmp::Reverse;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Work, in nanoseconds, of visiting one watched path or one backlogged event.
+const STEP: u64 = 50;
+/// Maximum number of paths to merge. Each loop iteration restarts the merge, and setting up more paths would exceed its budget.
+const MERGED_PATHS_MAX: usize = 4096;
+
+/// A watch event as delivered to watchers.
+#[derive(Clone, Copy)]
+pub struct Event<'a> {
+    /// One of [`falconer_wire::record::event`].
+    pub kind: i32,
+    /// The encoded notification, which ends with the path.
+    pub frame: &'a [u8],
+    pub path_bytes: u32,
+    /// ACL that a watcher must satisfy to receive the event. `None` allows all watchers.
+    pub acl: Option<&'a Arc<[Acl]>>,
+}
+
+impl<'a> Event<'a> {
+    fn path(self) -> &'a [u8] {
+        &self.frame[self.frame.len() - self.path_bytes as usize..]
+    }
+}
+
+/// Event numbers covered by one block. Events are stored in blocks to amortize allocation; a block's key is its first event's number.
+const BLOCK_EVENTS: u64 = u64::BITS as u64;
+/// Capacity for the frames of one block, unless a single frame is larger.
+const BLOCK_BYTES: usize = 4096;
+
+struct Stored {
+    kind: i32,
+    frame: Range<u32>,
+    path_bytes: u32,
+    acl: Option<Arc<[Acl]>>,
+}
+
+struct Block {
+    /// Bitmap of the slots that hold an event.
+    places: u64,
+    events: Vec<Stored>,
+    frames: Vec<u8>,
+    /// Number of [`Kept`] entries that refer to this block.
+    users: usize,
+}
+
+impl Block {
+    /// Creates a block sized for events as large as `event`.
+    fn for_events_like(event: Event<'_>) -> Block {
+        let events = (BLOCK_BYTES / event.frame.len().max(1)).clamp(1, BLOCK_EVENTS as usize);
+        Block { places: 0, events: Vec::with_capacity(events), frames: Vec::with_capacity(events * event.frame.len()), users: 0 }
+    }
+
+    fn has_room(&self, event: Event<'_>) -> bool {
+        self.events.len() < self.events.capacity() && self.frames.len() + event.frame.len() <= self.frames.capacity()
+    }
+
+    fn push(&mut self, Event { kind, frame, path_bytes, acl }: Event<'_>) {
+        let start = self.frames.len() as u32;
+        self.frames.extend_from_slice(frame);
+        self.events.push(Stored { kind, frame: start..self.frames.len() as u32, path_bytes, acl: acl.cloned() });
+    }
+
+    fn event(&self, place: u64) -> Event<'_> {
+        let Stored { kind, frame, path_bytes, acl } = &self.events[(self.places & ((1 << place) - 1)).count_ones() as usize];
+        Event { kind: *kind, frame: &self.frames[frame.start as usize..frame.end as usize], path_bytes: *path_bytes, acl: acl.as_ref() }
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<Block>() + self.events.capacity() * size_of::<Stored>() + self.frames.capacity()
+    }
+}
+
+/// The events of one block that apply to watchers of one path in any of `modes`.
+struct Kept {
+    modes: u8,
+    block: u64,
+    /// Bitmap of the events' slots in the block.
+    places: u64,
+}
+
+impl Kept {
+    fn last(&self) -> u64 {
+        self.block + u64::from(self.places.ilog2())
+    }
+
+    /// Returns the first event number after `number`, which must be less than the last one.
+    fn after(&self, number: u64) -> u64 {
+        let from = (number + 1).max(self.block);
+        from + u64::from((self.places >> (from - self.block)).trailing_zeros())
+    }
+}
+
+/// Backlog of one watched path. Its watchers catch up in rounds; the end of a round drops the events present at its start.
+#[derive(Default)]
+struct Owed {
+    events: VecDeque<Kept>,
+    round_until: Option<u64>,
+    next_conn: u64,
+}
+
+/// The event backlog of one shard.
+#[derive(Default)]
+pub(super) struct Arrears {
+    blocks: BTreeMap<u64, Block>,
+    paths: BTreeMap<u32, Owed>,
+    /// Round-robin cursor over paths, so that a path with one watcher does not wait for a path with many.
+    next_path: u32,
+    /// Last event number assigned.
+    pub last: u64,
+    bytes: usize,
+}
+
+impl Arrears {
+    /// Stores an event. `paths` lists the affected watched paths, each with the modes that fire.
+    pub fn keep(&mut self, number: u64, event: Event<'_>, paths: &[(u32, u8)]) {
+        if !self.blocks.last_key_value().is_some_and(|(first, block)| number - first < BLOCK_EVENTS && block.has_room(event)) {
+            let block = Block::for_events_like(event);
+            self.bytes += block.bytes();
+            self.blocks.insert(number, block);
+        }
+        let (&first, block) = self.blocks.iter_mut().next_back().expect("the last block has capacity");
+        let place = 1 << (number - first);
+        block.places |= place;
+        block.push(event);
+        for &(at, modes) in paths {
+            let events = &mut self.paths.entry(at).or_default().events;
+            if let Some(kept) = events.back_mut().filter(|kept| (kept.block, kept.modes) == (first, modes)) {
+                kept.places |= place;
+            } else {
+                events.push_back(Kept { modes, block: first, places: place });
+                (block.users, self.bytes) = (block.users + 1, self.bytes + size_of::<Kept>());
+            }
+        }
+    }
+
+    /// Returns the first event after `number`, with its own number.
+    fn after(&self, number: u64) -> Option<(u64, Event<'_>)> {
+        self.blocks.range(number.saturating_sub(BLOCK_EVENTS)..).find_map(|(&first, block)| {
+            let all = Kept { modes: 0, block: first, places: block.places };
+            (all.last() > number).then(|| all.after(number)).map(|next| (next, block.event(next - first)))
+        })
+    }
+
+    /// Drops the path's events up to `until`, which none of its watchers still needs. Returns the number of steps taken.
+    pub fn forget(&mut self, at: u32, until: u64) -> u64 {
+        let Some(owed) = self.paths.get_mut(&at) else { return 0 };
+        let count = owed.events.partition_point(|kept| kept.last() <= until);
+        for kept in owed.events.drain(..count) {
+            let Entry::Occupied(mut block) = self.blocks.entry(kept.block) else { unreachable!("a referenced block is never removed") };
+            block.get_mut().users -= 1;
+            self.bytes -= size_of::<Kept>() + if block.get().users == 0 { block.remove().bytes() } else { 0 };
+        }
+        (owed.round_until, owed.next_conn) = (None, 0);
+        if owed.events.is_empty() {
+            self.paths.remove(&at);
+        }
+        count as u64
+    }
+}
+
+impl Watches {
+    /// Returns the memory used by the backlog, or 0 if it is empty.
+    pub fn arrears_bytes(&self) -> usize {
+        self.arrears.bytes
+    }
+
+    /// Returns the last event number assigned. Numbers ascend from 1.
+    pub fn last_kept(&self) -> u64 {
+        self.arrears.last
+    }
+
+    /// Reserves `count` event numbers and returns the first. Some may stay unused. No affected connection may catch up until the events
+    /// that use them are in the backlog.
+    pub fn number_events(&mut self, count: u64) -> u64 {
+        self.arrears.last += count;
+        self.arrears.last + 1 - count
+    }
+
+    /// Returns whether the connection has watches and event numbers were assigned since it last caught up.
+    pub fn is_behind(&self, conn: ConnId) -> bool {
+        self.conns.get(&conn.0).is_some_and(|watching| watching.heard < self.arrears.last)
+    }
+
+    /// Returns the work of finding the connection's pending events, or 0 if it has caught up.
+    pub fn search_work(&self, conn: ConnId) -> u64 {
+        let behind = self.conns.get(&conn.0).filter(|watching| watching.heard < self.arrears.last);
+        behind.map_or(0, |watching| watching.paths.len().min(self.arrears.paths.len()).min(MERGED_PATHS_MAX) as u64 * STEP)
+    }
+
+    /// Advances the round-robin by one step. Returns the next connection to catch up, if the step found one, and the work done.
+    pub fn next_behind(&mut self) -> (Option<ConnId>, u64) {
+        let Arrears { paths, next_path, last, .. } = &mut self.arrears;
+        let Some((&at, owed)) = paths.range_mut(std::mem::take(next_path)..).next() else { return (None, STEP) };
+        *next_path = at + 1;
+        let (until, mut steps) = (*owed.round_until.get_or_insert(*last), 4);
+        match self.paths.get(at).watchers.first_from(owed.next_conn) {
+            Some(conn) if self.conns[&conn].heard < until => return (Some(ConnId(conn)), steps * STEP),
+            Some(conn) => owed.next_conn = conn + 1,
+            None => steps += self.arrears.forget(at, until),
+        }
+        (None, steps * STEP)
+    }
+
+    /// Marks the connection as caught up without delivering its pending events.
+    pub fn skip(&mut self, conn: ConnId) {
+        self.set_heard(conn.0, self.arrears.last);
+    }
+
+    fn set_heard(&mut self, conn: u64, number: u64) {
+        self.conns.entry(conn).and_modify(|watching| watching.heard = number);
+    }
+
+    /// Passes the connection's pending events and their numbers to `hear`, in order, until the work exceeds `work_max`. `hear` returns the
+    /// work that it did. Returns the total work, excluding [`Watches::search_work`].
+    pub fn catch_up(&mut self, conn: ConnId, work_max: u64, hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
+        let paths = self.watched_by(conn).min(self.arrears.paths.len());
+        if paths > MERGED_PATHS_MAX { self.scan(conn, work_max, hear) } else { self.merge(conn, work_max, hear) }
+    }
+
+    /// Catches up by scanning the whole backlog.
+    pub(super) fn scan(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
+        let (mut work, mut heard) = (0, self.conns.get(&conn).map_or(self.arrears.last, |watching| watching.heard));
+        while work <= work_max {
+            let Some((number, event)) = self.arrears.after(heard) else {
+                heard = self.arrears.last;
+                break;
+            };
+            let modes = modes_fired_by(event.kind);
+            let own =
+                self.find(std::str::from_utf8(event.path()).expect("paths are UTF-8")).filter(|at| self.modes(*at, conn) & modes != 0);
+            let (above, lookups) = if modes & RECURSIVE != 0 { self.watches_above(event.path(), conn) } else { (false, 0) };
+            (heard, work) = (number, work + (3 + lookups) * STEP + u64::from(event.path_bytes));
+            if own.is_some() || above {
+                work += hear(number, event);
+            }
+            if let Some(at) = own {
+                self.set(at, conn, self.modes(at, conn) & !(modes & ONE_SHOT));
+                work += 20 * STEP;
+            }
+        }
+        self.set_heard(conn, heard);
+        work
+    }
+
+    /// Catches up by merging the events of the connection's paths.
+    fn merge(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
+        let mut sources = self.sources(conn, usize::MAX);
+        let mut merged: BinaryHeap<_> = sources.iter().enumerate().filter_map(|(index, source)| source.key(index)).collect();
+        let (mut work, mut seen, mut told, mut used_up) = (0, 0, 0, Vec::new());
+        // An event may match several paths. Never stop between its occurrences.
+        while merged.peek().is_some_and(|Reverse((number, _))| work <= work_max || *number == seen)
+            && let Some(Reverse((number, index))) = merged.pop()
+        {
+            let source = &mut sources[index];
+            let kept = &source.events[source.next];
+            let event = || self.arrears.blocks[&kept.block].event(number - kept.block);
+            let fired = source.modes & kept.modes;
+            let mut hears = fired != 0 && told != number;
+            if hears && fired == ANCHOR {
+                let (found, lookups) = self.watches_above(event().path(), conn);
+                (hears, work) = (found, work + lookups * STEP + u64::from(event().path_bytes));
+            }
+            if hears {
+                (told, work) = (number, work + hear(number, event()));
+            }
+            if fired & ONE_SHOT != 0 {
+                source.modes &= !(fired & ONE_SHOT);
+                used_up.push((source.at, source.modes));
+                work += 20 * STEP;
+            }
+            (source.next, source.heard) = (source.next + usize::from(number == kept.last()), number);
+            (seen, work) = (number, work + STEP);
+            merged.extend(source.key(index));
+        }
+        work += sources.len() as u64 * 4 * STEP;
+        self.set_heard(conn, if merged.is_empty() { self.arrears.last } else { seen });
+        used_up.into_iter().for_each(|(at, modes)| self.set(at, conn, modes));
+        work
+    }
+
+    /// Returns whether fewer than `paths` of the connection's watched paths have backlogged events.
+    pub fn owes_on_fewer(&self, conn: ConnId, paths: usize) -> bool {
+        self.sources(conn.0, paths).len() < paths
+    }
+
+    /// Returns up to `most` of the connection's paths that have backlogged events. Iterates over the smaller of the two sets.
+    fn sources(&self, conn: u64, most: usize) -> Vec<Source<'_>> {
+        let Some(watching) = self.conns.get(&conn).filter(|watching| watching.heard < self.arrears.last) else { return Vec::new() };
+        let owed = &self.arrears.paths;
+        let source = |&at: &u32| {
+            let events = &owed.get(&at)?.events;
+            let next = events.partition_point(|kept| kept.last() <= watching.heard);
+            Some(Source { at, modes: self.modes(at, conn), events, next, heard: watching.heard })
+        };
+        if watching.paths.len() < owed.len() {
+            watching.paths.iter().filter_map(source).take(most).collect()
+        } else {
+            owed.keys().filter(|at| watching.paths.contains(at)).filter_map(source).take(most).collect()
+        }
+    }
+}
+
+/// One input of the merge: a connection's modes on a path and its position in that path's events.
+struct Source<'a> {
+    at: u32,
+    modes: u8,
+    events: &'a VecDeque<Kept>,
+    next: usize,
+    heard: u64,
+}
+
+impl Source<'_> {
+    /// Returns the merge heap key of this source, which is at `index`, or `None` if it is exhausted.
+    fn key(&self, index: usize) -> Option<Reverse<(u64, usize)>> {
+        self.events.get(self.next).filter(|_| self.modes != 0).map(|kept| Reverse((kept.after(self.heard), index)))
+    }
+}

@@ -1,0 +1,533 @@
+//! Watch tables of one shard: the connections to notify when a node is created, deleted or changed, or gains or loses a child.
+//!
+//! The rules are ZooKeeper's. A one-shot watch is consumed when it fires, a persistent watch stays, and a recursive watch fires for the
+//! whole subtree. A connection receives each event at most once. A watched path need not exist or even be valid.
+//!
+//! A watch costs one copy of its path per shard plus about 50 bytes per connection. Watchers are ordered by connection, so equal histories
+//! fire in the same order. Clients choose the paths, so the hash uses a secret key to prevent collision attacks.
+//!
+//! The caller checks ACLs after a watch has fired. A one-shot watch is consumed even if the caller then drops the event.
+
+mod arrears;
+#[cfg(test)]
+mod model;
+mod recursive;
+
+use arrears::Arrears;
+pub use arrears::Event;
+use recursive::LastSearch;
+
+use crate::conn_id::ConnId;
+use crate::tree::index::Index;
+use crate::tree::slab::Slab;
+use falconer_wire::record::event;
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hasher};
+
+/// The kind of watch that a request registers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WatchKind {
+    /// One-shot watch set by getData or exists.
+    Data,
+    /// One-shot watch set by getChildren.
+    Child,
+    /// Persistent watch for all events of the node itself.
+    Persistent,
+    /// Persistent watch for creation, deletion and data changes in the node's subtree. It never fires for child events.
+    PersistentRecursive,
+}
+
+/// The watcher type in a checkWatches or removeWatches request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WatcherType {
+    Children,
+    Data,
+    Any,
+    Persistent,
+    PersistentRecursive,
+}
+
+impl WatcherType {
+    /// Decodes the wire value. The caller responds to `None` with MARSHALLINGERROR.
+    pub fn from_wire(kind: i32) -> Option<WatcherType> {
+        match kind {
+            1 => Some(WatcherType::Children),
+            2 => Some(WatcherType::Data),
+            3 => Some(WatcherType::Any),
+            4 => Some(WatcherType::Persistent),
+            5 => Some(WatcherType::PersistentRecursive),
+            _ => None,
+        }
+    }
+
+    fn modes(self) -> u8 {
+        match self {
+            WatcherType::Children => CHILD,
+            WatcherType::Data => DATA,
+            WatcherType::Any => DATA | CHILD | PERSISTENT | RECURSIVE,
+            WatcherType::Persistent => PERSISTENT,
+            WatcherType::PersistentRecursive => RECURSIVE,
+        }
+    }
+}
+
+/// The watches that an event may fire. Valid until any watch changes.
+#[derive(Clone, Default)]
+pub struct Audience {
+    /// Watched paths, each with the modes that fire.
+    paths: SmallVec<[(u32, u8); 6]>,
+    /// Number of watchers of these paths in any mode, and the number of those with a persistent watch.
+    pub all: usize,
+    pub persistent: usize,
+    /// Number of tree levels searched for recursive watches.
+    pub lookups: u64,
+}
+
+impl Audience {
+    fn add(&mut self, at: u32, watched: &Watched, modes: u8) {
+        if watched.persistent > 0 || modes & ONE_SHOT != 0 {
+            self.paths.push((at, modes));
+            self.all += watched.watchers.len();
+            self.persistent += watched.persistent as usize;
+        }
+    }
+}
+
+/// The part of the tree that a connection's watches on one path cover.
+#[derive(Clone, Copy)]
+pub enum Interest {
+    Node,
+    NodeAndChildren,
+    Subtree,
+}
+
+/// Depth of the search for recursive watches.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Search {
+    Complete,
+    /// Searches only a few levels. Valid only for events that go to the backlog.
+    Bounded,
+}
+
+/// Mode bits: the ways in which one connection watches one path.
+const DATA: u8 = 1;
+const CHILD: u8 = 2;
+const PERSISTENT: u8 = 4;
+const RECURSIVE: u8 = 8;
+/// Marks that the connection has recursive watches further down. It is not a watch itself; see [`recursive`].
+const ANCHOR: u8 = 16;
+const ONE_SHOT: u8 = DATA | CHILD;
+/// Modes in ZooKeeper's data watch table, which getData uses.
+const DATA_TABLE: u8 = DATA | PERSISTENT | RECURSIVE;
+/// Modes in ZooKeeper's child watch table, which getChildren uses.
+const CHILD_TABLE: u8 = CHILD | PERSISTENT;
+
+fn modes_fired_by(kind: i32) -> u8 {
+    match kind {
+        event::NODE_CHILDREN_CHANGED => CHILD_TABLE,
+        event::NODE_DELETED => DATA_TABLE | CHILD_TABLE,
+        _ => DATA_TABLE,
+    }
+}
+
+/// Connections that watch one path, with their modes. Most paths have one.
+#[derive(Clone)]
+enum Watchers {
+    One(u64, u8),
+    Many(BTreeMap<u64, u8>),
+}
+
+impl Default for Watchers {
+    fn default() -> Watchers {
+        Watchers::One(0, 0)
+    }
+}
+
+impl Watchers {
+    fn get(&self, conn: u64) -> u8 {
+        match self {
+            Watchers::One(one, modes) if *one == conn => *modes,
+            Watchers::One(..) => 0,
+            Watchers::Many(many) => many.get(&conn).copied().unwrap_or(0),
+        }
+    }
+
+    /// Sets the connection's modes. 0 removes the connection.
+    fn set(&mut self, conn: u64, modes: u8) {
+        match self {
+            Watchers::One(one, old) if *one == conn || *old == 0 => (*one, *old) = (conn, modes),
+            Watchers::One(one, old) => *self = Watchers::Many(BTreeMap::from([(*one, *old), (conn, modes)])),
+            Watchers::Many(many) if modes != 0 => drop(many.insert(conn, modes)),
+            Watchers::Many(many) => {
+                many.remove(&conn);
+                if let (1, Some((conn, modes))) = (many.len(), many.first_key_value()) {
+                    *self = Watchers::One(*conn, *modes);
+                }
+            }
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        matches!(self, Watchers::One(_, 0))
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Watchers::One(..) => 1,
+            Watchers::Many(many) => many.len(),
+        }
+    }
+
+    /// Returns the first connection whose id is at least `conn`.
+    fn first_from(&self, conn: u64) -> Option<u64> {
+        match self {
+            Watchers::One(one, _) => (*one >= conn).then_some(*one),
+            Watchers::Many(many) => many.range(conn..).next().map(|(conn, _)| *conn),
+        }
+    }
+
+    /// Appends the connections that have any of `modes`, in id order. Returns the union of their modes.
+    fn collect(&self, modes: u8, out: &mut Vec<u64>) -> u8 {
+        let mut all = 0;
+        let mut add = |conn: u64, have: u8| {
+            if have & modes != 0 {
+                out.push(conn);
+                all |= have;
+            }
+        };
+        match self {
+            Watchers::One(conn, have) => add(*conn, *have),
+            Watchers::Many(many) => many.iter().for_each(|(conn, have)| add(*conn, *have)),
+        }
+        all
+    }
+}
+
+#[derive(Clone, Default)]
+struct Watched {
+    path: Box<str>,
+    hash: u64,
+    /// Number of connections that watch this path in the data table.
+    data: u32,
+    /// Number of connections with a persistent watch on this path.
+    persistent: u32,
+    watchers: Watchers,
+}
+
+#[derive(Default)]
+struct Watching {
+    paths: BTreeSet<u32>,
+    /// Number of paths that the connection watches in the data table.
+    data: u32,
+    /// Memory used, as estimated by [`watch_bytes`].
+    bytes: usize,
+    /// The connection has caught up on backlogged events up to this number.
+    heard: u64,
+}
+
+/// Estimates the memory used by one watch, assuming that no other connection watches the path.
+pub fn watch_bytes(path_bytes: usize) -> usize {
+    const TABLES: usize = 100;
+    path_bytes + TABLES
+}
+
+/// Counts of the data watch table, as reported by `wchs`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DataWatches {
+    pub conns: usize,
+    pub paths: usize,
+    pub watches: usize,
+}
+
+/// A cursor over all watches that stays valid when watches change. The default is the start.
+#[derive(Clone, Copy, Default)]
+pub struct WatchPlace {
+    conn: u64,
+    at: u32,
+}
+
+/// All watches of one shard.
+pub struct Watches {
+    /// Hasher seeded with the secret key. Each path is hashed with a clone of it.
+    keyed: DefaultHasher,
+    paths: Slab<Watched>,
+    index: Index,
+    conns: BTreeMap<u64, Watching>,
+    data: DataWatches,
+    child_watches: usize,
+    bytes: usize,
+    /// Number of recursive watches per tree level.
+    recursive: BTreeMap<usize, usize>,
+    /// Number of recursive watches per connection and anchor.
+    anchored: BTreeMap<(u64, u32), u32>,
+    last_search: LastSearch,
+    arrears: Arrears,
+}
+
+impl Watches {
+    /// Creates empty tables. `key` must be random and secret unless all clients are trusted.
+    pub fn new(key: [u8; 16]) -> Watches {
+        let mut keyed = DefaultHasher::new();
+        keyed.write(&key);
+        Watches {
+            keyed,
+            paths: Slab::new(),
+            index: Index::new(),
+            conns: BTreeMap::new(),
+            data: DataWatches::default(),
+            child_watches: 0,
+            bytes: 0,
+            recursive: BTreeMap::new(),
+            anchored: BTreeMap::new(),
+            last_search: LastSearch::default(),
+            arrears: Arrears::default(),
+        }
+    }
+
+    /// Registers a watch. Registering it again has no effect.
+    pub fn add(&mut self, path: &str, conn: ConnId, kind: WatchKind) {
+        let modes = match kind {
+            WatchKind::Data => DATA,
+            WatchKind::Child => CHILD,
+            WatchKind::Persistent => PERSISTENT,
+            WatchKind::PersistentRecursive => RECURSIVE,
+        };
+        let at = self.find_or_add(path);
+        let have = self.modes(at, conn.0);
+        self.set(at, conn.0, have | modes);
+        if modes & !have & RECURSIVE != 0 {
+            self.add_anchor(path, conn.0);
+        }
+    }
+
+    /// Removes the connection's watches of type `kind` on `path`. Returns false if there were none.
+    pub fn remove(&mut self, path: &str, conn: ConnId, kind: WatcherType) -> bool {
+        let Some(at) = self.find(path) else { return false };
+        let have = self.modes(at, conn.0);
+        if have & kind.modes() == 0 {
+            return false;
+        }
+        self.set(at, conn.0, have & !kind.modes());
+        if have & kind.modes() & RECURSIVE != 0 {
+            self.remove_anchor(path, conn.0);
+        }
+        true
+    }
+
+    /// Returns whether the connection has a watch of type `kind` on `path`.
+    pub fn check(&self, path: &str, conn: ConnId, kind: WatcherType) -> bool {
+        self.find(path).is_some_and(|at| self.modes(at, conn.0) & kind.modes() != 0)
+    }
+
+    /// Removes a closed connection's watches on up to `most` paths. Returns the number of paths.
+    pub fn drop_conn(&mut self, conn: ConnId, most: usize) -> usize {
+        for dropped in 0..most {
+            let Some(at) = self.conns.get(&conn.0).and_then(|watching| watching.paths.first()) else { return dropped };
+            self.set(*at, conn.0, 0);
+        }
+        most
+    }
+
+    /// Finds the watches that an event of `kind` (see [`event`]) on `path` may fire. The cost is independent of the number of watchers.
+    pub fn audience(&mut self, kind: i32, path: &str, search: Search) -> Audience {
+        let modes = modes_fired_by(kind);
+        if modes == CHILD_TABLE && self.child_watches == 0 {
+            return Audience::default();
+        }
+        let mut audience = match search {
+            _ if modes & RECURSIVE == 0 || self.recursive.is_empty() => Audience::default(),
+            Search::Complete => self.audience_above(path),
+            Search::Bounded => self.bounded_audience_above(path),
+        };
+        if let Some(at) = self.find(path) {
+            audience.add(at, self.paths.get(at), modes);
+        }
+        audience
+    }
+
+    /// Fills `fired`, which must be empty, with the connections to notify, sorted and without duplicates. Consumes one-shot watches.
+    pub fn fire(&mut self, audience: &Audience, fired: &mut Vec<u64>) {
+        debug_assert!(fired.is_empty() && self.arrears_bytes() == 0);
+        for &(at, modes) in &audience.paths {
+            let from = fired.len();
+            let used_up = self.paths.get(at).watchers.collect(modes, fired) & modes & ONE_SHOT;
+            if used_up != 0 && !falconer_wire::mutant!(OneShotWatchesStay) {
+                fired[from..].iter().for_each(|conn| self.set(at, *conn, self.modes(at, *conn) & !used_up));
+            }
+        }
+        if audience.paths.len() > 1 {
+            fired.sort_unstable();
+            fired.dedup();
+        }
+    }
+
+    /// Adds an event with a non-empty audience to the backlog, as an alternative to [`Watches::fire`]. Each connection receives it through
+    /// [`Watches::catch_up`]. Events must be added in the order of their numbers; see [`Watches::number_events`].
+    pub fn keep(&mut self, audience: &Audience, number: u64, event: Event<'_>) {
+        self.arrears.keep(number, event, &audience.paths);
+    }
+
+    fn modes(&self, at: u32, conn: u64) -> u8 {
+        self.paths.get(at).watchers.get(conn)
+    }
+
+    fn hash(&self, path: &str) -> u64 {
+        let mut hasher = self.keyed.clone();
+        hasher.write(path.as_bytes());
+        hasher.finish()
+    }
+
+    fn find(&self, path: &str) -> Option<u32> {
+        self.find_hashed(path, self.hash(path))
+    }
+
+    fn find_hashed(&self, path: &str, hash: u64) -> Option<u32> {
+        self.index.find(hash as u32, |at| self.paths.get(at).hash == hash && *self.paths.get(at).path == *path)
+    }
+
+    fn find_or_add(&mut self, path: &str) -> u32 {
+        let hash = self.hash(path);
+        if let Some(at) = self.find_hashed(path, hash) {
+            return at;
+        }
+        let at = self.paths.insert(Watched { path: path.into(), hash, ..Watched::default() });
+        self.index.insert(hash as u32, at, |at| self.paths.get(at).hash as u32);
+        at
+    }
+
+    /// Sets a connection's modes on a path. Every watch change goes through here, which keeps both indexes and all counts consistent.
+    fn set(&mut self, at: u32, conn: u64, modes: u8) {
+        self.last_search.forget();
+        let watched = self.paths.get_mut(at);
+        let (old, bytes) = (watched.watchers.get(conn), watch_bytes(watched.path.len()));
+        watched.watchers.set(conn, modes);
+        self.count(at, conn, old, modes);
+        let watching = self.conns.get_mut(&conn).expect("`count` inserted the connection");
+        if modes == 0 && watching.paths.remove(&at) {
+            (watching.bytes, self.bytes) = (watching.bytes - bytes, self.bytes - bytes);
+        } else if modes != 0 && watching.paths.insert(at) {
+            (watching.bytes, self.bytes) = (watching.bytes + bytes, self.bytes + bytes);
+        }
+        if watching.paths.is_empty() {
+            self.conns.remove(&conn);
+        }
+        if self.paths.get(at).watchers.is_empty() {
+            let watched = self.paths.remove(at);
+            self.index.remove(watched.hash as u32, at);
+            self.arrears.forget(at, u64::MAX);
+        }
+    }
+
+    fn count(&mut self, at: u32, conn: u64, old: u8, new: u8) {
+        let watching = self.conns.entry(conn).or_insert_with(|| Watching { heard: self.arrears.last, ..Watching::default() });
+        let watched = self.paths.get_mut(at);
+        watched.persistent = watched.persistent + u32::from(new & !ONE_SHOT != 0) - u32::from(old & !ONE_SHOT != 0);
+        match (old & DATA_TABLE != 0, new & DATA_TABLE != 0) {
+            (false, true) => {
+                self.data.watches += 1;
+                self.data.paths += usize::from(watched.data == 0);
+                self.data.conns += usize::from(watching.data == 0);
+                (watched.data, watching.data) = (watched.data + 1, watching.data + 1);
+            }
+            (true, false) => {
+                self.data.watches -= 1;
+                (watched.data, watching.data) = (watched.data - 1, watching.data - 1);
+                self.data.paths -= usize::from(watched.data == 0);
+                self.data.conns -= usize::from(watching.data == 0);
+            }
+            _ => {}
+        }
+        self.child_watches += usize::from(new & CHILD_TABLE != 0);
+        self.child_watches -= usize::from(old & CHILD_TABLE != 0);
+        if (old ^ new) & RECURSIVE != 0 {
+            let level = recursive::level(&watched.path);
+            let held = self.recursive.entry(level).or_default();
+            *held = if new & RECURSIVE != 0 { *held + 1 } else { *held - 1 };
+            if *held == 0 {
+                self.recursive.remove(&level);
+            }
+        }
+        if old & !new & ANCHOR != 0 {
+            self.anchored.remove(&(conn, at));
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.conns.is_empty()
+    }
+
+    /// Returns the connections that watch the node, in id order. The flag is true if only a recursive watch on an ancestor applies.
+    pub fn watchers(&self, path: &str) -> Vec<(ConnId, bool)> {
+        let mut own = Vec::new();
+        if let Some(at) = self.find(path) {
+            self.paths.get(at).watchers.collect(DATA_TABLE | CHILD_TABLE, &mut own);
+        }
+        let mut all = own.clone();
+        self.ancestors(path.as_bytes()).flatten().for_each(|at| _ = self.paths.get(at).watchers.collect(RECURSIVE, &mut all));
+        all.sort_unstable();
+        all.dedup();
+        all.into_iter().map(|conn| (ConnId(conn), own.binary_search(&conn).is_err())).collect()
+    }
+
+    /// Returns the number of entries in both tables, like ZooKeeper's `watch_count`. A persistent watch counts twice.
+    pub fn watch_count(&self) -> usize {
+        self.data.watches + self.child_watches
+    }
+
+    /// Returns the number of paths that the connection watches in any mode, including anchors.
+    pub fn watched_by(&self, conn: ConnId) -> usize {
+        self.conns.get(&conn.0).map_or(0, |watching| watching.paths.len())
+    }
+
+    /// Returns the paths that the connection watches, including anchors, each with its scope.
+    pub fn interests(&self, ConnId(conn): ConnId) -> impl Iterator<Item = (&str, Interest)> {
+        let interest = move |at| match self.modes(at, conn) {
+            DATA => Interest::Node,
+            modes if modes & (RECURSIVE | ANCHOR) == 0 => Interest::NodeAndChildren,
+            _ => Interest::Subtree,
+        };
+        self.conns.get(&conn).into_iter().flat_map(|watching| &watching.paths).map(move |&at| (&*self.paths.get(at).path, interest(at)))
+    }
+
+    /// Returns a sampling interval and about `most` evenly spaced watches. Visits every watch, which takes a few milliseconds per million.
+    pub fn sample(&self, most: usize) -> (usize, impl Iterator<Item = (ConnId, &str)>) {
+        let all: usize = self.conns.values().map(|watching| watching.paths.len()).sum();
+        let every = all.div_ceil(most).max(1);
+        let watched = self.conns.iter().flat_map(|(conn, watching)| watching.paths.iter().map(|at| (ConnId(*conn), *at)));
+        (every, watched.step_by(every).map(|(conn, at)| (conn, &*self.paths.get(at).path)))
+    }
+
+    /// Returns the memory used by all watches, as estimated by [`watch_bytes`].
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the memory used by the watches of one connection.
+    pub fn bytes_of(&self, conn: ConnId) -> usize {
+        self.conns.get(&conn.0).map_or(0, |watching| watching.bytes)
+    }
+
+    /// Returns the counts that `wchs` reports.
+    pub fn data_watches(&self) -> DataWatches {
+        self.data
+    }
+
+    /// Visits data watches in connection order, for `wchc` and `wchp`. Stops after about `bytes` of watches (see [`watch_bytes`]) and
+    /// returns the cursor to resume from, or `None` at the end.
+    pub fn for_each_data(&self, from: WatchPlace, mut bytes: usize, mut visit: impl FnMut(ConnId, &str)) -> Option<WatchPlace> {
+        for (&conn, watching) in self.conns.range(from.conn..) {
+            for &at in watching.paths.range(if conn == from.conn { from.at } else { 0 }..) {
+                if bytes == 0 {
+                    return Some(WatchPlace { conn, at });
+                }
+                let watched = self.paths.get(at);
+                bytes = bytes.saturating_sub(watch_bytes(watched.path.len()));
+                if watched.watchers.get(conn) & DATA_TABLE != 0 {
+                    visit(ConnId(conn), &watched.path);
+                }
+            }
+        }
+        None
+    }
+}

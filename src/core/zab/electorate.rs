@@ -1,0 +1,173 @@
+//! Tracks the voters across a reconfiguration (joint consensus). From the time a membership record is appended until it is known to be
+//! committed, a quorum needs both the old and the new membership, so any two quorums intersect. Only one change is in flight at a time.
+
+use super::quorum::{Ensemble, Voter};
+use falconer_wire::batch::Batch;
+use falconer_wire::members::{Member, Members};
+use falconer_wire::mutant;
+use falconer_wire::txn::ArchivedOp;
+use falconer_wire::zxid::Zxid;
+
+/// A membership and the zxid of its record; 0 for the static configuration.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct List {
+    pub since: Zxid,
+    pub ensemble: Ensemble,
+}
+
+/// The committed membership and the proposed one, if any.
+pub(super) struct Electorate {
+    settled: List,
+    /// In the log, and not known to be committed.
+    proposed: Option<List>,
+    /// The last membership record appended, with its addresses. `None` after it is truncated or a snapshot replaces the log.
+    pub logged: Option<Members>,
+}
+
+impl From<&Members> for Ensemble {
+    fn from(members: &Members) -> Ensemble {
+        let (observers, voters): (Vec<_>, Vec<_>) = members.servers().iter().partition(|server| server.observer);
+        let voter = |server: &&Member| Voter { server: server.id, weight: server.weight, group: server.group };
+        Ensemble::new(voters.iter().map(voter).collect(), observers.iter().map(|server| server.id).collect())
+    }
+}
+
+/// Returns the membership text if `batch` is a membership record.
+fn text_in(batch: &Batch) -> Option<&str> {
+    let alone = batch.header().count == 1;
+    match &batch.txns().next().filter(|_| alone)?.op {
+        ArchivedOp::Members { text } => Some(text),
+        _ => None,
+    }
+}
+
+/// Whether `batch` is a membership record with an invalid membership.
+pub(super) fn is_bad(batch: &Batch) -> bool {
+    text_in(batch).is_some_and(|text| Members::parse(text).is_err())
+}
+
+/// Returns the parsed membership if `batch` is a membership record.
+pub fn members_in(batch: &Batch) -> Option<Members> {
+    text_in(batch).map(|text| Members::parse(text).expect("membership is validated before it is appended"))
+}
+
+impl Electorate {
+    pub fn new(settled: List) -> Electorate {
+        Electorate { settled, proposed: None, logged: None }
+    }
+
+    /// Handles an appended batch, including the commit zxid in its header.
+    pub fn took(&mut self, batch: &Batch) {
+        self.settle(batch.header().committed);
+        if let Some(members) = members_in(batch) {
+            falconer_wire::mark!("the list of servers changes");
+            self.proposed = Some(List { since: batch.position().zxid, ensemble: Ensemble::from(&members) });
+            self.logged = Some(members);
+        }
+    }
+
+    /// Handles truncation of the log after `zxid`.
+    pub fn forget_after(&mut self, zxid: Zxid) {
+        if self.proposed.take_if(|list| list.since > zxid).is_some() {
+            falconer_wire::mark!("a change of the list of servers is cut");
+            self.logged = None;
+        }
+    }
+
+    /// Handles a commit up to `zxid`. Returns true if a new membership takes effect.
+    pub fn settle(&mut self, zxid: Zxid) -> bool {
+        let committed = self.proposed.take_if(|list| list.since <= zxid);
+        committed.map(|list| self.settled = list).is_some()
+    }
+
+    /// Adopts the membership of a snapshot that replaced the log.
+    pub fn replace(&mut self, list: List) {
+        self.settled = list;
+        self.proposed = None;
+        self.logged = None;
+    }
+
+    /// Whether a reconfiguration is in flight.
+    pub fn changes(&self) -> bool {
+        self.proposed.is_some()
+    }
+
+    /// Returns the zxid of the newest known membership.
+    pub fn version(&self) -> Zxid {
+        self.proposed.as_ref().map_or(self.settled.since, |list| list.since)
+    }
+
+    /// Returns the zxid of the committed membership.
+    pub fn settled_since(&self) -> Zxid {
+        self.settled.since
+    }
+
+    fn lists(&self) -> impl Iterator<Item = &Ensemble> {
+        let only_new = mutant!(NewListAloneCounts) && self.proposed.is_some();
+        [Some(&self.settled).filter(|_| !only_new), self.proposed.as_ref()].into_iter().flatten().map(|list| &list.ensemble)
+    }
+
+    pub fn is_voter(&self, server: u16) -> bool {
+        self.lists().any(|ensemble| ensemble.is_voter(server))
+    }
+
+    /// Returns the voters and observers of both memberships.
+    pub fn servers(&self) -> impl Iterator<Item = u16> + '_ {
+        self.lists().flat_map(Ensemble::servers)
+    }
+
+    /// Returns the observers, sorted by id.
+    pub fn observers(&self) -> Vec<u16> {
+        self.settled.ensemble.servers().filter(|server| !self.is_voter(*server)).collect()
+    }
+
+    pub fn is_alone(&self) -> bool {
+        self.lists().all(Ensemble::is_alone)
+    }
+
+    /// Whether the voters that satisfy `has` form a quorum.
+    pub fn is_quorum(&self, has: impl Fn(u16) -> bool) -> bool {
+        self.lists().all(|ensemble| ensemble.is_quorum(&has))
+    }
+
+    /// Whether every voter satisfies `has`.
+    pub fn is_unanimous(&self, has: impl Fn(u16) -> bool) -> bool {
+        self.lists().flat_map(Ensemble::voters).all(has)
+    }
+
+    /// The highest value that a quorum has reached, 0 if none.
+    pub fn reached<T: Ord + Copy + Default>(&self, value: impl Fn(u16) -> T) -> T {
+        self.lists().map(|ensemble| ensemble.reached(&value)).min().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(since: u64, voters: std::ops::RangeInclusive<u16>) -> List {
+        List { since: Zxid(since), ensemble: Ensemble::majority(voters, []) }
+    }
+
+    #[test]
+    fn while_a_change_is_under_way_both_lists_count() {
+        let mut electorate = Electorate::new(list(0, 1..=3));
+        electorate.proposed = Some(list(7, 3..=5));
+        assert!(!electorate.is_quorum(|s| s <= 3) && !electorate.is_quorum(|s| s >= 3) && electorate.is_quorum(|s| s >= 2));
+        assert_eq!(electorate.reached(|s| u64::from(s) * 10), 20, "two of 1, 2 and 3 have 20");
+        assert!(electorate.is_voter(1) && electorate.is_voter(5) && electorate.changes());
+        assert!(!electorate.settle(Zxid(6)) && electorate.settle(Zxid(7)));
+        assert!(electorate.is_quorum(|s| s >= 4) && !electorate.is_voter(1) && !electorate.changes());
+        assert_eq!(electorate.version(), Zxid(7));
+    }
+
+    #[test]
+    fn what_is_cut_counts_no_more() {
+        let mut electorate = Electorate::new(list(3, 1..=3));
+        electorate.proposed = Some(list(7, 4..=4));
+        electorate.forget_after(Zxid(7));
+        assert!(electorate.changes());
+        electorate.forget_after(Zxid(6));
+        assert!(!electorate.changes() && !electorate.is_voter(4));
+    }
+}

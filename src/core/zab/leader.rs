@@ -1,0 +1,234 @@
+//! The leader role: keeps every follower's log a prefix of its own (`feeding`), commits what is durable on a quorum, and steps down when it
+//! loses contact with a quorum.
+
+mod room;
+
+pub use room::HandOver;
+
+use super::feeding::Learner;
+use super::message::{Message, Term};
+use super::witness::Seen;
+use super::{Role, Zab};
+use falconer_wire::mutant;
+use falconer_wire::zxid::Zxid;
+use std::collections::{BTreeMap, VecDeque};
+
+/// Number of heartbeat send times kept for session touches and barriers.
+const ROUNDS_KEPT: usize = 64;
+
+pub(super) struct Leader {
+    pub epoch: u32,
+    /// The first of the consecutive epochs that this server has led. Requests forwarded since then are valid.
+    pub first: u32,
+    pub established: bool,
+    pub renew_to: Option<u32>,
+    pub learners: BTreeMap<u16, Learner>,
+    /// Number of heartbeats sent.
+    pub round: u64,
+    rounds: VecDeque<(u64, u64)>,
+    beat_wanted: bool,
+    pub next_beat_ms: u64,
+    /// Start of a leadership transfer. Proposals pause so that a successor can catch up.
+    yielding_since_ms: Option<u64>,
+    /// The requested successor; 0 for any server.
+    successor: u16,
+    /// The watermarks last sent to followers.
+    pub disks_shown: Vec<Seen>,
+    /// Time of the election or of the last failed leadership transfer.
+    kept_since_ms: u64,
+}
+
+impl Leader {
+    pub fn new(epoch: u32, first: u32, now_ms: u64) -> Leader {
+        Leader {
+            epoch,
+            first,
+            established: false,
+            renew_to: None,
+            learners: BTreeMap::new(),
+            round: 0,
+            rounds: VecDeque::new(),
+            beat_wanted: true,
+            next_beat_ms: now_ms,
+            yielding_since_ms: None,
+            successor: 0,
+            disks_shown: Vec::new(),
+            kept_since_ms: now_ms,
+        }
+    }
+}
+
+impl Zab {
+    fn leader(&mut self) -> Option<&mut Leader> {
+        if let Role::Leader(leader) = &mut self.role { Some(leader) } else { None }
+    }
+
+    /// Schedules a heartbeat for the end of this loop iteration, if this server leads.
+    pub(super) fn want_beat(&mut self) {
+        if let Some(leader) = self.leader() {
+            leader.beat_wanted = true;
+        }
+    }
+
+    pub(super) fn leader_tick(&mut self) {
+        let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
+        if self.disk_lags() {
+            falconer_wire::mark!("a leader hands over because its disk lags");
+            return self.look(false);
+        }
+        if !self.hears_quorum() {
+            return self.look(false);
+        }
+        self.renew_for_version();
+        self.consider_yielding();
+        let Some(leader) = self.leader().filter(|l| now_ms >= l.next_beat_ms) else { return };
+        leader.next_beat_ms = now_ms + beat_ms;
+        leader.beat_wanted = true;
+        self.drop_stuck_learners();
+        self.call_voters_home();
+        self.invite_all();
+    }
+
+    fn hears_quorum(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return true };
+        let (me, silent_ms) = (self.me(), self.config.election_timeout_ms);
+        let bears_ms = |l: &Learner| if l.is_fed_elsewhere() { silent_ms + 2 * self.report_ms() } else { silent_ms };
+        let hears = |s: u16| leader.learners.get(&s).is_some_and(|l| l.counts && self.now_ms < l.heard_ms + bears_ms(l));
+        self.electorate.is_quorum(|server| server == me || hears(server))
+    }
+
+    /// Whether the local disk lags too far to lead. False if there is no server to transfer leadership to.
+    pub fn disk_lags(&self) -> bool {
+        let long = self.lag_ms() >= self.config.disk_stall_ms;
+        let lags = long || self.unconfirmed_bytes > self.config.disk_lag_bytes_max;
+        lags && !self.electorate.is_alone() && !mutant!(SlowDiskLeadsOn)
+    }
+
+    /// Returns how long the leader's oldest write has been waiting to become durable.
+    pub fn lag_ms(&self) -> u64 {
+        let leads = matches!(self.role, Role::Leader(_)) && !self.electorate.is_alone();
+        self.unconfirmed.front().filter(|_| leads).map_or(0, |(_, since_ms, _)| self.now_ms.saturating_sub(*since_ms))
+    }
+
+    /// Invites a server that is not following yet.
+    pub(super) fn invite(&mut self, peer: u16) {
+        let Role::Leader(leader) = &self.role else { return };
+        // Observers that can use a relay wait until relays are available.
+        let waits = self.config.relays && !leader.established && !self.electorate.is_voter(peer);
+        if !leader.learners.contains_key(&peer) && !waits {
+            let term = if leader.established { Term::Established } else { Term::Vote };
+            let (epoch, cluster, last, members) = (leader.epoch, self.promise.cluster, self.durable, self.electorate.version());
+            let version = self.version();
+            self.send(peer, &Message::NewEpoch { epoch, term, cluster, last, members, version });
+        }
+    }
+
+    /// Drops a learner whose pre-vote shows that it no longer follows us.
+    pub(super) fn forget_learner(&mut self, peer: u16) {
+        if let Some(feeding) = self.role.feeding() {
+            feeding.learners.remove(&peer);
+        }
+    }
+
+    // ---- commit
+
+    pub(super) fn advance_commit(&mut self) {
+        let durable = if mutant!(LeaderCountsUnconfirmed) { self.appended().zxid } else { self.durable.zxid };
+        let me = self.me();
+        let Role::Leader(leader) = &mut self.role else { return };
+        let counted = |server: u16| {
+            if server == me { durable } else { leader.learners.get(&server).filter(|l| l.counts).map_or(Zxid::ZERO, |l| l.acked) }
+        };
+        let reached = self.electorate.reached(counted);
+        let first = Zxid::begin(leader.epoch);
+        if (reached >= first || mutant!(CommitsOldEpochsByCounting)) && reached > self.committed {
+            self.committed = reached;
+            let others_count = self.electorate.settle(reached);
+            let begins = !std::mem::replace(&mut leader.established, true);
+            leader.beat_wanted |= begins;
+            self.publish();
+            self.pump_observers();
+            self.drop_settled();
+            if begins && self.config.relays {
+                self.invite_all();
+            }
+            if others_count {
+                // The new membership may allow a further commit.
+                self.advance_commit();
+            }
+        }
+    }
+
+    fn invite_all(&mut self) {
+        for peer in self.up.iter().copied().collect::<Vec<_>>() {
+            self.invite(peer);
+        }
+    }
+
+    fn pump_observers(&mut self) {
+        let Role::Leader(leader) = &self.role else { return };
+        let observers: Vec<u16> = leader.learners.keys().copied().filter(|p| !self.electorate.is_voter(*p)).collect();
+        observers.into_iter().for_each(|peer| self.pump(peer));
+    }
+
+    /// Ends a loop iteration: sends new commits, and a heartbeat if one is due or a barrier needs it.
+    pub fn flush(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        match &self.role {
+            Role::Leader(_) => self.flush_leader(),
+            Role::Follower(_) => self.flush_follower(),
+            Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => {}
+        }
+    }
+
+    fn flush_leader(&mut self) {
+        let (now_ms, apart_ms) = (self.now_ms, self.config.heartbeat_ms / 2);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let beat = std::mem::take(&mut leader.beat_wanted);
+        if beat {
+            leader.round += 1;
+            // Each barrier sends a heartbeat, possibly thousands per second, so keep only a sample.
+            if leader.rounds.back().is_none_or(|(_, sent_ms)| now_ms >= sent_ms + apart_ms) {
+                leader.rounds.push_back((leader.round, now_ms));
+            }
+            if leader.rounds.len() > ROUNDS_KEPT {
+                leader.rounds.pop_front();
+            }
+        }
+        self.tell_learners(beat);
+        if beat {
+            self.show_disks();
+        }
+    }
+
+    // ---- barriers and clocks, for the sequencer
+
+    /// Starts a leadership check. Once [`Zab::confirmed`] reaches the returned round, this server was still the leader at some time after
+    /// this call.
+    pub fn barrier(&mut self) -> u64 {
+        let leader = self.leader().expect("only a leader is asked for barriers");
+        leader.beat_wanted = true;
+        leader.round + 1
+    }
+
+    /// Returns the highest heartbeat round acknowledged by a quorum.
+    pub fn confirmed(&self) -> u64 {
+        let Role::Leader(leader) = &self.role else { return 0 };
+        let me = self.me();
+        let counted = |server: u16| {
+            if server == me { leader.round } else { leader.learners.get(&server).filter(|l| l.counts).map_or(0, |l| l.round) }
+        };
+        self.electorate.reached(counted)
+    }
+
+    /// Returns the send time of heartbeat `round` or one shortly before it; `None` if it is too old or was never sent.
+    pub fn round_sent_ms(&self, round: u64) -> Option<u64> {
+        let Role::Leader(leader) = &self.role else { return None };
+        leader.rounds.iter().rfind(|(r, _)| *r <= round).map(|(_, sent_ms)| *sent_ms)
+    }
+
+    /// Whether `peer` is our learner. Its sessions may be alive although their touches have not arrived yet.
+    pub fn is_followed_by(&self, peer: u16) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.learners.contains_key(&peer))
+    }
+}

@@ -1,0 +1,113 @@
+//! Checks for reconfigurations, and readmission of servers with a new disk. A membership is proposed only when a quorum of its voters has
+//! caught up.
+//!
+//! A server with a new disk may have forgotten promises and acknowledgements. It follows without a vote until it has caught up, a quorum
+//! without it has committed an `Admit` record for its disk, and it has persisted that it is a member. From then on any candidate that gets
+//! its vote has that record, so the old disk's promises cannot form a second quorum. A server never readmits itself, and an empty disk
+//! never bootstraps where a history is known to exist.
+
+use super::electorate::List;
+use super::feeding::Learner;
+use super::quorum::Ensemble;
+use super::{Role, Zab};
+use crate::log::Promise;
+use falconer_wire::mutant;
+use falconer_wire::zxid::Zxid;
+
+impl Zab {
+    /// Whether this server still needs a committed `Admit` record for its disk.
+    pub fn awaits_admission(&self) -> bool {
+        !self.promise.member && self.admitted_at.is_none()
+    }
+
+    /// Whether this server is a voter that does not count towards quorums yet.
+    pub fn awaits_vote(&self) -> bool {
+        self.is_voter() && !self.promise.member
+    }
+
+    /// Returns this server's disk id.
+    pub fn incarnation(&self) -> u128 {
+        self.incarnation
+    }
+
+    /// Whether the ensemble is known to have a history that this server's log does not show.
+    pub(super) fn knows_of_history(&self) -> bool {
+        self.after_damage && !mutant!(DamagedServersFound) || self.is_empty() && self.is_history_elsewhere()
+    }
+
+    // ---- on the leader
+
+    /// Returns the server id and disk id of a caught-up learner that needs an `Admit` record, once per sync attempt. Observers are admitted
+    /// too, so that they count as soon as they are promoted.
+    pub fn next_admission(&mut self) -> Option<(u16, u128)> {
+        let Role::Leader(leader) = &mut self.role else { return None };
+        let first = Zxid::begin(leader.epoch);
+        let (server, learner) = leader.learners.iter_mut().find(|(_, learner)| {
+            let has_all = learner.is_in_step() && learner.acked >= first;
+            !learner.counts && !learner.admission_proposed && has_all
+        })?;
+        learner.admission_proposed = true;
+        learner.counts = mutant!(NewDiskAdmitsItself);
+        Some((*server, learner.incarnation))
+    }
+
+    /// Handles a follower's notice that it has persisted its admission.
+    pub(super) fn counts(&mut self, peer: u16, epoch: u32) {
+        if let Role::Leader(leader) = &mut self.role
+            && leader.epoch == epoch
+            && let Some(learner) = leader.learners.get_mut(&peer)
+        {
+            learner.counts = true;
+            self.advance_commit();
+        }
+    }
+
+    /// Whether a quorum of `ensemble` is admitted and caught up. Otherwise proposing it would stall writes.
+    pub fn could_commit(&self, ensemble: &Ensemble) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let first = Zxid::begin(leader.epoch);
+        let could = |l: &Learner| l.counts && l.is_in_step() && l.acked >= first;
+        // Our own disk may be the slow one.
+        let has_all =
+            |server| if server == self.me() { self.durable.zxid >= first } else { leader.learners.get(&server).is_some_and(could) };
+        ensemble.is_quorum(has_all) || mutant!(VotesBeforeCaughtUp)
+    }
+
+    /// Whether a reconfiguration is in flight.
+    pub fn changes_members(&self) -> bool {
+        self.electorate.changes()
+    }
+
+    /// Returns the zxid of the newest membership in the log; 0 for the static configuration.
+    pub fn members_version(&self) -> Zxid {
+        self.electorate.version()
+    }
+
+    /// Adopts the membership from the leader's snapshot.
+    pub fn take_list(&mut self, list: List) {
+        self.electorate.replace(list);
+    }
+
+    /// Whether this server leads although it is no longer a voter.
+    pub(super) fn is_voted_out(&self) -> bool {
+        !self.electorate.is_voter(self.me())
+    }
+
+    // ---- on the server with the new disk
+
+    /// Notes that a committed record has admitted this server's disk.
+    pub fn admitted(&mut self) {
+        self.admitted_at.get_or_insert(self.committed);
+        self.count_if_admitted();
+    }
+
+    /// Persists that this disk is a member, once the record that admits it is durable here and no other promise is in flight.
+    /// A member's log therefore never ends before its admission, which is how peers tell it from a retired disk.
+    pub(super) fn count_if_admitted(&mut self) {
+        if self.admitted_at.is_some_and(|zxid| self.durable.zxid >= zxid) && !self.promise.member && self.promising.is_none() {
+            tracing::info!("caught up and readmitted to the quorum");
+            falconer_wire::mark!("a server with a new disk counts again");
+            self.start_promise(Promise { member: true, ..self.promise });
+        }
+    }
+}

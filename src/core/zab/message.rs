@@ -1,0 +1,678 @@
+//! Peer messages and their encoding: a length (u32), a kind (u8) and fixed little-endian fields. Batches are sent in their log format.
+//! Synchronisation and broadcast share one ordered stream. Decoding treats all input as untrusted.
+
+use super::witness::Seen;
+use crate::log::mend::Missing;
+use crate::log::snapshot::SnapshotPointer;
+use falconer_wire::batch::{Batch, Position};
+use falconer_wire::code::Code;
+use falconer_wire::limits::{PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
+use falconer_wire::raw_batch::RawBatch;
+use falconer_wire::version;
+use falconer_wire::zxid::Zxid;
+use std::sync::Arc;
+
+/// The purpose of a `NewEpoch` message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Term {
+    /// A normal election: one vote per epoch, from servers whose log is not longer.
+    Vote,
+    /// The first epoch of an ensemble without any history. Must be unanimous.
+    Bootstrap,
+    /// A bootstrap by a majority, whose servers an operator has told that the ensemble is new.
+    Found,
+    /// An invitation to follow the epoch's existing leader. Not a vote.
+    Established,
+}
+
+impl Term {
+    /// Whether the epoch bootstraps the ensemble.
+    pub fn is_first(self) -> bool {
+        matches!(self, Term::Bootstrap | Term::Found)
+    }
+}
+
+/// How a follower's log is synchronised with the leader's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Sync {
+    Diff,
+    Trunc(Position),
+    Snap(SnapshotPointer),
+}
+
+/// One message between two servers. `epoch` is always the epoch of the leader (or candidate) that it belongs to.
+#[derive(PartialEq, Eq, Debug)]
+pub enum Message<'a> {
+    /// Asks whether the receiver would vote for the sender. Promises nothing.
+    PreVote {
+        round: u64,
+        last: Position,
+        /// The sender's membership version; 0 if it wants no vote or has only its static configuration.
+        members: Zxid,
+        /// The last epoch whose leader notified the sender that it stepped down.
+        ended: u32,
+    },
+    /// Response to `PreVote`. `promised` and `last` are durable. `leader` is the sender's leader, or 0.
+    PreVoteReply {
+        round: u64,
+        granted: bool,
+        member: bool,
+        /// An operator has told the sender that the ensemble is new.
+        founds: bool,
+        cluster: u128,
+        promised: u32,
+        last: Position,
+    },
+    /// The sender leads, or campaigns for, `epoch`.
+    NewEpoch {
+        epoch: u32,
+        term: Term,
+        cluster: u128,
+        last: Position,
+        /// The sender's membership version.
+        members: Zxid,
+        /// The epoch's protocol version. Encoded in the bits above the term, which are zero in releases without versions.
+        version: u16,
+    },
+    /// Response to `NewEpoch`. `attempt` identifies the sync attempt. If granted, the promise is durable and `table` describes the durable
+    /// log: the last batch end of each epoch, oldest first.
+    AckEpoch {
+        epoch: u32,
+        attempt: u64,
+        granted: bool,
+        member: bool,
+        /// The sender's disk id.
+        incarnation: u128,
+        promised: u32,
+        table: Vec<Position>,
+    },
+    /// Tells the follower what to do before the first `Append`. Valid for one sync attempt only.
+    SyncStart {
+        epoch: u32,
+        attempt: u64,
+        sync: Sync,
+    },
+    /// The follower could not carry out `SyncStart` and needs a snapshot.
+    NeedSnapshot {
+        epoch: u32,
+    },
+    /// The follower wants the bytes of the snapshot at `zxid` from `offset` on.
+    SnapshotWanted {
+        epoch: u32,
+        zxid: Zxid,
+        offset: u64,
+    },
+    SnapshotChunk {
+        epoch: u32,
+        zxid: Zxid,
+        offset: u64,
+        bytes: &'a [u8],
+    },
+    /// Proposals, commits and heartbeats. `round` counts the leader's heartbeats. The batch is not validated yet.
+    Append {
+        epoch: u32,
+        committed: Zxid,
+        round: u64,
+        batch: Option<RawBatch>,
+    },
+    /// The log is durable up to `upto`. `round` is the last heartbeat seen; `full` reports a full disk.
+    Ack {
+        epoch: u32,
+        upto: Position,
+        round: u64,
+        full: bool,
+    },
+    /// `sessions` were active. All sockets were drained after heartbeat `round` arrived.
+    Touch {
+        epoch: u32,
+        round: u64,
+        sessions: Vec<i64>,
+    },
+    /// A client's write or sync: an encoded `Submit` from the given shard and server run.
+    Forward {
+        epoch: u32,
+        boot: u32,
+        shard: u16,
+        submit: &'a [u8],
+    },
+    /// The response to a forwarded request that produced no transaction; see `pipeline::message::Down`.
+    Answer {
+        epoch: u32,
+        boot: u32,
+        shard: u16,
+        conn: u64,
+        sequence: u32,
+        after: Zxid,
+        code: AnswerCode,
+    },
+    /// The leader steps down. `heir` has the whole log and campaigns first; 0 for any server.
+    StepDown {
+        heir: u16,
+    },
+    /// The sender has persisted its admission and counts towards quorums.
+    Counts {
+        epoch: u32,
+    },
+    /// Acknowledgement watermarks of disks.
+    Seen {
+        disks: Vec<Seen>,
+    },
+    /// The sender starts or stops relaying this epoch. From the leader: the observer is being promoted and must replicate directly.
+    Feeds {
+        epoch: u32,
+        on: bool,
+    },
+    /// An observer follows this epoch's leader but replicates from `source`. Other fields are as in `AckEpoch`.
+    FedBy {
+        epoch: u32,
+        source: u16,
+        member: bool,
+        incarnation: u128,
+    },
+    /// Repair request for a batch that is corrupt in the sender's log.
+    Lacks(Missing),
+    /// Repair response. Has no batch if the sender lacks it or cannot read it.
+    Lends(Missing, Option<RawBatch>),
+}
+
+/// The outcome carried by an `Answer`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AnswerCode {
+    Refused(Code),
+    Drop,
+    Synced,
+}
+
+/// An encoded message: a head with the length and fields, and optionally a batch that stays in the buffer shared with the log and the
+/// shards. Cheap to clone.
+#[derive(Clone)]
+pub struct Outgoing {
+    pub head: Arc<Vec<u8>>,
+    pub batch: Option<Arc<Batch>>,
+}
+
+impl Outgoing {
+    pub fn new(message: &Message<'_>) -> Outgoing {
+        let mut head = Vec::new();
+        message.encode(&mut head);
+        Outgoing { head: Arc::new(head), batch: None }
+    }
+
+    /// Encodes an `Append` with `batch`.
+    pub fn append(epoch: u32, committed: Zxid, round: u64, batch: Arc<Batch>) -> Outgoing {
+        let mut outgoing = Outgoing::new(&Message::Append { epoch, committed, round, batch: None });
+        outgoing.bring(batch);
+        outgoing
+    }
+
+    /// Attaches `batch` after the fields.
+    fn bring(&mut self, batch: Arc<Batch>) {
+        let head = Arc::get_mut(&mut self.head).expect("the head is not shared yet");
+        let len = (head.len() - 4 + batch.bytes().len()) as u32;
+        head[..4].copy_from_slice(&len.to_le_bytes());
+        self.batch = Some(batch);
+    }
+
+    /// Encodes a repair response.
+    pub fn lends(missing: Missing, batch: Option<Arc<Batch>>) -> Outgoing {
+        let mut outgoing = Outgoing::new(&Message::Lends(missing, None));
+        if let Some(batch) = batch {
+            outgoing.bring(batch);
+        }
+        outgoing
+    }
+
+    /// Returns the bytes that follow the head.
+    pub fn batch_bytes(&self) -> &[u8] {
+        self.batch.as_ref().map_or(&[], |batch| batch.bytes())
+    }
+
+    /// Bytes of the whole frame.
+    pub fn bytes(&self) -> usize {
+        self.head.len() + self.batch_bytes().len()
+    }
+
+    /// Copies the whole frame into one buffer.
+    pub fn to_frame(&self) -> Vec<u8> {
+        [&self.head, self.batch_bytes()].concat()
+    }
+}
+
+/// A decoding error. The connection is closed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum BadMessage {
+    #[error("invalid frame length {0}")]
+    Length(usize),
+    #[error("unknown message kind {0}")]
+    Kind(u8),
+    #[error("malformed message fields")]
+    Shape,
+}
+
+const PRE_VOTE: u8 = 1;
+const PRE_VOTE_REPLY: u8 = 2;
+const NEW_EPOCH: u8 = 3;
+const ACK_EPOCH: u8 = 4;
+const SYNC_START: u8 = 5;
+const NEED_SNAPSHOT: u8 = 6;
+const SNAPSHOT_WANTED: u8 = 7;
+const SNAPSHOT_CHUNK: u8 = 8;
+const APPEND: u8 = 9;
+const ACK: u8 = 10;
+const TOUCH: u8 = 11;
+const FORWARD: u8 = 12;
+const ANSWER: u8 = 13;
+const STEP_DOWN: u8 = 14;
+const COUNTS: u8 = 15;
+const SEEN: u8 = 16;
+const LACKS: u8 = 17;
+const LENDS: u8 = 18;
+const FEEDS: u8 = 19;
+const FED_BY: u8 = 20;
+
+/// Bits of the `NewEpoch` term byte that hold the term. The rest hold the version.
+const TERM_BITS: u32 = 2;
+const _: () = assert!(version::NEWEST - version::OLDEST < 1 << (8 - TERM_BITS));
+
+/// Returns the length of the first frame in `bytes`, including its prefix; `None` if more bytes are needed.
+pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, BadMessage> {
+    let Some((len, rest)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
+    let len = u32::from_le_bytes(*len) as usize;
+    if len == 0 || len > PEER_FRAME_BYTES_MAX {
+        return Err(BadMessage::Length(len));
+    }
+    Ok((rest.len() >= len).then_some(4 + len))
+}
+
+struct Writer<'o>(&'o mut Vec<u8>);
+
+impl Writer<'_> {
+    fn u8(&mut self, v: u8) {
+        self.0.push(v);
+    }
+    fn flag(&mut self, v: bool) {
+        self.0.push(u8::from(v));
+    }
+    fn u16(&mut self, v: u16) {
+        self.0.extend_from_slice(&v.to_le_bytes());
+    }
+    fn u32(&mut self, v: u32) {
+        self.0.extend_from_slice(&v.to_le_bytes());
+    }
+    fn u64(&mut self, v: u64) {
+        self.0.extend_from_slice(&v.to_le_bytes());
+    }
+    fn u128(&mut self, v: u128) {
+        self.0.extend_from_slice(&v.to_le_bytes());
+    }
+    fn zxid(&mut self, v: Zxid) {
+        self.u64(v.0);
+    }
+    fn position(&mut self, p: Position) {
+        self.zxid(p.zxid);
+        self.u128(p.chain);
+    }
+    fn missing(&mut self, m: Missing) {
+        self.zxid(m.before);
+        self.u128(m.chain);
+    }
+}
+
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], BadMessage> {
+        let (head, rest) = self.0.split_first_chunk::<N>().ok_or(BadMessage::Shape)?;
+        self.0 = rest;
+        Ok(*head)
+    }
+    fn u8(&mut self) -> Result<u8, BadMessage> {
+        Ok(self.take::<1>()?[0])
+    }
+    fn flag(&mut self) -> Result<bool, BadMessage> {
+        match self.u8()? {
+            0 => Ok(false),
+            1 => Ok(true),
+            _ => Err(BadMessage::Shape),
+        }
+    }
+    fn u16(&mut self) -> Result<u16, BadMessage> {
+        Ok(u16::from_le_bytes(self.take()?))
+    }
+    fn u32(&mut self) -> Result<u32, BadMessage> {
+        Ok(u32::from_le_bytes(self.take()?))
+    }
+    fn u64(&mut self) -> Result<u64, BadMessage> {
+        Ok(u64::from_le_bytes(self.take()?))
+    }
+    fn u128(&mut self) -> Result<u128, BadMessage> {
+        Ok(u128::from_le_bytes(self.take()?))
+    }
+    fn zxid(&mut self) -> Result<Zxid, BadMessage> {
+        self.u64().map(Zxid)
+    }
+    fn position(&mut self) -> Result<Position, BadMessage> {
+        Ok(Position { zxid: self.zxid()?, chain: self.u128()? })
+    }
+    fn missing(&mut self) -> Result<Missing, BadMessage> {
+        Ok(Missing { before: self.zxid()?, chain: self.u128()? })
+    }
+    fn rest(&mut self) -> &'a [u8] {
+        std::mem::take(&mut self.0)
+    }
+    /// The batch that ends the frame, if there is one.
+    fn batch(&mut self) -> Option<RawBatch> {
+        let batch = self.rest();
+        (!batch.is_empty()).then(|| RawBatch::copy_of(batch))
+    }
+    /// Reads an item count and checks that so many items of `size` bytes follow.
+    fn count(&mut self, size: usize) -> Result<usize, BadMessage> {
+        let count = self.u32()? as usize;
+        if count.checked_mul(size).is_some_and(|bytes| bytes <= self.0.len()) { Ok(count) } else { Err(BadMessage::Shape) }
+    }
+}
+
+impl<'a> Message<'a> {
+    /// Appends the frame.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(&[0; 4]);
+        self.encode_fields(&mut Writer(out));
+        let len = (out.len() - start - 4) as u32;
+        out[start..start + 4].copy_from_slice(&len.to_le_bytes());
+    }
+
+    fn encode_fields(&self, w: &mut Writer<'_>) {
+        match self {
+            Message::PreVote { round, last, members, ended } => {
+                w.u8(PRE_VOTE);
+                w.u64(*round);
+                w.position(*last);
+                w.zxid(*members);
+                w.u32(*ended);
+            }
+            Message::PreVoteReply { round, granted, member, founds, cluster, promised, last } => {
+                w.u8(PRE_VOTE_REPLY);
+                w.u64(*round);
+                w.flag(*granted);
+                w.flag(*member);
+                w.flag(*founds);
+                w.u128(*cluster);
+                w.u32(*promised);
+                w.position(*last);
+            }
+            Message::NewEpoch { epoch, term, cluster, last, members, version } => {
+                w.u8(NEW_EPOCH);
+                w.u32(*epoch);
+                let term = match term {
+                    Term::Vote => 0,
+                    Term::Bootstrap => 1,
+                    Term::Established => 2,
+                    Term::Found => 3,
+                };
+                w.u8(((version - version::OLDEST) as u8) << TERM_BITS | term);
+                w.u128(*cluster);
+                w.position(*last);
+                w.zxid(*members);
+            }
+            Message::AckEpoch { epoch, attempt, granted, member, incarnation, promised, table } => {
+                w.u8(ACK_EPOCH);
+                w.u32(*epoch);
+                w.u64(*attempt);
+                w.flag(*granted);
+                w.flag(*member);
+                w.u128(*incarnation);
+                w.u32(*promised);
+                w.u32(table.len() as u32);
+                table.iter().for_each(|p| w.position(*p));
+            }
+            Message::SyncStart { epoch, attempt, sync } => {
+                w.u8(SYNC_START);
+                w.u32(*epoch);
+                w.u64(*attempt);
+                encode_sync(w, sync);
+            }
+            Message::NeedSnapshot { epoch } => {
+                w.u8(NEED_SNAPSHOT);
+                w.u32(*epoch);
+            }
+            Message::SnapshotWanted { epoch, zxid, offset } => {
+                w.u8(SNAPSHOT_WANTED);
+                w.u32(*epoch);
+                w.zxid(*zxid);
+                w.u64(*offset);
+            }
+            Message::SnapshotChunk { epoch, zxid, offset, bytes } => {
+                w.u8(SNAPSHOT_CHUNK);
+                w.u32(*epoch);
+                w.zxid(*zxid);
+                w.u64(*offset);
+                w.0.extend_from_slice(bytes);
+            }
+            Message::Append { epoch, committed, round, batch } => {
+                w.u8(APPEND);
+                w.u32(*epoch);
+                w.zxid(*committed);
+                w.u64(*round);
+                w.0.extend_from_slice(batch.as_ref().map_or(&[], RawBatch::bytes));
+            }
+            Message::Ack { epoch, upto, round, full } => {
+                w.u8(ACK);
+                w.u32(*epoch);
+                w.position(*upto);
+                w.u64(*round);
+                w.flag(*full);
+            }
+            Message::Touch { epoch, round, sessions } => {
+                w.u8(TOUCH);
+                w.u32(*epoch);
+                w.u64(*round);
+                w.u32(sessions.len() as u32);
+                sessions.iter().for_each(|id| w.u64(*id as u64));
+            }
+            Message::Forward { epoch, boot, shard, submit } => {
+                w.u8(FORWARD);
+                w.u32(*epoch);
+                w.u32(*boot);
+                w.u16(*shard);
+                w.0.extend_from_slice(submit);
+            }
+            Message::Answer { epoch, boot, shard, conn, sequence, after, code } => {
+                w.u8(ANSWER);
+                w.u32(*epoch);
+                w.u32(*boot);
+                w.u16(*shard);
+                w.u64(*conn);
+                w.u32(*sequence);
+                w.zxid(*after);
+                let (kind, value) = match code {
+                    AnswerCode::Refused(code) => (0, code.0),
+                    AnswerCode::Drop => (1, 0),
+                    AnswerCode::Synced => (2, 0),
+                };
+                w.u8(kind);
+                w.u32(value as u32);
+            }
+            Message::StepDown { heir } => {
+                w.u8(STEP_DOWN);
+                w.u16(*heir);
+            }
+            Message::Counts { epoch } => {
+                w.u8(COUNTS);
+                w.u32(*epoch);
+            }
+            Message::Seen { disks } => {
+                w.u8(SEEN);
+                w.u32(disks.len() as u32);
+                for Seen { server, incarnation, zxid } in disks {
+                    w.u16(*server);
+                    w.u128(*incarnation);
+                    w.zxid(*zxid);
+                }
+            }
+            Message::Feeds { epoch, on } => {
+                w.u8(FEEDS);
+                w.u32(*epoch);
+                w.flag(*on);
+            }
+            Message::FedBy { epoch, source, member, incarnation } => {
+                w.u8(FED_BY);
+                w.u32(*epoch);
+                w.u16(*source);
+                w.flag(*member);
+                w.u128(*incarnation);
+            }
+            Message::Lacks(missing) => {
+                w.u8(LACKS);
+                w.missing(*missing);
+            }
+            Message::Lends(missing, batch) => {
+                w.u8(LENDS);
+                w.missing(*missing);
+                w.0.extend_from_slice(batch.as_ref().map_or(&[], RawBatch::bytes));
+            }
+        }
+    }
+
+    /// Returns the highest epoch that the message claims; 0 for messages that must refer to a known epoch.
+    pub fn epoch_claimed(&self) -> u32 {
+        match self {
+            Message::PreVoteReply { promised, .. } => *promised,
+            Message::NewEpoch { epoch, .. } => *epoch,
+            Message::AckEpoch { epoch, promised, .. } => *promised.max(epoch),
+            _ => 0,
+        }
+    }
+
+    /// Reads one frame, without its length.
+    pub fn decode(frame: &'a [u8]) -> Result<Message<'a>, BadMessage> {
+        let mut r = Reader(frame);
+        let message = decode_fields(&mut r)?;
+        if r.0.is_empty() { Ok(message) } else { Err(BadMessage::Shape) }
+    }
+
+    /// Reads one frame, without its length, whose batch was received into a buffer of its own.
+    pub fn with_batch(fields: &'a [u8], batch: RawBatch) -> Result<Message<'a>, BadMessage> {
+        match Message::decode(fields)? {
+            Message::Append { epoch, committed, round, batch: None } => Ok(Message::Append { epoch, committed, round, batch: Some(batch) }),
+            Message::Lends(missing, None) => Ok(Message::Lends(missing, Some(batch))),
+            _ => Err(BadMessage::Shape),
+        }
+    }
+}
+
+fn encode_sync(w: &mut Writer<'_>, sync: &Sync) {
+    match sync {
+        Sync::Diff => w.u8(0),
+        Sync::Trunc(to) => {
+            w.u8(1);
+            w.position(*to);
+        }
+        Sync::Snap(pointer) => {
+            w.u8(2);
+            w.position(pointer.position);
+            w.u64(pointer.bytes);
+            w.u128(pointer.digest);
+        }
+    }
+}
+
+fn decode_sync(r: &mut Reader<'_>) -> Result<Sync, BadMessage> {
+    Ok(match r.u8()? {
+        0 => Sync::Diff,
+        1 => Sync::Trunc(r.position()?),
+        2 => Sync::Snap(SnapshotPointer { position: r.position()?, bytes: r.u64()?, digest: r.u128()? }),
+        _ => return Err(BadMessage::Shape),
+    })
+}
+
+fn decode_fields<'a>(r: &mut Reader<'a>) -> Result<Message<'a>, BadMessage> {
+    Ok(match r.u8()? {
+        PRE_VOTE => Message::PreVote { round: r.u64()?, last: r.position()?, members: r.zxid()?, ended: r.u32()? },
+        PRE_VOTE_REPLY => Message::PreVoteReply {
+            round: r.u64()?,
+            granted: r.flag()?,
+            member: r.flag()?,
+            founds: r.flag()?,
+            cluster: r.u128()?,
+            promised: r.u32()?,
+            last: r.position()?,
+        },
+        NEW_EPOCH => {
+            let (epoch, (term, version), cluster) = (r.u32()?, decode_term(r)?, r.u128()?);
+            Message::NewEpoch { epoch, term, cluster, last: r.position()?, members: r.zxid()?, version }
+        }
+        ACK_EPOCH => Message::AckEpoch {
+            epoch: r.u32()?,
+            attempt: r.u64()?,
+            granted: r.flag()?,
+            member: r.flag()?,
+            incarnation: r.u128()?,
+            promised: r.u32()?,
+            table: decode_table(r)?,
+        },
+        SYNC_START => Message::SyncStart { epoch: r.u32()?, attempt: r.u64()?, sync: decode_sync(r)? },
+        NEED_SNAPSHOT => Message::NeedSnapshot { epoch: r.u32()? },
+        SNAPSHOT_WANTED => Message::SnapshotWanted { epoch: r.u32()?, zxid: r.zxid()?, offset: r.u64()? },
+        SNAPSHOT_CHUNK => decode_chunk(r)?,
+        APPEND => Message::Append { epoch: r.u32()?, committed: r.zxid()?, round: r.u64()?, batch: r.batch() },
+        ACK => Message::Ack { epoch: r.u32()?, upto: r.position()?, round: r.u64()?, full: r.flag()? },
+        TOUCH => {
+            let (epoch, round, count) = (r.u32()?, r.u64()?, r.count(8)?);
+            let sessions = (0..count).map(|_| Ok(r.u64()? as i64)).collect::<Result<_, BadMessage>>()?;
+            Message::Touch { epoch, round, sessions }
+        }
+        FORWARD => Message::Forward { epoch: r.u32()?, boot: r.u32()?, shard: r.u16()?, submit: r.rest() },
+        ANSWER => {
+            let (epoch, boot, shard, conn) = (r.u32()?, r.u32()?, r.u16()?, r.u64()?);
+            let (sequence, after) = (r.u32()?, r.zxid()?);
+            let code = match (r.u8()?, r.u32()? as i32) {
+                (0, code) => AnswerCode::Refused(Code(code)),
+                (1, 0) => AnswerCode::Drop,
+                (2, 0) => AnswerCode::Synced,
+                _ => return Err(BadMessage::Shape),
+            };
+            Message::Answer { epoch, boot, shard, conn, sequence, after, code }
+        }
+        STEP_DOWN => Message::StepDown { heir: r.u16()? },
+        COUNTS => Message::Counts { epoch: r.u32()? },
+        SEEN => {
+            let count = r.count(26)?;
+            let disk = |_| Ok(Seen { server: r.u16()?, incarnation: r.u128()?, zxid: r.zxid()? });
+            Message::Seen { disks: (0..count).map(disk).collect::<Result<_, BadMessage>>()? }
+        }
+        FEEDS => Message::Feeds { epoch: r.u32()?, on: r.flag()? },
+        FED_BY => Message::FedBy { epoch: r.u32()?, source: r.u16()?, member: r.flag()?, incarnation: r.u128()? },
+        LACKS => Message::Lacks(r.missing()?),
+        LENDS => Message::Lends(r.missing()?, r.batch()),
+        kind => return Err(BadMessage::Kind(kind)),
+    })
+}
+
+/// Decodes the term and the protocol version.
+fn decode_term(r: &mut Reader<'_>) -> Result<(Term, u16), BadMessage> {
+    let byte = r.u8()?;
+    let term = match byte & ((1 << TERM_BITS) - 1) {
+        0 => Term::Vote,
+        1 => Term::Bootstrap,
+        2 => Term::Established,
+        _ => Term::Found,
+    };
+    Ok((term, version::OLDEST + u16::from(byte >> TERM_BITS)))
+}
+
+/// Decodes an epoch table, which must be non-empty and ordered.
+fn decode_table(r: &mut Reader<'_>) -> Result<Vec<Position>, BadMessage> {
+    let count = r.count(24)?;
+    let table = (0..count).map(|_| r.position()).collect::<Result<Vec<_>, _>>()?;
+    let rises = table.windows(2).all(|pair| pair[0].zxid.epoch() < pair[1].zxid.epoch());
+    if rises && !table.is_empty() { Ok(table) } else { Err(BadMessage::Shape) }
+}
+
+fn decode_chunk<'a>(r: &mut Reader<'a>) -> Result<Message<'a>, BadMessage> {
+    let (epoch, zxid, offset, bytes) = (r.u32()?, r.zxid()?, r.u64()?, r.rest());
+    if bytes.is_empty() || bytes.len() > SNAPSHOT_CHUNK_BYTES {
+        return Err(BadMessage::Shape);
+    }
+    Ok(Message::SnapshotChunk { epoch, zxid, offset, bytes })
+}

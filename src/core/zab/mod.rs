@@ -1,0 +1,775 @@
+//! The replication state machine: elects the leader, replicates the log and decides what is committed. It keeps the phases and guarantees
+//! of ZAB, with simplifications: the epoch is a log record, election and discovery are one exchange, and synchronisation and broadcast are
+//! one stream. docs/zab.md describes the messages, the durable state and the invariants.
+//!
+//! ```text
+//! Looking ── pre-votes ──> Candidate ── a quorum has promised ──> Leader: Establish ── (e,0) committed ──> Broadcast
+//!    ^                                                              │
+//!    └── silence, reset ── Follower: promise -> ack -> truncate or snapshot -> appends, acks
+//! ```
+//! A single server takes the same path, without messages. Time, disk and network events are inputs; every output
+//! is an [`Effect`]. Positions reported to peers are always durable.
+//! Batches are opaque, except for membership ([`electorate`]) and admission records.
+
+mod bootstrap;
+mod election;
+pub mod electorate;
+mod feeding;
+mod follower;
+mod leader;
+mod membership;
+mod mending;
+pub mod message;
+mod pace;
+pub mod plan;
+pub mod positions;
+pub mod quorum;
+mod relay;
+mod upgrade;
+pub mod witness;
+
+#[cfg(test)]
+mod message_tests;
+#[cfg(test)]
+mod tests;
+
+use crate::log::mend::{Hole, Missing};
+use crate::log::snapshot::SnapshotPointer;
+use crate::log::{Promise, Seen};
+use bootstrap::BootstrapGuard;
+use election::{Candidate, Loan, Looking, Pace};
+use electorate::{Electorate, List};
+use falconer_wire::batch::{Batch, Position};
+use falconer_wire::limits::{DISK_LAG_BYTES_MAX, PEER_WINDOW_BYTES};
+use falconer_wire::mutant;
+use falconer_wire::txn::Origin;
+use falconer_wire::version;
+use falconer_wire::zxid::Zxid;
+pub use feeding::LearnerFigures;
+use follower::Follower;
+pub use leader::HandOver;
+use leader::Leader;
+use mending::Mending;
+use message::{AnswerCode, Message, Outgoing};
+use positions::Positions;
+use quorum::Ensemble;
+use relay::{Feeders, RELAY_SEATS};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use witness::Witness;
+
+/// Configuration of the replication state machine.
+#[derive(Clone, Debug)]
+pub struct ZabConfig {
+    pub server: u16,
+    /// The newest protocol version that this server supports.
+    pub version: u16,
+    /// The last membership known to be committed, or else the static configuration.
+    pub ensemble: Ensemble,
+    /// The zxid of that membership; 0 for the static configuration.
+    pub ensemble_since: Zxid,
+    /// How long a follower waits for its leader, or a leader for a quorum, before starting an election.
+    pub election_timeout_ms: u64,
+    /// Maximum interval between heartbeats. Well below `election_timeout_ms`.
+    pub heartbeat_ms: u64,
+    /// A leader steps down if a write takes this long to become durable, or if too many bytes are waiting.
+    pub disk_stall_ms: u64,
+    pub disk_lag_bytes_max: usize,
+    /// Unacknowledged bytes per peer, above which it is served from the log on disk.
+    pub peer_window_bytes: usize,
+    /// A follower reconnects if catching up makes no progress for this long.
+    pub join_stall_ms: u64,
+    /// A synced learner is disconnected if it acknowledges nothing for this long.
+    pub ack_stall_ms: u64,
+    /// Interval at which acknowledgement watermarks are persisted.
+    pub remember_every_ms: u64,
+    /// Whether this server relays batches to observers and, as an observer, replicates from a relay.
+    pub relays: bool,
+    /// Observers per relay, as long as other relays are available.
+    pub relay_seats: usize,
+    /// How long an empty server waits for an existing ensemble to dial it before it bootstraps a new one.
+    pub bootstrap_delay_ms: u64,
+    /// Seeds the election timer jitter. Differs at every start.
+    pub seed: u64,
+}
+
+impl ZabConfig {
+    /// Returns a configuration with timeouts for a local network.
+    pub fn new(server: u16, ensemble: Ensemble) -> ZabConfig {
+        ZabConfig {
+            server,
+            version: version::NEWEST,
+            ensemble,
+            ensemble_since: Zxid::ZERO,
+            election_timeout_ms: 300,
+            heartbeat_ms: 50,
+            disk_stall_ms: 1000,
+            disk_lag_bytes_max: DISK_LAG_BYTES_MAX,
+            peer_window_bytes: PEER_WINDOW_BYTES,
+            join_stall_ms: 20_000,
+            ack_stall_ms: 10_000,
+            remember_every_ms: 10_000,
+            relays: false,
+            relay_seats: RELAY_SEATS,
+            bootstrap_delay_ms: 0,
+            seed: u64::from(server),
+        }
+    }
+}
+
+/// The durable state recovered at startup.
+pub struct Start {
+    pub promise: Promise,
+    /// Every batch end of the log, the base first.
+    pub positions: Positions,
+    /// The last zxid known to be committed. The tree is loaded up to it.
+    pub committed: Zxid,
+    /// The batches after that.
+    pub pending: Vec<Arc<Batch>>,
+    /// The newest usable snapshot.
+    pub snapshot: Option<SnapshotPointer>,
+    /// The disk id. A replacement disk has a different one and none of this disk's promises.
+    pub incarnation: u128,
+    /// The disk replaces a corrupt one, so a history exists even if the log is empty.
+    pub after_damage: bool,
+    /// An operator has declared the ensemble new, so a majority may bootstrap it.
+    pub founds: bool,
+    /// A corrupt range that must be repaired before the server reports its log.
+    pub hole: Option<Hole>,
+    /// The persisted acknowledgement watermarks.
+    pub seen: Vec<Seen>,
+}
+
+impl Start {
+    /// A member without any history.
+    pub fn fresh(cluster: u128) -> Start {
+        let promise = Promise { epoch: 0, to: 0, cluster, member: true, version: version::OLDEST };
+        let positions = Positions::new([Position::default()]);
+        let (pending, incarnation) = (Vec::new(), cluster);
+        let (after_damage, founds, hole, seen) = (false, false, None, Vec::new());
+        Start { promise, positions, committed: Zxid::ZERO, pending, snapshot: None, incarnation, after_damage, founds, hole, seen }
+    }
+}
+
+/// An action that the driver performs for the state machine.
+pub enum Effect {
+    /// Send the message, preserving order.
+    Send { peer: u16, message: Outgoing },
+    /// Close the connection after a protocol error or a stall. A new connection starts from scratch.
+    Disconnect { peer: u16, why: &'static str },
+    /// Make the promise durable, then call [`Zab::promised_durably`].
+    Promise(Promise),
+    /// Truncate the log. Takes effect before the next append.
+    Truncate(Position),
+    /// The batch is committed and shards may apply it. Emitted in order, once per batch.
+    Commit(Arc<Batch>),
+    /// Read batches after a position from the log, then call [`Zab::fed`] with the token.
+    Feed { after: Position, token: u64 },
+    /// Read a snapshot chunk for a peer, then call [`Zab::snapshot_read`].
+    ReadSnapshot { peer: u16, pointer: SnapshotPointer, offset: u64 },
+    /// Store a chunk of the incoming snapshot, then call [`Zab::snapshot_wrote`]. After the last chunk, verify and install the snapshot,
+    /// then call [`Zab::installed`].
+    WriteSnapshot { pointer: SnapshotPointer, offset: u64, bytes: Vec<u8>, last: bool },
+    /// The disk has lost acknowledged writes: quarantine its files and restart with an empty data directory.
+    SetAside,
+    /// Persist these watermarks in the superblock.
+    Remember(Vec<Seen>),
+    /// Read the batch that `peer` needs for repair, then call [`Zab::found`].
+    Find { peer: u16, missing: Missing },
+    /// Write these batches over the corrupt range, then restart.
+    Fill { hole: Hole, batches: Vec<Batch> },
+    /// See [`Change`].
+    Change(Change),
+}
+
+/// A role change of this server.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Change {
+    /// Propose (epoch,0) next, then transactions once it is committed.
+    Lead { epoch: u32 },
+    /// The log is synced up to the leader's (epoch,0), so requests may be forwarded.
+    Follow { epoch: u32, leader: u16 },
+    /// The leader or the leadership is lost. The outcome of requests in flight is unknown.
+    Lost,
+}
+
+enum Role {
+    Looking(Looking),
+    Candidate(Candidate),
+    Leader(Box<Leader>),
+    Follower(Follower),
+    Mending(Box<Mending>),
+}
+
+/// The current role, as reported to operators and the sequencer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Standing {
+    Looking,
+    /// Follows; `serving`: the leader's history up to its (e,0) is committed here.
+    Following {
+        leader: u16,
+        serving: bool,
+    },
+    /// Leads; `established`: (e,0) is committed.
+    Leading {
+        epoch: u32,
+        established: bool,
+    },
+}
+
+/// The replication state machine of one server.
+pub struct Zab {
+    config: ZabConfig,
+    electorate: Electorate,
+    role: Role,
+    /// The durable promise.
+    promise: Promise,
+    /// The promise being written.
+    promising: Option<Promise>,
+    incarnation: u128,
+    after_damage: bool,
+    founds: bool,
+    bootstrap: BootstrapGuard,
+    /// Set once a committed record has admitted this disk, which becomes a member when its log is durable up to this zxid.
+    admitted_at: Option<Zxid>,
+    /// This server is shutting down and ignores its peers.
+    has_left: bool,
+    up: BTreeSet<u16>,
+    /// The newest protocol version that each peer supports.
+    reads: BTreeMap<u16, u16>,
+    positions: Positions,
+    durable: Position,
+    committed: Zxid,
+    /// The last batch handed out as committed.
+    published: Zxid,
+    /// Batches received but not yet passed to the log.
+    queue: VecDeque<Batch>,
+    queued_since_ms: u64,
+    /// Batches that are not yet both durable and published.
+    recent: VecDeque<Arc<Batch>>,
+    snapshot: Option<SnapshotPointer>,
+    /// A partly received snapshot and the next offset.
+    incoming: Option<(SnapshotPointer, u64)>,
+    /// A snapshot chunk is being written, or the snapshot is replacing the log.
+    storing: bool,
+    /// The local disk is full.
+    full: bool,
+    loan: Option<Loan>,
+    witness: Witness,
+    /// Peers whose repair request is being served.
+    finding_for: BTreeSet<u16>,
+    /// The last epoch whose leader announced that it stepped down.
+    ended: u32,
+    /// Batches that are not durable yet: zxid, append time and size in bytes.
+    unconfirmed: VecDeque<(Zxid, u64, usize)>,
+    unconfirmed_bytes: usize,
+    dice: u64,
+    /// Bounds the epochs that peers may claim.
+    pace: Pace,
+    feeders: Feeders,
+    /// The next log read token. Unique across epochs, so that stale reads are ignored.
+    next_token: u64,
+    now_ms: u64,
+    effects: VecDeque<Effect>,
+}
+
+impl Zab {
+    pub fn new(config: ZabConfig, start: Start, now_ms: u64) -> Zab {
+        let last = start.positions.last();
+        assert!(last.zxid.epoch() <= start.promise.epoch, "a history never goes beyond the promise");
+        let role = match start.hole {
+            Some(hole) => Role::Mending(Box::new(Mending::new(hole, now_ms))),
+            None => Role::Looking(Looking::new(now_ms)),
+        };
+        let mut electorate = Electorate::new(List { since: config.ensemble_since, ensemble: config.ensemble.clone() });
+        let mut witness = Witness::new(&start.seen, now_ms + config.remember_every_ms);
+        for batch in &start.pending {
+            electorate.took(batch);
+            witness.on_append(batch);
+        }
+        let mut zab = Zab {
+            role,
+            electorate,
+            promise: start.promise,
+            promising: None,
+            incarnation: start.incarnation,
+            after_damage: start.after_damage,
+            founds: start.founds,
+            bootstrap: BootstrapGuard::default(),
+            admitted_at: None,
+            has_left: false,
+            up: BTreeSet::new(),
+            reads: BTreeMap::new(),
+            durable: last,
+            committed: start.committed,
+            published: start.committed,
+            positions: start.positions,
+            queue: VecDeque::new(),
+            queued_since_ms: now_ms,
+            recent: start.pending.into(),
+            snapshot: start.snapshot,
+            incoming: None,
+            storing: false,
+            full: false,
+            loan: None,
+            witness,
+            finding_for: BTreeSet::new(),
+            ended: 0,
+            unconfirmed: VecDeque::new(),
+            unconfirmed_bytes: 0,
+            dice: config.seed,
+            feeders: Feeders::default(),
+            pace: Pace { from: start.promise.epoch, since_ms: now_ms },
+            next_token: 0,
+            now_ms,
+            effects: VecDeque::new(),
+            config,
+        };
+        zab.check_own_disk();
+        zab
+    }
+
+    // ---- accessors
+
+    pub fn server(&self) -> u16 {
+        self.config.server
+    }
+
+    /// Returns the cluster id. It changes at most once, while the log is empty.
+    pub fn cluster(&self) -> u128 {
+        self.promise.cluster
+    }
+
+    pub fn committed(&self) -> Zxid {
+        self.committed
+    }
+
+    /// The last batch given to the log.
+    pub fn appended(&self) -> Position {
+        self.positions.last()
+    }
+
+    pub fn standing(&self) -> Standing {
+        match &self.role {
+            Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => Standing::Looking,
+            Role::Leader(leader) => Standing::Leading { epoch: leader.epoch, established: leader.established },
+            Role::Follower(follower) => Standing::Following { leader: follower.leader, serving: follower.serving },
+        }
+    }
+
+    /// Whether the log has this batch end, with this history before it.
+    pub fn has(&self, position: Position) -> bool {
+        self.positions.has(position)
+    }
+
+    /// Returns the last membership record appended since the start, committed or not.
+    pub(crate) fn logged_members(&self) -> Option<&falconer_wire::members::Members> {
+        self.electorate.logged.as_ref()
+    }
+
+    pub fn is_alone(&self) -> bool {
+        self.electorate.is_alone()
+    }
+
+    /// Returns the current leader's epoch, or else the last promised one.
+    pub fn epoch(&self) -> u32 {
+        match &self.role {
+            Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => self.promise.epoch,
+            Role::Leader(leader) => leader.epoch,
+            Role::Follower(follower) => follower.epoch,
+        }
+    }
+
+    pub fn next_effect(&mut self) -> Option<Effect> {
+        self.effects.pop_front()
+    }
+
+    /// Returns the time by which [`Zab::tick`] must be called.
+    pub fn deadline_ms(&self) -> u64 {
+        match &self.role {
+            Role::Looking(looking) if self.may_ask() => looking.fire_ms,
+            // The pre-vote waits for the pending disk write.
+            Role::Looking(looking) => looking.fire_ms.max(self.now_ms + self.config.heartbeat_ms),
+            Role::Candidate(candidate) => candidate.next_ms.min(candidate.until_ms),
+            Role::Leader(leader) => leader.next_beat_ms,
+            Role::Follower(follower) if follower.source == 0 => follower.relay.wait_until_ms,
+            Role::Follower(follower) => follower.heard_ms + self.config.election_timeout_ms,
+            Role::Mending(mending) => mending.next_ms,
+        }
+    }
+
+    // ---- inputs: time, links, messages
+
+    pub fn tick(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        self.start_bootstrap_delay();
+        self.remember_in_time();
+        match &self.role {
+            Role::Looking(_) => self.looking_tick(),
+            Role::Candidate(_) => self.candidate_tick(),
+            Role::Leader(_) => self.leader_tick(),
+            Role::Follower(_) => self.follower_tick(),
+            Role::Mending(_) => self.mending_tick(),
+        }
+    }
+
+    /// Reports a fresh two-way connection to `peer`, which supports protocol versions up to `version`.
+    pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
+        self.now_ms = now_ms;
+        if self.has_left {
+            return;
+        }
+        self.up.insert(peer);
+        self.reads.insert(peer, version);
+        self.part_with_older();
+        match &self.role {
+            Role::Leader(_) => self.invite(peer),
+            Role::Candidate(_) => self.call(peer),
+            Role::Looking(_) => self.ask_too(peer),
+            Role::Mending(_) => self.ask_for_missing(),
+            Role::Follower(_) => self.offer_to(peer),
+        }
+    }
+
+    /// Reports that the connection to `peer` and any messages in flight on it are lost.
+    pub fn peer_down(&mut self, peer: u16, now_ms: u64) {
+        self.now_ms = now_ms;
+        self.up.remove(&peer);
+        self.reads.remove(&peer);
+        self.forget_learner(peer);
+        self.feeders.forget(peer);
+        match &self.role {
+            Role::Follower(follower) if follower.leader == peer => self.look(true),
+            Role::Follower(_) => self.reconsider_source(),
+            Role::Mending(_) => self.ask_for_missing(),
+            _ => {}
+        }
+    }
+
+    /// Handles a message from `peer`. Returns it if it is for the sequencer: a valid forwarded request, or a response or session touch of
+    /// the right epoch.
+    pub fn receive<'a>(&mut self, peer: u16, message: Message<'a>, now_ms: u64) -> Option<Message<'a>> {
+        self.now_ms = now_ms;
+        if self.has_left {
+            return None;
+        }
+        if !self.pace.allows(message.epoch_claimed(), now_ms, self.config.heartbeat_ms) {
+            self.hang_up(peer, "peer claims an implausibly high epoch");
+            return None;
+        }
+        if let Message::PreVote { last, .. } | Message::PreVoteReply { last, .. } | Message::NewEpoch { last, .. } = message {
+            self.note_history(peer, last);
+        }
+        match message {
+            Message::Lacks(missing) => self.look_for(peer, missing),
+            Message::Lends(missing, batch) => self.borrow(peer, missing, batch),
+            // A server under repair behaves as if it were down.
+            message if matches!(self.role, Role::Mending(_)) && !mutant!(DamagedLogVotes) => self.hear_of_leader(peer, &message),
+            Message::PreVote { round, last, members, ended } => {
+                self.hear_of_end(peer, ended);
+                self.pre_vote(peer, round, last, members);
+            }
+            Message::PreVoteReply { round, granted, member, founds, cluster, promised, last } => {
+                let reply = election::Reply { granted, member, founds, cluster, promised, last };
+                self.pre_vote_reply(peer, round, reply);
+            }
+            Message::NewEpoch { epoch, term, cluster, last, members, version } => {
+                self.new_epoch(peer, election::Call { epoch, term, cluster, last, members, version });
+            }
+            Message::AckEpoch { epoch, attempt, granted: true, member, incarnation, table, .. } => {
+                self.epoch_granted(peer, epoch, election::Vote { attempt, member, incarnation, table });
+            }
+            Message::AckEpoch { epoch, granted: false, promised, .. } => self.epoch_refused(peer, epoch, promised),
+            Message::SyncStart { epoch, attempt, sync } => self.sync_start(peer, epoch, attempt, sync),
+            Message::NeedSnapshot { epoch } => self.need_snapshot(peer, epoch),
+            Message::SnapshotWanted { epoch, zxid, offset } => self.snapshot_wanted(peer, epoch, zxid, offset),
+            Message::SnapshotChunk { epoch, zxid, offset, bytes } => self.snapshot_chunk(peer, epoch, zxid, offset, bytes),
+            Message::Append { epoch, committed, round, batch } => self.append(peer, epoch, committed, round, batch),
+            Message::Ack { epoch, upto, round, full } => self.ack(peer, epoch, upto, round, full),
+            Message::Counts { epoch } => self.counts(peer, epoch),
+            Message::Feeds { epoch, on } => self.hear_of_feeder(peer, epoch, on),
+            Message::FedBy { epoch, source, member, incarnation } => self.fed_by(peer, epoch, source, member, incarnation),
+            Message::Seen { disks } => self.hear_of_disks(peer, &disks),
+            Message::StepDown { heir } if self.follows(peer) => self.succeed(heir),
+            Message::StepDown { .. } => {}
+            Message::Touch { epoch, .. } => return self.leads(epoch).then_some(message),
+            Message::Forward { epoch, .. } => return self.has_led_since(epoch).then_some(message),
+            Message::Answer { .. } => return self.follows(peer).then_some(message),
+        }
+        None
+    }
+
+    // ---- inputs: the log
+
+    /// The next batch for the log, received from the leader. Call when the log is ready for one.
+    pub fn next_batch(&mut self) -> Option<Batch> {
+        self.queued_since_ms = self.now_ms;
+        self.queue.pop_front()
+    }
+
+    /// Length of the frame that [`Zab::next_batch`] would give.
+    pub fn next_frame_bytes(&self) -> Option<usize> {
+        self.queue.front().map(|batch| batch.frame().len())
+    }
+
+    /// Returns how long the log has accepted none of the queued batches, because the disk hangs or is out of space.
+    pub fn log_stalls_ms(&self) -> u64 {
+        if self.queue.is_empty() { 0 } else { self.now_ms.saturating_sub(self.queued_since_ms) }
+    }
+
+    /// Reports whether the local disk is full.
+    pub fn set_full(&mut self, full: bool) {
+        if std::mem::replace(&mut self.full, full) != full
+            && let Role::Follower(follower) = &mut self.role
+        {
+            follower.ack_due = true;
+        }
+    }
+
+    /// Reports an appended batch, from [`Zab::next_batch`] or proposed by this leader. A proposal may reach the log later, in the same
+    /// order: it is replicated at once, so a slow leader disk does not delay followers.
+    pub fn log_took(&mut self, batch: Arc<Batch>) {
+        self.positions.push(batch.position());
+        self.electorate.took(&batch);
+        self.witness.on_append(&batch);
+        let bytes = batch.frame().len();
+        self.unconfirmed.push_back((batch.position().zxid, self.now_ms, bytes));
+        self.unconfirmed_bytes += bytes;
+        self.recent.push_back(batch);
+        match &self.role {
+            Role::Leader(_) => self.pump_all(),
+            Role::Follower(_) => self.advance_follower(),
+            _ => {}
+        }
+    }
+
+    /// Discards uncommitted proposals from `first_zxid` on, which had not reached the log when leadership was lost.
+    pub fn forget_from(&mut self, first_zxid: Zxid) {
+        let to = self.positions.before(first_zxid);
+        assert!(to.zxid >= self.committed && to.zxid >= self.durable.zxid, "what is committed or durable is not forgotten");
+        self.forget_after(to);
+        self.ack_epoch();
+    }
+
+    /// Discards the in-memory state of batches after `to`.
+    fn forget_after(&mut self, to: Position) {
+        self.positions.truncate(to);
+        self.electorate.forget_after(to.zxid);
+        self.witness.on_truncate(to.zxid);
+        while self.recent.pop_back_if(|batch| batch.position().zxid > to.zxid).is_some() {}
+        while let Some((_, _, bytes)) = self.unconfirmed.pop_back_if(|(zxid, ..)| *zxid > to.zxid) {
+            self.unconfirmed_bytes -= bytes;
+        }
+    }
+
+    /// Reports that the log is durable up to `position`.
+    pub fn durable(&mut self, position: Position, now_ms: u64) {
+        self.now_ms = now_ms;
+        assert!(self.positions.has(position), "the log confirms what it was given");
+        self.durable = position;
+        while let Some((_, _, bytes)) = self.unconfirmed.pop_front_if(|(zxid, ..)| *zxid <= position.zxid) {
+            self.unconfirmed_bytes -= bytes;
+        }
+        match &mut self.role {
+            Role::Leader(_) => self.advance_commit(),
+            Role::Follower(follower) => {
+                follower.ack_due = true;
+                self.ack_epoch();
+            }
+            Role::Candidate(_) => self.call_all(),
+            Role::Looking(_) => self.looking_tick(),
+            Role::Mending(_) => {}
+        }
+        self.drop_settled();
+        self.count_if_admitted();
+    }
+
+    /// Completes [`Effect::Promise`].
+    pub fn promised_durably(&mut self, promise: Promise, now_ms: u64) {
+        self.now_ms = now_ms;
+        assert_eq!(self.promising, Some(promise), "one promise at a time");
+        self.promising = None;
+        let counts_now = promise.member && !self.promise.member;
+        let goes_over = promise.version > self.promise.version;
+        self.promise = promise;
+        if goes_over {
+            self.part_with_older();
+        }
+        if counts_now {
+            self.say_that_we_count();
+        }
+        match &self.role {
+            Role::Candidate(candidate) if candidate.epoch == promise.epoch => self.call_all(),
+            Role::Follower(_) => self.ack_epoch(),
+            Role::Looking(_) => self.looking_tick(),
+            _ => {}
+        }
+        self.count_if_admitted();
+    }
+
+    /// Reports a new local snapshot or the removal of old log segments.
+    pub fn log_kept(&mut self, base: Position, snapshot: Option<SnapshotPointer>) {
+        if (base, snapshot) == (self.positions.base(), self.snapshot) {
+            return;
+        }
+        self.positions.trim(base);
+        self.snapshot = snapshot;
+    }
+
+    // ---- shared steps
+
+    fn me(&self) -> u16 {
+        self.config.server
+    }
+
+    /// Whether no disk write is in flight.
+    fn settled(&self) -> bool {
+        self.durable == self.appended() && self.queue.is_empty() && !self.storing
+    }
+
+    fn leads(&self, epoch: u32) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.epoch == epoch)
+    }
+
+    /// Whether this server has led without interruption since `epoch`, including renewals. If so, a request forwarded in that epoch cannot
+    /// have been overtaken by a later one.
+    fn has_led_since(&self, epoch: u32) -> bool {
+        match &self.role {
+            Role::Leader(leader) if mutant!(ForgetsForwardedOnRenewal) => leader.epoch == epoch,
+            Role::Leader(leader) => (leader.first..=leader.epoch).contains(&epoch),
+            Role::Candidate(Candidate { renews: Some(first), epoch: next, .. }) => (*first..*next).contains(&epoch),
+            Role::Looking(_) | Role::Follower(_) | Role::Candidate(_) | Role::Mending(_) => false,
+        }
+    }
+
+    fn follows(&self, peer: u16) -> bool {
+        matches!(&self.role, Role::Follower(follower) if follower.leader == peer)
+    }
+
+    fn send(&mut self, peer: u16, message: &Message<'_>) {
+        if self.up.contains(&peer) {
+            self.effects.push_back(Effect::Send { peer, message: Outgoing::new(message) });
+        }
+    }
+
+    /// Sends `message` to the connected servers that satisfy `to`.
+    fn broadcast(&mut self, message: &Message<'_>, to: impl Fn(u16) -> bool) {
+        let message = Outgoing::new(message);
+        for peer in self.up.iter().copied().filter(|peer| to(*peer)) {
+            self.effects.push_back(Effect::Send { peer, message: message.clone() });
+        }
+    }
+
+    /// Disconnects `peer` after a protocol error.
+    fn hang_up(&mut self, peer: u16, why: &'static str) {
+        self.shun(peer);
+        self.effects.push_back(Effect::Disconnect { peer, why });
+    }
+
+    fn start_promise(&mut self, promise: Promise) {
+        assert!(self.promising.is_none() && promise.epoch >= self.promise.epoch);
+        self.promising = Some(promise);
+        self.effects.push_back(Effect::Promise(promise));
+    }
+
+    /// Returns a pseudo-random number in `0..n`.
+    fn roll(&mut self, n: u64) -> u64 {
+        self.dice = self.dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.dice ^ (self.dice >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        (mixed ^ (mixed >> 31)) % n.max(1)
+    }
+
+    /// Emits the appended batches that are committed.
+    fn publish(&mut self) {
+        self.commit_admissions();
+        let from = self.recent.partition_point(|b| b.position().zxid <= self.published);
+        for batch in self.recent.iter().skip(from) {
+            if batch.position().zxid > self.committed {
+                break;
+            }
+            self.published = batch.position().zxid;
+            self.effects.push_back(Effect::Commit(batch.clone()));
+        }
+    }
+
+    /// Drops durable, published batches from memory. Call after sending to observers, which would otherwise need a log read.
+    fn drop_settled(&mut self) {
+        let upto = self.durable.zxid.min(self.published);
+        while self.recent.pop_front_if(|batch| batch.position().zxid <= upto).is_some() {}
+    }
+
+    /// Enters the looking state. `at_once` means that peers have lost the leader too, so servers campaign in priority order without a
+    /// timeout. A server with a full disk lets the others go first.
+    fn look(&mut self, at_once: bool) {
+        let (timeout_ms, heir) = (self.config.election_timeout_ms, self.heir());
+        let yields_ms = if self.full { timeout_ms } else { 0 };
+        let turn_ms = match at_once {
+            true if heir > 0 => self.config.heartbeat_ms,
+            true => self.turn_ms(),
+            false => self.roll(timeout_ms),
+        };
+        let looking = Role::Looking(Looking::new(self.now_ms + yields_ms + turn_ms));
+        self.withdraw();
+        let old = std::mem::replace(&mut self.role, looking);
+        self.queue.clear();
+        if let Role::Leader(leader) = &old {
+            self.ended = leader.epoch;
+        }
+        match old {
+            // Include followers that have not seen the last renewal yet.
+            Role::Leader(_) | Role::Candidate(Candidate { renews: Some(_), .. }) => {
+                self.broadcast(&Message::StepDown { heir }, |_| true);
+                self.effects.push_back(Effect::Change(Change::Lost));
+            }
+            Role::Follower(_) => self.effects.push_back(Effect::Change(Change::Lost)),
+            Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => {}
+        }
+    }
+
+    // ---- for the sequencer
+
+    /// Stops taking part in elections and replication before shutdown. On a leader, everything must be committed; its followers start an
+    /// election at once.
+    pub fn leave(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        self.remember_disks();
+        if !self.is_alone() {
+            self.look(true);
+            self.role = Role::Looking(Looking::retired());
+        }
+        self.has_left = true;
+    }
+
+    /// See [`Zab::leave`].
+    pub fn has_left(&self) -> bool {
+        self.has_left
+    }
+
+    /// Forwards a request to the leader.
+    pub fn forward(&mut self, boot: u32, shard: u16, submit: &[u8]) {
+        let Role::Follower(follower) = &self.role else { unreachable!("only a follower forwards") };
+        let (leader, epoch) = (follower.leader, follower.epoch);
+        self.send(leader, &Message::Forward { epoch, boot, shard, submit });
+    }
+
+    /// Builds the response to a forwarded request, also during an epoch renewal, because followers do not retry. Send it before any queued
+    /// effects, which may announce a commit that must follow it.
+    pub fn answer(&self, origin: &Origin, after: Zxid, code: AnswerCode) -> Option<Outgoing> {
+        let epoch = match &self.role {
+            Role::Leader(leader) => leader.epoch,
+            Role::Candidate(Candidate { renews: Some(_), epoch, .. }) => *epoch,
+            Role::Looking(_) | Role::Follower(_) | Role::Candidate(_) | Role::Mending(_) => return None,
+        };
+        let Origin { conn, sequence, boot, server, shard } = *origin;
+        let message = Message::Answer { epoch, boot, shard, conn, sequence, after, code };
+        self.up.contains(&server).then(|| Outgoing::new(&message))
+    }
+
+    /// Reports active sessions to the leader, and that all sockets were drained after heartbeat `round`.
+    pub fn touch(&mut self, round: u64, sessions: Vec<i64>) {
+        if let Role::Follower(follower) = &self.role {
+            let (leader, epoch) = (follower.leader, follower.epoch);
+            self.send(leader, &Message::Touch { epoch, round, sessions });
+        }
+    }
+}

@@ -1,0 +1,793 @@
+//! Step-by-step replication tests. The harness delivers messages immediately and in order, and the test controls time and disks. These
+//! tests document intended behaviour; the simulator explores the rest.
+
+use super::message::Term;
+use super::*;
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::BatchBuilder;
+use falconer_wire::code::Code;
+use falconer_wire::raw_batch::RawBatch;
+use falconer_wire::txn::{Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
+use std::collections::BTreeMap;
+
+mod relays;
+
+struct Server {
+    zab: Zab,
+    /// Appended but not durable yet.
+    writing: VecDeque<Arc<Batch>>,
+    published: Vec<Zxid>,
+    changes: Vec<Change>,
+    truncated: Vec<Position>,
+    /// The contents of the log.
+    log: Vec<Arc<Batch>>,
+    fed: usize,
+}
+
+struct Net {
+    servers: BTreeMap<u16, Server>,
+    now_ms: u64,
+    /// Servers whose writes never become durable.
+    stuck: BTreeSet<u16>,
+    stalled: BTreeSet<u16>,
+    /// Disconnects as (server, peer). `None` if the test expects none.
+    given_up: Option<Vec<(u16, u16)>>,
+    cut: BTreeSet<u16>,
+}
+
+fn start(positions: &[Position], epoch: u32) -> Start {
+    let fresh = Start::fresh(7);
+    let promise = Promise { epoch, ..fresh.promise };
+    Start { promise, positions: Positions::new(positions.iter().copied()), ..fresh }
+}
+
+impl Net {
+    fn new(voters: u16, observers: u16, starts: impl Fn(u16) -> Start) -> Net {
+        Net::with(voters, observers, starts, |config| config)
+    }
+
+    fn with(voters: u16, observers: u16, starts: impl Fn(u16) -> Start, configured: impl Fn(ZabConfig) -> ZabConfig) -> Net {
+        let ensemble = Ensemble::majority(1..=voters, voters + 1..=voters + observers);
+        let server = |id: u16| {
+            let zab = Zab::new(configured(ZabConfig::new(id, ensemble.clone())), starts(id), 0);
+            let (writing, published, changes) = (VecDeque::new(), Vec::new(), Vec::new());
+            let server = Server { zab, writing, published, changes, truncated: Vec::new(), log: Vec::new(), fed: 0 };
+            (id, server)
+        };
+        let servers = (1..=voters + observers).map(server).collect();
+        let mut net = Net { servers, now_ms: 0, stuck: BTreeSet::new(), stalled: BTreeSet::new(), given_up: None, cut: BTreeSet::new() };
+        let ids: Vec<u16> = net.servers.keys().copied().collect();
+        for a in &ids {
+            ids.iter().filter(|b| a != *b).for_each(|b| net.servers.get_mut(a).unwrap().zab.peer_up(*b, version::NEWEST, 0));
+        }
+        net
+    }
+
+    fn zab(&mut self, server: u16) -> &mut Zab {
+        &mut self.servers.get_mut(&server).unwrap().zab
+    }
+
+    /// Advances time and processes all resulting effects.
+    fn wait(&mut self, ms: u64) {
+        for _ in 0..ms / 10 {
+            self.now_ms += 10;
+            let now_ms = self.now_ms;
+            self.servers.values_mut().for_each(|s| s.zab.tick(now_ms));
+            self.settle();
+        }
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..200 {
+            for id in self.servers.keys().copied().collect::<Vec<_>>() {
+                self.turn(id);
+            }
+        }
+    }
+
+    fn turn(&mut self, id: u16) {
+        let (now_ms, stuck, stalled) = (self.now_ms, self.stuck.contains(&id), self.stalled.contains(&id));
+        let server = self.servers.get_mut(&id).unwrap();
+        while !stalled && let Some(batch) = server.zab.next_batch() {
+            let batch = Arc::new(batch);
+            server.zab.log_took(batch.clone());
+            server.log.push(batch.clone());
+            server.writing.push_back(batch);
+        }
+        while let Some(batch) = server.writing.pop_front_if(|_| !stuck) {
+            server.zab.durable(batch.position(), now_ms);
+        }
+        if server.writing.is_empty() {
+            server.zab.yield_to_others(now_ms);
+            if server.zab.wants_renewal() {
+                server.zab.renew(now_ms);
+            }
+        }
+        server.zab.flush(now_ms);
+        while let Some(effect) = self.servers.get_mut(&id).unwrap().zab.next_effect() {
+            self.effect(id, effect);
+        }
+    }
+
+    fn effect(&mut self, id: u16, effect: Effect) {
+        let now_ms = self.now_ms;
+        let cut = self.cut.contains(&id);
+        let server = self.servers.get_mut(&id).unwrap();
+        match effect {
+            Effect::Send { peer, message } if !cut && !self.cut.contains(&peer) => {
+                let frame = message.to_frame();
+                let message = Message::decode(&frame[4..]).unwrap();
+                self.zab(peer).receive(id, message, now_ms);
+            }
+            Effect::Send { .. } => {}
+            Effect::Promise(promise) => {
+                server.zab.promised_durably(promise, now_ms);
+            }
+            Effect::Truncate(to) => server.truncated.push(to),
+            Effect::Commit(batch) => server.published.push(batch.position().zxid),
+            Effect::Feed { after, token } => {
+                server.fed += 1;
+                let log: Vec<Batch> = server.log.iter().filter(|b| b.position().zxid > after.zxid).map(|b| copy(b)).collect();
+                server.zab.fed(token, Some(log), now_ms);
+            }
+            Effect::Change(Change::Lead { epoch }) => {
+                server.changes.push(Change::Lead { epoch });
+                self.propose(id, Zxid::begin(epoch));
+            }
+            Effect::Change(change) => server.changes.push(change),
+            Effect::Disconnect { peer, why } => {
+                self.given_up.as_mut().unwrap_or_else(|| panic!("server {id} disconnects: {why}")).push((id, peer));
+                for (one, other) in [(id, peer), (peer, id)] {
+                    self.zab(one).peer_down(other, now_ms);
+                    self.zab(one).peer_up(other, version::NEWEST, now_ms);
+                }
+            }
+            Effect::ReadSnapshot { .. } | Effect::WriteSnapshot { .. } => panic!("there are no snapshots here"),
+            Effect::SetAside => panic!("the disk of server {id} has lost something"),
+            Effect::Remember(_) => {}
+            Effect::Find { .. } | Effect::Fill { .. } => panic!("no log is damaged"),
+        }
+    }
+
+    /// The leader logs one transaction.
+    fn propose(&mut self, leader: u16, zxid: Zxid) {
+        let op = if zxid.counter() == 0 { Op::NewEpoch { leader: 1 } } else { Op::Error { code: Code::SYSTEM_ERROR } };
+        self.propose_op(leader, zxid, op);
+    }
+
+    /// The leader proposes other voters.
+    fn propose_voters(&mut self, leader: u16, zxid: Zxid, voters: &[u16]) {
+        let lines: Vec<String> = voters.iter().map(|server| format!("server.{server}=s{server}:1:2")).collect();
+        self.propose_op(leader, zxid, Op::Members { text: &lines.join("\n") });
+    }
+
+    fn propose_op(&mut self, leader: u16, zxid: Zxid, op: Op<'_>) {
+        let server = self.servers.get_mut(&leader).unwrap();
+        let batch = Arc::new(batch_of(zxid, server.zab.appended().chain, server.zab.committed(), op));
+        server.zab.log_took(batch.clone());
+        server.log.push(batch.clone());
+        server.writing.push_back(batch);
+    }
+
+    fn leader(&self) -> Option<(u16, u32)> {
+        let leads = |(id, s): (&u16, &Server)| match s.zab.standing() {
+            Standing::Leading { epoch, established: true } => Some((*id, epoch)),
+            _ => None,
+        };
+        self.servers.iter().find_map(leads)
+    }
+}
+
+fn copy(batch: &Batch) -> Batch {
+    RawBatch::copy_of(batch.bytes()).check().unwrap()
+}
+
+fn batch(zxid: Zxid, chain: u128, committed: Zxid) -> Batch {
+    let op = if zxid.counter() == 0 { Op::NewEpoch { leader: 1 } } else { Op::Error { code: Code::SYSTEM_ERROR } };
+    batch_of(zxid, chain, committed, op)
+}
+
+fn batch_of(zxid: Zxid, chain: u128, committed: Zxid, op: Op<'_>) -> Batch {
+    let mut builder = BatchBuilder::default();
+    builder.push(&Txn { zxid, time_ms: 0, session: 0, origin: Origin::default(), op }).unwrap();
+    builder.close(7, committed, chain, AlignedBuf::with_capacity(4096))
+}
+
+#[test]
+fn what_a_quorum_has_on_its_media_is_committed() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(500);
+    let (leader, epoch) = net.leader().unwrap();
+    let first = Zxid::begin(epoch);
+    net.stuck = (1..=3).filter(|id| *id != leader).collect();
+    net.propose(leader, first.next());
+    net.settle();
+    assert_eq!(net.servers[&leader].published.last(), Some(&first), "one disk is not a quorum");
+    net.stuck.pop_first();
+    net.settle();
+    for server in net.servers.values() {
+        assert_eq!(server.published.last(), Some(&first.next()));
+    }
+}
+
+#[test]
+fn a_change_of_voters_takes_a_quorum_of_both_lists() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(500);
+    let (leader, epoch) = net.leader().unwrap();
+    let first = Zxid::begin(epoch);
+    let others: BTreeSet<u16> = (1..=3).filter(|id| *id != leader).collect();
+    net.stuck = others.clone();
+    net.propose_voters(leader, first.next(), &[leader]);
+    net.settle();
+    assert_eq!(net.zab(leader).committed(), first, "the new voter alone is not enough");
+    assert!(net.zab(leader).changes_members());
+    net.stuck.pop_first();
+    net.settle();
+    assert_eq!(net.zab(leader).committed(), first.next());
+    net.cut = others;
+    net.propose(leader, Zxid::new(epoch, 2));
+    net.wait(1000);
+    assert_eq!(net.leader(), Some((leader, epoch)), "the leader is a quorum by itself");
+    assert_eq!(net.zab(leader).committed(), Zxid::new(epoch, 2));
+}
+
+/// Runs three servers for `after_ms`. Returns the network, the leader, its epoch and the followers.
+fn led(after_ms: u64) -> (Net, u16, u32, Vec<u16>) {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(after_ms);
+    let (leader, epoch) = net.leader().unwrap();
+    (net, leader, epoch, (1..=3).filter(|id| *id != leader).collect())
+}
+
+#[test]
+fn a_leader_that_is_voted_out_hands_over_and_follows() {
+    let (mut net, old, epoch, others) = led(500);
+    net.propose_voters(old, Zxid::new(epoch, 1), &others);
+    net.wait(1000);
+    let (new, epoch) = net.leader().unwrap();
+    assert!(others.contains(&new) && !net.zab(old).is_voter());
+    assert_eq!(net.zab(old).standing(), Standing::Following { leader: new, serving: true });
+    assert_eq!(net.zab(old).epoch(), epoch);
+}
+
+#[test]
+fn a_server_that_knows_older_voters_follows_and_elects_the_new_ones() {
+    let mut net = Net::new(3, 1, |_| Start::fresh(7));
+    net.wait(500);
+    let (leader, epoch) = net.leader().unwrap();
+    let away = (1..=3).find(|id| *id != leader).unwrap();
+    let stays = (1..=3).find(|id| *id != leader && *id != away).unwrap();
+    // The observer's disk is admitted.
+    net.zab(4).admitted();
+    net.wait(100);
+    net.cut = BTreeSet::from([away]);
+    net.propose_voters(leader, Zxid::new(epoch, 1), &[stays, away, 4]);
+    net.wait(300);
+    net.cut = BTreeSet::from([leader, stays]);
+    net.wait(2000);
+    assert_eq!(net.leader().map(|(leader, _)| leader), Some(4), "the one that was away votes for an observer that it knows");
+}
+
+#[test]
+fn the_longer_log_leads_and_the_other_is_cut() {
+    let zero = Position::default();
+    let first = batch(Zxid::begin(1), 0, Zxid::ZERO);
+    let second = batch(Zxid::new(1, 1), first.position().chain, Zxid::ZERO);
+    let garbage = batch(Zxid::begin(2), first.position().chain, Zxid::ZERO).position();
+    let mut net = Net::new(3, 0, |id| match id {
+        1 => start(&[zero, first.position(), second.position()], 2),
+        2 => start(&[zero, first.position()], 2),
+        _ => start(&[zero, first.position(), garbage], 2),
+    });
+    net.servers.get_mut(&1).unwrap().log = vec![Arc::new(copy(&first)), Arc::new(copy(&second))];
+    net.cut = BTreeSet::from([3]);
+    net.wait(2000);
+    assert_eq!(net.leader().unwrap().0, 1, "it has what server 2 lacks");
+    assert!(net.servers[&1].fed > 0, "what is not in memory comes from the log");
+    net.cut.clear();
+    net.wait(2000);
+    let (leader, _) = net.leader().unwrap();
+    assert_ne!(leader, 3, "an epoch that nobody else has is not enough");
+    assert_eq!(net.servers[&3].truncated, [first.position()]);
+    assert_eq!(net.zab(3).committed(), net.zab(leader).committed());
+}
+
+#[test]
+fn a_leader_without_a_quorum_gives_up_and_its_successor_takes_the_next_epoch() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(500);
+    let (old, _) = net.leader().unwrap();
+    net.cut = BTreeSet::from([old]);
+    net.wait(2000);
+    let (new, epoch) = net.leader().unwrap();
+    assert!(new != old && epoch > 1);
+    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Lost));
+    net.cut.clear();
+    net.wait(1000);
+    assert_eq!(net.leader(), Some((new, epoch)), "a returning server does not disrupt the leader");
+    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Follow { epoch, leader: new }));
+}
+
+#[test]
+fn a_leader_that_leaves_is_succeeded_before_it_is_missed() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(500);
+    let (old, epoch) = net.leader().unwrap();
+    let now_ms = net.now_ms;
+    net.zab(old).leave(now_ms);
+    net.wait(20);
+    let (new, later) = net.leader().expect("at once");
+    assert!(new != old && later > epoch);
+    net.wait(1000);
+    assert_eq!(net.leader(), Some((new, later)));
+    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Lost), "a stopping server does not follow");
+    let learners = net.zab(new).learners();
+    assert!(learners.len() == 1 && learners[0].synced && learners[0].counts && learners[0].behind_txns == 0);
+}
+
+/// A follower does not retry forwarded requests during a renewal, because it has not lost its leader.
+#[test]
+fn a_leader_answers_while_it_renews_its_epoch() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(500);
+    let (leader, epoch) = net.leader().unwrap();
+    let now_ms = net.now_ms;
+    let zab = net.zab(leader);
+    zab.renew_soon();
+    zab.renew(now_ms);
+    assert_eq!(zab.standing(), Standing::Looking);
+    let asker = Origin { server: leader % 3 + 1, ..Origin::default() };
+    assert!(zab.answer(&asker, Zxid::begin(epoch), AnswerCode::Synced).is_some());
+    net.wait(500);
+    assert_eq!(net.leader(), Some((leader, epoch + 1)));
+}
+
+/// Includes a candidate removed from the voters: it has promised a later epoch and could otherwise never follow.
+#[test]
+fn a_leader_catches_up_with_whoever_has_promised_more() {
+    let mut net = Net::new(3, 1, |_| Start::fresh(7));
+    net.wait(500);
+    let (leader, epoch) = net.leader().unwrap();
+    let now_ms = net.now_ms;
+    let mut refuse = |promised| {
+        let table = vec![Position::default()];
+        let refusal = Message::AckEpoch { epoch, attempt: 0, granted: false, member: true, incarnation: 1, promised, table };
+        net.zab(leader).receive(4, refusal, now_ms);
+        net.zab(leader).wants_renewal()
+    };
+    assert!(!refuse(epoch + 1000), "it has no vote, and has had none for so many elections");
+    assert!(refuse(epoch + 1));
+    net.zab(leader).renew(now_ms);
+    net.wait(500);
+    assert_eq!(net.leader(), Some((leader, epoch + 2)));
+}
+
+/// A majority bootstraps only if an operator has told each of its servers that the ensemble is new.
+#[test]
+fn a_majority_founds_an_ensemble_that_is_said_to_be_new() {
+    let new = |founds| {
+        let fresh = Start::fresh(7);
+        Start { promise: Promise { member: false, ..fresh.promise }, founds, ..fresh }
+    };
+    for said_to in 0..=3 {
+        let mut net = Net::new(3, 0, |id| new(id <= said_to));
+        net.cut = BTreeSet::from([3]);
+        net.wait(2000);
+        assert_eq!(net.leader().is_some(), said_to >= 2, "{said_to} of the three know");
+        net.cut.clear();
+        net.wait(2000);
+        assert!(net.leader().is_some() && net.servers.values().all(|server| server.published.last() >= Some(&Zxid::begin(1))));
+    }
+}
+
+#[test]
+fn an_operator_says_who_leads() {
+    let mut net = Net::new(5, 1, |_| Start::fresh(7));
+    net.wait(500);
+    for server in [2, 4, 1] {
+        let (old, epoch) = net.leader().unwrap();
+        assert_eq!([6, 9].map(|who| net.zab(old).hand_over(who)), [HandOver::Unable; 2], "an observer and a stranger");
+        assert_eq!(net.zab(old).hand_over(server), HandOver::Begun);
+        assert!(net.zab(old).is_yielding());
+        net.wait(20);
+        assert_eq!(net.leader(), Some((server, epoch + 1)));
+        assert_eq!(net.zab(server).hand_over(old), HandOver::TooSoon);
+        net.wait(500);
+    }
+}
+
+#[test]
+fn a_leader_goes_on_if_its_successor_does_not_catch_up() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(500);
+    let (old, epoch) = net.leader().unwrap();
+    let heir = if old == 1 { 2 } else { 1 };
+    net.stuck.insert(heir);
+    net.propose(old, Zxid::new(epoch, 1));
+    assert_eq!(net.zab(old).hand_over(heir), HandOver::Begun);
+    net.wait(200);
+    assert!(net.zab(old).is_yielding());
+    net.wait(200);
+    assert_eq!((net.leader(), net.zab(old).is_yielding()), (Some((old, epoch)), false));
+}
+
+#[test]
+fn a_leader_that_falls_silent_is_succeeded_soon_after_it_is_missed() {
+    for phase in 0..20 {
+        let mut net = Net::new(if phase % 2 == 0 { 3 } else { 5 }, 0, |_| Start::fresh(7));
+        net.wait(1000 + 10 * phase);
+        let (old, epoch) = net.leader().unwrap();
+        net.cut = BTreeSet::from([old]);
+        let ZabConfig { election_timeout_ms, heartbeat_ms, .. } = ZabConfig::new(1, Ensemble::alone(1));
+        net.wait(election_timeout_ms + 2 * heartbeat_ms);
+        let successor = net.servers.iter().find(|(id, s)| **id != old && matches!(s.zab.standing(), Standing::Leading { .. }));
+        let (_, successor) = successor.expect("the election takes only one timeout");
+        assert_eq!(successor.zab.epoch(), epoch + 1, "at the first attempt");
+    }
+}
+
+/// A voter and an observer are one release behind. The newer version is used only after both are upgraded.
+#[test]
+fn a_newer_version_is_used_once_everybody_reads_it() {
+    let mut net = Net::new(3, 1, |_| Start::fresh(7));
+    let meet = |net: &mut Net, server: u16, reads: u16| {
+        let now_ms = net.now_ms;
+        for other in (1..=4).filter(|other| *other != server) {
+            for (one, peer, version) in [(other, server, reads), (server, other, 2)] {
+                net.zab(one).peer_down(peer, now_ms);
+                net.zab(one).peer_up(peer, version, now_ms);
+            }
+        }
+    };
+    let versions = |net: &Net| net.servers.values().map(|server| server.zab.version()).collect::<Vec<_>>();
+    for behind in [4, 1] {
+        net.zab(behind).config.version = 1;
+        meet(&mut net, behind, 1);
+    }
+    net.wait(1000);
+    let (leader, epoch) = net.leader().expect("both releases follow one leader");
+    assert_eq!(versions(&net), [1; 4]);
+    for (upgraded, expected) in [(1, [1; 4]), (4, [2; 4])] {
+        net.zab(upgraded).config.version = 2;
+        meet(&mut net, upgraded, 2);
+        net.wait(1000);
+        assert_eq!(versions(&net), expected, "with server {upgraded}; observers count, too");
+    }
+    assert!(net.leader().is_some_and(|(now, later)| now == leader && later > epoch), "no election, but another epoch");
+    net.given_up = Some(Vec::new());
+    let now_ms = net.now_ms;
+    net.zab(2).peer_up(4, 1, now_ms);
+    assert!(matches!(net.zab(2).next_effect(), Some(Effect::Disconnect { peer: 4, .. })), "an older release came too late");
+}
+
+/// Makes `server` notice that the leader is down.
+fn miss(net: &mut Net, server: u16, leader: u16) {
+    let now_ms = net.now_ms;
+    net.zab(server).peer_down(leader, now_ms);
+    net.settle();
+}
+
+/// The survivor that notices first is rejected by the other, which still considers the leader alive.
+#[test]
+fn a_dead_leader_is_succeeded_within_two_heartbeats_whoever_notices_first() {
+    for phase in 0..40 {
+        let (mut net, old, epoch, mut others) = led(1000 + 10 * phase);
+        others.rotate_left(phase as usize % 2);
+        net.cut = BTreeSet::from([old]);
+        miss(&mut net, others[0], old);
+        net.wait(10 * (phase / 4));
+        miss(&mut net, others[1], old);
+        net.wait(100);
+        let leads = |id: &u16| matches!(net.servers[id].zab.standing(), Standing::Leading { epoch: later, .. } if later == epoch + 1);
+        assert!(others.iter().any(leads), "phase {phase}: {others:?}");
+    }
+}
+
+/// After a restart two followers may have no connection yet when their leader dies.
+#[test]
+fn survivors_that_meet_late_do_not_stand_against_each_other() {
+    let (mut net, old, epoch, others) = led(500);
+    let (a, b) = (others[0], others[1]);
+    net.cut = BTreeSet::from([old]);
+    [(a, b), (b, a), (a, old), (b, old)].into_iter().for_each(|(one, other)| miss(&mut net, one, other));
+    net.wait(110);
+    let now_ms = net.now_ms;
+    [(a, b), (b, a)].into_iter().for_each(|(one, other)| net.zab(one).peer_up(other, version::NEWEST, now_ms));
+    net.settle();
+    assert_eq!(net.zab(b).standing(), Standing::Leading { epoch: epoch + 1, established: true });
+}
+
+#[test]
+fn who_waits_for_its_disk_asks_for_votes_as_soon_as_that_has_answered() {
+    let (mut net, old, epoch, others) = led(500);
+    net.stuck.extend(&others);
+    net.propose(old, Zxid::new(epoch, 1));
+    net.settle();
+    net.cut = BTreeSet::from([old]);
+    others.iter().for_each(|id| miss(&mut net, *id, old));
+    net.wait(60);
+    let leads = |net: &Net| others.iter().any(|id| matches!(net.servers[id].zab.standing(), Standing::Leading { .. }));
+    assert!(!leads(&net), "a server reports only durable state");
+    net.stuck.clear();
+    net.settle();
+    assert!(leads(&net));
+}
+
+#[test]
+fn who_comes_in_the_middle_of_a_round_is_asked_too() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let asked = |zab: &mut Zab| match zab.next_effect() {
+        Some(Effect::Send { peer, message }) => match Message::decode(&message.head[4..]).unwrap() {
+            Message::PreVote { round, .. } => Some((peer, round)),
+            _ => None,
+        },
+        _ => None,
+    };
+    let zab = net.zab(1);
+    zab.peer_down(3, 0);
+    zab.tick(0);
+    let (peer, round) = asked(zab).unwrap();
+    assert_eq!((peer, asked(zab)), (2, None));
+    zab.peer_up(3, version::NEWEST, 20);
+    assert_eq!(asked(zab), Some((3, round)));
+}
+
+#[test]
+fn who_misses_the_leader_is_believed_by_who_has_not_heard_it_for_a_while() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(1000);
+    let (leader, _) = net.leader().unwrap();
+    let (one, two) = (1 + leader % 3, 1 + (leader + 1) % 3);
+    let last = net.zab(one).appended();
+    let heard_ms = net.now_ms;
+    let mut ask = |at_ms| {
+        net.zab(two).receive(one, Message::PreVote { round: at_ms, last, members: Zxid::ZERO, ended: 0 }, at_ms);
+        let Some(Effect::Send { message, .. }) = net.zab(two).next_effect() else { panic!("a question is answered") };
+        matches!(Message::decode(&message.head[4..]).unwrap(), Message::PreVoteReply { granted: true, .. })
+    };
+    assert!(!ask(heard_ms + 140), "a few heartbeats may be late");
+    assert!(ask(heard_ms + 200));
+    let behind = Position::default();
+    net.zab(two).receive(one, Message::PreVote { round: 1, last: behind, members: Zxid::ZERO, ended: 0 }, heard_ms + 210);
+    assert_eq!(net.zab(two).standing(), Standing::Looking, "the requester's log is shorter, so this server campaigns");
+    assert!(net.zab(two).deadline_ms() <= heard_ms + 210);
+}
+
+#[test]
+fn a_follower_that_confirms_nothing_starts_over() {
+    for full in [false, true] {
+        let mut net = Net::new(3, 0, |_| Start::fresh(7));
+        net.wait(1000);
+        let (leader, epoch) = net.leader().unwrap();
+        let follower = 1 + leader % 3;
+        net.zab(follower).set_full(full);
+        net.stalled = BTreeSet::from([follower]);
+        net.propose(leader, Zxid::new(epoch, 1));
+        let ack_stall_ms = net.zab(leader).config.ack_stall_ms;
+        net.wait(ack_stall_ms - 100);
+        net.given_up = Some(Vec::new());
+        net.wait(200);
+        let expected = if full { vec![] } else { vec![(leader, follower)] };
+        assert_eq!(net.given_up, Some(expected), "reconnecting would not help a full disk");
+        net.stalled.clear();
+        net.wait(500);
+        assert_eq!(net.servers[&follower].published.last(), net.servers[&leader].published.last());
+        assert_eq!(net.leader(), Some((leader, epoch)));
+    }
+}
+
+#[test]
+fn a_follower_whose_leader_sends_nothing_starts_over() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let call =
+        Message::NewEpoch { epoch: 5, term: Term::Established, cluster: 7, last: Position::default(), members: Zxid::ZERO, version: 1 };
+    net.zab(1).receive(2, call, 0);
+    let Some(Effect::Promise(promise)) = net.zab(1).next_effect() else { panic!("a promise comes first") };
+    net.zab(1).promised_durably(promise, 0);
+    assert!(matches!(net.zab(1).next_effect(), Some(Effect::Send { peer: 2, .. })), "it says what it has");
+    let zab = net.zab(1);
+    let mut heard = |at_ms| {
+        zab.receive(2, Message::Append { epoch: 5, committed: Zxid::ZERO, round: at_ms, batch: None }, at_ms);
+        zab.tick(at_ms);
+        zab.next_effect()
+    };
+    let stall_ms = ZabConfig::new(1, Ensemble::alone(1)).join_stall_ms;
+    assert!((0..stall_ms).step_by(50).all(|at_ms| heard(at_ms).is_none()), "the leader is there");
+    assert!(matches!(heard(stall_ms), Some(Effect::Disconnect { peer: 2, .. })));
+    assert!(heard(stall_ms + 50).is_none(), "once is enough");
+}
+
+/// Long enough for a leader to attempt a leadership transfer.
+const KEPT_MS: u64 = 2000;
+
+#[test]
+fn a_leader_without_room_is_succeeded_by_one_that_has_some() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(KEPT_MS);
+    let (old, epoch) = net.leader().unwrap();
+    net.zab(old).set_full(true);
+    assert!(!net.zab(old).lacks_room(), "the others are a quorum");
+    net.wait(500);
+    let (new, later) = net.leader().unwrap();
+    assert!(new != old && later == epoch + 1);
+    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Follow { epoch: later, leader: new }));
+    net.wait(3 * KEPT_MS);
+    assert_eq!(net.leader(), Some((new, later)), "it stays");
+    assert!(!net.zab(new).lacks_room());
+}
+
+#[test]
+fn leadership_is_not_passed_around_among_full_disks() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(KEPT_MS);
+    let (old, epoch) = net.leader().unwrap();
+    let (one, two) = (1 + old % 3, 1 + (old + 1) % 3);
+    net.zab(one).set_full(true);
+    net.wait(100);
+    assert!(!net.zab(old).lacks_room(), "two of three have room");
+    net.zab(old).set_full(true);
+    net.wait(2 * KEPT_MS);
+    assert_eq!(net.leader(), Some((old, epoch)), "the third alone would be no better off");
+    assert!(net.zab(old).lacks_room());
+    net.zab(one).set_full(false);
+    net.wait(500);
+    let (new, _) = net.leader().unwrap();
+    assert!(new == one || new == two);
+    [one, two].iter().for_each(|server| net.zab(*server).set_full(true));
+    net.wait(2 * KEPT_MS);
+    assert_eq!(net.leader().unwrap().0, new, "all are full");
+    net.zab(old).set_full(false);
+    net.zab(new).set_full(false);
+    net.wait(100);
+    assert!(!net.zab(new).lacks_room(), "there is room again");
+}
+
+#[test]
+fn what_grows_is_refused_when_it_would_rest_on_full_disks() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(500);
+    let (leader, _) = net.leader().unwrap();
+    let (one, two) = (1 + leader % 3, 1 + (leader + 1) % 3);
+    net.zab(one).set_full(true);
+    net.wait(100);
+    net.zab(leader).peer_down(two, 600);
+    assert!(net.zab(leader).lacks_room(), "of two that are there one is full");
+    net.zab(one).set_full(false);
+    net.wait(100);
+    assert!(!net.zab(leader).lacks_room(), "no disk is full, however few servers are up");
+}
+
+#[test]
+fn a_log_that_takes_nothing_is_noticed() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(500);
+    let (leader, epoch) = net.leader().unwrap();
+    let follower = 1 + leader % 3;
+    net.wait(500);
+    assert_eq!(net.zab(follower).log_stalls_ms(), 0, "nothing has come for it");
+    net.stalled = BTreeSet::from([follower]);
+    net.propose(leader, Zxid::new(epoch, 1));
+    net.wait(700);
+    assert!((680..=700).contains(&net.zab(follower).log_stalls_ms()));
+    net.stalled.clear();
+    net.settle();
+    assert_eq!(net.zab(follower).log_stalls_ms(), 0);
+}
+
+#[test]
+fn a_vote_is_given_once_and_survives() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let call =
+        |epoch| Message::NewEpoch { epoch, term: Term::Vote, cluster: 7, last: Position::default(), members: Zxid::ZERO, version: 1 };
+    let now_ms = 0;
+    net.zab(1).receive(2, call(5), now_ms);
+    let Some(Effect::Promise(promise)) = net.zab(1).next_effect() else { panic!("a promise comes first") };
+    assert_eq!((promise.epoch, promise.to), (5, 2));
+    assert!(net.zab(1).next_effect().is_none(), "nothing is said before it is durable");
+    net.zab(1).promised_durably(promise, now_ms);
+    let granted = |effect| match effect {
+        Some(Effect::Send { message, peer }) => match Message::decode(&message.head[4..]).unwrap() {
+            Message::AckEpoch { granted, .. } => Some((peer, granted)),
+            _ => None,
+        },
+        _ => None,
+    };
+    assert_eq!(granted(net.zab(1).next_effect()), Some((2, true)));
+    net.zab(1).receive(3, call(5), now_ms);
+    assert_eq!(granted(net.zab(1).next_effect()), Some((3, false)));
+}
+
+#[test]
+fn a_replaced_disk_follows_and_does_not_count() {
+    let history = [Position::default(), batch(Zxid::begin(1), 0, Zxid::ZERO).position()];
+    let mut net = Net::new(3, 0, |id| {
+        if id == 1 {
+            let fresh = Start::fresh(99);
+            return Start { promise: Promise { member: false, ..fresh.promise }, ..fresh };
+        }
+        start(&history, 1)
+    });
+    [2, 3].iter().for_each(|id| net.servers.get_mut(id).unwrap().log = vec![Arc::new(batch(Zxid::begin(1), 0, Zxid::ZERO))]);
+    net.cut = BTreeSet::from([2]);
+    net.wait(2000);
+    assert_eq!(net.leader(), None, "two of three, and one of them remembers nothing");
+    net.cut.clear();
+    net.wait(2000);
+    let (leader, epoch) = net.leader().unwrap();
+    assert_ne!(leader, 1);
+    let before = net.zab(leader).committed();
+    net.cut = BTreeSet::from([5 - leader]);
+    net.propose(leader, Zxid::new(epoch, 1));
+    net.settle();
+    assert_eq!(net.zab(leader).committed(), before, "its acknowledgement does not commit");
+}
+
+#[test]
+fn a_replaced_disk_counts_again_when_it_has_been_named() {
+    let history = [Position::default(), batch(Zxid::begin(1), 0, Zxid::ZERO).position()];
+    let mut net = Net::new(3, 0, |id| {
+        if id == 1 {
+            let fresh = Start::fresh(99);
+            return Start { promise: Promise { member: false, ..fresh.promise }, incarnation: 5, ..fresh };
+        }
+        start(&history, 1)
+    });
+    [2, 3].iter().for_each(|id| net.servers.get_mut(id).unwrap().log = vec![Arc::new(batch(Zxid::begin(1), 0, Zxid::ZERO))]);
+    net.wait(1000);
+    let (leader, epoch) = net.leader().unwrap();
+    assert_eq!(net.zab(leader).next_admission(), Some((1, 5)));
+    assert_eq!(net.zab(leader).next_admission(), None, "once is enough");
+    let counts = |net: &mut Net| net.zab(leader).learners().iter().find(|l| l.server == 1).unwrap().counts;
+    net.wait(100);
+    assert!(!counts(&mut net), "it was only proposed");
+    assert!(net.zab(1).awaits_admission());
+    net.zab(1).admitted();
+    net.settle();
+    assert!(counts(&mut net) && !net.zab(1).awaits_admission());
+    net.cut = BTreeSet::from([5 - leader]);
+    let next = Zxid::new(epoch, 1);
+    net.propose(leader, next);
+    net.settle();
+    assert_eq!(net.zab(leader).committed(), next, "its acknowledgement commits");
+}
+
+#[test]
+fn who_has_set_damaged_data_aside_begins_no_new_history() {
+    let after_damage = |member| {
+        let fresh = Start::fresh(7);
+        Start { promise: Promise { member, ..fresh.promise }, after_damage: !member, ..fresh }
+    };
+    let mut net = Net::new(3, 0, |id| after_damage(id != 1));
+    net.wait(2000);
+    assert_eq!(net.leader(), None, "all logs are empty, but one server knows that a history exists");
+}
+
+#[test]
+fn observers_see_only_what_is_committed() {
+    let mut net = Net::new(3, 1, |_| Start::fresh(7));
+    net.wait(1000);
+    let (leader, epoch) = net.leader().unwrap();
+    net.stuck = (1..=3).filter(|id| *id != leader).collect();
+    let zxid = Zxid::new(epoch, 1);
+    net.propose(leader, zxid);
+    net.settle();
+    assert!(net.zab(4).appended().zxid < zxid);
+    net.stuck.clear();
+    net.settle();
+    assert_eq!(net.servers[&4].published.last(), Some(&zxid));
+}
+
+#[test]
+fn a_batch_that_does_not_continue_the_log_is_refused() {
+    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    net.wait(500);
+    let (leader, epoch) = net.leader().unwrap();
+    let (follower, first) = (1 + leader % 3, Zxid::begin(epoch));
+    let stray = batch(first.next(), 12345, Zxid::ZERO);
+    let append = Message::Append { epoch, committed: Zxid::ZERO, round: 1, batch: Some(RawBatch::copy_of(stray.bytes())) };
+    net.zab(follower).receive(leader, append, 500);
+    assert!(matches!(net.zab(follower).next_effect(), Some(Effect::Disconnect { .. })));
+    assert_eq!(net.zab(follower).appended().zxid, first);
+}

@@ -1,0 +1,37 @@
+//! Negotiates the version of messages and transactions ([`falconer_wire::version`]). A new epoch uses the newest version that all members,
+//! including observers, and all connected peers support. The leader renews its epoch when a newer version becomes possible. The version is
+//! persisted with the epoch promise and never decreases, so no log holds records that its server cannot read after a restart.
+
+use super::{Role, Zab};
+use falconer_wire::mutant;
+
+impl Zab {
+    /// Returns the protocol version of the current epoch. Newer features are neither sent nor logged.
+    pub fn version(&self) -> u16 {
+        self.promise.version
+    }
+
+    /// The version for the next epoch.
+    pub(super) fn next_version(&self) -> u16 {
+        let reads = |server| if server == self.me() { self.config.version } else { self.reads.get(&server).copied().unwrap_or(0) };
+        let common = self.electorate.servers().map(reads).chain(self.reads.values().copied()).min().unwrap_or(0);
+        let common = if mutant!(NewVersionTooEarly) { self.config.version } else { common.min(self.config.version) };
+        common.max(self.promise.version)
+    }
+
+    /// Renews the leader's epoch once every server supports a newer version.
+    pub(super) fn renew_for_version(&mut self) {
+        if matches!(&self.role, Role::Leader(leader) if leader.established) && self.next_version() > self.version() {
+            falconer_wire::mark!("an ensemble goes over to a newer version");
+            self.renew_soon();
+        }
+    }
+
+    /// Disconnects peers that do not support the version that the ensemble has moved to since their handshake.
+    pub(super) fn part_with_older(&mut self) {
+        let older = |(peer, reads): (&u16, &u16)| (*reads < self.promise.version).then_some(*peer);
+        for peer in self.reads.iter().filter_map(older).collect::<Vec<_>>() {
+            self.hang_up(peer, "peer does not support the ensemble's protocol version");
+        }
+    }
+}

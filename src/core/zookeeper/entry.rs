@@ -1,0 +1,186 @@
+//! Encodes Falconer transactions in ZooKeeper's log and replication format, which `txn` decodes.
+//!
+//! A recursive removal becomes a multi of deletes. A transaction without a ZooKeeper equivalent becomes an error transaction, because zxids
+//! must have no gaps. A new epoch or a tree replacement cannot be encoded; the follower then needs a new snapshot.
+
+use super::txn::kind;
+use crate::tree::PERMS_ALL;
+use crate::tree::owner::Owner;
+use falconer_wire::code::Code;
+use falconer_wire::jute;
+use falconer_wire::txn::{ArchivedAclRef, ArchivedChange, ArchivedOp, ArchivedTxn};
+use rkyv::option::ArchivedOption;
+use rkyv::vec::ArchivedVec;
+
+/// Byte range of the client's request id (cxid). [`entry`] sets it to 0.
+const CXID: std::ops::Range<usize> = 8..12;
+
+/// The type and record of one ZooKeeper transaction or multi operation.
+struct Item {
+    kind: i32,
+    record: Vec<u8>,
+}
+
+/// Encodes `txn`, or returns `None` if it cannot be encoded. `deleted` yields the paths of all nodes that it deleted, in order.
+pub fn entry<'d>(txn: &ArchivedTxn<'_>, deleted: impl IntoIterator<Item = &'d str>) -> Option<Vec<u8>> {
+    let mut deleted = deleted.into_iter();
+    let item = match &txn.op {
+        ArchivedOp::Change(ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped) => Item::nothing(),
+        ArchivedOp::Change(change @ ArchivedChange::DeleteTree { .. }) => Item::multi(&Item::of(change, &mut deleted)),
+        ArchivedOp::Change(change) => Item::of(change, &mut deleted).pop()?,
+        ArchivedOp::Multi(changes) => {
+            let items: Vec<Item> = changes.iter().flat_map(|change| Item::of(change, &mut deleted)).collect();
+            Item::multi(&items)
+        }
+        ArchivedOp::Error { code } => Item::error(code.to_native()),
+        ArchivedOp::MultiError { codes } => {
+            let items: Vec<Item> = codes.iter().map(|code| Item::error(code.to_native())).collect();
+            Item::multi(&items)
+        }
+        // A client that resumes a session may have negotiated a different timeout.
+        ArchivedOp::CreateSession { timeout_ms, .. } | ArchivedOp::AttachSession { timeout_ms } => {
+            Item { kind: kind::CREATE_SESSION, record: timeout_ms.to_native().to_be_bytes().into() }
+        }
+        ArchivedOp::CloseSession => Item::close_session(&mut deleted),
+        // ZooKeeper servers keep their own membership.
+        ArchivedOp::Members { .. } | ArchivedOp::MembersSettled | ArchivedOp::Admit { .. } | ArchivedOp::Identify { .. } => Item::nothing(),
+        ArchivedOp::NewEpoch { .. } | ArchivedOp::Replace => return None,
+    };
+    let mut out = Vec::with_capacity(32 + item.record.len());
+    jute::write_i64(&mut out, txn.session.to_native());
+    jute::write_i32(&mut out, 0);
+    jute::write_i64(&mut out, txn.zxid.to_native().into());
+    jute::write_i64(&mut out, txn.time_ms.to_native());
+    jute::write_i32(&mut out, item.kind);
+    out.extend(item.record);
+    Some(out)
+}
+
+/// Returns a copy of `entry` with `cxid` set, for the server whose client sent the request.
+pub fn answer(entry: &[u8], cxid: i32) -> Vec<u8> {
+    let mut entry = entry.to_vec();
+    entry[CXID].copy_from_slice(&cxid.to_be_bytes());
+    entry
+}
+
+/// Returns an error transaction for a rejected request, with the zxid and time of `entry`.
+pub fn refusal(entry: &[u8], session: i64, cxid: i32, code: Code) -> Vec<u8> {
+    const KIND: usize = 28;
+    let mut refusal = answer(&entry[..KIND], cxid);
+    refusal[..CXID.start].copy_from_slice(&session.to_be_bytes());
+    jute::write_i32(&mut refusal, kind::ERROR);
+    jute::write_i32(&mut refusal, code.0);
+    refusal
+}
+
+impl Item {
+    fn error(code: Code) -> Item {
+        Item { kind: kind::ERROR, record: code.0.to_be_bytes().into() }
+    }
+
+    fn nothing() -> Item {
+        Item::error(Code::OK)
+    }
+
+    fn multi(items: &[Item]) -> Item {
+        let mut record = Vec::new();
+        jute::write_i32(&mut record, items.len() as i32);
+        for item in items {
+            jute::write_i32(&mut record, item.kind);
+            jute::write_buffer(&mut record, Some(&item.record));
+        }
+        Item { kind: kind::MULTI, record }
+    }
+
+    fn close_session<'d>(deleted: &mut impl Iterator<Item = &'d str>) -> Item {
+        let (mut record, mut count) = (vec![0; 4], 0i32);
+        for path in deleted {
+            jute::write_string(&mut record, path);
+            count += 1;
+        }
+        record[..4].copy_from_slice(&count.to_be_bytes());
+        Item { kind: kind::CLOSE_SESSION, record }
+    }
+
+    fn delete(path: &str) -> Item {
+        let mut record = Vec::new();
+        jute::write_string(&mut record, path);
+        Item { kind: kind::DELETE, record }
+    }
+
+    /// Encodes a change as operations of a multi, consuming the paths that it deleted from `deleted`.
+    fn of<'d>(change: &ArchivedChange<'_>, deleted: &mut impl Iterator<Item = &'d str>) -> Vec<Item> {
+        let mut record = Vec::new();
+        let kind = match change {
+            ArchivedChange::Create { path, data, acl, owner, parent_creates, with_stat, .. } => {
+                jute::write_string(&mut record, path);
+                jute::write_buffer(&mut record, data.as_ref().map(|data| &**data));
+                write_acl(acl, &mut record);
+                let (owner, parent_creates) = (Owner::of(owner.to_native()), parent_creates.to_native() as i32);
+                match owner {
+                    Owner::None | Owner::Session(_) => jute::write_bool(&mut record, owner != Owner::None),
+                    Owner::Container | Owner::Ttl(_) => {}
+                }
+                jute::write_i32(&mut record, parent_creates);
+                match owner {
+                    Owner::Ttl(ttl_ms) => {
+                        jute::write_i64(&mut record, ttl_ms);
+                        kind::CREATE_TTL
+                    }
+                    Owner::Container => kind::CREATE_CONTAINER,
+                    _ if *with_stat => kind::CREATE2,
+                    _ => kind::CREATE,
+                }
+            }
+            ArchivedChange::Delete { path, .. } => {
+                deleted.next();
+                return vec![Item::delete(path)];
+            }
+            ArchivedChange::DeleteTree { path, .. } => {
+                let mut items = Vec::new();
+                // Children are deleted before their parents, so the subtree's root comes last.
+                for below in deleted {
+                    items.push(Item::delete(below));
+                    if *below == **path {
+                        break;
+                    }
+                }
+                return items;
+            }
+            ArchivedChange::SetData { path, data, version, .. } => {
+                jute::write_string(&mut record, path);
+                jute::write_buffer(&mut record, data.as_ref().map(|data| &**data));
+                jute::write_i32(&mut record, version.to_native());
+                kind::SET_DATA
+            }
+            ArchivedChange::SetAcl { path, acl, aversion, .. } => {
+                jute::write_string(&mut record, path);
+                write_acl(acl, &mut record);
+                jute::write_i32(&mut record, aversion.to_native());
+                kind::SET_ACL
+            }
+            // ZooKeeper ignores the path and version of a check when it applies it.
+            ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => {
+                jute::write_string(&mut record, "/");
+                jute::write_i32(&mut record, -1);
+                kind::CHECK
+            }
+        };
+        vec![Item { kind, record }]
+    }
+}
+
+fn write_acl(acl: &ArchivedOption<ArchivedVec<ArchivedAclRef<'_>>>, out: &mut Vec<u8>) {
+    let Some(list) = acl.as_ref() else {
+        jute::write_i32(out, 1);
+        return write_entry(out, PERMS_ALL, "world", "anyone");
+    };
+    jute::write_i32(out, list.len() as i32);
+    list.iter().for_each(|acl| write_entry(out, acl.perms.to_native() as i32, &acl.scheme, &acl.id));
+}
+
+fn write_entry(out: &mut Vec<u8>, perms: i32, scheme: &str, id: &str) {
+    jute::write_i32(out, perms);
+    jute::write_string(out, scheme);
+    jute::write_string(out, id);
+}

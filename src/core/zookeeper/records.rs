@@ -1,0 +1,104 @@
+//! Converts a ZooKeeper tree into the records of a Falconer snapshot.
+//!
+//! Equal states produce identical bytes whichever files they came from, so servers that import independently agree. The old ensemble's
+//! membership is dropped.
+
+use super::password;
+use super::tree::{AclId, Node, Tree};
+use crate::tree::owner::Owner;
+use crate::tree::snapshot::{NodeRecord, encode_acl, encode_end, encode_head, encode_session};
+use crate::tree::{self, Session, path};
+use falconer_wire::txn::Origin;
+use falconer_wire::zxid::Zxid;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasherDefault, DefaultHasher};
+
+/// Approximate size of each chunk of records.
+const PIECE_BYTES: usize = 1 << 20;
+/// The membership node. Its data is cleared, so that the importing server shows its own membership.
+const CONFIG: &str = "/zookeeper/config";
+
+/// Summary of a tree's contents, for reports.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Contents {
+    pub nodes: usize,
+    pub data_bytes: usize,
+    pub ephemerals: usize,
+    pub containers: usize,
+    pub ttls: usize,
+    pub sessions: usize,
+    /// Number of sessions whose password ZooKeeper would not accept.
+    pub strangers: usize,
+}
+
+/// The snapshot of `tree` at `zxid`.
+pub struct Records<'t> {
+    pub tree: &'t Tree,
+    pub zxid: Zxid,
+}
+
+impl Records<'_> {
+    /// Passes all records to `take` in chunks and returns a summary. Stops at the first error.
+    pub fn write<E>(&self, mut take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<Contents, E> {
+        let (mut out, mut contents) = (Vec::new(), Contents::default());
+        let mut slots: HashMap<&str, u32, BuildHasherDefault<DefaultHasher>> = HashMap::default();
+        let mut acls = BTreeMap::from([(AclId::OPEN, 0)]);
+        encode_head(&mut out, self.zxid);
+        for ((path, node), slot) in self.tree.nodes().zip(0..) {
+            let next = acls.len() as u32;
+            let acl = *acls.entry(node.acl).or_insert_with(|| {
+                encode_acl(&mut out, tree::AclId(next), self.tree.acl(node.acl));
+                next
+            });
+            let parent = path::parent(path).map_or(slot, |parent| slots[parent]);
+            slots.insert(path, slot);
+            record(path, node, slot, parent, acl).encode(&mut out);
+            contents.count(node.stat.owner, node.data.as_ref().map_or(0, |data| data.len()));
+            if out.len() >= PIECE_BYTES {
+                take(&out)?;
+                out.clear();
+            }
+        }
+        for (id, timeout_ms) in self.tree.sessions() {
+            encode_session(&mut out, id, &Session::new(timeout_ms, password(id), Origin::default()));
+        }
+        contents.sessions = self.tree.sessions().len();
+        encode_end(&mut out, contents.nodes as u64, contents.sessions as u64, None);
+        take(&out)?;
+        Ok(contents)
+    }
+}
+
+impl Contents {
+    pub(super) fn count(&mut self, owner: i64, data_bytes: usize) {
+        self.nodes += 1;
+        self.data_bytes += data_bytes;
+        match Owner::of(owner) {
+            Owner::None => {}
+            Owner::Session(_) => self.ephemerals += 1,
+            Owner::Container => self.containers += 1,
+            Owner::Ttl(_) => self.ttls += 1,
+        }
+    }
+}
+
+fn record<'n>(path: &'n str, node: &'n Node, slot: u32, parent: u32, acl: u32) -> NodeRecord<'n> {
+    let stat = &node.stat;
+    let record = NodeRecord {
+        slot,
+        parent,
+        czxid: stat.czxid,
+        mzxid: stat.mzxid,
+        pzxid: stat.pzxid,
+        ctime_ms: stat.ctime_ms,
+        mtime_ms: stat.mtime_ms,
+        owner: stat.owner,
+        version: stat.version,
+        aversion: stat.aversion,
+        creates: stat.creates as u32,
+        acl,
+        name: path::name(path),
+        data: node.data.as_deref(),
+    };
+    if path == CONFIG { NodeRecord { mzxid: Zxid::ZERO, mtime_ms: 0, version: 0, data: Some(b""), ..record } } else { record }
+}

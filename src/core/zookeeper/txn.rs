@@ -1,0 +1,198 @@
+//! Decodes ZooKeeper transactions: a header, a type-specific record and, since 3.6, the tree digest after the transaction.
+//!
+//! A transaction is the final result of a request, so replay needs no checks. An unknown type is an error.
+
+use crate::tree::owner::{Owner, TTL_MS_MAX};
+use falconer_wire::jute::{Malformed, Reader};
+use falconer_wire::record::Acl;
+use falconer_wire::zxid::Zxid;
+use std::borrow::Cow;
+
+/// The supported tree digest version, the only one that ZooKeeper has released.
+pub const DIGEST_VERSION: i32 = 2;
+
+/// ZooKeeper's transaction types, which equal the request opcodes.
+pub(super) mod kind {
+    pub const CREATE: i32 = 1;
+    pub const DELETE: i32 = 2;
+    pub const SET_DATA: i32 = 5;
+    pub const SET_ACL: i32 = 7;
+    pub const CHECK: i32 = 13;
+    pub const MULTI: i32 = 14;
+    pub const CREATE2: i32 = 15;
+    pub const RECONFIG: i32 = 16;
+    pub const CREATE_CONTAINER: i32 = 19;
+    pub const DELETE_CONTAINER: i32 = 20;
+    pub const CREATE_TTL: i32 = 21;
+    pub const CREATE_SESSION: i32 = -10;
+    pub const CLOSE_SESSION: i32 = -11;
+    pub const ERROR: i32 = -1;
+}
+
+/// The operation of a ZooKeeper transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Op<'a> {
+    Create {
+        path: Cow<'a, str>,
+        data: Option<&'a [u8]>,
+        acl: Vec<Acl>,
+        /// See [`Owner`].
+        owner: i64,
+        /// The parent's number of child creations, including this one. `None` in logs from before 3.4, which imply an increment.
+        parent_creates: Option<i32>,
+    },
+    Delete {
+        path: Cow<'a, str>,
+    },
+    SetData {
+        path: Cow<'a, str>,
+        data: Option<&'a [u8]>,
+        version: i32,
+    },
+    SetAcl {
+        path: Cow<'a, str>,
+        acl: Vec<Acl>,
+        aversion: i32,
+    },
+    CreateSession {
+        timeout_ms: i32,
+    },
+    /// Closes a session. `paths` lists its ephemeral nodes at prepare time, if the log records them.
+    CloseSession {
+        paths: Vec<Cow<'a, str>>,
+    },
+    /// A successful multi. A failed one decodes as [`Op::Nothing`].
+    Multi(Vec<Op<'a>>),
+    /// A rejected request or a successful check.
+    Nothing,
+}
+
+/// One entry of the log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Txn<'a> {
+    pub session: i64,
+    pub zxid: Zxid,
+    /// The leader's wall clock, in milliseconds since the Unix epoch.
+    pub time_ms: i64,
+    pub op: Op<'a>,
+    /// The tree digest after this transaction.
+    pub digest: Option<u64>,
+}
+
+/// Returns the zxid of an entry without decoding the rest.
+pub fn zxid_of(entry: &[u8]) -> Result<Zxid, Malformed> {
+    let mut reader = Reader::new(entry);
+    let (_session, _cxid) = (reader.i64()?, reader.i32()?);
+    Ok(reader.i64()?.into())
+}
+
+impl<'a> Txn<'a> {
+    pub fn decode(entry: &'a [u8]) -> Result<Txn<'a>, Malformed> {
+        let mut reader = Reader::new(entry);
+        let (session, _cxid, zxid, time_ms, kind) = (reader.i64()?, reader.i32()?, reader.i64()?, reader.i64()?, reader.i32()?);
+        let op = match kind {
+            kind::CLOSE_SESSION => close_session(&mut reader),
+            _ => operation(kind, session, &mut reader)?,
+        };
+        let digest = match reader.rest().len() {
+            0 => None,
+            12 => (reader.i32()? == DIGEST_VERSION).then_some(reader.i64()? as u64),
+            _ => return Err(Malformed),
+        };
+        Ok(Txn { session, zxid: zxid.into(), time_ms, op, digest })
+    }
+}
+
+fn operation<'a>(kind: i32, session: i64, reader: &mut Reader<'a>) -> Result<Op<'a>, Malformed> {
+    Ok(match kind {
+        kind::CREATE | kind::CREATE2 => {
+            let (path, data, acl) = node(reader)?;
+            let owner = if reader.bool()? { session } else { 0 };
+            let parent_creates = if reader.rest().is_empty() { None } else { counted(reader.i32()?) };
+            Op::Create { path, data, acl, owner, parent_creates }
+        }
+        kind::CREATE_CONTAINER => {
+            let (path, data, acl) = node(reader)?;
+            Op::Create { path, data, acl, owner: Owner::Container.raw(), parent_creates: counted(reader.i32()?) }
+        }
+        kind::CREATE_TTL => {
+            let (path, data, acl) = node(reader)?;
+            let (parent_creates, ttl_ms) = (counted(reader.i32()?), reader.i64()?);
+            if !(1..=TTL_MS_MAX).contains(&ttl_ms) {
+                return Err(Malformed);
+            }
+            Op::Create { path, data, acl, owner: Owner::Ttl(ttl_ms).raw(), parent_creates }
+        }
+        kind::DELETE | kind::DELETE_CONTAINER => Op::Delete { path: reader.required()? },
+        kind::SET_DATA | kind::RECONFIG => Op::SetData { path: reader.required()?, data: reader.buffer()?, version: reader.i32()? },
+        kind::SET_ACL => Op::SetAcl { path: reader.required()?, acl: acl(reader)?, aversion: reader.i32()? },
+        kind::CREATE_SESSION => Op::CreateSession { timeout_ms: reader.i32()? },
+        kind::CHECK => {
+            let (_path, _version) = (reader.required()?, reader.i32()?);
+            Op::Nothing
+        }
+        kind::ERROR => {
+            reader.i32()?;
+            Op::Nothing
+        }
+        kind::MULTI => multi(session, reader)?,
+        _ => return Err(Malformed),
+    })
+}
+
+fn multi<'a>(session: i64, reader: &mut Reader<'a>) -> Result<Op<'a>, Malformed> {
+    let count = reader.vector(8)?.unwrap_or(0);
+    let (mut ops, mut failed) = (Vec::new(), false);
+    for _ in 0..count {
+        let kind = reader.i32()?;
+        let mut record = Reader::new(reader.buffer()?.unwrap_or_default());
+        failed |= kind == kind::ERROR;
+        // In a failed multi, the operations before the failed one look successful.
+        ops.push(operation(kind, session, &mut record)?);
+    }
+    Ok(if failed { Op::Nothing } else { Op::Multi(ops) })
+}
+
+/// Path, data and ACL of a new node.
+type NewNode<'a> = (Cow<'a, str>, Option<&'a [u8]>, Vec<Acl>);
+
+fn node<'a>(reader: &mut Reader<'a>) -> Result<NewNode<'a>, Malformed> {
+    Ok((reader.required()?, reader.buffer()?, acl(reader)?))
+}
+
+fn counted(parent_creates: i32) -> Option<i32> {
+    (parent_creates != -1).then_some(parent_creates)
+}
+
+/// Reads an ACL. Null reads as empty.
+pub fn acl(reader: &mut Reader<'_>) -> Result<Vec<Acl>, Malformed> {
+    let count = reader.vector(12)?.unwrap_or(0);
+    let mut list = Vec::with_capacity(count);
+    for _ in 0..count {
+        list.push(Acl { perms: reader.i32()?, scheme: reader.required()?.into(), id: reader.required()?.into() });
+    }
+    Ok(list)
+}
+
+/// Reads a closeSession record. The list of paths is absent in old logs and on servers configured to omit it.
+fn close_session<'a>(reader: &mut Reader<'a>) -> Op<'a> {
+    let mut ahead = *reader;
+    let listed = paths(&mut ahead).ok().filter(|_| matches!(ahead.rest().len(), 0 | 12));
+    if listed.is_some() {
+        *reader = ahead;
+    }
+    Op::CloseSession { paths: listed.unwrap_or_default() }
+}
+
+fn paths<'a>(reader: &mut Reader<'a>) -> Result<Vec<Cow<'a, str>>, Malformed> {
+    let count = reader.vector(5)?.unwrap_or(0);
+    let mut paths = Vec::with_capacity(count);
+    for _ in 0..count {
+        let path = reader.required()?;
+        if !path.starts_with('/') {
+            return Err(Malformed);
+        }
+        paths.push(path);
+    }
+    Ok(paths)
+}

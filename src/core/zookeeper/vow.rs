@@ -1,0 +1,167 @@
+//! The state of each new server during a switch. It guarantees that the old and the new ensemble never both serve.
+//!
+//! ```text
+//! Free ── begin ──> Bound to one attempt ── seal ──> Sealed: it will serve
+//!   ^                 │                                │
+//!   ├──── release ────┘                                │
+//!   └── release, once the old ensemble may serve ───────┘
+//! ```
+//! The new servers open once a majority of them is sealed. The old servers may restart once so many new servers are free that the rest
+//! cannot form a majority. Both cannot happen: an attempt binds every server, once, before it does anything else, so a server released from
+//! an attempt is never sealed for it.
+//!
+//! Only `Sealed` survives a restart, because sealing makes the data directory valid. A server rejects every request from an attempt that it
+//! is not bound to.
+
+use serde::{Deserialize, Serialize};
+
+/// The state of one new server in a switch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Vow {
+    /// Not part of any attempt. The server follows the old ensemble.
+    #[default]
+    Free,
+    /// Bound to this attempt, whose requests the server executes.
+    Bound(i64),
+    /// Committed to serving by this attempt.
+    Sealed(i64),
+}
+
+/// The reason why a server rejects an attempt's request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Refused {
+    #[error("another switch is in progress or was interrupted")]
+    Busy,
+    #[error("this switch was aborted, or the server has restarted since it began")]
+    Ended,
+}
+
+impl Vow {
+    pub fn attempt(self) -> Option<i64> {
+        match self {
+            Vow::Free => None,
+            Vow::Bound(attempt) | Vow::Sealed(attempt) => Some(attempt),
+        }
+    }
+
+    pub fn begin(&mut self, attempt: i64) -> Result<(), Refused> {
+        if *self != Vow::Free {
+            return Err(Refused::Busy);
+        }
+        *self = Vow::Bound(attempt);
+        Ok(())
+    }
+
+    /// Checks that this server is bound to or sealed by `attempt`.
+    pub fn serves(self, attempt: i64) -> Result<(), Refused> {
+        if self.attempt() == Some(attempt) { Ok(()) } else { Err(Refused::Ended) }
+    }
+
+    /// Returns the state to adopt once the data directory has become valid.
+    pub fn sealed(self, attempt: i64) -> Result<Vow, Refused> {
+        self.serves(attempt).map(|()| Vow::Sealed(attempt))
+    }
+
+    /// Releases the server from `attempt` and returns whether it did. A sealed server is released only if `decided`, which means that the
+    /// old ensemble is already allowed to serve.
+    pub fn release(&mut self, attempt: i64, decided: bool) -> bool {
+        let ends = *self == Vow::Bound(attempt) || decided && *self == Vow::Sealed(attempt);
+        if ends {
+            *self = Vow::Free;
+        }
+        ends
+    }
+}
+
+/// The ensemble that is allowed to serve.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Right {
+    Old,
+    New,
+    /// Too few servers have responded, or an attempt is in progress.
+    Unknown,
+}
+
+impl Right {
+    /// Decides from the states `vows` of the servers that responded, out of `voters` in total.
+    pub fn of(voters: usize, vows: &[Vow]) -> Right {
+        let sealed = vows.iter().filter(|vow| matches!(vow, Vow::Sealed(_))).count();
+        let free = vows.iter().filter(|vow| **vow == Vow::Free).count();
+        if sealed > voters / 2 {
+            Right::New
+        } else if voters - free <= voters / 2 {
+            Right::Old
+        } else {
+            Right::Unknown
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::random::Dice;
+
+    const ATTEMPT: i64 = 7;
+
+    /// A coordinator that queries each server once, in random order, and loses some responses.
+    #[derive(Default)]
+    struct Asking {
+        asked: Vec<usize>,
+        heard: Vec<Vow>,
+    }
+
+    /// Races a sealing switch against two aborts and server restarts. Returns each coordinator's conclusion about who may serve.
+    fn race(dice: &mut Dice, voters: usize) -> [Right; 3] {
+        let mut servers = vec![Vow::Bound(ATTEMPT); voters];
+        let mut asking: [Asking; 3] = Default::default();
+        while asking.iter().any(|one| one.asked.len() < voters) {
+            let (who, server) = (dice.below(3), dice.below(voters));
+            if dice.chance(5) && matches!(servers[server], Vow::Bound(_)) {
+                servers[server] = Vow::Free;
+            }
+            if asking[who].asked.contains(&server) {
+                continue;
+            }
+            match who {
+                0 => servers[server] = servers[server].sealed(ATTEMPT).unwrap_or(servers[server]),
+                _ => drop(servers[server].release(ATTEMPT, Right::of(voters, &asking[who].heard) == Right::Old)),
+            }
+            asking[who].asked.push(server);
+            if !dice.chance(10) {
+                asking[who].heard.push(servers[server]);
+            }
+        }
+        asking.map(|one| Right::of(voters, &one.heard))
+    }
+
+    #[test]
+    fn never_both() {
+        let (mut old, mut new) = (0, 0);
+        for seed in 0..20_000 {
+            let rights = race(&mut Dice::new(seed), 1 + seed as usize % 5);
+            let (any_old, any_new) = (rights[1..].contains(&Right::Old), rights[0] == Right::New);
+            assert!(!(any_old && any_new), "seed {seed}: {rights:?}");
+            (old, new) = (old + u32::from(any_old), new + u32::from(any_new));
+        }
+        assert!(old > 1000 && new > 1000, "{old} aborted, {new} done");
+    }
+
+    #[test]
+    fn always_one_of_them() {
+        for (voters, sealed) in (1..=7).flat_map(|voters| (0..=voters).map(move |sealed| (voters, sealed))) {
+            let vows = [vec![Vow::Sealed(ATTEMPT); sealed], vec![Vow::Free; voters - sealed]].concat();
+            assert_ne!(Right::of(voters, &vows), Right::Unknown, "{sealed} of {voters} are sealed");
+        }
+    }
+
+    #[test]
+    fn what_has_ended_never_comes_back() {
+        let mut vow = Vow::default();
+        assert_eq!((vow.begin(1), vow.begin(2)), (Ok(()), Err(Refused::Busy)));
+        assert!(!vow.release(2, false) && vow.release(1, false));
+        assert_eq!((vow.serves(1), vow.sealed(1)), (Err(Refused::Ended), Err(Refused::Ended)));
+        vow = Vow::Sealed(3);
+        assert!(!vow.release(3, false) && vow.release(3, true));
+    }
+}

@@ -1,0 +1,470 @@
+//! The commands of ZooKeeper's AdminServer as JSON, with the names of its fields: each is one function of the server's
+//! figures. Refuses to do anything: what a command changes has been changed when it is answered.
+
+use super::{ConnectionStats, EnsembleSettings, Mode, Replication, ServerStats, VERSION, membership, metrics};
+use falconer_core::timing::Sizes;
+use falconer_wire::zxid::Zxid;
+use serde_json::{Map, Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One command.
+pub struct Command {
+    /// The first is the one that answers carry.
+    names: &'static [&'static str],
+    /// The four-letter word whose figures it needs, and which does what the command does.
+    pub word: [u8; 4],
+    fields: fn(&ServerStats) -> Fields,
+}
+
+/// The fields of an answer, or why there are none.
+/// See [`Command::wants`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Wanted {
+    Snapshot,
+    Percentage,
+}
+
+/// What ZooKeeper warns of, unless it is told otherwise.
+const SYNC_WARNING_US: u64 = 1_000_000;
+
+type Fields = Result<Value, &'static str>;
+
+const fn command(names: &'static [&'static str], word: &[u8; 4], fields: fn(&ServerStats) -> Fields) -> Command {
+    Command { names, word: *word, fields }
+}
+
+static COMMANDS: [Command; 29] = [
+    command(&["configuration", "conf", "config"], b"conf", configuration),
+    command(&["connection_stat_reset", "crst"], b"crst", nothing),
+    command(&["connections", "cons"], b"cons", |stats| Ok(connections(stats, true))),
+    command(&["dirs"], b"dirs", |stats| Ok(json!({ "datadir_size": stats.data_dir_bytes, "logdir_size": stats.log_dir_bytes }))),
+    command(&["dump"], b"dump", dump),
+    command(&["environment", "env", "envi"], b"envi", |stats| Ok(environment(stats, true))),
+    command(&["get_trace_mask", "gtmk"], b"gtmk", trace_mask),
+    command(&["hash"], b"hash", hash),
+    command(&["initial_configuration", "icfg"], b"conf", |stats| Ok(json!({ "initial_configuration": stats.settings.text }))),
+    command(&["is_read_only", "isro"], b"isro", |stats| Ok(json!({ "read_only": stats.mode == Mode::ReadOnly }))),
+    command(&["last_snapshot", "lsnp"], b"dirs", last_snapshot),
+    command(&["leader", "lead"], b"srvr", leader),
+    command(&["monitor", "mntr"], b"mntr", monitor),
+    // Nothing is summed up about observers that could start again at zero.
+    command(&["observer_connection_stat_reset", "orst"], b"srvr", nothing),
+    command(&["observers", "obsr"], b"srvr", observers),
+    command(&["restore", "rest"], b"ruok", |_| Err("this needs a snapshot: send it with POST")),
+    command(&["ruok"], b"ruok", nothing),
+    command(&["server_stats", "srvr"], b"srvr", |stats| Ok(server(stats))),
+    command(&["set_trace_mask", "stmk"], b"stmk", trace_mask),
+    command(&["shed_connections", "shed"], b"ruok", |_| Err("this needs a percentage: send {\"percentage\": 25} with POST")),
+    command(&["snapshot", "snap"], b"ruok", |_| unreachable!("a download")),
+    command(&["stat_reset", "srst"], b"srst", nothing),
+    command(&["stats", "stat"], b"stat", stats),
+    command(&["system_properties", "sysp"], b"envi", |stats| Ok(environment(stats, false))),
+    command(&["voting_view"], b"srvr", voting_view),
+    command(&["watch_summary", "wchs"], b"wchs", watch_summary),
+    command(&["watches", "wchc"], b"wchc", watches_by_session),
+    command(&["watches_by_path", "wchp"], b"wchp", watches_by_path),
+    command(&["zabstate"], b"srvr", zab_state),
+];
+
+impl Command {
+    /// By any of its names.
+    pub fn find(name: &str) -> Option<&'static Command> {
+        COMMANDS.iter().find(|command| command.names.contains(&name))
+    }
+
+    fn name(&self) -> &'static str {
+        self.names[0]
+    }
+
+    /// What somebody has to send it with POST, who may do everything.
+    pub fn wants(&self) -> Option<Wanted> {
+        match self.name() {
+            "restore" => Some(Wanted::Snapshot),
+            "shed_connections" => Some(Wanted::Percentage),
+            _ => None,
+        }
+    }
+
+    /// Whether its answer is a file.
+    pub fn is_download(&self) -> bool {
+        self.name() == "snapshot"
+    }
+
+    /// The whole answer.
+    pub fn answer(&self, stats: &ServerStats) -> String {
+        if !stats.serving && !matches!(&self.word, b"ruok" | b"envi" | b"gtmk" | b"stmk") {
+            return failed(self.name(), "This ZooKeeper instance is not currently serving requests");
+        }
+        match (self.fields)(stats) {
+            Ok(Value::Object(fields)) => page(self.name(), fields, Value::Null),
+            Ok(_) => unreachable!("commands have fields"),
+            Err(why) => failed(self.name(), why),
+        }
+    }
+}
+
+/// The answer to `restore`: since this transaction everything is another tree.
+pub fn restored(zxid: Zxid) -> String {
+    page("restore", Map::from_iter([("last_zxid".into(), zxid.to_string().into())]), Value::Null)
+}
+
+/// How many of a hundred connections `shed_connections` is to close; None: the body does not say.
+pub fn percentage(body: &[u8]) -> Option<usize> {
+    let percentage = serde_json::from_slice::<Value>(body).ok()?.get("percentage")?.as_u64()?;
+    (percentage <= 100).then_some(percentage as usize)
+}
+
+/// The answer to it.
+pub fn shed(percentage: usize, closed: usize) -> String {
+    let fields = [("percentage_requested", percentage), ("connections_shed", closed)];
+    page("shed_connections", fields.into_iter().map(|(name, value)| (name.into(), value.into())).collect(), Value::Null)
+}
+
+/// The answer to a command that did not work; `command` as it was asked for.
+pub fn failed(command: &str, why: &str) -> String {
+    page(command, Map::new(), why.into())
+}
+
+fn page(command: &str, mut fields: Map<String, Value>, error: Value) -> String {
+    fields.insert("command".into(), command.into());
+    fields.insert("error".into(), error);
+    serde_json::to_string_pretty(&fields).expect("plain values") + "\n"
+}
+
+/// A page of links to all commands, which are found under `base`.
+pub fn index(base: &str) -> String {
+    COMMANDS.iter().map(|command| format!("<a href=\"{base}/{0}\">{0}</a>\n<br/>\n", command.name())).collect()
+}
+
+// ---- the fields of each
+
+fn nothing(_: &ServerStats) -> Fields {
+    Ok(json!({}))
+}
+
+fn configuration(stats: &ServerStats) -> Fields {
+    let settings = &stats.settings;
+    let mut fields = json!({
+        "client_port": settings.client_port.map_or(-1, i32::from),
+        "data_dir": settings.data_dir,
+        "data_log_dir": settings.log_dir,
+        "tick_time": settings.tick_time_ms,
+        "max_client_cnxns": settings.connections_per_address_max,
+        "min_session_timeout": settings.session_timeout_ms_min,
+        "max_session_timeout": settings.session_timeout_ms_max,
+        "server_id": settings.server_id,
+        "client_port_listen_backlog": settings.backlog,
+    });
+    if let Some(ensemble) = &settings.ensemble {
+        let EnsembleSettings { init_limit_ticks, sync_limit_ticks, peer_port, is_observer, .. } = *ensemble;
+        let more = json!({
+            "init_limit": init_limit_ticks,
+            "sync_limit": sync_limit_ticks,
+            "election_alg": 3,
+            "election_port": peer_port,
+            "quorum_port": peer_port,
+            "peer_type": u8::from(is_observer),
+        });
+        add(&mut fields, more);
+    }
+    Ok(fields)
+}
+
+fn add(fields: &mut Value, more: Value) {
+    let (Value::Object(fields), Value::Object(more)) = (fields, more) else { unreachable!("both are made of fields") };
+    fields.extend(more);
+}
+
+fn connections(stats: &ServerStats, all: bool) -> Value {
+    let listed = |is_secure| -> Vec<Value> {
+        let those = stats.connections.iter().filter(|connection| connection.is_secure == is_secure);
+        those.map(|connection| one_connection(connection, all)).collect()
+    };
+    json!({ "connections": listed(false), "secure_connections": listed(true) })
+}
+
+fn one_connection(connection: &ConnectionStats, all: bool) -> Value {
+    let mut fields = json!({
+        "remote_socket_address": connection.peer.to_string(),
+        "interest_ops": u8::from(connection.reading),
+        "outstanding_requests": connection.queued,
+        "packets_received": connection.received,
+        "packets_sent": connection.sent,
+    });
+    if let Some(session) = connection.session.as_ref().filter(|_| all) {
+        let latency = session.latency;
+        let more = json!({
+            "session_id": session.id,
+            "last_operation": session.last_op,
+            "established": session.established_ms,
+            "session_timeout": session.timeout_ms,
+            "last_cxid": session.last_cxid,
+            "last_zxid": session.last_zxid,
+            "last_response_time": session.last_response_ms,
+            "last_latency": session.last_latency_ms,
+            "min_latency": latency.min_ms,
+            "avg_latency": latency.sum_ms.checked_div(latency.count).unwrap_or(0),
+            "max_latency": latency.max_ms,
+        });
+        add(&mut fields, more);
+    }
+    fields
+}
+
+fn dump(stats: &ServerStats) -> Fields {
+    let mut expiries: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
+    for (session, at_ms) in &stats.lists.session_expiries {
+        expiries.entry(*at_ms).or_default().push(*session);
+    }
+    let ephemerals: BTreeMap<i64, &Vec<String>> = stats.lists.ephemerals.iter().map(|(session, paths)| (*session, paths)).collect();
+    Ok(json!({ "expiry_time_to_session_ids": expiries, "session_id_to_ephemeral_paths": ephemerals }))
+}
+
+/// What a JVM calls system properties is the same without the server's own version and host.
+fn environment(stats: &ServerStats, all: bool) -> Value {
+    let lines = super::fourletter::environment(stats);
+    let pairs = lines.lines().filter_map(|line| line.split_once('='));
+    let shown = pairs.filter(|(name, _)| all || !matches!(*name, "zookeeper.version" | "host.name"));
+    shown.map(|(name, value)| (name.to_owned(), Value::from(value))).collect::<Map<_, _>>().into()
+}
+
+fn trace_mask(stats: &ServerStats) -> Fields {
+    Ok(json!({ "tracemask": stats.trace_mask }))
+}
+
+fn hash(stats: &ServerStats) -> Fields {
+    // Not ZooKeeper's way to make one, which is version 2.
+    let one = |digest: u128| json!({ "zxid": stats.zxid, "digest": digest as i64, "digest_version": 0 });
+    Ok(json!({ "digests": stats.lists.digest.map(one).into_iter().collect::<Vec<_>>() }))
+}
+
+fn last_snapshot(stats: &ServerStats) -> Fields {
+    let (zxid, at_s) = stats.last_snapshot.map_or(("-1".into(), -1), |snapshot| (format!("{:x}", snapshot.zxid), snapshot.at_ms / 1000));
+    Ok(json!({ "zxid": zxid, "timestamp": at_s }))
+}
+
+const ALONE: &str = "server is not initialized";
+
+/// A member of an ensemble, its settings and the list of servers.
+fn member(stats: &ServerStats) -> Option<(&Replication, &EnsembleSettings, Vec<membership::ListedServer>)> {
+    let ensemble = stats.settings.ensemble.as_ref()?;
+    Some((stats.replication.as_ref()?, ensemble, membership::servers(&ensemble.membership)))
+}
+
+fn leader(stats: &ServerStats) -> Fields {
+    let (replication, _, servers) = member(stats).ok_or(ALONE)?;
+    let leader = servers.iter().find(|server| Some(server.id) == replication.leader);
+    let host = leader.and_then(|server| server.peer_address.rsplit_once(':')).map_or("", |(host, _)| host);
+    Ok(json!({ "is_leader": replication.mode == Mode::Leader, "leader_id": replication.leader, "leader_ip": host }))
+}
+
+fn observers(stats: &ServerStats) -> Fields {
+    let learners = stats.replication.as_ref().map_or(&[][..], |replication| &replication.learners);
+    let observers = learners.iter().filter(|learner| !learner.is_voter);
+    let listed: Vec<Value> = observers.clone().map(|one| json!({ "server_id": one.server, "behind_txns": one.behind_txns })).collect();
+    Ok(json!({ "synced_observers": observers.filter(|one| one.synced).count(), "observers": listed }))
+}
+
+fn voting_view(stats: &ServerStats) -> Fields {
+    let servers = member(stats).map_or(Vec::new(), |(_, _, servers)| servers);
+    let voters = servers.into_iter().filter(|server| !server.is_observer).map(|server| {
+        let shown = json!({
+            "server_addresses": [server.peer_address],
+            "election_addresses": [server.election_address],
+            "client_address": server.client_address.unwrap_or_default(),
+            "learner_type": "participant",
+        });
+        (server.id.to_string(), shown)
+    });
+    Ok(json!({ "current_config": voters.collect::<Map<_, _>>() }))
+}
+
+fn zab_state(stats: &ServerStats) -> Fields {
+    let (replication, ensemble, servers) = member(stats).ok_or(ALONE)?;
+    let own = servers.into_iter().find(|server| server.id == stats.settings.server_id).ok_or(ALONE)?;
+    Ok(json!({
+        "myid": own.id,
+        "is_leader": replication.mode == Mode::Leader,
+        "quorum_address": addresses(&own.peer_address),
+        "election_address": addresses(&own.election_address),
+        "client_address": own.client_address.unwrap_or_default(),
+        "voting": !ensemble.is_observer,
+        "last_zxid": stats.zxid.to_string(),
+        "zab_epoch": stats.zxid.epoch(),
+        "zab_counter": stats.zxid.counter(),
+        "zabstate": replication.state.rsplit(" - ").next(),
+    }))
+}
+
+/// ZooKeeper's servers may have several; here each has one.
+fn addresses(address: &str) -> Value {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    json!({
+        "empty": false,
+        "all_addresses": [address],
+        "wildcard_addresses": [format!("0.0.0.0:{port}")],
+        "all_ports": [port.parse::<u16>().unwrap_or(0)],
+        "all_host_strings": [host],
+        "reachable_address": address,
+        "all_reachable_addresses": [address],
+        "all_reachable_addresses_or_all": [address],
+        "reachable_or_one": address,
+        "one": address,
+    })
+}
+
+/// Numbers are numbers here, whatever `mntr` writes.
+fn monitor(stats: &ServerStats) -> Fields {
+    let number = |text: String| serde_json::from_str(&text).unwrap_or(Value::from(text));
+    let mut fields: Map<String, Value> = metrics::plain(stats).into_iter().map(|(name, value)| (name, number(value))).collect();
+    fields.insert("version".into(), VERSION.into());
+    fields.insert("server_state".into(), stats.mode.name().into());
+    if let Some(replication) = &stats.replication {
+        fields.insert("peer_state".into(), replication.state.into());
+    }
+    Ok(fields.into())
+}
+
+/// -1: there was none yet.
+fn sizes(sizes: Sizes) -> Value {
+    let shown = |bytes: u64| if bytes == 0 { -1 } else { bytes as i64 };
+    json!({ "last_buffer_size": shown(sizes.last), "min_buffer_size": shown(sizes.min), "max_buffer_size": shown(sizes.max) })
+}
+
+fn server(stats: &ServerStats) -> Value {
+    let (syncs, responses) = (&stats.totals.log.syncs, sizes(stats.traffic.response_sizes));
+    let [fast_syncs] = syncs.counts_up_to([SYNC_WARNING_US]);
+    let mut fields = json!({
+        "version": VERSION,
+        "read_only": stats.mode == Mode::ReadOnly,
+        "node_count": stats.node_count,
+        "server_stats": {
+            "server_state": stats.mode.name(),
+            "packets_received": stats.packets_received,
+            "packets_sent": stats.packets_sent,
+            "num_alive_client_connections": stats.connection_count,
+            "outstanding_requests": stats.outstanding,
+            "last_processed_zxid": stats.zxid,
+            "min_latency": stats.latency.min_ms,
+            "avg_latency": stats.latency.average_ms(),
+            "max_latency": stats.latency.max_ms,
+            "data_dir_size": stats.data_dir_bytes,
+            "log_dir_size": stats.log_dir_bytes,
+            "uptime": stats.uptime_ms,
+            "provider_null": false,
+            "auth_failed_count": stats.traffic.auth_failures,
+            "fsync_threshold_exceed_count": syncs.count() - fast_syncs,
+            "client_response_stats": responses,
+        },
+        "client_response": responses,
+    });
+    if stats.mode == Mode::Leader {
+        add(&mut fields, json!({ "proposal_stats": sizes(stats.totals.log.sizes) }));
+    }
+    fields
+}
+
+fn stats(stats: &ServerStats) -> Fields {
+    let mut fields = server(stats);
+    add(&mut fields, connections(stats, false));
+    Ok(fields)
+}
+
+fn watch_summary(stats: &ServerStats) -> Fields {
+    let (connections, paths) = (stats.watching_connections, stats.watched_paths);
+    Ok(json!({ "num_connections": connections, "num_paths": paths, "num_total_watches": stats.data_watches }))
+}
+
+fn watches_by_session(stats: &ServerStats) -> Fields {
+    let mut sessions: BTreeMap<i64, BTreeSet<&str>> = BTreeMap::new();
+    for (session, path) in &stats.lists.watches {
+        sessions.entry(*session).or_default().insert(path);
+    }
+    Ok(json!({ "session_id_to_watched_paths": sessions }))
+}
+
+fn watches_by_path(stats: &ServerStats) -> Fields {
+    let mut paths: BTreeMap<&str, BTreeSet<i64>> = BTreeMap::new();
+    for (session, path) in &stats.lists.watches {
+        paths.entry(path).or_default().insert(*session);
+    }
+    Ok(json!({ "path_to_session_ids": paths }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Latency, SessionStats, Settings, Traffic};
+    use super::*;
+
+    /// A leader with one client, as the one that the captured answers came from.
+    fn leader() -> ServerStats {
+        let ensemble =
+            EnsembleSettings { membership: "server.1=127.0.0.1:24001:24002:participant;127.0.0.1:23999".into(), ..Default::default() };
+        let replication =
+            Replication { mode: Mode::Leader, state: "leading - broadcast", leader: Some(1), epoch: 1, ..Replication::default() };
+        let session = SessionStats {
+            id: 5,
+            last_op: "NA",
+            established_ms: 1,
+            timeout_ms: 5000,
+            last_cxid: -1,
+            last_zxid: -1,
+            last_response_ms: 0,
+            last_latency_ms: 0,
+            latency: Latency::default(),
+        };
+        let (peer, session) = (([127, 0, 0, 1], 9).into(), Some(session));
+        let client = ConnectionStats { peer, is_secure: false, reading: true, queued: 0, received: 1, sent: 1, watches: 1, session };
+        let mut stats = ServerStats {
+            serving: true,
+            mode: Mode::Leader,
+            replication: Some(replication),
+            connections: vec![client.clone(), ConnectionStats { is_secure: true, ..client }],
+            traffic: Traffic { response_sizes: Sizes { last: 84, min: 22, max: 84 }, ..Traffic::default() },
+            settings: Settings { server_id: 1, ensemble: Some(ensemble), ..Settings::default() },
+            ..ServerStats::default()
+        };
+        stats.lists.watches = vec![(5, "/a".into())];
+        stats.lists.ephemerals = vec![(5, vec!["/e".into()])];
+        stats.lists.session_expiries = vec![(5, 1000)];
+        stats
+    }
+
+    /// The names that lead to each value, without sessions, paths and times that stand for names.
+    fn fields(value: &Value, name: &str, found: &mut BTreeSet<String>) {
+        match value {
+            Value::Object(values) => {
+                for (key, value) in values {
+                    let is_name = key.starts_with(|first: char| first.is_ascii_lowercase());
+                    fields(value, &format!("{name}.{}", if is_name { key } else { "*" }), found);
+                }
+            }
+            Value::Array(values) => values.iter().for_each(|value| fields(value, name, found)),
+            _ => drop(found.insert(name.to_owned())),
+        }
+    }
+
+    #[test]
+    fn answers_have_the_fields_of_zookeepers() {
+        let captured: Map<String, Value> = serde_json::from_str(include_str!("../../../tests/golden/admin.json")).unwrap();
+        let stats = leader();
+        for (name, theirs) in &captured {
+            let ours: Value = serde_json::from_str(&Command::find(name).expect(name).answer(&stats)).unwrap();
+            let [mut wanted, mut there] = [BTreeSet::new(), BTreeSet::new()];
+            fields(theirs, "", &mut wanted);
+            fields(&ours, "", &mut there);
+            // Of its Netty server alone.
+            wanted.retain(|field| !field.contains("non_mtls"));
+            let missing: Vec<&String> = wanted.difference(&there).collect();
+            assert!(missing.is_empty(), "{name}: {missing:?}");
+        }
+        assert_eq!(captured.len() + 3, COMMANDS.len(), "snapshot, restore and shed_connections do something");
+    }
+
+    #[test]
+    fn connections_through_tls_are_listed_apart() {
+        let connections = connections(&leader(), true);
+        let count = |name: &str| connections[name].as_array().unwrap().len();
+        assert_eq!((count("connections"), count("secure_connections")), (1, 1));
+    }
+}

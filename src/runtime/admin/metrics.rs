@@ -1,0 +1,525 @@
+//! Every figure of a server, once, under the name that ZooKeeper has for it; `mntr`, the command `monitor` and `/metrics` are
+//! three ways to write this list. What ZooKeeper does not have carries a prefix of ours.
+//! Refuses to know anything that the server's figures do not say.
+
+use super::history::Window;
+use super::{Certificate, Latency, Learner, LimitFigures, Mode, Replication, ServerStats};
+use falconer_core::timing::{Stage, Times};
+use falconer_wire::operation::Operation;
+use std::borrow::Cow;
+use std::fmt::Write;
+
+/// Before the names of metrics that ZooKeeper does not have, behind `zk_` in `mntr`.
+pub const OWN_PREFIX: &str = "falconer_";
+
+/// What ZooKeeper counts and what cannot happen here: dashboards and alerts ask for it.
+const NEVER: [&str; 14] = [
+    "connection_drop_count",
+    "response_packet_cache_hits",
+    "response_packet_cache_misses",
+    "response_packet_get_children_cache_hits",
+    "response_packet_get_children_cache_misses",
+    "unrecoverable_error_count",
+    "quit_leading_due_to_disloyal_voter",
+    "dead_watchers_queued",
+    "dead_watchers_cleared",
+    "add_dead_watcher_stall_time",
+    "tls_handshake_exceeded",
+    "ensemble_auth_success",
+    "ensemble_auth_fail",
+    "ensemble_auth_skip",
+];
+
+/// One figure.
+pub struct Metric {
+    /// Without any prefix.
+    pub name: Cow<'static, str>,
+    /// A name and a value that tell it from others of its name, and stand in the name where there are no labels.
+    pub label: Option<(&'static str, String)>,
+    pub value: Value,
+    is_ours: bool,
+}
+
+#[derive(Clone, Debug)]
+pub enum Value {
+    /// As it is now.
+    Gauge(u64),
+    Average(f64),
+    /// Since the start, or since `srst`.
+    Counter(u64),
+    Summary(Latency),
+    /// In ms and with the median.
+    Median(Times),
+    /// In ms and with quantiles, as ZooKeeper has some of its summaries.
+    Quantiles(Times),
+    /// In seconds, as Prometheus wants it.
+    Histogram(Times),
+}
+
+/// The quantiles of ZooKeeper's, and what `mntr` calls them.
+const QUANTILES: [(f64, &str); 4] = [(0.5, "p50_"), (0.95, "p95_"), (0.99, "p99_"), (0.999, "p999_")];
+/// Bounds of histograms in microseconds, and as Prometheus reads them in seconds.
+const BOUNDS_US: [u64; 14] = [50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 500_000, 2_000_000, 10_000_000];
+
+/// All of them. A leader has some that others do not have, as with ZooKeeper.
+pub fn all(stats: &ServerStats) -> Vec<Metric> {
+    let mut list = List(Vec::new());
+    list.of_zookeeper(stats);
+    list.times(stats);
+    list.limits(&stats.limits);
+    stats.certificate.iter().for_each(|certificate| list.certificate(certificate));
+    stats.audit_lost.iter().for_each(|lost| list.add_own("audit_lines_lost", Value::Counter(*lost)));
+    list.window("10s", &stats.windows.ten_seconds);
+    list.window("1m", &stats.windows.minute);
+    if let Some(replication) = &stats.replication {
+        list.replication(stats, replication);
+    }
+    list.0
+}
+
+struct List(Vec<Metric>);
+
+impl List {
+    fn add(&mut self, name: &'static str, value: Value) {
+        self.0.push(Metric { name: name.into(), label: None, value, is_ours: false });
+    }
+
+    fn add_for(&mut self, name: &'static str, label: (&'static str, String), value: Value) {
+        self.0.push(Metric { name: name.into(), label: Some(label), value, is_ours: false });
+    }
+
+    fn add_own(&mut self, name: &'static str, value: Value) {
+        self.0.push(Metric { name: name.into(), label: None, value, is_ours: true });
+    }
+
+    fn gauges<const N: usize>(&mut self, gauges: [(&'static str, u64); N]) {
+        gauges.into_iter().for_each(|(name, value)| self.add(name, Value::Gauge(value)));
+    }
+
+    fn counters<const N: usize>(&mut self, counters: [(&'static str, u64); N]) {
+        counters.into_iter().for_each(|(name, value)| self.add(name, Value::Counter(value)));
+    }
+
+    fn of_zookeeper(&mut self, stats: &ServerStats) {
+        self.add("avg_latency", Value::Average(stats.latency.average_ms()));
+        self.gauges([
+            ("max_latency", stats.latency.max_ms),
+            ("min_latency", stats.latency.min_ms),
+            ("packets_received", stats.packets_received),
+            ("packets_sent", stats.packets_sent),
+            ("num_alive_connections", stats.connection_count),
+            ("outstanding_requests", stats.outstanding),
+            ("znode_count", stats.node_count),
+            ("watch_count", stats.watch_count),
+            ("ephemerals_count", stats.ephemeral_count),
+            ("approximate_data_size", stats.data_bytes),
+            ("open_file_descriptor_count", stats.open_files),
+            ("max_file_descriptor_count", stats.open_files_max),
+            ("global_sessions", stats.session_count),
+            ("uptime", stats.uptime_ms),
+        ]);
+        let traffic = &stats.traffic;
+        self.counters([
+            ("bytes_received_count", traffic.bytes_received),
+            ("connection_request_count", traffic.connection_requests),
+            ("connection_rejected", traffic.connections_rejected),
+            ("auth_failed_count", traffic.auth_failures),
+            ("unsuccessful_handshake", traffic.handshakes_failed),
+            ("sessionless_connections_expired", traffic.sessionless_expired),
+            ("watch_bytes", traffic.watch_bytes),
+            ("large_requests_rejected", stats.limits.large_requests_rejected),
+            ("digest_mismatches_count", stats.skipped_changes),
+        ]);
+        NEVER.into_iter().for_each(|name| self.add(name, Value::Counter(0)));
+        self.gauges([("local_sessions", stats.local_session_count), ("outstanding_tls_handshake", 0)]);
+        self.add("connection_drop_probability", Value::Average(0.0));
+        let (sizes, log) = (traffic.response_sizes, &stats.totals.log);
+        self.gauges([
+            ("last_client_response_size", sizes.last),
+            ("min_client_response_size", sizes.min),
+            ("max_client_response_size", sizes.max),
+        ]);
+        self.counters([
+            ("response_bytes", traffic.response_bytes),
+            ("revalidate_count", traffic.sessions_resumed),
+            ("proposal_count", log.proposed),
+            ("learner_proposal_received_count", log.received),
+            ("commit_count", log.committed),
+            ("learner_commit_received_count", log.learned),
+            ("snap_count", log.snapshots_sent),
+            ("stale_sessions_expired", log.sessions_expired),
+        ]);
+    }
+
+    fn certificate(&mut self, certificate: &Certificate) {
+        self.add_own("certificate_days_left", Value::Gauge(certificate.days_left));
+        self.add_own("certificate_stale", Value::Gauge(u64::from(certificate.is_stale)));
+    }
+
+    fn times(&mut self, stats: &ServerStats) {
+        let log = &stats.totals.log;
+        self.add("readlatency", Value::Quantiles(stats.totals.answers(false)));
+        self.add("updatelatency", Value::Quantiles(stats.totals.answers(true)));
+        self.add("proposal_latency", Value::Quantiles(log.commits.clone()));
+        self.add("quorum_ack_latency", Value::Quantiles(log.commits.clone()));
+        self.add("fsynctime", Value::Median(log.syncs.clone()));
+        self.add("snapshottime", Value::Median(log.snapshots.clone()));
+        let mut loading = Times::default();
+        loading.record_n(stats.loaded_in_ms * 1000, u64::from(stats.loaded_in_ms > 0));
+        self.add("dbinittime", Value::Median(loading));
+        let names = ["node_created_watch_count", "node_deleted_watch_count", "node_changed_watch_count", "node_children_watch_count"];
+        for (name, events) in names.into_iter().zip(stats.traffic.events) {
+            let each = u64::from(events > 0);
+            self.add(name, Value::Summary(Latency { min_ms: each, max_ms: each, sum_ms: events, count: events }));
+        }
+        for (name, namespace) in &stats.namespaces {
+            let bytes = |sum_ms, count| Value::Summary(Latency { min_ms: 0, max_ms: 0, sum_ms, count });
+            self.add_for("read_per_namespace", ("key", name.clone()), bytes(namespace.read_bytes, namespace.reads));
+            self.add_for("write_per_namespace", ("key", name.clone()), bytes(namespace.written_bytes, namespace.writes));
+        }
+        for (name, refused) in &stats.quota_refusals {
+            self.add_for("quota_exceeded_error_per_namespace", ("key", name.clone()), Value::Counter(*refused));
+        }
+        for (operation, times) in Operation::ALL.into_iter().zip(&stats.totals.operations) {
+            let label = Some(("operation", operation.name().to_owned()));
+            self.0.push(Metric { name: "request_seconds".into(), label, value: Value::Histogram(times.clone()), is_ours: true });
+        }
+        for (stage, times) in Stage::ALL.into_iter().zip(&stats.totals.stages) {
+            let label = Some(("stage", stage.name().to_owned()));
+            self.0.push(Metric { name: "write_stage_seconds".into(), label, value: Value::Histogram(times.clone()), is_ours: true });
+        }
+        self.add_own("log_write_seconds", Value::Histogram(log.syncs.clone()));
+        self.add_own("quorum_wait_seconds", Value::Histogram(log.quorums.clone()));
+        self.add_own("memory_bytes", Value::Gauge(stats.memory.used_bytes));
+        for (part, bytes) in stats.memory_parts.named() {
+            let label = Some(("part", part.to_owned()));
+            self.0.push(Metric { name: "memory_part_bytes".into(), label, value: Value::Gauge(bytes), is_ours: true });
+        }
+        self.add_own("disk_free_bytes", Value::Gauge(stats.disks.iter().map(|disk| disk.free_bytes).min().unwrap_or(0)));
+        self.add_own("serving", Value::Gauge(u64::from(stats.serves_all())));
+    }
+
+    /// What happened lately, for who has nothing that makes rates out of counters.
+    fn window(&mut self, name: &'static str, window: &Window) {
+        let recent = window.recent();
+        let values = [
+            ("reads_per_second", Value::Average(recent.reads_per_s)),
+            ("writes_per_second", Value::Average(recent.writes_per_s)),
+            ("read_p99_us", Value::Gauge(recent.read_p99_us)),
+            ("write_p50_us", Value::Gauge(recent.write_p50_us)),
+            ("write_p99_us", Value::Gauge(recent.write_p99_us)),
+            ("log_write_p99_us", Value::Gauge(recent.sync_p99_us)),
+        ];
+        for (metric, value) in values {
+            self.0.push(Metric { name: metric.into(), label: Some(("window", name.into())), value, is_ours: true });
+        }
+    }
+
+    fn limits(&mut self, limits: &LimitFigures) {
+        // With whether it is as of now.
+        let figures = [
+            ("unparsed_bytes", limits.unparsed_bytes, true),
+            ("queued_bytes", limits.queued_bytes, true),
+            ("receive_pauses", limits.receive_pauses, false),
+            ("partial_requests_closed", limits.partial_requests_closed, false),
+            ("watchers_closed", limits.watchers_closed, false),
+            ("readers_closed", limits.readers_closed, false),
+            ("sessions_refused", limits.sessions_refused, false),
+            ("watches_refused", limits.watches_refused, false),
+            ("writes_refused_system_error", limits.writes_system_error, false),
+            ("writes_refused_bad_arguments", limits.writes_bad_arguments, false),
+            ("writes_refused_invalid_acl", limits.writes_invalid_acl, false),
+            ("writes_refused_quota_exceeded", limits.writes_quota_exceeded, false),
+        ];
+        for (name, value, is_now) in figures {
+            self.add_own(name, if is_now { Value::Gauge(value) } else { Value::Counter(value) });
+        }
+    }
+
+    fn replication(&mut self, stats: &ServerStats, replication: &Replication) {
+        self.gauges([("quorum_size", stats.settings.ensemble.as_ref().map_or(0, |ensemble| ensemble.voters))]);
+        self.add("election_time", Value::Median(replication.elections.clone()));
+        self.add("follower_sync_time", Value::Median(replication.syncs.clone()));
+        self.counters([("looking_count", replication.lookings)]);
+        if replication.mode == Mode::Leader {
+            let count = |is: fn(&Learner) -> bool| replication.learners.iter().filter(|learner| is(learner)).count() as u64;
+            self.gauges([
+                ("learners", replication.learners.len() as u64),
+                ("followers", count(|l| l.is_voter)),
+                ("synced_followers", count(|l| l.is_voter && l.counts && l.synced)),
+                ("synced_non_voting_followers", count(|l| l.is_voter && !l.counts && l.synced)),
+                ("synced_observers", count(|l| !l.is_voter && l.synced)),
+                ("pending_syncs", replication.barriers_waiting),
+                ("leader_uptime", replication.leads_for_ms),
+                ("last_proposal_size", stats.totals.log.sizes.last),
+                ("min_proposal_size", stats.totals.log.sizes.min),
+                ("max_proposal_size", stats.totals.log.sizes.max),
+            ]);
+        } else if !replication.learners.is_empty() {
+            let synced = replication.learners.iter().filter(|learner| learner.synced).count() as u64;
+            self.gauges([("learners", replication.learners.len() as u64), ("synced_observers", synced)]);
+        }
+        self.add_own("epoch", Value::Gauge(u64::from(replication.epoch)));
+        for learner in &replication.learners {
+            let mut of_learner = |name: &'static str, value| {
+                let label = Some(("server", learner.server.to_string()));
+                self.0.push(Metric { name: name.into(), label, value: Value::Gauge(value), is_ours: true });
+            };
+            of_learner("behind_txns", learner.behind_txns);
+            of_learner("in_flight_bytes", learner.in_flight_bytes);
+        }
+    }
+}
+
+// ---- as names with plain values
+
+/// Names and values as `mntr` and the command `monitor` have them, without `zk_`.
+pub fn plain(stats: &ServerStats) -> Vec<(String, String)> {
+    let mut lines = Vec::new();
+    for metric in all(stats) {
+        let prefix = if metric.is_ours { OWN_PREFIX } else { "" };
+        // The value alone in ZooKeeper's own sets.
+        let label = metric.label.as_ref().map_or(String::new(), |(name, value)| match metric.is_ours {
+            true => format!("{name}_{value}_"),
+            false => format!("{value}_"),
+        });
+        let mut line = |part: &str, value: String| lines.push((format!("{prefix}{part}{label}{}", metric.name), value));
+        match metric.value {
+            Value::Gauge(value) | Value::Counter(value) => line("", value.to_string()),
+            Value::Average(value) => line("", java_double(value)),
+            Value::Summary(latency) => sums(&latency).into_iter().for_each(|(part, value)| line(part, value)),
+            Value::Median(times) => sums(&times.latency()).into_iter().for_each(|(part, value)| line(part, value)),
+            Value::Quantiles(times) => {
+                sums(&times.latency()).into_iter().for_each(|(part, value)| line(part, value));
+                QUANTILES.iter().for_each(|(quantile, part)| line(part, (times.quantile_us(*quantile) / 1000).to_string()));
+            }
+            // Hundreds of lines that nobody reads: the windows say what matters.
+            Value::Histogram(_) => {}
+        }
+    }
+    lines
+}
+
+/// The parts that `mntr` makes of every summary.
+fn sums(latency: &Latency) -> [(&'static str, String); 5] {
+    [
+        ("avg_", java_double(latency.average_ms())),
+        ("min_", latency.min_ms.to_string()),
+        ("max_", latency.max_ms.to_string()),
+        ("cnt_", latency.count.to_string()),
+        ("sum_", latency.sum_ms.to_string()),
+    ]
+}
+
+/// Java's text of a double rounded to four decimals: at least one digit after the point, no others that are zero.
+pub fn java_double(value: f64) -> String {
+    let rounded = format!("{value:.4}");
+    let short = rounded.trim_end_matches('0');
+    if short.ends_with('.') { format!("{short}0") } else { short.into() }
+}
+
+// ---- for Prometheus
+
+/// The text format of Prometheus, version 0.0.4. Metrics of one name stand together.
+pub fn prometheus(stats: &ServerStats) -> String {
+    let mut metrics = all(stats);
+    metrics.sort_by(|a, b| (a.is_ours, &a.name).cmp(&(b.is_ours, &b.name)));
+    let mut out = String::new();
+    let mut last = String::new();
+    for metric in &metrics {
+        let name = format!("{}{}", if metric.is_ours { OWN_PREFIX } else { "" }, metric.name);
+        if name != last {
+            let kind = match metric.value {
+                Value::Gauge(_) | Value::Average(_) => "gauge",
+                Value::Counter(_) => "counter",
+                Value::Summary(_) | Value::Median(_) | Value::Quantiles(_) => "summary",
+                Value::Histogram(_) => "histogram",
+            };
+            line(&mut out, format_args!("# TYPE {name} {kind}"));
+        }
+        samples(&mut out, &name, metric);
+        last = name;
+    }
+    out
+}
+
+/// Every line of one metric.
+fn samples(out: &mut String, name: &str, metric: &Metric) {
+    let label = metric.label.as_ref().map(|(name, value)| format!("{name}=\"{}\"", escaped(value)));
+    let labels = |more: Option<String>| {
+        let all: Vec<String> = label.iter().cloned().chain(more).collect();
+        if all.is_empty() { String::new() } else { format!("{{{}}}", all.join(",")) }
+    };
+    let own = labels(None);
+    match &metric.value {
+        Value::Gauge(value) | Value::Counter(value) => line(out, format_args!("{name}{own} {value}")),
+        Value::Average(value) => line(out, format_args!("{name}{own} {value}")),
+        Value::Summary(latency) => {
+            line(out, format_args!("{name}_sum{own} {}", latency.sum_ms));
+            line(out, format_args!("{name}_count{own} {}", latency.count));
+        }
+        Value::Median(times) | Value::Quantiles(times) => {
+            let shown = if matches!(metric.value, Value::Median(_)) { &QUANTILES[..1] } else { &QUANTILES };
+            for (quantile, _) in shown {
+                let ms = times.quantile_us(*quantile) as f64 / 1000.0;
+                line(out, format_args!("{name}{} {ms}", labels(Some(format!("quantile=\"{quantile}\"")))));
+            }
+            line(out, format_args!("{name}_sum{own} {}", times.sum_us() as f64 / 1000.0));
+            line(out, format_args!("{name}_count{own} {}", times.count()));
+        }
+        Value::Histogram(times) => {
+            for (bound_us, count) in BOUNDS_US.into_iter().zip(times.counts_up_to(BOUNDS_US)) {
+                let bound = bound_us as f64 / 1e6;
+                line(out, format_args!("{name}_bucket{} {count}", labels(Some(format!("le=\"{bound}\"")))));
+            }
+            line(out, format_args!("{name}_bucket{} {}", labels(Some("le=\"+Inf\"".into())), times.count()));
+            line(out, format_args!("{name}_sum{own} {}", times.sum_us() as f64 / 1e6));
+            line(out, format_args!("{name}_count{own} {}", times.count()));
+        }
+    }
+}
+
+fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
+    writeln!(out, "{text}").expect("a string takes everything");
+}
+
+/// The value of a label as it may stand between quotes.
+fn escaped(value: &str) -> String {
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::history::Totals;
+    use super::*;
+
+    fn learner(server: u16, is_voter: bool, counts: bool, synced: bool) -> Learner {
+        Learner { server, is_voter, counts, synced, behind_txns: u64::from(server), in_flight_bytes: 0, fed_by: 0 }
+    }
+
+    fn leader() -> ServerStats {
+        let mut elections = Times::default();
+        [100_000, 200_000].into_iter().for_each(|us| elections.record(us));
+        let replication = Replication {
+            mode: Mode::Leader,
+            state: "leading - broadcast",
+            obstacle: String::new(),
+            leader: Some(3),
+            epoch: 7,
+            leads_for_ms: 5000,
+            barriers_waiting: 3,
+            elections,
+            lookings: 3,
+            syncs: Times::default(),
+            learners: vec![
+                learner(1, true, true, true),
+                learner(2, true, true, false),
+                learner(4, true, false, true),
+                learner(9, false, false, true),
+            ],
+        };
+        let namespaces = [("app".to_owned(), Default::default())].into();
+        let totals = Totals { operations: vec![Times::default(); Operation::ALL.len()], ..Totals::default() };
+        ServerStats { replication: Some(replication), namespaces, totals, ..ServerStats::default() }
+    }
+
+    #[test]
+    fn a_leader_counts_its_followers() {
+        let mut stats = leader();
+        let lines = plain(&stats);
+        for (name, value) in [
+            ("learners", "4"),
+            ("followers", "3"),
+            ("synced_followers", "1"),
+            ("synced_non_voting_followers", "1"),
+            ("synced_observers", "1"),
+            ("pending_syncs", "3"),
+            ("leader_uptime", "5000"),
+            ("avg_election_time", "150.0"),
+            ("falconer_epoch", "7"),
+            ("falconer_server_4_behind_txns", "4"),
+            ("cnt_app_read_per_namespace", "0"),
+        ] {
+            assert!(lines.contains(&(name.into(), value.into())), "{name} {value} in {lines:?}");
+        }
+        let replication = stats.replication.as_mut().unwrap();
+        (replication.mode, replication.learners) = (Mode::Follower, Vec::new());
+        let names: Vec<String> = plain(&stats).into_iter().map(|(name, _)| name).collect();
+        assert!(names.contains(&"cnt_election_time".into()) && !names.iter().any(|name| name.contains("synced")), "{names:?}");
+    }
+
+    #[test]
+    fn prometheus_sees_each_name_once_with_its_kind() {
+        let text = prometheus(&leader());
+        let kinds: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
+        let mut unique = kinds.clone();
+        unique.sort_unstable();
+        unique.dedup();
+        assert_eq!(kinds.len(), unique.len(), "{text}");
+        for line in [
+            "# TYPE election_time summary",
+            "election_time_sum 300",
+            "# TYPE packets_received gauge",
+            "# TYPE bytes_received_count counter",
+            "falconer_behind_txns{server=\"4\"} 4",
+        ] {
+            assert!(text.lines().any(|l| l == line), "{line} in {text}");
+        }
+    }
+
+    /// The queries of "ZooKeeper by Prometheus", which is what most people look at.
+    #[test]
+    fn the_dashboard_10465_finds_what_it_asks_for() {
+        let text = prometheus(&leader());
+        let known = |name: &str| text.lines().any(|line| line.split([' ', '{']).next() == Some(name) && !line.starts_with('#'));
+        let queries = include_str!("../../../tests/golden/grafana-10465.txt");
+        let asked = queries.lines().filter(|line| !line.starts_with('#')).flat_map(names);
+        let is_java = |name: &str| name == "ack_latency_sum" || JAVA.iter().any(|java| name.contains(java));
+        let missing: std::collections::BTreeSet<&str> = asked.filter(|name| !known(name) && !is_java(name)).collect();
+        assert!(missing.is_empty(), "{missing:?}");
+    }
+
+    /// Parts of names that are about the Java server's inside: its machine, the queues between its threads, and times between
+    /// the clocks of two machines.
+    const JAVA: [&str; 21] = [
+        "jvm_",
+        "prep_process",
+        "sync_process",
+        "commit_proc",
+        "commitproc",
+        "final_proc",
+        "session_queue",
+        "commit_queued",
+        "committed_time",
+        "outstanding_changes",
+        "learner_handler",
+        "om_",
+        "close_session_prep",
+        "startup_",
+        "connection_token",
+        "cleaner_latency",
+        "diff_count",
+        "write_batch_time",
+        "propagation_latency",
+        "ack_creation_latency",
+        "concurrent_request",
+    ];
+
+    /// The metrics in an expression, functions and labels left out.
+    fn names(query: &str) -> Vec<&str> {
+        let mut rest = query;
+        let mut found = Vec::new();
+        while let Some(start) = rest.find(|c: char| c.is_ascii_alphabetic()) {
+            rest = &rest[start..];
+            let end = rest.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(rest.len());
+            let (name, behind) = rest.split_at(end);
+            if !behind.starts_with('(') {
+                found.push(name);
+            }
+            rest = if behind.starts_with('{') { behind.split_once('}').map_or("", |(_, after)| after) } else { behind };
+            // A range, such as [5m].
+            rest = if rest.starts_with('[') { rest.split_once(']').map_or("", |(_, after)| after) } else { rest };
+        }
+        found
+    }
+}

@@ -1,0 +1,312 @@
+//! Who is doing this to the server: the heaviest client addresses, identities, sessions, paths and operations of the last minute, by
+//! requests, bytes, time of a core and watches, and the slowest requests, from samples. Refuses to keep more than so many of each.
+
+use super::history::{MINUTE_MS, TICK_MS};
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap, VecDeque};
+
+const TICK_S: f64 = TICK_MS as f64 / 1000.0;
+/// Names kept of each tick, and shown, by each measure.
+const KEPT: usize = 100;
+const SHOWN: usize = 10;
+/// Reads, and writes.
+const SLOWEST_SHOWN: usize = 10;
+/// Of the first parts of paths whose bytes are summed up since the start: what comes later counts as `other`.
+const NAMESPACES_MAX: usize = 100;
+
+/// Requests or watches of a client that are alike.
+#[derive(Clone, Debug, Default)]
+pub struct Asked {
+    pub address: String,
+    pub session: i64,
+    /// Empty: nobody in particular.
+    pub identity: String,
+    /// Empty for watches.
+    pub operation: &'static str,
+    pub is_write: bool,
+    pub path: String,
+    pub requests: f64,
+    pub bytes: f64,
+    /// By the price of requests.
+    pub cpu_ns: f64,
+    pub watches: u64,
+}
+
+/// One name with what it stands for.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Share {
+    pub name: String,
+    pub requests_per_s: f64,
+    pub bytes_per_s: f64,
+    /// Of one core, by the price of requests.
+    pub cpu_percent: f64,
+    /// As of now.
+    pub watches: u64,
+}
+
+impl Share {
+    /// What lists can be sorted by: requests, bytes, CPU and watches.
+    pub const MEASURES: [fn(&Share) -> f64; 4] =
+        [|share| share.requests_per_s, |share| share.bytes_per_s, |share| share.cpu_percent, |share| share.watches as f64];
+
+    fn add(&mut self, other: &Share) {
+        self.requests_per_s += other.requests_per_s;
+        self.bytes_per_s += other.bytes_per_s;
+        self.cpu_percent += other.cpu_percent;
+        self.watches += other.watches;
+    }
+
+    /// What is left of it over so many ticks.
+    fn over(&self, ticks: f64) -> Share {
+        Share {
+            requests_per_s: self.requests_per_s / ticks,
+            bytes_per_s: self.bytes_per_s / ticks,
+            cpu_percent: self.cpu_percent / ticks,
+            ..self.clone()
+        }
+    }
+}
+
+/// By address, identity, the beginning of the path, operation and session.
+type Groups = [Vec<Share>; 5];
+
+/// What each has done in one tick.
+fn grouped(all: impl Iterator<Item = Asked>) -> Groups {
+    let mut groups = Groups::default();
+    for one in all {
+        let (path, session) = (prefix(&one.path).to_owned(), format!("0x{:x}", one.session));
+        let names = [one.address, one.identity, path, one.operation.to_owned(), session];
+        for (group, name) in groups.iter_mut().zip(names).filter(|(_, name)| !name.is_empty()) {
+            group.push(Share {
+                name,
+                requests_per_s: one.requests / TICK_S,
+                bytes_per_s: one.bytes / TICK_S,
+                cpu_percent: one.cpu_ns / TICK_S / 1e7,
+                watches: one.watches,
+            });
+        }
+    }
+    groups
+}
+
+/// Each name once, and of these the `most` heaviest by every measure; who asks most often comes first.
+fn heaviest(shares: impl Iterator<Item = Share>, most: usize) -> Vec<Share> {
+    let mut all: HashMap<String, Share> = HashMap::new();
+    for share in shares {
+        match all.get_mut(&share.name) {
+            Some(known) => known.add(&share),
+            None => drop(all.insert(share.name.clone(), share)),
+        }
+    }
+    let mut all: Vec<(Share, bool)> = all.into_values().map(|share| (share, false)).collect();
+    // By requests last, which is the order that stays.
+    for measure in Share::MEASURES.into_iter().rev() {
+        all.sort_unstable_by(|(a, _), (b, _)| measure(b).total_cmp(&measure(a)).then_with(|| a.name.cmp(&b.name)));
+        all.iter_mut().take(most).filter(|(share, _)| measure(share) > 0.0).for_each(|(_, is_heavy)| *is_heavy = true);
+    }
+    all.into_iter().filter_map(|(share, is_heavy)| is_heavy.then_some(share)).collect()
+}
+
+/// Where the time of a request went, in microseconds; see [`falconer_core::timing::Stage`]. A read waits in the queue for the writes before it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stages {
+    pub queue: u64,
+    pub log: u64,
+    pub quorum: u64,
+    pub apply: u64,
+    pub send: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Slow {
+    /// Wall clock, ms since 1970.
+    pub at_ms: i64,
+    pub us: u64,
+    /// Of a core, by its price.
+    pub cpu_us: u64,
+    pub address: String,
+    pub session: String,
+    pub operation: String,
+    pub is_write: bool,
+    pub path: String,
+    /// None: nobody knows.
+    pub stages: Option<Stages>,
+}
+
+/// What is shown: the heaviest first.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Top {
+    pub addresses: Vec<Share>,
+    pub identities: Vec<Share>,
+    pub prefixes: Vec<Share>,
+    pub operations: Vec<Share>,
+    pub sessions: Vec<Share>,
+    pub slowest: Vec<Slow>,
+}
+
+impl Top {
+    /// Adds what another server says.
+    pub fn merge(&mut self, other: Top) {
+        let Top { addresses, identities, prefixes, operations, sessions, slowest } = other;
+        merge(&mut self.addresses, addresses);
+        merge(&mut self.identities, identities);
+        merge(&mut self.prefixes, prefixes);
+        merge(&mut self.operations, operations);
+        merge(&mut self.sessions, sessions);
+        self.slowest = slowest_of(self.slowest.drain(..).chain(slowest));
+    }
+}
+
+/// The slowest writes and the dearest reads: most of these take less time than any write, and hold all others up. By time.
+fn slowest_of(all: impl Iterator<Item = Slow>) -> Vec<Slow> {
+    let (mut writes, mut reads): (Vec<Slow>, Vec<Slow>) = all.partition(|slow| slow.is_write);
+    writes.sort_by_key(|slow| Reverse(slow.us));
+    reads.sort_by_key(|slow| Reverse(slow.cpu_us));
+    let mut slowest: Vec<Slow> = writes.into_iter().take(SLOWEST_SHOWN).chain(reads.into_iter().take(SLOWEST_SHOWN)).collect();
+    slowest.sort_by_key(|slow| Reverse(slow.us));
+    slowest
+}
+
+fn merge(into: &mut Vec<Share>, from: Vec<Share>) {
+    *into = heaviest(into.drain(..).chain(from), usize::MAX);
+}
+
+struct Tick {
+    at_ms: u64,
+    groups: Groups,
+    slowest: Vec<Slow>,
+}
+
+/// Bytes read and written below the first part of a path, since the start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Namespace {
+    pub read_bytes: u64,
+    pub reads: u64,
+    pub written_bytes: u64,
+    pub writes: u64,
+}
+
+/// See the module heading.
+#[derive(Default)]
+pub struct Heaviest {
+    ticks: VecDeque<Tick>,
+    namespaces: BTreeMap<String, Namespace>,
+}
+
+impl Heaviest {
+    /// What was asked since the last tick.
+    pub fn tick(&mut self, at_ms: u64, asked: impl Iterator<Item = Asked>, slowest: Vec<Slow>) {
+        let groups = grouped(asked.inspect(|one| self.count_namespace(one)));
+        let groups = groups.map(|group| heaviest(group.into_iter(), KEPT));
+        self.ticks.push_back(Tick { at_ms, groups, slowest });
+        while self.ticks.front().is_some_and(|tick| tick.at_ms + MINUTE_MS <= at_ms) {
+            self.ticks.pop_front();
+        }
+    }
+
+    fn count_namespace(&mut self, one: &Asked) {
+        let Some(name) = one.path.strip_prefix('/').and_then(|rest| rest.split('/').next()).filter(|name| !name.is_empty()) else { return };
+        let is_known = self.namespaces.len() < NAMESPACES_MAX || self.namespaces.contains_key(name);
+        let namespace = self.namespaces.entry(if is_known { name } else { "other" }.to_owned()).or_default();
+        let (bytes, count) = if one.is_write {
+            (&mut namespace.written_bytes, &mut namespace.writes)
+        } else {
+            (&mut namespace.read_bytes, &mut namespace.reads)
+        };
+        *bytes += one.bytes.round() as u64;
+        *count += one.requests.round() as u64;
+    }
+
+    pub fn namespaces(&self) -> &BTreeMap<String, Namespace> {
+        &self.namespaces
+    }
+
+    /// The last minute, or what there is of it, with the watches that there are now.
+    pub fn top(&self, watches: impl Iterator<Item = Asked>) -> Top {
+        let ticks = self.ticks.len().max(1) as f64;
+        let mut groups = grouped(watches);
+        for (number, group) in groups.iter_mut().enumerate() {
+            let asked = self.ticks.iter().flat_map(|tick| &tick.groups[number]).map(|share| share.over(ticks));
+            *group = heaviest(group.drain(..).chain(asked), SHOWN);
+        }
+        let [addresses, identities, prefixes, operations, sessions] = groups;
+        let slowest = slowest_of(self.ticks.iter().flat_map(|tick| tick.slowest.iter().cloned()));
+        Top { addresses, identities, prefixes, operations, sessions, slowest }
+    }
+}
+
+/// The first two parts of a path; sequential and other numbers of nodes would only scatter.
+fn prefix(path: &str) -> &str {
+    match path.match_indices('/').nth(2) {
+        Some((end, _)) => &path[..end],
+        None if path.is_empty() => "(no path)",
+        None => path,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn asked(path: &str, address: &str, requests: f64) -> Asked {
+        let (address, path) = (address.into(), path.into());
+        Asked { address, session: 1, operation: "get_data", path, requests, bytes: requests * 10.0, ..Asked::default() }
+    }
+
+    fn names(shares: &[Share], measure: usize) -> Vec<(&str, f64)> {
+        shares.iter().map(|share| (share.name.as_str(), Share::MEASURES[measure](share))).collect()
+    }
+
+    #[test]
+    fn the_heaviest_come_first_and_old_ones_go() {
+        let mut heaviest = Heaviest::default();
+        heaviest.tick(
+            2000,
+            [asked("/a/b/c", "10.0.0.1", 5.0), asked("/a/b/d", "10.0.0.2", 7.0), asked("/x", "10.0.0.1", 4.0)].into_iter(),
+            Vec::new(),
+        );
+        let top = heaviest.top(std::iter::empty());
+        assert_eq!(names(&top.addresses, 0), [("10.0.0.1", 4.5), ("10.0.0.2", 3.5)]);
+        assert_eq!(names(&top.prefixes, 0), [("/a/b", 6.0), ("/x", 2.0)]);
+        assert_eq!(top.operations[0].bytes_per_s, 80.0);
+        let writes = (1..=30).map(|ms| Slow { us: 1000 * ms, is_write: true, ..Slow::default() });
+        let reads = [(70, 2), (40, 30)].map(|(us, cpu_us)| Slow { us, cpu_us, ..Slow::default() });
+        heaviest.tick(62_001, std::iter::empty(), writes.chain(reads).collect());
+        let top = heaviest.top(std::iter::empty());
+        let slowest: Vec<u64> = top.slowest.iter().map(|slow| slow.us).collect();
+        assert_eq!((top.addresses.len(), slowest.len(), slowest[0], slowest[10]), (0, 12, 30_000, 70));
+        assert_eq!(heaviest.namespaces()["a"], Namespace { read_bytes: 120, reads: 12, ..Namespace::default() });
+    }
+
+    #[test]
+    fn who_is_heavy_by_one_measure_alone_is_among_them() {
+        let mut heaviest = Heaviest::default();
+        let busy = (0..50).map(|n| asked("/a", &format!("10.0.0.{n}"), 100.0));
+        // Half a second of work in two.
+        let dear = Asked { cpu_ns: 5e8, ..asked("/big", "10.9.9.9", 1.0) };
+        heaviest.tick(0, busy.chain([dear]), Vec::new());
+        let watches = Asked { address: "10.8.8.8".into(), path: "/w".into(), watches: 70, ..Asked::default() };
+        let mut top = heaviest.top([watches.clone(), watches].into_iter());
+        assert!(
+            names(&top.addresses, 2).contains(&("10.9.9.9", 25.0)) && names(&top.addresses, 3).contains(&("10.8.8.8", 140.0)),
+            "{top:?}"
+        );
+        assert_eq!((top.addresses.len(), names(&top.operations, 3)), (12, vec![("get_data", 0.0)]));
+        top.merge(top.clone());
+        assert!(names(&top.prefixes, 3).contains(&("/w", 280.0)) && top.addresses.len() == 12);
+    }
+
+    #[test]
+    fn many_names_do_not_pile_up() {
+        let mut heaviest = Heaviest::default();
+        let many = (0..10_000).map(|n| asked(&format!("/n{n}"), "10.0.0.1", f64::from(1 + n % 100)));
+        heaviest.tick(0, many, Vec::new());
+        assert_eq!(heaviest.ticks[0].groups[2].len(), KEPT);
+        assert_eq!(heaviest.namespaces().len(), NAMESPACES_MAX + 1);
+    }
+}

@@ -1,0 +1,392 @@
+//! The pages of the HTTP endpoint: which there are, what each must know of the server, what it says.
+//! Refuses to know sockets and HTTP beyond method, path, query and status.
+
+use super::api::{self, Lookup};
+use super::commands::{self, Command};
+use super::findings::Seen;
+use super::fourletter::{HISTORY, SESSIONS, TOP};
+use super::membership::ListedServer;
+use super::{ServerStats, metrics};
+use falconer_wire::batch::Position;
+use falconer_wire::zxid::Zxid;
+use percent_encoding::percent_decode_str;
+use serde_json::json;
+
+/// A core that has not come round for so long hangs: restarting the process is better than to wait on.
+const HANGS_MS: u64 = 30_000;
+/// Paths in the answer to a search.
+const FOUND_MAX: usize = 200;
+
+/// A page that can be asked for.
+pub enum Page {
+    /// A file of the console.
+    Console(&'static Asset),
+    /// The console's questions to all servers: how they are, for charts, about sessions, who asks for most.
+    Ensemble,
+    History {
+        after_ms: i64,
+    },
+    Sessions,
+    Top,
+    /// And about the tree.
+    Tree(Lookup),
+    /// Nodes by a part of their names.
+    Search {
+        path: String,
+        text: String,
+        limit: usize,
+    },
+    /// How much lies below a node.
+    Size {
+        path: String,
+    },
+    /// Who is asking, if he may change things.
+    Identity,
+    /// What `/api` has, as OpenAPI describes it.
+    OpenApi,
+    /// Whether the process should be left alone.
+    Live,
+    /// Whether clients should be sent here.
+    Ready,
+    /// The status of this server, as `stts` reports it on the client port.
+    Status,
+    Metrics,
+    /// From now on this is logged.
+    Log {
+        levels: String,
+    },
+    Commands,
+    Command {
+        command: &'static Command,
+        /// What `set_trace_mask` was given.
+        argument: i64,
+    },
+    Download(Download),
+    /// A command that cannot be run, as ZooKeeper answers it: the name that was asked for, and why.
+    Failed(String, String),
+}
+
+/// What is too long for a page, and only for those who may have everything.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Download {
+    /// The tree as it is now, as a snapshot file.
+    Snapshot,
+    /// The snapshot from which the log on this server goes on; empty if that is an empty tree.
+    Past,
+    /// The committed batches behind this one.
+    Changes { after: Position },
+    /// The tree as it is now, as a snapshot of ZooKeeper's.
+    ZooKeeper,
+}
+
+/// A file of the console, which is part of the program.
+pub struct Asset {
+    path: &'static str,
+    content_type: &'static str,
+    body: &'static str,
+}
+
+macro_rules! asset {
+    ($path:literal, $file:literal, $content_type:literal) => {
+        Asset { path: $path, content_type: concat!($content_type, "; charset=utf-8"), body: include_str!(concat!("../../console/", $file)) }
+    };
+}
+
+static CONSOLE: [Asset; 15] = [
+    asset!("/", "index.html", "text/html"),
+    asset!("/console/falcon.svg", "falcon.svg", "image/svg+xml"),
+    asset!("/console/style.css", "style.css", "text/css"),
+    asset!("/console/app.js", "app.js", "text/javascript"),
+    asset!("/console/backup.js", "backup.js", "text/javascript"),
+    asset!("/console/changes.js", "changes.js", "text/javascript"),
+    asset!("/console/charts.js", "charts.js", "text/javascript"),
+    asset!("/console/dialog.js", "dialog.js", "text/javascript"),
+    asset!("/console/history.js", "history.js", "text/javascript"),
+    asset!("/console/identity.js", "identity.js", "text/javascript"),
+    asset!("/console/node.js", "node.js", "text/javascript"),
+    asset!("/console/overview.js", "overview.js", "text/javascript"),
+    asset!("/console/sessions.js", "sessions.js", "text/javascript"),
+    asset!("/console/top.js", "top.js", "text/javascript"),
+    asset!("/console/tree.js", "tree.js", "text/javascript"),
+];
+
+/// What goes back.
+#[derive(PartialEq, Eq, Debug)]
+pub struct Answer {
+    pub status: u16,
+    pub content_type: &'static str,
+    pub body: String,
+}
+
+impl Answer {
+    pub fn text(status: u16, body: impl Into<String>) -> Answer {
+        Answer { status, content_type: "text/plain; charset=utf-8", body: body.into() }
+    }
+
+    fn html(body: String) -> Answer {
+        Answer { status: 200, content_type: "text/html; charset=utf-8", body }
+    }
+
+    pub fn json(body: String) -> Answer {
+        Answer { status: 200, content_type: "application/json", body }
+    }
+
+    /// What the console shows and scripts read when something is not done.
+    pub fn refusal(status: u16, why: &str) -> Answer {
+        Answer { status, ..Answer::json(json!({ "error": why }).to_string()) }
+    }
+}
+
+impl Page {
+    /// The page at `path`; commands are found under `commands`, which is a path without a slash at its end.
+    pub fn of(path: &str, query: &str, commands: &str) -> Option<Page> {
+        if let Some(rest) = path.strip_prefix(commands) {
+            match rest.strip_prefix('/') {
+                Some("") => return Some(Page::Commands),
+                Some(name) => return Some(Page::command(name, query)),
+                None if rest.is_empty() => return Some(Page::Commands),
+                None => {}
+            }
+        }
+        if let Some(asset) = CONSOLE.iter().find(|asset| asset.path == path) {
+            return Some(Page::Console(asset));
+        }
+        Some(match path {
+            "/api/ensemble" => Page::Ensemble,
+            "/api/history" => Page::History { after_ms: parameter(query, "after_ms").parse().unwrap_or(0) },
+            "/api/sessions" => Page::Sessions,
+            "/api/top" => Page::Top,
+            "/api/node" => Page::Tree(Lookup::Node { path: parameter(query, "path") }),
+            "/api/children" => Page::Tree(Lookup::Children {
+                path: parameter(query, "path"),
+                after: parameter(query, "after"),
+                limit: parameter(query, "limit").parse().unwrap_or(i32::MAX),
+            }),
+            "/api/search" => Page::Search {
+                path: parameter(query, "path"),
+                text: parameter(query, "text"),
+                limit: parameter(query, "limit").parse().unwrap_or(usize::MAX).clamp(1, FOUND_MAX),
+            },
+            "/api/size" => Page::Size { path: parameter(query, "path") },
+            "/api/identity" => Page::Identity,
+            "/api/openapi.json" => Page::OpenApi,
+            "/backup" => Page::Download(Download::Snapshot),
+            "/backup/past" => Page::Download(Download::Past),
+            "/backup/changes" => match position(&parameter(query, "after")) {
+                Some(after) => Page::Download(Download::Changes { after }),
+                None => return None,
+            },
+            "/livez" => Page::Live,
+            "/readyz" => Page::Ready,
+            "/statusz" => Page::Status,
+            "/metrics" => Page::Metrics,
+            "/log" => Page::Log { levels: parameter(query, "level") },
+            _ => return None,
+        })
+    }
+
+    fn command(name: &str, query: &str) -> Page {
+        let Some(command) = Command::find(name) else { return Page::Failed(name.into(), format!("Unknown command: {name}")) };
+        if command.is_download() {
+            return Page::Download(Download::ZooKeeper);
+        }
+        let mut argument = 0;
+        if command.word == *b"stmk" {
+            let mask = query.split('&').find_map(|pair| pair.strip_prefix("traceMask="));
+            let wrong = |got: &str| Page::Failed(name.into(), format!("setTraceMask requires long traceMask argument{got}"));
+            let Some(mask) = mask else { return wrong("") };
+            let Ok(mask) = mask.parse() else { return wrong(&format!(", got {mask}")) };
+            argument = mask;
+        }
+        Page::Command { command, argument }
+    }
+
+    /// The four-letter word whose figures the page needs, and what follows that word; None if it needs none.
+    pub fn question(&self) -> Option<([u8; 4], Box<[u8]>)> {
+        let word = match self {
+            Page::Ready | Page::Status | Page::Ensemble => *b"srvr",
+            Page::History { .. } => HISTORY,
+            Page::Sessions => SESSIONS,
+            Page::Top => TOP,
+            Page::Metrics => *b"mntr",
+            Page::Command { command, argument } => return Some((command.word, Box::new(argument.to_be_bytes()))),
+            Page::Console(_) | Page::Live | Page::Commands | Page::Failed(..) | Page::OpenApi => return None,
+            Page::Tree(_) | Page::Search { .. } | Page::Size { .. } | Page::Identity | Page::Log { .. } | Page::Download(_) => return None,
+        };
+        Some((word, Box::default()))
+    }
+
+    /// Whether it is only for people and their scripts, who come by name or address of this very machine.
+    pub fn is_private(&self) -> bool {
+        !matches!(self, Page::Live | Page::Ready | Page::Metrics)
+    }
+
+    /// Whether asking for it sets figures back, or what `get_trace_mask` shows.
+    pub fn changes_figures(&self) -> bool {
+        matches!(self, Page::Command { command, .. } if matches!(&command.word, b"srst" | b"crst" | b"stmk"))
+    }
+
+    /// What it says, but for those about all servers, the tree and who asks. `stats` is there if the page has a question; `silent_ms` is how long
+    /// the slowest core has not come round.
+    pub fn answer(&self, stats: &ServerStats, silent_ms: u64, commands: &str) -> Answer {
+        match self {
+            Page::Console(asset) => Answer { status: 200, content_type: asset.content_type, body: asset.body.into() },
+            Page::OpenApi => Answer::json(include_str!("openapi.json").into()),
+            Page::Ensemble
+            | Page::History { .. }
+            | Page::Sessions
+            | Page::Top
+            | Page::Tree(_)
+            | Page::Search { .. }
+            | Page::Size { .. }
+            | Page::Identity
+            | Page::Log { .. }
+            | Page::Download(_) => {
+                unreachable!("these are asked elsewhere")
+            }
+            Page::Live if silent_ms >= HANGS_MS => Answer::text(503, format!("a core has hung for {} s\n", silent_ms / 1000)),
+            Page::Live => Answer::text(200, "ok\n"),
+            Page::Status => Answer::json(json!(super::status::ServerStatus::of(stats, false)).to_string()),
+            Page::Ready => match stats.why_not_ready() {
+                None => Answer::text(200, "ok\n"),
+                Some(why) => Answer::text(503, why + "\n"),
+            },
+            Page::Metrics => {
+                Answer { status: 200, content_type: "text/plain; version=0.0.4; charset=utf-8", body: metrics::prometheus(stats) }
+            }
+            Page::Commands => Answer::html(commands::index(commands)),
+            Page::Command { command, .. } => {
+                let status = if command.wants().is_some() { 405 } else { 200 };
+                Answer { status, ..Answer::json(command.answer(stats)) }
+            }
+            Page::Failed(name, why) => Answer::json(commands::failed(name, why)),
+        }
+    }
+}
+
+/// How all servers are, and what is wrong with them.
+pub fn ensemble(servers: &[Seen], listed: &[ListedServer]) -> Answer {
+    Answer::json(api::ensemble(servers, listed))
+}
+
+/// A batch end as `ZXID-CHAIN`, both in hex.
+fn position(text: &str) -> Option<Position> {
+    let (zxid, chain) = text.split_once('-')?;
+    Some(Position { zxid: Zxid::from_hex(zxid).ok()?, chain: u128::from_str_radix(chain, 16).ok()? })
+}
+
+/// The value of a name in a query; empty if it is not there.
+pub(super) fn parameter(query: &str, name: &str) -> String {
+    let value = query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+    percent_decode_str(value.unwrap_or_default()).decode_utf8_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Loading, Mode, Replication};
+    use super::*;
+    use serde_json::Value;
+
+    fn ask(path: &str, stats: &ServerStats) -> Answer {
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        Page::of(path, query, "/commands").unwrap().answer(stats, 0, "/commands")
+    }
+
+    /// That the answers are as described, tests/interop/test_http_api.py shows.
+    #[test]
+    fn every_page_of_the_api_is_described() {
+        let described: Value = serde_json::from_str(include_str!("openapi.json")).unwrap();
+        let described: Vec<&String> = described["paths"].as_object().unwrap().keys().collect();
+        let own = include_str!("web.rs").split("#[cfg(test)]").next().unwrap();
+        let pages = own.lines().filter_map(|line| line.trim().strip_prefix("\"/api/")?.split_once("\" =>"));
+        let pages: Vec<String> = pages.map(|(name, _)| format!("/api/{name}")).collect();
+        assert!(pages.len() > 5 && pages.iter().all(|page| described.contains(&page)), "{pages:?} {described:?}");
+        let is_there = |path: &&&String| Page::of(path, "", "/commands").is_none() && path.as_str() != "/api/acl";
+        assert_eq!(described.iter().find(is_there), None);
+    }
+
+    fn fields(path: &str, stats: &ServerStats) -> Value {
+        serde_json::from_str(&ask(path, stats).body).unwrap()
+    }
+
+    fn serving() -> ServerStats {
+        ServerStats { serving: true, zxid: Zxid::new(7, 3), trace_mask: 306, ..ServerStats::default() }
+    }
+
+    #[test]
+    fn every_command_answers_with_its_name() {
+        let list = ask("/commands", &serving()).body;
+        let names: Vec<&str> = list.split("<a href=\"/commands/").skip(1).map(|rest| rest.split('"').next().unwrap()).collect();
+        assert_eq!(names.len(), 29);
+        for name in names.into_iter().filter(|name| *name != "snapshot") {
+            let answer = fields(&format!("/commands/{name}?traceMask=1"), &serving());
+            assert_eq!(answer["command"], name);
+            let alone = ["leader", "zabstate"].contains(&name);
+            let command = Command::find(name).unwrap();
+            assert_eq!(answer["error"] == Value::Null, command.wants().is_none() && !alone, "{answer}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_run_says_why() {
+        assert_eq!(fields("/commands/nonsense", &serving())["error"], "Unknown command: nonsense");
+        assert_eq!(ask("/commands/restore", &serving()).status, 405);
+        assert_eq!(ask("/commands/shed", &serving()).status, 405);
+        let asked = [r#"{"percentage": 25}"#, r#"{"percentage": 101}"#, "25", ""].map(|body| commands::percentage(body.as_bytes()));
+        assert_eq!(asked, [Some(25), None, None, None]);
+        let starting = ServerStats::default();
+        assert_eq!(fields("/commands/mntr", &starting)["error"], "This ZooKeeper instance is not currently serving requests");
+        assert_eq!(fields("/commands/ruok", &starting)["error"], Value::Null);
+        assert_eq!(fields("/commands/stmk?traceMask=x", &serving())["error"], "setTraceMask requires long traceMask argument, got x");
+        assert!(Page::of("/commandsx", "", "/commands").is_none() && Page::of("/nowhere", "", "/commands").is_none());
+    }
+
+    #[test]
+    fn ready_or_why_not() {
+        assert_eq!(ask("/readyz", &serving()), Answer::text(200, "ok\n"));
+        let mut stats = ServerStats { loading: Some(Loading { done_bytes: 3 << 20, total_bytes: 9 << 20 }), ..ServerStats::default() };
+        assert_eq!(ask("/readyz", &stats), Answer::text(503, "loading data: 3 of 9 MiB\n"));
+        let replication = Replication { mode: Mode::Follower, state: "looking - election", ..Replication::default() };
+        (stats.loading, stats.replication) = (None, Some(replication));
+        assert_eq!(ask("/readyz", &stats), Answer::text(503, "no leader is followed: looking - election\n"));
+        stats.replication.as_mut().unwrap().obstacle = "not heard from: 3".into();
+        assert_eq!(ask("/readyz", &stats), Answer::text(503, "no leader is followed: looking - election. It says: not heard from: 3\n"));
+    }
+
+    #[test]
+    fn paths_in_queries_are_read_back() {
+        let page = Page::of("/api/children", "path=%2Fa%20b%2F%C3%A9&after=x%26y&limit=7", "/commands").unwrap();
+        let Page::Tree(lookup) = page else { panic!("it is about the tree") };
+        assert_eq!(lookup, Lookup::Children { path: "/a b/é".into(), after: "x&y".into(), limit: 7 });
+    }
+
+    #[test]
+    fn downloads() {
+        let of = |path: &str, query: &str| match Page::of(path, query, "/commands") {
+            Some(Page::Download(what)) => Some(what),
+            _ => None,
+        };
+        assert_eq!(of("/backup", ""), Some(Download::Snapshot));
+        assert_eq!(of("/commands/snap", "streaming=true"), Some(Download::ZooKeeper));
+        let after = Position { zxid: Zxid::new(2, 1), chain: 0xff };
+        assert_eq!(of("/backup/changes", "after=200000001-ff"), Some(Download::Changes { after }));
+        assert_eq!(of("/backup/changes", "after=2"), None);
+    }
+
+    #[test]
+    fn the_console_is_whole() {
+        for asset in &CONSOLE {
+            for part in asset.body.split(['"', '\'']).filter(|part| part.starts_with("./") || part.starts_with("console/")) {
+                let path = format!("/console/{}", part.trim_start_matches("./").trim_start_matches("console/"));
+                assert!(CONSOLE.iter().any(|other| other.path == path), "{part} in {}", asset.path);
+            }
+            assert!(!asset.body.contains("https://"), "{} needs somebody else", asset.path);
+        }
+    }
+
+    #[test]
+    fn a_core_that_hangs_ends_the_liveness() {
+        let status = |silent_ms| Page::Live.answer(&ServerStats::default(), silent_ms, "/commands").status;
+        assert_eq!([status(0), status(HANGS_MS - 1), status(HANGS_MS)], [200, 200, 503]);
+    }
+}

@@ -1,0 +1,558 @@
+//! Applies the configuration sources in order, records where each value came from, and checks the constraints between settings.
+//! Warnings are returned to the caller, not printed.
+
+use super::ensemble::{self, Listed, MembershipPath};
+use super::error::{ConfigError, Place};
+use super::jaas::Logins;
+use super::secret::Secret;
+use super::setting::{Given, Setting};
+use super::settings::SETTINGS;
+use super::{Client, Config, Pinning, Tls, toml_file, zoo};
+use falconer_auth::tls::Clients;
+use falconer_core::shard::rates::Rate;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+/// Built-in profiles.
+const PROFILES: [(&str, &str); 5] = [
+    ("default", include_str!("../../../tuning/default.toml")),
+    ("throughput", include_str!("../../../tuning/throughput.toml")),
+    ("latency", include_str!("../../../tuning/latency.toml")),
+    ("small", include_str!("../../../tuning/small.toml")),
+    ("paranoid", include_str!("../../../tuning/paranoid.toml")),
+];
+
+/// Configuration sources, in increasing order of precedence.
+#[derive(Clone, Debug, Default)]
+pub struct Sources {
+    /// The name of a built-in profile, or a TOML file.
+    pub profile: Option<String>,
+    /// A TOML file or a zoo.cfg. [`is_toml`] tells them apart.
+    pub file: Option<PathBuf>,
+    pub flags: Vec<Flag>,
+}
+
+/// A setting given on the command line.
+#[derive(Clone, Debug)]
+pub struct Flag {
+    /// The flag as typed, such as `--client-port`.
+    pub name: &'static str,
+    /// The setting's key, such as `client.port`.
+    pub key: &'static str,
+    pub value: String,
+}
+
+/// The result of [`load`].
+#[derive(Debug)]
+pub struct Loaded {
+    pub config: Config,
+    /// Warnings for the operator, one line each.
+    pub warnings: Vec<String>,
+}
+
+/// Reads all sources and validates the result.
+pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
+    let file = match &sources.file {
+        Some(path) => Some((path.as_path(), read(path)?)),
+        None => None,
+    };
+    let zoo_cfg = file.as_ref().is_some_and(|(path, text)| !is_toml(path, text));
+    let mut draft = Draft::new(if zoo_cfg { Config::zookeeper() } else { Config::falconer() });
+    if let Some(profile) = &sources.profile {
+        apply_profile(profile, &mut draft)?;
+        draft.asked.clear();
+    }
+    draft.membership_path = sources.file.as_ref().map(|file| MembershipPath::Sidecar(file.with_added_extension("members")));
+    match &file {
+        Some((path, text)) if zoo_cfg => zoo::apply(text, path, &mut draft)?,
+        Some((path, text)) => toml_file::apply(text, path, &mut draft)?,
+        None => {}
+    }
+    for flag in &sources.flags {
+        draft.set_key(flag.key, &flag.value, flag.key, Place::Flag(flag.name))?;
+    }
+    if let Some((path, _)) = file.as_ref().filter(|_| zoo_cfg && !draft.is_set("data.dir")) {
+        return Err(ConfigError::Relation(format!("{}: dataDir is missing", path.display())));
+    }
+    draft.finish()
+}
+
+/// Reads a configuration file, which must be UTF-8.
+pub fn read(path: &Path) -> Result<String, ConfigError> {
+    let bytes = std::fs::read(path).map_err(|error| ConfigError::Unreadable { file: path.to_owned(), error })?;
+    String::from_utf8(bytes).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = 1 + valid.iter().filter(|&&b| b == b'\n').count();
+        ConfigError::Syntax { place: Place::line(path, line), what: "not UTF-8 text".into() }
+    })
+}
+
+/// Whether the file is TOML rather than Java properties: its name ends in `.toml`, or a line opens a `[section]`.
+pub fn is_toml(path: &Path, text: &str) -> bool {
+    path.extension().is_some_and(|e| e.eq_ignore_ascii_case("toml")) || text.lines().any(|line| line.trim_start().starts_with('['))
+}
+
+fn apply_profile(name: &str, draft: &mut Draft) -> Result<(), ConfigError> {
+    if let Some((_, text)) = PROFILES.iter().find(|(known, _)| *known == name) {
+        return toml_file::apply(text, Path::new(&format!("profile {name}")), draft);
+    }
+    let path = Path::new(name);
+    if !path.is_file() {
+        let known = PROFILES.map(|(known, _)| known).join(", ");
+        return Err(ConfigError::NoProfile { name: name.into(), known });
+    }
+    toml_file::apply(&read(path)?, path, draft)
+}
+
+/// A configuration that is being loaded.
+pub(super) struct Draft {
+    config: Config,
+    set_at: BTreeMap<&'static str, Place>,
+    /// Keys set by the file or by flags, as opposed to the profile.
+    asked: BTreeSet<&'static str>,
+    listed: Vec<Listed>,
+    /// Whether `peerType` declares an observer, and its location.
+    role: Option<(bool, Place)>,
+    pub(super) membership_path: Option<MembershipPath>,
+    warnings: Vec<String>,
+}
+
+impl Draft {
+    pub(super) fn new(config: Config) -> Draft {
+        Draft {
+            config,
+            set_at: BTreeMap::new(),
+            asked: BTreeSet::new(),
+            listed: Vec::new(),
+            role: None,
+            membership_path: None,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Stores one value. `key` and `shown` are the key and value as the user wrote them, for error messages.
+    pub(super) fn set(
+        &mut self,
+        setting: &'static Setting,
+        given: &Given<'_>,
+        key: &str,
+        shown: &str,
+        place: Place,
+    ) -> Result<(), ConfigError> {
+        if !setting.set(&mut self.config, given) {
+            let value = if setting.is_secret() { "(not shown)" } else { shown };
+            return Err(ConfigError::BadValue { place, key: key.into(), value: value.into(), allowed: setting.allowed() });
+        }
+        self.set_at.insert(setting.key, place);
+        self.asked.insert(setting.key);
+        Ok(())
+    }
+
+    /// Stores a value for the TOML key `key`, which the user wrote as `written`.
+    pub(super) fn set_key(&mut self, key: &str, value: &str, written: &str, place: Place) -> Result<(), ConfigError> {
+        let setting = SETTINGS.iter().find(|setting| setting.key == key).expect("a key of the table");
+        self.set(setting, &Given::Plain(value), written, value, place)
+    }
+
+    /// Whether the file or a flag sets `key`.
+    pub(super) fn is_set(&self, key: &str) -> bool {
+        self.asked.contains(key)
+    }
+
+    pub(super) fn warn(&mut self, text: String) {
+        self.warnings.push(text);
+    }
+
+    /// Sets the servers listed in the file.
+    pub(super) fn list(&mut self, listed: Vec<Listed>) {
+        self.listed = listed;
+    }
+
+    /// Disables plaintext clients, for a zoo.cfg that has only a TLS port.
+    pub(super) fn without_plaintext(&mut self) {
+        self.config.client.plaintext = false;
+    }
+
+    /// Uses the peer certificate for HTTPS, as ZooKeeper does, unless client TLS is configured.
+    pub(super) fn lend_link_certificates(&mut self) {
+        if self.config.tls.certificate.is_none() && !self.config.client.takes_tls() {
+            self.config.tls = self.config.links.tls.clone();
+        }
+    }
+
+    /// Discards peer certificates that the file names but does not enable.
+    pub(super) fn without_link_certificates(&mut self) {
+        self.config.links.tls = Tls::default();
+    }
+
+    /// Returns the configuration as loaded so far.
+    pub(super) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Sets the client rate limits.
+    pub(super) fn rate(&mut self, rates: Vec<Rate>) {
+        self.config.limits.rates = rates;
+    }
+
+    /// Records the role that `peerType` declares, to compare it with the membership.
+    pub(super) fn expect_role(&mut self, observer: bool, place: Place) {
+        self.role = Some((observer, place));
+    }
+
+    /// Determines this server's ID and the membership, then validates all settings.
+    fn finish(mut self) -> Result<Loaded, ConfigError> {
+        let said_at = self.find_id()?;
+        match self.listed.len() {
+            0 => {}
+            1 if self.config.features.standalone => self.stand_alone(said_at)?,
+            _ => self.join(said_at)?,
+        }
+        self.check_tls()?;
+        self.check_https()?;
+        let Logins { users, kerberos } = self.config.sasl.logins(|key| self.named(key))?;
+        (self.config.sasl.users, self.config.sasl.kerberos) = (users, kerberos);
+        self.config.sasl.naming().map_err(|why| ConfigError::Relation(format!("{}: {why}", self.named("sasl.principal_rules"))))?;
+        self.check_required()?;
+        self.check_learners()?;
+        self.derive()
+    }
+
+    /// Rejects learner ports in combination with a guarantee that ZooKeeper learners cannot uphold.
+    fn check_learners(&self) -> Result<(), ConfigError> {
+        let Config { learners, session, replication, auth, links, .. } = &self.config;
+        if !learners.are_expected() {
+            return Ok(());
+        }
+        let is_local = learners.address.is_loopback();
+        let unmet = [
+            (learners.election_port == 0, "learners.election_port (learnerElectionPort): ZooKeeper servers discover the leader on it"),
+            (
+                !session.zookeeper_passwords,
+                "session.zookeeper_passwords (zookeeperPasswords=true): ZooKeeper rejects other session passwords",
+            ),
+            (
+                replication.local_sessions,
+                "replication.local_sessions (localSessionsEnabled) to be off: learners cannot resume local sessions",
+            ),
+            (!auth.required.is_empty(), "auth.required to be empty: it is not enforced for the clients of learners"),
+            (
+                !is_local && learners.allowed.is_empty(),
+                "learners.allowed (learnersAllowed) because learners.address is not loopback: the port gives access to all data",
+            ),
+            (
+                !is_local && links.tls.certificate.is_some() && !links.accept_uncertified,
+                "learners.address to be loopback: links.certificate requires encrypted peers, and learner ports have no TLS; use a tunnel",
+            ),
+        ];
+        match unmet.into_iter().find(|(is_unmet, _)| *is_unmet) {
+            Some((_, what)) => Err(ConfigError::Relation(format!("{} needs {what}", self.named("learners.quorum_port")))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the client TLS settings are complete and consistent.
+    fn check_tls(&mut self) -> Result<(), ConfigError> {
+        let client = &self.config.client;
+        if client.takes_tls() {
+            if !client.uses_port() && self.is_set("client.port") {
+                self.warn(format!("{} has no effect: client.plaintext and client.tls_on_port are both off", self.named("client.port")));
+            }
+            return self.check_certificates();
+        }
+        let what = if !client.plaintext {
+            format!("{}: no client could connect because no port has TLS; set client.tls_port", self.named("client.plaintext"))
+        } else if client.tls_address.is_some() {
+            format!("{} needs client.tls_port", self.named("client.tls_address"))
+        } else {
+            return Ok(());
+        };
+        Err(ConfigError::Relation(what))
+    }
+
+    /// Checks that the admin server has the certificates that HTTPS needs.
+    fn check_https(&mut self) -> Result<(), ConfigError> {
+        let refuse = |key: &str, why: String| Err(ConfigError::Relation(format!("{}{why}", self.named(key))));
+        let admin = &self.config.admin;
+        if admin.enabled && admin.need_certificate && !admin.https_only {
+            return refuse("admin.need_certificate", " needs admin.https_only (admin.forceHttps): plain HTTP would bypass it".into());
+        }
+        let Some(tls) = self.config.https() else { return Ok(()) };
+        let key = if admin.https_only { "admin.https_only" } else { "admin.https" };
+        if tls.certificate.is_none() {
+            return refuse(key, " needs tls.certificate (ssl.keyStore.location): the server's certificate".into());
+        }
+        if admin.need_certificate && tls.trust.is_none() {
+            return refuse("admin.need_certificate", " needs tls.trust (ssl.trustStore.location) to verify client certificates".into());
+        }
+        match tls.read().and_then(|files| tls.acceptor(&files)) {
+            Ok(_) => Ok(()),
+            Err(error) => refuse(key, format!(": {error}")),
+        }
+    }
+
+    /// Checks that clients can authenticate with every scheme in `auth.required`.
+    fn check_required(&self) -> Result<(), ConfigError> {
+        let Config { auth, client, tls, sasl, digest_auth, .. } = &self.config;
+        let lacking = |scheme: &&String| match scheme.as_str() {
+            "digest" => !digest_auth.enabled,
+            "sasl" => !sasl.has_somebody(),
+            _ => !client.takes_tls() || tls.policy.clients == Clients::None,
+        };
+        let Some(scheme) = auth.required.iter().find(lacking) else { return Ok(()) };
+        let remedy = match scheme.as_str() {
+            "digest" => "digest_auth.enabled is off",
+            "sasl" => "no users or keytab are configured; set sasl.jaas_file (java.security.auth.login.config)",
+            _ => "client certificates are not requested; set client.tls_port, and tls.clients to need or want",
+        };
+        Err(ConfigError::Relation(format!("{}: no client can authenticate by {scheme}: {remedy}", self.named("auth.required"))))
+    }
+
+    /// Checks that the key store and trust store for clients can be loaded and used together.
+    fn check_certificates(&mut self) -> Result<(), ConfigError> {
+        let (client, tls) = (&self.config.client, &self.config.tls);
+        let port = self.named(if client.tls_port > 0 { "client.tls_port" } else { "client.tls_on_port" });
+        let refuse = |why: String| Err(ConfigError::Relation(format!("{port}{why}")));
+        if tls.certificate.is_none() {
+            return refuse(" needs tls.certificate (ssl.keyStore.location): the server's certificate".into());
+        }
+        if tls.policy.clients != Clients::None && tls.trust.is_none() {
+            return refuse(" needs tls.trust (ssl.trustStore.location) to verify client certificates, or tls.clients set to none".into());
+        }
+        let files = match tls.read().and_then(|files| tls.acceptor(&files).map(|_| files)) {
+            Ok(files) => files,
+            Err(error) => return refuse(format!(": {error}")),
+        };
+        let open = tls.open_secret(&files).map(|file| format!("{}: the private key is world-readable", file.display()));
+        let left_out = tls.policy.left_out().into_iter().map(|name| format!("ignoring unsupported TLS version or cipher suite {name}"));
+        let warnings: Vec<String> = left_out.chain(open).collect();
+        warnings.into_iter().for_each(|text| self.warn(text));
+        Ok(())
+    }
+
+    /// Derives unset values and checks the constraints between settings, without reading any file.
+    pub(super) fn derive(mut self) -> Result<Loaded, ConfigError> {
+        self.derive_timeouts()?;
+        self.check_replication()?;
+        self.count_threads()?;
+        if self.config.data.log_dir.as_os_str().is_empty() {
+            self.config.data.log_dir = self.config.data.dir.clone();
+        }
+        if !self.config.digest_auth.enabled && self.config.digest_auth.super_digest.is_some() {
+            let what = format!("{} has no effect: digest_auth.enabled is off", self.named("digest_auth.super_digest"));
+            self.warn(what);
+        }
+        if self.config.features.skip_acl {
+            self.warn(format!(
+                "{} (skipACL): ACLs are not enforced; every client can read and change every node",
+                self.named("features.skip_acl")
+            ));
+        }
+        Ok(Loaded { config: self.config, warnings: self.warnings })
+    }
+
+    /// Takes the server ID from the settings, or else from the file `myid`. Returns its source, or `None` if there is no ID.
+    fn find_id(&mut self) -> Result<Option<String>, ConfigError> {
+        if self.is_set("server.id") {
+            return Ok(Some(self.named("server.id")));
+        }
+        let file = self.config.data.dir.join("myid");
+        let text = match std::fs::read_to_string(&file) {
+            Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => return Ok(None),
+            read => read.map_err(|error| ConfigError::Unreadable { file: file.clone(), error })?,
+        };
+        let bad = || ConfigError::BadValue {
+            place: Place::line(&file, 1),
+            key: "myid".into(),
+            value: text.trim().replace('\n', " "),
+            allowed: "0 to 254".into(),
+        };
+        self.config.server.id = text.trim().parse().ok().filter(|&id| id <= 254).ok_or_else(bad)?;
+        Ok(Some(file.display().to_string()))
+    }
+
+    /// Configures a standalone server that is listed as the only member. The entry supplies the ID unless a setting overrides it.
+    fn stand_alone(&mut self, said_at: Option<String>) -> Result<(), ConfigError> {
+        let Listed { place, server, .. } = self.listed.remove(0);
+        if server.observer {
+            let what = "the only server is an observer; at least one server must vote".into();
+            return Err(ConfigError::Refused { place, what });
+        }
+        match said_at {
+            Some(file) if !self.is_set("server.id") && server.id != self.config.server.id => {
+                let what = format!("server.{} is the only server, but {file} says {}", server.id, self.config.server.id);
+                return Err(ConfigError::Refused { place, what });
+            }
+            Some(_) => {}
+            None => self.config.server.id = server.id,
+        }
+        self.take_client_end(&place, server.client_address.as_deref(), server.client_port)
+    }
+
+    /// Configures this server as a member of an ensemble.
+    fn join(&mut self, mut said_at: Option<String>) -> Result<(), ConfigError> {
+        let mut listed = std::mem::take(&mut self.listed);
+        if let ([only], None) = (&listed[..], &said_at) {
+            self.config.server.id = only.server.id;
+            said_at = Some(only.place.to_string());
+        }
+        let Some(said_at) = said_at else {
+            let myid = self.config.data.dir.join("myid");
+            let what =
+                format!("{} servers are listed, but this server has no ID; write it to {} or pass --id", listed.len(), myid.display());
+            return Err(ConfigError::Refused { place: listed[0].place.clone(), what });
+        };
+        let own = ensemble::find_own(&listed, self.config.server.id, &said_at)?;
+        let (place, server) = (listed[own].place.clone(), listed[own].server.clone());
+        self.take_client_end(&place, server.client_address.as_deref(), server.client_port)?;
+        let others_tell = listed.iter().all(|l| l.server.client_port.is_some() || l.server.id == server.id);
+        if server.client_port.is_none() && others_tell && self.config.client.uses_port() && self.config.client.port > 0 {
+            // Add the client port only if all other entries have one. Clients read the membership, and some would connect only to the
+            // servers whose entries have a port.
+            let Client { address, port, .. } = &self.config.client;
+            let address = (!address.is_unspecified()).then(|| address.to_string());
+            (listed[own].server.client_address, listed[own].server.client_port) = (address, Some(*port));
+        }
+        if let Some((observer, at)) = self.role.take()
+            && observer != server.observer
+        {
+            self.warn(format!("{at}: ignoring peerType: it contradicts the role of server {} at {place}", server.id));
+        }
+        let replication = &self.config.replication;
+        let secret = match (&replication.peer_secret_file, self.set_at.get("replication.peer_secret_file")) {
+            (Some(file), Some(place)) => Some(Secret::read(file, place)?),
+            _ => None,
+        };
+        let certified = self.config.links.tls.certificate.is_some() && !self.config.links.accept_uncertified;
+        let mut ensemble = ensemble::settle(listed, server.id, replication.listen_on_all_addresses, secret, certified)?;
+        ensemble.membership_path = self.membership_path.take().filter(|_| self.config.features.reconfig);
+        ensemble::warnings(&ensemble).into_iter().for_each(|text| self.warn(text));
+        self.config.ensemble = Some(ensemble);
+        self.check_links(&server.host)
+    }
+
+    /// Checks that the peer TLS settings are complete and that their files can be loaded.
+    fn check_links(&mut self, host: &str) -> Result<(), ConfigError> {
+        let (named, links) = (|key: &str| self.named(key), &self.config.links);
+        if links.tls.certificate.is_none() {
+            let alone = [("links.key", &links.tls.key), ("links.trust", &links.tls.trust)].into_iter().find(|(_, file)| file.is_some());
+            return match alone {
+                Some((key, _)) => {
+                    Err(ConfigError::Relation(format!("{} needs links.certificate (ssl.quorum.keyStore.location)", named(key))))
+                }
+                None => Ok(()),
+            };
+        }
+        if links.tls.trust.is_none() && !links.accept_uncertified {
+            let what = format!("{} needs links.trust (ssl.quorum.trustStore.location) to verify peers", named("links.certificate"));
+            return Err(ConfigError::Relation(what));
+        }
+        let files = self.config.read_link_files()?;
+        self.config.link_tls(&files, host).map_err(|error| ConfigError::Relation(format!("{}: {error}", named("links.certificate"))))?;
+        Ok(())
+    }
+
+    /// Applies the client address and port of this server's membership entry. A flag overrides the port; the file must agree with it.
+    fn take_client_end(&mut self, place: &Place, address: Option<&str>, port: Option<u16>) -> Result<(), ConfigError> {
+        let Some(port) = port else { return Ok(()) };
+        let from_flag = self.is_set("client.port") && matches!(self.set_at.get("client.port"), Some(Place::Flag(_)));
+        if self.is_set("client.port") && !from_flag && self.config.client.port != port {
+            let what = format!("client port {port} contradicts clientPort {}", self.config.client.port);
+            return Err(ConfigError::Refused { place: place.clone(), what });
+        }
+        let port = (!from_flag).then(|| port.to_string());
+        for (key, value) in [("client.port", port.as_deref()), ("client.address", address)] {
+            let Some(value) = value else { continue };
+            self.set_key(key, value, "server.N", place.clone())?;
+        }
+        Ok(())
+    }
+
+    /// Checks the replication timeouts against each other.
+    fn check_replication(&self) -> Result<(), ConfigError> {
+        let replication = &self.config.replication;
+        let (beat, election) = (replication.heartbeat_ms, replication.election_timeout_ms);
+        if beat * 3 > election {
+            let (short, long) = (self.named("replication.heartbeat_ms"), self.named("replication.election_timeout_ms"));
+            let what =
+                format!("{short} = {beat} must be at most a third of {long} = {election}, so that one late heartbeat causes no election");
+            return Err(ConfigError::Relation(what));
+        }
+        if replication.leaderless_ms < 2 * election {
+            let (short, long) = (self.named("replication.leaderless_ms"), self.named("replication.election_timeout_ms"));
+            let what =
+                format!("{short} = {} must be at least twice {long} = {election}, to allow for an election", replication.leaderless_ms);
+            return Err(ConfigError::Relation(what));
+        }
+        Ok(())
+    }
+
+    fn derive_timeouts(&mut self) -> Result<(), ConfigError> {
+        let session = &mut self.config.session;
+        if session.timeout_ms_min == 0 {
+            session.timeout_ms_min = session.tick_time_ms * 2;
+        }
+        if session.timeout_ms_max == 0 {
+            session.timeout_ms_max = session.tick_time_ms * 20;
+        }
+        let (min, max) = (session.timeout_ms_min, session.timeout_ms_max);
+        if min > max {
+            let (shortest, longest) = (self.named("session.timeout_ms_min"), self.named("session.timeout_ms_max"));
+            return Err(ConfigError::Relation(format!("{shortest} = {min} is above {longest} = {max}")));
+        }
+        Ok(())
+    }
+
+    /// Derives the number of shards from an explicit list of cores, or checks that the list has a core for every thread.
+    fn count_threads(&mut self) -> Result<(), ConfigError> {
+        let Pinning::Cpus(cpus) = &self.config.threads.pinning else { return Ok(()) };
+        let pipeline = usize::from(self.config.threads.is_dedicated(cpus.len()));
+        let shards = self.config.threads.shards.unwrap_or(cpus.len().saturating_sub(pipeline).max(1));
+        if shards + pipeline > cpus.len() {
+            let what = format!("{} lists {} cores for {} threads", self.named("threads.pinning"), cpus.len(), shards + pipeline);
+            return Err(ConfigError::Relation(what));
+        }
+        self.config.threads.shards = Some(shards);
+        Ok(())
+    }
+
+    /// Formats a key with its source, for messages.
+    fn named(&self, key: &str) -> String {
+        match self.set_at.get(key) {
+            Some(place) => format!("{place}: {key}"),
+            None => format!("{key} (by default)"),
+        }
+    }
+}
+
+/// Suggests the name that was probably meant: one that is at most two edits away, ignoring case, or has the same last component.
+pub(super) fn nearest(key: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+    let wanted = key.to_ascii_lowercase();
+    let last = |name: &str| name.rsplit('.').next().map(str::to_ascii_lowercase);
+    names
+        .filter(|name| !name.ends_with('*'))
+        .map(|name| {
+            let distance = edits(&wanted, &name.to_ascii_lowercase());
+            (if last(name) == last(&wanted) { distance.min(2) } else { distance }, name)
+        })
+        .min_by_key(|(distance, _)| *distance)
+        .filter(|(distance, _)| *distance <= 2)
+        .map(|(_, name)| name)
+}
+
+/// Returns the Levenshtein distance, or `usize::MAX` if the lengths alone rule out a typo.
+fn edits(a: &str, b: &str) -> usize {
+    if a.len().abs_diff(b.len()) > 2 {
+        return usize::MAX;
+    }
+    let mut row: Vec<usize> = (0..=b.len()).collect();
+    for (i, x) in a.bytes().enumerate() {
+        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
+        for (j, y) in b.bytes().enumerate() {
+            let changed = diagonal + usize::from(x != y);
+            diagonal = row[j + 1];
+            row[j + 1] = changed.min(diagonal + 1).min(row[j] + 1);
+        }
+    }
+    row[b.len()]
+}

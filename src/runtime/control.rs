@@ -1,0 +1,323 @@
+//! State shared by a server's threads: a handle to each core, connection counts, and whether clients are served.
+//!
+//! A core is woken through the caller's I/O ring if the caller has one, otherwise through its eventfd. Infrequent control messages go
+//! through its mailbox; requests and transactions use dedicated rings.
+
+use crate::admin::{ConnectionStats, Lists, Replication};
+use crate::audit::AuditLog;
+use crate::certificates::CertificateState;
+use crate::kerberos;
+use crate::links::{Link, Links};
+use crate::mesh::Sleep;
+use crate::os::listener::Admission;
+use crate::os::sys::Bell;
+use crate::ring::Ring;
+use crate::shields::Port;
+use falconer_auth::tls::Acceptor;
+use falconer_core::conn_id::ConnId;
+use falconer_core::pipeline::work::Done;
+use falconer_core::pipeline::{BackupSource, Now, Order};
+use falconer_core::sequencer::Waits;
+use falconer_core::shard::rates::Rates;
+use falconer_core::shard::sampler::{Sample, SlowRequest};
+use falconer_core::shard::{CreditPool, LongReply, ShardFigures, SomeWatch, WatchPage, Watcher};
+use falconer_core::timing::Log;
+use falconer_core::timing::Times;
+use falconer_core::tree::View;
+use falconer_core::watch::WatchPlace;
+use falconer_core::zookeeper::election::Leader;
+use falconer_wire::record::Id;
+use falconer_wire::zxid::Zxid;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{OwnedFd, RawFd};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use tokio::sync::oneshot;
+
+/// Control message for a core.
+pub enum Mail {
+    /// Use these certificates for new TLS sessions.
+    Certificates(Acceptor),
+    /// Accept clients on this listener.
+    Serve(RawFd, Port),
+    /// A connection that another core accepted.
+    Adopt(OwnedFd, Port),
+    /// The response to a four-letter command.
+    Answer(ConnId, String),
+    LongReply(LongReply),
+    /// The result of processing a client's Kerberos token.
+    Kerberos(kerberos::Answer),
+    /// Report the core's stats, with the details that the four-letter command `word` needs.
+    Report {
+        to: mpsc::Sender<CoreReport>,
+        word: [u8; 4],
+    },
+    /// An in-process connection on behalf of the client at `peer`, already authenticated as `ids`.
+    Admit {
+        socket: OwnedFd,
+        peer: SocketAddr,
+        ids: Vec<Id>,
+    },
+    /// Execute this read for an operator authenticated as `ids`.
+    Look {
+        frame: Vec<u8>,
+        ids: Vec<Id>,
+        to: oneshot::Sender<Vec<u8>>,
+    },
+    /// List up to `most` watchers of this node, and return their total number.
+    Watchers {
+        path: String,
+        most: usize,
+        to: mpsc::Sender<(Vec<Watcher>, usize)>,
+    },
+    /// Return one page of data watches with their sessions, and the cursor of the next page.
+    DataWatches {
+        from: WatchPlace,
+        to: mpsc::Sender<WatchPage>,
+    },
+    /// Close this percentage of the client connections, and return how many were closed.
+    Shed {
+        percentage: usize,
+        to: oneshot::Sender<usize>,
+    },
+    /// Return the current view of the tree.
+    View(oneshot::Sender<Arc<View>>),
+    /// A control message that the pipeline broadcasts to every core.
+    Order(Order),
+    /// Replace the client rate limits.
+    Rates(Arc<Rates>),
+    /// A message for the pipeline.
+    Pipeline(PipelineMail),
+    /// Exit the event loop.
+    Exit,
+}
+
+/// Control message for the core that runs the pipeline.
+pub enum PipelineMail {
+    /// Every core has its view of the tree: the log may be written.
+    Begin,
+    /// The threads that establish peer links have started.
+    Links(Links),
+    /// A new peer link. It may arrive before `Links`.
+    Link(Link),
+    /// A background task has finished.
+    Done(Done),
+    /// A core has closed its client connections.
+    Evicted,
+    /// The server is shutting down.
+    Stop,
+    /// A core has sent its clients all outstanding responses after [`Order::Leave`].
+    Answered,
+    /// A core has switched to its view of the new tree.
+    Swapped,
+    /// Return the source for a backup.
+    BackupSource(oneshot::Sender<Option<BackupSource>>),
+}
+
+/// One core's stats, for four-letter commands and HTTP.
+#[derive(Clone, Default)]
+pub struct CoreReport {
+    pub core: usize,
+    pub figures: ShardFigures,
+    pub zxid: Zxid,
+    pub nodes: u64,
+    pub ephemerals: u64,
+    pub skipped_changes: u64,
+    pub data_bytes: u64,
+    pub sessions: u64,
+    pub local_sessions: u64,
+    pub watches: u64,
+    pub watch_bytes: u64,
+    pub data_watches: u64,
+    pub watched_paths: u64,
+    pub watching_connections: u64,
+    pub connections: Vec<ConnectionStats>,
+    /// This core's part of the lists.
+    pub lists: Lists,
+    /// Set for expensive lists, which the recipient builds from this view.
+    pub view: Option<Arc<View>>,
+    /// The ensemble's membership.
+    pub members: Option<String>,
+    /// Set by the pipeline core of an ensemble member.
+    pub replication: Option<Replication>,
+    /// Response latencies, indexed by operation, and write latencies, indexed by stage.
+    pub times: Vec<Times>,
+    pub stages: Vec<Times>,
+    /// Log stats. Set by the pipeline core, as are `tree_bytes` (memory of nodes and sessions) and `waits` (queue sizes).
+    pub log: Log,
+    pub tree_bytes: u64,
+    pub waits: Option<Waits>,
+    pub quota_refusals: BTreeMap<String, u64>,
+    /// Addresses of the connected peers.
+    pub linked: Vec<IpAddr>,
+    /// Requests sampled since the last [`TAKE`].
+    pub samples: Vec<Sample>,
+    pub slowest: Vec<SlowRequest>,
+    /// For [`crate::admin::fourletter::TOP`].
+    pub some_watches: Vec<SomeWatch>,
+}
+
+/// Internal command that collects and clears the samples. Clients cannot send it.
+pub const TAKE: [u8; 4] = *b"\0tak";
+
+/// Handle through which other threads reach one core's event loop.
+pub struct Core {
+    pub sleep: Sleep,
+    pub bell: Arc<Bell>,
+    /// True while the core has any watches.
+    pub watching: AtomicBool,
+    /// Time of the last loop iteration; 0 before the loop runs.
+    turned_ms: AtomicU64,
+    ring: OnceLock<RawFd>,
+    mail: Mutex<Vec<Mail>>,
+}
+
+impl Core {
+    pub fn new() -> io::Result<Core> {
+        Ok(Core {
+            sleep: Sleep::default(),
+            bell: Arc::new(Bell::new()?),
+            watching: AtomicBool::new(false),
+            turned_ms: AtomicU64::new(0),
+            ring: OnceLock::new(),
+            mail: Mutex::default(),
+        })
+    }
+
+    /// Registers the I/O ring that the core's thread has created.
+    pub fn set_ring(&self, ring: RawFd) {
+        self.ring.set(ring).expect("a core has one ring");
+    }
+
+    /// Records a loop iteration.
+    pub fn turned(&self, now: Now) {
+        self.turned_ms.store(now.ms, Ordering::Relaxed);
+    }
+
+    /// Wakes the core, if it is asleep, using the caller's ring. Call this after publishing something for it.
+    pub fn wake(&self, with: &mut Ring) {
+        if self.sleep.claim() {
+            match self.ring.get() {
+                Some(ring) => with.wake(*ring),
+                None => self.bell.ring(),
+            }
+        }
+    }
+
+    /// Queues a message and wakes the core.
+    pub fn post(&self, mail: Mail) {
+        self.mail.lock().expect("lock poisoned").push(mail);
+        self.bell.ring();
+    }
+
+    /// Takes all queued messages, in order.
+    pub fn take_mail(&self) -> Vec<Mail> {
+        std::mem::take(&mut *self.mail.lock().expect("lock poisoned"))
+    }
+}
+
+/// State shared by all threads of one server.
+pub struct Server {
+    pub cores: Vec<Core>,
+    /// Index of the core that runs the pipeline: 0, or the one after the shards if it is dedicated.
+    pub pipeline: usize,
+    /// Number of cores that serve clients. They come first in `cores`.
+    pub shards: usize,
+    pub admission: Admission,
+    pub certificates: CertificateState,
+    /// `None` if audit logging is disabled.
+    pub audit: Option<AuditLog>,
+    /// True while clients are served: there is a leader, and its epoch is committed on this server.
+    pub serving: AtomicBool,
+    /// True if the last core serves ZooKeeper learners.
+    pub expects_learners: bool,
+    /// The leader, once its epoch is established on this server. Maintained only if `expects_learners`.
+    leader: Mutex<Option<Leader>>,
+    /// Requests in flight on all shards. Maintained only if they are limited.
+    pub outstanding: AtomicU64,
+    pub credit_pool: Arc<CreditPool>,
+    rates: Mutex<Arc<Rates>>,
+    started: Instant,
+    /// Set when the admin port is open.
+    pub(crate) admin_address: OnceLock<SocketAddr>,
+}
+
+impl Server {
+    /// Creates `shards` cores for clients, then one for the pipeline if `dedicated`, then one for ZooKeeper learners if `learners`.
+    pub fn new(shards: usize, dedicated: bool, learners: bool, audit: Option<AuditLog>) -> io::Result<Server> {
+        let count = shards + usize::from(dedicated) + usize::from(learners);
+        Ok(Server {
+            cores: (0..count).map(|_| Core::new()).collect::<io::Result<_>>()?,
+            pipeline: if dedicated { shards } else { 0 },
+            shards,
+            admission: Admission::new(shards),
+            certificates: CertificateState::default(),
+            audit,
+            serving: AtomicBool::new(false),
+            expects_learners: learners,
+            leader: Mutex::default(),
+            outstanding: AtomicU64::new(0),
+            credit_pool: Arc::default(),
+            rates: Mutex::default(),
+            started: Instant::now(),
+            admin_address: OnceLock::new(),
+        })
+    }
+
+    pub fn now(&self) -> Now {
+        // A wall clock before 1970 is not set, so 0 will do.
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let us = self.started.elapsed().as_micros() as u64;
+        Now { ms: us / 1000, us, wall_ms: wall.as_millis() as i64 }
+    }
+
+    /// Returns the core that runs the pipeline.
+    pub fn pipeline_core(&self) -> &Core {
+        &self.cores[self.pipeline]
+    }
+
+    /// Returns the longest time since any core's last loop iteration. Cores that are still loading are ignored.
+    pub fn silent_ms(&self) -> u64 {
+        let now_ms = self.now().ms;
+        let turned = self.cores.iter().map(|core| core.turned_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
+        turned.map(|ms| now_ms.saturating_sub(ms)).max().unwrap_or(0)
+    }
+
+    pub fn is_serving(&self) -> bool {
+        self.serving.load(Ordering::Acquire)
+    }
+
+    /// Returns the leader, if any. Everything committed before it was set has been published.
+    pub fn leader(&self) -> Option<Leader> {
+        *self.leader.lock().expect("lock poisoned")
+    }
+
+    pub fn set_leader(&self, leader: Option<Leader>) {
+        *self.leader.lock().expect("lock poisoned") = leader;
+    }
+
+    /// Posts to the core that runs the pipeline.
+    pub fn post_pipeline(&self, mail: PipelineMail) {
+        self.cores[self.pipeline].post(Mail::Pipeline(mail));
+    }
+
+    /// Returns the client rate limits.
+    pub fn rates(&self) -> Arc<Rates> {
+        self.rates.lock().expect("lock poisoned").clone()
+    }
+
+    /// Replaces the rate limits, which all shards share.
+    pub fn set_rates(&self, rates: Rates) {
+        let rates = Arc::new(rates);
+        *self.rates.lock().expect("lock poisoned") = rates.clone();
+        self.post_all(|| Mail::Rates(rates.clone()));
+    }
+
+    /// Posts to every core.
+    pub fn post_all(&self, mail: impl Fn() -> Mail) {
+        self.cores.iter().for_each(|core| core.post(mail()));
+    }
+}

@@ -1,0 +1,51 @@
+//! The I/O drivers of a server: event loops, sockets, files, threads and clocks. They carry out the effects of the state machines and make
+//! no decisions about data or protocol.
+//!
+//! ```text
+//! start ──> core_thread (one per core, pinned) ──> core_loop ──┬── shard: sockets <──> shields (TLS) <──> Replica
+//!                                                              └── pipeline, on one core: Node, Journal, log writes
+//! between cores: mesh (requests up, responses down) and commit_ring (committed batches, to every core)
+//! to other servers: links (threads that connect, accept and authenticate) ──> peers, on the pipeline core
+//! to ZooKeeper learners: learners, one more reader of the commit ring
+//! other threads: background (slow file I/O), questions (four-letter commands), http (admin server),
+//! kerberos (client tokens), certificates, signals
+//! ```
+
+pub mod admin;
+mod atomic;
+mod audit;
+mod background;
+mod certificates;
+pub mod commit_ring;
+pub mod config;
+mod control;
+mod core_loop;
+mod core_thread;
+mod doors;
+mod head_start;
+mod http;
+mod kerberos;
+mod learners;
+pub mod links;
+pub mod logging;
+mod membership_file;
+pub mod mesh;
+pub mod os;
+pub mod peers;
+mod pipeline;
+mod placement;
+mod questions;
+mod report;
+pub mod ring;
+mod shard;
+mod shields;
+mod sockets;
+mod start;
+pub mod survey;
+
+pub use core_thread::hash_seed;
+pub use os::probe::{EPOLL_COST, ProbeError, probe};
+pub use os::sys::{Bell, Limit, die_with_parent, locked_memory, open_files, raise_open_files, send_signal, use_small_pages};
+pub use os::topology::Topology;
+pub use placement::Placements;
+pub use start::{StartError, serve};

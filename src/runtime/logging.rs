@@ -1,0 +1,203 @@
+//! Logging to standard error, as text or JSON, with a filter that can be changed at run time.
+//!
+//! An unknown level or module in a filter is an error, so that a typo cannot silence the log.
+
+use crate::config::{Config, LogFormat};
+use std::fmt::{Arguments, Display};
+use std::io::{IsTerminal, Write};
+use std::sync::OnceLock;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::reload::Handle;
+
+const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+/// Space-separated list of all modules that emit log events.
+const MODULES: &str = env!("FALCONER_MODULES");
+/// Precedes the user's directives. Hides glommio's warnings about its own buffers, which the server does not use.
+const BEFORE: &str = "glommio=error";
+/// Follows the user's directives, so that [`say`] and [`say_why`] are never filtered out.
+const BEHIND: &str = concat!(module_path!(), "=info");
+
+/// The `falconer::` module paths that filters accept, and the log targets that they stand for. The first match applies.
+const TARGETS: &[(&str, &[&str])] = &[
+    ("falconer::pipeline::node", &["falconer_core::sequencer"]),
+    ("falconer::pipeline::replica", &["falconer_core::shard"]),
+    ("falconer::pipeline::prepare", &["falconer_core::prepare"]),
+    ("falconer::pipeline::quota", &["falconer_core::prepare::quota"]),
+    ("falconer::pipeline::learners", &["falconer_core::zk_learners"]),
+    ("falconer::pipeline", &["falconer_core::sequencer", "falconer_core::shard", "falconer_core::prepare", "falconer_core::zk_learners"]),
+    ("falconer::server", &["falconer_core::pipeline"]),
+    ("falconer::runtime::readiness", &["falconer_runtime::os::readiness"]),
+    ("falconer::runtime", &["falconer_runtime"]),
+    ("falconer::logging", &["falconer_runtime::logging"]),
+    ("falconer::cli", &["falconer_cli"]),
+    ("falconer::tree", &["falconer_core::tree"]),
+    ("falconer::zab", &["falconer_core::zab"]),
+];
+
+type Change = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
+
+/// The process-wide logger.
+struct Log {
+    format: LogFormat,
+    change: Change,
+}
+
+static LOG: OnceLock<Log> = OnceLock::new();
+
+/// Installs the logger. `FALCONER_LOG` overrides the configured level and may name modules: `info,falconer::zab=debug`.
+pub fn start(config: &Config) -> Result<(), String> {
+    let levels = std::env::var("FALCONER_LOG").ok().filter(|levels| !levels.trim().is_empty());
+    let filter = match levels {
+        Some(levels) => filter(&levels).map_err(|error| format!("FALCONER_LOG: {error}"))?,
+        None => filter(&config.log.level)?,
+    };
+    // Drop lines that cannot be written. By default the subscriber would report the failure on standard error, and panic when that fails
+    // too.
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
+    match config.log.format {
+        LogFormat::Text => {
+            let log = log.with_ansi(std::io::stderr().is_terminal()).with_filter_reloading();
+            keep(LogFormat::Text, log.reload_handle());
+            log.init();
+        }
+        LogFormat::Json => {
+            let log = log.json().flatten_event(true).with_filter_reloading();
+            keep(LogFormat::Json, log.reload_handle());
+            log.init();
+        }
+    }
+    Ok(())
+}
+
+fn keep<S: 'static>(format: LogFormat, handle: Handle<EnvFilter, S>) {
+    let change = Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string()));
+    // Only the first logger of a process takes effect.
+    let _ = LOG.set(Log { format, change });
+}
+
+/// Replaces the log filter. `levels` uses the syntax of `FALCONER_LOG`.
+pub fn change(levels: &str) -> Result<(), String> {
+    let filter = filter(levels)?;
+    let log = LOG.get().ok_or("logging is not enabled in this process")?;
+    (log.change)(filter)?;
+    say(format_args!("log filter changed to {levels}"));
+    Ok(())
+}
+
+/// Writes one line to standard error, without interleaving with other threads. Ignores write errors, on which `eprintln!` would panic.
+pub fn tell(what: Arguments<'_>) {
+    let _ = std::io::stderr().write_all(format!("falconer: {what}\n").as_bytes());
+}
+
+/// Calls [`tell`] with `eprintln!`-style arguments.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! tell_line {
+    ($($what:tt)*) => { $crate::logging::tell(format_args!($($what)*)) };
+}
+#[doc(hidden)]
+pub use tell_line;
+
+/// Prints a message regardless of the log filter: as a plain line, or as an info event if the log format is JSON.
+pub fn say(what: impl Display) {
+    match is_for_machines() {
+        true => tracing::info!("{what}"),
+        false => tell(format_args!("{what}")),
+    }
+}
+
+/// Like [`say`], for the error that ends the process.
+pub fn say_why(what: impl Display) {
+    match is_for_machines() {
+        true => tracing::error!("{what}"),
+        false => tell(format_args!("{what}")),
+    }
+}
+
+fn is_for_machines() -> bool {
+    LOG.get().is_some_and(|log| log.format == LogFormat::Json)
+}
+
+fn filter(levels: &str) -> Result<EnvFilter, String> {
+    let directives: Vec<&str> = levels.split(',').map(str::trim).filter(|directive| !directive.is_empty()).collect();
+    if directives.is_empty() {
+        return Err(format!("no log level given: expected {}, or {EXAMPLE}", LEVELS.join(", ")));
+    }
+    directives.iter().try_for_each(|directive| check(directive))?;
+    let directives: Vec<String> = directives.into_iter().flat_map(translate).collect();
+    EnvFilter::try_new(format!("{BEFORE},{},{BEHIND}", directives.join(","))).map_err(|error| error.to_string())
+}
+
+const EXAMPLE: &str = "MODULE=LEVEL such as falconer::zab=debug";
+
+/// Validates one directive: `LEVEL`, `MODULE` or `MODULE=LEVEL`.
+fn check(directive: &str) -> Result<(), String> {
+    let (module, level) = match directive.split_once('=') {
+        Some((module, level)) => (Some(module), Some(level)),
+        None if directive.starts_with("falconer") => (Some(directive), None),
+        None => (None, Some(directive)),
+    };
+    if let Some(level) = level.filter(|level| !LEVELS.contains(&level.to_ascii_lowercase().as_str())) {
+        return Err(format!("unknown log level {level:?}: expected {}, or {EXAMPLE}", LEVELS.join(", ")));
+    }
+    match module.filter(|module| *module != "falconer" && !translate(module).iter().any(|target| logs(target))) {
+        Some(module) => Err(format!("unknown log module {module:?}: expected one of {}", MODULES.replace(' ', ", "))),
+        None => Ok(()),
+    }
+}
+
+/// Returns true if the module or one of its submodules emits log events.
+fn logs(module: &str) -> bool {
+    MODULES.split(' ').any(|known| known.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::")))
+}
+
+/// Rewrites a directive for a `falconer::` path into directives for the targets that its events have. Leaves others unchanged.
+fn translate(directive: &str) -> Vec<String> {
+    let translated = TARGETS.iter().find_map(|(path, targets)| {
+        let rest = directive.strip_prefix(path).filter(|rest| rest.is_empty() || rest.starts_with([':', '=']))?;
+        Some(targets.iter().map(|target| format!("{target}{rest}")).collect())
+    });
+    translated.unwrap_or_else(|| vec![directive.to_owned()])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_module_filter_of_release_0_1_0_is_accepted() {
+        for module in include_str!("../../tests/releases/0.1.0/log-modules.txt").lines() {
+            assert!(filter(&format!("{module}=debug")).is_ok(), "{module}");
+        }
+    }
+
+    #[test]
+    fn a_falconer_path_selects_the_events_of_its_crate() {
+        let subscriber = tracing_subscriber::fmt().with_env_filter(filter("warn,falconer::zab=debug").unwrap()).finish();
+        tracing::subscriber::with_default(subscriber, || {
+            assert!(tracing::enabled!(target: "falconer_core::zab::election", tracing::Level::DEBUG));
+            assert!(!tracing::enabled!(target: "falconer_core::tree::apply", tracing::Level::DEBUG));
+        });
+    }
+
+    #[test]
+    fn what_would_silence_the_log_by_mistake_is_an_error() {
+        for fine in ["info", "DEBUG", "warn,falconer::zab=debug", "off, falconer=trace", "falconer::runtime::http", "falconer::runtime"] {
+            assert!(filter(fine).is_ok(), "{fine}");
+        }
+        for (wrong, why) in [
+            ("debugg", "unknown log level"),
+            ("info,falconer::zab=loud", "unknown log level"),
+            ("5x", "unknown log level"),
+            ("", "no log level given"),
+            (" ,", "no log level given"),
+            ("falconr=debug", "unknown log module"),
+            ("falconer:zab=debug", "unknown log module"),
+            ("falconer::za=debug", "unknown log module"),
+            ("info falconer=debug", "unknown log module"),
+        ] {
+            let said = filter(wrong).unwrap_err();
+            assert!(said.contains(why) && said.contains("falconer::zab"), "{wrong}: {said}");
+        }
+    }
+}

@@ -1,0 +1,437 @@
+//! The [`Disk`] implementation for real directories.
+//!
+//! Log segments use O_DIRECT where the file system supports it; all other files go through the page cache. Durability comes from syncing in
+//! both cases. A lock file restricts each directory to one process. Directories have mode 0700 and files 0600, because they hold session
+//! passwords and client data.
+
+mod read_only;
+mod removal;
+
+pub use read_only::ReadOnly;
+
+use falconer_core::log::disk::{Disk, Errno};
+use falconer_core::log::{segment, snapshot, superblock};
+use falconer_wire::aligned::AlignedBuf;
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+const LOCK: &str = "lock";
+const PROBE: &str = "probe";
+/// Staging directory for corrupt files while they are being quarantined.
+const MOVING: &str = "damaged";
+
+/// Returns the name of the quarantine directory with this number.
+fn aside(number: impl std::fmt::Display) -> String {
+    format!("{MOVING}-{number}")
+}
+
+fn is_data(name: &str) -> bool {
+    superblock::FILES.contains(&name) || segment::slot_of(name).is_some() || snapshot::zxid_of(name).is_some()
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Reason why a data directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum FilesError {
+    #[error("{}: {error}", path.display())]
+    Io { path: PathBuf, error: io::Error },
+    #[error("{} is in use by process {pid}", path.display())]
+    Busy { path: PathBuf, pid: String },
+}
+
+/// Marker file that tells a server with an empty directory to bootstrap a new ensemble.
+pub const INITIALIZE: &str = "initialize";
+
+/// The data directory and the log directory, which may be the same. Both stay locked until this is dropped.
+pub struct FileDisk {
+    data_dir: PathBuf,
+    log_dir: PathBuf,
+    direct: bool,
+    _locks: Vec<File>,
+}
+
+/// An open data file.
+pub struct DataFile(File);
+
+impl FileDisk {
+    /// Creates the directories if needed, locks them and tests whether O_DIRECT works in `log_dir`.
+    pub fn open(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, FilesError> {
+        for dir in [data_dir, log_dir] {
+            DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| at(dir, error))?;
+        }
+        FileDisk::open_existing(data_dir, log_dir)
+    }
+
+    /// Like [`FileDisk::open`], but fails if a directory does not exist.
+    pub fn open_existing(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, FilesError> {
+        let data_dir = data_dir.canonicalize().map_err(|error| at(data_dir, error))?;
+        let log_dir = log_dir.canonicalize().map_err(|error| at(log_dir, error))?;
+        let mut locks = vec![lock(&data_dir)?];
+        if log_dir != data_dir {
+            locks.push(lock(&log_dir)?);
+        }
+        let direct = probe_direct(&log_dir)?;
+        Ok(FileDisk { data_dir, log_dir, direct, _locks: locks })
+    }
+
+    /// Opens a slot's segment for the event loop. O_DSYNC is not set: the loop requests it with each write.
+    pub fn segment(&self, slot: u32) -> Result<File, Errno> {
+        self.options().open(self.full_path(&segment::file_name(slot))).map_err(errno)
+    }
+
+    /// Moves the data files into a new quarantine directory and returns its path. Completes a move that a crash interrupted.
+    pub fn set_aside(&self) -> Result<PathBuf, FilesError> {
+        let mut dirs = vec![&self.data_dir];
+        dirs.extend((self.log_dir != self.data_dir).then_some(&self.log_dir));
+        let is_free = |number: &u32| !dirs.iter().any(|dir| dir.join(aside(*number)).exists());
+        let number = (1..).find(is_free).expect("an unused number exists");
+        for dir in &dirs {
+            let moving = dir.join(MOVING);
+            DirBuilder::new().recursive(true).mode(0o700).create(&moving).map_err(|error| at(&moving, error))?;
+        }
+        let names = self.list().map_err(|errno| at(&self.data_dir, io::Error::from_raw_os_error(errno.0)))?;
+        for name in names.iter().filter(|name| is_data(name)) {
+            let path = self.full_path(name);
+            let dir = path.parent().expect("a data file has a parent directory");
+            std::fs::rename(&path, dir.join(MOVING).join(name)).map_err(|error| at(&path, error))?;
+        }
+        for dir in &dirs {
+            let moved = sync_dir(&dir.join(MOVING)).and_then(|()| std::fs::rename(dir.join(MOVING), dir.join(aside(number))));
+            moved.and_then(|()| sync_dir(dir)).map_err(|error| at(dir, error))?;
+        }
+        Ok(self.data_dir.join(aside(number)))
+    }
+
+    /// Marks the data files for quarantine at the next start.
+    pub fn condemn(&self) -> Result<(), FilesError> {
+        let moving = self.data_dir.join(MOVING);
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&moving);
+        made.and_then(|()| sync_dir(&self.data_dir)).map_err(|error| at(&moving, error))
+    }
+
+    /// Returns true if a quarantine was requested or interrupted and has not completed.
+    pub fn is_half_set_aside(&self) -> bool {
+        [&self.data_dir, &self.log_dir].iter().any(|dir| dir.join(MOVING).exists())
+    }
+
+    /// Returns true if a quarantine directory exists, which means that this server has had data.
+    pub fn has_set_aside(&self) -> bool {
+        let kept =
+            |entry: io::Result<std::fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name().to_string_lossy().starts_with(&aside("")));
+        std::fs::read_dir(&self.data_dir).is_ok_and(|mut entries| entries.any(kept))
+    }
+
+    /// Returns true if the `initialize` file exists. As in ZooKeeper, it marks the ensemble as new.
+    pub fn is_said_to_be_new(&self) -> bool {
+        self.data_dir.join(INITIALIZE).exists()
+    }
+
+    /// Removes the `initialize` file, so that a disk that is emptied later does not bootstrap again.
+    pub fn forget_new(&self) -> Result<(), FilesError> {
+        let marker = self.data_dir.join(INITIALIZE);
+        match std::fs::remove_file(&marker) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at(&marker, error)),
+            _ => Ok(()),
+        }
+    }
+
+    fn full_path(&self, name: &str) -> PathBuf {
+        if segment::slot_of(name).is_some() { self.log_dir.join(name) } else { self.data_dir.join(name) }
+    }
+
+    fn options(&self) -> OpenOptions {
+        let mut options = private();
+        if self.direct {
+            options.custom_flags(libc::O_NOFOLLOW | libc::O_DIRECT);
+        }
+        options
+    }
+
+    fn options_for(&self, name: &str) -> OpenOptions {
+        if segment::slot_of(name).is_some() { self.options() } else { private() }
+    }
+}
+
+/// Returns options for files that only this user may access. Symlinks are not followed, since one could redirect a write to any file.
+fn private() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);
+    options
+}
+
+fn at(path: &Path, error: io::Error) -> FilesError {
+    FilesError::Io { path: path.to_path_buf(), error }
+}
+
+fn errno(error: io::Error) -> Errno {
+    error.raw_os_error().map_or(Errno::EIO, Errno)
+}
+
+fn lock(dir: &Path) -> Result<File, FilesError> {
+    let path = dir.join(LOCK);
+    let mut file = private().create(true).truncate(false).open(&path).map_err(|error| at(&path, error))?;
+    match file.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::Error(error)) => return Err(at(&path, error)),
+        Err(TryLockError::WouldBlock) => {
+            let mut pid = String::new();
+            file.read_to_string(&mut pid).map_err(|error| at(&path, error))?;
+            return Err(FilesError::Busy { path: dir.to_path_buf(), pid: pid.trim().to_string() });
+        }
+    }
+    let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
+    written.map_err(|error| at(&path, error))?;
+    Ok(file)
+}
+
+/// Tests O_DIRECT with a write and a read: some file systems reject it on open, others on first use.
+fn probe_direct(dir: &Path) -> Result<bool, FilesError> {
+    let path = dir.join(PROBE);
+    let remove = || match std::fs::remove_file(&path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(at(&path, error)),
+        _ => Ok(()),
+    };
+    // Remove a stale or planted probe file.
+    remove()?;
+    let mut block = AlignedBuf::with_capacity(falconer_wire::limits::BLOCK_BYTES);
+    let attempt = private().create_new(true).custom_flags(libc::O_NOFOLLOW | libc::O_DIRECT).open(&path).and_then(|file| {
+        file.write_all_at(&block, 0)?;
+        file.read_exact_at(&mut block, 0)
+    });
+    remove()?;
+    match attempt {
+        Ok(()) => Ok(true),
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP)) => Ok(false),
+        // A full disk must not prevent startup: the data files are already allocated.
+        Err(error) if error.raw_os_error().is_some_and(|code| Errno(code).is_full()) => Ok(false),
+        Err(error) => Err(at(&path, error)),
+    }
+}
+
+impl Disk for FileDisk {
+    type File = DataFile;
+
+    fn list(&self) -> Result<Vec<String>, Errno> {
+        let mut names = Vec::new();
+        for (dir, is_log) in [(&self.data_dir, false), (&self.log_dir, true)] {
+            for entry in std::fs::read_dir(dir).map_err(errno)? {
+                let entry = entry.map_err(errno)?;
+                let Ok(name) = entry.file_name().into_string() else { continue };
+                if entry.file_type().map_err(errno)?.is_dir() {
+                    continue;
+                }
+                let ours = segment::slot_of(&name).is_some() == is_log && name != LOCK && name != PROBE;
+                names.extend(ours.then_some(name));
+            }
+        }
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    fn open(&self, name: &str) -> Result<Option<DataFile>, Errno> {
+        match self.options_for(name).open(self.full_path(name)) {
+            Ok(file) => Ok(Some(DataFile(file))),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(errno(error)),
+        }
+    }
+
+    fn create(&self, name: &str) -> Result<DataFile, Errno> {
+        self.remove(name)?;
+        self.options_for(name).create_new(true).open(self.full_path(name)).map(DataFile).map_err(errno)
+    }
+
+    fn len(&self, file: &DataFile) -> Result<u64, Errno> {
+        file.0.metadata().map(|metadata| metadata.len()).map_err(errno)
+    }
+
+    fn allocate(&self, file: &DataFile, bytes: u64) -> Result<(), Errno> {
+        file.0.set_len(bytes).map_err(errno)
+    }
+
+    fn read_at(&self, file: &DataFile, offset: u64, buf: &mut [u8]) -> Result<(), Errno> {
+        file.0.read_exact_at(buf, offset).map_err(errno)
+    }
+
+    fn write_at(&self, file: &DataFile, offset: u64, buf: &[u8]) -> Result<(), Errno> {
+        file.0.write_all_at(buf, offset).map_err(errno)
+    }
+
+    fn sync(&self, file: &DataFile) -> Result<(), Errno> {
+        file.0.sync_data().map_err(errno)
+    }
+
+    fn forget_cache(&self, file: &DataFile) -> Result<(), Errno> {
+        super::sys::drop_page_cache(&file.0).map_err(errno)
+    }
+
+    fn sync_names(&self) -> Result<(), Errno> {
+        for dir in [&self.data_dir, &self.log_dir] {
+            sync_dir(dir).map_err(errno)?;
+        }
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> Result<(), Errno> {
+        match removal::remove(&self.full_path(name)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(errno(error)),
+            _ => Ok(()),
+        }
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.full_path(name).display().to_string()
+    }
+
+    fn directory(&self) -> String {
+        self.data_dir.display().to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use falconer_core::log::recovery::{self, Format};
+    use falconer_core::log::{Effect, Journal, LogConfig};
+    use falconer_core::testing::log_model::{self, Model, Server, start};
+    use falconer_wire::zxid::Zxid;
+    use std::os::unix::fs::PermissionsExt;
+
+    /// Runs a server several times on real files, with separate log and data directories.
+    fn live(root: &Path) {
+        let (data, log) = (root.join("data"), root.join("log"));
+        let mut model = Model::default();
+        for life in 1..4 {
+            let disk = FileDisk::open(&data, &log).unwrap();
+            Server::run(&disk, &mut model, life, 120).unwrap();
+        }
+        let disk = FileDisk::open_existing(&data, &log).unwrap();
+        let found = start(&disk, &mut model).unwrap();
+        assert_eq!(model.check(&disk, &found), model.history.len());
+        assert_eq!(found.superblock.boot, 4);
+        assert!(log.join("log.0000").exists() && data.join("superblock").exists());
+        for name in disk.list().unwrap() {
+            let mode = std::fs::metadata(disk.path(&name)).unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, 0o600, "{name}");
+        }
+        assert_eq!(std::fs::metadata(&data).unwrap().permissions().mode() & 0o777, 0o700);
+    }
+
+    #[test]
+    fn a_server_lives_on_a_real_disk() {
+        live(tempfile::tempdir().unwrap().path());
+        // The default temporary directory may be in memory, so also test on a disk.
+        if let Ok(dir) = tempfile::tempdir_in("/var/tmp") {
+            live(dir.path());
+        }
+    }
+
+    #[test]
+    fn a_server_lives_in_memory() {
+        let Ok(dir) = tempfile::tempdir_in("/dev/shm") else { return };
+        live(dir.path());
+    }
+
+    #[test]
+    fn a_server_lives_without_o_direct() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut model = Model::default();
+        for life in 1..3 {
+            let mut disk = FileDisk::open(dir.path(), dir.path()).unwrap();
+            disk.direct = false;
+            Server::run(&disk, &mut model, life, 120).unwrap();
+        }
+    }
+
+    #[test]
+    fn damaged_files_are_set_aside_whole() {
+        let root = tempfile::tempdir().unwrap();
+        let (data, log) = (root.path().join("data"), root.path().join("log"));
+        for number in 1..3 {
+            Server::run(&FileDisk::open(&data, &log).unwrap(), &mut Model::default(), 1, 120).unwrap();
+            let disk = FileDisk::open(&data, &log).unwrap();
+            let names: Vec<String> = disk.list().unwrap().into_iter().filter(|name| is_data(name)).collect();
+            assert!(names.len() > 2 && disk.has_set_aside() == (number > 1));
+            // Simulate a crash during the move, which the next start must complete.
+            std::fs::create_dir(data.join(MOVING)).unwrap();
+            std::fs::rename(data.join("superblock"), data.join(MOVING).join("superblock")).unwrap();
+            assert!(disk.is_half_set_aside());
+            assert_eq!(disk.set_aside().unwrap(), data.canonicalize().unwrap().join(aside(number)));
+            assert!(!disk.is_half_set_aside() && !disk.list().unwrap().iter().any(|name| is_data(name)));
+            let both = FileDisk::open_existing(&data.join(aside(number)), &log.join(aside(number))).unwrap();
+            let kept: Vec<String> = both.list().unwrap().into_iter().filter(|name| is_data(name)).collect();
+            assert_eq!(kept, names);
+            assert!(recovery::inspect(&both).is_ok());
+        }
+    }
+
+    #[test]
+    fn links_in_the_directory_are_not_followed() {
+        let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&elsewhere, "precious").unwrap();
+        [PROBE, LOCK].iter().for_each(|name| std::os::unix::fs::symlink(&elsewhere, dir.path().join(name)).unwrap());
+        assert!(FileDisk::open(dir.path(), dir.path()).is_err());
+        std::fs::remove_file(dir.path().join(LOCK)).unwrap();
+        FileDisk::open(dir.path(), dir.path()).unwrap();
+        assert_eq!(std::fs::read(&elsewhere).unwrap(), b"precious");
+    }
+
+    #[test]
+    fn a_second_process_is_told_who_is_there() {
+        let dir = tempfile::tempdir().unwrap();
+        let _first = FileDisk::open(dir.path(), dir.path()).unwrap();
+        let second = FileDisk::open(dir.path(), dir.path()).err().unwrap().to_string();
+        assert!(second.ends_with(&format!("is in use by process {}", std::process::id())), "{second}");
+    }
+
+    #[test]
+    fn a_directory_that_must_exist_is_not_made() {
+        let dir = tempfile::tempdir().unwrap();
+        let missing = dir.path().join("none");
+        assert!(FileDisk::open_existing(&missing, &missing).is_err());
+        assert!(!missing.exists());
+    }
+
+    /// `cargo test --release --lib replay_speed -- --ignored --nocapture`
+    #[test]
+    #[ignore = "a measurement"]
+    fn replay_speed() {
+        const BATCHES: u64 = 2_000;
+        const TXNS: u64 = 500;
+        let dir = tempfile::tempdir_in("/var/tmp").unwrap();
+        let disk = FileDisk::open(dir.path(), dir.path()).unwrap();
+        recovery::format(&disk, &Format { segment_bytes: 64 << 20, ..log_model::FORMAT }).unwrap();
+        let found = recovery::open(&disk).unwrap();
+        let mut journal = Journal::new(&found, LogConfig::default(), 1);
+        let (mut effects, mut after) = (Vec::new(), found.tail);
+        journal.tick(0, &mut effects);
+        for epoch in 1..=BATCHES as u32 {
+            let batch = log_model::batch_of(after, Zxid::begin(epoch), &[64; TXNS as usize]);
+            after = batch.position();
+            journal.append(batch, |_| None, &mut effects);
+            while let Some(effect) = effects.pop() {
+                match effect {
+                    Effect::Write { op, slot, offset, frame } => {
+                        DataFile(disk.segment(slot).unwrap()).0.write_all_at(frame.bytes(), offset).unwrap();
+                        journal.written(op, Ok(()), 0, &mut effects);
+                    }
+                    Effect::Background(job) => journal.background_done(job.run(&disk), 0, &mut effects),
+                    Effect::Durable(_) | Effect::Promised(_) | Effect::Installed(_) => {}
+                    Effect::Fatal(failure) => panic!("{failure}"),
+                }
+            }
+        }
+        let start = std::time::Instant::now();
+        let found = recovery::open(&disk).unwrap();
+        let opened = start.elapsed();
+        let mut txns = 0;
+        found.replay(&disk, found.tail.zxid, |batch| txns += batch.txns().len() as u64, |_, _| ()).unwrap();
+        assert_eq!(txns, BATCHES * TXNS);
+        println!("{txns} transactions, {} bytes: open {opened:?}, replay {:?}", found.bytes_to_load(), start.elapsed() - opened);
+    }
+}

@@ -1,0 +1,206 @@
+//! Listening sockets, connection counts, and the assignment of connections to cores.
+//!
+//! Every shard accepts on the same listener. A core that has clearly more connections than the least loaded one hands new connections to
+//! that one. Ports are never shared: a second server on the same port fails to start.
+
+use falconer_core::shard::Census;
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
+use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+/// Reason why listening on an address failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ListenError {
+    #[error("cannot listen on {0}: address already in use (`ss -ltnp` shows the process); choose another port with --client-port")]
+    Taken(SocketAddr),
+    #[error("cannot listen on {0}: not an address of this machine; set client.address to a local address or 0.0.0.0")]
+    NotOurs(SocketAddr),
+    #[error("cannot listen on {0}: permission denied; ports below 1024 need root privileges")]
+    Forbidden(SocketAddr),
+    #[error("cannot listen on {0}: {1}")]
+    Other(SocketAddr, io::Error),
+}
+
+/// A bound socket. Connections are refused until [`Listener::listen`].
+pub struct Listener {
+    socket: Socket,
+    address: SocketAddr,
+}
+
+/// How long to retry a port that is in use. The kernel releases a killed server's listener only after tearing down its io_uring instances,
+/// shortly after the process has exited.
+const BIND_PATIENCE: Duration = Duration::from_secs(2);
+const BIND_PAUSE: Duration = Duration::from_millis(10);
+
+impl Listener {
+    /// Binds with SO_REUSEADDR, so that a restart does not wait for old connections, and without SO_REUSEPORT.
+    pub fn bind(address: SocketAddr) -> Result<Listener, ListenError> {
+        let start = Instant::now();
+        loop {
+            match Listener::bind_once(address) {
+                Err(ListenError::Taken(_)) if start.elapsed() < BIND_PATIENCE => std::thread::sleep(BIND_PAUSE),
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn bind_once(address: SocketAddr) -> Result<Listener, ListenError> {
+        let attempt = || {
+            let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+            socket.set_reuse_address(true)?;
+            socket.bind(&address.into())?;
+            let bound = socket.local_addr()?.as_socket().unwrap_or(address);
+            Ok(Listener { socket, address: bound })
+        };
+        attempt().map_err(|error| refused(address, error))
+    }
+
+    /// Starts listening, with room for `backlog` connections that are not yet accepted.
+    pub fn listen(&self, backlog: u32) -> Result<(), ListenError> {
+        self.socket.listen(backlog.min(i32::MAX as u32) as i32).map_err(|error| refused(self.address, error))
+    }
+
+    /// Blocks until the next connection arrives.
+    pub fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        let (socket, from) = self.socket.accept()?;
+        let from = from.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
+        Ok((socket.into(), from))
+    }
+
+    /// Makes current and future calls to [`Listener::accept`] fail.
+    pub fn interrupt(&self) {
+        // This fails only if the socket is not listening, in which case no thread is blocked on it.
+        let _ = self.socket.shutdown(Shutdown::Both);
+    }
+
+    /// Returns the bound address, including a port that the kernel chose.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    pub fn fd(&self) -> RawFd {
+        self.socket.as_raw_fd()
+    }
+}
+
+fn refused(address: SocketAddr, error: io::Error) -> ListenError {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => ListenError::Taken(address),
+        io::ErrorKind::AddrNotAvailable => ListenError::NotOurs(address),
+        io::ErrorKind::PermissionDenied => ListenError::Forbidden(address),
+        _ => ListenError::Other(address, error),
+    }
+}
+
+/// Sets TCP_NODELAY on a new connection. Returns the client's address, or `None` if it has already disconnected.
+pub fn welcome(socket: &impl AsFd) -> Option<SocketAddr> {
+    let socket = SockRef::from(socket);
+    socket.set_tcp_nodelay(true).ok()?;
+    socket.peer_addr().ok()?.as_socket()
+}
+
+/// Connection counts per core and per address. Updated on connect and disconnect, never per request.
+pub struct Admission(Mutex<Present>);
+
+struct Present {
+    per_core: Vec<usize>,
+    per_address: HashMap<IpAddr, usize>,
+    total: usize,
+}
+
+impl Admission {
+    /// `cores` is the number of cores that serve clients.
+    pub fn new(cores: usize) -> Admission {
+        Admission(Mutex::new(Present { per_core: vec![0; cores], per_address: HashMap::new(), total: 0 }))
+    }
+
+    fn present(&self) -> std::sync::MutexGuard<'_, Present> {
+        self.0.lock().expect("lock poisoned")
+    }
+
+    /// Assigns a connection to a core: `acceptor`, unless it has over 1/16 more connections than the least loaded core. The connection
+    /// counts against that core until `leave`.
+    pub fn place(&self, acceptor: usize) -> usize {
+        let mut present = self.present();
+        let (fewest, least) = present.per_core.iter().copied().enumerate().min_by_key(|(_, n)| *n).expect("at least one core");
+        let over = present.per_core[acceptor] > least + least / 16;
+        let core = if over { fewest } else { acceptor };
+        present.per_core[core] += 1;
+        core
+    }
+
+    /// Counts a connection from `address`, and returns the counts from before it.
+    pub fn enter(&self, address: IpAddr) -> Census {
+        let mut present = self.present();
+        let total = present.total;
+        present.total += 1;
+        let here = present.per_address.entry(address.to_canonical()).or_default();
+        *here += 1;
+        Census { from_address: *here - 1, total }
+    }
+
+    /// Uncounts a connection assigned to `core`. Pass `address` if `enter` was called for it.
+    pub fn leave(&self, core: usize, address: Option<IpAddr>) {
+        let mut present = self.present();
+        present.per_core[core] -= 1;
+        let Some(address) = address.map(|a| a.to_canonical()) else { return };
+        present.total -= 1;
+        let here = present.per_address.get_mut(&address).expect("`enter` counted this address");
+        *here -= 1;
+        if *here == 0 {
+            present.per_address.remove(&address);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn any_port(host: &str) -> SocketAddr {
+        format!("{host}:0").parse().unwrap()
+    }
+
+    #[test]
+    fn a_second_server_on_the_port_is_refused_by_name() {
+        let first = Listener::bind(any_port("127.0.0.1")).unwrap();
+        first.listen(16).unwrap();
+        let second = Listener::bind(first.address()).and_then(|second| second.listen(16));
+        let text = second.unwrap_err().to_string();
+        assert!(text.starts_with(&format!("cannot listen on {}: address already in use", first.address())), "{text}");
+        assert!(matches!(Listener::bind("192.0.2.1:0".parse().unwrap()), Err(ListenError::NotOurs(_))));
+    }
+
+    #[test]
+    fn clients_connect_by_both_protocols() {
+        for host in ["127.0.0.1", "[::1]"] {
+            let Ok(listener) = Listener::bind(any_port(host)) else { continue };
+            listener.listen(16).unwrap();
+            let client = TcpStream::connect(listener.address()).unwrap();
+            let (accepted, _) = listener.socket.accept().unwrap();
+            assert_eq!(welcome(&accepted), Some(client.local_addr().unwrap()));
+            assert!(accepted.tcp_nodelay().unwrap());
+        }
+    }
+
+    #[test]
+    fn connections_spread_whoever_accepts_them() {
+        let admission = Admission::new(3);
+        let placed: Vec<usize> = (0..300).map(|_| admission.place(0)).collect();
+        for core in 0..3 {
+            let share = placed.iter().filter(|p| **p == core).count();
+            assert!((90..=110).contains(&share), "{share}");
+        }
+        let address: IpAddr = "::ffff:10.0.0.1".parse().unwrap();
+        admission.enter(address);
+        let census = admission.enter("10.0.0.1".parse().unwrap());
+        assert_eq!((census.from_address, census.total), (1, 1));
+        admission.leave(0, Some(address));
+        admission.leave(1, None);
+        assert_eq!(admission.enter(address).total, 1);
+    }
+}

@@ -1,0 +1,9 @@
+//! Thin wrappers around Linux: system calls, files, listening sockets, memory, CPU topology and systemd notifications.
+
+pub mod files;
+pub(crate) mod listener;
+pub(crate) mod memory;
+pub(crate) mod probe;
+pub(crate) mod readiness;
+pub(crate) mod sys;
+pub(crate) mod topology;

@@ -1,0 +1,189 @@
+//! Collects the status of all servers of an ensemble in parallel, over their client ports. Any one server supplies the membership.
+//! For Apache ZooKeeper, the status is limited to what `srvr` reports.
+
+use crate::admin::api::Told;
+use crate::admin::findings::Seen;
+use crate::admin::membership::{self, ListedServer};
+use crate::admin::status::ServerStatus;
+use falconer_auth::tls::meaning;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use serde::de::DeserializeOwned;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+const CLIENT_PORT: u16 = 2181;
+/// Limit of a response; no valid one is this large.
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
+
+/// Connection options for a survey.
+#[derive(Clone)]
+pub struct Manner {
+    /// Timeout for each server.
+    pub patience: Duration,
+    /// `None` is plain text.
+    pub tls: Option<Arc<ClientConfig>>,
+}
+
+/// Result of a survey.
+pub struct Survey {
+    pub servers: Vec<Seen>,
+    /// The reported membership. Empty for a standalone server and for Apache ZooKeeper.
+    pub listed: Vec<ListedServer>,
+}
+
+/// Queries the servers at `addresses`, and then the other members that they report.
+pub fn survey(addresses: &[String], manner: &Manner) -> Survey {
+    complete(ask_all(addresses.iter().map(|address| (0, address.clone())).collect(), manner), manner)
+}
+
+/// Queries the members that are missing from `servers`.
+pub fn complete(mut servers: Vec<Seen>, manner: &Manner) -> Survey {
+    let told = servers.iter().find_map(|seen| Some((seen, seen.status.as_ref()?)).filter(|(_, status)| !status.membership.is_empty()));
+    let Some((reporter, status)) = told else { return Survey { servers, listed: Vec::new() } };
+    let listed = membership::servers(&status.membership);
+    let port = port_of(&reporter.address);
+    // A server that has reported its id is not queried again, even if it was reached at another address.
+    let is_known = |server: &ListedServer| servers.iter().any(|seen| seen.id == server.id);
+    let others: Vec<_> = listed.iter().filter(|server| !is_known(server)).map(|server| (server.id, client_address(server, port))).collect();
+    // Members that did not respond are in `others` and are retried at their listed address.
+    servers.retain(|seen| seen.status.is_some());
+    servers.extend(ask_all(others, manner));
+    servers.sort_by_key(|seen| seen.id);
+    servers.dedup_by_key(|seen| seen.id);
+    Survey { servers, listed }
+}
+
+/// Sends a four-letter command to every member except `own`, and returns the JSON responses by server id. `question` is the command
+/// with its argument. `port` is the client port to assume for members that list none.
+pub fn ask_others<T: DeserializeOwned + Send>(membership: &str, own: u16, port: u16, question: &[u8], manner: &Manner) -> Told<T> {
+    let others = membership::servers(membership).into_iter().filter(|server| server.id != own);
+    let ask = |address: String| {
+        let answer = four_letters(&address, question, Instant::now() + manner.patience, manner).map_err(|error| describe_error(&error))?;
+        serde_json::from_str(&answer).map_err(|_| answer.lines().next().unwrap_or("the server does not support this command").to_owned())
+    };
+    thread::scope(|scope| {
+        let asked: Vec<_> = others.map(|server| (server.id, scope.spawn(move || ask(client_address(&server, port))))).collect();
+        asked.into_iter().map(|(id, thread)| (id, thread.join().expect("status requests do not panic"))).collect()
+    })
+}
+
+/// Returns the client address of member `id`. `port` is assumed if the member lists none.
+pub fn listed_address(membership: &str, id: u16, port: u16) -> Option<String> {
+    membership::servers(membership).iter().find(|server| server.id == id).map(|server| client_address(server, port))
+}
+
+/// Returns a member's client address. A missing or wildcard host is taken from the peer address, and a missing port from `port`.
+fn client_address(server: &ListedServer, port: u16) -> String {
+    let host = server.peer_address.rsplit_once(':').map_or("", |(host, _)| host);
+    match server.client_address.as_deref().and_then(|address| address.rsplit_once(':')) {
+        Some(("0.0.0.0" | "[::]" | "", port)) => format!("{host}:{port}"),
+        Some((own, port)) => format!("{own}:{port}"),
+        None => format!("{host}:{port}"),
+    }
+}
+
+#[doc(hidden)]
+pub fn port_of(address: &str) -> u16 {
+    address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(CLIENT_PORT)
+}
+
+fn ask_all(servers: Vec<(u16, String)>, manner: &Manner) -> Vec<Seen> {
+    thread::scope(|scope| {
+        let asked: Vec<_> = servers.into_iter().map(|(id, address)| scope.spawn(move || ask(id, address, manner))).collect();
+        asked.into_iter().map(|thread| thread.join().expect("status requests do not panic")).collect()
+    })
+}
+
+fn ask(id: u16, address: String, manner: &Manner) -> Seen {
+    let answer = status(&address, manner);
+    let (status, error) = match answer {
+        Ok(status) => (Some(status), None),
+        Err(error) => (None, Some(describe_error(&error))),
+    };
+    let id = status.as_ref().map_or(id, |status| status.id);
+    Seen { id, address, status, error }
+}
+
+#[doc(hidden)]
+pub fn describe_error(error: &io::Error) -> String {
+    if let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        return meaning(error);
+    }
+    match error.kind() {
+        ErrorKind::ConnectionRefused => "connection refused".into(),
+        ErrorKind::TimedOut | ErrorKind::WouldBlock => "timed out".into(),
+        _ => error.to_string(),
+    }
+}
+
+#[doc(hidden)]
+pub fn status(address: &str, manner: &Manner) -> io::Result<ServerStatus> {
+    let deadline = Instant::now() + manner.patience;
+    let own = four_letters(address, b"stts", deadline, manner)?;
+    if let Ok(status) = serde_json::from_str(&own) {
+        return Ok(status);
+    }
+    let theirs = four_letters(address, b"srvr", deadline, manner)?;
+    ServerStatus::of_srvr(&theirs)
+        .ok_or_else(|| io::Error::other(theirs.lines().next().unwrap_or("the server closed the connection").to_owned()))
+}
+
+/// Sends a four-letter command with its argument. The response is empty if the server does not know the command.
+pub fn four_letters(address: &str, question: &[u8], deadline: Instant, manner: &Manner) -> io::Result<String> {
+    let left = || Some(deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero()).ok_or(ErrorKind::TimedOut);
+    let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let full = if has_port { address.to_owned() } else { format!("{address}:{CLIENT_PORT}") };
+    let mut stream = connect(&full, left()?)?;
+    stream.set_write_timeout(Some(left()?))?;
+    stream.set_read_timeout(Some(left()?))?;
+    let Some(config) = &manner.tls else { return exchange(&mut stream, question) };
+    let host = full.rsplit_once(':').map_or(&*full, |(host, _)| host).trim_matches(['[', ']']);
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    exchange(&mut StreamOwned::new(ClientConnection::new(config.clone(), name).map_err(io::Error::other)?, stream), question)
+}
+
+/// Connects to the first address of `HOST:PORT` that accepts, within `timeout` for all of them.
+#[doc(hidden)]
+pub fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
+    let sockets: Vec<_> = address.to_socket_addrs()?.collect();
+    let mut failure = io::Error::new(ErrorKind::NotFound, "the name has no address");
+    for socket in &sockets {
+        match TcpStream::connect_timeout(socket, timeout / sockets.len() as u32) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+fn exchange(stream: &mut (impl Read + Write), question: &[u8]) -> io::Result<String> {
+    stream.write_all(question)?;
+    let mut answer = Vec::new();
+    match stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut answer) {
+        Err(error) if !matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof) => Err(error),
+        _ => Ok(String::from_utf8_lossy(&answer).into_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn where_clients_find_a_server() {
+        let text = "server.1=zk1:2888:3888:participant;0.0.0.0:2191\nserver.2=zk2:2888:3888:participant;10.0.0.2:2192\nserver.3=[::1]:1:2:observer";
+        let found: Vec<String> = membership::servers(text).iter().map(|server| client_address(server, 2199)).collect();
+        assert_eq!(found, ["zk1:2191", "10.0.0.2:2192", "[::1]:2199"]);
+        assert_eq!((listed_address(text, 1, 2199).as_deref(), listed_address(text, 4, 2199)), (Some("zk1:2191"), None));
+    }
+
+    #[test]
+    fn nobody_there_is_said_in_words() {
+        let found = survey(&["127.0.0.1:1".into()], &Manner { patience: Duration::from_secs(5), tls: None });
+        assert_eq!((found.servers.len(), found.servers[0].error.as_deref()), (1, Some("connection refused")));
+    }
+}

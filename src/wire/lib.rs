@@ -1,0 +1,24 @@
+//! Wire and log formats: jute primitives, client records, requests, responses, transactions and batches.
+//!
+//! This module only encodes and decodes buffers. It does no I/O and executes no requests.
+
+pub mod acl_text;
+pub mod aligned;
+pub mod archived;
+pub mod batch;
+pub mod code;
+pub mod create_mode;
+pub mod extension;
+pub mod jute;
+pub mod limits;
+pub mod marks;
+pub mod members;
+pub mod operation;
+pub mod raw_batch;
+pub mod record;
+pub mod request;
+pub mod response;
+pub mod text;
+pub mod txn;
+pub mod version;
+pub mod zxid;
