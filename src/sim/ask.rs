@@ -1,6 +1,5 @@
-//! What a simulated client asks for, as values that own their strings, and their encoding as frames. The encoding is
-//! written from the protocol's description and shares only the primitive writers with the server's.
-//! Refuses to know answers.
+//! Requests of simulated clients and their wire encoding. The encoder follows the protocol description and shares only primitive writers
+//! with the server.
 
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::extension::opcode as extension;
@@ -23,10 +22,10 @@ pub struct WatchLists {
     pub recursive: Vec<String>,
 }
 
-/// Who shall be in the ensemble: numbers, and whether it is an observer.
+/// A reconfiguration request: server ids, each with an observer flag.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Wish {
-    /// These and nobody else; or these too, and those in `leaving` not.
+    /// Replaces the whole membership. Otherwise the change is incremental and removes `leaving`.
     pub all: bool,
     pub joining: Vec<(u16, bool)>,
     pub leaving: Vec<u16>,
@@ -37,7 +36,7 @@ impl Wish {
     /// A server whose host is malformed: without the outer brackets it is the host of server 2.
     pub(crate) const MALFORMED: u16 = 200;
 
-    /// A server of the simulator as the list names it.
+    /// Returns the `server.N` line of a simulated server.
     pub fn line(server: u16, observer: bool) -> String {
         let host = if server == Wish::MALFORMED { "[[s2]]".to_owned() } else { format!("s{server}") };
         format!("server.{server}={host}:1:2:{};0.0.0.0:9", if observer { "observer" } else { "participant" })
@@ -73,12 +72,12 @@ pub enum Ask {
         path: String,
         version: i32,
     },
-    /// An extension: a delete that is content when it cannot be had.
+    /// Extension: a delete that succeeds even if the node cannot be deleted.
     TryRemove {
         path: String,
         version: i32,
     },
-    /// An extension: the node and all below it, at most so many.
+    /// Extension: deletes a subtree, up to a node limit.
     RemoveRecursive {
         path: String,
         nodes_max: i32,
@@ -100,11 +99,11 @@ pub enum Ask {
     },
     Multi(Vec<Ask>),
     Reconfig(Wish),
-    /// An extension: this server shall lead.
+    /// Extension: transfers leadership to this server.
     Lead {
         server: u16,
     },
-    /// An extension: what this session has laid down takes the place of everything.
+    /// Extension: replaces the tree with the snapshot that this session has staged.
     Replace,
     CloseSession,
     Sync {
@@ -129,7 +128,7 @@ pub enum Ask {
     GetAcl {
         path: String,
     },
-    /// Of GetData and GetChildren.
+    /// Contains only `GetData` and `GetChildren` requests.
     MultiRead(Vec<Ask>),
     GetEphemerals {
         prefix: String,
@@ -192,7 +191,7 @@ impl Ask {
         }
     }
 
-    /// Whether the pipeline orders it and its answer is a transaction.
+    /// Whether the request produces a transaction.
     pub fn is_write(&self) -> bool {
         matches!(
             self,
@@ -214,7 +213,7 @@ impl Ask {
         self.is_write() || matches!(self, Ask::Sync { .. } | Ask::Lead { .. })
     }
 
-    /// Whether it asks for a node that goes with the session.
+    /// Whether the request creates an ephemeral node.
     pub fn makes_ephemeral(&self) -> bool {
         match self {
             Ask::Create { op, mode, .. } => mode.is_ephemeral() && *op != opcode::CREATE_CONTAINER,
@@ -223,7 +222,7 @@ impl Ask {
         }
     }
 
-    /// Whether a server with a full disk may refuse it: what frees room goes through.
+    /// Whether a server with a full disk may reject the request. Requests that free space are always accepted.
     pub fn may_grow(&self) -> bool {
         let shrinks = matches!(self, Ask::Delete { .. } | Ask::TryRemove { .. } | Ask::RemoveRecursive { .. } | Ask::CloseSession);
         self.is_write() && !shrinks
@@ -328,7 +327,7 @@ mod tests {
     use super::*;
     use falconer_wire::request::Request;
 
-    /// The server understands every request, and as what it is.
+    /// The server decodes every request as the client meant it.
     #[test]
     fn the_server_reads_what_clients_write() {
         let path = || "/a".to_string();

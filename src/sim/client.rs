@@ -1,9 +1,8 @@
-//! A simulated client with the session semantics of real ones: handshake with the last zxid seen, pings at a third of the
-//! timeout, another connection after a break, credentials and watches again, a new session when the old one expired.
-//! Some have bad manners: they fall silent, do not read, send half frames, lie about passwords, take others' sessions over.
+//! A simulated client with real session semantics: it sends its last zxid in the handshake, pings at a third of the timeout, reconnects,
+//! restores credentials and watches, and replaces an expired session. Some clients misbehave: they go silent, stop reading, send partial
+//! frames, use wrong passwords or take over other sessions.
 //!
-//! The world moves its bytes and says when its connection is there or gone; what arrives is judged by the checker.
-//! Refuses to retry: an operation whose connection broke stays unknown.
+//! The world moves the bytes and the checker verifies the responses. An operation interrupted by a disconnect is never retried.
 
 use crate::ask::{Ask, WatchLists};
 use crate::checker::{Checker, Heard, Hello, Link, Welcome};
@@ -21,12 +20,12 @@ use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-/// Requests under way at most.
+/// Maximum requests in flight.
 const WAITING_MAX: usize = 20;
 /// Paths remembered.
 const RECENT_MAX: usize = 8;
 
-/// Figures of what a client saw.
+/// Statistics of one client.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Tally {
     pub replies: u64,
@@ -36,7 +35,7 @@ pub struct Tally {
     pub sessions: u64,
     pub resumed: u64,
     pub expired: u64,
-    /// Requests whose outcome nobody knows.
+    /// Requests with an unknown outcome.
     pub unknown: u64,
 }
 
@@ -53,7 +52,7 @@ impl Tally {
     }
 }
 
-/// Bad habits, each of some clients only.
+/// The misbehaviours enabled for a client.
 #[derive(Clone, Copy, Default, Debug)]
 struct Manners {
     falls_silent: bool,
@@ -70,7 +69,7 @@ impl Manners {
         let manners =
             Manners { falls_silent: bad(), stops_reading: bad(), halves_frames: bad(), lies: bad(), takes_over: bad(), stays_away: bad() };
         match focus {
-            // A recipe promises nothing to those who share a session.
+            // Recipes give no guarantees to clients that share a session.
             Focus::Recipes => Manners { takes_over: false, ..manners },
             Focus::Permissions => Manners { takes_over: true, ..manners },
             Focus::Everything | Focus::Registers | Focus::Restores => manners,
@@ -78,7 +77,7 @@ impl Manners {
     }
 }
 
-/// What the client believes to watch: what it will ask for again after a reconnect.
+/// The watches that the client restores after a reconnect.
 #[derive(Clone, Default)]
 struct Beliefs {
     data: BTreeSet<String>,
@@ -88,12 +87,12 @@ struct Beliefs {
     recursive: BTreeSet<String>,
 }
 
-/// One client. See the module heading.
+/// A simulated client.
 pub struct Client {
     /// Bytes for the server, in order; the world takes them from the front.
     pub outgoing: Vec<u8>,
     pub tally: Tally,
-    /// What it asks for.
+    /// The request mix.
     pub swarm: Swarm,
     id: u64,
     dice: Dice,
@@ -102,7 +101,7 @@ pub struct Client {
     eager: bool,
     /// A read needs no sync before it.
     linearizable_reads: bool,
-    /// Reads registers and writes none: nothing it asked for can be stuck behind a write.
+    /// Only reads registers, so its requests never wait behind a write.
     only_reads: bool,
     recipe: Option<Recipe>,
     session: i64,
@@ -110,9 +109,9 @@ pub struct Client {
     /// The session is another client's.
     borrowed: bool,
     timeout_ms: u64,
-    /// Of every frame, for the next handshake.
+    /// The highest zxid of any frame, for the next handshake.
     last_zxid: Zxid,
-    /// Of replies alone, for setWatches: a transaction's later events may be lost when its first one arrived.
+    /// The highest zxid of a response, for setWatches. Events do not count: a transaction's later events may have been lost.
     reply_zxid: Zxid,
     link: Option<Link>,
     attached: bool,
@@ -136,7 +135,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client with habits and a workload of its own. Ids differ.
+    /// Creates a client with a random behaviour and workload. `id` must be unique.
     pub fn new(id: u64, focus: Focus, linearizable_reads: bool, dice: &mut Dice) -> Client {
         let mut dice = Dice::new(dice.roll() ^ id);
         let restores = focus == Focus::Restores && id == 0;
@@ -177,14 +176,14 @@ impl Client {
         }
     }
 
-    /// It may change who is in the ensemble, and does little else.
+    /// Makes this client an operator, which mostly reconfigures the ensemble.
     pub fn operate(&mut self) {
         self.swarm = Swarm::of_operator(self.swarm.servers);
         self.recipe = None;
         self.credentials.push(SUPER.to_vec());
     }
 
-    /// No bad manners any more: it pings, reads, and comes back at once.
+    /// Disables all misbehaviour.
     pub fn behave(&mut self) {
         self.manners = Manners::default();
         (self.silent_until_ms, self.deaf_until_ms, self.next_connect_ms) = (0, 0, 0);
@@ -204,17 +203,17 @@ impl Client {
         self.link.is_none() && now_ms >= self.next_connect_ms
     }
 
-    /// Whether it takes bytes at the moment. If not, they wait in the network.
+    /// Whether the client is reading. If not, bytes wait in the network.
     pub fn reads(&self, now_ms: u64) -> bool {
         now_ms >= self.deaf_until_ms
     }
 
-    /// Whether it heard nothing for so long that it will try another server: the world cuts the connection.
+    /// Whether the read timeout has expired, in which case the world closes the connection.
     pub fn gives_up(&self, now_ms: u64) -> bool {
         self.link.is_some() && self.reads(now_ms) && now_ms > self.last_heard_ms + self.timeout_ms * 2 / 3
     }
 
-    /// Where it stands, for a report.
+    /// Describes the client's state for a violation report.
     pub fn describe(&self) -> String {
         let Client { session, attached, closing, waiting, stash, outgoing, .. } = self;
         let (stash, outgoing) = (stash.len(), outgoing.len());
@@ -224,19 +223,19 @@ impl Client {
         )
     }
 
-    /// Whether all it asked for was answered.
+    /// Whether no request is in flight.
     pub fn is_idle(&self) -> bool {
         self.waiting == 0
     }
 
-    /// A new connection is there: the handshake goes out. Returns the connection's name for the checker.
+    /// Sends the handshake on a new connection. Returns the checker's id for it.
     pub fn connect(&mut self, checker: &mut Checker, now_ms: u64) -> Link {
         assert!(self.link.is_none(), "one connection at a time");
         if self.manners.stays_away && self.dice.chance(20) {
             self.forget_session(checker);
         }
         if self.borrowed && !self.manners.takes_over {
-            // Two that behave do not fight over a session for ever.
+            // Keeps two well-behaved clients from competing for a session forever.
             self.forget_session(checker);
         }
         if self.manners.takes_over && self.dice.chance(30) {
@@ -288,7 +287,7 @@ impl Client {
         self.credentials.clear();
     }
 
-    /// The connection is gone, and with it what was under way.
+    /// Handles a lost connection and abandons the requests in flight.
     pub fn disconnected(&mut self, checker: &mut Checker, now_ms: u64) {
         if let Some(link) = self.link.take() {
             checker.broken(link);
@@ -371,7 +370,7 @@ impl Client {
         }
     }
 
-    /// Time passed: a ping, so that the session lives, and the rest of a frame.
+    /// Sends a ping if one is due, and the rest of a partial frame.
     pub fn tick(&mut self, checker: &mut Checker, now_ms: u64) {
         if !self.attached || now_ms < self.silent_until_ms {
             return;
@@ -433,7 +432,7 @@ impl Client {
 
     fn welcome(&mut self, frame: &[u8], checker: &mut Checker, now_ms: u64) {
         match checker.welcome(self.link.expect("it receives"), frame, now_ms) {
-            // The lie was noticed; the session is still there for the right password.
+            // The wrong password was rejected; the session is still valid.
             Welcome::Expired if self.lied => {}
             Welcome::Expired => {
                 self.forget_session(checker);
@@ -511,7 +510,7 @@ impl Client {
 }
 
 impl Beliefs {
-    /// A reply: what it left watched.
+    /// Records the watch that a response registered.
     fn learn(&mut self, ask: &Ask, err: Code) {
         let ok = err == Code::OK;
         match ask {
@@ -540,7 +539,7 @@ impl Beliefs {
         }
     }
 
-    /// An event: what it used up.
+    /// Removes the watches that an event consumed.
     fn told(&mut self, kind: i32, path: &str) {
         if kind != event::NODE_CHILDREN_CHANGED {
             self.data.remove(path);

@@ -1,5 +1,4 @@
-//! What happens to bytes that lie on a disk: bits flip, and a block turns up where another one should be. Which bytes follows
-//! from a number, so that a plan can name them. Refuses to know what the bytes mean.
+//! Injects disk corruption: bit flips, misdirected writes and lost files. The location is derived from a number in the plan.
 
 use falconer_core::log::disk::Disk;
 use falconer_core::log::snapshot::zxid_of;
@@ -7,7 +6,7 @@ use falconer_core::testing::disk::SimDisk;
 use falconer_core::testing::random::Dice;
 use falconer_wire::limits::BLOCK_BYTES;
 
-/// Blocks with something in them: file and offset.
+/// Returns the file and offset of each non-empty block.
 fn used_blocks(disk: &SimDisk) -> Vec<(String, u64)> {
     let names = disk.list().unwrap_or_default();
     let blocks = |name: &String| {
@@ -19,18 +18,18 @@ fn used_blocks(disk: &SimDisk) -> Vec<(String, u64)> {
     names.iter().flat_map(blocks).collect()
 }
 
-/// A file of the log is gone. False: there is none.
+/// Deletes a log file. Returns false if there is none.
 pub fn lose_log(disk: &SimDisk, pick: u32) -> bool {
     let names: Vec<String> = disk.list().unwrap_or_default().into_iter().filter(|name| name.starts_with("log.")).collect();
     names.get(pick as usize % names.len().max(1)).is_some_and(|name| disk.remove(name).is_ok())
 }
 
-/// Flips a few bits of one block. False: there is nothing on the disk.
+/// Flips a few bits of one block. Returns false if the disk is empty.
 pub fn rot(disk: &SimDisk, pick: u32) -> bool {
     rot_one_of(disk, &used_blocks(disk), pick)
 }
 
-/// As [`rot`], in the newest snapshot. False: there is none.
+/// Like [`rot`], in the newest snapshot. Returns false if there is none.
 pub fn rot_snapshot(disk: &SimDisk, pick: u32) -> bool {
     let snapshots: Vec<_> = used_blocks(disk).into_iter().filter(|(name, _)| zxid_of(name).is_some()).collect();
     let newest = snapshots.last().map(|(name, _)| name.clone());
@@ -53,8 +52,8 @@ fn rot_one_of(disk: &SimDisk, blocks: &[(String, u64)], pick: u32) -> bool {
     true
 }
 
-/// A block lies where another one should be; its own place holds what was written there, or zeros. The latter only if it was
-/// written after the block that it hit: one that had come later would have hit it in turn.
+/// Overwrites one block with another. The source keeps its data or reads as zeros; zeros only if it was written after the target, because a
+/// later write to the target would have overwritten it.
 pub fn misdirect(disk: &SimDisk, pick: u32) -> bool {
     let mut dice = Dice::new(u64::from(pick));
     let blocks: Vec<_> = used_blocks(disk).into_iter().filter(|(name, _)| name.starts_with("log.")).collect();

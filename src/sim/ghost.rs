@@ -1,7 +1,5 @@
-//! What an all-knowing observer holds against the protocol: the one history that was committed, every batch ever proposed,
-//! what each medium would still hold after a crash right now, who led and who voted for whom. Every event is checked
-//! against it; the first contradiction ends the run with the assertion's name (docs/zab.md lists them).
-//! Refuses to look into the servers: it knows only what they did.
+//! Checks the replication invariants listed in docs/zab.md. It tracks the committed history, all proposals, each server's durable log,
+//! leaders and votes, using only the servers' observable actions. The first violation panics with the invariant's id.
 
 use crate::lies::Known;
 use falconer_core::zab::electorate::members_in;
@@ -13,23 +11,23 @@ use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The observer. Servers are indexed by their number.
+/// The replication invariant checker. Servers are indexed by id.
 pub struct Ghost {
-    /// The servers that counted when the last batch was committed.
+    /// The membership as of the last committed batch.
     ensemble: Ensemble,
-    /// Lists that were proposed and are not committed, by zxid.
+    /// Proposed but uncommitted memberships, by zxid.
     lists: BTreeMap<Zxid, Ensemble>,
-    /// Where every list of servers stands that was ever proposed.
+    /// Positions of all membership records ever proposed.
     changes: Vec<Position>,
-    /// The zxid of the last list, and who counted before it, until everybody can know that it is committed.
+    /// The zxid of the last membership and the membership before it, kept until servers can know that the change is committed.
     leaving: Option<(Zxid, Ensemble)>,
-    /// Who was to vote in any list so far.
+    /// The voters of all memberships so far.
     voters: BTreeSet<u16>,
-    /// Who votes by the configuration.
+    /// The voters in the static configuration.
     configured: Vec<u16>,
-    /// The committed history: first seen, it stays.
+    /// The committed history. Append-only.
     committed: Vec<Position>,
-    /// What a voter has called committed. It may be published later: another tree is made first.
+    /// The highest commit zxid of any voter. Publishing may lag behind it during a tree replacement.
     called: Zxid,
     /// By first zxid: the batch that was proposed there.
     proposed: BTreeMap<Zxid, Position>,
@@ -37,16 +35,16 @@ pub struct Ghost {
     votes: BTreeMap<(u16, u32), u16>,
     calls: BTreeMap<(u16, u16, u32), Term>,
     servers: BTreeMap<u16, Seen>,
-    /// Whose disk was replaced, and no committed record has named the new one yet.
+    /// Servers whose disk was replaced and not yet admitted.
     outsiders: BTreeSet<u16>,
 }
 
-/// One server, as its acts show it.
+/// The observed state of one server.
 #[derive(Default)]
 struct Seen {
-    /// Batch ends on its medium, snapshot included: everything up to `floor` is in the snapshot.
+    /// Durable batch ends. Everything up to `floor` is in the snapshot.
     durable: Vec<Position>,
-    /// What is being written.
+    /// Batches appended but not durable yet.
     taken: Vec<Position>,
     floor: Zxid,
     promised: u32,
@@ -54,7 +52,7 @@ struct Seen {
     published: usize,
     wiped: bool,
     incarnation: u128,
-    /// What was on disks that were replaced, and acknowledged perhaps.
+    /// Batches on replaced disks, which may have been acknowledged.
     lost: Vec<Position>,
     lost_floor: Zxid,
 }
@@ -66,7 +64,7 @@ impl Seen {
 }
 
 impl Seen {
-    /// Whether it was on a disk that is no more.
+    /// Whether `position` was on a replaced disk.
     fn had(&self, position: Position) -> bool {
         position.zxid <= self.lost_floor || self.lost.contains(&position)
     }
@@ -97,13 +95,13 @@ impl Ghost {
         }
     }
 
-    /// Who is needed now: by a list that is not committed too, and by the one before if not everybody knows that the last one is.
+    /// Whether `has` holds for a quorum of every membership in effect: the committed one, proposed ones, and one being left.
     pub fn is_quorum(&self, has: impl Fn(u16) -> bool) -> bool {
         let leaving = self.leaving.iter().map(|(_, list)| list);
         std::iter::once(&self.ensemble).chain(self.lists.values()).chain(leaving).all(|list| list.is_quorum(&has))
     }
 
-    /// Who counted when the last batch was committed.
+    /// Returns the membership as of the last committed batch.
     pub fn ensemble(&self) -> &Ensemble {
         &self.ensemble
     }
@@ -121,22 +119,22 @@ impl Ghost {
         self.committed.len()
     }
 
-    /// A server finds that another one made no sense; honest servers always do (A9).
+    /// Asserts that a disconnect between correct servers has a benign cause (A9).
     pub fn complains(&mut self, server: u16, of: u16, why: &str) {
         let excused = [
             "peer's snapshot is older than the local commit zxid",
             "cannot store the peer's snapshot",
             "sync with the peer stalled",
             "peer stopped acknowledging batches",
-            // Behind a slow disk its requests of an earlier try to follow may still wait.
-            "it forwards more than a leader holds for it",
-            // It said hello before the others went over.
+            // Requests from an earlier sync attempt may still be queued behind a slow disk.
+            "too many forwarded requests are queued",
+            // The peer connected before the ensemble changed version.
             "peer does not support the ensemble's protocol version",
         ];
-        assert!(excused.contains(&why), "A9: server {server} complains of server {of}: {why}");
+        assert!(excused.contains(&why), "A9: server {server} disconnects server {of}: {why}");
     }
 
-    /// What somebody who listens well may know: the last of everything.
+    /// Returns recent protocol state, from which plausible faulty messages are built.
     pub fn known(&self) -> Known {
         let last = |positions: &mut dyn DoubleEndedIterator<Item = Position>| positions.rev().take(8).collect::<Vec<_>>();
         let positions = [last(&mut self.committed.iter().copied()), last(&mut self.proposed.values().copied())].concat();
@@ -144,16 +142,16 @@ impl Ghost {
         Known { epoch, positions, ..Known::default() }
     }
 
-    // ---- logs and media
+    // ---- logs and disks
 
-    /// How far everything is committed, as this server says.
+    /// Records a server's commit zxid.
     pub fn commits(&mut self, server: u16, zxid: Zxid) {
         if self.voters.contains(&server) {
             self.called = self.called.max(zxid);
         }
     }
 
-    /// A server whose release reads up to that version is to log a batch (V1).
+    /// Asserts that a server that supports `version` can read a batch that it logs (V1).
     pub fn reads(&self, server: u16, version: u16, batch: &Batch) {
         let is_new = |op: &ArchivedOp<'_>| matches!(op, ArchivedOp::Identify { .. } | ArchivedOp::Replace);
         let reads = version >= version::IDENTITIES_AND_TREES || !batch.txns().any(|txn| is_new(&txn.op));
@@ -174,8 +172,8 @@ impl Ghost {
         self.seen(server).taken.push(position);
     }
 
-    /// A server sends a batch, or logs it: the first to do so is the leader that proposes it. Who is to vote by it gets everything from
-    /// then on, committed or not.
+    /// Records a batch that a server sends or logs; the first to do so is its proposer. The voters of a proposed membership receive
+    /// uncommitted batches from then on.
     pub fn spreads(&mut self, server: u16, batch: &Batch) {
         let position = batch.position();
         if let Some(members) = members_in(batch).filter(|_| !self.changes.contains(&position)) {
@@ -184,12 +182,12 @@ impl Ghost {
         }
     }
 
-    /// A leader proposes another list of servers: one at a time (C1), and only if enough of the new voters have caught up (C2). What a
-    /// later leader proposes meanwhile it cannot know.
+    /// Checks a membership proposal: one at a time (C1), and only if a quorum of the new voters has caught up (C2). Proposals of later
+    /// leaders are ignored, since this one cannot know them.
     fn list_proposed(&mut self, server: u16, position: Position, list: Ensemble) {
         let first = Zxid::begin(position.zxid.epoch());
         let before = self.lists.range(first..position.zxid).next_back().filter(|(zxid, _)| **zxid > self.called);
-        assert!(before.is_none(), "C1: server {server} changes the servers at {} while {before:?} is under way", position.zxid);
+        assert!(before.is_none(), "C1: server {server} proposes a membership at {} while {before:?} is in flight", position.zxid);
         let begins = self.proposed.get(&first).copied().expect("a leader begins its epoch first");
         let caught_up = list.is_quorum(|voter| self.servers[&voter].has(begins) || self.servers[&voter].had(begins));
         assert!(caught_up, "C2: server {server} proposes {list:?}, of which too few have caught up");
@@ -197,28 +195,28 @@ impl Ghost {
         self.lists.insert(position.zxid, list);
     }
 
-    /// Everything up to this batch is on a server's medium.
+    /// Records that a server's log is durable up to `position`.
     pub fn durable(&mut self, server: u16, position: Position) {
         let seen = self.seen(server);
-        assert!(seen.durable.last().is_none_or(|last| last.zxid < position.zxid), "A7: server {server} goes back");
+        assert!(seen.durable.last().is_none_or(|last| last.zxid < position.zxid), "A7: the durable zxid of server {server} decreases");
         let written = seen.taken.iter().position(|taken| *taken == position).expect("D1: it was written");
         seen.durable.extend(seen.taken.drain(..=written));
     }
 
-    /// A server cuts its log (B3).
+    /// Checks a log truncation (B3).
     pub fn truncated(&mut self, server: u16, to: Position) {
         let last = self.last_committed();
         let committed = std::mem::take(&mut self.committed);
         let seen = self.seen(server);
         let lost = seen.durable.iter().rev().take_while(|p| p.zxid > to.zxid).find(|p| at(&committed, p.zxid) == Some(**p));
-        assert!(lost.is_none(), "B3: server {server} cuts {lost:x?} off, committed up to {last}");
+        assert!(lost.is_none(), "B3: server {server} truncates {lost:x?}, committed up to {last}");
         let keep = seen.durable.partition_point(|p| p.zxid <= to.zxid);
         seen.durable.truncate(keep);
         seen.taken.clear();
         self.committed = committed;
     }
 
-    /// A server's history is a snapshot now (B3, B5).
+    /// Checks a snapshot installation (B3, B5).
     pub fn installed(&mut self, server: u16, position: Position) {
         assert_eq!(at(&self.committed, position.zxid), Some(position), "B5: server {server} installs what was never committed");
         let seen = self.seen(server);
@@ -229,18 +227,18 @@ impl Ghost {
         seen.floor = position.zxid;
     }
 
-    /// A promise is on the medium (A1).
+    /// Checks a durable promise (A1).
     pub fn promised(&mut self, server: u16, epoch: u32) {
         let seen = self.seen(server);
         assert!(epoch >= seen.promised, "A1: server {server} promised {} and now {epoch}", seen.promised);
         seen.promised = epoch;
     }
 
-    /// A server starts with this on its medium. What was durable must be there (B2), what is taken for committed must be.
+    /// Checks a server's recovered state: no durable batch is lost (B2), and its commit zxid is really committed (D5).
     pub fn restarted(&mut self, server: u16, promised: u32, ends: &[Position], snapshot: Option<Position>, committed: Zxid) {
         let known = self.committed.partition_point(|p| p.zxid <= committed);
         let exact = committed == Zxid::ZERO || at(&self.committed, committed).is_some();
-        assert!(exact, "D5: server {server} takes {committed} for committed, which never was");
+        assert!(exact, "D5: server {server} recovers commit zxid {committed}, which was never committed");
         let seen = self.seen(server);
         let floor = snapshot.map_or(Zxid::ZERO, |p| p.zxid);
         let lost = seen.durable.iter().find(|p| p.zxid > floor && at(ends, p.zxid) != Some(**p));
@@ -262,38 +260,34 @@ impl Ghost {
         }
     }
 
-    /// An old copy of a server's disk has taken its place. It votes as if nothing had happened, and nobody may count that.
+    /// Records that a disk was rolled back to an old copy. The server votes as usual, but its vote must not count.
     pub fn put_back(&mut self, server: u16) {
         self.wiped(server);
         self.outsiders.remove(&server);
     }
 
-    /// The disk that a server has now.
+    /// Records a server's current disk id.
     pub fn has_disk(&mut self, server: u16, incarnation: u128) {
         self.seen(server).incarnation = incarnation;
     }
 
-    /// Whether there is a voter besides this one that holds anything, and one of those that the configuration names: they would begin
-    /// a new ensemble otherwise.
+    /// Whether other voters, including a statically configured one, hold any history. If not, they would bootstrap a new ensemble.
     pub fn others_have_history(&self, server: u16) -> bool {
         let holds = |other: u16| other != server && !(self.servers[&other].durable.is_empty() && self.servers[&other].floor == Zxid::ZERO);
         self.ensemble.voters().any(holds) && self.configured.iter().copied().any(holds)
     }
 
-    /// A record names a server's disk: it was committed by others alone (R3), unless the disk counted already.
+    /// Checks that an admission was committed without the admitted server (R3), unless its disk was already a member.
     fn admitted(&mut self, server: u16, incarnation: u128, position: Position) {
         let others =
             self.ensemble.is_quorum(|voter| voter != server && (self.servers[&voter].has(position) || self.servers[&voter].had(position)));
-        assert!(
-            others || !self.outsiders.contains(&server),
-            "R3: server {server} counts again by {position:x?}, which too few others have"
-        );
+        assert!(others || !self.outsiders.contains(&server), "R3: server {server} is admitted by {position:x?}, which too few others have");
         if self.servers[&server].incarnation == incarnation {
             self.outsiders.remove(&server);
         }
     }
 
-    // ---- what servers say and do
+    // ---- server actions
 
     /// A server leads (A2, and A5 when it begins). `has`: whether its log has a batch end.
     pub fn leads(&mut self, server: u16, of: u32, has: impl Fn(Position) -> bool) {
@@ -315,7 +309,7 @@ impl Ghost {
                 assert!(promised >= *epoch, "D2: server {server} calls for epoch {epoch} with {promised} promised");
             }
             Message::AckEpoch { epoch, granted: true, member, table, .. } => {
-                assert!(!member || !self.outsiders.contains(&server), "A4: server {server} votes, and has forgotten what it promised");
+                assert!(!member || !self.outsiders.contains(&server), "A4: server {server} votes with a disk that is not admitted");
                 self.votes(server, to, *epoch, table);
             }
             Message::Ack { upto, .. } if upto.zxid > Zxid::ZERO => {
@@ -333,14 +327,14 @@ impl Ghost {
         assert!(seen.promised >= of, "D2: server {server} acknowledges epoch {of} with {} promised", seen.promised);
         let last = table.last().copied().unwrap_or_default();
         assert!(last.zxid == Zxid::ZERO || seen.has(last), "D3: server {server} claims {last:x?}, which it could lose");
-        // An observer says the same to whoever is to feed it, and that one has not called.
+        // An observer sends the same message to its relay, which has not requested a vote.
         if self.calls.get(&(to, server, of)).is_some_and(|term| *term != Term::Established) {
             let known = *self.votes.entry((server, of)).or_insert(to);
             assert_eq!(known, to, "A3: server {server} votes twice in epoch {of}");
         }
     }
 
-    /// A server publishes a batch (B1, B4). True if nobody did before.
+    /// Checks a published batch (B1, B4). Returns true if no server had published it before.
     pub fn published(&mut self, server: u16, batch: &Batch) -> bool {
         let position = batch.position();
         let index = self.seen(server).published;
@@ -365,13 +359,13 @@ impl Ghost {
                 }
             }
         } else {
-            assert_eq!(self.committed[index], position, "B4: server {server} publishes something else than others did");
+            assert_eq!(self.committed[index], position, "B4: server {server} publishes a different batch than other servers");
         }
         self.seen(server).published += 1;
         first
     }
 
-    /// A snapshot replaced a server's State: it goes on behind it.
+    /// Records that a snapshot replaced a server's state, so publishing continues after `zxid`.
     pub fn published_upto(&mut self, server: u16, zxid: Zxid) {
         let known = self.committed.partition_point(|p| p.zxid <= zxid);
         self.seen(server).published = known;

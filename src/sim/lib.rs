@@ -1,6 +1,5 @@
-//! The simulator: the shipped brains and formats of a whole ensemble in one process, with every ring, socket, link, disk and
-//! clock under a seed. docs/simulator.md says what it breaks and what it checks.
-//! Refuses to be clever: the world moves bytes, clients ask, a checker and an all-knowing observer judge.
+//! The deterministic simulator: runs an ensemble's production state machines and formats in one process, with simulated queues, sockets,
+//! disks and clocks driven by a seed. docs/simulator.md lists the faults and the checks.
 
 pub mod ask;
 pub mod checker;

@@ -1,6 +1,5 @@
-//! What a server may say that has proved who it is and is wrong all the same: one with a bug, or of a release to come. Messages
-//! of every kind whose fields are nearly right, and now and then bytes that are no message.
-//! Refuses to claim that it knows newer servers than the others: they would have to believe that.
+//! Generates messages of an authenticated but faulty peer: every kind with nearly correct fields, and occasionally malformed bytes. It
+//! never claims a newer membership, which correct servers would have to trust.
 
 use falconer_core::log::snapshot::SnapshotPointer;
 use falconer_core::zab::message::{AnswerCode, Message, Sync, Term};
@@ -12,27 +11,27 @@ use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::txn::{AclRef, Change, Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
 
-/// What a liar knows: the better, the longer it is believed.
+/// Real protocol state, which makes the generated messages plausible.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
     pub cluster: u128,
     pub epoch: u32,
     /// Batch ends of real histories.
     pub positions: Vec<Position>,
-    /// Numbers that were said: heartbeats, tries to follow, rounds of votes.
+    /// Heartbeat rounds, sync attempts and pre-vote rounds seen so far.
     pub numbers: Vec<u64>,
-    /// Requests that somebody waits for.
+    /// Origins of requests in flight.
     pub origins: Vec<Origin>,
 }
 
-/// The bytes of a message, or of none. `choose(n)` is below n.
+/// Returns a frame, possibly malformed. `choose(n)` must return a number below `n`.
 pub fn invent(known: &Known, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> {
     let mut liar = Liar { known, choose };
     let mut frame = Vec::new();
     liar.message().encode(&mut frame);
     match liar.one_in(12) {
         true => {
-            // Behind the length, which belongs to the link.
+            // Keep the length prefix intact, because the link needs it.
             let at = 4 + liar.below(frame.len() - 4);
             frame[at] ^= 1 << liar.below(8);
         }
@@ -42,7 +41,7 @@ pub fn invent(known: &Known, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> 
     frame
 }
 
-/// A leader's message that continues a log which ends with `after`, and commits transactions that fit its tree only by chance.
+/// Returns an `Append` that continues the log after `after` and commits random, probably inconsistent transactions.
 pub fn invent_history(known: &Known, after: Position, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> {
     let (mut liar, mut frame) = (Liar { known, choose }, Vec::new());
     let count = 1 + liar.below(3) as u64;
@@ -115,7 +114,7 @@ impl Liar<'_, '_> {
         }
     }
 
-    /// A batch that may continue somebody's log.
+    /// Returns a batch that may continue some server's log.
     fn batch(&mut self) -> RawBatch {
         let after = self.position();
         let epoch = self.epoch();
@@ -128,7 +127,7 @@ impl Liar<'_, '_> {
         choices[self.below(choices.len())]
     }
 
-    /// Of a few, or none.
+    /// Returns one of a few session ids, or none.
     fn session(&mut self) -> i64 {
         self.one_of(&[1 << 56 | 1, 1 << 56 | 1, 1 << 56 | 2, 0, i64::MIN, -1])
     }
@@ -236,7 +235,7 @@ impl Liar<'_, '_> {
             17 if self.one_in(2) => Message::Feeds { epoch, on: granted },
             17 => Message::FedBy { epoch, source: self.below(5) as u16, member, incarnation: 1 },
             _ if self.one_in(2) => Message::StepDown { heir: self.below(4) as u16 },
-            // No request at all.
+            // A malformed request.
             _ => Message::Forward { epoch, boot: 1, shard: u16::MAX, submit: &[1; 50][..self.below(50)] },
         }
     }

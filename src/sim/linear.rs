@@ -1,21 +1,21 @@
-//! Linearizability of single registers, by search and without trusting a zxid: each register is a node that is created,
-//! set, deleted, and read behind a sync. A window of operations with their times of call and return is linearizable if
-//! some order of them explains every answer (Wing and Gong's search, with the memory of what was tried).
+//! Checks single registers for linearizability without relying on zxids. A register is a node that is created, set, deleted, and read after
+//! a sync. A window of operations is linearizable if some order consistent with their call and return times explains every response (Wing
+//! and Gong's search, memoised).
 //!
-//! A register is used for one window only, so that its first state is known: it is absent. An operation whose fate is
-//! unknown may have happened at any time after its call, or never. Refuses to search for ever: it gives up and says so.
+//! Each register is used for one window, so it starts absent. An operation with an unknown outcome may take effect at any time after its
+//! call, or never. The search is bounded and reports when it gives up.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
 /// Operations per register. A set of them is a u128.
 const WINDOW: usize = 100;
-/// Operations of unknown fate per register: each doubles the search.
+/// Maximum operations with an unknown outcome per register. Each doubles the search.
 const UNKNOWN_MAX: usize = 6;
 /// Configurations that a search looks at before it gives up.
 const SEARCHED_MAX: usize = 50_000;
 
-/// What was asked of a register. Values are never written twice.
+/// A register operation. Written values are unique.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Call {
     Create(u64),
@@ -25,21 +25,21 @@ pub enum Call {
     Read,
 }
 
-/// What was answered.
+/// The result of a register operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reply {
     Done,
-    /// There was a node where there must be none, or none where there must be one.
+    /// The node unexpectedly existed or was missing.
     Failed,
     Value(Option<u64>),
 }
 
-/// One operation: called and returned at these moments of one common count.
+/// An operation with its logical call and return times.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Op {
     pub call: Call,
     pub called: u64,
-    /// None: the fate is unknown.
+    /// `None` if the outcome is unknown.
     pub returned: Option<(u64, Reply)>,
 }
 
@@ -51,7 +51,7 @@ pub enum Verdict {
     Unknown,
 }
 
-/// The state after `op` if the answer fits, else None. An unknown answer fits always.
+/// Returns the state after `op`, or `None` if its result is inconsistent with `state`. Unknown results always match.
 fn step(state: Option<u64>, op: &Op) -> Option<Option<u64>> {
     let reply = op.returned.map(|(_, reply)| reply);
     let change = |applies: bool, after: Option<u64>| match reply {
@@ -84,10 +84,10 @@ pub fn check(ops: &[Op]) -> Verdict {
         if seen.len() > SEARCHED_MAX {
             return Verdict::Unknown;
         }
-        // Whoever returned first must come before all that were called after that.
+        // The operation that returned first must precede all that were called after its return.
         let open = || ops.iter().enumerate().filter(|(i, _)| done & 1 << i == 0);
         let first_return = open().filter_map(|(_, op)| op.returned).map(|(at, _)| at).min().unwrap_or(u64::MAX);
-        // What is pushed last is tried first: known answers before unknown ones, early calls before late ones.
+        // The stack tries known results before unknown ones, and early calls before late ones.
         for known in [false, true] {
             let ready = |op: &Op| op.called < first_return && op.returned.is_some() == known;
             for (i, op) in ops.iter().enumerate().rev().filter(|(i, op)| done & 1 << i == 0 && ready(op)) {
@@ -154,19 +154,19 @@ impl Registers {
         Token { register: window.register, op: window.ops.len() - 1 }
     }
 
-    /// It was answered. None: it was refused and changed nothing.
+    /// Completes an operation. `reply` is `None` if it was rejected without effect.
     pub fn complete(&mut self, token: Token, reply: Option<Reply>) {
         let now = self.tick();
         let window = self.windows.iter_mut().find(|w| w.register == token.register).expect("it has an open operation");
         window.ops[token.op].returned = reply.map(|reply| (now, reply));
         if reply.is_none() {
-            // It did not happen: as a read of unknown fate it says nothing.
+            // Turn it into a read with an unknown outcome, which constrains nothing.
             window.ops[token.op].call = Call::Read;
         }
         self.done(token);
     }
 
-    /// Nobody will know.
+    /// Marks an operation's outcome as unknown.
     pub fn unknown(&mut self, token: Token) {
         self.tick();
         let window = self.windows.iter_mut().find(|w| w.register == token.register).expect("it has an open operation");
@@ -194,7 +194,7 @@ impl Registers {
         }
     }
 
-    /// The run is over: judges what was not full.
+    /// Checks the remaining partial windows at the end of a run.
     pub fn finish(&mut self) {
         for window in std::mem::take(&mut self.windows) {
             self.judge(&window);

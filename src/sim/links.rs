@@ -1,5 +1,5 @@
-//! The links of one simulated server with the others, as its pipeline hears of them: what comes on a link is cut into frames,
-//! and what is sent is meant for the link whose beginning was heard of last. Refuses to carry anything: the net does.
+//! The peer links of one simulated server, as its pipeline sees them. Incoming bytes are split into frames; outgoing messages go to the
+//! most recently announced link.
 
 use falconer_core::peer::Frame;
 use falconer_core::pipeline::PeerNews;
@@ -8,23 +8,23 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 struct Link {
     generation: u64,
-    /// Its Up was taken.
+    /// The pipeline has received the `Up` event.
     announced: bool,
     /// The beginning of a frame.
     partial: Vec<u8>,
 }
 
-/// See the module heading.
+/// The peer links of one server and their pending events.
 #[derive(Default)]
 pub struct PeerLinks {
     links: BTreeMap<u16, Link>,
     news: VecDeque<PeerNews>,
-    /// Whose Down was taken in this turn.
+    /// Peers whose `Down` event was delivered in this loop iteration.
     fallen: BTreeSet<u16>,
 }
 
 impl PeerLinks {
-    /// A fresh connection with `peer`. It takes the place of the one there was.
+    /// Adds a connection to `peer`, replacing any existing one.
     pub fn up(&mut self, peer: u16, version: u16, generation: u64) {
         self.end(peer);
         self.links.insert(peer, Link { generation, announced: false, partial: Vec::new() });
@@ -38,7 +38,7 @@ impl PeerLinks {
         }
     }
 
-    /// This server gives the connection up; what it has brought and was not taken yet is forgotten.
+    /// Closes the connection and drops its undelivered events.
     pub fn close(&mut self, peer: u16) {
         self.news.retain(|news| !matches!(news, PeerNews::Message { peer: from, .. } if *from == peer));
         self.end(peer);
@@ -47,7 +47,7 @@ impl PeerLinks {
     fn end(&mut self, peer: u16) {
         match self.links.remove(&peer) {
             Some(link) if link.announced => self.news.push_back(PeerNews::Down { peer, why: String::new() }),
-            // Nobody has heard of it, and nobody will.
+            // The link was never announced, so it needs no `Down` event.
             Some(_) => self.forget_last(peer),
             None => {}
         }
@@ -81,7 +81,7 @@ impl PeerLinks {
         self.links.get(&peer).filter(|link| link.announced).map(|link| link.generation)
     }
 
-    /// What has happened, in order. An Up that follows a Down of the same peer waits for the next turn.
+    /// Returns the next event. An `Up` that follows a `Down` of the same peer waits for the next loop iteration.
     pub fn next_news(&mut self) -> Option<PeerNews> {
         let fallen = &self.fallen;
         let news = self.news.pop_front_if(|news| !matches!(news, PeerNews::Up { peer, .. } if fallen.contains(peer)))?;
@@ -101,7 +101,7 @@ impl PeerLinks {
         self.fallen.clear();
     }
 
-    /// Whether something has happened that was not taken.
+    /// Whether any event is pending.
     pub fn has_news(&self) -> bool {
         !self.news.is_empty()
     }

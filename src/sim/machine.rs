@@ -1,5 +1,4 @@
-//! One machine: its disk, its clocks, the process that runs on it or does not, and what is wrong with it right now.
-//! Refuses to act: the world does.
+//! A simulated machine: its disk, clocks, server process and active faults.
 
 use crate::process::Process;
 use falconer_core::pipeline::Now;
@@ -14,7 +13,7 @@ const WALL_MS: i64 = 1_700_000_000_000;
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     started_ms: u64,
-    /// Faster than real time by so many millionths.
+    /// Clock drift, in ppm.
     ppm: i64,
     wall_ms: i64,
 }
@@ -26,7 +25,7 @@ impl Clock {
         Clock { started_ms: dice.below(100_000) as u64, ppm, wall_ms: WALL_MS + wrong_ms }
     }
 
-    /// The clock that never jumps, at this moment of real time.
+    /// Returns the monotonic clock's value at simulated time `now_us`.
     pub fn now_ms(&self, now_us: u64) -> u64 {
         let ran_us = now_us as i64 + now_us as i64 * self.ppm / 1_000_000;
         self.started_ms + ran_us as u64 / 1000
@@ -42,12 +41,12 @@ impl Clock {
     }
 }
 
-/// See the module heading.
+/// The state of one machine, which outlives its server process.
 pub struct Machine {
     pub disk: Rc<SimDisk>,
     pub clock: Clock,
     pub process: Option<Process>,
-    /// The newest version that the installed release reads; the process may still be the one before.
+    /// The newest protocol version of the installed release. The running process may be older.
     pub reads: u16,
     pub paused_until_us: u64,
     pub slow_factor: u64,
@@ -55,11 +54,11 @@ pub struct Machine {
     pub full_until_us: u64,
     pub fail_next_write: bool,
     pub fail_next_job: bool,
-    /// This one of the reads of the next start fails.
+    /// Index of the read that fails during the next start.
     pub fail_read: Option<u64>,
-    /// Something on the disk is not what was written: the next start may refuse it.
+    /// The disk has been corrupted, so the next start may reject it.
     pub damaged: bool,
-    /// A copy of the disk, and whether it has taken its place.
+    /// A saved copy of the disk.
     pub copy: Option<SimDisk>,
     pub put_back: bool,
     /// Its configuration lists no other server.
@@ -67,7 +66,7 @@ pub struct Machine {
     /// See [`falconer_core::log::recovery::Recovered::salted`]. It changes only where nothing else tells two runs apart.
     pub salt: u64,
     pub next_incarnation: u64,
-    /// The name of its process in origins.
+    /// The id of the current server run in request origins.
     pub run: u32,
     pub formats: u64,
 }

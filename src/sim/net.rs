@@ -1,5 +1,5 @@
-//! The network between servers: connections, not packets. What is sent on one arrives in order, whole or in pieces, after a
-//! while, unless the way is cut, when it waits, or the connection breaks, when it is lost. Refuses to look at the bytes.
+//! The simulated network between servers, at the level of connections. Bytes arrive in order, delayed and possibly in chunks. They wait
+//! during a partition and are lost when the connection breaks.
 
 use falconer_core::testing::random::Dice;
 use std::collections::{BTreeMap, VecDeque};
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// One direction of a connection.
 #[derive(Default)]
 struct Pipe {
-    /// On its way: when it arrives, in us, and what.
+    /// Chunks in flight, with their arrival times in µs.
     queue: VecDeque<(u64, Vec<u8>)>,
     last_us: u64,
 }
@@ -18,10 +18,10 @@ pub struct Net {
     /// The generation of the connection between two servers, if there is one; the smaller number first.
     up: BTreeMap<(u16, u16), u64>,
     pipes: BTreeMap<(u16, u16), Pipe>,
-    /// Until when nothing gets from one server to another, in us.
+    /// End time of each one-way partition, in µs.
     cuts: BTreeMap<(u16, u16), u64>,
     next_generation: u64,
-    /// Faults are over: nothing takes longer than usual, so that silence means something.
+    /// Faults have ended and delays are normal, so timeouts are meaningful.
     pub calm: bool,
 }
 
@@ -44,14 +44,14 @@ impl Net {
         self.next_generation
     }
 
-    /// The connection is gone, with what was on it.
+    /// Breaks the connection and drops the bytes in flight.
     pub fn disconnect(&mut self, a: u16, b: u16) -> Option<u64> {
         self.pipes.remove(&(a, b));
         self.pipes.remove(&(b, a));
         self.up.remove(&pair(a, b))
     }
 
-    /// When something sent now would get through, at the earliest.
+    /// Returns the earliest time at which bytes sent now can get through.
     pub fn open_us(&self, from: u16, to: u16, now_us: u64) -> u64 {
         self.cuts.get(&(from, to)).copied().unwrap_or(0).max(now_us)
     }
@@ -79,7 +79,7 @@ impl Net {
         Some(at_us)
     }
 
-    /// What has arrived by now.
+    /// Takes the bytes that have arrived by `now_us`.
     pub fn arrived(&mut self, from: u16, to: u16, now_us: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         let Some(pipe) = self.pipes.get_mut(&(from, to)) else { return bytes };

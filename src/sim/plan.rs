@@ -1,116 +1,115 @@
-//! The shape of a run: how many servers, cores and clients, and every fault with its time. A seed makes a plan; a plan runs
-//! the same way every time, so a failing one can be made smaller and kept as a file.
-//! Refuses to damage or replace the disk of a server that has nobody to ask.
+//! The plan of a run: the numbers of servers, shards and clients, and each fault with its time. A plan is derived from a seed and runs
+//! deterministically, so a failing one can be shrunk and saved. A standalone server's disk is never corrupted or replaced.
 
 use crate::scenario::Story;
 use falconer_core::testing::random::Dice;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What goes wrong. Servers are numbered from 1, and 0 is whoever leads when it strikes; times are in ms.
+/// An injected fault. Servers are numbered from 1; 0 means the current leader. Times are in ms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Fault {
     /// The process dies; what it wrote without syncing stays visible.
     Kill { server: u16, down_ms: u64 },
     /// SIGTERM: the process answers its clients, closes their connections, and ends.
     Stop { server: u16, down_ms: u64 },
-    /// The same, and what starts again is the newest release. Until then the server is one that reads the oldest version.
+    /// Stops the server and restarts it as the newest release. Until then it supports only the oldest version.
     Upgrade { server: u16, down_ms: u64 },
     /// The machine loses power: what was not synced may be gone, whole or in part.
     PowerCut { server: u16, down_ms: u64 },
-    /// All machines at once.
+    /// All machines lose power at once.
     Blackout { down_ms: u64 },
-    /// The process stands still; disk and network go on.
+    /// The process is suspended; its disk and network continue.
     Pause { server: u16, for_ms: u64 },
     /// The connection between two servers breaks.
     Reset { a: u16, b: u16 },
-    /// Nothing gets from one server to another. Reconnecting is of no use.
+    /// A one-way partition that also blocks reconnects.
     Cut { from: u16, to: u16, for_ms: u64 },
-    /// A server's links to all others, both ways.
+    /// Partitions a server from all others, in both directions.
     Isolate { server: u16, for_ms: u64 },
-    /// Nothing gets from a server to any other; it still hears them.
+    /// Blocks all messages from a server.
     Mute { server: u16, for_ms: u64 },
-    /// Nothing gets from any other server to this one; they still hear it.
+    /// Blocks all messages to a server.
     Deafen { server: u16, for_ms: u64 },
-    /// For a while every new leader is cut off, or dies, soon after it has begun.
+    /// For a while, every new leader is partitioned or killed soon after its election.
     Usurp { for_ms: u64 },
-    /// For a while whoever installs a snapshot dies soon afterwards.
+    /// For a while, every server that installs a snapshot is killed soon afterwards.
     Interrupt { for_ms: u64 },
     /// Every disk operation takes longer.
     SlowDisk { server: u16, factor: u64, for_ms: u64 },
     /// The next log write, or the next background job, fails: the process has to end.
     DiskError { server: u16, job: bool },
-    /// The process dies, and when it starts again this one of its reads fails. The start after that one works.
+    /// Kills the process and fails the given read of its next start. The start after that succeeds.
     BadStart { server: u16, down_ms: u64, read: u64 },
-    /// There is no room on the disk for anything new.
+    /// The disk is full.
     DiskFull { server: u16, for_ms: u64 },
-    /// Bits flip on the medium; `pick` chooses which.
+    /// Bits flip on the disk; `pick` chooses which.
     Rot { server: u16, pick: u32 },
     /// Bits flip in the newest snapshot.
     RotSnapshot { server: u16, pick: u32 },
     /// A block was written to another place than it should have been; `pick` chooses both.
     Misdirect { server: u16, pick: u32 },
-    /// The disk is replaced by an empty one, whatever has become of the others.
+    /// The disk is replaced by an empty one, regardless of the other servers' state.
     Wipe { server: u16, down_ms: u64 },
-    /// The same, by an operator who waits until the others are enough without it.
+    /// Like `Wipe`, but only once the other servers form a quorum.
     Replace { server: u16, down_ms: u64 },
     /// From its next start on, the server's configuration lists only that server, as it did before the ensemble grew.
     StaleConfig { server: u16 },
-    /// Somebody copies the disk as it is.
+    /// Saves a copy of the disk.
     Copy { server: u16 },
-    /// The copy takes the place of the disk.
+    /// Replaces the disk with the saved copy.
     PutBack { server: u16, down_ms: u64 },
-    /// The same while all machines are without power: nobody has seen it but what the others have written down.
+    /// Like `PutBack`, during a power cut of all machines, so only persisted watermarks can reveal it.
     RollBack { server: u16, down_ms: u64 },
     /// The machine loses power, and a file of its log is gone.
     LoseLog { server: u16, pick: u32 },
-    /// The wall clock jumps. Nothing but times in Stats, and what lives by them, may change.
+    /// The wall clock jumps. Only `Stat` times and behaviour that depends on them may change.
     ClockStep { server: u16, by_ms: i64 },
-    /// An observer says anything at all to everybody, beside the truth.
+    /// An observer sends faulty messages to all servers, in addition to its real ones.
     Lie { server: u16, for_ms: u64 },
     /// The link to a client breaks.
     Client { client: usize },
 }
 
-/// What clients do most.
+/// The main workload of the clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Focus {
     /// Everything, each client with weights of its own.
     Everything,
-    /// Registers and syncs: what a stale answer shows at once.
+    /// Registers and syncs, which expose stale reads.
     Registers,
     /// Locks, elections, queues and counters, each client one of them.
     Recipes,
-    /// Clients that show other identities again and again, and share sessions.
+    /// Clients that keep adding identities and share sessions.
     Permissions,
-    /// One of them brings an old tree back, again and again.
+    /// One client repeatedly restores an old tree.
     Restores,
 }
 
-/// A run. See the module heading.
+/// The parameters and faults of one run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Plan {
     pub seed: u64,
-    /// What the faults tell together, if they do.
+    /// The scenario that generated the faults, if any.
     pub story: Option<Story>,
     pub voters: u16,
     pub observers: u16,
     pub shards: usize,
     pub clients: usize,
     pub focus: Focus,
-    /// Faults come and clients work for this long; then everything heals and has to settle.
+    /// Duration of faults and load. Afterwards all faults heal and the ensemble must converge.
     pub duration_ms: u64,
-    /// The run goes on to its end early after so many events.
+    /// The fault phase ends early after this many events.
     pub events_max: u64,
-    /// Silence after which a leader, or a quorum, counts as gone.
+    /// Time without heartbeats after which a leader or a quorum is considered lost.
     pub election_timeout_ms: u64,
     /// Transactions after which a leader goes on to the next epoch.
     pub counter_max: u32,
-    /// Transactions after which a server cuts a snapshot.
+    /// Transactions between snapshots.
     pub snapshot_txns: u64,
-    /// How much faster or slower than real time a server's clock runs, at most, in millionths.
+    /// Maximum clock drift of a server, in ppm.
     pub drift_ppm: u32,
-    /// Little may wait anywhere.
+    /// Uses very small queue limits.
     pub tight: bool,
     /// The log takes one batch at a time, so that others wait for it.
     #[serde(default)]
@@ -118,33 +117,33 @@ pub struct Plan {
     /// Small removals and short lists go to background threads and all events are kept, as large and many are on a real server.
     #[serde(default)]
     pub offloads: bool,
-    /// Every read waits for a leader's proof that it misses nothing.
+    /// Every read waits for a leadership check.
     #[serde(default)]
     pub linearizable_reads: bool,
-    /// New sessions are known to their server alone, until something ephemeral is asked for in them.
+    /// New sessions are local until they create an ephemeral node.
     #[serde(default)]
     pub local_sessions: bool,
-    /// Followers and observers feed observers in the leader's place.
+    /// Followers and observers relay to observers.
     #[serde(default)]
     pub relays: bool,
-    /// An operator changes who is in the ensemble, again and again.
+    /// An operator repeatedly reconfigures the ensemble.
     #[serde(default)]
     pub reconfigures: bool,
     /// An operator has said that the ensemble is new, and one server comes later than the others.
     #[serde(default)]
     pub founded: bool,
-    /// All servers begin as the release before this one, and go over one by one.
+    /// All servers start on the previous release and are upgraded one by one.
     #[serde(default)]
     pub upgrades: bool,
     /// When each fault strikes, in ms, in order.
     pub faults: Vec<(u64, Fault)>,
 }
 
-/// Faults that are rolled one by one.
+/// Number of fault kinds that are drawn independently.
 const KINDS: usize = 21;
 
 impl Plan {
-    /// The plan that a seed stands for. Small ensembles and dense faults find most.
+    /// Derives the plan of a seed. Favours small ensembles and dense faults, which find the most bugs.
     pub fn of_seed(seed: u64) -> Plan {
         let mut dice = Dice::new(seed ^ 0xfa17);
         let voters = *dice.pick(&[1, 3, 3, 3, 3, 3, 5]);
@@ -193,17 +192,16 @@ impl Plan {
             None => plan.roll_faults(&mut dice),
         }
         plan.faults.sort_by_key(|(at_ms, _)| *at_ms);
-        // Who has a vote must not say anything at all.
+        // A faulty observer must not be promoted to a voter.
         plan.reconfigures &= !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Lie { .. }));
-        // What a full disk refuses and what only waits cannot be told apart then.
+        // With a full disk, a rejected request cannot be distinguished from a waiting one.
         let refuses = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::DiskFull { .. }));
         plan.linearizable_reads = dice.chance(20) && !refuses;
-        // Dice of their own: the seeds that notice known bugs go on doing so.
+        // A separate generator keeps the seeds that detect known bugs valid.
         plan.stop_in_order(&mut Dice::new(seed ^ 0x5709));
-        // Likewise. No transaction tells when a server ends its sessions because
-        // another tree has come.
-        // Whoever feeds others is believed by them.
+        // Observers trust their relay, so a faulty observer must not be one.
         plan.relays &= !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Lie { .. }));
+        // Also a separate generator. Not with restores, which end local sessions without a transaction that the checker could see.
         plan.local_sessions = Dice::new(seed ^ 0x11ac).chance(20) && plan.servers() > 1 && plan.focus != Focus::Restores;
         plan.roll_upgrades(&mut Dice::new(seed ^ 0x0b5e));
         plan
@@ -227,7 +225,7 @@ impl Plan {
         }
     }
 
-    /// Some of those that would be killed are told to stop.
+    /// Turns some kills into graceful stops.
     fn stop_in_order(&mut self, dice: &mut Dice) {
         for (_, fault) in &mut self.faults {
             if let Fault::Kill { server, down_ms } = *fault
@@ -238,7 +236,7 @@ impl Plan {
         }
     }
 
-    /// In some runs all servers go over to another release, each at its time.
+    /// Adds a rolling upgrade to some runs.
     fn roll_upgrades(&mut self, dice: &mut Dice) {
         self.upgrades = dice.chance(15);
         if self.upgrades {
@@ -250,7 +248,7 @@ impl Plan {
         }
     }
 
-    /// Any server, or whoever leads.
+    /// Returns a random server id, or 0 for the leader.
     fn roll_server(&self, dice: &mut Dice) -> u16 {
         if dice.chance(20) { 0 } else { 1 + dice.below(usize::from(self.servers())) as u16 }
     }
@@ -289,7 +287,7 @@ impl Plan {
 }
 
 impl Fault {
-    /// Whether a disk is not what it was for good.
+    /// Whether any fault permanently corrupts or replaces a disk.
     pub fn damages(&self) -> bool {
         use Fault::{LoseLog, Misdirect, PutBack, Replace, RollBack, Rot, RotSnapshot, Wipe};
         let rots = matches!(self, Rot { .. } | RotSnapshot { .. } | Misdirect { .. } | LoseLog { .. });

@@ -1,6 +1,5 @@
-//! One running server in the simulator: the shipped pipeline and replicas, with queues where a real one has rings, mailboxes
-//! and background threads. What reaches beyond the process comes out as [`Out`]. Refuses to decide, and to touch the disk but
-//! for starting and loading.
+//! A running server in the simulator: the production pipeline and shards, with queues in place of rings, mailboxes and background threads.
+//! External effects are emitted as [`Out`]. It accesses the disk only to start and to load snapshots.
 
 use crate::links::PeerLinks;
 use crate::model::access::{self, SUPER};
@@ -29,9 +28,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// How often shards report to the pipeline, and sessions are looked at.
+/// Interval of shard reports to the pipeline and of session checks.
 const TICK_MS: u64 = 50;
-/// The trees of a run are laid out alike each time.
+/// A fixed seed keeps the tree layout deterministic.
 const HASH_SEED: u64 = 0;
 
 /// The settings of a server that differ between runs.
@@ -40,9 +39,9 @@ pub struct Settings {
     pub server: u16,
     /// See [`ZabConfig::version`].
     pub version: u16,
-    /// What the configuration lists; None: a server of its own.
+    /// The configured membership; `None` for a standalone server.
     pub members: Option<Members>,
-    /// Clients may change that.
+    /// Clients may reconfigure the ensemble.
     pub reconfigures: bool,
     pub shards: usize,
     pub election_timeout_ms: u64,
@@ -52,18 +51,18 @@ pub struct Settings {
     pub local_sessions: bool,
     /// See [`ZabConfig::relays`].
     pub relays: bool,
-    /// Little may wait anywhere.
+    /// Uses very small queue limits.
     pub tight: bool,
     /// See [`crate::plan::Plan::small_writes`].
     pub small_writes: bool,
     /// See [`crate::plan::Plan::offloads`].
     pub offloads: bool,
-    /// What is seen of other disks is written down all the time, and logs are kept for whoever lags. Otherwise there are more snapshots.
+    /// Persists watermarks frequently and retains logs for lagging peers. Otherwise more syncs use snapshots.
     pub takes_notes: bool,
     pub seed: u64,
 }
 
-/// What the world has to do for a process.
+/// An effect that the world performs for a process.
 pub enum Out {
     Send {
         peer: u16,
@@ -73,17 +72,17 @@ pub enum Out {
         peer: u16,
         why: &'static str,
     },
-    /// Goes to the log.
+    /// A batch was appended to the log.
     Took(Arc<Batch>),
-    /// The log was cut.
+    /// The log was truncated.
     Truncated(Position),
     Published(Arc<Batch>),
-    /// This snapshot is the server's history now.
+    /// This snapshot replaced the log.
     Installed(SnapshotPointer),
-    /// The disk has lost what it had acknowledged.
+    /// The disk has lost acknowledged writes and must be quarantined.
     SetAside,
     StartAgain,
-    /// Bytes for the client behind a connection; `close` ends it behind them.
+    /// Bytes for a client. `close` closes the connection after them.
     Client {
         shard: usize,
         conn: ConnId,
@@ -102,7 +101,7 @@ pub struct Write {
     pub frame: Frame,
 }
 
-/// What other threads say to the pipeline.
+/// A message from another thread to the pipeline.
 pub enum Notice {
     Done(Done),
     Evicted,
@@ -113,7 +112,7 @@ pub enum Notice {
 /// A background thread.
 pub struct Thread {
     pub tasks: VecDeque<Task>,
-    /// It is at the first of them.
+    /// The first task is running.
     pub busy: bool,
     pub worker: Worker<Rc<SimDisk>>,
 }
@@ -124,18 +123,18 @@ pub struct Shard {
     applied: usize,
     answers: VecDeque<Down>,
     orders: VecDeque<Order>,
-    /// Is answered in the next turn, behind what has been committed by then.
+    /// Answered in the next loop iteration, after the batches committed by then.
     long_read: Option<LongRead>,
-    /// What clients sent, by connection.
+    /// Bytes received from clients, by connection.
     pub inbox: VecDeque<(ConnId, Vec<u8>)>,
     next_tick_ms: u64,
-    /// The pipeline waits for its clients to have every answer.
+    /// The pipeline is waiting for this shard to drain its responses.
     parting: bool,
-    /// When its next turn is due, in us.
+    /// Time of the shard's next loop iteration, in µs.
     pub turn_us: Option<u64>,
 }
 
-/// See the module heading.
+/// A simulated server process.
 pub struct Process {
     pub incarnation: u64,
     /// See [`ZabConfig::version`].
@@ -145,26 +144,26 @@ pub struct Process {
     published: Vec<Arc<Committed>>,
     /// Batches that a shard may be behind.
     ring_slots: usize,
-    /// Of the last [`Out::Published`].
+    /// The zxid of the last [`Out::Published`].
     reported: Zxid,
     /// Requests on their way to the pipeline, by shard.
     requests: Vec<VecDeque<Vec<u8>>>,
     pub write: Option<Write>,
-    /// The disk is at it.
+    /// A write is in flight.
     pub writing: bool,
     pub threads: BTreeMap<Lane, Thread>,
-    /// The last durable batch and the epoch promised, as the observer was told.
+    /// The last durable batch and promised epoch reported to the invariant checker.
     pub medium: (Position, u32),
     pub notices: VecDeque<Notice>,
     pub links: PeerLinks,
-    /// When the pipeline's next turn is due, in us.
+    /// Time of the pipeline's next loop iteration, in µs.
     pub turn_us: Option<u64>,
     pub outs: Vec<Out>,
-    /// It was told to.
+    /// A graceful stop was requested.
     pub stops: bool,
 }
 
-/// What waits for the pipeline's turn.
+/// The inputs pending for the pipeline's next loop iteration.
 struct Waiting<'a> {
     links: &'a mut PeerLinks,
     requests: &'a mut [VecDeque<Vec<u8>>],
@@ -196,7 +195,7 @@ impl Arrivals for Waiting<'_> {
 }
 
 impl Process {
-    /// Starts on what recovery found; the State is loaded up to what is known to be committed.
+    /// Starts from the recovered state, loading the tree up to the known commit zxid.
     pub fn start(settings: &Settings, disk: &Rc<SimDisk>, found: &Recovered, incarnation: u64, now: Now) -> Result<Process, LoadError> {
         let boot = found.run();
         let committed = found.committed;
@@ -263,7 +262,8 @@ impl Process {
         self.threads.get_mut(&lane).expect("every lane has one")
     }
 
-    /// SIGTERM: a leader hands over, clients get their answers, then the pipeline settles. The host looks when that is.
+    /// Begins a graceful stop (SIGTERM): transfers leadership, sends pending responses and drains the pipeline. The caller polls for
+    /// completion.
     pub fn stop(&mut self, now: Now) {
         self.stops = true;
         self.pipeline.stop(now);
@@ -272,7 +272,7 @@ impl Process {
 
     // ---- a shard
 
-    /// Takes answers and passes everything published, in this order: answers belong between transactions.
+    /// Takes responses, then applies published batches. The order matters: responses belong between transactions.
     fn hear(&mut self, k: usize, now_ms: u64, mut applied: impl FnMut(&View)) {
         let shard = &mut self.shards[k];
         shard.replica.begin_turn(now_ms * 1000);
@@ -286,13 +286,13 @@ impl Process {
         }
     }
 
-    /// Whether something waits for a shard's turn.
+    /// Whether shard `k` has pending input.
     pub fn has_news(&self, k: usize) -> bool {
         let shard = &self.shards[k];
         shard.applied < self.published.len() || !shard.answers.is_empty() || !shard.orders.is_empty() || shard.long_read.is_some()
     }
 
-    /// One turn of a shard. True: the pipeline has news.
+    /// Runs one loop iteration of a shard. Returns true if the pipeline has new input.
     pub fn shard_turn(&mut self, k: usize, now_ms: u64, applied: impl FnMut(&View)) -> bool {
         self.hear(k, now_ms, applied);
         while let Some(order) = self.shards[k].orders.pop_front() {
@@ -360,7 +360,7 @@ impl Process {
 
     // ---- the pipeline
 
-    /// One turn of the pipeline's core.
+    /// Runs one loop iteration of the pipeline.
     pub fn pipeline_turn(&mut self, now: Now, applied: impl FnMut(&View)) {
         self.hear(0, now.ms, applied);
         while let Some(notice) = self.notices.pop_front() {
@@ -379,7 +379,7 @@ impl Process {
         self.links.end_turn();
     }
 
-    /// Does what the pipeline wants, as far as it is in the process.
+    /// Performs the pipeline's effects that stay within the process.
     pub fn carry_out(&mut self) {
         while let Some(effect) = self.pipeline.next_effect() {
             match effect {
@@ -387,7 +387,7 @@ impl Process {
                     self.outs.extend(frame.batches().iter().cloned().map(Out::Took));
                     self.write = Some(Write { op, slot, offset, frame });
                 }
-                // Everybody has links with everybody.
+                // Simulated servers are always fully meshed.
                 Effect::Members(_) => {}
                 Effect::Send { peer, message } => self.outs.push(Out::Send { peer, message }),
                 Effect::Disconnect { peer, why } => {
@@ -430,7 +430,7 @@ impl Process {
 }
 
 impl Shard {
-    /// Moves what the replica submitted into the ring, record by record.
+    /// Moves the shard's submitted requests into the ring, record by record.
     fn submit(&mut self, ring: &mut VecDeque<Vec<u8>>) {
         let submits = std::mem::take(self.replica.submits());
         let mut rest = &submits[..];

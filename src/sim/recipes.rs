@@ -1,7 +1,6 @@
-//! Recipes as clients use them: a lock, an election, a queue, a counter. Each is followed step by step, survives lost
-//! connections and sessions as a careful client would, and what it may rely on is judged: one holder at a time and tokens
-//! that rise, each item taken once and none lost, each increment counted.
-//! Refuses to look at the servers: it knows what clients were told, and at the end what the model holds.
+//! Client recipes: lock, election, queue and counter. Each survives lost connections and sessions as a careful client would. The checks use
+//! only responses and the final model: one lock holder at a time with increasing tokens, each item taken exactly once, and each increment
+//! counted.
 
 use crate::ask::Ask;
 use crate::model::Model;
@@ -18,7 +17,7 @@ const QUEUE: &str = "/queue";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
-    /// A lock under this path; the holder keeps it for so many looks at the clock.
+    /// A lock under `path`, held for `keeps` steps.
     Lock {
         path: &'static str,
         keeps: usize,
@@ -28,14 +27,14 @@ enum Kind {
     Counter,
 }
 
-/// What comes next.
+/// The next step of a recipe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Step {
-    /// Make the node that everything is under.
+    /// Create the recipe's parent node.
     Prepare,
-    /// Lock: stand in line.
+    /// Lock: join the queue.
     Enter,
-    /// Lock: see who is first. Whether our own node was made, and which it is, shows here too.
+    /// Lock: list the queue, which also reveals whether our node was created.
     Look,
     Hold {
         node: String,
@@ -65,7 +64,7 @@ pub struct Recipe {
     asked: bool,
 }
 
-/// What all clients were told.
+/// The results observed by all clients.
 #[derive(Default)]
 pub struct Recipes {
     /// By lock and client: the session in which it believes to hold it.
@@ -150,7 +149,7 @@ impl Recipe {
         }
     }
 
-    /// The answer to what was asked.
+    /// Handles the response to the last request.
     pub fn heard(&mut self, session: i64, ask: &Ask, (err, record): (Code, &[u8]), recipes: &mut Recipes, model: &Model, dice: &mut Dice) {
         let ours =
             matches!(ask, Ask::Create { .. } | Ask::Delete { .. } | Ask::SetData { .. } | Ask::GetData { .. } | Ask::GetChildren { .. });
@@ -158,7 +157,7 @@ impl Recipe {
             return;
         }
         self.asked = false;
-        // A full disk, a server that is behind, a session that is over: the same again.
+        // Retry after a full disk, a lagging server or an ended session.
         let again = matches!(self.step, Step::Enter | Step::Look | Step::Produce | Step::Choose | Step::Count);
         if err == Code::SYSTEM_ERROR || again && err != Code::OK {
             return;
@@ -196,7 +195,7 @@ impl Recipe {
         }
     }
 
-    /// Ours are told by the client's number; one of an earlier session of ours goes by itself.
+    /// Finds our lock node by the client id. Nodes of our earlier sessions expire by themselves.
     fn looks(&self, session: i64, names: &[String], recipes: &mut Recipes, model: &Model) -> Step {
         let Kind::Lock { path, keeps } = self.kind else { unreachable!("only locks look") };
         let prefix = format!("{}-", self.client);
@@ -209,7 +208,7 @@ impl Recipe {
         Step::Hold { node: format!("{path}/{ours}"), left: keeps }
     }
 
-    /// The connection is gone: whether the last request was done nobody knows.
+    /// Handles a lost connection, which leaves the last request's outcome unknown.
     pub fn unknown(&mut self, recipes: &mut Recipes) {
         if !std::mem::take(&mut self.asked) {
             return;
@@ -228,7 +227,7 @@ impl Recipe {
         }
     }
 
-    /// The session is over: what it held it holds no more.
+    /// Handles the end of the session, which releases its lock.
     pub fn session_lost(&mut self, recipes: &mut Recipes) {
         self.unknown(recipes);
         recipes.leaves(self.under(), self.client);
@@ -280,20 +279,20 @@ impl Recipes {
         }
     }
 
-    /// How many holders, items taken and increments there were.
+    /// Returns the numbers of lock acquisitions, items taken and increments.
     pub fn figures(&self) -> (u64, u64, u64) {
         (self.held, self.taken.len() as u64, self.added)
     }
 
-    /// The run is over: nothing may be lost, nothing may be there twice (X2, X3).
+    /// Asserts at the end of a run that no item or increment is lost or duplicated (X2, X3).
     pub fn finish(&self, model: &Model) {
         let left: BTreeSet<String> = model.children(QUEUE).map(|name| format!("{QUEUE}/{name}")).collect();
         for item in &self.produced {
             let accounted = left.contains(item) || self.taken.contains(item) || self.perhaps_taken.contains(item);
-            assert!(accounted, "X2: {item} is gone and nobody took it");
+            assert!(accounted, "X2: {item} is gone but no client took it");
         }
         let again = left.intersection(&self.taken).next();
-        assert!(again.is_none(), "X2: {again:?} was taken and is there");
+        assert!(again.is_none(), "X2: {again:?} was taken but still exists");
         if let Some(data) = model.data(COUNTER) {
             let value = u64::from_be_bytes(data.try_into().expect("eight bytes"));
             let range = self.added..=self.added + self.perhaps_added;

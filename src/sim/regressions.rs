@@ -1,21 +1,20 @@
-//! Plans that are kept as files: each once showed a bug, or shows a known one when it is brought back. They are replayed
-//! by the tests. A changed server may draw other numbers, so what is kept is the plan, not its seed alone.
-//! Refuses a file with anything in it that it does not know.
+//! Regression plans, replayed by the tests. Each reproduces a fixed bug or detects a mutant. The whole plan is stored, because code changes
+//! can alter what a seed generates. Unknown fields are rejected.
 
 use crate::plan::Plan;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// Where they are, from the root of the repository.
+/// The plans' directory, relative to the repository root.
 pub const DIRECTORY: &str = "src/sim/regressions";
 
-/// One file.
+/// The contents of a regression file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Regression {
-    /// What it showed.
+    /// Description of the bug.
     pub what: String,
-    /// The known bug that it notices.
+    /// The mutant that the plan detects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,
     pub plan: Plan,
@@ -26,7 +25,7 @@ pub struct Regression {
 pub enum BadRegression {
     #[error("{path}: {error}")]
     Io { path: PathBuf, error: std::io::Error },
-    #[error("{path} is no plan: {why}")]
+    #[error("cannot parse plan {path}: {why}")]
     Text { path: PathBuf, why: String },
 }
 

@@ -1,12 +1,11 @@
-//! Stories of several faults that follow each other at just the right distance, for bugs that faults rolled one by one meet
-//! too rarely. Each is a plan like any other; most seeds tell one.
-//! Refuses to be exact: every time in it is rolled, so that a story is told in many ways.
+//! Scenarios: timed sequences of faults for bugs that independent random faults rarely trigger. Most seeds use one. Timings are randomised,
+//! so each scenario has many variants.
 
 use crate::plan::{Fault, Focus, Plan};
 use falconer_core::testing::random::Dice;
 use serde::{Deserialize, Serialize};
 
-/// What can be told.
+/// A fault scenario.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Story {
     PingPong,
@@ -35,16 +34,16 @@ pub const STORIES: [Story; 10] = [
 ];
 
 impl Story {
-    /// A story, or none: then faults are rolled.
+    /// Picks a scenario, or `None` for independent random faults.
     pub(crate) fn roll(dice: &mut Dice) -> Option<Story> {
         use Story::*;
-        // The rarer the moment that a story is after, the more often it is told.
+        // Scenarios with a narrower timing window are picked more often.
         let often = [PingPong, PingPong, ReplacedDisk, ReplacedDisk, DeposedLeader, DeposedLeader, DeposedLeader];
         let others = [LeftBehind, LeftBehind, DiskByDisk, DiskByDisk, RotEverywhere, Flapping, SlowLeader, SlowFollower, OldCopy];
         dice.chance(60).then(|| if dice.chance(64) { *dice.pick(&often) } else { *dice.pick(&others) })
     }
 
-    /// Adds the story to a plan, and fits the plan to it.
+    /// Adds the scenario's faults to `plan` and adjusts its parameters.
     pub(crate) fn tell(self, plan: &mut Plan, dice: &mut Dice) {
         // A separate generator, so that a new variant leaves the plans of the other seeds unchanged.
         let mut variant = Dice::new(plan.seed ^ 0x7e71);
@@ -89,7 +88,7 @@ impl Plan {
     }
 }
 
-/// Leaders that last for a moment each, on disks of different speed: what one left with a minority meets the next one's.
+/// Short-lived leaders on disks of different speeds, so that each new leader meets batches that its predecessor left on a minority.
 fn ping_pong(plan: &mut Plan, dice: &mut Dice) {
     plan.voters = 3;
     plan.election_timeout_ms = *dice.pick(&[60, 60, 120]);
@@ -103,13 +102,13 @@ fn ping_pong(plan: &mut Plan, dice: &mut Dice) {
     }
 }
 
-/// A disk is replaced while another voter lags behind; then the only one that has everything is gone for a while.
+/// A disk is replaced while another voter lags; then the only up-to-date voter is down for a while.
 fn replaced_disk(plan: &mut Plan, dice: &mut Dice) {
     plan.voters = 3;
     plan.clients = plan.clients.max(3);
     plan.election_timeout_ms = 300;
     plan.snapshot_txns = *dice.pick(&[60, 100_000, 100_000]);
-    // Of equals the highest number leads first.
+    // Among equal logs the highest id is elected first.
     let knows = if dice.chance(80) { 3 } else { voter(plan, dice) };
     let lags = another(plan, dice, &[knows]);
     let replaced = another(plan, dice, &[knows, lags]);
@@ -163,8 +162,7 @@ fn stale_config(plan: &mut Plan, dice: &mut Dice) {
     plan.duration_ms = wiped_ms + 2000;
 }
 
-/// Every disk is replaced, one after the other as soon as the others are enough, and again; meanwhile servers die, most of all
-/// those that lead.
+/// Disks are replaced in turn, each as soon as the others form a quorum, while servers (mostly leaders) crash.
 fn disk_by_disk(plan: &mut Plan, dice: &mut Dice) {
     plan.voters = *dice.pick(&[3, 3, 5]);
     plan.clients = plan.clients.max(3);
@@ -190,8 +188,8 @@ fn disk_by_disk(plan: &mut Plan, dice: &mut Dice) {
     }
 }
 
-/// All disks rot before anybody starts again. What another one still has comes back; where files are gone nobody may take what is
-/// left for a new ensemble.
+/// All disks are corrupted before any server restarts. Ranges that a peer still has are repaired; servers that lost files must not
+/// bootstrap a new ensemble.
 fn rot_everywhere(plan: &mut Plan, dice: &mut Dice) {
     plan.voters = 3;
     plan.duration_ms = 2500;
@@ -203,8 +201,7 @@ fn rot_everywhere(plan: &mut Plan, dice: &mut Dice) {
     plan.strikes(1400, Fault::Blackout { down_ms: 50 });
 }
 
-/// A leader that others have given up goes on believing for a while, because their last words come late. Clients of both
-/// sides look at the same registers.
+/// A deposed leader keeps leading for a while because messages are delayed. Clients on both sides use the same registers.
 fn deposed_leader(plan: &mut Plan, dice: &mut Dice) {
     plan.focus = Focus::Registers;
     plan.clients = 3 + dice.below(3);
@@ -225,8 +222,8 @@ fn deposed_leader(plan: &mut Plan, dice: &mut Dice) {
     }
 }
 
-/// A leader is cut off with what only it has, until the others' logs do not reach back to it any more; what it fetches
-/// then is followed by a crash, or is damaged on the disk of the one that has it.
+/// A leader with uncommitted batches is partitioned until the others' logs no longer reach back to it. Its snapshot transfer is then
+/// followed by a crash, or the snapshot is corrupt at the source.
 fn left_behind(plan: &mut Plan, dice: &mut Dice) {
     plan.voters = 3;
     plan.snapshot_txns = 15;
@@ -242,7 +239,7 @@ fn left_behind(plan: &mut Plan, dice: &mut Dice) {
         plan.strikes(at_ms, Fault::Isolate { server, for_ms });
         at_ms += for_ms;
         if std::mem::take(&mut rots) {
-            // Whoever comes back now is about to ask for it.
+            // The returning server is about to request this snapshot.
             plan.strikes(at_ms - dice.below(20) as u64, Fault::RotSnapshot { server: 0, pick: dice.roll() as u32 });
         }
         for _ in 0..dice.below(4) {
@@ -255,7 +252,7 @@ fn left_behind(plan: &mut Plan, dice: &mut Dice) {
     }
 }
 
-/// The links between one voter and its leader come and go, each way at its own pace, about as fast as anybody gives up.
+/// The links between a voter and its leader flap, each direction independently, at about the election timeout.
 fn flapping(plan: &mut Plan, dice: &mut Dice) {
     plan.voters = 3;
     plan.election_timeout_ms = *dice.pick(&[60, 60, 120]);
@@ -274,7 +271,7 @@ fn flapping(plan: &mut Plan, dice: &mut Dice) {
     }
 }
 
-/// The leader's disk is slow, or stands still for a while; the others' are not.
+/// Only the leader's disk is slow or stalls.
 fn slow_leader(plan: &mut Plan, dice: &mut Dice) {
     plan.clients = plan.clients.max(3);
     let mut at_ms = 500 + dice.below(300) as u64;
@@ -289,7 +286,7 @@ fn slow_leader(plan: &mut Plan, dice: &mut Dice) {
     }
 }
 
-/// One voter's disk is slow for so long that the others' logs go round, while much of what it was sent still waits for its own.
+/// A voter's disk is slow until the others have recycled their logs, while many received batches still wait for it.
 fn slow_follower(plan: &mut Plan, dice: &mut Dice) {
     plan.voters = 3;
     plan.clients = 8;
@@ -302,8 +299,8 @@ fn slow_follower(plan: &mut Plan, dice: &mut Dice) {
     plan.strikes(600, Fault::SlowDisk { server, factor: *dice.pick(&[40, 60, 120]), for_ms: plan.duration_ms });
 }
 
-/// An old copy of a voter's disk is put back while another voter's disk is behind, and the leader is gone just then: what the old
-/// disk has acknowledged only the leader has. In half of the runs all have stopped meanwhile.
+/// A voter's disk is rolled back while another voter lags, and the leader, which alone has the acknowledged writes, is down. In half of the
+/// runs all servers have stopped in between.
 fn old_copy(plan: &mut Plan, dice: &mut Dice) {
     plan.voters = 3;
     (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);

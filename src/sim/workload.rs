@@ -1,6 +1,5 @@
-//! What simulated clients ask for: every opcode, over few paths, so that they meet. Each client rolls which classes of
-//! requests it makes and how often (swarm testing: what is left out matters as much as what is in).
-//! Refuses quotas, which the reference does not model, and requests that cannot be encoded.
+//! Generates client requests: every opcode, on few paths so that clients conflict. Each client draws which request classes it uses and how
+//! often (swarm testing). Quotas are left out because the model lacks them.
 
 use crate::ask::{Ask, Data, Wish};
 use crate::model::access::SUPER;
@@ -47,13 +46,13 @@ pub enum Class {
     Reconfig,
     Lead,
     Close,
-    /// An operation on the register that is judged without zxids.
+    /// An operation on the linearizability register.
     Register,
-    /// A step on the way to another tree for everybody.
+    /// One step of a tree restore.
     Restore,
 }
 
-/// All classes, with how often each is asked for among the others when it is on.
+/// All classes, with their relative weights when enabled.
 const CLASSES: [(Class, u32); 30] = [
     (Class::Create, 12),
     (Class::Ephemeral, 8),
@@ -89,20 +88,20 @@ const CLASSES: [(Class, u32); 30] = [
 
 const PATHS: [&str; 14] = ["/a", "/b", "/c", "/a/x", "/a/y", "/a/x/p", "/b/x", "/e", "/e/x", "/k", "/k/x", "/t", "/t/x", "/q"];
 
-/// What is no path, names what is always there, or what never is.
+/// Invalid, reserved and nonexistent paths.
 const ODD_PATHS: [&str; 13] =
     ["", "a", "/a/", "//", "/a//b", "/.", "/a/..", "/a\0b", "/\u{1}", "/zookeeper", "/zookeeper/config", "/", "/nowhere/x"];
 
-/// How often each class is asked for.
+/// The request mix of one client.
 #[derive(Clone, Debug)]
 pub struct Swarm {
     weights: [u32; CLASSES.len()],
-    /// Of 100 requests, how many name an odd path.
+    /// Percentage of requests that use one of `ODD_PATHS`.
     odd_percent: usize,
     watch_percent: usize,
-    /// So many servers there are, in the ensemble or not.
+    /// Number of servers, including non-members.
     pub servers: u16,
-    /// Puts an old tree in the place of everything, again and again.
+    /// The client repeatedly restores an old tree.
     restores: bool,
 }
 
@@ -114,7 +113,7 @@ impl Swarm {
         }
         let mut weights = CLASSES.map(|(class, weight)| match dice.below(8) {
             _ if focus == Focus::Registers && matches!(class, Class::Register | Class::Sync) => 100,
-            // It would go without anybody's having asked for that.
+            // A restore would delete the register outside its checked history.
             _ if focus == Focus::Restores && class == Class::Register => 0,
             _ if focus == Focus::Permissions && matches!(class, Class::Auth | Class::SetAcl) => 20,
             0 | 1 => 0,
@@ -128,7 +127,7 @@ impl Swarm {
         Swarm { weights, odd_percent: *dice.pick(&[0, 2, 10]), watch_percent: *dice.pick(&[0, 30, 60, 90]), servers: 1, restores }
     }
 
-    /// Only these classes, all alike.
+    /// Returns a mix of `classes` with equal weights.
     pub fn only(classes: &[Class]) -> Swarm {
         Swarm {
             weights: CLASSES.map(|(class, _)| u32::from(classes.contains(&class))),
@@ -139,7 +138,7 @@ impl Swarm {
         }
     }
 
-    /// Changes the list of servers, and who leads, again and again, and looks at it.
+    /// Returns an operator's mix: reconfigurations, leadership transfers and config reads.
     pub fn of_operator(servers: u16) -> Swarm {
         let weight = |class| match class {
             Class::Reconfig | Class::Lead | Class::Auth => 1,
@@ -149,7 +148,7 @@ impl Swarm {
         Swarm { weights: CLASSES.map(|(class, _)| weight(class)), servers, ..Swarm::only(&[]) }
     }
 
-    /// Any servers, in any role, and now and then none that could vote.
+    /// Returns a random reconfiguration, occasionally without any voter.
     fn wish(&self, dice: &mut Dice) -> Wish {
         let all = dice.chance(60);
         let (mut joining, mut leaving) = (Vec::new(), Vec::new());
@@ -177,7 +176,7 @@ impl Swarm {
             }
             left -= weight;
         }
-        unreachable!("it is less than the sum")
+        unreachable!("the draw is below the total weight")
     }
 
     /// A random request of a class; `recent` are paths that the client has made. None: the class is not one request.
@@ -218,7 +217,7 @@ impl Swarm {
                 false => Ask::GetChildren2 { path, watch },
             },
             Class::GetAcl => Ask::GetAcl { path },
-            // The root keeps its list: without it nothing could be made any more.
+            // Keep the root's ACL, or no more nodes could be created.
             Class::SetAcl if path == "/" => Ask::GetAcl { path },
             Class::SetAcl => Ask::SetAcl { path, acl: acl(dice), version },
             Class::Multi => Ask::Multi((0..dice.below(5)).map(|_| self.in_multi(dice, recent)).collect()),
@@ -273,7 +272,7 @@ impl Swarm {
     }
 }
 
-/// One of the steps: those before it may be missing.
+/// Returns a random restore step, regardless of whether the earlier steps were done.
 fn restore(dice: &mut Dice) -> Ask {
     let (records, cut) = (old_tree::records(), 100);
     let (path, data, mode) = match dice.below(4) {

@@ -1,7 +1,6 @@
-//! A whole ensemble under one seed: servers with several cores each, their disks, the network, clients, faults, and the
-//! all-knowing observer. Time is virtual and jumps from event to event; whatever happens at the same time happens in the
-//! order in which it was decided. After the faults everything heals, has to settle, and all States have to be equal.
-//! Refuses to decide what is right: clients, history, digests and the observer do.
+//! A simulated ensemble: servers with several shards, disks, network, clients, faults and checkers. Virtual time jumps from event to event;
+//! simultaneous events run in the order in which they were scheduled. After the fault phase everything heals, and all servers must converge
+//! to the same state.
 
 use crate::ask::Wish;
 use crate::checker::{Checker, Judged, Settings as CheckerSettings};
@@ -42,14 +41,14 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 const REQUEST_BYTES_MAX: usize = 32 << 10;
 /// How long a healed ensemble may take to settle.
 const SETTLE_MS: u64 = 20_000;
-/// How long it is watched afterwards: longer than the shortest session timeouts.
+/// How long the healed ensemble is observed. Longer than the shortest session timeouts.
 const QUIET_MS: u64 = 3_000;
-/// In one of so many runs all clients leave at the end, and every session has to end.
+/// In one of this many runs, all clients leave at the end and every session must expire.
 const LEAVING_SEEDS: u64 = 8;
-/// What ticks, reports and commits take beyond a timeout.
+/// Allowance for ticks, reports and commits beyond a session timeout.
 const ENDING_MS: u64 = 3_000;
 
-/// What a run did.
+/// Statistics of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub tally: Tally,
@@ -60,7 +59,7 @@ pub struct Report {
     pub epochs: u64,
     /// Faults that struck, by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// Of all that clients received: equal seeds give equal traces.
+    /// Hash of all that clients received. Equal seeds give equal traces.
     pub trace: u64,
 }
 
@@ -113,7 +112,7 @@ enum Event {
     ClientTurn {
         client: usize,
     },
-    /// What a client sent reaches its shard; what a shard sent reaches its client.
+    /// Delivers a client's bytes to its shard.
     ToServer {
         client: usize,
         generation: u64,
@@ -125,34 +124,34 @@ enum Event {
     Fault {
         index: usize,
     },
-    /// The end of a leader that has just begun; `alone`: the others lose power at the same moment.
+    /// Deposes a new leader. With `alone`, the other servers lose power at the same moment.
     Depose {
         server: u16,
         alone: bool,
     },
-    /// The end of a process that has just installed a snapshot.
+    /// Kills a process that has just installed a snapshot.
     Die {
         server: u16,
     },
-    /// Whether a process has ended that was told to.
+    /// Checks whether a graceful stop has completed.
     Stopping {
         server: u16,
         incarnation: u64,
         down_us: u64,
         until_us: u64,
     },
-    /// Another lie.
+    /// A faulty observer sends its next message.
     Lie {
         server: u16,
         until_us: u64,
     },
-    /// There is room on the disk again.
+    /// A full disk has space again.
     Room {
         server: u16,
     },
 }
 
-/// Everything.
+/// The complete state of a simulation.
 pub struct World {
     plan: Plan,
     dice: Dice,
@@ -160,26 +159,26 @@ pub struct World {
     sequence: u64,
     queue: BinaryHeap<Reverse<(u64, u64, Event)>>,
     machines: BTreeMap<u16, Machine>,
-    /// What every server's configuration lists.
+    /// The membership in every server's configuration.
     members: Option<Members>,
     net: Net,
     clients: Vec<clients::Slot>,
     ghost: Ghost,
     checker: Checker,
-    /// Everything is in order: sessions must live, and nobody else may lead.
+    /// No fault is active, so sessions must survive and the leader must not change.
     quiet: bool,
     digests: BTreeMap<Zxid, u128>,
-    /// The newest version with which anybody has led.
+    /// The newest protocol version that any leader has used.
     version_led: u16,
     faults_over: bool,
-    /// New leaders are cut off until then; the last epoch whose leader was.
+    /// Time until which new leaders are deposed.
     usurped_until_us: u64,
     usurped_epoch: u32,
     /// A leader, and how many more messages it may receive.
     usurper: Option<(u16, usize)>,
-    /// Servers that install a snapshot die until then.
+    /// Time until which servers are killed after installing a snapshot.
     interrupted_until_us: u64,
-    /// Observers that have lied: they and the others may find that the other one makes no sense.
+    /// Observers that have sent faulty messages. Their disconnects are not violations.
     liars: BTreeSet<u16>,
     report: Report,
 }
@@ -251,7 +250,7 @@ impl World {
         let identity = u128::from(self.plan.seed) << 32 | u128::from(server) << 8 | u128::from(machine.formats);
         let member = self.members.is_none();
         let (incarnation, segment_bytes) = (identity, SEGMENT_BYTES);
-        // Nobody says that of a disk that takes the place of another one.
+        // An operator never sets the bootstrap flag on a replacement disk.
         let founds = self.plan.founded && machine.formats == 1;
         let format = Format { cluster: identity, server: u64::from(server), incarnation, segment_bytes, member, after_damage, founds };
         recovery::format(&machine.disk, &format).expect("an empty disk can be formatted");
@@ -263,7 +262,7 @@ impl World {
         self.now_us / 1000
     }
 
-    /// What a server's own clock shows. No two are alike.
+    /// Returns the server's own monotonic clock.
     fn clock_ms(&self, server: u16) -> u64 {
         self.machines[&server].clock.now_ms(self.now_us)
     }
@@ -294,13 +293,13 @@ impl World {
         self.now_us = self.now_us.max(end_us.min(self.now_us + 1));
     }
 
-    /// Faults stop and everything heals: a leader must serve, all work must end, and all States must be equal (L1).
+    /// Heals all faults and waits until a leader serves, all work is done and all states are equal (L1).
     fn settle(&mut self) {
         self.faults_over = true;
         self.heal();
         self.clients.iter_mut().for_each(|slot| slot.client.behave());
         let end_us = self.now_us + SETTLE_MS * 1000;
-        // What a pause or a slow disk has put off is done by then.
+        // Work delayed by a pause or a slow disk is done by then.
         let mut next_look_us = self.now_us + 1_500_000;
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
             self.now_us = at_us;
@@ -317,10 +316,10 @@ impl World {
             }
         }
         if !self.ghost.is_quorum(|server| self.is_member(server)) && self.mends_in_vain() {
-            // A change of servers was under way, and those that it needs have lost what they knew.
+            // A reconfiguration is in flight, and the servers that it needs have lost their disks.
             return falconer_wire::mark!("a change of servers waits for disks that are gone");
         }
-        panic!("L1: nothing settles within {SETTLE_MS} ms of the last fault: {}", self.describe());
+        panic!("L1: no convergence within {SETTLE_MS} ms of the last fault: {}", self.describe());
     }
 
     /// Whether a voter runs and remembers what it has promised and acknowledged.
@@ -333,7 +332,7 @@ impl World {
         self.machines[&server].process.as_ref().is_some_and(|process| process.pipeline.node().is_mending())
     }
 
-    /// Whether nobody has what those servers miss whose logs are damaged.
+    /// Whether no peer can supply the ranges that corrupt logs are missing.
     fn mends_in_vain(&self) -> bool {
         let has = |missing: Missing| {
             let mut processes = self.machines.values().filter_map(|machine| Some((&machine.disk, machine.process.as_ref()?)));
@@ -343,8 +342,7 @@ impl World {
         nodes.filter(|node| node.is_mending()).all(|node| node.missing().is_some_and(|missing| !has(missing)))
     }
 
-    /// Whether too many servers have lost what they knew: those that remember are no quorum any more, and nobody may act as if
-    /// they were one.
+    /// Whether the servers with intact disks no longer form a quorum, in which case the ensemble must stop.
     fn must_stop(&self) -> bool {
         let has_history =
             |machine: &Machine| machine.process.as_ref().is_some_and(|process| process.pipeline.journal().durable().zxid > Zxid::ZERO);
@@ -353,7 +351,7 @@ impl World {
         all_run && began && !self.ghost.ensemble().is_quorum(|server| self.is_member(server)) && self.mends_in_vain()
     }
 
-    /// Nothing is committed by an ensemble that has lost its memory (R4).
+    /// Asserts that an ensemble that has lost too many disks commits nothing (R4).
     fn stay_stopped(&mut self) {
         falconer_wire::mark!("an ensemble that has lost too many disks stops");
         let committed = self.ghost.batches_committed();
@@ -363,14 +361,14 @@ impl World {
             self.report.events += 1;
             self.handle(event);
         }
-        assert_eq!(self.ghost.batches_committed(), committed, "R4: servers that remember nothing commit something");
+        assert_eq!(self.ghost.batches_committed(), committed, "R4: batches are committed without a quorum of intact disks");
     }
 
-    /// With nothing wrong nothing changes: the same leader (L2), and every session that is heard from lives (G3).
+    /// Asserts that without faults the leader stays (L2) and active sessions survive (G3).
     fn stay_quiet(&mut self) {
         self.quiet = true;
         let epoch = self.ghost.last_committed().epoch();
-        // The counter may run out, and a leader without room lets another one lead.
+        // The zxid counter may run out, and a leader with a full disk transfers leadership.
         let mut may_end = self.plan.counter_max < 1000 || self.is_short_of_room();
         let end_us = self.now_us + QUIET_MS * 1000;
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
@@ -378,7 +376,7 @@ impl World {
             self.report.events += 1;
             self.handle(event);
             may_end |= self.is_short_of_room();
-            assert!(may_end || self.ghost.last_committed().epoch() == epoch, "L2: another epoch begins though nothing is wrong");
+            assert!(may_end || self.ghost.last_committed().epoch() == epoch, "L2: a new epoch starts without any fault");
         }
         self.judge_clients();
         let last = self.ghost.last_committed();
@@ -389,7 +387,7 @@ impl World {
         }
     }
 
-    /// Whether somebody's small disk is full for now.
+    /// Whether any server's disk is currently full.
     fn is_short_of_room(&self) -> bool {
         let mut processes = self.machines.values().filter_map(|machine| machine.process.as_ref());
         processes.any(|process| process.pipeline.journal().space_low())
@@ -414,7 +412,7 @@ impl World {
 
     fn is_settled(&self) -> bool {
         let last = self.ghost.last_committed();
-        // One that proposes nothing is about to let another one lead.
+        // Skip a leader that is transferring leadership.
         let leads = |m: &&Machine| {
             let node = m.process.as_ref().map(|process| process.pipeline.node());
             node.is_some_and(|node| matches!(node.standing(), Standing::Leading { established: true, .. }) && node.proposes())
@@ -485,8 +483,7 @@ impl World {
         }
     }
 
-    /// Runs `f` on a running process that is not paused, then does what it wants. False: it is another process by now. A
-    /// paused one gets the event when it goes on.
+    /// Runs `f` on the process and performs its effects, unless it has restarted since. A paused process gets `event` when it resumes.
     fn with_process(&mut self, server: u16, incarnation: u64, event: Event, f: impl FnOnce(&mut World, &mut Process)) {
         let Some(machine) = self.machines.get_mut(&server) else { return };
         if machine.process.as_ref().is_none_or(|p| p.incarnation != incarnation) {
@@ -525,7 +522,7 @@ impl World {
             let digests = &mut world.digests;
             let news = process.shard_turn(shard, now_ms, |state| agree(digests, state));
             let astray = process.shards[shard].replica.figures().answers_astray;
-            assert_eq!(astray, 0, "E2: shard {shard} of server {server} gets answers that are not due");
+            assert_eq!(astray, 0, "E2: shard {shard} of server {server} receives unexpected responses");
             world.wake_shard(process, server, shard, 50_000);
             if news {
                 world.wake_pipeline(process, server, 5);
@@ -556,8 +553,8 @@ impl World {
         });
     }
 
-    /// An ensemble goes over only to what every server of the list reads (V2). Later an operator may still list one with an older
-    /// release, of which no leader can know: it is refused until it is upgraded.
+    /// Asserts that the ensemble moves only to a version that every member supports (V2). An older server added later is rejected until it
+    /// is upgraded.
     fn check_version(&mut self, server: u16, version: u16) {
         if version <= self.version_led {
             return;
@@ -567,7 +564,7 @@ impl World {
         assert!(behind.is_none(), "V2: server {server} leads with version {version}, which server {behind:?} does not read");
     }
 
-    /// What waits for others on a server is bounded (L3): no request is taken on while too much waits already.
+    /// Asserts that a server's queues are bounded (L3).
     fn check_waits(&self, server: u16, node: &Node) {
         let WaitingConfig { proposed_bytes_max, forwarded_bytes_max, parked_bytes_max } = waiting_config(self.plan.tight);
         let waits = node.waits();
@@ -577,10 +574,10 @@ impl World {
         let proposes = waits.proposed_bytes <= proposed_bytes_max + 2 * BATCH_BYTES_POOLED;
         let windows_bytes = usize::from(self.plan.servers()) * (forwarded_bytes_max + REQUEST_BYTES_MAX);
         let parks = waits.parked_bytes <= parked_bytes_max + windows_bytes;
-        assert!(forwards && proposes && parks && keeps_up, "L3: too much waits on server {server}: {waits:?}");
+        assert!(forwards && proposes && parks && keeps_up, "L3: queues of server {server} exceed their limits: {waits:?}");
     }
 
-    /// A turn of the pipeline within `delay_us`, if none is due earlier.
+    /// Schedules a pipeline loop iteration within `delay_us`, unless one is due earlier.
     fn wake_pipeline(&mut self, process: &mut Process, server: u16, delay_us: u64) {
         let at_us = self.now_us + delay_us;
         if process.turn_us.is_none_or(|due| due > at_us) {
@@ -605,7 +602,7 @@ impl World {
         }
         self.count_message(to);
         let Some(mut process) = self.machines.get_mut(&to).and_then(|m| m.process.take()) else { return };
-        // Before the server knows of the connection, what comes waits there.
+        // Bytes wait in the network until the server knows of the connection.
         if process.links.know(from, generation) {
             process.links.receive(from, &self.net.arrived(from, to, self.now_us));
             self.wake_pipeline(&mut process, to, 5);
@@ -613,7 +610,7 @@ impl World {
         self.machines.get_mut(&to).expect("it is there").process = Some(process);
     }
 
-    /// Servers try to connect again and again; it works when both are there and the way is open.
+    /// Attempts a connection, retrying until both servers are up and not partitioned.
     fn connect(&mut self, a: u16, b: u16) {
         let again_us = 20_000 + self.dice.below(60_000) as u64;
         self.after(again_us, Event::Connect { a, b });
@@ -651,7 +648,7 @@ impl World {
         let Some(incarnation) = self.machines[&server].process.as_ref().map(|p| p.incarnation) else { return };
         self.with_process(server, incarnation, Event::LinkUp { server, peer, generation }, |world, process| {
             process.links.up(peer, world.reads(peer), generation);
-            // What came before it was known is there now.
+            // Deliver the bytes that arrived before the link was announced.
             world.at(world.now_us, Event::Arrive { from: peer, to: server, generation });
             world.wake_pipeline(process, server, 5);
         });
@@ -665,7 +662,7 @@ impl World {
         });
     }
 
-    /// The connection breaks. Each end hears of it when the other's word gets through, or by itself after a while.
+    /// Breaks a connection. Each end notices when the reset reaches it, or after a timeout.
     fn break_link(&mut self, a: u16, b: u16) {
         let Some(generation) = self.net.disconnect(a, b) else { return };
         for (server, peer) in [(a, b), (b, a)] {
@@ -676,7 +673,7 @@ impl World {
     }
 }
 
-/// What the checker must know of a plan.
+/// Derives the checker's settings from a plan.
 fn checker_settings(plan: &Plan) -> CheckerSettings {
     let refusals = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::DiskFull { .. }));
     let Plan { linearizable_reads, local_sessions, reconfigures, .. } = *plan;
@@ -684,9 +681,9 @@ fn checker_settings(plan: &Plan) -> CheckerSettings {
     CheckerSettings { refusals, drift_ppm, linearizable_reads, local_sessions, in_ensemble, reconfigures, ..CheckerSettings::default() }
 }
 
-/// Equal zxids, equal states.
+/// Asserts that states with equal zxids have equal digests (B4).
 fn agree(digests: &mut BTreeMap<Zxid, u128>, state: &View) {
-    assert_eq!(state.skipped_changes(), 0, "B4: a change up to zxid {} does not fit the tree", state.applied());
+    assert_eq!(state.skipped_changes(), 0, "B4: a change up to zxid {} is inconsistent with the tree", state.applied());
     let digest = state.digest().expect("the simulator keeps digests");
     let known = *digests.entry(state.applied()).or_insert(digest);
     assert_eq!(known, digest, "B4: two states at zxid {} differ", state.applied());
@@ -773,7 +770,7 @@ mod tests {
         assert!(missed.is_empty() && unlisted.is_empty(), "missed {missed:?}, not listed {unlisted:?}");
     }
 
-    /// Three voters and five clients; nothing goes wrong but this, after a second.
+    /// Runs three voters and five clients with a single fault after one second.
     fn one_fault(seed: u64, fault: Fault, end_ms: u64) -> Report {
         run(Plan {
             seed,
@@ -806,7 +803,7 @@ mod tests {
         one_fault(seed, Fault::SlowDisk { server: 0, factor, for_ms }, end_ms)
     }
 
-    /// What clients have asked a leader for that is cut off is answered when it follows the next one.
+    /// Requests sent to a partitioned leader are answered once it follows the next leader.
     #[test]
     fn clients_of_a_deposed_leader_keep_their_connections() {
         falconer_wire::marks::take_hits();
@@ -816,7 +813,7 @@ mod tests {
         assert!(!hits.contains_key("clients are sent away, since nobody knows what became of their requests"), "{hits:?}");
     }
 
-    /// D21: what a leader's disk is late with the others' disks commit.
+    /// D21: the followers' disks commit batches that the leader's disk is late with.
     #[test]
     fn a_leaders_slow_disk_does_not_stop_the_ensemble() {
         let (mut usual, mut slow) = (0, 0);
@@ -837,7 +834,7 @@ mod tests {
         assert!(after.batches > 2 * before.batches, "{before:?} {after:?}");
     }
 
-    /// Whoever is told to stop answers what it has, a leader and others: nothing happens of which the client hears nothing.
+    /// A graceful stop of a leader or a follower leaves no committed request without a response.
     #[test]
     fn who_stops_leaves_no_request_unanswered() {
         let unanswered = |server, fault: fn(u16, u64) -> Fault| -> u64 {
@@ -846,7 +843,7 @@ mod tests {
         for server in 0..=3 {
             assert_eq!(unanswered(server, |server, down_ms| Fault::Stop { server, down_ms }), 0, "server {server}");
         }
-        assert!(unanswered(0, |server, down_ms| Fault::Kill { server, down_ms }) > 0, "clients have requests under way");
+        assert!(unanswered(0, |server, down_ms| Fault::Kill { server, down_ms }) > 0, "clients have requests in flight");
     }
 
     #[test]

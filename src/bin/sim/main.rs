@@ -1,7 +1,6 @@
-//! `cargo run --release --bin sim -- --seed N`: ensembles under faults, see docs/simulator.md. Exit code 0, or 1 after a
-//! report with the seed, the first violated assertion and the shortest plan that still violates it.
-//! In a build with debug assertions `--mutants` asks for each known bug whether it would be noticed.
-//! Refuses to go on after a violation.
+//! `cargo run --release --bin sim -- --seed N` runs simulated ensembles under faults; see docs/simulator.md. At the first violation it
+//! reports the seed, the invariant and the shortest failing plan, and exits with code 1. With debug assertions, `--mutants` checks that
+//! each known bug is detected.
 
 mod mutants;
 mod shrink;
@@ -17,57 +16,57 @@ use std::panic::PanicHookInfo;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// Runs simulated ensembles and looks for broken promises.
+/// Runs simulated ensembles and checks their invariants.
 #[derive(Parser, Clone)]
 struct Args {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How many seeds.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// Stop starting new seeds after this.
+    /// Stop starting new seeds after this many minutes.
     #[arg(long)]
     minutes: Option<f64>,
-    /// Events per seed, at most.
+    /// Maximum number of events per seed.
     #[arg(long)]
     events: Option<u64>,
     /// Threads that run seeds.
     #[arg(long, default_value_t = 1)]
     threads: u64,
-    /// Only seeds that tell this story, see `sim::scenario`.
+    /// Run only seeds with this scenario; see `sim::scenario`.
     #[arg(long, value_parser = story)]
     story: Option<Story>,
     /// Run the plan in this file instead of seeds.
     #[arg(long, value_name = "FILE")]
     plan: Option<PathBuf>,
-    /// Run every plan that is kept in this directory instead of seeds.
+    /// Run every regression plan in this directory instead of seeds.
     #[arg(long, value_name = "DIR", num_args = 0..=1, default_missing_value = regressions::DIRECTORY)]
     regressions: Option<PathBuf>,
-    /// Where to put the shortest plan that violates a promise.
+    /// File to which the shortest failing plan is written.
     #[arg(long, value_name = "FILE", default_value = "violation.toml")]
     keep: PathBuf,
-    /// Show each plan and what it did.
+    /// Print each plan and its statistics.
     #[arg(long)]
     verbose: bool,
-    /// Report a violation as it is.
+    /// Report a violation without shrinking its plan.
     #[arg(long)]
     no_shrink: bool,
-    /// Bring one known bug back.
+    /// Enable one known bug.
     #[arg(long)]
     mutant: Option<String>,
-    /// Bring every known bug back, one after the other, for so many seconds each, and say which ones are noticed.
+    /// Enable each known bug in turn for this many seconds, and report which are detected.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "5")]
     mutants: Option<f64>,
-    /// With `--mutants`: how often, each time from other seeds.
+    /// With `--mutants`: number of searches per bug, each with different seeds.
     #[arg(long, default_value_t = 1)]
     repeats: u64,
-    /// With `--mutants`: keep the shortest plan that notices each one in this directory.
+    /// With `--mutants`: save the shortest plan that detects each bug in this directory.
     #[arg(long, value_name = "DIR")]
     collect: Option<PathBuf>,
 }
 
-/// What seeds did together.
+/// Statistics summed over all seeds.
 #[derive(Default)]
 struct Total {
     seeds: u64,
@@ -83,7 +82,7 @@ struct Total {
 fn main() {
     let args = Args::parse();
     if !marks::PRESENT && (args.mutants.is_some() || args.mutant.is_some()) {
-        fail(&"known bugs are only in builds with debug assertions: leave `--release` out");
+        fail(&"mutants need a build with debug assertions: omit `--release`");
     }
     if let Some(seconds) = args.mutants {
         mutants::hunt(&args, seconds);
@@ -118,7 +117,7 @@ fn fail(error: &dyn std::fmt::Display) -> ! {
     std::process::exit(2)
 }
 
-/// Every kept plan passes.
+/// Replays every regression plan.
 fn replay(args: &Args, directory: &Path, total: &mut Total) {
     let kept = regressions::all(directory).unwrap_or_else(|error| fail(&error));
     for (name, Regression { plan, .. }) in &kept {
@@ -187,7 +186,7 @@ impl Total {
     }
 }
 
-/// A violation is a panic on the thread that runs the seed. It is reported with what repeats it, and ends the process.
+/// Installs a panic hook that reports the violation and how to reproduce it, then exits.
 fn report_violations(args: &Args, plan: &Plan) {
     thread_local! {
         static RUNNING: std::cell::RefCell<Option<(Args, Plan)>> = const { std::cell::RefCell::new(None) };
@@ -201,7 +200,7 @@ fn report_violations(args: &Args, plan: &Plan) {
 }
 
 fn report(args: &Args, plan: Plan, panic: &PanicHookInfo<'_>) {
-    eprintln!("seed {} violates a promise\n{panic}", plan.seed);
+    eprintln!("seed {} violates an invariant\n{panic}", plan.seed);
     if args.no_shrink {
         return;
     }
@@ -210,6 +209,6 @@ fn report(args: &Args, plan: Plan, panic: &PanicHookInfo<'_>) {
     eprintln!("{shorter}");
     match (Regression { what, mutant: args.mutant.clone(), plan: shorter }).write(&args.keep) {
         Ok(()) => eprintln!("repeat: cargo run --release --bin sim -- --plan {} --verbose", args.keep.display()),
-        Err(error) => eprintln!("the plan is lost: {error}"),
+        Err(error) => eprintln!("cannot save the plan: {error}"),
     }
 }

@@ -1,5 +1,4 @@
-//! Every known bug, one after the other: whether seeds notice it, after how many, and the shortest plan that does.
-//! Refuses to count a plan that fails without the bug.
+//! Mutation testing: for each known bug, reports whether and after how many seeds it is detected. A saved plan must pass without the bug.
 
 use super::{Args, fail};
 use falconer::marks;
@@ -9,10 +8,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-/// Between the first seeds of two hunts.
+/// Distance between the first seeds of two searches.
 const SEEDS_APART: u64 = 100_000;
 
-/// The first seed of a mutant's first, second, ... hunt.
+/// Returns the first seed of a mutant's search number `round`.
 fn first_seed(name: &str, round: u64) -> u64 {
     let known = NOTICED_BY.iter().find(|(known, _)| *known == name).filter(|_| round == 0);
     known.map_or(round * SEEDS_APART, |(_, seed)| *seed)
@@ -21,19 +20,19 @@ fn first_seed(name: &str, round: u64) -> u64 {
 pub fn activate(name: Option<&str>) {
     let known = name.map(|name| match MUTANTS.iter().find(|(known, _)| *known == name) {
         Some((known, _)) => *known,
-        None => fail(&format!("{name} is no mutant of the list")),
+        None => fail(&format!("unknown mutant {name}")),
     });
     marks::activate(known);
 }
 
-/// How a hunt ended.
+/// A detection of a mutant.
 struct Catch {
     seed: u64,
     seeds: u64,
     said: String,
 }
 
-/// Ends the process: 0 if every mutant was noticed every time.
+/// Searches for every mutant and exits, with code 0 if all were detected every time.
 pub fn hunt(args: &Args, seconds: f64) -> ! {
     let mut survivors = Vec::new();
     for (name, what) in MUTANTS.iter().filter(|(name, _)| args.mutant.as_deref().is_none_or(|only| only == *name)) {
@@ -60,7 +59,7 @@ pub fn hunt(args: &Args, seconds: f64) -> ! {
 }
 
 fn hunt_one(args: &Args, seconds: f64, name: &str, first: u64) -> Option<Catch> {
-    let mut command = Command::new(std::env::current_exe().expect("it runs"));
+    let mut command = Command::new(std::env::current_exe().expect("the executable has a path"));
     let minutes = (seconds / 60.0).to_string();
     command.args(["--seeds", "1000000", "--minutes", &minutes, "--mutant", name, "--seed", &first.to_string()]);
     command.args(["--threads", &args.threads.to_string()]);
@@ -68,7 +67,7 @@ fn hunt_one(args: &Args, seconds: f64, name: &str, first: u64) -> Option<Catch> 
         None => command.arg("--no-shrink"),
         Some(directory) => command.arg("--keep").arg(directory.join(format!("{name}.toml"))),
     };
-    let output = command.output().expect("it runs again");
+    let output = command.output().expect("the simulator can be started");
     if output.status.code() != Some(1) {
         return None;
     }
@@ -82,7 +81,7 @@ fn hunt_one(args: &Args, seconds: f64, name: &str, first: u64) -> Option<Catch> 
     Some(Catch { seed, seeds: seed - first + 1, said })
 }
 
-/// A plan that fails without the bug shows another one.
+/// Exits if the plan fails without the mutant, which indicates a different bug.
 fn passes_without(file: &Path) {
     if let Err(error) = Regression::read(file) {
         fail(&error);

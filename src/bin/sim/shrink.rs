@@ -1,5 +1,5 @@
-//! Makes a plan that violates a promise shorter, as long as it still does: fewer faults, fewer clients, less of everything
-//! else. Each try is a process of its own. Refuses to take longer than a minute.
+//! Shrinks a failing plan by removing faults, clients and other load while it still fails. Each attempt runs in its own process. Stops
+//! after one minute.
 
 use super::Args;
 use falconer::sim::plan::Plan;
@@ -12,14 +12,14 @@ const SHRINK_FOR: Duration = Duration::from_secs(60);
 
 struct Shrink<'a> {
     args: &'a Args,
-    /// How the report of the violation begins.
+    /// The invariant id at the start of the violation report.
     promise: &'a str,
     best: Plan,
     file: PathBuf,
     until: Instant,
 }
 
-/// The shortest plan found that violates the same promise; `what` is the report of that.
+/// Returns the shortest plan found that violates the same invariant as the report `what`.
 pub fn shrink(args: &Args, plan: Plan, what: &str) -> Plan {
     let file = std::env::temp_dir().join(format!("falconer-sim-{}.toml", std::process::id()));
     let promise = what.split(':').next().unwrap_or_default();
@@ -27,13 +27,13 @@ pub fn shrink(args: &Args, plan: Plan, what: &str) -> Plan {
     shrink.leave_faults_out();
     shrink.simplify();
     shrink.leave_faults_out();
-    // Whether a file of a try stays behind is no matter.
+    // A leftover temporary file is harmless.
     let _ = std::fs::remove_file(&shrink.file);
     shrink.best
 }
 
 impl Shrink<'_> {
-    /// Takes a candidate if it still fails. False: it does not, or time is up.
+    /// Keeps `candidate` if it still fails. Returns false if it passes or time is up.
     fn take(&mut self, candidate: Plan) -> bool {
         let better = candidate != self.best && Instant::now() < self.until && self.fails(&candidate);
         if better {
@@ -42,7 +42,7 @@ impl Shrink<'_> {
         better
     }
 
-    /// First half of the faults at a time, then fewer.
+    /// Removes faults in chunks, starting with half of them.
     fn leave_faults_out(&mut self) {
         let mut chunk = self.best.faults.len().div_ceil(2).max(1);
         loop {

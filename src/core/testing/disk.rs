@@ -1,7 +1,6 @@
-//! A disk that keeps only what was synced. Files have durable bytes and volatile operations on top of them, names have a
-//! durable and a volatile directory. A power cut keeps any subset of what was volatile, torn at 512 bytes, with garbage
-//! in sectors that were being written. Faults strike the n-th operation. Everything follows from the seed.
-//! Refuses to know what the files mean.
+//! A simulated disk that guarantees only what was fsynced. Files and the directory each have a durable state and volatile operations on
+//! top. A power cut keeps any subset of the volatile operations, torn at 512 bytes, with garbage in sectors that were being written. Faults
+//! hit the n-th operation. Deterministic for a given seed.
 
 use super::random::Dice;
 use crate::log::disk::{Disk, Errno};
@@ -12,7 +11,7 @@ use std::collections::BTreeMap;
 /// The unit that a power cut can tear.
 const SECTOR: usize = 512;
 
-/// What happens to the operation it strikes.
+/// A fault injected into one disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     /// The power goes during the operation: it may have happened in part, and nothing works until [`SimDisk::power_on`].
@@ -27,7 +26,7 @@ pub enum Fault {
     Full,
 }
 
-/// What every operation answers while the power or the process is gone.
+/// The error of every operation while the power is off or the process is dead.
 pub const POWER_OFF: Errno = Errno(5);
 
 #[derive(Clone)]
@@ -39,7 +38,7 @@ enum Volatile {
 #[derive(Clone, Default)]
 struct Inode {
     durable: Vec<u8>,
-    /// What a read sees.
+    /// The contents visible to reads.
     current: Vec<u8>,
     volatile: Vec<Volatile>,
     /// By block: the operation that wrote it last.
@@ -101,7 +100,7 @@ pub struct SimDisk(RefCell<Inner>);
 pub struct SimFile(usize);
 
 impl Inner {
-    /// Counts an operation that changes something; Some if it is to fail or to be the last one.
+    /// Counts a mutating operation and returns the fault that hits it, if any.
     fn strike(&mut self, allocates: bool) -> Result<Option<Fault>, Errno> {
         if self.off {
             return Err(POWER_OFF);
@@ -140,7 +139,7 @@ impl Inner {
         self.durable_names = names;
     }
 
-    /// A file after the power came back: every volatile operation kept, lost, or kept in part.
+    /// Applies a power cut to a file: each volatile operation is kept, lost or torn.
     fn survive(&mut self, inode: usize) {
         let volatile = std::mem::take(&mut self.inodes[inode].volatile);
         let mut bytes = std::mem::take(&mut self.inodes[inode].durable);
@@ -205,7 +204,7 @@ impl SimDisk {
         SimDisk(RefCell::new(self.0.borrow().clone()))
     }
 
-    /// Operations so far that change something.
+    /// Returns the number of mutating operations so far.
     pub fn ops(&self) -> u64 {
         self.0.borrow().ops
     }
@@ -220,19 +219,19 @@ impl SimDisk {
         self.0.borrow_mut().read_fails_in = Some(reads);
     }
 
-    /// The end of [`SimDisk::strike_read`]. True: there was no such read.
+    /// Cancels [`SimDisk::strike_read`]. Returns true if no read had failed yet.
     pub fn spare_reads(&self) -> bool {
         self.0.borrow_mut().read_fails_in.take().is_some()
     }
 
-    /// The end of [`Fault::Kill`].
+    /// Recovers from [`Fault::Kill`].
     pub fn restart(&self) {
         let mut inner = self.0.borrow_mut();
         inner.fault = None;
         inner.off = false;
     }
 
-    /// Cuts the power, if it is still on, and turns it on again: what was volatile survives as `seed` will have it.
+    /// Cycles the power. `seed` decides which volatile operations survive.
     pub fn power_on(&self, seed: u64) {
         let mut inner = self.0.borrow_mut();
         inner.dice.stir(seed);
@@ -254,34 +253,34 @@ impl SimDisk {
         inner.power_on();
     }
 
-    /// Whether there is no room for anything new, from now on.
+    /// Sets whether allocations fail with ENOSPC.
     pub fn set_full(&self, full: bool) {
         self.0.borrow_mut().full = full;
     }
 
-    /// The end of [`Fault::Full`].
+    /// Recovers from [`Fault::Full`].
     pub fn free_space(&self) {
         let mut inner = self.0.borrow_mut();
         inner.full = false;
         inner.fault = None;
     }
 
-    /// Damages one byte of the medium.
+    /// Corrupts one durable byte.
     pub fn flip(&self, name: &str, offset: u64, mask: u8) {
         self.damage(name, offset, 1, |bytes| bytes[0] ^= mask);
     }
 
-    /// Damages a range: it holds these bytes, durably.
+    /// Durably overwrites a range.
     pub fn overwrite(&self, name: &str, offset: u64, bytes: &[u8]) {
         self.damage(name, offset, bytes.len() as u64, |range| range.copy_from_slice(&bytes[..range.len()]));
     }
 
-    /// Damages a whole range: it reads as zero.
+    /// Zeroes a range.
     pub fn zero(&self, name: &str, offset: u64, len: u64) {
         self.damage(name, offset, len, |bytes| bytes.fill(0));
     }
 
-    /// Changes a range wherever it is: on the medium, and in what a read sees.
+    /// Changes a range in both the durable and the visible contents.
     fn damage(&self, name: &str, offset: u64, len: u64, change: impl Fn(&mut [u8])) {
         let mut inner = self.0.borrow_mut();
         let inode = inner.names[name];
@@ -294,7 +293,7 @@ impl SimDisk {
         }
     }
 
-    /// Damages a file: it ends at `len`.
+    /// Truncates a file to `len`.
     pub fn cut(&self, name: &str, len: u64) {
         let mut inner = self.0.borrow_mut();
         let inode = inner.names[name];
@@ -308,7 +307,7 @@ impl SimDisk {
         inner.inodes[inner.names[name]].written.get(offset as usize / BLOCK_BYTES).copied().unwrap_or(0)
     }
 
-    /// What a read of the whole file would see.
+    /// Returns the visible contents of a file.
     pub fn contents(&self, name: &str) -> Vec<u8> {
         let inner = self.0.borrow();
         inner.inodes[inner.names[name]].current.clone()

@@ -1,6 +1,6 @@
-//! The simulator's dice: one seed, the same numbers for ever (SplitMix64). Refuses to be used for secrets.
+//! The simulator's random number generator (SplitMix64). A seed always yields the same sequence. Not cryptographically secure.
 
-/// A stream of numbers.
+/// A deterministic random number generator.
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
@@ -9,7 +9,7 @@ impl Dice {
         Dice(seed)
     }
 
-    /// Goes on with other numbers, which depend on all that came before and on `seed`.
+    /// Mixes `seed` into the state.
     pub fn stir(&mut self, seed: u64) {
         self.0 = self.0.rotate_left(17) ^ seed;
     }
@@ -22,7 +22,7 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// 0..n.
+    /// Returns a number in `0..n`.
     pub fn below(&mut self, n: usize) -> usize {
         assert!(n > 0);
         (self.roll() % n as u64) as usize

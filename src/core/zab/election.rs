@@ -142,8 +142,8 @@ impl Zab {
         let is_blank = replies.values().all(|reply| reply.last.zxid == Zxid::ZERO);
         if is_blank && self.is_empty() && !silent.is_empty() {
             return Some(format!(
-                "nobody has any data, and a first start waits for all servers that vote; not heard from: {silent}. If the ensemble is new, \
-                 start those that are there with --new"
+                "no server has data, and bootstrapping needs all voters; no response from: {silent}. If the ensemble is new, \
+                 start the available servers with --new"
             ));
         }
         let forgetful =

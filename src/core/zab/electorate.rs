@@ -18,7 +18,7 @@ pub struct List {
 /// The committed membership and the proposed one, if any.
 pub(super) struct Electorate {
     settled: List,
-    /// In the log, and not known to be committed.
+    /// Appended but not known to be committed.
     proposed: Option<List>,
     /// The last membership record appended, with its addresses. `None` after it is truncated or a snapshot replaces the log.
     pub logged: Option<Members>,

@@ -54,7 +54,7 @@ impl fmt::Display for Mending {
             return write!(f, "Requesting it from the other servers");
         }
         let refused: Vec<String> = self.refused.iter().map(ToString::to_string).collect();
-        write!(f, "Nor can it be read by server {}: this one waits for a server that has it", refused.join(", "))
+        write!(f, "Server {} cannot read it either: waiting for a server that has it", refused.join(", "))
     }
 }
 

@@ -1,6 +1,6 @@
-//! Local sessions, of which no transaction tells (G7): only the run of the server that gave one out knows it, and keeps it until its
-//! client closes it or is silent; it becomes everybody's at most once, as it was, and only for something ephemeral.
-//! Refuses to know when a silent one has to end: the world looks at the servers when everybody has left.
+//! Checks local sessions (G7), which have no transaction. Only the server process that created one knows it, until it is closed or expires.
+//! It is upgraded to a global session at most once, unchanged, and only for an ephemeral node. The world checks expiry after all clients
+//! have left.
 
 use super::sessions::Clock;
 use super::{Checker, End, Fate, Link, Wanted, violated};
@@ -9,20 +9,20 @@ use falconer_wire::record::ConnectResponse;
 use falconer_wire::response::ReplyHeader;
 use falconer_wire::zxid::Zxid;
 
-/// One that no transaction has told of.
+/// A session that has not been upgraded.
 pub(super) struct Local {
     /// Server and run.
     home: (u16, u32),
     pub(super) password: [u8; 16],
     timeout_ms: i32,
     pub(super) clock: Clock,
-    /// A client has asked for its end; and was answered.
+    /// A client has requested closeSession.
     pub(super) closing: bool,
     closed: bool,
 }
 
 impl Checker {
-    /// The server has taken a snapshot in the place of what it had: whatever was local to it has ended.
+    /// Ends the local sessions of a server whose state was replaced by a snapshot.
     pub fn forgets_local_sessions(&mut self, server: u16) {
         self.forgetful.insert(server);
     }
@@ -31,7 +31,7 @@ impl Checker {
         self.locals.get(&session).is_some_and(|local| !local.closed)
     }
 
-    /// The server gives out a session, or gives it back, without a transaction.
+    /// Checks a handshake that creates or resumes a session without a transaction.
     pub(super) fn welcomed_locally(&mut self, link: Link, response: &ConnectResponse<'_>, now_ms: u64) -> [u8; 16] {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let (hello, home, session) = (conn.hello, conn.home, response.session);
@@ -42,7 +42,7 @@ impl Checker {
                     violated("G7", format_args!("session 0x{session:x} has another password"));
                 }
             }
-            _ => violated("G7", format_args!("{home:?} gives out session 0x{session:x} for {hello:?}")),
+            _ => violated("G7", format_args!("{home:?} grants session 0x{session:x} for {hello:?}")),
         }
         let password = response.password.try_into().expect("16 bytes");
         let clock = Clock::new(link, response.timeout_ms, conn.hello_ms.unwrap_or(now_ms), now_ms);
@@ -54,7 +54,7 @@ impl Checker {
         password
     }
 
-    /// A client was told that its session is gone.
+    /// Handles a handshake response that reports the session as expired.
     pub(super) fn refused_locally(&mut self, link: Link, now_ms: u64) {
         let conn = &self.conns[&link];
         let Some(local) = self.locals.get(&conn.hello.session).filter(|_| conn.hello.password_right) else { return };
@@ -69,32 +69,32 @@ impl Checker {
         let Some(local) = self.locals.get_mut(&conn.session) else { return false };
         let (session, fate) = (conn.session, &conn.forget_until(sequence).fate);
         if *fate != Fate::Sent || header.err != Code::OK || !record.is_empty() {
-            violated("G7", format_args!("the end of session 0x{session:x} is answered {header:?}, it is {fate:?}"));
+            violated("G7", format_args!("closeSession of 0x{session:x} got response {header:?} in state {fate:?}"));
         }
         local.closed = true;
         conn.end = Some((Zxid::from(header.zxid), End::ClosedHere));
         true
     }
 
-    /// A transaction tells everybody of a session that was local until then. Its clock goes on.
+    /// Checks a transaction that upgrades a local session. Returns its clock, which keeps running.
     pub(super) fn told_of(&mut self, session: i64, timeout_ms: i32, password: [u8; 16], zxid: Zxid) -> Clock {
         let Some(local) = self.locals.remove(&session).filter(|local| !local.closed) else {
-            violated("G7", format_args!("{zxid} tells of session 0x{session:x}, which was not local any more"))
+            violated("G7", format_args!("{zxid} upgrades session 0x{session:x}, which is no longer local"))
         };
         if local.password != password || !self.model.create_session(session, timeout_ms, password) {
-            violated("G7", format_args!("{zxid} makes session 0x{session:x} another one"));
+            violated("G7", format_args!("{zxid} changes the parameters of session 0x{session:x}"));
         }
         local.clock
     }
 
-    /// The same because of what its connection has asked for.
+    /// Checks an upgrade caused by a request on the session's connection.
     pub(super) fn upgraded(&mut self, session: i64, timeout_ms: i32, password: [u8; 16], link: Link, zxid: Zxid) {
         let before_ms = self.locals.get(&session).map(|local| local.timeout_ms);
         let clock = self.told_of(session, timeout_ms, password, zxid);
         let needs_it =
             |submit: &super::Submit| matches!(&submit.wanted, Wanted::Do(ask) if ask.makes_ephemeral() && submit.fate == Fate::Sent);
         if before_ms != Some(timeout_ms) || clock.owner != link || !self.conns[&link].submits.iter().any(needs_it) {
-            violated("G7", format_args!("{zxid} makes session 0x{session:x} everybody's for nothing, or with another timeout"));
+            violated("G7", format_args!("{zxid} upgrades session 0x{session:x} without cause or with a different timeout"));
         }
         self.clocks.insert(session, clock);
     }

@@ -1,16 +1,18 @@
-//! Judges everything that clients are told, as it arrives, against the order of committed transactions: each one is
-//! executed on the reference model at its zxid and must come out the same, each reply must be what the model says at the
-//! reply's zxid, watch events must be exactly those due. A violation is a panic that begins with the assertion's id:
+//! Checks every response against the order of committed transactions. Each transaction is executed on the reference model and must have the
+//! same result, each response must match the model at its zxid, and watch events must be exactly those due. A violation is a panic that
+//! starts with the invariant's id:
 //!
-//! * `A7` zxids are contiguous, `B5` a server's whole state is the model's, `B6` nobody sees what is not committed.
-//! * `E1` writes have the model's results, in real time because transactions are observed as they are published, `E2` replies and writes in program order, `E3` no client's
-//!   view goes back, `E4` reads are exact, `E5` a sync reads what was acknowledged before, `E6` one's own writes are seen,
-//!   `E7` a multi is all or nothing, `E8` at most once and only what was asked, `E9` every field of a Stat, `F1` sequences.
-//! * `G1` an ephemeral's owner is open, `G2` and it goes with it (a read that still shows it fails as E4), `G3` not too early, `G4` not too late, `G5` for good, `G6` moves, `G7` local sessions (`local`).
+//! * `A7` zxids are contiguous, `B5` a server's whole state equals the model's, `B6` clients see only committed state.
+//! * `E1` writes have the model's results (in real time, since transactions are observed as they are published), `E2` responses
+//!   and writes are in program order, `E3` a client's view never goes back, `E4` reads are exact, `E5` a sync covers earlier
+//!   acknowledged writes, `E6` clients read their own writes, `E7` a multi is atomic, `E8` only requested writes commit, at most
+//!   once, `E9` every `Stat` field is exact, `F1` sequence numbers increase.
+//! * `G1` an ephemeral's owner is open, `G2` ephemerals end with their session (a stale read fails as E4), `G3` no early expiry,
+//!   `G4` no late expiry, `G5` a closed session stays closed, `G6` session moves, `G7` local sessions (`local`).
 //! * `X1` one holder of a lock, `X2` each item once, `X3` each increment counted (`recipes`).
 //! * `W1` events before data, `W2` once, `W3` none missed, `W4` exact kinds, `W5` persistent, `W6` readable, `W7` in order.
 //!
-//! Refuses time and network of its own: the world says what happened, in the order in which it happened.
+//! The checker has no clock or network: the world reports events in the order in which they happened.
 
 mod local;
 mod order;
@@ -40,26 +42,26 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use watching::Watching;
 
-/// What the checker must know of the servers' configuration and of the faults of a run.
+/// The server configuration and fault parameters that affect the checks.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The address that servers see clients at.
     pub peer: String,
     pub session_timeout_ms_min: i32,
     pub session_timeout_ms_max: i32,
-    /// Writes that make the tree grow may be refused without a transaction: disks are full at times.
+    /// Disks may be full, so writes that grow the tree may be rejected without a transaction.
     pub refusals: bool,
-    /// A session may expire this much earlier than its timeout after the server heard of it: touches travel in bundles.
+    /// How much earlier than its timeout a session may expire, because touches are batched.
     pub touch_slack_ms: u64,
-    /// How long after a silence of a whole timeout the session may still be expired for it: commits can take long.
+    /// How long after a full timeout of silence a session may still expire, because commits can be slow.
     pub expiry_slack_ms: u64,
-    /// How far a server's clock may be off the real rate, in millionths.
+    /// Maximum clock drift of a server, in ppm.
     pub drift_ppm: u64,
-    /// Every read sees what anybody was shown before it was asked.
+    /// Every read reflects all that any client had seen before it was sent.
     pub linearizable_reads: bool,
-    /// New sessions are known to their server alone.
+    /// New sessions are local to their server.
     pub local_sessions: bool,
-    /// The servers are an ensemble, whose list of servers clients may change or not.
+    /// The servers form an ensemble rather than a standalone server.
     pub in_ensemble: bool,
     pub reconfigures: bool,
 }
@@ -103,11 +105,11 @@ impl From<&Origin> for ConnKey {
     }
 }
 
-/// Names a connection of a client for the checker; never used twice.
+/// Identifies a client connection in the checker. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Link(u64);
 
-/// What a client says in its ConnectRequest, and whether the password is the right one.
+/// The fields of a `ConnectRequest`, and whether its password is correct.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Hello {
     pub session: i64,
@@ -118,7 +120,7 @@ pub struct Hello {
     pub read_only_field: bool,
 }
 
-/// What the pipeline was asked over a connection, in the order of its sequence numbers.
+/// A request submitted to the sequencer by a connection.
 #[derive(Clone, Debug)]
 enum Wanted {
     Connect(Hello),
@@ -150,12 +152,12 @@ struct Waiting {
     ids: Ids,
     /// Its sequence number, if the pipeline orders it.
     sequence: Option<u32>,
-    /// The highest zxid that anybody had been shown when this was asked.
+    /// The highest zxid that any client had seen when this request was sent.
     after: Zxid,
     token: Option<Token>,
 }
 
-/// Why nothing more may come over a connection.
+/// The reason why a connection must receive no more frames.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum End {
     Moved,
@@ -183,23 +185,23 @@ struct Conn {
     first_sequence: u32,
     /// The sequence number after the last one that was committed.
     next_commit: u32,
-    /// Linearizable reads take numbers too: how many there may be, and no transaction may have a lower number than this.
+    /// Upper bound on the sequence numbers used by linearizable reads.
     reads: u32,
     next_number: u32,
     waiting: VecDeque<Waiting>,
     auths: VecDeque<Ids>,
-    /// Of the requests sent so far.
+    /// The identities established by the requests sent so far.
     ids: Ids,
     watching: Watching,
     /// Ends of frames, as bytes sent since the connection began; and how many bytes the server has received.
     frame_ends: VecDeque<u64>,
     sent_bytes: u64,
     delivered_bytes: u64,
-    /// When the server had the handshake: the session's time runs from there.
+    /// Time at which the server received the handshake, which starts the session timeout.
     hello_ms: Option<u64>,
 }
 
-/// Figures of what was judged.
+/// Counts of the checks performed.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Judged {
     pub txns: u64,
@@ -217,42 +219,42 @@ pub struct Judged {
     pub sequential: u64,
     /// Writes that a full disk refused.
     pub refused: u64,
-    /// Transactions of clients whose server has ended without an answer to them.
+    /// Committed requests whose server stopped before responding.
     pub unanswered: u64,
     /// Registers whose history was searched for a linearization, and those where the search gave up.
     pub windows: u64,
     pub windows_unknown: u64,
-    /// Of recipes: holders of locks, items taken, increments.
+    /// Lock acquisitions by recipes.
     pub held: u64,
     pub taken: u64,
     pub added: u64,
 }
 
-/// The judge. See the module heading.
+/// Checks client-visible behaviour against the reference model.
 pub struct Checker {
     settings: Settings,
     model: Model,
     conns: BTreeMap<Link, Conn>,
     keys: BTreeMap<ConnKey, Link>,
     next_link: u64,
-    /// Who owns each open session, and when it was last heard of.
+    /// The owner and last activity of each open session.
     clocks: BTreeMap<i64, Clock>,
-    /// Sessions that no transaction has told of, and servers that may have forgotten theirs.
+    /// Local sessions.
     locals: BTreeMap<i64, Local>,
     forgetful: BTreeSet<u16>,
     /// When the last epoch began: a new leader gives every session a whole timeout.
     epoch_ms: u64,
-    /// Who led each epoch.
+    /// The leader of each epoch.
     leaders: BTreeMap<u32, u16>,
     sequences: Sequences,
-    /// Registers that are judged without trusting a zxid; clients use them as they like.
+    /// Registers checked for linearizability without relying on zxids.
     pub registers: Registers,
-    /// What recipes have promised each other.
+    /// Shared state of the recipe checks.
     pub recipes: Recipes,
     acknowledged: Zxid,
     shown: Zxid,
     first_ids: Ids,
-    /// Where the last `forget` was.
+    /// The zxid of the last `forget` call.
     forgot_at: Zxid,
     judged: Judged,
 }
@@ -304,7 +306,7 @@ impl Checker {
         Judged { windows, windows_unknown, held, taken, added, ..self.judged }
     }
 
-    /// A session that is open, for a client that wants to take it over; `pick` chooses.
+    /// Returns an open session, chosen by `pick`, for a client to take over.
     pub fn some_session(&self, pick: u64) -> Option<(i64, [u8; 16])> {
         let open = self.model.open_sessions().map(|(id, session)| (id, session.password));
         let all: Vec<_> = open.chain(self.locals.iter().map(|(id, local)| (*id, local.password))).collect();
@@ -345,7 +347,7 @@ impl Checker {
         link
     }
 
-    /// A server took the connection. Comes before any of its bytes are given to the server.
+    /// Reports that a server accepted the connection. Call before delivering any of its bytes.
     pub fn accepted(&mut self, link: Link, key: ConnKey) {
         assert!(self.keys.insert(key, link).is_none(), "{key:?} names one connection only");
         self.conns.get_mut(&link).expect("it was just made").home = (key.server, key.boot);
@@ -373,7 +375,7 @@ impl Checker {
         conn.waiting.push_back(Waiting { xid, ask, ids, sequence, after, token });
     }
 
-    /// The server received this many more bytes of the connection. `in_touch`: it is a server whose word reaches the leader.
+    /// Reports bytes received by the server. `in_touch` means that the server can reach the leader.
     pub fn delivered(&mut self, link: Link, bytes: usize, now_ms: u64, in_touch: bool) {
         let Some(conn) = self.conns.get_mut(&link) else { return };
         conn.delivered_bytes += bytes as u64;
@@ -391,7 +393,8 @@ impl Checker {
         }
     }
 
-    /// The connection's server ends. Comes before [`Checker::broken`]. Whose session has gone before is owed nothing.
+    /// Reports that the connection's server stopped. Call before [`Checker::broken`]. A client whose session has already ended expects no
+    /// responses.
     pub fn left_behind(&mut self, link: Link) {
         let Some(conn) = self.conns.get_mut(&link).filter(|conn| conn.end.is_none()) else { return };
         conn.left_behind = true;
@@ -400,7 +403,7 @@ impl Checker {
         self.judged.unanswered += submits.filter(|submit| matches!(submit.fate, Fate::Committed { .. })).count() as u64;
     }
 
-    /// The connection is gone for the client: what was under way stays unknown.
+    /// Reports that the client lost the connection. Requests in flight have an unknown outcome.
     pub fn broken(&mut self, link: Link) {
         let Some(conn) = self.conns.get_mut(&link) else { return };
         conn.live = false;
@@ -412,13 +415,13 @@ impl Checker {
         }
     }
 
-    /// A client that follows a recipe was answered: its session, what it had asked, error and record.
+    /// Passes a response to a recipe: session, request, error code and record.
     pub fn follow_recipe(&mut self, recipe: &mut Recipe, heard: (i64, &Ask, Code, &[u8]), dice: &mut Dice) {
         let (session, ask, err, record) = heard;
         recipe.heard(session, ask, (err, record), &mut self.recipes, &self.model, dice);
     }
 
-    /// The run is over: judges what only its end shows.
+    /// Runs the end-of-run checks.
     pub fn finish(&mut self) {
         self.registers.finish();
         self.recipes.finish(&self.model);
@@ -431,15 +434,15 @@ impl Checker {
         conn.watching.none_due("W3", applied);
     }
 
-    /// Drops what no frame can name any more. Every live connection hears its server in order, so the lowest of them rules.
+    /// Drops model history that no future frame can refer to, as bounded by the slowest live connection.
     fn forget(&mut self) {
-        // Who has a new session that no transaction told of may see a state that is older than all that others see.
+        // A new local session may see an older state than any other connection.
         if self.settings.local_sessions {
             return;
         }
         let floor = self.conns.values().filter(|c| c.live && c.attached).map(|c| c.zxid).min();
         self.model.forget(floor.unwrap_or(self.model.zxid()));
-        // A connection that broke may still commit what it sent; when its session is gone for long, it may not.
+        // Requests of a broken connection can still commit, unless its session ended long ago.
         let long_ago = std::mem::replace(&mut self.forgot_at, self.model.zxid());
         self.conns.retain(|_, conn| {
             let may_commit = conn.end.is_none_or(|(at, _)| at >= long_ago) && conn.submits.iter().any(|s| s.fate == Fate::Sent);

@@ -1,5 +1,5 @@
-//! Committed transactions, one after the other: whose request each one answers, and whether the model comes to the same
-//! result. Refuses to skip any: an unknown origin, a second answer or a different result ends the run.
+//! Matches each committed transaction to its request and compares its result with the model's. An unknown origin, a duplicate or a
+//! different result is a violation.
 
 use super::{Checker, ConnKey, End, Fate, Hello, Link, Wanted, violated};
 use crate::ask::Ask;
@@ -12,11 +12,11 @@ use falconer_wire::zxid::Zxid;
 use rkyv::option::ArchivedOption;
 use rkyv::vec::ArchivedVec;
 
-/// So many transactions pass between two times that the past is forgotten.
+/// Transactions between two prunings of the model's history.
 const FORGET_EVERY: u64 = 1024;
 
 impl Checker {
-    /// The next committed batch, once, when the first server publishes it.
+    /// Checks the next committed batch. Call once, when the first server publishes it.
     pub fn observe(&mut self, batch: &Batch, now_ms: u64) {
         batch.txns().for_each(|txn| self.observe_txn(txn, now_ms));
     }
@@ -42,7 +42,7 @@ impl Checker {
         }
     }
 
-    /// Nobody asked: a new epoch, an expiry, a node that was reaped.
+    /// Checks a transaction without a client request, such as a new epoch, an expiry or a reaped node.
     fn by_the_server(&mut self, txn: &ArchivedTxn<'_>, now_ms: u64) {
         let (zxid, session) = (txn.zxid.to_native(), txn.session.to_native());
         match &txn.op {
@@ -53,7 +53,7 @@ impl Checker {
             ArchivedOp::Admit { .. } => {}
             ArchivedOp::Identify { .. } if self.model.is_open(session) || self.is_local(session) => {}
             ArchivedOp::MembersSettled if self.settings.in_ensemble => {}
-            // Who asked for it is answered later, and judged then.
+            // The reconfig response is checked when it arrives.
             ArchivedOp::Members { text } if self.settings.in_ensemble => {
                 let listed = text.lines().filter_map(|line| {
                     let (server, rest) = line.strip_prefix("server.")?.split_once('=')?;
@@ -61,7 +61,7 @@ impl Checker {
                 });
                 let expected = self.model.list(listed.collect());
                 if *expected != **text {
-                    violated("E1", format_args!("{zxid}: a list of servers is {text:?}, not {expected:?}"));
+                    violated("E1", format_args!("{zxid}: membership is {text:?}, expected {expected:?}"));
                 }
             }
             ArchivedOp::CloseSession if self.model.is_open(session) => {
@@ -75,11 +75,11 @@ impl Checker {
                 self.gone(path);
                 self.model.reap(path);
             }
-            op => violated("E8", format_args!("nobody asked for {zxid}: {}", shown(op))),
+            op => violated("E8", format_args!("no request matches {zxid}: {}", shown(op))),
         }
     }
 
-    /// What has to be so before a request can be done.
+    /// Checks a transaction that is a prerequisite of a request.
     fn by_the_way(&mut self, txn: &ArchivedTxn<'_>, origin: ConnKey) {
         let (zxid, session) = (txn.zxid.to_native(), txn.session.to_native());
         match (&txn.op, self.keys.get(&origin)) {
@@ -93,7 +93,7 @@ impl Checker {
     fn by_a_client(&mut self, txn: &ArchivedTxn<'_>, origin: ConnKey, now_ms: u64) {
         let (zxid, session) = (txn.zxid.to_native(), txn.session.to_native());
         let Some(&link) = self.keys.get(&origin) else {
-            violated("E8", format_args!("{zxid} answers {origin:?}, which asked for nothing any more"))
+            violated("E8", format_args!("{zxid} answers {origin:?}, which has no pending request"))
         };
         let sequence = self.numbered(link, txn.origin.sequence.to_native() & !Origin::BEHIND_READS, zxid);
         let (wanted, ids) = self.take_submit(link, sequence, zxid);
@@ -127,8 +127,8 @@ impl Checker {
         self.judged.unanswered += u64::from(conn.left_behind);
     }
 
-    /// Which of a connection's requests has this number. Where reads are linearizable they take numbers too, several at once
-    /// perhaps only one: then it can but be the next request that becomes a transaction.
+    /// Maps a sequence number to a request. Linearizable reads also use numbers, possibly one for several reads, so in that mode the result
+    /// is the next request that produces a transaction.
     fn numbered(&mut self, link: Link, number: u32, zxid: Zxid) -> u32 {
         if !self.settings.linearizable_reads {
             return number;
@@ -148,7 +148,7 @@ impl Checker {
         next
     }
 
-    /// What a connection asked as its `sequence`-th, which must be its next and must be new.
+    /// Takes the connection's request `sequence`, which must be its next one and not yet committed.
     fn take_submit(&mut self, link: Link, sequence: u32, zxid: Zxid) -> (Wanted, crate::model::Ids) {
         let refusals = self.settings.refusals;
         let conn = self.conns.get_mut(&link).expect("keys name connections");
@@ -159,9 +159,9 @@ impl Checker {
         match &submit.fate {
             Fate::Sent => {}
             Fate::Committed { zxid: before, .. } => {
-                violated("E8", format_args!("{zxid} does once more what {before} did: {:?}", submit.wanted))
+                violated("E8", format_args!("{zxid} repeats the request committed at {before}: {:?}", submit.wanted))
             }
-            Fate::Refused => violated("E8", format_args!("{zxid} does what was refused: {:?}", submit.wanted)),
+            Fate::Refused => violated("E8", format_args!("{zxid} commits a rejected request: {:?}", submit.wanted)),
         }
         if sequence < conn.next_commit {
             violated("E2", format_args!("{zxid} is request {sequence} of {link:?}, after request {}", conn.next_commit - 1));
@@ -172,7 +172,7 @@ impl Checker {
             Wanted::Connect(_) => !refusals,
         };
         if let Some(skipped) = skipped.into_iter().find(writes) {
-            violated("E2", format_args!("{zxid} is request {sequence} of {link:?}, but not before it {:?}", skipped.wanted));
+            violated("E2", format_args!("{zxid} is request {sequence} of {link:?}, but skips {:?}", skipped.wanted));
         }
         conn.next_commit = sequence + 1;
         (submit.wanted.clone(), submit.ids.clone())
@@ -194,7 +194,7 @@ impl Checker {
                 }
                 self.session_owned(session, link, wanted_ms, zxid, now_ms);
             }
-            // It was local, and may have become everybody's: now it has.
+            // Resuming a local session may upgrade it.
             ArchivedOp::CreateSession { timeout_ms, password } if hello.session == session && hello.password_right => {
                 timeout(timeout_ms.to_native());
                 let clock = self.told_of(session, wanted_ms, *password, zxid);
@@ -206,7 +206,7 @@ impl Checker {
                     violated("G5", format_args!("{zxid} resumes session 0x{session:x}, which is closed"));
                 }
                 if !hello.password_right {
-                    violated("G6", format_args!("{zxid} gives session 0x{session:x} away for a wrong password"));
+                    violated("G6", format_args!("{zxid} resumes session 0x{session:x} with a wrong password"));
                 }
                 timeout(timeout_ms.to_native());
                 self.model.attach_session(session, wanted_ms);
@@ -221,7 +221,7 @@ impl Checker {
         }
     }
 
-    /// Only the owner's writes are ordered: a connection that lost its session is cut.
+    /// Checks that a write comes from the connection that owns the session.
     fn by_the_owner(&self, session: i64, link: Link, zxid: Zxid) {
         let conn = &self.conns[&link];
         if conn.session != session {
@@ -244,7 +244,7 @@ impl Checker {
                         self.model.reconfigured(Checker::asker(session, ids), wish, Some(code.to_native()))
                     }
                     (Ask::Reconfig(wish), _) => self.model.reconfigured(Checker::asker(session, ids), wish, None),
-                    // Not everybody could read it yet.
+                    // Not every server supports the operation yet.
                     (Ask::Replace, ArchivedOp::Error { code }) if code.to_native() == Code::UNIMPLEMENTED => {
                         Outcome::Error(Code::UNIMPLEMENTED)
                     }
@@ -268,7 +268,7 @@ impl Checker {
         outcome
     }
 
-    /// Names are judged for themselves, before the model says what they should have been.
+    /// Checks sequential names independently of the model.
     fn sequential(&mut self, ask: &Ask, op: &ArchivedOp<'_>) {
         match (ask, op) {
             (ask, ArchivedOp::Change(change)) => self.sequential_one(ask, change),
@@ -303,7 +303,7 @@ impl Checker {
 
 type ArchivedAcl<'a> = ArchivedOption<ArchivedVec<ArchivedAclRef<'a>>>;
 
-/// Whether the committed operation is what the model came to.
+/// Compares the committed operation with the model's outcome.
 fn same(outcome: &Outcome, op: &ArchivedOp<'_>) -> Result<(), String> {
     match (outcome, op) {
         (Outcome::Error(expected), ArchivedOp::Error { code }) if *expected == code.to_native() => Ok(()),
@@ -318,12 +318,12 @@ fn same(outcome: &Outcome, op: &ArchivedOp<'_>) -> Result<(), String> {
         (Outcome::Multi(expected), ArchivedOp::Multi(changes)) if expected.len() == changes.len() => {
             expected.iter().zip(changes.iter()).try_for_each(|(expected, change)| same_change(expected, change))
         }
-        _ => Err("another result".into()),
+        _ => Err("different result".into()),
     }
 }
 
 fn same_change(expected: &Change, change: &ArchivedChange<'_>) -> Result<(), String> {
-    let check = |what: &str, same: bool| if same { Ok(()) } else { Err(format!("another {what}")) };
+    let check = |what: &str, same: bool| if same { Ok(()) } else { Err(format!("different {what}")) };
     match (expected, change) {
         (
             Change::Create { path, data, acl, owner, parent_creates, with_stat, .. },
@@ -350,7 +350,7 @@ fn same_change(expected: &Change, change: &ArchivedChange<'_>) -> Result<(), Str
         (Change::DeleteTree { path }, ArchivedChange::DeleteTree { path: deleted, .. }) => check("path", **path == **deleted),
         (Change::CreateSkipped { path }, ArchivedChange::CreateSkipped { path: found }) => check("path", **path == **found),
         (Change::DeleteSkipped, ArchivedChange::DeleteSkipped) | (Change::Check, ArchivedChange::Check) => Ok(()),
-        _ => Err("another kind of change".into()),
+        _ => Err("different kind of change".into()),
     }
 }
 
@@ -366,7 +366,7 @@ fn same_acl(expected: &[Acl], list: &ArchivedAcl<'_>) -> bool {
     }
 }
 
-/// A committed operation in a complaint.
+/// Formats a committed operation for a violation report.
 fn shown(op: &ArchivedOp<'_>) -> String {
     match op {
         ArchivedOp::Change(change) => shown_change(change),
@@ -377,11 +377,11 @@ fn shown(op: &ArchivedOp<'_>) -> String {
         ArchivedOp::AttachSession { timeout_ms } => format!("a session resumed with a timeout of {timeout_ms} ms"),
         ArchivedOp::CloseSession => "the end of the session".into(),
         ArchivedOp::NewEpoch { leader } => format!("the epoch of {leader}"),
-        ArchivedOp::Admit { server, .. } => format!("server {server} counts again"),
-        ArchivedOp::Members { text } => format!("other servers: {:?}", &**text),
-        ArchivedOp::MembersSettled => "the list of servers counts".into(),
+        ArchivedOp::Admit { server, .. } => format!("admission of server {server}"),
+        ArchivedOp::Members { text } => format!("membership {:?}", &**text),
+        ArchivedOp::MembersSettled => "membership settled".into(),
         ArchivedOp::Identify { address, user } => format!("the client is {:?} at {:?}", &**user, &**address),
-        ArchivedOp::Replace => "another tree".into(),
+        ArchivedOp::Replace => "tree replacement".into(),
     }
 }
 
@@ -393,7 +393,7 @@ fn shown_change(change: &ArchivedChange<'_>) -> String {
         }
         ArchivedChange::Delete { path, .. } => format!("delete {:?}", &**path),
         ArchivedChange::SetData { path, version, .. } => format!("set {:?} to version {version}", &**path),
-        ArchivedChange::SetAcl { path, aversion, .. } => format!("set the list of {:?} to aversion {aversion}", &**path),
+        ArchivedChange::SetAcl { path, aversion, .. } => format!("set the ACL of {:?} to aversion {aversion}", &**path),
         ArchivedChange::Check => "check".into(),
         ArchivedChange::DeleteTree { path, .. } => format!("delete {:?} and all below it", &**path),
         ArchivedChange::CreateSkipped { path } => format!("leave {:?} as it is", &**path),

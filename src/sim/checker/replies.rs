@@ -1,4 +1,4 @@
-//! Frames from a server, judged as they arrive: handshakes, replies, events. Refuses to answer for what is under way.
+//! Checks frames from a server as they arrive: handshakes, responses and watch events.
 
 use super::watching::Mode;
 use super::{Checker, Conn, End, Fate, Link, Waiting, violated};
@@ -21,7 +21,7 @@ pub enum Welcome {
     Expired,
 }
 
-/// What a frame was.
+/// A decoded and checked frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Heard {
     Reply {
@@ -34,7 +34,7 @@ pub enum Heard {
     Event {
         kind: i32,
         path: String,
-        /// None: it catches up after a reconnect.
+        /// `None` for a catch-up event after a reconnect.
         zxid: Option<Zxid>,
     },
     Authenticated,
@@ -53,9 +53,9 @@ impl Checker {
             if hello.session == 0 {
                 violated("G5", format_args!("a new session was refused"));
             }
-            // That a local session was unknown where it was asked for is committed before it can become known.
+            // The rejection of an unknown local session is committed before the session can be upgraded.
             if hello.password_right && self.model.is_open(hello.session) && !self.settings.local_sessions {
-                violated("G5", format_args!("session 0x{:x} was told to have expired and is open", hello.session));
+                violated("G5", format_args!("session 0x{:x} was reported expired but is open", hello.session));
             }
             conn.end = Some((Zxid::ZERO, End::Closed));
             self.refused_locally(link, now_ms);
@@ -68,7 +68,7 @@ impl Checker {
             self.welcomed_locally(link, &response, now_ms)
         } else {
             if !conn.attached || conn.session != session {
-                violated("B6", format_args!("session 0x{session:x} was given out before it was committed"));
+                violated("B6", format_args!("session 0x{session:x} was granted before it was committed"));
             }
             self.model.session(session).expect("it was attached").password
         };
@@ -95,7 +95,7 @@ impl Checker {
 
     fn authenticated(&mut self, link: Link, header: &ReplyHeader) -> Heard {
         let conn = self.conns.get_mut(&link).expect("a live connection");
-        let Some(ids) = conn.auths.pop_front() else { violated("E2", format_args!("nobody sent credentials: {header:?}")) };
+        let Some(ids) = conn.auths.pop_front() else { violated("E2", format_args!("auth response without a request: {header:?}")) };
         if header.err != Code::OK || header.zxid != 0 {
             violated("E1", format_args!("digest credentials are always good: {header:?}"));
         }
@@ -106,7 +106,7 @@ impl Checker {
     fn event(&mut self, link: Link, zxid: i64, record: &[u8]) -> Heard {
         let mut reader = Reader::new(record);
         let (Ok(kind), Ok(STATE_SYNC_CONNECTED), Ok(path)) = (reader.i32(), reader.i32(), reader.required()) else {
-            violated("W4", format_args!("an event that says {record:?}"))
+            violated("W4", format_args!("malformed watch event {record:?}"))
         };
         self.judged.events += 1;
         let path = path.into_owned();
@@ -123,7 +123,7 @@ impl Checker {
         Heard::Event { kind, path, zxid: Some(zxid) }
     }
 
-    /// A frame shows the state at `zxid`.
+    /// Checks that the connection may see the state at `zxid`.
     fn view(&mut self, link: Link, zxid: Zxid, event: bool, ask: Option<&Ask>) {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         if zxid > self.model.zxid() {
@@ -148,7 +148,7 @@ impl Checker {
 
     fn reply(&mut self, link: Link, header: &ReplyHeader, record: &[u8]) -> Heard {
         let conn = self.conns.get_mut(&link).expect("a live connection");
-        let Some(waiting) = conn.waiting.pop_front() else { violated("E2", format_args!("a reply to nothing: {header:?}")) };
+        let Some(waiting) = conn.waiting.pop_front() else { violated("E2", format_args!("response without a request: {header:?}")) };
         if waiting.xid != header.xid {
             violated("E2", format_args!("{header:?} came before the reply to {}: {:?}", waiting.xid, waiting.ask));
         }
@@ -195,7 +195,10 @@ impl Checker {
             let leader = self.leaders.get(&zxid.epoch()).copied();
             let refused = matches!(header.err, Code::NO_AUTH | Code::NEW_CONFIG_NO_QUORUM | Code::RECONFIG_IN_PROGRESS);
             if !record.is_empty() || !refused && (header.err, leader) != (Code::OK, Some(server)) {
-                violated("C3", format_args!("server {server} was to lead, {leader:?} does: {header:?} {record:?}"));
+                violated(
+                    "C3",
+                    format_args!("leadership transfer to server {server} succeeded, but the leader is {leader:?}: {header:?} {record:?}"),
+                );
             }
             return;
         }
@@ -211,7 +214,7 @@ impl Checker {
                     violated("E9", format_args!("{:?} at {zxid} answered {record:?}, not {expected:?}", waiting.ask));
                 }
             }
-            // A full disk refuses what makes the tree grow, and nothing else.
+            // A full disk rejects only writes that grow the tree.
             Fate::Sent if refusals && waiting.ask.may_grow() && header.err == Code::SYSTEM_ERROR && record.is_empty() => {
                 submit.fate = Fate::Refused;
                 self.judged.refused += 1;
@@ -278,7 +281,7 @@ fn watch(conn: &mut Conn, model: &crate::model::Model, ask: &Ask, err: Code) {
     }
 }
 
-/// What a register's client learned from a reply; None: nothing happened.
+/// Converts a response to a register result; `None` if the request had no effect.
 fn register_reply(err: Code, record: &[u8], ask: &Ask) -> Option<Reply> {
     let value = || {
         let data = Reader::new(record).buffer().ok().flatten()?;
@@ -294,12 +297,12 @@ fn register_reply(err: Code, record: &[u8], ask: &Ask) -> Option<Reply> {
 }
 
 impl Conn {
-    /// The submit with this sequence number, which is answered now: those before it are done.
+    /// Returns the submit with this sequence number and drops the earlier ones, which are complete.
     pub(super) fn forget_until(&mut self, sequence: u32) -> &mut super::Submit {
         while self.first_sequence < sequence {
             self.submits.pop_front();
             self.first_sequence += 1;
         }
-        self.submits.front_mut().expect("what waits was submitted")
+        self.submits.front_mut().expect("a pending request was submitted")
     }
 }

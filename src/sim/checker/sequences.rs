@@ -1,5 +1,5 @@
-//! F1, from the committed names alone: under one parent the numbers of sequential nodes only grow, also after deletions,
-//! restarts and changes of the leader. Refuses to look at the model's counters.
+//! Checks F1 from committed names alone, without the model: under one parent, sequence numbers only increase, across deletions, restarts
+//! and leader changes.
 
 use super::violated;
 use falconer_wire::zxid::Zxid;

@@ -1,11 +1,10 @@
-//! Sessions: who owns them, when their servers heard of them, and whether they ended in time (G3 to G6).
-//! Refuses to know why a client was silent.
+//! Checks session ownership and expiry times (G3 to G6).
 
 use super::sequences::Sequences;
 use super::{Checker, End, Link, violated};
 use falconer_wire::zxid::Zxid;
 
-/// What is known of an open session.
+/// The owner and activity times of an open session.
 pub(super) struct Clock {
     pub owner: Link,
     /// When a whole request last arrived at a server in touch with the leader, and at any server.
@@ -17,7 +16,7 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    /// A server has asked for the session at `asked_ms`, and owns it since `now_ms`.
+    /// Creates the clock of a session requested at `asked_ms` and committed at `now_ms`.
     pub fn new(owner: Link, timeout_ms: i32, asked_ms: u64, now_ms: u64) -> Clock {
         Clock { owner, heard_ms: asked_ms, heard_anywhere_ms: now_ms, silent_until_ms: None, timeout_ms: timeout_ms as u64 }
     }
@@ -34,7 +33,7 @@ impl Clock {
 }
 
 impl Checker {
-    /// The session belongs to a connection from `zxid` on; the one before must hear nothing of that.
+    /// Moves the session to `link` at `zxid`. The previous connection must see nothing from then on.
     pub(super) fn session_owned(&mut self, session: i64, link: Link, timeout_ms: i32, zxid: Zxid, now_ms: u64) {
         let asked_ms = self.conns[&link].hello_ms.unwrap_or(now_ms);
         if let Some(before) = self.clocks.insert(session, Clock::new(link, timeout_ms, asked_ms, now_ms)) {
@@ -60,7 +59,7 @@ impl Checker {
         }
     }
 
-    /// Another tree takes the place of everything, as `by` has asked for.
+    /// Ends all sessions for a tree replacement requested by `by`.
     pub(super) fn all_sessions_ended(&mut self, by: Link, zxid: Zxid) {
         for clock in std::mem::take(&mut self.clocks).into_values() {
             if let Some(conn) = self.conns.get_mut(&clock.owner) {
@@ -91,8 +90,8 @@ impl Checker {
         }
     }
 
-    /// Every session that was not heard of for its timeout and `bound_ms` more, nor the epoch new since then, must have
-    /// ended. The world calls it when there has been a leader for long enough.
+    /// Asserts that no open session has been silent for its timeout plus `bound_ms` within the current epoch. Call only after a leader has
+    /// been stable for long enough.
     pub fn none_overdue(&self, now_ms: u64, bound_ms: u64) {
         for (session, clock) in &self.clocks {
             let due_ms = clock.heard_anywhere_ms.max(self.epoch_ms) + clock.timeout_ms + self.drift_ms(clock) + bound_ms;

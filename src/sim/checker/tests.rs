@@ -1,4 +1,4 @@
-//! Every check fails when it must: wrong histories and wrong frames, each beside the right one.
+//! Tests that each check accepts a correct history and rejects an incorrect one.
 
 use super::*;
 use falconer_core::tree::State;
@@ -18,7 +18,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 const PASSWORD: [u8; 16] = *b"0123456789abcdef";
 const TIME_MS: i64 = 1_000_000;
 
-/// A checker with clients, and hands that write what a server would.
+/// A checker with clients, and helpers that play the server.
 struct Case {
     checker: Checker,
     links: Vec<Link>,
@@ -177,7 +177,7 @@ fn string(text: &str) -> Vec<u8> {
     out
 }
 
-/// `wrong` is noticed, under this id.
+/// Asserts that `wrong` violates invariant `id`.
 #[track_caller]
 fn violates<T>(id: &str, case: &mut Case, wrong: impl FnOnce(&mut Case) -> T) {
     let complaint = catch_unwind(AssertUnwindSafe(|| drop(wrong(case)))).expect_err(id);
@@ -293,7 +293,7 @@ fn at_most_once() {
     violates("E8", &mut case, |c| c.reply(0, xid, zxid.previous(), Code::OK, &string("/a")));
     let mut case = Case::open();
     violates("E8", &mut case, |c| c.commit(0, 1, created("/a", 0, 1)));
-    // What was refused without a transaction stays undone.
+    // A request rejected without a transaction must never commit.
     let mut case = Case::open();
     case.checker.settings.refusals = true;
     let xid = case.send(0, create("/a"));
@@ -311,7 +311,7 @@ fn sequential_names() {
     sequential(&mut case, "/s-0000000000", 1);
     violates("F1", &mut case, |c| sequential(c, "/s-0000000000", 2));
     violates("F1", &mut Case::open(), |c| sequential(c, "/s-1", 1));
-    // Counted on, but not from where the parent is.
+    // The number increases but does not match the parent's counter.
     violates("E1", &mut Case::open(), |c| sequential(c, "/s-0000000007", 1));
 }
 
@@ -364,7 +364,7 @@ fn sessions_end_in_time() {
     case.send(0, Ask::Ping);
     case.now_ms = 6999;
     violates("G3", &mut case, |c| c.commit_as(Origin::default(), 1, Op::CloseSession));
-    // Heard of again after a whole timeout, when it was decided already.
+    // The client is heard again after a full timeout, when expiry was already decided.
     let mut case = Case::open();
     case.now_ms = 4000;
     case.send(0, Ask::Ping);
@@ -448,7 +448,7 @@ fn events_of_persistent_watches() {
     violates("W2", &mut case, |c| c.event(0, second, event::NODE_DATA_CHANGED, "/a"));
     let (mut case, _, second) = watched(1);
     violates("W4", &mut case, |c| c.event(0, second, event::NODE_DATA_CHANGED, "/a"));
-    // Not recursive: the child's data is none of its business, its coming is.
+    // A non-recursive watch fires for a child's creation but not for its data.
     let (mut case, first, _) = watched(0);
     violates("W2", &mut case, |c| c.event(0, first, event::NODE_DATA_CHANGED, "/a"));
     let (mut case, ..) = watched(0);

@@ -1,6 +1,5 @@
-//! The watches of one connection as its server must keep them: which events are due, in which order, computed from the
-//! committed changes between the zxids of two frames. Refuses to forgive: an event too many, too late, or of another
-//! kind is a violation.
+//! Models the watches of one connection and computes which events are due, in order, from the changes committed between two frames. An
+//! extra, late or wrong event is a violation.
 
 use super::violated;
 use crate::ask::WatchLists;
@@ -11,13 +10,13 @@ use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-/// Ways to watch a path. ZooKeeper keeps two tables; a persistent watch stands in both.
+/// Watch mode bits. ZooKeeper keeps two tables, and a persistent watch is in both.
 const DATA: u8 = 1;
 const CHILD: u8 = 2;
 const PERSISTENT: u8 = 4;
 const RECURSIVE: u8 = 8;
 
-/// What a request registers.
+/// The kind of watch that a request registers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
     Data,
@@ -35,12 +34,12 @@ struct Due {
     must: bool,
 }
 
-/// See the module heading.
+/// The expected watch state of one connection.
 pub struct Watching {
     paths: BTreeMap<Rc<str>, u8>,
     recursive: usize,
     due: VecDeque<Due>,
-    /// What would be due if it could be read.
+    /// Events suppressed because the client may not read the node.
     hidden: Vec<(Zxid, Rc<str>)>,
     /// Everything up to here is in `due` already.
     upto: Zxid,
@@ -49,7 +48,7 @@ pub struct Watching {
     /// Events without a zxid, which a setWatches produces before its reply.
     caught_up: Vec<(i32, String)>,
     ids: Ids,
-    /// What the identities were before the last auth reply, while the zxid at which they changed is not known.
+    /// The identities before the last auth response, kept while the zxid of the change is unknown.
     ids_before: Option<Ids>,
 }
 
@@ -74,7 +73,7 @@ impl Watching {
         self.ids_before.get_or_insert(before);
     }
 
-    /// The server is at `zxid` at least: collects what is due by then.
+    /// Collects the events due up to `zxid`.
     pub fn advance(&mut self, model: &Model, zxid: Zxid) {
         while !self.paths.is_empty()
             && let Some(notice) = model.notice_at(self.next_notice)
@@ -144,7 +143,7 @@ impl Watching {
             }
         }
         let hidden = self.hidden.iter().any(|(at, of)| *at == zxid && **of == *path);
-        let (id, why) = if hidden { ("W6", "it may not be read") } else { ("W2", "nothing watches it, or not any more") };
+        let (id, why) = if hidden { ("W6", "it may not be read") } else { ("W2", "no watch is registered") };
         violated(id, format_args!("event {kind} of {path} at {zxid} is not due: {why}"));
     }
 
@@ -153,7 +152,7 @@ impl Watching {
         self.caught_up.push((kind, path.into()));
     }
 
-    /// Whatever is due up to here must have come.
+    /// Asserts that no event is outstanding.
     pub fn none_due(&mut self, id: &str, zxid: Zxid) {
         if let Some(due) = self.due.iter().find(|due| due.must) {
             violated(id, format_args!("{zxid} was shown, an event due before did not come: {due:?}"));
@@ -161,7 +160,7 @@ impl Watching {
         self.due.clear();
         self.hidden.clear();
         if let Some((kind, path)) = self.caught_up.first() {
-            violated("W3", format_args!("event {kind} of {path} catches up with nothing"));
+            violated("W3", format_args!("unexpected catch-up event {kind} of {path}"));
         }
     }
 
@@ -198,7 +197,7 @@ impl Watching {
         self.paths.get(path).is_some_and(|have| have & Watching::named(kind) != 0)
     }
 
-    /// Forgets what `kind` names. False: there was nothing.
+    /// Removes the watches of type `kind`. Returns false if there were none.
     pub fn remove(&mut self, path: &str, kind: i32) -> bool {
         if !self.has(path, kind) {
             return false;
@@ -213,8 +212,8 @@ impl Watching {
         true
     }
 
-    /// The reply to a setWatches answered at the zxid advanced to: what it must have told before, and what it left armed.
-    /// `ids`: who the client was when it asked.
+    /// Checks the catch-up events of a setWatches and registers its remaining watches, at the current zxid. `ids` are the client's
+    /// identities at the time of the request.
     pub fn set(&mut self, model: &Model, lists: &WatchLists, ids: &Ids) -> usize {
         let zxid = self.upto;
         let mut told = Vec::new();
@@ -244,13 +243,13 @@ impl Watching {
         arm.extend(lists.persistent.iter().map(|path| (path, Mode::Persistent)));
         arm.extend(lists.recursive.iter().map(|path| (path, Mode::Recursive)));
         let came = std::mem::take(&mut self.caught_up);
-        // Who may not read a node is not told of it.
+        // A client gets no events for nodes that it may not read.
         told.retain(|(_, path)| {
             let acl = model.acl_at(if path.is_empty() { "/" } else { path }, zxid);
             acl.is_none_or(|acl| permits(acl, ids, READ))
         });
         if came != told {
-            violated("W3", format_args!("{lists:?} at {zxid} must tell {told:?}, it told {came:?}"));
+            violated("W3", format_args!("{lists:?} at {zxid} must trigger {told:?}, but triggered {came:?}"));
         }
         arm.into_iter().for_each(|(path, mode)| self.register(model, path, mode));
         told.len()

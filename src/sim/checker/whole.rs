@@ -1,12 +1,11 @@
-//! The whole state of a server against the model's, node by node: what no client happened to read is judged too.
-//! Refuses to compare different zxids.
+//! Compares a server's whole state with the model at the same zxid, which covers nodes that no client read.
 
 use super::{Checker, violated};
 use falconer_core::tree::View;
 use falconer_wire::record::Acl;
 
 impl Checker {
-    /// B5: a server that has applied everything observed holds what the model holds, down to every list and owner.
+    /// Asserts that a fully caught-up server's state equals the model, including ACLs and owners (B5).
     pub fn same_state(&self, state: &View) {
         let zxid = self.model.zxid();
         assert_eq!(state.applied(), zxid, "only equal zxids can be compared");

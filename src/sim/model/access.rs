@@ -1,5 +1,4 @@
-//! Access control as the contract has it: the schemes world, auth, digest, ip and super, in a few plain lines.
-//! Refuses to share code with the server.
+//! Reference implementation of ACLs for the schemes world, auth, digest, ip and super. Shares no code with the server.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,7 +15,7 @@ pub const ADMIN: i32 = 16;
 /// Credentials that make a simulated client the super user: the world configures its servers with their digest.
 pub const SUPER: &[u8] = b"super:secret";
 
-/// Whether somebody has one of the permissions `need`.
+/// Whether `acl` grants `ids` any of the permissions in `need`.
 pub fn permits(acl: &[Acl], ids: &[Id], need: i32) -> bool {
     if acl.is_empty() || is_super(ids) {
         return true;
@@ -47,7 +46,7 @@ fn network(text: &str) -> Option<(u32, u32)> {
     Some((u32::from_be_bytes(bytes.try_into().ok()?), bits))
 }
 
-/// The list to store, or INVALIDACL.
+/// Returns the ACL to store, or INVALIDACL.
 pub fn stored(requested: &[Acl], ids: &[Id]) -> Result<Vec<Acl>, Code> {
     let mut list: Vec<Acl> = Vec::new();
     for (at, entry) in requested.iter().enumerate() {
@@ -102,7 +101,7 @@ pub fn authenticated(ids: &[Id], credentials: &[u8]) -> Vec<Id> {
     all
 }
 
-/// What a reader who may not administer the node sees of an entry's id.
+/// Returns an entry's id as getACL shows it, which depends on the reader's admin permission.
 pub fn shown(entry: &Acl, administers: bool) -> String {
     match entry.scheme == "digest" && !administers {
         true => format!("{}:x", entry.id.split(':').next().unwrap_or("")),

@@ -1,8 +1,7 @@
-//! The reference: the tree and its sessions as a client of ZooKeeper may expect them, written from the contract and
-//! apart from the server. Every node keeps its versions by zxid, so that a read is judged by what was there at the zxid
-//! of its reply; what no reply can name any more is forgotten.
+//! The reference model of ZooKeeper's tree and sessions, written independently of the server. Nodes keep their versions by zxid, so a read
+//! is checked against the state at its response's zxid. Versions that no response can refer to are dropped.
 //!
-//! Refuses quotas and limits (the simulator's clients do not reach for them), and to be asked about the future.
+//! Quotas and limits are not modelled; simulated clients do not reach them.
 
 pub mod access;
 pub mod old_tree;
@@ -37,16 +36,16 @@ struct Version {
     stat: Stat,
 }
 
-/// A path: what was there, by zxid. Paths never change their place, so children survive as names.
+/// The versions of one path, by zxid.
 #[derive(Default)]
 struct Node {
     versions: VecDeque<(Zxid, Option<Version>)>,
     children: BTreeSet<Rc<str>>,
-    /// Children that came (true) and went, to look back from `children`.
+    /// Child creations (true) and deletions, for reconstructing past values of `children`.
     child_log: VecDeque<(Zxid, Rc<str>, bool)>,
 }
 
-/// Who is in the ensemble, by number, and whether as an observer.
+/// A membership: server ids, each with an observer flag.
 #[derive(Default)]
 struct List {
     servers: BTreeMap<u16, bool>,
@@ -64,7 +63,7 @@ pub struct Session {
     log: VecDeque<(Zxid, Rc<str>, bool)>,
 }
 
-/// What watches hear of.
+/// The kind of a change that triggers watches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NoticeKind {
     Created,
@@ -72,7 +71,7 @@ pub enum NoticeKind {
     Changed,
 }
 
-/// One change, with the lists that decide who may hear of it.
+/// A change, with the ACLs that decide which clients are notified.
 #[derive(Clone, Debug)]
 pub struct Notice {
     pub zxid: Zxid,
@@ -82,7 +81,7 @@ pub struct Notice {
     pub parent_acl: AclList,
 }
 
-/// Who asks.
+/// The session and identities of a request.
 #[derive(Clone, Copy)]
 pub struct Asker<'a> {
     pub session: i64,
@@ -94,7 +93,7 @@ enum Touched {
     Session(i64),
 }
 
-/// The reference. See the module heading.
+/// The reference model.
 pub struct Model {
     nodes: BTreeMap<Rc<str>, Node>,
     sessions: BTreeMap<i64, Session>,
@@ -104,18 +103,18 @@ pub struct Model {
     /// How many notices were dropped before the first one kept.
     notices_before: u64,
     touched: Vec<Touched>,
-    /// What holds something of this zxid that `forget` may drop one day.
+    /// Entries with history that `forget` can drop, by zxid.
     stale: VecDeque<(Zxid, Touched)>,
     forgotten: Zxid,
     open: AclList,
-    /// Who was in the ensemble before the last change, and who is.
+    /// The previous and the current membership.
     lists: [List; 2],
-    /// The servers are an ensemble, and whether that may be changed.
+    /// The servers form an ensemble rather than a standalone server.
     pub in_ensemble: bool,
     pub reconfigures: bool,
 }
 
-/// The path one level up; None for the root and for what is no path.
+/// Returns the parent path; `None` for the root and for invalid paths.
 pub fn parent(path: &str) -> Option<&str> {
     match path.rfind('/')? {
         0 => (path.len() > 1).then_some("/"),
@@ -191,7 +190,7 @@ impl Model {
         self.sessions.iter().filter(|(_, s)| s.closed.is_none()).map(|(id, s)| (*id, s))
     }
 
-    /// False: the id was used before.
+    /// Creates a session. Returns false if the id was used before.
     #[must_use]
     pub fn create_session(&mut self, id: i64, timeout_ms: i32, password: [u8; 16]) -> bool {
         let session = Session { timeout_ms, password, closed: None, ephemerals: BTreeSet::new(), log: VecDeque::new() };
@@ -200,51 +199,51 @@ impl Model {
 
     /// The session gets another timeout.
     pub fn attach_session(&mut self, id: i64, timeout_ms: i32) {
-        self.sessions.get_mut(&id).expect("the caller has looked").timeout_ms = timeout_ms;
+        self.sessions.get_mut(&id).expect("checked by the caller").timeout_ms = timeout_ms;
     }
 
     /// The session ends and its ephemerals go, in the order of their paths.
     pub fn close_session(&mut self, id: i64) {
-        let session = self.sessions.get_mut(&id).expect("the caller has looked");
+        let session = self.sessions.get_mut(&id).expect("checked by the caller");
         session.closed = Some(self.zxid);
         for path in session.ephemerals.clone() {
             self.remove(&path);
         }
     }
 
-    /// What is there now.
+    /// Returns the current version of a node.
     fn now(&self, path: &str) -> Option<&Version> {
         self.nodes.get(path)?.versions.back()?.1.as_ref()
     }
 
-    /// What was there at `zxid`.
+    /// Returns the version of a node at `zxid`.
     fn at(&self, path: &str, zxid: Zxid) -> Option<&Version> {
         debug_assert!(zxid >= self.forgotten);
         let versions = &self.nodes.get(path)?.versions;
         versions.iter().rev().find(|(at, _)| *at <= zxid)?.1.as_ref()
     }
 
-    /// The parent of `path` as it is: its own zxid of creation and its count of creates.
+    /// Returns the czxid and the create count of the parent of `path`.
     pub fn parent_counter(&self, path: &str) -> Option<(Zxid, u32)> {
         self.now(parent(path)?).map(|v| (v.stat.czxid.into(), v.creates))
     }
 
-    /// The session that an ephemeral node which is there belongs to.
+    /// Returns the owner session of an ephemeral node.
     pub fn owner(&self, path: &str) -> Option<i64> {
         self.now(path).map(|v| v.owner)
     }
 
-    /// What the node that is there holds.
+    /// Returns a node's current data.
     pub fn data(&self, path: &str) -> Option<&[u8]> {
         self.now(path)?.data.as_deref()
     }
 
-    /// The zxid that created the node that is there.
+    /// Returns a node's czxid.
     pub fn created_at(&self, path: &str) -> Option<Zxid> {
         self.now(path).map(|v| v.stat.czxid.into())
     }
 
-    /// Every node that is there, in the order of paths: path, data, Stat, list, raw owner.
+    /// Visits every node in path order with its path, data, `Stat`, ACL and raw owner.
     pub fn each(&self, mut visit: impl FnMut(&str, Option<&[u8]>, &Stat, &[Acl], i64)) {
         for (path, node) in &self.nodes {
             if let Some((_, Some(v))) = node.versions.back() {
@@ -263,7 +262,7 @@ impl Model {
         self.at(path, zxid).map(|v| (v.stat.mzxid.into(), v.stat.pzxid.into()))
     }
 
-    /// Who may do what with the node that was there at `zxid`.
+    /// Returns a node's ACL at `zxid`.
     pub fn acl_at(&self, path: &str, zxid: Zxid) -> Option<&[Acl]> {
         self.at(path, zxid).map(|v| &*v.acl)
     }
@@ -294,7 +293,7 @@ impl Model {
         }
     }
 
-    /// A child came or went: the parent's counters and its set of children.
+    /// Updates the parent's counters and children after a create or a delete.
     fn child(&mut self, path: &Rc<str>, came: bool) {
         let above = parent(path).expect("a node's path has a parent");
         let mut version = self.now(above).expect("a node's parent exists").clone();
@@ -324,27 +323,27 @@ impl Model {
     }
 
     fn notice(&mut self, kind: NoticeKind, path: &Rc<str>) {
-        let acl = self.now(path).expect("told before it goes and after it came").acl.clone();
+        let acl = self.now(path).expect("the node exists when its notice is recorded").acl.clone();
         let parent_acl = parent(path).and_then(|above| self.now(above)).map_or(acl.clone(), |v| v.acl.clone());
         self.notices.push_back(Notice { zxid: self.zxid, kind, path: path.clone(), acl, parent_acl });
     }
 
     fn remove(&mut self, path: &Rc<str>) {
         self.notice(NoticeKind::Deleted, path);
-        let owner = self.now(path).expect("the caller has looked").owner;
+        let owner = self.now(path).expect("checked by the caller").owner;
         self.child(path, false);
         self.put(path, None);
         self.owned(owner, path, false);
     }
 
-    /// The transaction stands.
+    /// Commits the current transaction.
     fn settle(&mut self) {
         for touched in self.touched.drain(..) {
             self.stale.push_back((self.zxid, touched));
         }
     }
 
-    /// Takes back everything of the transaction at work.
+    /// Rolls back the current transaction.
     fn take_back(&mut self) {
         let zxid = self.zxid;
         for touched in std::mem::take(&mut self.touched) {
@@ -375,7 +374,7 @@ impl Model {
         self.notices.get(number.checked_sub(self.notices_before).expect("not forgotten") as usize)
     }
 
-    /// No reply with a zxid below `before` will be judged any more.
+    /// Drops the history before `before`, which no later response may refer to.
     pub fn forget(&mut self, before: Zxid) {
         self.forgotten = self.forgotten.max(before);
         while let Some((_, touched)) = self.stale.pop_front_if(|(zxid, _)| *zxid <= before) {
@@ -402,7 +401,7 @@ impl Model {
     }
 }
 
-/// Takes the newest entries of a log back from the set they led to.
+/// Undoes the newest entries of `log` in `set`.
 fn undo(set: &mut BTreeSet<Rc<str>>, log: &mut VecDeque<(Zxid, Rc<str>, bool)>, which: impl Fn(Zxid) -> bool) {
     while let Some((_, name, came)) = log.pop_back_if(|(zxid, ..)| which(*zxid)) {
         match came {

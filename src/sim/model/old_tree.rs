@@ -1,5 +1,5 @@
-//! The tree that simulated clients bring back: its records as a snapshot has them, and what the model has instead of everything else
-//! then. Refuses to be interesting: one session that ends at once, one node from the future.
+//! The fixed tree that simulated clients restore, as snapshot records and as model state. It includes a session that ends immediately and a
+//! node with a future zxid.
 
 use super::{AclList, Model, Version, name, parent};
 use falconer_core::tree::AclId;
@@ -12,7 +12,7 @@ use falconer_wire::zxid::Zxid;
 use std::rc::Rc;
 
 const ZXID: Zxid = Zxid(9);
-/// Later than anything here has happened.
+/// A zxid beyond any that a run reaches.
 const FUTURE: Zxid = Zxid::begin(1 << 28);
 const SESSION: i64 = 5;
 const CONFIG: &str = "/zookeeper/config";
@@ -20,7 +20,7 @@ const CONFIG: &str = "/zookeeper/config";
 /// Path, data, version, creates, mzxid.
 type OldNode = (&'static str, &'static [u8], i32, u32, Zxid);
 
-/// What was created for the session goes with it.
+/// The nodes that remain once the session's ephemerals are deleted.
 const NODES: [OldNode; 7] = [
     ("/", b"", 0, 8, Zxid::ZERO),
     ("/zookeeper", b"", 0, 0, Zxid::ZERO),
@@ -36,7 +36,7 @@ fn read_only() -> Vec<Acl> {
     vec![Acl { perms: 1, scheme: "world".into(), id: "anyone".into() }]
 }
 
-/// All of it, as one snapshot.
+/// Returns the tree as snapshot records.
 pub fn records() -> Vec<u8> {
     let mut out = Vec::new();
     encode_head(&mut out, FUTURE);
@@ -67,14 +67,14 @@ pub fn records() -> Vec<u8> {
 }
 
 impl Model {
-    /// What the session has laid down, one behind the other.
+    /// Returns the concatenated chunks that the session has staged.
     pub(super) fn laid_down(&self, session: i64) -> Vec<u8> {
         let own = |path: &&str| self.owner(path) == Some(session);
         let parts: Vec<String> = self.children(PARTS).map(|name| format!("{PARTS}/{name}")).collect();
         parts.iter().map(String::as_str).filter(own).filter_map(|path| self.data(path)).collect::<Vec<_>>().concat()
     }
 
-    /// The old tree takes the place of everything, and all sessions end. Nobody is there to hear of it.
+    /// Replaces the tree with the fixed one and ends all sessions. No watches fire.
     pub(super) fn replace(&mut self) {
         let servers = self.now(CONFIG).expect("it is always there").clone();
         let there: Vec<Rc<str>> = self
@@ -101,7 +101,7 @@ impl Model {
         }
     }
 
-    /// `servers`: the list of the ensemble's, which stays.
+    /// Returns a restored node. `servers` is the current config node, whose membership is kept.
     fn restored(&self, (path, data, version, creates, mzxid): OldNode, servers: &Version) -> Version {
         let children = NODES.iter().filter(|node| node.0 != EPHEMERAL && parent(node.0) == Some(path)).count() as i32;
         let mut stat =
@@ -120,7 +120,7 @@ impl Model {
         node
     }
 
-    /// A child comes or goes without its parent's counting it.
+    /// Adds or removes a child without changing the parent's counters.
     fn name_child(&mut self, path: &str, came: bool) {
         let Some(node) = parent(path).and_then(|above| self.nodes.get_mut(above)) else { return };
         let name: Rc<str> = name(path).into();

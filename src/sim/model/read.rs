@@ -1,5 +1,4 @@
-//! Reads, answered as of a zxid: the bytes of the record, or the error.
-//! Refuses watches: whoever keeps them looks at the answer.
+//! Reads of the reference model at a given zxid. Watches are modelled by the checker.
 
 use super::access::{self, permits};
 use super::{Asker, Model, Version, set_at};
@@ -65,7 +64,7 @@ impl Model {
                     write_string(out, if id.scheme == "digest" { id.id.split(':').next().unwrap_or("") } else { &id.id });
                 }
             }
-            other => unreachable!("{other:?} is no read"),
+            other => unreachable!("{other:?} is not a read"),
         }
         Ok(())
     }
@@ -76,7 +75,7 @@ impl Model {
     }
 
     fn write_children(&self, zxid: Zxid, path: &str, out: &mut Vec<u8>) {
-        let node = self.nodes.get(rooted(path)).expect("the caller has looked");
+        let node = self.nodes.get(rooted(path)).expect("checked by the caller");
         let write = |names: &BTreeSet<Rc<str>>, out: &mut Vec<u8>| {
             write_i32(out, names.len() as i32);
             names.iter().for_each(|name| write_string(out, name));
@@ -105,7 +104,7 @@ impl Model {
 
     fn ephemerals(&self, zxid: Zxid, session: i64, prefix: &str, out: &mut Vec<u8>) {
         let owned = self.sessions.get(&session).map_or(BTreeSet::new(), |s| set_at(&s.ephemerals, &s.log, zxid));
-        // Java's white space is all up to the blank; the root stands for everything.
+        // Java trims all characters up to U+0020. The root matches everything.
         let all = matches!(prefix.trim_matches(|c| c <= ' '), "" | "/");
         let prefix = if all { "" } else { prefix };
         let named: Vec<_> = owned.iter().filter(|path| path.starts_with(prefix)).collect();
@@ -113,7 +112,7 @@ impl Model {
         named.iter().for_each(|path| write_string(out, path));
     }
 
-    /// How many nodes stand below `path`.
+    /// Returns the number of descendants of `path`.
     fn below(&self, zxid: Zxid, path: &str) -> usize {
         let prefix = if path == "/" { "/".to_string() } else { format!("{path}/") };
         let after: (Bound<&str>, Bound<&str>) = (Bound::Excluded(&prefix), Bound::Unbounded);

@@ -1,5 +1,4 @@
-//! Requests that change the tree, executed as the contract orders their checks, each giving an error or what it changed.
-//! Refuses to guess: an outcome is exact, to the last field of a Stat.
+//! Writes of the reference model, with checks in ZooKeeper's order. Outcomes are exact, including every `Stat` field.
 
 use super::access::{self, permits};
 use super::{AclList, Asker, CONTAINER, List, Model, NoticeKind, TTL_MARK, TTL_MS_MAX, Version, old_tree, parent};
@@ -34,7 +33,7 @@ pub enum Change {
     DeleteTree {
         path: Rc<str>,
     },
-    /// A create that found its node, a delete that could not be had.
+    /// A create whose node already exists.
     CreateSkipped {
         path: Rc<str>,
     },
@@ -49,17 +48,17 @@ pub enum Change {
         acl: AclList,
         stat: Stat,
     },
-    /// Other servers make up the ensemble.
+    /// A membership change.
     Members {
         data: Option<Rc<[u8]>>,
         stat: Stat,
     },
     Check,
-    /// Everything is another tree.
+    /// A tree replacement.
     Replaced,
 }
 
-/// What becomes of a write.
+/// The result of a write.
 #[derive(Clone, Debug)]
 pub enum Outcome {
     Error(Code),
@@ -159,9 +158,8 @@ impl Model {
         }
     }
 
-    /// The answer to who wants other servers. If there are others by now, they have to be the ones wanted: the list comes first,
-    /// nothing happens in between. Whether enough of the new voters have caught up is for the servers to say: `refused` is what they
-    /// have said.
+    /// Returns the expected response to a reconfig. If the membership has changed, it must be the requested one: its record directly
+    /// precedes the response. Only the servers know whether the new voters have caught up, so their error is passed as `refused`.
     pub fn reconfigured(&self, asker: Asker<'_>, wish: &Wish, refused: Option<Code>) -> Outcome {
         let before = if refused.is_some() { &self.lists[1] } else { &self.lists[0] };
         match self.listed_after(asker, wish, before, refused) {
@@ -169,7 +167,7 @@ impl Model {
                 let config = self.now(CONFIG).expect("it is always there");
                 Outcome::One(Change::Members { data: config.data.clone(), stat: config.stat })
             }
-            // Nobody would have refused this, or has done it.
+            // The request is valid, but the servers have not applied it.
             Ok(_) => Outcome::Error(Code::OK),
             Err(refused) => Outcome::Error(refused),
         }
@@ -195,7 +193,7 @@ impl Model {
         if permits(&config.acl, asker.ids, access::WRITE) { Ok(listed) } else { Err(Code::NO_AUTH) }
     }
 
-    /// These are the servers from now on.
+    /// Sets the membership and returns its text.
     pub fn list(&mut self, listed: BTreeMap<u16, bool>) -> Rc<str> {
         let lines: String = listed.iter().map(|(server, observer)| Wish::line(*server, *observer) + "\n").collect();
         let text: Rc<str> = format!("{lines}version={:x}", self.zxid).into();
@@ -242,7 +240,7 @@ impl Model {
                 }
             }
             Ask::Create { op, mode, .. } => {
-                // Inside a multi a container's mode makes a container, and only a TTL's makes createTTL what it is.
+                // Inside a multi, the create mode decides whether the operation is createContainer or createTTL.
                 let op = match (*op, *mode) {
                     (op, _) if !in_multi => op,
                     (_, CreateMode::Container) => opcode::CREATE_CONTAINER,
@@ -310,7 +308,7 @@ impl Model {
     }
 
     fn create(&mut self, asker: Asker<'_>, op: i32, ask: &Ask) -> Result<Change, Code> {
-        let Ask::Create { path, data, acl, mode, ttl_ms, .. } = ask else { unreachable!("the caller has looked") };
+        let Ask::Create { path, data, acl, mode, ttl_ms, .. } = ask else { unreachable!("checked by the caller") };
         let owner = owner(asker.session, op, *mode, *ttl_ms)?;
         let above = parent_or_bad(path)?;
         let acl = self.shared(access::stored(acl, asker.ids)?);
@@ -377,7 +375,7 @@ impl Model {
         Ok(Change::Delete { path })
     }
 
-    /// What a delete may take, whatever its version and children.
+    /// Returns the node if the client may delete it, ignoring its version and children.
     fn deletable(&self, asker: Asker<'_>, path: &str) -> Result<&Version, Code> {
         let above = parent_or_bad(path)?;
         if ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"].contains(&path) {

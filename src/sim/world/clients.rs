@@ -1,5 +1,4 @@
-//! Clients and the connections they have: to any server, to any of its shards.
-//! Refuses to judge: the checker does.
+//! Connects simulated clients to random servers and shards, and moves their bytes.
 
 use super::*;
 use crate::checker::ConnKey;
@@ -32,13 +31,13 @@ impl Slot {
         Slot { client, link: None, generation: 0 }
     }
 
-    /// Where it stands, for a report.
+    /// Describes the client's state for a violation report.
     pub fn describe(&self) -> String {
         let at = self.link.as_ref().map(|l| (l.server, l.shard, l.closing, l.to_server.len(), l.to_client.len()));
         format!("{} at {at:?}", self.client.describe())
     }
 
-    /// Connected, and nothing asked that is not answered.
+    /// Whether the client is connected and has no request in flight.
     pub fn is_idle(&self) -> bool {
         self.link.is_some() && self.client.is_idle()
     }
@@ -66,7 +65,7 @@ impl World {
             }
         }
         self.push(client);
-        // What waited while it did not read.
+        // Deliver the bytes that queued while the client was not reading.
         let generation = self.clients[client].generation;
         self.client_receives(client, generation);
     }
@@ -83,7 +82,7 @@ impl World {
         }
         let run = machine.run;
         let Some(process) = &mut machine.process else { return };
-        // A server of its own listens only once it serves.
+        // A standalone server listens only once it serves.
         if self.plan.servers() == 1 && !process.pipeline.node().serves() {
             return;
         }
@@ -106,7 +105,7 @@ impl World {
         self.push(client);
     }
 
-    /// What the client has to send goes on its way.
+    /// Sends the client's pending bytes.
     fn push(&mut self, client: usize) {
         let slot = &mut self.clients[client];
         let Some(link) = &mut slot.link else { return };
@@ -134,7 +133,7 @@ impl World {
         let machine = self.machines.get_mut(&server).expect("a machine");
         let Some(mut process) = machine.process.take_if(|p| p.incarnation == incarnation) else { return };
         if !bytes.is_empty() {
-            // While something is wrong nobody can say whose word reaches a leader.
+            // During faults it is unknown whether this server can reach a leader.
             self.checker.delivered(name, bytes.len(), now_ms, quiet);
             process.shards[shard].inbox.push_back((conn, bytes));
             self.wake_shard(&mut process, server, shard, 5);
@@ -172,7 +171,7 @@ impl World {
         }
     }
 
-    /// The connection is gone for the client.
+    /// Closes the client's end of the connection.
     fn hang_up(&mut self, client: usize) {
         let now_ms = self.now_ms();
         let slot = &mut self.clients[client];
@@ -181,7 +180,7 @@ impl World {
         }
     }
 
-    /// The connection breaks, for both.
+    /// Breaks the connection at both ends.
     pub(super) fn cut_client(&mut self, client: usize) {
         let Some(link) = &self.clients[client].link else { return };
         let (server, incarnation, shard, conn) = (link.server, link.incarnation, link.shard, link.conn);
@@ -192,11 +191,11 @@ impl World {
         self.hang_up(client);
     }
 
-    /// Everybody who was connected to this server, which has ended.
+    /// Disconnects all clients of a server that has stopped.
     pub(super) fn hang_up_all(&mut self, server: u16) {
         for client in 0..self.clients.len() {
             let Some(link) = self.clients[client].link.as_ref().filter(|link| link.server == server) else { continue };
-            // Who was sent everything before may not have read it.
+            // A client whose connection was closing may not have read its responses yet.
             if let Some(name) = self.clients[client].client.link().filter(|_| !link.closing) {
                 self.checker.left_behind(name);
             }
@@ -204,7 +203,7 @@ impl World {
         }
     }
 
-    /// At the end: every client that has received everything must have been told of all that its watches saw (W3).
+    /// Asserts at the end that every caught-up client has received all its watch events (W3).
     pub(super) fn judge_clients(&mut self) {
         for client in 0..self.clients.len() {
             let slot = &self.clients[client];

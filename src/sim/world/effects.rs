@@ -1,5 +1,4 @@
-//! What servers want done: bytes sent, disks written, files read in the background, observers told.
-//! Refuses to decide anything but how long it takes.
+//! Performs the servers' effects with simulated delays: sends, disk writes and background reads. Reports them to the checkers.
 
 use super::*;
 use crate::process::{Notice, Write};
@@ -9,7 +8,7 @@ use falconer_core::testing::disk::Fault as DiskFault;
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::zxid::Zxid;
 
-/// Pieces in which a snapshot is sent: many, or all at once as a small one is on a real server.
+/// Snapshot chunk sizes: many small chunks, or a single one as on a real server.
 const SNAPSHOT_PIECES: [usize; 2] = [700, SNAPSHOT_CHUNK_BYTES];
 
 impl World {
@@ -75,7 +74,7 @@ impl World {
 
     // ---- disks
 
-    /// Tells the observer what has changed on a server's medium.
+    /// Reports changes of a server's durable state to the invariant checker.
     pub(super) fn look_at_medium(&mut self, server: u16, process: &mut Process) {
         let journal = process.pipeline.journal();
         let (durable, promised) = (journal.durable(), journal.superblock().promise().epoch);
@@ -84,12 +83,12 @@ impl World {
             self.ghost.promised(server, promised);
         }
         if process.outs.iter().any(|out| matches!(out, Out::Installed(_))) {
-            return; // it is told of that
+            return; // reported by its own effect
         }
         if durable.zxid > before.zxid {
             self.ghost.durable(server, durable);
         } else if durable != before {
-            // What it has said in this turn it may have said before.
+            // Messages from this loop iteration may predate the truncation, so report it after them.
             process.outs.push(Out::Truncated(durable));
         }
     }
@@ -133,7 +132,7 @@ impl World {
             let result = disk.write_at(&file, offset, frame.bytes()).and_then(|()| disk.sync(&file));
             process.pipeline.written(op, result, now);
             if result.is_err() {
-                // Whatever it takes for durable now is not.
+                // After a failed write, ignore what the server considers durable.
                 process.medium.0 = process.pipeline.journal().durable();
             }
             world.wake_pipeline(process, server, 5);

@@ -1,4 +1,4 @@
-//! Faults as they strike, restarts after them, and the end of all faults. Refuses to choose: the plan does.
+//! Injects the plan's faults, restarts servers afterwards, and heals everything at the end.
 
 use super::*;
 use crate::damage;
@@ -21,7 +21,7 @@ impl World {
         }
     }
 
-    /// The server that a fault means, if there is one: 0 is the leader of the highest epoch.
+    /// Resolves a fault's target. 0 means the leader of the highest epoch.
     fn meant(&self, server: u16) -> Option<u16> {
         if server > 0 {
             return Some(server);
@@ -33,7 +33,7 @@ impl World {
         self.machines.iter().filter_map(|(server, m)| Some((epoch(m)?, *server))).max().map(|(_, server)| server)
     }
 
-    /// Faults of processes and clocks. None: it is none, or there is nobody whom it could strike.
+    /// Injects a process or clock fault and returns its name; `None` for other faults or if there is no target.
     fn strike_process(&mut self, fault: Fault) -> Option<&'static str> {
         let now_us = self.now_us;
         match fault {
@@ -163,7 +163,7 @@ impl World {
             }
             Fault::Rot { server, pick } => self.damage(server, damage::rot, pick).then_some("bit rot"),
             Fault::Misdirect { server, pick } => self.damage(server, damage::misdirect, pick).then_some("misdirected write"),
-            // With the last disk that holds anything a new ensemble would begin.
+            // Wiping the last disk with any history would bootstrap a new ensemble.
             Fault::Wipe { server, down_ms } if self.ghost.others_have_history(server) => {
                 self.wipe(server, down_ms * 1000);
                 Some("wipe")
@@ -212,7 +212,7 @@ impl World {
         self.ghost.put_back(server);
     }
 
-    /// Whether all other voters have it on their media that this disk has acknowledged more than the copy holds. Otherwise nobody can know.
+    /// Whether all other voters have persisted a watermark beyond the end of `copy`. Otherwise the rollback is undetectable.
     fn is_written_down(&self, server: u16, copy: &SimDisk) -> bool {
         let Ok(Recovered { superblock, tail, .. }) = recovery::inspect(copy) else { return false };
         let knows = |other: u16| {
@@ -223,18 +223,18 @@ impl World {
         self.ghost.ensemble().voters().all(|other| other == server || knows(other))
     }
 
-    /// Others have told a server that its disk has lost something.
+    /// Quarantines the disk of a server that was notified that it lost acknowledged writes.
     pub(super) fn set_aside(&mut self, server: u16) {
         let (mends, machine) = (self.is_mending(server), self.machine(server));
         let has_lost = mends || std::mem::take(&mut machine.put_back);
-        assert!(has_lost, "A8: server {server} is told that it has lost what it has not");
+        assert!(has_lost, "A8: server {server} is quarantined although it has lost nothing");
         falconer_wire::mark!("a disk has lost what it had acknowledged");
         self.crash(server, false, 1000);
         self.put_in_empty_disk(server, true);
     }
 
-    /// An observer says something that is not so, to anybody, and goes on with that. When it has come to its senses it begins
-    /// again on new connections: what others think of it rests on lies.
+    /// Sends a faulty message from an observer and schedules the next. At `until_us` its connections are reset, because its peers' view of
+    /// it is wrong.
     pub(super) fn lie(&mut self, server: u16, until_us: u64) {
         if self.now_us >= until_us || self.faults_over {
             return (1..=self.plan.servers()).for_each(|peer| self.break_link(server, peer));
@@ -251,7 +251,7 @@ impl World {
         self.after(delay_us, Event::Lie { server, until_us });
     }
 
-    /// Nothing gets from a server to the others, or from them to it, for so long.
+    /// Partitions a server for `for_us`, outbound if `out` and inbound if `back`.
     fn cut_off(&mut self, server: u16, for_us: u64, out: bool, back: bool) {
         for other in (1..=self.plan.servers()).filter(|other| *other != server) {
             let until_us = self.now_us + for_us;
@@ -264,8 +264,8 @@ impl World {
         }
     }
 
-    /// A server leads. While new leaders are to be cut off, its time is short: sometimes too short for its first batch,
-    /// sometimes long enough for requests.
+    /// Schedules the deposing of a new leader during [`Fault::Usurp`]: sometimes before its first batch, sometimes after it has served
+    /// requests.
     pub(super) fn usurp(&mut self, server: u16, epoch: u32) {
         if self.usurped_until_us > self.now_us && self.usurped_epoch < epoch && !self.faults_over {
             self.usurped_epoch = epoch;
@@ -279,8 +279,8 @@ impl World {
         }
     }
 
-    /// A new leader is about to hear that a follower has what was logged before its epoch, and nothing of its epoch. While
-    /// new leaders are to be cut off many go at just this moment, and with them what the others' disks were about to hold.
+    /// During [`Fault::Usurp`], often deposes a new leader just as a follower acknowledges batches of earlier epochs but none of the new
+    /// one. The other servers lose their unsynced writes.
     pub(super) fn usurp_between(&mut self, server: u16, heard_us: u64) {
         if self.usurped_until_us > self.now_us && !self.faults_over && self.dice.chance(20) {
             let delay_us = self.dice.below(60) as u64;
@@ -288,7 +288,7 @@ impl World {
         }
     }
 
-    /// Something reached a leader whose time is counted in messages.
+    /// Counts a message to a leader that is deposed after a given number of messages.
     pub(super) fn count_message(&mut self, to: u16) {
         match &mut self.usurper {
             Some((server, left)) if *server == to && *left > 0 => *left -= 1,
@@ -308,7 +308,7 @@ impl World {
         let timeout_us = self.plan.election_timeout_ms as usize * 1000;
         let for_us = (timeout_us / 2 + self.dice.below(3 * timeout_us)) as u64;
         if alone || self.dice.chance(60) {
-            // Whoever was cut off before comes back now.
+            // Previously partitioned servers return.
             self.net.heal();
         }
         if alone {
@@ -322,7 +322,7 @@ impl World {
         }
     }
 
-    /// A server has just installed a snapshot. While such servers are to die it does, now or before it has logged much.
+    /// During [`Fault::Interrupt`], kills a server right after it installs a snapshot, or soon afterwards.
     pub(super) fn interrupt(&mut self, server: u16) {
         if self.interrupted_until_us > self.now_us && self.dice.chance(40) && !self.faults_over {
             let most_us = *self.dice.pick(&[10, 300, 5000]);
@@ -346,8 +346,8 @@ impl World {
         }
     }
 
-    /// What a disk holds is changed behind the server's back. Recovery must notice whatever it needs; the one exception is
-    /// the last write as long as no mark says that it was durable. Such a loss stays silent, and is not made here.
+    /// Corrupts a server's disk. Recovery must detect every loss except that of a last write with no durability marker; that case is
+    /// undetectable and is not injected.
     fn damage(&mut self, server: u16, change: fn(&SimDisk, u32) -> bool, pick: u32) -> bool {
         if self.ghost.batches_committed() == 0 {
             return false;
@@ -360,8 +360,8 @@ impl World {
         }
         if let Ok(after) = recovery::inspect(&changed) {
             let promised = |found: &Recovered| (found.promise().epoch, found.promise().to);
-            assert_eq!(promised(&after), promised(&before), "D22: server {server} forgets a promise by one damaged block");
-            assert!(after.tail.zxid >= before.vouched.zxid, "D22: server {server} loses {:x?} by one damaged block", before.vouched);
+            assert_eq!(promised(&after), promised(&before), "D22: server {server} loses a promise through one corrupt block");
+            assert!(after.tail.zxid >= before.vouched.zxid, "D22: server {server} loses {:x?} through one corrupt block", before.vouched);
             if after.tail != before.tail {
                 return false;
             }
@@ -370,9 +370,9 @@ impl World {
         true
     }
 
-    /// What a running server reads back is not what it wrote. It ends; its next start decides what that means.
+    /// Stops a server that has read corrupt data. Recovery handles the corruption at its next start.
     pub(super) fn reads_badly(&self, process: &mut Process, server: u16, what: &dyn std::fmt::Display) {
-        assert!(self.machines[&server].damaged, "the disk of server {server} works: {what}");
+        assert!(self.machines[&server].damaged, "server {server} reports corruption on an intact disk: {what}");
         falconer_wire::mark!("a server reads damage and ends");
         process.outs.push(Out::Died);
     }
@@ -381,7 +381,7 @@ impl World {
         self.machines.get_mut(&server).expect("a machine")
     }
 
-    /// The process is told to stop. It has ended when it says so, or when the thread that waits for that has lost its patience.
+    /// Requests a graceful stop. The process ends when it has drained or the shutdown timeout expires.
     fn stop(&mut self, server: u16, down_us: u64) {
         let now = self.clock(server);
         let Some(mut process) = self.machine(server).process.take_if(|process| !process.stops) else { return };
@@ -402,7 +402,7 @@ impl World {
         self.after(1000, Event::Stopping { server, incarnation, down_us, until_us });
     }
 
-    /// The process is gone, now; with `power`, what it had not synced is gone too, whole or in part.
+    /// Kills the process. With `power`, unsynced writes may be lost in whole or in part.
     pub(super) fn crash(&mut self, server: u16, power: bool, down_us: u64) {
         let roll = self.dice.roll();
         let machine = self.machine(server);
@@ -417,7 +417,7 @@ impl World {
         for Thread { mut tasks, mut worker, .. } in process.threads.into_values() {
             let Some(task) = tasks.pop_front() else { continue };
             disk.strike(disk.ops() + 1 + roll % 6, DiskFault::Kill);
-            // It ends somewhere in the middle, or not at all.
+            // The task may be interrupted at any point, or complete.
             let _ = worker.run(task);
             disk.restart();
         }
@@ -507,7 +507,7 @@ impl World {
         self.machine(server).process = Some(process);
     }
 
-    /// All that is broken works again.
+    /// Ends all faults.
     pub(super) fn heal(&mut self) {
         self.net.heal();
         self.net.calm = true;
