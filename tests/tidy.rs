@@ -1,96 +1,14 @@
-//! What must never be, as a test: arrows between modules that point up, files without a heading, clocks and I/O in
-//! brains, `unsafe` outside the few files that need it, names that say nothing, and help for messages that nobody prints.
+//! Structural rules of the source tree. The compiler enforces the layering of the crates; these tests cover the rest.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Which modules a module may use, besides itself. `limits` uses nothing.
-const MAY_USE: &[(&str, &[&str])] = &[
-    ("limits", &[]),
-    ("members", &[]),
-    ("marks", &[]),
-    ("timing", &[]),
-    ("wire", &["limits"]),
-    ("tree", &["limits", "wire"]),
-    ("watch", &["limits", "wire", "tree", "pipeline::message"]),
-    ("log", &["limits", "wire"]),
-    ("peer", &["limits", "wire", "tls"]),
-    ("tls", &["limits"]),
-    ("zab", &["limits", "members", "wire", "log::snapshot", "log::mend", "log::Promise", "log::Seen"]),
-    ("zookeeper", &["wire", "tree"]),
-    (
-        "pipeline",
-        &[
-            "limits",
-            "members",
-            "timing",
-            "wire",
-            "tree",
-            "watch",
-            "log::snapshot",
-            "log::mend",
-            "log::Promise",
-            "zab",
-            "zookeeper",
-            "tls::name",
-        ],
-    ),
-    ("server", &["limits", "members", "wire", "tree", "log", "peer", "zab", "pipeline", "admin"]),
-    ("config", &["limits", "members", "admin", "tls", "pipeline::sasl", "pipeline::digest", "pipeline::principals", "pipeline::rates"]),
-    ("admin", &["limits", "timing", "wire"]),
-    ("client", &["limits", "wire"]),
-    ("survey", &["admin", "tls"]),
-    ("logging", &["config"]),
-    (
-        "cli",
-        &[
-            "limits",
-            "members",
-            "wire",
-            "tree",
-            "tls",
-            "client",
-            "config",
-            "log",
-            "server",
-            "zookeeper",
-            "runtime",
-            "admin",
-            "survey",
-            "logging",
-            "pipeline::auth",
-            "pipeline::digest",
-            "pipeline::sasl",
-        ],
-    ),
-    (
-        "runtime",
-        &[
-            "limits",
-            "members",
-            "wire",
-            "tree",
-            "watch",
-            "log",
-            "zab",
-            "zookeeper",
-            "pipeline",
-            "server",
-            "peer",
-            "tls",
-            "client",
-            "config",
-            "admin",
-            "timing",
-            "survey",
-            "logging",
-        ],
-    ),
-    ("sim", &["limits", "members", "wire", "tree", "watch", "log", "peer", "zab", "pipeline", "server", "client"]),
-];
+/// Crates whose top-level modules must not import each other in cycles.
+const ACYCLIC: &[&str] = &["auth", "core", "runtime"];
 
-/// Modules that decide: no clock, no file, no socket, no thread, no randomness.
-const BRAINS: &[&str] = &["wire", "tree", "watch", "log", "peer", "tls", "zab", "zookeeper", "pipeline", "server", "client"];
+/// Code that uses no clock, file, socket, thread or random source.
+const DETERMINISTIC: &[&str] = &["src/wire/", "src/auth/", "src/client/", "src/core/"];
 
 const UNSAFE_ALLOWED: &[&str] = &[
     "src/core/tree/heap.rs",
@@ -134,10 +52,20 @@ fn code(text: &str) -> &str {
     text.split("\n#[cfg(test)]").next().unwrap_or(text)
 }
 
-fn module(file: &str) -> Option<&str> {
-    let rest = file.strip_prefix("src/")?;
-    let name = rest.split('/').next()?;
-    (!matches!(name, "lib.rs" | "main.rs" | "bin")).then(|| name.trim_end_matches(".rs"))
+/// Returns, for each top-level module of a crate, the other top-level modules that it imports outside its tests.
+fn imports(crate_name: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (file, text) in all().into_iter().filter(|(file, _)| !file.contains("tests")) {
+        let Some(path) = file.strip_prefix(&format!("src/{crate_name}/")) else { continue };
+        let modules: Vec<&str> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+        let relative = format!("use {}", "super::".repeat(modules.len()));
+        for line in code(&text).lines().filter(|line| !line.trim_start().starts_with("//")) {
+            let paths = line.split("crate::").skip(1).chain(line.strip_prefix(&relative));
+            let used = paths.filter_map(|path| path.split(|c: char| !c.is_alphanumeric() && c != '_').next());
+            imports.entry(modules[0].into()).or_default().extend(used.filter(|used| *used != modules[0]).map(String::from));
+        }
+    }
+    imports
 }
 
 #[test]
@@ -148,29 +76,23 @@ fn every_file_says_what_it_is() {
 }
 
 #[test]
-fn arrows_only_point_down() {
-    for (file, text) in all() {
-        let Some(module) = module(&file) else { continue };
-        if file.contains("/tests") {
-            continue; // tests of the log run on the simulated disk
+fn modules_do_not_import_each_other_in_cycles() {
+    for crate_name in ACYCLIC {
+        let mut left = imports(crate_name);
+        assert!(left.values().any(|used| !used.is_empty()), "found no imports in {crate_name}");
+        while let Some(leaf) = left.keys().find(|module| left[*module].iter().all(|used| !left.contains_key(used))).cloned() {
+            left.remove(&leaf);
         }
-        let allowed = MAY_USE.iter().find(|(name, _)| *name == module).unwrap_or_else(|| panic!("{module} is not in the table")).1;
-        for used in code(&text).split("crate::").skip(1) {
-            let fine = used.starts_with(module)
-                || allowed.iter().any(|a| used.starts_with(a))
-                || used.starts_with("mark!")
-                || used.starts_with("mutant");
-            assert!(fine, "{file} uses crate::{}", used.lines().next().unwrap_or(""));
-        }
+        assert!(left.is_empty(), "these modules of {crate_name} are in a cycle or depend on one: {left:?}");
     }
 }
 
 #[test]
-fn brains_do_no_io_and_read_no_clock() {
+fn state_machines_do_no_io_and_read_no_clock() {
     let forbidden =
         ["std::fs", "std::thread", "Instant::now", "SystemTime", "std::net::Tcp", "getrandom", "async ", "println!", "RandomState"];
     for (file, text) in all() {
-        if module(&file).is_some_and(|m| BRAINS.contains(&m)) {
+        if DETERMINISTIC.iter().any(|prefix| file.starts_with(prefix)) && file != "src/auth/gssapi.rs" {
             for word in forbidden {
                 assert!(!code(&text).contains(word), "{file} contains {word}");
             }

@@ -3,10 +3,10 @@
 //! Results are posted to the requesting core. A fatal disk error ends the process.
 
 use crate::control::{Mail, PipelineMail, Server};
-use crate::core_thread::AbortOnPanic;
+use crate::lifecycle::AbortOnPanic;
+use crate::lifecycle::die;
 use crate::os::files::FileDisk;
 use crate::os::sys;
-use crate::pipeline::die;
 use falconer_core::pipeline::work::{Lane, Task, Worker};
 use falconer_core::shard::LongRead;
 use std::sync::{Arc, mpsc};

@@ -9,29 +9,13 @@ use crate::links::{Credentials, Current};
 use falconer_auth::tls::Acceptor;
 use rustls::ClientConfig;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, Thread};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Certificate status for monitoring.
-#[derive(Default)]
-pub struct CertificateState {
-    /// Expiry of the client port's certificate and of the peer certificate, in Unix seconds; 0 if there is none.
-    expires_unix_s: [AtomicI64; 2],
-    /// True if files have changed and are unusable.
-    pub is_stale: AtomicBool,
-}
-
-impl CertificateState {
-    /// Returns the earliest expiry among the server's certificates, or `None` if it has none.
-    pub fn expires_unix_s(&self) -> Option<i64> {
-        self.expires_unix_s.iter().map(|at| at.load(Ordering::Relaxed)).filter(|at| *at != 0).min()
-    }
-}
 
 /// The TLS configuration of the HTTP thread, replaced on reload.
 #[derive(Default)]

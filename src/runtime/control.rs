@@ -5,14 +5,14 @@
 
 use crate::admin::{ConnectionStats, Lists, Replication};
 use crate::audit::AuditLog;
-use crate::certificates::CertificateState;
-use crate::kerberos;
 use crate::links::{Link, Links};
 use crate::mesh::Sleep;
 use crate::os::listener::Admission;
 use crate::os::sys::Bell;
 use crate::ring::Ring;
 use crate::shields::Port;
+use falconer_auth::gssapi;
+use falconer_auth::kerberos::{Exchange, Step};
 use falconer_auth::tls::Acceptor;
 use falconer_core::conn_id::ConnId;
 use falconer_core::pipeline::work::Done;
@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{OwnedFd, RawFd};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
@@ -49,7 +49,7 @@ pub enum Mail {
     Answer(ConnId, String),
     LongReply(LongReply),
     /// The result of processing a client's Kerberos token.
-    Kerberos(kerberos::Answer),
+    Kerberos(KerberosResult),
     /// Report the core's stats, with the details that the four-letter command `word` needs.
     Report {
         to: mpsc::Sender<CoreReport>,
@@ -320,4 +320,27 @@ impl Server {
     pub fn post_all(&self, mail: impl Fn() -> Mail) {
         self.cores.iter().for_each(|core| core.post(mail()));
     }
+}
+
+/// Certificate status for monitoring.
+#[derive(Default)]
+pub struct CertificateState {
+    /// Expiry of the client port's certificate and of the peer certificate, in Unix seconds; 0 if there is none.
+    pub(crate) expires_unix_s: [AtomicI64; 2],
+    /// True if files have changed and are unusable.
+    pub is_stale: AtomicBool,
+}
+
+impl CertificateState {
+    /// Returns the earliest expiry among the server's certificates, or `None` if it has none.
+    pub fn expires_unix_s(&self) -> Option<i64> {
+        self.expires_unix_s.iter().map(|at| at.load(Ordering::Relaxed)).filter(|at| *at != 0).min()
+    }
+}
+
+/// The result of processing a token.
+pub struct KerberosResult {
+    pub conn: ConnId,
+    pub step: Step,
+    pub exchange: Box<Exchange<gssapi::Acceptor>>,
 }

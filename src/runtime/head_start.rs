@@ -3,10 +3,10 @@
 //! The snapshot that the superblock names is loaded while recovery scans the log, and is used only if recovery selects it. Batches are then
 //! applied while the next ones are read and verified.
 
-use crate::core_thread::hash_seed;
+use crate::lifecycle::StartError;
 use crate::os::files::FileDisk;
 use crate::os::sys;
-use crate::start::StartError;
+use crate::os::sys::hash_seed;
 use falconer_core::log::recovery::{Recovered, named_snapshot};
 use falconer_core::log::snapshot::SnapshotPointer;
 use falconer_core::pipeline::{load_snapshot, replay};

@@ -4,7 +4,7 @@
 //! dropped with its connection.
 
 use crate::config::Sasl;
-use crate::control::{Mail, Server};
+use crate::control::{KerberosResult, Mail, Server};
 use crate::os::sys;
 use falconer_auth::gssapi::{Acceptor, Keys};
 use falconer_auth::kerberos::{Exchange, Step};
@@ -32,13 +32,6 @@ pub struct Token {
     bytes: Vec<u8>,
 }
 
-/// The result of processing a token.
-pub struct Answer {
-    pub conn: ConnId,
-    pub step: Step,
-    pub exchange: Box<Exchange<Acceptor>>,
-}
-
 /// Starts the thread if a keytab is configured.
 pub fn start(server: &Arc<Server>, sasl: &Sasl) -> Result<Option<mpsc::Sender<Token>>, KerberosError> {
     let Some(service) = &sasl.kerberos else { return Ok(None) };
@@ -54,7 +47,7 @@ pub fn start(server: &Arc<Server>, sasl: &Sasl) -> Result<Option<mpsc::Sender<To
                 Step::Known(principal) => naming.id(&principal, &keys.default_realm).map_or_else(Step::Refused, Step::Known),
                 step => step,
             };
-            server.cores[core].post(Mail::Kerberos(Answer { conn, step, exchange }));
+            server.cores[core].post(Mail::Kerberos(KerberosResult { conn, step, exchange }));
         }
     })?;
     Ok(Some(sender))

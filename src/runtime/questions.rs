@@ -14,9 +14,9 @@ use crate::admin::{
 use crate::audit::AuditLog;
 use crate::config::{Admin, Config};
 use crate::control::{Core, CoreReport, Mail, Server, TAKE};
-use crate::core_thread::Progress;
 use crate::links::Identity;
 use crate::os::{memory, sys};
+use crate::progress::Progress;
 use falconer_core::conn_id::ConnId;
 use falconer_core::log::snapshot;
 use falconer_core::sequencer::Waits;

@@ -4,8 +4,8 @@
 //! every core; a core without clients only applies batches.
 
 use crate::commit_ring::CommitReader;
-use crate::control::{Core, CoreReport, Mail, PipelineMail, Server, TAKE};
-use crate::kerberos::{self, Answer, Exchanges};
+use crate::control::{Core, CoreReport, KerberosResult, Mail, PipelineMail, Server, TAKE};
+use crate::kerberos::{self, Exchanges};
 use crate::mesh::{ByteProducer, SlotConsumer};
 use crate::os::listener;
 use crate::questions::{Asker, Question};
@@ -266,7 +266,7 @@ impl Shard {
             Mail::Adopt(socket, port) => self.adopt(ring, socket, port),
             Mail::Answer(conn, text) => self.replica.four_letter_answer(conn, text),
             Mail::LongReply(reply) => self.replica.long_reply(reply),
-            Mail::Kerberos(Answer { conn, step, exchange }) => {
+            Mail::Kerberos(KerberosResult { conn, step, exchange }) => {
                 if self.replica.kerberos_step(conn, step) {
                     self.exchanges.keep(conn, exchange);
                 }

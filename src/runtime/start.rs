@@ -5,35 +5,36 @@
 
 use crate::audit::AuditLog;
 use crate::background::{self, Background};
-use crate::certificates::{self, Certificates, CertificatesError};
+use crate::certificates::{self, Certificates};
 use crate::commit_ring::commit_ring;
 use crate::config::{self, Config};
 use crate::control::{Mail, PipelineMail, Server};
-use crate::core_thread::{CoreSeed, CoreThread, Progress, spawn};
+use crate::core_thread::{CoreSeed, CoreThread, spawn};
 use crate::doors::Doors;
 use crate::head_start::HeadStart;
 use crate::http;
-use crate::kerberos::{self, KerberosError};
+use crate::kerberos;
 use crate::learners;
-use crate::links::{Current, Identity, Links, LinksConfig, LinksError, PeerAddress, Standing};
+use crate::lifecycle::{Milestone, StartError};
+use crate::links::{Current, Identity, Links, LinksConfig, PeerAddress, Standing};
 use crate::logging;
-use crate::membership_file::{MembershipFile, MembershipFileError};
+use crate::membership_file::MembershipFile;
 use crate::mesh::{byte_ring, slot_ring};
-use crate::os::files::{FileDisk, FilesError};
-use crate::os::listener::ListenError;
+use crate::os::files::FileDisk;
 use crate::os::memory;
-use crate::os::probe::{self, ProbeError};
 use crate::os::readiness;
 use crate::os::sys;
 use crate::os::topology::Topology;
-use crate::pipeline::{EXIT_DISK_FAILED, Ends};
+use crate::pipeline::Ends;
 use crate::placement::Placements;
+use crate::probe;
+use crate::progress::Progress;
 use crate::questions;
 use crate::ring::Host;
 use crate::shard::ShardEnds;
 use falconer_core::log::mend;
 use falconer_core::log::recovery::{self, Format, Recovered, RecoveryError};
-use falconer_core::pipeline::{self, LoadError};
+use falconer_core::pipeline;
 use falconer_core::shard::rates::Rates;
 use falconer_core::zookeeper;
 use falconer_wire::limits::{COMMIT_RING_SLOTS, DOWN_RING_SLOTS, SEGMENT_BYTES, SHARDS_MAX, SUBMIT_RING_BYTES};
@@ -56,85 +57,6 @@ const STOP_WAIT: Duration = Duration::from_millis(pipeline::ANSWERS_MS + 700);
 
 /// Size to which the descriptor table is grown at startup. Each entry costs the kernel 8 bytes.
 const DESCRIPTORS_RESERVED: u64 = 1 << 18;
-
-/// Reason why the server did not start. Displays as one line with a remedy.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    #[error("{0}")]
-    Probe(#[from] ProbeError),
-    #[error("{0}")]
-    Files(#[from] FilesError),
-    #[error("{0}")]
-    Listen(#[from] ListenError),
-    #[error("{0}")]
-    Certificates(#[from] CertificatesError),
-    #[error("{0}")]
-    Kerberos(#[from] KerberosError),
-    #[error("{0}")]
-    Links(#[from] LinksError),
-    #[error("cannot resolve {host}, this server's address in the membership: {error}")]
-    Resolve { host: String, error: io::Error },
-    #[error("{directory} belongs to server {found}, but this is server {id}: each server needs its own data directory")]
-    OtherServer { directory: String, found: u64, id: u16 },
-    #[error(
-        "{directory} belongs to an ensemble, but the configuration is that of a standalone server. List the servers in the configuration \
-         ({members}). If they are gone for good, run `falconer recover --data-dir {directory} --from-this-server NEW_DIR`"
-    )]
-    NotStandalone { directory: String, members: String },
-    #[error("{0}")]
-    MembershipFile(#[from] MembershipFileError),
-    #[error("{directory} contains ZooKeeper data, which must be imported first")]
-    ZooKeeper { directory: String },
-    #[error("{0}")]
-    Recovery(#[from] RecoveryError),
-    #[error("{0}")]
-    Snapshot(LoadError),
-    #[error("cannot run {0} shards: the maximum is {SHARDS_MAX}")]
-    Shards(usize),
-    #[error("cannot open the audit log {file}: {error}")]
-    Audit { file: String, error: io::Error },
-    #[error("cannot start a thread: {0}")]
-    Thread(String),
-    #[error("cannot allocate a system resource: {0}")]
-    System(#[from] io::Error),
-}
-
-impl StartError {
-    /// Returns the process exit code: 3 for corrupt data, 4 for a disk failure, otherwise 1.
-    pub fn exit_code(&self) -> u8 {
-        match self {
-            StartError::Recovery(RecoveryError::Io { .. }) => EXIT_DISK_FAILED as u8,
-            StartError::Files(FilesError::Io { error, .. }) if error.raw_os_error() == Some(libc::EIO) => EXIT_DISK_FAILED as u8,
-            StartError::Recovery(RecoveryError::Corrupt(_) | RecoveryError::Superblock { .. } | RecoveryError::Snapshot { .. }) => 3,
-            StartError::Snapshot(_) => 3,
-            _ => 1,
-        }
-    }
-}
-
-impl From<LoadError> for StartError {
-    fn from(error: LoadError) -> StartError {
-        match error {
-            LoadError::Recovery(error) => error.into(),
-            error => StartError::Snapshot(error),
-        }
-    }
-}
-
-/// Lifecycle event that the main thread waits for.
-pub enum Milestone {
-    /// One more core has its view of the tree.
-    Loaded,
-    Failed(StartError),
-    /// This run's epoch is committed, and this server's vote counts.
-    Serving,
-    /// SIGTERM or SIGINT was received.
-    Stopping,
-    /// SIGHUP was received: reload the configuration.
-    Reload,
-    /// Nothing is left to write.
-    Settled,
-}
 
 /// Runs a server until SIGTERM or SIGINT, and returns `Ok` after a clean shutdown.
 ///

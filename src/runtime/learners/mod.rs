@@ -8,11 +8,13 @@ mod links;
 
 use crate::config::{self, Config};
 use crate::control::{CoreReport, Mail, PipelineMail};
-use crate::core_thread::{AbortOnPanic, Progress, tick_ms};
+use crate::lifecycle::AbortOnPanic;
+use crate::lifecycle::{Milestone, StartError};
 use crate::links::{About, Complaints, Kind};
 use crate::os::listener::{ListenError, Listener};
+use crate::progress::Progress;
+use crate::settings::tick_ms;
 use crate::shard::ShardEnds;
-use crate::start::{Milestone, StartError};
 use falconer_core::conn_id::ConnId;
 use falconer_core::pipeline::{Now, Order};
 use falconer_core::tree::View;

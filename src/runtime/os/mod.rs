@@ -3,7 +3,6 @@
 pub mod files;
 pub(crate) mod listener;
 pub(crate) mod memory;
-pub(crate) mod probe;
 pub(crate) mod readiness;
 pub(crate) mod sys;
 pub(crate) mod topology;

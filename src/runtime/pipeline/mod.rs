@@ -9,13 +9,13 @@ mod standing;
 use crate::background::Background;
 use crate::commit_ring::CommitProducer;
 use crate::control::{CoreReport, Mail, PipelineMail, Server};
+use crate::lifecycle::{Milestone, die};
 use crate::links::{Identity, Link, PeerAddress, Standing};
 use crate::logging;
 use crate::mesh::{ByteConsumer, SlotProducer};
 use crate::os::files::FileDisk;
 use crate::peers::Peers;
 use crate::ring::{Event, Ring, Target};
-use crate::start::Milestone;
 use cores::{BEHIND_MS, Lane};
 use falconer_core::handoff::committed::Committed;
 use falconer_core::handoff::message::Down;
@@ -28,7 +28,6 @@ use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
 use standing::Record;
 use std::collections::VecDeque;
-use std::fmt::Display;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
@@ -37,9 +36,6 @@ use std::sync::{Arc, mpsc};
 
 /// Retry interval while a ring is full.
 const RETRY_MS: u64 = 1;
-/// Exit code after a disk failure. Service managers rely on it.
-pub const EXIT_DISK_FAILED: i32 = 4;
-
 /// The pipeline's ends of the rings to and from each core, and its handles to other threads.
 pub struct Ends {
     pub server: Arc<Server>,
@@ -329,10 +325,4 @@ fn start_again(why: &str) -> ! {
     logging::say(format_args!("restarting: {why}"));
     let error = std::env::current_exe().map(|program| Command::new(program).args(std::env::args_os().skip(1)).exec());
     die(&error.unwrap_or_else(|error| error))
-}
-
-/// Exits after a disk failure. Nothing more is sent to clients or peers, since it could depend on data that is not durable.
-pub fn die(failure: &dyn Display) -> ! {
-    logging::say_why(format_args!("{failure}. Exiting; no acknowledged write is lost if the disk retains the data it has synced"));
-    std::process::exit(EXIT_DISK_FAILED)
 }

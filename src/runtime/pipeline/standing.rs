@@ -2,7 +2,7 @@
 
 use super::Pipeline;
 use crate::admin::{Learner, Mode, Replication};
-use crate::start::Milestone;
+use crate::lifecycle::Milestone;
 use falconer_core::pipeline::Now;
 use falconer_core::sequencer::NodeFigures;
 use falconer_core::timing::Times;

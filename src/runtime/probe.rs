@@ -2,9 +2,9 @@
 //!
 //! Without io_uring the event loops fall back to epoll, unless the configuration requires io_uring.
 
-use super::sys::{self, Bell};
 use crate::config::Runtime;
 use crate::logging;
+use crate::os::sys::{self, Bell};
 use crate::ring::{Host, RECEIVE_BUFFER_BYTES, Uring};
 use io_uring::{Probe, opcode};
 use std::io;
