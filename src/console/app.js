@@ -101,7 +101,7 @@ export function clock(ms) {
 
 /** Whose part an answer lacks, and why. */
 export function missing({ silent }) {
-  return silent.map(({ server, error }) => `Server ${server} is missing here: ${error}.`).join(" ");
+  return silent.map(({ server, error }) => `Server ${server} is not included: ${error}.`).join(" ");
 }
 
 export function meter(share, isLow = false) {

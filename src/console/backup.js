@@ -17,7 +17,7 @@ async function save(button, problem) {
     h("a", { href: file, download: `snapshot.${zxid}` }).click();
     setTimeout(() => URL.revokeObjectURL(file), PATIENCE_MS);
   } catch (error) {
-    problem.textContent = error instanceof Refusal ? error.message : "The download broke off: try it again.";
+    problem.textContent = error instanceof Refusal ? error.message : "The download was interrupted. Try again.";
   } finally {
     button.disabled = false;
   }
@@ -31,14 +31,14 @@ function restore() {
   dialog({
     title: "Restore a backup",
     body: [
-      h("p", {}, "Everything in the ensemble becomes what this file holds, on all servers at once. Every session ends, and what was written since the backup is gone."),
+      h("p", {}, "This replaces all data on every server with the contents of this file. All sessions are closed, and writes made since the backup are lost."),
       h("div.labelled", {}, field("Snapshot", file), size),
-      field(`Type ${WORD} to go on`, typed),
+      field(`Type ${WORD} to confirm`, typed),
     ],
     action: "Replace everything",
     isDanger: true,
     async act() {
-      if (typed.value !== WORD) throw new Refusal(`This is not ${WORD}.`);
+      if (typed.value !== WORD) throw new Refusal(`Type ${WORD} exactly to confirm.`);
       await call("commands/restore", { method: "POST", body: file.files[0], patience_ms: PATIENCE_MS });
     },
   });
@@ -48,8 +48,8 @@ export function backup() {
   const problem = h("p.warning", { role: "status" });
   const take = h("button.button.plain", { type: "button", click: () => save(take, problem) }, "Download a backup");
   const actions = h("div.actions", {}, take, h("button.button.plain", { type: "button", click: restore }, "Restore …"));
-  const invitation = h("button.link", { type: "button", click: signIn }, "Sign in to download or restore one");
-  const about = h("div", {}, h("h2", {}, "Backup"), h("p.quiet", {}, "Every node as it is now, in one file."), problem);
+  const invitation = h("button.link", { type: "button", click: signIn }, "Sign in to download or restore a backup");
+  const about = h("div", {}, h("h2", {}, "Backup"), h("p.quiet", {}, "A snapshot of the current tree, in one file."), problem);
   const refresh = () => {
     actions.hidden = !isSignedIn();
     invitation.hidden = isSignedIn();

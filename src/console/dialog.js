@@ -32,7 +32,7 @@ export function dialog({ title, body, action, act, isDanger = false, retry = () 
       await what();
       box.close();
     } catch (error) {
-      problem.textContent = error instanceof Refusal ? error.message : "This server does not answer. Look whether it was done before you repeat it.";
+      problem.textContent = error instanceof Refusal ? error.message : "The server is not responding. Check whether the change was applied before you retry.";
       problem.hidden = false;
       const [text, other] = (error instanceof Refusal && retry(error)) || [];
       again.hidden = !text;

@@ -34,7 +34,7 @@ export function signIn() {
     body: [
       field("User", user, "Leave this empty to use the token in the data directory."),
       field("Password or token", password),
-      h("p.quiet", {}, "For the super user, and for digest users to whom the access control list of / gives all permissions."),
+      h("p.quiet", {}, "Sign in as the super user, or as a digest user with all permissions in the ACL of /."),
     ],
     action: "Sign in",
     async act() {

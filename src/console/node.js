@@ -18,47 +18,47 @@ function permissions(acl) {
   return acl.map(({ scheme, id, perms }) => {
     const may = PERMISSIONS.filter(([, bit]) => perms & bit).map(([, , word]) => word);
     const who = scheme === "world" ? "Anyone" : scheme === "digest" ? `User ${id.split(":")[0]}` : `${scheme} ${id}`;
-    return h("li", { title: `${scheme}:${id}:${letters(perms)}` }, `${who} may ${may.length === PERMISSIONS.length ? "do everything" : may.join(", ") || "do nothing"}`);
+    return h("li", { title: `${scheme}:${id}:${letters(perms)}` }, `${who}: ${may.length === PERMISSIONS.length ? "all permissions" : may.join(", ") || "no permissions"}`);
   });
 }
 
 function size(node) {
-  const text = h("span", {}, "Their data: ");
+  const text = h("span", {}, "Descendant data size: ");
   const add = async () => {
-    text.replaceChildren("Their data: …");
+    text.replaceChildren("Descendant data size: …");
     try {
-      text.replaceChildren(`Their data: ${bytes((await ask(question("size", { path: node.path }))).bytes_below)}`);
+      text.replaceChildren(`Descendant data size: ${bytes((await ask(question("size", { path: node.path }))).bytes_below)}`);
     } catch (error) {
       text.replaceChildren(error.message);
     }
   };
   if (node.nodes_below <= QUICK) add();
-  else text.append(h("button.link", { type: "button", click: add }, "add it up"));
+  else text.append(h("button.link", { type: "button", click: add }, "calculate"));
   return h("li", {}, text);
 }
 
 function facts(node) {
   const { stat, nodes_below } = node;
-  const ago = (ms) => (ms > 0 ? `${span(Date.now() - ms)} ago` : "with the server");
+  const ago = (ms) => (ms > 0 ? `${span(Date.now() - ms)} ago` : "at initialization");
   const hex = (zxid) => `0x${BigInt(zxid).toString(16)}`;
   const when = (ms) => (ms > 0 ? new Date(ms).toLocaleString() : "");
   const owner = stat.ephemeral_owner;
   return [
-    h("li", { title: when(stat.ctime) }, `Created ${ago(stat.ctime)}, by transaction ${hex(stat.czxid)}`),
+    h("li", { title: when(stat.ctime) }, `Created ${ago(stat.ctime)}, zxid ${hex(stat.czxid)}`),
     stat.version
-      ? h("li", { title: when(stat.mtime) }, `Data changed ${count(stat.version)} ${stat.version === 1 ? "time" : "times"}, last ${ago(stat.mtime)}, by ${hex(stat.mzxid)}`)
-      : h("li", {}, "Data never changed since"),
-    h("li", {}, stat.num_children ? `${count(stat.num_children)} ${stat.num_children === 1 ? "child" : "children"}, ${count(nodes_below)} nodes below it in all` : "No children"),
+      ? h("li", { title: when(stat.mtime) }, `Data changed ${count(stat.version)} ${stat.version === 1 ? "time" : "times"}, last ${ago(stat.mtime)}, zxid ${hex(stat.mzxid)}`)
+      : h("li", {}, "Data never modified"),
+    h("li", {}, stat.num_children ? `${count(stat.num_children)} ${stat.num_children === 1 ? "child" : "children"}, ${count(nodes_below)} ${nodes_below === 1 ? "descendant" : "descendants"}` : "No children"),
     nodes_below ? size(node) : null,
-    owner !== "0x0" ? h("li", {}, "Ephemeral: goes with session ", h("a.link", { href: `#/sessions/${owner}` }, owner)) : null,
+    owner !== "0x0" ? h("li", {}, "Ephemeral, owned by session ", h("a.link", { href: `#/sessions/${owner}` }, owner)) : null,
   ];
 }
 
 function watchers({ total, clients, silent }) {
   const rest = silent.length ? h("p.quiet", {}, missing({ silent })) : null;
-  if (!total) return [h("p.quiet", {}, "No client"), rest];
+  if (!total) return [h("p.quiet", {}, "No watchers"), rest];
   return [h("ul.facts", {}, clients.map(({ session, address, from_above }) => h("li", {},
-    h("a.link.mono", { href: `#/sessions/${session}` }, session), ` from ${address}`, from_above ? h("small.quiet", {}, "  with a watch further up") : null)),
+    h("a.link.mono", { href: `#/sessions/${session}` }, session), ` from ${address}`, from_above ? h("small.quiet", {}, "  recursive watch on an ancestor") : null)),
     total > clients.length ? h("li.quiet", {}, `and ${count(total - clients.length)} more`) : null), rest];
 }
 
@@ -122,8 +122,8 @@ export function about(node, changes) {
   const may = changes ? h("button.button.plain.small", { type: "button", click: changes.acl }, "Edit") : null;
   return [
     h("section.card", {}, content(node, changes?.data)),
-    h("section.card", {}, h("h2", {}, "About it"), h("ul.facts", {}, facts(node))),
-    h("section.card", {}, h("header", {}, h("h2", {}, "Who may do what"), may), h("ul.facts", {}, permissions(node.acl))),
-    h("section.card", {}, h("h2", {}, "Who watches it"), watchers(node.watchers)),
+    h("section.card", {}, h("h2", {}, "Details"), h("ul.facts", {}, facts(node))),
+    h("section.card", {}, h("header", {}, h("h2", {}, "ACL"), may), h("ul.facts", {}, permissions(node.acl))),
+    h("section.card", {}, h("h2", {}, "Watchers"), watchers(node.watchers)),
   ];
 }

@@ -7,7 +7,7 @@ import { history } from "./history.js";
 
 const share = (part, whole) => (whole ? part / whole : 0);
 const MIB = 1 << 20;
-const PARTS = { tree: "tree", watches: "watches", replies: "replies that clients have not read", requests: "requests that wait", partial_requests: "half requests", log: "writes under way" };
+const PARTS = { tree: "tree", watches: "watches", replies: "unread responses", requests: "queued requests", partial_requests: "partial requests", log: "in-flight writes" };
 
 /** What takes most of the memory, as far as that is worth a word. */
 function uses(parts) {
@@ -17,7 +17,7 @@ function uses(parts) {
 
 function server(seen, leader) {
   const { status } = seen;
-  const role = status ? (status.loaded_percent !== null ? `loading ${status.loaded_percent} %` : status.serving ? status.mode : "not serving") : "no answer";
+  const role = status ? (status.loaded_percent !== null ? `loading ${status.loaded_percent} %` : status.serving ? status.mode : "not serving") : "not responding";
   const header = h("header", {}, h("b", {}, seen.id ? `Server ${seen.id}` : "This server"), h(`span.pill.${status?.serving ? status.mode : "gone"}`, {}, role));
   const address = h("div.address", { title: seen.address }, seen.address);
   if (!status) return h("section.card.server", {}, header, address, h("p.quiet", { style: "margin-top:12px" }, seen.error));
@@ -28,11 +28,11 @@ function server(seen, leader) {
   const facts = [
     ["Clients", count(status.connections)],
     ["Requests", `${measured(status.recent.reads_per_s + status.recent.writes_per_s)}/s`],
-    ["Log write, p99", time(status.recent.sync_p99_us)],
-    follower ? ["Behind the leader", follower.behind_txns ? `${count(follower.behind_txns)} ${follower.behind_txns === 1 ? "txn" : "txns"}` : "in step"] : null,
-    follower?.fed_by ? ["Fed by", `server ${follower.fed_by}`] : null,
-    status.leads_for_ms ? ["Leads for", span(status.leads_for_ms)] : null,
-    ["Up for", span(status.uptime_ms)],
+    ["Fsync p99", time(status.recent.sync_p99_us)],
+    follower ? ["Replication lag", follower.behind_txns ? `${count(follower.behind_txns)} ${follower.behind_txns === 1 ? "txn" : "txns"}` : "in sync"] : null,
+    follower?.fed_by ? ["Replicates from", `server ${follower.fed_by}`] : null,
+    status.leads_for_ms ? ["Leader for", span(status.leads_for_ms)] : null,
+    ["Uptime", span(status.uptime_ms)],
   ];
   return h("section.card.server", {}, header, address,
     h("dl", {}, facts.filter(Boolean).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)])),
@@ -51,7 +51,7 @@ function headline({ verdict, findings, servers }) {
   const leader = servers.map((seen) => seen.status).find((status) => status?.leads_for_ms);
   const some = servers.find((seen) => seen.status)?.status;
   const more = [
-    leader ? `Server ${leader.id} has led for ${span(leader.leads_for_ms)}` : null,
+    leader ? `Server ${leader.id} has been leader for ${span(leader.leads_for_ms)}` : null,
     some ? `${count(some.nodes)} nodes, ${bytes(some.data_bytes)}` : null,
     some ? `${count(some.sessions)} ${some.sessions === 1 ? "session" : "sessions"}` : null,
   ];
@@ -59,13 +59,13 @@ function headline({ verdict, findings, servers }) {
 }
 
 export function overview() {
-  const top = h("div", {}, h("p.quiet", {}, "One moment …"));
+  const top = h("div", {}, h("p.quiet", {}, "Loading …"));
   const findings = h("ul.findings", { hidden: true });
   const cards = h("div.cards");
   const charts = [
     chart("Requests per second", measured, [["Reads", "one", (p) => p.reads_per_s], ["Writes", "two", (p) => p.writes_per_s]]),
-    chart("Time of a write", time, [["Half within", "one", (p) => p.write_p50_us], ["99 % within", "two", (p) => p.write_p99_us]]),
-    chart("Time of a log write", time, [["99 % within", "three", (p) => p.sync_p99_us]]),
+    chart("Write latency", time, [["p50", "one", (p) => p.write_p50_us], ["p99", "two", (p) => p.write_p99_us]]),
+    chart("Fsync latency", time, [["p99", "three", (p) => p.sync_p99_us]]),
     chart("Clients", count, [["Sessions", "one", (p) => p.sessions], ["Connections", "three", (p) => p.connections]]),
   ];
   const points = history();

@@ -14,14 +14,14 @@ const COLUMNS = [
   ["Requests", (s) => s.requests, true, count],
   ["Ephemeral nodes", (s) => s.ephemerals, true, count],
   ["Watches", (s) => s.watches, true, count],
-  ["Slowest answer", (s) => s.latency_ms_max, true, (ms) => `${count(ms)} ms`],
+  ["Max latency", (s) => s.latency_ms_max, true, (ms) => `${count(ms)} ms`],
 ];
 
 function nodes({ paths, ephemerals }) {
   const rest = ephemerals - paths.length;
   return h("tr.more", {}, h("td", { colspan: COLUMNS.length }, paths.length
     ? h("ul.facts", {}, paths.map((path) => h("li", {}, h("a.link.mono", { href: link(path) }, path))), rest > 0 ? h("li.quiet", {}, `and ${count(rest)} more`) : null)
-    : h("span.quiet", {}, "No node goes with this session.")));
+    : h("span.quiet", {}, "This session owns no ephemeral nodes.")));
 }
 
 export function sessions() {

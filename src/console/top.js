@@ -19,10 +19,10 @@ const MEASURES = [
 ];
 const SHOWN = 10;
 const STAGES = [
-  [(stages) => stages.queue, "waited", "three"],
-  [(stages) => stages.log, "on the way to disk", "two"],
-  [(stages) => stages.quorum, "waited for other servers", "one"],
-  [(stages) => stages.apply + stages.send, "applied and answered", "good"],
+  [(stages) => stages.queue, "queue", "three"],
+  [(stages) => stages.log, "log write", "two"],
+  [(stages) => stages.quorum, "quorum wait", "one"],
+  [(stages) => stages.apply + stages.send, "apply and send", "good"],
 ];
 
 /** The heaviest of a group by one measure, and what they have of another. */
@@ -50,7 +50,7 @@ function row(request, index, all) {
 /** The worst requests of one kind. */
 function requests(title, hint) {
   const rows = h("tbody");
-  const heads = [["Took", true], ["Where the time went"], ["Request"], ["Client"], ["At"]];
+  const heads = [["Latency", true], ["Breakdown"], ["Request"], ["Client"], ["Time"]];
   const table = h("table.requests", {}, h("thead", {}, h("tr", {}, heads.map(([name, isNumber]) => h(`th${isNumber ? ".number" : ""}`, { scope: "col" }, name)))), rows);
   const element = h("section.card", { hidden: true }, h("h2", {}, title), h("p.quiet", {}, hint), table);
   return {
@@ -67,7 +67,7 @@ export function top() {
   let measure = MEASURES[0];
   const groups = GROUPS.map((group) => ({ ...group, body: h("div") }));
   const writes = requests("Slowest writes", STAGES.map(([, what, colour]) => h("span.key", { style: `--colour:var(--${colour})` }, what)));
-  const reads = requests("Most expensive reads", "While a server works on one of them, its other clients wait.");
+  const reads = requests("Most expensive reads", "These reads delay other clients of the same server.");
   const rest = h("p.quiet");
   const quiet = h("p.quiet", { hidden: true });
   const tabs = MEASURES.map((one) => h("button", { type: "button", click: () => { measure = one; draw(); } }, one.name));
@@ -84,7 +84,7 @@ export function top() {
       group.body.parentElement.hidden = !group.body.childElementCount;
     }
     quiet.hidden = total > 0;
-    quiet.textContent = measure.name === "Watches" ? "No client watches anything." : "Nobody has asked for anything in the last minute.";
+    quiet.textContent = measure.name === "Watches" ? "No watches are set." : "No requests in the last minute.";
     writes.draw(answer.slowest.filter((one) => one.is_write));
     reads.draw(answer.slowest.filter((one) => !one.is_write).sort((a, b) => b.cpu_us - a.cpu_us));
     rest.textContent = missing(answer);

@@ -24,9 +24,9 @@ export function tree() {
   /** Whose children are listed. A node that has none is shown among those of its parent. */
   let listed = { path: "", cversion: 0 };
   const where = h("div.row.where", {});
-  const jump = h("input.field", { type: "search", placeholder: "Part of a name, or a /path to go to", "aria-label": "Find nodes, or go to a path", spellcheck: "false", autocapitalize: "none" });
+  const jump = h("input.field", { type: "search", placeholder: "Search by name, or enter a /path", "aria-label": "Find nodes, or go to a path", spellcheck: "false", autocapitalize: "none" });
   const found = h("section.card.children", { hidden: true, "aria-live": "polite" });
-  const from = h("input.field", { type: "search", placeholder: "Go to a name", "aria-label": "Go to the first child from a name on", spellcheck: "false", autocapitalize: "none", hidden: true });
+  const from = h("input.field", { type: "search", placeholder: "Go to a name", "aria-label": "Jump to the first child at or after a name", spellcheck: "false", autocapitalize: "none", hidden: true });
   const children = h("div");
   const details = h("div.details");
   const browser = h("div.browser", {}, h("div.card.children", {}, from, children), details);
@@ -41,7 +41,7 @@ export function tree() {
     if (start) children.replaceChildren();
     children.querySelector("button")?.remove();
     children.append(...links);
-    if (!children.children.length) children.append(h("p.quiet", {}, after ? "No name from there on" : "No children"));
+    if (!children.children.length) children.append(h("p.quiet", {}, after ? "No children at or after this name" : "No children"));
     from.hidden = !names.more && !after;
     if (names.more) children.append(h("button.button.plain", { type: "button", click: () => list(names.names.at(-1), false) }, "More"));
     mark();
@@ -117,9 +117,9 @@ export function tree() {
     try {
       const { paths, total } = await ask(question("search", { path, text }));
       const place = path === "/" ? "" : ` below ${path}`;
-      const said = total ? `${count(total)} ${total === 1 ? "node" : "nodes"} with “${text}” in the name${place}` : `No name${place} has “${text}” in it`;
+      const said = total ? `${count(total)} ${total === 1 ? "node" : "nodes"} with “${text}” in the name${place}` : `No node name${place} contains “${text}”`;
       found.replaceChildren(h("header", {}, h("h2", {}, said), close), ...paths.map((one) => h("a", { href: link(one) }, h("span", {}, one))),
-        total > paths.length ? h("p.quiet", {}, `These are the first ${paths.length}.`) : "");
+        total > paths.length ? h("p.quiet", {}, `Showing the first ${paths.length}.`) : "");
     } catch (error) {
       found.replaceChildren(h("header", {}, h("h2", {}, error.message), close));
     }
