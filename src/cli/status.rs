@@ -197,6 +197,6 @@ mod tests {
             (&lines[5][column..column + 6], &lines[6][column..]),
             ("leader", "no answer  -       -        -         -        -          -       -")
         );
-        assert!(text.contains("! Server 2 (zk2.example.com:2181) does not answer: connection refused."), "{text}");
+        assert!(text.contains("! Server 2 (zk2.example.com:2181) is not responding: connection refused."), "{text}");
     }
 }

@@ -1,6 +1,7 @@
-//! What the console asks for, as JSON ([openapi.json](openapi.json) describes it): the requests that a page about a node needs, and answers made of what came back. The
-//! tree is read as clients read it, with the permissions of whoever looks.
-//! Refuses to read anything itself.
+//! The console's JSON API, described in [openapi.json](openapi.json). Builds the client requests that a lookup needs and turns their
+//! responses into JSON; the runtime executes them.
+//!
+//! The tree is read through the client protocol, so the caller's ACLs apply.
 
 use super::findings::{self, Seen};
 use super::history::Point;
@@ -19,19 +20,19 @@ use serde_json::{Value, json};
 
 const NAMES_MAX: i32 = 1000;
 
-/// Watching clients that are named.
+/// Maximum number of watching clients listed for a node.
 pub const WATCHERS_MAX: usize = 50;
 
-/// Clients that hear of what happens to a node.
+/// The clients that watch a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Watchers {
     pub total: usize,
-    /// Some of them, by session.
+    /// At most [`WATCHERS_MAX`] of them, ordered by session.
     pub clients: Vec<Watcher>,
 }
 
 impl Watchers {
-    /// Adds those of another thread or server.
+    /// Adds the watchers of another shard or server.
     pub fn merge(&mut self, other: Watchers) {
         self.total += other.total;
         self.clients.extend(other.clients);
@@ -44,17 +45,17 @@ impl Watchers {
 pub struct Watcher {
     pub session: String,
     pub address: String,
-    /// It hears of everything below some node above.
+    /// True for a recursive watch on an ancestor.
     pub from_above: bool,
 }
 
-/// What is asked about the tree.
+/// A read-only query on the tree.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Lookup {
     Node {
         path: String,
     },
-    /// Names greater than `after`, in their order.
+    /// A page of child names greater than `after`, sorted.
     Children {
         path: String,
         after: String,
@@ -84,7 +85,7 @@ impl Lookup {
         }
     }
 
-    /// The frames to be answered, without their lengths.
+    /// Returns the request frames to execute, without length prefixes.
     pub fn frames(&self) -> Vec<Vec<u8>> {
         let frame = |request: &Request<'_>| {
             let mut frame = Vec::new();
@@ -94,7 +95,7 @@ impl Lookup {
         self.requests().iter().map(frame).collect()
     }
 
-    /// The answer made of the replies to all frames, in their order, and of who hears of the node.
+    /// Builds the HTTP response from the node's watchers and the responses to [`Lookup::frames`], in the same order.
     pub fn answer(&self, replies: &[Vec<u8>], watchers: &Whole<Watchers>) -> Answer {
         let mut records = Vec::new();
         for (request, reply) in self.requests().iter().zip(replies) {
@@ -116,23 +117,23 @@ impl Lookup {
             [Response::Page(names, more, _)] => {
                 Answer::json(json!({ "names": names.iter().collect::<Vec<_>>(), "more": more }).to_string())
             }
-            _ => unreachable!("each request has its kind of answer"),
+            _ => unreachable!("response type does not match the request"),
         }
     }
 
     fn refused(&self, refused: Code) -> Answer {
         let path = self.path();
         let (status, why) = match refused {
-            Code::NO_NODE => (404, format!("There is no node {path}.")),
-            Code::NO_AUTH => (403, format!("The access control list of {path} does not let you read it.")),
-            Code::BAD_ARGUMENTS => (400, format!("{path} is not a path.")),
+            Code::NO_NODE => (404, format!("Node {path} does not exist.")),
+            Code::NO_AUTH => (403, format!("The ACL of {path} denies read access.")),
+            Code::BAD_ARGUMENTS => (400, format!("{path} is not a valid path.")),
             refused => (400, format!("{path}: {}", refused.name())),
         };
         Answer::refusal(status, &why)
     }
 }
 
-/// The record of a reply with its length, or the error in its header.
+/// Decodes a length-prefixed response into its record, or the error code in its header.
 fn record(op: i32, reply: &[u8]) -> Result<Response<'_>, Code> {
     let mut reader = Reader::new(reply.get(4..).unwrap_or_default());
     let header = ReplyHeader::decode(&mut reader).map_err(|_| Code::MARSHALLING_ERROR)?;
@@ -158,16 +159,16 @@ fn shown(stat: &Stat) -> Value {
     })
 }
 
-/// All servers of an ensemble and what is wrong with them, as `falconer status --json` has it too.
+/// Returns the status of every server and the findings, in the format of `falconer status --json`.
 pub fn ensemble(servers: &[Seen], listed: &[ListedServer]) -> String {
     let findings = findings::findings(servers, listed);
     json!({ "verdict": findings::verdict(servers, &findings), "findings": findings, "servers": servers }).to_string()
 }
 
-/// What all servers of an ensemble have answered to one question, each with its number, as far as they have.
+/// Each server's id with its response to one request, or the reason it did not respond.
 pub type Told<T> = Vec<(u16, Result<T, String>)>;
 
-/// The answers made one, and who is missing in it.
+/// The merged responses of all servers, and the servers that did not respond.
 #[derive(Default, Serialize)]
 pub struct Whole<T> {
     #[serde(flatten)]
@@ -188,18 +189,18 @@ impl<T: Default + Serialize> Whole<T> {
     }
 
     pub fn page(&self) -> Answer {
-        Answer::json(serde_json::to_string(self).expect("plain values"))
+        Answer::json(serde_json::to_string(self).expect("serializable value"))
     }
 }
 
-/// Who has not answered, and why.
+/// A server that did not respond, and the reason.
 #[derive(Serialize)]
 struct Silent {
     server: u16,
     error: String,
 }
 
-/// The points of charts, by server.
+/// Chart data, by server.
 #[derive(Default, Serialize)]
 pub struct Charts {
     servers: Vec<Chart>,
@@ -212,7 +213,7 @@ struct Chart {
 }
 
 impl Charts {
-    /// Of one server, without what the asker has already.
+    /// Returns one server's points later than `after_ms`; the caller already has the earlier ones.
     pub fn of(id: u16, mut points: Vec<Point>, after_ms: i64) -> Charts {
         points.retain(|point| point.at_ms > after_ms);
         Charts { servers: vec![Chart { id, points }] }
@@ -237,6 +238,6 @@ mod tests {
         let mut reply = Vec::new();
         response::reply(&mut reply, 0, Zxid(1), Code::NO_NODE);
         let answer = lookup.answer(&[reply], &Whole::default());
-        assert_eq!((answer.status, answer.body.as_str()), (404, "{\"error\":\"There is no node /a.\"}"));
+        assert_eq!((answer.status, answer.body.as_str()), (404, "{\"error\":\"Node /a does not exist.\"}"));
     }
 }

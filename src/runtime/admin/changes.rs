@@ -1,5 +1,5 @@
-//! What the console and scripts may change in the tree, as HTTP has it: a method, a path, a query and a body become a request of a
-//! client, and its reply becomes an answer. Refuses to decide who may.
+//! Tree writes over HTTP. Translates a method, path, query and body into a client request, and its result into an HTTP response. The caller
+//! checks authorization.
 
 use super::web::{Answer, parameter};
 use falconer_wire::acl_text::{self, Encoded};
@@ -11,12 +11,12 @@ use falconer_wire::request::{Create, OPEN_ACL, Request};
 use falconer_wire::response::Response;
 use serde_json::json;
 
-/// How many nodes go at once with the one above them, unless the query says otherwise.
+/// Default limit on the number of nodes that a recursive delete removes.
 const NODES_MAX: u32 = 1000;
-/// Whatever version a node has.
+/// Matches any version of a node.
 const ANY_VERSION: i32 = -1;
 
-/// One change of one node, or of everything below it.
+/// A write to one node, or a recursive delete.
 #[derive(Clone, Debug)]
 pub struct Change {
     path: String,
@@ -41,14 +41,14 @@ enum What {
     Delete {
         version: i32,
     },
-    /// The node with all below it.
+    /// Deletes the node and its subtree.
     DeleteAll {
         nodes_max: u32,
     },
 }
 
 impl Change {
-    /// The change that is asked for. Err: what does not make sense; None: there is no such page or method.
+    /// Parses an HTTP request. Returns `None` for an unknown route or method, and `Some(Err(_))` for invalid parameters.
     pub fn of(method: &str, page: &str, query: &str, body: &[u8]) -> Option<Result<Change, String>> {
         let what = match (method, page) {
             ("POST", "/api/node") => creation(query, body),
@@ -59,11 +59,11 @@ impl Change {
         };
         Some(what.and_then(|what| match parameter(query, "path") {
             path if path.starts_with('/') => Ok(Change { path, what }),
-            _ => Err("path=/... names the node".into()),
+            _ => Err("the path parameter must be an absolute path, such as path=/app".into()),
         }))
     }
 
-    /// What a client would send.
+    /// Returns the equivalent client request.
     pub fn request(&self) -> Request<'_> {
         let path = self.path.as_str().into();
         match &self.what {
@@ -79,19 +79,19 @@ impl Change {
         }
     }
 
-    /// In words, for the log.
+    /// Describes the change for the server log.
     pub fn told(&self) -> String {
         let path = &self.path;
         match &self.what {
             What::Create { .. } => format!("creates {path}"),
             What::SetData { data, .. } => format!("sets {path} to {} bytes", data.len()),
-            What::SetAcl { acl, .. } => format!("gives {path} another access control list: {}", acl_text::text(&acl.list()).join(",")),
+            What::SetAcl { acl, .. } => format!("sets the ACL of {path} to {}", acl_text::text(&acl.list()).join(",")),
             What::Delete { .. } => format!("deletes {path}"),
-            What::DeleteAll { .. } => format!("deletes {path} with everything below it"),
+            What::DeleteAll { .. } => format!("deletes {path} recursively"),
         }
     }
 
-    /// The answer made of the server's: an error number, or a record.
+    /// Builds the HTTP response from the server's response record or error code.
     pub fn answer(&self, reply: Result<&[u8], Code>) -> Answer {
         match reply.and_then(|body| Response::decode(self.request().opcode(), &mut Reader::new(body)).map_err(|_| Code::MARSHALLING_ERROR))
         {
@@ -105,32 +105,32 @@ impl Change {
         let path = &self.path;
         let parent = path.rsplit_once('/').map_or("/", |(parent, _)| if parent.is_empty() { "/" } else { parent });
         let (status, why) = match refused {
-            Code::NO_NODE if matches!(self.what, What::Create { .. }) => (404, format!("There is no node {parent} to create it in.")),
-            Code::NO_NODE => (404, format!("There is no node {path}.")),
-            Code::NO_AUTH => (403, format!("The access control list of {path} or of {parent} forbids it.")),
-            Code::BAD_VERSION => (409, format!("{path} was changed meanwhile.")),
-            Code::NODE_EXISTS => (409, format!("{path} is there already.")),
+            Code::NO_NODE if matches!(self.what, What::Create { .. }) => (404, format!("Parent node {parent} does not exist.")),
+            Code::NO_NODE => (404, format!("Node {path} does not exist.")),
+            Code::NO_AUTH => (403, format!("The ACL of {path} or {parent} denies this operation.")),
+            Code::BAD_VERSION => (409, format!("Version mismatch: {path} has been modified.")),
+            Code::NODE_EXISTS => (409, format!("Node {path} already exists.")),
             Code::NOT_EMPTY if matches!(self.what, What::DeleteAll { .. }) => {
-                (409, format!("There are more nodes below {path} than were to go."))
+                (409, format!("The subtree of {path} has more nodes than nodes_max allows."))
             }
             Code::NOT_EMPTY => (409, format!("{path} has children.")),
-            Code::NO_CHILDREN_FOR_EPHEMERALS => (409, format!("{parent} is ephemeral and has no children.")),
-            Code::INVALID_ACL => (400, "This access control list is not valid.".into()),
-            Code::QUOTA_EXCEEDED => (409, format!("The quota of {path} is used up.")),
-            Code::NOT_READ_ONLY => (503, "This server only reads at the moment.".into()),
+            Code::NO_CHILDREN_FOR_EPHEMERALS => (409, format!("{parent} is ephemeral and cannot have children.")),
+            Code::INVALID_ACL => (400, "The ACL is invalid.".into()),
+            Code::QUOTA_EXCEEDED => (409, format!("The quota of {path} is exceeded.")),
+            Code::NOT_READ_ONLY => (503, "This server is in read-only mode.".into()),
             refused => (400, format!("{path}: {}", refused.name())),
         };
         Answer::refusal(status, &why)
     }
 }
 
-/// Ephemeral nodes would go with the request that creates them.
+/// Parses a create. Ephemeral nodes are not supported, because they would be deleted as soon as the request ends.
 fn creation(query: &str, body: &[u8]) -> Result<What, String> {
     let mode = match parameter(query, "kind").as_str() {
         "" | "persistent" => CreateMode::Persistent,
         "sequential" => CreateMode::PersistentSequential,
         "container" => CreateMode::Container,
-        other => return Err(format!("kind={other}: persistent, sequential and container are known")),
+        other => return Err(format!("invalid kind={other}: expected persistent, sequential or container")),
     };
     let acl = match parameter(query, "acl").as_str() {
         "" => None,
@@ -143,19 +143,19 @@ fn deletion(query: &str) -> Result<What, String> {
     match parameter(query, "below").as_str() {
         "" | "false" => number(query, "version", ANY_VERSION).map(|version| What::Delete { version }),
         "true" => number(query, "nodes_max", NODES_MAX).map(|nodes_max| What::DeleteAll { nodes_max }),
-        other => Err(format!("below={other}: true deletes what is below, too")),
+        other => Err(format!("invalid below={other}: expected true (delete recursively) or false")),
     }
 }
 
 fn new_acl(query: &str, body: &[u8]) -> Result<What, String> {
-    let text = std::str::from_utf8(body).map_err(|_| "the body is a list such as world:anyone:r,digest:ann:HASH:cdrwa")?;
+    let text = std::str::from_utf8(body).map_err(|_| "the body must be an ACL such as world:anyone:r,digest:ann:HASH:cdrwa")?;
     Ok(What::SetAcl { acl: acl_text::encoded(text.trim())?, version: number(query, "version", ANY_VERSION)? })
 }
 
 fn number<N: std::str::FromStr>(query: &str, name: &str, otherwise: N) -> Result<N, String> {
     match parameter(query, name).as_str() {
         "" => Ok(otherwise),
-        text => text.parse().map_err(|_| format!("{name}={text}: this is no such number")),
+        text => text.parse().map_err(|_| format!("invalid {name}={text}: not an integer, or out of range")),
     }
 }
 
@@ -176,13 +176,13 @@ mod tests {
         let cases = [
             ("POST", "/api/node", "path=%2Fa", "x", r#"15 "creates /a""#),
             ("POST", "/api/node", "path=/a&kind=container", "", r#"19 "creates /a""#),
-            ("POST", "/api/node", "path=/a&kind=ephemeral", "", "kind=ephemeral: persistent, sequential and container are known"),
+            ("POST", "/api/node", "path=/a&kind=ephemeral", "", "invalid kind=ephemeral: expected persistent, sequential or container"),
             ("PUT", "/api/node", "path=/a&version=3", "xyz", r#"5 "sets /a to 3 bytes""#),
-            ("PUT", "/api/node", "path=/a&version=x", "", "version=x: this is no such number"),
-            ("PUT", "/api/node", "", "", "path=/... names the node"),
-            ("PUT", "/api/acl", "path=/a", "world:anyone:r\n", r#"7 "gives /a another access control list: world:anyone:r""#),
+            ("PUT", "/api/node", "path=/a&version=x", "", "invalid version=x: not an integer, or out of range"),
+            ("PUT", "/api/node", "", "", "the path parameter must be an absolute path, such as path=/app"),
+            ("PUT", "/api/acl", "path=/a", "world:anyone:r\n", r#"7 "sets the ACL of /a to world:anyone:r""#),
             ("DELETE", "/api/node", "path=/a", "", r#"2 "deletes /a""#),
-            ("DELETE", "/api/node", "path=/a&below=true", "", r#"503 "deletes /a with everything below it""#),
+            ("DELETE", "/api/node", "path=/a&below=true", "", r#"503 "deletes /a recursively""#),
             ("DELETE", "/api/acl", "path=/a", "", "nothing"),
         ];
         for (method, page, query, body, wanted) in cases {
@@ -194,7 +194,7 @@ mod tests {
     fn refusals_say_what_is_in_the_way() {
         let change = Change::of("POST", "/api/node", "path=/a/b", b"").unwrap().unwrap();
         let answer = change.answer(Err(Code::NO_NODE));
-        assert_eq!((answer.status, answer.body.as_str()), (404, r#"{"error":"There is no node /a to create it in."}"#));
+        assert_eq!((answer.status, answer.body.as_str()), (404, r#"{"error":"Parent node /a does not exist."}"#));
         assert_eq!(change.answer(Err(Code::NODE_EXISTS)).status, 409);
     }
 }

@@ -1,5 +1,6 @@
-//! The commands of ZooKeeper's AdminServer as JSON, with the names of its fields: each is one function of the server's
-//! figures. Refuses to do anything: what a command changes has been changed when it is answered.
+//! ZooKeeper's AdminServer commands, with its JSON field names.
+//!
+//! Each response is a pure function of [`ServerStats`]. The runtime applies a command's side effects before the response is built.
 
 use super::{ConnectionStats, EnsembleSettings, Mode, Replication, ServerStats, VERSION, membership, metrics};
 use falconer_core::timing::Sizes;
@@ -7,24 +8,23 @@ use falconer_wire::zxid::Zxid;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One command.
+/// An AdminServer command.
 pub struct Command {
-    /// The first is the one that answers carry.
+    /// Name and aliases. Responses carry the first.
     names: &'static [&'static str],
-    /// The four-letter word whose figures it needs, and which does what the command does.
+    /// The four-letter command that collects the same stats and has the same side effects.
     pub word: [u8; 4],
     fields: fn(&ServerStats) -> Fields,
 }
 
-/// The fields of an answer, or why there are none.
-/// See [`Command::wants`].
+/// The POST body that a command requires; see [`Command::wants`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wanted {
     Snapshot,
     Percentage,
 }
 
-/// What ZooKeeper warns of, unless it is told otherwise.
+/// ZooKeeper's default threshold for slow fsync warnings.
 const SYNC_WARNING_US: u64 = 1_000_000;
 
 type Fields = Result<Value, &'static str>;
@@ -47,15 +47,17 @@ static COMMANDS: [Command; 29] = [
     command(&["last_snapshot", "lsnp"], b"dirs", last_snapshot),
     command(&["leader", "lead"], b"srvr", leader),
     command(&["monitor", "mntr"], b"mntr", monitor),
-    // Nothing is summed up about observers that could start again at zero.
+    // There are no cumulative observer stats to reset.
     command(&["observer_connection_stat_reset", "orst"], b"srvr", nothing),
     command(&["observers", "obsr"], b"srvr", observers),
-    command(&["restore", "rest"], b"ruok", |_| Err("this needs a snapshot: send it with POST")),
+    command(&["restore", "rest"], b"ruok", |_| Err("restore requires a POST request with a snapshot as its body")),
     command(&["ruok"], b"ruok", nothing),
     command(&["server_stats", "srvr"], b"srvr", |stats| Ok(server(stats))),
     command(&["set_trace_mask", "stmk"], b"stmk", trace_mask),
-    command(&["shed_connections", "shed"], b"ruok", |_| Err("this needs a percentage: send {\"percentage\": 25} with POST")),
-    command(&["snapshot", "snap"], b"ruok", |_| unreachable!("a download")),
+    command(&["shed_connections", "shed"], b"ruok", |_| {
+        Err("shed_connections requires a POST request with a body such as {\"percentage\": 25}")
+    }),
+    command(&["snapshot", "snap"], b"ruok", |_| unreachable!("snapshot is served as a download")),
     command(&["stat_reset", "srst"], b"srst", nothing),
     command(&["stats", "stat"], b"stat", stats),
     command(&["system_properties", "sysp"], b"envi", |stats| Ok(environment(stats, false))),
@@ -67,7 +69,7 @@ static COMMANDS: [Command; 29] = [
 ];
 
 impl Command {
-    /// By any of its names.
+    /// Finds a command by name or alias.
     pub fn find(name: &str) -> Option<&'static Command> {
         COMMANDS.iter().find(|command| command.names.contains(&name))
     }
@@ -76,7 +78,7 @@ impl Command {
         self.names[0]
     }
 
-    /// What somebody has to send it with POST, who may do everything.
+    /// Returns the body that an administrator must POST to this command, if it takes one.
     pub fn wants(&self) -> Option<Wanted> {
         match self.name() {
             "restore" => Some(Wanted::Snapshot),
@@ -85,42 +87,42 @@ impl Command {
         }
     }
 
-    /// Whether its answer is a file.
+    /// Returns true if the response is a file.
     pub fn is_download(&self) -> bool {
         self.name() == "snapshot"
     }
 
-    /// The whole answer.
+    /// Returns the JSON response.
     pub fn answer(&self, stats: &ServerStats) -> String {
         if !stats.serving && !matches!(&self.word, b"ruok" | b"envi" | b"gtmk" | b"stmk") {
             return failed(self.name(), "This ZooKeeper instance is not currently serving requests");
         }
         match (self.fields)(stats) {
             Ok(Value::Object(fields)) => page(self.name(), fields, Value::Null),
-            Ok(_) => unreachable!("commands have fields"),
+            Ok(_) => unreachable!("commands return JSON objects"),
             Err(why) => failed(self.name(), why),
         }
     }
 }
 
-/// The answer to `restore`: since this transaction everything is another tree.
+/// Returns the response to `restore`. `zxid` is the transaction that replaced the tree.
 pub fn restored(zxid: Zxid) -> String {
     page("restore", Map::from_iter([("last_zxid".into(), zxid.to_string().into())]), Value::Null)
 }
 
-/// How many of a hundred connections `shed_connections` is to close; None: the body does not say.
+/// Parses the percentage of connections that `shed_connections` should close. Returns `None` if it is missing or invalid.
 pub fn percentage(body: &[u8]) -> Option<usize> {
     let percentage = serde_json::from_slice::<Value>(body).ok()?.get("percentage")?.as_u64()?;
     (percentage <= 100).then_some(percentage as usize)
 }
 
-/// The answer to it.
+/// Returns the response to `shed_connections`.
 pub fn shed(percentage: usize, closed: usize) -> String {
     let fields = [("percentage_requested", percentage), ("connections_shed", closed)];
     page("shed_connections", fields.into_iter().map(|(name, value)| (name.into(), value.into())).collect(), Value::Null)
 }
 
-/// The answer to a command that did not work; `command` as it was asked for.
+/// Returns the error response for a command. `command` is the name that the client used.
 pub fn failed(command: &str, why: &str) -> String {
     page(command, Map::new(), why.into())
 }
@@ -128,15 +130,15 @@ pub fn failed(command: &str, why: &str) -> String {
 fn page(command: &str, mut fields: Map<String, Value>, error: Value) -> String {
     fields.insert("command".into(), command.into());
     fields.insert("error".into(), error);
-    serde_json::to_string_pretty(&fields).expect("plain values") + "\n"
+    serde_json::to_string_pretty(&fields).expect("serializable value") + "\n"
 }
 
-/// A page of links to all commands, which are found under `base`.
+/// Returns an HTML list of links to all commands under `base`.
 pub fn index(base: &str) -> String {
     COMMANDS.iter().map(|command| format!("<a href=\"{base}/{0}\">{0}</a>\n<br/>\n", command.name())).collect()
 }
 
-// ---- the fields of each
+// ---- response fields of each command
 
 fn nothing(_: &ServerStats) -> Fields {
     Ok(json!({}))
@@ -171,7 +173,7 @@ fn configuration(stats: &ServerStats) -> Fields {
 }
 
 fn add(fields: &mut Value, more: Value) {
-    let (Value::Object(fields), Value::Object(more)) = (fields, more) else { unreachable!("both are made of fields") };
+    let (Value::Object(fields), Value::Object(more)) = (fields, more) else { unreachable!("both values are JSON objects") };
     fields.extend(more);
 }
 
@@ -220,7 +222,7 @@ fn dump(stats: &ServerStats) -> Fields {
     Ok(json!({ "expiry_time_to_session_ids": expiries, "session_id_to_ephemeral_paths": ephemerals }))
 }
 
-/// What a JVM calls system properties is the same without the server's own version and host.
+/// Returns the environment. With `all` false, omits the server version and host name, which are not JVM system properties.
 fn environment(stats: &ServerStats, all: bool) -> Value {
     let lines = super::fourletter::environment(stats);
     let pairs = lines.lines().filter_map(|line| line.split_once('='));
@@ -233,7 +235,7 @@ fn trace_mask(stats: &ServerStats) -> Fields {
 }
 
 fn hash(stats: &ServerStats) -> Fields {
-    // Not ZooKeeper's way to make one, which is version 2.
+    // Version 0, because this is not ZooKeeper's digest algorithm (version 2).
     let one = |digest: u128| json!({ "zxid": stats.zxid, "digest": digest as i64, "digest_version": 0 });
     Ok(json!({ "digests": stats.lists.digest.map(one).into_iter().collect::<Vec<_>>() }))
 }
@@ -245,7 +247,7 @@ fn last_snapshot(stats: &ServerStats) -> Fields {
 
 const ALONE: &str = "server is not initialized";
 
-/// A member of an ensemble, its settings and the list of servers.
+/// Returns the replication state, ensemble settings and membership, or `None` for a standalone server.
 fn member(stats: &ServerStats) -> Option<(&Replication, &EnsembleSettings, Vec<membership::ListedServer>)> {
     let ensemble = stats.settings.ensemble.as_ref()?;
     Some((stats.replication.as_ref()?, ensemble, membership::servers(&ensemble.membership)))
@@ -296,7 +298,7 @@ fn zab_state(stats: &ServerStats) -> Fields {
     }))
 }
 
-/// ZooKeeper's servers may have several; here each has one.
+/// Formats an address as ZooKeeper's `MultipleAddresses`, with a single entry.
 fn addresses(address: &str) -> Value {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     json!({
@@ -313,7 +315,7 @@ fn addresses(address: &str) -> Value {
     })
 }
 
-/// Numbers are numbers here, whatever `mntr` writes.
+/// Returns the `mntr` metrics, with numeric values as JSON numbers.
 fn monitor(stats: &ServerStats) -> Fields {
     let number = |text: String| serde_json::from_str(&text).unwrap_or(Value::from(text));
     let mut fields: Map<String, Value> = metrics::plain(stats).into_iter().map(|(name, value)| (name, number(value))).collect();
@@ -325,7 +327,7 @@ fn monitor(stats: &ServerStats) -> Fields {
     Ok(fields.into())
 }
 
-/// -1: there was none yet.
+/// Formats buffer sizes; -1 means that none has been recorded.
 fn sizes(sizes: Sizes) -> Value {
     let shown = |bytes: u64| if bytes == 0 { -1 } else { bytes as i64 };
     json!({ "last_buffer_size": shown(sizes.last), "min_buffer_size": shown(sizes.min), "max_buffer_size": shown(sizes.max) })
@@ -396,7 +398,7 @@ mod tests {
     use super::super::{Latency, SessionStats, Settings, Traffic};
     use super::*;
 
-    /// A leader with one client, as the one that the captured answers came from.
+    /// A leader with one client, like the ZooKeeper server that produced the captured responses.
     fn leader() -> ServerStats {
         let ensemble =
             EnsembleSettings { membership: "server.1=127.0.0.1:24001:24002:participant;127.0.0.1:23999".into(), ..Default::default() };
@@ -430,7 +432,7 @@ mod tests {
         stats
     }
 
-    /// The names that lead to each value, without sessions, paths and times that stand for names.
+    /// Collects the key path of every value. Keys that are data (session ids, paths, times) become `*`.
     fn fields(value: &Value, name: &str, found: &mut BTreeSet<String>) {
         match value {
             Value::Object(values) => {
@@ -453,12 +455,12 @@ mod tests {
             let [mut wanted, mut there] = [BTreeSet::new(), BTreeSet::new()];
             fields(theirs, "", &mut wanted);
             fields(&ours, "", &mut there);
-            // Of its Netty server alone.
+            // Only ZooKeeper's Netty server has these fields.
             wanted.retain(|field| !field.contains("non_mtls"));
             let missing: Vec<&String> = wanted.difference(&there).collect();
             assert!(missing.is_empty(), "{name}: {missing:?}");
         }
-        assert_eq!(captured.len() + 3, COMMANDS.len(), "snapshot, restore and shed_connections do something");
+        assert_eq!(captured.len() + 3, COMMANDS.len(), "snapshot, restore and shed_connections have no captured response");
     }
 
     #[test]

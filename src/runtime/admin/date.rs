@@ -1,7 +1,8 @@
-//! Dates in UTC, as Java prints them and as versions carry them. `build.rs` uses this file too.
-//! Refuses to know time zones, so that two machines print the same.
+//! Date formatting for Java-compatible output and version strings. `build.rs` includes this file too.
+//!
+//! All dates are UTC, so the output does not depend on the machine's time zone.
 
-/// `Thu Jan 01 00:00:00 UTC 1970`, from milliseconds since then.
+/// Formats Unix time in milliseconds as `Thu Jan 01 00:00:00 UTC 1970`.
 pub fn date(ms: i64) -> String {
     let (days, second) = (ms.div_euclid(86_400_000), ms.rem_euclid(86_400_000) / 1000);
     let (year, month, day) = civil(days);
@@ -10,8 +11,8 @@ pub fn date(ms: i64) -> String {
     format!("{weekday} {name} {day:02} {:02}:{:02}:{:02} UTC {year}", second / 3600, second / 60 % 60, second % 60)
 }
 
-/// The date of a day counted from 1970-01-01, in the Gregorian calendar. Counts in eras of 400 years that start in
-/// March, so that the leap day comes last.
+/// Converts days since 1970-01-01 to a Gregorian year, month and day. Counts in 400-year eras that start in March, so that the leap day
+/// comes last.
 fn civil(days: i64) -> (i64, usize, i64) {
     let shifted = days + 719_468;
     let (era, day_of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
@@ -23,14 +24,14 @@ fn civil(days: i64) -> (i64, usize, i64) {
     (era * 400 + year_of_era + i64::from(month <= 2), month as usize, day)
 }
 
-/// `2026-11-24 19:29:22,534`, from milliseconds since 1970: as Java's loggers have it.
+/// Formats Unix time in milliseconds as Java's loggers do: `2026-11-24 19:29:22,534`.
 pub fn log_date(ms: i64) -> String {
     let (days, in_day) = (ms.div_euclid(86_400_000), ms.rem_euclid(86_400_000));
     let ((year, month, day), second) = (civil(days), in_day / 1000);
     format!("{year}-{month:02}-{day:02} {:02}:{:02}:{:02},{:03}", second / 3600, second / 60 % 60, second % 60, in_day % 1000)
 }
 
-/// `2026-11-24 19:29 UTC`, from seconds since 1970: the form of a build date.
+/// Formats Unix time in seconds as a build date: `2026-11-24 19:29 UTC`.
 pub fn build_date(seconds: i64) -> String {
     let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
     let (year, month, day) = civil(days);

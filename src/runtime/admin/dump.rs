@@ -1,17 +1,16 @@
-//! The four-letter words that list sessions and watches one by one: dump, wchc and wchp.
-//! Refuses to format anything else: `fourletter` does.
+//! Output of the four-letter commands that list individual sessions and watches: `dump`, `wchc` and `wchp`.
 
 use super::ServerStats;
 use super::date::date;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-/// Sessions with what they watch.
+/// Lists watched paths, grouped by session.
 pub(super) fn watches_by_session(watches: &[(i64, String)]) -> String {
     groups(watches.iter().map(|(session, path)| (format!("0x{session:x}"), path.clone())))
 }
 
-/// Watched paths with who watches them.
+/// Lists watching sessions, grouped by path.
 pub(super) fn watches_by_path(watches: &[(i64, String)]) -> String {
     groups(watches.iter().map(|(session, path)| (path.clone(), format!("0x{session:x}"))))
 }
@@ -31,10 +30,10 @@ fn groups(pairs: impl Iterator<Item = (String, String)>) -> String {
 }
 
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
-    writeln!(out, "{text}").expect("a string takes everything");
+    writeln!(out, "{text}").expect("writing to a String cannot fail");
 }
 
-/// Sessions and connections in the order of their end, and who owns which ephemeral nodes.
+/// Lists sessions and connections by expiry time, and each session's ephemeral nodes.
 pub(super) fn sessions(stats: &ServerStats) -> String {
     let lists = &stats.lists;
     let mut out = String::from("SessionTracker dump:\n");
@@ -60,7 +59,7 @@ pub(super) fn sessions(stats: &ServerStats) -> String {
     out
 }
 
-/// What ends in the same step stands together.
+/// Lists entries grouped into expiry buckets of `step_ms`.
 fn expiries(out: &mut String, what: &str, ends: impl Iterator<Item = (i64, String)>, step_ms: i64) {
     let (mut sets, mut all) = (BTreeMap::<i64, Vec<String>>::new(), 0);
     let step_ms = step_ms.max(1);

@@ -1,5 +1,6 @@
-//! What is wrong with an ensemble, in words, and what to do about it: from how each server says it is.
-//! Refuses to ask anybody and to remember.
+//! Ensemble health checks. Derives problems and their remedies from the status that each server reports.
+//!
+//! The checks are stateless and do no I/O.
 
 use super::history::MINUTE_MS;
 use super::membership::ListedServer;
@@ -7,16 +8,16 @@ use super::status::{Disk, LearnerStatus, ServerStatus};
 use super::{Certificate, Mode};
 use serde::Serialize;
 
-/// One server as it was found.
+/// The result of querying one server for its status.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Seen {
-    /// 0 when nobody has said.
+    /// Server id, or 0 if unknown.
     pub id: u16,
-    /// Where its clients connect.
+    /// Client address.
     pub address: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<ServerStatus>,
-    /// Why there is no status.
+    /// The reason `status` is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -30,13 +31,13 @@ impl Seen {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Clients are not served, or soon will not be.
+    /// Clients are not being served, or an outage is imminent.
     Broken,
-    /// Works, and needs somebody to look.
+    /// The service works but needs an operator's attention.
     Warning,
 }
 
-/// One thing that is wrong.
+/// A problem and its remedy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Finding {
     pub severity: Severity,
@@ -44,27 +45,27 @@ pub struct Finding {
     pub advice: String,
 }
 
-/// Room on a disk below which somebody should make more, and below which the log may soon not grow.
+/// Free disk space that triggers a warning, and free space at which the log may soon be unable to grow.
 const DISK_LOW_PERCENT: u64 = 10;
 const DISK_OUT_PERCENT: u64 = 3;
-/// A follower that is so far behind is not just a moment late.
+/// Follower lag above which the follower is reported as lagging.
 const BEHIND_TXNS: u64 = 10_000;
-/// Durable writes that take longer hold every client up.
+/// p99 fsync latency above which a disk is reported as slow.
 const SYNC_SLOW_US: u64 = 50_000;
 const MEMORY_LOW_PERCENT: u64 = 90;
 const FILES_LOW_PERCENT: u64 = 90;
 const CLOCKS_APART_MS: i64 = 2000;
-/// Time to get a new certificate.
+/// Days before a certificate expires at which warnings start.
 const CERTIFICATE_DAYS: u64 = 14;
 
-/// Everything that is wrong, the worst first.
+/// Returns all findings, most severe first.
 pub fn findings(servers: &[Seen], listed: &[ListedServer]) -> Vec<Finding> {
     let mut found = List(Vec::new());
     found.quorum(servers, listed);
     for seen in servers {
         match (&seen.status, &seen.error) {
             (Some(status), _) => found.server(&seen.name(), status),
-            (None, why) => found.silent(&seen.name(), why.as_deref().unwrap_or("no answer"), servers.len() == 1),
+            (None, why) => found.silent(&seen.name(), why.as_deref().unwrap_or("no response"), servers.len() == 1),
         }
     }
     found.learners(servers);
@@ -73,23 +74,25 @@ pub fn findings(servers: &[Seen], listed: &[ListedServer]) -> Vec<Finding> {
     found.0
 }
 
-/// The state of all in one sentence.
+/// Summarizes the ensemble's health in one sentence.
 pub fn verdict(servers: &[Seen], findings: &[Finding]) -> String {
     let serving = servers.iter().filter(|seen| seen.status.as_ref().is_some_and(|status| status.serving)).count();
     match (findings.first().map(|finding| finding.severity), servers.len()) {
         (Some(Severity::Broken), _) => findings[0].what.clone(),
         (Some(Severity::Warning), 1) if serving == 0 => findings[0].what.clone(),
-        (Some(Severity::Warning), 1) => "The server works, and something needs attention.".into(),
+        (Some(Severity::Warning), 1) => "The server is serving clients, with warnings.".into(),
         (Some(Severity::Warning), count) if serving == count => {
-            format!("All {count} servers serve clients, and something needs attention.")
+            format!("All {count} servers are serving clients, with warnings.")
         }
-        (Some(Severity::Warning), count) => format!("{serving} of {count} servers serve clients, and something needs attention."),
-        (None, 1) => "All is well.".into(),
-        (None, count) => format!("All is well: {count} servers serve clients."),
+        (Some(Severity::Warning), count) => format!("{serving} of {count} servers are serving clients, with warnings."),
+        (None, 1) => "Healthy.".into(),
+        (None, count) => format!("Healthy: {count} servers are serving clients."),
     }
 }
 
-/// How one server is, in a few words: the first thing that is wrong with it. `learner`: what its leader says of it.
+/// Returns a short description of a server's most important problem. `learner` is the leader's view of that server.
+///
+/// These strings are the values of the `health` field in JSON output, so scripts may compare them.
 pub fn health(seen: &Seen, learner: Option<&LearnerStatus>) -> String {
     let Some(status) = &seen.status else { return seen.error.clone().unwrap_or_else(|| "no answer".into()) };
     let low = status.fullest_disk().is_some_and(|disk| disk.total_bytes > 0 && disk.free_percent() < DISK_LOW_PERCENT);
@@ -106,7 +109,7 @@ pub fn health(seen: &Seen, learner: Option<&LearnerStatus>) -> String {
     }
 }
 
-/// Of a few writes one slow one says nothing: neither where little is written nor after a start.
+/// Ignores idle and recently started servers: with few samples, a single slow fsync determines the p99.
 fn has_slow_disk(status: &ServerStatus) -> bool {
     status.recent.sync_p99_us > SYNC_SLOW_US && status.recent.writes_per_s >= 1.0 && status.uptime_ms >= MINUTE_MS
 }
@@ -115,19 +118,19 @@ struct List(Vec<Finding>);
 
 impl List {
     fn add(&mut self, severity: Severity, what: String, advice: impl Into<String>) {
-        // Names of servers begin small, sentences do not.
+        // Server names are lower case; capitalize one that starts the sentence.
         let what = what.strip_prefix("server ").map(|rest| format!("Server {rest}")).unwrap_or(what);
         self.0.push(Finding { severity, what, advice: advice.into() });
     }
 
-    /// Whether there is a leader, and what it takes to lose it.
+    /// Checks that there is exactly one leader.
     fn quorum(&mut self, servers: &[Seen], listed: &[ListedServer]) {
         let leads = |seen: &&Seen| seen.status.as_ref().is_some_and(|status| status.leads() && status.serving);
         let leaders: Vec<String> = servers.iter().filter(leads).map(Seen::name).collect();
         if leaders.len() > 1 {
-            let what = format!("These are {} ensembles, each with its own data: {} lead.", leaders.len(), leaders.join(" and "));
+            let what = format!("Found {} separate ensembles with different data, led by {}.", leaders.len(), leaders.join(" and "));
             let advice =
-                "One of them was made anew. Stop the servers of the other one, move their data directories away and start them again.";
+                "One was bootstrapped again. Pick the one to keep; stop the other servers, move their data aside and restart them.";
             self.add(Severity::Broken, what, advice);
         }
         let alone = listed.is_empty() && servers.len() < 2;
@@ -135,40 +138,44 @@ impl List {
             return;
         }
         if servers.iter().all(|seen| seen.status.is_none()) {
-            let advice = "Start them, or see whether these are their addresses and the network lets you reach them.";
-            return self.add(Severity::Broken, format!("None of the {} servers answers.", servers.len()), advice);
+            let advice = "Start the servers, or check their addresses and network connectivity.";
+            return self.add(Severity::Broken, format!("None of the {} servers is responding.", servers.len()), advice);
         }
         let voters = listed.iter().filter(|server| !server.is_observer).count();
-        let advice = format!("Start servers until {} of the {voters} that vote run and reach each other.", voters / 2 + 1);
+        let advice = format!("Start servers until {} of the {voters} voters are running and can reach each other.", voters / 2 + 1);
         let advice = match servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| !status.obstacle.is_empty()) {
-            true => "What the servers wait for they say below.".into(),
-            false if voters == 0 => "Start servers until a majority runs and reaches each other.".into(),
+            true => "See the reason that each server reports below.".into(),
+            false if voters == 0 => "Start servers until a quorum is running and connected.".into(),
             false => advice,
         };
-        self.add(Severity::Broken, "Nobody leads: writes wait, and clients are not served.".into(), advice);
+        self.add(Severity::Broken, "No leader: writes are blocked and clients are not being served.".into(), advice);
     }
 
-    /// `alone`: nobody else was asked, or could be.
+    /// Reports a server that did not respond. `alone` is true if it is the only known server.
     fn silent(&mut self, name: &str, why: &str, alone: bool) {
         let (severity, rest) = match alone {
             true => (Severity::Broken, ""),
-            false => (Severity::Warning, " Until then the ensemble bears one failure less."),
+            false => (Severity::Warning, " Until it is back, the ensemble tolerates one failure fewer."),
         };
-        self.add(severity, format!("{name} does not answer: {why}."), format!("Start it, or see in its log why it does not run.{rest}"));
+        self.add(severity, format!("{name} is not responding: {why}."), format!("Start it, or check its log for the cause.{rest}"));
     }
 
     fn server(&mut self, name: &str, status: &ServerStatus) {
         if let Some(percent) = status.loaded_percent {
-            self.add(Severity::Warning, format!("{name} is loading its data, {percent} % so far."), "Wait; it serves when it is done.");
+            self.add(
+                Severity::Warning,
+                format!("{name} is loading its data ({percent}%)."),
+                "It will serve clients when loading completes.",
+            );
         } else if !status.serving || status.mode == Mode::ReadOnly.name() {
             let state = if status.state.is_empty() { "starting" } else { &status.state };
             let what = match status.serving {
-                true => format!("{name} serves only clients that are content with reads."),
-                false => format!("{name} does not serve clients: {state}."),
+                true => format!("{name} is serving only read-only clients."),
+                false => format!("{name} is not serving clients: {state}."),
             };
             let advice = match &*status.obstacle {
-                "" => "If it stays so, its log says whom it cannot reach.".into(),
-                obstacle => format!("It says: {obstacle}."),
+                "" => "If this persists, check its log for unreachable peers.".into(),
+                obstacle => format!("Reason: {obstacle}."),
             };
             self.add(Severity::Warning, what, advice);
         }
@@ -177,36 +184,36 @@ impl List {
         }
         if has_slow_disk(status) {
             let ms = status.recent.sync_p99_us / 1000;
-            let advice = "Every write waits for it. `falconer doctor` times the disk; the log is best on a device of its own.";
-            self.add(Severity::Warning, format!("The disk of {name} is slow: one write in a hundred takes {ms} ms or longer."), advice);
+            let advice = "Every write waits for fsync. Measure the disk with `falconer doctor`, and put the log on a dedicated device.";
+            self.add(Severity::Warning, format!("The disk of {name} is slow: p99 fsync latency is {ms} ms."), advice);
         }
         if let Some(certificate) = status.certificate {
             self.certificate(name, certificate);
         }
         let memory = status.memory;
         if share(memory.used_bytes, memory.total_bytes) >= MEMORY_LOW_PERCENT {
-            let what = format!("{name} uses {} % of the memory there is.", share(memory.used_bytes, memory.total_bytes));
-            self.add(Severity::Warning, what, "Give it more, or find out who makes the tree grow: the console shows who asks for most.");
+            let what = format!("{name} uses {}% of its available memory.", share(memory.used_bytes, memory.total_bytes));
+            self.add(Severity::Warning, what, "Add memory, or use the console's Top page to find the clients that grow the tree.");
         }
         if share(status.open_files, status.open_files_max) >= FILES_LOW_PERCENT {
-            let what = format!("{name} has {} of {} files open: soon nobody can connect.", status.open_files, status.open_files_max);
-            self.add(Severity::Warning, what, "Raise the limit (`ulimit -n`, LimitNOFILE), or find out who does not close connections.");
+            let what = format!("{name} has {} of {} files open: new connections will soon fail.", status.open_files, status.open_files_max);
+            self.add(Severity::Warning, what, "Raise the limit (`ulimit -n`, LimitNOFILE), or find the clients that leak connections.");
         }
     }
 
     fn certificate(&mut self, name: &str, Certificate { days_left, is_stale }: Certificate) {
         if is_stale {
-            let advice = "It goes on with the old one; its log says what is wrong with the new one.";
-            self.add(Severity::Warning, format!("{name} has got a new certificate that cannot be used."), advice);
+            let advice = "It is still using the previous certificate. Check its log for the cause.";
+            self.add(Severity::Warning, format!("{name} cannot load its new certificate."), advice);
         }
         let what = match days_left {
-            0 => format!("The certificate of {name} is over, or will be today."),
-            1 => format!("The certificate of {name} is good for one more day."),
-            2..CERTIFICATE_DAYS => format!("The certificate of {name} is good for {days_left} more days."),
+            0 => format!("The certificate of {name} has expired or expires within a day."),
+            1 => format!("The certificate of {name} expires in 1 day."),
+            2..CERTIFICATE_DAYS => format!("The certificate of {name} expires in {days_left} days."),
             _ => return,
         };
         let severity = if days_left == 0 { Severity::Broken } else { Severity::Warning };
-        self.add(severity, what, "Put a new one in its place: it is taken without a restart.");
+        self.add(severity, what, "Replace the certificate files; the server reloads them without a restart.");
     }
 
     fn disk(&mut self, name: &str, disk: &Disk) {
@@ -215,25 +222,25 @@ impl List {
             return;
         }
         let severity = if percent < DISK_OUT_PERCENT { Severity::Broken } else { Severity::Warning };
-        let what = format!("The disk of {name} is nearly full: {} MiB are free, {percent} %.", disk.free_bytes >> 20);
-        self.add(severity, what, "Make room. When there is none, writes that need some are refused.");
+        let what = format!("The disk of {name} is nearly full: {} MiB free ({percent}%).", disk.free_bytes >> 20);
+        self.add(severity, what, "Free up disk space. Once the disk is full, writes that need space are rejected.");
     }
 
-    /// What a leader says of the others.
+    /// Checks the leader's view of its followers and observers.
     fn learners(&mut self, servers: &[Seen]) {
         let leader = servers.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads());
         for learner in leader.iter().flat_map(|status| &status.learners) {
             let name = servers.iter().find(|seen| seen.id == learner.id).map_or(format!("server {}", learner.id), Seen::name);
             if learner.is_voter && !learner.counts {
-                let what = format!("{name} follows, and its vote does not count: it has lost its disk.");
-                self.add(Severity::Warning, what, "Until it counts again the ensemble bears one failure less.");
+                let what = format!("{name} is following but cannot vote: it has lost its data.");
+                self.add(Severity::Warning, what, "Until it is readmitted as a voter, the ensemble tolerates one failure fewer.");
             }
             if learner.is_voter && !learner.synced {
-                let what = format!("{name} is catching up: {} transactions to go.", learner.behind_txns);
-                self.add(Severity::Warning, what, "Stop no other server until it has everything: writes would wait for it.");
+                let what = format!("{name} is catching up: {} transactions behind.", learner.behind_txns);
+                self.add(Severity::Warning, what, "Do not stop another server until it has caught up: writes would stall.");
             } else if learner.behind_txns > BEHIND_TXNS {
                 let what = format!("{name} is {} transactions behind the leader.", learner.behind_txns);
-                self.add(Severity::Warning, what, "See whether its disk or the network to it is slow.");
+                self.add(Severity::Warning, what, "Check its disk and network latency.");
             }
         }
     }
@@ -243,19 +250,19 @@ impl List {
         let Some(first) = answers.first() else { return };
         if let Some(other) = answers.iter().find(|status| status.version != first.version) {
             let what = format!("Servers run different versions: {} and {}.", first.version, other.version);
-            self.add(Severity::Warning, what, "Fine during an upgrade: finish it.");
+            self.add(Severity::Warning, what, "This is expected during a rolling upgrade. Finish the upgrade.");
         }
         let clocks = || answers.iter().map(|status| status.now_ms).filter(|ms| *ms > 0);
         if let (Some(first), Some(last)) = (clocks().min(), clocks().max())
             && last - first > CLOCKS_APART_MS
         {
-            let what = format!("The clocks of the servers are {} s apart.", (last - first) / 1000);
-            self.add(Severity::Warning, what, "Run chrony or another time service: times of nodes, and when TTL nodes go, depend on it.");
+            let what = format!("Clock skew between servers is {} s.", (last - first) / 1000);
+            self.add(Severity::Warning, what, "Run chrony or another time service: node timestamps and TTL expiry depend on the clock.");
         }
     }
 }
 
-/// In percent; 0 of nothing.
+/// Returns `part` as a percentage of `whole`, or 0 if `whole` is 0.
 fn share(part: u64, whole: u64) -> u64 {
     (part as u128 * 100).checked_div(whole as u128).unwrap_or(0) as u64
 }
@@ -285,9 +292,9 @@ mod tests {
     fn nothing_is_wrong_when_nothing_is() {
         let (servers, listed) = three();
         let found = findings(&servers, &listed);
-        assert_eq!((found.len(), verdict(&servers, &found).as_str()), (0, "All is well: 3 servers serve clients."));
+        assert_eq!((found.len(), verdict(&servers, &found).as_str()), (0, "Healthy: 3 servers are serving clients."));
         let alone = [server(0, "standalone")];
-        assert_eq!(verdict(&alone, &findings(&alone, &[])), "All is well.");
+        assert_eq!(verdict(&alone, &findings(&alone, &[])), "Healthy.");
     }
 
     #[test]
@@ -295,13 +302,13 @@ mod tests {
         let (mut servers, _) = three();
         servers.iter_mut().for_each(|seen| (seen.status, seen.error) = (None, Some("no answer in time".into())));
         let found = findings(&servers, &[]);
-        assert_eq!((verdict(&servers, &found).as_str(), found.len()), ("None of the 3 servers answers.", 4));
+        assert_eq!((verdict(&servers, &found).as_str(), found.len()), ("None of the 3 servers is responding.", 4));
         let alone = &servers[..1];
         let found = findings(alone, &[]);
-        assert_eq!((verdict(alone, &found).as_str(), found.len()), ("Server 1 (zk1:2181) does not answer: no answer in time.", 1));
+        assert_eq!((verdict(alone, &found).as_str(), found.len()), ("Server 1 (zk1:2181) is not responding: no answer in time.", 1));
         let mut starting = [server(0, "standalone")];
         (status(&mut starting[0]).serving, status(&mut starting[0]).loaded_percent) = (false, Some(30));
-        assert_eq!(verdict(&starting, &findings(&starting, &[])), "zk0:2181 is loading its data, 30 % so far.");
+        assert_eq!(verdict(&starting, &findings(&starting, &[])), "zk0:2181 is loading its data (30%).");
     }
 
     #[test]
@@ -314,14 +321,17 @@ mod tests {
         let found = findings(&servers, &listed);
         assert_eq!(found[0].severity, Severity::Broken);
         assert!(found[0].advice.contains("until 2 of the 3"), "{found:?}");
-        assert!(found.iter().any(|f| f.what == "Server 3 (zk3:2181) does not answer: connection refused."), "{found:?}");
-        assert_eq!(verdict(&servers, &found), "Nobody leads: writes wait, and clients are not served.");
+        assert!(found.iter().any(|f| f.what == "Server 3 (zk3:2181) is not responding: connection refused."), "{found:?}");
+        assert_eq!(verdict(&servers, &found), "No leader: writes are blocked and clients are not being served.");
         status(&mut servers[0]).obstacle = "not heard from: 2, 3".into();
         let found = findings(&servers, &listed);
-        assert!(found[0].advice.contains("say below") && found.iter().any(|f| f.advice == "It says: not heard from: 2, 3."), "{found:?}");
+        assert!(
+            found[0].advice.contains("reports below") && found.iter().any(|f| f.advice == "Reason: not heard from: 2, 3."),
+            "{found:?}"
+        );
         (status(&mut servers[0]).serving, status(&mut servers[0]).mode) = (true, Mode::ReadOnly.name().into());
         let found = findings(&servers, &listed);
-        assert!(found.iter().any(|f| f.what.contains("content with reads") && f.advice.contains("not heard from")), "{found:?}");
+        assert!(found.iter().any(|f| f.what.contains("read-only clients") && f.advice.contains("not heard from")), "{found:?}");
     }
 
     #[test]
@@ -330,9 +340,11 @@ mod tests {
         let behind = LearnerStatus { id: 3, is_voter: true, counts: true, synced: false, behind_txns: 40, fed_by: 0 };
         status(&mut servers[1]).learners = vec![behind];
         let found = findings(&servers, &listed);
-        assert_eq!(found[0].what, "Server 3 (zk3:2181) is catching up: 40 transactions to go.");
+        assert_eq!(found[0].what, "Server 3 (zk3:2181) is catching up: 40 transactions behind.");
         servers[0] = server(1, "leader");
-        assert!(verdict(&servers, &findings(&servers, &listed)).starts_with("These are 2 ensembles, each with its own data: server 1"));
+        assert!(
+            verdict(&servers, &findings(&servers, &listed)).starts_with("Found 2 separate ensembles with different data, led by server 1")
+        );
     }
 
     #[test]
@@ -358,7 +370,7 @@ mod tests {
         status(&mut servers[0]).disks[0].free_bytes = 1 << 30;
         status(&mut servers[2]).recent = Recent { sync_p99_us: 120_000, writes_per_s: 10.0, ..Recent::default() };
         status(&mut servers[2]).uptime_ms = 1000;
-        assert!(!findings(&servers, &listed).iter().any(|found| found.what.contains("slow")), "a server that has just been started");
+        assert!(!findings(&servers, &listed).iter().any(|found| found.what.contains("slow")), "a recently started server is not reported");
         status(&mut servers[2]).uptime_ms = MINUTE_MS;
         status(&mut servers[2]).memory = Memory { used_bytes: 95, total_bytes: 100 };
         status(&mut servers[0]).certificate = Some(Certificate { days_left: 9, is_stale: false });
@@ -366,18 +378,18 @@ mod tests {
         let found = findings(&servers, &listed);
         let said: String = found.iter().map(|f| format!("{}\n", f.what)).collect();
         for part in [
-            "The disk of server 1 (zk1:2181) is nearly full: 1024 MiB are free, 1 %.",
-            "Server 1 (zk1:2181) follows, and its vote does not count",
+            "The disk of server 1 (zk1:2181) is nearly full: 1024 MiB free (1%).",
+            "Server 1 (zk1:2181) is following but cannot vote",
             "Server 3 (zk3:2181) is 20000 transactions behind",
-            "The disk of server 3 (zk3:2181) is slow: one write in a hundred takes 120 ms",
-            "Server 3 (zk3:2181) uses 95 %",
+            "The disk of server 3 (zk3:2181) is slow: p99 fsync latency is 120 ms",
+            "Server 3 (zk3:2181) uses 95%",
             "Server 2 (zk2:2181) has 1000 of 1024 files open",
-            "The certificate of server 1 (zk1:2181) is good for 9 more days.",
+            "The certificate of server 1 (zk1:2181) expires in 9 days.",
         ] {
             assert!(said.contains(part), "{part} in\n{said}");
         }
         assert_eq!((found.len(), found[0].severity), (7, Severity::Broken));
         status(&mut servers[0]).certificate = Some(Certificate { days_left: 1, is_stale: false });
-        assert!(findings(&servers, &listed).iter().any(|f| f.what.ends_with("is good for one more day.")));
+        assert!(findings(&servers, &listed).iter().any(|f| f.what.ends_with("expires in 1 day.")));
     }
 }

@@ -1,6 +1,6 @@
-//! Four-letter words: a connection that opens with four letters instead of a handshake gets a page of text and is
-//! closed. The texts are ZooKeeper's to the byte, because scripts and dashboards take them apart.
-//! Refuses words that are not whitelisted, with ZooKeeper's own sentence.
+//! Four-letter commands. A connection that starts with a command instead of a handshake receives a text response and is closed.
+//!
+//! The output matches ZooKeeper's byte for byte, including the whitelist error, because scripts and dashboards parse it.
 
 use super::metrics::{self, java_double};
 use super::sessions::Sessions;
@@ -9,39 +9,38 @@ use super::{ConnectionStats, ServerStats, SessionStats, VERSION, dump};
 use serde::Serialize;
 use std::fmt::{self, Write};
 
-/// All words that may be allowed, in alphabetical order: ZooKeeper's, and [`OWN`].
+/// All commands that can be whitelisted, in alphabetical order: ZooKeeper's and [`OWN`].
 const WORDS: [&[u8; 4]; 22] = [
     b"conf", b"cons", b"crst", b"dirs", b"dump", b"envi", b"gtmk", b"hash", b"isro", b"mntr", b"ruok", b"srst", b"srvr", b"stat", b"stmk",
     b"wchc", b"wchp", b"wchs", b"whis", b"wnod", b"wses", b"wtop",
 ];
 
-/// The trace mask before anybody sets another: ZooKeeper's. Here it is only kept.
+/// ZooKeeper's default trace mask. The mask is stored and reported but has no effect.
 pub const TRACE_MASK: i64 = 0x132;
 
-/// How this server is, as JSON for `falconer status`. Always answered: it says no more than `srvr` and `/zookeeper/config`
-/// do, but for the room on disks.
+/// Returns the server's status as JSON, for `falconer status`. Always allowed; see [`super::status`].
 pub const STATUS: [u8; 4] = *b"stts";
 
-/// Who asks for most, as JSON: addresses, sessions and paths.
+/// Returns the heaviest addresses, sessions and paths as JSON.
 pub const TOP: [u8; 4] = *b"wtop";
 
-/// The last quarter of an hour, as JSON.
+/// Returns the last 15 minutes of stats as JSON.
 pub const HISTORY: [u8; 4] = *b"whis";
 
-/// The sessions of this server's clients, as JSON.
+/// Returns the sessions connected to this server as JSON.
 pub const SESSIONS: [u8; 4] = *b"wses";
 
-/// Who hears of what happens to a node, as JSON. The length of its path follows, two bytes, and the path.
+/// Returns the watchers of a node as JSON. Followed by a two-byte length and the path.
 pub const WATCHERS: [u8; 4] = *b"wnod";
 
-/// What servers ask each other for the console. Whoever asks from one of their machines may have it.
+/// Commands that servers send each other for the console. Allowed from the host of any ensemble member.
 pub const OWN: [[u8; 4]; 4] = [HISTORY, SESSIONS, TOP, WATCHERS];
 
-/// Words that are answered whatever the whitelist says: ZooKeeper's own scripts rest on the first.
+/// Commands allowed regardless of the whitelist. ZooKeeper's own scripts depend on `srvr`.
 const ALWAYS: [[u8; 4]; 2] = [*b"srvr", STATUS];
 
-/// Bytes that belong to a word and follow it, as far as `rest` tells, which does; None if the first four bytes of a connection are no
-/// word, but the length of a handshake.
+/// Returns the length of the argument that follows `word`. `rest` is the input received after it so far; the length can grow as more
+/// arrives. Returns `None` if `word` is not a command, in which case it is the length prefix of a handshake.
 pub fn argument_bytes(word: [u8; 4], rest: &[u8]) -> Option<usize> {
     let bytes = match word {
         WATCHERS => 2 + rest.first_chunk().map_or(0, |len| usize::from(u16::from_be_bytes(*len))),
@@ -51,38 +50,38 @@ pub fn argument_bytes(word: [u8; 4], rest: &[u8]) -> Option<usize> {
     (WORDS.contains(&&word) || word == STATUS).then_some(bytes)
 }
 
-/// What follows [`WATCHERS`]. No URL has a longer path than it can name.
+/// Encodes the argument of [`WATCHERS`]. A path taken from a URL always fits the two-byte length.
 pub fn path_argument(path: &str) -> Box<[u8]> {
     let len = u16::try_from(path.len()).unwrap_or(u16::MAX);
     [&len.to_be_bytes(), path.as_bytes()].concat().into()
 }
 
-/// The path in it.
+/// Decodes an argument made by [`path_argument`].
 pub fn path_of(argument: &[u8]) -> &str {
     argument.get(2..).and_then(|path| std::str::from_utf8(path).ok()).unwrap_or_default()
 }
 
 fn text(word: &[u8; 4]) -> &str {
-    std::str::from_utf8(word).expect("words are ASCII")
+    std::str::from_utf8(word).expect("commands are ASCII")
 }
 
-/// The words that operators may use; by default `srvr` alone, as with ZooKeeper.
+/// The enabled commands. As in ZooKeeper, the default is `srvr` only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Whitelist {
-    /// Every word.
+    /// All commands.
     All,
-    /// Bit n stands for the n-th of all words.
+    /// Bit n enables the n-th command in alphabetical order.
     Some(u32),
 }
 
 impl Default for Whitelist {
     fn default() -> Whitelist {
-        Whitelist::parse("srvr").expect("srvr is a word")
+        Whitelist::parse("srvr").expect("srvr is a command")
     }
 }
 
 impl Whitelist {
-    /// Reads `*` or words between commas; `None` if something else stands there.
+    /// Parses `*` or a comma-separated list of commands. Returns `None` if a command is unknown.
     pub fn parse(list: &str) -> Option<Whitelist> {
         let mut bits = 0;
         for word in list.split(',').map(str::trim).filter(|word| !word.is_empty()) {
@@ -94,13 +93,13 @@ impl Whitelist {
         Some(Whitelist::Some(bits))
     }
 
-    /// These words and this one.
+    /// Returns this whitelist with `word` added.
     pub fn with(self, word: [u8; 4]) -> Whitelist {
-        let bit = WORDS.iter().position(|known| **known == word).expect("a word that is known");
+        let bit = WORDS.iter().position(|known| **known == word).expect("known command");
         if let Whitelist::Some(bits) = self { Whitelist::Some(bits | 1 << bit) } else { Whitelist::All }
     }
 
-    /// Whether a word is answered.
+    /// Returns true if the command is enabled.
     pub fn allows(self, word: [u8; 4]) -> bool {
         ALWAYS.contains(&word) || self.words().any(|known| *known == word)
     }
@@ -123,7 +122,8 @@ impl fmt::Display for Whitelist {
     }
 }
 
-/// The whole answer to a word that [`argument_bytes`] knows. What crst, srst and stmk change has been changed already.
+/// Returns the response to a command that [`argument_bytes`] recognizes. The caller has already applied the side effects of `crst`, `srst`
+/// and `stmk`.
 pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String {
     if !allowed.allows(word) {
         return format!("{} is not executed because it is not in the whitelist.\n", text(&word));
@@ -159,12 +159,12 @@ pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String 
         b"hash" => stats.lists.digest.map_or(String::new(), |digest| format!("{:x}: {}\n", stats.zxid, digest as i64)),
         b"crst" => "Connection stats reset.\n".into(),
         b"srst" => "Server stats reset.\n".into(),
-        _ => unreachable!("every word that is allowed has an answer"),
+        _ => unreachable!("every allowed command has a response"),
     }
 }
 
 fn json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("plain values") + "\n"
+    serde_json::to_string(value).expect("serializable value") + "\n"
 }
 
 fn version(stats: &ServerStats) -> String {
@@ -186,7 +186,7 @@ fn server(stats: &ServerStats) -> String {
 }
 
 fn line(out: &mut String, name: &str, value: impl fmt::Display) {
-    writeln!(out, "{name}{value}").expect("a string takes everything");
+    writeln!(out, "{name}{value}").expect("writing to a String cannot fail");
 }
 
 fn clients(stats: &ServerStats) -> String {
@@ -211,14 +211,15 @@ fn connections(stats: &ServerStats) -> String {
     out
 }
 
-/// The part that `stat` and `cons` share, up to the closing bracket. The number is Java's interest set: 1 is reading.
+/// Formats the prefix shared by `stat` and `cons`, without the closing parenthesis. The number in brackets is Java's NIO interest set: 1
+/// means reading.
 fn brief(connection: &ConnectionStats) -> String {
     let ConnectionStats { peer, reading, queued, received, sent, .. } = connection;
     let (address, port) = (java_address(peer.ip()), peer.port());
     format!(" /{address}:{port}[{}](queued={queued},recved={received},sent={sent}", u8::from(*reading))
 }
 
-/// Java writes IPv6 addresses in full, and IPv4 ones that came over an IPv6 socket as IPv4.
+/// Formats an address as Java does: IPv6 uncompressed, and IPv4-mapped addresses as IPv4.
 pub(super) fn java_address(address: std::net::IpAddr) -> String {
     match address.to_canonical() {
         std::net::IpAddr::V4(v4) => v4.to_string(),
@@ -231,7 +232,7 @@ fn particulars(session: &SessionStats) -> String {
         session;
     let mut out = format!(",sid={id:#x},lop={last_op},est={established_ms},to={timeout_ms}");
     if *last_cxid >= 0 {
-        write!(out, ",lcxid={last_cxid:#x}").expect("a string takes everything");
+        write!(out, ",lcxid={last_cxid:#x}").expect("writing to a String cannot fail");
     }
     let average_ms = latency.sum_ms.checked_div(latency.count).unwrap_or(0);
     let (min_ms, max_ms) = (latency.min_ms, latency.max_ms);
@@ -260,7 +261,7 @@ fn settings(stats: &ServerStats) -> String {
         line(&mut out, "initLimit=", ensemble.init_limit_ticks);
         line(&mut out, "syncLimit=", ensemble.sync_limit_ticks);
         line(&mut out, "electionAlg=", 3);
-        // Elections need no port of their own here.
+        // Elections use the peer port.
         line(&mut out, "electionPort=", ensemble.peer_port);
         line(&mut out, "quorumPort=", ensemble.peer_port);
         line(&mut out, "peerType=", u8::from(ensemble.is_observer));
@@ -286,7 +287,7 @@ fn metrics(stats: &ServerStats) -> String {
     out
 }
 
-/// Tools look for `zookeeper.version`; the names that only a JVM has are left out.
+/// Formats the response to `envi`. Tools look for `zookeeper.version`; JVM-specific properties are omitted.
 pub(super) fn environment(stats: &ServerStats) -> String {
     let host = &stats.host;
     let mut out = String::from("Environment:\n");
@@ -308,7 +309,7 @@ mod tests {
     use super::*;
     use falconer_wire::zxid::Zxid;
 
-    /// What the captured server says in place of our version.
+    /// The version string in the captured responses.
     const CAPTURED: &str = "3.9.3-c26634f34490bb0ea7a09cc51e05ede3b4e320ee, built on 2024-10-17 23:21 UTC";
 
     macro_rules! captured {
@@ -337,7 +338,7 @@ mod tests {
         }
     }
 
-    /// The server that the captured answers came from, at the moment of `srvr`.
+    /// Stats of the captured ZooKeeper server at the time of `srvr`.
     fn stats() -> ServerStats {
         let first = Latency { min_ms: 0, max_ms: 5, sum_ms: 13, count: 4 };
         let second = Latency { min_ms: 0, max_ms: 1, sum_ms: 2, count: 4 };
@@ -407,7 +408,7 @@ mod tests {
         (masked.trace_mask, masked.serving) = (10, false);
         assert_eq!(ask("stmk", &masked), captured!("stmk"));
         assert_eq!(ask("hash", &stats()), captured!("hash"));
-        // Ours knows its backlog, Java leaves it to the JDK.
+        // Falconer reports its backlog; ZooKeeper leaves it to the JDK and reports -1.
         assert_eq!(ask("conf", &stats()), captured!("conf").replace("Backlog=-1", "Backlog=50"));
         let refused = answer(*b"ruok", Whitelist::default(), &stats());
         assert_eq!(refused, captured!("refused"));
@@ -419,13 +420,13 @@ mod tests {
         let mut stats = stats();
         stats.lists.watches = vec![(second, "/a/e1".into()), (second, "/a".into())];
         assert_eq!((ask("wchc", &stats), ask("wchp", &stats)), (captured!("wchc"), captured!("wchp")));
-        // 19:29:54 is the end of both steps that the captured server shows.
+        // Both captured sessions are in the expiry bucket that ends at 19:29:54.
         let end_ms = 1_795_548_594_000;
         stats.lists.session_expiries = vec![(first, end_ms - 2000), (second, end_ms - 1)];
         stats.lists.ephemerals = vec![(first, vec!["/a/e2".into(), "/a/e1".into()])];
         stats.lists.sessionless = vec![(([127, 0, 0, 1], 39396).into(), 1_795_548_576_500)];
         stats.lists.expiry_step_ms = 2000;
-        // ZooKeeper times connections apart from sessions, here they end together.
+        // ZooKeeper expires connections separately from sessions; Falconer expires them together.
         let captured = captured!("dump").replace("19:29:58", "19:29:54");
         assert_eq!(ask("dump", &stats), captured);
         (stats.lists.digest, stats.zxid) = (Some(u128::MAX), Zxid(0x1a));
@@ -442,7 +443,7 @@ mod tests {
         assert_eq!(ask("stat", &stats), captured!("stat"));
     }
 
-    /// Parts of names whose values the figures above do not have, or that Java's inside decides.
+    /// Substrings of metric names whose values the fixture lacks or that depend on ZooKeeper's internals.
     const MEASURED: [&str; 8] =
         ["latency", "fsynctime", "snapshottime", "dbinittime", "response_size", "response_bytes", "cache_misses", "_node_"];
 
@@ -458,7 +459,7 @@ mod tests {
             let name = line.split('\t').next().unwrap();
             assert!(theirs.contains(&line) || MEASURED.iter().any(|part| name.contains(part)) && names.contains(&name), "{line}");
         }
-        assert_eq!(captured.find(OWN_PREFIX), None, "that prefix is ours");
+        assert_eq!(captured.find(OWN_PREFIX), None, "ZooKeeper does not use this prefix");
         assert_eq!(ours.lines().take(2).collect::<Vec<_>>(), theirs[..2]);
     }
 

@@ -1,6 +1,6 @@
-//! What a server did lately: windows of ten seconds and a minute instead of averages since the start, and a quarter of an hour
-//! of points for charts. Fed at every tick with what was counted since the start.
-//! Refuses to look at a clock.
+//! Recent activity: sliding windows of ten seconds and one minute, and 15 minutes of points for charts.
+//!
+//! The caller supplies cumulative totals and the time at every tick; this module reads no clock.
 
 use super::ServerStats;
 use super::status::Recent;
@@ -10,24 +10,24 @@ use falconer_wire::operation::Operation;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// How often it wants to be fed.
+/// Interval at which the caller should call [`History::tick`].
 pub const TICK_MS: u64 = 2000;
 pub const MINUTE_MS: u64 = 60_000;
 const TEN_SECONDS_MS: u64 = 10_000;
 const CHART_MS: u64 = 15 * MINUTE_MS;
 
-/// What was counted since the start.
+/// Cumulative stats since the server started.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Totals {
-    /// Times of answers, by number of the operation; empty when nobody has asked for them.
+    /// Response latencies, indexed by operation. Empty unless requested.
     pub operations: Vec<Times>,
-    /// What writes did meanwhile, by number of the stage; likewise.
+    /// Write latencies, indexed by stage. Empty unless requested.
     pub stages: Vec<Times>,
     pub log: Log,
 }
 
 impl Totals {
-    /// Answers that waited for a transaction, or did not. Pings are neither.
+    /// Returns the merged latencies of all writes or of all reads. Pings are excluded.
     pub fn answers(&self, writes: bool) -> Times {
         let mut all = Times::default();
         for (operation, times) in Operation::ALL.into_iter().zip(&self.operations) {
@@ -39,7 +39,7 @@ impl Totals {
     }
 }
 
-/// What happened in a stretch of time.
+/// Latencies recorded during one interval.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Window {
     pub span_ms: u64,
@@ -71,14 +71,14 @@ impl Window {
     }
 }
 
-/// The last ten seconds and the last minute, or what there is of them.
+/// The last ten seconds and the last minute; shorter just after startup.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Windows {
     pub ten_seconds: Window,
     pub minute: Window,
 }
 
-/// The totals at one moment.
+/// The totals at one tick.
 #[derive(Clone, Default)]
 struct Sample {
     at_ms: u64,
@@ -93,10 +93,10 @@ impl Sample {
     }
 }
 
-/// One point of every chart: what happened since the one before it.
+/// One chart point, covering the interval since the previous point.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Point {
-    /// Wall clock, ms since 1970.
+    /// Unix time in milliseconds.
     pub at_ms: i64,
     #[serde(flatten)]
     pub recent: Recent,
@@ -105,16 +105,16 @@ pub struct Point {
     pub outstanding: u64,
 }
 
-/// See the module heading.
+/// Samples and chart points of one server.
 #[derive(Default)]
 pub struct History {
-    /// Oldest first, over a little more than a minute.
+    /// Oldest first, covering slightly more than a minute.
     samples: VecDeque<Sample>,
     points: VecDeque<Point>,
 }
 
 impl History {
-    /// Takes in how the server is now.
+    /// Records the current stats and drops expired entries.
     pub fn tick(&mut self, stats: &ServerStats) {
         let now = Sample::of(stats.uptime_ms, &stats.totals);
         if let Some(last) = self.samples.back() {
@@ -135,7 +135,7 @@ impl History {
         }
     }
 
-    /// The windows that end now.
+    /// Returns the windows that end at `now_ms`.
     pub fn windows(&self, now_ms: u64, totals: &Totals) -> Windows {
         let now = Sample::of(now_ms, totals);
         let start = Sample::default();
@@ -146,7 +146,7 @@ impl History {
         Windows { ten_seconds: window(TEN_SECONDS_MS), minute: window(MINUTE_MS) }
     }
 
-    /// For charts, oldest first.
+    /// Returns the chart points, oldest first.
     pub fn points(&self) -> &VecDeque<Point> {
         &self.points
     }
@@ -156,7 +156,7 @@ impl History {
 mod tests {
     use super::*;
 
-    /// A server that has answered so many reads of `us` each after so long.
+    /// Stats of a server that has served `reads` reads of `us` microseconds each.
     fn stats(uptime_ms: u64, reads: u64, us: u64) -> ServerStats {
         let mut operations = vec![Times::default(); Operation::ALL.len()];
         operations[Operation::GetData as usize].record_n(us, reads);
@@ -169,8 +169,8 @@ mod tests {
     fn windows_forget_what_was_before_them() {
         let mut history = History::default();
         let empty = history.windows(500, &stats(500, 5, 9).totals);
-        assert_eq!((empty.minute.span_ms, empty.minute.reads.count()), (500, 5), "all there is");
-        // 100 reads per second of 1 ms.
+        assert_eq!((empty.minute.span_ms, empty.minute.reads.count()), (500, 5), "the window covers the whole uptime");
+        // 100 reads per second, 1 ms each.
         for second in (0..=120).step_by(2) {
             history.tick(&stats(second * 1000, second * 100, 1000));
         }

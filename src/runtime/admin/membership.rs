@@ -1,24 +1,23 @@
-//! The servers of an ensemble, read back from the text that clients find in `/zookeeper/config`.
-//! Refuses to know more than that says.
+//! Parses the ensemble's membership from the text of `/zookeeper/config`.
 
-/// One server. Addresses are `host:port`, IPv6 hosts in brackets.
+/// One member. Addresses are `host:port`, with IPv6 hosts in brackets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedServer {
     pub id: u16,
-    /// Where other servers connect.
+    /// Address for connections from other servers.
     pub peer_address: String,
     pub election_address: String,
-    /// Where its clients connect, if the list says so.
+    /// Client address, if the membership specifies one.
     pub client_address: Option<String>,
     pub is_observer: bool,
 }
 
-/// All of them, in the order of the text. What is no server is left out.
+/// Returns the members in the order listed, skipping lines that do not describe a server.
 pub fn servers(membership: &str) -> Vec<ListedServer> {
     membership.lines().filter_map(server).collect()
 }
 
-/// `server.1=host:2888:3888:participant;0.0.0.0:2181`
+/// Parses a line such as `server.1=host:2888:3888:participant;0.0.0.0:2181`.
 fn server(line: &str) -> Option<ListedServer> {
     let (id, rest) = line.strip_prefix("server.")?.split_once('=')?;
     let (peers, client) = rest.split_once(';').map_or((rest, None), |(peers, client)| (peers, Some(client)));

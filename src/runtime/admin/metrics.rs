@@ -1,19 +1,19 @@
-//! Every figure of a server, once, under the name that ZooKeeper has for it; `mntr`, the command `monitor` and `/metrics` are
-//! three ways to write this list. What ZooKeeper does not have carries a prefix of ours.
-//! Refuses to know anything that the server's figures do not say.
+//! The server's metrics, computed from [`ServerStats`]. `mntr`, the `monitor` command and `/metrics` render the same list.
+//!
+//! Metrics keep ZooKeeper's names; those that ZooKeeper lacks have the prefix [`OWN_PREFIX`].
 
 use super::history::Window;
-use super::{Certificate, Latency, Learner, LimitFigures, Mode, Replication, ServerStats};
+use super::{Certificate, Latency, Learner, LimitFigures, Mode, Replication, ServerStats, metric_help};
 use falconer_core::timing::{Stage, Times};
 use falconer_wire::operation::Operation;
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// Before the names of metrics that ZooKeeper does not have, behind `zk_` in `mntr`.
+/// Prefix of metrics that ZooKeeper does not have. In `mntr` it follows `zk_`.
 pub const OWN_PREFIX: &str = "falconer_";
 
-/// What ZooKeeper counts and what cannot happen here: dashboards and alerts ask for it.
-const NEVER: [&str; 14] = [
+/// ZooKeeper counters that are always zero in Falconer. They are exported because dashboards and alerts query them.
+pub(super) const ALWAYS_ZERO: [&str; 14] = [
     "connection_drop_count",
     "response_packet_cache_hits",
     "response_packet_cache_misses",
@@ -30,11 +30,11 @@ const NEVER: [&str; 14] = [
     "ensemble_auth_skip",
 ];
 
-/// One figure.
+/// One metric value.
 pub struct Metric {
-    /// Without any prefix.
+    /// Name without any prefix.
     pub name: Cow<'static, str>,
-    /// A name and a value that tell it from others of its name, and stand in the name where there are no labels.
+    /// Label name and value. Formats without labels embed them in the metric name.
     pub label: Option<(&'static str, String)>,
     pub value: Value,
     is_ours: bool,
@@ -42,26 +42,26 @@ pub struct Metric {
 
 #[derive(Clone, Debug)]
 pub enum Value {
-    /// As it is now.
+    /// A current value.
     Gauge(u64),
     Average(f64),
-    /// Since the start, or since `srst`.
+    /// A count since startup or the last `srst`.
     Counter(u64),
     Summary(Latency),
-    /// In ms and with the median.
+    /// A summary in milliseconds with the median.
     Median(Times),
-    /// In ms and with quantiles, as ZooKeeper has some of its summaries.
+    /// A summary in milliseconds with p50, p95, p99 and p99.9, like ZooKeeper's advanced summaries.
     Quantiles(Times),
-    /// In seconds, as Prometheus wants it.
+    /// A histogram in seconds, following Prometheus conventions.
     Histogram(Times),
 }
 
-/// The quantiles of ZooKeeper's, and what `mntr` calls them.
+/// ZooKeeper's quantiles and their name prefixes in `mntr`.
 const QUANTILES: [(f64, &str); 4] = [(0.5, "p50_"), (0.95, "p95_"), (0.99, "p99_"), (0.999, "p999_")];
-/// Bounds of histograms in microseconds, and as Prometheus reads them in seconds.
+/// Upper bounds of the histogram buckets in microseconds. They are exported in seconds.
 const BOUNDS_US: [u64; 14] = [50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 500_000, 2_000_000, 10_000_000];
 
-/// All of them. A leader has some that others do not have, as with ZooKeeper.
+/// Returns all metrics. As in ZooKeeper, some exist only on a leader.
 pub fn all(stats: &ServerStats) -> Vec<Metric> {
     let mut list = List(Vec::new());
     list.of_zookeeper(stats);
@@ -130,7 +130,7 @@ impl List {
             ("large_requests_rejected", stats.limits.large_requests_rejected),
             ("digest_mismatches_count", stats.skipped_changes),
         ]);
-        NEVER.into_iter().for_each(|name| self.add(name, Value::Counter(0)));
+        ALWAYS_ZERO.into_iter().for_each(|name| self.add(name, Value::Counter(0)));
         self.gauges([("local_sessions", stats.local_session_count), ("outstanding_tls_handshake", 0)]);
         self.add("connection_drop_probability", Value::Average(0.0));
         let (sizes, log) = (traffic.response_sizes, &stats.totals.log);
@@ -199,7 +199,7 @@ impl List {
         self.add_own("serving", Value::Gauge(u64::from(stats.serves_all())));
     }
 
-    /// What happened lately, for who has nothing that makes rates out of counters.
+    /// Adds recent rates and percentiles, for monitoring systems that cannot derive them from counters.
     fn window(&mut self, name: &'static str, window: &Window) {
         let recent = window.recent();
         let values = [
@@ -216,7 +216,7 @@ impl List {
     }
 
     fn limits(&mut self, limits: &LimitFigures) {
-        // With whether it is as of now.
+        // The flag is true for gauges and false for counters.
         let figures = [
             ("unparsed_bytes", limits.unparsed_bytes, true),
             ("queued_bytes", limits.queued_bytes, true),
@@ -271,14 +271,14 @@ impl List {
     }
 }
 
-// ---- as names with plain values
+// ---- name-value format
 
-/// Names and values as `mntr` and the command `monitor` have them, without `zk_`.
+/// Returns names and values for `mntr` and the `monitor` command, without the `zk_` prefix.
 pub fn plain(stats: &ServerStats) -> Vec<(String, String)> {
     let mut lines = Vec::new();
     for metric in all(stats) {
         let prefix = if metric.is_ours { OWN_PREFIX } else { "" };
-        // The value alone in ZooKeeper's own sets.
+        // ZooKeeper's metric sets embed only the label's value.
         let label = metric.label.as_ref().map_or(String::new(), |(name, value)| match metric.is_ours {
             true => format!("{name}_{value}_"),
             false => format!("{value}_"),
@@ -293,14 +293,14 @@ pub fn plain(stats: &ServerStats) -> Vec<(String, String)> {
                 sums(&times.latency()).into_iter().for_each(|(part, value)| line(part, value));
                 QUANTILES.iter().for_each(|(quantile, part)| line(part, (times.quantile_us(*quantile) / 1000).to_string()));
             }
-            // Hundreds of lines that nobody reads: the windows say what matters.
+            // Histograms would add hundreds of lines; the window metrics summarize them.
             Value::Histogram(_) => {}
         }
     }
     lines
 }
 
-/// The parts that `mntr` makes of every summary.
+/// Returns the five values that `mntr` prints for a summary.
 fn sums(latency: &Latency) -> [(&'static str, String); 5] {
     [
         ("avg_", java_double(latency.average_ms())),
@@ -311,16 +311,16 @@ fn sums(latency: &Latency) -> [(&'static str, String); 5] {
     ]
 }
 
-/// Java's text of a double rounded to four decimals: at least one digit after the point, no others that are zero.
+/// Formats a double as Java does, rounded to four decimals: at least one decimal digit, and no other trailing zeros.
 pub fn java_double(value: f64) -> String {
     let rounded = format!("{value:.4}");
     let short = rounded.trim_end_matches('0');
     if short.ends_with('.') { format!("{short}0") } else { short.into() }
 }
 
-// ---- for Prometheus
+// ---- Prometheus format
 
-/// The text format of Prometheus, version 0.0.4. Metrics of one name stand together.
+/// Renders the Prometheus text format, version 0.0.4. Samples are grouped by metric name, under `HELP` and `TYPE` lines.
 pub fn prometheus(stats: &ServerStats) -> String {
     let mut metrics = all(stats);
     metrics.sort_by(|a, b| (a.is_ours, &a.name).cmp(&(b.is_ours, &b.name)));
@@ -335,6 +335,9 @@ pub fn prometheus(stats: &ServerStats) -> String {
                 Value::Summary(_) | Value::Median(_) | Value::Quantiles(_) => "summary",
                 Value::Histogram(_) => "histogram",
             };
+            if let Some(help) = metric_help::help(&name) {
+                line(&mut out, format_args!("# HELP {name} {help}"));
+            }
             line(&mut out, format_args!("# TYPE {name} {kind}"));
         }
         samples(&mut out, &name, metric);
@@ -343,7 +346,7 @@ pub fn prometheus(stats: &ServerStats) -> String {
     out
 }
 
-/// Every line of one metric.
+/// Writes the sample lines of one metric.
 fn samples(out: &mut String, name: &str, metric: &Metric) {
     let label = metric.label.as_ref().map(|(name, value)| format!("{name}=\"{}\"", escaped(value)));
     let labels = |more: Option<String>| {
@@ -380,10 +383,10 @@ fn samples(out: &mut String, name: &str, metric: &Metric) {
 }
 
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
-    writeln!(out, "{text}").expect("a string takes everything");
+    writeln!(out, "{text}").expect("writing to a String cannot fail");
 }
 
-/// The value of a label as it may stand between quotes.
+/// Escapes a label value for use between quotes.
 fn escaped(value: &str) -> String {
     value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
@@ -467,7 +470,26 @@ mod tests {
         }
     }
 
-    /// The queries of "ZooKeeper by Prometheus", which is what most people look at.
+    #[test]
+    fn every_prometheus_metric_has_a_help_line() {
+        // Enable every optional metric.
+        let mut stats = leader();
+        stats.certificate = Some(Certificate { days_left: 30, is_stale: false });
+        stats.audit_lost = Some(0);
+        stats.quota_refusals = [("app".to_owned(), 1)].into();
+        stats.totals.stages = vec![Times::default(); Stage::ALL.len()];
+        let text = prometheus(&stats);
+        let names = |prefix: &str| -> Vec<&str> { text.lines().filter_map(|line| line.strip_prefix(prefix)?.split(' ').next()).collect() };
+        let exported = names("# TYPE ");
+        assert_eq!(names("# HELP "), exported);
+        assert!(text.contains("# HELP znode_count Number of nodes in the tree.\n# TYPE znode_count gauge\nznode_count 0\n"), "{text}");
+        for (name, help) in metric_help::HELP {
+            assert!(exported.contains(name), "{name} is described but not exported");
+            assert!(!help.is_empty() && !help.contains(['\\', '\n']), "{name}: {help:?}");
+        }
+    }
+
+    /// Checks the queries of the widely used Grafana dashboard "ZooKeeper by Prometheus".
     #[test]
     fn the_dashboard_10465_finds_what_it_asks_for() {
         let text = prometheus(&leader());
@@ -479,8 +501,8 @@ mod tests {
         assert!(missing.is_empty(), "{missing:?}");
     }
 
-    /// Parts of names that are about the Java server's inside: its machine, the queues between its threads, and times between
-    /// the clocks of two machines.
+    /// Substrings of metric names that describe ZooKeeper's internals: the JVM, queues between its threads, and latencies measured across
+    /// two machines' clocks.
     const JAVA: [&str; 21] = [
         "jvm_",
         "prep_process",
@@ -505,7 +527,7 @@ mod tests {
         "concurrent_request",
     ];
 
-    /// The metrics in an expression, functions and labels left out.
+    /// Returns the metric names in a PromQL expression, without functions and labels.
     fn names(query: &str) -> Vec<&str> {
         let mut rest = query;
         let mut found = Vec::new();

@@ -1,6 +1,6 @@
-//! What operators can ask a running server. [`ServerStats`] is plain numbers that the loops fill in at the moment of
-//! the question; the modules beside it turn them into text.
-//! Refuses to reach for anything itself: no locks, no files, no clock.
+//! Monitoring and administration interfaces. The runtime fills in [`ServerStats`] for each request, and the submodules format it.
+//!
+//! Nothing here takes a lock, does I/O or reads a clock.
 
 pub mod api;
 pub mod changes;
@@ -11,6 +11,7 @@ pub mod findings;
 pub mod fourletter;
 pub mod history;
 pub mod membership;
+mod metric_help;
 pub mod metrics;
 pub mod sessions;
 pub mod status;
@@ -28,10 +29,10 @@ use status::{Disk, Memory};
 use std::collections::BTreeMap;
 use top::{Namespace, Top};
 
-/// The version that is told to clients: the ZooKeeper release whose behaviour this follows, then our own.
+/// The version reported to clients: the compatible ZooKeeper release, then Falconer's own version.
 pub const VERSION: &str = concat!("3.9.5-falconer-", env!("CARGO_PKG_VERSION"), ", built on ", env!("FALCONER_BUILD_DATE"));
 
-/// What the server is to its clients.
+/// The server's role as reported to clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Mode {
     #[default]
@@ -43,7 +44,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// ZooKeeper's word for it.
+    /// Returns ZooKeeper's name for the mode.
     pub fn name(self) -> &'static str {
         match self {
             Mode::Standalone => "standalone",
@@ -55,63 +56,63 @@ impl Mode {
     }
 }
 
-/// A server at one moment. Sums over all cores.
+/// A point-in-time view of a server's stats, summed over all shards.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ServerStats {
-    /// False while the server starts, or has no leader and no [`Mode::ReadOnly`].
+    /// False during startup, and while the server has no leader and is not in [`Mode::ReadOnly`].
     pub serving: bool,
-    /// How long it took from the start until all data was loaded.
+    /// Time from startup until all data was loaded.
     pub loaded_in_ms: u64,
-    /// How much of the data is loaded, and how much there is, while the server starts.
+    /// Loading progress during startup.
     pub loading: Option<Loading>,
     pub mode: Mode,
-    /// Of a member of an ensemble.
+    /// `None` for a standalone server.
     pub replication: Option<Replication>,
-    /// Of a server with TLS.
+    /// `None` without TLS.
     pub certificate: Option<Certificate>,
-    /// Lines that the audit log has lost; None: there is none.
+    /// Number of audit log lines dropped, or `None` if audit logging is off.
     pub audit_lost: Option<u64>,
     pub latency: Latency,
     pub packets_received: u64,
     pub packets_sent: u64,
-    /// Open client connections, the asking one included.
+    /// Open client connections, including the one that sent this request.
     pub connection_count: u64,
-    /// Their particulars, in the order to show; left empty by who only needs the count.
+    /// Per-connection details in display order. Empty if the request needs only the count.
     pub connections: Vec<ConnectionStats>,
-    /// Requests that came in and were not answered yet.
+    /// Requests received but not yet answered.
     pub outstanding: u64,
     pub zxid: Zxid,
     pub node_count: u64,
     pub ephemeral_count: u64,
-    /// Committed changes that did not fit the tree.
+    /// Committed changes that were skipped because they were inconsistent with the tree.
     pub skipped_changes: u64,
-    /// Bytes of all paths and data.
+    /// Total size of all paths and data.
     pub data_bytes: u64,
-    /// Sessions that all servers know, and those that only this one does.
+    /// Numbers of global sessions and of sessions local to this server.
     pub session_count: u64,
     pub local_session_count: u64,
     pub watch_count: u64,
-    /// Watches on data alone, the connections that have any, and the distinct paths.
+    /// Numbers of data watches, of connections that have one, and of distinct watched paths.
     pub data_watches: u64,
     pub watching_connections: u64,
     pub watched_paths: u64,
     pub traffic: Traffic,
     pub limits: LimitFigures,
-    /// How often somebody has waited for each of the rates, in their order.
+    /// Number of times each rate limit delayed a client, in configuration order.
     pub rate_waits: Vec<u64>,
-    /// What `gtmk` shows.
+    /// The value that `gtmk` reports.
     pub trace_mask: i64,
-    /// Filled in for the words that list them.
+    /// Filled in only for the commands that print them.
     pub lists: Lists,
     pub uptime_ms: u64,
-    /// Wall clock, ms since 1970.
+    /// Unix time in milliseconds.
     pub now_ms: i64,
-    /// How long answers and the log took since the start, and lately.
+    /// Request and log latencies, since startup and in recent windows.
     pub totals: Totals,
     pub windows: Windows,
-    /// By the first part of paths, from samples.
+    /// Sampled traffic by top-level path component.
     pub namespaces: BTreeMap<String, Namespace>,
-    /// Writes that a leader has refused because of quotas, by the first part of paths.
+    /// Writes that the leader rejected for exceeding a quota, by top-level path component.
     pub quota_refusals: BTreeMap<String, u64>,
     /// Filled in for [`fourletter::HISTORY`] and [`fourletter::TOP`].
     pub points: Vec<Point>,
@@ -123,14 +124,14 @@ pub struct ServerStats {
     pub memory_parts: MemoryParts,
     pub open_files: u64,
     pub open_files_max: u64,
-    /// Bytes of snapshots and of the log on disk.
+    /// Sizes of the snapshots and of the log on disk.
     pub data_dir_bytes: u64,
     pub log_dir_bytes: u64,
     pub last_snapshot: Option<LastSnapshot>,
     pub settings: Settings,
-    /// What the machine is called and what runs on it, for `envi`.
+    /// Host name and environment, for `envi`.
     pub host: Host,
-    /// Random, and new at every start.
+    /// Random id, regenerated at every start.
     pub instance_id: u64,
     /// 0 until the server has joined an ensemble.
     pub cluster_id: u128,
@@ -138,12 +139,12 @@ pub struct ServerStats {
 }
 
 impl ServerStats {
-    /// Whether every client is served, and not those alone that are content with reads.
+    /// Returns true if the server serves all clients, not only read-only ones.
     pub fn serves_all(&self) -> bool {
         self.serving && self.mode != Mode::ReadOnly
     }
 
-    /// Why clients should not be sent to this server; None if they may.
+    /// Returns the reason the server should not receive clients, or `None` if it is ready.
     pub fn why_not_ready(&self) -> Option<String> {
         if let Some(loading) = self.loading {
             return Some(format!("loading data: {} of {} MiB", loading.done_bytes >> 20, loading.total_bytes >> 20));
@@ -151,16 +152,16 @@ impl ServerStats {
         if self.serves_all() {
             return None;
         }
-        let rest = if self.mode == Mode::ReadOnly { ", and only clients in read-only mode are served" } else { "" };
+        let rest = if self.mode == Mode::ReadOnly { ", serving only read-only clients" } else { "" };
         Some(match &self.replication {
-            Some(Replication { state, obstacle, .. }) if obstacle.is_empty() => format!("no leader is followed: {state}{rest}"),
-            Some(Replication { state, obstacle, .. }) => format!("no leader is followed: {state}{rest}. It says: {obstacle}"),
+            Some(Replication { state, obstacle, .. }) if obstacle.is_empty() => format!("no leader: {state}{rest}"),
+            Some(Replication { state, obstacle, .. }) => format!("no leader: {state}{rest}. Reason: {obstacle}"),
             None => "starting".into(),
         })
     }
 }
 
-/// Bytes of snapshot and log, of the core that has got least far.
+/// Loading progress of the slowest core, in bytes of snapshot and log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Loading {
     pub done_bytes: u64,
@@ -171,98 +172,98 @@ pub struct Loading {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LastSnapshot {
     pub zxid: Zxid,
-    /// Wall clock, ms since 1970.
+    /// Unix time in milliseconds.
     pub at_ms: i64,
 }
 
-/// A member of an ensemble at one moment.
+/// Replication state of an ensemble member.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Replication {
     pub mode: Mode,
-    /// ZooKeeper's words for role and phase.
+    /// Role and phase in ZooKeeper's terms, such as `leading - broadcast`.
     pub state: &'static str,
-    /// Why nobody leads, as far as this server knows; empty if somebody does.
+    /// The reason this server has no leader; empty if it has one.
     pub obstacle: String,
-    /// Who leads, as far as this server knows.
+    /// The leader known to this server.
     pub leader: Option<u16>,
     pub epoch: u32,
-    /// How long a leader has led, else 0.
+    /// Time since this server became leader; 0 if it is not the leader.
     pub leads_for_ms: u64,
-    /// Requests that wait for proof that this server leads.
+    /// Requests waiting for confirmation that this server is still the leader.
     pub barriers_waiting: u64,
-    /// From the loss of a leader until the next one served here.
+    /// Time from losing a leader until serving under the next one.
     pub elections: Times,
-    /// How often it began to look for one.
+    /// Number of times this server entered the looking state.
     pub lookings: u64,
-    /// How long it took to catch up with each.
+    /// Time taken to synchronize with each leader.
     pub syncs: Times,
-    /// Of a leader: who follows it. Of another server: the observers that it feeds.
+    /// On a leader, its followers and observers. On another server, the observers that it replicates to.
     pub learners: Vec<Learner>,
 }
 
-/// A server that follows this leader, or is fed by this follower.
+/// A follower or observer that replicates from this server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Learner {
     pub server: u16,
     pub is_voter: bool,
-    /// Its acknowledgements count; not those of a voter that has lost its disk.
+    /// True if its acknowledgements count toward a quorum. False for a voter that has lost its data.
     pub counts: bool,
     pub synced: bool,
     pub behind_txns: u64,
     pub in_flight_bytes: u64,
-    /// The server that gives it its batches, if it is not this one; 0 otherwise.
+    /// Id of the server that relays batches to it; 0 if this server sends them directly.
     pub fed_by: u16,
 }
 
-/// What a server with TLS shows its clients.
+/// State of the TLS certificate presented to clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Certificate {
-    /// Whole days; 0 on the last one, and when it is over.
+    /// Whole days until expiry; 0 on the last day and after expiry.
     pub days_left: u64,
-    /// Its files have changed and cannot be used.
+    /// True if the certificate files have changed but could not be loaded.
     pub is_stale: bool,
 }
 
-/// What has come and gone since the start, or since `srst`.
+/// Client traffic since startup or the last `srst`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Traffic {
-    /// Of all frames, lengths included.
+    /// Total size of all frames, including length prefixes.
     pub bytes_received: u64,
-    /// Handshakes, whatever became of them.
+    /// Session handshakes, successful or not.
     pub connection_requests: u64,
-    /// Refused because there were too many.
+    /// Connections rejected by a connection limit.
     pub connections_rejected: u64,
     pub auth_failures: u64,
-    /// TLS handshakes, and sessions that broke.
+    /// Failed TLS handshakes and broken TLS sessions.
     pub handshakes_failed: u64,
-    /// Closed because they did not shake hands in time.
+    /// Connections closed because their handshake timed out.
     pub sessionless_expired: u64,
-    /// Bytes of watch events.
+    /// Total size of watch events.
     pub watch_bytes: u64,
-    /// Of everything sent to clients.
+    /// Total bytes sent to clients.
     pub response_bytes: u64,
-    /// Of what was sent to one client at once.
+    /// Sizes of individual sends to a client.
     pub response_sizes: Sizes,
-    /// Sessions that came from another connection.
+    /// Sessions resumed on a new connection.
     pub sessions_resumed: u64,
-    /// Watch events: a node was created, deleted or changed, or its children were.
+    /// Numbers of watch events: node created, node deleted, data changed, children changed.
     pub events: [u64; 4],
 }
 
-/// What takes memory in the process, in bytes, as far as that is counted.
+/// Tracked memory use by component, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemoryParts {
-    /// Nodes and sessions, and what only older views of the tree show.
+    /// Nodes and sessions, including versions retained only by older views of the tree.
     pub tree: u64,
     pub watches: u64,
-    /// Not read by clients yet.
+    /// Responses that clients have not yet read.
     pub replies: u64,
-    /// They wait for a write, or for a leader.
+    /// Requests waiting for an earlier write or for a leader.
     pub requests: u64,
-    /// They have not come to their end.
+    /// Partially received requests.
     pub partial_requests: u64,
-    /// What this leader has ordered and a quorum has not confirmed.
+    /// Proposals that a quorum has not yet acknowledged.
     pub log: u64,
 }
 
@@ -280,47 +281,47 @@ impl MemoryParts {
     }
 }
 
-/// What clients make the server hold, and how often they have met a limit since the start or since `srst`.
+/// Memory held for clients, and how often they hit a limit since startup or the last `srst`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LimitFigures {
-    /// Input that is not a whole request yet, at this moment.
+    /// Current size of partially received requests.
     pub unparsed_bytes: u64,
-    /// Replies that were not read and requests that wait, at this moment.
+    /// Current size of unread responses and queued requests.
     pub queued_bytes: u64,
-    /// Connections closed for a request beyond the largest frame.
+    /// Connections closed for a request above the maximum frame size.
     pub large_requests_rejected: u64,
-    /// Times that a connection was not read on.
+    /// Number of times backpressure paused reading from a connection.
     pub receive_pauses: u64,
-    /// Connections closed for an unfinished request when all had too many bytes of them.
+    /// Connections closed because the total size of partially received requests exceeded its limit.
     pub partial_requests_closed: u64,
     /// Connections closed because they did not read their watch events.
     pub watchers_closed: u64,
-    /// Connections closed because they did not read their replies while memory was short.
+    /// Connections closed because they did not read their responses while memory was low.
     pub readers_closed: u64,
     pub sessions_refused: u64,
-    /// Requests refused because there were too many watches.
+    /// Requests rejected by a watch limit.
     pub watches_refused: u64,
-    /// Writes refused with the codes that limits give, whatever the reason was.
+    /// Writes rejected with each error code that a limit can produce, whether or not a limit was the cause.
     pub writes_system_error: u64,
     pub writes_bad_arguments: u64,
     pub writes_invalid_acl: u64,
     pub writes_quota_exceeded: u64,
 }
 
-/// What is too long to be gathered unless it is asked for.
+/// Large listings, collected only on request.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Lists {
-    /// Sessions with the wall time, ms since 1970, at which they expire unless they are heard from.
+    /// Session ids with their expiry times (Unix time in milliseconds).
     pub session_expiries: Vec<(i64, i64)>,
-    /// Sessions that own ephemeral nodes, by id, with the paths.
+    /// Sessions that own ephemeral nodes, ordered by id, with the nodes' paths.
     pub ephemerals: Vec<(i64, Vec<String>)>,
-    /// Connections that have not shaken hands, with the wall time at which they are closed.
+    /// Connections without a session, with their handshake deadlines (Unix time in milliseconds).
     pub sessionless: Vec<(std::net::SocketAddr, i64)>,
-    /// Session and path of every watch on data.
+    /// Session and path of every data watch.
     pub watches: Vec<(i64, String)>,
     /// The digest of the whole state at `zxid`.
     pub digest: Option<u128>,
-    /// Sessions and connections expire in steps of this.
+    /// Width of the expiry buckets for sessions and connections.
     pub expiry_step_ms: i64,
 }
 
@@ -328,16 +329,16 @@ pub struct Lists {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConnectionStats {
     pub peer: std::net::SocketAddr,
-    /// Whether it goes through TLS.
+    /// True if the connection uses TLS.
     pub is_secure: bool,
-    /// Whether requests are being read from it.
+    /// False while reading from the connection is paused.
     pub reading: bool,
     pub queued: u64,
     pub received: u64,
     pub sent: u64,
-    /// Paths it watches.
+    /// Number of watched paths.
     pub watches: u64,
-    /// None before the handshake.
+    /// `None` before the handshake.
     pub session: Option<SessionStats>,
 }
 
@@ -347,24 +348,24 @@ pub struct SessionStats {
     pub id: i64,
     /// ZooKeeper's four-letter name of the last operation, "NA" before the first.
     pub last_op: &'static str,
-    /// Wall clock, ms since 1970.
+    /// Unix time in milliseconds.
     pub established_ms: i64,
     pub timeout_ms: u32,
-    /// The xid of the last request; negative: none yet.
+    /// The xid of the last request; negative before the first.
     pub last_cxid: i64,
-    /// The zxid of the last reply; -1: none yet.
+    /// The zxid of the last response; -1 before the first.
     pub last_zxid: i64,
-    /// Clock of the server, ms, when the last reply left; 0: none yet.
+    /// Time of the last response on the server's clock, in milliseconds; 0 before the first.
     pub last_response_ms: u64,
     pub last_latency_ms: u64,
     pub latency: Latency,
 }
 
-/// Settings that are told.
+/// The settings that admin commands report.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Settings {
     pub client_port: Option<u16>,
-    /// For TLS alone.
+    /// The TLS-only client port.
     pub secure_client_port: Option<u16>,
     pub data_dir: String,
     pub log_dir: String,
@@ -374,26 +375,26 @@ pub struct Settings {
     pub session_timeout_ms_max: u32,
     pub backlog: u32,
     pub server_id: u16,
-    /// Of a member of an ensemble.
+    /// `None` for a standalone server.
     pub ensemble: Option<EnsembleSettings>,
     /// All settings as TOML, without secrets.
     pub text: String,
 }
 
-/// What a member of an ensemble tells about that.
+/// The ensemble settings that admin commands report.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EnsembleSettings {
     pub init_limit_ticks: u32,
     pub sync_limit_ticks: u32,
     pub peer_port: u16,
     pub is_observer: bool,
-    /// Servers that vote.
+    /// Number of voting members.
     pub voters: u64,
-    /// As `/zookeeper/config` has it.
+    /// The text of `/zookeeper/config`.
     pub membership: String,
 }
 
-/// Where the server runs.
+/// The host and user that the server runs under.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Host {
     pub name: String,

@@ -1,21 +1,20 @@
-//! Who is connected to a server, for the console: the busiest of its sessions, with the nodes that go with them.
-//! Refuses to know the clients of other servers: each tells of its own.
+//! The console's session list: a server's busiest sessions and their ephemeral nodes. Each server reports only its own clients.
 
 use super::{ConnectionStats, ServerStats, SessionStats};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Sessions told of one server.
+/// Maximum number of sessions listed per server.
 const SESSIONS_MAX: usize = 2000;
-/// Ephemeral nodes told of one session.
+/// Maximum number of ephemeral paths listed per session.
 const PATHS_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Sessions {
-    /// How many there are, whether they are told or not.
+    /// Number of connected sessions, including those not listed.
     pub total: usize,
-    /// The busiest first.
+    /// Busiest first.
     pub sessions: Vec<Connected>,
 }
 
@@ -23,7 +22,7 @@ pub struct Sessions {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Connected {
     pub id: String,
-    /// To which server; 0 if it is alone.
+    /// Id of the server it is connected to; 0 for a standalone server.
     pub server: u16,
     pub address: String,
     pub connected_ms: i64,
@@ -31,13 +30,13 @@ pub struct Connected {
     pub requests: u64,
     pub watches: u64,
     pub ephemerals: usize,
-    /// Some of the ephemeral nodes.
+    /// The first few ephemeral paths.
     pub paths: Vec<String>,
     pub latency_ms_max: u64,
 }
 
 impl Sessions {
-    /// Of a server's own clients; ephemeral nodes are told of those alone.
+    /// Lists the sessions connected to this server.
     pub fn of(stats: &ServerStats) -> Sessions {
         let owned: BTreeMap<i64, &Vec<String>> = stats.lists.ephemerals.iter().map(|(id, paths)| (*id, paths)).collect();
         let mut connected: Vec<_> = stats.connections.iter().filter_map(|one| Some((one, one.session.as_ref()?))).collect();
@@ -50,7 +49,7 @@ impl Sessions {
         Sessions { total, sessions: sessions.collect() }
     }
 
-    /// Adds those of another server.
+    /// Adds another server's sessions.
     pub fn merge(&mut self, other: Sessions) {
         self.total += other.total;
         self.sessions.extend(other.sessions);

@@ -1,31 +1,31 @@
-//! How one server is, in what `falconer status` and the console need of it; it travels as JSON in the answer to the word
-//! `stts`, which every client may ask: it says no more than `srvr` and `/zookeeper/config` do, but for the room on disks.
-//! Refuses to judge: `findings` does.
+//! A server's status for `falconer status` and the console, sent as JSON in response to `stts`. `findings` evaluates it.
+//!
+//! Any client may send `stts`, so the status holds only operational stats, addresses and the membership, and no node data.
 
 use super::{Certificate, Learner, MemoryParts, Mode, ServerStats, VERSION};
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// One server at one moment. What a server of another version does not say has its default.
+/// A point-in-time status. Fields that a server of another version omits take their defaults.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerStatus {
     pub id: u16,
     pub version: String,
     pub serving: bool,
-    /// ZooKeeper's word for what it is to its clients.
+    /// ZooKeeper's name for the server's mode.
     pub mode: String,
-    /// ZooKeeper's words for role and phase; empty for a server alone.
+    /// Role and phase in ZooKeeper's terms; empty for a standalone server.
     pub state: String,
-    /// Why nobody leads, as far as it knows; empty if somebody does.
+    /// The reason this server has no leader; empty if it has one.
     pub obstacle: String,
     pub epoch: u32,
-    /// Who leads, as far as it knows.
+    /// The leader known to this server.
     pub leader: Option<u16>,
     pub leads_for_ms: u64,
     pub uptime_ms: u64,
-    /// Its wall clock, ms since 1970.
+    /// The server's Unix time in milliseconds.
     pub now_ms: i64,
     pub zxid: Zxid,
     pub nodes: u64,
@@ -34,20 +34,20 @@ pub struct ServerStatus {
     pub connections: u64,
     pub outstanding: u64,
     pub watches: u64,
-    /// Percent of the data that is loaded, while it starts.
+    /// Loading progress during startup.
     pub loaded_percent: Option<u8>,
     pub disks: Vec<Disk>,
     pub memory: Memory,
     pub memory_parts: MemoryParts,
-    /// What it shows to clients, with TLS.
+    /// The certificate presented to clients; `None` without TLS.
     pub certificate: Option<Certificate>,
     pub open_files: u64,
     pub open_files_max: u64,
-    /// Of the last minute.
+    /// Rates and latencies over the last minute.
     pub recent: Recent,
-    /// Of a leader: who follows it. Of another server: the observers that it feeds.
+    /// On a leader, its followers and observers. On another server, the observers that it replicates to.
     pub learners: Vec<LearnerStatus>,
-    /// All servers as `/zookeeper/config` has them; empty for a server alone.
+    /// The text of `/zookeeper/config`; empty for a standalone server.
     pub membership: String,
     /// Random id of this process, in hex. Clients compare it to check that two ports belong to one server.
     pub instance_id: Option<String>,
@@ -67,10 +67,10 @@ pub struct AdminListener {
     pub https_only: bool,
 }
 
-/// Where data or log lie.
+/// Usage of a file system that holds the data or log directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Disk {
-    /// Of this server's files.
+    /// Size of this server's files.
     pub used_bytes: u64,
     pub free_bytes: u64,
     pub total_bytes: u64,
@@ -82,14 +82,14 @@ impl Disk {
     }
 }
 
-/// Of the process, and of what it may have: the machine's, or less in a container.
+/// Memory used by the process, and its limit: the machine's memory or a lower container limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Memory {
     pub used_bytes: u64,
     pub total_bytes: u64,
 }
 
-/// The last minute, or what there is of it.
+/// Rates and latencies over a recent window.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Recent {
@@ -98,7 +98,7 @@ pub struct Recent {
     pub read_p99_us: u64,
     pub write_p50_us: u64,
     pub write_p99_us: u64,
-    /// Durable writes of the log.
+    /// p99 latency of durable log writes.
     pub sync_p99_us: u64,
 }
 
@@ -106,11 +106,11 @@ pub struct Recent {
 pub struct LearnerStatus {
     pub id: u16,
     pub is_voter: bool,
-    /// Its acknowledgements count.
+    /// True if its acknowledgements count toward a quorum.
     pub counts: bool,
     pub synced: bool,
     pub behind_txns: u64,
-    /// The server that gives it its batches, if it is not this one; 0 otherwise.
+    /// Id of the server that relays batches to it; 0 if this server sends them directly.
     #[serde(default)]
     pub fed_by: u16,
 }
@@ -138,7 +138,7 @@ impl ServerStatus {
             nodes: stats.node_count,
             data_bytes: stats.data_bytes,
             sessions: stats.session_count,
-            // Without the one that asks.
+            // Excludes the connection that requested the status.
             connections: stats.connection_count.saturating_sub(u64::from(asked_by_client)),
             outstanding: stats.outstanding,
             watches: stats.watch_count,
@@ -158,7 +158,7 @@ impl ServerStatus {
         }
     }
 
-    /// From a plain ZooKeeper's answer to `srvr`; None if that says nothing.
+    /// Parses a ZooKeeper server's response to `srvr`. Returns `None` if it lacks a version or mode.
     pub fn of_srvr(answer: &str) -> Option<ServerStatus> {
         let field = |name: &str| answer.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
         let number = |name| field(name).and_then(|text| text.parse().ok()).unwrap_or(0);
@@ -179,12 +179,12 @@ impl ServerStatus {
         self.mode == Mode::Leader.name()
     }
 
-    /// How a leader finds another server; None: that one does not follow it.
+    /// Returns this server's view of learner `id`, or `None` if that server does not replicate from it.
     pub fn learner(&self, id: u16) -> Option<&LearnerStatus> {
         self.learners.iter().find(|learner| learner.id == id)
     }
 
-    /// The one with the least room, in percent.
+    /// Returns the disk with the lowest percentage of free space.
     pub fn fullest_disk(&self) -> Option<&Disk> {
         self.disks.iter().min_by_key(|disk| disk.free_percent())
     }

@@ -1,5 +1,7 @@
-//! Who is doing this to the server: the heaviest client addresses, identities, sessions, paths and operations of the last minute, by
-//! requests, bytes, time of a core and watches, and the slowest requests, from samples. Refuses to keep more than so many of each.
+//! Load attribution from request samples: the heaviest addresses, identities, sessions, paths and operations of the last minute by
+//! requests, bytes, CPU time and watches, and the slowest requests.
+//!
+//! Every list is bounded, regardless of the number of clients and paths.
 
 use super::history::{MINUTE_MS, TICK_MS};
 use serde::{Deserialize, Serialize};
@@ -7,20 +9,20 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 const TICK_S: f64 = TICK_MS as f64 / 1000.0;
-/// Names kept of each tick, and shown, by each measure.
+/// Entries kept per tick, and entries shown, for each measure.
 const KEPT: usize = 100;
 const SHOWN: usize = 10;
-/// Reads, and writes.
+/// Slow requests shown, for reads and for writes separately.
 const SLOWEST_SHOWN: usize = 10;
-/// Of the first parts of paths whose bytes are summed up since the start: what comes later counts as `other`.
+/// Maximum number of top-level path components tracked. Further ones are counted as `other`.
 const NAMESPACES_MAX: usize = 100;
 
-/// Requests or watches of a client that are alike.
+/// An aggregate of one client's similar requests or watches.
 #[derive(Clone, Debug, Default)]
 pub struct Asked {
     pub address: String,
     pub session: i64,
-    /// Empty: nobody in particular.
+    /// Empty for an unauthenticated client.
     pub identity: String,
     /// Empty for watches.
     pub operation: &'static str,
@@ -28,26 +30,26 @@ pub struct Asked {
     pub path: String,
     pub requests: f64,
     pub bytes: f64,
-    /// By the price of requests.
+    /// Estimated from the request cost model.
     pub cpu_ns: f64,
     pub watches: u64,
 }
 
-/// One name with what it stands for.
+/// The load attributed to one address, identity, path prefix, operation or session.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Share {
     pub name: String,
     pub requests_per_s: f64,
     pub bytes_per_s: f64,
-    /// Of one core, by the price of requests.
+    /// Percentage of one core, estimated from the request cost model.
     pub cpu_percent: f64,
-    /// As of now.
+    /// Current number of watches.
     pub watches: u64,
 }
 
 impl Share {
-    /// What lists can be sorted by: requests, bytes, CPU and watches.
+    /// Sort keys: requests, bytes, CPU and watches.
     pub const MEASURES: [fn(&Share) -> f64; 4] =
         [|share| share.requests_per_s, |share| share.bytes_per_s, |share| share.cpu_percent, |share| share.watches as f64];
 
@@ -58,7 +60,7 @@ impl Share {
         self.watches += other.watches;
     }
 
-    /// What is left of it over so many ticks.
+    /// Averages the rates over `ticks` ticks.
     fn over(&self, ticks: f64) -> Share {
         Share {
             requests_per_s: self.requests_per_s / ticks,
@@ -69,10 +71,10 @@ impl Share {
     }
 }
 
-/// By address, identity, the beginning of the path, operation and session.
+/// Load by address, identity, path prefix, operation and session.
 type Groups = [Vec<Share>; 5];
 
-/// What each has done in one tick.
+/// Converts one tick's samples to rates in each group.
 fn grouped(all: impl Iterator<Item = Asked>) -> Groups {
     let mut groups = Groups::default();
     for one in all {
@@ -91,7 +93,7 @@ fn grouped(all: impl Iterator<Item = Asked>) -> Groups {
     groups
 }
 
-/// Each name once, and of these the `most` heaviest by every measure; who asks most often comes first.
+/// Merges entries by name and keeps the top `most` by each measure, sorted by descending request rate.
 fn heaviest(shares: impl Iterator<Item = Share>, most: usize) -> Vec<Share> {
     let mut all: HashMap<String, Share> = HashMap::new();
     for share in shares {
@@ -101,7 +103,7 @@ fn heaviest(shares: impl Iterator<Item = Share>, most: usize) -> Vec<Share> {
         }
     }
     let mut all: Vec<(Share, bool)> = all.into_values().map(|share| (share, false)).collect();
-    // By requests last, which is the order that stays.
+    // Requests are sorted last, which determines the final order.
     for measure in Share::MEASURES.into_iter().rev() {
         all.sort_unstable_by(|(a, _), (b, _)| measure(b).total_cmp(&measure(a)).then_with(|| a.name.cmp(&b.name)));
         all.iter_mut().take(most).filter(|(share, _)| measure(share) > 0.0).for_each(|(_, is_heavy)| *is_heavy = true);
@@ -109,7 +111,7 @@ fn heaviest(shares: impl Iterator<Item = Share>, most: usize) -> Vec<Share> {
     all.into_iter().filter_map(|(share, is_heavy)| is_heavy.then_some(share)).collect()
 }
 
-/// Where the time of a request went, in microseconds; see [`falconer_core::timing::Stage`]. A read waits in the queue for the writes before it.
+/// A request's latency by [`falconer_core::timing::Stage`], in microseconds. A read's `queue` time is spent waiting for earlier writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stages {
@@ -123,21 +125,21 @@ pub struct Stages {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Slow {
-    /// Wall clock, ms since 1970.
+    /// Unix time in milliseconds.
     pub at_ms: i64,
     pub us: u64,
-    /// Of a core, by its price.
+    /// CPU time, estimated from the request cost model.
     pub cpu_us: u64,
     pub address: String,
     pub session: String,
     pub operation: String,
     pub is_write: bool,
     pub path: String,
-    /// None: nobody knows.
+    /// `None` if no breakdown was recorded.
     pub stages: Option<Stages>,
 }
 
-/// What is shown: the heaviest first.
+/// The heaviest entries of each group, and the slowest requests.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Top {
@@ -150,7 +152,7 @@ pub struct Top {
 }
 
 impl Top {
-    /// Adds what another server says.
+    /// Adds another server's entries.
     pub fn merge(&mut self, other: Top) {
         let Top { addresses, identities, prefixes, operations, sessions, slowest } = other;
         merge(&mut self.addresses, addresses);
@@ -162,7 +164,8 @@ impl Top {
     }
 }
 
-/// The slowest writes and the dearest reads: most of these take less time than any write, and hold all others up. By time.
+/// Returns the slowest writes and the most expensive reads, sorted by latency. Reads are selected by CPU cost, because an expensive read
+/// delays other clients even though it is usually faster than any write.
 fn slowest_of(all: impl Iterator<Item = Slow>) -> Vec<Slow> {
     let (mut writes, mut reads): (Vec<Slow>, Vec<Slow>) = all.partition(|slow| slow.is_write);
     writes.sort_by_key(|slow| Reverse(slow.us));
@@ -182,7 +185,7 @@ struct Tick {
     slowest: Vec<Slow>,
 }
 
-/// Bytes read and written below the first part of a path, since the start.
+/// Traffic under one top-level path component since startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Namespace {
     pub read_bytes: u64,
@@ -191,7 +194,7 @@ pub struct Namespace {
     pub writes: u64,
 }
 
-/// See the module heading.
+/// Accumulates the last minute of samples, and per-namespace totals.
 #[derive(Default)]
 pub struct Heaviest {
     ticks: VecDeque<Tick>,
@@ -199,7 +202,7 @@ pub struct Heaviest {
 }
 
 impl Heaviest {
-    /// What was asked since the last tick.
+    /// Records the samples taken since the last tick.
     pub fn tick(&mut self, at_ms: u64, asked: impl Iterator<Item = Asked>, slowest: Vec<Slow>) {
         let groups = grouped(asked.inspect(|one| self.count_namespace(one)));
         let groups = groups.map(|group| heaviest(group.into_iter(), KEPT));
@@ -226,7 +229,7 @@ impl Heaviest {
         &self.namespaces
     }
 
-    /// The last minute, or what there is of it, with the watches that there are now.
+    /// Returns the averages over the last minute, combined with the current `watches`.
     pub fn top(&self, watches: impl Iterator<Item = Asked>) -> Top {
         let ticks = self.ticks.len().max(1) as f64;
         let mut groups = grouped(watches);
@@ -240,7 +243,7 @@ impl Heaviest {
     }
 }
 
-/// The first two parts of a path; sequential and other numbers of nodes would only scatter.
+/// Returns the first two components of a path. Deeper ones, such as sequential node names, would fragment the stats.
 fn prefix(path: &str) -> &str {
     match path.match_indices('/').nth(2) {
         Some((end, _)) => &path[..end],
@@ -287,7 +290,7 @@ mod tests {
     fn who_is_heavy_by_one_measure_alone_is_among_them() {
         let mut heaviest = Heaviest::default();
         let busy = (0..50).map(|n| asked("/a", &format!("10.0.0.{n}"), 100.0));
-        // Half a second of work in two.
+        // Half a second of CPU time in a two-second tick.
         let dear = Asked { cpu_ns: 5e8, ..asked("/big", "10.9.9.9", 1.0) };
         heaviest.tick(0, busy.chain([dear]), Vec::new());
         let watches = Asked { address: "10.8.8.8".into(), path: "/w".into(), watches: 70, ..Asked::default() };

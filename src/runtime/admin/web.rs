@@ -1,5 +1,4 @@
-//! The pages of the HTTP endpoint: which there are, what each must know of the server, what it says.
-//! Refuses to know sockets and HTTP beyond method, path, query and status.
+//! Routes of the HTTP admin endpoint: the stats that each needs, and its response. The runtime handles sockets and the HTTP protocol.
 
 use super::api::{self, Lookup};
 use super::commands::{self, Command};
@@ -12,74 +11,74 @@ use falconer_wire::zxid::Zxid;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 
-/// A core that has not come round for so long hangs: restarting the process is better than to wait on.
+/// The liveness check fails once a core's event loop has been stalled for this long.
 const HANGS_MS: u64 = 30_000;
-/// Paths in the answer to a search.
+/// Maximum number of paths in a search result.
 const FOUND_MAX: usize = 200;
 
-/// A page that can be asked for.
+/// A parsed route.
 pub enum Page {
-    /// A file of the console.
+    /// A static file of the console.
     Console(&'static Asset),
-    /// The console's questions to all servers: how they are, for charts, about sessions, who asks for most.
+    /// Ensemble status. Like `History`, `Sessions` and `Top`, it aggregates all servers.
     Ensemble,
     History {
         after_ms: i64,
     },
     Sessions,
     Top,
-    /// And about the tree.
+    /// A lookup in the tree.
     Tree(Lookup),
-    /// Nodes by a part of their names.
+    /// A search for nodes by a substring of their name.
     Search {
         path: String,
         text: String,
         limit: usize,
     },
-    /// How much lies below a node.
+    /// The size of a subtree.
     Size {
         path: String,
     },
-    /// Who is asking, if he may change things.
+    /// The caller's identity, if the caller may make changes.
     Identity,
-    /// What `/api` has, as OpenAPI describes it.
+    /// The OpenAPI description.
     OpenApi,
-    /// Whether the process should be left alone.
+    /// Liveness probe.
     Live,
-    /// Whether clients should be sent here.
+    /// Readiness probe.
     Ready,
     /// The status of this server, as `stts` reports it on the client port.
     Status,
     Metrics,
-    /// From now on this is logged.
+    /// Sets the log filter.
     Log {
         levels: String,
     },
     Commands,
     Command {
         command: &'static Command,
-        /// What `set_trace_mask` was given.
+        /// The mask passed to `set_trace_mask`.
         argument: i64,
     },
     Download(Download),
-    /// A command that cannot be run, as ZooKeeper answers it: the name that was asked for, and why.
+    /// An invalid command, reported as ZooKeeper does: the requested name and the error.
     Failed(String, String),
 }
 
-/// What is too long for a page, and only for those who may have everything.
+/// A streamed download. Requires administrator rights.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Download {
-    /// The tree as it is now, as a snapshot file.
+    /// A snapshot of the current tree.
     Snapshot,
-    /// The snapshot from which the log on this server goes on; empty if that is an empty tree.
+    /// The snapshot at which this server's log starts; empty if the log starts from an empty tree.
     Past,
-    /// The committed batches behind this one.
+    /// The committed batches that follow `after`.
     Changes { after: Position },
-    /// The tree as it is now, as a snapshot of ZooKeeper's.
+    /// The current tree in ZooKeeper's snapshot format.
     ZooKeeper,
 }
 
-/// A file of the console, which is part of the program.
+/// A console file embedded in the binary.
 pub struct Asset {
     path: &'static str,
     content_type: &'static str,
@@ -110,7 +109,7 @@ static CONSOLE: [Asset; 15] = [
     asset!("/console/tree.js", "tree.js", "text/javascript"),
 ];
 
-/// What goes back.
+/// An HTTP response.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Answer {
     pub status: u16,
@@ -131,14 +130,14 @@ impl Answer {
         Answer { status: 200, content_type: "application/json", body }
     }
 
-    /// What the console shows and scripts read when something is not done.
+    /// Returns a JSON error response.
     pub fn refusal(status: u16, why: &str) -> Answer {
         Answer { status, ..Answer::json(json!({ "error": why }).to_string()) }
     }
 }
 
 impl Page {
-    /// The page at `path`; commands are found under `commands`, which is a path without a slash at its end.
+    /// Parses a route. `commands` is the base path of the AdminServer commands, without a trailing slash.
     pub fn of(path: &str, query: &str, commands: &str) -> Option<Page> {
         if let Some(rest) = path.strip_prefix(commands) {
             match rest.strip_prefix('/') {
@@ -201,7 +200,7 @@ impl Page {
         Page::Command { command, argument }
     }
 
-    /// The four-letter word whose figures the page needs, and what follows that word; None if it needs none.
+    /// Returns the four-letter command and argument that collect this route's stats, or `None` if it needs no stats.
     pub fn question(&self) -> Option<([u8; 4], Box<[u8]>)> {
         let word = match self {
             Page::Ready | Page::Status | Page::Ensemble => *b"srvr",
@@ -216,18 +215,20 @@ impl Page {
         Some((word, Box::default()))
     }
 
-    /// Whether it is only for people and their scripts, who come by name or address of this very machine.
+    /// Returns true if a loopback listener serves this route only to requests that name a loopback host. Probes and metrics are exempt.
     pub fn is_private(&self) -> bool {
         !matches!(self, Page::Live | Page::Ready | Page::Metrics)
     }
 
-    /// Whether asking for it sets figures back, or what `get_trace_mask` shows.
+    /// Returns true if the route resets stats or sets the trace mask.
     pub fn changes_figures(&self) -> bool {
         matches!(self, Page::Command { command, .. } if matches!(&command.word, b"srst" | b"crst" | b"stmk"))
     }
 
-    /// What it says, but for those about all servers, the tree and who asks. `stats` is there if the page has a question; `silent_ms` is how long
-    /// the slowest core has not come round.
+    /// Builds the response. `stats` must be filled in if [`Page::question`] returns a command. `silent_ms` is the time since the slowest
+    /// core's last event loop iteration.
+    ///
+    /// Panics for routes that the runtime handles: ensemble-wide data, the tree, identity, the log filter and downloads.
     pub fn answer(&self, stats: &ServerStats, silent_ms: u64, commands: &str) -> Answer {
         match self {
             Page::Console(asset) => Answer { status: 200, content_type: asset.content_type, body: asset.body.into() },
@@ -242,9 +243,11 @@ impl Page {
             | Page::Identity
             | Page::Log { .. }
             | Page::Download(_) => {
-                unreachable!("these are asked elsewhere")
+                unreachable!("the runtime handles this route")
             }
-            Page::Live if silent_ms >= HANGS_MS => Answer::text(503, format!("a core has hung for {} s\n", silent_ms / 1000)),
+            Page::Live if silent_ms >= HANGS_MS => {
+                Answer::text(503, format!("an event loop has been stalled for {} s\n", silent_ms / 1000))
+            }
             Page::Live => Answer::text(200, "ok\n"),
             Page::Status => Answer::json(json!(super::status::ServerStatus::of(stats, false)).to_string()),
             Page::Ready => match stats.why_not_ready() {
@@ -264,18 +267,18 @@ impl Page {
     }
 }
 
-/// How all servers are, and what is wrong with them.
+/// Returns the status of every server and the findings.
 pub fn ensemble(servers: &[Seen], listed: &[ListedServer]) -> Answer {
     Answer::json(api::ensemble(servers, listed))
 }
 
-/// A batch end as `ZXID-CHAIN`, both in hex.
+/// Parses a batch boundary written as `ZXID-CHAIN`, both in hex.
 fn position(text: &str) -> Option<Position> {
     let (zxid, chain) = text.split_once('-')?;
     Some(Position { zxid: Zxid::from_hex(zxid).ok()?, chain: u128::from_str_radix(chain, 16).ok()? })
 }
 
-/// The value of a name in a query; empty if it is not there.
+/// Returns the percent-decoded value of a query parameter, or an empty string if it is absent.
 pub(super) fn parameter(query: &str, name: &str) -> String {
     let value = query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
     percent_decode_str(value.unwrap_or_default()).decode_utf8_lossy().into_owned()
@@ -292,7 +295,7 @@ mod tests {
         Page::of(path, query, "/commands").unwrap().answer(stats, 0, "/commands")
     }
 
-    /// That the answers are as described, tests/interop/test_http_api.py shows.
+    /// `tests/interop/test_http_api.py` checks that the responses match the description.
     #[test]
     fn every_page_of_the_api_is_described() {
         let described: Value = serde_json::from_str(include_str!("openapi.json")).unwrap();
@@ -348,15 +351,15 @@ mod tests {
         assert_eq!(ask("/readyz", &stats), Answer::text(503, "loading data: 3 of 9 MiB\n"));
         let replication = Replication { mode: Mode::Follower, state: "looking - election", ..Replication::default() };
         (stats.loading, stats.replication) = (None, Some(replication));
-        assert_eq!(ask("/readyz", &stats), Answer::text(503, "no leader is followed: looking - election\n"));
+        assert_eq!(ask("/readyz", &stats), Answer::text(503, "no leader: looking - election\n"));
         stats.replication.as_mut().unwrap().obstacle = "not heard from: 3".into();
-        assert_eq!(ask("/readyz", &stats), Answer::text(503, "no leader is followed: looking - election. It says: not heard from: 3\n"));
+        assert_eq!(ask("/readyz", &stats), Answer::text(503, "no leader: looking - election. Reason: not heard from: 3\n"));
     }
 
     #[test]
     fn paths_in_queries_are_read_back() {
         let page = Page::of("/api/children", "path=%2Fa%20b%2F%C3%A9&after=x%26y&limit=7", "/commands").unwrap();
-        let Page::Tree(lookup) = page else { panic!("it is about the tree") };
+        let Page::Tree(lookup) = page else { panic!("expected a tree lookup") };
         assert_eq!(lookup, Lookup::Children { path: "/a b/é".into(), after: "x&y".into(), limit: 7 });
     }
 
@@ -380,7 +383,7 @@ mod tests {
                 let path = format!("/console/{}", part.trim_start_matches("./").trim_start_matches("console/"));
                 assert!(CONSOLE.iter().any(|other| other.path == path), "{part} in {}", asset.path);
             }
-            assert!(!asset.body.contains("https://"), "{} needs somebody else", asset.path);
+            assert!(!asset.body.contains("https://"), "{} loads an external resource", asset.path);
         }
     }
 
