@@ -1,30 +1,29 @@
-//! Who may do what with the nodes of a run, as a workload's TOML says it. Refuses to judge whether a server keeps to it:
-//! a session that may not do what the workload asks gets error codes, and those are counted like any other.
+//! The ACL that a workload's TOML sets on its nodes. Enforcement is not verified: a denied request counts as an error like any other.
 
 use falconer::wire::jute::{write_i32, write_string};
 use falconer::wire::request::AclList;
 use serde::Deserialize;
 
-/// Letters of permissions, and their bits on the wire.
+/// Permission letters and their wire bits.
 const PERMISSIONS: [(char, i32); 5] = [('r', 1), ('w', 2), ('c', 4), ('d', 8), ('a', 16)];
 
-/// One entry of an access control list.
+/// One ACL entry.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// Some of `cdrwa`.
+    /// Letters from `cdrwa`.
     pub perms: String,
     pub scheme: String,
     #[serde(default)]
     pub id: String,
 }
 
-/// An access control list as it stands in requests.
+/// An ACL in its wire encoding.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Access(Vec<u8>);
 
 impl Access {
-    /// No entries: everybody may do everything.
+    /// Encodes `entries`. An empty list gives the open ACL.
     pub fn new(entries: &[Entry]) -> Result<Access, String> {
         if entries.is_empty() {
             return Access::new(&[Entry { perms: "cdrwa".into(), scheme: "world".into(), id: "anyone".into() }]);
@@ -47,7 +46,7 @@ impl Access {
 fn bits(perms: &str) -> Result<i32, String> {
     let bit = |letter: char| PERMISSIONS.iter().find(|(known, _)| *known == letter).map(|(_, bit)| *bit);
     let all = perms.chars().map(bit).try_fold(0, |sum, bit| Some(sum | bit?)).filter(|sum| *sum > 0);
-    all.ok_or_else(|| format!("acl: perms {perms:?}: some of the letters cdrwa"))
+    all.ok_or_else(|| format!("acl: invalid perms {perms:?}: expected letters from cdrwa"))
 }
 
 #[cfg(test)]

@@ -1,38 +1,39 @@
-//! Commands on the time line of a run (`--at 10s 'command'`), and how long the load took to recover from each.
-//! Refuses to wait for a command: it may run for as long as it likes, and what it prints goes to standard error.
+//! Shell commands scheduled during a run (`--at 10s 'command'`), and the time that throughput takes to recover from each.
+//!
+//! Commands are never waited for, and their output goes to standard error.
 
 use crate::tally::TICK_NS;
 use serde::{Deserialize, Serialize};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// Throughput counts as recovered at this share of what it was before.
+/// Throughput has recovered once it reaches this fraction of its earlier mean.
 const RECOVERED: f64 = 0.9;
-/// Throughput is judged over this many tenths of a second.
+/// Length of the throughput window, in 100 ms ticks.
 const WINDOW_TICKS: usize = 5;
-/// Few operations scatter by themselves: less than this many standard deviations below the mean is chance.
+/// Low counts are noisy: a drop of fewer than this many standard deviations is ignored.
 const CHANCE_DEVIATIONS: f64 = 4.0;
 
-/// A command and when to start it, after the start of the measured phase.
+/// A command and its start time, relative to the start of the measured phase.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Action {
     pub at: Duration,
     pub command: String,
 }
 
-/// What became of it.
+/// The outcome of a scheduled command.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ActionDone {
     pub command: String,
-    /// When it was started, seconds after the start of the measured phase.
+    /// Start time in seconds since the start of the measured phase.
     pub at_s: f64,
-    /// None if it was still running at the end of the phase.
+    /// Exit status; `None` if the command was still running at the end of the phase.
     pub exit: Option<i32>,
-    /// From its start until throughput stayed above 90 % of what it was before; None if it never did.
+    /// Seconds from its start until throughput stayed above 90% of its earlier mean; `None` if it never did.
     pub recovery_s: Option<f64>,
 }
 
-/// The commands of a run, in the order of their times.
+/// The scheduled commands of a run, ordered by start time.
 pub struct Actions<'a> {
     waiting: Vec<&'a Action>,
     started: Vec<(ActionDone, Option<Child>)>,
@@ -45,7 +46,7 @@ impl<'a> Actions<'a> {
         Actions { waiting, started: Vec::new() }
     }
 
-    /// Starts what is due.
+    /// Starts the commands that are due.
     pub fn start_due(&mut self, elapsed: Duration) {
         while self.waiting.first().is_some_and(|action| action.at <= elapsed) {
             let action = self.waiting.remove(0);
@@ -53,14 +54,14 @@ impl<'a> Actions<'a> {
             command.args(["-c", &action.command]).stdin(Stdio::null()).stdout(std::io::stderr());
             let child = command.spawn();
             if let Err(error) = &child {
-                eprintln!("falconer-loadgen: --at {:?}: {error}", action.at);
+                eprintln!("falconer-loadgen: --at {:?}: cannot start the command: {error}", action.at);
             }
             let done = ActionDone { command: action.command.clone(), at_s: elapsed.as_secs_f64(), exit: None, recovery_s: None };
             self.started.push((done, child.ok()));
         }
     }
 
-    /// What was started, with the exit status of what has ended.
+    /// Returns the commands that were started, with the exit status of those that have ended.
     pub fn finish(self) -> Vec<ActionDone> {
         let finish = |(mut done, child): (ActionDone, Option<Child>)| {
             done.exit = child.and_then(|mut child| child.try_wait().ok().flatten()).and_then(|status| status.code());
@@ -70,7 +71,7 @@ impl<'a> Actions<'a> {
     }
 }
 
-/// Fills in the recovery times; `ticks` are operations per tenth of a second.
+/// Computes the recovery times. `ticks` holds the operations completed per 100 ms.
 pub fn judge_recovery(actions: &mut [ActionDone], ticks: &[u32]) {
     let tick_s = TICK_NS as f64 / 1e9;
     let starts: Vec<usize> = actions.iter().map(|action| (action.at_s / tick_s) as usize).collect();
@@ -88,7 +89,7 @@ pub fn judge_recovery(actions: &mut [ActionDone], ticks: &[u32]) {
         let last_low = windows.clone().rposition(is_low);
         action.recovery_s = match last_low {
             None => Some(0.0),
-            // The end of the last low window is where throughput came back.
+            // Throughput recovered at the end of the last low window.
             Some(low) if low + 1 < windows.len() => Some((low + WINDOW_TICKS) as f64 * tick_s),
             Some(_) => None,
         };
@@ -115,7 +116,7 @@ mod tests {
         ticks[80..].fill(10);
         judge_recovery(&mut actions, &ticks);
         assert_eq!(actions[1].recovery_s, None);
-        // 300 operations per second, and a half second with 130 of them.
+        // 300 operations per second, with one half second of 130 instead of 150.
         let mut few = vec![30; 100];
         few[50..55].fill(26);
         judge_recovery(&mut actions[..1], &few);

@@ -1,4 +1,4 @@
-//! The command line. Refuses combinations that cannot be run, with one line that says why.
+//! Command-line arguments and their validation.
 
 use crate::actions::Action;
 use crate::compare::{Side, parse_side};
@@ -15,7 +15,7 @@ use falconer::config::Login;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Load for servers that speak the ZooKeeper client protocol. Every reply is checked; a wrong one makes the exit status 1.
+/// Load generator for servers that speak the ZooKeeper client protocol. Verifies every response and exits with status 1 if one is wrong.
 #[derive(Parser, Debug)]
 #[command(name = "falconer-loadgen", version, args_conflicts_with_subcommands = true)]
 pub struct Arguments {
@@ -26,7 +26,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Reads the command line, and the files that TLS needs.
+    /// Parses the command line and loads the TLS files.
     pub fn read() -> Result<Arguments, String> {
         let mut arguments = Arguments::parse();
         let target = match &mut arguments.command {
@@ -43,14 +43,14 @@ impl Arguments {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Show the workloads, or the TOML of one.
+    /// List the built-in workloads, or print the TOML of one.
     List { workload: Option<String> },
-    /// Load several services in turn (A B A B) and print ratios with their spread.
+    /// Run the same load against several services in alternating rounds, and print ratios with confidence intervals.
     #[command(mut_arg("servers", |arg| arg.hide(true)), mut_arg("server_pids", |arg| arg.hide(true)))]
     Compare(Compare),
-    /// Create many nodes in a tree of two levels and leave them there.
+    /// Create many nodes in a two-level tree and keep them.
     Fill(Fill),
-    /// Delete everything below the root node.
+    /// Delete the root node (--root) and everything below it.
     Clean {
         #[command(flatten)]
         target: Target,
@@ -59,10 +59,10 @@ pub enum Command {
     },
 }
 
-/// One workload on one service.
+/// Run one workload against one service.
 #[derive(Args, Clone, Debug)]
 pub struct Run {
-    /// A word from `falconer-loadgen list`, or a TOML file. Without it: mixed.
+    /// A workload from `falconer-loadgen list`, or a TOML file. Defaults to mixed.
     pub workload: Option<String>,
     #[command(flatten)]
     pub target: Target,
@@ -72,23 +72,23 @@ pub struct Run {
     pub output: Output,
 }
 
-/// The same load on several services.
+/// Run the same load against several services.
 #[derive(Args, Clone, Debug)]
 pub struct Compare {
-    /// NAME=HOST:PORT, several servers with commas, and @PID to report CPU and memory: zk=127.0.0.1:2182@4711.
+    /// Services as NAME=HOST:PORT, with commas between servers. Append @PID to report CPU and memory: zk=127.0.0.1:2182@4711.
     #[arg(required = true, num_args = 2.., value_parser = parse_side)]
     pub sides: Vec<Side>,
-    /// A word from `falconer-loadgen list`, or a TOML file.
+    /// A workload from `falconer-loadgen list`, or a TOML file.
     #[arg(long, default_value = "mixed")]
     pub workload: String,
-    /// How often each service is loaded. More rounds show smaller differences.
+    /// Number of runs per service. More rounds detect smaller differences.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub rounds: u32,
-    /// Run a shell command beside the load of one of them, again and again: backup='falconer backup /tmp/all'. With the same servers on both
-    /// sides that shows what the command costs their clients.
+    /// Run a shell command repeatedly while the named service is under load: backup='falconer backup /tmp/all'. Use the same servers on
+    /// both sides to measure the command's impact on clients.
     #[arg(long, value_name = "NAME=COMMAND", value_parser = During::parse)]
     pub during: Vec<During>,
-    /// Write a page with the latency spectrum of every service and the throughput of every round to a file.
+    /// Write an HTML report with each service's latency percentiles and each round's throughput.
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
     #[command(flatten)]
@@ -97,141 +97,141 @@ pub struct Compare {
     pub load: Load,
 }
 
-/// Which service.
+/// The service under test.
 #[derive(Args, Clone, Debug)]
 pub struct Target {
-    /// HOST:PORT, or several with commas; connections are spread over them. Nothing but this option says whom to load.
+    /// Comma-separated HOST:PORT list. Connections are spread over these servers; only this option selects the target.
     #[arg(long = "server", default_value = "127.0.0.1:2181", value_delimiter = ',')]
     pub servers: Vec<Server>,
     #[command(flatten)]
     pub tls: Tls,
-    /// Authenticate every session by SASL: with a password, or with a ticket of kinit's.
+    /// Authenticate every session with SASL, using a password or a Kerberos ticket from kinit.
     #[arg(long, value_name = "USER:PASSWORD|kerberos", env = "FALCONER_SASL", hide_env_values = true)]
     pub sasl: Option<Login>,
-    /// What the two come to: [`Arguments::read`] sees to that.
+    /// Derived from `tls` and `sasl` by [`Arguments::read`].
     #[arg(skip)]
     pub security: Security,
-    /// A server process whose CPU time and memory to report; repeat for several.
+    /// Report the CPU time and memory of this server process. Can be repeated.
     #[arg(long = "server-pid", value_name = "PID")]
     pub server_pids: Vec<u32>,
-    /// HOST:PORT of a server's /metrics page, whose numbers to report beside those of mntr; repeat for several.
+    /// Report the values of this /metrics endpoint along with those of mntr. Can be repeated.
     #[arg(long, value_name = "HOST:PORT")]
     pub metrics: Vec<Server>,
-    /// A directory on the server's disk: time durable writes there for two seconds before the load, and report them.
+    /// Measure durable writes in this directory on the server's disk for two seconds before the run.
     #[arg(long, value_name = "DIR")]
     pub disk: Option<PathBuf>,
-    /// The node below which everything happens.
+    /// The node under which all test nodes are created.
     #[arg(long, default_value = "/falconer-loadgen", value_parser = root)]
     pub root: String,
-    /// Delete what is already below the root instead of refusing to start.
+    /// Delete existing nodes below the root instead of failing.
     #[arg(long)]
     pub force: bool,
-    /// Session timeout to ask for, in ms.
+    /// Requested session timeout, in ms.
     #[arg(long, default_value_t = 30_000, value_parser = clap::value_parser!(i32).range(1..))]
     pub session_timeout_ms: i32,
-    /// A reply that takes longer counts as lost, in ms.
+    /// Time after which a response counts as lost, in ms.
     #[arg(long, default_value_t = 30_000)]
     pub reply_timeout_ms: u64,
-    /// No phase may take longer.
+    /// Time limit for each phase.
     #[arg(long, default_value = "10m", value_name = "TIME", value_parser = duration)]
     pub limit: Duration,
 }
 
-/// How much load, and how long. What is not given comes from the workload.
+/// Load intensity and duration. Omitted options take their values from the workload.
 #[derive(Args, Clone, Debug)]
 pub struct Load {
     #[arg(long, short, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub connections: Option<u32>,
-    /// Operations that each connection has under way at most.
+    /// Maximum in-flight operations per connection.
     #[arg(long, short, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub outstanding: Option<u32>,
     /// Bytes of data per node.
     #[arg(long, short, value_parser = clap::value_parser!(u32).range(..=8 << 20))]
     pub size: Option<u32>,
-    /// Nodes that exist before the run.
+    /// Number of nodes created before the run.
     #[arg(long, short, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub keys: Option<u32>,
-    /// Nodes of each connection's own that exist before the run.
+    /// Number of nodes created for each connection before the run.
     #[arg(long, value_parser = clap::value_parser!(u32).range(..=1_000_000))]
     pub population: Option<u32>,
-    /// Share of reads, in workloads that only read and set.
+    /// Percentage of reads, for workloads with only get and set.
     #[arg(long, value_parser = clap::value_parser!(u32).range(..=100))]
     pub read_percent: Option<u32>,
-    /// Threads of the load generator.
+    /// Number of load generator threads.
     #[arg(long, short, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub threads: u32,
-    /// How long to measure.
+    /// Duration of the measured phase.
     #[arg(long, short, default_value = "5", value_name = "TIME", value_parser = duration)]
     pub duration: Duration,
-    /// Measure this many operations instead of a time.
+    /// Measure this many operations instead of a fixed duration.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub ops: Option<u64>,
-    /// Load before measuring.
+    /// Duration of the unmeasured warm-up.
     #[arg(long, short, default_value = "2", value_name = "TIME", value_parser = duration)]
     pub warmup: Duration,
-    /// Open loop: operations per second (50k), or steps (10k:5s,50k:1s) that repeat.
+    /// Run an open loop at this many operations per second (50k), or in repeating steps (10k:5s,50k:1s).
     #[arg(long, value_parser = Schedule::parse, value_name = "RATE")]
     pub rate: Option<std::vec::Vec<Step>>,
-    /// How the times between operations are spread in an open loop.
+    /// Distribution of arrival times in an open loop.
     #[arg(long, value_enum, default_value_t)]
     pub arrivals: Arrivals,
-    /// Open loop: burn a core rather than be some 50 us late.
+    /// Busy-wait in an open loop. Uses a full core but avoids about 50 us of timer delay.
     #[arg(long)]
     pub spin: bool,
-    /// Take up sessions again whose connection is lost, instead of ending the run.
+    /// Resume sessions after a connection loss instead of ending the run.
     #[arg(long)]
     pub reconnect: bool,
-    /// Start a shell command at a time of the measured phase, and report how long recovery took; implies --reconnect.
+    /// Start a shell command at this time in the measured phase and report the recovery time. Implies --reconnect.
     #[arg(long, num_args = 2, value_names = ["TIME", "COMMAND"])]
     pub at: Vec<String>,
-    /// Find the highest rate at which conditions such as 'p99<5ms' hold; the search begins at --rate, or at 1000.
+    /// Find the highest rate that meets conditions such as 'p99<5ms'. The search starts at --rate, or at 1000.
     #[arg(long, value_name = "CONDITIONS", conflicts_with_all = ["ops", "repeat"])]
     pub find_max: Option<Gates>,
-    /// Measure this often; the report is of the run with the median throughput, and tells the spread.
+    /// Number of runs. Reports the run with the median throughput, and the range of all runs.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub repeat: u32,
-    /// The same seed asks for the same keys.
+    /// Random seed. The same seed selects the same keys.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Leave the nodes there.
+    /// Keep the test nodes after the run.
     #[arg(long)]
     pub keep: bool,
-    /// Do not look at the end whether every acknowledged write is there.
+    /// Skip the final check that every acknowledged write is present.
     #[arg(long)]
     pub skip_final_check: bool,
 }
 
-/// How to report.
+/// Report options.
 #[derive(Args, Clone, Debug)]
 pub struct Output {
-    /// Print one line.
+    /// Print a one-line summary.
     #[arg(long, short)]
     pub quiet: bool,
-    /// Print one line of JSON.
+    /// Print the report as one line of JSON.
     #[arg(long)]
     pub json: bool,
-    /// Write the JSON to a file, for --baseline.
+    /// Save the JSON report, for use with --baseline.
     #[arg(long, value_name = "FILE")]
     pub save: Option<PathBuf>,
-    /// Write a line per second to a file.
+    /// Write per-second stats as CSV.
     #[arg(long, value_name = "FILE")]
     pub csv: Option<PathBuf>,
-    /// Write a table in Markdown to a file.
+    /// Write a Markdown summary.
     #[arg(long, value_name = "FILE")]
     pub md: Option<PathBuf>,
-    /// Write the latency distribution for HdrHistogram's plotters to a file.
+    /// Write the latency distribution in HdrHistogram's plot format.
     #[arg(long, value_name = "FILE")]
     pub hgrm: Option<PathBuf>,
-    /// Write a page with charts to a file.
+    /// Write an HTML report with charts.
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Conditions, such as 'p99<5ms,errors=0,worst>0.8*mean': exit status 3 if one does not hold.
+    /// Exit with status 3 unless all conditions hold, such as 'p99<5ms,errors=0,worst>0.8*mean'.
     #[arg(long = "assert", value_name = "CONDITIONS")]
     pub gates: Option<Gates>,
-    /// An earlier report (--save): exit status 3 if this one is worse.
+    /// Exit with status 3 if the results are worse than this saved report (--save).
     #[arg(long, value_name = "FILE")]
     pub baseline: Option<PathBuf>,
-    /// How much worse than the baseline is still fine, in percent.
+    /// Allowed regression from the baseline, in percent.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(..=1000))]
     pub tolerance: u32,
 }
@@ -242,7 +242,7 @@ pub struct Fill {
     pub target: Target,
     #[command(flatten)]
     pub output: Output,
-    /// Nodes to create.
+    /// Number of nodes to create.
     #[arg(long, short, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub nodes: u32,
     /// Bytes of data per node.
@@ -257,7 +257,7 @@ pub struct Fill {
 }
 
 impl Load {
-    /// The workload with what the flags change in it.
+    /// Applies the command-line overrides to `spec` and validates it.
     pub fn apply(&self, spec: &mut Spec) -> Result<(), String> {
         let set = |field: &mut u32, flag: Option<u32>| *field = flag.unwrap_or(*field);
         set(&mut spec.connections, self.connections);
@@ -273,16 +273,18 @@ impl Load {
         spec.validate()?;
         match self.threads <= spec.connections {
             true => spec.validate_watches(self.threads),
-            false => Err(format!("{} threads for {} connections: a thread needs one at least", self.threads, spec.connections)),
+            false => {
+                Err(format!("{} threads for {} connections: each thread needs at least one connection", self.threads, spec.connections))
+            }
         }
     }
 
-    /// The open loop, if there is one.
+    /// Returns the open-loop schedule, or `None` for a closed loop.
     pub fn schedule(&self) -> Option<Schedule> {
         self.rate.clone().map(|steps| Schedule { steps, arrivals: self.arrivals })
     }
 
-    /// The commands on the time line.
+    /// Returns the commands scheduled with `--at`.
     pub fn actions(&self) -> Result<Vec<Action>, String> {
         let action = |pair: &[String]| Ok(Action { at: duration(&pair[0])?, command: pair[1].clone() });
         self.at.chunks(2).map(action).collect()
@@ -296,7 +298,7 @@ fn set_read_percent(spec: &mut Spec, percent: u32) -> Result<(), String> {
             (spec.operation[get].weight, spec.operation[set].weight) = (percent, 100 - percent);
             Ok(())
         }
-        _ => Err("--read-percent: only for workloads of `get` and `set`".into()),
+        _ => Err("--read-percent requires a workload with only `get` and `set`".into()),
     }
 }
 
@@ -304,7 +306,7 @@ fn root(text: &str) -> Result<String, String> {
     let right = text.len() > 1 && text.split('/').skip(1).all(|part| !part.is_empty() && part != "." && part != "..");
     match right && text.starts_with('/') && !text.starts_with("/zookeeper") {
         true => Ok(text.into()),
-        false => Err("a path such as /falconer-loadgen, not / and not below /zookeeper".into()),
+        false => Err("expected an absolute path such as /falconer-loadgen, other than / and outside /zookeeper".into()),
     }
 }
 

@@ -1,5 +1,4 @@
-//! Monotonic time as nanoseconds since the program's first look at the clock: small, and easy to subtract.
-//! Refuses wall clock time: nothing here may depend on it.
+//! Monotonic time in nanoseconds since the first reading. Measurements never use the wall clock.
 
 use std::sync::OnceLock;
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! Two or more services under the same load in turn: A B, B A, so that what changes on the machine meets all of them.
-//! Refuses to print a ratio without the range that it lies in.
+//! Compares services under the same load. Rounds alternate their order (A B, B A), so that drift on the machine affects all of them
+//! equally. Every ratio is printed with its confidence interval.
 
 use crate::difference::Ratio;
 use crate::report::{Report, si, us_text};
@@ -7,7 +7,7 @@ use crate::server::Server;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-/// One service of a comparison.
+/// One service in a comparison.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Side {
     pub name: String,
@@ -16,19 +16,19 @@ pub struct Side {
     pub pid: Option<u32>,
 }
 
-/// The reports of one side, in the order of the rounds.
+/// The reports of one side, in round order.
 pub struct SideReports {
     pub name: String,
     pub reports: Vec<Report>,
 }
 
-/// Median, smallest and largest.
+/// Returns the median, minimum and maximum.
 fn spread(mut values: Vec<f64>) -> Option<(f64, f64, f64)> {
     values.sort_by(f64::total_cmp);
     Some((*values.get(values.len() / 2)?, *values.first()?, *values.last()?))
 }
 
-/// What is compared: name, value, and how it is shown.
+/// A compared quantity: its name, accessor and formatter.
 type Measure = (&'static str, fn(&Report) -> Option<f64>, fn(f64) -> String);
 
 const MEASURES: [Measure; 7] = [
@@ -41,7 +41,8 @@ const MEASURES: [Measure; 7] = [
     ("server RSS MB", |report| report.server_rss_after_bytes.map(|bytes| bytes as f64 / 1e6), |mb| format!("{mb:.0}")),
 ];
 
-/// The ratio of every measure of `other` to that of `first`, for those that both have. `compared` is how many ratios there are in all.
+/// Returns the ratio of `other` to `first` for each measure that both have. `compared` is the total number of ratios, for the Bonferroni
+/// correction.
 fn ratios(first: &SideReports, other: &SideReports, compared: usize) -> Vec<(&'static str, Option<Ratio>)> {
     let ratio = |(name, value, _): &Measure| {
         let pairs: Vec<(f64, f64)> = first.reports.iter().zip(&other.reports).filter_map(|(a, b)| Some((value(a)?, value(b)?))).collect();
@@ -55,13 +56,13 @@ fn compared(sides: &[SideReports]) -> usize {
     (MEASURES.iter().filter(has).count() * (sides.len() - 1)).max(1)
 }
 
-/// What the rounds show, in a sentence for every side but the first.
+/// Returns a one-sentence result for each side but the first.
 pub fn verdicts(sides: &[SideReports]) -> Vec<String> {
     let (first, compared) = (&sides[0], compared(sides));
     let verdict = |other: &SideReports| {
         let rounds = first.reports.len().min(other.reports.len());
         if rounds < 2 {
-            return format!("{} and {}: one round shows no difference, whatever it is", other.name, first.name);
+            return format!("{} and {}: one round is not enough to detect a difference", other.name, first.name);
         }
         let different = ratios(first, other, compared).into_iter().filter_map(|(name, ratio)| Some((name, ratio?)));
         let different: Vec<String> = different
@@ -69,14 +70,14 @@ pub fn verdicts(sides: &[SideReports]) -> Vec<String> {
             .map(|(name, ratio)| format!("{name} {:.2} times ({:.2} to {:.2})", ratio.middle, ratio.low, ratio.high))
             .collect();
         match different.is_empty() {
-            true => format!("{} and {}: no difference in {rounds} rounds", other.name, first.name),
-            false => format!("{} has, compared with {}: {}", other.name, first.name, different.join(", ")),
+            true => format!("{} and {}: no significant difference in {rounds} rounds", other.name, first.name),
+            false => format!("{} relative to {}: {}", other.name, first.name, different.join(", ")),
         }
     };
     sides[1..].iter().map(verdict).collect()
 }
 
-/// A table: medians with their range, and for every other side the ratio to the first. Differences are bold in Markdown.
+/// Returns a table of medians with their ranges, and each side's ratio to the first. Significant differences are bold in Markdown.
 pub fn rows(sides: &[SideReports]) -> Vec<Vec<String>> {
     let mut rows = vec![vec![String::new()]];
     rows[0].push(sides[0].name.clone());
@@ -107,11 +108,11 @@ pub fn rows(sides: &[SideReports]) -> Vec<Vec<String>> {
     rows
 }
 
-/// How the operations of each side, of all rounds together, are spread over latencies: up to how many us, and the percentage of each.
+/// Returns the latency histogram over all rounds: each bucket's upper bound in microseconds, and each side's percentage in it.
 pub fn distribution(sides: &[SideReports]) -> Vec<(f64, Vec<f64>)> {
     let of_side = |side: &SideReports| {
         let mut bars: BTreeMap<u64, u64> = BTreeMap::new();
-        // Powers of two of a microsecond, some below 1.
+        // Bounds are powers of two in microseconds and can be below 1, so the key is in nanoseconds.
         let all = side.reports.iter().flat_map(|report| &report.bars);
         all.for_each(|(upper_us, count)| *bars.entry((upper_us * 1000.0) as u64).or_default() += count);
         bars
@@ -125,14 +126,14 @@ pub fn distribution(sides: &[SideReports]) -> Vec<(f64, Vec<f64>)> {
     bounds.into_iter().map(|upper_ns| (*upper_ns as f64 / 1000.0, bars.iter().map(|bars| share(bars, upper_ns)).collect())).collect()
 }
 
-/// Why it says less than it could; None: nothing went wrong.
+/// Returns a warning if the generator was the bottleneck in any run.
 pub fn spoiled(sides: &[SideReports]) -> Option<String> {
     let runs = sides.iter().map(|side| side.reports.len()).sum::<usize>();
     let invalid = sides.iter().flat_map(|side| &side.reports).filter(|report| !report.generator.invalid.is_empty()).count();
-    (invalid > 0).then(|| format!("In {invalid} of {runs} runs the generator was the bottleneck: only the CPU time is good."))
+    (invalid > 0).then(|| format!("In {invalid} of {runs} runs the generator was the bottleneck: only the CPU time is reliable."))
 }
 
-/// The whole comparison as Markdown: the answer first.
+/// Formats the comparison as Markdown, starting with the result.
 pub fn text(sides: &[SideReports]) -> String {
     let mut spread = vec![[vec!["latency".to_string()], sides.iter().map(|side| side.name.clone()).collect()].concat()];
     for (upper_us, shares) in distribution(sides) {
@@ -142,7 +143,7 @@ pub fn text(sides: &[SideReports]) -> String {
     format!("{}\n\n{}\n{}", verdicts(sides).join("\n"), markdown(&rows(sides)), markdown(&spread))
 }
 
-/// A Markdown table with aligned columns; the first row is the heading.
+/// Formats a Markdown table with aligned columns. The first row is the header.
 pub fn markdown(rows: &[Vec<String>]) -> String {
     let columns = rows.first().map_or(0, Vec::len);
     let widths: Vec<usize> = (0..columns).map(|at| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0).max(3)).collect();
@@ -160,11 +161,11 @@ pub fn markdown(rows: &[Vec<String>]) -> String {
     out
 }
 
-/// `NAME=HOST:PORT[,HOST:PORT...][@PID]`.
+/// Parses `NAME=HOST:PORT[,HOST:PORT...][@PID]`.
 pub fn parse_side(text: &str) -> Result<Side, String> {
-    let (name, rest) = text.split_once('=').ok_or("wanted: NAME=HOST:PORT, or NAME=HOST:PORT@PID")?;
+    let (name, rest) = text.split_once('=').ok_or("expected NAME=HOST:PORT or NAME=HOST:PORT@PID")?;
     let (servers, pid) = match rest.rsplit_once('@') {
-        Some((servers, pid)) => (servers, Some(pid.parse().map_err(|_| format!("{pid:?} is no process id"))?)),
+        Some((servers, pid)) => (servers, Some(pid.parse().map_err(|_| format!("invalid process id {pid:?}"))?)),
         None => (rest, None),
     };
     Ok(Side { name: name.into(), servers: servers.split(',').map(str::parse).collect::<Result<_, _>>()?, pid })
@@ -180,13 +181,13 @@ mod tests {
 
     #[test]
     fn the_answer_comes_first_and_rests_on_pairs() {
-        // The machine gets slower all the time, and B is twice as fast.
+        // The machine slows down every round, and B is twice as fast as A.
         let sides = [side("A", &[400.0, 200.0, 100.0, 50.0]), side("B", &[800.0, 404.0, 199.0, 100.0])];
         let text = text(&sides);
-        assert!(text.starts_with("B has, compared with A: ops/s 2.00 times"), "{text}");
+        assert!(text.starts_with("B relative to A: ops/s 2.00 times"), "{text}");
         assert!(text.contains("B / A") && text.contains("200 (50 to 400)") && text.contains("**2.00x**"), "{text}");
         let equal = [side("A", &[400.0, 200.0, 100.0]), side("B", &[390.0, 210.0, 99.0])];
-        assert_eq!(verdicts(&equal), ["B and A: no difference in 3 rounds"]);
+        assert_eq!(verdicts(&equal), ["B and A: no significant difference in 3 rounds"]);
         assert!(verdicts(&[side("A", &[1.0]), side("B", &[9.0])])[0].contains("one round"));
     }
 

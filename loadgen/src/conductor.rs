@@ -1,6 +1,7 @@
-//! Runs one phase plan over all workers: opens, warms up, measures between two looks at the processes, drains. Puts the
-//! workers' seconds together and starts commands on the time line. Refuses to run longer than its limit; a server that
-//! breaks the protocol ends the run early, and what was measured until then is kept.
+//! Drives all workers through the phases of a run: open sessions, warm up, measure, drain. Merges their per-second stats, samples the
+//! processes and starts scheduled commands.
+//!
+//! Waits for workers have a time limit. A protocol violation ends the run early and keeps the measurements taken so far.
 
 use crate::actions::{Action, ActionDone, Actions};
 use crate::clock::now_ns;
@@ -19,61 +20,61 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How often the conductor looks up from waiting for its workers.
+/// Interval at which the conductor checks for due commands and interrupts while it waits.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// When the measured phase ends.
+/// The end condition of the measured phase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Until {
-    /// After this time.
+    /// After this duration.
     Elapsed(Duration),
-    /// When every worker has finished: it has reached its `ops_max`, or its workload has ended.
+    /// When every worker has reached its `ops_max` or the end of its workload.
     Finished,
 }
 
-/// What surrounds the measured phase.
+/// The durations of a run's phases.
 #[derive(Clone, Copy, Debug)]
 pub struct Phases {
     pub warm_up: Duration,
     pub until: Until,
-    /// No phase may take longer.
+    /// Time limit for each phase.
     pub limit: Duration,
 }
 
-/// What happens beside the load.
+/// Monitoring and side activities of a run.
 pub struct Beside<'a> {
     pub watched: &'a Watched,
-    /// Commands, by their time since the start of the measured phase.
+    /// Scheduled commands, timed from the start of the measured phase.
     pub actions: &'a [Action],
-    /// Gets every second as soon as it is over.
+    /// Called with each second's stats once that second is complete.
     pub on_row: &'a mut dyn FnMut(&Row),
-    /// Ends the measured phase when it becomes true.
+    /// Ends the measured phase when set.
     pub interrupted: &'a AtomicBool,
 }
 
-/// Why a run has no result.
+/// An error that leaves a run without a result.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     #[error(transparent)]
     Worker(#[from] WorkerError),
     #[error(transparent)]
     Process(#[from] ProcessError),
-    #[error("starting a worker: {0}")]
+    #[error("cannot start a worker: {0}")]
     Start(#[from] io::Error),
     #[error("{phase} took longer than {limit:?}")]
     TooLong { phase: &'static str, limit: Duration },
     #[error("interrupted before the measured phase")]
     Interrupted,
-    #[error("a worker has died")]
+    #[error("a worker thread exited unexpectedly")]
     Died,
 }
 
-/// One second of a run.
+/// Stats for one second of a run.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Row {
     /// Seconds since the start of the measured phase.
     pub second: u32,
-    /// Operations that ended in it.
+    /// Operations completed in this second.
     pub ops: u64,
     pub p50_us: f64,
     pub p99_us: f64,
@@ -97,36 +98,36 @@ impl Row {
     }
 }
 
-/// A finished run.
+/// The results of a finished run.
 pub struct Measured {
     pub tally: Tally,
     pub ledger: Ledger,
-    /// From the first connection to the last handshake.
+    /// Time from the first connection attempt to the last handshake.
     pub opening: Duration,
-    /// The measured phase.
+    /// Duration of the measured phase.
     pub elapsed: Duration,
-    /// Before the first connection, when all are open, at the end of the measured phase.
+    /// Process samples: before the first connection, with all sessions open, and at the end of the measured phase.
     pub before: Look,
     pub opened: Look,
     pub after: Look,
-    /// At the start of the measured phase.
+    /// Process sample at the start of the measured phase.
     pub start: Look,
     pub rows: Vec<Row>,
-    /// The longest time in which no operation ended: seconds since the start, and how long.
+    /// The longest interval without a completed operation: its start in seconds, and its length.
     pub stall: (f64, Duration),
     pub actions: Vec<ActionDone>,
-    /// Why the measured phase is shorter than it should be.
+    /// The reason the measured phase ended early, if it did.
     pub ended_early: Option<String>,
 }
 
-/// One entry of `workers` is one thread.
+/// Runs all phases, with one thread per entry of `workers`.
 pub fn run<W: Workload>(workers: Vec<(Settings, W)>, phases: Phases, beside: &mut Beside<'_>) -> Result<Measured, RunError> {
     let before = beside.watched.look()?;
     let begin = Instant::now();
     let mut crew = Crew::start(workers)?;
     let result = crew.measure(phases, beside, before, begin);
     crew.shared.set(Stage::Drain);
-    // On an error the process ends with it; workers that still wait for a server end with it.
+    // An error ends the process, so workers still waiting for a server need not be joined.
     let mut measured = result?;
     crew.join(phases.limit, &mut measured, beside)?;
     Ok(measured)
@@ -137,10 +138,10 @@ struct Crew {
     events: Receiver<Event>,
     threads: Vec<JoinHandle<Outcome>>,
     servers: usize,
-    /// Seconds that some workers have told and others not yet.
+    /// Seconds that only some workers have reported, with the number of reports.
     seconds: BTreeMap<u32, (usize, Second)>,
     rows: Vec<Row>,
-    /// What a server did that ended a worker.
+    /// The first server fault that stopped a worker.
     failure: Option<WorkerError>,
 }
 
@@ -153,7 +154,7 @@ impl Crew {
         for (settings, workload) in workers {
             let worker = Worker::new(settings, workload, shared.clone())?;
             let tell = tell.clone();
-            // The receiver is gone only when the run has failed already.
+            // The receiver is dropped only after the run has failed.
             let body = move || worker.run(|event| drop(tell.send(event)));
             threads.push(std::thread::Builder::new().name("worker".into()).spawn(body)?);
         }
@@ -181,10 +182,10 @@ impl Crew {
             Until::Finished => Wait::Reports(phases.limit),
         };
         self.wait("the measured phase", wait, &mut actions, beside)?;
-        // The look comes first: workers that have drained are gone, and their CPU time with them.
+        // Sample before draining: a thread's exact CPU time disappears when it exits.
         let mut after = beside.watched.look()?;
         let (from_ns, to_ns) = self.shared.end(now_ns());
-        // Asking takes a while; it is not part of what is measured.
+        // Querying the servers takes time, so it happens outside the measured phase.
         after.figures = beside.watched.look_closely()?.figures;
         let (stall_from_ns, stall_ns) = self.shared.longest_stall();
         Ok(Measured {
@@ -203,7 +204,7 @@ impl Crew {
         })
     }
 
-    /// Waits for every worker's next report, or for a time; ends early when a worker fails or somebody interrupts.
+    /// Waits for a report from every worker, or for a fixed time. Returns early on a worker failure or an interrupt.
     fn wait(&mut self, phase: &'static str, wait: Wait, actions: &mut Actions<'_>, beside: &mut Beside<'_>) -> Result<(), RunError> {
         let begin = Instant::now();
         let length = match wait {
@@ -229,7 +230,7 @@ impl Crew {
         }
     }
 
-    /// Takes in what a worker tells. True if it is a report that somebody may wait for.
+    /// Handles a worker event. Returns true for `Opened` and `Finished`, the reports that `wait` counts.
     fn take(&mut self, event: Event, beside: &mut Beside<'_>) -> Result<bool, RunError> {
         match event {
             Event::Opened | Event::Finished => return Ok(true),
@@ -256,7 +257,7 @@ impl Crew {
         }
     }
 
-    /// Waits for the drain and adds up what the workers have.
+    /// Waits for the workers to drain and merges their results.
     fn join(&mut self, limit: Duration, measured: &mut Measured, beside: &mut Beside<'_>) -> Result<(), RunError> {
         let end = Instant::now() + limit;
         while self.threads.iter().any(|thread| !thread.is_finished()) {
@@ -278,7 +279,7 @@ impl Crew {
         measured.rows = std::mem::take(&mut self.rows);
         if let Some(failure) = self.failure.take() {
             let text = failure.to_string();
-            let miss = failure.miss().expect("the others are errors");
+            let miss = failure.miss().expect("only server faults are stored in `failure`");
             measured.tally.violation(Violation::new(miss, text.clone()));
             measured.ended_early = Some(text);
             measured.ledger = Ledger::default();
@@ -287,7 +288,7 @@ impl Crew {
     }
 }
 
-/// What ends a wait, and how long it may or shall last.
+/// The end condition of a wait: all workers' reports within a time limit, or a fixed pause.
 #[derive(Clone, Copy)]
 enum Wait {
     Reports(Duration),

@@ -1,27 +1,26 @@
-//! What stands in the nodes of a run and what they are called: both follow from numbers, so that a reply can be checked
-//! without remembering what was sent. Refuses nothing and knows nothing of replies.
+//! Node names and data. Both are deterministic functions of key and version, so a response can be verified without storing what was sent.
 
 use serde::Deserialize;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Key and version stand in front of the filler.
+/// Size of the header before the filler: a tag, the key and the version.
 const HEAD_BYTES: usize = 12;
-/// Different starts into the filler: a prime, so that neighbours differ.
+/// Number of distinct offsets into the filler. It is prime, so that adjacent keys get different data.
 const STARTS: u64 = 4093;
 
-/// How long the data of a node is, in bytes. The same key and version always have the same length.
+/// Distribution of data sizes in bytes. A given key and version always get the same size.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(untagged)]
 pub enum Sizes {
     Fixed(u32),
-    /// Evenly from the first to the last.
+    /// Uniform over an inclusive range.
     Between([u32; 2]),
-    /// One of these, as often as its weight says.
+    /// A weighted choice.
     OneOf(Vec<WeightedSize>),
 }
 
-/// One length of a distribution.
+/// One size of a weighted distribution.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WeightedSize {
@@ -60,12 +59,12 @@ impl Sizes {
         size as usize
     }
 
-    /// What is wrong with it.
+    /// Checks that the distribution is well formed and within the size limit.
     pub fn validate(&self) -> Result<(), String> {
         match self {
-            Sizes::Between([first, last]) if first > last => Err(format!("size [{first}, {last}]: the first is the larger")),
+            Sizes::Between([first, last]) if first > last => Err(format!("size [{first}, {last}]: the minimum exceeds the maximum")),
             Sizes::OneOf(list) if list.iter().all(|entry| entry.weight == 0) => Err("size: no entry has a weight".into()),
-            _ if self.max() > 8 << 20 => Err(format!("size {}: 8 MiB at most", self.max())),
+            _ if self.max() > 8 << 20 => Err(format!("size {}: exceeds the maximum of 8 MiB", self.max())),
             _ => Ok(()),
         }
     }
@@ -84,7 +83,7 @@ impl std::fmt::Display for Sizes {
     }
 }
 
-/// Data for any key and version.
+/// Generates the data for any key and version.
 pub struct Content {
     sizes: Sizes,
     filler: Vec<u8>,
@@ -97,7 +96,7 @@ impl Content {
         Content { sizes, filler }
     }
 
-    /// Bytes of data of a key at a version.
+    /// Returns the data size of a key at a version.
     pub fn size(&self, key: u32, version: i32) -> usize {
         self.sizes.of(key, version)
     }
@@ -115,7 +114,7 @@ impl Content {
         &self.filler[start as usize..][..size.saturating_sub(HEAD_BYTES)]
     }
 
-    /// The version that data was written for; None if it is too short to tell.
+    /// Returns the version in the data's header, or `None` if the data is too short to have one.
     pub fn version_in(data: &[u8]) -> Option<i32> {
         data.get(8..HEAD_BYTES).map(|bytes| i32::from_be_bytes(bytes.try_into().expect("four bytes")))
     }
@@ -128,7 +127,7 @@ impl Content {
         out.extend_from_slice(self.tail(key, version, size));
     }
 
-    /// Whether `data` is exactly what was written for this key and version.
+    /// Returns true if `data` is exactly the data of this key and version.
     pub fn matches(&self, key: u32, version: i32, data: &[u8]) -> bool {
         let size = self.size(key, version);
         let head = &Content::head(key, version)[..HEAD_BYTES.min(size)];
@@ -136,7 +135,7 @@ impl Content {
     }
 }
 
-/// Appends `value` in decimal, with zeros in front up to `width` digits.
+/// Appends `value` in decimal, zero-padded to `width` digits.
 fn push_decimal(out: &mut String, mut value: u64, width: usize) {
     let mut digits = [b'0'; 20];
     let mut start = digits.len();
@@ -149,16 +148,16 @@ fn push_decimal(out: &mut String, mut value: u64, width: usize) {
     digits[start..].iter().for_each(|&digit| out.push(digit as char));
 }
 
-/// How keys are spread over directories: the first key of each directory, and their number at the end.
+/// Assignment of keys to directories. `Uneven` holds the first key of each directory, followed by the total number of keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Directories {
-    /// So many keys in each.
+    /// The same number of keys in each directory.
     Even(u32),
     Uneven(Arc<[u32]>),
 }
 
 impl Directories {
-    /// Directories for `keys` keys, each with as many as the distribution draws for it, at least one.
+    /// Distributes `keys` keys over directories whose sizes are drawn from `counts`, with at least one key each.
     pub fn new(counts: &Sizes, keys: u32) -> Directories {
         if let Sizes::Fixed(count) = counts {
             return Directories::Even((*count).max(1));
@@ -171,7 +170,7 @@ impl Directories {
         Directories::Uneven(starts.into())
     }
 
-    /// The directory of a key.
+    /// Returns the directory of a key.
     fn of(&self, key: u32) -> u32 {
         match self {
             Directories::Even(count) => key / count,
@@ -179,7 +178,7 @@ impl Directories {
         }
     }
 
-    /// The keys of a directory, of `keys` in all.
+    /// Returns the keys in a directory, given `keys` keys in total.
     pub fn keys(&self, directory: u32, keys: u32) -> Range<u32> {
         match self {
             Directories::Even(count) => directory * count..keys.min((directory + 1).saturating_mul(*count)),
@@ -187,7 +186,7 @@ impl Directories {
         }
     }
 
-    /// How many directories hold `keys` keys.
+    /// Returns the number of directories for `keys` keys.
     pub fn count(&self, keys: u32) -> u32 {
         match self {
             Directories::Even(count) => keys.div_ceil(*count),
@@ -196,13 +195,13 @@ impl Directories {
     }
 }
 
-/// The names of all nodes of a run.
+/// Generates the paths of all nodes in a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Paths {
-    /// The node under which everything happens.
+    /// The node under which all test nodes are created.
     pub root: String,
     pub directories: Directories,
-    /// How long the names of keys and of connections' own nodes are; shorter ones than a number needs are as long as it.
+    /// Name lengths of keys and per-connection nodes. A name is never shorter than its number requires.
     pub names: Sizes,
 }
 
@@ -231,12 +230,12 @@ impl Paths {
         push_decimal(out, u64::from(sequence), self.digits(number ^ sequence, 8));
     }
 
-    /// Digits of a name that has one letter in front of them: zeros make it longer.
+    /// Returns the zero-padded width of the number that follows a name's one-letter prefix.
     fn digits(&self, number: u32, least: usize) -> usize {
         self.names.of(number, 0).saturating_sub(1).max(least)
     }
 
-    /// Replaces `out` with the `number`-th place where sequential nodes are made.
+    /// Replaces `out` with the path of the `number`-th directory of sequential nodes.
     pub fn line(&self, out: &mut String, number: u32) {
         self.begin(out, "/q", number, 4);
     }
@@ -249,7 +248,7 @@ impl Paths {
     }
 }
 
-/// A small fast generator (xorshift64*): the same seed gives the same run.
+/// A small, fast random number generator (xorshift64*). The same seed gives the same sequence.
 pub struct Dice(u64);
 
 impl Dice {
@@ -264,12 +263,12 @@ impl Dice {
         (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 32) as u32
     }
 
-    /// A number in (0, 1], for logarithms.
+    /// Returns a number in (0, 1], which is safe to pass to a logarithm.
     pub fn unit(&mut self) -> f64 {
         (f64::from(self.draw()) + 1.0) / (f64::from(u32::MAX) + 1.0)
     }
 
-    /// A number below `end`, which is not 0.
+    /// Returns a number below `end`, which must not be 0.
     pub fn below(&mut self, end: u32) -> u32 {
         ((u64::from(self.draw()) * u64::from(end)) >> 32) as u32
     }

@@ -1,5 +1,5 @@
-//! One blocking connection for what surrounds a run: making directories, looking, deleting. Deep pipelining where there
-//! is much to do. Refuses to be fast for single calls, and to wait for ever.
+//! A blocking client for setup and cleanup: creates directories, lists and deletes nodes. Bulk operations are pipelined, and every socket
+//! operation has a timeout.
 
 use crate::clock::now_ns;
 use crate::server::Server;
@@ -14,28 +14,28 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// Requests on their way at once.
+/// Maximum in-flight requests.
 const DEPTH: usize = 200;
-/// Deletes in one transaction.
+/// Deletes per multi request.
 const DELETES_PER_MULTI: usize = 200;
 const SESSION_TIMEOUT_MS: i32 = 30_000;
 
-/// Why the server could not be prepared or tidied.
+/// A setup or cleanup failure.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    #[error("no connection to {server}: {error}")]
+    #[error("cannot connect to {server}: {error}")]
     Connect { server: Server, error: io::Error },
-    #[error("connection to the server: {0}")]
+    #[error("connection to the server failed: {0}")]
     Socket(#[from] io::Error),
     #[error("session: {0}")]
     Session(#[from] Broken),
-    #[error("a reply does not parse")]
+    #[error("malformed response")]
     Malformed(#[from] Malformed),
-    #[error("{action} {path}: error {code} ({})", code.name())]
+    #[error("cannot {action} {path}: error {code} ({})", code.name())]
     Code { action: &'static str, path: String, code: Code },
 }
 
-/// Error code and body of one reply.
+/// Error code and body of one response.
 type Answer = (Code, Vec<u8>);
 
 /// A blocking session.
@@ -47,7 +47,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// Opens a session; no wait for the server is longer than `reply_timeout_ms`.
+    /// Opens a session. `reply_timeout_ms` bounds every wait for the server.
     pub fn connect(server: &Server, security: &Security, reply_timeout_ms: u64) -> Result<Control, ControlError> {
         let limit = Duration::from_millis(reply_timeout_ms);
         let stream = TcpStream::connect_timeout(&server.address, limit);
@@ -92,7 +92,7 @@ impl Control {
         Ok(())
     }
 
-    /// Sends `count` requests, the i-th made by `request(i, send)`, and hands every answer to `answered(i, answer)`.
+    /// Sends `count` requests built by `request(i, send)`, and passes each response to `answered(i, response)`.
     fn pipeline(
         &mut self,
         count: usize,
@@ -119,7 +119,7 @@ impl Control {
         Ok(())
     }
 
-    /// Creates empty nodes; one that exists is fine.
+    /// Creates empty nodes, ignoring those that already exist.
     pub fn create_all(&mut self, paths: &[String]) -> Result<(), ControlError> {
         self.pipeline(
             paths.len(),
@@ -138,7 +138,7 @@ impl Control {
         )
     }
 
-    /// Whether a node exists.
+    /// Returns true if the node exists.
     pub fn exists(&mut self, path: &str) -> Result<bool, ControlError> {
         let mut exists = false;
         let answered = |_, (err, _): Answer| match err {
@@ -146,13 +146,13 @@ impl Control {
                 exists = err == Code::OK;
                 Ok(())
             }
-            code => Err(ControlError::Code { action: "exists", path: path.into(), code }),
+            code => Err(ControlError::Code { action: "stat", path: path.into(), code }),
         };
         self.pipeline(1, |_, send| send(&Request::Exists { path: path.into(), watch: false }), answered)?;
         Ok(exists)
     }
 
-    /// The children's names; None if the node does not exist.
+    /// Returns the names of the children, or `None` if the node does not exist.
     pub fn children(&mut self, path: &str) -> Result<Option<Vec<String>>, ControlError> {
         let mut names = None;
         let answered = |_, (err, body): Answer| match err {
@@ -169,7 +169,7 @@ impl Control {
         Ok(names)
     }
 
-    /// Deletes `path` and all below it; fine if it does not exist. Returns how many nodes are gone.
+    /// Deletes `path` recursively, if it exists. Returns the number of nodes deleted.
     pub fn remove_tree(&mut self, path: &str) -> Result<u64, ControlError> {
         let Some(names) = self.children(path)? else { return Ok(0) };
         let children: Vec<String> = names.iter().map(|name| format!("{path}/{name}")).collect();
@@ -185,7 +185,7 @@ impl Control {
         }
     }
 
-    /// Deletes what has no children, many in one transaction. Returns the paths that have some.
+    /// Deletes leaf nodes in multi requests. Returns the paths that have children.
     fn delete_batched(&mut self, paths: &[String], gone: &mut u64) -> Result<Vec<String>, ControlError> {
         let batches: Vec<&[String]> = paths.chunks(DELETES_PER_MULTI).collect();
         let mut refused = Vec::new();
@@ -195,7 +195,7 @@ impl Control {
             send(&Request::Multi(MultiOps::from_encoded(&raw).expect("just encoded")));
         };
         self.pipeline(batches.len(), request, |i, (err, body)| {
-            // The first result tells: in a refused multi all of them are errors (type -1).
+            // In a failed multi every result is an error (type -1), so checking the first is enough.
             if err == Code::OK && Reader::new(&body).i32()? != -1 {
                 *gone += batches[i].len() as u64;
             } else {
@@ -210,7 +210,7 @@ impl Control {
         Ok(inner)
     }
 
-    /// Deletes one by one. Returns the paths that have children.
+    /// Deletes nodes individually. Returns the paths that have children.
     fn delete_each(&mut self, paths: &[String], gone: &mut u64) -> Result<Vec<String>, ControlError> {
         let mut inner = Vec::new();
         self.pipeline(
@@ -229,7 +229,7 @@ impl Control {
         Ok(inner)
     }
 
-    /// Ends the session.
+    /// Closes the session.
     pub fn close(mut self) -> Result<(), ControlError> {
         self.session.close(now_ns());
         self.flush()?;

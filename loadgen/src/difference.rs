@@ -1,13 +1,13 @@
-//! Whether two services differ, judged by rounds in which both had the same load. Of a server and itself it finds a difference in one
-//! comparison of twenty at most, however many numbers are compared (Student's t of the ratios' logarithms, Bonferroni's correction).
-//! Refuses to call a difference what nobody would notice.
+//! Significance test for paired rounds of two services: Student's t on the log ratios, with the Bonferroni correction.
+//!
+//! The false positive rate is at most 5% however many measures are compared. Differences below 2% are ignored.
 
-/// How often a comparison of equals may find any difference.
+/// Maximum probability of reporting any difference between identical services.
 const WRONG_MAX: f64 = 0.05;
-/// A smaller difference is none.
+/// Smallest relative difference that is reported.
 const NOTICEABLE: f64 = 0.02;
 
-/// How many times as large something is, and the range that it lies in for all that the rounds can tell.
+/// A ratio (geometric mean) and its confidence interval.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Ratio {
     pub middle: f64,
@@ -16,7 +16,8 @@ pub struct Ratio {
 }
 
 impl Ratio {
-    /// Of pairs of values, one pair for each round, when so many numbers are compared in all. None: it takes two rounds.
+    /// Computes the ratio from one pair of values per round. `compared` is the total number of ratios. Returns `None` for fewer than two
+    /// rounds.
     pub fn of(pairs: &[(f64, f64)], compared: usize) -> Option<Ratio> {
         let logs: Vec<f64> = pairs.iter().filter(|(a, b)| *a > 0.0 && *b > 0.0).map(|(a, b)| (b / a).ln()).collect();
         let (count, freedom) = (logs.len() as f64, logs.len().checked_sub(1).filter(|freedom| *freedom > 0)?);
@@ -32,7 +33,7 @@ impl Ratio {
     }
 }
 
-/// What Student's t exceeds in either direction with this probability.
+/// Returns the two-sided critical value of Student's t for `probability`.
 fn student(freedom: usize, probability: f64) -> f64 {
     let (mut low, mut high) = (0.0, 1e6);
     for _ in 0..80 {
@@ -42,7 +43,7 @@ fn student(freedom: usize, probability: f64) -> f64 {
     high
 }
 
-/// The probability that Student's t lies between -t and t (Abramowitz and Stegun, 26.7.3 and 26.7.4).
+/// Returns the probability that Student's t lies between -t and t (Abramowitz and Stegun, 26.7.3 and 26.7.4).
 fn within(t: f64, freedom: usize) -> f64 {
     let angle = (t / (freedom as f64).sqrt()).atan();
     let (sine, cosine) = angle.sin_cos();
@@ -72,7 +73,7 @@ mod tests {
         }
     }
 
-    /// Rounds of a service and one that is `factor` times as slow, with noise that now and then is a bad second.
+    /// Simulates rounds of a service and one `factor` times slower, with noise and occasional outliers.
     fn rounds(dice: &mut Dice, factor: f64) -> Vec<(f64, f64)> {
         let mut measure = || 100.0 * (1.0 + 0.1 * dice.unit()) * if dice.below(10) == 0 { 1.5 } else { 1.0 };
         (0..5).map(|_| (measure(), factor * measure())).collect()

@@ -1,18 +1,19 @@
-//! A shell command that goes on beside the load of one side of a comparison, such as a backup: when it has ended it begins again.
-//! Refuses to leave it behind, and to call a run good in which it has failed.
+//! A shell command, such as a backup, that runs in a loop while one side of a comparison is under load.
+//!
+//! The command is terminated when the run ends. If it fails, so does the run.
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-/// `NAME=COMMAND`: the command, and which side it is for.
+/// A parsed `NAME=COMMAND`: a side and its command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct During {
     pub side: String,
     pub command: String,
 }
 
-/// One that goes on.
+/// A running command loop.
 pub struct Running<'a> {
     during: &'a During,
     child: Child,
@@ -20,26 +21,26 @@ pub struct Running<'a> {
 
 impl During {
     pub fn parse(text: &str) -> Result<During, String> {
-        let (side, command) = text.split_once('=').ok_or("wanted: NAME=COMMAND")?;
+        let (side, command) = text.split_once('=').ok_or("expected NAME=COMMAND")?;
         Ok(During { side: side.into(), command: command.into() })
     }
 
     pub fn start(&self) -> Result<Running<'_>, String> {
         let again = format!("while {{ {}\n}}; do :; done; exit 1", self.command);
         let mut shell = Command::new("sh");
-        // A group of its own: what the shell has started ends with it.
+        // Use a separate process group, so that the shell's children are terminated with it.
         shell.args(["-c", &again]).process_group(0).stdin(Stdio::null()).stdout(Stdio::null());
-        let child = shell.spawn().map_err(|error| format!("{}: {error}", self.command))?;
+        let child = shell.spawn().map_err(|error| format!("cannot start `{}`: {error}", self.command))?;
         Ok(Running { during: self, child })
     }
 }
 
 impl Running<'_> {
-    /// Ends it. An error if it had failed before.
+    /// Stops the loop. Returns an error if the command has failed.
     pub fn stop(mut self) -> Result<(), String> {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
-            _ => Err(format!("--during {}: `{}` has failed", self.during.side, self.during.command)),
+            _ => Err(format!("--during {}: `{}` failed", self.during.side, self.during.command)),
         }
     }
 }
@@ -47,7 +48,7 @@ impl Running<'_> {
 impl Drop for Running<'_> {
     fn drop(&mut self) {
         if let Ok(None) = self.child.try_wait() {
-            // Its number is its own until it is waited for.
+            // The pid cannot be reused until the child has been waited for.
             let _ = kill_process_group(Pid::from_child(&self.child), Signal::TERM);
             let _ = self.child.wait();
         }
@@ -83,7 +84,7 @@ mod tests {
         let during = During::parse("a=false").unwrap();
         let mut running = during.start().unwrap();
         running.child.wait().unwrap();
-        assert!(running.stop().unwrap_err().contains("`false` has failed"));
+        assert!(running.stop().unwrap_err().contains("`false` failed"));
         assert!(During::parse("ls").is_err());
     }
 }

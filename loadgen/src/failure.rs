@@ -1,11 +1,10 @@
-//! Why a worker gave up, and whether that is the server's fault. Refuses to call a server wrong that could not be
-//! reached in the first place.
+//! Worker failures, and whether they count as server faults. Failing to establish a session is an error, not a server fault.
 
 use crate::session::Broken;
 use crate::tally::Miss;
 use std::io;
 
-/// What ended a connection.
+/// The reason a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub enum Cause {
     #[error("{0}{hint}", hint = hint(.0))]
@@ -14,17 +13,17 @@ pub enum Cause {
     Session(#[from] Broken),
 }
 
-/// Why a worker gave up.
+/// The reason a worker stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
     #[error("connection {number}: {cause}")]
     Connection {
         number: u32,
-        /// Whether its session was open before.
+        /// True if its session had been established.
         open: bool,
         cause: Cause,
     },
-    #[error("waiting for sockets: {0}")]
+    #[error("cannot poll sockets: {0}")]
     Poll(#[from] io::Error),
 }
 
@@ -37,7 +36,7 @@ fn hint(error: &io::Error) -> &'static str {
 }
 
 impl Cause {
-    /// Whether another connection can take the session up again. What breaks the protocol ends the run.
+    /// Returns true if the session can continue on a new connection. A protocol violation ends the run instead.
     pub fn is_lost_connection(&self) -> bool {
         match self {
             Cause::Socket(error) => error.raw_os_error() != Some(24),
@@ -50,7 +49,7 @@ impl Cause {
 }
 
 impl WorkerError {
-    /// What the server did wrong; None if the run could not be made.
+    /// Returns the server's violation, or `None` if the run could not be performed.
     pub fn miss(&self) -> Option<Miss> {
         let WorkerError::Connection { open, cause, .. } = self else { return None };
         match cause {

@@ -1,5 +1,4 @@
-//! What a server tells of itself while it is loaded: the numbers of `mntr`, and those of a /metrics page. Refuses to
-//! interpret them: names and values stand in the report as the server gives them.
+//! Collects a server's own metrics from `mntr` and `/metrics`. Names and values are reported unchanged.
 
 use crate::server::Server;
 use crate::stream::{Security, Stream};
@@ -11,7 +10,7 @@ use std::time::Duration;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
-/// Names and values.
+/// Metric values by name.
 pub type Figures = BTreeMap<String, f64>;
 
 fn ask(server: &Server, security: &Security, question: &[u8]) -> Option<String> {
@@ -24,17 +23,17 @@ fn ask(server: &Server, security: &Security, question: &[u8]) -> Option<String> 
     Some(answer)
 }
 
-/// What a server answers to a four-letter word; None if it does not, or does not allow it.
+/// Sends a four-letter command. Returns `None` if the server does not respond or the command is not whitelisted.
 pub fn four_letters(server: &Server, security: &Security, word: &str) -> Option<String> {
     ask(server, security, word.as_bytes()).filter(|answer| !answer.contains("not in the whitelist") && !answer.is_empty())
 }
 
-/// The numbers of `mntr`; none if the server does not say.
+/// Returns the metrics of `mntr`; empty if they are unavailable.
 pub fn of_mntr(server: &Server, security: &Security) -> Figures {
     parse(&four_letters(server, security, "mntr").unwrap_or_default())
 }
 
-/// The numbers of a /metrics page, labels included in their names; none if there is no such page.
+/// Returns the metrics of a `/metrics` endpoint, with labels as part of the names; empty if they are unavailable.
 pub fn of_page(server: &Server) -> Figures {
     let request = format!("GET /metrics HTTP/1.0\r\nHost: {server}\r\nConnection: close\r\n\r\n");
     let answer = ask(server, &Security::default(), request.as_bytes()).unwrap_or_default();
@@ -44,7 +43,7 @@ pub fn of_page(server: &Server) -> Figures {
     }
 }
 
-/// A name and a number per line, with blanks or a tab between them. What is no number is left out.
+/// Parses one name and value per line, separated by spaces or a tab. Skips values that are not finite numbers.
 fn parse(text: &str) -> Figures {
     let line = |line: &str| {
         let (name, value) = line.trim().rsplit_once([' ', '\t'])?;

@@ -1,22 +1,22 @@
-//! Cuts a byte stream into frames: four bytes of length, then the frame. Frames that arrive whole are lent from the
-//! caller's buffer, only one that is cut by a read is copied. Refuses lengths that no server sends.
+//! Splits a byte stream into frames with four-byte length prefixes. Complete frames are borrowed from the caller's buffer; only a frame
+//! that spans reads is copied.
 
-/// The longest frame taken from a server: a list of some ten million children.
+/// Maximum frame size, enough for a list of about ten million children.
 const FRAME_BYTES_MAX: usize = 512 << 20;
 
-/// The peer does not speak the protocol.
+/// A negative or excessive frame length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a frame of {0} bytes")]
+#[error("invalid frame length {0}")]
 pub struct BadLength(pub i32);
 
-/// The unfinished frame of one connection.
+/// Buffers the partial frame of one connection.
 #[derive(Default)]
 pub struct Frames {
     partial: Vec<u8>,
 }
 
 impl Frames {
-    /// Takes what was read and hands over every frame that is complete, without its length.
+    /// Consumes `bytes` and passes each complete frame, without its length prefix, to `on_frame`.
     pub fn feed<E: From<BadLength>>(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         while !self.partial.is_empty() {
             let wanted = self.missing()?;
@@ -41,7 +41,7 @@ impl Frames {
         Ok(())
     }
 
-    /// Bytes until the partial frame's length, or the frame itself, is whole.
+    /// Returns the bytes needed to complete the partial frame's length prefix, or else the frame.
     fn missing(&self) -> Result<usize, BadLength> {
         Ok(match frame_len(&self.partial)? {
             None => 4 - self.partial.len(),
@@ -50,7 +50,7 @@ impl Frames {
     }
 }
 
-/// The length that stands at the front; None if it is not there yet.
+/// Returns the length in the prefix, or `None` if the prefix is incomplete.
 fn frame_len(bytes: &[u8]) -> Result<Option<usize>, BadLength> {
     let Some(head) = bytes.first_chunk::<4>() else { return Ok(None) };
     let len = i32::from_be_bytes(*head);

@@ -1,11 +1,12 @@
-//! Conditions on a report, for scripts: `p99<5ms,errors=0,worst>0.8*mean`, and the comparison with an earlier report.
-//! Refuses to pass a run in which the load generator was the bottleneck.
+//! Pass/fail conditions on a report, such as `p99<5ms,errors=0,worst>0.8*mean`, and comparison with a baseline.
+//!
+//! Conditions always fail if the load generator was the bottleneck.
 
 use crate::pace::{count, duration};
 use crate::report::{Report, us_text};
 use std::str::FromStr;
 
-/// What a condition is about. Times are in us, rates per second.
+/// The quantity that a condition tests. Times are in microseconds and rates are per second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Field {
     P50,
@@ -42,7 +43,7 @@ impl Field {
         matches!(self, Field::P50 | Field::P90 | Field::P99 | Field::P999 | Field::P9999 | Field::Max | Field::Stall)
     }
 
-    /// The value in a report; None if it has none.
+    /// Returns the quantity's value in `report`, if it has one.
     fn of(self, report: &Report) -> Option<f64> {
         let all = report.all.as_ref();
         match self {
@@ -91,23 +92,24 @@ impl FromStr for Gates {
 }
 
 fn parse_gate(text: &str) -> Result<Gate, String> {
-    let at = text.find(['<', '>', '=']).ok_or_else(|| format!("{text:?} is no condition (such as p99<5ms, errors=0)"))?;
+    let at =
+        text.find(['<', '>', '=']).ok_or_else(|| format!("invalid condition {text:?}: expected a form such as p99<5ms or errors=0"))?;
     let (name, relation, value) = (text[..at].trim(), text.as_bytes()[at] as char, text[at + 1..].trim());
     let Some((_, field)) = FIELDS.iter().find(|(known, _)| *known == name) else {
         let known: Vec<&str> = FIELDS.iter().map(|(known, _)| *known).collect();
-        return Err(format!("{name:?}: one of {}", known.join(", ")));
+        return Err(format!("unknown quantity {name:?}: expected one of {}", known.join(", ")));
     };
     let limit = match value.strip_suffix("*mean") {
         Some(factor) if matches!(field, Field::Worst) => Limit::OfMean(count(factor)?),
         _ if field.is_time() && value.ends_with('s') => Limit::Value(duration(value)?.as_secs_f64() * 1e6),
-        _ if field.is_time() => return Err(format!("{text:?}: a time with its unit is needed (such as 5ms)")),
+        _ if field.is_time() => return Err(format!("{text:?}: expected a duration with a unit, such as 5ms")),
         _ => Limit::Value(count(value)?),
     };
     Ok(Gate { text: text.into(), field: *field, relation, limit })
 }
 
 impl Gates {
-    /// The conditions that do not hold, in words.
+    /// Returns a message for each failed condition.
     pub fn broken(&self, report: &Report) -> Vec<String> {
         let mut broken: Vec<String> = self.0.iter().filter_map(|gate| gate.broken(report)).collect();
         if !report.generator.invalid.is_empty() {
@@ -116,7 +118,7 @@ impl Gates {
         broken
     }
 
-    /// The conditions on latencies that are lines in a chart: in words, and in us.
+    /// Returns the latency limits to draw in a chart: label and microseconds.
     pub fn times(&self) -> Vec<(String, f64)> {
         let time = |gate: &Gate| match gate.limit {
             Limit::Value(us) if gate.field.is_time() && gate.field != Field::Stall => Some((gate.text.clone(), us)),
@@ -128,7 +130,7 @@ impl Gates {
 
 impl Gate {
     fn broken(&self, report: &Report) -> Option<String> {
-        let Some(value) = self.field.of(report) else { return Some(format!("{}: there is no such value", self.text)) };
+        let Some(value) = self.field.of(report) else { return Some(format!("{}: not measured in this run", self.text)) };
         let limit = match self.limit {
             Limit::Value(limit) => limit,
             Limit::OfMean(factor) => factor * report.ops_per_s,
@@ -139,18 +141,18 @@ impl Gate {
             _ => value == limit,
         };
         let shown = if self.field.is_time() { us_text(value) } else { format!("{value:.0}") };
-        (!holds).then(|| format!("{}: it is {shown}", self.text))
+        (!holds).then(|| format!("{}: measured {shown}", self.text))
     }
 }
 
-/// What has become worse than `tolerance` (0.1 is a tenth) allows.
+/// Returns a message for each regression beyond `tolerance` (0.1 means 10%).
 pub fn regressions(report: &Report, baseline: &Report, tolerance: f64) -> Vec<String> {
     let mut worse = Vec::new();
     let mut judge = |name: &str, now: Option<f64>, before: Option<f64>, more_is_better: bool| {
         let (Some(now), Some(before)) = (now, before) else { return };
         let ratio = now / before;
         if before > 0.0 && (if more_is_better { ratio < 1.0 - tolerance } else { ratio > 1.0 + tolerance }) {
-            worse.push(format!("{name}: {now:.2}, it was {before:.2} ({ratio:.2}x)"));
+            worse.push(format!("{name}: {now:.2}, baseline {before:.2} ({ratio:.2}x)"));
         }
     };
     judge("ops/s", Some(report.ops_per_s), Some(baseline.ops_per_s), true);

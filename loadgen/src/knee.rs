@@ -1,29 +1,29 @@
-//! Finds the knee: the highest rate at which conditions hold and the server keeps up. Doubles until they do not, then
-//! halves the gap. A rate that was not held is tried again, because one bad second of the machine says nothing about the server.
-//! Refuses to call a rate held that was offered and not reached.
+//! Finds the knee: the highest rate that the server sustains while meeting the conditions. Doubles the rate until it fails, then bisects.
+//!
+//! A failed rate is retried, because a single failure may be noise on the machine.
 
 use crate::gates::Gates;
 use crate::plan::PlanError;
 use crate::report::{CurvePoint, Report};
 
-/// Where the search begins if nobody says.
+/// Default starting rate.
 pub const FIRST_RATE: f64 = 1000.0;
-/// A rate is held if this share of it was answered in time.
+/// A rate is sustained only if throughput reaches this fraction of it.
 const REACHED: f64 = 0.97;
 const DOUBLINGS_MAX: usize = 20;
-/// Steps between the last rate that was held and the first that was not.
+/// Bisection steps between the highest sustained rate and the lowest failed one.
 const HALVINGS: usize = 4;
-/// How often a rate is tried again at which the generator was the bottleneck: such a run says nothing about the server.
+/// Retries of a run in which the generator was the bottleneck. Such a run does not measure the server.
 const INVALID_MAX: usize = 2;
 
-/// Runs at one rate after the other. The report of the highest rate that was held, with the whole curve.
+/// Runs the search. Returns the report of the highest sustained rate, with the whole load-latency curve.
 pub fn find_max(first_rate: f64, gates: &Gates, mut run: impl FnMut(f64) -> Result<Report, PlanError>) -> Result<Report, PlanError> {
     let (mut curve, mut best): (Vec<CurvePoint>, Option<(f64, Report)>) = (Vec::new(), None);
     let mut failed_at = None;
     let mut rate = first_rate;
     for _ in 0..DOUBLINGS_MAX + HALVINGS {
         let (report, why) = match decided(rate, gates, &mut run) {
-            // What was found so far is worth as much as before.
+            // Keep the best result found before the interrupt.
             Err(error) if error.is_interruption() && best.is_some() => break,
             decided => decided?,
         };
@@ -48,12 +48,13 @@ pub fn find_max(first_rate: f64, gates: &Gates, mut run: impl FnMut(f64) -> Resu
         Some((_, report)) => Ok(Report { curve, curve_limits: gates.times(), ..report }),
         None => {
             let (rate, why) = failed_at.unwrap_or_default();
-            Err(PlanError::Refused(format!("at no rate did the conditions hold; at {rate:.0}/s: {why}")))
+            Err(PlanError::Refused(format!("no rate met the conditions; at {rate:.0}/s: {why}")))
         }
     }
 }
 
-/// What most of up to three runs at this rate say: one of them, and why it was not held; nothing if it was.
+/// Tests a rate: it passes if the first run does, or else if the next two do. Returns the last report and the failure reason, which is
+/// empty on success.
 fn decided(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> Result<(Report, String), PlanError> {
     let (mut held, mut failed) = (0, 0);
     loop {
@@ -66,7 +67,7 @@ fn decided(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result<Report,
     }
 }
 
-/// A run at this rate that says something about the server, if one of a few does.
+/// Runs at `rate`, retrying a few times while the generator is the bottleneck.
 fn valid(rate: f64, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> Result<Report, PlanError> {
     let mut report = run(rate)?;
     for _ in 0..INVALID_MAX {
@@ -78,17 +79,17 @@ fn valid(rate: f64, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> R
     Ok(report)
 }
 
-/// Nothing if the rate was held.
+/// Returns the reasons the rate was not sustained; empty if it was.
 fn why_not_held(rate: f64, gates: &Gates, report: &Report) -> String {
     let mut why = gates.broken(report);
     if !report.is_clean() {
-        why.push(format!("{} wrong", report.errors));
+        why.push(format!("{} errors", report.errors));
     }
     if report.unsent > 0 {
         why.push(format!("{} unsent", report.unsent));
     }
     if report.ops_per_s < REACHED * rate {
-        why.push(format!("{:.0}/s answered", report.ops_per_s));
+        why.push(format!("{:.0}/s completed", report.ops_per_s));
     }
     why.join(", ")
 }
@@ -99,7 +100,7 @@ mod tests {
     use crate::conductor::RunError;
     use crate::report::Latency;
 
-    /// A server that does 10,000 a second, with latency that grows to the limit.
+    /// Models a server with a capacity of 10,000 ops/s, whose latency grows as the load approaches it.
     fn server(rate: f64) -> Report {
         let ops_per_s = rate.min(10_000.0);
         let p99_us = 500.0 / (1.0 - (rate / 10_000.0).min(0.999));
@@ -114,7 +115,7 @@ mod tests {
         // 500 us / (1 - r) < 2 ms: r < 0.75.
         assert!((6900.0..7500.0).contains(&report.ops_per_s), "{}", report.ops_per_s);
         assert!(report.curve.windows(2).all(|pair| pair[0].offered_per_s < pair[1].offered_per_s));
-        assert!(report.curve.iter().any(|point| point.why.starts_with("p99<2ms: it is")));
+        assert!(report.curve.iter().any(|point| point.why.starts_with("p99<2ms: measured")));
     }
 
     #[test]
@@ -123,7 +124,7 @@ mod tests {
         let mut runs = 0;
         let report = find_max(FIRST_RATE, &gates, |rate| {
             runs += 1;
-            // Never twice in three runs.
+            // At most one stall in any three runs.
             let stall = if runs % 3 == 1 { 100_000.0 } else { 0.0 };
             let mut report = server(rate);
             report.all.as_mut().unwrap().p99_us += stall;
@@ -165,6 +166,6 @@ mod tests {
     fn a_condition_that_never_holds_has_no_knee() {
         let gates: Gates = "p99<1us".parse().unwrap();
         let error = find_max(FIRST_RATE, &gates, |rate| Ok(server(rate))).err().unwrap().to_string();
-        assert!(error.contains("p99<1us: it is"), "{error}");
+        assert!(error.contains("p99<1us: measured"), "{error}");
     }
 }

@@ -1,5 +1,5 @@
-//! The part of the load generator that others need: what stands in the nodes of a run, so that a server without a tree can
-//! answer as if it had one. Everything else is the program's own.
+//! The load generator's node names and data, exported so that a mock server without a tree can produce valid responses. The rest of the
+//! load generator is private to the binary.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,4 @@
-//! One connection's socket around its session, and the timer that wakes a worker to the microsecond. Refuses to decide
-//! what a lost connection means.
+//! A session's non-blocking socket, and the sub-millisecond timer that wakes a worker. The worker decides how to handle a lost connection.
 
 use crate::failure::Cause;
 use crate::meter::Meter;
@@ -17,13 +16,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
-/// How long after a lost connection the next try comes.
+/// Delay before reconnecting.
 const RETRY_NS: u64 = 20_000_000;
-/// Connections to this machine's own 127.0.0.1 that come from one address. The kernel looks for a free port one by one, first
-/// among the half of one parity (14,116 by default): with that half taken, every connection costs as many look-ups.
+/// Loopback connections per source address. The kernel searches linearly for a free port, starting with the ports of one parity (14,116 by
+/// default); once those are taken, every connect scans all of them.
 const CONNECTIONS_PER_SOURCE: u32 = 4000;
 
-/// Where a connection to a loopback server comes from, if not from where the kernel says: 127.0.0.2 and so on.
+/// Returns the source address for a loopback connection (127.0.0.2 and up), or `None` to let the kernel choose.
 fn source(server: SocketAddr, number: u32) -> Option<SocketAddr> {
     let block = number / CONNECTIONS_PER_SOURCE;
     (server.is_ipv4() && server.ip().is_loopback() && block > 0)
@@ -41,26 +40,26 @@ fn connect_from(source: SocketAddr, server: SocketAddr) -> io::Result<TcpStream>
 
 /// A session and its socket.
 pub struct Link<S> {
-    /// None between a lost connection and the next try.
+    /// `None` while waiting to reconnect.
     pub stream: Option<Stream<TcpStream>>,
     pub session: Session<S>,
-    /// How many sockets there have been.
+    /// Number of sockets opened so far.
     pub sockets: u64,
-    /// Bytes of the session's output that the socket has taken.
+    /// Bytes of the session's output already written to the socket.
     written: usize,
-    /// Its place in the list of servers.
+    /// Index into the server list.
     pub server: usize,
-    /// Operations begun that have not ended.
+    /// Number of in-flight operations.
     pub running: u32,
-    /// Since when the session is being opened or taken up again.
+    /// Start of the current attempt to open or resume the session.
     pub opening: Span,
-    /// When the last operation that was begun here was due.
+    /// Timing of the last operation started on this connection.
     pub asked: Span,
-    /// The session has just been closed.
+    /// True if the last read completed the session's close.
     pub just_closed: bool,
-    /// Whether this session has been open before.
+    /// True once the session has been established.
     pub was_open: bool,
-    /// When to try again; `u64::MAX` while there is a socket.
+    /// Time of the next connection attempt; `u64::MAX` while there is a socket.
     pub retry_ns: u64,
 }
 
@@ -82,7 +81,7 @@ impl<S> Link<S> {
         }
     }
 
-    /// Begins to connect; `number` is this connection's among all of the run.
+    /// Starts connecting. `number` is the connection's index across all workers.
     pub fn connect(&mut self, server: &Server, security: &Security, number: u32, registry: &Registry, token: Token) -> Result<(), Cause> {
         self.retry_ns = u64::MAX;
         self.sockets += 1;
@@ -103,12 +102,12 @@ impl<S> Link<S> {
         self.stream.is_some()
     }
 
-    /// Whether a socket whose other side is closed may still hold something to read.
+    /// Returns true if there may be more to read after the server has closed its side.
     pub fn expects_more(&self) -> bool {
         self.is_up() && !self.session.is_closed()
     }
 
-    /// Drops the socket and whatever was under way; the next try is for the next server.
+    /// Drops the socket and all in-flight operations, and schedules a reconnect to the next server.
     pub fn give_up(&mut self, session: Session<S>, servers: usize, now_ns: u64) {
         if self.session.is_open() {
             self.opening = Span { due_ns: now_ns, begun_ns: now_ns };
@@ -121,18 +120,18 @@ impl<S> Link<S> {
         self.retry_ns = now_ns + RETRY_NS;
     }
 
-    /// Puts a new session in the place of one that was closed; with a schedule its opening was due when the closing was.
+    /// Replaces a closed session with a new one. In an open loop, its connect latency counts from when the close was due.
     pub fn reopen(&mut self, session: Session<S>, scheduled: bool, now_ns: u64) {
         if let Some(stream) = &self.stream {
-            // All answers are here. A reset in the place of a goodbye leaves no port in TIME_WAIT, of which a storm would have
-            // none left within seconds. It is no loss if the other side has gone first.
+            // All responses have arrived. Close with RST instead of FIN to avoid TIME_WAIT, which would exhaust the ports within seconds in
+            // a session storm. An error only means that the server closed first.
             let _ = SockRef::from(stream.socket()).set_linger(Some(Duration::ZERO));
         }
         self.opening = Span { due_ns: if scheduled { self.asked.due_ns } else { now_ns }, begun_ns: now_ns };
         (self.stream, self.session, self.written, self.was_open) = (None, session, 0, false);
     }
 
-    /// Writes as much output as the socket takes.
+    /// Writes as much output as the socket accepts.
     pub fn flush(&mut self) -> io::Result<()> {
         let Some(stream) = &mut self.stream else { return Ok(()) };
         while self.written < self.session.output.len() {
@@ -145,20 +144,20 @@ impl<S> Link<S> {
         }
         self.session.output.clear();
         self.written = 0;
-        // What TLS has made of it, or has to say itself.
+        // Flush buffered TLS records, including handshake messages.
         match stream.flush() {
             Err(error) if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::NotConnected) => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// The connection as the workload sees it.
+    /// Returns the workload's view of this connection.
     pub fn port<'a>(&'a mut self, index: usize, meter: &'a mut Meter, now_ns: u64) -> Port<'a, S> {
         Port { index, server: self.server, now_ns, session: &mut self.session, meter, running: &mut self.running }
     }
 }
 
-/// Wakes a poll after a time in ns: epoll's own timeout knows only milliseconds.
+/// Wakes a poll with nanosecond resolution; epoll's own timeout has only milliseconds.
 pub struct Timer(OwnedFd);
 
 impl Timer {
@@ -168,7 +167,7 @@ impl Timer {
         Ok(Timer(timer))
     }
 
-    /// Replaces what was armed before; `wait_ns` is above 0 and below a second.
+    /// Arms the timer, replacing any earlier deadline. `wait_ns` must be positive and below one second.
     pub fn arm(&self, wait_ns: u64) -> io::Result<()> {
         let none = Timespec { tv_sec: 0, tv_nsec: 0 };
         let value = Timespec { tv_sec: 0, tv_nsec: wait_ns as _ };

@@ -1,13 +1,13 @@
-//! `falconer-loadgen`: load for a server that speaks the ZooKeeper client protocol, with every reply checked.
+//! `falconer-loadgen`: a load generator for servers that speak the ZooKeeper client protocol. It verifies every response.
 //!
 //! ```text
-//! main ── args, spec (TOML) ──> plan ── control ──> the tree is prepared and tidied
+//! main ── args, spec (TOML) ──> plan ── control ──> setup and cleanup of the tree
 //!                                └─> conductor: stages, seconds, commands ──> worker (one per thread): event loop
-//!                        report <── meter, tally <───────────── link, session (frames, ids) + workload (asks, checks)
+//!                        report <── meter, tally <───────────── link, session (frames, ids) + workload (requests, checks)
 //! ```
 //!
-//! Exit status: 0 every reply was right, 1 some were not, 2 the run could not be made, 3 a condition does not hold.
-//! Refuses to touch anything outside its root node.
+//! Exit status: 0 if every response was correct, 1 if one was wrong, 2 if the run could not be performed, 3 if a condition failed. All test
+//! nodes are created under the root node (`--root`).
 
 #![forbid(unsafe_code)]
 
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
         let registered = signal_hook::flag::register_conditional_shutdown(signal, 2, interrupted.clone())
             .and_then(|_| signal_hook::flag::register(signal, interrupted.clone()));
         if let Err(error) = registered {
-            eprintln!("falconer-loadgen: signals: {error}");
+            eprintln!("falconer-loadgen: cannot install signal handlers: {error}");
             return ExitCode::from(2);
         }
     }
@@ -92,7 +92,7 @@ fn failed(error: &PlanError) -> ExitCode {
     ExitCode::from(2)
 }
 
-/// Prints and writes a report, and judges it. Returns the exit status.
+/// Prints the report, writes the output files and evaluates the conditions. Returns the exit status.
 fn deliver(report: &Report, output: &Output) -> Result<u8, PlanError> {
     match (output.json, output.quiet) {
         (true, _) => println!("{}", report.to_json()),
@@ -139,13 +139,13 @@ fn list(workload: Option<&str>) -> ExitCode {
             ExitCode::SUCCESS
         }
         None => {
-            eprintln!("falconer-loadgen: no workload {word:?}");
+            eprintln!("falconer-loadgen: unknown workload {word:?}");
             ExitCode::from(2)
         }
     }
 }
 
-/// A workload with what the flags change in it.
+/// Loads a workload and applies the command-line overrides.
 fn spec_of(workload: &str, load: &args::Load) -> Result<(String, Spec), PlanError> {
     let (name, mut spec) = Spec::find(workload).map_err(PlanError::Refused)?;
     load.apply(&mut spec).map_err(PlanError::Refused)?;
@@ -179,7 +179,7 @@ fn find_max(name: &str, plan: Plan<'_>, gates: &Gates, live: &mut Live, interrup
     knee::find_max(first, gates, at_rate)
 }
 
-/// Loads all sides in turn. The exit status.
+/// Runs the `compare` command and returns its exit status.
 fn compare(options: &args::Compare, interrupted: &AtomicBool) -> ExitCode {
     match compare_sides(options, interrupted) {
         Ok(sides) => {
@@ -187,7 +187,7 @@ fn compare(options: &args::Compare, interrupted: &AtomicBool) -> ExitCode {
             if let Some(path) = &options.html
                 && let Err(error) = std::fs::write(path, report::compare_html(&sides))
             {
-                return failed(&PlanError::Refused(format!("{}: {error}", path.display())));
+                return failed(&PlanError::Refused(format!("cannot write {}: {error}", path.display())));
             }
             compare::spoiled(&sides).iter().for_each(|why| println!("\n{why}"));
             let all = || sides.iter().flat_map(|side| &side.reports);
@@ -202,13 +202,13 @@ fn compare(options: &args::Compare, interrupted: &AtomicBool) -> ExitCode {
 fn compare_sides(options: &args::Compare, interrupted: &AtomicBool) -> Result<Vec<SideReports>, PlanError> {
     let (name, spec) = spec_of(&options.workload, &options.load)?;
     if let Some(During { side, .. }) = options.during.iter().find(|during| options.sides.iter().all(|side| side.name != during.side)) {
-        return Err(PlanError::Refused(format!("--during: nobody is called {side}")));
+        return Err(PlanError::Refused(format!("--during: no service is named {side}")));
     }
     let mut live = Live::new(true);
     let mut sides: Vec<SideReports> =
         options.sides.iter().map(|side| SideReports { name: side.name.clone(), reports: Vec::new() }).collect();
     for round in 0..options.rounds {
-        // Who is loaded second may find a warmer machine, or a tired one: that changes, too.
+        // Alternate the order, since the second service may find the machine warmed up or throttled.
         let mut order: Vec<usize> = (0..options.sides.len()).collect();
         if round % 2 == 1 {
             order.reverse();
@@ -222,7 +222,7 @@ fn compare_sides(options: &args::Compare, interrupted: &AtomicBool) -> Result<Ve
             let beside = options.during.iter().filter(|during| during.side == side.name);
             let beside = beside.map(During::start).collect::<Result<Vec<_>, _>>().map_err(PlanError::Refused)?;
             let report = match run_once(&name, &plan, &mut live, interrupted) {
-                // There are rounds before this one.
+                // Report the rounds completed before the interrupt.
                 Err(error) if error.is_interruption() && round > 0 => return Ok(sides),
                 report => report?,
             };
@@ -237,7 +237,7 @@ fn compare_sides(options: &args::Compare, interrupted: &AtomicBool) -> Result<Ve
     Ok(sides)
 }
 
-/// One run and its report.
+/// Performs one run and builds its report.
 fn run_once(name: &str, plan: &Plan<'_>, live: &mut Live, interrupted: &AtomicBool) -> Result<Report, PlanError> {
     let header = Header::collect(plan.target, plan.load.seed).map_err(PlanError::Refused)?;
     let plan = &Plan { talkative: header.talkative(plan.target), ..plan.clone() };

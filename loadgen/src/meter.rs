@@ -1,6 +1,7 @@
-//! A worker's stop-watch: decides which operations belong to the measured phase, records them, and hands over a row for
-//! every second that has passed. Without a schedule an operation counts if its reply comes within the phase; with one,
-//! if it was due within it, however late the reply. Refuses to decide when the phase begins or ends.
+//! Per-worker measurement: records the operations of the measured phase and produces per-second stats.
+//!
+//! In a closed loop, an operation counts if it completes within the phase. In an open loop, it counts if it was due within the phase,
+//! however late it completes. The conductor sets the phase boundaries.
 
 use crate::session::Span;
 use crate::tally::{Op, TICK_NS, Tally, Violation};
@@ -9,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Operations later than this after the start are not counted per tenth of a second.
+/// Number of 100 ms ticks tracked (one hour).
 const TICKS_MAX: u64 = 36_000;
 
-/// What all workers are to do now; only ever moves forward.
+/// The current phase of a run. It only advances.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Debug)]
 #[repr(u8)]
 pub enum Stage {
@@ -22,13 +23,13 @@ pub enum Stage {
     Drain,
 }
 
-/// What the conductor and its workers share.
+/// State shared by the conductor and its workers.
 pub struct Shared {
     stage: AtomicU8,
-    /// The measured phase, in the program's ns; `u64::MAX` while not known.
+    /// Bounds of the measured phase on the `now_ns` clock; `u64::MAX` until known.
     from_ns: AtomicU64,
     to_ns: AtomicU64,
-    /// When any worker last saw a reply to an operation, and the longest time without one.
+    /// Time of the latest completion on any worker, and the length and start of the longest gap between completions.
     replied_ns: AtomicU64,
     stall_ns: AtomicU64,
     stall_from_ns: AtomicU64,
@@ -62,7 +63,7 @@ impl Shared {
         }
     }
 
-    /// Begins the measured phase; without a length it lasts until [`Shared::end`].
+    /// Starts the measured phase. Without a length, it lasts until [`Shared::end`].
     pub fn begin(&self, from_ns: u64, length_ns: Option<u64>) {
         self.replied_ns.store(from_ns, Ordering::Relaxed);
         self.to_ns.store(length_ns.map_or(u64::MAX, |length_ns| from_ns + length_ns), Ordering::Release);
@@ -70,7 +71,7 @@ impl Shared {
         self.set(Stage::Measure);
     }
 
-    /// Ends the measured phase, unless it ended earlier. Returns its two ends.
+    /// Ends the measured phase if it has not ended yet. Returns its start and end.
     pub fn end(&self, now_ns: u64) -> (u64, u64) {
         let to_ns = self.to_ns.fetch_min(now_ns, Ordering::AcqRel).min(now_ns);
         self.note_reply(to_ns);
@@ -86,17 +87,17 @@ impl Shared {
         }
     }
 
-    /// The longest time within the phase in which no operation ended anywhere: when it began and how long it was.
+    /// Returns the start and length of the longest interval in which no worker completed an operation.
     pub fn longest_stall(&self) -> (u64, u64) {
         (self.stall_from_ns.load(Ordering::Relaxed), self.stall_ns.load(Ordering::Relaxed))
     }
 }
 
-/// One second of one worker, or of all of them.
+/// Stats for one second, of one worker or merged across workers.
 pub struct Second {
     /// Seconds since the start of the measured phase.
     pub index: u32,
-    /// Response times of the operations that ended in it, ns, two significant digits.
+    /// Response times of the operations completed in this second, in nanoseconds with two significant digits.
     pub latencies: Histogram<u64>,
     pub wrong: u64,
     pub disconnects: u64,
@@ -115,18 +116,18 @@ impl Second {
     }
 }
 
-/// The stop-watch of one worker.
+/// One worker's recorder.
 pub struct Meter {
     pub tally: Tally,
-    /// Whether operations have a schedule.
+    /// True if operations follow a schedule.
     open_loop: bool,
-    /// Operations that are recorded.
+    /// Maximum number of operations to record.
     ops_max: u64,
     shared: Arc<Shared>,
     from_ns: u64,
     to_ns: u64,
     now: Second,
-    /// Sums at the start of the current second.
+    /// Totals at the start of the current second.
     wrong_before: u64,
     disconnects_before: u64,
     passed: Vec<Second>,
@@ -148,7 +149,7 @@ impl Meter {
         }
     }
 
-    /// Looks at the phase and closes the seconds that are over. To be called once per turn.
+    /// Refreshes the phase bounds and closes completed seconds. Call once per event loop iteration.
     pub fn turn(&mut self, now_ns: u64) {
         if self.from_ns == u64::MAX {
             self.from_ns = self.shared.from_ns.load(Ordering::Acquire);
@@ -161,7 +162,7 @@ impl Meter {
         }
     }
 
-    /// The seconds that were closed since the last call.
+    /// Returns the seconds completed since the last call.
     pub fn passed_seconds(&mut self) -> std::vec::Drain<'_, Second> {
         self.passed.drain(..)
     }
@@ -174,13 +175,13 @@ impl Meter {
         self.passed.push(over);
     }
 
-    /// Whether everything that is to be recorded has been.
+    /// Returns true once `ops_max` is reached.
     pub fn is_full(&self) -> bool {
-        // What was wrong counts too: a server that answers everything wrongly must not go on for ever.
+        // Errors count too, so that the run ends even if every response is wrong.
         self.tally.count() + self.tally.wrong() >= self.ops_max
     }
 
-    /// An operation has ended well.
+    /// Records a successful operation.
     pub fn done(&mut self, op: Op, server: usize, span: Span, now_ns: u64) {
         let response_ns = now_ns.saturating_sub(span.due_ns);
         if (self.from_ns..self.to_ns).contains(&now_ns) {
@@ -202,14 +203,14 @@ impl Meter {
         }
     }
 
-    /// The schedule wanted an operation at `due_ns`, and the worker sees it now.
+    /// Records the generator's lag for an operation that was due at `due_ns`.
     pub fn noticed(&mut self, due_ns: u64, now_ns: u64) {
         if (self.from_ns..self.to_ns).contains(&due_ns) {
             self.tally.lag.saturating_record(now_ns.saturating_sub(due_ns));
         }
     }
 
-    /// An operation was due and will never be sent: it has waited at least until now.
+    /// Records an operation that was due but never sent, with its waiting time as a lower bound on its latency.
     pub fn unsent(&mut self, op: Op, due_ns: u64, now_ns: u64) {
         if (self.from_ns..self.to_ns).contains(&due_ns) {
             self.tally.unsent += 1;

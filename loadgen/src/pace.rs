@@ -1,31 +1,32 @@
-//! When operations are due in an open loop: at a constant rate or as a Poisson process, in one step or several, for one
-//! of several workers that share the load. Refuses to catch up or to skip: what was due stays due, however late it is.
+//! Open-loop arrival times: constant or Poisson, in one or more rate steps, divided among the workers.
+//!
+//! The schedule never slips or skips: an operation keeps its due time, however late the worker is.
 
 use crate::content::Dice;
 use std::time::Duration;
 
 const SECOND_NS: f64 = 1e9;
 
-/// How the times between operations are spread.
+/// Distribution of the intervals between operations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
 pub enum Arrivals {
-    /// Independent clients: bursts and gaps, as real load has them.
+    /// Random arrivals, as from independent clients, with bursts and gaps.
     #[default]
     Poisson,
-    /// One every 1/rate seconds.
+    /// One operation every 1/rate seconds.
     Constant,
 }
 
-/// A rate held for some time.
+/// A rate and its duration.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Step {
-    /// Operations per second of all workers together.
+    /// Operations per second across all workers.
     pub rate: f64,
-    /// The last step may have none: it lasts.
+    /// `None` means until the end of the run; allowed only in the last step.
     pub length: Option<Duration>,
 }
 
-/// The load over time: steps one after the other, then again from the first.
+/// A sequence of rate steps that repeats.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Schedule {
     pub steps: Vec<Step>,
@@ -33,7 +34,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// `50k`, or steps such as `10k:5s,20k:5s` (repeated until the end).
+    /// Parses a rate such as `50k`, or repeating steps such as `10k:5s,20k:5s`.
     pub fn parse(text: &str) -> Result<Vec<Step>, String> {
         let parts: Vec<&str> = text.split(',').collect();
         let step = |(at, part): (usize, &&str)| {
@@ -42,21 +43,21 @@ impl Schedule {
                 None => (*part, None),
             };
             if length.is_none() && at + 1 < parts.len() {
-                return Err(format!("{part}: only the last step may do without a length"));
+                return Err(format!("{part}: only the last step may omit its duration"));
             }
             if length.is_some_and(|length| length.is_zero()) {
-                return Err(format!("{part}: a step takes some time"));
+                return Err(format!("{part}: the duration must be positive"));
             }
             Ok(Step { rate: count(rate)?, length })
         };
         let steps = parts.iter().enumerate().map(step).collect::<Result<Vec<_>, String>>()?;
         match steps.iter().any(|step| step.rate > 0.0) {
             true => Ok(steps),
-            false => Err("a rate above 0 is needed".into()),
+            false => Err("at least one rate must be positive".into()),
         }
     }
 
-    /// The rate per second over the first `duration` of the phase.
+    /// Returns the mean rate per second over the first `duration` of the phase.
     pub fn mean_rate(&self, duration: Duration) -> f64 {
         let (mut left, mut due, mut at) = (duration.as_secs_f64(), 0.0, 0);
         while left > 0.0 {
@@ -70,33 +71,33 @@ impl Schedule {
     }
 }
 
-/// The arrivals of one worker.
+/// One worker's arrival times.
 pub struct Pace {
     schedule: Schedule,
-    /// This worker's share of the rate.
+    /// This worker's fraction of the rate.
     share: f64,
     dice: Dice,
-    /// The step now, and when it ends.
+    /// The current step and its end.
     step: usize,
     step_end_ns: u64,
     next_ns: u64,
 }
 
 impl Pace {
-    /// The `part`-th of `parts` workers; nothing is due before [`Pace::start`].
+    /// Creates the arrivals of worker `part` out of `parts`. Nothing is due before [`Pace::hold`] or [`Pace::start`].
     pub fn new(schedule: Schedule, part: u32, parts: u32, seed: u64) -> Pace {
         let dice = Dice::new(seed ^ (u64::from(part) + 1) << 40);
         Pace { schedule, share: 1.0 / f64::from(parts), dice, step: 0, step_end_ns: u64::MAX, next_ns: u64::MAX }
     }
 
-    /// The first rate without an end: the load of the warm-up.
+    /// Holds the first step's rate indefinitely, for the warm-up.
     pub fn hold(&mut self, now_ns: u64) {
         (self.step, self.step_end_ns) = (0, u64::MAX);
         self.next_ns = now_ns;
         self.advance();
     }
 
-    /// The schedule from its first step on.
+    /// Starts the schedule at its first step.
     pub fn start(&mut self, from_ns: u64) {
         self.step = 0;
         self.step_end_ns = self.end_after(from_ns);
@@ -104,7 +105,7 @@ impl Pace {
         self.advance();
     }
 
-    /// When the next operation is due; `u64::MAX` if nothing is.
+    /// Returns the next due time, or `u64::MAX` if there is none.
     pub fn next_ns(&self) -> u64 {
         self.next_ns
     }
@@ -114,7 +115,7 @@ impl Pace {
         length.map_or(u64::MAX, |length| from_ns.saturating_add(length.as_nanos() as u64))
     }
 
-    /// Goes on to the operation after the next.
+    /// Advances to the following arrival.
     pub fn advance(&mut self) {
         let mut from_ns = self.next_ns;
         loop {
@@ -126,7 +127,7 @@ impl Pace {
             };
             let at = from_ns as f64 + gap / rate * SECOND_NS;
             if at < self.step_end_ns as f64 {
-                // f64 holds ns exactly for the first hundred days.
+                // An `f64` represents nanoseconds exactly for about 100 days.
                 self.next_ns = at as u64;
                 return;
             }
@@ -134,7 +135,7 @@ impl Pace {
                 self.next_ns = u64::MAX;
                 return;
             }
-            // Without memory: a new gap from the border is as right as the rest of the old one.
+            // Poisson arrivals are memoryless, so drawing a new gap at the step boundary introduces no bias.
             from_ns = self.step_end_ns;
             self.step = (self.step + 1) % self.schedule.steps.len();
             self.step_end_ns = self.end_after(from_ns);
@@ -142,7 +143,7 @@ impl Pace {
     }
 }
 
-/// A number with k or M behind it.
+/// Parses a number with an optional k or M suffix.
 pub fn count(text: &str) -> Result<f64, String> {
     let text = text.trim();
     let (digits, factor) = match text.char_indices().next_back() {
@@ -156,7 +157,7 @@ pub fn count(text: &str) -> Result<f64, String> {
     }
 }
 
-/// A time such as 500ms, 10s, 2m; a number alone is seconds.
+/// Parses a duration such as 500ms, 10s or 2m. A bare number means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     let split = text.find(|c: char| c.is_alphabetic()).unwrap_or(text.len());
@@ -166,9 +167,9 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         "s" | "" => 1.0,
         "m" => 60.0,
         "h" => 3600.0,
-        _ => return Err(format!("{text:?} is not a time (such as 500ms, 10s, 2m)")),
+        _ => return Err(format!("{text:?} is not a duration (such as 500ms, 10s, 2m)")),
     };
-    let number: f64 = text[..split].parse().map_err(|_| format!("{text:?} is not a time (such as 500ms, 10s, 2m)"))?;
+    let number: f64 = text[..split].parse().map_err(|_| format!("{text:?} is not a duration (such as 500ms, 10s, 2m)"))?;
     Duration::try_from_secs_f64(number * unit_s).map_err(|error| format!("{text:?}: {error}"))
 }
 

@@ -1,5 +1,6 @@
-//! One measured run from an empty root to an empty root: prepares the tree, loads, looks whether everything is there,
-//! tidies. Works only below one root node, and refuses to start where that already holds something.
+//! One complete run: set up the tree, apply the load, verify the final state and clean up.
+//!
+//! All test nodes are under one root node, which must be empty unless `--force` is given.
 
 use crate::access::Access;
 use crate::actions::{Action, judge_recovery};
@@ -20,40 +21,40 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
-/// How filling and looking is pipelined: connections, requests outstanding on each.
+/// Connections, and in-flight requests per connection, for prefilling and the final check.
 const PIPELINED: (u32, u32) = (4, 250);
-/// Directories of keys when many are made at once.
+/// Keys per directory for the `fill` command.
 const FILL_PER_DIR: u32 = 1000;
 
-/// Why a run has no result.
+/// An error that leaves a run without a result.
 #[derive(Debug, thiserror::Error)]
 pub enum PlanError {
     #[error(transparent)]
     Control(#[from] ControlError),
     #[error(transparent)]
     Run(#[from] RunError),
-    #[error("{root} exists and has {children} children; --force deletes them")]
+    #[error("{root} exists and has {children} children; use --force to delete them")]
     NotEmpty { root: String, children: usize },
-    #[error("pre-filling: {0}")]
+    #[error("cannot prefill the tree: {0}")]
     Prefill(String),
     #[error("{0}")]
     Refused(String),
 }
 
 impl PlanError {
-    /// Somebody has ended the run before there was anything to report.
+    /// Returns true if the run was interrupted before it had a result.
     pub fn is_interruption(&self) -> bool {
         matches!(self, PlanError::Run(RunError::Interrupted))
     }
 }
 
-/// What somebody wants to see while it runs, and how to stop it.
+/// The progress callback and interrupt flag of a run.
 pub struct Witness<'a> {
     pub on_row: &'a mut dyn FnMut(&Row),
     pub interrupted: &'a AtomicBool,
 }
 
-/// One run of one workload on one service.
+/// One run of one workload against one service.
 #[derive(Clone)]
 pub struct Plan<'a> {
     pub target: &'a Target,
@@ -61,14 +62,14 @@ pub struct Plan<'a> {
     pub load: &'a Load,
     pub schedule: Option<Schedule>,
     pub actions: &'a [Action],
-    /// Servers that answer when they are asked for their numbers.
+    /// Servers that respond to four-letter commands.
     pub talkative: Vec<Server>,
 }
 
-/// What a run has found.
+/// The results of a run.
 pub struct Findings {
     pub measured: Measured,
-    /// Nodes and directories that were looked at after the load.
+    /// Number of nodes and directories verified by the final check.
     pub checked_at_end: Option<u64>,
 }
 
@@ -76,7 +77,7 @@ fn connect(target: &Target) -> Result<Control, ControlError> {
     Control::connect(&target.servers[0], &target.security, target.reply_timeout_ms)
 }
 
-/// Makes sure that the root exists and is empty, then creates `directories` in it.
+/// Ensures that the root exists and is empty, then creates `directories`.
 fn prepare(target: &Target, directories: &[String]) -> Result<(), PlanError> {
     let mut control = connect(target)?;
     let root = target.root.as_str();
@@ -93,7 +94,7 @@ fn prepare(target: &Target, directories: &[String]) -> Result<(), PlanError> {
     Ok(control.close()?)
 }
 
-/// Deletes the root and all below it. Returns how many nodes are gone.
+/// Deletes the root recursively. Returns the number of nodes deleted.
 pub fn remove_root(target: &Target) -> Result<u64, PlanError> {
     let mut control = connect(target)?;
     let gone = control.remove_tree(&target.root)?;
@@ -101,7 +102,7 @@ pub fn remove_root(target: &Target) -> Result<u64, PlanError> {
     Ok(gone)
 }
 
-/// The paths that `write` makes from every number.
+/// Returns the path that `write` generates for each number.
 fn paths(numbers: Range<u32>, write: impl Fn(&mut String, u32)) -> impl Iterator<Item = String> {
     numbers.map(move |number| {
         let mut path = String::new();
@@ -110,13 +111,13 @@ fn paths(numbers: Range<u32>, write: impl Fn(&mut String, u32)) -> impl Iterator
     })
 }
 
-/// The `part`-th of `parts` almost equal pieces of 0..total.
+/// Returns range `part` of `parts` nearly equal ranges that cover `0..total`.
 fn share(total: u32, part: u32, parts: u32) -> Range<u32> {
     let cut = |part: u32| (u64::from(total) * u64::from(part) / u64::from(parts)) as u32;
     cut(part)..cut(part + 1)
 }
 
-/// Quiet settings for what surrounds the load: `part` of `parts` threads with `connections` in all.
+/// Returns the base worker settings for thread `part` of `parts`, with `connections` in total: a closed loop without reconnects.
 fn surrounding(target: &Target, (part, parts): (u32, u32), connections: u32, outstanding: u32) -> Settings {
     let numbers = share(connections, part, parts);
     Settings {
@@ -139,22 +140,22 @@ fn surrounding(target: &Target, (part, parts): (u32, u32), connections: u32, out
     }
 }
 
-/// Files that are open besides connections: standard streams, the poll of each thread, what is read from /proc.
+/// File descriptors reserved for uses other than connections: standard streams, polls and reads of `/proc`.
 const OTHER_FILES: u64 = 30;
 
-/// Raises the limit of open files as far as it goes, and refuses connections that do not fit.
+/// Raises the open file limit to its maximum. Fails if `connections` would exceed it.
 fn make_room(connections: u32, threads: u32) -> Result<(), PlanError> {
     let (limit, others) = (raise_open_files(), OTHER_FILES + 3 * u64::from(threads));
     match u64::from(connections) + others <= limit {
         true => Ok(()),
         false => Err(PlanError::Refused(format!(
-            "{connections} connections: the limit of open files is {limit} and allows {}; raise it with `ulimit -Hn`",
+            "cannot open {connections} connections: the open file limit of {limit} allows {}; raise it with `ulimit -Hn`",
             limit.saturating_sub(others)
         ))),
     }
 }
 
-/// Runs something to its end that is not measured.
+/// Runs an unmeasured workload to completion.
 fn run_through<W: Workload>(target: &Target, workers: Vec<(Settings, W)>, interrupted: &AtomicBool) -> Result<Measured, RunError> {
     let phases = Phases { warm_up: Duration::ZERO, until: Until::Finished, limit: target.limit };
     let watched = Watched::default();
@@ -171,7 +172,7 @@ impl Plan<'_> {
         Access::new(&self.spec.acl).expect("the workload was validated")
     }
 
-    /// As [`surrounding`], with the sessions authenticated as the workload says.
+    /// Like [`surrounding`], with the workload's credentials.
     fn surrounding(&self, part: (u32, u32), connections: u32, outstanding: u32) -> Settings {
         Settings { auth: self.spec.auth.clone(), ..surrounding(self.target, part, connections, outstanding) }
     }
@@ -180,17 +181,17 @@ impl Plan<'_> {
         self.load.reconnect || !self.actions.is_empty() || self.spec.herd_ms > 0
     }
 
-    /// Runs it all.
+    /// Performs the run, including setup and cleanup.
     pub fn play(&self, witness: &mut Witness<'_>) -> Result<Findings, PlanError> {
         if self.reconnects() && !matches!(self.spec.recipe, Recipe::Mix | Recipe::Idle) {
-            let text = "--reconnect and --at: only for mixes and idle sessions; the recipes do not survive a lost connection";
+            let text = "--reconnect and --at require a mix or idle workload: the other recipes cannot recover from a connection loss";
             return Err(PlanError::Refused(text.into()));
         }
         make_room(self.spec.connections, self.load.threads)?;
         prepare(self.target, &self.directories())?;
         let result = self.loaded(witness);
         if !self.load.keep {
-            // A run that has failed reports its own error, whatever tidying says.
+            // A failed run reports its own error rather than a cleanup error.
             let tidied = remove_root(self.target);
             if result.is_ok() {
                 tidied?;
@@ -250,13 +251,13 @@ impl Plan<'_> {
         }
     }
 
-    /// The keys that the connections `numbers` write: split where the connections are split.
+    /// Returns the keys that the connections `numbers` write. Keys are divided in proportion to the connections.
     fn keys_of(&self, numbers: &Range<u32>) -> Range<u32> {
         let at = |number: u32| (u64::from(self.spec.keys) * u64::from(number) / u64::from(self.spec.connections)) as u32;
         at(numbers.start)..at(numbers.end)
     }
 
-    /// The connections of a thread.
+    /// Returns the connection numbers of thread `part`.
     fn numbers(&self, part: u32) -> Range<u32> {
         share(self.spec.connections, part, self.load.threads)
     }
@@ -320,18 +321,18 @@ impl Plan<'_> {
         run((0..parts).map(worker).collect(), phases, &mut beside)
     }
 
-    /// Whether the server holds what it has acknowledged. Returns how much was looked at. An interruption of the load is none of this: a
-    /// second one ends the process.
+    /// Verifies that the server has every acknowledged write, and returns the number of nodes checked. This runs even after an interrupt; a
+    /// second signal ends the process.
     fn look_at_end(&self, measured: &mut Measured) -> Result<Option<u64>, PlanError> {
         let mut ledger = std::mem::take(&mut measured.ledger);
         for (path, number) in ledger.repeated_sequences() {
-            let text = format!("{path}: sequence number {number} was given twice");
+            let text = format!("{path}: sequence number {number} was assigned twice");
             measured.tally.violation(Violation::new(Miss::Sequence, text));
         }
         if ledger.is_empty() {
             return Ok(None);
         }
-        // Every server is looked at by at least one connection.
+        // At least one connection checks each server.
         let connections = PIPELINED.0.max(self.target.servers.len() as u32);
         let parts = self.load.threads.min(connections);
         let ledgers = ledger.split(parts as usize).into_iter().enumerate();
@@ -345,7 +346,7 @@ impl Plan<'_> {
     }
 }
 
-/// Creates many nodes and leaves them there.
+/// Runs the `fill` command: creates many nodes and keeps them.
 pub fn fill(options: &FillArgs, witness: &mut Witness<'_>) -> Result<Measured, PlanError> {
     let directories = Directories::Even(FILL_PER_DIR);
     let names = Paths { root: options.target.root.clone(), directories, names: Sizes::Fixed(0) };
@@ -370,7 +371,7 @@ mod tests {
     #[test]
     fn more_connections_than_files_are_refused_before_anything_is_touched() {
         assert!(make_room(1, 1).is_ok());
-        // No machine has so many, unless there is no limit at all.
+        // This exceeds any finite limit.
         let refused = make_room(u32::MAX, 1).err().map(|error| error.to_string());
         assert!(refused.is_none_or(|text| text.contains("allows") && text.contains("ulimit")));
     }

@@ -1,6 +1,7 @@
-//! CPU time and memory of a process, from /proc: the sum over its threads' schedstat, exact to a scheduler tick, and the
-//! resident set. Threads that have ended are missing from that sum; the coarser clock of the whole process shows it.
-//! Refuses to guess: a process that cannot be read is an error.
+//! CPU time and resident memory of processes, read from `/proc`. An unreadable process is an error.
+//!
+//! CPU time is the sum of the threads' `schedstat`, accurate to a scheduler tick. That sum omits threads that have exited, so the coarser
+//! process-wide counter is used when it is clearly larger.
 
 use crate::figures::{self, Figures};
 use crate::server::Server;
@@ -8,39 +9,39 @@ use crate::stream::Security;
 use std::collections::BTreeMap;
 use std::fs;
 
-/// One step of the whole process's clock (USER_HZ is 100 on every architecture we run on).
+/// Resolution of the process-wide counter. `USER_HZ` is 100 on all supported architectures.
 const TICK_NS: u64 = 10_000_000;
-/// Two readings of two rounded counters may be this much apart with nothing missing.
+/// Maximum rounding error between two readings of the user and system counters.
 const ROUNDING_NS: u64 = 4 * TICK_NS;
 
-/// A process that cannot be looked at.
+/// A process that cannot be sampled.
 #[derive(Debug, thiserror::Error)]
-#[error("process {pid}: {reason}")]
+#[error("cannot sample process {pid}: {reason}")]
 pub struct ProcessError {
     pid: u32,
     reason: String,
 }
 
-/// One look at a process.
+/// One sample of a process's resource use.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Sample {
-    /// Run time of every thread, ns.
+    /// Run time of each live thread, in nanoseconds.
     threads: BTreeMap<u32, u64>,
-    /// Run time of all threads there ever were, in steps of a tick.
+    /// Run time of all threads, including exited ones, with tick resolution.
     whole_ns: u64,
     pub rss_bytes: u64,
-    /// Written to disks so far; 0 if that cannot be seen.
+    /// Bytes written to disk so far; 0 if unavailable.
     pub disk_bytes: u64,
 }
 
 impl Sample {
-    /// Looks at a process now.
+    /// Samples a process.
     pub fn of(pid: u32) -> Result<Sample, ProcessError> {
         let error = |reason: String| ProcessError { pid, reason };
         let mut threads = BTreeMap::new();
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).map_err(|e| error(e.to_string()))?;
         for task in tasks.flatten() {
-            // A thread may end between the listing and the look.
+            // A thread may exit after the directory is listed.
             let Ok(text) = fs::read_to_string(task.path().join("schedstat")) else { continue };
             let (Some(tid), Some(run_ns)) = (task.file_name().to_str().and_then(|name| name.parse().ok()), first_number(&text)) else {
                 continue;
@@ -55,7 +56,7 @@ impl Sample {
         Ok(Sample { threads, whole_ns, rss_bytes, disk_bytes: disk_bytes(pid).unwrap_or(0) })
     }
 
-    /// CPU time used since an earlier look, ns.
+    /// Returns the CPU time used since an earlier sample, in nanoseconds.
     pub fn cpu_ns_since(&self, earlier: &Sample) -> u64 {
         let before = |tid| earlier.threads.get(tid).copied().unwrap_or(0);
         let exact = self.threads.iter().map(|(tid, run_ns)| run_ns.saturating_sub(before(tid))).sum();
@@ -64,7 +65,7 @@ impl Sample {
     }
 }
 
-/// User and system time; the name in front of them may hold anything, but ends with the last parenthesis.
+/// Returns user plus system time. The command name before these fields can contain anything, but ends at the last parenthesis.
 fn whole_ns(pid: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = text.rsplit_once(')')?.1.split_whitespace().skip(11);
@@ -76,7 +77,7 @@ fn first_number(text: &str) -> Option<u64> {
     text.split_whitespace().next()?.parse().ok()
 }
 
-/// smaps_rollup counts exactly; status is the kernel's cheaper estimate, readable in more places.
+/// Prefers the exact `smaps_rollup`, and falls back to the estimate in `status`, which needs fewer permissions.
 fn rss_bytes(pid: u32) -> Option<u64> {
     let from = |file: &str, field: &str| {
         let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
@@ -86,35 +87,35 @@ fn rss_bytes(pid: u32) -> Option<u64> {
     from("smaps_rollup", "Rss:").or_else(|| from("status", "VmRSS:"))
 }
 
-/// What the calling thread has run, and what it has waited for a core, ns since it started.
+/// Returns the calling thread's total run time and run queue wait, in nanoseconds.
 pub fn thread_run_wait_ns() -> Option<(u64, u64)> {
     let text = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     let mut numbers = text.split_whitespace().map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
-/// Bytes that a process has had written to disks so far; None if the kernel does not say, or not to us.
+/// Returns the bytes that a process has written to disk, or `None` if that is unavailable or not permitted.
 fn disk_bytes(pid: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
     text.lines().find_map(|line| line.strip_prefix("write_bytes:")).and_then(first_number)
 }
 
-/// Several server processes together, and this one; and the servers that can be asked for their numbers.
+/// The server processes to sample in addition to this one, and the endpoints to query for metrics.
 #[derive(Default)]
 pub struct Watched {
     pub servers: Vec<u32>,
     pub mntr: Vec<Server>,
     pub pages: Vec<Server>,
-    /// How the former are asked.
+    /// TLS settings for `mntr`.
     pub security: Security,
 }
 
-/// One look at everything that is watched.
+/// One sample of all monitored processes.
 #[derive(Clone, Debug)]
 pub struct Look {
     servers: Vec<Sample>,
     own: Sample,
-    /// What each server and each page says, by its address; empty unless it was a close look.
+    /// Metrics by endpoint address. Only [`Watched::look_closely`] fills this in.
     pub figures: BTreeMap<String, Figures>,
 }
 
@@ -124,7 +125,7 @@ impl Watched {
         Ok(Look { servers, own: Sample::of(std::process::id())?, figures: BTreeMap::new() })
     }
 
-    /// As [`Watched::look`], with what the servers say of themselves.
+    /// Like [`Watched::look`], but also collects the servers' metrics.
     pub fn look_closely(&self) -> Result<Look, ProcessError> {
         let of_mntr = self.mntr.iter().map(|server| (server.to_string(), figures::of_mntr(server, &self.security)));
         let of_pages = self.pages.iter().map(|page| (format!("{page}/metrics"), figures::of_page(page)));
@@ -134,13 +135,13 @@ impl Watched {
 }
 
 impl Look {
-    /// CPU time of all servers since an earlier look, ns; None if none is watched.
+    /// Returns the servers' total CPU time since an earlier sample in nanoseconds, or `None` if no server is monitored.
     pub fn server_cpu_ns_since(&self, earlier: &Look) -> Option<u64> {
         let pairs = self.servers.iter().zip(&earlier.servers);
         (!self.servers.is_empty()).then(|| pairs.map(|(now, before)| now.cpu_ns_since(before)).sum())
     }
 
-    /// Bytes that all servers have written to disks since an earlier look; None if none is watched.
+    /// Returns the bytes that the servers wrote to disk since an earlier sample, or `None` if no server is monitored.
     pub fn server_disk_bytes_since(&self, earlier: &Look) -> Option<u64> {
         let pairs = self.servers.iter().zip(&earlier.servers);
         (!self.servers.is_empty()).then(|| pairs.map(|(now, before)| now.disk_bytes.saturating_sub(before.disk_bytes)).sum())
@@ -150,7 +151,7 @@ impl Look {
         self.own.cpu_ns_since(&earlier.own)
     }
 
-    /// Resident set of all servers; None if none is watched.
+    /// Returns the servers' total resident memory, or `None` if no server is monitored.
     pub fn server_rss_bytes(&self) -> Option<u64> {
         (!self.servers.is_empty()).then(|| self.servers.iter().map(|sample| sample.rss_bytes).sum())
     }

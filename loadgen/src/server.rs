@@ -1,14 +1,14 @@
-//! A server as the command line names it, and where that is. Refuses to look its name up a second time.
+//! A server address from the command line. The host name is resolved once, during parsing.
 
 use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
 
-/// See the module heading. Displays as its address.
+/// A resolved address and its host name. Displays as the address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Server {
     pub address: SocketAddr,
-    /// What its certificate and Kerberos call it.
+    /// The name used for certificate verification and Kerberos.
     pub host: String,
 }
 
@@ -16,8 +16,8 @@ impl FromStr for Server {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Server, String> {
-        let mut addresses = text.to_socket_addrs().map_err(|error| format!("{error} (wanted: HOST:PORT)"))?;
-        let address = addresses.next().ok_or("the name has no address")?;
+        let mut addresses = text.to_socket_addrs().map_err(|error| format!("{error} (expected HOST:PORT)"))?;
+        let address = addresses.next().ok_or("the host name resolves to no address")?;
         let host = text.rsplit_once(':').map_or(text, |(host, _)| host);
         Ok(Server { address, host: host.trim_matches(['[', ']']).into() })
     }

@@ -1,6 +1,7 @@
-//! One client session without its socket: handshake, request ids, the queue of what is not answered yet, pings, close.
-//! Bytes in, bytes out, time as an argument. Checks what holds for every reply: the order of request ids, and that the
-//! zxid never goes back. Refuses to reconnect: a load generator that hides a lost connection lies.
+//! A sans-I/O client session: handshake, xids, pending requests, pings and close. The caller supplies bytes and time.
+//!
+//! Checks that responses arrive in request order and that the zxid never decreases. It never reconnects by itself, so that no connection
+//! loss goes unreported.
 
 use crate::frames::{BadLength, Frames};
 use falconer::cli::Exchange;
@@ -12,32 +13,32 @@ use falconer::wire::request::{Request, opcode};
 use falconer::wire::response::{ReplyHeader, WatchEvent};
 use std::collections::VecDeque;
 
-/// Why a session cannot go on: what follows in its stream could not be trusted.
+/// An error that ends the connection, because the rest of its stream cannot be trusted.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Broken {
-    #[error("not the protocol: {0}")]
+    #[error("protocol violation: {0}")]
     Length(#[from] BadLength),
-    #[error("not the protocol: {0}")]
+    #[error("protocol violation: {0}")]
     Record(#[from] Malformed),
     #[error("the server refused the session")]
     Refused,
-    #[error("reply to request {got}, but {} is next: a reply was lost, repeated or overtaken", expected.map_or("none".into(), |x| x.to_string()))]
+    #[error("got a reply with xid {got}, expected {}: a reply was lost, duplicated or reordered", expected.map_or("none".into(), |x| x.to_string()))]
     WrongXid { expected: Option<i32>, got: i32 },
-    #[error("zxid went back from {before:#x} to {after:#x}")]
+    #[error("zxid decreased from {before:#x} to {after:#x}")]
     ZxidWentBack { before: i64, after: i64 },
-    #[error("request {xid} has had no reply for {waited_ms} ms")]
+    #[error("no reply to request {xid} after {waited_ms} ms")]
     LostReply { xid: i32, waited_ms: u64 },
-    #[error("no answer to the handshake for {waited_ms} ms")]
+    #[error("handshake timed out after {waited_ms} ms")]
     NoHandshake { waited_ms: u64 },
     #[error("no reply to {0} pings")]
     Silent(u32),
-    #[error("the server refused the session's USER:PASSWORD with error {0}")]
+    #[error("digest authentication failed with error {0}")]
     AuthRefused(Code),
     #[error("{0}")]
     NotLoggedIn(String),
-    #[error("a reply to a ping that was not sent")]
+    #[error("unexpected ping reply")]
     UnexpectedPing,
-    #[error("the server has let the session expire")]
+    #[error("the session expired")]
     Expired,
     #[error("the server closed the connection with {unanswered} requests unanswered")]
     ClosedByServer { unanswered: usize },
@@ -46,32 +47,32 @@ pub enum Broken {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Handshake,
-    /// The server is being shown who this is.
+    /// SASL authentication is in progress.
     LogIn,
     Open,
     Closing,
     Closed,
 }
 
-/// A request that is not answered yet, with what the caller wants to know again when it is.
+/// An unanswered request, with the caller's context.
 struct Pending<T> {
     xid: i32,
     since_ns: u64,
     span: Span,
-    /// None for what nobody waits for: closing the session, and authenticating it.
+    /// `None` for close and auth requests, whose responses are not passed to the caller.
     what: Option<T>,
 }
 
-/// When an operation should have begun, and when it did. One operation may be several requests.
+/// The scheduled and actual start of an operation, which may consist of several requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Span {
-    /// When the schedule wanted it; latency counts from here.
+    /// Scheduled start. Response time is measured from here.
     pub due_ns: u64,
-    /// When its first request was sent; service time counts from here.
+    /// Time the first request was sent. Service time is measured from here.
     pub begun_ns: u64,
 }
 
-/// A reply that belongs to a request; the body is what follows the header.
+/// A response matched to its request. `body` is the part after the header.
 pub struct Reply<'a, T> {
     pub what: T,
     pub span: Span,
@@ -79,15 +80,15 @@ pub struct Reply<'a, T> {
     pub body: &'a [u8],
 }
 
-/// What a server sends, besides pings.
+/// A message from the server, other than a ping response.
 pub enum Incoming<'a, T> {
-    /// The handshake is done.
+    /// The session is established.
     Opened,
     Reply(Reply<'a, T>),
     Event(WatchEvent<'a>),
 }
 
-/// What a session needs to be taken up again on another connection.
+/// The state needed to resume a session on another connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
     pub session: i64,
@@ -95,12 +96,12 @@ pub struct Identity {
     pub last_zxid: i64,
 }
 
-/// A session; `T` is what the caller remembers for each request.
+/// A client session. `T` is the caller's context for each request.
 pub struct Session<T> {
     frames: Frames,
-    /// What waits to be written to the socket.
+    /// Bytes waiting to be written to the socket.
     pub output: Vec<u8>,
-    /// What shows the server who this is, with its first frame; None if nothing does, or it is over.
+    /// The SASL exchange and its first frame; `None` without SASL or once it is complete.
     login: Option<(Exchange, Vec<u8>)>,
     stage: Stage,
     pending: VecDeque<Pending<T>>,
@@ -109,21 +110,21 @@ pub struct Session<T> {
     resuming: bool,
     timeout_ms: i32,
     last_sent_ns: u64,
-    /// Pings without a reply.
+    /// Number of unanswered pings.
     pings: u32,
 }
 
-/// Unanswered pings after which the server counts as silent; they are a third of the session timeout apart.
+/// Unanswered pings after which the server is considered unresponsive. Pings are a third of the session timeout apart.
 const PINGS_MAX: u32 = 3;
 const MS: u64 = 1_000_000;
 
 impl<T> Session<T> {
-    /// A new session; its handshake is in `output`.
+    /// Creates a new session and queues its handshake in `output`.
     pub fn new(timeout_ms: i32, now_ns: u64) -> Session<T> {
         Session::resume(Identity { session: 0, password: [0; 16], last_zxid: 0 }, timeout_ms, now_ns)
     }
 
-    /// Takes up the session of another connection.
+    /// Resumes an existing session on a new connection.
     pub fn resume(identity: Identity, timeout_ms: i32, now_ns: u64) -> Session<T> {
         let mut output = Vec::new();
         let Identity { session, password, last_zxid } = identity;
@@ -151,23 +152,23 @@ impl<T> Session<T> {
         }
     }
 
-    /// Shows `host` who this is, right after the handshake: the session is open when they know each other.
+    /// Schedules SASL authentication with `host` after the handshake. The session opens once that succeeds.
     pub fn log_in(&mut self, login: &Login, host: &str) -> Result<(), Broken> {
         self.login = Some(Exchange::begin(login, host).map_err(not_logged_in)?);
         Ok(())
     }
 
-    /// Who this is; `session` is 0 before the handshake of a new one.
+    /// Returns the session's identity. `session` is 0 until a new session's handshake completes.
     pub fn identity(&self) -> Identity {
         self.identity
     }
 
-    /// The newest zxid that any reply has carried.
+    /// Returns the highest zxid seen in a response.
     pub fn last_zxid(&self) -> i64 {
         self.identity.last_zxid
     }
 
-    /// What will never be answered on this connection, oldest first.
+    /// Removes and returns the contexts of the unanswered requests, oldest first.
     pub fn take_unanswered(&mut self) -> impl Iterator<Item = T> {
         self.pending.drain(..).filter_map(|pending| pending.what)
     }
@@ -180,12 +181,12 @@ impl<T> Session<T> {
         self.stage == Stage::Closed
     }
 
-    /// Requests without a reply.
+    /// Returns the number of unanswered requests.
     pub fn outstanding(&self) -> usize {
         self.pending.len()
     }
 
-    /// Queues a request that belongs to an operation. The session must be open.
+    /// Queues one request of an operation. The session must be open.
     pub fn send(&mut self, request: &Request<'_>, what: T, span: Span, now_ns: u64) {
         self.queue(request, Some(what), span, now_ns);
     }
@@ -203,29 +204,29 @@ impl<T> Session<T> {
         self.last_sent_ns = now_ns;
     }
 
-    /// Queues a setWatches, which has an id of its own. The session must have been taken up again just now.
+    /// Queues a `setWatches`, which has a reserved xid. Call immediately after resuming the session.
     pub fn set_watches(&mut self, request: &Request<'_>, what: T, span: Span, now_ns: u64) {
         self.queue_as(xid::SET_WATCHES, request, Some(what), span, now_ns);
     }
 
-    /// Shows USER:PASSWORD to the server. Right after the session was opened: servers answer this out of turn.
+    /// Queues digest authentication. Call immediately after the session opens, because servers answer it out of order.
     pub fn authenticate(&mut self, user_and_password: &str, now_ns: u64) {
         let request = Request::Auth { scheme: "digest".into(), credentials: Some(user_and_password.as_bytes()) };
         self.queue_as(xid::AUTH, &request, None, Span { due_ns: now_ns, begun_ns: now_ns }, now_ns);
     }
 
-    /// Whether the session was taken up again, rather than opened.
+    /// Returns true if the session was resumed rather than created.
     pub fn is_resumed(&self) -> bool {
         self.resuming
     }
 
-    /// Asks the server to end the session.
+    /// Queues a request to close the session.
     pub fn close(&mut self, now_ns: u64) {
         self.queue(&Request::CloseSession, None, Span { due_ns: now_ns, begun_ns: now_ns }, now_ns);
         self.stage = Stage::Closing;
     }
 
-    /// Keeps the session alive, and notices a server that has stopped answering. Call about once a second.
+    /// Sends pings and detects timeouts. Call about once a second.
     pub fn tick(&mut self, now_ns: u64, reply_timeout_ms: u64) -> Result<(), Broken> {
         if let Some(first) = self.pending.front() {
             let waited_ms = now_ns.saturating_sub(first.since_ns) / MS;
@@ -255,7 +256,7 @@ impl<T> Session<T> {
         Ok(())
     }
 
-    /// Takes what was read and hands over everything in it, in order; the session can be written to meanwhile.
+    /// Consumes `bytes` and passes each message to `on`, in order. The callback may queue requests.
     pub fn receive(&mut self, bytes: &[u8], mut on: impl FnMut(&mut Session<T>, Incoming<'_, T>)) -> Result<(), Broken> {
         let mut frames = std::mem::take(&mut self.frames);
         let result = frames.feed(bytes, |frame| match self.stage {
@@ -286,7 +287,7 @@ impl<T> Session<T> {
     }
 
     fn go_on_logging_in(&mut self, frame: &[u8], on: &mut impl FnMut(&mut Session<T>, Incoming<'_, T>)) -> Result<(), Broken> {
-        let (exchange, _) = self.login.as_mut().expect("this stage comes with it");
+        let (exchange, _) = self.login.as_mut().expect("the login stage has an exchange");
         match exchange.answer(frame).map_err(not_logged_in)? {
             Some(next) => self.output.extend(next),
             None => self.open(on),
@@ -320,7 +321,7 @@ impl<T> Session<T> {
         }
         let before = self.identity.last_zxid;
         match header {
-            // The answer to authenticating carries no zxid.
+            // An auth response carries no zxid.
             ReplyHeader { xid: xid::AUTH, err: Code::OK, .. } => {}
             ReplyHeader { xid: xid::AUTH, err, .. } => return Err(Broken::AuthRefused(err)),
             ReplyHeader { zxid, .. } if zxid < before => return Err(Broken::ZxidWentBack { before, after: zxid }),
@@ -336,12 +337,12 @@ impl<T> Session<T> {
         Ok(())
     }
 
-    /// The peer has closed the socket: fine only if we asked for it.
+    /// Handles the server closing the socket, which is an error unless the session was closed first.
     pub fn closed_by_peer(&mut self) -> Result<(), Broken> {
         match self.stage {
             Stage::Closed => Ok(()),
             Stage::Handshake => Err(Broken::Refused),
-            Stage::LogIn => Err(Broken::NotLoggedIn("--sasl: the server closes the connection, as ZooKeeper does when it refuses".into())),
+            Stage::LogIn => Err(Broken::NotLoggedIn("--sasl: the server closed the connection; authentication probably failed".into())),
             _ => Err(Broken::ClosedByServer { unanswered: self.pending.len() }),
         }
     }

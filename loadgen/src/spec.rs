@@ -1,5 +1,5 @@
-//! Workloads as TOML: the built-in ones, a word each, and those that users write. A spec says what connections do; how
-//! many there are, how long and at what rate are defaults that flags change. Refuses unknown keys and what cannot be run.
+//! Workload definitions in TOML, built in or supplied by the user. Command-line flags override their values. Unknown keys and inconsistent
+//! settings are rejected.
 
 use crate::access::{Access, Entry};
 use crate::content::Sizes;
@@ -7,7 +7,7 @@ use crate::tally::Op;
 use serde::Deserialize;
 use std::path::Path;
 
-/// What one operation of a mix does.
+/// An operation type in a mix.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Doing {
@@ -17,15 +17,15 @@ pub enum Doing {
     Exists,
     /// Lists a directory of keys.
     List,
-    /// Asks the server to catch up with the leader.
+    /// Makes the server catch up with the leader.
     Sync,
-    /// Writes a key that belongs to the connection.
+    /// Writes a key that the connection owns.
     Set,
-    /// Creates a node of the connection's own.
+    /// Creates a node that the connection owns.
     Create,
-    /// Deletes the oldest node of the connection's own.
+    /// Deletes the connection's oldest node.
     Delete,
-    /// Creates and deletes in turn.
+    /// Alternates creates and deletes.
     Churn,
     /// Several sets in one transaction.
     MultiSet,
@@ -52,7 +52,7 @@ impl Doing {
         }
     }
 
-    /// Whether it needs keys that exist: some at all, or some for every connection.
+    /// Returns true if the operation needs pre-created keys.
     fn needs_keys(self) -> bool {
         matches!(self, Doing::Get | Doing::Exists | Doing::List | Doing::Set | Doing::MultiSet | Doing::MultiGet)
     }
@@ -70,13 +70,13 @@ pub struct Operation {
     pub doing: Doing,
     #[serde(default = "one")]
     pub weight: u32,
-    /// Operations of a multi, from the first number to the second.
+    /// Minimum and maximum number of operations in a multi.
     #[serde(default = "one_to_one")]
     pub ops: [u32; 2],
-    /// Nodes that are created vanish with their session.
+    /// Create ephemeral nodes.
     #[serde(default)]
     pub ephemeral: bool,
-    /// The server numbers the nodes, all in one directory.
+    /// Create sequential nodes, all in one directory.
     #[serde(default)]
     pub sequential: bool,
 }
@@ -89,51 +89,51 @@ fn one_to_one() -> [u32; 2] {
     [1, 1]
 }
 
-/// Which keys are used how often.
+/// The key access distribution.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pick {
     #[default]
     Uniform,
-    /// The same key always (of each thread).
+    /// A single key per thread.
     One,
-    /// Few keys often, with this exponent (0.99 is usual).
+    /// Zipfian with this exponent; 0.99 is typical.
     Zipf(f64),
 }
 
-/// What the connections do, if it is more than a mix of requests.
+/// The behaviour of the connections: a weighted mix of requests, or a ZooKeeper recipe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Recipe {
     #[default]
     Mix,
-    /// Nothing: sessions that stay alive.
+    /// Keeps sessions alive without sending operations.
     Idle,
-    /// Takes locks and gives them back.
+    /// Acquires and releases locks.
     Lock,
-    /// Puts items into queues and takes them out.
+    /// Enqueues and dequeues items.
     Queue,
-    /// Writes keys that others watch.
+    /// Writes keys that other connections watch.
     Registry,
-    /// Instances of a service that all list each other, and restart.
+    /// Restarts service instances that all watch the instance list.
     Discovery,
-    /// Closes sessions and opens others.
+    /// Closes sessions and opens new ones.
     Storm,
 }
 
-/// Watches that each connection of a mix keeps, by kind.
+/// Number of watches of each kind that every connection of a mix maintains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WatchCounts {
-    /// Keys, one shot, set by reading them.
+    /// One-shot data watches on keys.
     pub data: u32,
-    /// Keys, for good.
+    /// Persistent watches on keys.
     pub persistent: u32,
-    /// Directories in which another connection creates, one shot, set by listing them.
+    /// One-shot child watches on other connections' directories.
     pub child: u32,
-    /// Nodes that another connection is about to create, one shot.
+    /// One-shot exists watches on nodes that other connections are about to create.
     pub exist: u32,
-    /// Directories in which another connection creates, and all below them, for good.
+    /// Persistent recursive watches on other connections' directories.
     pub recursive: u32,
 }
 
@@ -147,36 +147,36 @@ impl WatchCounts {
     }
 }
 
-/// A workload.
+/// A workload definition.
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Spec {
-    /// One line for `falconer-loadgen list`.
+    /// One-line description for `falconer-loadgen list`.
     pub about: String,
     pub recipe: Recipe,
     pub connections: u32,
-    /// Operations that each connection has under way.
+    /// Maximum in-flight operations per connection.
     pub outstanding: u32,
     pub size: Sizes,
-    /// Nodes that exist before the run.
+    /// Number of nodes created before the run.
     pub keys: u32,
     pub keys_per_directory: Sizes,
-    /// Bytes of the names of keys and created nodes, at least as many as their number needs.
+    /// Name length of keys and created nodes, in bytes. A name is never shorter than its number requires.
     pub name: Sizes,
     pub pick: Pick,
-    /// Nodes of each connection's own that exist before the run.
+    /// Number of nodes created for each connection before the run.
     pub population: u32,
     pub operation: Vec<Operation>,
     pub watch: WatchCounts,
-    /// Of keys and of the nodes that a mix creates; none: open to all.
+    /// ACL of the keys and of the nodes that a mix creates. Empty means open.
     pub acl: Vec<Entry>,
-    /// USER:PASSWORD with which every session authenticates (scheme digest).
+    /// Digest credentials (`USER:PASSWORD`) for every session.
     pub auth: Option<String>,
-    /// Locks, or queues.
+    /// Number of locks or queues.
     pub lines: u32,
-    /// Keys that each connection of a registry watches.
+    /// Number of keys that each registry connection watches.
     pub watches: u32,
-    /// All connections are dropped and taken up again this often; 0: never.
+    /// Interval at which all connections are dropped and their sessions resumed; 0 disables this.
     pub herd_ms: u32,
 }
 
@@ -204,12 +204,12 @@ impl Default for Spec {
     }
 }
 
-/// Name and text of built-in workloads.
+/// Embeds the name and TOML of each built-in workload.
 macro_rules! words {
     ($($word:literal)*) => { &[$(($word, include_str!(concat!("../workloads/", $word, ".toml")))),*] };
 }
 
-/// The words, in the order in which `list` shows them.
+/// The built-in workloads, in the order that `list` prints them.
 const WORDS: &[(&str, &str)] = words![
     "mixed"
     "read"
@@ -244,26 +244,26 @@ const WORDS: &[(&str, &str)] = words![
 ];
 
 impl Spec {
-    /// The names of the built-in workloads.
+    /// Returns the names of the built-in workloads.
     pub fn words() -> impl Iterator<Item = &'static str> {
         WORDS.iter().map(|(word, _)| *word)
     }
 
-    /// The text of a built-in workload.
+    /// Returns the TOML of a built-in workload.
     pub fn text(word: &str) -> Option<&'static str> {
         WORDS.iter().find(|(known, _)| *known == word).map(|(_, text)| *text)
     }
 
-    /// The workload that a word or the name of a TOML file stands for, with its short name.
+    /// Loads a built-in workload or a TOML file. Returns its short name and definition.
     pub fn find(word: &str) -> Result<(String, Spec), String> {
         if let Some(text) = Spec::text(word) {
-            return Ok((word.into(), Spec::parse(text).expect("the built-in workloads are right")));
+            return Ok((word.into(), Spec::parse(text).expect("the built-in workloads are valid")));
         }
         let path = Path::new(word);
         if !path.is_file() {
-            return Err(format!("no workload and no file {word:?}; `falconer-loadgen list` shows the workloads"));
+            return Err(format!("no workload or file named {word:?}; run `falconer-loadgen list` to see the workloads"));
         }
-        let text = std::fs::read_to_string(path).map_err(|error| format!("{word}: {error}"))?;
+        let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {word}: {error}"))?;
         let spec = Spec::parse(&text).map_err(|error| format!("{word}: {error}"))?;
         let name = path.file_stem().map_or(word.into(), |stem| stem.to_string_lossy().into_owned());
         Ok((name, spec))
@@ -273,12 +273,12 @@ impl Spec {
         toml::from_str(text).map_err(|error| error.to_string())
     }
 
-    /// What it cannot be run with.
+    /// Checks that the settings are in range and consistent.
     pub fn validate(&self) -> Result<(), String> {
         self.size.validate()?;
         let in_range = |name: &str, value: u32, min: u32, max: u32| match (min..=max).contains(&value) {
             true => Ok(()),
-            false => Err(format!("{name} {value}: {min} to {max}")),
+            false => Err(format!("{name} must be between {min} and {max}, got {value}")),
         };
         in_range("connections", self.connections, 1, 1_000_000)?;
         in_range("outstanding", self.outstanding, 1, 1_000_000)?;
@@ -289,44 +289,50 @@ impl Spec {
         in_range("name", self.name.max() as u32, 0, 1000)?;
         Access::new(&self.acl)?;
         if self.auth.as_ref().is_some_and(|auth| !auth.contains(':')) {
-            return Err("auth: wanted: USER:PASSWORD".into());
+            return Err("auth: expected USER:PASSWORD".into());
         }
         in_range("population", self.population, 0, 1_000_000)?;
         in_range("lines", self.lines, 1, 100_000)?;
         in_range("watches", self.watches, 0, 100_000)?;
         if self.herd_ms > 0 && self.recipe != Recipe::Mix {
-            return Err("herd-ms: only for mixes".into());
+            return Err("herd-ms: valid only for mixes".into());
         }
         if let Pick::Zipf(skew) = self.pick
             && (skew <= 0.0 || skew > 5.0 || skew == 1.0)
         {
-            return Err(format!("zipf {skew}: above 0, at most 5, and not 1"));
+            return Err(format!("zipf {skew}: the exponent must be above 0, at most 5, and not 1"));
         }
         match self.recipe {
             Recipe::Mix => self.validate_mix(),
-            Recipe::Lock if self.outstanding > 1 => Err("lock: outstanding 1 only: a connection waits for one lock at a time".into()),
-            Recipe::Registry if self.keys < self.connections => {
-                Err(format!("{} keys for {} connections: every connection writes keys of its own", self.keys, self.connections))
+            Recipe::Lock if self.outstanding > 1 => {
+                Err("lock: outstanding must be 1, because a connection waits for one lock at a time".into())
             }
-            Recipe::Discovery if self.outstanding > 1 => Err("discovery: outstanding 1 only: an instance restarts once at a time".into()),
+            Recipe::Registry if self.keys < self.connections => {
+                Err(format!("{} keys for {} connections: every connection needs at least one key", self.keys, self.connections))
+            }
+            Recipe::Discovery if self.outstanding > 1 => {
+                Err("discovery: outstanding must be 1, because an instance's restarts cannot overlap".into())
+            }
             Recipe::Discovery | Recipe::Idle | Recipe::Lock | Recipe::Queue | Recipe::Registry | Recipe::Storm => Ok(()),
         }
     }
 
-    /// Whether each of `threads` has enough keys and connections for its watches: none is told of the same change twice.
+    /// Checks that each of `threads` has enough keys and connections, so that no change triggers two watches of one connection.
     pub fn validate_watches(&self, threads: u32) -> Result<(), String> {
         let (watch, keys, connections) = (self.watch, self.keys / threads, self.connections / threads);
         let creates = |operation: &Operation| matches!(operation.doing, Doing::Create | Doing::Churn | Doing::MultiCreate);
         match () {
             () if watch == WatchCounts::default() => Ok(()),
-            () if self.recipe != Recipe::Mix => Err("watch: only for mixes; the recipes set their own".into()),
-            () if watch.of_keys() > keys => Err(format!("watch: {} keys for each connection, and a thread has {keys}", watch.of_keys())),
+            () if self.recipe != Recipe::Mix => Err("watch: valid only for mixes; recipes set their own watches".into()),
+            () if watch.of_keys() > keys => {
+                Err(format!("watch: {} keys per connection requested, but each thread has only {keys}", watch.of_keys()))
+            }
             () if watch.of_neighbours() >= connections.max(1) => {
                 let wanted = watch.of_neighbours();
-                Err(format!("watch: {wanted} other connections' directories, and a thread has {connections} connections"))
+                Err(format!("watch: {wanted} other connections to watch, but each thread has only {connections} connections"))
             }
             () if watch.of_neighbours() > 0 && !self.operation.iter().any(|op| creates(op) && !op.sequential) => {
-                Err("watch: child, exist and recursive need an operation that creates (and not sequential ones)".into())
+                Err("watch: child, exist and recursive need an operation that creates non-sequential nodes".into())
             }
             () => Ok(()),
         }
@@ -339,28 +345,31 @@ impl Spec {
         for operation in &self.operation {
             let [first, last] = operation.ops;
             if first == 0 || first > last || last > 10_000 || (last > 1 && !operation.doing.is_multi()) {
-                return Err(format!("{:?}: ops [{first}, {last}]: 1 to 10000, and only for multis", operation.doing));
+                return Err(format!(
+                    "{:?}: ops [{first}, {last}]: expected a range within 1 to 10000, valid only for multis",
+                    operation.doing
+                ));
             }
             let creates = matches!(operation.doing, Doing::Create | Doing::Churn);
             if (operation.ephemeral || operation.sequential) && !creates {
                 return Err(format!("{:?}: only `create` and `churn` can be ephemeral or sequential", operation.doing));
             }
             if operation.ephemeral && self.population > 0 {
-                return Err("a population that exists before the run cannot be ephemeral".into());
+                return Err("population cannot be combined with ephemeral creates".into());
             }
             if operation.doing.needs_keys() && self.keys < self.connections {
                 let (keys, connections) = (self.keys, self.connections);
-                return Err(format!("{keys} keys for {connections} connections: every connection has keys of its own"));
+                return Err(format!("{keys} keys for {connections} connections: every connection needs at least one key"));
             }
         }
         let kinds: Vec<bool> = self.operation.iter().filter(|op| op.doing.op() == Op::Create).map(|op| op.ephemeral).collect();
         match kinds.windows(2).all(|pair| pair[0] == pair[1]) {
             true => Ok(()),
-            false => Err("either all creates are ephemeral or none".into()),
+            false => Err("either all creates must be ephemeral or none".into()),
         }
     }
 
-    /// How many directories of sequential nodes there are.
+    /// Returns the number of directories for sequential nodes.
     pub fn line_count(&self) -> u32 {
         match self.recipe {
             Recipe::Lock | Recipe::Queue => self.lines,
@@ -369,7 +378,7 @@ impl Spec {
         }
     }
 
-    /// Whether the connections create nodes of their own.
+    /// Returns true if each connection has its own directory of nodes.
     pub fn has_own_nodes(&self) -> bool {
         let own = [Doing::Create, Doing::Delete, Doing::Churn, Doing::MultiCreate, Doing::MultiDelete];
         self.population > 0 || self.operation.iter().any(|operation| own.contains(&operation.doing))

@@ -1,5 +1,4 @@
-//! A socket that speaks TLS or does not, for sockets that block and for those that don't. Refuses to go on in plain text where TLS was
-//! asked for.
+//! A plaintext or TLS stream over a blocking or non-blocking socket. It never falls back to plaintext when TLS is configured.
 
 use crate::args::Target;
 use crate::server::Server;
@@ -9,17 +8,17 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-/// How servers are talked to, and as whom.
+/// TLS and SASL settings for connections to the servers.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
-    /// None: in plain text.
+    /// `None` for plaintext.
     tls: Option<Arc<ClientConfig>>,
-    /// None: as nobody.
+    /// `None` to skip SASL.
     pub sasl: Option<Login>,
 }
 
 impl Security {
-    /// What the command line asks for, and the file that it names.
+    /// Builds the settings from the command line and the client configuration file.
     pub fn of(target: &Target) -> Result<Security, String> {
         let access = target.tls.named_access().map_err(|error| error.to_string())?;
         let tls = access.tls_config().map_err(|error| error.to_string())?;
@@ -27,14 +26,14 @@ impl Security {
     }
 }
 
-/// See the module heading.
+/// A socket, optionally wrapped in TLS.
 pub enum Stream<T: Read + Write> {
     Plain(T),
     Tls(Box<StreamOwned<ClientConnection, T>>),
 }
 
 impl<T: Read + Write> Stream<T> {
-    /// A connection to `server`; nothing was sent on `socket`.
+    /// Wraps a fresh `socket` to `server`.
     pub fn new(socket: T, server: &Server, security: &Security) -> io::Result<Stream<T>> {
         let Some(config) = &security.tls else { return Ok(Stream::Plain(socket)) };
         let name = ServerName::try_from(server.host.clone()).map_err(io::Error::other)?;
@@ -51,8 +50,8 @@ impl<T: Read + Write> Stream<T> {
 }
 
 impl<T: Read + Write> Stream<T> {
-    /// Reads all that there is, or as much as there is room for, from a socket that does not block: it tells of news only once, and a
-    /// session gives out a record at a time.
+    /// Reads from a non-blocking socket until it is drained or `into` is full. Readiness is edge-triggered, and TLS returns one record per
+    /// read.
     pub fn read_out(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let Stream::Tls(stream) = self else { return self.read(into) };
         let mut filled = 0;
@@ -60,7 +59,7 @@ impl<T: Read + Write> Stream<T> {
             match stream.read(&mut into[filled..]) {
                 Ok(0) => break,
                 Ok(count) => filled += count,
-                // It comes again with the next read.
+                // The next read returns the error again.
                 Err(_) if filled > 0 => break,
                 Err(error) => return Err(error),
             }

@@ -1,17 +1,17 @@
-//! What one worker has measured and found wrong; tallies of several workers add up.
-//! Refuses averages: latencies are kept as histograms (three significant digits, up to two minutes).
+//! One worker's measurements and violations, mergeable across workers. Latencies are histograms with three significant digits and a maximum
+//! of two minutes.
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Violations kept with their words; the others are only counted.
+/// Number of violations whose messages are kept. Further ones are only counted.
 const EXAMPLES_MAX: usize = 5;
 const LATENCY_NS_MAX: u64 = 120_000_000_000;
-/// Replies are counted per tenth of a second, for recovery times.
+/// Completions are counted per 100 ms tick, to compute recovery times.
 pub const TICK_NS: u64 = 100_000_000;
 
-/// What is timed. One operation of a recipe may be several requests.
+/// A timed operation type. One operation of a recipe may consist of several requests.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Op {
@@ -24,18 +24,18 @@ pub enum Op {
     Create,
     Delete,
     Multi,
-    /// From asking for a lock to holding it.
+    /// From requesting a lock to holding it.
     Acquire,
     Release,
     Enqueue,
     Dequeue,
-    /// Setting a watch, or looking whether an event is missing.
+    /// Setting a watch, or checking for a missing event.
     Watch,
     /// From when a write was due to the arrival of its watch event.
     Notify,
-    /// From opening the socket to the end of the handshake of a new session.
+    /// From opening the socket to completing a new session's handshake.
     Connect,
-    /// The same for a session that is taken up again.
+    /// Like `Connect`, for a resumed session.
     Reattach,
 }
 
@@ -67,48 +67,48 @@ impl Op {
     }
 }
 
-/// What kind of wrong a reply was.
+/// The kind of a violation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Miss {
-    /// An error code where there should be none.
+    /// An unexpected error code.
     Code,
-    /// A reply that does not parse, or a stream that is not the protocol.
+    /// A malformed response or frame.
     Malformed,
-    /// A reply that was lost, repeated or overtaken.
+    /// A lost, duplicated or reordered response.
     ReplyOrder,
-    /// No reply within the limit.
+    /// No response within the timeout.
     LostReply,
-    /// A session's zxid went back.
+    /// A session's zxid decreased.
     ZxidWentBack,
-    /// Older than what must have been visible.
+    /// A read older than a version that had to be visible.
     StaleRead,
-    /// A version that nobody wrote.
+    /// A version that was never written.
     FromTheFuture,
-    /// A write that made another version than the next.
+    /// A write that did not produce the next version.
     Version,
     Data,
     Mzxid,
     Path,
-    /// A list that is not what was created.
+    /// A child list that differs from the nodes created.
     List,
-    /// An acknowledged write that was not there at the end.
+    /// An acknowledged write missing in the final check.
     LostWrite,
-    /// An ephemeral node that has outlived its session.
+    /// A node that should be gone, such as an ephemeral node that outlived its session.
     LeftBehind,
-    /// A sequence number given twice, or not growing.
+    /// A duplicate or decreasing sequence number.
     Sequence,
-    /// A reply that shows a change before its watch event.
+    /// A response that showed a change before its watch event arrived.
     LostEvent,
-    /// A watch event that nobody had asked for, or that came twice.
+    /// An unexpected or duplicate watch event.
     DuplicateEvent,
     /// Two holders of one lock.
     Exclusion,
-    /// The connection ended without being asked to.
+    /// An unexpected connection loss.
     Connection,
 }
 
-/// A reply that is wrong, in words.
+/// An incorrect response, with a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
     pub miss: Miss,
@@ -123,17 +123,17 @@ impl Violation {
 
 pub type Latencies = Histogram<u64>;
 
-/// An empty histogram of ns.
+/// Returns an empty histogram of nanoseconds.
 pub fn latencies() -> Latencies {
     Histogram::new_with_bounds(1000, LATENCY_NS_MAX, 3).expect("constant bounds")
 }
 
-/// Both times of one kind of operation, ns. Without a schedule they are the same, and `service` is empty.
+/// Response and service times of one operation type, in nanoseconds. In a closed loop they are equal, and `service` stays empty.
 #[derive(Clone)]
 pub struct Times {
-    /// From when the schedule wanted it.
+    /// Measured from when the operation was due.
     pub response: Latencies,
-    /// From when it was sent.
+    /// Measured from when it was sent.
     pub service: Latencies,
 }
 
@@ -150,40 +150,40 @@ impl Times {
     }
 }
 
-/// How a worker's thread spent the measured time, ns.
+/// A worker thread's scheduler times during the measured phase, in nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ThreadTime {
     pub running: u64,
-    /// Ready to run, but without a core.
+    /// Runnable but waiting for a core.
     pub waiting: u64,
     pub elapsed: u64,
 }
 
 impl ThreadTime {
-    /// Share of the time in which the thread ran or wanted to.
+    /// Returns the fraction of time that the thread was running or runnable.
     pub fn wanted(&self) -> f64 {
         if self.elapsed == 0 { 0.0 } else { (self.running + self.waiting) as f64 / self.elapsed as f64 }
     }
 }
 
-/// Counts and latencies of the measured phase, and everything wrong in any phase.
+/// Counts and latencies of the measured phase, and violations from all phases.
 #[derive(Clone)]
 pub struct Tally {
     pub ops: BTreeMap<Op, Times>,
-    /// Response times per server, in the order of the servers.
+    /// Response times, indexed by server.
     pub servers: Vec<Latencies>,
-    /// How late the generator was to notice that an operation was due, ns.
+    /// Delay between an operation being due and the generator noticing, in nanoseconds.
     pub lag: Latencies,
-    /// Operations that were due but never sent; they are in the histograms with the time they had waited.
+    /// Operations that were due but never sent. The histograms include their waiting time.
     pub unsent: u64,
-    /// Error codes in replies, and -4 for requests whose connection was lost.
+    /// Counts by error code. Requests lost with their connection count as -4 (`ConnectionLoss`).
     pub codes: BTreeMap<i32, u64>,
     pub misses: BTreeMap<Miss, u64>,
     pub examples: Vec<String>,
     pub disconnects: u64,
     pub expiries: u64,
     pub events: u64,
-    /// Operations completed in each tenth of a second since the start.
+    /// Operations completed in each 100 ms tick.
     pub ticks: Vec<u32>,
     /// The busiest worker thread.
     pub thread: ThreadTime,
@@ -209,12 +209,12 @@ impl Tally {
         }
     }
 
-    /// Operations measured.
+    /// Returns the number of operations measured.
     pub fn count(&self) -> u64 {
         self.recorded
     }
 
-    /// Replies that were wrong.
+    /// Returns the number of violations.
     pub fn wrong(&self) -> u64 {
         self.misses.values().sum()
     }
@@ -236,7 +236,7 @@ impl Tally {
         }
     }
 
-    /// Takes in another worker's tally of the same run.
+    /// Merges another worker's tally of the same run.
     pub fn add(&mut self, other: &Tally) {
         for (op, times) in &other.ops {
             self.ops.entry(*op).or_default().add(times);
@@ -260,7 +260,7 @@ impl Tally {
         }
     }
 
-    /// Takes in only what another phase found wrong.
+    /// Merges only the violations and error codes of another tally.
     pub fn add_misses(&mut self, other: &Tally) {
         other.codes.iter().for_each(|(code, count)| *self.codes.entry(*code).or_default() += count);
         other.misses.iter().for_each(|(miss, count)| *self.misses.entry(*miss).or_default() += count);
@@ -268,7 +268,7 @@ impl Tally {
         self.examples.extend(other.examples.iter().take(room).cloned());
     }
 
-    /// All operations that `wanted` says, together.
+    /// Returns the merged times of the operation types that `wanted` selects.
     pub fn times(&self, wanted: impl Fn(Op) -> bool) -> Times {
         let mut all = Times::default();
         self.ops.iter().filter(|(op, _)| wanted(**op)).for_each(|(_, times)| all.add(times));

@@ -1,6 +1,5 @@
-//! One thread's event loop: opens its connections, begins operations when one has ended (closed loop) or when the
-//! schedule wants it (open loop), hands replies to the workload, and closes its sessions. Follows the stage that the
-//! conductor has set; refuses to decide when a phase ends.
+//! One thread's event loop. Opens connections, starts operations when one completes (closed loop) or is due (open loop), passes responses
+//! to the workload, and closes the sessions. The conductor sets the current phase.
 
 mod connecting;
 mod operating;
@@ -24,63 +23,63 @@ use std::time::Duration;
 
 const MS: u64 = 1_000_000;
 const TICK_NS: u64 = 500_000_000;
-/// How often a worker looks at the stage though nothing happens.
+/// Maximum poll timeout, which bounds the delay in noticing a phase change.
 const LOOK_NS: u64 = 10_000_000;
-/// Below this the thread does not go to sleep if it may spin.
+/// With `--spin`, shorter waits than this are busy-waits.
 const SPIN_NS: u64 = 200_000;
-/// The token of the timer; connections count from 0.
+/// Poll token of the timer. Connections use their indexes.
 const TIMER: Token = Token(usize::MAX - 1);
 
-/// How a worker is set up.
+/// A worker's configuration.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub servers: Vec<Server>,
     pub security: Security,
-    /// The number of its first connection among all; the connection with number n goes to server n modulo their count.
+    /// Global number of this worker's first connection. Connection n uses server n modulo the number of servers.
     pub first_number: u32,
     pub connections: usize,
-    /// Operations under way per connection.
+    /// Maximum in-flight operations per connection.
     pub outstanding: usize,
-    /// Session timeout to ask for.
+    /// Requested session timeout.
     pub timeout_ms: i32,
-    /// A reply that takes longer is lost.
+    /// Time after which a response counts as lost.
     pub reply_timeout_ms: u64,
-    /// Measured operations after which this worker is done; None: when it is told.
+    /// Number of measured operations after which the worker finishes; `None` for no limit.
     pub ops_max: Option<u64>,
-    /// Take up sessions again whose connection is lost.
+    /// Resume sessions after a connection loss.
     pub reconnect: bool,
-    /// Open another session in the place of one that was closed, until the drain.
+    /// Replace each closed session with a new one, until the drain phase.
     pub storm: bool,
-    /// Drop all connections this often and take the sessions up again; 0: never.
+    /// Interval at which all connections are dropped and their sessions resumed; 0 disables this.
     pub herd_ns: u64,
-    /// When operations are due; None: when one has ended.
+    /// The open-loop schedule; `None` for a closed loop.
     pub schedule: Option<Schedule>,
-    /// This worker's share of the schedule: which part of how many.
+    /// This worker's index and the number of workers.
     pub part: (u32, u32),
     pub seed: u64,
-    /// Burn a core rather than be some 50 us late.
+    /// Busy-wait to avoid about 50 us of timer delay.
     pub spin: bool,
-    /// USER:PASSWORD with which sessions authenticate first of all.
+    /// Digest credentials (`USER:PASSWORD`), sent before any other request.
     pub auth: Option<String>,
 }
 
-/// What a worker tells the conductor while it runs.
+/// A message from a worker to the conductor.
 pub enum Event {
-    /// All its sessions are open.
+    /// All of the worker's sessions are open.
     Opened,
-    /// `ops_max` is reached, or the workload has come to its end.
+    /// The worker reached `ops_max` or the end of its workload.
     Finished,
     Second(Second),
     Failed(WorkerError),
 }
 
-/// What a worker leaves.
+/// A worker's results.
 pub struct Outcome {
     pub tally: Tally,
     pub ledger: Ledger,
 }
 
-/// An event loop with its connections.
+/// An event loop and its connections.
 pub struct Worker<W: Workload> {
     settings: Settings,
     workload: W,
@@ -89,24 +88,24 @@ pub struct Worker<W: Workload> {
     poll: Poll,
     timer: Timer,
     links: Vec<Link<W::Sent>>,
-    /// Sessions that are open, and that have been closed for good.
+    /// Numbers of open sessions and of permanently closed ones.
     open: usize,
     closed: usize,
     stage: Stage,
-    /// No more operations: the workload has ended or `ops_max` is reached.
+    /// True once the workload has ended or `ops_max` is reached.
     finished: bool,
-    /// When the drain ends though some sessions could not be taken up again to be closed.
+    /// Deadline for the drain, in case some sessions cannot be resumed in order to close them.
     give_up_ns: u64,
-    /// When all connections are dropped next.
+    /// Time at which all connections are next dropped.
     next_herd_ns: u64,
     pace: Option<Pace>,
-    /// When operations were due that no connection had room for.
+    /// Due times of operations waiting for a connection with spare capacity.
     backlog: VecDeque<u64>,
     /// The connection that gets the next scheduled operation.
     next_link: usize,
-    /// Connections with output that the socket has not been offered yet.
+    /// Connections with output to flush.
     dirty: Vec<usize>,
-    /// CPU time of the thread at the start of the measured phase, and when that was seen.
+    /// The thread's run and wait times at the start of the measured phase, and the time of that reading.
     thread_before: Option<((u64, u64), u64)>,
     scratch: Vec<u8>,
 }
@@ -140,7 +139,7 @@ impl<W: Workload> Worker<W> {
         })
     }
 
-    /// Runs to the end of the drain. `tell` gets at most one event of each kind but [`Event::Second`].
+    /// Runs until the drain completes. Each event other than [`Event::Second`] is passed to `tell` at most once.
     pub fn run(mut self, mut tell: impl FnMut(Event)) -> Outcome {
         let result = self.turns(&mut tell);
         let tally = self.meter.tally;
@@ -148,7 +147,7 @@ impl<W: Workload> Worker<W> {
             Ok(()) => Outcome { tally, ledger: self.workload.ledger() },
             Err(error) => {
                 tell(Event::Failed(error));
-                // Nobody knows what the server should hold now.
+                // After a failure, the server's expected state is unknown.
                 Outcome { tally, ledger: Ledger::default() }
             }
         }
@@ -193,7 +192,7 @@ impl<W: Workload> Worker<W> {
         Ok(())
     }
 
-    /// How long to wait for sockets; arms the timer for what is due before that.
+    /// Returns the poll timeout, and arms the timer if an operation is due sooner.
     fn time_to_sleep(&mut self) -> Result<Duration, WorkerError> {
         let Some(pace) = &self.pace else { return Ok(Duration::from_nanos(LOOK_NS)) };
         let wait_ns = pace.next_ns().saturating_sub(now_ns());
@@ -215,7 +214,7 @@ impl<W: Workload> Worker<W> {
         WorkerError::Connection { number: self.number(index), open, cause: cause.into() }
     }
 
-    /// Takes over a new stage and does what its start asks for.
+    /// Applies a phase change made by the conductor.
     fn follow_stage(&mut self, now_ns: u64) -> Result<(), WorkerError> {
         let stage = self.shared.stage();
         if stage == self.stage {

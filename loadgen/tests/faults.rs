@@ -353,7 +353,7 @@ fn who_interrupts_a_load_still_gets_its_report_and_the_look_at_the_end() {
     let done = interrupted_run(Fault::None);
     let said = String::from_utf8_lossy(&done.stdout);
     assert_eq!(done.status.code(), Some(0), "{said}{}", String::from_utf8_lossy(&done.stderr));
-    assert!(said.contains("interrupted") && said.contains("nodes looked at"), "{said}");
+    assert!(said.contains("interrupted") && said.contains("nodes verified"), "{said}");
     let done = interrupted_run(Fault::LostWrite);
     assert_ne!(done.status.code(), Some(0), "what is missing at the end is reported all the same");
 }
@@ -375,7 +375,7 @@ fn a_right_server_passes_with_tls_and_none_is_talked_to_without() {
 #[test]
 fn sessions_log_in_by_sasl_or_the_run_ends() {
     expect_of("mixed -k 50 --sasl bob:secret", Fault::None, 0, "errors       0");
-    expect_of("mixed -k 50 --sasl bob:guessed", Fault::None, 2, "--sasl: the server closes the connection");
+    expect_of("mixed -k 50 --sasl bob:guessed", Fault::None, 2, "--sasl: the server closed the connection");
     let file = concat!(env!("CARGO_TARGET_TMPDIR"), "/client.toml");
     std::fs::write(file, "[sasl]\nuser = 'bob'\npassword = 'secret'\n").unwrap();
     std::fs::set_permissions(file, PermissionsExt::from_mode(0o600)).unwrap();
@@ -384,7 +384,7 @@ fn sessions_log_in_by_sasl_or_the_run_ends() {
 
 #[test]
 fn a_wrong_request_id_ends_the_run() {
-    expect(Fault::WrongXid, 1, "a reply was lost, repeated or overtaken");
+    expect(Fault::WrongXid, 1, "a reply was lost, duplicated or reordered");
 }
 
 #[test]
@@ -425,7 +425,7 @@ fn a_zxid_that_goes_back_ends_the_run() {
 #[test]
 fn a_created_node_that_is_not_there_at_the_end_is_reported() {
     expect_of("create", Fault::None, 0, "errors       0");
-    expect_of("create", Fault::LostCreate, 1, "was created and is not there");
+    expect_of("create", Fault::LostCreate, 1, "was created but is missing");
 }
 
 const SEQUENTIAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sequential.toml");
@@ -457,7 +457,7 @@ fn watch_events_that_are_lost_or_come_twice_are_reported() {
     };
     let (code, text) = watched(Fault::None);
     assert!(code == Some(0) && text.contains("delivered, 0 lost, 0 duplicated"), "{code:?} {text}");
-    for (fault, words) in [(Fault::LostEvent, "and no event"), (Fault::DuplicateEvent, "or a second one")] {
+    for (fault, words) in [(Fault::LostEvent, "and no event"), (Fault::DuplicateEvent, "unexpected or duplicate event")] {
         let (code, text) = watched(fault);
         assert!(code == Some(1) && text.contains(words), "{fault:?}: {code:?} {text}");
     }
@@ -524,7 +524,7 @@ fn conditions_and_baselines_decide_the_exit_status_and_reports_become_files() {
     for path in [&save, &csv, &md, &hgrm, &html] {
         assert!(std::fs::metadata(path).unwrap().len() > 60, "{path}");
     }
-    assert!(std::fs::read_to_string(&html).unwrap().contains("Latency by share of operations</h2><svg"));
+    assert!(std::fs::read_to_string(&html).unwrap().contains("Latency by percentile</h2><svg"));
     let (code, text) = status(&["--assert", "p50<1us,errors=0"]);
     assert!(code == Some(3) && text.contains("FAILED p50<1us"), "{code:?} {text}");
     let mut report: serde_json::Value = serde_json::from_str(&std::fs::read_to_string(&save).unwrap()).unwrap();
@@ -555,5 +555,5 @@ fn the_highest_rate_is_found_and_an_impossible_one_is_not() {
     let address = start(Fault::None);
     let output = run(address, &options("p50<1us").split(' ').collect::<Vec<_>>());
     assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("at no rate"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("no rate met the conditions"));
 }

@@ -1,5 +1,4 @@
-//! Charts as inline SVG: lines with marks at round numbers, and bars. Their colours are those of the page.
-//! Refuses to draw what has fewer than two points.
+//! Line and bar charts as inline SVG, coloured by the page's stylesheet. A chart with fewer than two points is omitted.
 
 use std::fmt::Write;
 
@@ -9,29 +8,29 @@ const LEFT: f64 = 64.0;
 const RIGHT: f64 = 14.0;
 const TOP: f64 = 30.0;
 const BOTTOM: f64 = 26.0;
-/// Different colours.
+/// Number of series colours.
 const COLOURS: usize = 4;
 
-/// A line of a chart.
+/// One series of a line chart.
 pub struct Line<'a> {
     pub name: &'a str,
     pub points: Vec<(f64, f64)>,
 }
 
-/// How values are spread over an axis.
+/// The scale of an axis.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Scale {
     Linear,
-    /// Powers of ten.
+    /// Base-10 logarithmic.
     Log,
-    /// How many nines: 0.9, 0.99, 0.999 are equally far apart.
+    /// Percentile scale: 0.9, 0.99 and 0.999 are equally spaced.
     Nines,
 }
 
-/// A scale, and what is written at its marks.
+/// A scale and its tick label formatter.
 pub type Axis = (Scale, fn(f64) -> String);
 
-/// Lines over two axes, with what happened at some place of the first, and limits on the second.
+/// A line chart, with event markers on the x axis and limits on the y axis.
 pub struct Chart<'a> {
     pub lines: Vec<Line<'a>>,
     pub x: Axis,
@@ -49,7 +48,7 @@ impl Scale {
         }
     }
 
-    /// Where the marks of an axis stand, and what is written there.
+    /// Returns the positions and labels of an axis's ticks.
     fn marks(self, low: f64, high: f64, text: fn(f64) -> String) -> Vec<(f64, String)> {
         match self {
             Scale::Linear => {
@@ -73,7 +72,7 @@ impl Scale {
     }
 }
 
-/// 1, 2 or 5 times a power of ten, for some five marks.
+/// Returns a step of 1, 2 or 5 times a power of ten that gives about five ticks.
 fn nice_step(span: f64) -> f64 {
     let raw = (span / 5.0).max(1e-9);
     let power = 10f64.powf(raw.log10().floor());
@@ -84,7 +83,7 @@ pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// Where values stand in the picture.
+/// Maps scaled values to SVG coordinates.
 struct Frame {
     x: (f64, f64),
     y: (f64, f64),
@@ -101,7 +100,7 @@ impl Frame {
 }
 
 impl Chart<'_> {
-    /// Empty if there is too little to draw.
+    /// Renders the chart, or an empty string if it has fewer than two points.
     pub fn svg(&self) -> String {
         let (x, y) = (self.x.0, self.y.0);
         let placed: Vec<Vec<(f64, f64)>> =
@@ -146,13 +145,13 @@ impl Chart<'_> {
         }
     }
 
-    /// Events as lines from top to bottom, limits from left to right, each with its text.
+    /// Draws events as vertical lines and limits as horizontal lines, with labels.
     fn marked(&self, out: &mut String, frame: &Frame) {
         for (at, text) in &self.events {
             let at = frame.px(self.x.0.place(*at));
             let _ = write!(out, "<line class=\"event\" x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"{TOP}\" y2=\"{}\">", HEIGHT - BOTTOM);
             let _ = write!(out, "<title>{}</title></line>", escape(text));
-            // Beside the line, on the side that has room.
+            // Put the label on the side with more space.
             let (beside, anchor) = if at > WIDTH * 0.6 { (at - 6.0, "end") } else { (at + 6.0, "start") };
             let short: String = text.chars().take(60).collect();
             let _ = write!(
@@ -170,7 +169,7 @@ impl Chart<'_> {
     }
 }
 
-/// Bars side by side for each group: its text, and a percentage for each name.
+/// Renders grouped bars. Each group has a label and one percentage per name.
 pub fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> String {
     let most = groups.iter().flat_map(|(_, values)| values).copied().fold(0.0, f64::max);
     if groups.len() < 2 || most <= 0.0 {
@@ -185,7 +184,7 @@ pub fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> String {
         let _ = write!(out, "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>", LEFT - 8.0, at + 4.0);
     }
     let width = (room * 0.8 / names.len() as f64).min(60.0);
-    // Every text has room for itself.
+    // Skip labels so that they do not overlap.
     let every = groups.len().div_ceil(14);
     for (number, (text, values)) in groups.iter().enumerate() {
         let middle = LEFT + room * (number as f64 + 0.5);

@@ -1,11 +1,11 @@
-//! A report as files for other programs: seconds as CSV, a table as Markdown, the latency distribution as .hgrm.
-//! Refuses to change numbers: what stands there is what the JSON has.
+//! Report files for other tools: per-second CSV, a Markdown table, and the latency distribution as `.hgrm`. All derive from the same values
+//! as the JSON report.
 
 use super::{Report, us_text};
 use crate::compare::markdown;
 use std::fmt::Write;
 
-/// One line per second.
+/// Formats one CSV line per second.
 pub fn csv(report: &Report) -> String {
     let mut out = String::from("second,ops,p50_us,p99_us,max_us,wrong,disconnects\n");
     for row in &report.rows {
@@ -18,7 +18,7 @@ pub fn csv(report: &Report) -> String {
     out
 }
 
-/// The title and a table with a line per kind of operation.
+/// Formats the title and a Markdown table with one row per operation type.
 pub fn md(report: &Report) -> String {
     let mut rows = vec![["operation", "count", "p50", "p90", "p99", "p99.9", "p99.99", "max"].map(str::to_string).to_vec()];
     let all = report.all.iter().map(|latency| ("all".to_string(), latency));
@@ -40,7 +40,7 @@ pub fn md(report: &Report) -> String {
     out
 }
 
-/// The load-latency curve as rows of a table.
+/// Returns the load-latency curve as table rows.
 pub fn curve_rows(report: &Report) -> Vec<Vec<String>> {
     let mut rows = vec![["offered/s", "answered/s", "p50", "p99", "p99.9", "held"].map(str::to_string).to_vec()];
     for point in &report.curve {
@@ -52,7 +52,7 @@ pub fn curve_rows(report: &Report) -> Vec<Vec<String>> {
     rows
 }
 
-/// The distribution in ms as HdrHistogram's plotters read it.
+/// Formats the latency distribution in milliseconds for HdrHistogram's plotters.
 pub fn hgrm(report: &Report) -> String {
     let mut out = String::from("       Value     Percentile TotalCount 1/(1-Percentile)\n\n");
     let (Some(all), count) = (&report.all, report.all.as_ref().map_or(0, |all| all.ops)) else { return out };

@@ -1,5 +1,4 @@
-//! What is needed to repeat a run: command line, versions, machine, and what the servers say of themselves. Refuses to
-//! fail: what cannot be found out is left empty.
+//! The context needed to reproduce a run: command line, versions, machine and server configuration. Unavailable values are left empty.
 
 use crate::args::Target;
 use crate::clock::now_ns;
@@ -13,17 +12,17 @@ use std::path::Path;
 use std::time::Duration;
 
 const ANSWER_TIMEOUT_MS: u64 = 2000;
-/// How long durable writes are timed.
+/// Duration of the disk probe.
 const DISK_PROBE: Duration = Duration::from_secs(2);
 
 const ROUND_TRIPS: usize = 21;
 
-/// Durable writes of 4 KiB, one after the other, before the load.
+/// Results of sequential 4 KiB durable writes, measured before the run.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 #[serde(default)]
 pub struct DiskProbe {
     pub directory: String,
-    /// Past the page cache.
+    /// True if the writes bypassed the page cache.
     pub direct: bool,
     pub writes_per_s: f64,
     pub p50_us: f64,
@@ -46,7 +45,7 @@ impl DiskProbe {
     }
 }
 
-/// The circumstances of a run.
+/// The environment of a run.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 #[serde(default)]
 pub struct Header {
@@ -54,13 +53,13 @@ pub struct Header {
     pub generator: String,
     pub seed: u64,
     pub servers: Vec<String>,
-    /// The first line of `srvr`, and the mode, of each server.
+    /// Each server's version and mode, from `srvr`.
     pub server_versions: Vec<String>,
-    /// What `conf` answers, of the first server.
+    /// The first server's response to `conf`.
     pub server_configuration: Vec<String>,
-    /// Median of a few reads of a small node by a lone client of the first server, before the load.
+    /// Median latency of a few reads on the first server, measured before the run.
     pub round_trip_us: Option<f64>,
-    /// Of the directory that --disk names.
+    /// Probe of the directory given with `--disk`.
     pub disk: Option<DiskProbe>,
     pub host: String,
     pub kernel: String,
@@ -71,7 +70,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// Fails only if a disk was named that cannot be written to.
+    /// Collects the header. Fails only if the `--disk` directory is not writable.
     pub fn collect(target: &Target, seed: u64) -> Result<Header, String> {
         let ask = |server, word| four_letters(server, &target.security, word).unwrap_or_default();
         let answers: Vec<String> = target.servers.iter().map(|server| ask(server, "srvr")).collect();
@@ -87,7 +86,7 @@ impl Header {
             seed,
             servers: target.servers.iter().map(Server::to_string).collect(),
             server_versions: answers.iter().map(|answer| version_and_mode(answer)).collect(),
-            // A server that does not answer one word is not waited for again.
+            // Avoid a second timeout if the server did not respond to `srvr`.
             server_configuration: match answers[0].is_empty() {
                 true => Vec::new(),
                 false => ask(&target.servers[0], "conf").lines().map(str::to_string).collect(),
@@ -103,14 +102,14 @@ impl Header {
         })
     }
 
-    /// The servers that have answered a four-letter word.
+    /// Returns the servers that responded to `srvr`.
     pub fn talkative(&self, target: &Target) -> Vec<Server> {
         let answered = |(server, version): (&Server, &String)| (!version.is_empty()).then(|| server.clone());
         target.servers.iter().zip(&self.server_versions).filter_map(answered).collect()
     }
 }
 
-/// A command line as others may read it.
+/// Returns the command line with passwords redacted.
 fn without_passwords(words: impl Iterator<Item = String>) -> String {
     let (mut shown, mut hides_next) = (Vec::new(), false);
     for word in words {
@@ -138,7 +137,7 @@ fn round_trip_us(target: &Target) -> Option<f64> {
     Some(times_ns[ROUND_TRIPS / 2] as f64 / 1000.0)
 }
 
-/// "3.9.3-… standalone", out of the answer to `srvr`.
+/// Extracts a string such as "3.9.3-… standalone" from the response to `srvr`.
 fn version_and_mode(answer: &str) -> String {
     let after = |name: &str| answer.lines().find_map(|line| Some(line.split_once(name)?.1.trim().to_string()));
     let version = after("version:").map(|text| text.split(',').next().unwrap_or_default().to_string());

@@ -1,5 +1,4 @@
-//! A report as one HTML page that needs nothing else: the answer first, then charts, then tables. No scripts.
-//! Refuses to load anything from anywhere.
+//! A self-contained HTML report: summary, charts and tables. It has no scripts and loads no external resources.
 
 use super::chart::{Axis, Chart, Line, Scale, bars, escape};
 use super::{CurvePoint, Report, curve_rows, si, us_text};
@@ -18,7 +17,7 @@ fn us_mark(us: f64) -> String {
 }
 
 fn second_mark(second: f64) -> String {
-    // Marks are multiples of a step, and 3 * 0.2 is not 0.6.
+    // Round away floating-point error: 3 * 0.2 is not 0.6.
     format!("{} s", (second * 1000.0).round() / 1000.0)
 }
 
@@ -27,7 +26,7 @@ const LATENCY: Axis = (Scale::Log, us_mark);
 const COUNT: Axis = (Scale::Linear, si);
 const SECONDS: Axis = (Scale::Linear, second_mark);
 
-/// The page.
+/// Renders the report of one run.
 pub fn html(report: &Report) -> String {
     let mut body = String::new();
     answer(&mut body, report);
@@ -38,49 +37,44 @@ pub fn html(report: &Report) -> String {
         Line { name: "p99", points: curve(|point| point.p99_us) },
         Line { name: "p99.9", points: curve(|point| point.p999_us) },
     ];
-    section(
-        &mut body,
-        "Latency by operations asked for per second",
-        &Chart { limits: report.curve_limits.clone(), ..plain(lines, COUNT, LATENCY) }.svg(),
-    );
-    section(&mut body, "Rates that were tried", &if report.curve.is_empty() { String::new() } else { table(&curve_rows(report)) });
+    section(&mut body, "Latency by offered rate", &Chart { limits: report.curve_limits.clone(), ..plain(lines, COUNT, LATENCY) }.svg());
+    section(&mut body, "Rates tested", &if report.curve.is_empty() { String::new() } else { table(&curve_rows(report)) });
     over_time(&mut body, report);
     let mut lines = vec![Line { name: "response", points: below_all(&report.spectrum) }];
     if !report.service_spectrum.is_empty() {
         lines.push(Line { name: "service", points: below_all(&report.service_spectrum) });
     }
-    section(&mut body, "Latency by share of operations", &plain(lines, SHARE, LATENCY).svg());
+    section(&mut body, "Latency by percentile", &plain(lines, SHARE, LATENCY).svg());
     let total = report.bars.iter().map(|(_, count)| count).sum::<u64>().max(1) as f64;
     let groups: Vec<_> = report.bars.iter().map(|(upper_us, count)| (us_text(*upper_us), vec![100.0 * *count as f64 / total])).collect();
-    section(&mut body, "How many took how long", &bars(&["operations"], &groups));
+    section(&mut body, "Latency histogram", &bars(&["operations"], &groups));
     operations(&mut body, report);
     figures(&mut body, report);
     circumstances(&mut body, report);
     page(&report.scenario, &body)
 }
 
-/// What came out in one sentence, what kept it from being more, and what spoils it.
+/// Writes the headline result, the bottleneck and any errors.
 fn answer(body: &mut String, report: &Report) {
     let rate = si(report.ops_per_s);
     let headline = match &report.all {
         Some(_) if !report.curve.is_empty() => {
-            format!("Holds {} operations per second", si(report.offered_per_s.unwrap_or(report.ops_per_s)))
+            format!("Sustains {} operations per second", si(report.offered_per_s.unwrap_or(report.ops_per_s)))
         }
-        Some(all) => format!("{rate} operations per second, 99 % within {}", us_text(all.p99_us)),
+        Some(all) => format!("{rate} operations per second, p99 {}", us_text(all.p99_us)),
         None => format!("{rate} operations per second"),
     };
     let _ = write!(body, "<p class=\"quiet\">{}</p><h1>{}</h1>", escape(&report.title), escape(&headline));
     if let Some(limit) = report.limited_by().filter(|_| report.curve.is_empty() && report.generator.invalid.is_empty()) {
         let _ = write!(body, "<p>Limited by {}.</p>", escape(&limit));
     }
-    let invalid = report.generator.invalid.iter().map(|why| format!("This run is not valid: {why}"));
-    let wrong = (!report.is_clean()).then(|| format!("{} replies were wrong", report.errors));
+    let invalid = report.generator.invalid.iter().map(|why| format!("This run is invalid: {why}"));
+    let wrong = (!report.is_clean()).then(|| format!("{} responses were wrong", report.errors));
     for text in invalid.chain(wrong).chain(report.ended_early.clone()) {
         let _ = write!(body, "<p class=\"bad\">{}</p>", escape(&text));
     }
-    let latencies = report.all.iter().flat_map(|all| {
-        [("half within", all.p50_us), ("99 % within", all.p99_us), ("99.9 % within", all.p999_us), ("slowest", all.max_us)]
-    });
+    let latencies =
+        report.all.iter().flat_map(|all| [("p50", all.p50_us), ("p99", all.p99_us), ("p99.9", all.p999_us), ("max", all.max_us)]);
     let mut tiles = vec![("operations per second", rate)];
     tiles.extend(latencies.map(|(name, us)| (name, us_text(us))));
     tiles.push(("longest stall", us_text(report.longest_stall_ms * 1000.0)));
@@ -115,14 +109,14 @@ fn operations(body: &mut String, report: &Report) {
     }
 }
 
-/// What the servers say of themselves, where it has changed during the load.
+/// Lists the server metrics that changed during the run.
 fn figures(body: &mut String, report: &Report) {
     for (server, figures) in &report.server_figures {
         let changed = figures.iter().filter(|(_, (start, end))| start != end);
         let rows: Vec<Vec<String>> = changed.map(|(name, (start, end))| vec![name.clone(), start.to_string(), end.to_string()]).collect();
         if !rows.is_empty() {
-            let head = vec!["number".to_string(), "before".into(), "after".into()];
-            let _ = write!(body, "<section><details><summary>What {} says of itself</summary>", escape(server));
+            let head = vec!["metric".to_string(), "before".into(), "after".into()];
+            let _ = write!(body, "<section><details><summary>Metrics of {}</summary>", escape(server));
             let _ = write!(body, "{}</details></section>", table(&[vec![head], rows].concat()));
         }
     }
@@ -130,25 +124,24 @@ fn figures(body: &mut String, report: &Report) {
 
 fn circumstances(body: &mut String, report: &Report) {
     let header = serde_json::to_string_pretty(&report.header).expect("strings and numbers only");
-    let _ =
-        write!(body, "<section><details><summary>What is needed to repeat it</summary><pre>{}</pre></details></section>", escape(&header));
+    let _ = write!(body, "<section><details><summary>Command and environment</summary><pre>{}</pre></details></section>", escape(&header));
 }
 
-/// The page of a comparison: the answer, the spectra over each other, and every round's throughput.
+/// Renders a comparison: the result, overlaid latency percentiles and each round's throughput.
 pub fn compare_html(sides: &[SideReports]) -> String {
     let mut body = format!("<p class=\"quiet\">{}</p>", escape(&title_of(sides)));
     compare::verdicts(sides).iter().for_each(|verdict| body += &format!("<h1>{}</h1>", escape(verdict)));
     compare::spoiled(sides).iter().for_each(|why| body += &format!("<p class=\"bad\">{}</p>", escape(why)));
     let rows: Vec<Vec<String>> =
         compare::rows(sides).into_iter().map(|row| row.into_iter().map(|cell| cell.replace("**", "")).collect()).collect();
-    section(&mut body, "Medians with their range, and ratios with the range that they lie in", &table(&rows));
+    section(&mut body, "Medians (min to max) and ratios (confidence interval)", &table(&rows));
     let medians: Vec<Report> = sides.iter().map(|side| Report::median(side.reports.clone())).collect();
     let spectra = sides.iter().zip(&medians).map(|(side, report)| Line { name: &side.name, points: below_all(&report.spectrum) });
     let chart = |lines, x, y| Chart { lines, x, y, events: Vec::new(), limits: Vec::new() }.svg();
-    section(&mut body, "Latency by share of operations", &chart(spectra.collect(), SHARE, LATENCY));
+    section(&mut body, "Latency by percentile", &chart(spectra.collect(), SHARE, LATENCY));
     let names: Vec<&str> = sides.iter().map(|side| side.name.as_str()).collect();
     let groups: Vec<_> = compare::distribution(sides).into_iter().map(|(upper_us, shares)| (us_text(upper_us), shares)).collect();
-    section(&mut body, "How many took how long", &bars(&names, &groups));
+    section(&mut body, "Latency histogram", &bars(&names, &groups));
     let rounds = |side: &SideReports| side.reports.iter().enumerate().map(|(at, report)| (at as f64 + 1.0, report.ops_per_s)).collect();
     let lines = sides.iter().map(|side| Line { name: &side.name, points: rounds(side) }).collect();
     section(&mut body, "Operations per second by round", &chart(lines, (Scale::Linear, round_mark), COUNT));
@@ -170,7 +163,7 @@ fn below_all(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     points.iter().filter(|(quantile, _)| *quantile < 1.0).copied().collect()
 }
 
-/// The first row is the heading.
+/// Renders a table whose first row is the header.
 fn table(rows: &[Vec<String>]) -> String {
     let cells = |row: &[String], tag: &str| row.iter().map(|cell| format!("<{tag}>{}", escape(cell))).collect::<String>();
     let rows = rows.iter().enumerate().map(|(at, row)| format!("<tr>{}", cells(row, if at == 0 { "th" } else { "td" })));
@@ -185,7 +178,7 @@ fn page(title: &str, body: &str) -> String {
     )
 }
 
-/// A heading and what stands below it; nothing if that is nothing.
+/// Writes a section, unless its content is empty.
 fn section(body: &mut String, heading: &str, content: &str) {
     if !content.is_empty() {
         let _ = write!(body, "<section><h2>{heading}</h2>{content}</section>");
@@ -206,9 +199,9 @@ mod tests {
             ..Report::default()
         };
         let page = html(&report);
-        assert!(!page.contains("<script") && page.contains("&lt;script&gt;") && page.contains("2 replies were wrong"));
+        assert!(!page.contains("<script") && page.contains("&lt;script&gt;") && page.contains("2 responses were wrong"));
         assert!(!page.contains("http") && page.contains("<polyline"));
-        assert!(!page.contains("Throughput over time"), "there are no seconds to draw");
+        assert!(!page.contains("Throughput over time"), "the report has no per-second rows");
         assert!(!page.contains("NaN") && !page.contains("inf"));
     }
 
@@ -217,9 +210,9 @@ mod tests {
         let all = Latency { p99_us: 1500.0, ..Latency::default() };
         let point = |offered_per_s| CurvePoint { offered_per_s, p50_us: 100.0, p99_us: 900.0, p999_us: 1e3, ..CurvePoint::default() };
         let run = Report { ops_per_s: 4200.0, all: Some(all), ..Report::default() };
-        assert!(html(&run).contains("<h1>4200 operations per second, 99 % within 1.50 ms</h1><p>Limited by "));
+        assert!(html(&run).contains("<h1>4200 operations per second, p99 1.50 ms</h1><p>Limited by "));
         let knee = Report { curve: vec![point(1000.0), point(2000.0)], curve_limits: vec![("p99<5ms".into(), 5000.0)], ..run };
         let page = html(&knee);
-        assert!(page.contains("<h1>Holds 4200 operations per second</h1>") && page.contains(">p99&lt;5ms</text>"), "{page}");
+        assert!(page.contains("<h1>Sustains 4200 operations per second</h1>") && page.contains(">p99&lt;5ms</text>"), "{page}");
     }
 }

@@ -1,15 +1,14 @@
-//! What kept a run from doing more, as far as its numbers tell: the first thing that anybody asks.
-//! Refuses to blame a server for what the generator or the load did.
+//! Infers what limited a run's throughput: the generator, the offered rate, the server, the machine's CPUs or the concurrency.
 
 use super::{Report, si, us_text};
 
-/// An offered load counts as answered from this share on.
+/// The server kept up if throughput reached this fraction of the offered rate.
 const ANSWERED: f64 = 0.97;
-/// A machine whose cores are busy for more than this has nothing left.
+/// CPU utilization above which the machine is saturated.
 const BUSY: f64 = 0.9;
 
 impl Report {
-    /// In words; None: nothing was measured.
+    /// Describes the bottleneck, or returns `None` if nothing was measured.
     pub fn limited_by(&self) -> Option<String> {
         let all = self.all.as_ref()?;
         if let Some(why) = self.generator.invalid.first() {
@@ -18,22 +17,20 @@ impl Report {
         if let Some(offered) = self.offered_per_s {
             let kept_up = self.unsent == 0 && self.ops_per_s >= ANSWERED * offered;
             return Some(match kept_up {
-                true => "what was asked for: the server kept up and may do more (--find-max)".into(),
-                false => format!("the server: {} operations per second were asked for", si(offered)),
+                true => "the offered rate: the server kept up and may sustain more (see --find-max)".into(),
+                false => format!("the server: {} operations per second were offered", si(offered)),
             });
         }
         if let Some(server) = self.server_cpu_percent {
             let (generator, cores) = (self.generator.cpu_percent, self.header.cores);
             if cores > 0 && server + generator > BUSY * 100.0 * cores as f64 {
                 return Some(format!(
-                    "the {cores} cores of this machine: the server took {server:.0} %, the generator {generator:.0} % of one"
+                    "the {cores} cores of this machine: the server used {server:.0} % and the generator {generator:.0} % of one core"
                 ));
             }
         }
         let (under_way, p50) = (self.under_way, us_text(all.p50_us));
-        Some(format!(
-            "the time of an answer: {under_way} operations were under way, half of them for more than {p50} (more -c or -o ask for more)"
-        ))
+        Some(format!("concurrency: {under_way} operations in flight at a p50 latency of {p50} (raise -c or -o for more load)"))
     }
 }
 
@@ -48,8 +45,8 @@ mod tests {
             Report { ops_per_s: 900.0, all: Some(Latency { p50_us: 2000.0, ..Latency::default() }), under_way: 32, ..Report::default() };
         let says = |report: &Report, text: &str| assert!(report.limited_by().unwrap().contains(text), "{:?}", report.limited_by());
         assert_eq!(Report::default().limited_by(), None);
-        says(&run, "32 operations were under way, half of them for more than 2.00 ms");
-        says(&Report { offered_per_s: Some(1000.0), ..run.clone() }, "the server: 1000 operations per second were asked for");
+        says(&run, "32 operations in flight at a p50 latency of 2.00 ms");
+        says(&Report { offered_per_s: Some(1000.0), ..run.clone() }, "the server: 1000 operations per second were offered");
         says(&Report { offered_per_s: Some(900.0), ..run.clone() }, "kept up");
         let header = Header { cores: 2, ..Header::default() };
         let generator = Generator { cpu_percent: 80.0, ..Generator::default() };

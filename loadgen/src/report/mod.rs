@@ -1,5 +1,6 @@
-//! The numbers of one run, as they are printed, saved and compared. Refuses to round away an error, and to call a run
-//! valid in which the load generator itself was the bottleneck.
+//! The report of one run, for printing, saving and comparing.
+//!
+//! Errors are always reported, and a run is marked invalid if the load generator was the bottleneck.
 
 mod chart;
 mod files;
@@ -22,18 +23,18 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A worker thread that runs or wants to run for a larger share of the time cannot offer more load.
+/// A worker thread that is running or runnable for more than this fraction of the time is saturated.
 const THREAD_BUSY_MAX: f64 = 0.9;
-/// A generator that is late by more than this, and by more than a tenth of the p99, spoils the latencies.
+/// Generator lag invalidates the latencies if its p99 exceeds both this and a tenth of the p99 latency.
 const LAG_US_MAX: f64 = 1000.0;
 
-/// What a run has besides operations.
+/// The unit for which a run reports memory use, if any.
 #[derive(Clone, Copy)]
 pub enum Extra {
     None,
-    /// Nodes created by a fill: memory is reported per node.
+    /// Number of nodes created by `fill`; memory is reported per node.
     Nodes(u32),
-    /// Sessions held idle: memory is reported per session.
+    /// Number of idle sessions; memory is reported per session.
     Sessions(u32),
 }
 
@@ -66,32 +67,32 @@ impl Latency {
     }
 }
 
-/// Both times of one kind of operation.
+/// Response and service times of one operation type.
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub struct OpReport {
-    /// From when the schedule wanted it.
+    /// Measured from when the operation was due.
     pub response: Latency,
-    /// From when it was sent; only in an open loop.
+    /// Measured from when it was sent. Open loop only.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub service: Option<Latency>,
 }
 
-/// The load generator's own part.
+/// The load generator's own resource use and lag.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 pub struct Generator {
-    /// CPU time of the whole process, % of one core.
+    /// CPU use of the whole process, as a percentage of one core.
     pub cpu_percent: f64,
-    /// The busiest worker thread: running, and waiting for a core, % of the time.
+    /// Percentages of time that the busiest worker thread spent running and waiting for a core.
     pub thread_running_percent: f64,
     pub thread_waiting_percent: f64,
-    /// How late it noticed that an operation was due; only in an open loop.
+    /// Delay between an operation being due and the generator noticing. Open loop only.
     pub lag_p99_us: Option<f64>,
     pub lag_max_us: Option<f64>,
-    /// Why the run says more about the generator than about the server; empty if it does not.
+    /// Reasons the generator was the bottleneck; empty for a valid run.
     pub invalid: Vec<String>,
 }
 
-/// How runs of the same load differ.
+/// The range of results across repeated runs.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 pub struct Spread {
     pub runs: u32,
@@ -101,7 +102,7 @@ pub struct Spread {
     pub p99_us_max: f64,
 }
 
-/// What one rate gave, in the search for the highest.
+/// The result of one rate tested by `--find-max`.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 #[serde(default)]
 pub struct CurvePoint {
@@ -110,7 +111,7 @@ pub struct CurvePoint {
     pub p50_us: f64,
     pub p99_us: f64,
     pub p999_us: f64,
-    /// Why this rate does not count as held; nothing if the server kept up and the conditions held.
+    /// The reason this rate failed; empty if it was sustained and met the conditions.
     pub why: String,
 }
 
@@ -122,7 +123,7 @@ impl CurvePoint {
     }
 }
 
-/// The numbers of one run. Fields are absent where they make no sense or no server process was named.
+/// The results of one run. Optional fields are empty if they do not apply or no server process was given.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 #[serde(default)]
 pub struct Report {
@@ -132,18 +133,18 @@ pub struct Report {
     pub ops: u64,
     pub seconds: f64,
     pub ops_per_s: f64,
-    /// What the schedule wanted; only in an open loop.
+    /// The scheduled rate. Open loop only.
     pub offered_per_s: Option<f64>,
-    /// Operations that can be under way at a time.
+    /// Maximum number of in-flight operations.
     pub under_way: u32,
-    /// Operations that were due and never sent.
+    /// Operations that were due but never sent.
     pub unsent: u64,
     pub errors: u64,
     pub misses: BTreeMap<String, u64>,
     pub codes: BTreeMap<i32, u64>,
     pub examples: Vec<String>,
     pub ended_early: Option<String>,
-    /// Nodes and directories looked at after the load.
+    /// Number of nodes and directories verified by the final check.
     pub checked_at_end: Option<u64>,
     pub disconnects: u64,
     pub expiries: u64,
@@ -154,7 +155,7 @@ pub struct Report {
     pub write: Option<Latency>,
     pub operations: BTreeMap<String, OpReport>,
     pub servers: BTreeMap<String, Latency>,
-    /// Operations in the worst whole second, and whole seconds below half of the mean.
+    /// Operations in the slowest full second, and the number of full seconds below half the mean.
     pub worst_second_ops: Option<u64>,
     pub slow_seconds: u32,
     pub longest_stall_ms: f64,
@@ -165,10 +166,10 @@ pub struct Report {
     pub client_cpu_us_per_op: Option<f64>,
     pub server_cpu_us_per_op: Option<f64>,
     pub server_cpu_percent: Option<f64>,
-    /// What the servers have had written to their disks, per operation and second.
+    /// Bytes that the servers wrote to disk, per operation and per second.
     pub server_disk_bytes_per_op: Option<f64>,
     pub server_disk_bytes_per_s: Option<f64>,
-    /// What the servers say of themselves (mntr, /metrics): at the start of the measured phase, and at its end.
+    /// Server metrics (`mntr`, `/metrics`) at the start and end of the measured phase.
     pub server_figures: BTreeMap<String, BTreeMap<String, (f64, f64)>>,
     pub server_rss_before_bytes: Option<u64>,
     pub server_rss_after_bytes: Option<u64>,
@@ -176,17 +177,17 @@ pub struct Report {
     pub bytes_per_session: Option<f64>,
     pub sessions_per_s: Option<f64>,
     pub rows: Vec<Row>,
-    /// Share of operations, and the latency in us that they did not exceed: response, then service.
+    /// Pairs of quantile and latency in microseconds, for response time and for service time.
     pub spectrum: Vec<(f64, f64)>,
     pub service_spectrum: Vec<(f64, f64)>,
-    /// Operations by response time: up to how many us (powers of two), and how many took longer than the one before.
+    /// Response time histogram: each bucket's upper bound in microseconds (a power of two) and its count.
     pub bars: Vec<(f64, u64)>,
-    /// Latency by offered load, if the highest rate was looked for, and the latencies that were allowed: in words, and in us.
+    /// For `--find-max`: latency by offered rate, and the latency limits as label and microseconds.
     pub curve: Vec<CurvePoint>,
     pub curve_limits: Vec<(String, f64)>,
 }
 
-/// The quantiles of a latency spectrum: ever closer to 1.
+/// Returns latencies at quantiles that approach 1.
 fn spectrum(histogram: &Latencies) -> Vec<(f64, f64)> {
     let mut points = Vec::new();
     let mut rest = 1.0;
@@ -203,7 +204,7 @@ fn spectrum(histogram: &Latencies) -> Vec<(f64, f64)> {
     points
 }
 
-/// Counts between powers of two of a microsecond.
+/// Returns a histogram whose bucket bounds are powers of two in microseconds.
 fn bars(histogram: &Latencies) -> Vec<(f64, u64)> {
     let mut bars: Vec<(f64, u64)> = Vec::new();
     for value in histogram.iter_recorded() {
@@ -219,7 +220,7 @@ fn bars(histogram: &Latencies) -> Vec<(f64, u64)> {
     bars
 }
 
-/// Start and end of every number that a server told both times.
+/// Returns the start and end value of every metric present in both samples.
 fn figures(start: &Look, end: &Look) -> BTreeMap<String, BTreeMap<String, (f64, f64)>> {
     let of = |(server, last): (&String, &Figures)| {
         let first = start.figures.get(server)?;
@@ -233,7 +234,7 @@ impl Report {
     pub fn new(scenario: &str, title: String, header: Header, measured: &Measured, extra: Extra) -> Report {
         let (tally, seconds) = (&measured.tally, measured.elapsed.as_secs_f64());
         let all = tally.times(|_| true);
-        // In an open loop what ended in time counts for the throughput, what was due in time for the latency.
+        // In an open loop, throughput counts operations completed within the phase, while latency covers those due within it.
         let in_rows: u64 = tally.ticks.iter().map(|&ops| u64::from(ops)).sum();
         let ops = if all.service.is_empty() { tally.count() } else { in_rows };
         let server_cpu_ns = measured.after.server_cpu_ns_since(&measured.start);
@@ -303,7 +304,7 @@ impl Report {
         if thread.wanted() > THREAD_BUSY_MAX {
             let (running, waiting) = (generator.thread_running_percent, generator.thread_waiting_percent);
             let text = format!(
-                "a thread of the generator ran {running:.0} % and waited for a core {waiting:.0} % of the time (more -t, or a machine of its own)"
+                "a generator thread ran {running:.0} % and waited for a core {waiting:.0} % of the time (raise -t, or use a separate machine)"
             );
             generator.invalid.push(text);
         }
@@ -311,7 +312,7 @@ impl Report {
             (generator.lag_p99_us, generator.lag_max_us) = (Some(lag.p99_us), Some(lag.max_us));
             let p99_us = self.all.as_ref().map_or(0.0, |all| all.p99_us);
             if lag.p99_us > LAG_US_MAX && lag.p99_us > p99_us / 10.0 {
-                generator.invalid.push(format!("the generator was late: p99 {} (more -t, --spin, or an idle core)", us_text(lag.p99_us)));
+                generator.invalid.push(format!("the generator lagged: p99 {} (raise -t, use --spin, or free a core)", us_text(lag.p99_us)));
             }
         }
     }
@@ -328,13 +329,13 @@ impl Report {
         }
     }
 
-    /// The report of a command that only deletes.
+    /// Returns the report of the `clean` command.
     pub fn cleaned(title: String, gone: u64, elapsed: Duration) -> Report {
         let seconds = elapsed.as_secs_f64();
         Report { scenario: "clean".into(), title, ops: gone, seconds, ops_per_s: gone as f64 / seconds, ..Report::default() }
     }
 
-    /// Whether every reply was right.
+    /// Returns true if every response was correct.
     pub fn is_clean(&self) -> bool {
         self.errors == 0
     }
@@ -343,7 +344,7 @@ impl Report {
         serde_json::to_string(self).expect("numbers and strings only")
     }
 
-    /// The run with the median throughput, with the spread of all.
+    /// Returns the run with the median throughput, annotated with the range of all runs.
     pub fn median(mut reports: Vec<Report>) -> Report {
         reports.sort_by(|a, b| a.ops_per_s.total_cmp(&b.ops_per_s));
         let p99 = |report: &Report| report.all.as_ref().map_or(0.0, |all| all.p99_us);
@@ -354,7 +355,7 @@ impl Report {
             p99_us_min: reports.iter().map(p99).fold(f64::INFINITY, f64::min),
             p99_us_max: reports.iter().map(p99).fold(0.0, f64::max),
         };
-        // What was wrong in any of the runs must not vanish with it.
+        // Keep the errors of all runs, not only those of the median.
         let wrong: Vec<Report> = reports.iter().filter(|report| !report.is_clean()).cloned().collect();
         let mut median = reports.swap_remove(reports.len() / 2);
         median.spread = (spread.runs > 1).then_some(spread);
@@ -372,7 +373,7 @@ fn op_report(times: &Times) -> Option<OpReport> {
     Some(OpReport { response: Latency::of(&times.response)?, service: Latency::of(&times.service) })
 }
 
-/// The name of a unit variant as it stands in JSON.
+/// Returns the JSON name of a unit variant.
 fn kebab(value: &impl Serialize) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(name)) => name,

@@ -1,4 +1,4 @@
-//! A report for people: one screen, or one line. Refuses averages alone.
+//! Plain-text reports: a full screen, or a one-line summary.
 
 use super::{Latency, Report, curve_rows};
 use crate::compare::markdown;
@@ -8,7 +8,7 @@ use std::fmt::Write;
 const BAR: usize = 34;
 const BARS_MAX: usize = 12;
 
-/// A count with k or M.
+/// Formats a count with a k or M suffix.
 pub fn si(value: f64) -> String {
     match value {
         v if v >= 9_999_500.0 => format!("{:.1}M", v / 1e6),
@@ -17,7 +17,7 @@ pub fn si(value: f64) -> String {
     }
 }
 
-/// A time in us, with three digits and its unit.
+/// Formats microseconds with three significant digits and a unit.
 pub fn us_text(us: f64) -> String {
     match us {
         v if v >= 999_500.0 => format!("{:.2} s", v / 1e6),
@@ -33,7 +33,7 @@ fn quantiles(l: &Latency) -> String {
     format!("p50 {p50:>8}  p90 {p90:>8}  p99 {p99:>8}  p99.9 {p999:>8}  max {max:>8}")
 }
 
-/// The headline alone.
+/// Formats the one-line summary.
 pub fn one_line(report: &Report) -> String {
     let mut line = format!("{}: {} ops/s", report.scenario, si(report.ops_per_s));
     if let Some(all) = &report.all {
@@ -47,7 +47,7 @@ pub fn one_line(report: &Report) -> String {
     line
 }
 
-/// All that matters, on one screen.
+/// Formats the full report.
 pub fn screen(report: &Report) -> String {
     let mut out = String::new();
     let f = &mut out;
@@ -86,12 +86,12 @@ fn header_lines(f: &mut String, report: &Report) {
     }
     let versions: Vec<&str> = header.server_versions.iter().map(String::as_str).filter(|text| !text.is_empty()).collect();
     if !versions.is_empty() {
-        let round_trip = header.round_trip_us.map_or(String::new(), |us| format!(", {} away", us_text(us)));
+        let round_trip = header.round_trip_us.map_or(String::new(), |us| format!(", round trip {}", us_text(us)));
         let _ = writeln!(f, "  server       {}{round_trip}", versions.join(", "));
     }
 }
 
-/// What a server says of itself that is worth a place on the screen, by its name in `mntr`.
+/// The server metrics shown in the text report: `mntr` name and label.
 const FIGURES: [(&str, &str); 5] = [
     ("zk_znode_count", "znodes"),
     ("zk_num_alive_connections", "connections"),
@@ -105,7 +105,7 @@ fn figure_lines(f: &mut String, report: &Report) {
         let known = FIGURES.iter().filter_map(|(name, text)| Some(format!("{text} {}", figures.get(*name)?.1)));
         let known: Vec<String> = known.collect();
         if !known.is_empty() {
-            let _ = writeln!(f, "  {server:12} says: {}", known.join(", "));
+            let _ = writeln!(f, "  {server:12} reports: {}", known.join(", "));
         }
     }
 }
@@ -130,7 +130,7 @@ fn latency_lines(f: &mut String, report: &Report) {
     bars(f, &report.bars);
 }
 
-/// How many operations took how long, in a dozen bars at most.
+/// Draws the latency histogram with at most `BARS_MAX` bars.
 fn bars(f: &mut String, bars: &[(f64, u64)]) {
     let total: u64 = bars.iter().map(|(_, count)| count).sum();
     if bars.len() < 2 {
@@ -184,7 +184,7 @@ fn resource_lines(f: &mut String, report: &Report) {
         let _ = write!(f, "  generator    {us:.2} us CPU/op, busiest thread {:.0} %", generator.thread_running_percent);
         let _ = write!(f, " (waiting for a core {:.0} %)", generator.thread_waiting_percent);
         let _ = match generator.lag_p99_us {
-            Some(lag) => writeln!(f, ", late by p99 {}", us_text(lag)),
+            Some(lag) => writeln!(f, ", lag p99 {}", us_text(lag)),
             None => writeln!(f),
         };
     }
@@ -215,10 +215,10 @@ fn resource_lines(f: &mut String, report: &Report) {
 
 fn verdict_lines(f: &mut String, report: &Report) {
     if report.unsent > 0 {
-        let _ = writeln!(f, "  UNSENT       {} operations were due and found no room: the server could not keep up", report.unsent);
+        let _ = writeln!(f, "  UNSENT       {} operations were due but never sent: the server could not keep up", report.unsent);
     }
     if let Some(checked) = report.checked_at_end {
-        let _ = writeln!(f, "  at the end   {checked} nodes looked at");
+        let _ = writeln!(f, "  at the end   {checked} nodes verified");
     }
     if let Some(why) = &report.ended_early {
         let _ = writeln!(f, "  ENDED EARLY  {why}");

@@ -1,5 +1,7 @@
-//! A worker's connections coming and going: opened few at a time, taken up again on the next server when they are lost, all
-//! dropped at once by a herd, replaced by a storm. Refuses to hide a lost connection: each is counted, or ends the run.
+//! A worker's connection management: opening in small groups, resuming on the next server, dropping all at once, and replacing closed
+//! sessions.
+//!
+//! Every connection loss is either counted or ends the run.
 
 use super::Worker;
 use crate::clock::now_ns;
@@ -9,13 +11,13 @@ use crate::session::{Broken, Session};
 use crate::workload::Workload;
 use mio::Token;
 
-/// Handshakes under way at once while the load has not begun: servers have short accept queues.
+/// Maximum concurrent handshakes at startup, because servers have short accept queues.
 const OPENING_MAX: usize = 32;
-/// The error code that client libraries give for requests whose connection is lost.
+/// The error code that client libraries return for requests lost with their connection.
 const CONNECTION_LOSS: i32 = -4;
 
 impl<W: Workload> Worker<W> {
-    /// Starts more connections while few are under way, and tries again those that are lost.
+    /// Starts more connections, up to `OPENING_MAX` at a time, and retries lost ones.
     pub(super) fn open_more(&mut self) -> Result<(), WorkerError> {
         while self.links.len() < self.settings.connections && self.links.len() - self.open < OPENING_MAX {
             let index = self.links.len();
@@ -45,7 +47,7 @@ impl<W: Workload> Worker<W> {
         }
     }
 
-    /// A connection has ended: fatal, or the session is to be taken up again on the next server.
+    /// Handles a lost connection: schedules a reconnect to the next server, or fails the worker.
     pub(super) fn broken(&mut self, index: usize, cause: Cause) -> Result<(), WorkerError> {
         if !self.settings.reconnect || !cause.is_lost_connection() {
             return Err(self.error(index, cause));
@@ -72,7 +74,7 @@ impl<W: Workload> Worker<W> {
         Ok(())
     }
 
-    /// What a restarted proxy does to its clients: every connection is gone at once, every session is to be resumed.
+    /// Drops every connection at once and resumes the sessions, as after a proxy restart.
     pub(super) fn drop_all(&mut self) -> Result<(), WorkerError> {
         for index in 0..self.links.len() {
             if self.links[index].session.is_open() {
@@ -84,7 +86,7 @@ impl<W: Workload> Worker<W> {
         Ok(())
     }
 
-    /// A storm opens the next session where one was closed.
+    /// Replaces a closed session with a new one, for the storm workload.
     pub(super) fn reopen(&mut self, index: usize, now_ns: u64) -> Result<(), WorkerError> {
         self.open -= 1;
         let session = Session::new(self.settings.timeout_ms, now_ns);

@@ -1,12 +1,13 @@
-//! When a worker's operations begin: as soon as one has ended in a closed loop, when the schedule wants it in an open one.
-//! Refuses to drop what is due: it waits until a connection has room.
+//! Starts a worker's operations: on each completion in a closed loop, and on schedule in an open loop.
+//!
+//! A due operation is never dropped; it waits in the backlog until a connection has capacity.
 
 use super::Worker;
 use crate::session::Span;
 use crate::workload::Workload;
 
 impl<W: Workload> Worker<W> {
-    /// Begins the operations that are due, as far as connections have room.
+    /// Starts the operations that are due, as far as connection capacity allows.
     pub(super) fn begin_due(&mut self, now_ns: u64) {
         let Some(pace) = &mut self.pace else { return };
         while pace.next_ns() <= now_ns {
@@ -17,7 +18,7 @@ impl<W: Workload> Worker<W> {
         self.spread_backlog(now_ns);
     }
 
-    /// Gives the operations that wait to connections with room, one each in turn.
+    /// Distributes the backlog round-robin over the connections with capacity.
     pub(super) fn spread_backlog(&mut self, now_ns: u64) {
         let mut full = 0;
         while !self.backlog.is_empty() && full < self.links.len() && !self.finished {
@@ -28,7 +29,7 @@ impl<W: Workload> Worker<W> {
                 continue;
             }
             full = 0;
-            let due_ns = self.backlog.pop_front().expect("just seen");
+            let due_ns = self.backlog.pop_front().expect("the backlog is not empty");
             self.begin(index, Span { due_ns, begun_ns: now_ns }, now_ns);
             self.dirty.push(index);
         }
@@ -50,7 +51,7 @@ impl<W: Workload> Worker<W> {
         }
     }
 
-    /// Begins what the connection has room for.
+    /// Starts operations until the connection is at capacity.
     pub(super) fn refill(&mut self, index: usize, now_ns: u64) {
         if self.settings.schedule.is_none() {
             while !self.finished && self.has_room(index) {

@@ -1,5 +1,4 @@
-//! From a worker's sockets to its sessions and workload, and back: reads what has come, begins what there is room for, and
-//! writes what is due. Refuses to look into replies: that is the workload's business.
+//! A worker's socket I/O: passes input to the sessions and the workload, and flushes output. The workload verifies the responses.
 
 use super::Worker;
 use crate::clock::now_ns;
@@ -10,14 +9,14 @@ use crate::tally::Op;
 use crate::workload::{Port, Workload};
 use std::io::ErrorKind;
 
-/// What one read takes at most.
+/// Maximum bytes per read.
 pub(super) const READ_BYTES: usize = 256 << 10;
 
 impl<W: Workload> Worker<W> {
-    /// Reads what has come, begins what there is room for, and writes what is due.
+    /// Handles a readiness event: reads input, starts new operations and flushes output.
     pub(super) fn serve(&mut self, index: usize, readable: bool, read_closed: bool) -> Result<(), WorkerError> {
         if readable {
-            // Another socket in the place of this one has events of its own.
+            // Stop if the socket is replaced; the new one gets its own events.
             let socket = self.links[index].sockets;
             while self.read_once(index)? == READ_BYTES || (read_closed && self.links[index].expects_more()) {
                 if self.links[index].sockets != socket {
@@ -28,7 +27,7 @@ impl<W: Workload> Worker<W> {
         self.flush(index)
     }
 
-    /// One read and everything that follows from it. Returns the bytes read; 0 if there was nothing.
+    /// Performs one read and processes its input. Returns the number of bytes read, or 0 if none were available.
     pub(super) fn read_once(&mut self, index: usize) -> Result<usize, WorkerError> {
         let link = &mut self.links[index];
         let Some(stream) = &mut link.stream else { return Ok(0) };
@@ -58,7 +57,7 @@ impl<W: Workload> Worker<W> {
         Ok(count)
     }
 
-    /// Hands what was read to the session, and from there to the workload.
+    /// Passes the input to the session, and its messages to the workload.
     pub(super) fn take(&mut self, index: usize, count: usize, now_ns: u64) -> Result<(), Broken> {
         let link = &mut self.links[index];
         let was_closed = link.session.is_closed();
@@ -104,7 +103,7 @@ impl<W: Workload> Worker<W> {
         Ok(())
     }
 
-    /// Writes as much output as the socket takes.
+    /// Writes as much output as the socket accepts.
     pub(super) fn flush(&mut self, index: usize) -> Result<(), WorkerError> {
         match self.links[index].flush() {
             Ok(()) => Ok(()),

@@ -1,7 +1,8 @@
-//! Service discovery: every connection is an instance of one service, an ephemeral node in one directory. All of them list the directory,
-//! watch it, and list it again whenever it has changed. An operation is the restart of an instance: its node goes and comes back, and
-//! everybody is told. Checked: that every event was asked for and came once, that none is missing, and that nobody's own node is.
-//! Refuses to watch before all instances are there: the first lists would cost more than the whole run.
+//! Service discovery. Each connection is a service instance with an ephemeral node in a shared directory, which it watches and lists again
+//! after every change. One operation restarts an instance by deleting and recreating its node.
+//!
+//! Verifies that no event is unexpected, duplicated or missing, and that each instance's own node exists at the end. Watching starts only
+//! once all instances have registered; otherwise the initial listings would cost more than the run itself.
 
 use super::{Ledger, Port, Workload};
 use crate::content::Paths;
@@ -17,10 +18,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-/// When the last so many changes were due is remembered.
+/// Number of recent changes whose due times are kept.
 const REMEMBERED: usize = 4096;
 
-/// What all workers have in common: how many instances there have to be, and when the directory has changed.
+/// State shared by all workers: the number of instances, and the due times of directory changes.
 pub struct Directory {
     instances: u32,
     registered: AtomicU32,
@@ -34,30 +35,30 @@ impl Directory {
         Arc::new(Directory { instances, registered: AtomicU32::new(0), changes: AtomicU32::new(0), due_ns })
     }
 
-    /// Changes are few enough that the server makes them in the order in which they are asked for.
+    /// Records a change's due time. Assumes that changes are rare enough for the server to apply them in the order sent.
     fn changes(&self, due_ns: u64) {
         let number = self.changes.fetch_add(1, Ordering::Relaxed);
         self.due_ns[number as usize % REMEMBERED].store(due_ns, Ordering::Relaxed);
     }
 
-    /// When the change was due that came after so many.
+    /// Returns the due time of the change that followed the first `changes` changes.
     fn due_ns(&self, changes: i32) -> u64 {
         self.due_ns[changes as usize % REMEMBERED].load(Ordering::Relaxed)
     }
 }
 
-/// What was asked.
+/// The request that a response belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Tells when all instances are there.
+    /// Watches for the barrier node.
     Await,
     Register,
-    /// All are there.
+    /// Creates the barrier node once all instances have registered.
     Begin,
     List,
     Stop,
     Start,
-    /// At the end, without a watch.
+    /// The final listing, without a watch.
     Last,
 }
 
@@ -66,7 +67,7 @@ pub struct Discovery {
     paths: Paths,
     numbers: Range<u32>,
     directory: Arc<Directory>,
-    /// How many changes each connection had seen when it set its watch, if that has not fired.
+    /// For each connection with a pending watch, the directory's `cversion` when it was set.
     watched: Vec<Option<i32>>,
     settled: Vec<bool>,
     path: String,
@@ -83,7 +84,7 @@ impl Discovery {
     }
 
     fn send(&mut self, port: &mut Port<'_, Step>, step: Step, span: Span) {
-        // What is awaited stands in a directory of its own.
+        // The barrier node is in a separate directory.
         self.paths.line(&mut self.path, u32::from(matches!(step, Step::Await | Step::Begin)));
         match step {
             Step::Await | Step::Begin => self.path += "/all",
@@ -105,14 +106,14 @@ impl Discovery {
         port.send(&request, step, span);
     }
 
-    /// Asks for something that nobody has scheduled.
+    /// Sends an unscheduled request.
     fn ask(&mut self, port: &mut Port<'_, Step>, step: Step) {
         *port.running += 1;
         self.send(port, step, Span { due_ns: port.now_ns, begun_ns: port.now_ns });
     }
 
     fn listed(&mut self, index: usize, step: Step, body: &[u8]) -> Result<(), Violation> {
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, "a list of instances that does not parse");
+        let malformed = |_: Malformed| Violation::new(Miss::Malformed, "malformed instance list");
         let mut reader = Reader::new(body);
         let (count, own) = (reader.vector(4).map_err(malformed)?.unwrap_or(0), self.name(index));
         let mut is_there = false;
@@ -170,13 +171,13 @@ impl Workload for Discovery {
     fn event(&mut self, port: &mut Port<'_, Step>, told: &WatchEvent<'_>) {
         if told.kind == event::NODE_CHILDREN_CHANGED {
             let Some(seen) = self.watched[port.index].take() else {
-                let text = format!("{}: an event that was not asked for, or a second one", self.name(port.index));
+                let text = format!("{}: unexpected or duplicate event", self.name(port.index));
                 return port.meter.violation(Violation::new(Miss::DuplicateEvent, text));
             };
             let due_ns = self.directory.due_ns(seen);
             port.meter.done(Op::Notify, port.server, Span { due_ns, begun_ns: due_ns }, port.now_ns);
         }
-        // A session that is being closed asks nothing more.
+        // A closing session sends no more requests.
         if port.session.is_open() {
             self.ask(port, Step::List);
         }

@@ -1,5 +1,4 @@
-//! Creates what must be there before the load, each node once: the keys of a range, then the nodes that the connections
-//! of the load will call their own. Refuses to repeat itself.
+//! Prefills the tree, creating each node once: first a range of keys, then each connection's initial nodes.
 
 use super::{Ledger, Port, Workload};
 use crate::access::Access;
@@ -12,7 +11,7 @@ use falconer::wire::jute::Reader;
 use falconer::wire::request::{Create, Request};
 use std::ops::Range;
 
-/// One node to be created.
+/// A node to create.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FillNode {
     Key(u32),
@@ -25,10 +24,10 @@ pub struct Fill {
     content: Content,
     access: Access,
     keys: Range<u32>,
-    /// Nodes of each of these connections.
+    /// Nodes to create for each connection in `numbers`.
     population: u32,
     numbers: Range<u32>,
-    /// The next of the own nodes, counted through.
+    /// Index of the next per-connection node, counted across all connections.
     next_own: u64,
     path: String,
     data: Vec<u8>,
@@ -41,7 +40,7 @@ impl Fill {
         Fill { paths, content, access, keys, population, numbers, next_own: 0, path: String::new(), data: Vec::new() }
     }
 
-    /// The nodes have this list instead of the open one.
+    /// Uses `access` instead of the open ACL.
     pub fn with_access(self, access: Access) -> Fill {
         Fill { access, ..self }
     }
@@ -89,7 +88,7 @@ impl Workload for Fill {
             Code::OK => match Reader::new(reply.body).required() {
                 Ok(path) if path == self.path => Ok(()),
                 Ok(path) => Err(Violation::new(Miss::Path, format!("created {path:?} instead of {:?}", self.path))),
-                Err(_) => Err(Violation::new(Miss::Malformed, format!("create {}: the reply does not parse", self.path))),
+                Err(_) => Err(Violation::new(Miss::Malformed, format!("create {}: malformed response", self.path))),
             },
             code => Err(port.bad_code(&format!("create {}", self.path), code)),
         };

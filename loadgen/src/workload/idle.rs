@@ -1,10 +1,10 @@
-//! Sessions that do nothing but stay alive. Refuses to send anything.
+//! Idle sessions, which send only pings.
 
 use super::{Ledger, Port, Workload};
 use crate::session::{Reply, Span};
 use crate::tally::Op;
 
-/// The workload without operations.
+/// A workload with no operations.
 pub struct Idle;
 
 impl Workload for Idle {

@@ -1,41 +1,41 @@
-//! What the server must hold when the load is over. Refuses nothing; `sweep` compares it with what is there.
+//! The server's expected state after a run. `sweep` compares it with the actual state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// A node that existed before the run, and the last that is known of it. Requests whose connection was lost may have
-/// been executed or not, which leaves a range.
+/// The expected state of a pre-created key. The version is a range because writes lost with their connection may or may not have been
+/// applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyEntry {
     pub key: u32,
     pub version_min: i32,
     pub version_max: i32,
-    /// The number in the data of the last write that was sent.
+    /// The label embedded in the data of the last write sent.
     pub label: i32,
 }
 
-/// Nodes that one connection has created.
+/// The nodes that one connection created.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OwnEntry {
     pub number: u32,
     pub sequences: Range<u32>,
-    /// Of these nobody knows.
+    /// Nodes whose existence is unknown after a connection loss.
     pub unsure: BTreeSet<u32>,
 }
 
-/// The state of a worker's nodes at the end.
+/// The expected final state of a worker's nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ledger {
     pub keys: Vec<KeyEntry>,
     pub own: Vec<OwnEntry>,
-    /// How many children a directory has: at least and at most.
+    /// Minimum and maximum number of children, by directory.
     pub children: BTreeMap<String, (i64, i64)>,
-    /// Sequence numbers that were given, by directory.
+    /// Assigned sequence numbers, by directory.
     pub sequences: BTreeMap<String, Vec<u32>>,
 }
 
 impl Ledger {
-    /// Takes in what another worker knows.
+    /// Merges another worker's ledger.
     pub fn add(&mut self, other: Ledger) {
         self.keys.extend(other.keys);
         self.own.extend(other.own);
@@ -48,7 +48,7 @@ impl Ledger {
         }
     }
 
-    /// Sequence numbers that were given more than once, with their directories.
+    /// Returns the sequence numbers that were assigned more than once, with their directories.
     pub fn repeated_sequences(&mut self) -> Vec<(String, u32)> {
         let mut repeated = Vec::new();
         for (path, numbers) in &mut self.sequences {
@@ -63,7 +63,7 @@ impl Ledger {
         self.keys.is_empty() && self.own.is_empty() && self.children.is_empty()
     }
 
-    /// Splits the keys and own nodes into almost equal parts, for several workers to look at.
+    /// Splits the ledger into nearly equal parts, for parallel verification.
     pub fn split(mut self, parts: usize) -> Vec<Ledger> {
         let mut ledgers: Vec<Ledger> = (0..parts).map(|_| Ledger::default()).collect();
         for (at, entry) in self.keys.drain(..).enumerate() {

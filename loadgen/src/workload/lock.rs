@@ -1,6 +1,7 @@
-//! The lock recipe: an ephemeral sequential node, the lowest number holds the lock, everybody else watches the node in
-//! front of its own. An operation is one lock taken and given back at once. Checked: never two holders of one lock, the
-//! watch events that were asked for and no others, and no node left at the end. Refuses to hold a lock for any time.
+//! The lock recipe. Each contender creates an ephemeral sequential node; the lowest number holds the lock, and every other contender
+//! watches its predecessor. One operation acquires a lock and releases it after a single read.
+//!
+//! Verifies mutual exclusion, that only expected watch events arrive, and that no node remains at the end.
 
 use super::{Ledger, Port, Workload, sequence_numbers};
 use crate::content::{Dice, Paths};
@@ -17,33 +18,33 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 const NAME: &str = "/lock-";
 
-/// Who holds each lock: the connection's number plus one, 0 for nobody. Shared by all workers.
+/// The holder of each lock, shared by all workers: the connection number plus one, or 0 if the lock is free.
 pub type Holders = Arc<Vec<AtomicU32>>;
 
-/// The step that was asked for.
+/// The request that a response belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     Create,
     List,
-    /// Is the node in front of the own one still there, and tell when it goes.
+    /// Sets an exists watch on the predecessor.
     Watch,
-    /// What is done while the lock is held.
+    /// The read performed while holding the lock.
     Work,
     Delete,
 }
 
-/// Where a connection is on its way to a lock. One at a time.
+/// A connection's attempt to acquire a lock. Each connection has at most one.
 #[derive(Clone, Copy)]
 struct Claim {
     lock: u32,
-    /// The number of the own node.
+    /// Sequence number of this connection's node.
     counter: u32,
     span: Span,
-    /// The number of the node whose end was asked for and has not been told.
+    /// Sequence number of the predecessor whose deletion is awaited.
     watched: Option<u32>,
 }
 
-/// One worker's connections.
+/// The lock workload of one worker.
 pub struct Lock {
     paths: Paths,
     numbers: Range<u32>,
@@ -69,11 +70,11 @@ impl Lock {
         port.send(&Request::GetChildren { path: self.path.as_str().into(), watch: false }, Step::List, claim.span);
     }
 
-    /// Goes on after the list: the lock is ours, or there is one to wait for.
+    /// Handles the child list: takes the lock, or watches the predecessor.
     fn judge(&mut self, port: &mut Port<'_, Step>, claim: Claim, body: &[u8]) -> Result<(), Violation> {
-        let numbers = sequence_numbers(body).map_err(|_| Violation::new(Miss::Malformed, "lock: a list that does not parse"))?;
+        let numbers = sequence_numbers(body).map_err(|_| Violation::new(Miss::Malformed, "lock: malformed child list"))?;
         if !numbers.contains(&claim.counter) {
-            let text = format!("lock {}: the own node {} is not in the list", claim.lock, claim.counter);
+            let text = format!("lock {}: this connection's node {} is missing from the child list", claim.lock, claim.counter);
             return Err(Violation::new(Miss::LostWrite, text));
         }
         match numbers.iter().filter(|number| **number < claim.counter).max() {
@@ -87,7 +88,7 @@ impl Lock {
         }
     }
 
-    /// The lock is ours: nobody else may hold it. Does a little work.
+    /// Takes the lock, checks that it had no other holder, and sends the read.
     fn hold(&mut self, port: &mut Port<'_, Step>, claim: Claim) -> Result<(), Violation> {
         let me = self.numbers.start + port.index as u32 + 1;
         let other = self.holders[claim.lock as usize].swap(me, Ordering::SeqCst);
@@ -100,7 +101,7 @@ impl Lock {
         }
     }
 
-    /// Gives the lock back, if it is still ours.
+    /// Releases the lock, and checks that this connection still held it.
     fn give_back(&mut self, port: &mut Port<'_, Step>, claim: Claim) -> Result<(), Violation> {
         let me = self.numbers.start + port.index as u32 + 1;
         let holder = self.holders[claim.lock as usize].swap(0, Ordering::SeqCst);
@@ -114,10 +115,11 @@ impl Lock {
         let claim = self.claims[port.index].expect("a reply belongs to a claim");
         match (reply.what, reply.header.err) {
             (Step::Create, Code::OK) => {
-                let path = Reader::new(reply.body).required().map_err(|_| Violation::new(Miss::Malformed, "lock: no path"))?;
+                let path =
+                    Reader::new(reply.body).required().map_err(|_| Violation::new(Miss::Malformed, "lock: malformed create response"))?;
                 let counter = path.rsplit_once(NAME).and_then(|(_, digits)| digits.parse().ok());
                 let Some(counter) = counter else {
-                    return Err(Violation::new(Miss::Path, format!("lock: created {path:?}, not {NAME} and ten digits")));
+                    return Err(Violation::new(Miss::Path, format!("lock: created {path:?}, expected {NAME} and ten digits")));
                 };
                 let claim = Claim { counter, ..claim };
                 self.claims[port.index] = Some(claim);
@@ -126,9 +128,9 @@ impl Lock {
             }
             (Step::List, Code::OK) => self.judge(port, claim, reply.body),
             (Step::Work, Code::OK) => self.give_back(port, claim),
-            // It is there, and the event will come.
+            // The predecessor exists; wait for its deletion event.
             (Step::Watch, Code::OK) => Ok(()),
-            // It went meanwhile: the watch that was set is for its creation, which never happens.
+            // The predecessor is already gone. The watch now waits for its creation and never fires.
             (Step::Watch, Code::NO_NODE) => {
                 let claim = Claim { watched: None, ..claim };
                 self.claims[port.index] = Some(claim);
@@ -167,7 +169,7 @@ impl Workload for Lock {
 
     fn reply(&mut self, port: &mut Port<'_, Step>, reply: &Reply<'_, Step>) {
         if let Err(violation) = self.step(port, reply) {
-            // Otherwise the claim cannot go on; its node goes with the session.
+            // Any other violation abandons the claim; its node is deleted with the session.
             if violation.miss == Miss::Exclusion {
                 port.meter.violation(violation);
             } else {
@@ -186,7 +188,7 @@ impl Workload for Lock {
                 self.list(port, claim);
             }
             _ => {
-                let text = format!("lock: an event for {}, which was not watched", event.path);
+                let text = format!("lock: unexpected event for {}", event.path);
                 port.meter.violation(Violation::new(Miss::DuplicateEvent, text));
             }
         }
@@ -225,7 +227,8 @@ mod tests {
         session
     }
 
-    /// Two connections, one lock; replies by connection, step, error and body. What went wrong.
+    /// Replays responses (connection, step, error, body) for two connections and one lock. Returns the violations and the number of
+    /// operations still in flight.
     fn play(replies: &[(usize, Step, Code, Vec<u8>)]) -> (Vec<Miss>, u32) {
         let paths = Paths { root: "/r".into(), directories: Directories::Even(10), names: Sizes::Fixed(0) };
         let holders: Holders = Arc::new(vec![AtomicU32::new(0)]);

@@ -1,7 +1,7 @@
-//! Weighted reads and writes on nodes that exist and on nodes that each connection creates for itself. Every node has
-//! one writer, so the version that a write makes is known beforehand, and a read that is older than what must have been
-//! visible is stale. Where creates and deletes are mixed the number of nodes stays where it was. Refuses to check
-//! replies here: that is `mix_check`.
+//! A weighted mix of reads and writes on pre-created keys and on nodes that each connection creates. `mix_check` verifies the responses.
+//!
+//! Every node has a single writer, so each write's version is known in advance and stale reads are detectable. A mix with both creates and
+//! deletes keeps the node count steady.
 
 use super::watching::{Asked, Kind, Told, Watching};
 use super::{KeyEntry, Ledger, OwnEntry, Port, Workload};
@@ -17,10 +17,10 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
-/// What was asked, so that the reply can be checked.
+/// The context of a request, used to verify its response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MixSent {
-    /// The reply may not be older than version `floor`.
+    /// The response must have at least version `floor`.
     Get {
         key: u32,
         floor: i32,
@@ -33,7 +33,7 @@ pub enum MixSent {
         dir: u32,
     },
     Sync,
-    /// `label` is the number in the data.
+    /// `label` is the number embedded in the data.
     Set {
         key: u32,
         label: i32,
@@ -48,7 +48,7 @@ pub enum MixSent {
     DeleteSequential {
         counter: u32,
     },
-    /// Sets of `count` own keys, from the `first`-th on (in steps of the number of connections).
+    /// Sets `count` of the connection's keys, starting at its `first`-th.
     MultiSet {
         first: u32,
         count: u32,
@@ -61,12 +61,12 @@ pub enum MixSent {
         sequence: u32,
         count: u32,
     },
-    /// Reads of `count` keys from the `first`-th on.
+    /// Reads `count` keys, starting at offset `first`.
     MultiGet {
         first: u32,
         count: u32,
     },
-    /// For the sake of a watch.
+    /// A request that sets or checks a watch.
     Watch(Asked),
 }
 
@@ -87,39 +87,39 @@ impl MixSent {
     }
 }
 
-/// What is known of a key.
+/// The known state of a key.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Key {
-    /// The number in the data of the last set that was sent: its version, had none been lost.
+    /// Label of the last set sent. It equals the version unless a set was lost.
     pub sent: i32,
-    /// The newest version that any reply has shown, and its mzxid (0: not known).
+    /// The highest version seen in a response, and its mzxid (0 if unknown).
     pub seen: i32,
     pub mzxid: i64,
-    /// Sets that were lost with their connection: surely, and perhaps besides.
+    /// Sets lost with their connection: those known not to have been applied, and those with an unknown outcome.
     pub skew: i32,
     pub unsure: i32,
 }
 
 impl Key {
-    /// The versions that the node can have once everything sent is done.
+    /// Returns the range of versions possible once all sent writes have completed.
     pub fn version_range(&self) -> (i32, i32) {
         (self.sent - self.skew - self.unsure, self.sent - self.skew)
     }
 }
 
-/// The nodes that one connection has created: consecutive numbers, the oldest deleted first.
+/// The nodes that one connection has created. They are numbered consecutively and deleted oldest first.
 #[derive(Default)]
 pub(super) struct Own {
     pub oldest: u32,
     pub next: u32,
-    /// Of these nobody knows whether they exist.
+    /// Nodes whose existence is unknown after a connection loss.
     pub unsure: BTreeSet<u32>,
-    /// Sequential nodes that exist, and the last number that was given.
+    /// Sequence numbers of the existing sequential nodes, and the last one assigned.
     pub counters: VecDeque<u32>,
     pub last_counter: Option<u32>,
-    /// Sequential creates without a reply.
+    /// Number of sequential creates in flight.
     pub awaited: u32,
-    /// A sequential node more or less may exist for each of these.
+    /// Number of sequential creates and deletes with an unknown outcome.
     pub counters_unsure: i64,
 }
 
@@ -129,28 +129,28 @@ impl Own {
     }
 }
 
-/// What a worker's share of the mix is.
+/// The parameters of one worker's part of the mix.
 #[derive(Clone, Debug)]
 pub struct MixPlan {
     pub paths: Paths,
     pub sizes: Sizes,
-    /// The keys that belong to this worker alone, and how many there are in all.
+    /// The keys that this worker owns, and the total across all workers.
     pub keys: Range<u32>,
     pub keys_total: u32,
     /// The global numbers of this worker's connections.
     pub numbers: Range<u32>,
-    /// Nodes of each connection at the start.
+    /// Initial number of nodes per connection.
     pub population: u32,
     pub operations: Vec<Operation>,
     pub pick: Pick,
     pub watch: WatchCounts,
     pub access: Access,
-    /// One server: what one connection has seen, every other must see.
+    /// True with a single server, where a version seen by one connection must be visible to all.
     pub one_server: bool,
     pub seed: u64,
 }
 
-/// One worker's requests and expectations.
+/// The mix workload of one worker.
 pub struct Mix {
     pub(super) plan: MixPlan,
     pub(super) content: Content,
@@ -159,7 +159,7 @@ pub struct Mix {
     pub(super) given: Vec<u32>,
     pub(super) watching: Watching,
     weights: u32,
-    /// Creates and deletes keep each other in balance.
+    /// True if the mix has both creates and deletes, which are then kept in balance.
     balanced: bool,
     ephemeral: bool,
     dice: Dice,
@@ -168,7 +168,7 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// The keys exist at version 0, and each connection's own nodes from 0 to the population.
+    /// Expects the keys to exist at version 0, and each connection's nodes `0..population` to exist.
     pub fn new(plan: MixPlan) -> Mix {
         let has = |wanted: fn(Doing) -> bool| plan.operations.iter().any(|operation| wanted(operation.doing));
         let grows = has(|doing| matches!(doing, Doing::Create | Doing::MultiCreate));
@@ -200,7 +200,7 @@ impl Mix {
         unreachable!("the weights add up")
     }
 
-    /// Turns a create into a delete where there are too many nodes already, and the other way round.
+    /// Turns a create into a delete if the connection has too many nodes, and a delete into a create if it has too few.
     fn keep_balance(&self, operation: Operation, index: usize) -> Doing {
         let (live, population) = (self.own[index].live(), self.plan.population);
         let slack = (population / 10).max(4 * operation.ops[1]).max(8);
@@ -218,7 +218,7 @@ impl Mix {
         }
     }
 
-    /// A number below `count` as the plan's distribution has it.
+    /// Draws a number below `count` from the key distribution.
     fn pick(&mut self, count: u32) -> u32 {
         match self.plan.pick {
             Pick::Uniform => self.dice.below(count),
@@ -232,12 +232,12 @@ impl Mix {
         }
     }
 
-    /// The connection that writes the key at this place is the only one to do so.
+    /// Returns true if connection `index` is the writer of the key at `offset`.
     fn is_owner(&self, offset: usize, index: usize) -> bool {
         offset % self.own.len() == index
     }
 
-    /// The version below which a read of this connection would be stale.
+    /// Returns the lowest version that a read on this connection may return.
     fn floor(&self, offset: usize, index: usize, last_zxid: i64) -> i32 {
         let known = &self.keys[offset];
         match () {
@@ -259,17 +259,17 @@ impl Mix {
         }
     }
 
-    /// How many keys the connection writes.
+    /// Returns the number of keys that the connection writes.
     fn owned(&self, index: usize) -> u32 {
         (self.keys.len() - index).div_ceil(self.own.len()) as u32
     }
 
-    /// The place of the `nth` key that the connection writes.
+    /// Returns the offset of the `nth` key that the connection writes.
     pub(super) fn owned_offset(&self, index: usize, nth: u32) -> usize {
         index + self.own.len() * nth as usize
     }
 
-    /// Counts up the key's label and writes its data; returns the key and the label.
+    /// Increments the key's label and generates its path and data. Returns the key and the label.
     fn next_data(&mut self, offset: usize, span: Span) -> (u32, i32) {
         let (key, known) = (self.plan.keys.start + offset as u32, &mut self.keys[offset]);
         known.sent = known.sent.wrapping_add(1);
@@ -326,13 +326,13 @@ impl Mix {
             self.plan.paths.own(&mut self.path, self.plan.numbers.start + port.index as u32, sequence);
             MixSent::Delete { sequence }
         } else {
-            // All that exist are sequential and not yet answered: nothing can be deleted now.
+            // The only nodes are sequential creates still in flight, so there is nothing to delete yet.
             return self.send_create(port, span, operation);
         };
         port.send(&Request::Delete { path: self.path.as_str().into(), version: -1 }, sent, span);
     }
 
-    /// Asks something for the sake of a watch; an exists watch goes on to the node that its neighbour creates next.
+    /// Sends a watch request. An exists watch first moves to the node that its neighbour will create next.
     fn ask(&mut self, port: &mut Port<'_, MixSent>, asked: Asked) {
         if let Asked::Set(place) = asked {
             let (paths, first, own) = (&self.plan.paths, self.plan.numbers.start, &self.own);
@@ -390,7 +390,7 @@ impl Mix {
     }
 }
 
-/// The watches of a worker's connections: keys and neighbours in turn, so that nobody watches the same twice.
+/// Assigns watches on consecutive keys and neighbours, so that no connection watches the same target twice.
 fn watching(plan: &MixPlan) -> Watching {
     let WatchCounts { data, persistent, child, exist, recursive } = plan.watch;
     let kinds = |list: &[(Kind, u32)]| list.iter().flat_map(|&(kind, count)| (0..count).map(move |_| kind)).collect::<Vec<_>>();
@@ -416,7 +416,7 @@ fn watching(plan: &MixPlan) -> Watching {
     Watching::new((0..connections).map(watches_of).collect())
 }
 
-/// One operation of a multi.
+/// Builds one operation of a multi.
 fn part_of_multi<'a>(sent: MixSent, path: &'a str, data: &'a [u8], acl: AclList<'a>) -> Request<'a> {
     let path = Cow::Borrowed(path);
     match sent {
@@ -466,11 +466,11 @@ impl Workload for Mix {
     fn event(&mut self, port: &mut Port<'_, MixSent>, event: &WatchEvent<'_>) {
         match self.watching.told(port.index, &event.path) {
             Ok((told, due_ns)) => {
-                // Without a time: a change that was made while the connection was lost.
+                // There is no due time for a change made while the connection was down.
                 if let Some(due_ns) = due_ns.filter(|due_ns| *due_ns > 0) {
                     port.meter.done(Op::Notify, port.server, Span { due_ns, begun_ns: due_ns }, port.now_ns);
                 }
-                // A session that is being closed asks nothing more.
+                // A closing session sends no more requests.
                 if let Told::SetAgain(place) = told
                     && port.session.is_open()
                 {
@@ -533,14 +533,14 @@ impl Workload for Mix {
         for (own, number) in self.own.into_iter().zip(self.plan.numbers) {
             let live = if self.ephemeral { 0 } else { i64::from(own.next - own.oldest) };
             if own.next == 0 && own.unsure.is_empty() {
-                // It has never had any; perhaps there is not even a directory.
+                // The connection never had its own nodes, so its directory may not exist.
                 counted += own.counters.len() as i64 * i64::from(!self.ephemeral);
                 unsure += own.counters_unsure;
                 continue;
             }
             let doubtful = own.unsure.len() as i64;
             self.plan.paths.own_dir(&mut path, number);
-            // What is unsure may be missing among the live, or be there though it was deleted.
+            // A node with an unknown outcome may be missing although created, or present although deleted.
             ledger.children.insert(path.clone(), ((live - doubtful).max(0), live + doubtful));
             counted += if self.ephemeral { 0 } else { own.counters.len() as i64 };
             unsure += own.counters_unsure;

@@ -1,4 +1,4 @@
-//! Whether the replies to a mix are right. Refuses to send anything.
+//! Verifies the responses to a mix against the known state.
 
 use super::Port;
 use super::mix::{Mix, MixSent};
@@ -15,7 +15,7 @@ use falconer::wire::response::Response;
 type Checked = Result<(), Violation>;
 
 impl Mix {
-    /// Checks a reply against what was asked and what is known.
+    /// Checks a response against its request and the known state.
     pub(super) fn check(&mut self, port: &mut Port<'_, MixSent>, reply: &Reply<'_, MixSent>) -> Checked {
         let sent = reply.what;
         if let MixSent::CreateSequential = sent {
@@ -28,7 +28,7 @@ impl Mix {
             (_, code) => return Err(port.bad_code(&format!("{sent:?}"), code)),
         }
         let mut reader = Reader::new(reply.body);
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("{sent:?}: the reply does not parse"));
+        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("{sent:?}: malformed response"));
         match sent {
             MixSent::Watch(_) => unreachable!("checked above"),
             MixSent::Get { key, floor } => {
@@ -71,10 +71,10 @@ impl Mix {
         self.watching.shown(index, (key - self.plan.keys.start) as usize, stat.version)
     }
 
-    /// The reply to something that was asked for the sake of a watch.
+    /// Checks the response to a watch request.
     fn check_watch(&mut self, port: &mut Port<'_, MixSent>, asked: Asked, err: Code, body: &[u8]) -> Checked {
         let mut reader = Reader::new(body);
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("{asked:?}: the reply does not parse"));
+        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("{asked:?}: malformed response"));
         let (Asked::Set(place) | Asked::Look(place)) = asked else {
             return if err == Code::OK { Ok(()) } else { Err(port.bad_code("setWatches", err)) };
         };
@@ -99,7 +99,7 @@ impl Mix {
         }
     }
 
-    /// What the node of a watch shows, by a get, a list or an exists.
+    /// Decodes a get, list or exists response for a watched node, and returns its version or `cversion`.
     fn check_watched(&mut self, asked: Asked, kind: Kind, at: usize, reader: &mut Reader<'_>) -> Result<Result<i64, Violation>, Malformed> {
         let mut data = None;
         match (asked, kind) {
@@ -138,7 +138,7 @@ impl Mix {
         }
         let lost = known.skew + known.unsure;
         let label = match data {
-            // Sets that were lost make the number in the data run ahead of the version.
+            // After a lost set, the label in the data is ahead of the version.
             Some(data) if lost > 0 => Content::version_in(data).unwrap_or(got),
             _ => got,
         };
@@ -159,7 +159,7 @@ impl Mix {
         let known = &mut self.keys[(key - self.plan.keys.start) as usize];
         let (last, first) = (label - known.skew, label - known.skew - known.unsure);
         if !(first..=last).contains(&stat.version) {
-            let text = format!("key {key}: set made version {} instead of {last}: a write was lost or repeated", stat.version);
+            let text = format!("key {key}: set produced version {} instead of {last}: a write was lost or duplicated", stat.version);
             return Err(Violation::new(Miss::Version, text));
         }
         (known.skew, known.unsure) = (label - stat.version, 0);
@@ -171,7 +171,7 @@ impl Mix {
         self.learn(key, stat)
     }
 
-    /// A newer version must have a newer mzxid, the same version the same one.
+    /// Records a key's version. A newer version must have a higher mzxid, and the same version the same mzxid.
     fn learn(&mut self, key: u32, stat: &Stat) -> Checked {
         let known = &mut self.keys[(key - self.plan.keys.start) as usize];
         let right = match stat.version.cmp(&known.seen) {
@@ -191,7 +191,7 @@ impl Mix {
         Ok(())
     }
 
-    /// The directory's children are exactly its keys: as many, and with the same sum of numbers.
+    /// Checks that the directory's children are exactly its keys, by count and by the sum of their numbers.
     fn check_list(&self, dir: u32, reader: &mut Reader<'_>) -> Result<Checked, Malformed> {
         let keys = self.plan.paths.directories.keys(dir, self.plan.keys_total);
         let expected = keys.len();
@@ -213,12 +213,12 @@ impl Mix {
         })
     }
 
-    /// Numbers grow for each connection; that nobody else got the same is seen at the end.
+    /// Checks that a connection's sequence numbers increase. The final check verifies uniqueness across connections.
     fn check_sequential(&mut self, index: usize, path: &str) -> Checked {
         self.plan.paths.line(&mut self.path, 0);
         let name = path.strip_prefix(self.path.as_str()).and_then(|rest| rest.strip_prefix("/s-"));
         let Some(counter) = name.filter(|name| name.len() == 10).and_then(|name| name.parse::<u32>().ok()) else {
-            return Err(Violation::new(Miss::Path, format!("created {path:?}, not {}/s- and ten digits", self.path)));
+            return Err(Violation::new(Miss::Path, format!("created {path:?}, expected {}/s- and ten digits", self.path)));
         };
         let own = &mut self.own[index];
         let before = own.last_counter.replace(counter);
@@ -226,7 +226,7 @@ impl Mix {
         self.given.push(counter);
         match before {
             Some(before) if before >= counter => {
-                let text = format!("sequence number {counter} was given after {before}");
+                let text = format!("sequence number {counter} was assigned after {before}");
                 Err(Violation::new(Miss::Sequence, text))
             }
             _ => Ok(()),
@@ -266,19 +266,19 @@ impl Mix {
                 (MixSent::MultiGet { first, .. }, Response::Data(data, stat)) => {
                     self.check_read(self.plan.keys.start + first + at, 0, Some(data.unwrap_or(&[])), stat)?;
                 }
-                _ => return Err(Violation::new(Miss::Malformed, format!("{sent:?}: a result of another kind"))),
+                _ => return Err(Violation::new(Miss::Malformed, format!("{sent:?}: unexpected result type"))),
             }
         }
         Ok(())
     }
 
-    /// A set in a multi: the next version, though other sets may be on their way behind it.
+    /// Checks a set within a multi. Later sets may be in flight, so only the version's bounds are known.
     fn check_part(&mut self, offset: usize, stat: &Stat) -> Checked {
         let known = self.keys[offset];
         let key = self.plan.keys.start + offset as u32;
         let newest = known.sent - known.skew;
         if stat.version <= 0 || stat.version > newest {
-            let text = format!("key {key}: set made version {}, but only {newest} were sent", stat.version);
+            let text = format!("key {key}: set produced version {}, but only {newest} were sent", stat.version);
             return Err(Violation::new(Miss::Version, text));
         }
         self.learn(key, stat)

@@ -1,4 +1,4 @@
-//! Replies to a mix, right and wrong ones.
+//! Tests that the mix accepts correct responses and reports incorrect ones.
 
 use super::super::mix::{Mix, MixPlan, MixSent};
 use super::super::{Port, Workload};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 const SIZE: u32 = 40;
 const SPAN: Span = Span { due_ns: 0, begun_ns: 0 };
 
-/// One connection of a worker, with what it needs.
+/// Fixture: a mix with one session and a meter.
 struct Bench {
     mix: Mix,
     session: Session<MixSent>,
@@ -61,7 +61,7 @@ impl Bench {
         assert!(mix.issue(&mut port, SPAN));
     }
 
-    /// What is wrong with a reply: connection, what was asked, error code, body.
+    /// Delivers a response to connection `index` and returns the violation it causes, if any.
     fn check(&mut self, index: usize, what: MixSent, err: Code, body: &[u8]) -> Option<Miss> {
         let before = self.meter.tally.misses.clone();
         self.running += 1;
@@ -86,7 +86,7 @@ fn data_and_stat(key: u32, label: i32, version: i32, mzxid: i64) -> Vec<u8> {
     body
 }
 
-/// Connection 0 has written versions 1 and 2 of key 10, of which 1 is confirmed.
+/// Connection 0 has sent versions 1 and 2 of key 10, and version 1 is acknowledged.
 fn written(one_server: bool) -> Bench {
     let mut bench = bench(&[Doing::Set], one_server);
     bench.issue(0);
@@ -132,7 +132,7 @@ fn a_lost_connection_leaves_room_for_what_nobody_knows_and_no_more() {
     assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 1, 1, 100)), None);
     assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 0, 1, 100)), Some(Miss::Data));
     bench.issue(0);
-    // The lost set was not executed: the third makes version 2, and from now on that is known.
+    // The lost set was not applied: the third set produces version 2, which resolves the uncertainty.
     assert_eq!(bench.check(0, MixSent::Set { key: 10, label: 3 }, Code::OK, &stat(2, 107)), None);
     assert_eq!(bench.check(0, MixSent::Get { key: 10, floor: 2 }, Code::OK, &data_and_stat(10, 3, 2, 107)), None);
     bench.issue(0);
@@ -141,7 +141,7 @@ fn a_lost_connection_leaves_room_for_what_nobody_knows_and_no_more() {
     assert_eq!((entry.version_min, entry.version_max, entry.label), (3, 3, 4));
 }
 
-/// The floor of a connection's next read of key 10.
+/// Returns the minimum version that a connection's next read of key 10 accepts.
 fn floor(bench: &mut Bench, index: usize) -> i32 {
     for _ in 0..100 {
         let Bench { mix, meter, running, .. } = &mut *bench;

@@ -1,6 +1,7 @@
-//! What a worker's connections do, and whether the answers are right. A workload is a state machine without sockets and
-//! clocks: the worker asks it for the next operation and hands it every reply and event. At its end it leaves a ledger
-//! of what the server must still hold. Refuses to know how many operations run at once: that is the worker's business.
+//! Workloads: state machines without sockets or clocks that generate requests and verify responses.
+//!
+//! The worker controls concurrency: it asks for each next operation and delivers every response and event. At the end, a workload returns a
+//! ledger of the server's expected state.
 
 mod discovery;
 mod fill;
@@ -34,16 +35,16 @@ use falconer::wire::jute::{Malformed, Reader};
 use falconer::wire::request::Request;
 use falconer::wire::response::WatchEvent;
 
-/// One connection, as a workload sees it while it is asked or told something.
+/// A workload's handle to one connection, valid during a callback.
 pub struct Port<'a, S> {
-    /// The connection's number in this worker.
+    /// Index of the connection within its worker.
     pub index: usize,
-    /// The server's place in the list of servers.
+    /// Index into the server list.
     pub server: usize,
     pub now_ns: u64,
     pub session: &'a mut Session<S>,
     pub meter: &'a mut Meter,
-    /// Operations begun on this connection that have not ended.
+    /// Number of in-flight operations on this connection.
     pub running: &'a mut u32,
 }
 
@@ -53,19 +54,19 @@ impl<S> Port<'_, S> {
         self.session.send(request, what, span, self.now_ns);
     }
 
-    /// An operation has ended well.
+    /// Completes an operation successfully.
     pub fn done(&mut self, op: Op, span: Span) {
         *self.running -= 1;
         self.meter.done(op, self.server, span, self.now_ns);
     }
 
-    /// An operation has ended, and its answer was wrong.
+    /// Completes an operation with a violation.
     pub fn failed(&mut self, violation: Violation) {
         *self.running -= 1;
         self.meter.violation(violation);
     }
 
-    /// An operation has ended: well, or with a wrong answer.
+    /// Completes an operation with `result`.
     pub fn ended(&mut self, op: Op, span: Span, result: Result<(), Violation>) {
         match result {
             Ok(()) => self.done(op, span),
@@ -73,53 +74,52 @@ impl<S> Port<'_, S> {
         }
     }
 
-    /// Counts an error code; the violation that it makes.
+    /// Counts an unexpected error code and returns it as a violation.
     pub fn bad_code(&mut self, what: &str, code: Code) -> Violation {
         *self.meter.tally.codes.entry(code.0).or_default() += 1;
         Violation::new(Miss::Code, format!("{what}: error {code} ({})", code.name()))
     }
 }
 
-/// What the connections of one worker do.
+/// The behaviour of one worker's connections.
 pub trait Workload: Send + 'static {
-    /// What was asked, so that the reply can be checked.
+    /// The context of a request, used to verify its response.
     type Sent: Copy + Send;
 
-    /// A session has been opened, or taken up again.
+    /// Called when a session is opened or resumed.
     fn opened(&mut self, _port: &mut Port<'_, Self::Sent>) {}
 
-    /// Begins the connection's next operation; false if there is none left. The worker counts it as running.
+    /// Starts the connection's next operation, which the worker counts as in flight. Returns false if there are none left.
     fn issue(&mut self, port: &mut Port<'_, Self::Sent>, span: Span) -> bool;
 
-    /// Takes a reply; ends its operation, or goes on with it.
+    /// Handles a response, completing or continuing its operation.
     fn reply(&mut self, port: &mut Port<'_, Self::Sent>, reply: &Reply<'_, Self::Sent>);
 
-    /// Takes a watch event.
+    /// Handles a watch event.
     fn event(&mut self, port: &mut Port<'_, Self::Sent>, event: &WatchEvent<'_>) {
-        let text = format!("a watch event for {}, though no watch was set", event.path);
+        let text = format!("unexpected watch event for {}: no watch was set", event.path);
         port.meter.violation(Violation::new(Miss::DuplicateEvent, text));
     }
 
-    /// A request's connection is lost: it may have been executed or not.
+    /// Called for each request lost with its connection. The request may or may not have been applied.
     fn lost(&mut self, _index: usize, _what: Self::Sent) {}
 
-    /// A connection's session has expired: its ephemeral nodes are gone or will go.
+    /// Called when a connection's session has expired, which deletes its ephemeral nodes.
     fn expired(&mut self, _index: usize) {}
 
-    /// Asked when nothing runs on the connection and the run is over: sends what is left to be checked. True when
-    /// nothing is.
+    /// Called on an idle connection at the end of the run, to send final checks. Returns true when none remain.
     fn settle(&mut self, _port: &mut Port<'_, Self::Sent>) -> bool {
         true
     }
 
-    /// What an operation that was never begun would have been.
+    /// Returns the operation type under which unsent operations are recorded.
     fn usual_op(&self) -> Op;
 
-    /// What the server must hold now that all sessions are closed.
+    /// Returns the server's expected state after all sessions have closed.
     fn ledger(self) -> Ledger;
 }
 
-/// The numbers of sequential nodes in a list of children: what stands behind the last `-` of each name.
+/// Returns the sequence numbers in a child list: the digits after the last `-` of each name.
 fn sequence_numbers(body: &[u8]) -> Result<Vec<u32>, Malformed> {
     let mut reader = Reader::new(body);
     let count = reader.vector(4)?.unwrap_or(0);

@@ -1,6 +1,7 @@
-//! The queue recipe: even connections put items in as sequential nodes, odd ones list the queue and delete the lowest
-//! items. Checked: what is put in and not taken out is there at the end, and no item is taken twice. Refuses to hold
-//! more items than the consumers keep up with: a producer takes one out itself when the queue is long.
+//! The queue recipe. Even connections enqueue sequential nodes; odd ones list the queue and delete one of the first items. A producer also
+//! consumes when its queue is long, which bounds the length.
+//!
+//! Verifies that no item is dequeued twice and that the right number of items remains at the end.
 
 use super::{Ledger, Port, Workload, sequence_numbers};
 use crate::content::{Content, Dice, Paths, Sizes};
@@ -12,12 +13,12 @@ use falconer::wire::request::{Create, OPEN_ACL, Request};
 use std::ops::Range;
 
 const NAME: &str = "/item-";
-/// Consumers take one of the first items, so that they do not all try the same.
+/// Consumers pick at random among this many first items, to reduce contention.
 const AMONG_FIRST: u32 = 20;
-/// A producer turns consumer while it knows of more items than this.
+/// Queue length at which a producer switches to consuming.
 const LENGTH_MAX: usize = 500;
 
-/// The step that was asked for.
+/// The request that a response belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     Put,
@@ -25,17 +26,17 @@ pub enum Step {
     Take(u32),
 }
 
-/// One worker's connections; each queue is one directory.
+/// The queue workload of one worker. Each queue is a directory.
 pub struct Queue {
     paths: Paths,
     numbers: Range<u32>,
     queues: u32,
     content: Content,
-    /// The length of each connection's queue when it was last seen.
+    /// Last known length of each connection's queue.
     seen_length: Vec<usize>,
-    /// Items put in less items taken out, by queue.
+    /// Enqueues minus dequeues, by queue.
     balance: Vec<i64>,
-    /// Items taken out, by queue.
+    /// Dequeued items, by queue.
     taken: Vec<Vec<u32>>,
     dice: Dice,
     path: String,
@@ -58,7 +59,7 @@ impl Queue {
         }
     }
 
-    /// Pairs of a producer and a consumer share a queue.
+    /// Returns the connection's queue. Each producer-consumer pair shares one.
     fn queue_of(&self, index: usize) -> u32 {
         ((self.numbers.start + index as u32) / 2) % self.queues
     }
@@ -88,11 +89,11 @@ impl Queue {
                 port.done(Op::Enqueue, reply.span);
             }
             (Step::List, Code::OK) => {
-                let malformed = |_| Violation::new(Miss::Malformed, "queue: a list that does not parse");
+                let malformed = |_| Violation::new(Miss::Malformed, "queue: malformed child list");
                 let mut items = sequence_numbers(reply.body).map_err(malformed)?;
                 self.seen_length[port.index] = items.len();
                 if items.is_empty() {
-                    // Nothing to take: put one in instead.
+                    // The queue is empty, so enqueue instead.
                     self.put(port, reply.span);
                     return Ok(());
                 }
@@ -108,7 +109,7 @@ impl Queue {
                 self.seen_length[port.index] = self.seen_length[port.index].saturating_sub(1);
                 port.done(Op::Dequeue, reply.span);
             }
-            // Somebody else was faster.
+            // Another consumer took the item first.
             (Step::Take(_), Code::NO_NODE) => self.list(port, reply.span),
             (step, code) => return Err(port.bad_code(&format!("queue {queue}: {step:?}"), code)),
         }
@@ -144,7 +145,7 @@ impl Workload for Queue {
             let mut path = String::new();
             self.paths.line(&mut path, queue as u32);
             ledger.children.insert(path.clone(), (balance, balance));
-            // An item that is taken twice has its number here twice.
+            // An item dequeued twice shows up as a duplicate sequence number.
             ledger.sequences.insert(path, taken);
         }
         ledger

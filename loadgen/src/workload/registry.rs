@@ -1,6 +1,7 @@
-//! A registry: every connection watches some keys, a few connections write them, and each write tells all who watch.
-//! Checked of every event: that it was asked for and came once; that it came before any reply which shows the change;
-//! and at the end that none is missing. Refuses persistent watches: these are the one-shot kind that all servers have.
+//! Watch fan-out. Every connection watches some keys and writes its own, and each write notifies all watchers. Only one-shot watches are
+//! used, because every server supports them.
+//!
+//! Verifies that each event is expected, arrives once and precedes any response that shows the change, and that none is missing at the end.
 
 use super::{KeyEntry, Ledger, Port, Workload};
 use crate::content::{Content, Paths, Sizes};
@@ -13,13 +14,13 @@ use falconer::wire::request::Request;
 use falconer::wire::response::WatchEvent;
 use std::ops::Range;
 
-/// Send times are remembered of this many last writes of a key.
+/// Number of recent writes per key whose due times are kept.
 const REMEMBERED: usize = 256;
 
-/// What was asked.
+/// The request that a response belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Asked {
-    /// Read and watch the connection's `slot`-th key.
+    /// Reads and watches the connection's `slot`-th key.
     Watch {
         slot: u32,
     },
@@ -27,36 +28,36 @@ pub enum Asked {
         offset: u32,
         version: i32,
     },
-    /// At the end: read the `slot`-th key without watching.
+    /// The final read of the `slot`-th key, without a watch.
     Last {
         slot: u32,
     },
 }
 
-/// A key that a connection watches: at which version the watch was set, if it is.
+/// A watched key, and the version at which its pending watch was set.
 #[derive(Clone, Copy)]
 struct Watched {
     offset: u32,
     armed_at: Option<i32>,
 }
 
-/// A key that is written.
+/// The write history of a key.
 #[derive(Clone)]
 struct Key {
     sent: i32,
-    /// When each version was due, by version modulo [`REMEMBERED`].
+    /// Due time of each version, indexed by version modulo [`REMEMBERED`].
     due_ns: Vec<u64>,
 }
 
-/// One worker's connections and keys.
+/// The registry workload of one worker.
 pub struct Registry {
     paths: Paths,
     content: Content,
     first_key: u32,
     keys: Vec<Key>,
-    /// By connection.
+    /// Watched keys, by connection.
     watched: Vec<Vec<Watched>>,
-    /// The next key that is written.
+    /// Counter that selects the next key to write.
     next: u32,
     settled: Vec<bool>,
     path: String,
@@ -64,7 +65,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Every connection watches `watches` of the keys; which ones follows from its number.
+    /// Each connection watches `watches` keys, chosen by its index.
     pub fn new(paths: Paths, sizes: Sizes, keys: Range<u32>, connections: usize, watches: u32) -> Registry {
         let count = keys.len() as u32;
         let spread = |connection: u32| {
@@ -96,7 +97,7 @@ impl Registry {
     fn take_read(&mut self, port: &mut Port<'_, Asked>, slot: u32, watch: bool, body: &[u8]) -> Result<(), Violation> {
         let watched = self.watched[port.index][slot as usize];
         let key = self.first_key + watched.offset;
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("key {key}: the reply does not parse"));
+        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("key {key}: malformed response"));
         let mut reader = Reader::new(body);
         let data = reader.buffer().map_err(malformed)?.unwrap_or(&[]);
         let stat = Stat::decode(&mut reader).map_err(malformed)?;
@@ -104,7 +105,7 @@ impl Registry {
             let text = format!("key {key}: the data of version {} is not what was written", stat.version);
             return Err(Violation::new(Miss::Data, text));
         }
-        // An event comes before the reply that shows its cause.
+        // An event must arrive before any response that shows its change.
         if let Some(armed_at) = watched.armed_at
             && stat.version > armed_at
         {
@@ -119,11 +120,11 @@ impl Registry {
 
     fn take_set(&mut self, offset: u32, version: i32, body: &[u8]) -> Result<(), Violation> {
         let key = self.first_key + offset;
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("key {key}: the reply does not parse"));
+        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("key {key}: malformed response"));
         let stat = Stat::decode(&mut Reader::new(body)).map_err(malformed)?;
         match stat.version == version {
             true => Ok(()),
-            false => Err(Violation::new(Miss::Version, format!("key {key}: set made version {} instead of {version}", stat.version))),
+            false => Err(Violation::new(Miss::Version, format!("key {key}: set produced version {} instead of {version}", stat.version))),
         }
     }
 }
@@ -137,7 +138,7 @@ impl Workload for Registry {
         }
     }
 
-    /// Writes the connection's next key: key n belongs to connection n modulo their count.
+    /// Writes the connection's next key. Key n belongs to connection n modulo the number of connections.
     fn issue(&mut self, port: &mut Port<'_, Asked>, span: Span) -> bool {
         let (connections, count) = (self.watched.len() as u32, self.keys.len() as u32);
         let own = (count - port.index as u32).div_ceil(connections);
@@ -170,17 +171,17 @@ impl Workload for Registry {
         let slot = self.watched[port.index].iter().position(|watched| Some(watched.offset) == offset);
         let armed_at = slot.and_then(|slot| self.watched[port.index][slot].armed_at.take());
         let (Some(slot), Some(offset), Some(armed_at)) = (slot, offset, armed_at) else {
-            let text = format!("an event for {}, which was not watched, or a second one", event.path);
+            let text = format!("unexpected or duplicate event for {}", event.path);
             return port.meter.violation(Violation::new(Miss::DuplicateEvent, text));
         };
-        // The first change after the watch was set is the one that is told.
+        // The event is for the first change after the watch was set.
         let key = &self.keys[offset as usize];
         if ((key.sent - armed_at) as usize) < REMEMBERED {
             let due_ns = key.due_ns[(armed_at + 1) as usize % REMEMBERED];
             let span = Span { due_ns, begun_ns: due_ns };
             port.meter.done(Op::Notify, port.server, span, port.now_ns);
         }
-        // A session that is being closed asks nothing more.
+        // A closing session sends no more requests.
         if port.session.is_open() {
             self.read(port, slot as u32, true);
         }

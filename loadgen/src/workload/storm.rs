@@ -1,11 +1,10 @@
-//! Sessions that come and go: each operation closes a session; the worker opens the next one in its place and times
-//! that. Refuses to do anything with a session.
+//! Session churn. Each operation closes a session; the worker then opens a new one and times its handshake.
 
 use super::{Ledger, Port, Workload};
 use crate::session::{Reply, Span};
 use crate::tally::Op;
 
-/// The workload of handshakes.
+/// A workload that only opens and closes sessions.
 pub struct Storm;
 
 impl Workload for Storm {
@@ -13,7 +12,7 @@ impl Workload for Storm {
 
     fn issue(&mut self, port: &mut Port<'_, ()>, _span: Span) -> bool {
         port.session.close(port.now_ns);
-        // What is timed is the opening that follows.
+        // The timed operation is the handshake that follows.
         *port.running -= 1;
         true
     }

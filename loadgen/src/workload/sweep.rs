@@ -1,6 +1,5 @@
-//! Looks at the end whether the server holds what it has acknowledged: every key at its version with its data, every
-//! created node, and nothing that should be gone. Each session starts with a sync, so a server that lags catches up
-//! first. Refuses to change anything.
+//! The read-only final check: every key has its acknowledged version and data, every created node exists, and no deleted node remains. Each
+//! session starts with a sync, so that a lagging server catches up first.
 
 use super::{KeyEntry, Ledger, OwnEntry, Port, Workload};
 use crate::content::{Content, Paths, Sizes};
@@ -11,21 +10,21 @@ use falconer::wire::jute::{Malformed, Reader};
 use falconer::wire::record::Stat;
 use falconer::wire::request::Request;
 
-/// What was asked.
+/// The request that a response belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Look {
     Sync,
-    /// The place in the ledger.
+    /// Index into the ledger's keys.
     Key(usize),
     Own {
         entry: usize,
         sequence: u32,
     },
-    /// How many children a directory has.
+    /// Checks a directory's number of children.
     Children(usize),
 }
 
-/// One worker's share of the ledger.
+/// Verifies one worker's part of the ledger.
 pub struct Sweep {
     paths: Paths,
     content: Content,
@@ -81,10 +80,10 @@ impl Sweep {
     }
 
     fn check(&mut self, look: Look, err: Code, body: &[u8]) -> Result<(), Violation> {
-        let lost = |what: String| Err(Violation::new(Miss::LostWrite, format!("at the end: {what}")));
+        let lost = |what: String| Err(Violation::new(Miss::LostWrite, format!("final check: {what}")));
         self.write_path(look);
         let path = &self.path;
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("at the end: {path}: the reply does not parse"));
+        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("final check: {path}: malformed response"));
         let mut reader = Reader::new(body);
         match look {
             Look::Sync => Ok(()),
@@ -96,12 +95,12 @@ impl Sweep {
                 let own = &self.own[entry];
                 match err {
                     Code::NO_NODE if own.unsure.contains(&sequence) => Ok(()),
-                    Code::NO_NODE => lost(format!("{path} was created and is not there")),
+                    Code::NO_NODE => lost(format!("{path} was created but is missing")),
                     _ => {
                         let data = reader.buffer().map_err(malformed)?.unwrap_or(&[]);
                         match self.content.matches(own.number ^ sequence, 0, data) {
                             true => Ok(()),
-                            false => lost(format!("{path} has other data than it was created with")),
+                            false => lost(format!("{path} does not have the data it was created with")),
                         }
                     }
                 }
@@ -112,7 +111,7 @@ impl Sweep {
                 match i64::from(got) {
                     got if got < min => lost(format!("{path} has {got} children, at least {min} were acknowledged")),
                     got if got > max => {
-                        let text = format!("at the end: {path} has {got} children, at most {max} should be left");
+                        let text = format!("final check: {path} has {got} children, at most {max} should be left");
                         Err(Violation::new(Miss::LeftBehind, text))
                     }
                     _ => Ok(()),
@@ -125,15 +124,15 @@ impl Sweep {
         let KeyEntry { key, version_min, version_max, label } = entry;
         if !(version_min..=version_max).contains(&stat.version) {
             let expected = if version_min == version_max { version_min.to_string() } else { format!("{version_min} to {version_max}") };
-            let text = format!("at the end: key {key} has version {}, acknowledged was {expected}", stat.version);
+            let text = format!("final check: key {key} has version {}, expected {expected}", stat.version);
             return Err(Violation::new(Miss::LostWrite, text));
         }
-        // With lost connections the last write that was executed need not be the last that was sent.
+        // After a connection loss, the last write applied may not be the last one sent.
         let written = if version_min == version_max { label } else { Content::version_in(data).unwrap_or(label) };
         match self.content.matches(key, written, data) {
             true => Ok(()),
             false => {
-                let text = format!("at the end: key {key}: the data of version {} is not what was written", stat.version);
+                let text = format!("final check: key {key}: the data of version {} is not what was written", stat.version);
                 Err(Violation::new(Miss::LostWrite, text))
             }
         }
@@ -165,10 +164,10 @@ impl Workload for Sweep {
         self.write_path(look);
         let result = match (look, err) {
             (Look::Key(_) | Look::Children(_), Code::NO_NODE) => {
-                Err(Violation::new(Miss::LostWrite, format!("at the end: {} is not there", self.path)))
+                Err(Violation::new(Miss::LostWrite, format!("final check: {} is missing", self.path)))
             }
             (Look::Own { .. }, Code::NO_NODE) | (_, Code::OK) => self.check(look, err, reply.body),
-            _ => Err(port.bad_code(&format!("at the end: {}", self.path), err)),
+            _ => Err(port.bad_code(&format!("final check: {}", self.path), err)),
         };
         port.ended(if look == Look::Sync { Op::Sync } else { Op::Get }, reply.span, result);
     }

@@ -1,9 +1,8 @@
-//! The watches of a mix: every connection keeps some of each kind, sets a one-shot one again when it has fired, and takes
-//! all of them along when its session is taken up again (setWatches), as client libraries do. No two watches of one
-//! connection can be told of the same change, so every event belongs to exactly one of them.
+//! The watches of a mix. Each connection re-registers one-shot watches after they fire, and restores all watches with `setWatches` when its
+//! session resumes, as client libraries do. No change triggers two watches of one connection, so each event maps to exactly one watch.
 //!
-//! Checked: an event that nobody asked for, or that came twice; a reply that shows a change before the event that tells it;
-//! and at the end, that no event is missing. Refuses to know how keys and nodes come about.
+//! Verifies that no event is unexpected or duplicated, that an event precedes any response that shows its change, and that none is missing
+//! at the end.
 
 use crate::session::{Session, Span};
 use crate::tally::{Miss, Violation};
@@ -12,24 +11,24 @@ use falconer::wire::jute::{write_i32, write_string};
 use falconer::wire::request::{Request, SetWatches, StringList};
 use std::collections::HashMap;
 
-/// When the last so many changes of a watched key were due is remembered.
+/// Number of recent changes per watched key whose due times are kept.
 const REMEMBERED: usize = 64;
-/// Modes of addWatch on the wire.
+/// Wire values of the `addWatch` modes.
 const PERSISTENT: i32 = 0;
 const PERSISTENT_RECURSIVE: i32 = 1;
 
-/// What kind of watch. `at` of the kinds on keys is the key's place, of the others a neighbour's place.
+/// The kind of a watch. A watch's `at` is a key offset for key watches, and a neighbour's connection index otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// A key, one shot, set by reading it.
+    /// One-shot watch on a key, set with `getData`.
     Data,
-    /// A neighbour's directory, one shot, set by listing it.
+    /// One-shot watch on a neighbour's directory, set with `getChildren2`.
     Child,
-    /// The node that a neighbour creates next, one shot, set by asking whether it exists.
+    /// One-shot watch on the node that a neighbour will create next, set with `exists`.
     Exist,
-    /// A key, for good.
+    /// Persistent watch on a key.
     Persistent,
-    /// A neighbour's directory and all below it, for good.
+    /// Persistent recursive watch on a neighbour's directory.
     Recursive,
 }
 
@@ -38,24 +37,24 @@ impl Kind {
         matches!(self, Kind::Data | Kind::Child | Kind::Exist)
     }
 
-    /// Whether it is about a key.
+    /// Returns true if the watch is on a key.
     pub fn is_of_key(self) -> bool {
         matches!(self, Kind::Data | Kind::Persistent)
     }
 }
 
-/// What was asked for the sake of a watch.
+/// A request that sets or checks a watch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Asked {
-    /// Sets the watch in this place.
+    /// Sets the watch at this index.
     Set(u32),
-    /// Looks, without watching, what its node is like now.
+    /// Reads the watched node's current state without setting a watch.
     Look(u32),
-    /// Takes all watches along to another connection.
+    /// Restores all watches on a new connection.
     Restore,
 }
 
-/// What a node shows that its changes count up: the version of a key, the cversion of a directory, whether a node exists.
+/// A node's change counter: a key's version, a directory's `cversion`, or 1 if the node exists and 0 if not.
 pub type Shown = i64;
 
 /// One watch of one connection.
@@ -64,11 +63,11 @@ pub struct Watch {
     pub kind: Kind,
     pub at: usize,
     pub path: String,
-    /// The server has it.
+    /// True while the watch is registered on the server.
     set: bool,
-    /// One shot: what its node showed when it was set. For good: what the node showed less the events until then.
+    /// For a one-shot watch, the change counter when it was set. For a persistent watch, the counter minus the events received by then.
     seen: Option<Shown>,
-    /// Events since it was set or restored.
+    /// Events received since the watch was set or restored.
     events: i64,
 }
 
@@ -76,20 +75,20 @@ pub struct Watch {
 #[derive(Default)]
 pub struct Watching {
     of: Vec<Vec<Watch>>,
-    /// When changes of watched keys were due, by version modulo [`REMEMBERED`].
+    /// Due times of changes to watched keys, indexed by version modulo [`REMEMBERED`].
     due_ns: HashMap<usize, [u64; REMEMBERED]>,
     settled: Vec<bool>,
 }
 
-/// What follows from an event.
+/// The action required after an event.
 pub enum Told {
-    /// It is to be set again, at the same node or, after [`Kind::Exist`], another one.
+    /// Set the watch again: on the same node, or on the next one for [`Kind::Exist`].
     SetAgain(u32),
     Stays,
 }
 
 impl Watching {
-    /// `wanted` are kinds and places for each connection; the paths are set by whoever knows them.
+    /// `wanted` lists the kind, target index and path of each connection's watches.
     pub fn new(wanted: Vec<Vec<(Kind, usize, String)>>) -> Watching {
         let watch = |(kind, at, path)| Watch { kind, at, path, set: false, seen: None, events: 0 };
         let settled = vec![false; wanted.len()];
@@ -103,7 +102,7 @@ impl Watching {
         &mut self.of[index][place as usize]
     }
 
-    /// A session has been opened or taken up again: what is to be asked, in order.
+    /// Returns the requests to send, in order, after a session is opened or resumed.
     pub fn opened(&mut self, index: usize, resumed: bool) -> Vec<Asked> {
         let mut asked = Vec::new();
         for (place, watch) in self.of[index].iter_mut().enumerate() {
@@ -124,7 +123,7 @@ impl Watching {
         asked
     }
 
-    /// Sends what `asked` says.
+    /// Sends the request for `asked`.
     pub fn ask<S>(&self, port: &mut Port<'_, S>, asked: Asked, what: S) {
         let span = Span { due_ns: port.now_ns, begun_ns: port.now_ns };
         let request = match asked {
@@ -157,7 +156,7 @@ impl Watching {
             paths().for_each(|watch| write_string(&mut raw, &watch.path));
             raw
         };
-        // A watch by exists on a node that is there waits for its data and its end, as one by getData does.
+        // An exists watch on an existing node is a data watch, as if set with `getData`.
         let exists = |watch: &Watch| watch.kind == Kind::Exist && watch.seen != Some(1);
         let data = list(&|watch| watch.kind == Kind::Data || (watch.kind == Kind::Exist && !exists(watch)));
         let (exist, child) = (list(&exists), list(&|watch| watch.kind == Kind::Child));
@@ -171,26 +170,26 @@ impl Watching {
             persistent: read(&persistent),
             persistent_recursive: read(&recursive),
         };
-        // Servers from before persistent watches know only the first form.
+        // Servers without persistent watches support only `setWatches`.
         let newer = !set.persistent.is_empty() || !set.persistent_recursive.is_empty();
         let request = if newer { Request::SetWatches2(set) } else { Request::SetWatches(set) };
         *port.running += 1;
         Session::set_watches(port.session, &request, what, span, port.now_ns);
     }
 
-    /// The reply to [`Asked::Set`]: what the node shows, if the reply says it.
+    /// Handles the response to [`Asked::Set`]. `shown` is the change counter, if the response has one. Returns a follow-up request.
     pub fn was_set(&mut self, index: usize, place: u32, shown: Option<Shown>) -> Option<Asked> {
         let watch = self.watch(index, place);
         watch.set = true;
         match watch.kind.is_one_shot() {
             true => watch.seen = shown,
-            // Its count begins with what the node is like now.
+            // Read the node to get the baseline for counting events.
             false => return Some(Asked::Look(place)),
         }
         None
     }
 
-    /// The reply to [`Asked::Look`].
+    /// Handles the response to [`Asked::Look`].
     pub fn looked(&mut self, index: usize, place: u32, shown: Shown) -> Result<(), Violation> {
         let watch = self.watch(index, place);
         let Watch { kind, ref path, set, seen, events, .. } = *watch;
@@ -212,7 +211,7 @@ impl Watching {
         Ok(())
     }
 
-    /// A reply to this connection shows a key at a version: its event, if one was asked for, must have come before.
+    /// Checks a response that shows `key` at `version`: if this connection watches the key, the event must already have arrived.
     pub fn shown(&self, index: usize, key: usize, version: i32) -> Result<(), Violation> {
         let watch = self.of[index].iter().find(|watch| watch.kind == Kind::Data && watch.at == key && watch.set);
         match watch.and_then(|watch| Some((watch, watch.seen?))) {
@@ -224,20 +223,20 @@ impl Watching {
         }
     }
 
-    /// A change of a key is asked for, to be made by its `version`.
+    /// Records the due time of the write that will produce `version` of `key`.
     pub fn will_change(&mut self, key: usize, version: i32, due_ns: u64) {
         if let Some(due) = self.due_ns.get_mut(&key) {
             due[version as usize % REMEMBERED] = due_ns;
         }
     }
 
-    /// An event. What follows, and of a key when the change was due.
+    /// Handles an event. Returns the required action and, for a key, the change's due time.
     pub fn told(&mut self, index: usize, path: &str) -> Result<(Told, Option<u64>), Violation> {
         let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
         let fits = |watch: &Watch| watch.path == path || (watch.kind == Kind::Recursive && watch.path == parent);
         let watches = self.of.get_mut(index).into_iter().flatten();
         let Some((place, watch)) = watches.enumerate().find(|(_, watch)| watch.set && fits(watch)) else {
-            let text = format!("an event for {path}, which was not watched, or a second one");
+            let text = format!("unexpected or duplicate event for {path}");
             return Err(Violation::new(Miss::DuplicateEvent, text));
         };
         watch.events += 1;
@@ -253,7 +252,7 @@ impl Watching {
         Ok((told, due_ns))
     }
 
-    /// Nothing more will change for this connection's sake: what is to be asked before it closes. Once.
+    /// Returns the final checks to send before the connection closes. Later calls return nothing.
     pub fn settle(&mut self, index: usize) -> Vec<Asked> {
         if std::mem::replace(&mut self.settled[index], true) {
             return Vec::new();
@@ -300,7 +299,7 @@ mod tests {
     fn a_watch_for_good_tells_every_change_once() {
         let mut watching = watching(Kind::Recursive);
         assert_eq!(watching.was_set(0, 0, None), Some(Asked::Look(0)));
-        // A change before the first look counts as one before it.
+        // An event received before the baseline read is already included in it.
         assert!(watching.told(0, "/r/d/k/n1").is_ok());
         watching.looked(0, 0, 10).unwrap();
         assert!(watching.told(0, "/r/d/k/n2").is_ok() && watching.looked(0, 0, 11).is_ok());
