@@ -215,28 +215,28 @@ impl Times {
     }
 }
 
-/// What a server's log has done since the start.
+/// Transaction log stats since startup.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Log {
-    /// Durable writes.
+    /// Latency of durable writes (fsync).
     pub syncs: Times,
-    /// From durable here until durable on a quorum.
+    /// Time from durable locally until durable on a quorum.
     pub quorums: Times,
-    /// From the order, or on a follower from the arrival, until the commit.
+    /// Time from proposal (on a follower, from receipt) until commit.
     pub commits: Times,
-    /// Transactions that this server has ordered as a leader, and that came from one.
+    /// Transactions proposed as leader, and transactions received from a leader.
     pub proposed: u64,
     pub received: u64,
-    /// Of batches.
+    /// Batch sizes.
     pub sizes: Sizes,
-    /// How long each took.
+    /// Time taken to write each snapshot.
     pub snapshots: Times,
-    /// Transactions that were committed, of those that this server has ordered and of others.
+    /// Committed transactions: those proposed by this server, and those proposed by another.
     pub committed: u64,
     pub learned: u64,
-    /// Snapshots that were sent to servers far behind.
+    /// Snapshots sent to lagging servers.
     pub snapshots_sent: u64,
-    /// Sessions that a leader has ended because nobody was heard from.
+    /// Sessions that this server expired as leader.
     pub sessions_expired: u64,
 }
 
