@@ -2,33 +2,33 @@
 //! Run with `cargo bench --bench brains`. Under `cargo test --benches`, each benchmark runs once.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use falconer::peer::{Handshake, Introduction, Receiver, Secret, SessionKeys, frame_around};
-use falconer::pipeline::node::NodeConfig;
+use falconer::peer::{FrameReceiver, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around};
+use falconer::pipeline::node::SequencerConfig;
 use falconer::pipeline::prepare::PrepareConfig;
-use falconer::pipeline::replica::ReplicaConfig;
-use falconer::server::solo::{Client, Config, Server};
-use falconer::tree::State;
+use falconer::pipeline::replica::ShardConfig;
+use falconer::server::solo::{SoloClient, SoloConfig, SoloServer};
+use falconer::tree::TreeState;
 use falconer::wire::create_mode::CreateMode;
-use falconer::wire::request::{Create, OPEN_ACL, Request};
+use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
 use std::hint::black_box;
 
 const PIPELINED: usize = 20;
 
 /// A server with one client.
-struct Answering {
-    server: Server,
-    client: Client,
+struct BenchServer {
+    server: SoloServer,
+    client: SoloClient,
 }
 
-impl Answering {
-    fn new() -> Answering {
+impl BenchServer {
+    fn new() -> BenchServer {
         let prepare = PrepareConfig { extended_types_enabled: true, ..PrepareConfig::default() };
-        let node = NodeConfig { prepare, ..NodeConfig::alone(1, 1) };
-        let config = Config { cluster: 1, replica: ReplicaConfig::default(), node, state: State::new(false), keeps_batches: false };
-        let mut server = Server::start(config);
+        let node = SequencerConfig { prepare, ..SequencerConfig::alone(1, 1) };
+        let config = SoloConfig { cluster: 1, replica: ShardConfig::default(), node, state: TreeState::new(false), keeps_batches: false };
+        let mut server = SoloServer::start(config);
         let client = server.accept(0, [1; 16]);
         assert!(server.shake_hands(client, 0, &[0; 16], 5000) > 0);
-        Answering { server, client }
+        BenchServer { server, client }
     }
 
     /// Runs `requests` through the whole server and returns the size of the responses in bytes.
@@ -48,11 +48,11 @@ fn frames(request: &Request<'_>) -> Vec<u8> {
 }
 
 fn brains(c: &mut Criterion) {
-    let mut server = Answering::new();
+    let mut server = BenchServer::new();
     let data = vec![7u8; 1024];
     let mut create = Vec::new();
     for path in ["/bench", "/bench/node"] {
-        Request::Create(Create { path: path.into(), data: Some(&data), acl: OPEN_ACL, mode: CreateMode::Persistent })
+        Request::Create(CreateRequest { path: path.into(), data: Some(&data), acl: OPEN_ACL, mode: CreateMode::Persistent })
             .encode_frame(1, &mut create);
     }
     server.answer(&create);
@@ -62,7 +62,7 @@ fn brains(c: &mut Criterion) {
     group.bench_function("get 1 KiB", |b| b.iter(|| black_box(server.answer(&get))));
     let set = frames(&Request::SetData { path: "/bench/node".into(), data: Some(&data[..100]), version: -1 });
     group.bench_function("set 100 B", |b| b.iter(|| black_box(server.answer(&set))));
-    let create = frames(&Request::Create(Create {
+    let create = frames(&Request::Create(CreateRequest {
         path: "/bench/n-".into(),
         data: Some(&data[..100]),
         acl: OPEN_ACL,
@@ -74,10 +74,12 @@ fn brains(c: &mut Criterion) {
 
 /// Performs a peer handshake and returns the session keys of both ends.
 fn session() -> Vec<SessionKeys> {
-    let us = |server| Introduction { server, cluster: 7, has_history: true, incarnation: 9, uses: 1, reads: 2 };
+    let us = |server| PeerHello { server, cluster: 7, has_history: true, incarnation: 9, uses: 1, reads: 2 };
     let mut said = Vec::new();
-    let mut sides =
-        [Handshake::listen(us(1), vec![2], Secret::none(), [2; 32]), Handshake::dial(us(2), 1, Secret::none(), [1; 32], &mut said)];
+    let mut sides = [
+        PeerHandshake::listen(us(1), vec![2], PeerSecretKey::none(), [2; 32]),
+        PeerHandshake::dial(us(2), 1, PeerSecretKey::none(), [1; 32], &mut said),
+    ];
     let mut keys = Vec::new();
     for step in 0..4 {
         let (side, mut out) = (&mut sides[step % 2], Vec::new());
@@ -96,7 +98,7 @@ fn links(c: &mut Criterion) {
     let mut group = c.benchmark_group("links");
     for (name, bytes) in [("heartbeat", 0), ("batch of 4 KiB", 4 << 10), ("batch of 256 KiB", 256 << 10)] {
         let mut keys = session().into_iter();
-        let (mut receive, mut send) = (Receiver::new(keys.next().unwrap().receive), keys.next().unwrap().send);
+        let (mut receive, mut send) = (FrameReceiver::new(keys.next().unwrap().receive), keys.next().unwrap().send);
         let batch = vec![7; bytes];
         let head = [&((21 + bytes) as u32).to_le_bytes()[..], &[9; 21]].concat();
         group.throughput(Throughput::Bytes(bytes.max(1) as u64));

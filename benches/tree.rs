@@ -5,8 +5,8 @@
 //! measures only batch times.
 
 use falconer::limits::BATCH_BYTES_POOLED;
-use falconer::tree::snapshot::{Loader, Walk};
-use falconer::tree::{Applied, State, Want, path};
+use falconer::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
+use falconer::tree::{ApplyOptions, ApplyOutput, TreeState, path};
 use falconer::wire::aligned::AlignedBuf;
 use falconer::wire::batch::{Batch, BatchBuilder};
 use falconer::wire::txn::{Change, Op, Origin, Txn};
@@ -27,8 +27,8 @@ fn resident_bytes() -> usize {
 }
 
 /// Collects changes into batches and applies them. Only the apply step is timed.
-struct Driver {
-    state: State,
+struct TreeBench {
+    state: TreeState,
     builder: BatchBuilder,
     spare: Option<AlignedBuf>,
     zxid: Zxid,
@@ -38,11 +38,11 @@ struct Driver {
     batches_ns: Vec<u32>,
 }
 
-impl Driver {
-    fn new() -> Driver {
+impl TreeBench {
+    fn new() -> TreeBench {
         let spare = Some(AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
-        Driver {
-            state: State::new(false),
+        TreeBench {
+            state: TreeState::new(false),
             builder: BatchBuilder::default(),
             spare,
             zxid: Zxid::begin(1),
@@ -65,12 +65,12 @@ impl Driver {
             return;
         }
         let batch: Batch = self.builder.close(1, Zxid::ZERO, 0, self.spare.take().expect("the buffer was returned"));
-        let (mut applied, mut ahead, begin) = (Applied::default(), State::ahead(batch.txns()), Instant::now());
+        let (mut applied, mut ahead, begin) = (ApplyOutput::default(), TreeState::ahead(batch.txns()), Instant::now());
         self.state.tidy(2);
         for txn in batch.txns() {
             let start = Instant::now();
             ahead.step(&self.state);
-            self.state.apply(txn, &mut applied, Want { results: true, paths: false });
+            self.state.apply(txn, &mut applied, ApplyOptions { results: true, paths: false });
             self.took_ns.push(start.elapsed().as_nanos() as u32);
         }
         drop((applied, ahead, self.state.publish()));
@@ -107,7 +107,7 @@ fn leaf(i: usize) -> String {
 }
 
 /// Creates `nodes` nodes. To imitate snapshots, it holds each view of the tree for `held_for` creates.
-fn grow(driver: &mut Driver, nodes: usize, held_for: usize, data: impl Fn(usize) -> Option<&'static [u8]>) {
+fn grow(driver: &mut TreeBench, nodes: usize, held_for: usize, data: impl Fn(usize) -> Option<&'static [u8]>) {
     let parts: Vec<String> = directory(0).split('/').skip(1).map(String::from).collect();
     let (first, second) = (format!("/{}", parts[0]), format!("/{}/{}", parts[0], parts[1]));
     driver.create(&first, None, 1);
@@ -125,8 +125,8 @@ fn grow(driver: &mut Driver, nodes: usize, held_for: usize, data: impl Fn(usize)
     driver.report(if held_for > 0 { "create beside snapshots" } else { "create" });
 }
 
-fn measure(what: &str, nodes: usize, data: impl Fn(usize) -> Option<&'static [u8]>) -> (Driver, usize) {
-    let mut driver = Driver::new();
+fn measure(what: &str, nodes: usize, data: impl Fn(usize) -> Option<&'static [u8]>) -> (TreeBench, usize) {
+    let mut driver = TreeBench::new();
     let before = resident_bytes();
     grow(&mut driver, nodes, 0, data);
     let each = (resident_bytes() - before) / nodes;
@@ -134,9 +134,9 @@ fn measure(what: &str, nodes: usize, data: impl Fn(usize) -> Option<&'static [u8
     (driver, each)
 }
 
-fn snapshot(driver: &mut Driver) {
+fn snapshot(driver: &mut TreeBench) {
     let start = Instant::now();
-    let mut walk = Walk::new(driver.state.publish());
+    let mut walk = SnapshotEncoder::new(driver.state.publish());
     let (taken, mut chunks, mut more) = (start.elapsed(), Vec::new(), true);
     while more {
         let mut chunk = Vec::with_capacity(300 << 10);
@@ -145,7 +145,7 @@ fn snapshot(driver: &mut Driver) {
     }
     let (bytes, took) = (chunks.iter().map(Vec::len).sum::<usize>(), start.elapsed());
     println!("snapshot of {bytes} bytes: taken in {:.1} us, walked in {:.3} s", taken.as_secs_f64() * 1e6, took.as_secs_f64());
-    let (start, mut loader) = (Instant::now(), Loader::new(false));
+    let (start, mut loader) = (Instant::now(), SnapshotLoader::new(false));
     chunks.iter().for_each(|chunk| loader.push(chunk));
     let pushed = start.elapsed();
     let state = loader.finish().expect("the snapshot is valid");
@@ -153,7 +153,7 @@ fn snapshot(driver: &mut Driver) {
     assert_eq!(state.node_count(), driver.state.node_count());
 }
 
-fn change_and_read(driver: &mut Driver, nodes: usize) {
+fn change_and_read(driver: &mut TreeBench, nodes: usize) {
     let start = Instant::now();
     let found = (0..nodes).filter(|i| driver.state.find(&leaf(*i)).is_some_and(|n| n.stat().version == 0)).count();
     assert_eq!(found, nodes);
@@ -171,7 +171,7 @@ fn change_and_read(driver: &mut Driver, nodes: usize) {
 }
 
 fn one_directory(nodes: usize) {
-    let mut driver = Driver::new();
+    let mut driver = TreeBench::new();
     driver.create("/d", None, 1);
     for i in 0..nodes {
         let scattered = i.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20;
@@ -190,7 +190,7 @@ fn one_directory(nodes: usize) {
 /// Grows a tree three times while holding views. Each batch's minimum over the runs excludes pauses caused by the machine.
 fn pauses(nodes: usize) {
     let run = || {
-        let mut driver = Driver::new();
+        let mut driver = TreeBench::new();
         grow(&mut driver, nodes, nodes / 10, |_| Some(&[9; 100]));
         driver.batches_ns
     };

@@ -1,9 +1,12 @@
 //! Tests of configuration loading: valid files, defaults, precedence, warnings and error messages.
 //! `UPDATE=1 cargo test --test config` rewrites the table in docs/reference/settings.md.
 
-use falconer::config::{Config, ConfigError, Flag, Loaded, LogFormat, Metrics, Pinning, Pipeline, SETTINGS, Sources, load, settings_table};
-use falconer::pipeline::rates::Whose;
-use falconer::tls::Clients;
+use falconer::config::{
+    Config, ConfigError, ConfigSources, LoadedConfig, LogFormat, MetricsConfig, Pinning, PipelinePlacement, SETTINGS, SettingFlag, load,
+    settings_table,
+};
+use falconer::pipeline::rates::RateScope;
+use falconer::tls::ClientAuth;
 use proptest::prelude::*;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
@@ -14,9 +17,9 @@ fn write(dir: &TempDir, name: &str, text: &str) -> PathBuf {
     path
 }
 
-fn load_text(name: &str, text: &str) -> Result<Loaded, ConfigError> {
+fn load_text(name: &str, text: &str) -> Result<LoadedConfig, ConfigError> {
     let dir = TempDir::new().unwrap();
-    load(&Sources { file: Some(write(&dir, name, text)), ..Sources::default() })
+    load(&ConfigSources { file: Some(write(&dir, name, text)), ..ConfigSources::default() })
 }
 
 /// Returns the one-line error without the temporary directory.
@@ -164,11 +167,11 @@ fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {
     assert_eq!(config.limits.handshake_timeout_ms, 1700);
     assert!(config.client.plaintext && config.client.tls_on_port);
     assert_eq!(config.tls_address().unwrap().to_string(), "127.0.0.3:2281");
-    assert_eq!((config.tls.policy.clients, config.tls.policy.versions.join(" ").as_str()), (Clients::Want, "TLSv1.3"));
+    assert_eq!((config.tls.policy.clients, config.tls.policy.versions.join(" ").as_str()), (ClientAuth::Want, "TLSv1.3"));
     assert_eq!((config.auth.super_certificate.as_deref(), config.sasl.jaas_section.as_str()), (Some("CN=admin"), "Own"));
     assert!(config.sasl.keep_failed && config.sasl.every_user.as_deref() == Some("all"));
     assert_eq!((config.digest_auth.algorithm.name, config.auth.ensembles.join(" ").as_str()), ("SHA-256", "one two"));
-    assert_eq!(config.metrics, Metrics { address: [127, 0, 0, 5].into(), port: 7001 });
+    assert_eq!(config.metrics, MetricsConfig { address: [127, 0, 0, 5].into(), port: 7001 });
 }
 
 #[test]
@@ -201,7 +204,7 @@ fn the_sample_file_of_zookeeper_works_and_says_what_it_does_not_do() {
     );
     let told: Vec<&str> = loaded.warnings.iter().map(|w| w.split_once("zoo.cfg:").unwrap().1).collect();
     assert_eq!(told, ["8: autopurge.purgeInterval: no effect, old snapshots and log segments are purged after every snapshot"]);
-    assert_eq!(loaded.config.metrics, Metrics { address: [0, 0, 0, 0].into(), port: 7000 });
+    assert_eq!(loaded.config.metrics, MetricsConfig { address: [0, 0, 0, 0].into(), port: 7000 });
 }
 
 #[test]
@@ -405,7 +408,7 @@ fn protection_is_had_as_it_was_asked_for_or_not_at_all() {
     }
     let config = zoo(&with(&format!("secureClientPort=2281\n{own}\n{trust}\nssl.protocol=TLSv1.2")));
     assert!(!config.client.plaintext && !config.client.uses_port() && config.client.takes_tls());
-    assert_eq!((config.tls.policy.clients, config.tls.policy.versions.as_slice()), (Clients::Need, ["TLSv1.2".to_owned()].as_slice()));
+    assert_eq!((config.tls.policy.clients, config.tls.policy.versions.as_slice()), (ClientAuth::Need, ["TLSv1.2".to_owned()].as_slice()));
     let line = error("f.toml", "[client]\nplaintext = false\n");
     assert!(line.starts_with("f.toml:2: client.plaintext: no client could connect"), "{line}");
 }
@@ -415,7 +418,7 @@ fn one_listed_server_is_standalone() {
     let dir = TempDir::new().unwrap();
     let data = dir.path().display();
     let text = format!("dataDir={data}\nserver.7=localhost:2888:3888:participant;127.0.0.1:2199\n");
-    let sources = Sources { file: Some(write(&dir, "zoo.cfg", &text)), ..Sources::default() };
+    let sources = ConfigSources { file: Some(write(&dir, "zoo.cfg", &text)), ..ConfigSources::default() };
     let config = load(&sources).unwrap().config;
     assert_eq!((config.server.id, config.client_address().to_string().as_str()), (7, "127.0.0.1:2199"));
     write(&dir, "myid", "7\n");
@@ -434,7 +437,7 @@ fn toml_sections_and_types() {
                 [session]\ntick_time_ms = 500\n[log]\nlevel = \"debug\"\n[admin]\nfour_letter_words = \"*\"\n";
     let config = load_text("falconer.toml", text).unwrap().config;
     assert_eq!(config.client_address().to_string(), "[::1]:2182");
-    assert_eq!((config.threads.pinning, config.threads.pipeline), (Pinning::Cpus(vec![0, 2, 3]), Pipeline::Dedicated));
+    assert_eq!((config.threads.pinning, config.threads.pipeline), (Pinning::Cpus(vec![0, 2, 3]), PipelinePlacement::Dedicated));
     assert_eq!((config.threads.shards, config.session.timeout_ms_max), (Some(2), 10_000));
     // A section header identifies TOML regardless of the file extension.
     assert_eq!(load_text("falconer.conf", "# x\n  [client]\nport = 2182\n").unwrap().config.client.port, 2182);
@@ -471,14 +474,14 @@ fn mistakes_in_toml() {
 
 #[test]
 fn unusable_files() {
-    let missing = load(&Sources { file: Some("/nowhere/zoo.cfg".into()), ..Sources::default() }).unwrap_err().to_string();
+    let missing = load(&ConfigSources { file: Some("/nowhere/zoo.cfg".into()), ..ConfigSources::default() }).unwrap_err().to_string();
     assert!(missing.starts_with("/nowhere/zoo.cfg: cannot be read: No such file"), "{missing}");
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("zoo.cfg");
     std::fs::write(&path, b"dataDir=/d\n\xff\n").unwrap();
-    let line = load(&Sources { file: Some(path), ..Sources::default() }).unwrap_err().to_string();
+    let line = load(&ConfigSources { file: Some(path), ..ConfigSources::default() }).unwrap_err().to_string();
     assert!(line.ends_with("zoo.cfg:2: not UTF-8 text"), "{line}");
-    let line = load(&Sources { profile: Some("fast".into()), ..Sources::default() }).unwrap_err().to_string();
+    let line = load(&ConfigSources { profile: Some("fast".into()), ..ConfigSources::default() }).unwrap_err().to_string();
     assert_eq!(line, "--profile: \"fast\" is neither a profile (default, throughput, latency, small, paranoid) nor a file");
 }
 
@@ -487,17 +490,17 @@ fn later_layers_win() {
     let dir = TempDir::new().unwrap();
     let profile = write(&dir, "mine.toml", "[client]\nport = 1\nbacklog = 2\nconnections_max = 3\n");
     let file = write(&dir, "f.toml", "[client]\nport = 4\nbacklog = 5\n");
-    let flags = vec![Flag { name: "--client-port", key: "client.port", value: "6".into() }];
-    let config = load(&Sources { profile: Some(profile.to_str().unwrap().into()), file: Some(file), flags }).unwrap().config;
+    let flags = vec![SettingFlag { name: "--client-port", key: "client.port", value: "6".into() }];
+    let config = load(&ConfigSources { profile: Some(profile.to_str().unwrap().into()), file: Some(file), flags }).unwrap().config;
     assert_eq!((config.client.port, config.client.backlog, config.client.connections_max), (6, 5, 3));
-    let flags = vec![Flag { name: "--shards", key: "threads.shards", value: "999".into() }];
-    let line = load(&Sources { flags, ..Sources::default() }).unwrap_err().to_string();
+    let flags = vec![SettingFlag { name: "--shards", key: "threads.shards", value: "999".into() }];
+    let line = load(&ConfigSources { flags, ..ConfigSources::default() }).unwrap_err().to_string();
     assert_eq!(line, "--shards: threads.shards: bad value \"999\", allowed: 0 to 256");
 }
 
 #[test]
 fn profiles_load_and_default_changes_nothing() {
-    let with = |name: &str| load(&Sources { profile: Some(name.into()), ..Sources::default() }).unwrap().config;
+    let with = |name: &str| load(&ConfigSources { profile: Some(name.into()), ..ConfigSources::default() }).unwrap().config;
     assert_eq!(with("default"), Config::default());
     assert_eq!((with("small").threads.shards, with("small").threads.pinning), (Some(1), Pinning::None));
     for name in ["throughput", "latency", "small", "paranoid"] {
@@ -522,8 +525,11 @@ fn rates_say_whom_they_are_about() {
     let text = "[[limits.rates]]\naddress = \"10.0.0.0/8\"\nwrites_per_s = 5\n\
                 [[limits.rates]]\nidentity = \"digest:bob:x\"\nrequests_per_s = 1\n[[limits.rates]]\npath = \"/a\"\nbytes_per_s = 9\n";
     let config = load_text("f.toml", text).unwrap().config;
-    let whose: Vec<Whose> = config.limits.rates.iter().map(|rate| rate.whose.clone()).collect();
-    assert_eq!(whose, [Whose::Address("10.0.0.0/8".into()), Whose::Identity("digest".into(), "bob:x".into()), Whose::Path("/a".into())]);
+    let whose: Vec<RateScope> = config.limits.rates.iter().map(|rate| rate.whose.clone()).collect();
+    assert_eq!(
+        whose,
+        [RateScope::Address("10.0.0.0/8".into()), RateScope::Identity("digest".into(), "bob:x".into()), RateScope::Path("/a".into())]
+    );
     assert_eq!(load_text("again.toml", &config.to_toml()).unwrap().config, config);
     for (text, wanted) in [
         (

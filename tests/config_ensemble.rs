@@ -1,6 +1,6 @@
 //! Ensembles as their files describe them: zoo.cfg with or without a dynamic file, TOML, and every mistake in them.
 
-use falconer::config::{ConfigError, EnsembleConfig, Flag, Loaded, Sources, load};
+use falconer::config::{ConfigError, ConfigSources, EnsembleConfig, LoadedConfig, SettingFlag, load};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use tempfile::TempDir;
@@ -28,15 +28,15 @@ impl Place {
         path.display().to_string()
     }
 
-    fn load(&self, file: PathBuf) -> Result<Loaded, ConfigError> {
-        load(&Sources { file: Some(file), ..Sources::default() })
+    fn load(&self, file: PathBuf) -> Result<LoadedConfig, ConfigError> {
+        load(&ConfigSources { file: Some(file), ..ConfigSources::default() })
     }
 
-    fn zoo(&self, text: &str) -> Result<Loaded, ConfigError> {
+    fn zoo(&self, text: &str) -> Result<LoadedConfig, ConfigError> {
         self.load(self.write("zoo.cfg", &format!("dataDir={}\n{text}", self.0.path().display())))
     }
 
-    fn toml(&self, text: &str) -> Result<Loaded, ConfigError> {
+    fn toml(&self, text: &str) -> Result<LoadedConfig, ConfigError> {
         self.load(self.write("f.toml", &format!("data.dir = {:?}\n{text}", self.0.path())))
     }
 
@@ -48,11 +48,11 @@ impl Place {
     }
 }
 
-fn ensemble(loaded: &Loaded) -> &EnsembleConfig {
+fn ensemble(loaded: &LoadedConfig) -> &EnsembleConfig {
     loaded.config.ensemble.as_ref().expect("an ensemble")
 }
 
-fn lines(loaded: &Loaded) -> Vec<String> {
+fn lines(loaded: &LoadedConfig) -> Vec<String> {
     ensemble(loaded).servers.iter().map(|server| server.to_string()).collect()
 }
 
@@ -92,9 +92,9 @@ fn roles_client_ports_and_several_addresses() {
         assert!(loaded.warnings.iter().any(|w| w.contains(said)), "{said}: {:?}", loaded.warnings);
     }
     // A flag wins over the list, another line of the file contradicts it.
-    let flags = vec![Flag { name: "--client-port", key: "client.port", value: "7".into() }];
+    let flags = vec![SettingFlag { name: "--client-port", key: "client.port", value: "7".into() }];
     let file = Some(place.0.path().join("zoo.cfg"));
-    let config = load(&Sources { file, flags, ..Sources::default() }).unwrap().config;
+    let config = load(&ConfigSources { file, flags, ..ConfigSources::default() }).unwrap().config;
     assert_eq!(config.client_address().to_string(), "127.0.0.9:7");
     let line = place.line(place.zoo(&format!("clientPort=9\n{text}")).unwrap_err());
     assert_eq!(line, "zoo.cfg:5: client port 2183 contradicts clientPort 9");

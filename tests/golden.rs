@@ -3,9 +3,9 @@
 //! with the same error. Also: no frame, however damaged, is worse than malformed, and whatever is encoded reads back.
 
 use falconer::wire::code::Code;
-use falconer::wire::jute::{Reader, write_buffer, write_i32, write_string};
+use falconer::wire::jute::{JuteReader, write_buffer, write_i32, write_string};
 use falconer::wire::record::{ConnectRequest, ConnectResponse, Stat, xid as xids};
-use falconer::wire::request::{AclList, Create, DecodeError, MultiOps, Request, SetWatches, StringList, opcode};
+use falconer::wire::request::{AclList, CreateRequest, MultiOps, Request, RequestDecodeError, SetWatches, StringList, opcode};
 use falconer::wire::response::{self, OpResponse, ReplyHeader, Response, WatchEvent};
 use proptest::prelude::*;
 use std::borrow::Cow;
@@ -73,7 +73,7 @@ fn scenarios() -> Vec<Vec<Line>> {
 /// A request whose reply has not been read.
 struct Asked {
     op: i32,
-    decoded: Result<(), DecodeError>,
+    decoded: Result<(), RequestDecodeError>,
 }
 
 /// What a reader of both directions of one connection knows.
@@ -126,7 +126,7 @@ impl Conversation {
             response::connect(&mut again, read.timeout_ms, read.session, read.password.try_into().unwrap(), read.read_only);
             return assert_eq!(again, line.frame, "{}: {read:?}", line.place);
         }
-        let mut reader = Reader::new(frame);
+        let mut reader = JuteReader::new(frame);
         let header = ReplyHeader::decode(&mut reader).unwrap();
         match header.xid {
             xids::NOTIFICATION => event(line, &header, reader),
@@ -139,11 +139,11 @@ impl Conversation {
 }
 
 fn split(frame: &[u8]) -> Option<(i32, i32, &[u8])> {
-    let mut reader = Reader::new(frame);
+    let mut reader = JuteReader::new(frame);
     Some((reader.i32().ok()?, reader.i32().ok()?, reader.rest()))
 }
 
-fn event(line: &Line, header: &ReplyHeader, mut reader: Reader<'_>) {
+fn event(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>) {
     let event = WatchEvent::decode(&mut reader).unwrap();
     assert!(reader.rest().is_empty(), "{}", line.place);
     let mut again = Vec::new();
@@ -151,7 +151,7 @@ fn event(line: &Line, header: &ReplyHeader, mut reader: Reader<'_>) {
     assert_eq!(again, line.frame, "{}: {event:?}", line.place);
 }
 
-fn answer(line: &Line, header: &ReplyHeader, mut reader: Reader<'_>, asked: &Asked) {
+fn answer(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>, asked: &Asked) {
     check_error(line, header, asked);
     // Only a client that sends writes as multiRead sees a record behind an error.
     if asked.op == SASL || header.err != Code::OK && asked.op == opcode::MULTI_READ {
@@ -191,9 +191,9 @@ fn check_error(line: &Line, header: &ReplyHeader, asked: &Asked) {
     match asked.decoded {
         Ok(()) if judged_later => {}
         Ok(()) => assert!(!matches!(header.err, Code::MARSHALLING_ERROR | Code::UNIMPLEMENTED), "{}: {header:?}", line.place),
-        Err(DecodeError::Malformed) => assert_eq!(header.err, Code::MARSHALLING_ERROR, "{}", line.place),
-        Err(DecodeError::Unimplemented) if asked.op == SASL => assert_eq!(header.err, Code::OK),
-        Err(DecodeError::Unimplemented) => assert_eq!((header.err, header.zxid), (Code::UNIMPLEMENTED, -1), "{}", line.place),
+        Err(RequestDecodeError::Malformed) => assert_eq!(header.err, Code::MARSHALLING_ERROR, "{}", line.place),
+        Err(RequestDecodeError::Unimplemented) if asked.op == SASL => assert_eq!(header.err, Code::OK),
+        Err(RequestDecodeError::Unimplemented) => assert_eq!((header.err, header.zxid), (Code::UNIMPLEMENTED, -1), "{}", line.place),
     }
 }
 
@@ -234,7 +234,7 @@ fn fields_mean_what_they_should() {
     let file = |name: &str| all.iter().find(|lines| lines[0].place.starts_with(name)).unwrap();
     let record = |name, note| {
         let (op, frame) = reply_to(file(name), note);
-        Response::decode(op, &mut Reader::new(&frame[16..])).unwrap()
+        Response::decode(op, &mut JuteReader::new(&frame[16..])).unwrap()
     };
     let stat = |name, note| match record(name, note) {
         Response::Stat(stat) | Response::Data(_, stat) | Response::Acl(_, stat) => stat,
@@ -293,9 +293,9 @@ fn damaged_frames_are_at_worst_malformed() {
 fn read_as_everything(body: &[u8]) {
     for op in [opcode::CREATE, opcode::CREATE2, opcode::GET_DATA, opcode::GET_CHILDREN2, opcode::GET_ACL, opcode::WHO_AM_I, opcode::MULTI] {
         // The header's zxid and error stand before the record.
-        let _ = Response::decode(op, &mut Reader::new(body.get(8..).unwrap_or(&[])));
+        let _ = Response::decode(op, &mut JuteReader::new(body.get(8..).unwrap_or(&[])));
     }
-    let _ = WatchEvent::decode(&mut Reader::new(body));
+    let _ = WatchEvent::decode(&mut JuteReader::new(body));
     let _ = ConnectResponse::decode(body);
 }
 
@@ -327,7 +327,7 @@ fn values() -> impl Strategy<Value = Values> {
         paths.iter().for_each(|path| write_string(&mut encoded, path));
         encoded
     });
-    let stat = any::<[u8; 68]>().prop_map(|bytes| Stat::decode(&mut Reader::new(&bytes)).expect("68 bytes"));
+    let stat = any::<[u8; 68]>().prop_map(|bytes| Stat::decode(&mut JuteReader::new(&bytes)).expect("68 bytes"));
     let numbers = (any::<i32>(), any::<i64>(), any::<bool>());
     (".{0,40}", any::<Option<Vec<u8>>>(), numbers, acl, paths, stat).prop_map(|(path, data, numbers, acl, paths, stat)| Values {
         path,
@@ -343,7 +343,7 @@ fn values() -> impl Strategy<Value = Values> {
 fn changes(v: &Values) -> Vec<Request<'_>> {
     let (path, data, (number, long, _)) = (Cow::Borrowed(v.path.as_str()), v.data.as_deref(), v.numbers);
     let acl = AclList::from_encoded(&v.acl).unwrap();
-    let create = Create { path: path.clone(), data, acl, mode: number.rem_euclid(5).into() };
+    let create = CreateRequest { path: path.clone(), data, acl, mode: number.rem_euclid(5).into() };
     vec![
         Request::Create(create.clone()),
         Request::Create2(create.clone()),
@@ -410,11 +410,11 @@ fn responses(v: &Values) -> Vec<(i32, Response<'_>)> {
 fn response_reads_back(op: i32, response: &Response<'_>) {
     let mut bytes = Vec::new();
     response.encode(&mut bytes);
-    let mut reader = Reader::new(&bytes);
+    let mut reader = JuteReader::new(&bytes);
     let again = Response::decode(op, &mut reader).unwrap();
     assert_eq!((format!("{again:?}"), reader.rest().len()), (format!("{response:?}"), 0));
     for end in 0..bytes.len() {
-        assert!(Response::decode(op, &mut Reader::new(&bytes[..end])).is_err(), "{op} cut at {end}");
+        assert!(Response::decode(op, &mut JuteReader::new(&bytes[..end])).is_err(), "{op} cut at {end}");
     }
 }
 

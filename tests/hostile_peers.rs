@@ -4,8 +4,8 @@
 #[path = "../fuzz/src/member.rs"]
 mod member;
 
-use falconer::sim::random::Dice;
-use falconer::zab::Standing;
+use falconer::sim::random::SimRng;
+use falconer::zab::RoleStatus;
 use member::Member;
 
 const SCRIPTS: u64 = 1500;
@@ -14,15 +14,15 @@ const SCRIPTS: u64 = 1500;
 fn what_others_say_ends_no_server() {
     let (mut led, mut followed, mut had_history, mut skipped, mut grew) = (0, 0, 0, 0, 0);
     for seed in 0..SCRIPTS {
-        let mut dice = Dice::new(seed);
+        let mut dice = SimRng::new(seed);
         let (mut member, mut left) = (Member::default(), 200 + dice.below(5000));
         member.live(|n| {
             left = left.checked_sub(1)?;
             Some(dice.below(n))
         });
         let (standing, has_history) = member.standing();
-        led += u64::from(matches!(standing, Standing::Leading { .. }));
-        followed += u64::from(matches!(standing, Standing::Following { .. }));
+        led += u64::from(matches!(standing, RoleStatus::Leading { .. }));
+        followed += u64::from(matches!(standing, RoleStatus::Following { .. }));
         had_history += u64::from(has_history);
         let tree = member.checked_tree();
         skipped += u64::from(tree.skipped_changes() > 0);

@@ -4,15 +4,15 @@ use crate::Work;
 use falconer::limits::BATCH_BYTES_POOLED;
 use falconer::pipeline::identities::Identities;
 use falconer::pipeline::message::ConnId;
-use falconer::pipeline::prepare::{Asker, Planned, Prepare};
-use falconer::tree::snapshot::Walk;
-use falconer::tree::{Applied, State, Want, path};
-use falconer::watch::{Search, WatchKind, Watches};
+use falconer::pipeline::prepare::{PlannedChange, Preparer, RequestContext};
+use falconer::tree::snapshot::SnapshotEncoder;
+use falconer::tree::{ApplyOptions, ApplyOutput, TreeState, path};
+use falconer::watch::{WatchKind, WatchSearch, Watches};
 use falconer::wire::aligned::AlignedBuf;
 use falconer::wire::batch::BatchBuilder;
 use falconer::wire::create_mode::CreateMode;
 use falconer::wire::record::event;
-use falconer::wire::request::{Create, OPEN_ACL, Request};
+use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer::wire::txn::{Change, Op, Origin, Txn};
 use falconer::wire::zxid::Zxid;
 
@@ -31,17 +31,17 @@ fn hundred() -> Vec<String> {
 }
 
 /// A populated tree. Collects changes into batches and applies them, as the pipeline does.
-struct Grown {
-    state: State,
+struct TreeFixture {
+    state: TreeState,
     builder: BatchBuilder,
     spare: Option<AlignedBuf>,
     zxid: Zxid,
 }
 
-impl Grown {
-    fn new() -> Grown {
+impl TreeFixture {
+    fn new() -> TreeFixture {
         let spare = Some(AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
-        let mut grown = Grown { state: State::new(false), builder: BatchBuilder::default(), spare, zxid: Zxid::begin(1) };
+        let mut grown = TreeFixture { state: TreeState::new(false), builder: BatchBuilder::default(), spare, zxid: Zxid::begin(1) };
         for directory in 0..DIRECTORIES {
             grown.create(&format!("/tenant-{directory}"), directory as u32 + 1);
         }
@@ -70,9 +70,9 @@ impl Grown {
             return;
         }
         let batch = self.builder.close(1, Zxid::ZERO, 0, self.spare.take().expect("the buffer was returned"));
-        let mut applied = Applied::default();
+        let mut applied = ApplyOutput::default();
         for txn in batch.txns() {
-            self.state.apply(txn, &mut applied, Want { results: true, paths: true });
+            self.state.apply(txn, &mut applied, ApplyOptions { results: true, paths: true });
         }
         drop(applied);
         self.spare = Some(batch.into_buffer());
@@ -80,7 +80,7 @@ impl Grown {
 }
 
 pub fn read() -> Work {
-    let (grown, paths) = (Grown::new(), hundred());
+    let (grown, paths) = (TreeFixture::new(), hundred());
     Box::new(move || {
         let found = paths.iter().map(|path| grown.state.find(path).expect("the node exists"));
         found.map(|node| node.stat().version as usize + node.data().map_or(0, <[u8]>::len)).sum()
@@ -88,7 +88,7 @@ pub fn read() -> Work {
 }
 
 pub fn apply_sets() -> Work {
-    let (mut grown, paths) = (Grown::new(), hundred());
+    let (mut grown, paths) = (TreeFixture::new(), hundred());
     Box::new(move || {
         for path in &paths {
             grown.push(Change::SetData { path, path_hash: path::hash(path), data: Some(&DATA), version: 1 });
@@ -99,7 +99,7 @@ pub fn apply_sets() -> Work {
 }
 
 pub fn apply_creates_and_deletes() -> Work {
-    let mut grown = Grown::new();
+    let mut grown = TreeFixture::new();
     let paths: Vec<String> = (0..50).map(|i| format!("/tenant-{}/more-{i}", i % DIRECTORIES)).collect();
     let mut creates = (NODES / DIRECTORIES) as u32;
     Box::new(move || {
@@ -116,15 +116,15 @@ pub fn apply_creates_and_deletes() -> Work {
 
 /// Validates 100 `requests` in sequence, as the leader does, then clears the overlay as if they had been applied.
 fn plan(requests: impl Fn(usize) -> Request<'static> + 'static) -> Work {
-    let (grown, mut prepare, nobody) = (Grown::new(), Prepare::default(), Identities::default());
+    let (grown, mut prepare, nobody) = (TreeFixture::new(), Preparer::default(), Identities::default());
     let mut zxid = grown.zxid;
     Box::new(move || {
         let mut bytes = 0;
         for i in 0..100 {
             zxid = zxid.next();
-            let asker = Asker::new(&grown.state, SESSION, &nobody, zxid, 1);
+            let asker = RequestContext::new(&grown.state, SESSION, &nobody, zxid, 1);
             bytes += match prepare.change(&asker, &requests(i)).unwrap_or_else(|code| panic!("error {code}")) {
-                Planned::Create { path, .. } | Planned::SetData { path, .. } => path.len(),
+                PlannedChange::Create { path, .. } | PlannedChange::SetData { path, .. } => path.len(),
                 _ => unreachable!("creates and sets only"),
             };
         }
@@ -140,7 +140,12 @@ pub fn prepare_sets() -> Work {
 
 pub fn prepare_creates() -> Work {
     plan(|_| {
-        Request::Create(Create { path: "/tenant-3/more-".into(), data: Some(&DATA), acl: OPEN_ACL, mode: CreateMode::PersistentSequential })
+        Request::Create(CreateRequest {
+            path: "/tenant-3/more-".into(),
+            data: Some(&DATA),
+            acl: OPEN_ACL,
+            mode: CreateMode::PersistentSequential,
+        })
     })
 }
 
@@ -151,7 +156,7 @@ pub fn watch_fan_out() -> Work {
     Box::new(move || {
         (0..1000).for_each(|conn| watches.add(&path, ConnId::new(conn, 1), WatchKind::Data));
         fired.clear();
-        let audience = watches.audience(event::NODE_DATA_CHANGED, &path, Search::Complete);
+        let audience = watches.audience(event::NODE_DATA_CHANGED, &path, WatchSearch::Complete);
         watches.fire(&audience, &mut fired);
         fired.len()
     })
@@ -159,12 +164,12 @@ pub fn watch_fan_out() -> Work {
 
 /// Writes one snapshot chunk of about 500 nodes. Starts a new snapshot when the last one is complete.
 pub fn snapshot_piece() -> Work {
-    let (mut grown, mut chunk) = (Grown::new(), Vec::new());
-    let mut walk = Walk::new(grown.state.publish());
+    let (mut grown, mut chunk) = (TreeFixture::new(), Vec::new());
+    let mut walk = SnapshotEncoder::new(grown.state.publish());
     Box::new(move || {
         chunk.clear();
         if !walk.write(125_000, &mut chunk) {
-            walk = Walk::new(grown.state.publish());
+            walk = SnapshotEncoder::new(grown.state.publish());
         }
         chunk.len()
     })

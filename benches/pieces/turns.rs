@@ -2,12 +2,12 @@
 //! collection, but not the clock reads and socket I/O of the event loop.
 
 use crate::Work;
-use falconer::pipeline::node::NodeConfig;
-use falconer::pipeline::replica::ReplicaConfig;
-use falconer::server::solo::{Client, Config, Server};
-use falconer::tree::State;
+use falconer::pipeline::node::SequencerConfig;
+use falconer::pipeline::replica::ShardConfig;
+use falconer::server::solo::{SoloClient, SoloConfig, SoloServer};
+use falconer::tree::TreeState;
 use falconer::wire::create_mode::CreateMode;
-use falconer::wire::request::{Create, OPEN_ACL, Request};
+use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
 
 const DATA: [u8; 100] = [7; 100];
 const PATH: &str = "/bench";
@@ -16,27 +16,27 @@ const TURN_US: u64 = 20;
 /// during the benchmark. Debug builds measure nothing and use fewer.
 const ANSWERS_PER_S: usize = if cfg!(debug_assertions) { 1000 } else { 50_000 };
 
-struct Turns {
-    server: Server,
-    client: Client,
+struct IterationBench {
+    server: SoloServer,
+    client: SoloClient,
     requests: Vec<u8>,
 }
 
-impl Turns {
+impl IterationBench {
     /// Sets up a client that sends `request` `count` times per iteration, after one simulated second of warm-up.
-    fn of(request: &Request<'_>, count: usize) -> Turns {
-        let config = Config {
+    fn of(request: &Request<'_>, count: usize) -> IterationBench {
+        let config = SoloConfig {
             cluster: 1,
-            replica: ReplicaConfig::default(),
-            node: NodeConfig::alone(1, 1),
-            state: State::new(false),
+            replica: ShardConfig::default(),
+            node: SequencerConfig::alone(1, 1),
+            state: TreeState::new(false),
             keeps_batches: false,
         };
-        let mut server = Server::start(config);
+        let mut server = SoloServer::start(config);
         let client = server.accept(0, [1; 16]);
         assert!(server.shake_hands(client, 0, &[0; 16], 5000) > 0);
-        let mut turns = Turns { server, client, requests: Vec::new() };
-        Request::Create(Create { path: PATH.into(), data: Some(&DATA), acl: OPEN_ACL, mode: CreateMode::Persistent })
+        let mut turns = IterationBench { server, client, requests: Vec::new() };
+        Request::Create(CreateRequest { path: PATH.into(), data: Some(&DATA), acl: OPEN_ACL, mode: CreateMode::Persistent })
             .encode_frame(1, &mut turns.requests);
         assert!(turns.turn() > 0);
         turns.requests.clear();
@@ -79,7 +79,7 @@ impl Turns {
 }
 
 fn turns(request: &Request<'_>, count: usize) -> Work {
-    let mut turns = Turns::of(request, count);
+    let mut turns = IterationBench::of(request, count);
     Box::new(move || turns.turn())
 }
 
@@ -103,6 +103,6 @@ pub fn hundred_writes() -> Work {
 }
 
 pub fn figures() -> Work {
-    let mut turns = Turns::of(&READ, 1);
+    let mut turns = IterationBench::of(&READ, 1);
     Box::new(move || turns.take_figures())
 }

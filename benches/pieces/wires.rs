@@ -8,7 +8,7 @@ use falconer::wire::batch::{Batch, BatchBuilder};
 use falconer::wire::code::Code;
 use falconer::wire::create_mode::CreateMode;
 use falconer::wire::record::Stat;
-use falconer::wire::request::{Create, OPEN_ACL, Request};
+use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer::wire::response;
 use falconer::wire::txn::{Change, Op, Origin, Txn};
 use falconer::wire::zxid::Zxid;
@@ -20,7 +20,7 @@ fn requests() -> Vec<Request<'static>> {
     let each = |i: i32| match i % 4 {
         0 => Request::GetData { path: "/tenant/service/node-0000000007".into(), watch: false },
         1 => Request::SetData { path: "/tenant/service/node-0000000007".into(), data: Some(&DATA), version: -1 },
-        2 => Request::Create(Create {
+        2 => Request::Create(CreateRequest {
             path: "/tenant/service/n-".into(),
             data: Some(&DATA),
             acl: OPEN_ACL,

@@ -1,14 +1,14 @@
 //! Parses each input as a zoo.cfg and as TOML. A configuration that loads must print as TOML that loads to the same configuration.
 #![no_main]
 
-use falconer::config::{Sources, load};
+use falconer::config::{ConfigSources, load};
 use libfuzzer_sys::fuzz_target;
 use std::path::PathBuf;
 
 fn read(name: &str, text: &[u8]) -> Option<String> {
     let file: PathBuf = std::env::temp_dir().join(format!("falconer-fuzz-{}-{name}", std::process::id()));
     std::fs::write(&file, text).expect("the temporary directory can be written");
-    let loaded = load(&Sources { file: Some(file), ..Sources::default() });
+    let loaded = load(&ConfigSources { file: Some(file), ..ConfigSources::default() });
     match loaded {
         Ok(loaded) => Some(loaded.config.to_toml()),
         Err(error) => {

@@ -2,27 +2,27 @@
 //! stores. The first byte selects the decoder.
 #![no_main]
 
-use falconer::pipeline::principals::{self, Naming};
-use falconer::pipeline::sasl::{Challenge, Users, respond};
-use falconer::tls::{Acceptor, Certificate, Clients, LinkTls, Policy, Session, Store, client_config, name, read_store};
+use falconer::pipeline::principals::{self, PrincipalMapper};
+use falconer::pipeline::sasl::{DigestChallenge, SaslUsers, respond};
+use falconer::tls::{TlsAcceptor, Certificate, ClientAuth, PeerTlsConfig, TlsPolicy, TlsSession, KeyStore, client_config, name, read_store};
 use libfuzzer_sys::fuzz_target;
 use rustls::{ClientConfig, ClientConnection};
 use std::io::{self, Read, Write};
 use std::sync::{Arc, LazyLock};
 
-static LINKS: LazyLock<LinkTls> = LazyLock::new(LinkTls::without_certificates);
-static RULES: LazyLock<Naming> =
-    LazyLock::new(|| Naming::new("RULE:[2:$1.$2](h.*)s/^h(.)/$1/g RULE:[1:$1](a.*) DEFAULT").expect("good rules"));
+static LINKS: LazyLock<PeerTlsConfig> = LazyLock::new(PeerTlsConfig::without_certificates);
+static RULES: LazyLock<PrincipalMapper> =
+    LazyLock::new(|| PrincipalMapper::new("RULE:[2:$1.$2](h.*)s/^h(.)/$1/g RULE:[1:$1](a.*) DEFAULT").expect("good rules"));
 
-fn good(bytes: &[u8]) -> Store {
+fn good(bytes: &[u8]) -> KeyStore {
     read_store(bytes, "").expect("a good file")
 }
 
-static TRUSTED: LazyLock<Store> = LazyLock::new(|| good(include_bytes!("../../tests/tls/ca.pem")));
+static TRUSTED: LazyLock<KeyStore> = LazyLock::new(|| good(include_bytes!("../../tests/tls/ca.pem")));
 
-static ACCEPTOR: LazyLock<Acceptor> = LazyLock::new(|| {
-    let policy = Policy { clients: Clients::Want, versions: Vec::new(), ciphers: Vec::new() };
-    Acceptor::new(&policy, &good(include_bytes!("../../tests/tls/server.pem")), &TRUSTED).expect("good files")
+static ACCEPTOR: LazyLock<TlsAcceptor> = LazyLock::new(|| {
+    let policy = TlsPolicy { clients: ClientAuth::Want, versions: Vec::new(), ciphers: Vec::new() };
+    TlsAcceptor::new(&policy, &good(include_bytes!("../../tests/tls/server.pem")), &TRUSTED).expect("good files")
 });
 
 static ALICE: LazyLock<Arc<ClientConfig>> =
@@ -30,7 +30,7 @@ static ALICE: LazyLock<Arc<ClientConfig>> =
 
 /// Checks that arbitrary bytes never complete a TLS handshake or yield plaintext.
 fn records(data: &[u8]) {
-    let (mut session, mut text, mut out) = (Session::new(&ACCEPTOR), Vec::new(), Vec::new());
+    let (mut session, mut text, mut out) = (TlsSession::new(&ACCEPTOR), Vec::new(), Vec::new());
     for piece in data.to_vec().chunks_mut(97) {
         if session.receive(piece, &mut text).is_err() {
             break;
@@ -44,7 +44,7 @@ fn records(data: &[u8]) {
 /// bytes of `changes` are an offset and an XOR mask.
 fn tampered_records(changes: &[u8]) {
     let mut client = ClientConnection::new(ALICE.clone(), "localhost".try_into().expect("a name")).expect("a good configuration");
-    let (mut session, mut text, mut answer) = (Session::new(&ACCEPTOR), Vec::new(), Vec::new());
+    let (mut session, mut text, mut answer) = (TlsSession::new(&ACCEPTOR), Vec::new(), Vec::new());
     let sent_by = |client: &mut ClientConnection| {
         let mut sent = Vec::new();
         while client.wants_write() {
@@ -102,7 +102,7 @@ fn principal(text: &str) {
 /// Parses the first line as mapping rules and applies them to the rest as a principal.
 fn rules(text: &str) {
     let (rules, principal) = text.split_once('\n').unwrap_or((text, "hbase/h1@EXAMPLE.COM"));
-    match Naming::new(rules).map(|naming| naming.id(principal, "EXAMPLE.COM")) {
+    match PrincipalMapper::new(rules).map(|naming| naming.id(principal, "EXAMPLE.COM")) {
         Ok(Ok(id)) => assert!(principals::is_id(&id), "{id:?} of {principal:?} by {rules:?}"),
         Ok(Err(_)) => {}
         Err(why) => assert!(!why.is_empty()),
@@ -111,7 +111,7 @@ fn rules(text: &str) {
 
 /// Parses a key store and inspects every certificate in it.
 fn store(data: &[u8]) {
-    if let Ok(Store { certificates, trusted, .. }) = read_store(data, "changeit") {
+    if let Ok(KeyStore { certificates, trusted, .. }) = read_store(data, "changeit") {
         for certificate in certificates.iter().chain(&trusted) {
             Certificate::read(certificate).and_then(|found| found.subject_text());
         }
@@ -131,8 +131,8 @@ fuzz_target!(|data: &[u8]| {
             name::is_name(&String::from_utf8_lossy(data));
         }
         3 => {
-            let users = Users(vec![("bob".into(), "bobsecret".into())]);
-            assert_eq!(Challenge::new(&[7; 24]).check(&users, data), None);
+            let users = SaslUsers(vec![("bob".into(), "bobsecret".into())]);
+            assert_eq!(DigestChallenge::new(&[7; 24]).check(&users, data), None);
         }
         4 => assert!(LINKS.listen().shake_hands(&mut FixedStream(data)).is_err()),
         5 => principal(&String::from_utf8_lossy(data)),

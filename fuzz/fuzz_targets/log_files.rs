@@ -6,7 +6,7 @@ use falconer::limits::BLOCK_BYTES;
 use falconer::log::disk::Disk;
 use falconer::log::{loss, recovery};
 use falconer::sim::disk::SimDisk;
-use falconer::tree::snapshot::Loader;
+use falconer::tree::snapshot::SnapshotLoader;
 use falconer_fuzz::input::Input;
 use falconer_fuzz::{history, sums};
 use libfuzzer_sys::fuzz_target;
@@ -58,7 +58,7 @@ fuzz_target!(|data: &[u8]| {
     }
     let _ = loss::describe_loss(&disk);
     if let Ok(found) = recovery::open(&disk) {
-        let mut loader = Loader::new(true);
+        let mut loader = SnapshotLoader::new(true);
         if found.load_snapshot(&disk, |chunk| loader.push(chunk), |_, _| ()).is_ok() {
             let _ = loader.finish();
         }

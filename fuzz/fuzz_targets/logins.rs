@@ -1,9 +1,9 @@
 //! Fuzzes the parser of JAAS files, for both the server and the client section. A parsed section must survive a round trip.
 #![no_main]
 
-use falconer::config::Login;
+use falconer::config::SaslLogin;
 use falconer::config::jaas::{BadJaas, client_login, logins};
-use falconer::pipeline::sasl::Users;
+use falconer::pipeline::sasl::SaslUsers;
 use libfuzzer_sys::fuzz_target;
 
 fn quoted(text: &str) -> String {
@@ -20,7 +20,7 @@ fuzz_target!(|data: &[u8]| {
     let text = String::from_utf8_lossy(data);
     match logins(&text, "Server") {
         Ok(found) => {
-            let Users(users) = &found.users;
+            let SaslUsers(users) = &found.users;
             let users: String =
                 users.iter().map(|(name, password)| format!("{}={} ", quoted(&format!("user_{name}")), quoted(password))).collect();
             let mut modules = format!("a.DigestLoginModule required {users};");
@@ -34,11 +34,11 @@ fuzz_target!(|data: &[u8]| {
         Err(error) => check_line(&text, &error),
     }
     match client_login(&text, "Client") {
-        Ok(Login::Password { user, password }) => {
+        Ok(SaslLogin::Password { user, password }) => {
             let again = format!("Client {{ DigestLoginModule required username={} password={}; }};", quoted(&user), quoted(&password));
-            assert_eq!(client_login(&again, "Client"), Ok(Login::Password { user, password }));
+            assert_eq!(client_login(&again, "Client"), Ok(SaslLogin::Password { user, password }));
         }
-        Ok(Login::Kerberos) => {}
+        Ok(SaslLogin::Kerberos) => {}
         Err(error) => check_line(&text, &error),
     }
 });

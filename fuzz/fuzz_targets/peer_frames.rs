@@ -2,16 +2,16 @@
 //! received unchanged. Every message that decodes must survive a round trip.
 #![no_main]
 
-use falconer::peer::{Frame, Handshake, Introduction, Receiver, Secret, SessionKeys, frame_around};
-use falconer::zab::message::Message;
+use falconer::peer::{PeerFrame, PeerHandshake, PeerHello, FrameReceiver, PeerSecretKey, SessionKeys, frame_around};
+use falconer::zab::message::PeerMessage;
 use libfuzzer_sys::fuzz_target;
 
 /// Performs a handshake and returns the session keys of the dialler and the listener.
 fn session() -> (SessionKeys, SessionKeys) {
-    let us = |server| Introduction { server, cluster: 7, has_history: true, incarnation: 9, uses: 1, reads: 2 };
+    let us = |server| PeerHello { server, cluster: 7, has_history: true, incarnation: 9, uses: 1, reads: 2 };
     let mut heard = vec![Vec::new()];
-    let mut dials = Handshake::dial(us(2), 1, Secret::none(), [1; 32], &mut heard[0]);
-    let mut listens = Handshake::listen(us(1), vec![2], Secret::none(), [2; 32]);
+    let mut dials = PeerHandshake::dial(us(2), 1, PeerSecretKey::none(), [1; 32], &mut heard[0]);
+    let mut listens = PeerHandshake::listen(us(1), vec![2], PeerSecretKey::none(), [2; 32]);
     let mut keys = Vec::new();
     for step in 0..4 {
         let side = if step % 2 == 0 { &mut listens } else { &mut dials };
@@ -28,8 +28,8 @@ fn session() -> (SessionKeys, SessionKeys) {
 }
 
 /// Feeds `bytes` to a receiver, `piece` bytes at a time, and returns the frames received before the end or the first error.
-fn read(mut bytes: &[u8], piece: usize) -> Vec<Frame> {
-    let mut receiver = Receiver::new(session().1.receive);
+fn read(mut bytes: &[u8], piece: usize) -> Vec<PeerFrame> {
+    let mut receiver = FrameReceiver::new(session().1.receive);
     while !bytes.is_empty() {
         let mut room = receiver.room();
         let mut filled = 0;
@@ -62,15 +62,15 @@ fuzz_target!(|data: &[u8]| {
     }
     let frames = read(&sealed, piece);
     assert_eq!(frames.len(), sent.len());
-    for (Frame { fields, batch }, (sent_fields, sent_batch)) in frames.into_iter().zip(sent) {
+    for (PeerFrame { fields, batch }, (sent_fields, sent_batch)) in frames.into_iter().zip(sent) {
         assert!(fields == sent_fields && batch.as_ref().map_or(&[][..], |batch| batch.bytes()) == sent_batch);
         let message = match batch {
-            Some(batch) => Message::with_batch(&fields, batch),
-            None => Message::decode(&fields),
+            Some(batch) => PeerMessage::with_batch(&fields, batch),
+            None => PeerMessage::decode(&fields),
         };
         let Ok(message) = message else { continue };
         let mut again = Vec::new();
         message.encode(&mut again);
-        assert_eq!(Message::decode(&again[4..]).as_ref(), Ok(&message));
+        assert_eq!(PeerMessage::decode(&again[4..]).as_ref(), Ok(&message));
     }
 });

@@ -2,10 +2,10 @@
 //! and written must stay within `HANDSHAKE_BYTES_MAX`.
 #![no_main]
 
-use falconer::peer::{HANDSHAKE_BYTES_MAX, Handshake, Introduction, Secret};
+use falconer::peer::{HANDSHAKE_BYTES_MAX, PeerHandshake, PeerHello, PeerSecretKey};
 use libfuzzer_sys::fuzz_target;
 
-fn meet(mut handshake: Handshake, mut said: &[u8], pieces: usize) {
+fn meet(mut handshake: PeerHandshake, mut said: &[u8], pieces: usize) {
     let (mut out, mut read) = (Vec::new(), 0);
     while !said.is_empty() {
         let (next, rest) = said.split_at(handshake.wanted().min(pieces).min(said.len()));
@@ -21,9 +21,9 @@ fn meet(mut handshake: Handshake, mut said: &[u8], pieces: usize) {
 
 fuzz_target!(|data: &[u8]| {
     let Some((pieces, said)) = data.split_first() else { return };
-    let me = Introduction { server: 1, cluster: 7, has_history: true, incarnation: 9, uses: 1, reads: 2 };
-    let secret = Secret::new(b"nobody in here knows it", None);
+    let me = PeerHello { server: 1, cluster: 7, has_history: true, incarnation: 9, uses: 1, reads: 2 };
+    let secret = PeerSecretKey::new(b"nobody in here knows it", None);
     let pieces = usize::from(*pieces).max(1);
-    meet(Handshake::listen(me, vec![2, 3], secret.clone(), [5; 32]), said, pieces);
-    meet(Handshake::dial(Introduction { server: 3, ..me }, 1, secret, [5; 32], &mut Vec::new()), said, pieces);
+    meet(PeerHandshake::listen(me, vec![2, 3], secret.clone(), [5; 32]), said, pieces);
+    meet(PeerHandshake::dial(PeerHello { server: 3, ..me }, 1, secret, [5; 32], &mut Vec::new()), said, pieces);
 });

@@ -2,9 +2,9 @@
 //! stream. A record that decodes must survive a round trip.
 #![no_main]
 
-use falconer::client::{Event, Session, Ticket};
+use falconer::client::{ClientEvent, ClientSession, SessionTicket};
 use falconer::wire::extension::opcode;
-use falconer::wire::jute::Reader;
+use falconer::wire::jute::JuteReader;
 use falconer::wire::record::ConnectResponse;
 use falconer::wire::request::Request;
 use falconer::wire::response::{ReplyHeader, Response, WatchEvent};
@@ -22,15 +22,15 @@ fn opcode(byte: u8) -> i32 {
 }
 
 fn record(op: i32, data: &[u8]) {
-    let Ok(response) = Response::decode(op, &mut Reader::new(data)) else { return };
+    let Ok(response) = Response::decode(op, &mut JuteReader::new(data)) else { return };
     let (mut once, mut twice) = (Vec::new(), Vec::new());
     response.encode(&mut once);
-    Response::decode(op, &mut Reader::new(&once)).expect("an encoded response decodes").encode(&mut twice);
+    Response::decode(op, &mut JuteReader::new(&once)).expect("an encoded response decodes").encode(&mut twice);
     assert_eq!(once, twice);
 }
 
 fn stream(data: &[u8]) {
-    let mut session = Session::new(Ticket::default(), 5000);
+    let mut session = ClientSession::new(SessionTicket::default(), 5000);
     (0..4).for_each(|_| {
         session.send(&Request::Ping);
         session.send(&Request::GetData { path: "/".into(), watch: true });
@@ -39,7 +39,7 @@ fn stream(data: &[u8]) {
         session.receive(piece);
         loop {
             match session.next_event() {
-                Ok(Some(Event::Reply(reply))) => {
+                Ok(Some(ClientEvent::Reply(reply))) => {
                     let _ = (reply.stat(), reply.data_and_stat(), reply.path(), reply.path_and_stat());
                     let _ = (reply.children(), reply.children_and_stat(), reply.children_page());
                 }
@@ -55,7 +55,7 @@ fuzz_target!(|data: &[u8]| {
     let Some((op, data)) = data.split_first() else { return };
     record(opcode(*op), data);
     let _ = ConnectResponse::decode(data);
-    let mut reader = Reader::new(data);
+    let mut reader = JuteReader::new(data);
     let _ = ReplyHeader::decode(&mut reader).and_then(|_| WatchEvent::decode(&mut reader));
     stream(data);
 });

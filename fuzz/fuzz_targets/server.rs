@@ -3,12 +3,12 @@
 //! shard must see no effect on its connection, requests, watches or ephemeral nodes.
 #![no_main]
 
-use falconer::server::solo::{Client, Server};
+use falconer::server::solo::{SoloClient, SoloServer};
 use falconer::wire::code::Code;
 use falconer::wire::create_mode::CreateMode;
-use falconer::wire::extension::{Extension, Filter, Page};
-use falconer::wire::jute::Reader;
-use falconer::wire::request::{AclList, Create, MultiOps, OPEN_ACL, Request};
+use falconer::wire::extension::{ExtensionRequest, ChildFilter, ChildrenPageRequest};
+use falconer::wire::jute::JuteReader;
+use falconer::wire::request::{AclList, CreateRequest, MultiOps, OPEN_ACL, Request};
 use falconer::wire::response::ReplyHeader;
 use falconer_fuzz::input::Input;
 use falconer_fuzz::server::{self, SHARDS};
@@ -28,7 +28,7 @@ const SECRET: &[u8] = b"bystander:4dZ9-kk2Lq-77";
 
 /// A well-behaved client with two ACL-protected nodes: one that it updates, and an ephemeral one.
 struct Bystander {
-    client: Client,
+    client: SoloClient,
     changing: String,
     ephemeral: String,
     value: u32,
@@ -36,7 +36,7 @@ struct Bystander {
 }
 
 impl Bystander {
-    fn new(server: &mut Server, shard: usize, base: &str) -> Bystander {
+    fn new(server: &mut SoloServer, shard: usize, base: &str) -> Bystander {
         let client = server::session(server, shard, [0xb5; 16]);
         let (changing, ephemeral) = (format!("{base}/n"), format!("{base}/e"));
         let mut bystander = Bystander { client, changing, ephemeral, value: 0, xid: 0 };
@@ -48,20 +48,20 @@ impl Bystander {
         let acl = AclList::from_encoded(&acl).expect("a list of one");
         let (persistent, ephemeral) = (CreateMode::Persistent, CreateMode::Ephemeral);
         for (path, mode) in [(base, persistent), (&bystander.changing, persistent), (&bystander.ephemeral, ephemeral)] {
-            server.send(client, 1, &Request::Create(Create { path: path.into(), data: Some(&[0; 4]), acl, mode }));
+            server.send(client, 1, &Request::Create(CreateRequest { path: path.into(), data: Some(&[0; 4]), acl, mode }));
         }
         server.settle();
         assert!(bystander.frames(server).iter().all(|f| f.0.err == Code::OK));
         bystander
     }
 
-    fn frames(&mut self, server: &mut Server) -> Vec<(ReplyHeader, Vec<u8>)> {
+    fn frames(&mut self, server: &mut SoloServer) -> Vec<(ReplyHeader, Vec<u8>)> {
         assert!(!server.is_closed(self.client), "the bystander's connection was closed");
         let bytes = server.take_received(self.client);
         let (mut rest, mut frames) = (&bytes[..], Vec::new());
         while let Some((len, tail)) = rest.split_first_chunk::<4>() {
             let (frame, tail) = tail.split_at(u32::from_be_bytes(*len) as usize);
-            let mut reader = Reader::new(frame);
+            let mut reader = JuteReader::new(frame);
             frames.push((ReplyHeader::decode(&mut reader).expect("a header"), reader.rest().to_vec()));
             rest = tail;
         }
@@ -70,7 +70,7 @@ impl Bystander {
 
     /// Sends a ping, a read with a watch, a write, a read, and an exists for the ephemeral node. The responses must arrive in that
     /// order, with the watch event before the write's response.
-    fn check(&mut self, server: &mut Server) {
+    fn check(&mut self, server: &mut SoloServer) {
         let (before, after) = (self.value.to_be_bytes(), (self.value + 1).to_be_bytes());
         let version = self.value as i32;
         self.value += 1;
@@ -86,8 +86,8 @@ impl Bystander {
         let frames = self.frames(server);
         let heads: Vec<_> = frames.iter().map(|f| (f.0.xid, f.0.err)).collect();
         assert_eq!(heads, [-2, read, -1, write, again, alive].map(|xid| (xid, Code::OK)));
-        assert_eq!(Reader::new(&frames[1].1).buffer(), Ok(Some(&before[..])));
-        assert_eq!(Reader::new(&frames[4].1).buffer(), Ok(Some(&after[..])));
+        assert_eq!(JuteReader::new(&frames[1].1).buffer(), Ok(Some(&before[..])));
+        assert_eq!(JuteReader::new(&frames[4].1).buffer(), Ok(Some(&after[..])));
     }
 }
 
@@ -98,12 +98,12 @@ fn plausible(input: &mut Input<'_>, frame: &mut Vec<u8>) {
     let len = usize::from(input.u8());
     let data = (flag & 2 != 0).then(|| input.bytes(len));
     let watch = flag & 1 != 0;
-    let create = Create { path: path.clone(), data, acl: OPEN_ACL, mode: number.rem_euclid(8).into() };
+    let create = CreateRequest { path: path.clone(), data, acl: OPEN_ACL, mode: number.rem_euclid(8).into() };
     let request = match flag >> 2 & 31 {
         0..=4 => Request::Create(create),
         5 => Request::Create2(create),
-        6 => Request::CreateContainer(Create { mode: CreateMode::Container, ..create }),
-        7 => Request::CreateTtl(Create { mode: (5 + (number & 1)).into(), ..create }, i64::from(number) * 100),
+        6 => Request::CreateContainer(CreateRequest { mode: CreateMode::Container, ..create }),
+        7 => Request::CreateTtl(CreateRequest { mode: (5 + (number & 1)).into(), ..create }, i64::from(number) * 100),
         8..=10 => Request::Delete { path, version: number.min(2) },
         11 | 12 => Request::SetData { path, data, version: number.clamp(-1, 2) },
         13 => Request::GetData { path, watch },
@@ -128,16 +128,16 @@ fn plausible(input: &mut Input<'_>, frame: &mut Vec<u8>) {
 }
 
 /// Generates a request from Falconer's protocol extensions.
-fn extension<'a>(which: u8, path: Cow<'a, str>, create: Create<'a>, number: i32, watch: bool) -> Extension<'a> {
-    let (version, filter) = (number.clamp(-1, 2), [Filter::All, Filter::Persistent, Filter::Ephemeral][number.rem_euclid(3) as usize]);
+fn extension<'a>(which: u8, path: Cow<'a, str>, create: CreateRequest<'a>, number: i32, watch: bool) -> ExtensionRequest<'a> {
+    let (version, filter) = (number.clamp(-1, 2), [ChildFilter::All, ChildFilter::Persistent, ChildFilter::Ephemeral][number.rem_euclid(3) as usize]);
     match which % 8 {
-        0 | 1 => Extension::RemoveRecursive { path, nodes_max: number.rem_euclid(8) as u32 },
-        2 => Extension::CreateIfNotExists(create),
-        3 => Extension::TryRemove { path, version },
-        4 => Extension::FilteredList { path, watch, filter },
-        5 => Extension::ListWithStatsAndData { path, watch, filter, stats: number & 1 != 0, data: number & 2 != 0 },
-        6 => Extension::CheckNotExists { path, version },
-        _ => Extension::ChildrenPage(Page { path, after: "a".into(), names_max: number, bytes_max: 0, watch }),
+        0 | 1 => ExtensionRequest::RemoveRecursive { path, nodes_max: number.rem_euclid(8) as u32 },
+        2 => ExtensionRequest::CreateIfNotExists(create),
+        3 => ExtensionRequest::TryRemove { path, version },
+        4 => ExtensionRequest::FilteredList { path, watch, filter },
+        5 => ExtensionRequest::ListWithStatsAndData { path, watch, filter, stats: number & 1 != 0, data: number & 2 != 0 },
+        6 => ExtensionRequest::CheckNotExists { path, version },
+        _ => ExtensionRequest::ChildrenPage(ChildrenPageRequest { path, after: "a".into(), names_max: number, bytes_max: 0, watch }),
     }
 }
 
@@ -149,12 +149,12 @@ fn multi(input: &mut Input<'_>, frame: &mut Vec<u8>) {
     for path in &paths {
         let version = i32::from(input.u8() as i8).clamp(-1, 2);
         ops.push(match input.u8() % 8 {
-            0 | 1 => Request::Create(Create { path: (*path).into(), data: None, acl: OPEN_ACL, mode: version.rem_euclid(4).into() }),
+            0 | 1 => Request::Create(CreateRequest { path: (*path).into(), data: None, acl: OPEN_ACL, mode: version.rem_euclid(4).into() }),
             2 => Request::Delete { path: (*path).into(), version },
             3 => Request::SetData { path: (*path).into(), data: Some(b"m"), version },
-            4 => Request::Extension(Extension::RemoveRecursive { path: (*path).into(), nodes_max: 9 }),
-            5 => Request::Extension(Extension::CheckNotExists { path: (*path).into(), version }),
-            6 => Request::Extension(Extension::TryRemove { path: (*path).into(), version }),
+            4 => Request::Extension(ExtensionRequest::RemoveRecursive { path: (*path).into(), nodes_max: 9 }),
+            5 => Request::Extension(ExtensionRequest::CheckNotExists { path: (*path).into(), version }),
+            6 => Request::Extension(ExtensionRequest::TryRemove { path: (*path).into(), version }),
             _ => Request::Check { path: (*path).into(), version },
         });
     }
@@ -174,12 +174,12 @@ fn half_known(input: &mut Input<'_>, frame: &mut Vec<u8>) {
 }
 
 struct Hostile {
-    clients: [Client; 3],
+    clients: [SoloClient; 3],
     sessions: [i64; 3],
 }
 
 impl Hostile {
-    fn step(&mut self, server: &mut Server, bystanders: &mut [Bystander], input: &mut Input<'_>) {
+    fn step(&mut self, server: &mut SoloServer, bystanders: &mut [Bystander], input: &mut Input<'_>) {
         let choice = input.u8();
         let who = usize::from(choice >> 6) % 3;
         let client = self.clients[who];

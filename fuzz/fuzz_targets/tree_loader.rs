@@ -1,18 +1,18 @@
 //! Loads the input as snapshot records. A tree that loads must be traversable, have consistent counts, and survive a round trip.
 #![no_main]
 
-use falconer::tree::State;
-use falconer::tree::snapshot::Loader;
+use falconer::tree::TreeState;
+use falconer::tree::snapshot::SnapshotLoader;
 use falconer_fuzz::history;
 use libfuzzer_sys::fuzz_target;
 
-fn load(records: &[u8]) -> Option<State> {
-    let mut loader = Loader::new(true);
+fn load(records: &[u8]) -> Option<TreeState> {
+    let mut loader = SnapshotLoader::new(true);
     loader.push(records);
     loader.finish().ok()
 }
 
-fn walk(state: &State, path: &str) -> usize {
+fn walk(state: &TreeState, path: &str) -> usize {
     let node = state.find(path).expect("every listed child exists");
     assert_eq!(node.path(), path);
     let children: Vec<&str> = node.children().collect();

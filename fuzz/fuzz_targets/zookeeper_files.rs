@@ -1,8 +1,8 @@
 //! Imports a ZooKeeper snapshot and log with valid checksums. If the converted records load, they must contain every node.
 #![no_main]
 
-use falconer::tree::snapshot::Loader;
-use falconer::zookeeper::{Files, Records, load};
+use falconer::tree::snapshot::SnapshotLoader;
+use falconer::zookeeper::{ZkDataFiles, ZkTreeRecords, load};
 use falconer_fuzz::sums::{zookeeper_log, zookeeper_snapshot};
 use libfuzzer_sys::fuzz_target;
 use std::convert::Infallible;
@@ -12,14 +12,14 @@ fuzz_target!(|data: &[u8]| {
     let Some((len, rest)) = data.split_first_chunk::<2>() else { return };
     let (body, entries) = rest.split_at(usize::from(u16::from_be_bytes(*len)).min(rest.len()));
     let (snapshot, log) = (zookeeper_snapshot(body), zookeeper_log(entries));
-    let files = Files::among(["snapshot.0", "log.1"].map(String::from));
+    let files = ZkDataFiles::among(["snapshot.0", "log.1"].map(String::from));
     let mut open = |name: &str| {
         let bytes = if name == "log.1" { &log } else { &snapshot };
         Ok(Box::new(Cursor::new(bytes.clone())) as Box<dyn Read>)
     };
     let Ok(history) = load(&files, &mut open) else { return };
-    let mut loader = Loader::new(true);
-    let records = Records { tree: &history.tree, zxid: history.last };
+    let mut loader = SnapshotLoader::new(true);
+    let records = ZkTreeRecords { tree: &history.tree, zxid: history.last };
     let Ok(_) = records.write(|piece| {
         loader.push(piece);
         Ok::<_, Infallible>(())

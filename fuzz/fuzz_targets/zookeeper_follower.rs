@@ -2,35 +2,35 @@
 //! be unaffected, unless the follower takes over their sessions.
 #![no_main]
 
-use falconer::pipeline::learners::LearnersConfig;
+use falconer::pipeline::learners::ZkLearnersConfig;
 use falconer::pipeline::message::ConnId;
-use falconer::server::solo::Server;
+use falconer::server::solo::SoloServer;
 use falconer::wire::create_mode::CreateMode;
-use falconer::wire::request::{Create, OPEN_ACL, Request};
-use falconer::zookeeper::Input;
-use falconer::zookeeper::election::{Greeting, read_notification};
-use falconer::zookeeper::packet::Said;
+use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer::zookeeper::ZkInput;
+use falconer::zookeeper::election::{ElectionGreeting, read_notification};
+use falconer::zookeeper::packet::ZkLearnerPacket;
 use falconer_fuzz::server;
 use libfuzzer_sys::fuzz_target;
 
-const CONFIG: LearnersConfig = LearnersConfig { server: 1, shard: 1, boot: 1, ping_ms: 500, greeting_ms: 5000, silence_ms: 3000 };
+const CONFIG: ZkLearnersConfig = ZkLearnersConfig { server: 1, shard: 1, boot: 1, ping_ms: 500, greeting_ms: 5000, silence_ms: 3000 };
 /// The session of the follower's only client.
 const SESSION: i64 = 5 << 56 | 1;
 const CREATE_SESSION: i32 = -10;
 
-fn say(server: &mut Server, link: ConnId, said: Said) {
+fn say(server: &mut SoloServer, link: ConnId, said: ZkLearnerPacket) {
     server.learners.as_mut().expect("learners are enabled").take(link, said);
 }
 
-fn follow(server: &mut Server) -> ConnId {
+fn follow(server: &mut SoloServer) -> ConnId {
     server.expect_learners(CONFIG);
     let last = server.shards[0].applied();
     let learners = server.learners.as_mut().expect("learners are enabled");
     learners.lead(Some(last.epoch()));
     let link = learners.accept("127.0.0.1:5000".into());
     let record = 4000i32.to_be_bytes().to_vec();
-    let request = Said::Request { session: SESSION, cxid: 0, opcode: CREATE_SESSION, identities: vec![0; 4], record };
-    for said in [Said::Info { server: 5, observes: true, epoch: 0 }, Said::AckEpoch { last }, Said::Ack, request] {
+    let request = ZkLearnerPacket::Request { session: SESSION, cxid: 0, opcode: CREATE_SESSION, identities: vec![0; 4], record };
+    for said in [ZkLearnerPacket::Info { server: 5, observes: true, epoch: 0 }, ZkLearnerPacket::AckEpoch { last }, ZkLearnerPacket::Ack, request] {
         say(server, link, said);
     }
     server.settle();
@@ -39,20 +39,20 @@ fn follow(server: &mut Server) -> ConnId {
 
 fuzz_target!(|data: &[u8]| {
     // Neither parser may read beyond its input.
-    let _ = Greeting::read(&mut Input::new(data));
-    let _ = read_notification(&mut Input::new(data));
+    let _ = ElectionGreeting::read(&mut ZkInput::new(data));
+    let _ = read_notification(&mut ZkInput::new(data));
     let mut server = server::start(1, false);
     let client = server::session(&mut server, 0, [7; 16]);
     let link = follow(&mut server);
-    let mut input = Input::new(data);
-    while let Ok(said) = Said::read(&mut input) {
+    let mut input = ZkInput::new(data);
+    while let Ok(said) = ZkLearnerPacket::read(&mut input) {
         say(&mut server, link, said);
         server.settle();
         let _ = server.learners.as_mut().expect("learners are enabled").take_effects();
     }
     if !server.is_closed(client) {
         server.take_received(client);
-        let create = Create { path: "/here-".into(), data: None, acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
+        let create = CreateRequest { path: "/here-".into(), data: None, acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
         server.send(client, 1, &Request::Create(create));
         server.settle();
         assert!(!server.take_received(client).is_empty(), "the server stopped serving its own client");

@@ -1,13 +1,13 @@
 //! Fuzzes the messages and snapshots that a ZooKeeper leader sends during a takeover. The commit position must never decrease.
 #![no_main]
 
-use falconer::zookeeper::{Follower, Input, Packet, read_streamed};
+use falconer::zookeeper::{ZkFollower, ZkInput, ZkLeaderPacket, read_streamed};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
-    let (mut input, mut follower) = (Input::new(data), Follower::default());
+    let (mut input, mut follower) = (ZkInput::new(data), ZkFollower::default());
     follower.dial(1 << 32);
-    while let Ok(packet) = Packet::read(&mut input) {
+    while let Ok(packet) = ZkLeaderPacket::read(&mut input) {
         let before = follower.committed();
         match follower.take(packet) {
             Ok(None) => assert!(follower.committed() >= before),

@@ -4,16 +4,16 @@
 use crate::server;
 use falconer::limits::BLOCK_BYTES;
 use falconer::log::disk::Disk;
-use falconer::log::recovery::{self, Format};
+use falconer::log::recovery::{self, FormatOptions};
 use falconer::log::segment::file_name;
 use falconer::log::snapshot::{SnapshotFile, SnapshotPointer};
-use falconer::log::{Effect, Journal, LogConfig};
+use falconer::log::{JournalEffect, Journal, LogConfig};
 use falconer::sim::disk::SimDisk;
-use falconer::tree::snapshot::Walk;
-use falconer::tree::{Applied, State, Want};
+use falconer::tree::snapshot::SnapshotEncoder;
+use falconer::tree::{ApplyOutput, TreeState, ApplyOptions};
 use falconer::wire::aligned::AlignedBuf;
-use falconer::wire::batch::{Batch, Position};
-use falconer::wire::request::{Create, OPEN_ACL, Request};
+use falconer::wire::batch::{Batch, LogPosition};
+use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
 
 const SEGMENT_BYTES: u64 = 16 * BLOCK_BYTES as u64;
 pub const CLUSTER: u128 = 1;
@@ -29,7 +29,7 @@ pub fn batches() -> Vec<Batch> {
     for i in 0..40 {
         let path = format!("/node-{i}");
         let data = vec![i as u8; 100 * i];
-        let create = Create { path: path.as_str().into(), data: Some(&data), acl: OPEN_ACL, mode: (i as i32 % 3).into() };
+        let create = CreateRequest { path: path.as_str().into(), data: Some(&data), acl: OPEN_ACL, mode: (i as i32 % 3).into() };
         server.send(client, i as i32, &Request::Create2(create));
         server.settle();
     }
@@ -44,28 +44,28 @@ pub fn copy(frame: &[u8]) -> Batch {
 }
 
 /// Returns the snapshot records of `state`.
-pub fn snapshot_records(state: &mut State) -> Vec<u8> {
+pub fn snapshot_records(state: &mut TreeState) -> Vec<u8> {
     let mut out = Vec::new();
-    Walk::new(state.publish()).write(usize::MAX, &mut out);
+    SnapshotEncoder::new(state.publish()).write(usize::MAX, &mut out);
     out
 }
 
 /// Returns the state after applying `batches`.
-pub fn state_of(batches: &[Batch]) -> State {
-    let mut state = State::new(true);
+pub fn state_of(batches: &[Batch]) -> TreeState {
+    let mut state = TreeState::new(true);
     batches.iter().for_each(|batch| apply(&mut state, batch));
     state
 }
 
-fn apply(state: &mut State, batch: &Batch) {
-    let mut applied = Applied::default();
-    batch.txns().for_each(|txn| state.apply(txn, &mut applied, Want { results: false, paths: false }));
+fn apply(state: &mut TreeState, batch: &Batch) {
+    let mut applied = ApplyOutput::default();
+    batch.txns().for_each(|txn| state.apply(txn, &mut applied, ApplyOptions { results: false, paths: false }));
 }
 
 /// Builds the data directory.
 pub fn disk() -> SimDisk {
     let disk = SimDisk::new(1);
-    let format = Format {
+    let format = FormatOptions {
         cluster: CLUSTER,
         server: 1,
         incarnation: 77,
@@ -77,7 +77,7 @@ pub fn disk() -> SimDisk {
     recovery::format(&disk, &format).expect("an empty disk can be formatted");
     let found = recovery::open(&disk).expect("a freshly formatted disk opens");
     let mut journal = Journal::new(&found, config(), 5);
-    let mut state = State::new(true);
+    let mut state = TreeState::new(true);
     let mut now_ms = 0;
     for batch in batches() {
         now_ms += 10;
@@ -100,7 +100,7 @@ pub fn disk() -> SimDisk {
     disk
 }
 
-fn write_snapshot(disk: &SimDisk, position: Position, state: &mut State) -> SnapshotPointer {
+fn write_snapshot(disk: &SimDisk, position: LogPosition, state: &mut TreeState) -> SnapshotPointer {
     let mut file = SnapshotFile::create(disk, CLUSTER, position).expect("nothing fails here");
     for chunk in snapshot_records(state).chunks(2000) {
         file.push(chunk).expect("nothing fails here");
@@ -108,23 +108,23 @@ fn write_snapshot(disk: &SimDisk, position: Position, state: &mut State) -> Snap
     file.finish().expect("nothing fails here")
 }
 
-fn step(disk: &SimDisk, journal: &mut Journal, now_ms: u64, act: impl FnOnce(&mut Journal, &mut Vec<Effect>)) {
+fn step(disk: &SimDisk, journal: &mut Journal, now_ms: u64, act: impl FnOnce(&mut Journal, &mut Vec<JournalEffect>)) {
     let mut effects = Vec::new();
     act(journal, &mut effects);
     while let Some(effect) = effects.pop() {
         match effect {
-            Effect::Write { op, slot, offset, frame } => {
+            JournalEffect::Write { op, slot, offset, frame } => {
                 let file = disk.open(&file_name(slot)).expect("no fault").expect("a slot that exists");
                 disk.write_at(&file, offset, frame.bytes()).expect("no fault");
                 disk.sync(&file).expect("no fault");
                 journal.written(op, Ok(()), now_ms, &mut effects);
             }
-            Effect::Background(job) => {
+            JournalEffect::Background(job) => {
                 let result = job.run(disk);
                 journal.background_done(result, now_ms, &mut effects);
             }
-            Effect::Durable(_) | Effect::Promised(_) | Effect::Installed(_) => {}
-            Effect::Fatal(failure) => panic!("{failure}"),
+            JournalEffect::Durable(_) | JournalEffect::Promised(_) | JournalEffect::Installed(_) => {}
+            JournalEffect::Fatal(failure) => panic!("{failure}"),
         }
     }
 }

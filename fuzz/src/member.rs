@@ -4,27 +4,27 @@
 //! loop, so only the peers are faulty. A closed link reopens immediately. Peers sometimes respond correctly, so that scripts reach
 //! deep states.
 
-use falconer::log::Promise;
+use falconer::log::EpochPromise;
 use falconer::log::snapshot::SnapshotPointer;
-use falconer::pipeline::committed::Committed;
-use falconer::pipeline::message::{ConnId, Up, next_record};
-use falconer::pipeline::node::{Node, NodeConfig, NodeEffect};
-use falconer::pipeline::replica::{Action, Census, Replica, ReplicaConfig};
-use falconer::sim::lies::{self, Known};
-use falconer::tree::snapshot::{Loader, Walk};
-use falconer::tree::{State, View};
+use falconer::pipeline::committed::CommittedBatch;
+use falconer::pipeline::message::{ConnId, ToSequencer, next_record};
+use falconer::pipeline::node::{Sequencer, SequencerConfig, SequencerEffect};
+use falconer::pipeline::replica::{ConnectionCounts, Shard, ShardAction, ShardConfig};
+use falconer::sim::lies::{self, ProtocolFacts};
+use falconer::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
+use falconer::tree::{TreeState, TreeView};
 use falconer::wire::aligned::AlignedBuf;
-use falconer::wire::batch::{Batch, BatchBuilder, Position};
+use falconer::wire::batch::{Batch, BatchBuilder, LogPosition};
 use falconer::wire::create_mode::CreateMode;
 use falconer::wire::raw_batch::RawBatch;
 use falconer::wire::record::ConnectRequest;
-use falconer::wire::request::{Create, OPEN_ACL, Request};
+use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer::wire::txn::{Op, Origin, Txn};
 use falconer::wire::version;
 use falconer::wire::zxid::Zxid;
-use falconer::zab::message::{Message, Sync, frame_len};
+use falconer::zab::message::{PeerMessage, SyncMode, frame_len};
 use falconer::zab::quorum::Ensemble;
-use falconer::zab::{Effect, Standing, Start, ZabConfig};
+use falconer::zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -40,18 +40,18 @@ const REMEMBERED: usize = 16;
 
 /// The server under test, with its simulated log, client and peers.
 pub struct Member {
-    state: State,
-    shard: Replica,
-    node: Node,
+    state: TreeState,
+    shard: Shard,
+    node: Sequencer,
     client: Option<ConnId>,
     requests: u32,
     /// All appended batches. `writing` has the positions of those that are not yet durable.
     log: Vec<Arc<Batch>>,
-    writing: VecDeque<Position>,
-    promises: VecDeque<Promise>,
+    writing: VecDeque<LogPosition>,
+    promises: VecDeque<EpochPromise>,
     snapshot: Option<SnapshotPointer>,
-    published: Position,
-    known: Known,
+    published: LogPosition,
+    known: ProtocolFacts,
     /// Responses that correct peers would send, each with the id of its sender.
     honest: VecDeque<(u16, Vec<u8>)>,
     now_ms: u64,
@@ -60,21 +60,21 @@ pub struct Member {
 impl Default for Member {
     fn default() -> Member {
         let ensemble = Ensemble::majority(1..=3, [4]);
-        let config = NodeConfig { zab: ZabConfig::new(ME, ensemble), ..NodeConfig::alone(ME, 1) };
-        let replica = ReplicaConfig { server: ME, alone: false, ..ReplicaConfig::default() };
-        let mut state = State::new(true);
+        let config = SequencerConfig { zab: ZabConfig::new(ME, ensemble), ..SequencerConfig::alone(ME, 1) };
+        let replica = ShardConfig { server: ME, alone: false, ..ShardConfig::default() };
+        let mut state = TreeState::new(true);
         let mut member = Member {
-            shard: Replica::new(replica, state.publish()),
+            shard: Shard::new(replica, state.publish()),
             state,
-            node: Node::new(config, Start::fresh(CLUSTER), 0),
+            node: Sequencer::new(config, ZabStartState::fresh(CLUSTER), 0),
             client: None,
             requests: 0,
             log: Vec::new(),
             writing: VecDeque::new(),
             promises: VecDeque::new(),
             snapshot: None,
-            published: Position::default(),
-            known: Known { cluster: CLUSTER, ..Known::default() },
+            published: LogPosition::default(),
+            known: ProtocolFacts { cluster: CLUSTER, ..ProtocolFacts::default() },
             honest: VecDeque::new(),
             now_ms: 0,
         };
@@ -93,16 +93,16 @@ fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
 }
 
 /// Returns the responses to `message` of a correct peer that has no history or has just become leader.
-fn honest_answers(message: Message<'_>) -> Vec<Vec<u8>> {
-    let (last, member, granted) = (Position::default(), true, true);
+fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
+    let (last, member, granted) = (LogPosition::default(), true, true);
     let answers = match message {
-        Message::PreVote { round, .. } => {
-            vec![Message::PreVoteReply { round, granted, member, founds: false, cluster: CLUSTER, promised: 0, last }]
+        PeerMessage::PreVote { round, .. } => {
+            vec![PeerMessage::PreVoteReply { round, granted, member, founds: false, cluster: CLUSTER, promised: 0, last }]
         }
-        Message::NewEpoch { epoch, .. } => {
-            vec![Message::AckEpoch { epoch, attempt: 1, granted, member, incarnation: 1, promised: epoch, table: vec![last] }]
+        PeerMessage::NewEpoch { epoch, .. } => {
+            vec![PeerMessage::AckEpoch { epoch, attempt: 1, granted, member, incarnation: 1, promised: epoch, table: vec![last] }]
         }
-        Message::AckEpoch { epoch, attempt, granted: true, table, .. } => {
+        PeerMessage::AckEpoch { epoch, attempt, granted: true, table, .. } => {
             let first = Zxid::begin(epoch);
             let mut builder = BatchBuilder::default();
             let op = Op::NewEpoch { leader: 1 };
@@ -110,15 +110,18 @@ fn honest_answers(message: Message<'_>) -> Vec<Vec<u8>> {
             let after = table.last().expect("the epoch table is not empty").chain;
             let batch = builder.close(CLUSTER, Zxid::ZERO, after, AlignedBuf::with_capacity(0));
             let batch = Some(RawBatch::copy_of(batch.bytes()));
-            vec![Message::SyncStart { epoch, attempt, sync: Sync::Diff }, Message::Append { epoch, committed: first, round: 1, batch }]
+            vec![
+                PeerMessage::SyncStart { epoch, attempt, sync: SyncMode::Diff },
+                PeerMessage::Append { epoch, committed: first, round: 1, batch },
+            ]
         }
-        Message::Append { epoch, round, batch, .. } => {
+        PeerMessage::Append { epoch, round, batch, .. } => {
             let upto = batch.and_then(|batch| batch.check().ok()).map_or(last, |batch| batch.position());
-            vec![Message::Ack { epoch, upto, round, full: false }]
+            vec![PeerMessage::Ack { epoch, upto, round, full: false }]
         }
         _ => Vec::new(),
     };
-    let encoded = |message: Message<'_>| {
+    let encoded = |message: PeerMessage<'_>| {
         let mut frame = Vec::new();
         message.encode(&mut frame);
         frame
@@ -148,7 +151,7 @@ impl Member {
                     }
                 }
                 16.. => {
-                    if let (Standing::Following { leader, .. }, Some(last)) = (self.node.standing(), self.log.last()) {
+                    if let (RoleStatus::Following { leader, .. }, Some(last)) = (self.node.standing(), self.log.last()) {
                         let frame = lies::invent_history(&self.known, last.position(), &mut |n| choose(n).unwrap_or(0));
                         self.on_peer_bytes(leader, &frame);
                     }
@@ -163,14 +166,14 @@ impl Member {
     }
 
     /// Returns the server's role and whether it has applied anything. Shows how far a script has progressed.
-    pub fn standing(&self) -> (Standing, bool) {
+    pub fn standing(&self) -> (RoleStatus, bool) {
         (self.node.standing(), self.published.zxid > Zxid::ZERO)
     }
 
     /// Returns the tree, after checking that a snapshot of it loads with the same digest.
-    pub fn checked_tree(&mut self) -> Arc<View> {
-        let (view, mut records, mut loader) = (self.state.publish(), Vec::new(), Loader::new(true));
-        Walk::new(view.clone()).write(usize::MAX, &mut records);
+    pub fn checked_tree(&mut self) -> Arc<TreeView> {
+        let (view, mut records, mut loader) = (self.state.publish(), Vec::new(), SnapshotLoader::new(true));
+        SnapshotEncoder::new(view.clone()).write(usize::MAX, &mut records);
         loader.push(&records);
         assert_eq!(loader.finish().expect("a written snapshot loads").digest(), view.digest());
         view
@@ -230,7 +233,7 @@ impl Member {
     fn cut_snapshot(&mut self) {
         if self.published.zxid > Zxid::ZERO && self.writing.is_empty() {
             self.snapshot = Some(SnapshotPointer { position: self.published, bytes: 900, digest: 1 });
-            self.node.log_kept(Position::default(), self.snapshot);
+            self.node.log_kept(LogPosition::default(), self.snapshot);
         }
     }
 
@@ -240,7 +243,7 @@ impl Member {
         let client = match self.client {
             Some(client) => {
                 let path = format!("/{}", self.requests);
-                let create = Create { path: path.into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent };
+                let create = CreateRequest { path: path.into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent };
                 Request::Create(create).encode_frame(self.requests as i32, &mut frame);
                 client
             }
@@ -255,7 +258,7 @@ impl Member {
                 };
                 request.encode(&mut frame);
                 let peer = "127.0.0.1:5000".parse().expect("an address");
-                self.shard.accept(peer, Census::default(), [1; 16]).expect("no limit is set")
+                self.shard.accept(peer, ConnectionCounts::default(), [1; 16]).expect("no limit is set")
             }
         };
         self.client = Some(client);
@@ -289,8 +292,8 @@ impl Member {
         let submits = std::mem::take(self.shard.submits());
         let mut rest = &submits[..];
         while let Some((record, behind)) = next_record(rest) {
-            let up = Up::decode(record);
-            if let Up::Submit(submit) = up {
+            let up = ToSequencer::decode(record);
+            if let ToSequencer::Submit(submit) = up {
                 let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot: 1, server: ME, shard: 0 };
                 remember(&mut self.known.origins, origin);
             }
@@ -302,10 +305,10 @@ impl Member {
 
     fn serve_client(&mut self) {
         while let Some(action) = self.shard.next_action() {
-            let (Action::Flush(conn) | Action::Close(conn)) = action else { continue };
+            let (ShardAction::Flush(conn) | ShardAction::Close(conn)) = action else { continue };
             let bytes = self.shard.take_output(conn);
             self.shard.sent(conn, bytes);
-            if matches!(action, Action::Close(_)) {
+            if matches!(action, ShardAction::Close(_)) {
                 self.shard.closed(conn);
                 self.client = None;
             }
@@ -318,79 +321,79 @@ impl Member {
         }
     }
 
-    fn effect(&mut self, effect: NodeEffect) {
+    fn effect(&mut self, effect: SequencerEffect) {
         match effect {
-            NodeEffect::Publish(batch) => {
+            SequencerEffect::Publish(batch) => {
                 self.published = batch.position();
-                self.shard.apply(&Arc::new(Committed::new(&mut self.state, batch, 1, ME)));
+                self.shard.apply(&Arc::new(CommittedBatch::new(&mut self.state, batch, 1, ME)));
             }
-            NodeEffect::Down { message, .. } => self.shard.down(message),
-            NodeEffect::Members(_) => {}
-            NodeEffect::Replication(effect) => self.replicate(effect),
+            SequencerEffect::Down { message, .. } => self.shard.down(message),
+            SequencerEffect::Members(_) => {}
+            SequencerEffect::Replication(effect) => self.replicate(effect),
         }
     }
 
-    fn replicate(&mut self, effect: Effect) {
+    fn replicate(&mut self, effect: ZabEffect) {
         let now_ms = self.now_ms;
         match effect {
-            Effect::Send { peer, message } => {
+            ZabEffect::Send { peer, message } => {
                 let frame = message.to_frame();
                 self.record_outgoing(&frame);
-                let answers = honest_answers(Message::decode(&frame[4..]).expect("the server sends valid messages"));
+                let answers = honest_answers(PeerMessage::decode(&frame[4..]).expect("the server sends valid messages"));
                 self.honest.extend(answers.into_iter().map(|answer| (peer, answer)));
                 self.honest.drain(..self.honest.len().saturating_sub(REMEMBERED));
             }
-            Effect::Disconnect { peer, .. } => self.reset_link(peer),
-            Effect::Promise(promise) => self.promises.push_back(promise),
-            Effect::Truncate(to) => {
-                assert!(to == Position::default() || self.log.iter().any(|batch| batch.position() == to), "truncation inside a batch");
+            ZabEffect::Disconnect { peer, .. } => self.reset_link(peer),
+            ZabEffect::Promise(promise) => self.promises.push_back(promise),
+            ZabEffect::Truncate(to) => {
+                assert!(to == LogPosition::default() || self.log.iter().any(|batch| batch.position() == to), "truncation inside a batch");
                 assert!(to.zxid >= self.published.zxid, "truncation of an applied batch");
                 self.log.retain(|batch| batch.position().zxid <= to.zxid);
                 self.writing.clear();
             }
-            Effect::Feed { after, token } => {
+            ZabEffect::Feed { after, token } => {
                 let batches = self.log.iter().filter(|batch| batch.position().zxid > after.zxid).map(|batch| copy(batch));
                 self.node.fed(token, Some(batches.collect()), now_ms);
             }
-            Effect::ReadSnapshot { peer, pointer, offset } => {
+            ZabEffect::ReadSnapshot { peer, pointer, offset } => {
                 let bytes = vec![1; 300.min(pointer.bytes - offset) as usize];
                 self.node.snapshot_read(peer, pointer, offset, Some(&bytes), now_ms);
             }
             // A completed snapshot always fails verification.
-            Effect::WriteSnapshot { pointer, offset, bytes, last } => {
+            ZabEffect::WriteSnapshot { pointer, offset, bytes, last } => {
                 let end = (!last).then_some(offset + bytes.len() as u64);
                 self.node.snapshot_wrote(pointer, end, now_ms);
             }
             // A real server would restart with an empty directory after `SetAside`.
-            Effect::SetAside | Effect::Remember(_) => {}
-            Effect::Find { peer, missing } => self.node.found(peer, missing, None, now_ms),
-            Effect::Fill { .. } => unreachable!("the log is never corrupt"),
-            Effect::Commit(_) | Effect::Change(_) => unreachable!("the sequencer handles these effects"),
+            ZabEffect::SetAside | ZabEffect::Remember(_) => {}
+            ZabEffect::Find { peer, missing } => self.node.found(peer, missing, None, now_ms),
+            ZabEffect::Fill { .. } => unreachable!("the log is never corrupt"),
+            ZabEffect::Commit(_) | ZabEffect::Change(_) => unreachable!("the sequencer handles these effects"),
         }
     }
 
     /// Records values from an outgoing message, so that the peers can use them in plausible messages.
     fn record_outgoing(&mut self, frame: &[u8]) {
         let known = &mut self.known;
-        match Message::decode(&frame[4..]).expect("the server sends valid messages") {
-            Message::PreVote { round, last, .. } => {
+        match PeerMessage::decode(&frame[4..]).expect("the server sends valid messages") {
+            PeerMessage::PreVote { round, last, .. } => {
                 remember(&mut known.numbers, round);
                 remember(&mut known.positions, last);
             }
-            Message::NewEpoch { epoch, last, .. } => {
+            PeerMessage::NewEpoch { epoch, last, .. } => {
                 known.epoch = epoch;
                 remember(&mut known.positions, last);
             }
-            Message::AckEpoch { attempt, promised, table, .. } => {
+            PeerMessage::AckEpoch { attempt, promised, table, .. } => {
                 known.epoch = promised;
                 remember(&mut known.numbers, attempt);
                 table.into_iter().for_each(|position| remember(&mut known.positions, position));
             }
-            Message::Append { round, batch, .. } => {
+            PeerMessage::Append { round, batch, .. } => {
                 remember(&mut known.numbers, round);
                 batch.and_then(|batch| batch.check().ok()).into_iter().for_each(|b| remember(&mut known.positions, b.position()));
             }
-            Message::Ack { upto, round, .. } => {
+            PeerMessage::Ack { upto, round, .. } => {
                 remember(&mut known.numbers, round);
                 remember(&mut known.positions, upto);
             }

@@ -2,11 +2,11 @@
 
 use falconer::limits::{OUTPUT_BYTES_MAX, PENDING_REQUESTS_MAX, SUBMITS_BYTES_MAX};
 use falconer::pipeline::auth::AuthConfig;
-use falconer::pipeline::node::{NodeConfig, ReapConfig};
+use falconer::pipeline::node::{SequencerConfig, ReapConfig};
 use falconer::pipeline::prepare::PrepareConfig;
-use falconer::pipeline::replica::{Replica, ReplicaConfig};
-use falconer::server::solo::{Client, Config, Server};
-use falconer::tree::State;
+use falconer::pipeline::replica::{Shard, ShardConfig};
+use falconer::server::solo::{SoloClient, SoloConfig, SoloServer};
+use falconer::tree::TreeState;
 
 pub const SHARDS: usize = 2;
 /// The timeout of every session.
@@ -15,42 +15,42 @@ const TIMEOUT_MS: i32 = 40_000;
 const REPLY_BYTES: usize = 4 << 20;
 
 /// Starts a server whose batches carry the cluster id `cluster`.
-pub fn start(cluster: u128, keeps_batches: bool) -> Server {
+pub fn start(cluster: u128, keeps_batches: bool) -> SoloServer {
     let auth = AuthConfig { digest_enabled: true, ..AuthConfig::default() };
-    let node = NodeConfig {
+    let node = SequencerConfig {
         tick_ms: 10_000,
         prepare: PrepareConfig { auth: auth.clone(), extended_types_enabled: true, enforce_quota: true, ..PrepareConfig::default() },
         reap: ReapConfig { interval_ms: 1000, ..ReapConfig::default() },
-        ..NodeConfig::alone(1, SHARDS)
+        ..SequencerConfig::alone(1, SHARDS)
     };
-    let replica = ReplicaConfig {
+    let replica = ShardConfig {
         auth,
         session_timeout_ms_min: 4000,
         session_timeout_ms_max: TIMEOUT_MS,
         word_argument: falconer::admin::fourletter::argument_bytes,
-        ..ReplicaConfig::default()
+        ..ShardConfig::default()
     };
-    Server::start(Config { cluster, replica, node, state: State::new(false), keeps_batches })
+    SoloServer::start(SoloConfig { cluster, replica, node, state: TreeState::new(false), keeps_batches })
 }
 
 /// Connects and creates a session, or resumes `session` if it is not 0. Returns `None` if the server rejects the handshake.
-pub fn connect(server: &mut Server, shard: usize, session: i64, password: [u8; 16], entropy: [u8; 16]) -> Option<(Client, i64)> {
+pub fn connect(server: &mut SoloServer, shard: usize, session: i64, password: [u8; 16], entropy: [u8; 16]) -> Option<(SoloClient, i64)> {
     let client = server.accept(shard, entropy);
     let session = server.shake_hands(client, session, &password, TIMEOUT_MS);
     (session != 0).then_some((client, session))
 }
 
 /// Connects with a new session.
-pub fn session(server: &mut Server, shard: usize, entropy: [u8; 16]) -> Client {
+pub fn session(server: &mut SoloServer, shard: usize, entropy: [u8; 16]) -> SoloClient {
     connect(server, shard, 0, [0; 16], entropy).expect("a new session is never refused").0
 }
 
 /// Checks every shard's bounds and accounting. Call it after delivering client input.
-pub fn check_bounds(server: &mut Server) {
+pub fn check_bounds(server: &mut SoloServer) {
     server.shards.iter_mut().for_each(check_shard);
 }
 
-fn check_shard(shard: &mut Replica) {
+fn check_shard(shard: &mut Shard) {
     assert!(shard.submits().len() < SUBMITS_BYTES_MAX + (2 << 20), "the submit buffer exceeds its bound");
     let (mut unparsed, mut queued) = (0, 0);
     for conn in shard.conns() {

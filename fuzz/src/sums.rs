@@ -1,5 +1,5 @@
 //! Recomputes the checksums of each on-disk format, so that corrupt input passes verification and reaches the decoders.
-//! The offsets are those of `docs/data-files.md`.
+//! The offsets are those of `docs/internals/data-files.md`.
 
 use crc32c::{crc32c, crc32c_append};
 use falconer::wire::batch::LOCAL_HEADER_BYTES;

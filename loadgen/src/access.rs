@@ -10,7 +10,7 @@ const PERMISSIONS: [(char, i32); 5] = [('r', 1), ('w', 2), ('c', 4), ('d', 8), (
 /// One ACL entry.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Entry {
+pub struct AclEntrySpec {
     /// Letters from `cdrwa`.
     pub perms: String,
     pub scheme: String,
@@ -20,13 +20,13 @@ pub struct Entry {
 
 /// An ACL in its wire encoding.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Access(Vec<u8>);
+pub struct EncodedAcl(Vec<u8>);
 
-impl Access {
+impl EncodedAcl {
     /// Encodes `entries`. An empty list gives the open ACL.
-    pub fn new(entries: &[Entry]) -> Result<Access, String> {
+    pub fn new(entries: &[AclEntrySpec]) -> Result<EncodedAcl, String> {
         if entries.is_empty() {
-            return Access::new(&[Entry { perms: "cdrwa".into(), scheme: "world".into(), id: "anyone".into() }]);
+            return EncodedAcl::new(&[AclEntrySpec { perms: "cdrwa".into(), scheme: "world".into(), id: "anyone".into() }]);
         }
         let mut raw = Vec::new();
         write_i32(&mut raw, entries.len() as i32);
@@ -35,7 +35,7 @@ impl Access {
             write_string(&mut raw, &entry.scheme);
             write_string(&mut raw, &entry.id);
         }
-        Ok(Access(raw))
+        Ok(EncodedAcl(raw))
     }
 
     pub fn list(&self) -> AclList<'_> {
@@ -55,10 +55,10 @@ mod tests {
 
     #[test]
     fn letters_become_bits_and_nothing_is_everything() {
-        let entry = |perms: &str| Entry { perms: perms.into(), scheme: "auth".into(), id: String::new() };
-        let raw = Access::new(&[entry("cdrwa"), entry("r")]).unwrap();
+        let entry = |perms: &str| AclEntrySpec { perms: perms.into(), scheme: "auth".into(), id: String::new() };
+        let raw = EncodedAcl::new(&[entry("cdrwa"), entry("r")]).unwrap();
         assert_eq!(raw.0, b"\0\0\0\x02\0\0\0\x1f\0\0\0\x04auth\0\0\0\0\0\0\0\x01\0\0\0\x04auth\0\0\0\0");
-        assert!(Access::new(&[]).unwrap().list().is_open());
-        assert!(Access::new(&[entry("x")]).is_err() && Access::new(&[entry("")]).is_err());
+        assert!(EncodedAcl::new(&[]).unwrap().list().is_open());
+        assert!(EncodedAcl::new(&[entry("x")]).is_err() && EncodedAcl::new(&[entry("")]).is_err());
     }
 }

@@ -12,7 +12,7 @@ const RECOVERED: f64 = 0.9;
 /// Length of the throughput window, in 100 ms ticks.
 const WINDOW_TICKS: usize = 5;
 /// Low counts are noisy: a drop of fewer than this many standard deviations is ignored.
-const CHANCE_DEVIATIONS: f64 = 4.0;
+const NOISE_DEVIATIONS: f64 = 4.0;
 
 /// A command and its start time, relative to the start of the measured phase.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,7 +23,7 @@ pub struct Action {
 
 /// The outcome of a scheduled command.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct ActionDone {
+pub struct ActionResult {
     pub command: String,
     /// Start time in seconds since the start of the measured phase.
     pub at_s: f64,
@@ -34,16 +34,16 @@ pub struct ActionDone {
 }
 
 /// The scheduled commands of a run, ordered by start time.
-pub struct Actions<'a> {
+pub struct ActionSchedule<'a> {
     waiting: Vec<&'a Action>,
-    started: Vec<(ActionDone, Option<Child>)>,
+    started: Vec<(ActionResult, Option<Child>)>,
 }
 
-impl<'a> Actions<'a> {
-    pub fn new(actions: &'a [Action]) -> Actions<'a> {
+impl<'a> ActionSchedule<'a> {
+    pub fn new(actions: &'a [Action]) -> ActionSchedule<'a> {
         let mut waiting: Vec<&Action> = actions.iter().collect();
         waiting.sort_by_key(|action| action.at);
-        Actions { waiting, started: Vec::new() }
+        ActionSchedule { waiting, started: Vec::new() }
     }
 
     /// Starts the commands that are due.
@@ -56,14 +56,14 @@ impl<'a> Actions<'a> {
             if let Err(error) = &child {
                 eprintln!("falconer-loadgen: --at {:?}: cannot start the command: {error}", action.at);
             }
-            let done = ActionDone { command: action.command.clone(), at_s: elapsed.as_secs_f64(), exit: None, recovery_s: None };
+            let done = ActionResult { command: action.command.clone(), at_s: elapsed.as_secs_f64(), exit: None, recovery_s: None };
             self.started.push((done, child.ok()));
         }
     }
 
     /// Returns the commands that were started, with the exit status of those that have ended.
-    pub fn finish(self) -> Vec<ActionDone> {
-        let finish = |(mut done, child): (ActionDone, Option<Child>)| {
+    pub fn finish(self) -> Vec<ActionResult> {
+        let finish = |(mut done, child): (ActionResult, Option<Child>)| {
             done.exit = child.and_then(|mut child| child.try_wait().ok().flatten()).and_then(|status| status.code());
             done
         };
@@ -72,7 +72,7 @@ impl<'a> Actions<'a> {
 }
 
 /// Computes the recovery times. `ticks` holds the operations completed per 100 ms.
-pub fn judge_recovery(actions: &mut [ActionDone], ticks: &[u32]) {
+pub fn judge_recovery(actions: &mut [ActionResult], ticks: &[u32]) {
     let tick_s = TICK_NS as f64 / 1e9;
     let starts: Vec<usize> = actions.iter().map(|action| (action.at_s / tick_s) as usize).collect();
     for (at, action) in actions.iter_mut().enumerate() {
@@ -83,7 +83,7 @@ pub fn judge_recovery(actions: &mut [ActionDone], ticks: &[u32]) {
             continue;
         }
         let mean = before.iter().map(|&ops| f64::from(ops)).sum::<f64>() / before.len() as f64 * WINDOW_TICKS as f64;
-        let least = (RECOVERED * mean).min(mean - CHANCE_DEVIATIONS * mean.sqrt());
+        let least = (RECOVERED * mean).min(mean - NOISE_DEVIATIONS * mean.sqrt());
         let windows = ticks[from..end].windows(WINDOW_TICKS);
         let is_low = |window: &[u32]| f64::from(window.iter().sum::<u32>()) < least;
         let last_low = windows.clone().rposition(is_low);
@@ -100,8 +100,8 @@ pub fn judge_recovery(actions: &mut [ActionDone], ticks: &[u32]) {
 mod tests {
     use super::*;
 
-    fn action(at_s: f64) -> ActionDone {
-        ActionDone { command: "x".into(), at_s, exit: None, recovery_s: None }
+    fn action(at_s: f64) -> ActionResult {
+        ActionResult { command: "x".into(), at_s, exit: None, recovery_s: None }
     }
 
     #[test]
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn commands_start_when_they_are_due() {
         let list = [Action { at: Duration::from_secs(2), command: "exit 3".into() }, Action { at: Duration::ZERO, command: "true".into() }];
-        let mut actions = Actions::new(&list);
+        let mut actions = ActionSchedule::new(&list);
         actions.start_due(Duration::from_secs(1));
         assert_eq!((actions.waiting.len(), actions.started.len()), (1, 1));
         actions.start_due(Duration::from_secs(2));

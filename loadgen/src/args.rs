@@ -2,16 +2,16 @@
 
 use crate::actions::Action;
 use crate::compare::{Side, parse_side};
-use crate::content::Sizes;
-use crate::during::During;
+use crate::content::SizeDistribution;
+use crate::during::BackgroundCommand;
 use crate::gates::Gates;
-use crate::pace::{Arrivals, Schedule, Step, duration};
+use crate::pace::{Arrivals, RateStep, Schedule, duration};
 use crate::server::Server;
-use crate::spec::{Doing, Spec};
+use crate::spec::{OperationKind, WorkloadSpec};
 use crate::stream::Security;
 use clap::{Args, Parser, Subcommand};
-use falconer::cli::Tls;
-use falconer::config::Login;
+use falconer::cli::TlsOptions;
+use falconer::config::SaslLogin;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub struct Arguments {
     #[command(subcommand)]
     pub command: Option<Command>,
     #[command(flatten)]
-    pub run: Run,
+    pub run: RunArgs,
 }
 
 impl Arguments {
@@ -47,34 +47,34 @@ pub enum Command {
     List { workload: Option<String> },
     /// Run the same load against several services in alternating rounds, and print ratios with confidence intervals.
     #[command(mut_arg("servers", |arg| arg.hide(true)), mut_arg("server_pids", |arg| arg.hide(true)))]
-    Compare(Compare),
+    Compare(CompareArgs),
     /// Create many nodes in a two-level tree and keep them.
-    Fill(Fill),
+    Fill(FillOptions),
     /// Delete the root node (--root) and everything below it.
     Clean {
         #[command(flatten)]
-        target: Target,
+        target: TargetArgs,
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
 }
 
 /// Run one workload against one service.
 #[derive(Args, Clone, Debug)]
-pub struct Run {
+pub struct RunArgs {
     /// A workload from `falconer-loadgen list`, or a TOML file. Defaults to mixed.
     pub workload: Option<String>,
     #[command(flatten)]
-    pub target: Target,
+    pub target: TargetArgs,
     #[command(flatten)]
-    pub load: Load,
+    pub load: LoadArgs,
     #[command(flatten)]
-    pub output: Output,
+    pub output: OutputArgs,
 }
 
 /// Run the same load against several services.
 #[derive(Args, Clone, Debug)]
-pub struct Compare {
+pub struct CompareArgs {
     /// Services as NAME=HOST:PORT, with commas between servers. Append @PID to report CPU and memory: zk=127.0.0.1:2182@4711.
     #[arg(required = true, num_args = 2.., value_parser = parse_side)]
     pub sides: Vec<Side>,
@@ -86,28 +86,28 @@ pub struct Compare {
     pub rounds: u32,
     /// Run a shell command repeatedly while the named service is under load: backup='falconer backup /tmp/all'. Use the same servers on
     /// both sides to measure the command's impact on clients.
-    #[arg(long, value_name = "NAME=COMMAND", value_parser = During::parse)]
-    pub during: Vec<During>,
+    #[arg(long, value_name = "NAME=COMMAND", value_parser = BackgroundCommand::parse)]
+    pub during: Vec<BackgroundCommand>,
     /// Write an HTML report with each service's latency percentiles and each round's throughput.
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
     #[command(flatten)]
-    pub target: Target,
+    pub target: TargetArgs,
     #[command(flatten)]
-    pub load: Load,
+    pub load: LoadArgs,
 }
 
 /// The service under test.
 #[derive(Args, Clone, Debug)]
-pub struct Target {
+pub struct TargetArgs {
     /// Comma-separated HOST:PORT list. Connections are spread over these servers; only this option selects the target.
     #[arg(long = "server", default_value = "127.0.0.1:2181", value_delimiter = ',')]
     pub servers: Vec<Server>,
     #[command(flatten)]
-    pub tls: Tls,
+    pub tls: TlsOptions,
     /// Authenticate every session with SASL, using a password or a Kerberos ticket from kinit.
     #[arg(long, value_name = "USER:PASSWORD|kerberos", env = "FALCONER_SASL", hide_env_values = true)]
-    pub sasl: Option<Login>,
+    pub sasl: Option<SaslLogin>,
     /// Derived from `tls` and `sasl` by [`Arguments::read`].
     #[arg(skip)]
     pub security: Security,
@@ -139,7 +139,7 @@ pub struct Target {
 
 /// Load intensity and duration. Omitted options take their values from the workload.
 #[derive(Args, Clone, Debug)]
-pub struct Load {
+pub struct LoadArgs {
     #[arg(long, short, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub connections: Option<u32>,
     /// Maximum in-flight operations per connection.
@@ -171,7 +171,7 @@ pub struct Load {
     pub warmup: Duration,
     /// Run an open loop at this many operations per second (50k), or in repeating steps (10k:5s,50k:1s).
     #[arg(long, value_parser = Schedule::parse, value_name = "RATE")]
-    pub rate: Option<std::vec::Vec<Step>>,
+    pub rate: Option<std::vec::Vec<RateStep>>,
     /// Distribution of arrival times in an open loop.
     #[arg(long, value_enum, default_value_t)]
     pub arrivals: Arrivals,
@@ -203,7 +203,7 @@ pub struct Load {
 
 /// Report options.
 #[derive(Args, Clone, Debug)]
-pub struct Output {
+pub struct OutputArgs {
     /// Print a one-line summary.
     #[arg(long, short)]
     pub quiet: bool,
@@ -237,11 +237,11 @@ pub struct Output {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Fill {
+pub struct FillOptions {
     #[command(flatten)]
-    pub target: Target,
+    pub target: TargetArgs,
     #[command(flatten)]
-    pub output: Output,
+    pub output: OutputArgs,
     /// Number of nodes to create.
     #[arg(long, short, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub nodes: u32,
@@ -256,16 +256,16 @@ pub struct Fill {
     pub threads: u32,
 }
 
-impl Load {
+impl LoadArgs {
     /// Applies the command-line overrides to `spec` and validates it.
-    pub fn apply(&self, spec: &mut Spec) -> Result<(), String> {
+    pub fn apply(&self, spec: &mut WorkloadSpec) -> Result<(), String> {
         let set = |field: &mut u32, flag: Option<u32>| *field = flag.unwrap_or(*field);
         set(&mut spec.connections, self.connections);
         set(&mut spec.outstanding, self.outstanding);
         set(&mut spec.keys, self.keys);
         set(&mut spec.population, self.population);
         if let Some(size) = self.size {
-            spec.size = Sizes::Fixed(size);
+            spec.size = SizeDistribution::Fixed(size);
         }
         if let Some(percent) = self.read_percent {
             set_read_percent(spec, percent)?;
@@ -291,9 +291,9 @@ impl Load {
     }
 }
 
-fn set_read_percent(spec: &mut Spec, percent: u32) -> Result<(), String> {
+fn set_read_percent(spec: &mut WorkloadSpec, percent: u32) -> Result<(), String> {
     let doing = |wanted| spec.operation.iter().position(|operation| operation.doing == wanted);
-    match (doing(Doing::Get), doing(Doing::Set), spec.operation.len()) {
+    match (doing(OperationKind::Get), doing(OperationKind::Set), spec.operation.len()) {
         (Some(get), Some(set), 2) => {
             (spec.operation[get].weight, spec.operation[set].weight) = (percent, 100 - percent);
             Ok(())
@@ -314,10 +314,10 @@ fn root(text: &str) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<(Run, Spec), String> {
+    fn parse(line: &str) -> Result<(RunArgs, WorkloadSpec), String> {
         let words = std::iter::once("x").chain(line.split_whitespace());
         let arguments = Arguments::try_parse_from(words).map_err(|error| error.to_string())?;
-        let (_, mut spec) = Spec::find(arguments.run.workload.as_deref().unwrap_or("mixed"))?;
+        let (_, mut spec) = WorkloadSpec::find(arguments.run.workload.as_deref().unwrap_or("mixed"))?;
         arguments.run.load.apply(&mut spec)?;
         Ok((arguments.run, spec))
     }
@@ -333,7 +333,7 @@ mod tests {
         let (run, spec) = parse("--connections 7 --warmup 500ms --rate 10k --read-percent 90").unwrap();
         assert_eq!((spec.connections, spec.keys, run.load.warmup), (7, 10_000, Duration::from_millis(500)));
         assert_eq!((spec.operation[0].weight, spec.operation[1].weight), (90, 10));
-        assert_eq!(run.load.schedule().unwrap().steps, [Step { rate: 10_000.0, length: None }]);
+        assert_eq!(run.load.schedule().unwrap().steps, [RateStep { rate: 10_000.0, length: None }]);
     }
 
     #[test]

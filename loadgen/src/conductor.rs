@@ -3,13 +3,13 @@
 //!
 //! Waits for workers have a time limit. A protocol violation ends the run early and keeps the measurements taken so far.
 
-use crate::actions::{Action, ActionDone, Actions};
+use crate::actions::{Action, ActionResult, ActionSchedule};
 use crate::clock::now_ns;
 use crate::failure::WorkerError;
-use crate::meter::{Second, Shared, Stage};
-use crate::process::{Look, ProcessError, Watched};
+use crate::meter::{RunPhase, SecondHistogram, SharedRunState};
+use crate::process::{MonitorSample, ProcessError, ProcessMonitor};
 use crate::tally::{Tally, Violation};
-use crate::worker::{Event, Outcome, Settings, Worker};
+use crate::worker::{Worker, WorkerEvent, WorkerOutcome, WorkerSettings};
 use crate::workload::{Ledger, Workload};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -21,11 +21,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Interval at which the conductor checks for due commands and interrupts while it waits.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The end condition of the measured phase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Until {
+pub enum PhaseEnd {
     /// After this duration.
     Elapsed(Duration),
     /// When every worker has reached its `ops_max` or the end of its workload.
@@ -36,18 +36,18 @@ pub enum Until {
 #[derive(Clone, Copy, Debug)]
 pub struct Phases {
     pub warm_up: Duration,
-    pub until: Until,
+    pub until: PhaseEnd,
     /// Time limit for each phase.
     pub limit: Duration,
 }
 
 /// Monitoring and side activities of a run.
-pub struct Beside<'a> {
-    pub watched: &'a Watched,
+pub struct RunHooks<'a> {
+    pub watched: &'a ProcessMonitor,
     /// Scheduled commands, timed from the start of the measured phase.
     pub actions: &'a [Action],
     /// Called with each second's stats once that second is complete.
-    pub on_row: &'a mut dyn FnMut(&Row),
+    pub on_row: &'a mut dyn FnMut(&SecondStats),
     /// Ends the measured phase when set.
     pub interrupted: &'a AtomicBool,
 }
@@ -71,7 +71,7 @@ pub enum RunError {
 
 /// Stats for one second of a run.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub struct Row {
+pub struct SecondStats {
     /// Seconds since the start of the measured phase.
     pub second: u32,
     /// Operations completed in this second.
@@ -83,10 +83,10 @@ pub struct Row {
     pub disconnects: u64,
 }
 
-impl Row {
-    fn of(second: &Second) -> Row {
+impl SecondStats {
+    fn of(second: &SecondHistogram) -> SecondStats {
         let us = |ns: u64| ns as f64 / 1000.0;
-        Row {
+        SecondStats {
             second: second.index,
             ops: second.latencies.len(),
             p50_us: us(second.latencies.value_at_quantile(0.5)),
@@ -99,7 +99,7 @@ impl Row {
 }
 
 /// The results of a finished run.
-pub struct Measured {
+pub struct RunMeasurements {
     pub tally: Tally,
     pub ledger: Ledger,
     /// Time from the first connection attempt to the last handshake.
@@ -107,47 +107,47 @@ pub struct Measured {
     /// Duration of the measured phase.
     pub elapsed: Duration,
     /// Process samples: before the first connection, with all sessions open, and at the end of the measured phase.
-    pub before: Look,
-    pub opened: Look,
-    pub after: Look,
+    pub before: MonitorSample,
+    pub opened: MonitorSample,
+    pub after: MonitorSample,
     /// Process sample at the start of the measured phase.
-    pub start: Look,
-    pub rows: Vec<Row>,
+    pub start: MonitorSample,
+    pub rows: Vec<SecondStats>,
     /// The longest interval without a completed operation: its start in seconds, and its length.
     pub stall: (f64, Duration),
-    pub actions: Vec<ActionDone>,
+    pub actions: Vec<ActionResult>,
     /// The reason the measured phase ended early, if it did.
     pub ended_early: Option<String>,
 }
 
 /// Runs all phases, with one thread per entry of `workers`.
-pub fn run<W: Workload>(workers: Vec<(Settings, W)>, phases: Phases, beside: &mut Beside<'_>) -> Result<Measured, RunError> {
+pub fn run<W: Workload>(workers: Vec<(WorkerSettings, W)>, phases: Phases, beside: &mut RunHooks<'_>) -> Result<RunMeasurements, RunError> {
     let before = beside.watched.look()?;
     let begin = Instant::now();
-    let mut crew = Crew::start(workers)?;
+    let mut crew = WorkerPool::start(workers)?;
     let result = crew.measure(phases, beside, before, begin);
-    crew.shared.set(Stage::Drain);
+    crew.shared.set(RunPhase::Drain);
     // An error ends the process, so workers still waiting for a server need not be joined.
     let mut measured = result?;
     crew.join(phases.limit, &mut measured, beside)?;
     Ok(measured)
 }
 
-struct Crew {
-    shared: Arc<Shared>,
-    events: Receiver<Event>,
-    threads: Vec<JoinHandle<Outcome>>,
+struct WorkerPool {
+    shared: Arc<SharedRunState>,
+    events: Receiver<WorkerEvent>,
+    threads: Vec<JoinHandle<WorkerOutcome>>,
     servers: usize,
     /// Seconds that only some workers have reported, with the number of reports.
-    seconds: BTreeMap<u32, (usize, Second)>,
-    rows: Vec<Row>,
+    seconds: BTreeMap<u32, (usize, SecondHistogram)>,
+    rows: Vec<SecondStats>,
     /// The first server fault that stopped a worker.
     failure: Option<WorkerError>,
 }
 
-impl Crew {
-    fn start<W: Workload>(workers: Vec<(Settings, W)>) -> Result<Crew, RunError> {
-        let shared = Arc::new(Shared::default());
+impl WorkerPool {
+    fn start<W: Workload>(workers: Vec<(WorkerSettings, W)>) -> Result<WorkerPool, RunError> {
+        let shared = Arc::new(SharedRunState::default());
         let (tell, events) = channel();
         let mut threads = Vec::new();
         let servers = workers.first().map_or(1, |(settings, _)| settings.servers.len());
@@ -158,28 +158,34 @@ impl Crew {
             let body = move || worker.run(|event| drop(tell.send(event)));
             threads.push(std::thread::Builder::new().name("worker".into()).spawn(body)?);
         }
-        Ok(Crew { shared, events, threads, servers, seconds: BTreeMap::new(), rows: Vec::new(), failure: None })
+        Ok(WorkerPool { shared, events, threads, servers, seconds: BTreeMap::new(), rows: Vec::new(), failure: None })
     }
 
-    fn measure(&mut self, phases: Phases, beside: &mut Beside<'_>, before: Look, begin: Instant) -> Result<Measured, RunError> {
-        let mut nothing = Actions::new(&[]);
-        self.wait("opening the sessions", Wait::Reports(phases.limit), &mut nothing, beside)?;
+    fn measure(
+        &mut self,
+        phases: Phases,
+        beside: &mut RunHooks<'_>,
+        before: MonitorSample,
+        begin: Instant,
+    ) -> Result<RunMeasurements, RunError> {
+        let mut nothing = ActionSchedule::new(&[]);
+        self.wait("opening the sessions", WaitCondition::Reports(phases.limit), &mut nothing, beside)?;
         let opening = begin.elapsed();
         let opened = beside.watched.look()?;
         if !phases.warm_up.is_zero() && self.failure.is_none() {
-            self.shared.set(Stage::WarmUp);
-            self.wait("the warm-up", Wait::Pause(phases.warm_up), &mut nothing, beside)?;
+            self.shared.set(RunPhase::WarmUp);
+            self.wait("the warm-up", WaitCondition::Pause(phases.warm_up), &mut nothing, beside)?;
         }
         if beside.interrupted.load(Ordering::Relaxed) {
             return Err(RunError::Interrupted);
         }
         let start = beside.watched.look_closely()?;
-        let length = if let Until::Elapsed(duration) = phases.until { Some(duration.as_nanos() as u64) } else { None };
+        let length = if let PhaseEnd::Elapsed(duration) = phases.until { Some(duration.as_nanos() as u64) } else { None };
         self.shared.begin(now_ns(), length);
-        let mut actions = Actions::new(beside.actions);
+        let mut actions = ActionSchedule::new(beside.actions);
         let wait = match phases.until {
-            Until::Elapsed(duration) => Wait::Pause(duration),
-            Until::Finished => Wait::Reports(phases.limit),
+            PhaseEnd::Elapsed(duration) => WaitCondition::Pause(duration),
+            PhaseEnd::Finished => WaitCondition::Reports(phases.limit),
         };
         self.wait("the measured phase", wait, &mut actions, beside)?;
         // Sample before draining: a thread's exact CPU time disappears when it exits.
@@ -188,7 +194,7 @@ impl Crew {
         // Querying the servers takes time, so it happens outside the measured phase.
         after.figures = beside.watched.look_closely()?.figures;
         let (stall_from_ns, stall_ns) = self.shared.longest_stall();
-        Ok(Measured {
+        Ok(RunMeasurements {
             tally: Tally::new(self.servers),
             ledger: Ledger::default(),
             opening,
@@ -205,22 +211,28 @@ impl Crew {
     }
 
     /// Waits for a report from every worker, or for a fixed time. Returns early on a worker failure or an interrupt.
-    fn wait(&mut self, phase: &'static str, wait: Wait, actions: &mut Actions<'_>, beside: &mut Beside<'_>) -> Result<(), RunError> {
+    fn wait(
+        &mut self,
+        phase: &'static str,
+        wait: WaitCondition,
+        actions: &mut ActionSchedule<'_>,
+        beside: &mut RunHooks<'_>,
+    ) -> Result<(), RunError> {
         let begin = Instant::now();
         let length = match wait {
-            Wait::Pause(length) | Wait::Reports(length) => length,
+            WaitCondition::Pause(length) | WaitCondition::Reports(length) => length,
         };
         let mut missing = self.threads.len();
         loop {
             actions.start_due(begin.elapsed());
             let left = length.saturating_sub(begin.elapsed());
-            match self.events.recv_timeout(left.min(LOOK)) {
-                Ok(event) => missing -= usize::from(self.take(event, beside)?),
+            match self.events.recv_timeout(left.min(POLL_INTERVAL)) {
+                Ok(event) => missing -= usize::from(self.on_event(event, beside)?),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) if self.failure.is_none() => return Err(RunError::Died),
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
-            let reports = matches!(wait, Wait::Reports(_));
+            let reports = matches!(wait, WaitCondition::Reports(_));
             if self.failure.is_some() || beside.interrupted.load(Ordering::Relaxed) || (reports && missing == 0) {
                 return Ok(());
             }
@@ -230,18 +242,18 @@ impl Crew {
         }
     }
 
-    /// Handles a worker event. Returns true for `Opened` and `Finished`, the reports that `wait` counts.
-    fn take(&mut self, event: Event, beside: &mut Beside<'_>) -> Result<bool, RunError> {
+    /// Handles a worker event. Returns true for `TlsInput` and `Finished`, the reports that `wait` counts.
+    fn on_event(&mut self, event: WorkerEvent, beside: &mut RunHooks<'_>) -> Result<bool, RunError> {
         match event {
-            Event::Opened | Event::Finished => return Ok(true),
-            Event::Failed(error) if error.miss().is_none() => return Err(error.into()),
-            Event::Failed(error) => self.failure = self.failure.take().or(Some(error)),
-            Event::Second(second) => self.add_second(second, beside),
+            WorkerEvent::Opened | WorkerEvent::Finished => return Ok(true),
+            WorkerEvent::Failed(error) if error.miss().is_none() => return Err(error.into()),
+            WorkerEvent::Failed(error) => self.failure = self.failure.take().or(Some(error)),
+            WorkerEvent::Second(second) => self.add_second(second, beside),
         }
         Ok(false)
     }
 
-    fn add_second(&mut self, second: Second, beside: &mut Beside<'_>) {
+    fn add_second(&mut self, second: SecondHistogram, beside: &mut RunHooks<'_>) {
         let index = second.index;
         match self.seconds.get_mut(&index) {
             Some((told, sum)) => {
@@ -251,25 +263,25 @@ impl Crew {
             None => drop(self.seconds.insert(index, (1, second))),
         }
         while let Some(entry) = self.seconds.first_entry().filter(|entry| entry.get().0 == self.threads.len()) {
-            let row = Row::of(&entry.remove().1);
+            let row = SecondStats::of(&entry.remove().1);
             (beside.on_row)(&row);
             self.rows.push(row);
         }
     }
 
     /// Waits for the workers to drain and merges their results.
-    fn join(&mut self, limit: Duration, measured: &mut Measured, beside: &mut Beside<'_>) -> Result<(), RunError> {
+    fn join(&mut self, limit: Duration, measured: &mut RunMeasurements, beside: &mut RunHooks<'_>) -> Result<(), RunError> {
         let end = Instant::now() + limit;
         while self.threads.iter().any(|thread| !thread.is_finished()) {
             if Instant::now() > end {
                 return Err(RunError::TooLong { phase: "closing the sessions", limit });
             }
             if let Ok(event) = self.events.recv_timeout(Duration::from_millis(1)) {
-                self.take(event, beside)?;
+                self.on_event(event, beside)?;
             }
         }
         while let Ok(event) = self.events.try_recv() {
-            self.take(event, beside)?;
+            self.on_event(event, beside)?;
         }
         for thread in self.threads.drain(..) {
             let outcome = thread.join().map_err(|_| RunError::Died)?;
@@ -290,7 +302,7 @@ impl Crew {
 
 /// The end condition of a wait: all workers' reports within a time limit, or a fixed pause.
 #[derive(Clone, Copy)]
-enum Wait {
+enum WaitCondition {
     Reports(Duration),
     Pause(Duration),
 }

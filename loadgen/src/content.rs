@@ -12,7 +12,7 @@ const STARTS: u64 = 4093;
 /// Distribution of data sizes in bytes. A given key and version always get the same size.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(untagged)]
-pub enum Sizes {
+pub enum SizeDistribution {
     Fixed(u32),
     /// Uniform over an inclusive range.
     Between([u32; 2]),
@@ -29,22 +29,22 @@ pub struct WeightedSize {
     pub weight: u32,
 }
 
-impl Sizes {
+impl SizeDistribution {
     pub fn max(&self) -> usize {
         let max = match self {
-            Sizes::Fixed(size) => *size,
-            Sizes::Between([_, last]) => *last,
-            Sizes::OneOf(list) => list.iter().map(|entry| entry.size).max().unwrap_or(0),
+            SizeDistribution::Fixed(size) => *size,
+            SizeDistribution::Between([_, last]) => *last,
+            SizeDistribution::OneOf(list) => list.iter().map(|entry| entry.size).max().unwrap_or(0),
         };
         max as usize
     }
 
     fn of(&self, key: u32, version: i32) -> usize {
-        let drawn = || Dice::new((u64::from(key) << 32) | u64::from(version as u32)).draw();
+        let drawn = || XorShiftRng::new((u64::from(key) << 32) | u64::from(version as u32)).draw();
         let size = match self {
-            Sizes::Fixed(size) => *size,
-            Sizes::Between([first, last]) => first + ((u64::from(drawn()) * u64::from(last - first + 1)) >> 32) as u32,
-            Sizes::OneOf(list) => {
+            SizeDistribution::Fixed(size) => *size,
+            SizeDistribution::Between([first, last]) => first + ((u64::from(drawn()) * u64::from(last - first + 1)) >> 32) as u32,
+            SizeDistribution::OneOf(list) => {
                 let mut point = (u64::from(drawn()) * list.iter().map(|entry| u64::from(entry.weight)).sum::<u64>()) >> 32;
                 let hit = list.iter().find(|entry| match point.checked_sub(u64::from(entry.weight)) {
                     None => true,
@@ -62,20 +62,22 @@ impl Sizes {
     /// Checks that the distribution is well formed and within the size limit.
     pub fn validate(&self) -> Result<(), String> {
         match self {
-            Sizes::Between([first, last]) if first > last => Err(format!("size [{first}, {last}]: the minimum exceeds the maximum")),
-            Sizes::OneOf(list) if list.iter().all(|entry| entry.weight == 0) => Err("size: no entry has a weight".into()),
+            SizeDistribution::Between([first, last]) if first > last => {
+                Err(format!("size [{first}, {last}]: the minimum exceeds the maximum"))
+            }
+            SizeDistribution::OneOf(list) if list.iter().all(|entry| entry.weight == 0) => Err("size: no entry has a weight".into()),
             _ if self.max() > 8 << 20 => Err(format!("size {}: exceeds the maximum of 8 MiB", self.max())),
             _ => Ok(()),
         }
     }
 }
 
-impl std::fmt::Display for Sizes {
+impl std::fmt::Display for SizeDistribution {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Sizes::Fixed(size) => write!(f, "{size} B"),
-            Sizes::Between([first, last]) => write!(f, "{first} to {last} B"),
-            Sizes::OneOf(list) => {
+            SizeDistribution::Fixed(size) => write!(f, "{size} B"),
+            SizeDistribution::Between([first, last]) => write!(f, "{first} to {last} B"),
+            SizeDistribution::OneOf(list) => {
                 let parts: Vec<String> = list.iter().map(|entry| format!("{} x{}", entry.size, entry.weight)).collect();
                 write!(f, "{} B", parts.join(", "))
             }
@@ -85,13 +87,13 @@ impl std::fmt::Display for Sizes {
 
 /// Generates the data for any key and version.
 pub struct Content {
-    sizes: Sizes,
+    sizes: SizeDistribution,
     filler: Vec<u8>,
 }
 
 impl Content {
-    pub fn new(sizes: Sizes) -> Content {
-        let mut dice = Dice::new(0x5eed);
+    pub fn new(sizes: SizeDistribution) -> Content {
+        let mut dice = XorShiftRng::new(0x5eed);
         let filler = (0..sizes.max() + STARTS as usize).map(|_| dice.draw() as u8).collect();
         Content { sizes, filler }
     }
@@ -158,8 +160,8 @@ pub enum Directories {
 
 impl Directories {
     /// Distributes `keys` keys over directories whose sizes are drawn from `counts`, with at least one key each.
-    pub fn new(counts: &Sizes, keys: u32) -> Directories {
-        if let Sizes::Fixed(count) = counts {
+    pub fn new(counts: &SizeDistribution, keys: u32) -> Directories {
+        if let SizeDistribution::Fixed(count) = counts {
             return Directories::Even((*count).max(1));
         }
         let mut starts = vec![0];
@@ -197,15 +199,15 @@ impl Directories {
 
 /// Generates the paths of all nodes in a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Paths {
+pub struct NodePaths {
     /// The node under which all test nodes are created.
     pub root: String,
     pub directories: Directories,
     /// Name lengths of keys and per-connection nodes. A name is never shorter than its number requires.
-    pub names: Sizes,
+    pub names: SizeDistribution,
 }
 
-impl Paths {
+impl NodePaths {
     /// Replaces `out` with the path of the `number`-th directory of keys.
     pub fn dir(&self, out: &mut String, number: u32) {
         self.begin(out, "/d", number, 4);
@@ -249,11 +251,11 @@ impl Paths {
 }
 
 /// A small, fast random number generator (xorshift64*). The same seed gives the same sequence.
-pub struct Dice(u64);
+pub struct XorShiftRng(u64);
 
-impl Dice {
-    pub fn new(seed: u64) -> Dice {
-        Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+impl XorShiftRng {
+    pub fn new(seed: u64) -> XorShiftRng {
+        XorShiftRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
     pub fn draw(&mut self) -> u32 {
@@ -274,6 +276,10 @@ impl Dice {
     }
 }
 
+// The names of release 0.1.0.
+#[doc(hidden)]
+pub use {NodePaths as Paths, SizeDistribution as Sizes, XorShiftRng as Dice};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -281,7 +287,7 @@ mod tests {
     #[test]
     fn content_differs_by_key_and_version_at_every_size() {
         for size in [0, 3, 12, 13, 100, 1024] {
-            let content = Content::new(Sizes::Fixed(size as u32));
+            let content = Content::new(SizeDistribution::Fixed(size as u32));
             let mut data = Vec::new();
             content.write(70_000, 3, &mut data);
             assert_eq!(data.len(), size);
@@ -300,35 +306,40 @@ mod tests {
     #[test]
     fn sizes_follow_their_distribution_and_stay_the_same() {
         let list = vec![WeightedSize { size: 10, weight: 9 }, WeightedSize { size: 4000, weight: 1 }];
-        let content = Content::new(Sizes::OneOf(list));
+        let content = Content::new(SizeDistribution::OneOf(list));
         let large = (0..10_000).filter(|&key| content.size(key, 3) == 4000).count();
         assert!((800..1200).contains(&large), "{large}");
-        let (content, mut seen, mut data) = (Content::new(Sizes::Between([5, 14])), [0; 20], Vec::new());
+        let (content, mut seen, mut data) = (Content::new(SizeDistribution::Between([5, 14])), [0; 20], Vec::new());
         for key in 0..10_000 {
             content.write(key, 1, &mut data);
             assert!(content.matches(key, 1, &data));
             seen[data.len()] += 1;
         }
         assert!(seen.iter().enumerate().all(|(len, &count)| (count > 800) == (5..=14).contains(&len)), "{seen:?}");
-        assert!(Sizes::Between([9, 8]).validate().is_err() && Sizes::Fixed(9 << 20).validate().is_err());
+        assert!(SizeDistribution::Between([9, 8]).validate().is_err() && SizeDistribution::Fixed(9 << 20).validate().is_err());
     }
 
     #[test]
     fn paths_follow_from_numbers() {
         let mut path = String::new();
-        let mut paths = Paths { root: "/falconer-loadgen".into(), directories: Directories::Even(1000), names: Sizes::Fixed(0) };
+        let mut paths =
+            NodePaths { root: "/falconer-loadgen".into(), directories: Directories::Even(1000), names: SizeDistribution::Fixed(0) };
         paths.key(&mut path, 12_345);
         assert_eq!(path, "/falconer-loadgen/d0012/k0012345");
         paths.own(&mut path, 7, 123_456_789);
         assert_eq!(path, "/falconer-loadgen/c0007/n123456789");
-        paths.names = Sizes::Fixed(30);
+        paths.names = SizeDistribution::Fixed(30);
         paths.own(&mut path, 7, 12);
         assert_eq!(path, "/falconer-loadgen/c0007/n00000000000000000000000000012");
     }
 
     #[test]
     fn directories_hold_every_key_once() {
-        for counts in [Sizes::Fixed(7), Sizes::Between([1, 9]), Sizes::OneOf(vec![WeightedSize { size: 0, weight: 1 }])] {
+        for counts in [
+            SizeDistribution::Fixed(7),
+            SizeDistribution::Between([1, 9]),
+            SizeDistribution::OneOf(vec![WeightedSize { size: 0, weight: 1 }]),
+        ] {
             let directories = Directories::new(&counts, 100);
             let mut next = 0;
             for directory in 0..directories.count(100) {
@@ -343,7 +354,7 @@ mod tests {
 
     #[test]
     fn dice_stay_in_range_and_hit_everything() {
-        let mut dice = Dice::new(1);
+        let mut dice = XorShiftRng::new(1);
         let mut seen = [false; 10];
         (0..1000).for_each(|_| seen[dice.below(10) as usize] = true);
         assert_eq!(seen, [true; 10]);

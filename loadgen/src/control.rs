@@ -3,12 +3,12 @@
 
 use crate::clock::now_ns;
 use crate::server::Server;
-use crate::session::{Broken, Incoming, Session, Span};
+use crate::session::{Incoming, OpTiming, Session, SessionError};
 use crate::stream::{Security, Stream};
 use falconer::wire::code::Code;
 use falconer::wire::create_mode::CreateMode;
-use falconer::wire::jute::{Malformed, Reader};
-use falconer::wire::request::{Create, MultiOps, OPEN_ACL, Request};
+use falconer::wire::jute::{JuteReader, Malformed};
+use falconer::wire::request::{CreateRequest, MultiOps, OPEN_ACL, Request};
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -28,7 +28,7 @@ pub enum ControlError {
     #[error("connection to the server failed: {0}")]
     Socket(#[from] io::Error),
     #[error("session: {0}")]
-    Session(#[from] Broken),
+    Session(#[from] SessionError),
     #[error("malformed response")]
     Malformed(#[from] Malformed),
     #[error("cannot {action} {path}: error {code} ({})", code.name())]
@@ -36,19 +36,19 @@ pub enum ControlError {
 }
 
 /// Error code and body of one response.
-type Answer = (Code, Vec<u8>);
+type ControlResponse = (Code, Vec<u8>);
 
 /// A blocking session.
-pub struct Control {
+pub struct ControlClient {
     stream: Stream<TcpStream>,
     session: Session<()>,
-    answers: VecDeque<Answer>,
+    answers: VecDeque<ControlResponse>,
     scratch: Vec<u8>,
 }
 
-impl Control {
+impl ControlClient {
     /// Opens a session. `reply_timeout_ms` bounds every wait for the server.
-    pub fn connect(server: &Server, security: &Security, reply_timeout_ms: u64) -> Result<Control, ControlError> {
+    pub fn connect(server: &Server, security: &Security, reply_timeout_ms: u64) -> Result<ControlClient, ControlError> {
         let limit = Duration::from_millis(reply_timeout_ms);
         let stream = TcpStream::connect_timeout(&server.address, limit);
         let stream = stream.map_err(|error| ControlError::Connect { server: server.clone(), error })?;
@@ -60,7 +60,7 @@ impl Control {
         if let Some(login) = &security.sasl {
             session.log_in(login, &server.host)?;
         }
-        let mut control = Control { stream, session, answers: VecDeque::new(), scratch: vec![0; 256 << 10] };
+        let mut control = ControlClient { stream, session, answers: VecDeque::new(), scratch: vec![0; 256 << 10] };
         control.flush()?;
         while !control.session.is_open() {
             control.read()?;
@@ -97,13 +97,13 @@ impl Control {
         &mut self,
         count: usize,
         mut request: impl FnMut(usize, &mut dyn FnMut(&Request<'_>)),
-        mut answered: impl FnMut(usize, Answer) -> Result<(), ControlError>,
+        mut answered: impl FnMut(usize, ControlResponse) -> Result<(), ControlError>,
     ) -> Result<(), ControlError> {
         let (mut sent, mut done) = (0, 0);
         while done < count {
             while sent < count && sent - done < DEPTH {
                 let now_ns = now_ns();
-                let span = Span { due_ns: now_ns, begun_ns: now_ns };
+                let span = OpTiming { due_ns: now_ns, begun_ns: now_ns };
                 request(sent, &mut |request| self.session.send(request, (), span, now_ns));
                 sent += 1;
             }
@@ -124,7 +124,7 @@ impl Control {
         self.pipeline(
             paths.len(),
             |i, send| {
-                send(&Request::Create(Create {
+                send(&Request::Create(CreateRequest {
                     path: paths[i].as_str().into(),
                     data: Some(&[]),
                     acl: OPEN_ACL,
@@ -141,7 +141,7 @@ impl Control {
     /// Returns true if the node exists.
     pub fn exists(&mut self, path: &str) -> Result<bool, ControlError> {
         let mut exists = false;
-        let answered = |_, (err, _): Answer| match err {
+        let answered = |_, (err, _): ControlResponse| match err {
             Code::OK | Code::NO_NODE => {
                 exists = err == Code::OK;
                 Ok(())
@@ -155,10 +155,10 @@ impl Control {
     /// Returns the names of the children, or `None` if the node does not exist.
     pub fn children(&mut self, path: &str) -> Result<Option<Vec<String>>, ControlError> {
         let mut names = None;
-        let answered = |_, (err, body): Answer| match err {
+        let answered = |_, (err, body): ControlResponse| match err {
             Code::NO_NODE => Ok(()),
             Code::OK => {
-                let mut reader = Reader::new(&body);
+                let mut reader = JuteReader::new(&body);
                 let count = reader.vector(4)?.unwrap_or(0);
                 names = Some((0..count).map(|_| Ok(reader.required()?.into_owned())).collect::<Result<Vec<_>, Malformed>>()?);
                 Ok(())
@@ -196,7 +196,7 @@ impl Control {
         };
         self.pipeline(batches.len(), request, |i, (err, body)| {
             // In a failed multi every result is an error (type -1), so checking the first is enough.
-            if err == Code::OK && Reader::new(&body).i32()? != -1 {
+            if err == Code::OK && JuteReader::new(&body).i32()? != -1 {
                 *gone += batches[i].len() as u64;
             } else {
                 refused.push(i);

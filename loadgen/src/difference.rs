@@ -3,9 +3,9 @@
 //! The false positive rate is at most 5% however many measures are compared. Differences below 2% are ignored.
 
 /// Maximum probability of reporting any difference between identical services.
-const WRONG_MAX: f64 = 0.05;
+const FALSE_POSITIVE_RATE: f64 = 0.05;
 /// Smallest relative difference that is reported.
-const NOTICEABLE: f64 = 0.02;
+const MIN_EFFECT: f64 = 0.02;
 
 /// A ratio (geometric mean) and its confidence interval.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -23,13 +23,13 @@ impl Ratio {
         let (count, freedom) = (logs.len() as f64, logs.len().checked_sub(1).filter(|freedom| *freedom > 0)?);
         let mean = logs.iter().sum::<f64>() / count;
         let variance = logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>() / freedom as f64;
-        let reach = student(freedom, WRONG_MAX / compared as f64) * (variance / count).sqrt();
+        let reach = student(freedom, FALSE_POSITIVE_RATE / compared as f64) * (variance / count).sqrt();
         Some(Ratio { middle: mean.exp(), low: (mean - reach).exp(), high: (mean + reach).exp() })
     }
 
     pub fn is_difference(&self) -> bool {
         let is_beyond_chance = self.low > 1.0 || self.high < 1.0;
-        is_beyond_chance && self.middle.ln().abs() >= (1.0 + NOTICEABLE).ln()
+        is_beyond_chance && self.middle.ln().abs() >= (1.0 + MIN_EFFECT).ln()
     }
 }
 
@@ -62,7 +62,7 @@ fn within(t: f64, freedom: usize) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::content::Dice;
+    use crate::content::XorShiftRng;
 
     const COMPARED: usize = 7;
 
@@ -74,14 +74,14 @@ mod tests {
     }
 
     /// Simulates rounds of a service and one `factor` times slower, with noise and occasional outliers.
-    fn rounds(dice: &mut Dice, factor: f64) -> Vec<(f64, f64)> {
+    fn rounds(dice: &mut XorShiftRng, factor: f64) -> Vec<(f64, f64)> {
         let mut measure = || 100.0 * (1.0 + 0.1 * dice.unit()) * if dice.below(10) == 0 { 1.5 } else { 1.0 };
         (0..5).map(|_| (measure(), factor * measure())).collect()
     }
 
     #[test]
     fn a_service_hardly_ever_differs_from_itself_and_a_slower_one_does() {
-        let mut dice = Dice::new(7);
+        let mut dice = XorShiftRng::new(7);
         let mut found = |factor: f64, compared: usize| {
             let differs = |_: &usize| (0..compared).any(|_| Ratio::of(&rounds(&mut dice, factor), COMPARED).unwrap().is_difference());
             (0..1000).filter(differs).count()

@@ -8,34 +8,34 @@ use std::process::{Child, Command, Stdio};
 
 /// A parsed `NAME=COMMAND`: a side and its command.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct During {
+pub struct BackgroundCommand {
     pub side: String,
     pub command: String,
 }
 
 /// A running command loop.
-pub struct Running<'a> {
-    during: &'a During,
+pub struct RunningCommand<'a> {
+    during: &'a BackgroundCommand,
     child: Child,
 }
 
-impl During {
-    pub fn parse(text: &str) -> Result<During, String> {
+impl BackgroundCommand {
+    pub fn parse(text: &str) -> Result<BackgroundCommand, String> {
         let (side, command) = text.split_once('=').ok_or("expected NAME=COMMAND")?;
-        Ok(During { side: side.into(), command: command.into() })
+        Ok(BackgroundCommand { side: side.into(), command: command.into() })
     }
 
-    pub fn start(&self) -> Result<Running<'_>, String> {
+    pub fn start(&self) -> Result<RunningCommand<'_>, String> {
         let again = format!("while {{ {}\n}}; do :; done; exit 1", self.command);
         let mut shell = Command::new("sh");
         // Use a separate process group, so that the shell's children are terminated with it.
         shell.args(["-c", &again]).process_group(0).stdin(Stdio::null()).stdout(Stdio::null());
         let child = shell.spawn().map_err(|error| format!("cannot start `{}`: {error}", self.command))?;
-        Ok(Running { during: self, child })
+        Ok(RunningCommand { during: self, child })
     }
 }
 
-impl Running<'_> {
+impl RunningCommand<'_> {
     /// Stops the loop. Returns an error if the command has failed.
     pub fn stop(mut self) -> Result<(), String> {
         match self.child.try_wait() {
@@ -45,7 +45,7 @@ impl Running<'_> {
     }
 }
 
-impl Drop for Running<'_> {
+impl Drop for RunningCommand<'_> {
     fn drop(&mut self) {
         if let Ok(None) = self.child.try_wait() {
             // The pid cannot be reused until the child has been waited for.
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn it_begins_again_until_it_is_stopped() {
         let file = std::env::temp_dir().join(format!("during-{}", std::process::id()));
-        let during = During::parse(&format!("a=echo x >>{}; sleep 0.01", file.display())).unwrap();
+        let during = BackgroundCommand::parse(&format!("a=echo x >>{}; sleep 0.01", file.display())).unwrap();
         assert_eq!(during.side, "a");
         let running = during.start().unwrap();
         let lines = || std::fs::read_to_string(&file).unwrap_or_default().lines().count();
@@ -81,10 +81,10 @@ mod tests {
 
     #[test]
     fn one_that_fails_spoils_the_run() {
-        let during = During::parse("a=false").unwrap();
+        let during = BackgroundCommand::parse("a=false").unwrap();
         let mut running = during.start().unwrap();
         running.child.wait().unwrap();
         assert!(running.stop().unwrap_err().contains("`false` failed"));
-        assert!(During::parse("ls").is_err());
+        assert!(BackgroundCommand::parse("ls").is_err());
     }
 }

@@ -1,16 +1,16 @@
 //! Worker failures, and whether they count as server faults. Failing to establish a session is an error, not a server fault.
 
-use crate::session::Broken;
-use crate::tally::Miss;
+use crate::session::SessionError;
+use crate::tally::ViolationKind;
 use std::io;
 
 /// The reason a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub enum Cause {
+pub enum DisconnectCause {
     #[error("{0}{hint}", hint = hint(.0))]
     Socket(#[from] io::Error),
     #[error(transparent)]
-    Session(#[from] Broken),
+    Session(#[from] SessionError),
 }
 
 /// The reason a worker stopped.
@@ -21,7 +21,7 @@ pub enum WorkerError {
         number: u32,
         /// True if its session had been established.
         open: bool,
-        cause: Cause,
+        cause: DisconnectCause,
     },
     #[error("cannot poll sockets: {0}")]
     Poll(#[from] io::Error),
@@ -35,14 +35,18 @@ fn hint(error: &io::Error) -> &'static str {
     }
 }
 
-impl Cause {
+impl DisconnectCause {
     /// Returns true if the session can continue on a new connection. A protocol violation ends the run instead.
     pub fn is_lost_connection(&self) -> bool {
         match self {
-            Cause::Socket(error) => error.raw_os_error() != Some(24),
-            Cause::Session(broken) => matches!(
+            DisconnectCause::Socket(error) => error.raw_os_error() != Some(24),
+            DisconnectCause::Session(broken) => matches!(
                 broken,
-                Broken::ClosedByServer { .. } | Broken::Silent(_) | Broken::NoHandshake { .. } | Broken::Refused | Broken::Expired
+                SessionError::ClosedByServer { .. }
+                    | SessionError::Silent(_)
+                    | SessionError::NoHandshake { .. }
+                    | SessionError::Refused
+                    | SessionError::Expired
             ),
         }
     }
@@ -50,16 +54,20 @@ impl Cause {
 
 impl WorkerError {
     /// Returns the server's violation, or `None` if the run could not be performed.
-    pub fn miss(&self) -> Option<Miss> {
+    pub fn miss(&self) -> Option<ViolationKind> {
         let WorkerError::Connection { open, cause, .. } = self else { return None };
         match cause {
-            Cause::Session(Broken::WrongXid { .. } | Broken::UnexpectedPing) => Some(Miss::ReplyOrder),
-            Cause::Session(Broken::ZxidWentBack { .. }) => Some(Miss::ZxidWentBack),
-            Cause::Session(Broken::LostReply { .. }) => Some(Miss::LostReply),
-            Cause::Session(Broken::Length(_) | Broken::Record(_)) => Some(Miss::Malformed),
-            Cause::Session(Broken::ClosedByServer { .. } | Broken::Silent(_) | Broken::Expired) => Some(Miss::Connection),
-            Cause::Session(Broken::Refused | Broken::NoHandshake { .. } | Broken::AuthRefused(_) | Broken::NotLoggedIn(_)) => None,
-            Cause::Socket(_) => open.then_some(Miss::Connection),
+            DisconnectCause::Session(SessionError::WrongXid { .. } | SessionError::UnexpectedPing) => Some(ViolationKind::ReplyOrder),
+            DisconnectCause::Session(SessionError::ZxidWentBack { .. }) => Some(ViolationKind::ZxidWentBack),
+            DisconnectCause::Session(SessionError::LostReply { .. }) => Some(ViolationKind::LostReply),
+            DisconnectCause::Session(SessionError::Length(_) | SessionError::Record(_)) => Some(ViolationKind::Malformed),
+            DisconnectCause::Session(SessionError::ClosedByServer { .. } | SessionError::Silent(_) | SessionError::Expired) => {
+                Some(ViolationKind::Connection)
+            }
+            DisconnectCause::Session(
+                SessionError::Refused | SessionError::NoHandshake { .. } | SessionError::AuthRefused(_) | SessionError::NotLoggedIn(_),
+            ) => None,
+            DisconnectCause::Socket(_) => open.then_some(ViolationKind::Connection),
         }
     }
 }

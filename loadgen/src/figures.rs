@@ -7,44 +7,44 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_BYTES_MAX: u64 = 4 << 20;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_BYTES_MAX: u64 = 4 << 20;
 
 /// Metric values by name.
-pub type Figures = BTreeMap<String, f64>;
+pub type ServerMetrics = BTreeMap<String, f64>;
 
-fn ask(server: &Server, security: &Security, question: &[u8]) -> Option<String> {
-    let socket = TcpStream::connect_timeout(&server.address, ANSWER_TIMEOUT).ok()?;
-    socket.set_read_timeout(Some(ANSWER_TIMEOUT)).ok()?;
+fn query(server: &Server, security: &Security, question: &[u8]) -> Option<String> {
+    let socket = TcpStream::connect_timeout(&server.address, RESPONSE_TIMEOUT).ok()?;
+    socket.set_read_timeout(Some(RESPONSE_TIMEOUT)).ok()?;
     let mut stream = Stream::new(socket, server, security).ok()?;
     stream.write_all(question).and_then(|()| stream.flush()).ok()?;
     let mut answer = String::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).ok()?;
+    stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut answer).ok()?;
     Some(answer)
 }
 
 /// Sends a four-letter command. Returns `None` if the server does not respond or the command is not whitelisted.
 pub fn four_letters(server: &Server, security: &Security, word: &str) -> Option<String> {
-    ask(server, security, word.as_bytes()).filter(|answer| !answer.contains("not in the whitelist") && !answer.is_empty())
+    query(server, security, word.as_bytes()).filter(|answer| !answer.contains("not in the whitelist") && !answer.is_empty())
 }
 
 /// Returns the metrics of `mntr`; empty if they are unavailable.
-pub fn of_mntr(server: &Server, security: &Security) -> Figures {
+pub fn of_mntr(server: &Server, security: &Security) -> ServerMetrics {
     parse(&four_letters(server, security, "mntr").unwrap_or_default())
 }
 
 /// Returns the metrics of a `/metrics` endpoint, with labels as part of the names; empty if they are unavailable.
-pub fn of_page(server: &Server) -> Figures {
+pub fn of_page(server: &Server) -> ServerMetrics {
     let request = format!("GET /metrics HTTP/1.0\r\nHost: {server}\r\nConnection: close\r\n\r\n");
-    let answer = ask(server, &Security::default(), request.as_bytes()).unwrap_or_default();
+    let answer = query(server, &Security::default(), request.as_bytes()).unwrap_or_default();
     match answer.split_once("\r\n\r\n") {
         Some((head, body)) if head.split(' ').nth(1) == Some("200") => parse(body),
-        _ => Figures::new(),
+        _ => ServerMetrics::new(),
     }
 }
 
 /// Parses one name and value per line, separated by spaces or a tab. Skips values that are not finite numbers.
-fn parse(text: &str) -> Figures {
+fn parse(text: &str) -> ServerMetrics {
     let line = |line: &str| {
         let (name, value) = line.trim().rsplit_once([' ', '\t'])?;
         let value: f64 = value.parse().ok()?;

@@ -11,11 +11,11 @@ pub struct BadLength(pub i32);
 
 /// Buffers the partial frame of one connection.
 #[derive(Default)]
-pub struct Frames {
+pub struct FrameSplitter {
     partial: Vec<u8>,
 }
 
-impl Frames {
+impl FrameSplitter {
     /// Consumes `bytes` and passes each complete frame, without its length prefix, to `on_frame`.
     pub fn feed<E: From<BadLength>>(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         while !self.partial.is_empty() {
@@ -70,7 +70,7 @@ mod tests {
         }
         for first in 0..=stream.len() {
             for second in first..=stream.len() {
-                let (mut frames, mut seen) = (Frames::default(), Vec::new());
+                let (mut frames, mut seen) = (FrameSplitter::default(), Vec::new());
                 for part in [&stream[..first], &stream[first..second], &stream[second..]] {
                     let on_frame = |frame: &[u8]| {
                         seen.push(frame.to_vec());
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn absurd_lengths_are_refused() {
-        let result = Frames::default().feed::<BadLength>(&[0xff, 0, 0, 0, 1], |_| Ok(()));
+        let result = FrameSplitter::default().feed::<BadLength>(&[0xff, 0, 0, 0, 1], |_| Ok(()));
         assert_eq!(result, Err(BadLength(i32::from_be_bytes([0xff, 0, 0, 0]))));
     }
 }

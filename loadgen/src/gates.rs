@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 /// The quantity that a condition tests. Times are in microseconds and rates are per second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Field {
+enum GateField {
     P50,
     P90,
     P99,
@@ -23,47 +23,50 @@ enum Field {
     Unsent,
 }
 
-const FIELDS: [(&str, Field); 12] = [
-    ("p50", Field::P50),
-    ("p90", Field::P90),
-    ("p99", Field::P99),
-    ("p99.9", Field::P999),
-    ("p999", Field::P999),
-    ("p99.99", Field::P9999),
-    ("max", Field::Max),
-    ("stall", Field::Stall),
-    ("ops", Field::Ops),
-    ("worst", Field::Worst),
-    ("errors", Field::Errors),
-    ("unsent", Field::Unsent),
+const FIELDS: [(&str, GateField); 12] = [
+    ("p50", GateField::P50),
+    ("p90", GateField::P90),
+    ("p99", GateField::P99),
+    ("p99.9", GateField::P999),
+    ("p999", GateField::P999),
+    ("p99.99", GateField::P9999),
+    ("max", GateField::Max),
+    ("stall", GateField::Stall),
+    ("ops", GateField::Ops),
+    ("worst", GateField::Worst),
+    ("errors", GateField::Errors),
+    ("unsent", GateField::Unsent),
 ];
 
-impl Field {
+impl GateField {
     fn is_time(self) -> bool {
-        matches!(self, Field::P50 | Field::P90 | Field::P99 | Field::P999 | Field::P9999 | Field::Max | Field::Stall)
+        matches!(
+            self,
+            GateField::P50 | GateField::P90 | GateField::P99 | GateField::P999 | GateField::P9999 | GateField::Max | GateField::Stall
+        )
     }
 
     /// Returns the quantity's value in `report`, if it has one.
     fn of(self, report: &Report) -> Option<f64> {
         let all = report.all.as_ref();
         match self {
-            Field::P50 => all.map(|all| all.p50_us),
-            Field::P90 => all.map(|all| all.p90_us),
-            Field::P99 => all.map(|all| all.p99_us),
-            Field::P999 => all.map(|all| all.p999_us),
-            Field::P9999 => all.map(|all| all.p9999_us),
-            Field::Max => all.map(|all| all.max_us),
-            Field::Stall => Some(report.longest_stall_ms * 1000.0),
-            Field::Ops => Some(report.ops_per_s),
-            Field::Worst => report.worst_second_ops.map(|ops| ops as f64),
-            Field::Errors => Some(report.errors as f64),
-            Field::Unsent => Some(report.unsent as f64),
+            GateField::P50 => all.map(|all| all.p50_us),
+            GateField::P90 => all.map(|all| all.p90_us),
+            GateField::P99 => all.map(|all| all.p99_us),
+            GateField::P999 => all.map(|all| all.p999_us),
+            GateField::P9999 => all.map(|all| all.p9999_us),
+            GateField::Max => all.map(|all| all.max_us),
+            GateField::Stall => Some(report.longest_stall_ms * 1000.0),
+            GateField::Ops => Some(report.ops_per_s),
+            GateField::Worst => report.worst_second_ops.map(|ops| ops as f64),
+            GateField::Errors => Some(report.errors as f64),
+            GateField::Unsent => Some(report.unsent as f64),
         }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Limit {
+enum GateLimit {
     Value(f64),
     /// A multiple of the mean throughput.
     OfMean(f64),
@@ -73,10 +76,10 @@ enum Limit {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Gate {
     text: String,
-    field: Field,
+    field: GateField,
     /// `<`, `>` or `=`.
     relation: char,
-    limit: Limit,
+    limit: GateLimit,
 }
 
 /// Conditions that must all hold.
@@ -100,10 +103,10 @@ fn parse_gate(text: &str) -> Result<Gate, String> {
         return Err(format!("unknown quantity {name:?}: expected one of {}", known.join(", ")));
     };
     let limit = match value.strip_suffix("*mean") {
-        Some(factor) if matches!(field, Field::Worst) => Limit::OfMean(count(factor)?),
-        _ if field.is_time() && value.ends_with('s') => Limit::Value(duration(value)?.as_secs_f64() * 1e6),
+        Some(factor) if matches!(field, GateField::Worst) => GateLimit::OfMean(count(factor)?),
+        _ if field.is_time() && value.ends_with('s') => GateLimit::Value(duration(value)?.as_secs_f64() * 1e6),
         _ if field.is_time() => return Err(format!("{text:?}: expected a duration with a unit, such as 5ms")),
-        _ => Limit::Value(count(value)?),
+        _ => GateLimit::Value(count(value)?),
     };
     Ok(Gate { text: text.into(), field: *field, relation, limit })
 }
@@ -121,7 +124,7 @@ impl Gates {
     /// Returns the latency limits to draw in a chart: label and microseconds.
     pub fn times(&self) -> Vec<(String, f64)> {
         let time = |gate: &Gate| match gate.limit {
-            Limit::Value(us) if gate.field.is_time() && gate.field != Field::Stall => Some((gate.text.clone(), us)),
+            GateLimit::Value(us) if gate.field.is_time() && gate.field != GateField::Stall => Some((gate.text.clone(), us)),
             _ => None,
         };
         self.0.iter().filter_map(time).collect()
@@ -132,8 +135,8 @@ impl Gate {
     fn broken(&self, report: &Report) -> Option<String> {
         let Some(value) = self.field.of(report) else { return Some(format!("{}: not measured in this run", self.text)) };
         let limit = match self.limit {
-            Limit::Value(limit) => limit,
-            Limit::OfMean(factor) => factor * report.ops_per_s,
+            GateLimit::Value(limit) => limit,
+            GateLimit::OfMean(factor) => factor * report.ops_per_s,
         };
         let holds = match self.relation {
             '<' => value < limit,
@@ -156,8 +159,8 @@ pub fn regressions(report: &Report, baseline: &Report, tolerance: f64) -> Vec<St
         }
     };
     judge("ops/s", Some(report.ops_per_s), Some(baseline.ops_per_s), true);
-    judge("p50 in us", Field::P50.of(report), Field::P50.of(baseline), false);
-    judge("p99 in us", Field::P99.of(report), Field::P99.of(baseline), false);
+    judge("p50 in us", GateField::P50.of(report), GateField::P50.of(baseline), false);
+    judge("p99 in us", GateField::P99.of(report), GateField::P99.of(baseline), false);
     judge("server CPU in us/op", report.server_cpu_us_per_op, baseline.server_cpu_us_per_op, false);
     if report.scenario != baseline.scenario {
         worse.push(format!("{} cannot be compared with {}", report.scenario, baseline.scenario));
@@ -168,10 +171,10 @@ pub fn regressions(report: &Report, baseline: &Report, tolerance: f64) -> Vec<St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Latency;
+    use crate::report::LatencySummary;
 
     fn report() -> Report {
-        let all = Latency { p50_us: 100.0, p99_us: 4000.0, p999_us: 9000.0, ..Latency::default() };
+        let all = LatencySummary { p50_us: 100.0, p99_us: 4000.0, p999_us: 9000.0, ..LatencySummary::default() };
         Report { ops_per_s: 1000.0, worst_second_ops: Some(850), all: Some(all), ..Report::default() }
     }
 

@@ -22,7 +22,7 @@ pub fn find_max(first_rate: f64, gates: &Gates, mut run: impl FnMut(f64) -> Resu
     let mut failed_at = None;
     let mut rate = first_rate;
     for _ in 0..DOUBLINGS_MAX + HALVINGS {
-        let (report, why) = match decided(rate, gates, &mut run) {
+        let (report, why) = match test_rate(rate, gates, &mut run) {
             // Keep the best result found before the interrupt.
             Err(error) if error.is_interruption() && best.is_some() => break,
             decided => decided?,
@@ -55,11 +55,11 @@ pub fn find_max(first_rate: f64, gates: &Gates, mut run: impl FnMut(f64) -> Resu
 
 /// Tests a rate: it passes if the first run does, or else if the next two do. Returns the last report and the failure reason, which is
 /// empty on success.
-fn decided(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> Result<(Report, String), PlanError> {
+fn test_rate(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> Result<(Report, String), PlanError> {
     let (mut held, mut failed) = (0, 0);
     loop {
-        let report = valid(rate, run)?;
-        let why = why_not_held(rate, gates, &report);
+        let report = run_until_valid(rate, run)?;
+        let why = failure_reasons(rate, gates, &report);
         *if why.is_empty() { &mut held } else { &mut failed } += 1;
         if failed != 1 || held == 2 || report.ended_early.is_some() {
             return Ok((report, why));
@@ -68,7 +68,7 @@ fn decided(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result<Report,
 }
 
 /// Runs at `rate`, retrying a few times while the generator is the bottleneck.
-fn valid(rate: f64, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> Result<Report, PlanError> {
+fn run_until_valid(rate: f64, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> Result<Report, PlanError> {
     let mut report = run(rate)?;
     for _ in 0..INVALID_MAX {
         if report.generator.invalid.is_empty() || report.ended_early.is_some() {
@@ -80,7 +80,7 @@ fn valid(rate: f64, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> R
 }
 
 /// Returns the reasons the rate was not sustained; empty if it was.
-fn why_not_held(rate: f64, gates: &Gates, report: &Report) -> String {
+fn failure_reasons(rate: f64, gates: &Gates, report: &Report) -> String {
     let mut why = gates.broken(report);
     if !report.is_clean() {
         why.push(format!("{} errors", report.errors));
@@ -98,13 +98,13 @@ fn why_not_held(rate: f64, gates: &Gates, report: &Report) -> String {
 mod tests {
     use super::*;
     use crate::conductor::RunError;
-    use crate::report::Latency;
+    use crate::report::LatencySummary;
 
     /// Models a server with a capacity of 10,000 ops/s, whose latency grows as the load approaches it.
     fn server(rate: f64) -> Report {
         let ops_per_s = rate.min(10_000.0);
         let p99_us = 500.0 / (1.0 - (rate / 10_000.0).min(0.999));
-        let all = Latency { p99_us, ..Latency::default() };
+        let all = LatencySummary { p99_us, ..LatencySummary::default() };
         Report { ops_per_s, all: Some(all), unsent: u64::from(rate > 10_000.0), ..Report::default() }
     }
 

@@ -1,11 +1,11 @@
 //! A session's non-blocking socket, and the sub-millisecond timer that wakes a worker. The worker decides how to handle a lost connection.
 
-use crate::failure::Cause;
+use crate::failure::DisconnectCause;
 use crate::meter::Meter;
 use crate::server::Server;
-use crate::session::{Session, Span};
+use crate::session::{OpTiming, Session};
 use crate::stream::{Security, Stream};
-use crate::workload::Port;
+use crate::workload::ConnectionHandle;
 use mio::net::TcpStream;
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
@@ -39,7 +39,7 @@ fn connect_from(source: SocketAddr, server: SocketAddr) -> io::Result<TcpStream>
 }
 
 /// A session and its socket.
-pub struct Link<S> {
+pub struct WorkerConnection<S> {
     /// `None` while waiting to reconnect.
     pub stream: Option<Stream<TcpStream>>,
     pub session: Session<S>,
@@ -52,9 +52,9 @@ pub struct Link<S> {
     /// Number of in-flight operations.
     pub running: u32,
     /// Start of the current attempt to open or resume the session.
-    pub opening: Span,
+    pub opening: OpTiming,
     /// Timing of the last operation started on this connection.
-    pub asked: Span,
+    pub asked: OpTiming,
     /// True if the last read completed the session's close.
     pub just_closed: bool,
     /// True once the session has been established.
@@ -63,10 +63,10 @@ pub struct Link<S> {
     pub retry_ns: u64,
 }
 
-impl<S> Link<S> {
-    pub fn new(server: usize, session: Session<S>, now_ns: u64) -> Link<S> {
-        let opening = Span { due_ns: now_ns, begun_ns: now_ns };
-        Link {
+impl<S> WorkerConnection<S> {
+    pub fn new(server: usize, session: Session<S>, now_ns: u64) -> WorkerConnection<S> {
+        let opening = OpTiming { due_ns: now_ns, begun_ns: now_ns };
+        WorkerConnection {
             stream: None,
             session,
             sockets: 0,
@@ -82,7 +82,14 @@ impl<S> Link<S> {
     }
 
     /// Starts connecting. `number` is the connection's index across all workers.
-    pub fn connect(&mut self, server: &Server, security: &Security, number: u32, registry: &Registry, token: Token) -> Result<(), Cause> {
+    pub fn connect(
+        &mut self,
+        server: &Server,
+        security: &Security,
+        number: u32,
+        registry: &Registry,
+        token: Token,
+    ) -> Result<(), DisconnectCause> {
         self.retry_ns = u64::MAX;
         self.sockets += 1;
         let mut stream = match source(server.address, number) {
@@ -110,7 +117,7 @@ impl<S> Link<S> {
     /// Drops the socket and all in-flight operations, and schedules a reconnect to the next server.
     pub fn give_up(&mut self, session: Session<S>, servers: usize, now_ns: u64) {
         if self.session.is_open() {
-            self.opening = Span { due_ns: now_ns, begun_ns: now_ns };
+            self.opening = OpTiming { due_ns: now_ns, begun_ns: now_ns };
         }
         self.stream = None;
         self.session = session;
@@ -127,7 +134,7 @@ impl<S> Link<S> {
             // a session storm. An error only means that the server closed first.
             let _ = SockRef::from(stream.socket()).set_linger(Some(Duration::ZERO));
         }
-        self.opening = Span { due_ns: if scheduled { self.asked.due_ns } else { now_ns }, begun_ns: now_ns };
+        self.opening = OpTiming { due_ns: if scheduled { self.asked.due_ns } else { now_ns }, begun_ns: now_ns };
         (self.stream, self.session, self.written, self.was_open) = (None, session, 0, false);
     }
 
@@ -152,8 +159,8 @@ impl<S> Link<S> {
     }
 
     /// Returns the workload's view of this connection.
-    pub fn port<'a>(&'a mut self, index: usize, meter: &'a mut Meter, now_ns: u64) -> Port<'a, S> {
-        Port { index, server: self.server, now_ns, session: &mut self.session, meter, running: &mut self.running }
+    pub fn port<'a>(&'a mut self, index: usize, meter: &'a mut Meter, now_ns: u64) -> ConnectionHandle<'a, S> {
+        ConnectionHandle { index, server: self.server, now_ns, session: &mut self.session, meter, running: &mut self.running }
     }
 }
 

@@ -1,19 +1,19 @@
 //! Per-second progress on standard error, shown only if that is a terminal.
 
-use crate::conductor::Row;
+use crate::conductor::SecondStats;
 use crate::report::{si, us_text};
 use std::io::{IsTerminal, Write};
 
 /// The progress display.
-pub struct Live {
+pub struct ProgressDisplay {
     shown: bool,
     any: bool,
 }
 
-impl Live {
+impl ProgressDisplay {
     /// `wanted` is false for quiet or JSON output.
-    pub fn new(wanted: bool) -> Live {
-        Live { shown: wanted && std::io::stderr().is_terminal(), any: false }
+    pub fn new(wanted: bool) -> ProgressDisplay {
+        ProgressDisplay { shown: wanted && std::io::stderr().is_terminal(), any: false }
     }
 
     /// Prints the result of one of several runs.
@@ -24,7 +24,7 @@ impl Live {
     }
 
     /// Prints the stats of a completed second.
-    pub fn row(&mut self, row: &Row) {
+    pub fn row(&mut self, row: &SecondStats) {
         if !self.shown {
             return;
         }

@@ -40,16 +40,16 @@ mod tally;
 mod worker;
 mod workload;
 
-use args::{Arguments, Command, Output, Run};
+use args::{Arguments, Command, OutputArgs, RunArgs};
 use compare::SideReports;
-use during::{During, Running};
+use during::{BackgroundCommand, RunningCommand};
 use falconer_loadgen::content;
 use gates::Gates;
-use live::Live;
-use pace::{Schedule, Step};
-use plan::{Plan, PlanError, Witness};
-use report::{Extra, Header, Report};
-use spec::{Recipe, Spec};
+use live::ProgressDisplay;
+use pace::{RateStep, Schedule};
+use plan::{PlanError, RunObserver, RunPlan};
+use report::{MemoryUnit, Report, RunEnvironment};
+use spec::{Recipe, WorkloadSpec};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ fn failed(error: &PlanError) -> ExitCode {
 }
 
 /// Prints the report, writes the output files and evaluates the conditions. Returns the exit status.
-fn deliver(report: &Report, output: &Output) -> Result<u8, PlanError> {
+fn deliver(report: &Report, output: &OutputArgs) -> Result<u8, PlanError> {
     match (output.json, output.quiet) {
         (true, _) => println!("{}", report.to_json()),
         (false, true) => println!("{}", report::one_line(report)),
@@ -127,13 +127,13 @@ fn deliver(report: &Report, output: &Output) -> Result<u8, PlanError> {
 
 fn list(workload: Option<&str>) -> ExitCode {
     let Some(word) = workload else {
-        for word in Spec::words() {
-            let (_, spec) = Spec::find(word).expect("it is built in");
+        for word in WorkloadSpec::words() {
+            let (_, spec) = WorkloadSpec::find(word).expect("it is built in");
             println!("{word:18} {}", spec.about);
         }
         return ExitCode::SUCCESS;
     };
-    match Spec::text(word) {
+    match WorkloadSpec::text(word) {
         Some(text) => {
             print!("{text}");
             ExitCode::SUCCESS
@@ -146,18 +146,18 @@ fn list(workload: Option<&str>) -> ExitCode {
 }
 
 /// Loads a workload and applies the command-line overrides.
-fn spec_of(workload: &str, load: &args::Load) -> Result<(String, Spec), PlanError> {
-    let (name, mut spec) = Spec::find(workload).map_err(PlanError::Refused)?;
+fn spec_of(workload: &str, load: &args::LoadArgs) -> Result<(String, WorkloadSpec), PlanError> {
+    let (name, mut spec) = WorkloadSpec::find(workload).map_err(PlanError::Refused)?;
     load.apply(&mut spec).map_err(PlanError::Refused)?;
     Ok((name, spec))
 }
 
-fn run(options: &Run, interrupted: &AtomicBool) -> Result<Report, PlanError> {
+fn run(options: &RunArgs, interrupted: &AtomicBool) -> Result<Report, PlanError> {
     let load = &options.load;
     let (name, spec) = spec_of(options.workload.as_deref().unwrap_or("mixed"), load)?;
     let actions = load.actions().map_err(PlanError::Refused)?;
-    let mut live = Live::new(!options.output.quiet && !options.output.json);
-    let plan = Plan { target: &options.target, spec: &spec, load, schedule: load.schedule(), actions: &actions, talkative: Vec::new() };
+    let mut live = ProgressDisplay::new(!options.output.quiet && !options.output.json);
+    let plan = RunPlan { target: &options.target, spec: &spec, load, schedule: load.schedule(), actions: &actions, talkative: Vec::new() };
     if let Some(gates) = &load.find_max {
         return find_max(&name, plan, gates, &mut live, interrupted);
     }
@@ -168,11 +168,17 @@ fn run(options: &Run, interrupted: &AtomicBool) -> Result<Report, PlanError> {
     Ok(Report::median(reports))
 }
 
-fn find_max(name: &str, plan: Plan<'_>, gates: &Gates, live: &mut Live, interrupted: &AtomicBool) -> Result<Report, PlanError> {
+fn find_max(
+    name: &str,
+    plan: RunPlan<'_>,
+    gates: &Gates,
+    live: &mut ProgressDisplay,
+    interrupted: &AtomicBool,
+) -> Result<Report, PlanError> {
     let first = plan.schedule.as_ref().map_or(knee::FIRST_RATE, |schedule| schedule.steps[0].rate);
     let at_rate = |rate| {
-        let schedule = Schedule { steps: vec![Step { rate, length: None }], arrivals: plan.load.arrivals };
-        let report = run_once(name, &Plan { schedule: Some(schedule), ..plan.clone() }, live, interrupted)?;
+        let schedule = Schedule { steps: vec![RateStep { rate, length: None }], arrivals: plan.load.arrivals };
+        let report = run_once(name, &RunPlan { schedule: Some(schedule), ..plan.clone() }, live, interrupted)?;
         live.note(&format!("{rate:.0}/s offered: {}", report::one_line(&report)));
         Ok(report)
     };
@@ -180,7 +186,7 @@ fn find_max(name: &str, plan: Plan<'_>, gates: &Gates, live: &mut Live, interrup
 }
 
 /// Runs the `compare` command and returns its exit status.
-fn compare(options: &args::Compare, interrupted: &AtomicBool) -> ExitCode {
+fn compare(options: &args::CompareArgs, interrupted: &AtomicBool) -> ExitCode {
     match compare_sides(options, interrupted) {
         Ok(sides) => {
             print!("{}", compare::text(&sides));
@@ -199,12 +205,14 @@ fn compare(options: &args::Compare, interrupted: &AtomicBool) -> ExitCode {
     }
 }
 
-fn compare_sides(options: &args::Compare, interrupted: &AtomicBool) -> Result<Vec<SideReports>, PlanError> {
+fn compare_sides(options: &args::CompareArgs, interrupted: &AtomicBool) -> Result<Vec<SideReports>, PlanError> {
     let (name, spec) = spec_of(&options.workload, &options.load)?;
-    if let Some(During { side, .. }) = options.during.iter().find(|during| options.sides.iter().all(|side| side.name != during.side)) {
+    if let Some(BackgroundCommand { side, .. }) =
+        options.during.iter().find(|during| options.sides.iter().all(|side| side.name != during.side))
+    {
         return Err(PlanError::Refused(format!("--during: no service is named {side}")));
     }
-    let mut live = Live::new(true);
+    let mut live = ProgressDisplay::new(true);
     let mut sides: Vec<SideReports> =
         options.sides.iter().map(|side| SideReports { name: side.name.clone(), reports: Vec::new() }).collect();
     for round in 0..options.rounds {
@@ -216,17 +224,17 @@ fn compare_sides(options: &args::Compare, interrupted: &AtomicBool) -> Result<Ve
         for at in order {
             let (side, reports) = (&options.sides[at], &mut sides[at]);
             let (servers, server_pids) = (side.servers.clone(), side.pid.into_iter().collect());
-            let target = args::Target { servers, server_pids, ..options.target.clone() };
+            let target = args::TargetArgs { servers, server_pids, ..options.target.clone() };
             let schedule = options.load.schedule();
-            let plan = Plan { target: &target, spec: &spec, load: &options.load, schedule, actions: &[], talkative: Vec::new() };
+            let plan = RunPlan { target: &target, spec: &spec, load: &options.load, schedule, actions: &[], talkative: Vec::new() };
             let beside = options.during.iter().filter(|during| during.side == side.name);
-            let beside = beside.map(During::start).collect::<Result<Vec<_>, _>>().map_err(PlanError::Refused)?;
+            let beside = beside.map(BackgroundCommand::start).collect::<Result<Vec<_>, _>>().map_err(PlanError::Refused)?;
             let report = match run_once(&name, &plan, &mut live, interrupted) {
                 // Report the rounds completed before the interrupt.
                 Err(error) if error.is_interruption() && round > 0 => return Ok(sides),
                 report => report?,
             };
-            beside.into_iter().try_for_each(Running::stop).map_err(PlanError::Refused)?;
+            beside.into_iter().try_for_each(RunningCommand::stop).map_err(PlanError::Refused)?;
             live.note(&format!("{} {}: {}", side.name, round + 1, report::one_line(&report)));
             reports.reports.push(report);
         }
@@ -238,12 +246,12 @@ fn compare_sides(options: &args::Compare, interrupted: &AtomicBool) -> Result<Ve
 }
 
 /// Performs one run and builds its report.
-fn run_once(name: &str, plan: &Plan<'_>, live: &mut Live, interrupted: &AtomicBool) -> Result<Report, PlanError> {
-    let header = Header::collect(plan.target, plan.load.seed).map_err(PlanError::Refused)?;
-    let plan = &Plan { talkative: header.talkative(plan.target), ..plan.clone() };
-    let findings = plan.play(&mut Witness { on_row: &mut |row| live.row(row), interrupted })?;
+fn run_once(name: &str, plan: &RunPlan<'_>, live: &mut ProgressDisplay, interrupted: &AtomicBool) -> Result<Report, PlanError> {
+    let header = RunEnvironment::collect(plan.target, plan.load.seed).map_err(PlanError::Refused)?;
+    let plan = &RunPlan { talkative: header.talkative(plan.target), ..plan.clone() };
+    let findings = plan.play(&mut RunObserver { on_row: &mut |row| live.row(row), interrupted })?;
     live.end();
-    let extra = if plan.spec.recipe == Recipe::Idle { Extra::Sessions(plan.spec.connections) } else { Extra::None };
+    let extra = if plan.spec.recipe == Recipe::Idle { MemoryUnit::Sessions(plan.spec.connections) } else { MemoryUnit::None };
     let mut report = Report::new(name, title(name, plan, &header), header, &findings.measured, extra);
     report.offered_per_s = plan.schedule.as_ref().map(|schedule| schedule.mean_rate(findings.measured.elapsed));
     report.checked_at_end = findings.checked_at_end;
@@ -251,7 +259,7 @@ fn run_once(name: &str, plan: &Plan<'_>, live: &mut Live, interrupted: &AtomicBo
     Ok(report)
 }
 
-fn title(name: &str, plan: &Plan<'_>, header: &Header) -> String {
+fn title(name: &str, plan: &RunPlan<'_>, header: &RunEnvironment) -> String {
     let (spec, load) = (plan.spec, plan.load);
     let loop_text = match &plan.schedule {
         Some(schedule) => format!("open loop, {:?} arrivals", schedule.arrivals).to_lowercase(),
@@ -264,19 +272,19 @@ fn title(name: &str, plan: &Plan<'_>, header: &Header) -> String {
     )
 }
 
-fn fill(options: &args::Fill, interrupted: &AtomicBool) -> Result<Report, PlanError> {
-    let header = Header::collect(&options.target, 0).map_err(PlanError::Refused)?;
-    let mut live = Live::new(!options.output.quiet && !options.output.json);
-    let measured = plan::fill(options, &mut Witness { on_row: &mut |row| live.row(row), interrupted })?;
+fn fill(options: &args::FillOptions, interrupted: &AtomicBool) -> Result<Report, PlanError> {
+    let header = RunEnvironment::collect(&options.target, 0).map_err(PlanError::Refused)?;
+    let mut live = ProgressDisplay::new(!options.output.quiet && !options.output.json);
+    let measured = plan::fill(options, &mut RunObserver { on_row: &mut |row| live.row(row), interrupted })?;
     live.end();
     let title = format!(
         "fill on {}: {} nodes of {} B, {} connections x {} outstanding",
         options.target.servers[0], options.nodes, options.size, options.connections, options.outstanding
     );
-    Ok(Report::new("fill", title, header, &measured, Extra::Nodes(options.nodes)))
+    Ok(Report::new("fill", title, header, &measured, MemoryUnit::Nodes(options.nodes)))
 }
 
-fn clean(target: &args::Target) -> Result<Report, PlanError> {
+fn clean(target: &args::TargetArgs) -> Result<Report, PlanError> {
     let begin = Instant::now();
     let gone = plan::remove_root(target)?;
     Ok(Report::cleaned(format!("clean on {}", target.servers[0]), gone, begin.elapsed()))

@@ -3,7 +3,7 @@
 //! In a closed loop, an operation counts if it completes within the phase. In an open loop, it counts if it was due within the phase,
 //! however late it completes. The conductor sets the phase boundaries.
 
-use crate::session::Span;
+use crate::session::OpTiming;
 use crate::tally::{Op, TICK_NS, Tally, Violation};
 use hdrhistogram::Histogram;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const TICKS_MAX: u64 = 36_000;
 /// The current phase of a run. It only advances.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Debug)]
 #[repr(u8)]
-pub enum Stage {
+pub enum RunPhase {
     Open,
     WarmUp,
     Measure,
@@ -24,7 +24,7 @@ pub enum Stage {
 }
 
 /// State shared by the conductor and its workers.
-pub struct Shared {
+pub struct SharedRunState {
     stage: AtomicU8,
     /// Bounds of the measured phase on the `now_ns` clock; `u64::MAX` until known.
     from_ns: AtomicU64,
@@ -35,11 +35,11 @@ pub struct Shared {
     stall_from_ns: AtomicU64,
 }
 
-impl Default for Shared {
+impl Default for SharedRunState {
     fn default() -> Self {
         let never = || AtomicU64::new(u64::MAX);
-        Shared {
-            stage: AtomicU8::new(Stage::Open as u8),
+        SharedRunState {
+            stage: AtomicU8::new(RunPhase::Open as u8),
             from_ns: never(),
             to_ns: never(),
             replied_ns: AtomicU64::new(0),
@@ -49,33 +49,33 @@ impl Default for Shared {
     }
 }
 
-impl Shared {
-    pub fn set(&self, stage: Stage) {
+impl SharedRunState {
+    pub fn set(&self, stage: RunPhase) {
         self.stage.store(stage as u8, Ordering::Release);
     }
 
-    pub fn stage(&self) -> Stage {
+    pub fn stage(&self) -> RunPhase {
         match self.stage.load(Ordering::Acquire) {
-            0 => Stage::Open,
-            1 => Stage::WarmUp,
-            2 => Stage::Measure,
-            _ => Stage::Drain,
+            0 => RunPhase::Open,
+            1 => RunPhase::WarmUp,
+            2 => RunPhase::Measure,
+            _ => RunPhase::Drain,
         }
     }
 
-    /// Starts the measured phase. Without a length, it lasts until [`Shared::end`].
+    /// Starts the measured phase. Without a length, it lasts until [`SharedRunState::end`].
     pub fn begin(&self, from_ns: u64, length_ns: Option<u64>) {
         self.replied_ns.store(from_ns, Ordering::Relaxed);
         self.to_ns.store(length_ns.map_or(u64::MAX, |length_ns| from_ns + length_ns), Ordering::Release);
         self.from_ns.store(from_ns, Ordering::Release);
-        self.set(Stage::Measure);
+        self.set(RunPhase::Measure);
     }
 
     /// Ends the measured phase if it has not ended yet. Returns its start and end.
     pub fn end(&self, now_ns: u64) -> (u64, u64) {
         let to_ns = self.to_ns.fetch_min(now_ns, Ordering::AcqRel).min(now_ns);
         self.note_reply(to_ns);
-        self.set(Stage::Drain);
+        self.set(RunPhase::Drain);
         (self.from_ns.load(Ordering::Acquire).min(to_ns), to_ns)
     }
 
@@ -94,7 +94,7 @@ impl Shared {
 }
 
 /// Stats for one second, of one worker or merged across workers.
-pub struct Second {
+pub struct SecondHistogram {
     /// Seconds since the start of the measured phase.
     pub index: u32,
     /// Response times of the operations completed in this second, in nanoseconds with two significant digits.
@@ -103,13 +103,13 @@ pub struct Second {
     pub disconnects: u64,
 }
 
-impl Second {
-    pub fn new(index: u32) -> Second {
+impl SecondHistogram {
+    pub fn new(index: u32) -> SecondHistogram {
         let latencies = Histogram::new_with_bounds(1000, 120 * SECOND_NS, 2).expect("constant bounds");
-        Second { index, latencies, wrong: 0, disconnects: 0 }
+        SecondHistogram { index, latencies, wrong: 0, disconnects: 0 }
     }
 
-    pub fn add(&mut self, other: &Second) {
+    pub fn add(&mut self, other: &SecondHistogram) {
         self.latencies.add(&other.latencies).expect("same bounds");
         self.wrong += other.wrong;
         self.disconnects += other.disconnects;
@@ -123,18 +123,18 @@ pub struct Meter {
     open_loop: bool,
     /// Maximum number of operations to record.
     ops_max: u64,
-    shared: Arc<Shared>,
+    shared: Arc<SharedRunState>,
     from_ns: u64,
     to_ns: u64,
-    now: Second,
+    now: SecondHistogram,
     /// Totals at the start of the current second.
     wrong_before: u64,
     disconnects_before: u64,
-    passed: Vec<Second>,
+    passed: Vec<SecondHistogram>,
 }
 
 impl Meter {
-    pub fn new(servers: usize, open_loop: bool, ops_max: Option<u64>, shared: Arc<Shared>) -> Meter {
+    pub fn new(servers: usize, open_loop: bool, ops_max: Option<u64>, shared: Arc<SharedRunState>) -> Meter {
         Meter {
             tally: Tally::new(servers),
             open_loop,
@@ -142,7 +142,7 @@ impl Meter {
             shared,
             from_ns: u64::MAX,
             to_ns: u64::MAX,
-            now: Second::new(0),
+            now: SecondHistogram::new(0),
             wrong_before: 0,
             disconnects_before: 0,
             passed: Vec::new(),
@@ -163,12 +163,12 @@ impl Meter {
     }
 
     /// Returns the seconds completed since the last call.
-    pub fn passed_seconds(&mut self) -> std::vec::Drain<'_, Second> {
+    pub fn passed_seconds(&mut self) -> std::vec::Drain<'_, SecondHistogram> {
         self.passed.drain(..)
     }
 
     fn close_second(&mut self) {
-        let next = Second::new(self.now.index + 1);
+        let next = SecondHistogram::new(self.now.index + 1);
         let mut over = std::mem::replace(&mut self.now, next);
         (over.wrong, over.disconnects) = (self.tally.wrong() - self.wrong_before, self.tally.disconnects - self.disconnects_before);
         (self.wrong_before, self.disconnects_before) = (self.tally.wrong(), self.tally.disconnects);
@@ -182,7 +182,7 @@ impl Meter {
     }
 
     /// Records a successful operation.
-    pub fn done(&mut self, op: Op, server: usize, span: Span, now_ns: u64) {
+    pub fn done(&mut self, op: Op, server: usize, span: OpTiming, now_ns: u64) {
         let response_ns = now_ns.saturating_sub(span.due_ns);
         if (self.from_ns..self.to_ns).contains(&now_ns) {
             self.now.latencies.saturating_record(response_ns);
@@ -229,16 +229,16 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    fn meter(open_loop: bool) -> (Meter, Arc<Shared>) {
-        let shared = Arc::new(Shared::default());
+    fn meter(open_loop: bool) -> (Meter, Arc<SharedRunState>) {
+        let shared = Arc::new(SharedRunState::default());
         shared.begin(1000 * MS, Some(2000 * MS));
         let mut meter = Meter::new(1, open_loop, None, shared.clone());
         meter.turn(1000 * MS);
         (meter, shared)
     }
 
-    fn span(due_ms: u64, begun_ms: u64) -> Span {
-        Span { due_ns: due_ms * MS, begun_ns: begun_ms * MS }
+    fn span(due_ms: u64, begun_ms: u64) -> OpTiming {
+        OpTiming { due_ns: due_ms * MS, begun_ns: begun_ms * MS }
     }
 
     #[test]

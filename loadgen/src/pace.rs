@@ -2,7 +2,7 @@
 //!
 //! The schedule never slips or skips: an operation keeps its due time, however late the worker is.
 
-use crate::content::Dice;
+use crate::content::XorShiftRng;
 use std::time::Duration;
 
 const SECOND_NS: f64 = 1e9;
@@ -19,7 +19,7 @@ pub enum Arrivals {
 
 /// A rate and its duration.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Step {
+pub struct RateStep {
     /// Operations per second across all workers.
     pub rate: f64,
     /// `None` means until the end of the run; allowed only in the last step.
@@ -29,13 +29,13 @@ pub struct Step {
 /// A sequence of rate steps that repeats.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Schedule {
-    pub steps: Vec<Step>,
+    pub steps: Vec<RateStep>,
     pub arrivals: Arrivals,
 }
 
 impl Schedule {
     /// Parses a rate such as `50k`, or repeating steps such as `10k:5s,20k:5s`.
-    pub fn parse(text: &str) -> Result<Vec<Step>, String> {
+    pub fn parse(text: &str) -> Result<Vec<RateStep>, String> {
         let parts: Vec<&str> = text.split(',').collect();
         let step = |(at, part): (usize, &&str)| {
             let (rate, length) = match part.split_once(':') {
@@ -48,7 +48,7 @@ impl Schedule {
             if length.is_some_and(|length| length.is_zero()) {
                 return Err(format!("{part}: the duration must be positive"));
             }
-            Ok(Step { rate: count(rate)?, length })
+            Ok(RateStep { rate: count(rate)?, length })
         };
         let steps = parts.iter().enumerate().map(step).collect::<Result<Vec<_>, String>>()?;
         match steps.iter().any(|step| step.rate > 0.0) {
@@ -72,22 +72,22 @@ impl Schedule {
 }
 
 /// One worker's arrival times.
-pub struct Pace {
+pub struct ArrivalGenerator {
     schedule: Schedule,
     /// This worker's fraction of the rate.
     share: f64,
-    dice: Dice,
+    dice: XorShiftRng,
     /// The current step and its end.
     step: usize,
     step_end_ns: u64,
     next_ns: u64,
 }
 
-impl Pace {
-    /// Creates the arrivals of worker `part` out of `parts`. Nothing is due before [`Pace::hold`] or [`Pace::start`].
-    pub fn new(schedule: Schedule, part: u32, parts: u32, seed: u64) -> Pace {
-        let dice = Dice::new(seed ^ (u64::from(part) + 1) << 40);
-        Pace { schedule, share: 1.0 / f64::from(parts), dice, step: 0, step_end_ns: u64::MAX, next_ns: u64::MAX }
+impl ArrivalGenerator {
+    /// Creates the arrivals of worker `part` out of `parts`. Nothing is due before [`ArrivalGenerator::hold`] or [`ArrivalGenerator::start`].
+    pub fn new(schedule: Schedule, part: u32, parts: u32, seed: u64) -> ArrivalGenerator {
+        let dice = XorShiftRng::new(seed ^ (u64::from(part) + 1) << 40);
+        ArrivalGenerator { schedule, share: 1.0 / f64::from(parts), dice, step: 0, step_end_ns: u64::MAX, next_ns: u64::MAX }
     }
 
     /// Holds the first step's rate indefinitely, for the warm-up.
@@ -183,7 +183,7 @@ mod tests {
         let schedule = Schedule { steps: Schedule::parse(text).unwrap(), arrivals };
         let mut all = Vec::new();
         for part in 0..parts {
-            let mut pace = Pace::new(schedule.clone(), part, parts, 1);
+            let mut pace = ArrivalGenerator::new(schedule.clone(), part, parts, 1);
             assert_eq!(pace.next_ns(), u64::MAX);
             pace.start(5 * SECOND);
             while pace.next_ns() < (5 + seconds) * SECOND {

@@ -2,19 +2,19 @@
 //!
 //! All test nodes are under one root node, which must be empty unless `--force` is given.
 
-use crate::access::Access;
+use crate::access::EncodedAcl;
 use crate::actions::{Action, judge_recovery};
-use crate::args::{Fill as FillArgs, Load, Target};
-use crate::conductor::{Beside, Measured, Phases, Row, RunError, Until, run};
-use crate::content::{Directories, Paths, Sizes};
-use crate::control::{Control, ControlError};
+use crate::args::{FillOptions as FillArgs, LoadArgs, TargetArgs};
+use crate::conductor::{PhaseEnd, Phases, RunError, RunHooks, RunMeasurements, SecondStats, run};
+use crate::content::{Directories, NodePaths, SizeDistribution};
+use crate::control::{ControlClient, ControlError};
 use crate::pace::Schedule;
-use crate::process::Watched;
+use crate::process::ProcessMonitor;
 use crate::server::Server;
-use crate::spec::{Recipe, Spec};
-use crate::tally::{Miss, Violation};
-use crate::worker::Settings;
-use crate::workload::{Directory, Discovery, Fill, Holders, Idle, Lock, Mix, MixPlan, Queue, Registry, Storm, Sweep, Workload};
+use crate::spec::{Recipe, WorkloadSpec};
+use crate::tally::{Violation, ViolationKind};
+use crate::worker::WorkerSettings;
+use crate::workload::{Discovery, DiscoveryShared, Fill, FinalCheck, Holders, Idle, Lock, Mix, MixPlan, Queue, Registry, Storm, Workload};
 use falconer::runtime::raise_open_files;
 use std::ops::Range;
 use std::sync::Arc;
@@ -49,17 +49,17 @@ impl PlanError {
 }
 
 /// The progress callback and interrupt flag of a run.
-pub struct Witness<'a> {
-    pub on_row: &'a mut dyn FnMut(&Row),
+pub struct RunObserver<'a> {
+    pub on_row: &'a mut dyn FnMut(&SecondStats),
     pub interrupted: &'a AtomicBool,
 }
 
 /// One run of one workload against one service.
 #[derive(Clone)]
-pub struct Plan<'a> {
-    pub target: &'a Target,
-    pub spec: &'a Spec,
-    pub load: &'a Load,
+pub struct RunPlan<'a> {
+    pub target: &'a TargetArgs,
+    pub spec: &'a WorkloadSpec,
+    pub load: &'a LoadArgs,
     pub schedule: Option<Schedule>,
     pub actions: &'a [Action],
     /// Servers that respond to four-letter commands.
@@ -67,18 +67,18 @@ pub struct Plan<'a> {
 }
 
 /// The results of a run.
-pub struct Findings {
-    pub measured: Measured,
+pub struct RunResult {
+    pub measured: RunMeasurements,
     /// Number of nodes and directories verified by the final check.
     pub checked_at_end: Option<u64>,
 }
 
-fn connect(target: &Target) -> Result<Control, ControlError> {
-    Control::connect(&target.servers[0], &target.security, target.reply_timeout_ms)
+fn connect(target: &TargetArgs) -> Result<ControlClient, ControlError> {
+    ControlClient::connect(&target.servers[0], &target.security, target.reply_timeout_ms)
 }
 
 /// Ensures that the root exists and is empty, then creates `directories`.
-fn prepare(target: &Target, directories: &[String]) -> Result<(), PlanError> {
+fn prepare(target: &TargetArgs, directories: &[String]) -> Result<(), PlanError> {
     let mut control = connect(target)?;
     let root = target.root.as_str();
     match control.children(root)? {
@@ -95,7 +95,7 @@ fn prepare(target: &Target, directories: &[String]) -> Result<(), PlanError> {
 }
 
 /// Deletes the root recursively. Returns the number of nodes deleted.
-pub fn remove_root(target: &Target) -> Result<u64, PlanError> {
+pub fn remove_root(target: &TargetArgs) -> Result<u64, PlanError> {
     let mut control = connect(target)?;
     let gone = control.remove_tree(&target.root)?;
     control.close()?;
@@ -112,15 +112,15 @@ fn paths(numbers: Range<u32>, write: impl Fn(&mut String, u32)) -> impl Iterator
 }
 
 /// Returns range `part` of `parts` nearly equal ranges that cover `0..total`.
-fn share(total: u32, part: u32, parts: u32) -> Range<u32> {
+fn partition(total: u32, part: u32, parts: u32) -> Range<u32> {
     let cut = |part: u32| (u64::from(total) * u64::from(part) / u64::from(parts)) as u32;
     cut(part)..cut(part + 1)
 }
 
 /// Returns the base worker settings for thread `part` of `parts`, with `connections` in total: a closed loop without reconnects.
-fn surrounding(target: &Target, (part, parts): (u32, u32), connections: u32, outstanding: u32) -> Settings {
-    let numbers = share(connections, part, parts);
-    Settings {
+fn surrounding(target: &TargetArgs, (part, parts): (u32, u32), connections: u32, outstanding: u32) -> WorkerSettings {
+    let numbers = partition(connections, part, parts);
+    WorkerSettings {
         servers: target.servers.clone(),
         security: target.security.clone(),
         first_number: numbers.start,
@@ -144,7 +144,7 @@ fn surrounding(target: &Target, (part, parts): (u32, u32), connections: u32, out
 const OTHER_FILES: u64 = 30;
 
 /// Raises the open file limit to its maximum. Fails if `connections` would exceed it.
-fn make_room(connections: u32, threads: u32) -> Result<(), PlanError> {
+fn ensure_file_limit(connections: u32, threads: u32) -> Result<(), PlanError> {
     let (limit, others) = (raise_open_files(), OTHER_FILES + 3 * u64::from(threads));
     match u64::from(connections) + others <= limit {
         true => Ok(()),
@@ -156,25 +156,29 @@ fn make_room(connections: u32, threads: u32) -> Result<(), PlanError> {
 }
 
 /// Runs an unmeasured workload to completion.
-fn run_through<W: Workload>(target: &Target, workers: Vec<(Settings, W)>, interrupted: &AtomicBool) -> Result<Measured, RunError> {
-    let phases = Phases { warm_up: Duration::ZERO, until: Until::Finished, limit: target.limit };
-    let watched = Watched::default();
-    run(workers, phases, &mut Beside { watched: &watched, actions: &[], on_row: &mut |_| {}, interrupted })
+fn run_unmeasured<W: Workload>(
+    target: &TargetArgs,
+    workers: Vec<(WorkerSettings, W)>,
+    interrupted: &AtomicBool,
+) -> Result<RunMeasurements, RunError> {
+    let phases = Phases { warm_up: Duration::ZERO, until: PhaseEnd::Finished, limit: target.limit };
+    let watched = ProcessMonitor::default();
+    run(workers, phases, &mut RunHooks { watched: &watched, actions: &[], on_row: &mut |_| {}, interrupted })
 }
 
-impl Plan<'_> {
-    fn paths(&self) -> Paths {
+impl RunPlan<'_> {
+    fn paths(&self) -> NodePaths {
         let directories = Directories::new(&self.spec.keys_per_directory, self.spec.keys);
-        Paths { root: self.target.root.clone(), directories, names: self.spec.name.clone() }
+        NodePaths { root: self.target.root.clone(), directories, names: self.spec.name.clone() }
     }
 
-    fn access(&self) -> Access {
-        Access::new(&self.spec.acl).expect("the workload was validated")
+    fn access(&self) -> EncodedAcl {
+        EncodedAcl::new(&self.spec.acl).expect("the workload was validated")
     }
 
     /// Like [`surrounding`], with the workload's credentials.
-    fn surrounding(&self, part: (u32, u32), connections: u32, outstanding: u32) -> Settings {
-        Settings { auth: self.spec.auth.clone(), ..surrounding(self.target, part, connections, outstanding) }
+    fn surrounding(&self, part: (u32, u32), connections: u32, outstanding: u32) -> WorkerSettings {
+        WorkerSettings { auth: self.spec.auth.clone(), ..surrounding(self.target, part, connections, outstanding) }
     }
 
     fn reconnects(&self) -> bool {
@@ -182,12 +186,12 @@ impl Plan<'_> {
     }
 
     /// Performs the run, including setup and cleanup.
-    pub fn play(&self, witness: &mut Witness<'_>) -> Result<Findings, PlanError> {
+    pub fn play(&self, witness: &mut RunObserver<'_>) -> Result<RunResult, PlanError> {
         if self.reconnects() && !matches!(self.spec.recipe, Recipe::Mix | Recipe::Idle) {
             let text = "--reconnect and --at require a mix or idle workload: the other recipes cannot recover from a connection loss";
             return Err(PlanError::Refused(text.into()));
         }
-        make_room(self.spec.connections, self.load.threads)?;
+        ensure_file_limit(self.spec.connections, self.load.threads)?;
         prepare(self.target, &self.directories())?;
         let result = self.loaded(witness);
         if !self.load.keep {
@@ -210,7 +214,7 @@ impl Plan<'_> {
         all
     }
 
-    fn loaded(&self, witness: &mut Witness<'_>) -> Result<Findings, PlanError> {
+    fn loaded(&self, witness: &mut RunObserver<'_>) -> Result<RunResult, PlanError> {
         self.prefill(witness.interrupted)?;
         let mut measured = match self.spec.recipe {
             Recipe::Mix => self.measure(|plan, part| Mix::new(plan.mix(part)), witness)?,
@@ -220,16 +224,16 @@ impl Plan<'_> {
                 let holders: Holders = Arc::new((0..self.spec.lines).map(|_| AtomicU32::new(0)).collect());
                 self.measure(|plan, part| Lock::new(plan.paths(), plan.numbers(part), holders.clone(), plan.load.seed), witness)?
             }
-            Recipe::Queue => self.measure(Plan::queue, witness)?,
+            Recipe::Queue => self.measure(RunPlan::queue, witness)?,
             Recipe::Discovery => {
-                let directory = Directory::new(self.spec.connections);
+                let directory = DiscoveryShared::new(self.spec.connections);
                 self.measure(|plan, part| Discovery::new(plan.paths(), plan.numbers(part), directory.clone()), witness)?
             }
-            Recipe::Registry => self.measure(Plan::registry, witness)?,
+            Recipe::Registry => self.measure(RunPlan::registry, witness)?,
         };
         judge_recovery(&mut measured.actions, &measured.tally.ticks);
-        let checked_at_end = if self.load.skip_final_check { None } else { self.look_at_end(&mut measured)? };
-        Ok(Findings { measured, checked_at_end })
+        let checked_at_end = if self.load.skip_final_check { None } else { self.final_check(&mut measured)? };
+        Ok(RunResult { measured, checked_at_end })
     }
 
     fn prefill(&self, interrupted: &AtomicBool) -> Result<(), PlanError> {
@@ -240,10 +244,10 @@ impl Plan<'_> {
         let parts = self.load.threads;
         let worker = |part| {
             let settings = self.surrounding((part, parts), PIPELINED.0.max(parts), PIPELINED.1);
-            let (keys, numbers) = (share(spec.keys, part, parts), share(spec.connections, part, parts));
+            let (keys, numbers) = (partition(spec.keys, part, parts), partition(spec.connections, part, parts));
             (settings, Fill::new(self.paths(), spec.size.clone(), keys, numbers, spec.population).with_access(self.access()))
         };
-        let filled = run_through(self.target, (0..parts).map(worker).collect(), interrupted)?;
+        let filled = run_unmeasured(self.target, (0..parts).map(worker).collect(), interrupted)?;
         match filled.tally.examples.first() {
             Some(example) => Err(PlanError::Prefill(example.clone())),
             None if filled.ended_early.is_some() => Err(RunError::Interrupted.into()),
@@ -259,7 +263,7 @@ impl Plan<'_> {
 
     /// Returns the connection numbers of thread `part`.
     fn numbers(&self, part: u32) -> Range<u32> {
-        share(self.spec.connections, part, self.load.threads)
+        partition(self.spec.connections, part, self.load.threads)
     }
 
     fn queue(&self, part: u32) -> Queue {
@@ -290,13 +294,13 @@ impl Plan<'_> {
         }
     }
 
-    fn measure<W: Workload>(&self, workload: impl Fn(&Self, u32) -> W, witness: &mut Witness<'_>) -> Result<Measured, RunError> {
+    fn measure<W: Workload>(&self, workload: impl Fn(&Self, u32) -> W, witness: &mut RunObserver<'_>) -> Result<RunMeasurements, RunError> {
         let (load, parts) = (self.load, self.load.threads);
         let connections = self.spec.connections;
         let worker = |part| {
             let surrounding = self.surrounding((part, parts), connections, self.spec.outstanding);
             let count = surrounding.connections as u64;
-            let settings = Settings {
+            let settings = WorkerSettings {
                 ops_max: load.ops.map(|ops| (ops * count).div_ceil(u64::from(connections))),
                 reconnect: self.reconnects(),
                 storm: self.spec.recipe == Recipe::Storm,
@@ -308,26 +312,26 @@ impl Plan<'_> {
             };
             (settings, workload(self, part))
         };
-        let until = if load.ops.is_some() { Until::Finished } else { Until::Elapsed(load.duration) };
-        let watched = Watched {
+        let until = if load.ops.is_some() { PhaseEnd::Finished } else { PhaseEnd::Elapsed(load.duration) };
+        let watched = ProcessMonitor {
             servers: self.target.server_pids.clone(),
             mntr: self.talkative.clone(),
             pages: self.target.metrics.clone(),
             security: self.target.security.clone(),
         };
         let phases = Phases { warm_up: load.warmup, until, limit: self.target.limit };
-        let Witness { on_row, interrupted } = witness;
-        let mut beside = Beside { watched: &watched, actions: self.actions, on_row: *on_row, interrupted };
+        let RunObserver { on_row, interrupted } = witness;
+        let mut beside = RunHooks { watched: &watched, actions: self.actions, on_row: *on_row, interrupted };
         run((0..parts).map(worker).collect(), phases, &mut beside)
     }
 
     /// Verifies that the server has every acknowledged write, and returns the number of nodes checked. This runs even after an interrupt; a
     /// second signal ends the process.
-    fn look_at_end(&self, measured: &mut Measured) -> Result<Option<u64>, PlanError> {
+    fn final_check(&self, measured: &mut RunMeasurements) -> Result<Option<u64>, PlanError> {
         let mut ledger = std::mem::take(&mut measured.ledger);
         for (path, number) in ledger.repeated_sequences() {
             let text = format!("{path}: sequence number {number} was assigned twice");
-            measured.tally.violation(Violation::new(Miss::Sequence, text));
+            measured.tally.violation(Violation::new(ViolationKind::Sequence, text));
         }
         if ledger.is_empty() {
             return Ok(None);
@@ -338,29 +342,29 @@ impl Plan<'_> {
         let ledgers = ledger.split(parts as usize).into_iter().enumerate();
         let worker = |(part, ledger)| {
             let settings = self.surrounding((part as u32, parts), connections, PIPELINED.1);
-            (settings, Sweep::new(self.paths(), self.spec.size.clone(), ledger))
+            (settings, FinalCheck::new(self.paths(), self.spec.size.clone(), ledger))
         };
-        let swept = run_through(self.target, ledgers.map(worker).collect(), &AtomicBool::new(false))?;
+        let swept = run_unmeasured(self.target, ledgers.map(worker).collect(), &AtomicBool::new(false))?;
         measured.tally.add_misses(&swept.tally);
         Ok(Some(swept.tally.count()))
     }
 }
 
 /// Runs the `fill` command: creates many nodes and keeps them.
-pub fn fill(options: &FillArgs, witness: &mut Witness<'_>) -> Result<Measured, PlanError> {
+pub fn fill(options: &FillArgs, witness: &mut RunObserver<'_>) -> Result<RunMeasurements, PlanError> {
     let directories = Directories::Even(FILL_PER_DIR);
-    let names = Paths { root: options.target.root.clone(), directories, names: Sizes::Fixed(0) };
+    let names = NodePaths { root: options.target.root.clone(), directories, names: SizeDistribution::Fixed(0) };
     let directories: Vec<String> = paths(0..options.nodes.div_ceil(FILL_PER_DIR), |out, number| names.dir(out, number)).collect();
     prepare(&options.target, &directories)?;
     let worker = |part| {
         let settings = surrounding(&options.target, (part, options.threads), options.connections, options.outstanding);
-        let keys = share(options.nodes, part, options.threads);
-        (settings, Fill::new(names.clone(), Sizes::Fixed(options.size), keys, 0..0, 0))
+        let keys = partition(options.nodes, part, options.threads);
+        (settings, Fill::new(names.clone(), SizeDistribution::Fixed(options.size), keys, 0..0, 0))
     };
-    let phases = Phases { warm_up: Duration::ZERO, until: Until::Finished, limit: options.target.limit };
-    let watched = Watched { servers: options.target.server_pids.clone(), ..Watched::default() };
-    let Witness { on_row, interrupted } = witness;
-    let mut beside = Beside { watched: &watched, actions: &[], on_row: *on_row, interrupted };
+    let phases = Phases { warm_up: Duration::ZERO, until: PhaseEnd::Finished, limit: options.target.limit };
+    let watched = ProcessMonitor { servers: options.target.server_pids.clone(), ..ProcessMonitor::default() };
+    let RunObserver { on_row, interrupted } = witness;
+    let mut beside = RunHooks { watched: &watched, actions: &[], on_row: *on_row, interrupted };
     Ok(run((0..options.threads).map(worker).collect(), phases, &mut beside)?)
 }
 
@@ -370,9 +374,9 @@ mod tests {
 
     #[test]
     fn more_connections_than_files_are_refused_before_anything_is_touched() {
-        assert!(make_room(1, 1).is_ok());
+        assert!(ensure_file_limit(1, 1).is_ok());
         // This exceeds any finite limit.
-        let refused = make_room(u32::MAX, 1).err().map(|error| error.to_string());
+        let refused = ensure_file_limit(u32::MAX, 1).err().map(|error| error.to_string());
         assert!(refused.is_none_or(|text| text.contains("allows") && text.contains("ulimit")));
     }
 
@@ -381,7 +385,7 @@ mod tests {
         for (total, parts) in [(10, 3), (7, 7), (50, 4), (1, 1), (0, 2)] {
             let mut next = 0;
             for part in 0..parts {
-                let range = share(total, part, parts);
+                let range = partition(total, part, parts);
                 assert_eq!(range.start, next);
                 next = range.end;
             }

@@ -3,7 +3,7 @@
 //! CPU time is the sum of the threads' `schedstat`, accurate to a scheduler tick. That sum omits threads that have exited, so the coarser
 //! process-wide counter is used when it is clearly larger.
 
-use crate::figures::{self, Figures};
+use crate::figures::{self, ServerMetrics};
 use crate::server::Server;
 use crate::stream::Security;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ pub struct ProcessError {
 
 /// One sample of a process's resource use.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Sample {
+pub struct ProcessSample {
     /// Run time of each live thread, in nanoseconds.
     threads: BTreeMap<u32, u64>,
     /// Run time of all threads, including exited ones, with tick resolution.
@@ -34,9 +34,9 @@ pub struct Sample {
     pub disk_bytes: u64,
 }
 
-impl Sample {
+impl ProcessSample {
     /// Samples a process.
-    pub fn of(pid: u32) -> Result<Sample, ProcessError> {
+    pub fn of(pid: u32) -> Result<ProcessSample, ProcessError> {
         let error = |reason: String| ProcessError { pid, reason };
         let mut threads = BTreeMap::new();
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).map_err(|e| error(e.to_string()))?;
@@ -53,11 +53,11 @@ impl Sample {
         }
         let whole_ns = whole_ns(pid).ok_or_else(|| error("no readable stat in /proc".into()))?;
         let rss_bytes = rss_bytes(pid).ok_or_else(|| error("no readable resident set in /proc".into()))?;
-        Ok(Sample { threads, whole_ns, rss_bytes, disk_bytes: disk_bytes(pid).unwrap_or(0) })
+        Ok(ProcessSample { threads, whole_ns, rss_bytes, disk_bytes: disk_bytes(pid).unwrap_or(0) })
     }
 
     /// Returns the CPU time used since an earlier sample, in nanoseconds.
-    pub fn cpu_ns_since(&self, earlier: &Sample) -> u64 {
+    pub fn cpu_ns_since(&self, earlier: &ProcessSample) -> u64 {
         let before = |tid| earlier.threads.get(tid).copied().unwrap_or(0);
         let exact = self.threads.iter().map(|(tid, run_ns)| run_ns.saturating_sub(before(tid))).sum();
         let whole = self.whole_ns.saturating_sub(earlier.whole_ns);
@@ -102,7 +102,7 @@ fn disk_bytes(pid: u32) -> Option<u64> {
 
 /// The server processes to sample in addition to this one, and the endpoints to query for metrics.
 #[derive(Default)]
-pub struct Watched {
+pub struct ProcessMonitor {
     pub servers: Vec<u32>,
     pub mntr: Vec<Server>,
     pub pages: Vec<Server>,
@@ -112,42 +112,42 @@ pub struct Watched {
 
 /// One sample of all monitored processes.
 #[derive(Clone, Debug)]
-pub struct Look {
-    servers: Vec<Sample>,
-    own: Sample,
-    /// Metrics by endpoint address. Only [`Watched::look_closely`] fills this in.
-    pub figures: BTreeMap<String, Figures>,
+pub struct MonitorSample {
+    servers: Vec<ProcessSample>,
+    own: ProcessSample,
+    /// Metrics by endpoint address. Only [`ProcessMonitor::look_closely`] fills this in.
+    pub figures: BTreeMap<String, ServerMetrics>,
 }
 
-impl Watched {
-    pub fn look(&self) -> Result<Look, ProcessError> {
-        let servers = self.servers.iter().map(|&pid| Sample::of(pid)).collect::<Result<_, _>>()?;
-        Ok(Look { servers, own: Sample::of(std::process::id())?, figures: BTreeMap::new() })
+impl ProcessMonitor {
+    pub fn look(&self) -> Result<MonitorSample, ProcessError> {
+        let servers = self.servers.iter().map(|&pid| ProcessSample::of(pid)).collect::<Result<_, _>>()?;
+        Ok(MonitorSample { servers, own: ProcessSample::of(std::process::id())?, figures: BTreeMap::new() })
     }
 
-    /// Like [`Watched::look`], but also collects the servers' metrics.
-    pub fn look_closely(&self) -> Result<Look, ProcessError> {
+    /// Like [`ProcessMonitor::look`], but also collects the servers' metrics.
+    pub fn look_closely(&self) -> Result<MonitorSample, ProcessError> {
         let of_mntr = self.mntr.iter().map(|server| (server.to_string(), figures::of_mntr(server, &self.security)));
         let of_pages = self.pages.iter().map(|page| (format!("{page}/metrics"), figures::of_page(page)));
         let figures = of_mntr.chain(of_pages).filter(|(_, figures)| !figures.is_empty()).collect();
-        Ok(Look { figures, ..self.look()? })
+        Ok(MonitorSample { figures, ..self.look()? })
     }
 }
 
-impl Look {
+impl MonitorSample {
     /// Returns the servers' total CPU time since an earlier sample in nanoseconds, or `None` if no server is monitored.
-    pub fn server_cpu_ns_since(&self, earlier: &Look) -> Option<u64> {
+    pub fn server_cpu_ns_since(&self, earlier: &MonitorSample) -> Option<u64> {
         let pairs = self.servers.iter().zip(&earlier.servers);
         (!self.servers.is_empty()).then(|| pairs.map(|(now, before)| now.cpu_ns_since(before)).sum())
     }
 
     /// Returns the bytes that the servers wrote to disk since an earlier sample, or `None` if no server is monitored.
-    pub fn server_disk_bytes_since(&self, earlier: &Look) -> Option<u64> {
+    pub fn server_disk_bytes_since(&self, earlier: &MonitorSample) -> Option<u64> {
         let pairs = self.servers.iter().zip(&earlier.servers);
         (!self.servers.is_empty()).then(|| pairs.map(|(now, before)| now.disk_bytes.saturating_sub(before.disk_bytes)).sum())
     }
 
-    pub fn own_cpu_ns_since(&self, earlier: &Look) -> u64 {
+    pub fn own_cpu_ns_since(&self, earlier: &MonitorSample) -> u64 {
         self.own.cpu_ns_since(&earlier.own)
     }
 
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn own_cpu_time_and_memory_are_seen() {
-        let watched = Watched { servers: vec![std::process::id()], ..Watched::default() };
+        let watched = ProcessMonitor { servers: vec![std::process::id()], ..ProcessMonitor::default() };
         let before = watched.look().unwrap();
         let start = std::time::Instant::now();
         let ballast = vec![1u8; 64 << 20];
@@ -178,13 +178,13 @@ mod tests {
     #[test]
     fn threads_that_came_and_went_do_not_count_backwards() {
         let sample =
-            |threads: &[(u32, u64)]| Sample { threads: threads.iter().copied().collect(), whole_ns: 0, rss_bytes: 0, disk_bytes: 0 };
+            |threads: &[(u32, u64)]| ProcessSample { threads: threads.iter().copied().collect(), whole_ns: 0, rss_bytes: 0, disk_bytes: 0 };
         assert_eq!(sample(&[(1, 50), (3, 7)]).cpu_ns_since(&sample(&[(1, 20), (2, 1000)])), 37);
     }
 
     #[test]
     fn the_time_of_a_thread_that_has_ended_counts() {
-        let before = Sample::of(std::process::id()).unwrap();
+        let before = ProcessSample::of(std::process::id()).unwrap();
         let spin = || {
             let start = std::time::Instant::now();
             while start.elapsed().as_millis() < 400 {
@@ -192,12 +192,12 @@ mod tests {
             }
         };
         std::thread::spawn(spin).join().unwrap();
-        let used_ns = Sample::of(std::process::id()).unwrap().cpu_ns_since(&before);
+        let used_ns = ProcessSample::of(std::process::id()).unwrap().cpu_ns_since(&before);
         assert!(used_ns > 50_000_000, "{used_ns} ns");
     }
 
     #[test]
     fn a_process_that_is_not_there_is_an_error() {
-        assert!(Sample::of(u32::MAX / 2).is_err());
+        assert!(ProcessSample::of(u32::MAX / 2).is_err());
     }
 }

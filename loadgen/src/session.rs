@@ -3,11 +3,11 @@
 //! Checks that responses arrive in request order and that the zxid never decreases. It never reconnects by itself, so that no connection
 //! loss goes unreported.
 
-use crate::frames::{BadLength, Frames};
-use falconer::cli::Exchange;
-use falconer::config::Login;
+use crate::frames::{BadLength, FrameSplitter};
+use falconer::cli::SaslClientExchange;
+use falconer::config::SaslLogin;
 use falconer::wire::code::Code;
-use falconer::wire::jute::{Malformed, Reader, write_i32};
+use falconer::wire::jute::{JuteReader, Malformed, write_i32};
 use falconer::wire::record::{ConnectRequest, ConnectResponse, xid};
 use falconer::wire::request::{Request, opcode};
 use falconer::wire::response::{ReplyHeader, WatchEvent};
@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 
 /// An error that ends the connection, because the rest of its stream cannot be trusted.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Broken {
+pub enum SessionError {
     #[error("protocol violation: {0}")]
     Length(#[from] BadLength),
     #[error("protocol violation: {0}")]
@@ -45,7 +45,7 @@ pub enum Broken {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum SessionPhase {
     Handshake,
     /// SASL authentication is in progress.
     LogIn,
@@ -55,17 +55,17 @@ enum Stage {
 }
 
 /// An unanswered request, with the caller's context.
-struct Pending<T> {
+struct PendingRequest<T> {
     xid: i32,
     since_ns: u64,
-    span: Span,
+    span: OpTiming,
     /// `None` for close and auth requests, whose responses are not passed to the caller.
     what: Option<T>,
 }
 
 /// The scheduled and actual start of an operation, which may consist of several requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Span {
+pub struct OpTiming {
     /// Scheduled start. Response time is measured from here.
     pub due_ns: u64,
     /// Time the first request was sent. Service time is measured from here.
@@ -75,7 +75,7 @@ pub struct Span {
 /// A response matched to its request. `body` is the part after the header.
 pub struct Reply<'a, T> {
     pub what: T,
-    pub span: Span,
+    pub span: OpTiming,
     pub header: ReplyHeader,
     pub body: &'a [u8],
 }
@@ -90,7 +90,7 @@ pub enum Incoming<'a, T> {
 
 /// The state needed to resume a session on another connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Identity {
+pub struct SessionIdentity {
     pub session: i64,
     pub password: [u8; 16],
     pub last_zxid: i64,
@@ -98,15 +98,15 @@ pub struct Identity {
 
 /// A client session. `T` is the caller's context for each request.
 pub struct Session<T> {
-    frames: Frames,
+    frames: FrameSplitter,
     /// Bytes waiting to be written to the socket.
     pub output: Vec<u8>,
     /// The SASL exchange and its first frame; `None` without SASL or once it is complete.
-    login: Option<(Exchange, Vec<u8>)>,
-    stage: Stage,
-    pending: VecDeque<Pending<T>>,
+    login: Option<(SaslClientExchange, Vec<u8>)>,
+    stage: SessionPhase,
+    pending: VecDeque<PendingRequest<T>>,
     next_xid: i32,
-    identity: Identity,
+    identity: SessionIdentity,
     resuming: bool,
     timeout_ms: i32,
     last_sent_ns: u64,
@@ -121,13 +121,13 @@ const MS: u64 = 1_000_000;
 impl<T> Session<T> {
     /// Creates a new session and queues its handshake in `output`.
     pub fn new(timeout_ms: i32, now_ns: u64) -> Session<T> {
-        Session::resume(Identity { session: 0, password: [0; 16], last_zxid: 0 }, timeout_ms, now_ns)
+        Session::resume(SessionIdentity { session: 0, password: [0; 16], last_zxid: 0 }, timeout_ms, now_ns)
     }
 
     /// Resumes an existing session on a new connection.
-    pub fn resume(identity: Identity, timeout_ms: i32, now_ns: u64) -> Session<T> {
+    pub fn resume(identity: SessionIdentity, timeout_ms: i32, now_ns: u64) -> Session<T> {
         let mut output = Vec::new();
-        let Identity { session, password, last_zxid } = identity;
+        let SessionIdentity { session, password, last_zxid } = identity;
         let request = ConnectRequest {
             protocol_version: 0,
             last_zxid_seen: last_zxid,
@@ -138,10 +138,10 @@ impl<T> Session<T> {
         };
         request.encode(&mut output);
         Session {
-            frames: Frames::default(),
+            frames: FrameSplitter::default(),
             output,
             login: None,
-            stage: Stage::Handshake,
+            stage: SessionPhase::Handshake,
             pending: VecDeque::new(),
             next_xid: 1,
             identity,
@@ -153,13 +153,13 @@ impl<T> Session<T> {
     }
 
     /// Schedules SASL authentication with `host` after the handshake. The session opens once that succeeds.
-    pub fn log_in(&mut self, login: &Login, host: &str) -> Result<(), Broken> {
-        self.login = Some(Exchange::begin(login, host).map_err(not_logged_in)?);
+    pub fn log_in(&mut self, login: &SaslLogin, host: &str) -> Result<(), SessionError> {
+        self.login = Some(SaslClientExchange::begin(login, host).map_err(not_logged_in)?);
         Ok(())
     }
 
     /// Returns the session's identity. `session` is 0 until a new session's handshake completes.
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> SessionIdentity {
         self.identity
     }
 
@@ -174,11 +174,11 @@ impl<T> Session<T> {
     }
 
     pub fn is_open(&self) -> bool {
-        self.stage == Stage::Open
+        self.stage == SessionPhase::Open
     }
 
     pub fn is_closed(&self) -> bool {
-        self.stage == Stage::Closed
+        self.stage == SessionPhase::Closed
     }
 
     /// Returns the number of unanswered requests.
@@ -187,32 +187,32 @@ impl<T> Session<T> {
     }
 
     /// Queues one request of an operation. The session must be open.
-    pub fn send(&mut self, request: &Request<'_>, what: T, span: Span, now_ns: u64) {
+    pub fn send(&mut self, request: &Request<'_>, what: T, span: OpTiming, now_ns: u64) {
         self.queue(request, Some(what), span, now_ns);
     }
 
-    fn queue(&mut self, request: &Request<'_>, what: Option<T>, span: Span, now_ns: u64) {
+    fn queue(&mut self, request: &Request<'_>, what: Option<T>, span: OpTiming, now_ns: u64) {
         let xid = self.next_xid;
         self.next_xid = if xid == i32::MAX { 1 } else { xid + 1 };
         self.queue_as(xid, request, what, span, now_ns);
     }
 
-    fn queue_as(&mut self, xid: i32, request: &Request<'_>, what: Option<T>, span: Span, now_ns: u64) {
-        assert_eq!(self.stage, Stage::Open);
+    fn queue_as(&mut self, xid: i32, request: &Request<'_>, what: Option<T>, span: OpTiming, now_ns: u64) {
+        assert_eq!(self.stage, SessionPhase::Open);
         request.encode_frame(xid, &mut self.output);
-        self.pending.push_back(Pending { xid, since_ns: now_ns, span, what });
+        self.pending.push_back(PendingRequest { xid, since_ns: now_ns, span, what });
         self.last_sent_ns = now_ns;
     }
 
     /// Queues a `setWatches`, which has a reserved xid. Call immediately after resuming the session.
-    pub fn set_watches(&mut self, request: &Request<'_>, what: T, span: Span, now_ns: u64) {
+    pub fn set_watches(&mut self, request: &Request<'_>, what: T, span: OpTiming, now_ns: u64) {
         self.queue_as(xid::SET_WATCHES, request, Some(what), span, now_ns);
     }
 
     /// Queues digest authentication. Call immediately after the session opens, because servers answer it out of order.
     pub fn authenticate(&mut self, user_and_password: &str, now_ns: u64) {
         let request = Request::Auth { scheme: "digest".into(), credentials: Some(user_and_password.as_bytes()) };
-        self.queue_as(xid::AUTH, &request, None, Span { due_ns: now_ns, begun_ns: now_ns }, now_ns);
+        self.queue_as(xid::AUTH, &request, None, OpTiming { due_ns: now_ns, begun_ns: now_ns }, now_ns);
     }
 
     /// Returns true if the session was resumed rather than created.
@@ -222,21 +222,21 @@ impl<T> Session<T> {
 
     /// Queues a request to close the session.
     pub fn close(&mut self, now_ns: u64) {
-        self.queue(&Request::CloseSession, None, Span { due_ns: now_ns, begun_ns: now_ns }, now_ns);
-        self.stage = Stage::Closing;
+        self.queue(&Request::CloseSession, None, OpTiming { due_ns: now_ns, begun_ns: now_ns }, now_ns);
+        self.stage = SessionPhase::Closing;
     }
 
     /// Sends pings and detects timeouts. Call about once a second.
-    pub fn tick(&mut self, now_ns: u64, reply_timeout_ms: u64) -> Result<(), Broken> {
+    pub fn tick(&mut self, now_ns: u64, reply_timeout_ms: u64) -> Result<(), SessionError> {
         if let Some(first) = self.pending.front() {
             let waited_ms = now_ns.saturating_sub(first.since_ns) / MS;
             if waited_ms > reply_timeout_ms {
-                return Err(Broken::LostReply { xid: first.xid, waited_ms });
+                return Err(SessionError::LostReply { xid: first.xid, waited_ms });
             }
         }
         let quiet_ms = now_ns.saturating_sub(self.last_sent_ns) / MS;
-        if matches!(self.stage, Stage::Handshake | Stage::LogIn) && quiet_ms > reply_timeout_ms {
-            return Err(Broken::NoHandshake { waited_ms: quiet_ms });
+        if matches!(self.stage, SessionPhase::Handshake | SessionPhase::LogIn) && quiet_ms > reply_timeout_ms {
+            return Err(SessionError::NoHandshake { waited_ms: quiet_ms });
         }
         if self.is_open() && quiet_ms > self.timeout_ms as u64 / 3 {
             self.ping(now_ns)?;
@@ -244,9 +244,9 @@ impl<T> Session<T> {
         Ok(())
     }
 
-    fn ping(&mut self, now_ns: u64) -> Result<(), Broken> {
+    fn ping(&mut self, now_ns: u64) -> Result<(), SessionError> {
         if self.pings == PINGS_MAX {
-            return Err(Broken::Silent(self.pings));
+            return Err(SessionError::Silent(self.pings));
         }
         self.pings += 1;
         self.last_sent_ns = now_ns;
@@ -257,21 +257,21 @@ impl<T> Session<T> {
     }
 
     /// Consumes `bytes` and passes each message to `on`, in order. The callback may queue requests.
-    pub fn receive(&mut self, bytes: &[u8], mut on: impl FnMut(&mut Session<T>, Incoming<'_, T>)) -> Result<(), Broken> {
+    pub fn receive(&mut self, bytes: &[u8], mut on: impl FnMut(&mut Session<T>, Incoming<'_, T>)) -> Result<(), SessionError> {
         let mut frames = std::mem::take(&mut self.frames);
         let result = frames.feed(bytes, |frame| match self.stage {
-            Stage::Handshake => self.handshake(frame, &mut on),
-            Stage::LogIn => self.go_on_logging_in(frame, &mut on),
-            _ => self.frame(frame, &mut on),
+            SessionPhase::Handshake => self.on_handshake(frame, &mut on),
+            SessionPhase::LogIn => self.on_login_frame(frame, &mut on),
+            _ => self.on_frame(frame, &mut on),
         });
         self.frames = frames;
         result
     }
 
-    fn handshake(&mut self, frame: &[u8], on: &mut impl FnMut(&mut Session<T>, Incoming<'_, T>)) -> Result<(), Broken> {
+    fn on_handshake(&mut self, frame: &[u8], on: &mut impl FnMut(&mut Session<T>, Incoming<'_, T>)) -> Result<(), SessionError> {
         let response = ConnectResponse::decode(frame)?;
         if response.session == 0 || response.timeout_ms <= 0 {
-            return Err(if self.resuming { Broken::Expired } else { Broken::Refused });
+            return Err(if self.resuming { SessionError::Expired } else { SessionError::Refused });
         }
         self.timeout_ms = response.timeout_ms;
         self.identity.session = response.session;
@@ -279,14 +279,14 @@ impl<T> Session<T> {
         match &self.login {
             Some((_, first)) => {
                 self.output.extend_from_slice(first);
-                self.stage = Stage::LogIn;
+                self.stage = SessionPhase::LogIn;
             }
             None => self.open(on),
         }
         Ok(())
     }
 
-    fn go_on_logging_in(&mut self, frame: &[u8], on: &mut impl FnMut(&mut Session<T>, Incoming<'_, T>)) -> Result<(), Broken> {
+    fn on_login_frame(&mut self, frame: &[u8], on: &mut impl FnMut(&mut Session<T>, Incoming<'_, T>)) -> Result<(), SessionError> {
         let (exchange, _) = self.login.as_mut().expect("the login stage has an exchange");
         match exchange.answer(frame).map_err(not_logged_in)? {
             Some(next) => self.output.extend(next),
@@ -297,16 +297,16 @@ impl<T> Session<T> {
 
     fn open(&mut self, on: &mut impl FnMut(&mut Session<T>, Incoming<'_, T>)) {
         self.login = None;
-        self.stage = Stage::Open;
+        self.stage = SessionPhase::Open;
         on(self, Incoming::Opened);
     }
 
-    fn frame(&mut self, frame: &[u8], on: &mut impl FnMut(&mut Session<T>, Incoming<'_, T>)) -> Result<(), Broken> {
-        let mut reader = Reader::new(frame);
+    fn on_frame(&mut self, frame: &[u8], on: &mut impl FnMut(&mut Session<T>, Incoming<'_, T>)) -> Result<(), SessionError> {
+        let mut reader = JuteReader::new(frame);
         let header = ReplyHeader::decode(&mut reader)?;
         match header.xid {
             xid::PING => {
-                self.pings = self.pings.checked_sub(1).ok_or(Broken::UnexpectedPing)?;
+                self.pings = self.pings.checked_sub(1).ok_or(SessionError::UnexpectedPing)?;
                 return Ok(());
             }
             xid::NOTIFICATION => {
@@ -317,19 +317,19 @@ impl<T> Session<T> {
         }
         let expected = self.pending.front().map(|first| first.xid);
         if expected != Some(header.xid) {
-            return Err(Broken::WrongXid { expected, got: header.xid });
+            return Err(SessionError::WrongXid { expected, got: header.xid });
         }
         let before = self.identity.last_zxid;
         match header {
             // An auth response carries no zxid.
             ReplyHeader { xid: xid::AUTH, err: Code::OK, .. } => {}
-            ReplyHeader { xid: xid::AUTH, err, .. } => return Err(Broken::AuthRefused(err)),
-            ReplyHeader { zxid, .. } if zxid < before => return Err(Broken::ZxidWentBack { before, after: zxid }),
+            ReplyHeader { xid: xid::AUTH, err, .. } => return Err(SessionError::AuthRefused(err)),
+            ReplyHeader { zxid, .. } if zxid < before => return Err(SessionError::ZxidWentBack { before, after: zxid }),
             ReplyHeader { zxid, .. } => self.identity.last_zxid = zxid,
         }
         let first = self.pending.pop_front().expect("its xid was just compared");
-        if self.stage == Stage::Closing && self.pending.is_empty() {
-            self.stage = Stage::Closed;
+        if self.stage == SessionPhase::Closing && self.pending.is_empty() {
+            self.stage = SessionPhase::Closed;
         }
         if let Some(what) = first.what {
             on(self, Incoming::Reply(Reply { what, span: first.span, header, body: reader.rest() }));
@@ -338,18 +338,20 @@ impl<T> Session<T> {
     }
 
     /// Handles the server closing the socket, which is an error unless the session was closed first.
-    pub fn closed_by_peer(&mut self) -> Result<(), Broken> {
+    pub fn closed_by_peer(&mut self) -> Result<(), SessionError> {
         match self.stage {
-            Stage::Closed => Ok(()),
-            Stage::Handshake => Err(Broken::Refused),
-            Stage::LogIn => Err(Broken::NotLoggedIn("--sasl: the server closed the connection; authentication probably failed".into())),
-            _ => Err(Broken::ClosedByServer { unanswered: self.pending.len() }),
+            SessionPhase::Closed => Ok(()),
+            SessionPhase::Handshake => Err(SessionError::Refused),
+            SessionPhase::LogIn => {
+                Err(SessionError::NotLoggedIn("--sasl: the server closed the connection; authentication probably failed".into()))
+            }
+            _ => Err(SessionError::ClosedByServer { unanswered: self.pending.len() }),
         }
     }
 }
 
-fn not_logged_in(why: impl std::fmt::Display) -> Broken {
-    Broken::NotLoggedIn(why.to_string())
+fn not_logged_in(why: impl std::fmt::Display) -> SessionError {
+    SessionError::NotLoggedIn(why.to_string())
 }
 
 #[cfg(test)]
@@ -368,7 +370,7 @@ mod tests {
         session
     }
 
-    const SPAN: Span = Span { due_ns: 5, begun_ns: 5 };
+    const SPAN: OpTiming = OpTiming { due_ns: 5, begun_ns: 5 };
 
     fn get() -> Request<'static> {
         Request::GetData { path: "/a".into(), watch: false }
@@ -400,11 +402,11 @@ mod tests {
         let mut session = open();
         (0..3).for_each(|what| session.send(&get(), what, SPAN, 5));
         let error = session.receive(&replies(&[(1, 3), (3, 3)]), |_, _| {}).unwrap_err();
-        assert_eq!(error, Broken::WrongXid { expected: Some(2), got: 3 });
+        assert_eq!(error, SessionError::WrongXid { expected: Some(2), got: 3 });
         let mut session = open();
         session.send(&get(), 0, SPAN, 5);
         let error = session.receive(&replies(&[(1, 3), (1, 3)]), |_, _| {}).unwrap_err();
-        assert_eq!(error, Broken::WrongXid { expected: None, got: 1 });
+        assert_eq!(error, SessionError::WrongXid { expected: None, got: 1 });
     }
 
     #[test]
@@ -412,7 +414,7 @@ mod tests {
         let mut session = open();
         session.send(&get(), 0, SPAN, 5 * MS);
         assert_eq!(session.tick(1005 * MS, 1000), Ok(()));
-        assert_eq!(session.tick(1006 * MS, 1000), Err(Broken::LostReply { xid: 1, waited_ms: 1001 }));
+        assert_eq!(session.tick(1006 * MS, 1000), Err(SessionError::LostReply { xid: 1, waited_ms: 1001 }));
     }
 
     #[test]
@@ -420,7 +422,7 @@ mod tests {
         let mut session = open();
         (0..2).for_each(|what| session.send(&get(), what, SPAN, 5));
         let error = session.receive(&replies(&[(1, 8), (2, 7)]), |_, _| {}).unwrap_err();
-        assert_eq!(error, Broken::ZxidWentBack { before: 8, after: 7 });
+        assert_eq!(error, SessionError::ZxidWentBack { before: 8, after: 7 });
     }
 
     #[test]
@@ -432,7 +434,7 @@ mod tests {
         assert_eq!(session.output, [0, 0, 0, 8, 0xff, 0xff, 0xff, 0xfe, 0, 0, 0, 11]);
         session.tick(4003 * MS, 1000).unwrap();
         session.tick(6005 * MS, 1000).unwrap();
-        assert_eq!(session.tick(8007 * MS, 1000), Err(Broken::Silent(3)));
+        assert_eq!(session.tick(8007 * MS, 1000), Err(SessionError::Silent(3)));
     }
 
     #[test]
@@ -440,10 +442,10 @@ mod tests {
         let mut session = Session::<()>::new(9000, 0);
         let mut bytes = Vec::new();
         response::connect(&mut bytes, 0, 0, &[0; 16], Some(false));
-        assert_eq!(session.receive(&bytes, |_, _| {}), Err(Broken::Refused));
+        assert_eq!(session.receive(&bytes, |_, _| {}), Err(SessionError::Refused));
         let mut session = open();
         session.send(&get(), 0, SPAN, 5);
-        assert_eq!(session.closed_by_peer(), Err(Broken::ClosedByServer { unanswered: 1 }));
+        assert_eq!(session.closed_by_peer(), Err(SessionError::ClosedByServer { unanswered: 1 }));
     }
 
     #[test]
@@ -460,7 +462,7 @@ mod tests {
         assert_eq!((request.session, request.last_zxid_seen, request.password), (77, 9, &[1; 16][..]));
         let mut bytes = Vec::new();
         response::connect(&mut bytes, 0, 0, &[0; 16], Some(false));
-        assert_eq!(again.receive(&bytes, |_, _| {}), Err(Broken::Expired));
+        assert_eq!(again.receive(&bytes, |_, _| {}), Err(SessionError::Expired));
     }
 
     #[test]
@@ -474,7 +476,7 @@ mod tests {
         session.authenticate("me:wrong", 6);
         let mut bytes = Vec::new();
         response::reply(&mut bytes, -4, Zxid::ZERO, Code::AUTH_FAILED);
-        assert_eq!(session.receive(&bytes, |_, _| {}), Err(Broken::AuthRefused(Code::AUTH_FAILED)));
+        assert_eq!(session.receive(&bytes, |_, _| {}), Err(SessionError::AuthRefused(Code::AUTH_FAILED)));
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Workload definitions in TOML, built in or supplied by the user. Command-line flags override their values. Unknown keys and inconsistent
 //! settings are rejected.
 
-use crate::access::{Access, Entry};
-use crate::content::Sizes;
+use crate::access::{AclEntrySpec, EncodedAcl};
+use crate::content::SizeDistribution;
 use crate::tally::Op;
 use serde::Deserialize;
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::path::Path;
 /// An operation type in a mix.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Doing {
+pub enum OperationKind {
     /// Reads a key.
     Get,
     /// Reads a key's Stat.
@@ -37,37 +37,45 @@ pub enum Doing {
     MultiGet,
 }
 
-impl Doing {
+impl OperationKind {
     pub fn op(self) -> Op {
         match self {
-            Doing::Get => Op::Get,
-            Doing::Exists => Op::Exists,
-            Doing::List => Op::List,
-            Doing::Sync => Op::Sync,
-            Doing::Set => Op::Set,
-            Doing::Create | Doing::Churn => Op::Create,
-            Doing::Delete => Op::Delete,
-            Doing::MultiSet | Doing::MultiCreate | Doing::MultiDelete => Op::Multi,
-            Doing::MultiGet => Op::MultiRead,
+            OperationKind::Get => Op::Get,
+            OperationKind::Exists => Op::Exists,
+            OperationKind::List => Op::List,
+            OperationKind::Sync => Op::Sync,
+            OperationKind::Set => Op::Set,
+            OperationKind::Create | OperationKind::Churn => Op::Create,
+            OperationKind::Delete => Op::Delete,
+            OperationKind::MultiSet | OperationKind::MultiCreate | OperationKind::MultiDelete => Op::Multi,
+            OperationKind::MultiGet => Op::MultiRead,
         }
     }
 
     /// Returns true if the operation needs pre-created keys.
     fn needs_keys(self) -> bool {
-        matches!(self, Doing::Get | Doing::Exists | Doing::List | Doing::Set | Doing::MultiSet | Doing::MultiGet)
+        matches!(
+            self,
+            OperationKind::Get
+                | OperationKind::Exists
+                | OperationKind::List
+                | OperationKind::Set
+                | OperationKind::MultiSet
+                | OperationKind::MultiGet
+        )
     }
 
     fn is_multi(self) -> bool {
-        matches!(self, Doing::MultiSet | Doing::MultiCreate | Doing::MultiDelete | Doing::MultiGet)
+        matches!(self, OperationKind::MultiSet | OperationKind::MultiCreate | OperationKind::MultiDelete | OperationKind::MultiGet)
     }
 }
 
 /// One entry of a mix.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Operation {
+pub struct MixEntry {
     #[serde(rename = "do")]
-    pub doing: Doing,
+    pub doing: OperationKind,
     #[serde(default = "one")]
     pub weight: u32,
     /// Minimum and maximum number of operations in a multi.
@@ -92,7 +100,7 @@ fn one_to_one() -> [u32; 2] {
 /// The key access distribution.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Pick {
+pub enum KeyDistribution {
     #[default]
     Uniform,
     /// A single key per thread.
@@ -150,26 +158,26 @@ impl WatchCounts {
 /// A workload definition.
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct Spec {
+pub struct WorkloadSpec {
     /// One-line description for `falconer-loadgen list`.
     pub about: String,
     pub recipe: Recipe,
     pub connections: u32,
     /// Maximum in-flight operations per connection.
     pub outstanding: u32,
-    pub size: Sizes,
+    pub size: SizeDistribution,
     /// Number of nodes created before the run.
     pub keys: u32,
-    pub keys_per_directory: Sizes,
+    pub keys_per_directory: SizeDistribution,
     /// Name length of keys and created nodes, in bytes. A name is never shorter than its number requires.
-    pub name: Sizes,
-    pub pick: Pick,
+    pub name: SizeDistribution,
+    pub pick: KeyDistribution,
     /// Number of nodes created for each connection before the run.
     pub population: u32,
-    pub operation: Vec<Operation>,
+    pub operation: Vec<MixEntry>,
     pub watch: WatchCounts,
     /// ACL of the keys and of the nodes that a mix creates. Empty means open.
-    pub acl: Vec<Entry>,
+    pub acl: Vec<AclEntrySpec>,
     /// Digest credentials (`USER:PASSWORD`) for every session.
     pub auth: Option<String>,
     /// Number of locks or queues.
@@ -180,18 +188,18 @@ pub struct Spec {
     pub herd_ms: u32,
 }
 
-impl Default for Spec {
+impl Default for WorkloadSpec {
     fn default() -> Self {
-        Spec {
+        WorkloadSpec {
             about: String::new(),
             recipe: Recipe::Mix,
             connections: 50,
             outstanding: 20,
-            size: Sizes::Fixed(100),
+            size: SizeDistribution::Fixed(100),
             keys: 0,
-            keys_per_directory: Sizes::Fixed(1000),
-            name: Sizes::Fixed(0),
-            pick: Pick::Uniform,
+            keys_per_directory: SizeDistribution::Fixed(1000),
+            name: SizeDistribution::Fixed(0),
+            pick: KeyDistribution::Uniform,
             population: 0,
             operation: Vec::new(),
             watch: WatchCounts::default(),
@@ -210,7 +218,7 @@ macro_rules! words {
 }
 
 /// The built-in workloads, in the order that `list` prints them.
-const WORDS: &[(&str, &str)] = words![
+const BUILT_IN: &[(&str, &str)] = words![
     "mixed"
     "read"
     "write"
@@ -243,33 +251,33 @@ const WORDS: &[(&str, &str)] = words![
     "clickhouse-prod"
 ];
 
-impl Spec {
+impl WorkloadSpec {
     /// Returns the names of the built-in workloads.
     pub fn words() -> impl Iterator<Item = &'static str> {
-        WORDS.iter().map(|(word, _)| *word)
+        BUILT_IN.iter().map(|(word, _)| *word)
     }
 
     /// Returns the TOML of a built-in workload.
     pub fn text(word: &str) -> Option<&'static str> {
-        WORDS.iter().find(|(known, _)| *known == word).map(|(_, text)| *text)
+        BUILT_IN.iter().find(|(known, _)| *known == word).map(|(_, text)| *text)
     }
 
     /// Loads a built-in workload or a TOML file. Returns its short name and definition.
-    pub fn find(word: &str) -> Result<(String, Spec), String> {
-        if let Some(text) = Spec::text(word) {
-            return Ok((word.into(), Spec::parse(text).expect("the built-in workloads are valid")));
+    pub fn find(word: &str) -> Result<(String, WorkloadSpec), String> {
+        if let Some(text) = WorkloadSpec::text(word) {
+            return Ok((word.into(), WorkloadSpec::parse(text).expect("the built-in workloads are valid")));
         }
         let path = Path::new(word);
         if !path.is_file() {
             return Err(format!("no workload or file named {word:?}; run `falconer-loadgen list` to see the workloads"));
         }
         let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {word}: {error}"))?;
-        let spec = Spec::parse(&text).map_err(|error| format!("{word}: {error}"))?;
+        let spec = WorkloadSpec::parse(&text).map_err(|error| format!("{word}: {error}"))?;
         let name = path.file_stem().map_or(word.into(), |stem| stem.to_string_lossy().into_owned());
         Ok((name, spec))
     }
 
-    fn parse(text: &str) -> Result<Spec, String> {
+    fn parse(text: &str) -> Result<WorkloadSpec, String> {
         toml::from_str(text).map_err(|error| error.to_string())
     }
 
@@ -287,7 +295,7 @@ impl Spec {
         in_range("keys-per-directory", self.keys_per_directory.max() as u32, 1, 1_000_000)?;
         self.name.validate().map_err(|error| format!("name: {error}"))?;
         in_range("name", self.name.max() as u32, 0, 1000)?;
-        Access::new(&self.acl)?;
+        EncodedAcl::new(&self.acl)?;
         if self.auth.as_ref().is_some_and(|auth| !auth.contains(':')) {
             return Err("auth: expected USER:PASSWORD".into());
         }
@@ -297,7 +305,7 @@ impl Spec {
         if self.herd_ms > 0 && self.recipe != Recipe::Mix {
             return Err("herd-ms: valid only for mixes".into());
         }
-        if let Pick::Zipf(skew) = self.pick
+        if let KeyDistribution::Zipf(skew) = self.pick
             && (skew <= 0.0 || skew > 5.0 || skew == 1.0)
         {
             return Err(format!("zipf {skew}: the exponent must be above 0, at most 5, and not 1"));
@@ -320,7 +328,8 @@ impl Spec {
     /// Checks that each of `threads` has enough keys and connections, so that no change triggers two watches of one connection.
     pub fn validate_watches(&self, threads: u32) -> Result<(), String> {
         let (watch, keys, connections) = (self.watch, self.keys / threads, self.connections / threads);
-        let creates = |operation: &Operation| matches!(operation.doing, Doing::Create | Doing::Churn | Doing::MultiCreate);
+        let creates =
+            |operation: &MixEntry| matches!(operation.doing, OperationKind::Create | OperationKind::Churn | OperationKind::MultiCreate);
         match () {
             () if watch == WatchCounts::default() => Ok(()),
             () if self.recipe != Recipe::Mix => Err("watch: valid only for mixes; recipes set their own watches".into()),
@@ -350,7 +359,7 @@ impl Spec {
                     operation.doing
                 ));
             }
-            let creates = matches!(operation.doing, Doing::Create | Doing::Churn);
+            let creates = matches!(operation.doing, OperationKind::Create | OperationKind::Churn);
             if (operation.ephemeral || operation.sequential) && !creates {
                 return Err(format!("{:?}: only `create` and `churn` can be ephemeral or sequential", operation.doing));
             }
@@ -380,7 +389,8 @@ impl Spec {
 
     /// Returns true if each connection has its own directory of nodes.
     pub fn has_own_nodes(&self) -> bool {
-        let own = [Doing::Create, Doing::Delete, Doing::Churn, Doing::MultiCreate, Doing::MultiDelete];
+        let own =
+            [OperationKind::Create, OperationKind::Delete, OperationKind::Churn, OperationKind::MultiCreate, OperationKind::MultiDelete];
         self.population > 0 || self.operation.iter().any(|operation| own.contains(&operation.doing))
     }
 }
@@ -391,8 +401,8 @@ mod tests {
 
     #[test]
     fn every_word_can_be_run_and_says_what_it_is() {
-        for word in Spec::words() {
-            let (name, spec) = Spec::find(word).unwrap();
+        for word in WorkloadSpec::words() {
+            let (name, spec) = WorkloadSpec::find(word).unwrap();
             assert_eq!(name, word);
             assert_eq!(spec.validate(), Ok(()), "{word}");
             assert!(!spec.about.is_empty() && spec.about.len() <= 90, "{word}: {}", spec.about);
@@ -401,7 +411,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_run_is_refused() {
-        let refused = |text: &str| Spec::parse(text).and_then(|spec| spec.validate()).unwrap_err();
+        let refused = |text: &str| WorkloadSpec::parse(text).and_then(|spec| spec.validate()).unwrap_err();
         assert!(refused("nonsense = 1").contains("nonsense"));
         assert!(refused("keys = 10").contains("no operation"));
         assert!(refused("keys = 10\n[[operation]]\ndo = 'get'").contains("every connection"));
@@ -410,7 +420,7 @@ mod tests {
         assert!(refused("acl = [{ perms = 'q', scheme = 'world' }]").contains("cdrwa"));
         assert!(refused("auth = 'me'").contains("USER:PASSWORD"));
         assert!(refused("keys-per-directory = 0").contains("keys-per-directory"));
-        let watches = |text: &str, threads| Spec::parse(text).unwrap().validate_watches(threads);
+        let watches = |text: &str, threads| WorkloadSpec::parse(text).unwrap().validate_watches(threads);
         let churn = "connections = 4\nkeys = 10\n[watch]\nchild = 2\ndata = 3\n[[operation]]\ndo = 'churn'";
         assert_eq!(watches(churn, 1), Ok(()));
         assert!(watches(churn, 2).unwrap_err().contains("2 connections") && watches(churn, 4).unwrap_err().contains("3 keys"));

@@ -1,8 +1,8 @@
 //! A plaintext or TLS stream over a blocking or non-blocking socket. It never falls back to plaintext when TLS is configured.
 
-use crate::args::Target;
+use crate::args::TargetArgs;
 use crate::server::Server;
-use falconer::config::Login;
+use falconer::config::SaslLogin;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, Read, Write};
@@ -14,12 +14,12 @@ pub struct Security {
     /// `None` for plaintext.
     tls: Option<Arc<ClientConfig>>,
     /// `None` to skip SASL.
-    pub sasl: Option<Login>,
+    pub sasl: Option<SaslLogin>,
 }
 
 impl Security {
     /// Builds the settings from the command line and the client configuration file.
-    pub fn of(target: &Target) -> Result<Security, String> {
+    pub fn of(target: &TargetArgs) -> Result<Security, String> {
         let access = target.tls.named_access().map_err(|error| error.to_string())?;
         let tls = access.tls_config().map_err(|error| error.to_string())?;
         Ok(Security { tls, sasl: target.sasl.clone().or(access.sasl) })

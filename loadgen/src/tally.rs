@@ -70,7 +70,7 @@ impl Op {
 /// The kind of a violation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Miss {
+pub enum ViolationKind {
     /// An unexpected error code.
     Code,
     /// A malformed response or frame.
@@ -111,12 +111,12 @@ pub enum Miss {
 /// An incorrect response, with a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    pub miss: Miss,
+    pub miss: ViolationKind,
     pub text: String,
 }
 
 impl Violation {
-    pub fn new(miss: Miss, text: impl Into<String>) -> Violation {
+    pub fn new(miss: ViolationKind, text: impl Into<String>) -> Violation {
         Violation { miss, text: text.into() }
     }
 }
@@ -130,21 +130,21 @@ pub fn latencies() -> Latencies {
 
 /// Response and service times of one operation type, in nanoseconds. In a closed loop they are equal, and `service` stays empty.
 #[derive(Clone)]
-pub struct Times {
+pub struct OpLatencies {
     /// Measured from when the operation was due.
     pub response: Latencies,
     /// Measured from when it was sent.
     pub service: Latencies,
 }
 
-impl Default for Times {
+impl Default for OpLatencies {
     fn default() -> Self {
-        Times { response: latencies(), service: latencies() }
+        OpLatencies { response: latencies(), service: latencies() }
     }
 }
 
-impl Times {
-    fn add(&mut self, other: &Times) {
+impl OpLatencies {
+    fn add(&mut self, other: &OpLatencies) {
         self.response.add(&other.response).expect("same bounds");
         self.service.add(&other.service).expect("same bounds");
     }
@@ -169,7 +169,7 @@ impl ThreadTime {
 /// Counts and latencies of the measured phase, and violations from all phases.
 #[derive(Clone)]
 pub struct Tally {
-    pub ops: BTreeMap<Op, Times>,
+    pub ops: BTreeMap<Op, OpLatencies>,
     /// Response times, indexed by server.
     pub servers: Vec<Latencies>,
     /// Delay between an operation being due and the generator noticing, in nanoseconds.
@@ -178,7 +178,7 @@ pub struct Tally {
     pub unsent: u64,
     /// Counts by error code. Requests lost with their connection count as -4 (`ConnectionLoss`).
     pub codes: BTreeMap<i32, u64>,
-    pub misses: BTreeMap<Miss, u64>,
+    pub misses: BTreeMap<ViolationKind, u64>,
     pub examples: Vec<String>,
     pub disconnects: u64,
     pub expiries: u64,
@@ -269,8 +269,8 @@ impl Tally {
     }
 
     /// Returns the merged times of the operation types that `wanted` selects.
-    pub fn times(&self, wanted: impl Fn(Op) -> bool) -> Times {
-        let mut all = Times::default();
+    pub fn times(&self, wanted: impl Fn(Op) -> bool) -> OpLatencies {
+        let mut all = OpLatencies::default();
         self.ops.iter().filter(|(op, _)| wanted(**op)).for_each(|(_, times)| all.add(times));
         all
     }
@@ -287,7 +287,7 @@ mod tests {
         two.record(Op::Get, 1, 7_000, None);
         two.record(Op::Set, 1, 9_000, Some(8_000));
         two.ticks = vec![0, 3];
-        two.violation(Violation::new(Miss::Data, "bad"));
+        two.violation(Violation::new(ViolationKind::Data, "bad"));
         two.thread = ThreadTime { running: 5, waiting: 1, elapsed: 10 };
         one.add(&two);
         assert_eq!((one.count(), one.wrong(), one.examples.len()), (3, 1, 1));

@@ -6,10 +6,10 @@ mod operating;
 mod receiving;
 
 use crate::clock::now_ns;
-use crate::failure::{Cause, WorkerError};
-use crate::link::{Link, Timer};
-use crate::meter::{Meter, Second, Shared, Stage};
-use crate::pace::{Pace, Schedule};
+use crate::failure::{DisconnectCause, WorkerError};
+use crate::link::{Timer, WorkerConnection};
+use crate::meter::{Meter, RunPhase, SecondHistogram, SharedRunState};
+use crate::pace::{ArrivalGenerator, Schedule};
 use crate::process::thread_run_wait_ns;
 use crate::server::Server;
 use crate::stream::Security;
@@ -24,7 +24,7 @@ use std::time::Duration;
 const MS: u64 = 1_000_000;
 const TICK_NS: u64 = 500_000_000;
 /// Maximum poll timeout, which bounds the delay in noticing a phase change.
-const LOOK_NS: u64 = 10_000_000;
+const POLL_TIMEOUT_NS: u64 = 10_000_000;
 /// With `--spin`, shorter waits than this are busy-waits.
 const SPIN_NS: u64 = 200_000;
 /// Poll token of the timer. Connections use their indexes.
@@ -32,7 +32,7 @@ const TIMER: Token = Token(usize::MAX - 1);
 
 /// A worker's configuration.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct WorkerSettings {
     pub servers: Vec<Server>,
     pub security: Security,
     /// Global number of this worker's first connection. Connection n uses server n modulo the number of servers.
@@ -64,41 +64,41 @@ pub struct Settings {
 }
 
 /// A message from a worker to the conductor.
-pub enum Event {
+pub enum WorkerEvent {
     /// All of the worker's sessions are open.
     Opened,
     /// The worker reached `ops_max` or the end of its workload.
     Finished,
-    Second(Second),
+    Second(SecondHistogram),
     Failed(WorkerError),
 }
 
 /// A worker's results.
-pub struct Outcome {
+pub struct WorkerOutcome {
     pub tally: Tally,
     pub ledger: Ledger,
 }
 
 /// An event loop and its connections.
 pub struct Worker<W: Workload> {
-    settings: Settings,
+    settings: WorkerSettings,
     workload: W,
-    shared: Arc<Shared>,
+    shared: Arc<SharedRunState>,
     meter: Meter,
     poll: Poll,
     timer: Timer,
-    links: Vec<Link<W::Sent>>,
+    links: Vec<WorkerConnection<W::Sent>>,
     /// Numbers of open sessions and of permanently closed ones.
     open: usize,
     closed: usize,
-    stage: Stage,
+    stage: RunPhase,
     /// True once the workload has ended or `ops_max` is reached.
     finished: bool,
     /// Deadline for the drain, in case some sessions cannot be resumed in order to close them.
     give_up_ns: u64,
     /// Time at which all connections are next dropped.
     next_herd_ns: u64,
-    pace: Option<Pace>,
+    pace: Option<ArrivalGenerator>,
     /// Due times of operations waiting for a connection with spare capacity.
     backlog: VecDeque<u64>,
     /// The connection that gets the next scheduled operation.
@@ -111,7 +111,7 @@ pub struct Worker<W: Workload> {
 }
 
 impl<W: Workload> Worker<W> {
-    pub fn new(settings: Settings, workload: W, shared: Arc<Shared>) -> io::Result<Worker<W>> {
+    pub fn new(settings: WorkerSettings, workload: W, shared: Arc<SharedRunState>) -> io::Result<Worker<W>> {
         let poll = Poll::new()?;
         let timer = Timer::new(poll.registry(), TIMER)?;
         let open_loop = settings.schedule.is_some();
@@ -125,11 +125,11 @@ impl<W: Workload> Worker<W> {
             links: Vec::new(),
             open: 0,
             closed: 0,
-            stage: Stage::Open,
+            stage: RunPhase::Open,
             finished: false,
             give_up_ns: u64::MAX,
             next_herd_ns: u64::MAX,
-            pace: settings.schedule.clone().map(|schedule| Pace::new(schedule, part, parts, settings.seed)),
+            pace: settings.schedule.clone().map(|schedule| ArrivalGenerator::new(schedule, part, parts, settings.seed)),
             backlog: VecDeque::new(),
             next_link: 0,
             dirty: Vec::new(),
@@ -139,21 +139,21 @@ impl<W: Workload> Worker<W> {
         })
     }
 
-    /// Runs until the drain completes. Each event other than [`Event::Second`] is passed to `tell` at most once.
-    pub fn run(mut self, mut tell: impl FnMut(Event)) -> Outcome {
-        let result = self.turns(&mut tell);
+    /// Runs until the drain completes. Each event other than [`WorkerEvent::SecondHistogram`] is passed to `tell` at most once.
+    pub fn run(mut self, mut tell: impl FnMut(WorkerEvent)) -> WorkerOutcome {
+        let result = self.event_loop(&mut tell);
         let tally = self.meter.tally;
         match result {
-            Ok(()) => Outcome { tally, ledger: self.workload.ledger() },
+            Ok(()) => WorkerOutcome { tally, ledger: self.workload.ledger() },
             Err(error) => {
-                tell(Event::Failed(error));
+                tell(WorkerEvent::Failed(error));
                 // After a failure, the server's expected state is unknown.
-                Outcome { tally, ledger: Ledger::default() }
+                WorkerOutcome { tally, ledger: Ledger::default() }
             }
         }
     }
 
-    fn turns(&mut self, tell: &mut impl FnMut(Event)) -> Result<(), WorkerError> {
+    fn event_loop(&mut self, tell: &mut impl FnMut(WorkerEvent)) -> Result<(), WorkerError> {
         let mut events = Events::with_capacity(1024);
         let mut next_tick_ns = now_ns() + TICK_NS;
         let (mut told_opened, mut told_finished) = (false, false);
@@ -166,7 +166,7 @@ impl<W: Workload> Worker<W> {
                 return Err(error.into());
             }
             for event in events.iter().filter(|event| event.token() != TIMER) {
-                self.serve(event.token().0, event.is_readable() || event.is_read_closed(), event.is_read_closed())?;
+                self.on_ready(event.token().0, event.is_readable() || event.is_read_closed(), event.is_read_closed())?;
             }
             let now_ns = now_ns();
             self.follow_stage(now_ns)?;
@@ -181,12 +181,12 @@ impl<W: Workload> Worker<W> {
                 next_tick_ns = now_ns + TICK_NS;
             }
             self.meter.turn(now_ns);
-            self.meter.passed_seconds().for_each(|second| tell(Event::Second(second)));
+            self.meter.passed_seconds().for_each(|second| tell(WorkerEvent::Second(second)));
             if self.open == self.settings.connections && !std::mem::replace(&mut told_opened, true) {
-                tell(Event::Opened);
+                tell(WorkerEvent::Opened);
             }
             if self.finished && self.links.iter().all(|link| link.running == 0) && !std::mem::replace(&mut told_finished, true) {
-                tell(Event::Finished);
+                tell(WorkerEvent::Finished);
             }
         }
         Ok(())
@@ -194,22 +194,22 @@ impl<W: Workload> Worker<W> {
 
     /// Returns the poll timeout, and arms the timer if an operation is due sooner.
     fn time_to_sleep(&mut self) -> Result<Duration, WorkerError> {
-        let Some(pace) = &self.pace else { return Ok(Duration::from_nanos(LOOK_NS)) };
+        let Some(pace) = &self.pace else { return Ok(Duration::from_nanos(POLL_TIMEOUT_NS)) };
         let wait_ns = pace.next_ns().saturating_sub(now_ns());
         if wait_ns == 0 || (self.settings.spin && wait_ns < SPIN_NS) {
             return Ok(Duration::ZERO);
         }
-        if wait_ns < LOOK_NS {
+        if wait_ns < POLL_TIMEOUT_NS {
             self.timer.arm(wait_ns)?;
         }
-        Ok(Duration::from_nanos(LOOK_NS))
+        Ok(Duration::from_nanos(POLL_TIMEOUT_NS))
     }
 
     fn number(&self, index: usize) -> u32 {
         self.settings.first_number + index as u32
     }
 
-    fn error(&self, index: usize, cause: impl Into<Cause>) -> WorkerError {
+    fn error(&self, index: usize, cause: impl Into<DisconnectCause>) -> WorkerError {
         let open = self.links.get(index).is_some_and(|link| link.was_open);
         WorkerError::Connection { number: self.number(index), open, cause: cause.into() }
     }
@@ -220,13 +220,13 @@ impl<W: Workload> Worker<W> {
         if stage == self.stage {
             return Ok(());
         }
-        let idle = self.stage == Stage::Open;
+        let idle = self.stage == RunPhase::Open;
         self.stage = stage;
         self.meter.turn(now_ns);
         match (stage, &mut self.pace) {
-            (Stage::WarmUp, Some(pace)) => pace.hold(now_ns),
-            (Stage::Measure, Some(pace)) => pace.start(now_ns),
-            (Stage::Drain, pace) => {
+            (RunPhase::WarmUp, Some(pace)) => pace.hold(now_ns),
+            (RunPhase::Measure, Some(pace)) => pace.start(now_ns),
+            (RunPhase::Drain, pace) => {
                 *pace = None;
                 if self.settings.reconnect {
                     self.give_up_ns = now_ns + self.settings.reply_timeout_ms * MS;
@@ -237,11 +237,11 @@ impl<W: Workload> Worker<W> {
             _ => {}
         }
         match stage {
-            Stage::Measure => {
+            RunPhase::Measure => {
                 self.thread_before = thread_run_wait_ns().map(|time| (time, now_ns));
                 self.next_herd_ns = if self.settings.herd_ns > 0 { now_ns + self.settings.herd_ns } else { u64::MAX };
             }
-            Stage::Drain => {
+            RunPhase::Drain => {
                 self.meter.tally.thread = self.thread_time(now_ns);
                 self.next_herd_ns = u64::MAX;
             }
@@ -249,10 +249,10 @@ impl<W: Workload> Worker<W> {
         }
         for index in 0..self.links.len() {
             match stage {
-                Stage::Open => {}
-                Stage::WarmUp | Stage::Measure if idle => self.refill(index, now_ns),
-                Stage::WarmUp | Stage::Measure => {}
-                Stage::Drain => self.close_if_idle(index, now_ns),
+                RunPhase::Open => {}
+                RunPhase::WarmUp | RunPhase::Measure if idle => self.refill(index, now_ns),
+                RunPhase::WarmUp | RunPhase::Measure => {}
+                RunPhase::Drain => self.close_if_idle(index, now_ns),
             }
             self.flush(index)?;
         }
@@ -273,7 +273,7 @@ impl<W: Workload> Worker<W> {
             if self.links[index].is_up()
                 && let Err(broken) = self.links[index].session.tick(now_ns, self.settings.reply_timeout_ms)
             {
-                self.broken(index, broken.into())?;
+                self.on_disconnect(index, broken.into())?;
             }
             self.flush(index)?;
         }

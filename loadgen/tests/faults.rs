@@ -4,12 +4,12 @@
 #[path = "../../tests/process/timing.rs"]
 mod timing;
 
-use falconer::pipeline::sasl::{Challenge, Users};
-use falconer::tls::{Acceptor, Clients, Policy, read_store};
+use falconer::pipeline::sasl::{DigestChallenge, SaslUsers};
+use falconer::tls::{ClientAuth, TlsAcceptor, TlsPolicy, read_store};
 use falconer::wire::code::Code;
-use falconer::wire::jute::{Reader, write_buffer, write_i32, write_string};
+use falconer::wire::jute::{JuteReader, write_buffer, write_i32, write_string};
 use falconer::wire::record::{Stat, event};
-use falconer::wire::request::{Create, Request, opcode};
+use falconer::wire::request::{CreateRequest, Request, opcode};
 use falconer::wire::response;
 use falconer::wire::zxid::Zxid;
 use rustls::{ServerConnection, StreamOwned};
@@ -88,7 +88,7 @@ impl Store {
         below.filter(|name| !name.contains('/')).map(str::to_string).collect()
     }
 
-    fn create(&mut self, create: &Create<'_>, session: u64, fault: Fault, body: &mut Vec<u8>) -> Code {
+    fn create(&mut self, create: &CreateRequest<'_>, session: u64, fault: Fault, body: &mut Vec<u8>) -> Code {
         let (mut path, data) = (create.path.to_string(), create.data.unwrap_or(&[]));
         if create.mode.is_sequential() {
             path += &format!("{:010}", self.sequence);
@@ -203,7 +203,7 @@ fn execute(store: &mut Store, request: &Request<'_>, session: u64, fault: Fault,
 
 /// SASL, for bob alone; None closes the connection, as ZooKeeper does.
 fn answer_to_token(token: &[u8]) -> Option<Vec<u8>> {
-    let (challenge, users) = (Challenge::new(&[7; 24]), Users(vec![("bob".into(), "secret".into())]));
+    let (challenge, users) = (DigestChallenge::new(&[7; 24]), SaslUsers(vec![("bob".into(), "secret".into())]));
     if token.is_empty() { Some(challenge.token()) } else { challenge.check(&users, token).map(|(_, proof)| proof) }
 }
 
@@ -225,7 +225,7 @@ fn serve(mut stream: impl Read + Write, store: &Mutex<Store>, fault: Fault) -> O
         let (mut xid, op) = (i32::from_be_bytes(*frame.first_chunk()?), i32::from_be_bytes(*frame[4..].first_chunk()?));
         if op == opcode::SASL {
             let mark = response::begin_reply(&mut out, xid, Zxid::ZERO, Code::OK);
-            write_buffer(&mut out, Some(&answer_to_token(Reader::new(&frame[8..]).buffer().ok()??)?));
+            write_buffer(&mut out, Some(&answer_to_token(JuteReader::new(&frame[8..]).buffer().ok()??)?));
             response::end_frame(&mut out, mark);
             continue;
         }
@@ -268,7 +268,7 @@ fn serve(mut stream: impl Read + Write, store: &Mutex<Store>, fault: Fault) -> O
 }
 
 /// How the server speaks with this socket.
-fn accepted(stream: TcpStream, tls: &Option<Acceptor>) -> Box<dyn Conversation> {
+fn accepted(stream: TcpStream, tls: &Option<TlsAcceptor>) -> Box<dyn Conversation> {
     stream.set_nodelay(true).unwrap();
     match tls {
         None => Box::new(stream),
@@ -283,11 +283,11 @@ fn start(fault: Fault) -> SocketAddr {
     start_with(fault, None)
 }
 
-fn start_with(fault: Fault, tls: Option<Acceptor>) -> SocketAddr {
+fn start_with(fault: Fault, tls: Option<TlsAcceptor>) -> SocketAddr {
     start_on(Arc::default(), fault, tls)
 }
 
-fn start_on(store: Arc<Mutex<Store>>, fault: Fault, tls: Option<Acceptor>) -> SocketAddr {
+fn start_on(store: Arc<Mutex<Store>>, fault: Fault, tls: Option<TlsAcceptor>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -362,8 +362,8 @@ fn who_interrupts_a_load_still_gets_its_report_and_the_look_at_the_end() {
 fn a_right_server_passes_with_tls_and_none_is_talked_to_without() {
     let file = |name: &str| format!("{}/../tests/tls/{name}", env!("CARGO_MANIFEST_DIR"));
     let store = |name: &str| read_store(&std::fs::read(file(name)).unwrap(), "").unwrap();
-    let policy = Policy { clients: Clients::Need, versions: Vec::new(), ciphers: Vec::new() };
-    let acceptor = Acceptor::new(&policy, &store("server.pem"), &store("ca.pem")).unwrap();
+    let policy = TlsPolicy { clients: ClientAuth::Need, versions: Vec::new(), ciphers: Vec::new() };
+    let acceptor = TlsAcceptor::new(&policy, &store("server.pem"), &store("ca.pem")).unwrap();
     let files = ["--tls-ca", &file("ca.pem"), "--tls-cert", &file("alice.pem")];
     let load = ["mixed", "-k", "50", "-c", "4", "-o", "5", "-s", "40000", "--ops", "800", "--warmup", "0", "--reply-timeout-ms", "30000"];
     let output = run(start_with(Fault::None, Some(acceptor)), &[&load[..], &files].concat());

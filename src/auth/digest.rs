@@ -9,7 +9,7 @@ use std::fmt;
 
 /// A digest hash algorithm.
 #[derive(Clone, Copy)]
-pub struct Algorithm {
+pub struct DigestAlgorithm {
     pub name: &'static str,
     hash: fn(&[u8]) -> Vec<u8>,
 }
@@ -19,26 +19,26 @@ fn hash<D: Digest>(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// ZooKeeper's default.
-pub const DEFAULT: Algorithm = Algorithm { name: "SHA1", hash: hash::<Sha1> };
+pub const DEFAULT: DigestAlgorithm = DigestAlgorithm { name: "SHA1", hash: hash::<Sha1> };
 
-static ALL: [Algorithm; 12] = [
+static ALL: [DigestAlgorithm; 12] = [
     DEFAULT,
-    Algorithm { name: "SHA-224", hash: hash::<Sha224> },
-    Algorithm { name: "SHA-256", hash: hash::<Sha256> },
-    Algorithm { name: "SHA-384", hash: hash::<Sha384> },
-    Algorithm { name: "SHA-512", hash: hash::<Sha512> },
-    Algorithm { name: "SHA-512/224", hash: hash::<Sha512_224> },
-    Algorithm { name: "SHA-512/256", hash: hash::<Sha512_256> },
-    Algorithm { name: "SHA3-224", hash: hash::<Sha3_224> },
-    Algorithm { name: "SHA3-256", hash: hash::<Sha3_256> },
-    Algorithm { name: "SHA3-384", hash: hash::<Sha3_384> },
-    Algorithm { name: "SHA3-512", hash: hash::<Sha3_512> },
-    Algorithm { name: "MD5", hash: hash::<Md5> },
+    DigestAlgorithm { name: "SHA-224", hash: hash::<Sha224> },
+    DigestAlgorithm { name: "SHA-256", hash: hash::<Sha256> },
+    DigestAlgorithm { name: "SHA-384", hash: hash::<Sha384> },
+    DigestAlgorithm { name: "SHA-512", hash: hash::<Sha512> },
+    DigestAlgorithm { name: "SHA-512/224", hash: hash::<Sha512_224> },
+    DigestAlgorithm { name: "SHA-512/256", hash: hash::<Sha512_256> },
+    DigestAlgorithm { name: "SHA3-224", hash: hash::<Sha3_224> },
+    DigestAlgorithm { name: "SHA3-256", hash: hash::<Sha3_256> },
+    DigestAlgorithm { name: "SHA3-384", hash: hash::<Sha3_384> },
+    DigestAlgorithm { name: "SHA3-512", hash: hash::<Sha3_512> },
+    DigestAlgorithm { name: "MD5", hash: hash::<Md5> },
 ];
 
-impl Algorithm {
+impl DigestAlgorithm {
     /// Looks up an algorithm by any of its Java names, ignoring case.
-    pub fn named(name: &str) -> Option<Algorithm> {
+    pub fn named(name: &str) -> Option<DigestAlgorithm> {
         let name = if ["SHA", "SHA-1"].iter().any(|other| name.eq_ignore_ascii_case(other)) { DEFAULT.name } else { name };
         ALL.iter().find(|known| name.eq_ignore_ascii_case(known.name)).copied()
     }
@@ -48,15 +48,15 @@ impl Algorithm {
     }
 }
 
-impl PartialEq for Algorithm {
-    fn eq(&self, other: &Algorithm) -> bool {
+impl PartialEq for DigestAlgorithm {
+    fn eq(&self, other: &DigestAlgorithm) -> bool {
         self.name == other.name
     }
 }
 
-impl Eq for Algorithm {}
+impl Eq for DigestAlgorithm {}
 
-impl fmt::Debug for Algorithm {
+impl fmt::Debug for DigestAlgorithm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name)
     }
@@ -75,7 +75,10 @@ mod tests {
     fn javas_names_mean_these() {
         let lengths = ALL.map(|algorithm| algorithm.of(b"").len());
         assert_eq!(lengths, [20, 28, 32, 48, 64, 28, 32, 28, 32, 48, 64, 16]);
-        assert!(ALL.iter().all(|known| Algorithm::named(&known.name.to_lowercase()) == Some(*known)));
-        assert_eq!((Algorithm::named("sha-1"), Algorithm::named("SHA"), Algorithm::named("CRC32")), (Some(DEFAULT), Some(DEFAULT), None));
+        assert!(ALL.iter().all(|known| DigestAlgorithm::named(&known.name.to_lowercase()) == Some(*known)));
+        assert_eq!(
+            (DigestAlgorithm::named("sha-1"), DigestAlgorithm::named("SHA"), DigestAlgorithm::named("CRC32")),
+            (Some(DEFAULT), Some(DEFAULT), None)
+        );
     }
 }

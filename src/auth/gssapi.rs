@@ -3,7 +3,7 @@
 //! The library is loaded at run time, so it is needed only if Kerberos is used. Any call may block on a file (the keytab, the replay cache)
 //! and must not be made from an event loop. Only the Kerberos mechanism is accepted; `pipeline::kerberos` drives the exchange.
 
-use crate::kerberos::{Mechanism, NO_PROTECTION};
+use crate::kerberos::{GssMechanism, NO_PROTECTION};
 use libloading::{Library, Symbol};
 use std::ffi::{CString, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStrExt;
@@ -32,106 +32,116 @@ const CONTINUE_NEEDED: u32 = 1;
 const STATUSES: [c_int; 2] = [1, 2];
 
 /// Opaque handle to a name, credential or context that the library owns.
-type Handle = *mut c_void;
+type GssHandle = *mut c_void;
 
 #[repr(C)]
-struct Buffer {
+struct GssBuffer {
     len: usize,
     bytes: *mut c_void,
 }
 
 #[repr(C)]
-struct Oid {
+struct GssOid {
     len: u32,
     bytes: *const c_void,
 }
 
 #[repr(C)]
-struct OidSet {
+struct GssOidSet {
     count: usize,
-    elements: *const Oid,
+    elements: *const GssOid,
 }
 
 #[repr(C)]
-struct KeyValue {
+struct GssKeyValue {
     key: *const c_char,
     value: *const c_char,
 }
 
 #[repr(C)]
-struct Store {
+struct GssCredentialStore {
     count: u32,
-    elements: *const KeyValue,
+    elements: *const GssKeyValue,
 }
 
-impl Buffer {
-    const NONE: Buffer = Buffer { len: 0, bytes: null_mut() };
+impl GssBuffer {
+    const NONE: GssBuffer = GssBuffer { len: 0, bytes: null_mut() };
 
     /// Wraps `bytes` for a call that only reads them.
-    fn of(bytes: &[u8]) -> Buffer {
-        Buffer { len: bytes.len(), bytes: bytes.as_ptr().cast_mut().cast() }
+    fn of(bytes: &[u8]) -> GssBuffer {
+        GssBuffer { len: bytes.len(), bytes: bytes.as_ptr().cast_mut().cast() }
     }
 }
 
-impl Oid {
+impl GssOid {
     /// Wraps `bytes` for a call that only reads them.
-    fn of(bytes: &'static [u8]) -> Oid {
-        Oid { len: bytes.len() as u32, bytes: bytes.as_ptr().cast() }
+    fn of(bytes: &'static [u8]) -> GssOid {
+        GssOid { len: bytes.len() as u32, bytes: bytes.as_ptr().cast() }
     }
 }
 
-type Minor<'a> = &'a mut u32;
-type Release = unsafe extern "C" fn(Minor, *mut Handle) -> u32;
-type AcquireFrom = unsafe extern "C" fn(Minor, Handle, u32, *const OidSet, c_int, *const Store, *mut Handle, *mut Handle, *mut u32) -> u32;
+type GssMinorStatus<'a> = &'a mut u32;
+type GssReleaseFn = unsafe extern "C" fn(GssMinorStatus, *mut GssHandle) -> u32;
+type AcquireFrom = unsafe extern "C" fn(
+    GssMinorStatus,
+    GssHandle,
+    u32,
+    *const GssOidSet,
+    c_int,
+    *const GssCredentialStore,
+    *mut GssHandle,
+    *mut GssHandle,
+    *mut u32,
+) -> u32;
 type AcceptContext = unsafe extern "C" fn(
-    Minor,
-    *mut Handle,
-    Handle,
-    *const Buffer,
+    GssMinorStatus,
+    *mut GssHandle,
+    GssHandle,
+    *const GssBuffer,
     *const c_void,
-    *mut Handle,
-    *mut Handle,
-    *mut Buffer,
+    *mut GssHandle,
+    *mut GssHandle,
+    *mut GssBuffer,
     *mut u32,
     *mut u32,
-    *mut Handle,
+    *mut GssHandle,
 ) -> u32;
 
 type InitContext = unsafe extern "C" fn(
-    Minor,
-    Handle,
-    *mut Handle,
-    Handle,
-    *const Oid,
+    GssMinorStatus,
+    GssHandle,
+    *mut GssHandle,
+    GssHandle,
+    *const GssOid,
     u32,
     u32,
     *const c_void,
-    *const Buffer,
-    *mut Handle,
-    *mut Buffer,
+    *const GssBuffer,
+    *mut GssHandle,
+    *mut GssBuffer,
     *mut u32,
     *mut u32,
 ) -> u32;
 
 /// The library's functions. They stay valid because the library is never unloaded.
-struct Functions {
-    import_name: unsafe extern "C" fn(Minor, *const Buffer, *const Oid, *mut Handle) -> u32,
-    canonicalize_name: unsafe extern "C" fn(Minor, Handle, *const Oid, *mut Handle) -> u32,
-    display_name: unsafe extern "C" fn(Minor, Handle, *mut Buffer, *mut Handle) -> u32,
-    display_status: unsafe extern "C" fn(Minor, u32, c_int, *const Oid, *mut u32, *mut Buffer) -> u32,
+struct GssFunctions {
+    import_name: unsafe extern "C" fn(GssMinorStatus, *const GssBuffer, *const GssOid, *mut GssHandle) -> u32,
+    canonicalize_name: unsafe extern "C" fn(GssMinorStatus, GssHandle, *const GssOid, *mut GssHandle) -> u32,
+    display_name: unsafe extern "C" fn(GssMinorStatus, GssHandle, *mut GssBuffer, *mut GssHandle) -> u32,
+    display_status: unsafe extern "C" fn(GssMinorStatus, u32, c_int, *const GssOid, *mut u32, *mut GssBuffer) -> u32,
     acquire_cred_from: AcquireFrom,
     accept_sec_context: AcceptContext,
     init_sec_context: InitContext,
-    wrap: unsafe extern "C" fn(Minor, Handle, c_int, u32, *const Buffer, *mut c_int, *mut Buffer) -> u32,
-    unwrap: unsafe extern "C" fn(Minor, Handle, *const Buffer, *mut Buffer, *mut c_int, *mut u32) -> u32,
-    release_buffer: unsafe extern "C" fn(Minor, *mut Buffer) -> u32,
-    release_name: Release,
-    release_cred: Release,
-    delete_sec_context: unsafe extern "C" fn(Minor, *mut Handle, *mut Buffer) -> u32,
+    wrap: unsafe extern "C" fn(GssMinorStatus, GssHandle, c_int, u32, *const GssBuffer, *mut c_int, *mut GssBuffer) -> u32,
+    unwrap: unsafe extern "C" fn(GssMinorStatus, GssHandle, *const GssBuffer, *mut GssBuffer, *mut c_int, *mut u32) -> u32,
+    release_buffer: unsafe extern "C" fn(GssMinorStatus, *mut GssBuffer) -> u32,
+    release_name: GssReleaseFn,
+    release_cred: GssReleaseFn,
+    delete_sec_context: unsafe extern "C" fn(GssMinorStatus, *mut GssHandle, *mut GssBuffer) -> u32,
 }
 
-impl Functions {
-    fn load() -> Result<Functions, String> {
+impl GssFunctions {
+    fn load() -> Result<GssFunctions, String> {
         let missing = |error: libloading::Error| format!("cannot load {LIBRARY} ({error}): install it (Debian package libgssapi-krb5-2)");
         // SAFETY: this is the system's library, whose initialisers are safe to run.
         let library = Box::leak(Box::new(unsafe { Library::new(LIBRARY) }.map_err(missing)?));
@@ -142,7 +152,7 @@ impl Functions {
                 *found
             }};
         }
-        Ok(Functions {
+        Ok(GssFunctions {
             import_name: function!(b"gss_import_name"),
             canonicalize_name: function!(b"gss_canonicalize_name"),
             display_name: function!(b"gss_display_name"),
@@ -168,9 +178,9 @@ impl Functions {
         for (code, kind) in [status, minor].into_iter().zip(STATUSES) {
             let (mut more, mut ignored) = (0, 0);
             for _ in 0..MESSAGES_MAX {
-                let mut text = Buffer::NONE;
+                let mut text = GssBuffer::NONE;
                 // SAFETY: every pointer refers to a live local value.
-                let shown = unsafe { (self.display_status)(&mut ignored, code, kind, &Oid::of(KERBEROS), &raw mut more, &raw mut text) };
+                let shown = unsafe { (self.display_status)(&mut ignored, code, kind, &GssOid::of(KERBEROS), &raw mut more, &raw mut text) };
                 let message = String::from_utf8_lossy(&self.take(text)).into_owned();
                 if shown & FAILED == 0 && !message.is_empty() {
                     messages.push(message);
@@ -184,7 +194,7 @@ impl Functions {
     }
 
     /// Copies and releases a buffer that the library has filled.
-    fn take(&self, mut buffer: Buffer) -> Vec<u8> {
+    fn take(&self, mut buffer: GssBuffer) -> Vec<u8> {
         let mut found = Vec::new();
         if !buffer.bytes.is_null() {
             // SAFETY: the library wrote `len` bytes there, which stay valid until the buffer is released.
@@ -198,31 +208,32 @@ impl Functions {
 }
 
 /// An owned GSSAPI name.
-struct Name<'a> {
-    functions: &'a Functions,
-    handle: Handle,
+struct GssName<'a> {
+    functions: &'a GssFunctions,
+    handle: GssHandle,
 }
 
-impl Name<'_> {
-    fn import<'a>(functions: &'a Functions, text: &str, kind: &'static [u8]) -> Result<Name<'a>, String> {
-        let mut name = Name { functions, handle: null_mut() };
+impl GssName<'_> {
+    fn import<'a>(functions: &'a GssFunctions, text: &str, kind: &'static [u8]) -> Result<GssName<'a>, String> {
+        let mut name = GssName { functions, handle: null_mut() };
         let mut minor = 0;
         // SAFETY: every pointer refers to a live local value.
-        let status = unsafe { (functions.import_name)(&mut minor, &Buffer::of(text.as_bytes()), &Oid::of(kind), &raw mut name.handle) };
+        let status =
+            unsafe { (functions.import_name)(&mut minor, &GssBuffer::of(text.as_bytes()), &GssOid::of(kind), &raw mut name.handle) };
         functions.check(status, minor).map(|()| name)
     }
 
     /// Returns the canonical name, which includes the realm.
-    fn canonical(&self) -> Result<Name<'_>, String> {
-        let mut name = Name { functions: self.functions, handle: null_mut() };
+    fn canonical(&self) -> Result<GssName<'_>, String> {
+        let mut name = GssName { functions: self.functions, handle: null_mut() };
         let mut minor = 0;
         // SAFETY: as above, and the handle comes from the library.
-        let status = unsafe { (self.functions.canonicalize_name)(&mut minor, self.handle, &Oid::of(KERBEROS), &raw mut name.handle) };
+        let status = unsafe { (self.functions.canonicalize_name)(&mut minor, self.handle, &GssOid::of(KERBEROS), &raw mut name.handle) };
         self.functions.check(status, minor).map(|()| name)
     }
 
     fn text(&self) -> Result<String, String> {
-        let (mut minor, mut text) = (0, Buffer::NONE);
+        let (mut minor, mut text) = (0, GssBuffer::NONE);
         // SAFETY: as above.
         let status = unsafe { (self.functions.display_name)(&mut minor, self.handle, &raw mut text, null_mut()) };
         let text = self.functions.take(text);
@@ -231,7 +242,7 @@ impl Name<'_> {
     }
 }
 
-impl Drop for Name<'_> {
+impl Drop for GssName<'_> {
     fn drop(&mut self) {
         if !self.handle.is_null() {
             // SAFETY: the handle comes from the library and is not used again.
@@ -241,31 +252,31 @@ impl Drop for Name<'_> {
 }
 
 /// The server's Kerberos credential.
-pub struct Keys {
-    functions: Arc<Functions>,
-    credential: Handle,
+pub struct GssCredential {
+    functions: Arc<GssFunctions>,
+    credential: GssHandle,
     /// Default realm of the machine's Kerberos configuration.
     pub default_realm: String,
 }
 
 // SAFETY: the library may be called from any thread, and the credential is never modified.
-unsafe impl Send for Keys {}
+unsafe impl Send for GssCredential {}
 // SAFETY: as above.
-unsafe impl Sync for Keys {}
+unsafe impl Sync for GssCredential {}
 
-impl Keys {
+impl GssCredential {
     /// Acquires the credential of `principal` from the keytab, or of all its principals if `None`.
-    pub fn open(keytab: &Path, principal: Option<&str>) -> Result<Keys, String> {
-        let functions = Arc::new(Functions::load()?);
-        let realm = Name::import(&functions, "anybody", PRINCIPAL).and_then(|name| name.canonical()?.text());
+    pub fn open(keytab: &Path, principal: Option<&str>) -> Result<GssCredential, String> {
+        let functions = Arc::new(GssFunctions::load()?);
+        let realm = GssName::import(&functions, "anybody", PRINCIPAL).and_then(|name| name.canonical()?.text());
         let realm =
             realm.map_err(|error| format!("Kerberos is not configured on this machine (KRB5_CONFIG, or /etc/krb5.conf): {error}"))?;
         let default_realm = realm.split_once('@').map_or(String::new(), |(_, realm)| realm.into());
-        let name = principal.map(|principal| Name::import(&functions, principal, PRINCIPAL)).transpose()?;
+        let name = principal.map(|principal| GssName::import(&functions, principal, PRINCIPAL)).transpose()?;
         let file = CString::new(keytab.as_os_str().as_bytes()).map_err(|_| "the keytab path contains a NUL byte")?;
-        let place = KeyValue { key: c"keytab".as_ptr(), value: file.as_ptr() };
-        let (store, kerberos) = (Store { count: 1, elements: &raw const place }, Oid::of(KERBEROS));
-        let mechanisms = OidSet { count: 1, elements: &raw const kerberos };
+        let place = GssKeyValue { key: c"keytab".as_ptr(), value: file.as_ptr() };
+        let (store, kerberos) = (GssCredentialStore { count: 1, elements: &raw const place }, GssOid::of(KERBEROS));
+        let mechanisms = GssOidSet { count: 1, elements: &raw const kerberos };
         let (mut minor, mut credential) = (0, null_mut());
         let wanted = name.as_ref().map_or(null_mut(), |name| name.handle);
         // SAFETY: every pointer refers to a live value, or is null where the argument is optional.
@@ -275,11 +286,11 @@ impl Keys {
         };
         functions.check(status, minor)?;
         drop(name);
-        Ok(Keys { functions, credential, default_realm })
+        Ok(GssCredential { functions, credential, default_realm })
     }
 }
 
-impl Drop for Keys {
+impl Drop for GssCredential {
     fn drop(&mut self) {
         // SAFETY: the handle comes from the library and is not used again.
         unsafe { (self.functions.release_cred)(&mut 0, &raw mut self.credential) };
@@ -287,38 +298,39 @@ impl Drop for Keys {
 }
 
 /// The security context of one exchange.
-struct Context {
-    functions: Arc<Functions>,
-    handle: Handle,
+struct GssContext {
+    functions: Arc<GssFunctions>,
+    handle: GssHandle,
 }
 
 // SAFETY: the library may be called from any thread, provided that one thread at a time uses a context. Ownership ensures that.
-unsafe impl Send for Context {}
+unsafe impl Send for GssContext {}
 
-impl Context {
-    fn new(functions: Arc<Functions>) -> Context {
-        Context { functions, handle: null_mut() }
+impl GssContext {
+    fn new(functions: Arc<GssFunctions>) -> GssContext {
+        GssContext { functions, handle: null_mut() }
     }
 
     /// Signs a message. The context must be established.
     fn wrap(&mut self, text: &[u8]) -> Result<Vec<u8>, String> {
-        let (mut minor, mut token) = (0, Buffer::NONE);
+        let (mut minor, mut token) = (0, GssBuffer::NONE);
         // SAFETY: every pointer refers to a live value; the library rejects a context that is not established.
-        let status = unsafe { (self.functions.wrap)(&mut minor, self.handle, 0, 0, &Buffer::of(text), null_mut(), &raw mut token) };
+        let status = unsafe { (self.functions.wrap)(&mut minor, self.handle, 0, 0, &GssBuffer::of(text), null_mut(), &raw mut token) };
         let token = self.functions.take(token);
         self.functions.check(status, minor).map(|()| token)
     }
 
     fn unwrap(&mut self, token: &[u8]) -> Result<Vec<u8>, String> {
-        let (mut minor, mut text) = (0, Buffer::NONE);
+        let (mut minor, mut text) = (0, GssBuffer::NONE);
         // SAFETY: as above.
-        let status = unsafe { (self.functions.unwrap)(&mut minor, self.handle, &Buffer::of(token), &raw mut text, null_mut(), null_mut()) };
+        let status =
+            unsafe { (self.functions.unwrap)(&mut minor, self.handle, &GssBuffer::of(token), &raw mut text, null_mut(), null_mut()) };
         let text = self.functions.take(text);
         self.functions.check(status, minor).map(|()| text)
     }
 }
 
-impl Drop for Context {
+impl Drop for GssContext {
     fn drop(&mut self) {
         if !self.handle.is_null() {
             // SAFETY: the handle comes from the library and is not used again.
@@ -328,26 +340,26 @@ impl Drop for Context {
 }
 
 /// The server's end of an exchange.
-pub struct Acceptor {
-    keys: Arc<Keys>,
-    context: Context,
+pub struct GssAcceptor {
+    keys: Arc<GssCredential>,
+    context: GssContext,
 }
 
-impl Acceptor {
-    pub fn new(keys: Arc<Keys>) -> Acceptor {
-        Acceptor { context: Context::new(keys.functions.clone()), keys }
+impl GssAcceptor {
+    pub fn new(keys: Arc<GssCredential>) -> GssAcceptor {
+        GssAcceptor { context: GssContext::new(keys.functions.clone()), keys }
     }
 }
 
-impl Mechanism for Acceptor {
+impl GssMechanism for GssAcceptor {
     fn accept(&mut self, token: &[u8]) -> Result<(Vec<u8>, Option<String>), String> {
         let functions = &self.keys.functions;
-        let mut client = Name { functions, handle: null_mut() };
-        let (mut minor, mut answer) = (0, Buffer::NONE);
+        let mut client = GssName { functions, handle: null_mut() };
+        let (mut minor, mut answer) = (0, GssBuffer::NONE);
         // SAFETY: every pointer refers to a live value, or is null where the argument is optional.
         let status = unsafe {
             let (context, client) = (&raw mut self.context.handle, &raw mut client.handle);
-            let (token, unwanted) = (Buffer::of(token), null_mut());
+            let (token, unwanted) = (GssBuffer::of(token), null_mut());
             let accept = functions.accept_sec_context;
             accept(
                 &mut minor,
@@ -379,25 +391,26 @@ impl Mechanism for Acceptor {
 }
 
 /// The client's end of an exchange. It needs a ticket, for example from `kinit`, and requires mutual authentication.
-pub struct Initiator {
+pub struct GssInitiator {
     service: String,
-    context: Context,
+    context: GssContext,
 }
 
-impl Initiator {
-    pub fn new(host: &str) -> Result<Initiator, String> {
-        Ok(Initiator { service: format!("zookeeper@{host}"), context: Context::new(Arc::new(Functions::load()?)) })
+impl GssInitiator {
+    pub fn new(host: &str) -> Result<GssInitiator, String> {
+        Ok(GssInitiator { service: format!("zookeeper@{host}"), context: GssContext::new(Arc::new(GssFunctions::load()?)) })
     }
 
     /// Processes the server's last token, which is empty on the first call. Returns the token for the server, which may be empty, and
     /// whether the context is established.
     pub fn step(&mut self, token: &[u8]) -> Result<(Vec<u8>, bool), String> {
         let functions = self.context.functions.clone();
-        let service = Name::import(&functions, &self.service, SERVICE)?;
-        let (mut minor, mut answer) = (0, Buffer::NONE);
+        let service = GssName::import(&functions, &self.service, SERVICE)?;
+        let (mut minor, mut answer) = (0, GssBuffer::NONE);
         // SAFETY: every pointer refers to a live value, or is null to select a default or omit an output.
         let status = unsafe {
-            let (context, kerberos, token, unwanted) = (&raw mut self.context.handle, Oid::of(KERBEROS), Buffer::of(token), null_mut());
+            let (context, kerberos, token, unwanted) =
+                (&raw mut self.context.handle, GssOid::of(KERBEROS), GssBuffer::of(token), null_mut());
             let init = functions.init_sec_context;
             let (flags, answer) = (MUTUAL, &raw mut answer);
             init(

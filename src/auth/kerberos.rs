@@ -10,7 +10,7 @@ pub const NO_PROTECTION: u8 = 1;
 const OFFER: [u8; 4] = [NO_PROTECTION, 1, 0, 0];
 
 /// A GSSAPI security context for one client. Error strings are meant for the log.
-pub trait Mechanism {
+pub trait GssMechanism {
     /// Processes the client's next token. Returns a token for the client, possibly empty, and the principal once it is authenticated.
     fn accept(&mut self, token: &[u8]) -> Result<(Vec<u8>, Option<String>), String>;
     fn wrap(&mut self, text: &[u8]) -> Result<Vec<u8>, String>;
@@ -19,7 +19,7 @@ pub trait Mechanism {
 
 /// The result of processing a token.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum KerberosStep {
     /// Send this token to the client and continue.
     Say(Vec<u8>),
     /// The client is authenticated: its principal, or the id mapped from it.
@@ -28,7 +28,7 @@ pub enum Step {
     Refused(String),
 }
 
-enum Stage {
+enum KerberosStage {
     Accepting,
     /// The server sent the last context token, and the client must request the offer.
     Accepted(String),
@@ -36,43 +36,43 @@ enum Stage {
 }
 
 /// The exchange with one client.
-pub struct Exchange<M> {
+pub struct KerberosExchange<M> {
     mechanism: M,
-    stage: Stage,
+    stage: KerberosStage,
 }
 
-impl<M: Mechanism> Exchange<M> {
-    pub fn new(mechanism: M) -> Exchange<M> {
-        Exchange { mechanism, stage: Stage::Accepting }
+impl<M: GssMechanism> KerberosExchange<M> {
+    pub fn new(mechanism: M) -> KerberosExchange<M> {
+        KerberosExchange { mechanism, stage: KerberosStage::Accepting }
     }
 
-    /// Processes the client's next token. The exchange is over unless the result is [`Step::Say`].
-    pub fn step(&mut self, token: &[u8]) -> Step {
-        self.answer(token).unwrap_or_else(Step::Refused)
+    /// Processes the client's next token. The exchange is over unless the result is [`KerberosStep::Say`].
+    pub fn step(&mut self, token: &[u8]) -> KerberosStep {
+        self.answer(token).unwrap_or_else(KerberosStep::Refused)
     }
 
-    fn answer(&mut self, token: &[u8]) -> Result<Step, String> {
-        match std::mem::replace(&mut self.stage, Stage::Accepting) {
-            Stage::Accepting => match self.mechanism.accept(token)? {
+    fn answer(&mut self, token: &[u8]) -> Result<KerberosStep, String> {
+        match std::mem::replace(&mut self.stage, KerberosStage::Accepting) {
+            KerberosStage::Accepting => match self.mechanism.accept(token)? {
                 // Without mutual authentication, the offer follows at once.
                 (answer, Some(client)) if answer.is_empty() => self.offer(client),
                 (answer, client) => {
-                    self.stage = client.map_or(Stage::Accepting, Stage::Accepted);
-                    Ok(Step::Say(answer))
+                    self.stage = client.map_or(KerberosStage::Accepting, KerberosStage::Accepted);
+                    Ok(KerberosStep::Say(answer))
                 }
             },
-            Stage::Accepted(client) if token.is_empty() => self.offer(client),
-            Stage::Accepted(_) => Err("expected an empty token before the security layer offer".into()),
-            Stage::Offered(client) => match self.mechanism.unwrap(token)?.split_first() {
-                Some((&NO_PROTECTION, rest)) if rest.len() >= 3 => Ok(Step::Known(client)),
+            KerberosStage::Accepted(client) if token.is_empty() => self.offer(client),
+            KerberosStage::Accepted(_) => Err("expected an empty token before the security layer offer".into()),
+            KerberosStage::Offered(client) => match self.mechanism.unwrap(token)?.split_first() {
+                Some((&NO_PROTECTION, rest)) if rest.len() >= 3 => Ok(KerberosStep::Known(client)),
                 _ => Err("the client requested a security layer that was not offered".into()),
             },
         }
     }
 
-    fn offer(&mut self, client: String) -> Result<Step, String> {
-        self.stage = Stage::Offered(client);
-        self.mechanism.wrap(&OFFER).map(Step::Say)
+    fn offer(&mut self, client: String) -> Result<KerberosStep, String> {
+        self.stage = KerberosStage::Offered(client);
+        self.mechanism.wrap(&OFFER).map(KerberosStep::Say)
     }
 }
 
@@ -85,7 +85,7 @@ mod tests {
         proves_itself: bool,
     }
 
-    impl Mechanism for Plain {
+    impl GssMechanism for Plain {
         fn accept(&mut self, token: &[u8]) -> Result<(Vec<u8>, Option<String>), String> {
             let name = token.strip_prefix(&[FIRST_BYTE]).ok_or("not one of ours")?;
             let proof = if self.proves_itself { b"me".to_vec() } else { Vec::new() };
@@ -101,31 +101,31 @@ mod tests {
         }
     }
 
-    fn offer() -> Step {
-        Step::Say(b"\x01\x01\x00\x00!".to_vec())
+    fn offer() -> KerberosStep {
+        KerberosStep::Say(b"\x01\x01\x00\x00!".to_vec())
     }
 
     #[test]
     fn javas_client_wants_no_proof() {
-        let mut exchange = Exchange::new(Plain { proves_itself: false });
+        let mut exchange = KerberosExchange::new(Plain { proves_itself: false });
         assert_eq!(exchange.step(b"`alice@R"), offer());
-        assert_eq!(exchange.step(b"\x01\0\0\0root@R!"), Step::Known("alice@R".into()));
+        assert_eq!(exchange.step(b"\x01\0\0\0root@R!"), KerberosStep::Known("alice@R".into()));
     }
 
     #[test]
     fn kazoos_client_does() {
-        let mut exchange = Exchange::new(Plain { proves_itself: true });
-        assert_eq!(exchange.step(b"`alice@R"), Step::Say(b"me".to_vec()));
+        let mut exchange = KerberosExchange::new(Plain { proves_itself: true });
+        assert_eq!(exchange.step(b"`alice@R"), KerberosStep::Say(b"me".to_vec()));
         assert_eq!(exchange.step(b""), offer());
-        assert_eq!(exchange.step(b"\x01\x01\0\0!"), Step::Known("alice@R".into()));
+        assert_eq!(exchange.step(b"\x01\x01\0\0!"), KerberosStep::Known("alice@R".into()));
     }
 
     #[test]
     fn nobody_gets_in_by_another_way() {
         let refused = |proves_itself, tokens: &[&[u8]]| {
-            let mut exchange = Exchange::new(Plain { proves_itself });
+            let mut exchange = KerberosExchange::new(Plain { proves_itself });
             let last = tokens.iter().map(|token| exchange.step(token)).last().unwrap();
-            assert!(matches!(last, Step::Refused(_)), "{tokens:?}: {last:?}");
+            assert!(matches!(last, KerberosStep::Refused(_)), "{tokens:?}: {last:?}");
         };
         refused(false, &[b""]);
         refused(false, &[b"`alice@R", b"\x02\0\0\0!"]);

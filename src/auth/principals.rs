@@ -6,8 +6,8 @@ use regex::Regex;
 
 /// The rules that map a principal to an ACL id.
 #[derive(Clone, Debug)]
-pub struct Naming {
-    rules: Vec<Rule>,
+pub struct PrincipalMapper {
+    rules: Vec<AuthToLocalRule>,
     /// Whether `/host` and `@REALM` are omitted after the name that a rule produces.
     pub removes_host: bool,
     pub removes_realm: bool,
@@ -35,31 +35,31 @@ impl Principal<'_> {
 }
 
 #[derive(Clone, Debug)]
-enum Rule {
+enum AuthToLocalRule {
     /// Maps a principal of the default realm to its name.
     Default,
     /// `RULE:[parts:format](matches)s/from/to/g`
-    Mapping { parts: usize, format: Vec<Piece>, matches: Option<Regex>, change: Option<Change> },
+    Mapping { parts: usize, format: Vec<RuleFormatPart>, matches: Option<Regex>, change: Option<RuleSubstitution> },
 }
 
 #[derive(Clone, Debug)]
-enum Piece {
+enum RuleFormatPart {
     Text(String),
     /// 0 is the realm; 1 and 2 are the components from the left.
     Part(usize),
 }
 
 #[derive(Clone, Debug)]
-struct Change {
+struct RuleSubstitution {
     from: Regex,
     /// In the syntax of [`Regex::replace`].
     to: String,
     everywhere: bool,
 }
 
-impl Naming {
+impl PrincipalMapper {
     /// Parses rules, with or without whitespace between them. The caller prefixes an error with the source of the rules.
-    pub fn new(rules: &str) -> Result<Naming, String> {
+    pub fn new(rules: &str) -> Result<PrincipalMapper, String> {
         let grammar = r"^(?:(DEFAULT)|RULE:\[(\d+):([^\]]*)\](?:\(([^)]*)\))?(?:s/([^/]*)/([^/]*)/(g)?)?)";
         let grammar = Regex::new(grammar).expect("the grammar is a valid regex");
         let (mut found, mut rest) = (Vec::new(), rules.trim());
@@ -69,12 +69,12 @@ impl Naming {
                 .ok_or_else(|| format!("expected DEFAULT or RULE:[PARTS:FORMAT](REGEX)s/FROM/TO/g, found: {rest}"))?;
             let text = |index: usize| parts.get(index).map(|part| part.as_str());
             found.push(match text(1) {
-                Some(_) => Rule::Default,
+                Some(_) => AuthToLocalRule::Default,
                 None => mapping(text).map_err(|why| format!("{why}: {}", &parts[0]))?,
             });
             rest = rest[parts[0].len()..].trim_start();
         }
-        Ok(Naming { rules: found, removes_host: false, removes_realm: false })
+        Ok(PrincipalMapper { rules: found, removes_host: false, removes_realm: false })
     }
 
     /// Maps a principal in Kerberos notation to its ACL id, or returns why it has none.
@@ -94,9 +94,9 @@ impl Naming {
     }
 }
 
-impl Rule {
+impl AuthToLocalRule {
     fn apply(&self, who: &Principal<'_>, default_realm: &str) -> Option<String> {
-        let Rule::Mapping { parts, format, matches, change } = self else {
+        let AuthToLocalRule::Mapping { parts, format, matches, change } = self else {
             return (who.realm == default_realm).then(|| who.name.to_owned());
         };
         let values = [Some(who.realm), Some(who.name), who.host];
@@ -109,23 +109,23 @@ impl Rule {
         }
         Some(match change {
             None => base,
-            Some(Change { from, to, everywhere: true }) => from.replace_all(&base, to).into_owned(),
-            Some(Change { from, to, .. }) => from.replace(&base, to).into_owned(),
+            Some(RuleSubstitution { from, to, everywhere: true }) => from.replace_all(&base, to).into_owned(),
+            Some(RuleSubstitution { from, to, .. }) => from.replace(&base, to).into_owned(),
         })
     }
 }
 
-impl Piece {
+impl RuleFormatPart {
     fn of<'a>(&'a self, values: [Option<&'a str>; 3]) -> &'a str {
         match self {
-            Piece::Text(text) => text,
-            Piece::Part(index) => values[*index].expect("a rule refers only to components that it requires"),
+            RuleFormatPart::Text(text) => text,
+            RuleFormatPart::Part(index) => values[*index].expect("a rule refers only to components that it requires"),
         }
     }
 }
 
 /// Builds a mapping rule from the grammar's capture groups.
-fn mapping<'a>(text: impl Fn(usize) -> Option<&'a str>) -> Result<Rule, String> {
+fn mapping<'a>(text: impl Fn(usize) -> Option<&'a str>) -> Result<AuthToLocalRule, String> {
     let number = text(2).expect("the grammar requires this group");
     // A principal has a name and an optional host.
     let parts = number.parse().ok().filter(|parts| (1..=2).contains(parts)).ok_or("PARTS must be 1 or 2")?;
@@ -138,9 +138,13 @@ fn mapping<'a>(text: impl Fn(usize) -> Option<&'a str>) -> Result<Rule, String> 
     let change = text(5).map(|from| {
         let from = regex(from)?;
         let to = replacement(text(6).unwrap_or_default(), from.captures_len() - 1);
-        Ok::<_, String>(Change { from, to: to.ok_or("the replacement refers to a missing group")?, everywhere: text(7).is_some() })
+        Ok::<_, String>(RuleSubstitution {
+            from,
+            to: to.ok_or("the replacement refers to a missing group")?,
+            everywhere: text(7).is_some(),
+        })
     });
-    Ok(Rule::Mapping {
+    Ok(AuthToLocalRule::Mapping {
         parts,
         format: format(text(3).unwrap_or_default(), parts).ok_or("the format refers to a missing part")?,
         matches: text(4).map(whole).transpose()?,
@@ -149,13 +153,13 @@ fn mapping<'a>(text: impl Fn(usize) -> Option<&'a str>) -> Result<Rule, String> 
 }
 
 /// Parses a format string with references `$0` to `$parts`.
-fn format(text: &str, parts: usize) -> Option<Vec<Piece>> {
+fn format(text: &str, parts: usize) -> Option<Vec<RuleFormatPart>> {
     let mut pieces = text.split('$');
-    let mut found = vec![Piece::Text(pieces.next().unwrap_or_default().into())];
+    let mut found = vec![RuleFormatPart::Text(pieces.next().unwrap_or_default().into())];
     for piece in pieces {
         let digits = piece.find(|c: char| !c.is_ascii_digit()).unwrap_or(piece.len());
-        found.push(Piece::Part(piece[..digits].parse().ok().filter(|index| *index <= parts)?));
-        found.push(Piece::Text(piece[digits..].into()));
+        found.push(RuleFormatPart::Part(piece[..digits].parse().ok().filter(|index| *index <= parts)?));
+        found.push(RuleFormatPart::Text(piece[digits..].into()));
     }
     Some(found)
 }
@@ -190,14 +194,14 @@ mod tests {
     use super::*;
 
     fn id(rules: &str, principal: &str) -> Result<String, String> {
-        let naming = Naming { removes_host: true, removes_realm: true, ..Naming::new(rules).unwrap() };
+        let naming = PrincipalMapper { removes_host: true, removes_realm: true, ..PrincipalMapper::new(rules).unwrap() };
         naming.id(principal, "EXAMPLE.COM")
     }
 
     #[test]
     fn host_and_realm_stay_unless_they_are_removed() {
-        let mut naming = Naming::new("DEFAULT").unwrap();
-        let hbase = |naming: &Naming| naming.id("hbase/h1@EXAMPLE.COM", "EXAMPLE.COM").unwrap();
+        let mut naming = PrincipalMapper::new("DEFAULT").unwrap();
+        let hbase = |naming: &PrincipalMapper| naming.id("hbase/h1@EXAMPLE.COM", "EXAMPLE.COM").unwrap();
         assert_eq!(hbase(&naming), "hbase/h1@EXAMPLE.COM");
         naming.removes_host = true;
         assert_eq!(hbase(&naming), "hbase@EXAMPLE.COM");
@@ -251,7 +255,7 @@ mod tests {
             "RULE:[1:$1]s/a/$1/",
             "RULE:[1:x",
         ] {
-            assert!(Naming::new(rules).is_err(), "{rules}");
+            assert!(PrincipalMapper::new(rules).is_err(), "{rules}");
         }
     }
 

@@ -17,9 +17,9 @@ const NONCE_BYTES: usize = 24;
 
 /// User names and their passwords.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Users(pub Vec<(String, String)>);
+pub struct SaslUsers(pub Vec<(String, String)>);
 
-impl fmt::Debug for Users {
+impl fmt::Debug for SaslUsers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.0.iter().map(|(name, _)| name)).finish()
     }
@@ -27,14 +27,14 @@ impl fmt::Debug for Users {
 
 /// A challenge that awaits its response.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Challenge {
+pub struct DigestChallenge {
     nonce: String,
 }
 
-impl Challenge {
+impl DigestChallenge {
     /// `entropy` must be unpredictable and never reused.
-    pub fn new(entropy: &[u8; NONCE_BYTES]) -> Challenge {
-        Challenge { nonce: STANDARD.encode(entropy) }
+    pub fn new(entropy: &[u8; NONCE_BYTES]) -> DigestChallenge {
+        DigestChallenge { nonce: STANDARD.encode(entropy) }
     }
 
     /// Returns the token to send to the client.
@@ -44,8 +44,8 @@ impl Challenge {
 
     /// Verifies the client's response. On success, returns the user name and the token that proves the server also knows the password. The
     /// authorization id (authzid) is part of the proof and otherwise ignored.
-    pub fn check(self, users: &Users, response: &[u8]) -> Option<(String, Vec<u8>)> {
-        let fields = Fields::read(response)?;
+    pub fn check(self, users: &SaslUsers, response: &[u8]) -> Option<(String, Vec<u8>)> {
+        let fields = DigestMd5Fields::read(response)?;
         let is_for_us = fields.get("nonce") == Some(self.nonce.as_bytes())
             && fields.get("nc") == Some(b"00000001")
             && fields.get("qop").is_none_or(|qop| qop == b"auth")
@@ -71,7 +71,7 @@ impl Challenge {
 /// The client side: returns the response to a challenge, and the proof expected from the server. `cnonce` must be unpredictable. Returns
 /// `None` if the challenge is not from a ZooKeeper-compatible server.
 pub fn respond(challenge: &[u8], user: &str, password: &str, cnonce: &str) -> Option<(Vec<u8>, Vec<u8>)> {
-    let asked = Fields::read(challenge)?;
+    let asked = DigestMd5Fields::read(challenge)?;
     let quoted = |text: &str| text.replace('\\', r"\\").replace('"', "\\\"");
     let nonce = quoted(std::str::from_utf8(asked.get("nonce")?).ok()?);
     let mut response = format!(
@@ -80,7 +80,7 @@ pub fn respond(challenge: &[u8], user: &str, password: &str, cnonce: &str) -> Op
         quoted(user)
     )
     .into_bytes();
-    let fields = Fields::read(&response)?;
+    let fields = DigestMd5Fields::read(&response)?;
     // The encoding that the Java server expects.
     let text = latin1(user).zip(latin1(password)).unwrap_or_else(|| (user.into(), password.into()));
     let secret = fields.secret(&text.0, &text.1);
@@ -90,7 +90,7 @@ pub fn respond(challenge: &[u8], user: &str, password: &str, cnonce: &str) -> Op
 
 /// Returns the user name claimed in a response.
 pub fn user_of(response: &[u8]) -> Option<String> {
-    String::from_utf8(Fields::read(response)?.get("username")?.to_vec()).ok()
+    String::from_utf8(DigestMd5Fields::read(response)?.get("username")?.to_vec()).ok()
 }
 
 fn latin1(text: &str) -> Option<Vec<u8>> {
@@ -102,10 +102,10 @@ fn hex(sum: impl AsRef<[u8]>) -> String {
 }
 
 /// The fields of a token: comma-separated `name=value` pairs with plain or quoted values.
-struct Fields(Vec<(String, Vec<u8>)>);
+struct DigestMd5Fields(Vec<(String, Vec<u8>)>);
 
-impl Fields {
-    fn read(response: &[u8]) -> Option<Fields> {
+impl DigestMd5Fields {
+    fn read(response: &[u8]) -> Option<DigestMd5Fields> {
         if response.len() > RESPONSE_BYTES_MAX {
             return None;
         }
@@ -121,7 +121,7 @@ impl Fields {
             fields.push((name, value));
             rest = after;
         }
-        Some(Fields(fields))
+        Some(DigestMd5Fields(fields))
     }
 
     fn get(&self, name: &str) -> Option<&[u8]> {
@@ -177,12 +177,12 @@ fn value(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 mod tests {
     use super::*;
 
-    fn users() -> Users {
-        Users(vec![("bob".into(), "bobsecret".into()), ("zoë".into(), "geheimnüs".into())])
+    fn users() -> SaslUsers {
+        SaslUsers(vec![("bob".into(), "bobsecret".into()), ("zoë".into(), "geheimnüs".into())])
     }
 
-    fn challenge(nonce: &str) -> Challenge {
-        Challenge { nonce: nonce.into() }
+    fn challenge(nonce: &str) -> DigestChallenge {
+        DigestChallenge { nonce: nonce.into() }
     }
 
     /// Uses an exchange between the Java client and a ZooKeeper server.
@@ -195,8 +195,8 @@ mod tests {
         let (user, answer) = sent.clone().check(&users(), response).unwrap();
         assert_eq!((&*user, &*answer), ("bob", &b"rspauth=0362f937e17d9f6938da9137c76ea930"[..]));
         assert_eq!(challenge("another").check(&users(), response), None);
-        assert_eq!(sent.clone().check(&Users(vec![("bob".into(), "wrong".into())]), response), None);
-        assert_eq!(sent.check(&Users(vec![("eve".into(), "bobsecret".into())]), response), None);
+        assert_eq!(sent.clone().check(&SaslUsers(vec![("bob".into(), "wrong".into())]), response), None);
+        assert_eq!(sent.check(&SaslUsers(vec![("eve".into(), "bobsecret".into())]), response), None);
     }
 
     #[test]
@@ -217,7 +217,7 @@ mod tests {
     fn response(nonce: &str, user: &[u8], password: &[u8]) -> Vec<u8> {
         let text =
             format!("username=\"zoë\",realm=\"{REALM}\",nonce=\"{nonce}\",cnonce=\"c\",nc=00000001,digest-uri=\"zookeeper/{REALM}\"");
-        let fields = Fields::read(text.as_bytes()).unwrap();
+        let fields = DigestMd5Fields::read(text.as_bytes()).unwrap();
         let proof = fields.proof(&fields.secret(user, password), b"AUTHENTICATE:");
         format!("{text},response={proof}").into_bytes()
     }
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn both_ends_understand_each_other() {
         for (user, password) in [("bob", "bobsecret"), ("zoë", "geheimnüs"), ("a\"b\\", "東京")] {
-            let known = Users(vec![(user.into(), password.into())]);
+            let known = SaslUsers(vec![(user.into(), password.into())]);
             let sent = challenge("n");
             let (response, proof) = respond(&sent.token(), user, password, "c").unwrap();
             assert_eq!(sent.clone().check(&known, &response), Some((user.into(), proof)));
@@ -247,10 +247,10 @@ mod tests {
 
     #[test]
     fn fields_are_quoted_or_not() {
-        let fields = Fields::read(b"a=\"x\\\"y,\" ,B = z ,c=").unwrap();
+        let fields = DigestMd5Fields::read(b"a=\"x\\\"y,\" ,B = z ,c=").unwrap();
         assert_eq!((fields.get("a"), fields.get("b"), fields.get("c")), (Some(&b"x\"y,"[..]), Some(&b"z"[..]), Some(&b""[..])));
         for bad in ["a", "a=\"x", "a=\"x\"y", "a=\"x\\", "a=1,a=2"] {
-            assert!(Fields::read(bad.as_bytes()).is_none(), "{bad}");
+            assert!(DigestMd5Fields::read(bad.as_bytes()).is_none(), "{bad}");
         }
     }
 }

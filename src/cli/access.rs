@@ -3,8 +3,8 @@
 //! Flags and environment variables override it. A TOML file is rejected if it has unknown keys, or passwords that other users can read.
 
 use crate::error::CliError;
-use falconer_auth::tls::Store;
-use falconer_runtime::config::{self, Login, Password, TlsError, jaas};
+use falconer_auth::tls::KeyStore;
+use falconer_runtime::config::{self, Password, SaslLogin, TlsError, jaas};
 use rustls::ClientConfig;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// Addresses and credentials for connecting to an ensemble.
 #[derive(Clone, Debug)]
-pub struct Access {
+pub struct ClientSettings {
     /// `HOST:PORT,...`, optionally followed by a chroot.
     pub server: String,
     /// True if the file sets `server`.
@@ -21,21 +21,21 @@ pub struct Access {
     pub http: Option<String>,
     /// Credentials such as `digest:user:password`.
     pub auth: Vec<String>,
-    pub sasl: Option<Login>,
+    pub sasl: Option<SaslLogin>,
     /// Trust store and client certificate. TLS is used only if there is a trust store.
-    pub tls: config::Tls,
+    pub tls: config::TlsSettings,
 }
 
-impl Default for Access {
+impl Default for ClientSettings {
     /// Connects to the local default port in plain text.
-    fn default() -> Access {
-        Access {
+    fn default() -> ClientSettings {
+        ClientSettings {
             server: "127.0.0.1:2181".into(),
             names_server: false,
             http: None,
             auth: Vec::new(),
             sasl: None,
-            tls: config::Tls::default(),
+            tls: config::TlsSettings::default(),
         }
     }
 }
@@ -77,24 +77,24 @@ fn usage(error: impl std::fmt::Display) -> CliError {
     CliError::Usage(error.to_string())
 }
 
-impl Access {
+impl ClientSettings {
     /// Reads `file` in either format.
-    pub fn read(file: &Path) -> Result<Access, CliError> {
+    pub fn read(file: &Path) -> Result<ClientSettings, CliError> {
         let text = config::read(file).map_err(usage)?;
-        if config::is_toml(file, &text) { Access::of_toml(&text, file) } else { Access::of_zookeeper(&text, file) }
+        if config::is_toml(file, &text) { ClientSettings::of_toml(&text, file) } else { ClientSettings::of_zookeeper(&text, file) }
     }
 
     /// Reads `falconer/client.toml` in the user's configuration directory, or returns the defaults if it does not exist.
-    pub fn read_own() -> Result<Access, CliError> {
+    pub fn read_own() -> Result<ClientSettings, CliError> {
         let folder = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
         let folder = folder.or_else(|| std::env::home_dir().map(|home| home.join(".config")));
         match folder.map(|folder| folder.join("falconer/client.toml")).filter(|file| file.exists()) {
-            Some(file) => Access::read(&file),
-            None => Ok(Access::default()),
+            Some(file) => ClientSettings::read(&file),
+            None => Ok(ClientSettings::default()),
         }
     }
 
-    fn of_toml(text: &str, file: &Path) -> Result<Access, CliError> {
+    fn of_toml(text: &str, file: &Path) -> Result<ClientSettings, CliError> {
         let ClientFile { server, http, auth, tls, sasl } =
             toml::from_str(text).map_err(|error| usage(config::mistake(text, file, &error)))?;
         let has_secrets = !auth.is_empty() || tls.password.is_some() || sasl.password.is_some();
@@ -103,12 +103,15 @@ impl Access {
             return Err(usage(format!("{shown} contains passwords and is accessible to all users; run `chmod o= {shown}`")));
         }
         let here = |path: Option<PathBuf>| path.map(|path| file.parent().unwrap_or(Path::new("")).join(path));
-        let mut access =
-            Access { auth, sasl: sasl.login(here).map_err(|why| usage(format!("{}: {why}", file.display())))?, ..Access::default() };
+        let mut access = ClientSettings {
+            auth,
+            sasl: sasl.login(here).map_err(|why| usage(format!("{}: {why}", file.display())))?,
+            ..ClientSettings::default()
+        };
         access.names_server = server.is_some();
         access.server = server.unwrap_or(access.server);
         access.http = http;
-        access.tls = config::Tls {
+        access.tls = config::TlsSettings {
             trust: here(tls.trust),
             trust_password: Password(tls.trust_password.unwrap_or_default()),
             trust_password_file: here(tls.trust_password_file),
@@ -122,14 +125,14 @@ impl Access {
     }
 
     /// Reads the properties of the Java client, with or without the prefix `zookeeper.`.
-    fn of_zookeeper(text: &str, file: &Path) -> Result<Access, CliError> {
+    fn of_zookeeper(text: &str, file: &Path) -> Result<ClientSettings, CliError> {
         let all = config::java_properties(text);
         let get = |key: &str| all.get(&format!("zookeeper.{key}")).or(all.get(key)).filter(|value| !value.is_empty()).cloned();
         let says = |key: &str, what: &str| get(key).is_some_and(|value| value.eq_ignore_ascii_case(what));
         let path = |key: &str| get(key).map(PathBuf::from);
-        let mut access = Access::default();
+        let mut access = ClientSettings::default();
         if says("client.secure", "true") {
-            access.tls = config::Tls {
+            access.tls = config::TlsSettings {
                 trust: path("ssl.trustStore.location"),
                 trust_password: Password(get("ssl.trustStore.password").unwrap_or_default()),
                 trust_password_file: path("ssl.trustStore.passwordPath"),
@@ -160,7 +163,7 @@ impl Access {
     }
 
     /// Returns the key store and the trust store, each if it is configured.
-    pub fn stores(&self) -> Result<(Option<Store>, Option<Store>), CliError> {
+    pub fn stores(&self) -> Result<(Option<KeyStore>, Option<KeyStore>), CliError> {
         let (own, trusted) = self.tls.read().and_then(|files| self.tls.stores(&files)).map_err(usage)?;
         Ok((self.tls.certificate.as_ref().map(|_| own), self.tls.trust.as_ref().map(|_| trusted)))
     }
@@ -168,11 +171,11 @@ impl Access {
 
 impl ClientFileSasl {
     /// Validates the `sasl` section. `here` resolves a relative path.
-    fn login(self, here: impl Fn(Option<PathBuf>) -> Option<PathBuf>) -> Result<Option<Login>, String> {
+    fn login(self, here: impl Fn(Option<PathBuf>) -> Option<PathBuf>) -> Result<Option<SaslLogin>, String> {
         let ClientFileSasl { user, password, password_file, kerberos } = self;
         match (user, kerberos) {
             (Some(_), true) => Err("sasl.user and sasl.kerberos exclude each other".into()),
-            (None, true) => Ok(Some(Login::Kerberos)),
+            (None, true) => Ok(Some(SaslLogin::Kerberos)),
             (None, false) if password.is_some() || password_file.is_some() => Err("sasl.user is missing, but a password is set".into()),
             (None, false) => Ok(None),
             (Some(_), false) if password.is_none() && password_file.is_none() => {
@@ -181,7 +184,7 @@ impl ClientFileSasl {
             (Some(user), false) => {
                 let password =
                     Password(password.unwrap_or_default()).or_in(&here(password_file)).map_err(|error: TlsError| error.to_string())?;
-                Ok(Some(Login::Password { user, password }))
+                Ok(Some(SaslLogin::Password { user, password }))
             }
         }
     }
@@ -193,14 +196,14 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     /// Reads a file with this name and content.
-    fn read(name: &str, text: &str) -> Result<Access, String> {
+    fn read(name: &str, text: &str) -> Result<ClientSettings, String> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(name);
         std::fs::write(&file, text).unwrap();
         std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).unwrap();
         std::fs::write(dir.path().join("secret"), "from a file\n").unwrap();
         let shown = format!("{}/", dir.path().display());
-        Access::read(&file).map_err(|error| error.to_string().replace(&shown, ""))
+        ClientSettings::read(&file).map_err(|error| error.to_string().replace(&shown, ""))
     }
 
     #[test]
@@ -225,7 +228,7 @@ mod tests {
         // As in Java, these two switches turn TLS and SASL off.
         let off = text.replace("secure=true", "secure=false") + "zookeeper.sasl.client=false\n";
         let nothing = read("client.properties", &off).unwrap();
-        assert_eq!((nothing.tls, nothing.sasl), (config::Tls::default(), None));
+        assert_eq!((nothing.tls, nothing.sasl), (config::TlsSettings::default(), None));
     }
 
     #[test]
@@ -251,7 +254,7 @@ mod tests {
         let read = |text: &str| {
             std::fs::write(&file, text).unwrap();
             std::fs::set_permissions(&file, PermissionsExt::from_mode(0o644)).unwrap();
-            Access::read(&file)
+            ClientSettings::read(&file)
         };
         assert!(read("server = 'a:1'").is_ok());
         assert!(read("auth = ['digest:a:b']").unwrap_err().to_string().contains("chmod o="));

@@ -3,7 +3,7 @@
 
 use crate::Exit;
 use clap::{Args, Subcommand};
-use falconer_auth::tls::{Shown, read_store};
+use falconer_auth::tls::{CertificateSummary, read_store};
 use falconer_runtime::logging::tell_line;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -158,7 +158,7 @@ fn issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
     let foreign =
         || format!("{} was not created by `falconer certs init`: request the certificate from that CA", dir.join(AUTHORITY).display());
     let store = read_store(certificate.as_bytes(), "").map_err(|_| foreign())?;
-    let shown = store.certificates.first().and_then(Shown::of).ok_or_else(foreign)?;
+    let shown = store.certificates.first().and_then(CertificateSummary::of).ok_or_else(foreign)?;
     let name = shown.subject.strip_prefix("CN=").filter(|name| name.starts_with("Falconer authority ")).ok_or_else(foreign)?;
     let key = KeyPair::from_pem(&key).map_err(|error| format!("cannot parse {}: {error}", dir.join(AUTHORITY_KEY).display()))?;
     Ok(Issuer::new(authority(name), key))
@@ -172,7 +172,7 @@ fn write_new(file: &Path, text: &str, mode: u32) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_auth::tls::{Clients, LinkTls, Policy, client_config, is_for};
+    use falconer_auth::tls::{ClientAuth, PeerTlsConfig, TlsPolicy, client_config, is_for};
 
     #[test]
     fn what_is_made_is_good_for_servers_and_clients() {
@@ -190,13 +190,13 @@ mod tests {
         let store = |name: &str| read_store(&fs::read(dir.path().join(name)).unwrap(), "").unwrap();
         let (authority, server) = (store("ca.pem"), store("zk1.pem"));
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
-        let link = LinkTls::new(&server, Some(&authority), true).unwrap();
+        let link = PeerTlsConfig::new(&server, Some(&authority), true).unwrap();
         assert_eq!((link.check_own("10.0.0.1", now), link.check_own("localhost", now)), (Ok(()), Ok(())));
         assert!(link.check_own("localhost", now + 11 * DAY.as_secs()).is_err());
         assert!(is_for(&server.certificates[0], "localhost") && !is_for(&server.certificates[0], "elsewhere"));
         assert_eq!(falconer_auth::tls::check_chain(&server.certificates, &authority, now), Ok(()));
         client_config(&authority, Some(&store("alice.pem"))).unwrap();
-        let policy = Policy { clients: Clients::Need, versions: Vec::new(), ciphers: Vec::new() };
-        falconer_auth::tls::Acceptor::new(&policy, &server, &authority).unwrap();
+        let policy = TlsPolicy { clients: ClientAuth::Need, versions: Vec::new(), ciphers: Vec::new() };
+        falconer_auth::tls::TlsAcceptor::new(&policy, &server, &authority).unwrap();
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! Each write is conditional on the version that was read, so a concurrent change is never overwritten.
 
-use crate::connection::{Connection, WINDOW};
+use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
-use crate::output::Output;
-use crate::transfer::{Entry, request};
-use falconer_wire::acl_text::Encoded;
+use crate::output::CommandOutput;
+use crate::transfer::{SubtreeEntry, request};
+use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::limits::{FRAME_BYTES_MAX, MULTI_OPS_MAX};
 use falconer_wire::request::{AclList, MultiOps, OPEN_ACL, Request};
@@ -20,18 +20,18 @@ const FRAME_SLACK_BYTES: usize = 4096;
 
 /// Planned changes. Paths are relative to the chroot.
 #[derive(Default)]
-pub struct Changes {
+pub struct ChangePlan {
     /// Children first.
-    pub delete: Vec<Entry>,
+    pub delete: Vec<SubtreeEntry>,
     /// Parents first.
-    pub create: Vec<Entry>,
-    pub set: Vec<Entry>,
+    pub create: Vec<SubtreeEntry>,
+    pub set: Vec<SubtreeEntry>,
     /// ACL changes, which cannot be part of a transaction.
-    pub protect: Vec<Entry>,
+    pub protect: Vec<SubtreeEntry>,
 }
 
 /// The operation that the server rejected.
-pub struct Refusal {
+pub struct RejectedChange {
     opcode: i32,
     pub code: Code,
     pub path: String,
@@ -39,7 +39,7 @@ pub struct Refusal {
     pub transactions: usize,
 }
 
-impl Refusal {
+impl RejectedChange {
     /// Returns true if another client changed the node after the changes were planned.
     pub fn is_overtaken(&self) -> bool {
         matches!(self.code, Code::BAD_VERSION | Code::NO_NODE | Code::NODE_EXISTS | Code::NOT_EMPTY)
@@ -50,36 +50,37 @@ impl Refusal {
     }
 }
 
-impl Changes {
+impl ChangePlan {
     pub fn is_empty(&self) -> bool {
-        self.tally() == Tally::default()
+        self.tally() == ChangeCounts::default()
     }
 
-    pub fn tally(&self) -> Tally {
-        let Changes { delete, create, set, protect } = self;
-        Tally { created: create.len(), set: set.len(), deleted: delete.len(), acl_set: protect.len() }
+    pub fn tally(&self) -> ChangeCounts {
+        let ChangePlan { delete, create, set, protect } = self;
+        ChangeCounts { created: create.len(), set: set.len(), deleted: delete.len(), acl_set: protect.len() }
     }
 
-    pub fn show(&self, out: &mut Output) -> Result<(), CliError> {
+    pub fn show(&self, out: &mut CommandOutput) -> Result<(), CliError> {
         let parts =
             [("-", "delete", &self.delete), ("+", "create", &self.create), ("~", "set", &self.set), ("a", "set_acl", &self.protect)];
         for (mark, change, part) in parts {
-            part.iter()
-                .try_for_each(|Entry { path, .. }| out.result(&json!({ "change": change, "path": path }), format_args!("{mark} {path}")))?;
+            part.iter().try_for_each(|SubtreeEntry { path, .. }| {
+                out.result(&json!({ "change": change, "path": path }), format_args!("{mark} {path}"))
+            })?;
         }
         Ok(())
     }
 
     /// Applies the changes. Several transactions are allowed only with `in_steps`. `note` is added to each transaction.
-    pub fn make(&self, to: &mut Connection, in_steps: bool, note: Option<&Request<'_>>) -> Result<Option<Refusal>, CliError> {
-        let full = |entry: &Entry| to.full_path(&entry.path);
+    pub fn make(&self, to: &mut ClientConnection, in_steps: bool, note: Option<&Request<'_>>) -> Result<Option<RejectedChange>, CliError> {
+        let full = |entry: &SubtreeEntry| to.full_path(&entry.path);
         let delete = self.delete.iter().map(|entry| (entry, Request::Delete { path: full(entry).into(), version: entry.version }));
         let create = self.create.iter().map(|entry| (entry, request(entry, full(entry), false)));
         let set = self
             .set
             .iter()
             .map(|entry| (entry, Request::SetData { path: full(entry).into(), data: entry.data.as_deref(), version: entry.version }));
-        let (entries, requests): (Vec<&Entry>, Vec<Request<'_>>) = delete.chain(create).chain(set).unzip();
+        let (entries, requests): (Vec<&SubtreeEntry>, Vec<Request<'_>>) = delete.chain(create).chain(set).unzip();
         let steps = steps(&requests);
         if steps.len() > 1 && !in_steps {
             let why = format!(
@@ -94,19 +95,19 @@ impl Changes {
                     Some(entry) => (&requests[step.start + at], entry.path.as_str()),
                     None => note.map(|note| (note, note.path().unwrap_or_default())).expect("only the note follows the entries"),
                 };
-                return Ok(Some(Refusal { opcode: refused.opcode(), code, path: path.into(), transactions: number }));
+                return Ok(Some(RejectedChange { opcode: refused.opcode(), code, path: path.into(), transactions: number }));
             }
         }
         self.set_acls(to, steps.len())
     }
 
-    fn set_acls(&self, to: &mut Connection, transactions: usize) -> Result<Option<Refusal>, CliError> {
+    fn set_acls(&self, to: &mut ClientConnection, transactions: usize) -> Result<Option<RejectedChange>, CliError> {
         for entries in self.protect.chunks(WINDOW) {
             let requests: Vec<Request<'_>> = entries.iter().map(|entry| protect(entry, to.full_path(&entry.path))).collect();
             for ((entry, request), answer) in entries.iter().zip(&requests).zip(to.call_all(&requests)?) {
                 let code = answer.reply().err;
                 if code != Code::OK {
-                    return Ok(Some(Refusal { opcode: request.opcode(), code, path: entry.path.clone(), transactions }));
+                    return Ok(Some(RejectedChange { opcode: request.opcode(), code, path: entry.path.clone(), transactions }));
                 }
             }
         }
@@ -115,7 +116,11 @@ impl Changes {
 }
 
 /// Sends `requests` and `note` as one transaction. A request too large for that is sent alone, followed by the note.
-fn make_together(to: &mut Connection, requests: &[Request<'_>], note: Option<&Request<'_>>) -> Result<Option<(usize, Code)>, CliError> {
+fn make_together(
+    to: &mut ClientConnection,
+    requests: &[Request<'_>],
+    note: Option<&Request<'_>>,
+) -> Result<Option<(usize, Code)>, CliError> {
     if requests.len() > 1 || MultiOps::encode_ops(requests).len() <= FRAME_BYTES_MAX - FRAME_SLACK_BYTES {
         return to.transaction(&requests.iter().chain(note).cloned().collect::<Vec<_>>());
     }
@@ -128,8 +133,8 @@ fn make_together(to: &mut Connection, requests: &[Request<'_>], note: Option<&Re
     Ok(None)
 }
 
-fn protect(entry: &Entry, path: String) -> Request<'_> {
-    let acl: AclList<'_> = entry.acl.as_ref().map_or(OPEN_ACL, Encoded::list);
+fn protect(entry: &SubtreeEntry, path: String) -> Request<'_> {
+    let acl: AclList<'_> = entry.acl.as_ref().map_or(OPEN_ACL, EncodedAcl::list);
     Request::SetAcl { path: path.into(), acl, version: entry.aversion }
 }
 
@@ -152,15 +157,15 @@ fn steps(requests: &[Request<'_>]) -> Vec<Range<usize>> {
 
 /// Number of changed nodes, by kind of change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
-pub struct Tally {
+pub struct ChangeCounts {
     pub created: usize,
     pub set: usize,
     pub deleted: usize,
     pub acl_set: usize,
 }
 
-impl AddAssign for Tally {
-    fn add_assign(&mut self, more: Tally) {
+impl AddAssign for ChangeCounts {
+    fn add_assign(&mut self, more: ChangeCounts) {
         self.created += more.created;
         self.set += more.set;
         self.deleted += more.deleted;
@@ -168,9 +173,9 @@ impl AddAssign for Tally {
     }
 }
 
-impl Display for Tally {
+impl Display for ChangeCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Tally { created, set, deleted, acl_set } = self;
+        let ChangeCounts { created, set, deleted, acl_set } = self;
         let counts = [(created, "created"), (set, "set"), (deleted, "deleted"), (acl_set, "with a changed ACL")];
         let parts: Vec<_> = counts.iter().filter(|(count, _)| **count > 0).map(|(count, what)| format!("{count} {what}")).collect();
         if parts.is_empty() { f.write_str("nothing changed") } else { f.write_str(&parts.join(", ")) }
@@ -192,8 +197,11 @@ mod tests {
 
     #[test]
     fn counts_in_words() {
-        let mut tally = Tally { created: 1, ..Tally::default() };
-        tally += Tally { set: 1, deleted: 2, ..Tally::default() };
-        assert_eq!((tally.to_string(), Tally::default().to_string()), ("1 created, 1 set, 2 deleted".into(), "nothing changed".into()));
+        let mut tally = ChangeCounts { created: 1, ..ChangeCounts::default() };
+        tally += ChangeCounts { set: 1, deleted: 2, ..ChangeCounts::default() };
+        assert_eq!(
+            (tally.to_string(), ChangeCounts::default().to_string()),
+            ("1 created, 1 set, 2 deleted".into(), "nothing changed".into())
+        );
     }
 }

@@ -1,9 +1,9 @@
 //! Combines a client command with the options that all client commands share: the server and the output format.
 
-use crate::commands::{ClientCommand, Run};
-use crate::connection::{Connection, To};
+use crate::commands::{ClientCommand, RunCommand};
+use crate::connection::{ClientConnection, ConnectOptions};
 use crate::error::CliError;
-use crate::output::Output;
+use crate::output::CommandOutput;
 use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Subcommand};
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
@@ -11,24 +11,24 @@ use std::io::Write;
 
 /// A client command and the shared options `O`.
 #[derive(Debug)]
-pub struct With<O> {
+pub struct CommandWithOptions<O> {
     pub command: ClientCommand,
     pub options: O,
 }
 
-pub type Client = With<Options>;
+pub type Client = CommandWithOptions<ClientOptions>;
 
 #[derive(Args, Clone, Debug)]
-pub struct Options {
+pub struct ClientOptions {
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
-    to: To,
+    to: ConnectOptions,
 }
 
 /// Output format.
 #[derive(Args, Clone, Debug)]
-pub struct Format {
+pub struct OutputFormat {
     /// Print one JSON object per line.
     #[arg(long)]
     pub json: bool,
@@ -37,7 +37,7 @@ pub struct Format {
 impl Client {
     /// Opens a session, runs the command and closes the session.
     pub fn run(&self) -> Result<(), CliError> {
-        let mut out = Output::new(self.options.format.json, false);
+        let mut out = CommandOutput::new(self.options.format.json, false);
         let mut connection = self.options.to.open()?;
         let done = self.command.run(&mut connection, &mut out);
         let done = explain(done, &mut connection).and(out.flush().map_err(CliError::from));
@@ -47,7 +47,7 @@ impl Client {
 }
 
 /// Reports a missing node as a missing chroot if the chroot itself does not exist.
-pub fn explain(done: Result<(), CliError>, to: &mut Connection) -> Result<(), CliError> {
+pub fn explain(done: Result<(), CliError>, to: &mut ClientConnection) -> Result<(), CliError> {
     let root = to.chroot().to_owned();
     match done {
         Err(error) if error.is(Code::NO_NODE) && !root.is_empty() => {
@@ -60,20 +60,20 @@ pub fn explain(done: Result<(), CliError>, to: &mut Connection) -> Result<(), Cl
     }
 }
 
-impl<O: Args> FromArgMatches for With<O> {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<With<O>, Error> {
+impl<O: Args> FromArgMatches for CommandWithOptions<O> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<CommandWithOptions<O>, Error> {
         let command = ClientCommand::from_arg_matches(matches)?;
         let (_, options) = matches.subcommand().expect("a subcommand was parsed");
-        Ok(With { command, options: O::from_arg_matches(options)? })
+        Ok(CommandWithOptions { command, options: O::from_arg_matches(options)? })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
-        *self = With::from_arg_matches(matches)?;
+        *self = CommandWithOptions::from_arg_matches(matches)?;
         Ok(())
     }
 }
 
-impl<O: Args> Subcommand for With<O> {
+impl<O: Args> Subcommand for CommandWithOptions<O> {
     fn augment_subcommands(program: Command) -> Command {
         let commands = ClientCommand::augment_subcommands(Command::new("client"));
         commands.get_subcommands().fold(program, |program, command| {
@@ -84,7 +84,7 @@ impl<O: Args> Subcommand for With<O> {
     }
 
     fn augment_subcommands_for_update(program: Command) -> Command {
-        With::<O>::augment_subcommands(program)
+        CommandWithOptions::<O>::augment_subcommands(program)
     }
 
     fn has_subcommand(name: &str) -> bool {

@@ -3,16 +3,16 @@
 //!
 //! The caller's requests are never retried: a lost reply is returned as an error and the caller decides what to do.
 
-use crate::access::Access;
+use crate::access::ClientSettings;
 use crate::error::CliError;
 use crate::login::log_in;
-use crate::secured::{self, Tls};
+use crate::secured::{self, TlsOptions};
 use clap::Args;
-use falconer_client::{Pending, Reply, Session, Ticket};
-use falconer_runtime::config::Login;
-use falconer_runtime::survey::{Manner, Survey, survey};
+use falconer_client::{ClientReply, ClientSession, PendingRequest, SessionTicket};
+use falconer_runtime::config::SaslLogin;
+use falconer_runtime::survey::{Survey, SurveyOptions, survey};
 use falconer_wire::code::Code;
-use falconer_wire::extension::{Extension, Page};
+use falconer_wire::extension::{ChildrenPageRequest, ExtensionRequest};
 use falconer_wire::request::{MultiOps, Request};
 use falconer_wire::response::Response;
 use rustls::ClientConfig;
@@ -29,12 +29,12 @@ pub const WINDOW: usize = 256;
 /// Delay between passes over the server list.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout for the reply to closeSession.
-const GOODBYE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connection and authentication options.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Server")]
-pub struct To {
+pub struct ConnectOptions {
     /// Servers to try, in order. A trailing path is used as a chroot. Default: 127.0.0.1:2181.
     #[arg(long, value_name = "HOST:PORT,...", env = "FALCONER_SERVER", hide_env_values = true)]
     server: Option<String>,
@@ -46,14 +46,14 @@ pub struct To {
     auth: Vec<String>,
     /// Authenticate with SASL, using a password or a Kerberos ticket from kinit.
     #[arg(long, value_name = "USER:PASSWORD|kerberos", env = "FALCONER_SASL", hide_env_values = true)]
-    sasl: Option<Login>,
+    sasl: Option<SaslLogin>,
     #[command(flatten)]
-    tls: Tls,
+    tls: TlsOptions,
 }
 
-impl To {
+impl ConnectOptions {
     /// Returns the connection settings. Options override the user's client configuration file.
-    pub fn access(&self) -> Result<Access, CliError> {
+    pub fn access(&self) -> Result<ClientSettings, CliError> {
         let mut access = self.tls.access()?;
         access.server = self.server.clone().unwrap_or(access.server);
         access.sasl = self.sasl.clone().or(access.sasl);
@@ -74,14 +74,14 @@ impl To {
     }
 
     /// Opens a session with the first reachable server.
-    pub fn open(&self) -> Result<Connection, CliError> {
-        Connection::open(&self.access()?, self.timeout)
+    pub fn open(&self) -> Result<ClientConnection, CliError> {
+        ClientConnection::open(&self.access()?, self.timeout)
     }
 }
 
 /// An asynchronous session event.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Event {
+pub enum SessionEvent {
     /// A watch fired; `kind` is a constant from `wire::record::event`.
     Watch { kind: i32, path: String },
     /// The connection was lost. The reader thread tries to resume the session until it times out.
@@ -90,30 +90,30 @@ pub enum Event {
     Resumed,
     /// The session has ended and its ephemeral nodes are deleted.
     Expired,
-    /// The process received a signal registered with [`Connection::take_signals`].
+    /// The process received a signal registered with [`ClientConnection::take_signals`].
     Signal(i32),
 }
 
 /// A reply that owns its body.
-pub struct Answer {
-    to: Pending,
+pub struct OwnedReply {
+    to: PendingRequest,
     err: Code,
     body: Vec<u8>,
 }
 
-impl Answer {
+impl OwnedReply {
     /// Borrows the reply for decoding.
-    pub fn reply(&self) -> Reply<'_> {
-        Reply { to: self.to, zxid: 0, err: self.err, body: &self.body }
+    pub fn reply(&self) -> ClientReply<'_> {
+        ClientReply { to: self.to, zxid: 0, err: self.err, body: &self.body }
     }
 
     /// Decodes the response record.
     pub fn response(&self) -> Result<Response<'_>, CliError> {
-        Ok(Response::decode(self.to.opcode, &mut falconer_wire::jute::Reader::new(&self.body))?)
+        Ok(Response::decode(self.to.opcode, &mut falconer_wire::jute::JuteReader::new(&self.body))?)
     }
 
     /// Converts an error code into an error that names `path`.
-    pub fn checked(self, path: &str) -> Result<Answer, CliError> {
+    pub fn checked(self, path: &str) -> Result<OwnedReply, CliError> {
         match self.err {
             Code::OK => Ok(self),
             code => Err(CliError::refused(self.to.opcode, code, path)),
@@ -121,46 +121,46 @@ impl Answer {
     }
 }
 
-enum Incoming {
+enum ReaderMessage {
     /// A reply, with the number of the connection that it arrived on.
-    Answer(u64, Answer),
+    Answer(u64, OwnedReply),
     /// The number of a lost connection, and the cause.
     Broken(u64, CliError),
-    Event(Event),
+    Event(SessionEvent),
 }
 
 /// A client session, which may span several TCP connections.
-pub struct Connection {
-    link: Arc<Link>,
-    incoming: Receiver<Incoming>,
-    sender: Sender<Incoming>,
+pub struct ClientConnection {
+    link: Arc<SharedSession>,
+    incoming: Receiver<ReaderMessage>,
+    sender: Sender<ReaderMessage>,
     /// Events that arrived during a wait for a reply.
-    events: VecDeque<Event>,
+    events: VecDeque<SessionEvent>,
     has_pages: Option<bool>,
 }
 
 /// Server addresses and the TLS and SASL settings for connecting to them.
-struct Servers {
+struct ConnectTargets {
     list: Vec<String>,
     /// `None` for plaintext.
     tls: Option<Arc<ClientConfig>>,
-    sasl: Option<Login>,
+    sasl: Option<SaslLogin>,
 }
 
 /// State shared with the reader thread.
-struct Link {
-    access: Access,
-    servers: Servers,
+struct SharedSession {
+    access: ClientSettings,
+    servers: ConnectTargets,
     /// Prefix of every path; empty or starting with `/`.
     chroot: String,
     /// Requested session timeout.
     timeout_ms: u32,
-    patience: Duration,
-    state: Mutex<State>,
+    request_timeout: Duration,
+    state: Mutex<SharedSessionState>,
 }
 
-struct State {
-    session: Session,
+struct SharedSessionState {
+    session: ClientSession,
     /// `None` while reconnecting.
     stream: Option<TcpStream>,
     /// Number of the current connection; increases with each reconnect.
@@ -174,16 +174,16 @@ struct State {
     identities: Vec<(String, String)>,
     closing: bool,
     /// True once the server has ended the session or the session timeout has passed.
-    over: bool,
+    expired: bool,
     /// Called on the reader thread for each event.
-    listener: Option<Listener>,
+    listener: Option<EventCallback>,
 }
 
-type Listener = Box<dyn FnMut(&Event) + Send>;
+type EventCallback = Box<dyn FnMut(&SessionEvent) + Send>;
 
-impl Connection {
+impl ClientConnection {
     /// Connects to the first reachable server in `HOST:PORT,...[/CHROOT]`. Ports are optional.
-    pub fn open(access: &Access, timeout_s: u32) -> Result<Connection, CliError> {
+    pub fn open(access: &ClientSettings, timeout_s: u32) -> Result<ClientConnection, CliError> {
         let (list, chroot) = match access.server.find('/') {
             Some(at) => (&access.server[..at], access.server[at..].trim_end_matches('/')),
             None => (access.server.as_str(), ""),
@@ -192,12 +192,12 @@ impl Connection {
         if servers.is_empty() {
             return Err(CliError::Usage("--server: HOST:PORT is missing".into()));
         }
-        let servers = Servers { list: servers, tls: access.tls_config()?, sasl: access.sasl.clone() };
+        let servers = ConnectTargets { list: servers, tls: access.tls_config()?, sasl: access.sasl.clone() };
         let patience = Duration::from_secs(timeout_s.into());
         let timeout_ms = timeout_s * 1500;
-        let (stream, session) = connect_to_any(&servers, Ticket::default(), timeout_ms, patience)?;
+        let (stream, session) = connect_to_any(&servers, SessionTicket::default(), timeout_ms, patience)?;
         let now = Instant::now();
-        let state = State {
+        let state = SharedSessionState {
             session,
             stream: Some(stream.try_clone()?),
             number: 1,
@@ -206,15 +206,21 @@ impl Connection {
             confirmed: now,
             identities: Vec::new(),
             closing: false,
-            over: false,
+            expired: false,
             listener: None,
         };
-        let link =
-            Arc::new(Link { access: access.clone(), servers, chroot: chroot.into(), timeout_ms, patience, state: Mutex::new(state) });
+        let link = Arc::new(SharedSession {
+            access: access.clone(),
+            servers,
+            chroot: chroot.into(),
+            timeout_ms,
+            request_timeout: patience,
+            state: Mutex::new(state),
+        });
         let (sender, incoming) = mpsc::channel();
         let (reader, answers) = (link.clone(), sender.clone());
-        std::thread::Builder::new().name("session".into()).spawn(move || reader.keep(stream, &answers))?;
-        let mut connection = Connection { link, incoming, sender, events: VecDeque::new(), has_pages: None };
+        std::thread::Builder::new().name("session".into()).spawn(move || reader.run_reader(stream, &answers))?;
+        let mut connection = ClientConnection { link, incoming, sender, events: VecDeque::new(), has_pages: None };
         access.auth.iter().try_for_each(|auth| connection.authenticate(auth))?;
         Ok(connection)
     }
@@ -239,11 +245,11 @@ impl Connection {
 
     /// Queries the status of the servers in `--server` and of the other members that they list.
     pub fn survey(&self, patience: Duration) -> Survey {
-        let Servers { list, tls, .. } = &self.link.servers;
-        survey(list, &Manner { patience, tls: tls.clone() })
+        let ConnectTargets { list, tls, .. } = &self.link.servers;
+        survey(list, &SurveyOptions { patience, tls: tls.clone() })
     }
 
-    pub(crate) fn access(&self) -> &Access {
+    pub(crate) fn access(&self) -> &ClientSettings {
         &self.link.access
     }
 
@@ -258,11 +264,11 @@ impl Connection {
 
     /// Returns true if the session has ended.
     pub fn is_over(&self) -> bool {
-        self.link.state().over
+        self.link.state().expired
     }
 
     /// Registers a callback for events, so that the shell can print them while it waits for input.
-    pub fn listen(&self, listener: impl FnMut(&Event) + Send + 'static) {
+    pub fn listen(&self, listener: impl FnMut(&SessionEvent) + Send + 'static) {
         self.link.state().listener = Some(Box::new(listener));
     }
 
@@ -288,7 +294,7 @@ impl Connection {
     }
 
     /// Sends one request and waits for its reply. `path` is used in error messages.
-    pub fn call(&mut self, request: &Request<'_>, path: &str) -> Result<Answer, CliError> {
+    pub fn call(&mut self, request: &Request<'_>, path: &str) -> Result<OwnedReply, CliError> {
         let mut answers = self.call_all(std::slice::from_ref(request))?;
         answers.pop().expect("one reply per request").checked(path)
     }
@@ -308,24 +314,24 @@ impl Connection {
 
     /// Pipelines the requests and waits for all replies. The caller must send at most [`WINDOW`] requests, and must not combine large
     /// requests with large replies.
-    pub fn call_all(&mut self, requests: &[Request<'_>]) -> Result<Vec<Answer>, CliError> {
+    pub fn call_all(&mut self, requests: &[Request<'_>]) -> Result<Vec<OwnedReply>, CliError> {
         let (number, xids) = self.link.send(requests)?;
         let mut answers = Vec::with_capacity(xids.len());
         while answers.len() < xids.len() {
-            match self.incoming.recv_timeout(self.link.patience) {
-                Ok(Incoming::Answer(over, answer)) if over == number && answer.to.xid == xids[answers.len()] => answers.push(answer),
+            match self.incoming.recv_timeout(self.link.request_timeout) {
+                Ok(ReaderMessage::Answer(over, answer)) if over == number && answer.to.xid == xids[answers.len()] => answers.push(answer),
                 // A late reply to an abandoned request.
-                Ok(Incoming::Answer(..)) => {}
-                Ok(Incoming::Broken(broken, why)) => {
-                    self.events.push_back(Event::Broken);
+                Ok(ReaderMessage::Answer(..)) => {}
+                Ok(ReaderMessage::Broken(broken, why)) => {
+                    self.events.push_back(SessionEvent::Broken);
                     if broken == number {
                         return Err(why);
                     }
                 }
-                Ok(Incoming::Event(event)) => self.events.push_back(event),
+                Ok(ReaderMessage::Event(event)) => self.events.push_back(event),
                 Err(RecvTimeoutError::Timeout) => {
-                    self.link.hang_up();
-                    return Err(CliError::Timeout(self.link.patience.as_secs()));
+                    self.link.disconnect();
+                    return Err(CliError::Timeout(self.link.request_timeout.as_secs()));
                 }
                 Err(RecvTimeoutError::Disconnected) => unreachable!("this struct has a sender"),
             }
@@ -334,16 +340,16 @@ impl Connection {
     }
 
     /// Returns the next event, or `None` if `deadline` passes first.
-    pub fn next_event(&mut self, deadline: Option<Instant>) -> Option<Event> {
+    pub fn next_event(&mut self, deadline: Option<Instant>) -> Option<SessionEvent> {
         if let Some(event) = self.events.pop_front() {
             return Some(event);
         }
         loop {
             let wait = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
             match self.incoming.recv_timeout(wait) {
-                Ok(Incoming::Event(event)) => return Some(event),
-                Ok(Incoming::Broken(..)) => return Some(Event::Broken),
-                Ok(Incoming::Answer(..)) => {}
+                Ok(ReaderMessage::Event(event)) => return Some(event),
+                Ok(ReaderMessage::Broken(..)) => return Some(SessionEvent::Broken),
+                Ok(ReaderMessage::Answer(..)) => {}
                 Err(_) => return None,
             }
         }
@@ -356,26 +362,26 @@ impl Connection {
         std::thread::Builder::new().name("signals".into()).spawn(move || {
             for signal in signals.forever() {
                 // The receiver may have been dropped.
-                let _ = sender.send(Incoming::Event(Event::Signal(signal)));
+                let _ = sender.send(ReaderMessage::Event(SessionEvent::Signal(signal)));
             }
         })?;
         Ok(())
     }
 
     /// Opens a second session with the same settings, on `server` if given.
-    pub fn another(&self, server: Option<&str>) -> Result<Connection, CliError> {
+    pub fn another(&self, server: Option<&str>) -> Result<ClientConnection, CliError> {
         let mut access = self.link.access.clone();
         if let Some(server) = server {
             access.server = server.into();
         }
-        Connection::open(&access, self.link.patience.as_secs() as u32)
+        ClientConnection::open(&access, self.link.request_timeout.as_secs() as u32)
     }
 
     /// Returns true if the server supports paginated listing of children. The result is cached.
     pub fn has_pages(&mut self) -> bool {
         if self.has_pages.is_none() {
-            let page = Page { path: "/".into(), after: "".into(), names_max: 1, bytes_max: 0, watch: false };
-            self.has_pages = Some(self.knows(&Request::Extension(Extension::ChildrenPage(page))).unwrap_or(false));
+            let page = ChildrenPageRequest { path: "/".into(), after: "".into(), names_max: 1, bytes_max: 0, watch: false };
+            self.has_pages = Some(self.knows(&Request::Extension(ExtensionRequest::ChildrenPage(page))).unwrap_or(false));
         }
         self.has_pages == Some(true)
     }
@@ -394,11 +400,11 @@ impl Connection {
         self.link.state().closing = true;
         // The command has already finished, so a failure to close does not affect its result.
         if self.link.send(&[Request::CloseSession]).is_ok() {
-            let deadline = Instant::now() + GOODBYE;
+            let deadline = Instant::now() + CLOSE_TIMEOUT;
             while let Ok(incoming) = self.incoming.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 match incoming {
-                    Incoming::Broken(..) | Incoming::Event(Event::Expired) => break,
-                    Incoming::Answer(_, answer) if answer.to.opcode == Request::CloseSession.opcode() => break,
+                    ReaderMessage::Broken(..) | ReaderMessage::Event(SessionEvent::Expired) => break,
+                    ReaderMessage::Answer(_, answer) if answer.to.opcode == Request::CloseSession.opcode() => break,
                     _ => {}
                 }
             }
@@ -406,7 +412,7 @@ impl Connection {
     }
 }
 
-impl Drop for Connection {
+impl Drop for ClientConnection {
     /// Stops the reader thread. Unless it was closed, the session stays open on the server until it expires.
     fn drop(&mut self) {
         let mut state = self.link.state();
@@ -417,7 +423,7 @@ impl Drop for Connection {
     }
 }
 
-impl State {
+impl SharedSessionState {
     fn timeout(&self) -> Duration {
         Duration::from_millis(self.session.timeout_ms().unwrap_or(0).into())
     }
@@ -429,7 +435,7 @@ impl State {
         self.session.send(request)
     }
 
-    fn tell(&mut self, event: &Event) {
+    fn notify_listener(&mut self, event: &SessionEvent) {
         if let Some(listener) = self.listener.as_mut().filter(|_| !self.closing) {
             listener(event);
         }
@@ -443,8 +449,8 @@ impl State {
     }
 }
 
-impl Link {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl SharedSession {
+    fn state(&self) -> MutexGuard<'_, SharedSessionState> {
         self.state.lock().expect("the session lock is not poisoned")
     }
 
@@ -468,14 +474,14 @@ impl Link {
     }
 
     /// Shuts down an unresponsive connection, which makes the reader thread reconnect.
-    fn hang_up(&self) {
+    fn disconnect(&self) {
         if let Some(stream) = &self.state().stream {
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
 
     /// Runs the reader thread: receives, pings and reconnects until the session ends.
-    fn keep(&self, mut stream: TcpStream, to: &Sender<Incoming>) {
+    fn run_reader(&self, mut stream: TcpStream, to: &Sender<ReaderMessage>) {
         loop {
             let why = self.read(&mut stream, to);
             let number = {
@@ -483,14 +489,14 @@ impl Link {
                 state.stream = None;
                 state.number
             };
-            self.state().tell(&Event::Broken);
-            let _ = to.send(Incoming::Broken(number, why));
+            self.state().notify_listener(&SessionEvent::Broken);
+            let _ = to.send(ReaderMessage::Broken(number, why));
             let next = self.resume();
-            let event = if next.is_some() { Event::Resumed } else { Event::Expired };
+            let event = if next.is_some() { SessionEvent::Resumed } else { SessionEvent::Expired };
             let mut state = self.state();
-            state.over = next.is_none();
-            state.tell(&event);
-            let _ = to.send(Incoming::Event(event));
+            state.expired = next.is_none();
+            state.notify_listener(&event);
+            let _ = to.send(ReaderMessage::Event(event));
             match next {
                 Some(next) => stream = next,
                 None => return,
@@ -499,7 +505,7 @@ impl Link {
     }
 
     /// Reads until the connection fails, and returns the cause.
-    fn read(&self, stream: &mut TcpStream, to: &Sender<Incoming>) -> CliError {
+    fn read(&self, stream: &mut TcpStream, to: &Sender<ReaderMessage>) -> CliError {
         let timeout = self.state().timeout();
         // Wake up often enough to send pings and detect a silent server in time.
         if let Err(error) = stream.set_read_timeout(Some(timeout / 12)) {
@@ -511,7 +517,7 @@ impl Link {
                 Ok(0) => Err(CliError::Closed),
                 Ok(count) => {
                     heard = Instant::now();
-                    self.take_in(&buffer[..count], to)
+                    self.on_bytes(&buffer[..count], to)
                 }
                 Err(error) => match error.kind() {
                     ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted => Ok(()),
@@ -538,29 +544,29 @@ impl Link {
         state.flush()
     }
 
-    fn take_in(&self, bytes: &[u8], to: &Sender<Incoming>) -> Result<(), CliError> {
+    fn on_bytes(&self, bytes: &[u8], to: &Sender<ReaderMessage>) -> Result<(), CliError> {
         let mut guard = self.state();
         let state = &mut *guard;
         state.session.receive(bytes);
         while let Some(event) = state.session.next_event()? {
             let incoming = match event {
-                falconer_client::Event::Reply(reply) => {
+                falconer_client::ClientEvent::Reply(reply) => {
                     if let Some(sent) = state.sent.pop_front() {
                         state.confirmed = sent;
                     }
                     if reply.to.opcode == Request::Ping.opcode() {
                         continue;
                     }
-                    Incoming::Answer(state.number, Answer { to: reply.to, err: reply.err, body: reply.body.to_vec() })
+                    ReaderMessage::Answer(state.number, OwnedReply { to: reply.to, err: reply.err, body: reply.body.to_vec() })
                 }
-                falconer_client::Event::Watch { kind, path, .. } => {
-                    let event = Event::Watch { kind, path: self.shown_path(path).into() };
+                falconer_client::ClientEvent::Watch { kind, path, .. } => {
+                    let event = SessionEvent::Watch { kind, path: self.shown_path(path).into() };
                     if let Some(listener) = &mut state.listener {
                         listener(&event);
                     }
-                    Incoming::Event(event)
+                    ReaderMessage::Event(event)
                 }
-                falconer_client::Event::Connected { .. } | falconer_client::Event::Expired => continue,
+                falconer_client::ClientEvent::Connected { .. } | falconer_client::ClientEvent::Expired => continue,
             };
             // The receiver may have been dropped.
             let _ = to.send(incoming);
@@ -578,7 +584,7 @@ impl Link {
             // A socket timeout must not be zero.
             let now = Instant::now();
             let left = until.saturating_duration_since(now).max(RECONNECT_PAUSE);
-            match connect_to_any(&self.servers, ticket, self.timeout_ms, self.patience.min(left)) {
+            match connect_to_any(&self.servers, ticket, self.timeout_ms, self.request_timeout.min(left)) {
                 Ok((stream, session)) => return self.install(stream, session, now),
                 Err(CliError::Expired) => return None,
                 Err(_) => std::thread::sleep(RECONNECT_PAUSE),
@@ -587,7 +593,7 @@ impl Link {
         None
     }
 
-    fn install(&self, stream: TcpStream, session: Session, asked: Instant) -> Option<TcpStream> {
+    fn install(&self, stream: TcpStream, session: ClientSession, asked: Instant) -> Option<TcpStream> {
         let mut state = self.state();
         state.stream = Some(stream.try_clone().ok()?);
         state.session = session;
@@ -604,7 +610,12 @@ impl Link {
 }
 
 /// Connects to the first server that accepts the session.
-fn connect_to_any(servers: &Servers, ticket: Ticket, timeout_ms: u32, patience: Duration) -> Result<(TcpStream, Session), CliError> {
+fn connect_to_any(
+    servers: &ConnectTargets,
+    ticket: SessionTicket,
+    timeout_ms: u32,
+    patience: Duration,
+) -> Result<(TcpStream, ClientSession), CliError> {
     let mut reasons = Vec::new();
     for server in &servers.list {
         let stream = dial(server, patience).and_then(|stream| match &servers.tls {
@@ -612,13 +623,15 @@ fn connect_to_any(servers: &Servers, ticket: Ticket, timeout_ms: u32, patience: 
             None => Ok(stream),
         });
         match stream {
-            Ok(stream) => match greet(stream, ticket, timeout_ms, patience).and_then(|found| show(found, &servers.sasl, server)) {
-                Err(CliError::Closed) => {
-                    reasons.push(format!("{server}: connection closed by the server (run `falconer status` for the cause)"))
+            Ok(stream) => {
+                match handshake(stream, ticket, timeout_ms, patience).and_then(|found| authenticate_sasl(found, &servers.sasl, server)) {
+                    Err(CliError::Closed) => {
+                        reasons.push(format!("{server}: connection closed by the server (run `falconer status` for the cause)"))
+                    }
+                    Err(CliError::Timeout(_)) => reasons.push(format!("{server}: connected, but the handshake timed out")),
+                    done => return done,
                 }
-                Err(CliError::Timeout(_)) => reasons.push(format!("{server}: connected, but the handshake timed out")),
-                done => return done,
-            },
+            }
             Err(error) => reasons.push(format!("{server}: {error}")),
         }
     }
@@ -626,38 +639,47 @@ fn connect_to_any(servers: &Servers, ticket: Ticket, timeout_ms: u32, patience: 
 }
 
 /// Creates or resumes the session.
-fn greet(mut stream: TcpStream, ticket: Ticket, timeout_ms: u32, patience: Duration) -> Result<(TcpStream, Session), CliError> {
+fn handshake(
+    mut stream: TcpStream,
+    ticket: SessionTicket,
+    timeout_ms: u32,
+    patience: Duration,
+) -> Result<(TcpStream, ClientSession), CliError> {
     stream.set_nodelay(true)?;
     stream.set_write_timeout(Some(patience))?;
     stream.set_read_timeout(Some(patience))?;
-    let mut session = Session::new(ticket, timeout_ms);
+    let mut session = ClientSession::new(ticket, timeout_ms);
     let mut buffer = [0; 256];
     let done = stream.write_all(session.output()).and_then(|()| {
         session.output().clear();
         stream.read(&mut buffer)
     });
-    let mut count = done.or_else(unanswered)?;
+    let mut count = done.or_else(map_handshake_error)?;
     loop {
         if count == 0 {
             return Err(CliError::Closed);
         }
         session.receive(&buffer[..count]);
         match session.next_event()? {
-            Some(falconer_client::Event::Connected { .. }) => return Ok((stream, session)),
+            Some(falconer_client::ClientEvent::Connected { .. }) => return Ok((stream, session)),
             Some(_) => return Err(CliError::Expired),
-            None => count = stream.read(&mut buffer).or_else(unanswered)?,
+            None => count = stream.read(&mut buffer).or_else(map_handshake_error)?,
         }
     }
 }
 
 /// Performs the SASL exchange, if configured. No other request is in flight, so it reads the replies directly.
-fn show(mut found: (TcpStream, Session), login: &Option<Login>, server: &str) -> Result<(TcpStream, Session), CliError> {
+fn authenticate_sasl(
+    mut found: (TcpStream, ClientSession),
+    login: &Option<SaslLogin>,
+    server: &str,
+) -> Result<(TcpStream, ClientSession), CliError> {
     login.as_ref().map_or(Ok(()), |login| log_in(login, &mut found.0, server))?;
     Ok(found)
 }
 
 /// Converts a handshake I/O error. A connection reset counts as end of file.
-fn unanswered(error: std::io::Error) -> Result<usize, CliError> {
+fn map_handshake_error(error: std::io::Error) -> Result<usize, CliError> {
     match error.kind() {
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Err(CliError::Timeout(0)),
         ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => Ok(0),

@@ -5,9 +5,9 @@
 use crate::error::CliError;
 use crate::{Exit, print};
 use clap::Args;
-use falconer_auth::digest::{self, Algorithm};
+use falconer_auth::digest::{self, DigestAlgorithm};
 use falconer_core::acl::digest_id;
-use falconer_runtime::config::{self, ConfigError, Sources};
+use falconer_runtime::config::{self, ConfigError, ConfigSources};
 use falconer_runtime::logging::tell_line;
 use std::io::{self, IsTerminal, Read};
 use std::path::PathBuf;
@@ -28,14 +28,14 @@ pub struct Digest {
     config: Option<PathBuf>,
     /// Digest algorithm of the servers, such as SHA-256 [default: SHA1].
     #[arg(long, value_name = "NAME", value_parser = algorithm, conflicts_with = "config")]
-    algorithm: Option<Algorithm>,
+    algorithm: Option<DigestAlgorithm>,
     /// Print a line for the `digest_auth` section of a TOML file instead of a zoo.cfg line.
     #[arg(long, conflicts_with = "config")]
     toml: bool,
 }
 
-fn algorithm(name: &str) -> Result<Algorithm, &'static str> {
-    Algorithm::named(name).ok_or("expected SHA1, MD5, or a SHA-2 or SHA-3 algorithm such as SHA-256 or SHA3-256")
+fn algorithm(name: &str) -> Result<DigestAlgorithm, &'static str> {
+    DigestAlgorithm::named(name).ok_or("expected SHA1, MD5, or a SHA-2 or SHA-3 algorithm such as SHA-256 or SHA3-256")
 }
 
 /// Runs `falconer digest`.
@@ -69,9 +69,9 @@ impl Digest {
     }
 
     /// Returns the digest algorithm, and whether the output is TOML.
-    fn algorithm_and_format(&self) -> Result<(Algorithm, bool), ConfigError> {
+    fn algorithm_and_format(&self) -> Result<(DigestAlgorithm, bool), ConfigError> {
         let Some(file) = &self.config else { return Ok((self.algorithm.unwrap_or(digest::DEFAULT), self.toml)) };
-        let loaded = config::load(&Sources { file: Some(file.clone()), ..Sources::default() })?;
+        let loaded = config::load(&ConfigSources { file: Some(file.clone()), ..ConfigSources::default() })?;
         Ok((loaded.config.digest_auth.algorithm, config::is_toml(file, &config::read(file)?)))
     }
 }

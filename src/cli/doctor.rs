@@ -8,7 +8,7 @@ use crate::output::print;
 use clap::Args;
 use falconer_runtime::config::Config;
 use falconer_runtime::probe;
-use falconer_runtime::{EPOLL_COST, Placements, Topology, locked_memory, open_files};
+use falconer_runtime::{CpuTopology, EPOLL_COST, ThreadPlacement, locked_memory, open_files};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::limits::BLOCK_BYTES;
 use hdrhistogram::Histogram;
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Size of the test file. Like a log segment, it is filled first and then overwritten in place.
-const TRIAL_BYTES: u64 = 4 << 20;
+const TEST_FILE_BYTES: u64 = 4 << 20;
 /// A lower open file limit restricts the number of clients.
 const OPEN_FILES_WANTED: u64 = 10_000;
 /// Thresholds for the p99 latency of durable writes: advice above `SLOW`, bad above `VERY_SLOW`.
@@ -41,7 +41,7 @@ pub struct Doctor {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Verdict {
+enum DoctorVerdict {
     Good,
     /// The server works, but not at its best.
     Advice,
@@ -51,38 +51,38 @@ enum Verdict {
 
 /// The result of one check.
 #[derive(Debug)]
-struct Finding {
-    verdict: Verdict,
+struct DoctorFinding {
+    verdict: DoctorVerdict,
     text: String,
 }
 
-fn good(text: impl Into<String>) -> Finding {
-    Finding { verdict: Verdict::Good, text: text.into() }
+fn good(text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding { verdict: DoctorVerdict::Good, text: text.into() }
 }
 
-fn advice(text: impl Into<String>) -> Finding {
-    Finding { verdict: Verdict::Advice, text: text.into() }
+fn advice(text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding { verdict: DoctorVerdict::Advice, text: text.into() }
 }
 
-fn bad(text: impl Into<String>) -> Finding {
-    Finding { verdict: Verdict::Bad, text: text.into() }
+fn bad(text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding { verdict: DoctorVerdict::Bad, text: text.into() }
 }
 
 /// Prints the findings to standard output. Exits with 1 if any finding is bad, otherwise with 0.
 pub fn run(doctor: &Doctor) -> Exit {
-    let mut worst = Verdict::Good;
-    for finding in machine().into_iter().chain(disk(&doctor.data_dir, Duration::from_secs(doctor.seconds))) {
-        let Finding { verdict, text } = finding;
+    let mut worst = DoctorVerdict::Good;
+    for finding in check_machine().into_iter().chain(check_disk(&doctor.data_dir, Duration::from_secs(doctor.seconds))) {
+        let DoctorFinding { verdict, text } = finding;
         let (mark, name) = match verdict {
-            Verdict::Good => ("ok     ", "ok"),
-            Verdict::Advice => ("advice ", "advice"),
-            Verdict::Bad => ("BAD    ", "bad"),
+            DoctorVerdict::Good => ("ok     ", "ok"),
+            DoctorVerdict::Advice => ("advice ", "advice"),
+            DoctorVerdict::Bad => ("BAD    ", "bad"),
         };
         worst = worst.max(verdict);
         let json = || serde_json::json!({ "verdict": name, "text": text }).to_string();
         print(if doctor.json { json() + "\n" } else { format!("{mark}{text}\n") }, Exit::Clean);
     }
-    if worst == Verdict::Bad { Exit::Failed } else { Exit::Clean }
+    if worst == DoctorVerdict::Bad { Exit::Failed } else { Exit::Clean }
 }
 
 /// Returns the trimmed contents of a `/proc` or `/sys` file, or `None` if it cannot be read.
@@ -90,9 +90,9 @@ fn kernel_file(path: &str) -> Option<String> {
     Some(fs::read_to_string(path).ok()?.trim().to_string())
 }
 
-fn machine() -> Vec<Finding> {
-    let (topology, defaults) = (Topology::of_this_machine(), Config::default());
-    let placements = Placements::on(&topology, &defaults.threads, defaults.server.id);
+fn check_machine() -> Vec<DoctorFinding> {
+    let (topology, defaults) = (CpuTopology::of_this_machine(), Config::default());
+    let placements = ThreadPlacement::on(&topology, &defaults.threads, defaults.server.id);
     let cores = placements.cores().len();
     let release = kernel_file("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut found = vec![match probe(cores) {
@@ -104,22 +104,22 @@ fn machine() -> Vec<Finding> {
         u64::MAX => good("locked memory: no limit"),
         soft => good(format!("locked memory: {} MiB", soft >> 20)),
     });
-    found.push(judge_open_files(open_files().hard));
+    found.push(check_open_files(open_files().hard));
     let clock = kernel_file("/sys/devices/system/clocksource/clocksource0/current_clocksource");
-    found.extend(clock.map(|clock| judge_clock(&clock)));
+    found.extend(clock.map(|clock| check_clock(&clock)));
     let governor = kernel_file("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor");
-    found.extend(governor.map(|governor| judge_governor(&governor)));
+    found.extend(governor.map(|governor| check_governor(&governor)));
     let pages = kernel_file("/sys/kernel/mm/transparent_hugepage/enabled");
-    found.extend(pages.map(|pages| judge_huge_pages(&pages)));
+    found.extend(pages.map(|pages| check_huge_pages(&pages)));
     let backlog = kernel_file("/proc/sys/net/core/somaxconn").and_then(|text| text.parse().ok());
-    found.extend(backlog.map(judge_backlog));
+    found.extend(backlog.map(check_backlog));
     let swappiness = kernel_file("/proc/sys/vm/swappiness").and_then(|text| text.parse().ok());
     let swap = kernel_file("/proc/swaps").is_some_and(|text| text.lines().count() > 1);
-    found.extend(swappiness.filter(|_| swap).map(judge_swap));
+    found.extend(swappiness.filter(|_| swap).map(check_swap));
     found
 }
 
-fn judge_open_files(hard: u64) -> Finding {
+fn check_open_files(hard: u64) -> DoctorFinding {
     match hard {
         u64::MAX => good("open files: no limit"),
         hard if hard >= OPEN_FILES_WANTED => good(format!("open files: {hard}")),
@@ -127,7 +127,7 @@ fn judge_open_files(hard: u64) -> Finding {
     }
 }
 
-fn judge_clock(clock: &str) -> Finding {
+fn check_clock(clock: &str) -> DoctorFinding {
     match clock {
         "tsc" | "kvm-clock" | "hyperv_clocksource_tsc_page" | "arch_sys_counter" => good(format!("clock source: {clock}")),
         slow => {
@@ -136,14 +136,14 @@ fn judge_clock(clock: &str) -> Finding {
     }
 }
 
-fn judge_governor(governor: &str) -> Finding {
+fn check_governor(governor: &str) -> DoctorFinding {
     match governor {
         "performance" => good("processor governor: performance"),
         other => advice(format!("processor governor: {other} adds latency at low load: run `cpupower frequency-set -g performance`")),
     }
 }
 
-fn judge_huge_pages(text: &str) -> Finding {
+fn check_huge_pages(text: &str) -> DoctorFinding {
     let chosen = text.split(['[', ']']).nth(1).unwrap_or(text);
     match chosen {
         "always" => advice("huge pages: always can stall allocations: run `echo madvise > /sys/kernel/mm/transparent_hugepage/enabled`"),
@@ -151,14 +151,14 @@ fn judge_huge_pages(text: &str) -> Finding {
     }
 }
 
-fn judge_backlog(somaxconn: u64) -> Finding {
+fn check_backlog(somaxconn: u64) -> DoctorFinding {
     match somaxconn {
         small if small < 1024 => advice(format!("accept queue: net.core.somaxconn = {small} caps client.backlog: raise it to 4096")),
         enough => good(format!("accept queue: net.core.somaxconn = {enough}")),
     }
 }
 
-fn judge_swap(swappiness: u64) -> Finding {
+fn check_swap(swappiness: u64) -> DoctorFinding {
     match swappiness {
         high if high > 10 => advice(format!("swap is on and vm.swappiness = {high}: reads of swapped-out nodes are slow: set it to 1")),
         low => good(format!("swap is on, vm.swappiness = {low}")),
@@ -178,7 +178,7 @@ pub fn durable_writes(dir: &Path, length: Duration) -> io::Result<(bool, Histogr
 }
 
 /// Checks the file system, write cache and durable write latency of the disk that holds `dir`.
-fn disk(dir: &Path, length: Duration) -> Vec<Finding> {
+fn check_disk(dir: &Path, length: Duration) -> Vec<DoctorFinding> {
     let metadata = match fs::metadata(dir) {
         Ok(metadata) if metadata.is_dir() => metadata,
         Ok(_) => return vec![bad(format!("{}: not a directory", dir.display()))],
@@ -187,7 +187,7 @@ fn disk(dir: &Path, length: Duration) -> Vec<Finding> {
     let mut found = Vec::new();
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     if let Some((kind, options)) = dir.canonicalize().ok().and_then(|dir| mount_of(&mounts, &dir)) {
-        found.push(judge_file_system(&kind, &options));
+        found.push(check_file_system(&kind, &options));
     }
     found.extend(write_cache(metadata.dev()));
     if length.is_zero() {
@@ -199,7 +199,7 @@ fn disk(dir: &Path, length: Duration) -> Vec<Finding> {
                 true => good("O_DIRECT: supported"),
                 false => advice("O_DIRECT: not supported by the file system: log writes go through the page cache, which is slower"),
             });
-            found.push(judge_writes(&latencies));
+            found.push(check_write_latency(&latencies));
         }
         Err(error) => found.push(bad(format!("{}: cannot write a test file: {error}", dir.display()))),
     }
@@ -214,7 +214,7 @@ fn mount_of(mounts: &str, path: &Path) -> Option<(String, String)> {
     Some((best[2].to_string(), best[3].to_string()))
 }
 
-fn judge_file_system(kind: &str, options: &str) -> Finding {
+fn check_file_system(kind: &str, options: &str) -> DoctorFinding {
     let unsafe_option = options.split(',').find(|option| matches!(*option, "nobarrier" | "barrier=0"));
     match (kind, unsafe_option) {
         (_, Some(option)) => {
@@ -230,7 +230,7 @@ fn judge_file_system(kind: &str, options: &str) -> Finding {
 }
 
 /// Reports whether the disk declares a volatile write cache.
-fn write_cache(device: u64) -> Option<Finding> {
+fn write_cache(device: u64) -> Option<DoctorFinding> {
     let (major, minor) = (libc::major(device), libc::minor(device));
     let base = format!("/sys/dev/block/{major}:{minor}");
     // For a partition, the queue settings belong to the parent disk.
@@ -243,9 +243,9 @@ fn write_cache(device: u64) -> Option<Finding> {
 
 /// Writes blocks to a new file one at a time with `O_DSYNC`. Returns whether `O_DIRECT` was used, and the latencies in nanoseconds.
 fn time_writes(path: &Path, length: Duration) -> io::Result<(bool, Histogram<u64>)> {
-    let (file, direct) = open_trial(path)?;
+    let (file, direct) = open_test_file(path)?;
     let block = AlignedBuf::with_capacity(BLOCK_BYTES);
-    for offset in (0..TRIAL_BYTES).step_by(BLOCK_BYTES) {
+    for offset in (0..TEST_FILE_BYTES).step_by(BLOCK_BYTES) {
         file.write_all_at(&block, offset)?;
     }
     let mut latencies = Histogram::new_with_bounds(1000, 60_000_000_000, 3).expect("constant bounds");
@@ -254,13 +254,13 @@ fn time_writes(path: &Path, length: Duration) -> io::Result<(bool, Histogram<u64
         let start = Instant::now();
         file.write_all_at(&block, offset)?;
         latencies.saturating_record(start.elapsed().as_nanos() as u64);
-        offset = (offset + BLOCK_BYTES as u64) % TRIAL_BYTES;
+        offset = (offset + BLOCK_BYTES as u64) % TEST_FILE_BYTES;
     }
     Ok((direct, latencies))
 }
 
 /// Creates the test file with `O_DSYNC`, and with `O_DIRECT` if the file system supports it. Returns whether it does.
-fn open_trial(path: &Path) -> io::Result<(File, bool)> {
+fn open_test_file(path: &Path) -> io::Result<(File, bool)> {
     let open = |flags| OpenOptions::new().write(true).create_new(true).mode(0o600).custom_flags(flags).open(path);
     match open(libc::O_DSYNC | libc::O_DIRECT) {
         Ok(file) => match file.write_all_at(&AlignedBuf::with_capacity(BLOCK_BYTES), 0) {
@@ -277,7 +277,7 @@ fn open_trial(path: &Path) -> io::Result<(File, bool)> {
     Ok((open(libc::O_DSYNC)?, false))
 }
 
-fn judge_writes(latencies: &Histogram<u64>) -> Finding {
+fn check_write_latency(latencies: &Histogram<u64>) -> DoctorFinding {
     let at = |quantile| Duration::from_nanos(latencies.value_at_quantile(quantile));
     let (p50, p99, max) = (at(0.5), at(0.99), Duration::from_nanos(latencies.max()));
     let text = format!("durable 4 KiB writes, one at a time: {} writes, p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}", latencies.len());
@@ -296,16 +296,19 @@ mod tests {
 
     #[test]
     fn what_costs_something_is_named_with_its_remedy() {
-        assert_eq!(judge_open_files(1024).verdict, Verdict::Advice);
-        assert_eq!(judge_open_files(u64::MAX).verdict, Verdict::Good);
-        assert_eq!((judge_clock("tsc").verdict, judge_clock("hpet").verdict), (Verdict::Good, Verdict::Advice));
-        assert_eq!((judge_governor("performance").verdict, judge_governor("powersave").verdict), (Verdict::Good, Verdict::Advice));
-        assert_eq!(judge_huge_pages("[always] madvise never").verdict, Verdict::Advice);
-        assert_eq!(judge_huge_pages("always [madvise] never").verdict, Verdict::Good);
-        assert_eq!((judge_backlog(128).verdict, judge_backlog(4096).verdict), (Verdict::Advice, Verdict::Good));
-        assert_eq!((judge_swap(60).verdict, judge_swap(1).verdict), (Verdict::Advice, Verdict::Good));
-        assert_eq!(judge_file_system("ext4", "rw,nobarrier").verdict, Verdict::Bad);
-        assert_eq!(judge_file_system("tmpfs", "rw").verdict, Verdict::Advice);
+        assert_eq!(check_open_files(1024).verdict, DoctorVerdict::Advice);
+        assert_eq!(check_open_files(u64::MAX).verdict, DoctorVerdict::Good);
+        assert_eq!((check_clock("tsc").verdict, check_clock("hpet").verdict), (DoctorVerdict::Good, DoctorVerdict::Advice));
+        assert_eq!(
+            (check_governor("performance").verdict, check_governor("powersave").verdict),
+            (DoctorVerdict::Good, DoctorVerdict::Advice)
+        );
+        assert_eq!(check_huge_pages("[always] madvise never").verdict, DoctorVerdict::Advice);
+        assert_eq!(check_huge_pages("always [madvise] never").verdict, DoctorVerdict::Good);
+        assert_eq!((check_backlog(128).verdict, check_backlog(4096).verdict), (DoctorVerdict::Advice, DoctorVerdict::Good));
+        assert_eq!((check_swap(60).verdict, check_swap(1).verdict), (DoctorVerdict::Advice, DoctorVerdict::Good));
+        assert_eq!(check_file_system("ext4", "rw,nobarrier").verdict, DoctorVerdict::Bad);
+        assert_eq!(check_file_system("tmpfs", "rw").verdict, DoctorVerdict::Advice);
     }
 
     #[test]
@@ -320,9 +323,9 @@ mod tests {
         let all = |ms: u64| {
             let mut latencies = Histogram::new(3).unwrap();
             latencies.record_n(ms * 1_000_000, 100).unwrap();
-            judge_writes(&latencies).verdict
+            check_write_latency(&latencies).verdict
         };
-        assert_eq!([all(1), all(10), all(100)], [Verdict::Good, Verdict::Advice, Verdict::Bad]);
+        assert_eq!([all(1), all(10), all(100)], [DoctorVerdict::Good, DoctorVerdict::Advice, DoctorVerdict::Bad]);
     }
 
     #[test]
@@ -338,9 +341,9 @@ mod tests {
     #[test]
     fn a_trial_leaves_nothing_behind_and_a_missing_directory_is_bad() {
         let dir = tempfile::tempdir().unwrap();
-        let found = disk(dir.path(), Duration::from_millis(20));
+        let found = check_disk(dir.path(), Duration::from_millis(20));
         assert!(found.iter().any(|finding| finding.text.contains("durable 4 KiB writes")), "{found:?}");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-        assert_eq!(disk(&dir.path().join("missing"), Duration::ZERO)[0].verdict, Verdict::Bad);
+        assert_eq!(check_disk(&dir.path().join("missing"), Duration::ZERO)[0].verdict, DoctorVerdict::Bad);
     }
 }

@@ -4,7 +4,7 @@
 //! A server that exits is reported but not restarted.
 
 use crate::Exit;
-use crate::ensemble_files::{Member, Plan};
+use crate::ensemble_files::{LocalEnsemblePlan, LocalServer};
 use clap::Args;
 use falconer_runtime::logging::tell_line;
 use falconer_runtime::{die_with_parent, send_signal};
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// Time that servers get to stop before they are killed. A healthy server stops within a second.
 const STOP_WAIT: Duration = Duration::from_secs(10);
 /// Marks the line that a server prints when it is ready, in every log format.
-const SERVES: &str = "serving clients on ";
+const READY_MARKER: &str = "serving clients on ";
 
 /// Arguments of `falconer ensemble`.
 #[derive(Args, Debug)]
@@ -47,18 +47,18 @@ pub struct Ensemble {
 
 /// Runs the ensemble until it is stopped or the last server exits.
 pub fn run(arguments: &Ensemble) -> Exit {
-    let members = match Plan::of(arguments).and_then(|plan| plan.write(&arguments.data_dir)) {
+    let members = match LocalEnsemblePlan::of(arguments).and_then(|plan| plan.write(&arguments.data_dir)) {
         Ok(members) => members,
         Err(what) => {
             tell_line!("{what}");
             return Exit::Usage;
         }
     };
-    for Member { id, client_port, peer_port, directory, observer, .. } in &members {
+    for LocalServer { id, client_port, peer_port, directory, observer, .. } in &members {
         let role = if *observer { " (an observer)" } else { "" };
         tell_line!("server {id}{role}: clients on 127.0.0.1:{client_port}, peers on 127.0.0.1:{peer_port}, in {}", directory.display());
     }
-    match Running::start(members) {
+    match LocalEnsemble::start(members) {
         Ok(running) => running.wait_for_all(),
         Err(error) => {
             tell_line!("cannot start the servers: {error}");
@@ -67,7 +67,7 @@ pub fn run(arguments: &Ensemble) -> Exit {
     }
 }
 
-enum Event {
+enum LocalEnsembleEvent {
     /// The server at this index is serving clients.
     Serves(usize),
     /// The server at this index closed its standard error, so it has exited.
@@ -75,32 +75,39 @@ enum Event {
     Stop,
 }
 
-struct Running {
-    members: Vec<Member>,
+struct LocalEnsemble {
+    members: Vec<LocalServer>,
     /// `None` for a server that has exited.
     children: Vec<Option<Child>>,
     serving: Vec<bool>,
-    events: Receiver<Event>,
+    events: Receiver<LocalEnsembleEvent>,
     /// Time at which shutdown was requested.
     stopping: Option<Instant>,
     announced: bool,
     died: bool,
 }
 
-impl Running {
-    fn start(members: Vec<Member>) -> io::Result<Running> {
+impl LocalEnsemble {
+    fn start(members: Vec<LocalServer>) -> io::Result<LocalEnsemble> {
         let (sender, events) = mpsc::channel();
         let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
         let on_signal = sender.clone();
         std::thread::Builder::new().name("signals".into()).spawn(move || {
             for _ in signals.forever() {
                 // The receiver lives until the process exits.
-                let _ = on_signal.send(Event::Stop);
+                let _ = on_signal.send(LocalEnsembleEvent::Stop);
             }
         })?;
         let count = members.len();
-        let mut running =
-            Running { members, children: Vec::new(), serving: vec![false; count], events, stopping: None, announced: false, died: false };
+        let mut running = LocalEnsemble {
+            members,
+            children: Vec::new(),
+            serving: vec![false; count],
+            events,
+            stopping: None,
+            announced: false,
+            died: false,
+        };
         for index in 0..count {
             match spawn(&running.members[index], index, sender.clone()) {
                 Ok(child) => running.children.push(Some(child)),
@@ -118,9 +125,9 @@ impl Running {
         while self.children.iter().any(Option::is_some) {
             let wait = self.stopping.map_or(Duration::MAX, |since| STOP_WAIT.saturating_sub(since.elapsed()));
             match self.events.recv_timeout(wait) {
-                Ok(Event::Serves(index)) => self.serves(index),
-                Ok(Event::Ended(index)) => self.ended(index),
-                Ok(Event::Stop) => self.stop(),
+                Ok(LocalEnsembleEvent::Serves(index)) => self.on_serving(index),
+                Ok(LocalEnsembleEvent::Ended(index)) => self.on_exit(index),
+                Ok(LocalEnsembleEvent::Stop) => self.stop(),
                 Err(RecvTimeoutError::Timeout) => self.kill(),
                 Err(RecvTimeoutError::Disconnected) => unreachable!("the signal thread holds a sender"),
             }
@@ -128,7 +135,7 @@ impl Running {
         if self.died { Exit::Failed } else { Exit::Clean }
     }
 
-    fn serves(&mut self, index: usize) {
+    fn on_serving(&mut self, index: usize) {
         self.serving[index] = true;
         let all = self.children.iter().zip(&self.serving).all(|(child, serves)| child.is_none() || *serves);
         if all && !self.announced && self.stopping.is_none() {
@@ -138,7 +145,7 @@ impl Running {
         }
     }
 
-    fn ended(&mut self, index: usize) {
+    fn on_exit(&mut self, index: usize) {
         let Some(mut child) = self.children[index].take() else { return };
         let member = &self.members[index];
         let how = match child.wait() {
@@ -187,7 +194,7 @@ fn describe(status: ExitStatus) -> String {
 }
 
 /// Starts a server in its own process group, so that terminal signals reach only this process, which forwards them.
-fn spawn(member: &Member, index: usize, events: Sender<Event>) -> io::Result<Child> {
+fn spawn(member: &LocalServer, index: usize, events: Sender<LocalEnsembleEvent>) -> io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(member.arguments()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
     die_with_parent(&mut command);
@@ -195,18 +202,18 @@ fn spawn(member: &Member, index: usize, events: Sender<Event>) -> io::Result<Chi
     let stderr = child.stderr.take().expect("stderr is piped");
     let id = member.id;
     std::thread::Builder::new().name(format!("log of {id}")).spawn(move || {
-        pass_on(stderr, id, |line| {
-            if String::from_utf8_lossy(line).contains(SERVES) {
-                let _ = events.send(Event::Serves(index));
+        forward_lines(stderr, id, |line| {
+            if String::from_utf8_lossy(line).contains(READY_MARKER) {
+                let _ = events.send(LocalEnsembleEvent::Serves(index));
             }
         });
-        let _ = events.send(Event::Ended(index));
+        let _ = events.send(LocalEnsembleEvent::Ended(index));
     })?;
     Ok(child)
 }
 
 /// Copies lines to standard error, prefixed with the server id.
-fn pass_on(from: impl Read, id: u16, mut seen: impl FnMut(&[u8])) {
+fn forward_lines(from: impl Read, id: u16, mut seen: impl FnMut(&[u8])) {
     let mut from = BufReader::new(from);
     let mut line = Vec::new();
     while from.read_until(b'\n', &mut line).is_ok_and(|bytes| bytes > 0) {

@@ -5,7 +5,7 @@
 use crate::ensemble::Ensemble;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use falconer_runtime::config::{self, Sources};
+use falconer_runtime::config::{self, ConfigSources};
 use falconer_runtime::os::files::INITIALIZE;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ const ADMIN_PORTS: u16 = 200;
 
 /// One server of a local ensemble.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Member {
+pub struct LocalServer {
     pub id: u16,
     pub observer: bool,
     pub client_port: u16,
@@ -26,7 +26,7 @@ pub struct Member {
     pub directory: PathBuf,
 }
 
-impl Member {
+impl LocalServer {
     /// Returns the arguments that start this server.
     pub fn arguments(&self) -> Vec<PathBuf> {
         vec!["serve".into(), self.file(), "--data-dir".into(), self.directory.join("data")]
@@ -45,7 +45,7 @@ impl Member {
 
 /// The requested layout of the ensemble.
 #[derive(Debug)]
-pub struct Plan {
+pub struct LocalEnsemblePlan {
     servers: u16,
     observers: u16,
     base_port: u16,
@@ -54,18 +54,18 @@ pub struct Plan {
     certs: Option<PathBuf>,
 }
 
-impl Plan {
-    pub fn of(arguments: &Ensemble) -> Result<Plan, String> {
+impl LocalEnsemblePlan {
+    pub fn of(arguments: &Ensemble) -> Result<LocalEnsemblePlan, String> {
         let Ensemble { servers, observers, base_port, shards, .. } = *arguments;
         let certs = arguments.certs.as_deref().map(|dir| dir.canonicalize().map_err(|error| format!("--certs {}: {error}", dir.display())));
         if servers + observers >= PEER_PORTS || base_port.checked_add(ADMIN_PORTS + servers + observers).is_none() {
             return Err(format!("--base-port {base_port} is too high for {} servers", servers + observers));
         }
-        Ok(Plan { servers, observers, base_port, shards, certs: certs.transpose()? })
+        Ok(LocalEnsemblePlan { servers, observers, base_port, shards, certs: certs.transpose()? })
     }
 
     /// Returns the servers under `root`, writing their files first if they do not exist.
-    pub fn write(&self, root: &Path) -> Result<Vec<Member>, String> {
+    pub fn write(&self, root: &Path) -> Result<Vec<LocalServer>, String> {
         fs::create_dir_all(root).map_err(|error| format!("--data-dir {}: {error}", root.display()))?;
         let root = root.canonicalize().map_err(|error| format!("--data-dir {}: {error}", root.display()))?;
         // Server 1's file is written last, so its presence means that all files exist.
@@ -86,11 +86,11 @@ impl Plan {
     }
 
     /// Loads the existing configuration files and checks them against the plan.
-    fn read(&self, root: &Path) -> Result<Vec<Member>, String> {
+    fn read(&self, root: &Path) -> Result<Vec<LocalServer>, String> {
         let count = self.servers + self.observers;
         let mut members = Vec::new();
         for (id, mut member) in (1..).zip(self.members(root)) {
-            let sources = Sources { file: Some(member.file()), ..Sources::default() };
+            let sources = ConfigSources { file: Some(member.file()), ..ConfigSources::default() };
             let config = config::load(&sources).map_err(|error| error.to_string())?.config;
             let (listed, observers) = match &config.ensemble {
                 Some(ensemble) => (ensemble.servers.len(), ensemble.servers.iter().filter(|server| server.observer).count()),
@@ -117,8 +117,8 @@ impl Plan {
         Ok(members)
     }
 
-    fn members(&self, root: &Path) -> Vec<Member> {
-        let member = |id: u16| Member {
+    fn members(&self, root: &Path) -> Vec<LocalServer> {
+        let member = |id: u16| LocalServer {
             id,
             observer: id > self.servers,
             client_port: self.base_port + id - 1,
@@ -128,7 +128,7 @@ impl Plan {
         (1..=self.servers + self.observers).map(member).collect()
     }
 
-    fn config(&self, own: &Member, all: &[Member], secret: Option<&Path>) -> String {
+    fn config(&self, own: &LocalServer, all: &[LocalServer], secret: Option<&Path>) -> String {
         let admin_port = self.base_port + ADMIN_PORTS + own.id - 1;
         let mut text = format!(
             "# Written by `falconer ensemble`, once: what you change here stays.\n\n\
@@ -148,7 +148,7 @@ impl Plan {
             text = text.replacen("\n[admin]\n", "\n[admin]\nhttps_only = true\n", 1);
             text += &format!("\n[tls]\n{files}\n[links]\n{files}");
         }
-        for Member { id, observer, client_port, peer_port, .. } in all {
+        for LocalServer { id, observer, client_port, peer_port, .. } in all {
             text += &format!("\n[[ensemble.servers]]\nid = {id}\nhost = \"127.0.0.1\"\npeer_port = {peer_port}\nobserver = {observer}\n");
             if *id != own.id {
                 text += &format!("client_address = \"127.0.0.1\"\nclient_port = {client_port}\n");
@@ -179,8 +179,8 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    fn plan(servers: u16, observers: u16, base_port: u16) -> Plan {
-        Plan { servers, observers, base_port, shards: 1, certs: None }
+    fn plan(servers: u16, observers: u16, base_port: u16) -> LocalEnsemblePlan {
+        LocalEnsemblePlan { servers, observers, base_port, shards: 1, certs: None }
     }
 
     #[test]
@@ -190,7 +190,8 @@ mod tests {
         let ports: Vec<_> = members.iter().map(|m| (m.id, m.client_port, m.peer_port, m.observer)).collect();
         assert_eq!(ports, [(1, 3000, 3100, false), (2, 3001, 3101, false), (3, 3002, 3102, true)]);
         assert_eq!(plan(2, 1, 4000).write(dir.path()).unwrap(), members, "the original ports are kept");
-        let config = |id: &str| config::load(&Sources { file: Some(dir.path().join(id).join("falconer.toml")), ..Sources::default() });
+        let config =
+            |id: &str| config::load(&ConfigSources { file: Some(dir.path().join(id).join("falconer.toml")), ..ConfigSources::default() });
         let secret = |id| config(id).unwrap().config.replication.peer_secret_file.unwrap();
         assert_eq!((secret("1"), fs::metadata(secret("3")).unwrap().permissions().mode() & 0o777), (secret("2"), 0o600));
         let text = plan(3, 0, 3000).write(dir.path()).unwrap_err();

@@ -6,9 +6,9 @@ use crate::import::contents_lines;
 use crate::output::print;
 use crate::{Exit, Serve};
 use clap::Args;
-use falconer_core::log::recovery::{self, Recovered};
+use falconer_core::log::recovery::{self, RecoveredLog};
 use falconer_core::pipeline::load_state;
-use falconer_core::zookeeper::{Contents, VERSION_DIR, snapshot_name, write_snapshot};
+use falconer_core::zookeeper::{TreeSummary, VERSION_DIR, snapshot_name, write_snapshot};
 use falconer_runtime::config::{self, Config};
 use falconer_runtime::hash_seed;
 use falconer_runtime::logging::tell_line;
@@ -48,34 +48,34 @@ pub fn run(export: &Export) -> Exit {
 }
 
 /// The data directory of a stopped Falconer server.
-struct Source {
+struct ExportSource {
     name: String,
     disk: FileDisk,
-    found: Recovered,
+    found: RecoveredLog,
 }
 
-impl Source {
+impl ExportSource {
     /// Opens the directory and finds the end of its log. Locks it so that no server can start on it.
-    fn open(name: &str) -> Result<Source, String> {
+    fn open(name: &str) -> Result<ExportSource, String> {
         let (data, log) = name.split_once(',').unwrap_or((name, name));
         let disk = FileDisk::open_existing(Path::new(data), Path::new(log)).map_err(|error| error.to_string())?;
         let found = recovery::inspect(&disk).map_err(|error| error.to_string())?;
-        Ok(Source { name: name.to_string(), disk, found })
+        Ok(ExportSource { name: name.to_string(), disk, found })
     }
 }
 
 impl Export {
     fn run(&self) -> Result<String, String> {
         let names = if self.from.is_empty() { vec![self.configured()?] } else { self.from.clone() };
-        let sources = names.iter().map(|name| Source::open(name)).collect::<Result<Vec<_>, _>>()?;
+        let sources = names.iter().map(|name| ExportSource::open(name)).collect::<Result<Vec<_>, _>>()?;
         if let Some(other) = sources.iter().find(|source| source.found.superblock.cluster != sources[0].found.superblock.cluster) {
             return Err(format!("{} and {} belong to different ensembles", sources[0].name, other.name));
         }
         // The most recent log among a majority contains every acknowledged write.
         let best = sources.iter().max_by_key(|source| source.found.tail.zxid).expect("there is at least one source");
-        self.to.iter().try_for_each(|dir| refuse_data(dir))?;
+        self.to.iter().try_for_each(|dir| ensure_no_data(dir))?;
         let state = load_state(&best.disk, &best.found, best.found.tail.zxid, hash_seed(), |_| ()).map_err(|error| error.to_string())?;
-        let mut contents = Contents::default();
+        let mut contents = TreeSummary::default();
         for dir in &self.to {
             let write = |file: &File| write_snapshot(&state, file);
             contents = store(dir, state.applied(), write).map_err(|error| format!("{}: {error}", dir.display()))?;
@@ -97,7 +97,7 @@ impl Export {
     }
 }
 
-fn refuse_data(dir: &Path) -> Result<(), String> {
+fn ensure_no_data(dir: &Path) -> Result<(), String> {
     let inner = dir.join(VERSION_DIR);
     if fs::read_dir(&inner).is_ok_and(|mut entries| entries.next().is_some()) {
         let inner = inner.display();
@@ -107,7 +107,7 @@ fn refuse_data(dir: &Path) -> Result<(), String> {
 }
 
 /// Writes the snapshot atomically, with the same owner as `dir`.
-fn store(dir: &Path, zxid: Zxid, write: impl FnOnce(&File) -> io::Result<Contents>) -> io::Result<Contents> {
+fn store(dir: &Path, zxid: Zxid, write: impl FnOnce(&File) -> io::Result<TreeSummary>) -> io::Result<TreeSummary> {
     let (unfinished, owner) = (dir.join(UNFINISHED_DIR), fs::metadata(dir)?);
     if unfinished.exists() {
         fs::remove_dir_all(&unfinished)?;
@@ -128,7 +128,7 @@ fn store(dir: &Path, zxid: Zxid, write: impl FnOnce(&File) -> io::Result<Content
     Ok(contents)
 }
 
-fn summary(from: &str, to: &[PathBuf], zxid: Zxid, contents: &Contents) -> String {
+fn summary(from: &str, to: &[PathBuf], zxid: Zxid, contents: &TreeSummary) -> String {
     let mut text = format!("read      {from}, up to zxid {zxid}\n{}", contents_lines(contents));
     for dir in to {
         text += &format!("written   {}\n", dir.join(VERSION_DIR).join(snapshot_name(zxid)).display());

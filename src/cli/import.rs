@@ -3,13 +3,13 @@
 //! If the data cannot be fully verified, it prints warnings and writes nothing unless the user accepts them. ZooKeeper's files are never
 //! modified, so a rollback remains possible.
 
-use crate::import_source::Source;
+use crate::import_source::ImportSource;
 use crate::imported::store;
 use crate::new_data_dir::prepare;
 use crate::output::print;
-use crate::{Exit, Serve, Settings};
+use crate::{Exit, Serve, ServeFlags};
 use clap::Args;
-use falconer_core::zookeeper::{Contents, Doubt, History};
+use falconer_core::zookeeper::{ImportWarning, TreeSummary, ZkHistory};
 use falconer_runtime::config::{self, Config};
 use falconer_runtime::logging::tell_line;
 use falconer_runtime::os::files::FileDisk;
@@ -48,24 +48,24 @@ pub fn run(import: &Import) -> Exit {
     }
 }
 
-type Failed = (Exit, String);
+type ImportFailure = (Exit, String);
 
-fn failed(error: impl ToString) -> Failed {
+fn failed(error: impl ToString) -> ImportFailure {
     (Exit::Failed, error.to_string())
 }
 
 impl Import {
-    fn run(&self) -> Result<(), Failed> {
-        let settings = Settings { data_dir: self.data_dir.clone(), id: self.id, ..Settings::default() };
+    fn run(&self) -> Result<(), ImportFailure> {
+        let settings = ServeFlags { data_dir: self.data_dir.clone(), id: self.id, ..ServeFlags::default() };
         let serve = Serve { config: self.config.clone(), settings };
         let config = config::load(&serve.sources()).map_err(|error| (Exit::Usage, error.to_string()))?.config;
         let sources = self.sources(&config).map_err(|text| (Exit::Corrupt, text))?;
         let best = sources.iter().max_by_key(|source| source.rank()).expect("there is at least one source");
         let mut history = best.load().map_err(|text| (Exit::Corrupt, text))?;
         if let Some(voters) = history.voters().filter(|voters| sources.len() <= voters / 2) {
-            history.doubts.push(Doubt::Minority { read: sources.len(), voters });
+            history.doubts.push(ImportWarning::Minority { read: sources.len(), voters });
         }
-        self.weigh(&history.doubts)?;
+        self.check_warnings(&history.doubts)?;
         if history.last == Zxid::ZERO {
             return Err(failed(format!("{}: ZooKeeper has no transactions to import; start the server without importing", best.name)));
         }
@@ -77,24 +77,24 @@ impl Import {
         Ok(())
     }
 
-    fn sources(&self, config: &Config) -> Result<Vec<Source>, String> {
+    fn sources(&self, config: &Config) -> Result<Vec<ImportSource>, String> {
         let own = format!("{},{}", config.data.dir.display(), config.data.log_dir.display());
         let names = if self.from.is_empty() { std::slice::from_ref(&own) } else { &self.from };
-        names.iter().map(|name| Source::open(name)).collect()
+        names.iter().map(|name| ImportSource::open(name)).collect()
     }
 
-    fn weigh(&self, doubts: &[Doubt]) -> Result<(), Failed> {
+    fn check_warnings(&self, doubts: &[ImportWarning]) -> Result<(), ImportFailure> {
         doubts.iter().for_each(|doubt| tell_line!("{doubt}"));
         if doubts.is_empty() || self.accept_doubts {
             return Ok(());
         }
-        let is_one_of_several = doubts.iter().any(|doubt| matches!(doubt, Doubt::Minority { .. }));
+        let is_one_of_several = doubts.iter().any(|doubt| matches!(doubt, ImportWarning::Minority { .. }));
         let others = if is_one_of_several { "Pass copies of all servers' data directories: --from DIR1 DIR2 DIR3. " } else { "" };
         Err(failed(format!("nothing was imported. {others}Use --accept-doubts to import anyway")))
     }
 }
 
-fn summary(config: &Config, sources: &[Source], best: &Source, history: &History, contents: &Contents) -> String {
+fn summary(config: &Config, sources: &[ImportSource], best: &ImportSource, history: &ZkHistory, contents: &TreeSummary) -> String {
     let furthest = if sources.len() > 1 { format!(", the most recent of {} servers", sources.len()) } else { String::new() };
     let proof = if history.proven { "matches ZooKeeper's digest of the tree" } else { "checksums only; ZooKeeper logged no digest" };
     let mut text = format!(
@@ -111,8 +111,8 @@ fn summary(config: &Config, sources: &[Source], best: &Source, history: &History
 }
 
 /// Formats the node and session counts in the summaries of `import` and `export`.
-pub fn contents_lines(contents: &Contents) -> String {
-    let Contents { nodes, data_bytes, ephemerals, containers, ttls, sessions, .. } = contents;
+pub fn contents_lines(contents: &TreeSummary) -> String {
+    let TreeSummary { nodes, data_bytes, ephemerals, containers, ttls, sessions, .. } = contents;
     let persistent = nodes - ephemerals - containers - ttls;
     format!(
         "nodes     {persistent} persistent, {ephemerals} ephemeral, {containers} container, {ttls} TTL; {data_bytes} bytes of data\n\

@@ -1,7 +1,7 @@
 //! Read-only access to one ZooKeeper server's data directory, for `import`. Lists its files, finds its last zxid and detects a process that
 //! still has them open.
 
-use falconer_core::zookeeper::{self, Doubt, Failure, Files, History, VERSION_DIR};
+use falconer_core::zookeeper::{self, ImportWarning, VERSION_DIR, ZkDataFiles, ZkHistory, ZkLoadError};
 use falconer_runtime::logging::tell_line;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
@@ -14,24 +14,25 @@ use std::time::{Duration, Instant};
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// One server's files.
-pub struct Source {
+pub struct ImportSource {
     /// The directory as given on the command line.
     pub name: String,
-    files: Files,
+    files: ZkDataFiles,
     paths: BTreeMap<String, PathBuf>,
     /// The server's current epoch. A standalone server has no `currentEpoch` file, so the epoch of its last zxid is used.
     epoch: u32,
     last: Zxid,
 }
 
-impl Source {
+impl ImportSource {
     /// Opens `DATADIR` or `DATADIR,LOGDIR` and finds the last zxid.
-    pub fn open(name: &str) -> Result<Source, String> {
-        let mut source = Source { name: name.into(), files: Files::default(), paths: BTreeMap::new(), epoch: 0, last: Zxid::ZERO };
+    pub fn open(name: &str) -> Result<ImportSource, String> {
+        let mut source =
+            ImportSource { name: name.into(), files: ZkDataFiles::default(), paths: BTreeMap::new(), epoch: 0, last: Zxid::ZERO };
         for dir in name.split(',').map(Path::new) {
             source.add(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         }
-        source.files = Files::among(source.paths.keys().cloned());
+        source.files = ZkDataFiles::among(source.paths.keys().cloned());
         if source.files.is_empty() {
             return Err(format!("{name}: no ZooKeeper snapshots or transaction logs found"));
         }
@@ -62,9 +63,9 @@ impl Source {
     }
 
     /// Loads the server's state, with any warnings about it.
-    pub fn load(&self) -> Result<History, String> {
+    pub fn load(&self) -> Result<ZkHistory, String> {
         let mut history = zookeeper::load(&self.files, &mut |file| self.read(file, true)).map_err(|failure| self.explain(&failure))?;
-        history.doubts.extend(self.writer());
+        history.doubts.extend(self.find_open_process());
         Ok(history)
     }
 
@@ -72,29 +73,29 @@ impl Source {
         let file = File::open(&self.paths[file])?;
         let total = file.metadata()?.len();
         let shown = show.then(Instant::now);
-        Ok(Box::new(Progress { file, name: self.name.clone(), total, done: 0, shown }))
+        Ok(Box::new(ProgressReader { file, name: self.name.clone(), total, done: 0, shown }))
     }
 
-    fn explain(&self, failure: &Failure) -> String {
+    fn explain(&self, failure: &ZkLoadError) -> String {
         let hint = "; if this server is part of an ensemble, import from the other servers";
         format!("{}: {failure}{hint}", self.name)
     }
 
     /// Looks for a process that has one of the files open. Finds only processes that the current user may inspect.
-    fn writer(&self) -> Option<Doubt> {
+    fn find_open_process(&self) -> Option<ImportWarning> {
         let paths: Vec<PathBuf> = self.paths.values().filter_map(|path| path.canonicalize().ok()).collect();
         let processes = fs::read_dir("/proc").ok()?.flatten();
         let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok()).filter(|pid| *pid != std::process::id());
         pids.into_iter().find_map(|pid| {
             let open = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
             let file = open.filter_map(|link| fs::read_link(link.path()).ok()).find(|path| paths.contains(path))?;
-            Some(Doubt::Running { file: file.display().to_string(), pid })
+            Some(ImportWarning::Running { file: file.display().to_string(), pid })
         })
     }
 }
 
 /// A file reader that reports its progress.
-struct Progress {
+struct ProgressReader {
     file: File,
     name: String,
     total: u64,
@@ -103,7 +104,7 @@ struct Progress {
     shown: Option<Instant>,
 }
 
-impl Read for Progress {
+impl Read for ProgressReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let len = self.file.read(into)?;
         self.done += len as u64;

@@ -5,7 +5,7 @@ use clap::Args;
 use std::io::Read;
 
 #[derive(Args, Debug)]
-pub struct Input {
+pub struct DataInput {
     /// Data to store in the node.
     data: Option<String>,
     /// Read the data from standard input.
@@ -16,7 +16,7 @@ pub struct Input {
     base64: bool,
 }
 
-impl Input {
+impl DataInput {
     /// Returns the data, or `None` if none was given.
     pub fn bytes(&self) -> Result<Option<Vec<u8>>, CliError> {
         use base64::Engine;

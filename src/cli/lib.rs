@@ -49,17 +49,17 @@ pub use digest::{Digest, run as digest};
 pub use doctor::{Doctor, run as doctor};
 pub use ensemble::{Ensemble, run as ensemble};
 pub use export::{Export, run as export};
-pub use held::{Elect, Lock, Member, Queue, Watch, run as hold};
+pub use held::{Elect, Lock, MemberArgs, QueueArgs, WatchArgs, run as hold};
 pub use import::{Import, run as import};
-pub use login::Exchange;
+pub use login::SaslClientExchange;
 pub use manual::{Completions, Man, completions, man};
 pub use mirror::{Mirror, run as mirror};
 pub use output::print;
 pub use recover::{Recover, run as recover};
-pub use secured::Tls;
-pub use serve::{Serve, Settings};
+pub use secured::TlsOptions;
+pub use serve::{Serve, ServeFlags};
 pub use shell::{Shell, run as shell};
-pub use status::{Status, run as status};
+pub use status::{StatusCommand, run as status};
 pub use takeover::{Takeover, run as takeover};
 pub use tls_check::{TlsCommand, run as tls};
 pub use top::{TopArguments, run as top};
@@ -101,7 +101,7 @@ pub struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    settings: Settings,
+    settings: ServeFlags,
 }
 
 impl Arguments {
@@ -133,7 +133,7 @@ pub enum Command {
     Serve(Serve),
     /// Run a local ensemble for development and testing.
     Ensemble(Ensemble),
-    Status(Status),
+    Status(StatusCommand),
     Top(TopArguments),
     Certs(Certs),
     Tls(TlsCommand),
@@ -152,11 +152,11 @@ pub enum Command {
     #[command(flatten)]
     Client(Client),
     Shell(Shell),
-    Watch(Watch),
+    Watch(WatchArgs),
     Lock(Lock),
     Elect(Elect),
-    Member(Member),
-    Queue(Queue),
+    Member(MemberArgs),
+    Queue(QueueArgs),
     Completions(Completions),
     Man(Man),
     Digest(Digest),

@@ -4,12 +4,12 @@
 
 use crate::error::CliError;
 use crate::secured::host;
-use falconer_auth::gssapi::Initiator;
+use falconer_auth::gssapi::GssInitiator;
 use falconer_auth::sasl;
 use falconer_client::ProtocolError;
-use falconer_runtime::config::Login;
+use falconer_runtime::config::SaslLogin;
 use falconer_wire::code::Code;
-use falconer_wire::jute::{self, Reader};
+use falconer_wire::jute::{self, JuteReader};
 use falconer_wire::limits::SASL_TOKEN_BYTES_MAX;
 use falconer_wire::request::opcode;
 use falconer_wire::response::{self, ReplyHeader};
@@ -19,53 +19,57 @@ use std::io::{ErrorKind, Read, Write};
 const REPLY_BYTES_MAX: usize = 20 + SASL_TOKEN_BYTES_MAX;
 
 /// The token expected next from the server.
-enum Awaited {
+enum ExpectedToken {
     /// The DIGEST-MD5 challenge.
     Challenge { user: String, password: String },
     /// This value, which proves that the server knows the password.
     Proof(Vec<u8>),
     /// A GSSAPI context token.
-    Ticket(Initiator),
+    Ticket(GssInitiator),
     /// The GSSAPI security layer offer.
-    Offer(Initiator),
+    Offer(GssInitiator),
     /// No token: only the final reply is outstanding.
     Nothing,
 }
 
 /// A SASL exchange, without I/O. It must run right after the session handshake, before any other request.
-pub struct Exchange {
-    awaited: Awaited,
+pub struct SaslClientExchange {
+    awaited: ExpectedToken,
     xid: i32,
 }
 
-impl Exchange {
+impl SaslClientExchange {
     /// Starts an exchange with `server` (`HOST` or `HOST:PORT`) and returns the first frame to send.
-    pub fn begin(login: &Login, server: &str) -> Result<(Exchange, Vec<u8>), CliError> {
+    pub fn begin(login: &SaslLogin, server: &str) -> Result<(SaslClientExchange, Vec<u8>), CliError> {
         let (awaited, token) = match login {
-            Login::Password { user, password } => (Awaited::Challenge { user: user.clone(), password: password.clone() }, Vec::new()),
-            Login::Kerberos => step(Initiator::new(host(server)).map_err(by_ticket)?, &[])?,
+            SaslLogin::Password { user, password } => {
+                (ExpectedToken::Challenge { user: user.clone(), password: password.clone() }, Vec::new())
+            }
+            SaslLogin::Kerberos => step(GssInitiator::new(host(server)).map_err(kerberos_error)?, &[])?,
         };
-        let mut exchange = Exchange { awaited, xid: 0 };
+        let mut exchange = SaslClientExchange { awaited, xid: 0 };
         let first = exchange.frame(&token);
         Ok((exchange, first))
     }
 
     /// Processes a reply without its length prefix. Returns the next frame to send, or `None` when authentication is complete.
     pub fn answer(&mut self, reply: &[u8]) -> Result<Option<Vec<u8>>, CliError> {
-        let mut reader = Reader::new(reply);
+        let mut reader = JuteReader::new(reply);
         match ReplyHeader::decode(&mut reader)?.err {
             Code::OK => {}
             code => return Err(CliError::Refused { code, path: "--sasl".into() }),
         }
         let said = reader.buffer()?.unwrap_or_default();
-        let (awaited, token) = match std::mem::replace(&mut self.awaited, Awaited::Nothing) {
-            Awaited::Challenge { user, password } => respond(said, &user, &password)?,
-            Awaited::Proof(proof) if said == proof => return Ok(None),
-            Awaited::Proof(_) => return Err(CliError::Failed("--sasl: the server failed to prove that it knows the password".into())),
-            Awaited::Ticket(_) if said.is_empty() => return Err(by_ticket("the server does not support Kerberos".into())),
-            Awaited::Ticket(initiator) => step(initiator, said)?,
-            Awaited::Offer(mut initiator) => (Awaited::Nothing, initiator.choose(said).map_err(by_ticket)?),
-            Awaited::Nothing => return Ok(None),
+        let (awaited, token) = match std::mem::replace(&mut self.awaited, ExpectedToken::Nothing) {
+            ExpectedToken::Challenge { user, password } => respond(said, &user, &password)?,
+            ExpectedToken::Proof(proof) if said == proof => return Ok(None),
+            ExpectedToken::Proof(_) => {
+                return Err(CliError::Failed("--sasl: the server failed to prove that it knows the password".into()));
+            }
+            ExpectedToken::Ticket(_) if said.is_empty() => return Err(kerberos_error("the server does not support Kerberos".into())),
+            ExpectedToken::Ticket(initiator) => step(initiator, said)?,
+            ExpectedToken::Offer(mut initiator) => (ExpectedToken::Nothing, initiator.choose(said).map_err(kerberos_error)?),
+            ExpectedToken::Nothing => return Ok(None),
         };
         self.awaited = awaited;
         Ok(Some(self.frame(&token)))
@@ -82,28 +86,28 @@ impl Exchange {
     }
 }
 
-fn respond(challenge: &[u8], user: &str, password: &str) -> Result<(Awaited, Vec<u8>), CliError> {
+fn respond(challenge: &[u8], user: &str, password: &str) -> Result<(ExpectedToken, Vec<u8>), CliError> {
     let mut entropy = [0; 16];
     getrandom::fill(&mut entropy).map_err(|error| CliError::Failed(format!("cannot generate random bytes: {error}")))?;
     let cnonce = format!("{:032x}", u128::from_ne_bytes(entropy));
     let answer = sasl::respond(challenge, user, password, &cnonce);
     let (response, proof) =
         answer.ok_or_else(|| CliError::Failed("--sasl: the server does not support password authentication (DIGEST-MD5)".into()))?;
-    Ok((Awaited::Proof(proof), response))
+    Ok((ExpectedToken::Proof(proof), response))
 }
 
-fn step(mut initiator: Initiator, said: &[u8]) -> Result<(Awaited, Vec<u8>), CliError> {
-    let (token, is_over) = initiator.step(said).map_err(by_ticket)?;
-    Ok((if is_over { Awaited::Offer(initiator) } else { Awaited::Ticket(initiator) }, token))
+fn step(mut initiator: GssInitiator, said: &[u8]) -> Result<(ExpectedToken, Vec<u8>), CliError> {
+    let (token, is_over) = initiator.step(said).map_err(kerberos_error)?;
+    Ok((if is_over { ExpectedToken::Offer(initiator) } else { ExpectedToken::Ticket(initiator) }, token))
 }
 
-fn by_ticket(why: String) -> CliError {
+fn kerberos_error(why: String) -> CliError {
     CliError::Failed(format!("--sasl kerberos: {why}"))
 }
 
 /// Authenticates to `server`. The session handshake must be complete, with no request in flight.
-pub fn log_in(login: &Login, stream: &mut (impl Read + Write), server: &str) -> Result<(), CliError> {
-    let (mut exchange, first) = Exchange::begin(login, server)?;
+pub fn log_in(login: &SaslLogin, stream: &mut (impl Read + Write), server: &str) -> Result<(), CliError> {
+    let (mut exchange, first) = SaslClientExchange::begin(login, server)?;
     let mut next = Some(first);
     while let Some(frame) = next {
         stream.write_all(&frame)?;

@@ -3,15 +3,15 @@
 //! The directory counts as empty until it is sealed, which is possible only after its snapshot has been loaded successfully.
 
 use falconer_core::log::disk::Errno;
-use falconer_core::log::recovery::{self, Format, RecoveryError, format_with_snapshot};
+use falconer_core::log::recovery::{self, FormatOptions, RecoveryError, format_with_snapshot};
 use falconer_core::log::snapshot::{SnapshotFile, SnapshotPointer};
 use falconer_core::pipeline::{LoadError, load_snapshot};
-use falconer_core::tree::snapshot::Walk;
-use falconer_core::tree::{Applied, State, Want};
+use falconer_core::tree::snapshot::SnapshotEncoder;
+use falconer_core::tree::{ApplyOptions, ApplyOutput, TreeState};
 use falconer_runtime::hash_seed;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{BatchBuilder, Position};
+use falconer_wire::batch::{BatchBuilder, LogPosition};
 use falconer_wire::limits::SEGMENT_BYTES;
 use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
@@ -25,7 +25,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub struct NewDataDir {
     pub server: u64,
     pub cluster: u128,
-    pub position: Position,
+    pub position: LogPosition,
     /// The first leader's epoch will be higher than this.
     pub epoch: u32,
 }
@@ -54,13 +54,13 @@ pub fn take_back(disk: &FileDisk) -> Result<(), NewDataDirError> {
 }
 
 /// A snapshot that has been written but is not yet referenced by the superblock.
-pub struct Stored {
-    format: Format,
+pub struct UnsealedDataDir {
+    format: FormatOptions,
     epoch: u32,
     snapshot: SnapshotPointer,
 }
 
-impl Stored {
+impl UnsealedDataDir {
     /// Writes the superblock, after which a server can start from the directory.
     pub fn seal(&self, disk: &FileDisk) -> Result<(), NewDataDirError> {
         Ok(format_with_snapshot(disk, &self.format, self.epoch, self.snapshot)?)
@@ -73,23 +73,23 @@ impl NewDataDir {
         &self,
         disk: &FileDisk,
         write: impl FnOnce(&mut SnapshotFile<&FileDisk>) -> Result<(), Errno>,
-    ) -> Result<Stored, NewDataDirError> {
+    ) -> Result<UnsealedDataDir, NewDataDirError> {
         let NewDataDir { server, cluster, position, epoch } = *self;
         let (segment_bytes, incarnation) = (SEGMENT_BYTES as u64, random()?);
-        let format = Format { cluster, server, incarnation, segment_bytes, member: true, after_damage: false, founds: false };
+        let format = FormatOptions { cluster, server, incarnation, segment_bytes, member: true, after_damage: false, founds: false };
         let mut file = SnapshotFile::create(disk, cluster, position)?;
         write(&mut file)?;
         let snapshot = file.finish()?;
         load_snapshot(&disk, &snapshot, cluster, hash_seed(), |_| ())?;
-        Ok(Stored { format, epoch, snapshot })
+        Ok(UnsealedDataDir { format, epoch, snapshot })
     }
 
-    /// Runs [`prepare`], [`NewDataDir::store`] and [`Stored::seal`] with the contents of `state`.
-    pub fn store_state(&self, disk: &FileDisk, state: &mut State) -> Result<(), NewDataDirError> {
+    /// Runs [`prepare`], [`NewDataDir::store`] and [`UnsealedDataDir::seal`] with the contents of `state`.
+    pub fn store_state(&self, disk: &FileDisk, state: &mut TreeState) -> Result<(), NewDataDirError> {
         prepare(disk)?;
         let view = state.publish();
         let stored = self.store(disk, |file| {
-            let (mut walk, mut chunk, mut more) = (Walk::new(view), Vec::new(), true);
+            let (mut walk, mut chunk, mut more) = (SnapshotEncoder::new(view), Vec::new(), true);
             while more {
                 chunk.clear();
                 more = walk.write(CHUNK_BYTES, &mut chunk);
@@ -108,10 +108,10 @@ pub fn random() -> Result<u128, getrandom::Error> {
 }
 
 /// Applies `op` to `state` as a transaction that belongs to no session.
-pub fn apply(state: &mut State, time_ms: i64, op: Op<'_>) {
+pub fn apply(state: &mut TreeState, time_ms: i64, op: Op<'_>) {
     let mut builder = BatchBuilder::default();
     let txn = Txn { zxid: state.applied().next(), time_ms, session: 0, origin: Origin::default(), op };
     builder.push(&txn).expect("a small transaction fits in an empty batch");
     let batch = builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(0));
-    batch.txns().for_each(|txn| state.apply(txn, &mut Applied::default(), Want::default()));
+    batch.txns().for_each(|txn| state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default()));
 }

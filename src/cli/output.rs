@@ -6,7 +6,7 @@ use crate::Exit;
 use crate::error::CliError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use falconer_core::tree::owner::Owner;
+use falconer_core::tree::owner::NodeOwner;
 use falconer_runtime::admin::date::date;
 use falconer_runtime::logging::tell_line;
 use falconer_wire::record::Stat;
@@ -29,7 +29,7 @@ pub fn print(text: impl AsRef<[u8]>, exit: Exit) -> Exit {
 }
 
 /// Buffered standard output and its format.
-pub struct Output {
+pub struct CommandOutput {
     out: BufWriter<io::Stdout>,
     /// Print JSON instead of text.
     pub json: bool,
@@ -41,7 +41,7 @@ pub struct Output {
     pub stop: Arc<AtomicBool>,
 }
 
-impl Write for Output {
+impl Write for CommandOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.stop.load(Ordering::Relaxed) {
             return Err(io::Error::other("stopped"));
@@ -54,11 +54,11 @@ impl Write for Output {
     }
 }
 
-impl Output {
-    pub fn new(json: bool, shell: bool) -> Output {
+impl CommandOutput {
+    pub fn new(json: bool, shell: bool) -> CommandOutput {
         let stdout = io::stdout();
         let terminal = stdout.is_terminal();
-        Output { out: BufWriter::with_capacity(64 << 10, stdout), json, terminal, shell, stop: Arc::default() }
+        CommandOutput { out: BufWriter::with_capacity(64 << 10, stdout), json, terminal, shell, stop: Arc::default() }
     }
 
     /// Writes one line of JSON.
@@ -79,7 +79,7 @@ impl Output {
     /// Writes a path on its own line.
     pub fn path(&mut self, path: &str) -> Result<(), CliError> {
         if self.json {
-            return self.record(&Node { path, ..Node::default() });
+            return self.record(&NodeJson { path, ..NodeJson::default() });
         }
         Ok(writeln!(self, "{path}")?)
     }
@@ -87,7 +87,7 @@ impl Output {
     /// Writes a `Stat` in zkCli's eleven-line format, or as JSON.
     pub fn stat(&mut self, path: &str, stat: &Stat) -> Result<(), CliError> {
         if self.json {
-            return self.record(&Node { path, stat: Some(stat.into()), ..Node::default() });
+            return self.record(&NodeJson { path, stat: Some(stat.into()), ..NodeJson::default() });
         }
         Ok(self.out.write_all(stat_lines(stat).as_bytes())?)
     }
@@ -141,29 +141,29 @@ pub fn aligned(rows: &[Vec<String>]) -> Vec<String> {
 
 /// JSON form of a node, with only the requested fields.
 #[derive(Serialize, Default)]
-pub struct Node<'a> {
+pub struct NodeJson<'a> {
     pub path: &'a str,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
-    pub data: Option<Data<'a>>,
+    pub data: Option<NodeDataJson<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stat: Option<StatRecord>,
 }
 
 /// Node data in JSON: a string if it is valid UTF-8, otherwise base64.
 #[derive(Serialize)]
-pub enum Data<'a> {
+pub enum NodeDataJson<'a> {
     #[serde(rename = "data")]
     Text(Option<&'a str>),
     #[serde(rename = "data_base64")]
     Binary(String),
 }
 
-impl<'a> Data<'a> {
-    pub fn of(bytes: Option<&'a [u8]>) -> Data<'a> {
+impl<'a> NodeDataJson<'a> {
+    pub fn of(bytes: Option<&'a [u8]>) -> NodeDataJson<'a> {
         match bytes.map(std::str::from_utf8) {
-            None => Data::Text(None),
-            Some(Ok(text)) => Data::Text(Some(text)),
-            Some(Err(_)) => Data::Binary(STANDARD.encode(bytes.unwrap_or_default())),
+            None => NodeDataJson::Text(None),
+            Some(Ok(text)) => NodeDataJson::Text(Some(text)),
+            Some(Err(_)) => NodeDataJson::Binary(STANDARD.encode(bytes.unwrap_or_default())),
         }
     }
 }
@@ -234,11 +234,11 @@ pub fn hex_lines(data: &[u8]) -> String {
 
 /// Returns the name of the node's type.
 pub fn kind(stat: &Stat) -> &'static str {
-    match Owner::of(stat.ephemeral_owner) {
-        Owner::None => "persistent",
-        Owner::Session(_) => "ephemeral",
-        Owner::Container => "container",
-        Owner::Ttl(_) => "ttl",
+    match NodeOwner::of(stat.ephemeral_owner) {
+        NodeOwner::None => "persistent",
+        NodeOwner::Session(_) => "ephemeral",
+        NodeOwner::Container => "container",
+        NodeOwner::Ttl(_) => "ttl",
     }
 }
 
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn data_is_text_or_base64() {
-        let line = |data| serde_json::to_string(&Node { path: "/a", data: Some(Data::of(data)), stat: None }).unwrap();
+        let line = |data| serde_json::to_string(&NodeJson { path: "/a", data: Some(NodeDataJson::of(data)), stat: None }).unwrap();
         assert_eq!(line(None), r#"{"path":"/a","data":null}"#);
         assert_eq!(line(Some(b"x\n")), r#"{"path":"/a","data":"x\n"}"#);
         assert_eq!(line(Some(&[0xff, 0])), r#"{"path":"/a","data_base64":"/wA="}"#);

@@ -50,16 +50,16 @@ pub fn join(top: &str, below: &str) -> String {
 
 /// A path with an optional server address that overrides `--server`.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct ServerPath {
     pub server: Option<String>,
     pub path: String,
 }
 
 /// Parses `/PATH` or `HOST:PORT,.../PATH`.
-pub fn place(text: &str) -> Result<Place, String> {
+pub fn place(text: &str) -> Result<ServerPath, String> {
     let at = text.find('/').ok_or("the path must start with /")?;
     let server = (at > 0).then(|| text[..at].to_owned());
-    Ok(Place { server, path: node(&text[at..])? })
+    Ok(ServerPath { server, path: node(&text[at..])? })
 }
 
 /// Returns the last component of a path; empty for the root.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const SHOW_EVERY: Duration = Duration::from_millis(200);
 
 /// Counts processed nodes. While it exists, Ctrl-C stops the operation only between steps.
-pub struct Progress {
+pub struct NodeProgress {
     /// Past participle for messages, such as "deleted".
     done_what: &'static str,
     done: u64,
@@ -24,13 +24,13 @@ pub struct Progress {
     signal: Option<signal_hook::SigId>,
 }
 
-impl Progress {
-    pub fn new(done_what: &'static str, total: u64) -> Progress {
+impl NodeProgress {
+    pub fn new(done_what: &'static str, total: u64) -> NodeProgress {
         let stop = Arc::new(AtomicBool::new(false));
         // If registration fails, Ctrl-C just ends the process immediately.
         let signal = flag::register(SIGINT, stop.clone()).ok();
         let terminal = std::io::stderr().is_terminal();
-        Progress { done_what, done: 0, total, terminal, shown: None, started: Instant::now(), stop, signal }
+        NodeProgress { done_what, done: 0, total, terminal, shown: None, started: Instant::now(), stop, signal }
     }
 
     /// Adds to the count of processed nodes. Fails if the user has pressed Ctrl-C.
@@ -62,7 +62,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for NodeProgress {
     fn drop(&mut self) {
         if self.shown.is_some() {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
@@ -74,7 +74,7 @@ impl Drop for Progress {
 }
 
 /// Counts processed bytes. Does not handle Ctrl-C.
-pub struct Bytes {
+pub struct ByteProgress {
     done_what: &'static str,
     done: u64,
     terminal: bool,
@@ -82,11 +82,11 @@ pub struct Bytes {
     has_shown: bool,
 }
 
-impl Bytes {
+impl ByteProgress {
     /// Progress is displayed only if `show` is true and standard error is a terminal.
-    pub fn new(done_what: &'static str, show: bool) -> Bytes {
+    pub fn new(done_what: &'static str, show: bool) -> ByteProgress {
         let terminal = show && std::io::stderr().is_terminal();
-        Bytes { done_what, done: 0, terminal, shown: Instant::now(), has_shown: false }
+        ByteProgress { done_what, done: 0, terminal, shown: Instant::now(), has_shown: false }
     }
 
     pub fn add(&mut self, bytes: u64) {
@@ -99,7 +99,7 @@ impl Bytes {
     }
 }
 
-impl Drop for Bytes {
+impl Drop for ByteProgress {
     fn drop(&mut self) {
         if self.has_shown {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn ctrl_c_ends_the_work_between_two_steps_and_says_how_far_it_has_come() {
-        let mut progress = Progress::new("changed", 0);
+        let mut progress = NodeProgress::new("changed", 0);
         progress.add(256).unwrap();
         signal_hook::low_level::raise(SIGINT).unwrap();
         let why = progress.add(44).unwrap_err();

@@ -5,7 +5,7 @@ use crate::output::print;
 use crate::{Exit, survivor};
 use clap::Args;
 use falconer_core::log::loss::describe_loss;
-use falconer_core::log::recovery::{Recovered, RecoveryError};
+use falconer_core::log::recovery::{RecoveredLog, RecoveryError};
 use falconer_runtime::logging::tell_line;
 use falconer_runtime::os::files::FileDisk;
 use std::path::PathBuf;
@@ -57,7 +57,7 @@ pub fn run(recover: &Recover) -> Exit {
     print(text + "\n", exit)
 }
 
-fn describe(found: &Recovered) -> String {
+fn describe(found: &RecoveredLog) -> String {
     let snapshot = match &found.snapshot {
         Some(pointer) => format!("the snapshot at zxid {} ({} bytes)", pointer.position.zxid, pointer.bytes),
         None => "no snapshot".to_string(),

@@ -1,7 +1,7 @@
 //! TLS for the client commands, as a transparent tunnel. Two threads copy bytes between a loopback socket and the server, so that the
 //! caller gets a plain socket that it can read and write concurrently. There is no fallback to plain text.
 
-use crate::access::Access;
+use crate::access::ClientSettings;
 use crate::error::CliError;
 use clap::Args;
 use falconer_auth::tls::meaning;
@@ -21,7 +21,7 @@ const BUFFER_BYTES: usize = 20 << 10;
 
 /// TLS options and the client configuration file.
 #[derive(Args, Clone, Debug)]
-pub struct Tls {
+pub struct TlsOptions {
     /// Use TLS, and verify the server against this trust store (PEM, PKCS#12 or JKS).
     #[arg(long, value_name = "FILE", env = "FALCONER_TLS_CA", hide_env_values = true)]
     tls_ca: Option<PathBuf>,
@@ -39,15 +39,15 @@ pub struct Tls {
     client_config: Option<PathBuf>,
 }
 
-impl Tls {
+impl TlsOptions {
     /// Returns the options, with defaults from `--client-config` or else from the user's configuration file.
-    pub fn access(&self) -> Result<Access, CliError> {
-        if self.client_config.is_some() { self.named_access() } else { Access::read_own().map(|own| self.over(own)) }
+    pub fn access(&self) -> Result<ClientSettings, CliError> {
+        if self.client_config.is_some() { self.named_access() } else { ClientSettings::read_own().map(|own| self.over(own)) }
     }
 
-    /// Like [`Tls::access`], but never reads the user's configuration file implicitly.
-    pub fn named_access(&self) -> Result<Access, CliError> {
-        let named = self.client_config.as_deref().map(Access::read).transpose()?;
+    /// Like [`TlsOptions::access`], but never reads the user's configuration file implicitly.
+    pub fn named_access(&self) -> Result<ClientSettings, CliError> {
+        let named = self.client_config.as_deref().map(ClientSettings::read).transpose()?;
         Ok(self.over(named.unwrap_or_default()))
     }
 
@@ -59,7 +59,7 @@ impl Tls {
         Ok((list.split(',').map(|address| address.trim().to_owned()).collect(), access.tls_config()?))
     }
 
-    fn over(&self, mut access: Access) -> Access {
+    fn over(&self, mut access: ClientSettings) -> ClientSettings {
         let tls = &mut access.tls;
         if self.tls_ca.is_some() {
             (tls.trust, tls.trust_password, tls.trust_password_file) = (self.tls_ca.clone(), Password::default(), None);
@@ -97,11 +97,11 @@ pub fn tunnel(mut stream: TcpStream, server: &str, config: Arc<ClientConfig>, ti
     let (mut reader, mut writer, incoming) = (stream.try_clone()?, far.try_clone()?, tls.clone());
     thread::Builder::new().name("tls in".into()).spawn(move || {
         // Success or failure, the caller sees a closed connection.
-        let _ = carry_in(&mut reader, &mut writer, &incoming);
+        let _ = copy_from_server(&mut reader, &mut writer, &incoming);
         let _ = writer.shutdown(Shutdown::Both);
     })?;
     thread::Builder::new().name("tls out".into()).spawn(move || {
-        let _ = carry_out(far, &mut stream, &tls);
+        let _ = copy_to_server(far, &mut stream, &tls);
         let _ = stream.shutdown(Shutdown::Both);
     })?;
     Ok(near)
@@ -120,7 +120,7 @@ fn pair() -> io::Result<(TcpStream, TcpStream)> {
     }
 }
 
-fn carry_in(network: &mut TcpStream, near: &mut TcpStream, tls: &Mutex<ClientConnection>) -> io::Result<()> {
+fn copy_from_server(network: &mut TcpStream, near: &mut TcpStream, tls: &Mutex<ClientConnection>) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     // Start with any plaintext that arrived with the end of the handshake.
     let mut bytes: &[u8] = &[];
@@ -146,7 +146,7 @@ fn carry_in(network: &mut TcpStream, near: &mut TcpStream, tls: &Mutex<ClientCon
     }
 }
 
-fn carry_out(mut near: TcpStream, network: &mut TcpStream, tls: &Mutex<ClientConnection>) -> io::Result<()> {
+fn copy_to_server(mut near: TcpStream, network: &mut TcpStream, tls: &Mutex<ClientConnection>) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let count = near.read(&mut buffer)?;

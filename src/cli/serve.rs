@@ -1,7 +1,7 @@
 //! Arguments of `falconer serve` and their mapping to settings.
 
 use clap::Args;
-use falconer_runtime::config::{Config, Flag, Sources};
+use falconer_runtime::config::{Config, ConfigSources, SettingFlag};
 use std::path::PathBuf;
 
 /// Arguments of `falconer serve`.
@@ -10,12 +10,12 @@ pub struct Serve {
     /// Configuration file: TOML or an unmodified zoo.cfg. Default: a standalone server on 127.0.0.1:2181 with data in ./falconer-data.
     pub config: Option<PathBuf>,
     #[command(flatten)]
-    pub settings: Settings,
+    pub settings: ServeFlags,
 }
 
 /// Server settings available as flags.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
-pub struct Settings {
+pub struct ServeFlags {
     /// Settings profile: default, throughput, latency, small, paranoid, or a TOML file.
     #[arg(long, value_name = "NAME|FILE")]
     pub profile: Option<String>,
@@ -44,7 +44,7 @@ pub struct Settings {
 
 impl Serve {
     /// Returns the configuration sources: profile, file and flags.
-    pub fn sources(&self) -> Sources {
+    pub fn sources(&self) -> ConfigSources {
         let flags = [
             ("--client-port", "client.port", self.settings.client_port.map(|n| n.to_string())),
             ("--data-dir", "data.dir", self.settings.data_dir.clone()),
@@ -52,8 +52,8 @@ impl Serve {
             ("--runtime", "threads.runtime", self.settings.runtime.clone()),
             ("--id", "server.id", self.settings.id.map(|n| n.to_string())),
         ];
-        let flags = flags.into_iter().filter_map(|(name, key, value)| Some(Flag { name, key, value: value? })).collect();
-        Sources { profile: self.settings.profile.clone(), file: self.config.clone(), flags }
+        let flags = flags.into_iter().filter_map(|(name, key, value)| Some(SettingFlag { name, key, value: value? })).collect();
+        ConfigSources { profile: self.settings.profile.clone(), file: self.config.clone(), flags }
     }
 
     /// Returns the `import` command to suggest when the data directory holds ZooKeeper data. With several voters it asks for all their
@@ -112,7 +112,7 @@ mod tests {
         let file = dir.path().join("zoo.cfg");
         let command = |servers: &str| {
             std::fs::write(&file, format!("dataDir={}\n{servers}", dir.path().display())).unwrap();
-            let serve = Serve { config: Some(file.clone()), settings: Settings { id: Some(1), ..Settings::default() } };
+            let serve = Serve { config: Some(file.clone()), settings: ServeFlags { id: Some(1), ..ServeFlags::default() } };
             serve.import_command(&config::load(&serve.sources()).unwrap().config)
         };
         assert!(command("").ends_with("zoo.cfg --id 1"));

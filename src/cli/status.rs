@@ -1,16 +1,16 @@
 //! `falconer status`: prints a table of all servers of an ensemble, followed by the problems that `admin::findings` detects.
 
 use crate::Exit;
-use crate::connection::Connection;
+use crate::connection::ClientConnection;
 use crate::error::CliError;
-use crate::output::{Output, aligned, print};
-use crate::secured::Tls;
+use crate::output::{CommandOutput, aligned, print};
+use crate::secured::TlsOptions;
 use clap::Args;
-use falconer_runtime::admin::findings::{Finding, Seen, Severity, findings, verdict};
+use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, findings, verdict};
 use falconer_runtime::admin::membership;
-use falconer_runtime::admin::status::{Disk, LearnerStatus, ServerStatus};
+use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
 use falconer_runtime::logging::tell_line;
-use falconer_runtime::survey::{self, Manner, survey};
+use falconer_runtime::survey::{self, SurveyOptions, survey};
 use serde_json::json;
 use std::fmt::Write as _;
 use std::io::IsTerminal;
@@ -23,7 +23,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(450);
 ///
 /// REQUESTS and LOG P99, the p99 latency of log writes, cover the last minute.
 #[derive(Args, Debug)]
-pub struct Status {
+pub struct StatusCommand {
     /// One server is enough; the other members are discovered. Default: 127.0.0.1:2181.
     #[arg(long, value_name = "HOST:PORT,...", env = "FALCONER_SERVER", hide_env_values = true)]
     server: Option<String>,
@@ -31,11 +31,11 @@ pub struct Status {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    tls: Tls,
+    tls: TlsOptions,
 }
 
 /// Exits with 0 if there are no findings, and with 1 otherwise.
-pub fn run(arguments: &Status) -> Exit {
+pub fn run(arguments: &StatusCommand) -> Exit {
     let (addresses, tls) = match arguments.tls.servers(arguments.server.as_deref()) {
         Ok(servers) => servers,
         Err(error) => {
@@ -43,7 +43,7 @@ pub fn run(arguments: &Status) -> Exit {
             return error.exit();
         }
     };
-    let found = survey(&addresses, &Manner { patience: STATUS_TIMEOUT, tls });
+    let found = survey(&addresses, &SurveyOptions { patience: STATUS_TIMEOUT, tls });
     let wrong = findings(&found.servers, &found.listed);
     let text = if arguments.json {
         json!({ "verdict": verdict(&found.servers, &wrong), "findings": wrong, "servers": found.servers }).to_string() + "\n"
@@ -63,10 +63,10 @@ pub(crate) fn describe_ensemble(address: &str, status: &ServerStatus) -> String 
 }
 
 /// Asks the user to confirm `change`. On a terminal, the prompt names the ensemble that `to` is connected to.
-pub(crate) fn confirm_on(to: &Connection, change: &str, out: &mut Output) -> Result<(), CliError> {
+pub(crate) fn confirm_on(to: &ClientConnection, change: &str, out: &mut CommandOutput) -> Result<(), CliError> {
     if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
         let address = &to.access().server;
-        let manner = Manner { patience: STATUS_TIMEOUT, tls: to.access().tls_config()? };
+        let manner = SurveyOptions { patience: STATUS_TIMEOUT, tls: to.access().tls_config()? };
         let mut named = address.split('/').next().unwrap_or_default().split(',');
         let status = named.find_map(|server| survey::status(server.trim(), &manner).ok().filter(|status| status.serving));
         tell_line!("target: {}", status.map_or_else(|| address.clone(), |status| describe_ensemble(address, &status)));
@@ -80,7 +80,7 @@ const YELLOW: &str = "\x1b[33m";
 const FAINT: &str = "\x1b[2m";
 const PLAIN: &str = "\x1b[0m";
 
-fn page(servers: &[Seen], wrong: &[Finding], colours: bool) -> String {
+fn page(servers: &[SurveyedServer], wrong: &[Finding], colours: bool) -> String {
     let paint = |style: &str, text: &str| if colours { format!("{style}{text}{PLAIN}") } else { text.to_owned() };
     let mut out = format!("{}\n", paint(BOLD, &verdict(servers, wrong)));
     let leader = servers.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads() && status.leads_for_ms > 0);
@@ -112,7 +112,7 @@ fn page(servers: &[Seen], wrong: &[Finding], colours: bool) -> String {
     out
 }
 
-fn row(seen: &Seen, leader: Option<&ServerStatus>) -> [String; 11] {
+fn row(seen: &SurveyedServer, leader: Option<&ServerStatus>) -> [String; 11] {
     let id = if seen.id == 0 { "-".into() } else { seen.id.to_string() };
     let none = || "-".to_owned();
     let Some(status) = &seen.status else {
@@ -145,7 +145,7 @@ pub fn behind(learner: &LearnerStatus) -> String {
 }
 
 /// Formats the free space of a disk.
-pub fn free(disk: &Disk) -> String {
+pub fn free(disk: &DiskUsage) -> String {
     format!("{} ({} %)", bytes(disk.free_bytes), disk.free_percent())
 }
 
@@ -186,8 +186,8 @@ mod tests {
             sessions: 1,
             ..ServerStatus::default()
         };
-        let gone = Seen { id: 2, address: "zk2.example.com:2181".into(), status: None, error: Some("connection refused".into()) };
-        let servers = [Seen { id: 1, address: "zk1:2181".into(), status: Some(status), error: None }, gone];
+        let gone = SurveyedServer { id: 2, address: "zk2.example.com:2181".into(), status: None, error: Some("connection refused".into()) };
+        let servers = [SurveyedServer { id: 1, address: "zk1:2181".into(), status: Some(status), error: None }, gone];
         let text = page(&servers, &findings(&servers, &[]), false);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[1], "Server 1 has been the leader for 1 min, epoch 4.");

@@ -6,12 +6,12 @@
 
 use crate::backup::read_batch;
 use crate::error::CliError;
-use crate::transfer::Entry;
-use falconer_core::tree::owner::Owner;
+use crate::transfer::SubtreeEntry;
+use falconer_core::tree::owner::NodeOwner;
 use falconer_core::tree::path::hash;
-use falconer_wire::acl_text::Encoded;
+use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{BatchBuilder, MAGIC, Position};
+use falconer_wire::batch::{BatchBuilder, LogPosition, MAGIC};
 use falconer_wire::limits::BATCH_BYTES_POOLED;
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn, Change, Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
@@ -39,7 +39,7 @@ impl ArchiveWriter {
         ArchiveWriter { builder: BatchBuilder::default(), chain: 0, zxid: Zxid::ZERO, time_ms }
     }
 
-    pub fn add(&mut self, entry: &Entry, out: &mut impl Write) -> Result<(), CliError> {
+    pub fn add(&mut self, entry: &SubtreeEntry, out: &mut impl Write) -> Result<(), CliError> {
         let change = Change::Create {
             path: &entry.path,
             path_hash: hash(&entry.path),
@@ -74,9 +74,9 @@ impl ArchiveWriter {
 }
 
 /// Calls `take` for each entry. Each batch is verified before its entries are passed on, but truncation is detected only at the end.
-pub fn read_archive(source: &mut impl Read, mut take: impl FnMut(Entry) -> Result<(), CliError>) -> Result<(), CliError> {
+pub fn read_archive(source: &mut impl Read, mut take: impl FnMut(SubtreeEntry) -> Result<(), CliError>) -> Result<(), CliError> {
     let damaged = |what: &dyn std::fmt::Display| CliError::Damaged(format!("the archive is corrupt: {what}"));
-    let (mut at, mut is_whole) = (Position::default(), false);
+    let (mut at, mut is_whole) = (LogPosition::default(), false);
     while let Some(batch) = read_batch(source).map_err(|bad| damaged(&bad))? {
         if batch.header().prev_chain != at.chain {
             return Err(damaged(&"a batch is missing"));
@@ -90,14 +90,14 @@ pub fn read_archive(source: &mut impl Read, mut take: impl FnMut(Entry) -> Resul
     if is_whole { Ok(()) } else { Err(damaged(&"it is truncated")) }
 }
 
-fn entry(txn: &ArchivedTxn<'_>) -> Option<Entry> {
+fn entry(txn: &ArchivedTxn<'_>) -> Option<SubtreeEntry> {
     let ArchivedOp::Change(ArchivedChange::Create { path, data, acl, owner, .. }) = &txn.op else { return None };
     let acl = acl.as_ref().map(|list| {
         let entries: Vec<_> = list.iter().map(|entry| (entry.perms.to_native(), &*entry.scheme, &*entry.id)).collect();
-        Encoded::write(&entries)
+        EncodedAcl::write(&entries)
     });
     let data = data.as_ref().map(|data| data.to_vec());
-    Some(Entry { path: path.to_string(), data, acl, owner: Owner::of(owner.to_native()), version: -1, aversion: -1 })
+    Some(SubtreeEntry { path: path.to_string(), data, acl, owner: NodeOwner::of(owner.to_native()), version: -1, aversion: -1 })
 }
 
 #[cfg(test)]
@@ -115,11 +115,11 @@ mod tests {
     fn archive(large: usize) -> Vec<u8> {
         let (mut writer, mut bytes) = (ArchiveWriter::new(), Vec::new());
         for line in LINES {
-            writer.add(&Entry::from_json(line).unwrap(), &mut bytes).unwrap();
+            writer.add(&SubtreeEntry::from_json(line).unwrap(), &mut bytes).unwrap();
         }
         for number in 0..large {
             let data = Some(vec![number as u8; BATCH_BYTES_POOLED]);
-            let entry = Entry { path: format!("/b/{number}"), data, acl: None, owner: Owner::None, version: -1, aversion: -1 };
+            let entry = SubtreeEntry { path: format!("/b/{number}"), data, acl: None, owner: NodeOwner::None, version: -1, aversion: -1 };
             writer.add(&entry, &mut bytes).unwrap();
         }
         writer.finish(&mut bytes).unwrap();

@@ -4,12 +4,12 @@
 //! other old servers are rejected until they are wiped. The old directory is not modified.
 
 use crate::new_data_dir::{EPOCH_JUMP, NewDataDir, NewDataDirError, apply, random};
-use falconer_core::log::recovery::Recovered;
+use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline::{LoadError, load_state};
-use falconer_core::tree::State;
+use falconer_core::tree::TreeState;
 use falconer_runtime::hash_seed;
 use falconer_runtime::os::files::{FileDisk, FilesError};
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::members::{Member, Members};
 use falconer_wire::txn::Op;
 use std::path::Path;
@@ -33,16 +33,16 @@ pub enum SurvivorError {
 }
 
 /// Creates the data directory `new` from the data `found` on `old`. Returns instructions for the user.
-pub fn start_over(old: &FileDisk, found: &Recovered, new: &Path) -> Result<String, SurvivorError> {
+pub fn start_over(old: &FileDisk, found: &RecoveredLog, new: &Path) -> Result<String, SurvivorError> {
     let mut state = load_state(old, found, found.tail.zxid, hash_seed(), |_| ())?;
     let server = found.superblock.server;
     let list = state.members().and_then(|text| Members::parse(text).ok()).ok_or(SurvivorError::Alone)?;
     // The server may never have been added to the membership. Any address will do then, since no peer connects to it.
     let own = list.get(server as u16).cloned().unwrap_or_else(|| Member::new(server as u16, "localhost".into(), PEER_PORT));
-    list_alone(&mut state, own);
+    set_sole_member(&mut state, own);
     let disk = FileDisk::open(new, new)?;
     let random = || random().map_err(NewDataDirError::Random);
-    let position = Position { zxid: state.applied(), chain: random()? };
+    let position = LogPosition { zxid: state.applied(), chain: random()? };
     let epoch = found.superblock.promised_epoch.saturating_add(EPOCH_JUMP);
     NewDataDir { server, cluster: random()?, position, epoch }.store_state(&disk, &mut state)?;
     // A zoo.cfg does not contain the server id, so write `myid` as ZooKeeper expects.
@@ -52,7 +52,7 @@ pub fn start_over(old: &FileDisk, found: &Recovered, new: &Path) -> Result<Strin
 }
 
 /// Replaces the membership with `own` as the only voter.
-fn list_alone(state: &mut State, own: Member) {
+fn set_sole_member(state: &mut TreeState, own: Member) {
     let zxid = state.applied().next();
     let own = Member { observer: false, weight: 1, group: 0, ..own };
     let list = Members::new(vec![own], zxid.0).expect("one voter is enough").to_string();
@@ -60,7 +60,7 @@ fn list_alone(state: &mut State, own: Member) {
     apply(state, time_ms, Op::Members { text: &list });
 }
 
-fn summary(found: &Recovered, new: &Path) -> String {
+fn summary(found: &RecoveredLog, new: &Path) -> String {
     let (server, last, committed, new) = (found.superblock.server, found.tail.zxid, found.committed, new.display());
     let unsure =
         if last > committed { format!(" (transactions after {committed} may never have been acknowledged)") } else { String::new() };
@@ -80,14 +80,14 @@ fn summary(found: &Recovered, new: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_core::log::Seen;
+    use falconer_core::log::AckWatermark;
     use falconer_wire::zxid::Zxid;
 
     #[test]
     fn what_the_others_had_is_said() {
-        let mut found = Recovered::nothing(7, 2, Position { zxid: Zxid::new(3, 9), chain: 1 });
+        let mut found = RecoveredLog::nothing(7, 2, LogPosition { zxid: Zxid::new(3, 9), chain: 1 });
         assert!(summary(&found, Path::new("new")).contains("no record of such writes"));
-        found.superblock.seen[1] = Seen { server: 1, incarnation: 5, zxid: Zxid::new(3, 12) };
+        found.superblock.seen[1] = AckWatermark { server: 1, incarnation: 5, zxid: Zxid::new(3, 12) };
         let said = summary(&found, Path::new("new"));
         assert!(said.contains("up to 0x30000000c: those after 0x300000009 are lost"), "{said}");
     }

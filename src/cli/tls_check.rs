@@ -1,10 +1,10 @@
 //! `falconer tls check`: diagnoses a TLS connection step by step and suggests remedies. It continues after a failed check, so that one
 //! run reports every problem that a client can observe.
 
-use crate::secured::{Tls, host};
+use crate::secured::{TlsOptions, host};
 use crate::{CliError, Exit};
 use clap::{Args, Subcommand};
-use falconer_auth::tls::{BadCertificate, Onlooker, Shown, Store, check_chain, is_ca, is_for, meaning};
+use falconer_auth::tls::{BadCertificate, CertificateSummary, HandshakeProbe, KeyStore, check_chain, is_ca, is_for, meaning};
 use falconer_runtime::admin::date::date;
 use falconer_runtime::logging::tell_line;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -31,16 +31,16 @@ pub struct TlsCommand {
 
 #[derive(Subcommand, Debug)]
 enum TlsSubcommand {
-    Check(Check),
+    Check(TlsCheck),
 }
 
 /// Connect to a server with TLS and report each check, with remedies.
 #[derive(Args, Debug)]
-struct Check {
+struct TlsCheck {
     #[arg(value_name = "HOST:PORT")]
     server: String,
     #[command(flatten)]
-    tls: Tls,
+    tls: TlsOptions,
 }
 
 /// Exits with 0 if a client with these files could connect to the server, and with 1 otherwise.
@@ -64,7 +64,7 @@ struct CheckReport<'a> {
 }
 
 impl CheckReport<'_> {
-    fn say(&mut self, is_good: bool, what: &str) -> io::Result<()> {
+    fn record(&mut self, is_good: bool, what: &str) -> io::Result<()> {
         self.good &= is_good;
         writeln!(self.out, "{} {what}", if is_good { "ok  " } else { "FAIL" })
     }
@@ -75,13 +75,13 @@ impl CheckReport<'_> {
     }
 
     /// CheckReports a certificate's validity period. `its` names the certificate, and `remedy` applies if it has expired.
-    fn say_dates(&mut self, shown: &Shown, now: i64, its: &str, remedy: &str) -> io::Result<()> {
+    fn record_validity(&mut self, shown: &CertificateSummary, now: i64, its: &str, remedy: &str) -> io::Result<()> {
         let (first, last) = shown.valid_unix_s;
         match (last - now) / DAY_S {
-            _ if now < first => self.say(false, &format!("{its} is not valid before {}: check the clocks", date(first * 1000))),
-            _ if now > last => self.say(false, &format!("{its} was valid until {}: {remedy}", date(last * 1000))),
-            days if days < SOON_DAYS => self.say(true, &format!("{its} is valid, but only for {days} more days")),
-            days => self.say(true, &format!("{its} is valid for {days} more days")),
+            _ if now < first => self.record(false, &format!("{its} is not valid before {}: check the clocks", date(first * 1000))),
+            _ if now > last => self.record(false, &format!("{its} was valid until {}: {remedy}", date(last * 1000))),
+            days if days < SOON_DAYS => self.record(true, &format!("{its} is valid, but only for {days} more days")),
+            days => self.record(true, &format!("{its} is valid for {days} more days")),
         }
     }
 }
@@ -90,19 +90,19 @@ impl CheckReport<'_> {
 struct HandshakeAttempt {
     version: &'static str,
     /// Observations from the handshake, even if it failed.
-    seen: Arc<Onlooker>,
+    seen: Arc<HandshakeProbe>,
     outcome: io::Result<StreamOwned<ClientConnection, TcpStream>>,
 }
 
-impl Check {
+impl TlsCheck {
     fn run(&self, out: &mut dyn Write) -> Result<bool, CliError> {
         let (own, trusted) = self.tls.access()?.stores()?;
         let mut report = CheckReport { out, good: true };
         if let Err(error) = self.connect() {
-            report.say(false, &format!("cannot connect to {}: {}", self.server, self.why_unreachable(&error)))?;
+            report.record(false, &format!("cannot connect to {}: {}", self.server, self.why_unreachable(&error)))?;
             return Ok(false);
         }
-        report.say(true, &format!("connected to {}", self.server))?;
+        report.record(true, &format!("connected to {}", self.server))?;
         let mut attempts = Vec::new();
         for version in ["TLSv1.3", "TLSv1.2"] {
             attempts.push(self.attempt(version, own.as_ref())?);
@@ -112,25 +112,25 @@ impl Check {
         let HandshakeAttempt { seen, outcome, .. } = attempts.swap_remove(best);
         if spoken.is_empty() {
             let error = outcome.err().unwrap_or_else(|| ErrorKind::InvalidData.into());
-            report.say(false, &format!("no TLS: {}", self.why_no_tls(&error)))?;
+            report.record(false, &format!("no TLS: {}", self.why_no_tls(&error)))?;
             return Ok(false);
         }
-        report.say(true, &format!("the server supports {}", spoken.join(" and ")))?;
+        report.record(true, &format!("the server supports {}", spoken.join(" and ")))?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64);
         self.check_certificate(seen.shown(), trusted.as_ref(), now, &mut report)?;
-        if let Some(shown) = seen.own().filter(|_| seen.was_asked()).and_then(Shown::of) {
+        if let Some(shown) = seen.own().filter(|_| seen.was_asked()).and_then(CertificateSummary::of) {
             report.note(&format!("client certificate: {}, issued by {}", shown.subject, shown.issuer))?;
-            report.say_dates(&shown, now, "your certificate", "get a new one")?;
+            report.record_validity(&shown, now, "your certificate", "get a new one")?;
         }
-        let refusal = outcome.and_then(|mut stream| listen(&mut stream)).err();
+        let refusal = outcome.and_then(|mut stream| check_session_survives(&mut stream)).err();
         // If the server requested no certificate, a plain disconnect is not a TLS failure.
         let refusal = refusal.filter(|error| seen.was_asked() || error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()));
         match (refusal, seen.was_asked(), seen.own().is_some()) {
-            (Some(_), true, false) => report.say(false, "the server requires a client certificate: pass --tls-cert")?,
-            (Some(error), ..) => report.say(false, &describe_error(&error))?,
-            (None, true, true) => report.say(true, "the server accepts your certificate")?,
-            (None, true, false) => report.say(true, "the server requests a client certificate but does not require one")?,
-            (None, false, _) => report.say(true, "the server requests no client certificate")?,
+            (Some(_), true, false) => report.record(false, "the server requires a client certificate: pass --tls-cert")?,
+            (Some(error), ..) => report.record(false, &describe_error(&error))?,
+            (None, true, true) => report.record(true, "the server accepts your certificate")?,
+            (None, true, false) => report.record(true, "the server requests a client certificate but does not require one")?,
+            (None, false, _) => report.record(true, "the server requests no client certificate")?,
         }
         Ok(report.good)
     }
@@ -156,8 +156,8 @@ impl Check {
         }
     }
 
-    fn attempt(&self, version: &'static str, own: Option<&Store>) -> Result<HandshakeAttempt, CliError> {
-        let (seen, config) = Onlooker::new(version, own).map_err(|error| CliError::Usage(format!("--tls-cert {error}")))?;
+    fn attempt(&self, version: &'static str, own: Option<&KeyStore>) -> Result<HandshakeAttempt, CliError> {
+        let (seen, config) = HandshakeProbe::new(version, own).map_err(|error| CliError::Usage(format!("--tls-cert {error}")))?;
         let shake_hands = || {
             let name = ServerName::try_from(host(&self.server).to_owned()).map_err(io::Error::other)?;
             let mut stream = StreamOwned::new(ClientConnection::new(config, name).map_err(io::Error::other)?, self.connect()?);
@@ -174,29 +174,29 @@ impl Check {
     fn check_certificate(
         &self,
         chain: &[CertificateDer<'_>],
-        trusted: Option<&Store>,
+        trusted: Option<&KeyStore>,
         now: i64,
         report: &mut CheckReport<'_>,
     ) -> io::Result<()> {
-        let Some((own, shown)) = chain.first().and_then(|own| Some((own, Shown::of(own)?))) else {
-            return report.say(false, "cannot parse the server's certificate: replace it");
+        let Some((own, shown)) = chain.first().and_then(|own| Some((own, CertificateSummary::of(own)?))) else {
+            return report.record(false, "cannot parse the server's certificate: replace it");
         };
         report.note(&format!("server certificate: {}, issued by {}", shown.subject, shown.issuer))?;
         let host = host(&self.server);
         match (is_for(own, host), &shown.names[..]) {
-            (true, _) => report.say(true, &format!("the certificate matches {host}"))?,
-            (false, []) => report.say(false, "the certificate has no subjectAltName: issue one with the server's host name")?,
+            (true, _) => report.record(true, &format!("the certificate matches {host}"))?,
+            (false, []) => report.record(false, "the certificate has no subjectAltName: issue one with the server's host name")?,
             (false, names) => {
                 let names = names.join(", ");
-                report.say(false, &format!("the certificate is for {names}, not {host}: use one of those, or add {host}"))?;
+                report.record(false, &format!("the certificate is for {names}, not {host}: use one of those, or add {host}"))?;
             }
         }
-        report.say_dates(&shown, now, "the certificate", "the server needs a new one")?;
+        report.record_validity(&shown, now, "the certificate", "the server needs a new one")?;
         let (first, last) = shown.valid_unix_s;
         match trusted.map(|trusted| (check_chain(chain, trusted, now.clamp(first, last) as u64), trusted)) {
             None => report.note("the issuer was not verified: pass --tls-ca"),
-            Some((Ok(()), _)) => report.say(true, "the certificate is trusted by --tls-ca"),
-            Some((Err(bad), trusted)) => report.say(false, &why_not_trusted(bad, trusted)),
+            Some((Ok(()), _)) => report.record(true, "the certificate is trusted by --tls-ca"),
+            Some((Err(bad), trusted)) => report.record(false, &why_not_trusted(bad, trusted)),
         }
     }
 
@@ -206,22 +206,22 @@ impl Check {
         if let Some(refusal @ rustls::Error::AlertReceived(_)) = refusal {
             return meaning(refusal);
         }
-        if let Ok(greeting) = self.ask(b"", GREETING) {
+        if let Ok(greeting) = self.probe_plain_text(b"", GREETING) {
             return format!("another service sent a plain text greeting: {greeting:?}");
         }
-        if let Ok(answer) = self.ask(b"GET / HTTP/1.0\r\n\r\n", TIMEOUT)
+        if let Ok(answer) = self.probe_plain_text(b"GET / HTTP/1.0\r\n\r\n", TIMEOUT)
             && answer.starts_with("HTTP/")
         {
             return "this is a plain HTTP port; set admin.forceHttps to enable TLS on the admin port".into();
         }
-        match self.ask(b"srvr", TIMEOUT) {
+        match self.probe_plain_text(b"srvr", TIMEOUT) {
             Ok(_) => "this is a plain text client port; connect to secureClientPort, or set client.portUnification".into(),
             Err(_) => describe_error(error),
         }
     }
 
     /// Sends a plain text request and returns the first line of the response.
-    fn ask(&self, question: &[u8], timeout: Duration) -> io::Result<String> {
+    fn probe_plain_text(&self, question: &[u8], timeout: Duration) -> io::Result<String> {
         let mut stream = self.connect()?;
         stream.set_read_timeout(Some(timeout))?;
         stream.write_all(question)?;
@@ -233,7 +233,7 @@ impl Check {
 }
 
 /// Checks that the session survives the handshake. In TLS 1.3, a client learns only afterwards that its certificate was rejected.
-fn listen(stream: &mut StreamOwned<ClientConnection, TcpStream>) -> io::Result<()> {
+fn check_session_survives(stream: &mut StreamOwned<ClientConnection, TcpStream>) -> io::Result<()> {
     stream.write_all(b"ruok")?;
     stream.flush()?;
     match stream.read(&mut [0; 64]) {
@@ -244,10 +244,11 @@ fn listen(stream: &mut StreamOwned<ClientConnection, TcpStream>) -> io::Result<(
     }
 }
 
-fn why_not_trusted(bad: BadCertificate, trusted: &Store) -> String {
+fn why_not_trusted(bad: BadCertificate, trusted: &KeyStore) -> String {
     match bad {
         BadCertificate::Foreign => {
-            let describe = |der| Some(Shown::of(der)?.subject + if is_ca(der) { "" } else { " (not a CA: valid only for itself)" });
+            let describe =
+                |der| Some(CertificateSummary::of(der)?.subject + if is_ca(der) { "" } else { " (not a CA: valid only for itself)" });
             let names: Vec<String> = trusted.trusted.iter().filter_map(describe).collect();
             format!("the certificate was not issued by a CA in --tls-ca, which contains {}", names.join("; "))
         }

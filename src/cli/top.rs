@@ -4,12 +4,12 @@
 
 use crate::Exit;
 use crate::output::print;
-use crate::secured::Tls;
+use crate::secured::TlsOptions;
 use clap::Args;
 use falconer_runtime::admin::fourletter;
-use falconer_runtime::admin::top::{Share, Slow, Top};
+use falconer_runtime::admin::top::{Slow, Top, TopEntry};
 use falconer_runtime::logging::tell_line;
-use falconer_runtime::survey::{Manner, four_letters, survey};
+use falconer_runtime::survey::{SurveyOptions, four_letters, survey};
 use ratatui::Frame;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};
@@ -37,7 +37,7 @@ pub struct TopArguments {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    tls: Tls,
+    tls: TlsOptions,
 }
 
 /// Result of one poll.
@@ -58,7 +58,7 @@ pub fn run(arguments: &TopArguments) -> Exit {
             return error.exit();
         }
     };
-    let mut poller = TopPoller::new(Manner { patience: STATUS_TIMEOUT, tls });
+    let mut poller = TopPoller::new(SurveyOptions { patience: STATUS_TIMEOUT, tls });
     if arguments.json {
         let found = poller.poll_once(&addresses);
         let exit = print(serde_json::to_string(&found.top).expect("plain values") + "\n", Exit::Clean);
@@ -101,13 +101,13 @@ fn fail(why: &str) -> Exit {
 
 /// Polls the servers. Keeps the per-connection request counts of Apache ZooKeeper from the previous poll.
 struct TopPoller {
-    manner: Manner,
+    manner: SurveyOptions,
     before: HashMap<String, u64>,
     at: Option<Instant>,
 }
 
 impl TopPoller {
-    fn new(manner: Manner) -> TopPoller {
+    fn new(manner: SurveyOptions) -> TopPoller {
         TopPoller { manner, before: HashMap::new(), at: None }
     }
 
@@ -162,7 +162,7 @@ impl TopPoller {
             }
         }
         self.before = counted;
-        let share = |(name, requests_per_s)| Share { name, requests_per_s, ..Share::default() };
+        let share = |(name, requests_per_s)| TopEntry { name, requests_per_s, ..TopEntry::default() };
         Top { addresses: addresses.into_iter().map(share).collect(), ..Top::default() }
     }
 }
@@ -179,8 +179,8 @@ fn connections(answer: &str) -> HashMap<String, u64> {
 
 const GROUPS: [&str; 6] = ["Addresses", "Identities", "Paths", "Operations", "Sessions", "Slowest requests"];
 
-/// Column headings for [`Share::MEASURES`].
-const COLUMNS: [&str; Share::MEASURES.len()] = ["requests/s", "KiB/s", "CPU %", "watches"];
+/// Column headings for [`TopEntry::MEASURES`].
+const COLUMNS: [&str; TopEntry::MEASURES.len()] = ["requests/s", "KiB/s", "CPU %", "watches"];
 
 #[derive(Default)]
 struct TopScreen {
@@ -238,14 +238,14 @@ impl TopScreen {
         frame.render_widget(last, foot);
     }
 
-    fn shares<'a>(&self, shares: &'a [Share]) -> Table<'a> {
-        let value = Share::MEASURES[self.measure];
-        let mut sorted: Vec<&Share> = shares.iter().collect();
+    fn shares<'a>(&self, shares: &'a [TopEntry]) -> Table<'a> {
+        let value = TopEntry::MEASURES[self.measure];
+        let mut sorted: Vec<&TopEntry> = shares.iter().collect();
         sorted.sort_by(|a, b| value(b).total_cmp(&value(a)));
         let total: f64 = shares.iter().map(value).sum();
-        let row = |share: &'a Share| {
+        let row = |share: &'a TopEntry| {
             let part = if total > 0.0 { value(share) / total } else { 0.0 };
-            let Share { requests_per_s, bytes_per_s, cpu_percent, watches, .. } = share;
+            let TopEntry { requests_per_s, bytes_per_s, cpu_percent, watches, .. } = share;
             let figures = [
                 format!("{requests_per_s:>11.1}"),
                 format!("{:>11.1}", bytes_per_s / 1024.0),
@@ -291,7 +291,7 @@ mod tests {
                 " /10.0.0.7:4711[1](queued=0,recved={requests},sent=9,sid=0x1)\n /10.0.0.8:1[0](queued=0,recved=1,sent=0)\n\n"
             ))
         };
-        let mut poller = TopPoller::new(Manner { patience: STATUS_TIMEOUT, tls: None });
+        let mut poller = TopPoller::new(SurveyOptions { patience: STATUS_TIMEOUT, tls: None });
         assert_eq!(poller.rates(cons(5)).addresses.len(), 0);
         thread::sleep(Duration::from_millis(20));
         let top = poller.rates(cons(5000));
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn who_looks_once_hears_of_a_plain_zookeeper_too() {
-        let mut poller = TopPoller::new(Manner { patience: Duration::from_secs(5), tls: None });
+        let mut poller = TopPoller::new(SurveyOptions { patience: Duration::from_secs(5), tls: None });
         let found = poller.poll_once(&[zookeeper()]);
         let busy: Vec<_> = found.top.addresses.iter().map(|share| (share.name.as_str(), share.requests_per_s > 10.0)).collect();
         assert_eq!((busy, found.trouble), (vec![("10.0.0.7", true)], None));
@@ -337,7 +337,7 @@ mod tests {
 
     #[test]
     fn the_screen_shows_the_heaviest_first_and_by_what() {
-        let share = |name: &str, requests_per_s, watches| Share {
+        let share = |name: &str, requests_per_s, watches| TopEntry {
             name: name.into(),
             requests_per_s,
             bytes_per_s: 100.0 / requests_per_s,

@@ -3,11 +3,11 @@
 //!
 //! The walk does not read node data; use [`data_of`] to fetch it in batches.
 
-use crate::connection::{Connection, WINDOW};
+use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
-use crate::output::Output;
+use crate::output::CommandOutput;
 use crate::path;
-use falconer_client::Reply;
+use falconer_client::ClientReply;
 use falconer_runtime::logging::tell_line;
 use falconer_wire::code::Code;
 use falconer_wire::record::Stat;
@@ -18,7 +18,7 @@ use falconer_wire::response::Response;
 pub const SYSTEM: &str = "/zookeeper";
 
 /// A visited node, with its `Stat` at the time it was listed.
-pub struct Found {
+pub struct WalkedNode {
     pub path: String,
     /// 0 for the root of the walk.
     pub depth: usize,
@@ -27,94 +27,94 @@ pub struct Found {
     pub stat: Stat,
 }
 
-pub enum Step {
-    Node(Found),
+pub enum WalkStep {
+    Node(WalkedNode),
     /// This node and all its descendants have been visited.
     Left(String),
 }
 
-struct Ahead {
+struct QueuedNode {
     path: String,
     depth: usize,
     last: bool,
-    listing: Option<Listing>,
+    listing: Option<WalkListing>,
 }
 
-enum Listing {
+enum WalkListing {
     Gone,
     Here(Vec<String>, Stat),
 }
 
-enum Todo {
-    Enter(Ahead),
+enum WalkTask {
+    Enter(QueuedNode),
     Leave(String),
 }
 
 /// State of one traversal.
-pub struct Walk {
+pub struct SubtreeWalk {
     /// Stack of pending steps.
-    todo: Vec<Todo>,
+    todo: Vec<WalkTask>,
     depth_max: usize,
     /// Subtrees to skip, as paths that include the chroot.
     without: Vec<String>,
     /// Number of nodes skipped for lack of read permission.
-    refused: usize,
+    unreadable: usize,
 }
 
-impl Walk {
-    pub fn from(root: &str) -> Walk {
-        let first = Ahead { path: root.into(), depth: 0, last: true, listing: None };
-        Walk { todo: vec![Todo::Enter(first)], depth_max: usize::MAX, without: Vec::new(), refused: 0 }
+impl SubtreeWalk {
+    pub fn from(root: &str) -> SubtreeWalk {
+        let first = QueuedNode { path: root.into(), depth: 0, last: true, listing: None };
+        SubtreeWalk { todo: vec![WalkTask::Enter(first)], depth_max: usize::MAX, without: Vec::new(), unreadable: 0 }
     }
 
     /// Skips the `/zookeeper` subtree.
-    pub fn without_system(self) -> Walk {
+    pub fn without_system(self) -> SubtreeWalk {
         self.without(vec![SYSTEM.into()])
     }
 
     /// Skips these subtrees. The paths include the chroot.
-    pub fn without(mut self, paths: Vec<String>) -> Walk {
+    pub fn without(mut self, paths: Vec<String>) -> SubtreeWalk {
         self.without = paths;
         self
     }
 
     /// Limits the walk to `levels` levels below the root.
-    pub fn down_to(mut self, levels: usize) -> Walk {
+    pub fn down_to(mut self, levels: usize) -> SubtreeWalk {
         self.depth_max = levels;
         self
     }
 
     /// Returns the next step, or `None` at the end. Nodes deleted during the walk are skipped, except for the root. Unreadable nodes are
     /// reported on standard error, and the walk then ends with an error.
-    pub fn next(&mut self, to: &mut Connection) -> Result<Option<Step>, CliError> {
+    pub fn next(&mut self, to: &mut ClientConnection) -> Result<Option<WalkStep>, CliError> {
         loop {
             match self.todo.last() {
-                None if self.refused > 0 => return Err(CliError::Unreadable(self.refused)),
+                None if self.unreadable > 0 => return Err(CliError::Unreadable(self.unreadable)),
                 None => return Ok(None),
-                Some(Todo::Enter(Ahead { listing: None, .. })) => self.look_ahead(to)?,
+                Some(WalkTask::Enter(QueuedNode { listing: None, .. })) => self.prefetch(to)?,
                 Some(_) => {}
             }
             match self.todo.pop().expect("the stack is not empty") {
-                Todo::Leave(path) => return Ok(Some(Step::Left(path))),
-                Todo::Enter(Ahead { path, depth, last, listing: Some(Listing::Here(names, stat)) }) => {
-                    self.todo.push(Todo::Leave(path.clone()));
+                WalkTask::Leave(path) => return Ok(Some(WalkStep::Left(path))),
+                WalkTask::Enter(QueuedNode { path, depth, last, listing: Some(WalkListing::Here(names, stat)) }) => {
+                    self.todo.push(WalkTask::Leave(path.clone()));
                     if depth < self.depth_max {
                         self.push_children(to, &path, depth + 1, names);
                     }
-                    return Ok(Some(Step::Node(Found { path, depth, last, stat })));
+                    return Ok(Some(WalkStep::Node(WalkedNode { path, depth, last, stat })));
                 }
-                Todo::Enter(_) => {}
+                WalkTask::Enter(_) => {}
             }
         }
     }
 
     /// Returns up to `count` nodes, or an empty vector at the end.
-    pub fn next_nodes(&mut self, to: &mut Connection, count: usize) -> Result<Vec<Found>, CliError> {
+    pub fn next_nodes(&mut self, to: &mut ClientConnection, count: usize) -> Result<Vec<WalkedNode>, CliError> {
         let mut nodes = Vec::new();
         while nodes.len() < count {
             match self.next(to)? {
-                Some(Step::Node(node)) => nodes.push(node),
-                Some(Step::Left(_)) => {}
+                Some(WalkStep::Node(node)) => nodes.push(node),
+                Some(WalkStep::Left(_)) => {}
                 None => break,
             }
         }
@@ -122,33 +122,33 @@ impl Walk {
     }
 
     /// Prints the remaining paths, one per line.
-    pub fn print(mut self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+    pub fn print(mut self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         while let Some(step) = self.next(to)? {
-            if let Step::Node(node) = step {
+            if let WalkStep::Node(node) = step {
                 out.path(&node.path)?;
             }
         }
         Ok(())
     }
 
-    fn push_children(&mut self, to: &Connection, parent: &str, depth: usize, names: Vec<String>) {
+    fn push_children(&mut self, to: &ClientConnection, parent: &str, depth: usize, names: Vec<String>) {
         let mut last = true;
         for name in names.into_iter().rev() {
             let path = path::child(parent, &name);
             if !self.without.contains(&to.full_path(&path)) {
-                self.todo.push(Todo::Enter(Ahead { path, depth, last, listing: None }));
+                self.todo.push(WalkTask::Enter(QueuedNode { path, depth, last, listing: None }));
                 last = false;
             }
         }
     }
 
     /// Prefetches the listings of the next [`WINDOW`] nodes that have none yet.
-    fn look_ahead(&mut self, to: &mut Connection) -> Result<(), CliError> {
+    fn prefetch(&mut self, to: &mut ClientConnection) -> Result<(), CliError> {
         let next = self.todo.iter_mut().rev().filter_map(|todo| match todo {
-            Todo::Enter(ahead) if ahead.listing.is_none() => Some(ahead),
+            WalkTask::Enter(ahead) if ahead.listing.is_none() => Some(ahead),
             _ => None,
         });
-        let mut next: Vec<&mut Ahead> = next.take(WINDOW).collect();
+        let mut next: Vec<&mut QueuedNode> = next.take(WINDOW).collect();
         let requests: Vec<Request<'_>> =
             next.iter().map(|ahead| Request::GetChildren2 { path: to.full_path(&ahead.path).into(), watch: false }).collect();
         for (ahead, answer) in next.iter_mut().zip(to.call_all(&requests)?) {
@@ -156,9 +156,9 @@ impl Walk {
                 Err(error) if ahead.depth > 0 && (error.is(Code::NO_NODE) || error.is(Code::NO_AUTH)) => {
                     if error.is(Code::NO_AUTH) {
                         tell_line!("{error}");
-                        self.refused += 1;
+                        self.unreadable += 1;
                     }
-                    ahead.listing = Some(Listing::Gone);
+                    ahead.listing = Some(WalkListing::Gone);
                     continue;
                 }
                 answer => answer?,
@@ -166,14 +166,14 @@ impl Walk {
             let (names, stat) = answer.reply().children_and_stat()?;
             let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
             names.sort_unstable();
-            ahead.listing = Some(Listing::Here(names, stat));
+            ahead.listing = Some(WalkListing::Here(names, stat));
         }
         Ok(())
     }
 }
 
 /// Counts `root` and its descendants, excluding the `/zookeeper` subtree.
-pub fn count(to: &mut Connection, root: &str) -> Result<u64, CliError> {
+pub fn count(to: &mut ClientConnection, root: &str) -> Result<u64, CliError> {
     let full = to.full_path(root);
     let mut nodes = |full: &str| {
         let answer = to.call(&Request::GetAllChildrenNumber { path: full.into() }, root)?;
@@ -185,9 +185,9 @@ pub fn count(to: &mut Connection, root: &str) -> Result<u64, CliError> {
 
 /// Calls `each` with every node and its getData reply. Skips nodes that have been deleted.
 pub fn data_of(
-    to: &mut Connection,
-    nodes: &[Found],
-    mut each: impl FnMut(&Found, Reply<'_>) -> Result<(), CliError>,
+    to: &mut ClientConnection,
+    nodes: &[WalkedNode],
+    mut each: impl FnMut(&WalkedNode, ClientReply<'_>) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let requests: Vec<Request<'_>> =
         nodes.iter().map(|node| Request::GetData { path: to.full_path(&node.path).into(), watch: false }).collect();

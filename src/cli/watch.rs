@@ -1,8 +1,8 @@
 //! Waits for watch events and prints them under ZooKeeper's event names.
 
-use crate::connection::{Connection, Event};
+use crate::connection::{ClientConnection, SessionEvent};
 use crate::error::CliError;
-use crate::output::Output;
+use crate::output::CommandOutput;
 use falconer_wire::record::event;
 use serde::Serialize;
 use std::io::Write;
@@ -19,15 +19,15 @@ pub fn name(kind: i32) -> &'static str {
 }
 
 #[derive(Serialize)]
-struct Record<'a> {
+struct WatchEventJson<'a> {
     event: &'static str,
     path: &'a str,
 }
 
 /// Prints one event on one line.
-pub fn print(event: &'static str, path: &str, out: &mut Output) -> Result<(), CliError> {
+pub fn print(event: &'static str, path: &str, out: &mut CommandOutput) -> Result<(), CliError> {
     match out.json {
-        true => out.record(&Record { event, path })?,
+        true => out.record(&WatchEventJson { event, path })?,
         false => writeln!(out, "{event} {path}")?,
     }
     // Flush so that the reader sees the event immediately.
@@ -35,17 +35,17 @@ pub fn print(event: &'static str, path: &str, out: &mut Output) -> Result<(), Cl
 }
 
 /// Waits for a one-shot watch to fire and prints the event. Returns immediately in the shell, which prints events asynchronously.
-pub fn wait(to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+pub fn wait(to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
     if out.shell {
         return Ok(());
     }
     out.flush()?;
     loop {
         match to.next_event(None) {
-            Some(Event::Watch { kind, path }) => return print(name(kind), &path, out),
-            Some(Event::Broken) => return Err(CliError::Closed),
-            Some(Event::Expired) | None => return Err(CliError::Expired),
-            Some(Event::Resumed | Event::Signal(_)) => {}
+            Some(SessionEvent::Watch { kind, path }) => return print(name(kind), &path, out),
+            Some(SessionEvent::Broken) => return Err(CliError::Closed),
+            Some(SessionEvent::Expired) | None => return Err(CliError::Expired),
+            Some(SessionEvent::Resumed | SessionEvent::Signal(_)) => {}
         }
     }
 }

@@ -4,7 +4,7 @@
 //! The caller owns the socket and the clock: it reconnects, enforces timeouts and sends pings.
 
 use falconer_wire::code::Code;
-use falconer_wire::jute::{Malformed, Reader};
+use falconer_wire::jute::{JuteReader, Malformed};
 use falconer_wire::record::{ConnectRequest, ConnectResponse, Stat, xid};
 use falconer_wire::request::Request;
 use falconer_wire::response::ReplyHeader;
@@ -18,7 +18,7 @@ const CONSUMED_BYTES_MAX: usize = 256 << 10;
 
 /// Credentials needed to resume a session on another connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Ticket {
+pub struct SessionTicket {
     /// Session id; 0 requests a new session.
     pub session: i64,
     pub password: [u8; 16],
@@ -28,19 +28,19 @@ pub struct Ticket {
 
 /// A request that is waiting for its reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Pending {
+pub struct PendingRequest {
     pub xid: i32,
     pub opcode: i32,
 }
 
 /// Protocol state of one connection of a session.
 #[derive(Debug)]
-pub struct Session {
-    ticket: Ticket,
+pub struct ClientSession {
+    ticket: SessionTicket,
     /// Negotiated timeout; `None` until the handshake completes.
     timeout_ms: Option<u32>,
     next_xid: i32,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingRequest>,
     input: Vec<u8>,
     consumed: usize,
     output: Vec<u8>,
@@ -48,7 +48,7 @@ pub struct Session {
 
 /// A message received from the server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Event<'a> {
+pub enum ClientEvent<'a> {
     /// The handshake succeeded.
     Connected {
         session: i64,
@@ -57,7 +57,7 @@ pub enum Event<'a> {
     },
     /// The session has expired or the password is wrong. No further events follow.
     Expired,
-    Reply(Reply<'a>),
+    Reply(ClientReply<'a>),
     /// A watch fired; `kind` is a constant from `wire::record::event`.
     Watch {
         kind: i32,
@@ -68,8 +68,8 @@ pub enum Event<'a> {
 
 /// The reply to one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Reply<'a> {
-    pub to: Pending,
+pub struct ClientReply<'a> {
+    pub to: PendingRequest,
     pub zxid: i64,
     /// 0 on success, otherwise a ZooKeeper error code, in which case `body` is empty.
     pub err: Code,
@@ -94,20 +94,20 @@ impl From<Malformed> for ProtocolError {
     }
 }
 
-impl Session {
+impl ClientSession {
     /// Creates a session with the connect request already queued in the output. Pass a default `ticket` for a new session. The server may
     /// adjust the requested timeout.
-    pub fn new(ticket: Ticket, timeout_ms: u32) -> Session {
+    pub fn new(ticket: SessionTicket, timeout_ms: u32) -> ClientSession {
         let mut output = Vec::new();
         let timeout_ms = i32::try_from(timeout_ms).unwrap_or(i32::MAX);
-        let Ticket { session, password, last_zxid } = ticket;
+        let SessionTicket { session, password, last_zxid } = ticket;
         ConnectRequest { protocol_version: 0, last_zxid_seen: last_zxid, timeout_ms, session, password: &password, read_only: Some(false) }
             .encode(&mut output);
-        Session { ticket, timeout_ms: None, next_xid: 1, pending: VecDeque::new(), input: Vec::new(), consumed: 0, output }
+        ClientSession { ticket, timeout_ms: None, next_xid: 1, pending: VecDeque::new(), input: Vec::new(), consumed: 0, output }
     }
 
     /// Returns the credentials needed to resume this session on another connection.
-    pub fn ticket(&self) -> Ticket {
+    pub fn ticket(&self) -> SessionTicket {
         self.ticket
     }
 
@@ -117,7 +117,7 @@ impl Session {
     }
 
     /// Returns the requests that are waiting for a reply, oldest first.
-    pub fn pending(&self) -> &VecDeque<Pending> {
+    pub fn pending(&self) -> &VecDeque<PendingRequest> {
         &self.pending
     }
 
@@ -134,7 +134,7 @@ impl Session {
                 next
             }
         };
-        self.pending.push_back(Pending { xid: number, opcode: request.opcode() });
+        self.pending.push_back(PendingRequest { xid: number, opcode: request.opcode() });
         request.encode_frame(number, &mut self.output);
         number
     }
@@ -160,7 +160,7 @@ impl Session {
     ///
     /// # Errors
     /// The server violated the protocol. Close the connection; the session can be resumed on another one.
-    pub fn next_event(&mut self) -> Result<Option<Event<'_>>, ProtocolError> {
+    pub fn next_event(&mut self) -> Result<Option<ClientEvent<'_>>, ProtocolError> {
         let Some((head, _)) = self.input[self.consumed..].split_first_chunk::<4>() else { return Ok(None) };
         let length = i32::from_be_bytes(*head);
         if length < 0 || length as usize > REPLY_BYTES_MAX {
@@ -173,34 +173,38 @@ impl Session {
         self.consumed = end;
         let frame = &self.input[start..end];
         if self.timeout_ms.is_none() {
-            return Self::handshake(&mut self.ticket, &mut self.timeout_ms, frame).map(Some);
+            return Self::on_connect_response(&mut self.ticket, &mut self.timeout_ms, frame).map(Some);
         }
-        let mut reader = Reader::new(frame);
+        let mut reader = JuteReader::new(frame);
         let header = ReplyHeader::decode(&mut reader)?;
         // Watch events and error replies also carry a zxid, but it must never lower `last_zxid`.
         self.ticket.last_zxid = self.ticket.last_zxid.max(header.zxid);
         if header.xid == xid::NOTIFICATION {
             let (kind, _state, path) = (reader.i32()?, reader.i32()?, reader.utf8()?);
-            return Ok(Some(Event::Watch { kind, path, zxid: header.zxid }));
+            return Ok(Some(ClientEvent::Watch { kind, path, zxid: header.zxid }));
         }
-        let to = Self::answered(&mut self.pending, header.xid)?;
-        Ok(Some(Event::Reply(Reply { to, zxid: header.zxid, err: header.err, body: reader.rest() })))
+        let to = Self::take_pending(&mut self.pending, header.xid)?;
+        Ok(Some(ClientEvent::Reply(ClientReply { to, zxid: header.zxid, err: header.err, body: reader.rest() })))
     }
 
-    fn handshake<'a>(ticket: &mut Ticket, timeout_ms: &mut Option<u32>, frame: &'a [u8]) -> Result<Event<'a>, ProtocolError> {
+    fn on_connect_response<'a>(
+        ticket: &mut SessionTicket,
+        timeout_ms: &mut Option<u32>,
+        frame: &'a [u8],
+    ) -> Result<ClientEvent<'a>, ProtocolError> {
         let response = ConnectResponse::decode(frame)?;
         if response.session == 0 || response.timeout_ms <= 0 {
-            return Ok(Event::Expired);
+            return Ok(ClientEvent::Expired);
         }
         let timeout = response.timeout_ms as u32;
         ticket.session = response.session;
         ticket.password = response.password.try_into().map_err(|_| ProtocolError::Malformed)?;
         *timeout_ms = Some(timeout);
-        Ok(Event::Connected { session: response.session, timeout_ms: timeout, read_only: response.read_only == Some(true) })
+        Ok(ClientEvent::Connected { session: response.session, timeout_ms: timeout, read_only: response.read_only == Some(true) })
     }
 
     /// Removes and returns the request that a reply belongs to. Replies arrive in order, except for auth replies.
-    fn answered(pending: &mut VecDeque<Pending>, number: i32) -> Result<Pending, ProtocolError> {
+    fn take_pending(pending: &mut VecDeque<PendingRequest>, number: i32) -> Result<PendingRequest, ProtocolError> {
         let at = match number {
             xid::AUTH => pending.iter().position(|p| p.xid == xid::AUTH),
             // A pending auth request does not block later replies.
@@ -212,43 +216,43 @@ impl Session {
     }
 }
 
-impl<'a> Reply<'a> {
+impl<'a> ClientReply<'a> {
     /// Decodes the reply to exists, setData or setACL.
     pub fn stat(&self) -> Result<Stat, Malformed> {
-        Stat::decode(&mut Reader::new(self.body))
+        Stat::decode(&mut JuteReader::new(self.body))
     }
 
     /// Decodes the reply to getData.
     pub fn data_and_stat(&self) -> Result<(Option<&'a [u8]>, Stat), Malformed> {
-        let mut reader = Reader::new(self.body);
+        let mut reader = JuteReader::new(self.body);
         Ok((reader.buffer()?, Stat::decode(&mut reader)?))
     }
 
     /// Decodes the path in the reply to create, create2, createContainer, createTTL or sync.
     pub fn path(&self) -> Result<Cow<'a, str>, Malformed> {
-        Reader::new(self.body).required()
+        JuteReader::new(self.body).required()
     }
 
     /// Decodes the reply to create2, createContainer or createTTL.
     pub fn path_and_stat(&self) -> Result<(Cow<'a, str>, Stat), Malformed> {
-        let mut reader = Reader::new(self.body);
+        let mut reader = JuteReader::new(self.body);
         Ok((reader.required()?, Stat::decode(&mut reader)?))
     }
 
     /// Decodes the names in the reply to getChildren or getChildren2, in the server's order.
     pub fn children(&self) -> Result<Vec<Cow<'a, str>>, Malformed> {
-        names(&mut Reader::new(self.body))
+        names(&mut JuteReader::new(self.body))
     }
 
     /// Decodes the reply to getChildren2.
     pub fn children_and_stat(&self) -> Result<(Vec<Cow<'a, str>>, Stat), Malformed> {
-        let mut reader = Reader::new(self.body);
+        let mut reader = JuteReader::new(self.body);
         Ok((names(&mut reader)?, Stat::decode(&mut reader)?))
     }
 
     /// Decodes a page of children: the sorted names, whether more follow, and the parent's `Stat`.
     pub fn children_page(&self) -> Result<(Vec<Cow<'a, str>>, bool, Stat), Malformed> {
-        let mut reader = Reader::new(self.body);
+        let mut reader = JuteReader::new(self.body);
         Ok((names(&mut reader)?, reader.bool()?, Stat::decode(&mut reader)?))
     }
 
@@ -258,7 +262,7 @@ impl<'a> Reply<'a> {
     }
 }
 
-fn names<'a>(reader: &mut Reader<'a>) -> Result<Vec<Cow<'a, str>>, Malformed> {
+fn names<'a>(reader: &mut JuteReader<'a>) -> Result<Vec<Cow<'a, str>>, Malformed> {
     let count = reader.vector(4)?.unwrap_or(0);
     (0..count).map(|_| reader.required()).collect()
 }
@@ -269,13 +273,13 @@ mod tests {
     use falconer_wire::response;
     use falconer_wire::zxid::Zxid;
 
-    fn connected() -> Session {
-        let mut session = Session::new(Ticket::default(), 10_000);
+    fn connected() -> ClientSession {
+        let mut session = ClientSession::new(SessionTicket::default(), 10_000);
         session.output().clear();
         let mut bytes = Vec::new();
         response::connect(&mut bytes, 4000, 0x77, &[3; 16], Some(false));
         session.receive(&bytes);
-        assert_eq!(session.next_event(), Ok(Some(Event::Connected { session: 0x77, timeout_ms: 4000, read_only: false })));
+        assert_eq!(session.next_event(), Ok(Some(ClientEvent::Connected { session: 0x77, timeout_ms: 4000, read_only: false })));
         session
     }
 
@@ -285,14 +289,14 @@ mod tests {
 
     #[test]
     fn the_first_frame_is_the_handshake() {
-        let ticket = Ticket { session: 5, password: [9; 16], last_zxid: 12 };
-        let mut session = Session::new(ticket, 10_000);
+        let ticket = SessionTicket { session: 5, password: [9; 16], last_zxid: 12 };
+        let mut session = ClientSession::new(ticket, 10_000);
         let request = ConnectRequest::decode(&session.output()[4..]).unwrap();
         assert_eq!((request.session, request.password, request.last_zxid_seen, request.timeout_ms), (5, &[9; 16][..], 12, 10_000));
         let mut bytes = Vec::new();
         response::connect(&mut bytes, 0, 0, &[0; 16], Some(false));
         session.receive(&bytes);
-        assert_eq!(session.next_event(), Ok(Some(Event::Expired)));
+        assert_eq!(session.next_event(), Ok(Some(ClientEvent::Expired)));
     }
 
     #[test]
@@ -310,8 +314,8 @@ mod tests {
             session.receive(&[byte]);
             while let Some(event) = session.next_event().unwrap() {
                 seen.push(match event {
-                    Event::Reply(reply) => format!("{} {} {}", reply.to.xid, reply.to.opcode, reply.err),
-                    Event::Watch { kind, path, zxid } => format!("watch {kind} {path} {zxid}"),
+                    ClientEvent::Reply(reply) => format!("{} {} {}", reply.to.xid, reply.to.opcode, reply.err),
+                    ClientEvent::Watch { kind, path, zxid } => format!("watch {kind} {path} {zxid}"),
                     other => format!("{other:?}"),
                 });
             }
@@ -332,7 +336,7 @@ mod tests {
         }
         session.receive(&bytes);
         for wanted in [xid::AUTH, 1, 2] {
-            let Ok(Some(Event::Reply(reply))) = session.next_event() else { panic!("a reply") };
+            let Ok(Some(ClientEvent::Reply(reply))) = session.next_event() else { panic!("a reply") };
             assert_eq!(reply.to.xid, wanted);
         }
         assert_eq!(session.next_event(), Err(ProtocolError::Order { got: 2, wanted: None }));

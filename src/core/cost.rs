@@ -5,9 +5,9 @@
 //! measured, so a request has the same cost on every machine.
 
 use crate::acl;
-use crate::tree::{NodeRef, View, path};
+use crate::tree::{NodeRef, TreeView, path};
 use falconer_wire::batch::Batch;
-use falconer_wire::extension::Extension;
+use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::limits::{GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, PAGE_BYTES_MAX, REMOVE_NODES_MAX, SMALL_SHARE};
 use falconer_wire::request::Request;
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
@@ -49,16 +49,16 @@ pub fn may_take(all: u64, most: u64, own: u64, price: u64) -> bool {
 }
 
 /// Returns an upper bound on the cost of a write. `bytes`: the size of its record.
-pub fn of_write(state: &View, session: i64, request: &Request<'_>, bytes: usize) -> u64 {
+pub fn of_write(state: &TreeView, session: i64, request: &Request<'_>, bytes: usize) -> u64 {
     let steps = match request {
-        Request::Multi(ops) => ops.iter().map(|op| WRITE + step(state, session, &op)).sum(),
-        other => step(state, session, other),
+        Request::Multi(ops) => ops.iter().map(|op| WRITE + change_cost(state, session, &op)).sum(),
+        other => change_cost(state, session, other),
     };
     WRITE + bytes as u64 * BYTE_WRITTEN + steps
 }
 
 /// Returns the path- and node-dependent cost of one change.
-fn step(state: &View, session: i64, request: &Request<'_>) -> u64 {
+fn change_cost(state: &TreeView, session: i64, request: &Request<'_>) -> u64 {
     let levels = request.path().map_or(0, path::levels) as u64;
     let nodes = match request {
         // Each node may have its own parent, which changes too.
@@ -71,7 +71,7 @@ fn step(state: &View, session: i64, request: &Request<'_>) -> u64 {
 }
 
 /// Estimates the size of a request's response in the current state, including headers.
-pub fn reply_bytes(state: &View, session: i64, request: &Request<'_>) -> usize {
+pub fn reply_bytes(state: &TreeView, session: i64, request: &Request<'_>) -> usize {
     /// Headers, a Stat, a path.
     const SMALL: usize = 256;
     const NAME: usize = 40;
@@ -81,11 +81,11 @@ pub fn reply_bytes(state: &View, session: i64, request: &Request<'_>) -> usize {
         Request::GetData { path, .. } => state.find(path).map_or(0, |node| node.data_bytes()),
         Request::GetChildren { path, .. }
         | Request::GetChildren2 { path, .. }
-        | Request::Extension(Extension::FilteredList { path, .. }) => children(path, NAME),
-        Request::Extension(Extension::ListWithStatsAndData { path, data, .. }) => {
+        | Request::Extension(ExtensionRequest::FilteredList { path, .. }) => children(path, NAME),
+        Request::Extension(ExtensionRequest::ListWithStatsAndData { path, data, .. }) => {
             children(path, NAME + SMALL + if *data { DATA } else { 0 })
         }
-        Request::Extension(Extension::ChildrenPage(_)) => PAGE_BYTES_MAX,
+        Request::Extension(ExtensionRequest::ChildrenPage(_)) => PAGE_BYTES_MAX,
         Request::GetAcl { path } => state.find(path).map_or(0, |node| acl::acl_bytes(state.acl(node.acl_id()))),
         Request::GetEphemerals { .. } => state.session(session).map_or(0, |s| s.ephemeral_count() * 2 * NAME),
         Request::SetWatches(set) | Request::SetWatches2(set) => set.len() * WATCH as usize,
@@ -97,7 +97,7 @@ pub fn reply_bytes(state: &View, session: i64, request: &Request<'_>) -> usize {
 
 /// Like [`reply_bytes`], for a frame queued behind writes of its own connection, which may enlarge the result. `written_bytes`: the size of
 /// the largest of those writes.
-pub fn held_reply_bytes(state: &View, session: i64, frame: &[u8], written_bytes: usize) -> usize {
+pub fn held_reply_bytes(state: &TreeView, session: i64, frame: &[u8], written_bytes: usize) -> usize {
     let of = |request: &Request<'_>| match request {
         Request::Ping | Request::Exists { .. } => reply_bytes(state, session, request),
         _ => reply_bytes(state, session, request).max(written_bytes),
@@ -111,7 +111,7 @@ pub fn held_reply_bytes(state: &View, session: i64, frame: &[u8], written_bytes:
 }
 
 /// Like [`nodes_of_steps`], for a request of this session.
-pub fn nodes_asked(state: &View, session: i64, request: &Request<'_>) -> u64 {
+pub fn nodes_asked(state: &TreeView, session: i64, request: &Request<'_>) -> u64 {
     match request {
         Request::CloseSession => weight_owned(state, session),
         Request::Multi(ops) if ops.removes_subtree => ops.iter().map(|op| weight_removed(state, &op).max(1)).sum(),
@@ -120,15 +120,15 @@ pub fn nodes_asked(state: &View, session: i64, request: &Request<'_>) -> u64 {
     }
 }
 
-fn weight_removed(state: &View, request: &Request<'_>) -> u64 {
-    let Request::Extension(Extension::RemoveRecursive { path, nodes_max }) = request else { return 0 };
+fn weight_removed(state: &TreeView, request: &Request<'_>) -> u64 {
+    let Request::Extension(ExtensionRequest::RemoveRecursive { path, nodes_max }) = request else { return 0 };
     // A subtree that is too large now may shrink before the request is executed.
     let weight = |node: NodeRef<'_>| if node.descendants() < *nodes_max { node.weight_below() } else { *nodes_max as usize };
     state.find(path).map_or(0, weight).min(REMOVE_NODES_MAX) as u64
 }
 
 /// Estimates the nodes that a batch changes in multis or removes with subtrees and sessions: work that its transaction count does not show.
-pub fn nodes_of_steps(state: &View, batch: &Batch) -> u64 {
+pub fn nodes_of_steps(state: &TreeView, batch: &Batch) -> u64 {
     let of_change = |change: &ArchivedChange<'_>| match change {
         ArchivedChange::DeleteTree { path, .. } => state.find(path).map_or(0, |node| 1 + node.weight_below() as u64),
         _ => 0,
@@ -143,7 +143,7 @@ pub fn nodes_of_steps(state: &View, batch: &Batch) -> u64 {
 }
 
 /// Returns the total [`path::weight`] of the session's ephemeral nodes.
-pub fn weight_owned(state: &View, session: i64) -> u64 {
+pub fn weight_owned(state: &TreeView, session: i64) -> u64 {
     state.session(session).map_or(0, |session| session.ephemeral_weight() as u64)
 }
 

@@ -1,5 +1,5 @@
 //! Extensions to ZooKeeper: ClickHouse Keeper's operations, paged child lists, and the two virtual nodes that Keeper clients use for
-//! feature discovery. `docs/extensions.md` describes each and its differences from Keeper.
+//! feature discovery. `docs/reference/extensions.md` describes each and its differences from Keeper.
 //!
 //! The virtual nodes appear in no child list, count, digest or snapshot, and a real node at the same path hides them.
 

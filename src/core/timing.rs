@@ -42,12 +42,12 @@ impl Latency {
 
 /// Count and latency of responses. Responses faster than a millisecond, which include nearly all reads, are only counted.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Answers {
+pub struct ResponseStats {
     count: u64,
     late: Latency,
 }
 
-impl Answers {
+impl ResponseStats {
     #[inline]
     pub fn prompt(&mut self) {
         self.count += 1;
@@ -72,15 +72,15 @@ impl Answers {
 
 /// Last, smallest and largest recorded size in bytes. All are 0 before the first sample.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Sizes {
+pub struct SizeStats {
     pub last: u64,
     pub min: u64,
     pub max: u64,
 }
 
-impl Sizes {
+impl SizeStats {
     /// Adds the samples of `other`.
-    pub fn merge(&mut self, other: Sizes) {
+    pub fn merge(&mut self, other: SizeStats) {
         self.last = if other.last > 0 { other.last } else { self.last };
         self.min = if self.min == 0 || other.min == 0 { self.min.max(other.min) } else { self.min.min(other.min) };
         self.max = self.max.max(other.max);
@@ -95,7 +95,7 @@ impl Sizes {
 
 /// A stage of a write, between the arrival of the request and the sending of the response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stage {
+pub enum WriteStage {
     /// The request is forwarded to the leader, validated and queued for the log.
     Queue,
     /// The transaction becomes durable on this server.
@@ -108,17 +108,17 @@ pub enum Stage {
     Send,
 }
 
-impl Stage {
+impl WriteStage {
     /// All stages in order, indexed by discriminant.
-    pub const ALL: [Stage; 5] = [Stage::Queue, Stage::Log, Stage::Quorum, Stage::Apply, Stage::Send];
+    pub const ALL: [WriteStage; 5] = [WriteStage::Queue, WriteStage::Log, WriteStage::Quorum, WriteStage::Apply, WriteStage::Send];
 
     pub fn name(self) -> &'static str {
         match self {
-            Stage::Queue => "queue",
-            Stage::Log => "log",
-            Stage::Quorum => "quorum",
-            Stage::Apply => "apply",
-            Stage::Send => "send",
+            WriteStage::Queue => "queue",
+            WriteStage::Log => "log",
+            WriteStage::Quorum => "quorum",
+            WriteStage::Apply => "apply",
+            WriteStage::Send => "send",
         }
     }
 }
@@ -128,7 +128,7 @@ const LONGEST_US: u64 = 60_000_000;
 
 /// A latency histogram. It is updated for every request, so it trades precision for size: quantiles are accurate to 6%.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Times {
+pub struct LatencyHistogram {
     counts: Histogram<u64>,
     sum_us: u64,
     /// Exact minimum and maximum, as in [`Latency`].
@@ -136,9 +136,9 @@ pub struct Times {
     longest_us: u64,
 }
 
-impl Default for Times {
-    fn default() -> Times {
-        Times {
+impl Default for LatencyHistogram {
+    fn default() -> LatencyHistogram {
+        LatencyHistogram {
             counts: Histogram::new_with_bounds(1, LONGEST_US, 1).expect("valid bounds"),
             sum_us: 0,
             shortest_us: u64::MAX,
@@ -147,7 +147,7 @@ impl Default for Times {
     }
 }
 
-impl Times {
+impl LatencyHistogram {
     pub fn record(&mut self, us: u64) {
         self.record_n(us, 1);
     }
@@ -194,7 +194,7 @@ impl Times {
     }
 
     /// Adds the samples of `other`.
-    pub fn merge(&mut self, other: &Times) {
+    pub fn merge(&mut self, other: &LatencyHistogram) {
         self.counts.add(&other.counts).expect("both have the same bounds");
         self.sum_us += other.sum_us;
         self.shortest_us = self.shortest_us.min(other.shortest_us);
@@ -203,12 +203,12 @@ impl Times {
 
     /// Returns the samples recorded since the copy `earlier` was taken, or all samples if the histogram was reset in between. The minimum
     /// and maximum still cover all samples.
-    pub fn since(&self, earlier: &Times) -> Times {
+    pub fn since(&self, earlier: &LatencyHistogram) -> LatencyHistogram {
         let mut counts = self.counts.clone();
         match counts.subtract(&earlier.counts) {
             Ok(()) => {
-                let Times { shortest_us, longest_us, .. } = *self;
-                Times { counts, sum_us: self.sum_us - earlier.sum_us, shortest_us, longest_us }
+                let LatencyHistogram { shortest_us, longest_us, .. } = *self;
+                LatencyHistogram { counts, sum_us: self.sum_us - earlier.sum_us, shortest_us, longest_us }
             }
             Err(_) => self.clone(),
         }
@@ -219,18 +219,18 @@ impl Times {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Log {
     /// Latency of durable writes (fsync).
-    pub syncs: Times,
+    pub syncs: LatencyHistogram,
     /// Time from durable locally until durable on a quorum.
-    pub quorums: Times,
+    pub quorums: LatencyHistogram,
     /// Time from proposal (on a follower, from receipt) until commit.
-    pub commits: Times,
+    pub commits: LatencyHistogram,
     /// Transactions proposed as leader, and transactions received from a leader.
     pub proposed: u64,
     pub received: u64,
     /// Batch sizes.
-    pub sizes: Sizes,
+    pub sizes: SizeStats,
     /// Time taken to write each snapshot.
-    pub snapshots: Times,
+    pub snapshots: LatencyHistogram,
     /// Committed transactions: those proposed by this server, and those proposed by another.
     pub committed: u64,
     pub learned: u64,
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn the_first_value_is_the_least_so_far() {
-        let mut answers = Answers::default();
+        let mut answers = ResponseStats::default();
         assert_eq!(answers.latency(), Latency::default());
         [5, 2, 9].into_iter().for_each(|ms| answers.late(ms));
         assert_eq!(answers.latency(), Latency { min_ms: 2, max_ms: 9, sum_ms: 16, count: 3 });
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn quantiles_are_close_and_windows_are_differences() {
-        let mut times = Times::default();
+        let mut times = LatencyHistogram::default();
         assert_eq!((times.count(), times.quantile_us(0.99)), (0, 0));
         (1..=1000).for_each(|us| times.record(us));
         let earlier = times.clone();

@@ -12,14 +12,14 @@
 
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
-use crate::handoff::committed::{Committed, Step};
-use crate::handoff::message::{Answer, Down, Local, Submit, Terms, Up, op};
+use crate::handoff::committed::{CommittedBatch, TxnOutcome};
+use crate::handoff::message::{FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, ToSequencer, op};
 use crate::id_map::IdMap;
-use crate::tree::{ChangeKind, View};
-use crate::zookeeper::packet::{self, Said};
+use crate::tree::{ChangeKind, TreeView};
+use crate::zookeeper::packet::{self, ZkLearnerPacket};
 use crate::zookeeper::{self, password};
 use falconer_wire::code::Code;
-use falconer_wire::jute::Reader;
+use falconer_wire::jute::JuteReader;
 use falconer_wire::limits::FRAME_BYTES_CEILING;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::txn::{ArchivedOp, ArchivedTxn, Origin};
@@ -34,9 +34,9 @@ const LOADING_MS_MAX: u64 = 600_000;
 /// ZooKeeper's error for a session that moved to another connection. The learner then closes the client's connection.
 const SESSION_MOVED: Code = Code(-118);
 
-/// Configuration of [`Learners`].
+/// Configuration of [`ZkLearners`].
 #[derive(Clone, Copy, Debug)]
-pub struct LearnersConfig {
+pub struct ZkLearnersConfig {
     pub server: u16,
     /// The shard number of this core.
     pub shard: u16,
@@ -50,7 +50,7 @@ pub struct LearnersConfig {
 }
 
 /// An action that the host performs on a learner link.
-pub enum Effect {
+pub enum ZkLearnerEffect {
     Say {
         link: ConnId,
         bytes: Vec<u8>,
@@ -58,7 +58,7 @@ pub enum Effect {
     /// See [`zookeeper::write_streamed`].
     SendTree {
         link: ConnId,
-        view: Arc<View>,
+        view: Arc<TreeView>,
     },
     /// Close the link after sending all output.
     Close {
@@ -67,7 +67,7 @@ pub enum Effect {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Phase {
+enum ZkLearnerPhase {
     Greeting,
     Accepting,
     Joining,
@@ -76,7 +76,7 @@ enum Phase {
 
 /// The response that a learner is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Wanted {
+enum ZkPendingResponse {
     /// The outcome of a request, identified by its client's cxid.
     Outcome {
         session: i64,
@@ -95,15 +95,15 @@ enum Wanted {
     },
 }
 
-struct Link {
+struct ZkLearnerLink {
     name: String,
-    phase: Phase,
+    phase: ZkLearnerPhase,
     observes: bool,
     /// Pending responses with their sequence numbers, oldest first.
-    waiting: VecDeque<(u32, Wanted)>,
+    waiting: VecDeque<(u32, ZkPendingResponse)>,
     next_sequence: u32,
     /// The identities last sent to the sequencer, by session.
-    told: IdMap<i64, Vec<u8>>,
+    sent_identities: IdMap<i64, Vec<u8>>,
     output: Vec<u8>,
     since_ms: u64,
     heard_ms: u64,
@@ -113,46 +113,46 @@ struct Link {
     drained_ms: u64,
 }
 
-impl Link {
+impl ZkLearnerLink {
     /// Records the session's identities. Returns whether they have changed and must be sent to the sequencer.
-    fn tell(&mut self, session: i64, identities: &[u8]) -> bool {
-        let is_news = self.told.get(&session).is_none_or(|told| told != identities);
+    fn update_identities(&mut self, session: i64, identities: &[u8]) -> bool {
+        let is_news = self.sent_identities.get(&session).is_none_or(|told| told != identities);
         if is_news {
-            self.told.insert(session, identities.to_vec());
+            self.sent_identities.insert(session, identities.to_vec());
         }
         is_news
     }
 }
 
 /// The state machine for all ZooKeeper learners of this server.
-pub struct Learners {
-    config: LearnersConfig,
-    view: Arc<View>,
+pub struct ZkLearners {
+    config: ZkLearnersConfig,
+    view: Arc<TreeView>,
     applied: Zxid,
     /// The epoch in which this server leads.
     epoch: Option<u32>,
-    links: BTreeMap<ConnId, Link>,
+    links: BTreeMap<ConnId, ZkLearnerLink>,
     next_link: u64,
-    route: u32,
+    leader_generation: u32,
     /// Responses waiting for earlier transactions to be applied.
-    deferred: VecDeque<(Zxid, ConnId, u32, Answer)>,
+    deferred: VecDeque<(Zxid, ConnId, u32, SequencerResponse)>,
     submits: Vec<u8>,
-    effects: VecDeque<Effect>,
+    effects: VecDeque<ZkLearnerEffect>,
     now_ms: u64,
     next_ping_ms: u64,
     leaving: bool,
 }
 
-impl Learners {
-    pub fn new(config: LearnersConfig, view: Arc<View>) -> Learners {
-        Learners {
+impl ZkLearners {
+    pub fn new(config: ZkLearnersConfig, view: Arc<TreeView>) -> ZkLearners {
+        ZkLearners {
             config,
             applied: view.applied(),
             view,
             epoch: None,
             links: BTreeMap::new(),
             next_link: 0,
-            route: 0,
+            leader_generation: 0,
             deferred: VecDeque::new(),
             submits: Vec::new(),
             effects: VecDeque::new(),
@@ -168,7 +168,7 @@ impl Learners {
         self.now_ms = now_ms;
     }
 
-    pub fn view(&self) -> &Arc<View> {
+    pub fn view(&self) -> &Arc<TreeView> {
         &self.view
     }
 
@@ -176,15 +176,15 @@ impl Learners {
         self.links.is_empty()
     }
 
-    /// Returns the encoded `Up` records for the pipeline. Records that it does not take stay here.
+    /// Returns the encoded `ToSequencer` records for the pipeline. Records that it does not take stay here.
     pub fn submits(&mut self) -> &mut Vec<u8> {
         &mut self.submits
     }
 
     /// Takes the effects of this loop iteration.
-    pub fn take_effects(&mut self) -> VecDeque<Effect> {
-        for (link, Link { output, .. }) in self.links.iter_mut().filter(|(_, link)| !link.output.is_empty()) {
-            self.effects.push_back(Effect::Say { link: *link, bytes: std::mem::take(output) });
+    pub fn take_effects(&mut self) -> VecDeque<ZkLearnerEffect> {
+        for (link, ZkLearnerLink { output, .. }) in self.links.iter_mut().filter(|(_, link)| !link.output.is_empty()) {
+            self.effects.push_back(ZkLearnerEffect::Say { link: *link, bytes: std::mem::take(output) });
         }
         std::mem::take(&mut self.effects)
     }
@@ -194,12 +194,12 @@ impl Learners {
         self.leaving = true;
     }
 
-    /// After [`Learners::leave`], returns whether all pending requests have completed.
+    /// After [`ZkLearners::leave`], returns whether all pending requests have completed.
     pub fn has_answered(&self) -> bool {
         self.leaving && self.links.values().all(|link| link.waiting.is_empty())
     }
 
-    /// Sets the epoch in which this server leads, or `None`. All earlier commits must already have been passed to [`Learners::apply`].
+    /// Sets the epoch in which this server leads, or `None`. All earlier commits must already have been passed to [`ZkLearners::apply`].
     pub fn lead(&mut self, epoch: Option<u32>) {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.close_all("leadership changed");
@@ -207,7 +207,7 @@ impl Learners {
     }
 
     /// Switches to a replacement tree and closes all links.
-    pub fn replace(&mut self, view: Arc<View>) {
+    pub fn replace(&mut self, view: Arc<TreeView>) {
         self.close_all("the tree was replaced");
         self.deferred.clear();
         (self.applied, self.view) = (view.applied(), view);
@@ -215,20 +215,20 @@ impl Learners {
 
     /// Periodic work: closes links that timed out, sends pings and reports session activity.
     pub fn tick(&mut self) {
-        let LearnersConfig { greeting_ms, silence_ms, ping_ms, .. } = self.config;
+        let ZkLearnersConfig { greeting_ms, silence_ms, ping_ms, .. } = self.config;
         let now_ms = self.now_ms;
         let pings = now_ms >= self.next_ping_ms;
         if pings {
             self.next_ping_ms = now_ms + ping_ms;
         }
-        let is_late = |link: &Link| match link.phase {
-            Phase::Following => now_ms - link.heard_ms > silence_ms,
-            Phase::Joining => now_ms - link.since_ms > LOADING_MS_MAX,
-            Phase::Greeting | Phase::Accepting => now_ms - link.since_ms > greeting_ms,
+        let is_late = |link: &ZkLearnerLink| match link.phase {
+            ZkLearnerPhase::Following => now_ms - link.heard_ms > silence_ms,
+            ZkLearnerPhase::Joining => now_ms - link.since_ms > LOADING_MS_MAX,
+            ZkLearnerPhase::Greeting | ZkLearnerPhase::Accepting => now_ms - link.since_ms > greeting_ms,
         };
         let late: Vec<ConnId> = self.links.iter().filter(|(_, link)| is_late(link)).map(|(id, _)| *id).collect();
         late.into_iter().for_each(|id| self.close(id, "timed out"));
-        let following = self.links.values_mut().filter(|link| link.phase == Phase::Following);
+        let following = self.links.values_mut().filter(|link| link.phase == ZkLearnerPhase::Following);
         let mut drained_ms = now_ms;
         for link in following {
             if pings {
@@ -237,7 +237,7 @@ impl Learners {
             }
             drained_ms = drained_ms.min(link.drained_ms);
         }
-        Up::Report { at_ms: drained_ms }.encode(&mut self.submits);
+        ToSequencer::Report { at_ms: drained_ms }.encode(&mut self.submits);
     }
 
     // ---- links
@@ -246,13 +246,13 @@ impl Learners {
     pub fn accept(&mut self, name: String) -> ConnId {
         let id = ConnId(self.next_link);
         self.next_link += 1;
-        let link = Link {
+        let link = ZkLearnerLink {
             name,
-            phase: Phase::Greeting,
+            phase: ZkLearnerPhase::Greeting,
             observes: false,
             waiting: VecDeque::new(),
             next_sequence: 0,
-            told: IdMap::default(),
+            sent_identities: IdMap::default(),
             output: Vec::new(),
             since_ms: self.now_ms,
             heard_ms: self.now_ms,
@@ -277,9 +277,9 @@ impl Learners {
         let Some(link) = self.links.remove(&id) else { return };
         tracing::info!(learner = %link.name, reason = why, "closing ZooKeeper learner connection");
         if !link.output.is_empty() {
-            self.effects.push_back(Effect::Say { link: id, bytes: link.output });
+            self.effects.push_back(ZkLearnerEffect::Say { link: id, bytes: link.output });
         }
-        self.effects.push_back(Effect::Close { link: id });
+        self.effects.push_back(ZkLearnerEffect::Close { link: id });
     }
 
     fn close_all(&mut self, why: &str) {
@@ -288,42 +288,42 @@ impl Learners {
     }
 
     /// Handles a packet from a learner.
-    pub fn take(&mut self, id: ConnId, said: Said) {
+    pub fn take(&mut self, id: ConnId, said: ZkLearnerPacket) {
         let (now_ms, applied) = (self.now_ms, self.applied);
         let Some(link) = self.links.get_mut(&id) else { return };
         link.heard_ms = now_ms;
         match (link.phase, said) {
-            (Phase::Greeting, Said::Info { server, observes, epoch }) => self.greet(id, server, observes, epoch),
-            (Phase::Accepting, Said::AckEpoch { last }) if last > applied => {
+            (ZkLearnerPhase::Greeting, ZkLearnerPacket::Info { server, observes, epoch }) => self.greet(id, server, observes, epoch),
+            (ZkLearnerPhase::Accepting, ZkLearnerPacket::AckEpoch { last }) if last > applied => {
                 // After a restart it would replay its own log on top of this server's snapshot.
                 self.close(id, &format!("its last zxid {last} is ahead of this server's {applied}: its data is from another ensemble"));
             }
-            (Phase::Accepting, Said::AckEpoch { .. }) => {
+            (ZkLearnerPhase::Accepting, ZkLearnerPacket::AckEpoch { .. }) => {
                 let epoch = applied.epoch();
                 packet::snap(applied, &mut link.output);
                 let bytes = std::mem::take(&mut link.output);
-                self.effects.push_back(Effect::Say { link: id, bytes });
-                self.effects.push_back(Effect::SendTree { link: id, view: self.view.clone() });
+                self.effects.push_back(ZkLearnerEffect::Say { link: id, bytes });
+                self.effects.push_back(ZkLearnerEffect::SendTree { link: id, view: self.view.clone() });
                 packet::new_leader(epoch, &mut link.output);
-                link.phase = Phase::Joining;
+                link.phase = ZkLearnerPhase::Joining;
             }
-            (Phase::Joining, Said::Ack) => {
+            (ZkLearnerPhase::Joining, ZkLearnerPacket::Ack) => {
                 packet::up_to_date(&mut link.output);
-                (link.phase, link.drained_ms) = (Phase::Following, now_ms);
+                (link.phase, link.drained_ms) = (ZkLearnerPhase::Following, now_ms);
                 tracing::info!(learner = %link.name, "ZooKeeper learner is following");
             }
-            (Phase::Following, Said::Ack) => {}
-            (Phase::Following, Said::Pong { sessions }) => {
+            (ZkLearnerPhase::Following, ZkLearnerPacket::Ack) => {}
+            (ZkLearnerPhase::Following, ZkLearnerPacket::Pong { sessions }) => {
                 link.drained_ms = link.pings.pop_front().unwrap_or(link.drained_ms);
-                sessions.into_iter().for_each(|session| Up::Touch { session }.encode(&mut self.submits));
+                sessions.into_iter().for_each(|session| ToSequencer::Touch { session }.encode(&mut self.submits));
             }
-            (Phase::Following, _) if self.leaving => {}
-            (Phase::Following, Said::Request { session, cxid, opcode, identities, record }) => {
+            (ZkLearnerPhase::Following, _) if self.leaving => {}
+            (ZkLearnerPhase::Following, ZkLearnerPacket::Request { session, cxid, opcode, identities, record }) => {
                 self.request(id, (session, cxid), opcode, &identities, &record);
             }
-            (Phase::Following, Said::Revalidate { session, timeout_ms }) => {
-                let terms = Terms { timeout_ms: timeout_ms.max(0), password: password(session) };
-                self.submit(id, Wanted::Validity { session }, op::ATTACH_SESSION, session, None, None, &terms.encode());
+            (ZkLearnerPhase::Following, ZkLearnerPacket::Revalidate { session, timeout_ms }) => {
+                let terms = SessionParams { timeout_ms: timeout_ms.max(0), password: password(session) };
+                self.submit(id, ZkPendingResponse::Validity { session }, op::ATTACH_SESSION, session, None, None, &terms.encode());
             }
             _ => self.close(id, "unexpected packet"),
         }
@@ -338,27 +338,27 @@ impl Learners {
         let link = self.links.get_mut(&id).expect("the link that sent the packet exists");
         let role = if observes { "observer" } else { "non-voting follower" };
         link.name = format!("server {server} ({}, {role})", link.name);
-        (link.observes, link.phase) = (observes, Phase::Accepting);
+        (link.observes, link.phase) = (observes, ZkLearnerPhase::Accepting);
         packet::leader_info(epoch, &mut link.output);
     }
 
     // ---- requests
 
     fn request(&mut self, id: ConnId, (session, cxid): (i64, i32), opcode: i32, identities: &[u8], record: &[u8]) {
-        let wanted = Wanted::Outcome { session, cxid };
+        let wanted = ZkPendingResponse::Outcome { session, cxid };
         match opcode {
             op::CREATE_SESSION => {
-                let timeout_ms = Reader::new(record).i32().unwrap_or_default().max(0);
+                let timeout_ms = JuteReader::new(record).i32().unwrap_or_default().max(0);
                 if self.view.session(session).is_some() {
                     return self.refuse(id, session, cxid, Code::SESSION_EXPIRED);
                 }
                 // The learner has chosen the session id, so this is treated as the upgrade of a local session.
-                let terms = Terms { timeout_ms, password: password(session) };
-                let local = Some(Local { terms, as_of: self.applied });
+                let terms = SessionParams { timeout_ms, password: password(session) };
+                let local = Some(LocalSessionInfo { terms, as_of: self.applied });
                 self.submit(id, wanted, op::ATTACH_SESSION, session, local, None, &terms.encode());
             }
             opcode::CLOSE_SESSION => self.submit(id, wanted, opcode, session, None, None, &[]),
-            opcode::SYNC => self.submit(id, Wanted::Sync, opcode, session, None, None, record),
+            opcode::SYNC => self.submit(id, ZkPendingResponse::Sync, opcode, session, None, None, record),
             opcode::CREATE
             | opcode::CREATE2
             | opcode::CREATE_CONTAINER
@@ -372,7 +372,7 @@ impl Learners {
                     self.refuse(id, session, cxid, Code::UNIMPLEMENTED);
                 }
                 (Ok(_), Some(ids)) if record.len() <= FRAME_BYTES_CEILING => {
-                    let is_news = self.links.get_mut(&id).is_some_and(|link| link.tell(session, ids.encoded()));
+                    let is_news = self.links.get_mut(&id).is_some_and(|link| link.update_identities(session, ids.encoded()));
                     self.submit(id, wanted, opcode, session, None, Some(ids.encoded()).filter(|_| is_news), record);
                 }
                 _ => self.refuse(id, session, cxid, Code::MARSHALLING_ERROR),
@@ -382,76 +382,86 @@ impl Learners {
     }
 
     #[expect(clippy::too_many_arguments, reason = "the parts of a submit")]
-    fn submit(&mut self, id: ConnId, wanted: Wanted, opcode: i32, session: i64, local: Option<Local>, ids: Option<&[u8]>, body: &[u8]) {
+    fn submit(
+        &mut self,
+        id: ConnId,
+        wanted: ZkPendingResponse,
+        opcode: i32,
+        session: i64,
+        local: Option<LocalSessionInfo>,
+        ids: Option<&[u8]>,
+        body: &[u8],
+    ) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let sequence = link.next_sequence;
         link.next_sequence = (sequence + 1) % Origin::NUMBERS;
         link.waiting.push_back((sequence, wanted));
-        Up::Submit(Submit { conn: id, sequence, route: self.route, opcode, session, local, ids, body }).encode(&mut self.submits);
+        ToSequencer::Submit(SubmitRequest { conn: id, sequence, route: self.leader_generation, opcode, session, local, ids, body })
+            .encode(&mut self.submits);
     }
 
     /// Fails a request by generating a transaction that changes nothing and carries `code`.
     fn refuse(&mut self, id: ConnId, session: i64, cxid: i32, code: Code) {
-        self.mark(id, session, Wanted::Refusal { session, cxid, code });
+        self.submit_noop(id, session, ZkPendingResponse::Refusal { session, cxid, code });
     }
 
     /// Generates an error transaction by attaching to the session with a wrong password.
-    fn mark(&mut self, id: ConnId, session: i64, wanted: Wanted) {
-        let terms = Terms { timeout_ms: 0, password: password(session).map(|byte| !byte) };
+    fn submit_noop(&mut self, id: ConnId, session: i64, wanted: ZkPendingResponse) {
+        let terms = SessionParams { timeout_ms: 0, password: password(session).map(|byte| !byte) };
         self.submit(id, wanted, op::ATTACH_SESSION, session, None, None, &terms.encode());
     }
 
     // ---- commits and responses
 
     /// Sends the transactions of a committed batch to the learners.
-    pub fn apply(&mut self, committed: &Committed) {
+    pub fn apply(&mut self, committed: &CommittedBatch) {
         for (txn, step) in committed.steps() {
             self.applied = txn.zxid.to_native();
             if !self.links.is_empty() {
-                self.tell(committed, txn, step);
+                self.send_txn(committed, txn, step);
             }
             self.release();
         }
         self.view = committed.view().clone();
     }
 
-    fn tell(&mut self, committed: &Committed, txn: &ArchivedTxn<'_>, step: Step<'_>) {
+    fn send_txn(&mut self, committed: &CommittedBatch, txn: &ArchivedTxn<'_>, step: TxnOutcome<'_>) {
         let deleted = step.changes.iter().filter(|change| change.kind == ChangeKind::Deleted).map(|change| committed.path(change));
         let Some(entry) = zookeeper::entry(txn, deleted).filter(|_| !step.has_skipped) else {
             return self.close_all("the learner needs a new snapshot");
         };
-        let (asker, wanted) = self.asked(txn).unzip();
+        let (asker, wanted) = self.take_pending_for(txn).unzip();
         if matches!(txn.op, ArchivedOp::CloseSession | ArchivedOp::AttachSession { .. }) {
-            self.links.values_mut().for_each(|link| drop(link.told.remove(&txn.session.to_native())));
+            self.links.values_mut().for_each(|link| drop(link.sent_identities.remove(&txn.session.to_native())));
         }
-        for (id, link) in self.links.iter_mut().filter(|(_, link)| link.phase >= Phase::Joining) {
+        for (id, link) in self.links.iter_mut().filter(|(_, link)| link.phase >= ZkLearnerPhase::Joining) {
             let own = match wanted.filter(|_| asker == Some(*id)) {
-                Some(Wanted::Outcome { cxid, .. }) => Some(zookeeper::answer(&entry, cxid)),
-                Some(Wanted::Refusal { session, cxid, code }) => Some(zookeeper::refusal(&entry, session, cxid, code)),
-                Some(Wanted::Sync | Wanted::Validity { .. }) | None => None,
+                Some(ZkPendingResponse::Outcome { cxid, .. }) => Some(zookeeper::answer(&entry, cxid)),
+                Some(ZkPendingResponse::Refusal { session, cxid, code }) => Some(zookeeper::refusal(&entry, session, cxid, code)),
+                Some(ZkPendingResponse::Sync | ZkPendingResponse::Validity { .. }) | None => None,
             };
             packet::committed(self.applied, own.as_ref().unwrap_or(&entry), link.observes, &mut link.output);
         }
         let Some(link) = asker.and_then(|asker| self.links.get_mut(&asker)) else { return };
         match wanted {
-            Some(Wanted::Validity { session }) => {
+            Some(ZkPendingResponse::Validity { session }) => {
                 packet::revalidated(session, matches!(txn.op, ArchivedOp::AttachSession { .. }), &mut link.output);
             }
-            Some(Wanted::Sync) => packet::synced(&mut link.output),
+            Some(ZkPendingResponse::Sync) => packet::synced(&mut link.output),
             _ => {}
         }
     }
 
     /// Takes the pending request that the transaction completes, with its link.
-    fn asked(&mut self, txn: &ArchivedTxn<'_>) -> Option<(ConnId, Wanted)> {
-        let LearnersConfig { server, shard, boot, .. } = self.config;
+    fn take_pending_for(&mut self, txn: &ArchivedTxn<'_>) -> Option<(ConnId, ZkPendingResponse)> {
+        let ZkLearnersConfig { server, shard, boot, .. } = self.config;
         let origin = &txn.origin;
         let is_own = (origin.server.to_native(), origin.shard.to_native(), origin.boot.to_native()) == (server, shard, boot);
         let id = ConnId(origin.conn.to_native());
         if is_own { self.take_waiting(id, origin.sequence.to_native()).map(|wanted| (id, wanted)) } else { None }
     }
 
-    fn take_waiting(&mut self, id: ConnId, sequence: u32) -> Option<Wanted> {
+    fn take_waiting(&mut self, id: ConnId, sequence: u32) -> Option<ZkPendingResponse> {
         let link = self.links.get_mut(&id)?;
         let found = link.waiting.pop_front_if(|(first, _)| *first == sequence);
         if found.is_none() {
@@ -461,16 +471,16 @@ impl Learners {
     }
 
     /// Handles a message from the sequencer that is not a transaction.
-    pub fn down(&mut self, message: Down) {
+    pub fn down(&mut self, message: FromSequencer) {
         match message {
-            Down::Route { number, .. } => {
-                if std::mem::replace(&mut self.route, number) != number {
+            FromSequencer::Route { number, .. } => {
+                if std::mem::replace(&mut self.leader_generation, number) != number {
                     self.close_all("the outcome of its requests is unknown");
                 }
             }
             // Learners have no local sessions.
-            Down::Left { .. } => {}
-            Down::Answer { conn, sequence, after, what } => {
+            FromSequencer::Left { .. } => {}
+            FromSequencer::Answer { conn, sequence, after, what } => {
                 self.deferred.push_back((after, conn, sequence, what));
                 self.release();
             }
@@ -479,23 +489,23 @@ impl Learners {
 
     fn release(&mut self) {
         while let Some((_, id, sequence, what)) = self.deferred.pop_front_if(|(after, ..)| *after <= self.applied) {
-            self.answer(id, sequence, what);
+            self.on_response(id, sequence, what);
         }
     }
 
-    fn answer(&mut self, id: ConnId, sequence: u32, what: Answer) {
+    fn on_response(&mut self, id: ConnId, sequence: u32, what: SequencerResponse) {
         let Some(wanted) = self.take_waiting(id, sequence) else { return };
-        let code = if let Answer::Refused { code } = what { code } else { SESSION_MOVED };
+        let code = if let SequencerResponse::Refused { code } = what { code } else { SESSION_MOVED };
         match (wanted, what) {
-            (Wanted::Sync, Answer::Synced) => {
+            (ZkPendingResponse::Sync, SequencerResponse::Synced) => {
                 let link = self.links.get_mut(&id).expect("the link has a pending request");
                 packet::synced(&mut link.output);
             }
             // A committed transaction proves leadership just as well.
-            (Wanted::Sync, _) => self.mark(id, 0, Wanted::Sync),
-            (Wanted::Outcome { session, cxid }, Answer::Refused { .. } | Answer::Drop) => {
+            (ZkPendingResponse::Sync, _) => self.submit_noop(id, 0, ZkPendingResponse::Sync),
+            (ZkPendingResponse::Outcome { session, cxid }, SequencerResponse::Refused { .. } | SequencerResponse::Drop) => {
                 // The client's identities may have been evicted, so send them again next time.
-                self.links.get_mut(&id).into_iter().for_each(|link| drop(link.told.remove(&session)));
+                self.links.get_mut(&id).into_iter().for_each(|link| drop(link.sent_identities.remove(&session)));
                 self.refuse(id, session, cxid, code);
             }
             _ => self.close(id, "unexpected response type"),

@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 /// Maximum size of the lines queued for writing.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 /// Interval between checks for a rotated file.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum wait for the flush after a start or stop event.
-const GOODBYE: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Logger name that ZooKeeper prints between the level and the fields.
-const ORIGIN: &str = "o.a.z.a.Slf4jAuditLogger:";
+const LOGGER_NAME: &str = "o.a.z.a.Slf4jAuditLogger:";
 
-enum Message {
+enum AuditMessage {
     /// Submission time in ms since the Unix epoch, and the lines.
     Lines(i64, String),
     /// Signalled once all earlier messages are written.
@@ -31,7 +31,7 @@ enum Message {
 
 /// Handle to the audit log thread.
 pub struct AuditLog {
-    sender: mpsc::Sender<Message>,
+    sender: mpsc::Sender<AuditMessage>,
     waiting_bytes: Arc<AtomicUsize>,
     lost: Arc<AtomicU64>,
     user: String,
@@ -42,9 +42,14 @@ impl AuditLog {
     pub fn start(file: Option<&Path>) -> io::Result<AuditLog> {
         let (sender, messages) = mpsc::channel();
         let (waiting_bytes, lost) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicU64::new(0)));
-        let mut writer =
-            Writer { sink: Sink::open(file)?, waiting_bytes: waiting_bytes.clone(), lost: lost.clone(), told: 0, fails: false };
-        thread::Builder::new().name("audit".into()).spawn(move || messages.into_iter().for_each(|message| writer.take(message)))?;
+        let mut writer = AuditWriter {
+            sink: AuditSink::open(file)?,
+            waiting_bytes: waiting_bytes.clone(),
+            lost: lost.clone(),
+            reported_lost: 0,
+            is_failing: false,
+        };
+        thread::Builder::new().name("audit".into()).spawn(move || messages.into_iter().for_each(|message| writer.on_message(message)))?;
         Ok(AuditLog { sender, waiting_bytes, lost, user: own_user() })
     }
 
@@ -69,15 +74,15 @@ impl AuditLog {
             return;
         }
         // The thread ends only with the process.
-        let _ = self.sender.send(Message::Lines(wall_ms, lines));
+        let _ = self.sender.send(AuditMessage::Lines(wall_ms, lines));
     }
 
-    /// Records a server start or stop, then waits up to `GOODBYE` for the queue to be written.
+    /// Records a server start or stop, then waits up to `FLUSH_TIMEOUT` for the queue to be written.
     pub fn note(&self, operation: &str, result: &str, wall_ms: i64) {
         self.write(format!("user={}\toperation={operation}\tresult={result}\n", self.user), wall_ms);
         let (done, written) = mpsc::channel();
-        let _ = self.sender.send(Message::Flush(done));
-        let _ = written.recv_timeout(GOODBYE);
+        let _ = self.sender.send(AuditMessage::Flush(done));
+        let _ = written.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
@@ -98,27 +103,27 @@ fn own_user() -> String {
 }
 
 /// Destination of the audit log.
-enum Sink {
+enum AuditSink {
     Output,
     File { path: PathBuf, file: File, looked: Instant },
 }
 
-impl Sink {
-    fn open(path: Option<&Path>) -> io::Result<Sink> {
-        let Some(path) = path else { return Ok(Sink::Output) };
+impl AuditSink {
+    fn open(path: Option<&Path>) -> io::Result<AuditSink> {
+        let Some(path) = path else { return Ok(AuditSink::Output) };
         // The log contains identities and ACLs, so it is not world-readable.
         let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path)?;
-        Ok(Sink::File { path: path.to_owned(), file, looked: Instant::now() })
+        Ok(AuditSink::File { path: path.to_owned(), file, looked: Instant::now() })
     }
 
     fn write(&mut self, text: &[u8]) -> io::Result<()> {
-        let Sink::File { path, file, looked } = self else { return io::stdout().write_all(text) };
-        if looked.elapsed() > LOOK_EVERY {
+        let AuditSink::File { path, file, looked } = self else { return io::stdout().write_all(text) };
+        if looked.elapsed() > ROTATION_CHECK_INTERVAL {
             *looked = Instant::now();
             let inode = file.metadata()?.ino();
             if !std::fs::metadata(&path).is_ok_and(|about| about.ino() == inode) {
                 let path = path.clone();
-                *self = Sink::open(Some(&path))?;
+                *self = AuditSink::open(Some(&path))?;
                 return self.write(text);
             }
         }
@@ -126,20 +131,20 @@ impl Sink {
     }
 }
 
-struct Writer {
-    sink: Sink,
+struct AuditWriter {
+    sink: AuditSink,
     waiting_bytes: Arc<AtomicUsize>,
     lost: Arc<AtomicU64>,
     /// Number of dropped lines already reported in the log.
-    told: u64,
-    fails: bool,
+    reported_lost: u64,
+    is_failing: bool,
 }
 
-impl Writer {
-    fn take(&mut self, message: Message) {
+impl AuditWriter {
+    fn on_message(&mut self, message: AuditMessage) {
         let (wall_ms, lines) = match message {
-            Message::Lines(wall_ms, lines) => (wall_ms, lines),
-            Message::Flush(done) => {
+            AuditMessage::Lines(wall_ms, lines) => (wall_ms, lines),
+            AuditMessage::Flush(done) => {
                 // The caller may have timed out.
                 let _ = done.send(());
                 return;
@@ -148,21 +153,24 @@ impl Writer {
         self.waiting_bytes.fetch_sub(lines.len(), Ordering::Relaxed);
         let date = log_date(wall_ms);
         let level = |line: &str| if line.ends_with("result=failure") { " ERROR " } else { " INFO " };
-        let mut text: String = lines.lines().flat_map(|line| [&date, level(line), ORIGIN, " ", line, "\n"]).collect();
+        let mut text: String = lines.lines().flat_map(|line| [&date, level(line), LOGGER_NAME, " ", line, "\n"]).collect();
         let lost = self.lost.load(Ordering::Relaxed);
-        if lost > self.told {
-            text.insert_str(0, &format!("{date} ERROR {ORIGIN} operation=auditLinesLost\tcount={}\tresult=failure\n", lost - self.told));
+        if lost > self.reported_lost {
+            text.insert_str(
+                0,
+                &format!("{date} ERROR {LOGGER_NAME} operation=auditLinesLost\tcount={}\tresult=failure\n", lost - self.reported_lost),
+            );
         }
         match self.sink.write(text.as_bytes()) {
             Ok(()) => {
-                if lost > self.told {
-                    tracing::warn!(count = lost - self.told, "audit log lines were dropped");
+                if lost > self.reported_lost {
+                    tracing::warn!(count = lost - self.reported_lost, "audit log lines were dropped");
                 }
-                (self.told, self.fails) = (lost, false);
+                (self.reported_lost, self.is_failing) = (lost, false);
             }
             Err(error) => {
                 self.lost.fetch_add(count(&lines), Ordering::Relaxed);
-                if !std::mem::replace(&mut self.fails, true) {
+                if !std::mem::replace(&mut self.is_failing, true) {
                     tracing::error!(%error, "cannot write the audit log; dropping lines");
                 }
             }

@@ -3,10 +3,10 @@
 //! A thread polls the file contents, because a mounted secret is updated by swapping a symbolic link in a parent directory, which a watch
 //! on the file misses. If the new files are unusable, the previous ones stay in use, and the log and `mntr` report it.
 
-use crate::config::{Config, Tls};
-use crate::control::{Mail, Server};
-use crate::links::{Credentials, Current};
-use falconer_auth::tls::Acceptor;
+use crate::config::{Config, TlsSettings};
+use crate::control::{CoreMessage, ServerShared};
+use crate::links::{PeerCredentials, SharedPeerCredentials};
+use falconer_auth::tls::TlsAcceptor;
 use rustls::ClientConfig;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -21,13 +21,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub struct HttpTls {
     /// `None` without HTTPS.
-    https: Mutex<Option<Acceptor>>,
+    https: Mutex<Option<TlsAcceptor>>,
     /// For status requests to other servers; `None` for plain text.
     asks: Mutex<Option<Arc<ClientConfig>>>,
 }
 
 impl HttpTls {
-    pub fn https(&self) -> Option<Acceptor> {
+    pub fn https(&self) -> Option<TlsAcceptor> {
         self.https.lock().expect("lock is not poisoned").clone()
     }
 
@@ -59,11 +59,11 @@ impl<F, Read, Use> WatchedFiles<F, Read, Use>
 where
     F: Clone + PartialEq,
     Read: Fn() -> Result<F, String>,
-    Use: Fn(&F, Load) -> Result<(), String>,
+    Use: Fn(&F, CredentialLoad) -> Result<(), String>,
 {
     fn start(what: &'static str, read: Read, apply: Use) -> Result<WatchedFiles<F, Read, Use>, String> {
         let current = read()?;
-        apply(&current, Load::Initial)?;
+        apply(&current, CredentialLoad::Initial)?;
         Ok(WatchedFiles { what, current, refused: None, read, apply })
     }
 
@@ -78,7 +78,7 @@ where
         if self.refused.as_ref() == Some(&changed) {
             return false;
         }
-        match found.and_then(|files| (self.apply)(&files, Load::Reload).map(|()| files)) {
+        match found.and_then(|files| (self.apply)(&files, CredentialLoad::Reload).map(|()| files)) {
             Ok(files) => {
                 tracing::info!(files = self.what, "reloaded credentials");
                 (self.current, self.refused) = (files, None);
@@ -93,19 +93,19 @@ where
     }
 }
 
-type Poll = Box<dyn FnMut() -> bool + Send>;
+type ReloadPoll = Box<dyn FnMut() -> bool + Send>;
 
 /// Distinguishes the initial load from a reload, which can fall back to the previous files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Load {
+enum CredentialLoad {
     Initial,
     Reload,
 }
 
 /// Handles a certificate that clients would reject: a warning at startup, and an error on reload, which keeps the previous one.
-fn check_fitness(unfit: Option<&str>, load: Load) -> Result<(), String> {
+fn check_fitness(unfit: Option<&str>, load: CredentialLoad) -> Result<(), String> {
     match unfit {
-        Some(why) if load == Load::Reload => Err(format!("the new certificate {why}")),
+        Some(why) if load == CredentialLoad::Reload => Err(format!("the new certificate {why}")),
         Some(why) => {
             tracing::warn!(error = %format_args!("the certificate {why}"), "clients will reject the server's certificate");
             Ok(())
@@ -122,14 +122,14 @@ fn now_unix_s() -> i64 {
 pub struct Certificates {
     /// The polling thread; unpark it to reload immediately. `None` if there are no files to watch.
     pub watcher: Option<Thread>,
-    pub links: Arc<Current>,
+    pub links: Arc<SharedPeerCredentials>,
     pub http: Arc<HttpTls>,
 }
 
 /// Loads the certificates for clients, HTTPS and peer links, and starts the polling thread.
-pub fn start(server: &Arc<Server>, config: &Arc<Config>) -> Result<Certificates, CertificatesError> {
-    let (current, http) = (Current::new(Credentials::of_secret(None)), Arc::new(HttpTls::default()));
-    let mut polls: Vec<Poll> = Vec::new();
+pub fn start(server: &Arc<ServerShared>, config: &Arc<Config>) -> Result<Certificates, CertificatesError> {
+    let (current, http) = (SharedPeerCredentials::new(PeerCredentials::of_secret(None)), Arc::new(HttpTls::default()));
+    let mut polls: Vec<ReloadPoll> = Vec::new();
     if config.client.takes_tls() {
         polls.push(for_clients(server.clone(), config.clone(), http.clone()).map_err(CertificatesError::Files)?);
     }
@@ -153,17 +153,17 @@ pub fn start(server: &Arc<Server>, config: &Arc<Config>) -> Result<Certificates,
     Ok(Certificates { watcher: Some(watcher.thread().clone()), links: current, http })
 }
 
-fn for_clients(server: Arc<Server>, config: Arc<Config>, http: Arc<HttpTls>) -> Result<Poll, String> {
+fn for_clients(server: Arc<ServerShared>, config: Arc<Config>, http: Arc<HttpTls>) -> Result<ReloadPoll, String> {
     let own = config.clone();
     let read = move || own.tls.read().map_err(|error| error.to_string());
     let hand_out = move |files: &_, load| {
-        let acceptor: Acceptor = config.tls.acceptor(files).map_err(|error| error.to_string())?;
+        let acceptor: TlsAcceptor = config.tls.acceptor(files).map_err(|error| error.to_string())?;
         check_fitness(acceptor.unfit(now_unix_s()), load)?;
         if acceptor.has_old_lists(now_unix_s()) {
             tracing::warn!("revocation list is out of date; certificates revoked since it was issued are accepted");
         }
         server.certificates.expires_unix_s[0].store(acceptor.expires_unix_s, Ordering::Relaxed);
-        server.post_all(|| Mail::Certificates(acceptor.clone()));
+        server.post_all(|| CoreMessage::Certificates(acceptor.clone()));
         if !config.client.plaintext {
             // Without a trust store there is no client configuration, and other servers cannot be queried.
             *http.asks.lock().expect("lock is not poisoned") = config.tls.client(files).ok();
@@ -174,7 +174,7 @@ fn for_clients(server: Arc<Server>, config: Arc<Config>, http: Arc<HttpTls>) -> 
     Ok(Box::new(move || watched.poll()))
 }
 
-fn for_https(tls: Tls, http: Arc<HttpTls>) -> Result<Poll, String> {
+fn for_https(tls: TlsSettings, http: Arc<HttpTls>) -> Result<ReloadPoll, String> {
     let own = tls.clone();
     let read = move || own.read().map_err(|error| error.to_string());
     let put = move |files: &_, load| {
@@ -187,11 +187,11 @@ fn for_https(tls: Tls, http: Arc<HttpTls>) -> Result<Poll, String> {
     Ok(Box::new(move || watched.poll()))
 }
 
-fn for_links(server: Arc<Server>, config: Arc<Config>, current: Arc<Current>) -> Result<Poll, String> {
+fn for_links(server: Arc<ServerShared>, config: Arc<Config>, current: Arc<SharedPeerCredentials>) -> Result<ReloadPoll, String> {
     let own = config.clone();
     let read = move || own.read_link_files().map_err(|error| error.to_string());
     let put = move |files: &_, load| {
-        let credentials = Credentials::read(&config, files)?;
+        let credentials = PeerCredentials::read(&config, files)?;
         check_fitness(credentials.tls.as_ref().and_then(|tls| tls.unfit(now_unix_s())), load)?;
         let expires_unix_s = credentials.tls.as_ref().and_then(|tls| tls.expires_unix_s);
         server.certificates.expires_unix_s[1].store(expires_unix_s.unwrap_or(0), Ordering::Relaxed);

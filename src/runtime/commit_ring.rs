@@ -7,7 +7,7 @@
 use crate::atomic::{AtomicU64, Ordering, Padded, UnsafeCell};
 use std::sync::Arc;
 
-struct Shared<T> {
+struct CommitRingShared<T> {
     slots: Box<[UnsafeCell<Option<Arc<T>>>]>,
     published: Padded<AtomicU64>,
     cursors: Box<[Padded<AtomicU64>]>,
@@ -16,20 +16,20 @@ struct Shared<T> {
 // SAFETY: a slot is written only by the one producer, either at or beyond `published`, or below all cursors; readers look
 // only between their cursor and `published`. Release stores and Acquire loads of both order the accesses. The batches are
 // read from several threads and dropped on one of them, hence Send + Sync.
-unsafe impl<T: Send + Sync> Send for Shared<T> {}
+unsafe impl<T: Send + Sync> Send for CommitRingShared<T> {}
 // SAFETY: as above.
-unsafe impl<T: Send + Sync> Sync for Shared<T> {}
+unsafe impl<T: Send + Sync> Sync for CommitRingShared<T> {}
 
 /// The producer end, on the pipeline core.
 pub struct CommitProducer<T> {
-    shared: Arc<Shared<T>>,
+    shared: Arc<CommitRingShared<T>>,
     published: u64,
     reclaimed: u64,
 }
 
 /// One shard's consumer end.
 pub struct CommitReader<T> {
-    shared: Arc<Shared<T>>,
+    shared: Arc<CommitRingShared<T>>,
     shard: usize,
     cursor: u64,
 }
@@ -37,7 +37,7 @@ pub struct CommitReader<T> {
 /// Creates a ring of `slots` batches (a power of two) with `shards` readers (at least 1).
 pub fn commit_ring<T: Send + Sync>(slots: usize, shards: usize) -> (CommitProducer<T>, Vec<CommitReader<T>>) {
     assert!(slots.is_power_of_two() && shards > 0, "a commit ring has 2^n slots and at least one reader");
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(CommitRingShared {
         slots: (0..slots).map(|_| UnsafeCell::new(None)).collect(),
         published: Padded(AtomicU64::new(0)),
         cursors: (0..shards).map(|_| Padded(AtomicU64::new(0))).collect(),

@@ -3,30 +3,30 @@
 //! A core is woken through the caller's I/O ring if the caller has one, otherwise through its eventfd. Infrequent control messages go
 //! through its mailbox; requests and transactions use dedicated rings.
 
-use crate::admin::{ConnectionStats, Lists, Replication};
+use crate::admin::{ConnectionStats, ReplicationStats, StatsListings};
 use crate::audit::AuditLog;
-use crate::links::{Link, Links};
-use crate::mesh::Sleep;
-use crate::os::listener::Admission;
-use crate::os::sys::Bell;
-use crate::ring::Ring;
-use crate::shields::Port;
+use crate::links::{PeerConnector, PeerLink};
+use crate::mesh::SleepFlag;
+use crate::os::listener::ConnectionRegistry;
+use crate::os::sys::Waker;
+use crate::ring::IoRing;
+use crate::shields::PortTransport;
 use falconer_auth::gssapi;
-use falconer_auth::kerberos::{Exchange, Step};
-use falconer_auth::tls::Acceptor;
+use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
+use falconer_auth::tls::TlsAcceptor;
 use falconer_core::conn_id::ConnId;
-use falconer_core::pipeline::work::Done;
-use falconer_core::pipeline::{BackupSource, Now, Order};
-use falconer_core::sequencer::Waits;
-use falconer_core::shard::rates::Rates;
-use falconer_core::shard::sampler::{Sample, SlowRequest};
-use falconer_core::shard::{CreditPool, LongReply, ShardFigures, SomeWatch, WatchPage, Watcher};
+use falconer_core::pipeline::work::TaskResult;
+use falconer_core::pipeline::{BackupSource, ClockReading, CoreControl};
+use falconer_core::sequencer::SequencerQueueStats;
+use falconer_core::shard::rates::RateLimiter;
+use falconer_core::shard::sampler::{RequestSample, SlowRequest};
+use falconer_core::shard::{CreditPool, LongReply, NodeWatcher, ShardStats, WatchPage, WatchSample};
+use falconer_core::timing::LatencyHistogram;
 use falconer_core::timing::Log;
-use falconer_core::timing::Times;
-use falconer_core::tree::View;
-use falconer_core::watch::WatchPlace;
-use falconer_core::zookeeper::election::Leader;
-use falconer_wire::record::Id;
+use falconer_core::tree::TreeView;
+use falconer_core::watch::WatchTableCursor;
+use falconer_core::zookeeper::election::ReportedLeader;
+use falconer_wire::record::AuthId;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 use std::io;
@@ -38,13 +38,13 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
 /// Control message for a core.
-pub enum Mail {
+pub enum CoreMessage {
     /// Use these certificates for new TLS sessions.
-    Certificates(Acceptor),
+    Certificates(TlsAcceptor),
     /// Accept clients on this listener.
-    Serve(RawFd, Port),
+    Serve(RawFd, PortTransport),
     /// A connection that another core accepted.
-    Adopt(OwnedFd, Port),
+    Adopt(OwnedFd, PortTransport),
     /// The response to a four-letter command.
     Answer(ConnId, String),
     LongReply(LongReply),
@@ -59,23 +59,23 @@ pub enum Mail {
     Admit {
         socket: OwnedFd,
         peer: SocketAddr,
-        ids: Vec<Id>,
+        ids: Vec<AuthId>,
     },
     /// Execute this read for an operator authenticated as `ids`.
     Look {
         frame: Vec<u8>,
-        ids: Vec<Id>,
+        ids: Vec<AuthId>,
         to: oneshot::Sender<Vec<u8>>,
     },
     /// List up to `most` watchers of this node, and return their total number.
     Watchers {
         path: String,
         most: usize,
-        to: mpsc::Sender<(Vec<Watcher>, usize)>,
+        to: mpsc::Sender<(Vec<NodeWatcher>, usize)>,
     },
     /// Return one page of data watches with their sessions, and the cursor of the next page.
     DataWatches {
-        from: WatchPlace,
+        from: WatchTableCursor,
         to: mpsc::Sender<WatchPage>,
     },
     /// Close this percentage of the client connections, and return how many were closed.
@@ -84,27 +84,27 @@ pub enum Mail {
         to: oneshot::Sender<usize>,
     },
     /// Return the current view of the tree.
-    View(oneshot::Sender<Arc<View>>),
+    View(oneshot::Sender<Arc<TreeView>>),
     /// A control message that the pipeline broadcasts to every core.
-    Order(Order),
+    Order(CoreControl),
     /// Replace the client rate limits.
-    Rates(Arc<Rates>),
+    Rates(Arc<RateLimiter>),
     /// A message for the pipeline.
-    Pipeline(PipelineMail),
+    Pipeline(PipelineMessage),
     /// Exit the event loop.
     Exit,
 }
 
 /// Control message for the core that runs the pipeline.
-pub enum PipelineMail {
+pub enum PipelineMessage {
     /// Every core has its view of the tree: the log may be written.
     Begin,
     /// The threads that establish peer links have started.
-    Links(Links),
+    Links(PeerConnector),
     /// A new peer link. It may arrive before `Links`.
-    Link(Link),
+    Link(PeerLink),
     /// A background task has finished.
-    Done(Done),
+    Done(TaskResult),
     /// A core has closed its client connections.
     Evicted,
     /// The server is shutting down.
@@ -121,7 +121,7 @@ pub enum PipelineMail {
 #[derive(Clone, Default)]
 pub struct CoreReport {
     pub core: usize,
-    pub figures: ShardFigures,
+    pub figures: ShardStats,
     pub zxid: Zxid,
     pub nodes: u64,
     pub ephemerals: u64,
@@ -136,54 +136,54 @@ pub struct CoreReport {
     pub watching_connections: u64,
     pub connections: Vec<ConnectionStats>,
     /// This core's part of the lists.
-    pub lists: Lists,
+    pub lists: StatsListings,
     /// Set for expensive lists, which the recipient builds from this view.
-    pub view: Option<Arc<View>>,
+    pub view: Option<Arc<TreeView>>,
     /// The ensemble's membership.
     pub members: Option<String>,
     /// Set by the pipeline core of an ensemble member.
-    pub replication: Option<Replication>,
+    pub replication: Option<ReplicationStats>,
     /// Response latencies, indexed by operation, and write latencies, indexed by stage.
-    pub times: Vec<Times>,
-    pub stages: Vec<Times>,
+    pub times: Vec<LatencyHistogram>,
+    pub stages: Vec<LatencyHistogram>,
     /// Log stats. Set by the pipeline core, as are `tree_bytes` (memory of nodes and sessions) and `waits` (queue sizes).
     pub log: Log,
     pub tree_bytes: u64,
-    pub waits: Option<Waits>,
+    pub waits: Option<SequencerQueueStats>,
     pub quota_refusals: BTreeMap<String, u64>,
     /// Addresses of the connected peers.
     pub linked: Vec<IpAddr>,
     /// Requests sampled since the last [`TAKE`].
-    pub samples: Vec<Sample>,
+    pub samples: Vec<RequestSample>,
     pub slowest: Vec<SlowRequest>,
     /// For [`crate::admin::fourletter::TOP`].
-    pub some_watches: Vec<SomeWatch>,
+    pub some_watches: Vec<WatchSample>,
 }
 
 /// Internal command that collects and clears the samples. Clients cannot send it.
 pub const TAKE: [u8; 4] = *b"\0tak";
 
 /// Handle through which other threads reach one core's event loop.
-pub struct Core {
-    pub sleep: Sleep,
-    pub bell: Arc<Bell>,
+pub struct CoreHandle {
+    pub sleep: SleepFlag,
+    pub bell: Arc<Waker>,
     /// True while the core has any watches.
     pub watching: AtomicBool,
     /// Time of the last loop iteration; 0 before the loop runs.
-    turned_ms: AtomicU64,
+    last_iteration_ms: AtomicU64,
     ring: OnceLock<RawFd>,
-    mail: Mutex<Vec<Mail>>,
+    mailbox: Mutex<Vec<CoreMessage>>,
 }
 
-impl Core {
-    pub fn new() -> io::Result<Core> {
-        Ok(Core {
-            sleep: Sleep::default(),
-            bell: Arc::new(Bell::new()?),
+impl CoreHandle {
+    pub fn new() -> io::Result<CoreHandle> {
+        Ok(CoreHandle {
+            sleep: SleepFlag::default(),
+            bell: Arc::new(Waker::new()?),
             watching: AtomicBool::new(false),
-            turned_ms: AtomicU64::new(0),
+            last_iteration_ms: AtomicU64::new(0),
             ring: OnceLock::new(),
-            mail: Mutex::default(),
+            mailbox: Mutex::default(),
         })
     }
 
@@ -193,12 +193,12 @@ impl Core {
     }
 
     /// Records a loop iteration.
-    pub fn turned(&self, now: Now) {
-        self.turned_ms.store(now.ms, Ordering::Relaxed);
+    pub fn turned(&self, now: ClockReading) {
+        self.last_iteration_ms.store(now.ms, Ordering::Relaxed);
     }
 
     /// Wakes the core, if it is asleep, using the caller's ring. Call this after publishing something for it.
-    pub fn wake(&self, with: &mut Ring) {
+    pub fn wake(&self, with: &mut IoRing) {
         if self.sleep.claim() {
             match self.ring.get() {
                 Some(ring) => with.wake(*ring),
@@ -208,25 +208,25 @@ impl Core {
     }
 
     /// Queues a message and wakes the core.
-    pub fn post(&self, mail: Mail) {
-        self.mail.lock().expect("lock poisoned").push(mail);
+    pub fn post(&self, mail: CoreMessage) {
+        self.mailbox.lock().expect("lock poisoned").push(mail);
         self.bell.ring();
     }
 
     /// Takes all queued messages, in order.
-    pub fn take_mail(&self) -> Vec<Mail> {
-        std::mem::take(&mut *self.mail.lock().expect("lock poisoned"))
+    pub fn take_mail(&self) -> Vec<CoreMessage> {
+        std::mem::take(&mut *self.mailbox.lock().expect("lock poisoned"))
     }
 }
 
 /// State shared by all threads of one server.
-pub struct Server {
-    pub cores: Vec<Core>,
+pub struct ServerShared {
+    pub cores: Vec<CoreHandle>,
     /// Index of the core that runs the pipeline: 0, or the one after the shards if it is dedicated.
     pub pipeline: usize,
     /// Number of cores that serve clients. They come first in `cores`.
     pub shards: usize,
-    pub admission: Admission,
+    pub admission: ConnectionRegistry,
     pub certificates: CertificateState,
     /// `None` if audit logging is disabled.
     pub audit: Option<AuditLog>,
@@ -235,25 +235,25 @@ pub struct Server {
     /// True if the last core serves ZooKeeper learners.
     pub expects_learners: bool,
     /// The leader, once its epoch is established on this server. Maintained only if `expects_learners`.
-    leader: Mutex<Option<Leader>>,
+    leader: Mutex<Option<ReportedLeader>>,
     /// Requests in flight on all shards. Maintained only if they are limited.
     pub outstanding: AtomicU64,
     pub credit_pool: Arc<CreditPool>,
-    rates: Mutex<Arc<Rates>>,
+    rates: Mutex<Arc<RateLimiter>>,
     started: Instant,
     /// Set when the admin port is open.
     pub(crate) admin_address: OnceLock<SocketAddr>,
 }
 
-impl Server {
+impl ServerShared {
     /// Creates `shards` cores for clients, then one for the pipeline if `dedicated`, then one for ZooKeeper learners if `learners`.
-    pub fn new(shards: usize, dedicated: bool, learners: bool, audit: Option<AuditLog>) -> io::Result<Server> {
+    pub fn new(shards: usize, dedicated: bool, learners: bool, audit: Option<AuditLog>) -> io::Result<ServerShared> {
         let count = shards + usize::from(dedicated) + usize::from(learners);
-        Ok(Server {
-            cores: (0..count).map(|_| Core::new()).collect::<io::Result<_>>()?,
+        Ok(ServerShared {
+            cores: (0..count).map(|_| CoreHandle::new()).collect::<io::Result<_>>()?,
             pipeline: if dedicated { shards } else { 0 },
             shards,
-            admission: Admission::new(shards),
+            admission: ConnectionRegistry::new(shards),
             certificates: CertificateState::default(),
             audit,
             serving: AtomicBool::new(false),
@@ -267,22 +267,22 @@ impl Server {
         })
     }
 
-    pub fn now(&self) -> Now {
+    pub fn now(&self) -> ClockReading {
         // A wall clock before 1970 is not set, so 0 will do.
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let us = self.started.elapsed().as_micros() as u64;
-        Now { ms: us / 1000, us, wall_ms: wall.as_millis() as i64 }
+        ClockReading { ms: us / 1000, us, wall_ms: wall.as_millis() as i64 }
     }
 
     /// Returns the core that runs the pipeline.
-    pub fn pipeline_core(&self) -> &Core {
+    pub fn pipeline_core(&self) -> &CoreHandle {
         &self.cores[self.pipeline]
     }
 
     /// Returns the longest time since any core's last loop iteration. Cores that are still loading are ignored.
     pub fn silent_ms(&self) -> u64 {
         let now_ms = self.now().ms;
-        let turned = self.cores.iter().map(|core| core.turned_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
+        let turned = self.cores.iter().map(|core| core.last_iteration_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
         turned.map(|ms| now_ms.saturating_sub(ms)).max().unwrap_or(0)
     }
 
@@ -291,33 +291,33 @@ impl Server {
     }
 
     /// Returns the leader, if any. Everything committed before it was set has been published.
-    pub fn leader(&self) -> Option<Leader> {
+    pub fn leader(&self) -> Option<ReportedLeader> {
         *self.leader.lock().expect("lock poisoned")
     }
 
-    pub fn set_leader(&self, leader: Option<Leader>) {
+    pub fn set_leader(&self, leader: Option<ReportedLeader>) {
         *self.leader.lock().expect("lock poisoned") = leader;
     }
 
     /// Posts to the core that runs the pipeline.
-    pub fn post_pipeline(&self, mail: PipelineMail) {
-        self.cores[self.pipeline].post(Mail::Pipeline(mail));
+    pub fn post_pipeline(&self, mail: PipelineMessage) {
+        self.cores[self.pipeline].post(CoreMessage::Pipeline(mail));
     }
 
     /// Returns the client rate limits.
-    pub fn rates(&self) -> Arc<Rates> {
+    pub fn rates(&self) -> Arc<RateLimiter> {
         self.rates.lock().expect("lock poisoned").clone()
     }
 
     /// Replaces the rate limits, which all shards share.
-    pub fn set_rates(&self, rates: Rates) {
+    pub fn set_rates(&self, rates: RateLimiter) {
         let rates = Arc::new(rates);
         *self.rates.lock().expect("lock poisoned") = rates.clone();
-        self.post_all(|| Mail::Rates(rates.clone()));
+        self.post_all(|| CoreMessage::Rates(rates.clone()));
     }
 
     /// Posts to every core.
-    pub fn post_all(&self, mail: impl Fn() -> Mail) {
+    pub fn post_all(&self, mail: impl Fn() -> CoreMessage) {
         self.cores.iter().for_each(|core| core.post(mail()));
     }
 }
@@ -341,6 +341,6 @@ impl CertificateState {
 /// The result of processing a token.
 pub struct KerberosResult {
     pub conn: ConnId,
-    pub step: Step,
-    pub exchange: Box<Exchange<gssapi::Acceptor>>,
+    pub step: KerberosStep,
+    pub exchange: Box<KerberosExchange<gssapi::GssAcceptor>>,
 }

@@ -7,12 +7,12 @@
 //!
 //! The loop never awaits. It owns its thread until it exits, and blocks in its I/O ring when idle.
 
-use crate::control::{Mail, Server};
+use crate::control::{CoreMessage, ServerShared};
 use crate::os::sys;
-use crate::pipeline::Pipeline;
-use crate::ring::{EVENTS_MAX, Event, Ring};
-use crate::shard::Shard;
-use falconer_core::pipeline::Now;
+use crate::pipeline::PipelineDriver;
+use crate::ring::{EVENTS_MAX, IoEvent, IoRing};
+use crate::shard::ShardDriver;
+use falconer_core::pipeline::ClockReading;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,37 +24,37 @@ const RELEASE_EVERY_MS: u64 = 1000;
 
 /// The event loop of one core: a shard, and on one core also the pipeline.
 pub struct CoreLoop {
-    server: Arc<Server>,
+    server: Arc<ServerShared>,
     core: usize,
-    ring: Ring,
-    shard: Shard,
-    pipeline: Option<Pipeline>,
-    events: Vec<Event>,
-    leaving: bool,
+    ring: IoRing,
+    shard: ShardDriver,
+    pipeline: Option<PipelineDriver>,
+    events: Vec<IoEvent>,
+    exiting: bool,
     next_release_ms: u64,
 }
 
 impl CoreLoop {
     /// `pipeline` is `Some` on exactly one core.
-    pub fn new(server: Arc<Server>, core: usize, ring: Ring, shard: Shard, pipeline: Option<Pipeline>) -> CoreLoop {
-        CoreLoop { server, core, ring, shard, pipeline, events: Vec::with_capacity(EVENTS_MAX), leaving: false, next_release_ms: 0 }
+    pub fn new(server: Arc<ServerShared>, core: usize, ring: IoRing, shard: ShardDriver, pipeline: Option<PipelineDriver>) -> CoreLoop {
+        CoreLoop { server, core, ring, shard, pipeline, events: Vec::with_capacity(EVENTS_MAX), exiting: false, next_release_ms: 0 }
     }
 
-    /// Runs until [`Mail::Exit`], then submits pending sends to the kernel.
+    /// Runs until [`CoreMessage::Exit`], then submits pending sends to the kernel.
     pub fn run(mut self) {
-        while !self.leaving {
-            let now = self.turn();
+        while !self.exiting {
+            let now = self.run_iteration();
             if now.ms >= self.next_release_ms {
                 self.next_release_ms = now.ms + RELEASE_EVERY_MS;
                 sys::release_own_pages();
             }
             self.sleep(now);
         }
-        self.turn();
+        self.run_iteration();
         self.enter(None);
     }
 
-    fn turn(&mut self) -> Now {
+    fn run_iteration(&mut self) -> ClockReading {
         let CoreLoop { ring, shard, pipeline, events, .. } = self;
         ring.reap(events).expect("cannot reap I/O completions");
         let now = self.server.now();
@@ -82,12 +82,12 @@ impl CoreLoop {
         now
     }
 
-    fn handle_events(&mut self, now: Now) {
+    fn handle_events(&mut self, now: ClockReading) {
         let mut events = std::mem::take(&mut self.events);
         for event in events.drain(..) {
             match event {
-                Event::Bell => self.read_mail(now),
-                Event::LinkReceived { .. } | Event::LinkSent { .. } => {
+                IoEvent::Bell => self.drain_mailbox(now),
+                IoEvent::LinkReceived { .. } | IoEvent::LinkSent { .. } => {
                     self.pipeline.as_mut().expect("only the pipeline core has peer links").link_event(event);
                 }
                 _ => self.shard.handle(&mut self.ring, event),
@@ -96,15 +96,15 @@ impl CoreLoop {
         self.events = events;
     }
 
-    fn read_mail(&mut self, now: Now) {
+    fn drain_mailbox(&mut self, now: ClockReading) {
         for mail in self.server.cores[self.core].take_mail() {
             match (mail, &mut self.pipeline) {
-                (Mail::Exit, _) => self.leaving = true,
-                (Mail::Pipeline(mail), pipeline) => {
+                (CoreMessage::Exit, _) => self.exiting = true,
+                (CoreMessage::Pipeline(mail), pipeline) => {
                     let pipeline = pipeline.as_mut().expect("only the pipeline core receives pipeline messages");
                     pipeline.mail(&mut self.ring, mail, now);
                 }
-                (Mail::Report { to, word }, pipeline) => {
+                (CoreMessage::Report { to, word }, pipeline) => {
                     let mut report = self.shard.report(word, now);
                     if let Some(pipeline) = pipeline {
                         report.replication = pipeline.replication(now);
@@ -122,7 +122,7 @@ impl CoreLoop {
     }
 
     /// Waits for work. A thread that publishes for this core after the announcement wakes it.
-    fn sleep(&mut self, now: Now) {
+    fn sleep(&mut self, now: ClockReading) {
         let sleep = &self.server.cores[self.core].sleep;
         let pipeline_ms = self.pipeline.as_ref().map_or(u64::MAX, |pipeline| pipeline.idle_ms(now));
         let idle_ms = self.shard.idle_ms(now).min(pipeline_ms).min(SLEEP_MS_MAX);
@@ -130,7 +130,7 @@ impl CoreLoop {
             return self.enter(None);
         }
         sleep.announce();
-        let news = self.shard.has_news() || self.pipeline.as_ref().is_some_and(Pipeline::has_news);
+        let news = self.shard.has_news() || self.pipeline.as_ref().is_some_and(PipelineDriver::has_news);
         let wait = (!news).then(|| Duration::from_millis(idle_ms));
         self.enter(wait);
         self.server.cores[self.core].sleep.awake();

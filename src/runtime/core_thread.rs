@@ -5,23 +5,23 @@
 
 use crate::config::Config;
 use crate::core_loop::CoreLoop;
-use crate::head_start::{HeadStart, replay_log};
-use crate::lifecycle::{AbortOnPanic, Milestone, StartError};
+use crate::head_start::{SnapshotPreload, replay_log};
+use crate::lifecycle::{AbortOnPanic, LifecycleEvent, StartError};
 use crate::os::files::FileDisk;
 use crate::os::sys;
 use crate::os::sys::hash_seed;
-use crate::pipeline::{Ends, Pipeline};
-use crate::progress::Progress;
-use crate::ring::{Host, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, Ring};
-use crate::settings::{log_config, node_config, replica_config, tick_ms};
-use crate::shard::{Shard, ShardEnds};
+use crate::pipeline::{PipelineChannels, PipelineDriver};
+use crate::progress::LoadProgress;
+use crate::ring::{IoBackend, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
+use crate::settings::{log_config, sequencer_config, shard_config, tick_ms};
+use crate::shard::{ShardChannels, ShardDriver};
 use falconer_core::log::Journal;
-use falconer_core::log::recovery::Recovered;
-use falconer_core::pipeline::{self, PipelineConfig, Tree, load_state};
-use falconer_core::sequencer::Node;
-use falconer_core::shard::{Replica, ReplicaConfig};
-use falconer_core::tree::View;
-use falconer_core::zab::Start;
+use falconer_core::log::recovery::RecoveredLog;
+use falconer_core::pipeline::{self, AppliedTree, PipelineConfig, load_state};
+use falconer_core::sequencer::Sequencer;
+use falconer_core::shard::{Shard, ShardConfig};
+use falconer_core::tree::TreeView;
+use falconer_core::zab::ZabStartState;
 use falconer_core::zab::positions::Positions;
 use falconer_wire::limits::LARGE_STEP_NODES;
 use falconer_wire::members::Members;
@@ -35,19 +35,19 @@ const EXECUTOR_IO_BYTES: usize = 64 << 10;
 const EXECUTOR_RING_DEPTH: usize = 128;
 const EXECUTOR_PREEMPT: Duration = Duration::from_secs(3600);
 /// Arguments of a core's thread.
-pub struct CoreSeed {
-    pub host: Host,
-    pub links: ShardEnds,
+pub struct CoreThreadArgs {
+    pub host: IoBackend,
+    pub links: ShardChannels,
     /// Set on the pipeline core: its ring ends, and a sender for each core that waits for its first view of the tree.
-    pub ends: Option<(Ends, Vec<mpsc::Sender<Arc<View>>>)>,
-    pub first_view: mpsc::Receiver<Arc<View>>,
+    pub ends: Option<(PipelineChannels, Vec<mpsc::Sender<Arc<TreeView>>>)>,
+    pub first_view: mpsc::Receiver<Arc<TreeView>>,
     /// Set on the pipeline core if the snapshot is being preloaded.
-    pub head_start: Option<HeadStart>,
+    pub head_start: Option<SnapshotPreload>,
     pub disk: Arc<FileDisk>,
-    pub recovered: Arc<Recovered>,
+    pub recovered: Arc<RecoveredLog>,
     pub config: Arc<Config>,
-    pub progress: Arc<Progress>,
-    pub milestones: mpsc::Sender<Milestone>,
+    pub progress: Arc<LoadProgress>,
+    pub milestones: mpsc::Sender<LifecycleEvent>,
 }
 
 /// A thread that runs a core's loop.
@@ -68,25 +68,25 @@ impl CoreThread {
 }
 
 /// Starts the thread, pinned to `cpu` if given.
-pub fn spawn(seed: CoreSeed, cpu: Option<usize>) -> Result<CoreThread, StartError> {
+pub fn spawn(seed: CoreThreadArgs, cpu: Option<usize>) -> Result<CoreThread, StartError> {
     let name = format!("core-{}", seed.links.core);
     match seed.host {
-        Host::Uring => spawn_hosted(seed, &name, cpu).map(CoreThread::Hosted),
-        Host::Epoll => spawn_plain(seed, name, cpu).map(CoreThread::Plain),
+        IoBackend::Uring => spawn_hosted(seed, &name, cpu).map(CoreThread::Hosted),
+        IoBackend::Epoll => spawn_plain(seed, name, cpu).map(CoreThread::Plain),
     }
 }
 
 /// Starts a thread without glommio, which cannot run without io_uring.
-fn spawn_plain(seed: CoreSeed, name: String, cpu: Option<usize>) -> Result<JoinHandle<()>, StartError> {
+fn spawn_plain(seed: CoreThreadArgs, name: String, cpu: Option<usize>) -> Result<JoinHandle<()>, StartError> {
     let on_its_core = move || match cpu.map_or(Ok(()), |cpu| sys::stay_on(&[cpu])) {
         Ok(()) => run(seed),
         // The main thread receives this unless another core has already failed.
-        Err(error) => drop(seed.milestones.send(Milestone::Failed(StartError::Thread(error.to_string())))),
+        Err(error) => drop(seed.milestones.send(LifecycleEvent::Failed(StartError::Thread(error.to_string())))),
     };
     std::thread::Builder::new().name(name).spawn(on_its_core).map_err(|error| StartError::Thread(error.to_string()))
 }
 
-fn spawn_hosted(seed: CoreSeed, name: &str, cpu: Option<usize>) -> Result<ExecutorJoinHandle<()>, StartError> {
+fn spawn_hosted(seed: CoreThreadArgs, name: &str, cpu: Option<usize>) -> Result<ExecutorJoinHandle<()>, StartError> {
     let placement = cpu.map_or(Placement::Unbound, Placement::Fixed);
     LocalExecutorBuilder::new(placement)
         .name(name)
@@ -97,7 +97,7 @@ fn spawn_hosted(seed: CoreSeed, name: &str, cpu: Option<usize>) -> Result<Execut
         .map_err(|error| StartError::Thread(error.to_string()))
 }
 
-fn run(seed: CoreSeed) {
+fn run(seed: CoreThreadArgs) {
     let _abort = AbortOnPanic;
     let (milestones, progress, server) = (seed.milestones.clone(), seed.progress.clone(), seed.links.server.clone());
     match build(seed) {
@@ -106,26 +106,26 @@ fn run(seed: CoreSeed) {
         Ok(Some(core)) => {
             progress.has_loaded(server.now().ms);
             // The main thread receives this unless another core has already failed.
-            let _ = milestones.send(Milestone::Loaded);
+            let _ = milestones.send(LifecycleEvent::Loaded);
             core.run();
         }
         Err(error) => {
             // As above.
-            let _ = milestones.send(Milestone::Failed(error));
+            let _ = milestones.send(LifecycleEvent::Failed(error));
         }
     }
 }
 
-fn build(seed: CoreSeed) -> Result<Option<CoreLoop>, StartError> {
+fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let (server, core) = (seed.links.server.clone(), seed.links.core);
-    let ring = Ring::new(seed.host, server.cores[core].bell.clone(), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
+    let ring = IoRing::new(seed.host, server.cores[core].bell.clone(), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
     server.cores[core].set_ring(ring.fd());
-    let CoreSeed { links, ends, first_view, head_start, disk, recovered, config, progress, .. } = seed;
+    let CoreThreadArgs { links, ends, first_view, head_start, disk, recovered, config, progress, .. } = seed;
     let loaded = recovered.positions().iter().find(|p| p.zxid == recovered.committed);
     let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);
     let boot = recovered.run();
-    let pipeline = ends.map(|(ends, waiting)| -> Result<Pipeline, StartError> {
+    let pipeline = ends.map(|(ends, waiting)| -> Result<PipelineDriver, StartError> {
         let report = |bytes| progress.set_done(bytes);
         let (hash_seed, committed) = (hash_seed(), recovered.committed);
         let state = match head_start.and_then(|begun| begun.finish(recovered.snapshot)) {
@@ -133,7 +133,7 @@ fn build(seed: CoreSeed) -> Result<Option<CoreLoop>, StartError> {
             None => load_state(&*disk, &recovered, committed, hash_seed, report)?,
         };
         check_standalone(&config, &state)?;
-        let tree = Tree::new(state, position);
+        let tree = AppliedTree::new(state, position);
         for core in waiting {
             // The send fails only if that core has failed, which aborts startup.
             let _ = core.send(tree.view().clone());
@@ -141,26 +141,26 @@ fn build(seed: CoreSeed) -> Result<Option<CoreLoop>, StartError> {
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).expect("cannot get random bytes from the kernel");
         let seed = u128::from_le_bytes(seed);
-        let node_config = node_config(&config, &recovered, tree.view(), server.cores.len(), seed as u64);
-        let node = Node::new(node_config, start(&disk, &recovered)?, server.now().ms);
+        let node_config = sequencer_config(&config, &recovered, tree.view(), server.cores.len(), seed as u64);
+        let node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
         let journal = Journal::new(&recovered, log_config(&config), seed);
         let (alone, cores, id) = (config.ensemble.is_none(), server.cores.len(), config.server.id);
         let large_step_nodes = (core < server.shards).then_some(LARGE_STEP_NODES);
-        let brain_config = PipelineConfig { boot, server: id, cores, alone, tick_ms, hash_seed, large_step_nodes };
-        Ok(Pipeline::new(ends, pipeline::Pipeline::new(brain_config, tree, node, journal), (boot, id), alone))
+        let pipeline_config = PipelineConfig { boot, server: id, cores, alone, tick_ms, hash_seed, large_step_nodes };
+        Ok(PipelineDriver::new(ends, pipeline::Pipeline::new(pipeline_config, tree, node, journal), (boot, id), alone))
     });
     let pipeline = pipeline.transpose()?;
     let Ok(view) = first_view.recv() else { return Ok(None) };
     let audit = server.audit.as_ref().map(|audit| audit.user().to_owned());
-    let replica = Replica::new(ReplicaConfig { audit, ..replica_config(&config, boot, core, &server) }, view);
-    let shard = Shard::new(links, replica, tick_ms, config.client.requests_outstanding_max > 0);
+    let replica = Shard::new(ShardConfig { audit, ..shard_config(&config, boot, core, &server) }, view);
+    let shard = ShardDriver::new(links, replica, tick_ms, config.client.requests_outstanding_max > 0);
     Ok(Some(CoreLoop::new(server, core, ring, shard, pipeline)))
 }
 
 /// Builds ZAB's initial state from stable storage. Batches not known to be committed are published once an epoch is established.
-fn start(disk: &FileDisk, recovered: &Recovered) -> Result<Start, StartError> {
+fn zab_start(disk: &FileDisk, recovered: &RecoveredLog) -> Result<ZabStartState, StartError> {
     let pending = recovered.pending(disk, recovered.committed)?;
-    Ok(Start {
+    Ok(ZabStartState {
         promise: recovered.promise(),
         positions: Positions::new(recovered.positions().iter().copied()),
         committed: recovered.committed,
@@ -175,7 +175,7 @@ fn start(disk: &FileDisk, recovered: &Recovered) -> Result<Start, StartError> {
 }
 
 /// Fails if a standalone server is about to serve the data of an ensemble whose other voters may still be running.
-fn check_standalone(config: &Config, tree: &View) -> Result<(), StartError> {
+fn check_standalone(config: &Config, tree: &TreeView) -> Result<(), StartError> {
     let members = tree.members().filter(|_| config.ensemble.is_none()).and_then(|text| Members::parse(text).ok());
     match members.filter(|members| members.servers().iter().filter(|server| !server.observer).count() > 1) {
         Some(members) => {

@@ -7,10 +7,10 @@ use crate::lifecycle::StartError;
 use crate::os::files::FileDisk;
 use crate::os::sys;
 use crate::os::sys::hash_seed;
-use falconer_core::log::recovery::{Recovered, named_snapshot};
+use falconer_core::log::recovery::{RecoveredLog, named_snapshot};
 use falconer_core::log::snapshot::SnapshotPointer;
 use falconer_core::pipeline::{load_snapshot, replay};
-use falconer_core::tree::State;
+use falconer_core::tree::TreeState;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::Batch;
 use std::io;
@@ -22,11 +22,11 @@ use std::thread::{Builder, JoinHandle};
 const READ_AHEAD: usize = 32;
 
 /// A snapshot that is being loaded.
-pub struct HeadStart(JoinHandle<Option<(SnapshotPointer, State)>>);
+pub struct SnapshotPreload(JoinHandle<Option<(SnapshotPointer, TreeState)>>);
 
-impl HeadStart {
+impl SnapshotPreload {
     /// Starts loading on a new thread, which adds its progress to `read_bytes`.
-    pub fn begin(disk: Arc<FileDisk>, read_bytes: Arc<AtomicU64>) -> io::Result<HeadStart> {
+    pub fn begin(disk: Arc<FileDisk>, read_bytes: Arc<AtomicU64>) -> io::Result<SnapshotPreload> {
         let load = move || {
             let (pointer, cluster) = named_snapshot(&*disk)?;
             let progress = |bytes| {
@@ -36,18 +36,23 @@ impl HeadStart {
             let state = load_snapshot(&*disk, &pointer, cluster, hash_seed(), progress).ok()?;
             Some((pointer, state))
         };
-        Ok(HeadStart(Builder::new().name("loader".into()).spawn(load)?))
+        Ok(SnapshotPreload(Builder::new().name("loader".into()).spawn(load)?))
     }
 
     /// Waits for the load, and returns the state if it is that of the `wanted` snapshot.
-    pub fn finish(self, wanted: Option<SnapshotPointer>) -> Option<State> {
+    pub fn finish(self, wanted: Option<SnapshotPointer>) -> Option<TreeState> {
         let (pointer, state) = self.0.join().expect("the loader thread panicked")?;
         (Some(pointer) == wanted).then_some(state)
     }
 }
 
 /// Applies the committed batches after the snapshot that `state` was loaded from. Calls `report` with the bytes read so far.
-pub fn replay_log(disk: &FileDisk, recovered: &Recovered, mut state: State, report: impl Fn(u64) + Send) -> Result<State, StartError> {
+pub fn replay_log(
+    disk: &FileDisk,
+    recovered: &RecoveredLog,
+    mut state: TreeState,
+    report: impl Fn(u64) + Send,
+) -> Result<TreeState, StartError> {
     let ((sender, batches), (give_back, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
     let read = move || {
         // Undo the pinning inherited from the parent thread. A failure only slows startup.

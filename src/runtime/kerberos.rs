@@ -3,11 +3,11 @@
 //! An exchange moves with its tokens: this thread owns it while processing one, and the connection's core owns it in between, so it is
 //! dropped with its connection.
 
-use crate::config::Sasl;
-use crate::control::{KerberosResult, Mail, Server};
+use crate::config::SaslConfig;
+use crate::control::{CoreMessage, KerberosResult, ServerShared};
 use crate::os::sys;
-use falconer_auth::gssapi::{Acceptor, Keys};
-use falconer_auth::kerberos::{Exchange, Step};
+use falconer_auth::gssapi::{GssAcceptor, GssCredential};
+use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
 use falconer_core::conn_id::ConnId;
 use std::collections::HashMap;
 use std::io;
@@ -24,30 +24,32 @@ pub enum KerberosError {
 }
 
 /// A client's token, to be processed.
-pub struct Token {
+pub struct KerberosRequest {
     core: usize,
     conn: ConnId,
     /// `None` for the first token.
-    exchange: Option<Box<Exchange<Acceptor>>>,
+    exchange: Option<Box<KerberosExchange<GssAcceptor>>>,
     bytes: Vec<u8>,
 }
 
 /// Starts the thread if a keytab is configured.
-pub fn start(server: &Arc<Server>, sasl: &Sasl) -> Result<Option<mpsc::Sender<Token>>, KerberosError> {
+pub fn start(server: &Arc<ServerShared>, sasl: &SaslConfig) -> Result<Option<mpsc::Sender<KerberosRequest>>, KerberosError> {
     let Some(service) = &sasl.kerberos else { return Ok(None) };
-    let keys = Keys::open(&service.keytab, service.principal.as_deref()).map_err(KerberosError::Keys)?;
+    let keys = GssCredential::open(&service.keytab, service.principal.as_deref()).map_err(KerberosError::Keys)?;
     let naming = sasl.naming().map_err(KerberosError::Keys)?;
     let (keys, server) = (Arc::new(keys), server.clone());
-    let (sender, tokens) = mpsc::channel::<Token>();
+    let (sender, tokens) = mpsc::channel::<KerberosRequest>();
     thread::Builder::new().name("kerberos".into()).spawn(move || {
         sys::give_way();
-        for Token { core, conn, exchange, bytes } in tokens {
-            let mut exchange = exchange.unwrap_or_else(|| Box::new(Exchange::new(Acceptor::new(keys.clone()))));
+        for KerberosRequest { core, conn, exchange, bytes } in tokens {
+            let mut exchange = exchange.unwrap_or_else(|| Box::new(KerberosExchange::new(GssAcceptor::new(keys.clone()))));
             let step = match exchange.step(&bytes) {
-                Step::Known(principal) => naming.id(&principal, &keys.default_realm).map_or_else(Step::Refused, Step::Known),
+                KerberosStep::Known(principal) => {
+                    naming.id(&principal, &keys.default_realm).map_or_else(KerberosStep::Refused, KerberosStep::Known)
+                }
                 step => step,
             };
-            server.cores[core].post(Mail::Kerberos(KerberosResult { conn, step, exchange }));
+            server.cores[core].post(CoreMessage::Kerberos(KerberosResult { conn, step, exchange }));
         }
     })?;
     Ok(Some(sender))
@@ -55,17 +57,17 @@ pub fn start(server: &Arc<Server>, sasl: &Sasl) -> Result<Option<mpsc::Sender<To
 
 /// One core's exchanges that are waiting for the client's next token.
 #[derive(Default)]
-pub struct Exchanges(HashMap<ConnId, Box<Exchange<Acceptor>>>);
+pub struct KerberosExchanges(HashMap<ConnId, Box<KerberosExchange<GssAcceptor>>>);
 
-impl Exchanges {
+impl KerberosExchanges {
     /// Sends a token to the Kerberos thread.
-    pub fn ask(&mut self, to: &mpsc::Sender<Token>, core: usize, conn: ConnId, bytes: Vec<u8>) {
+    pub fn ask(&mut self, to: &mpsc::Sender<KerberosRequest>, core: usize, conn: ConnId, bytes: Vec<u8>) {
         // The thread outlives every core.
-        let _ = to.send(Token { core, conn, exchange: self.0.remove(&conn), bytes });
+        let _ = to.send(KerberosRequest { core, conn, exchange: self.0.remove(&conn), bytes });
     }
 
     /// Stores the exchange until the client's next token.
-    pub fn keep(&mut self, conn: ConnId, exchange: Box<Exchange<Acceptor>>) {
+    pub fn keep(&mut self, conn: ConnId, exchange: Box<KerberosExchange<GssAcceptor>>) {
         self.0.insert(conn, exchange);
     }
 

@@ -48,8 +48,10 @@ mod start;
 pub mod survey;
 
 pub use lifecycle::StartError;
-pub use os::sys::{Bell, Limit, die_with_parent, hash_seed, locked_memory, open_files, raise_open_files, send_signal, use_small_pages};
-pub use os::topology::Topology;
-pub use placement::Placements;
+pub use os::sys::{
+    ResourceLimit, Waker, die_with_parent, hash_seed, locked_memory, open_files, raise_open_files, send_signal, use_small_pages,
+};
+pub use os::topology::CpuTopology;
+pub use placement::ThreadPlacement;
 pub use probe::{EPOLL_COST, ProbeError, probe};
 pub use start::serve;

@@ -2,7 +2,7 @@
 
 use crate::certificates::CertificatesError;
 use crate::kerberos::KerberosError;
-use crate::links::LinksError;
+use crate::links::PeerConnectorError;
 use crate::logging;
 use crate::membership_file::MembershipFileError;
 use crate::os::files::FilesError;
@@ -31,7 +31,7 @@ pub enum StartError {
     #[error("{0}")]
     Kerberos(#[from] KerberosError),
     #[error("{0}")]
-    Links(#[from] LinksError),
+    Links(#[from] PeerConnectorError),
     #[error("cannot resolve {host}, this server's address in the membership: {error}")]
     Resolve { host: String, error: io::Error },
     #[error("{directory} belongs to server {found}, but this is server {id}: each server needs its own data directory")]
@@ -82,7 +82,7 @@ impl From<LoadError> for StartError {
 }
 
 /// Lifecycle event that the main thread waits for.
-pub enum Milestone {
+pub enum LifecycleEvent {
     /// One more core has its view of the tree.
     Loaded,
     Failed(StartError),

@@ -1,6 +1,6 @@
 //! Establishes peer links on ordinary threads: one listens, and one dials each peer. The server with the higher id makes the connection.
 //! The other one dials too and is refused, which prompts an immediate dial in return, so a server that starts is linked without delay.
-//! An authenticated [`Link`] is handed to the pipeline's core, which does all further I/O. Host names are resolved on every attempt.
+//! An authenticated [`PeerLink`] is handed to the pipeline's core, which does all further I/O. Host names are resolved on every attempt.
 //!
 //! ```text
 //! listen ── accept ── Handshake, one short-lived thread each ──┐
@@ -17,14 +17,14 @@ mod discovery;
 mod listen;
 mod shake;
 
-use crate::os::listener::{ListenError, Listener};
+use crate::os::listener::{ListenError, TcpListenSocket};
 use admission::Roster;
 pub(crate) use admission::{LinkAdmission, ReplicationView};
-pub use complaints::{About, Complaints, Kind};
-pub use credentials::{Credentials, Current};
-use dial::Word;
-use falconer_auth::tls::{BadCertificate, Channel};
-use falconer_core::peer::{Introduction, SessionKeys};
+pub use complaints::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
+pub use credentials::{PeerCredentials, SharedPeerCredentials};
+use dial::DiallerEvent;
+use falconer_auth::tls::{BadCertificate, PeerTlsSession};
+use falconer_core::peer::{PeerHello, SessionKeys};
 use falconer_wire::members::Member;
 use falconer_wire::version;
 use std::collections::BTreeMap;
@@ -41,12 +41,12 @@ use std::time::{Duration, Instant};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An authenticated connection to a peer.
-pub struct Link {
+pub struct PeerLink {
     pub peer: u16,
     pub socket: OwnedFd,
     pub keys: SessionKeys,
     /// The TLS session; `None` for plain text.
-    pub tls: Option<Box<Channel>>,
+    pub tls: Option<Box<PeerTlsSession>>,
     /// Differs after every restart of the peer.
     pub incarnation: u128,
     /// The cluster id that the peer reported.
@@ -68,8 +68,8 @@ impl From<&Member> for PeerAddress {
     }
 }
 
-/// Configuration of [`Links`].
-pub struct LinksConfig {
+/// Configuration of [`PeerConnector`].
+pub struct PeerConnectorConfig {
     pub server: u16,
     pub incarnation: u128,
     /// At least one address.
@@ -77,7 +77,7 @@ pub struct LinksConfig {
     /// The other servers in the configuration file.
     pub peers: Vec<PeerAddress>,
     /// If these authenticate no peer, only loopback connections are allowed.
-    pub credentials: Arc<Current>,
+    pub credentials: Arc<SharedPeerCredentials>,
     /// `reconfigEnabled`: servers outside the membership may join, subject to admission.
     pub takes_new: bool,
     /// A link that receives nothing for this long is closed.
@@ -86,7 +86,7 @@ pub struct LinksConfig {
 
 /// A failure to start listening for or dialling peers.
 #[derive(Debug, thiserror::Error)]
-pub enum LinksError {
+pub enum PeerConnectorError {
     #[error("cannot listen for peers: {0} is in use by another process (`ss -ltnp` shows which)")]
     Taken(SocketAddr),
     #[error("cannot listen for peers: {0}")]
@@ -100,11 +100,11 @@ pub enum LinksError {
 }
 
 /// The changing part of this server's Hello, shared with the handshake threads.
-pub struct Identity(Mutex<Standing>);
+pub struct SharedClusterState(Mutex<DurableClusterState>);
 
 /// This server's current durable state.
 #[derive(Clone, Copy)]
-pub struct Standing {
+pub struct DurableClusterState {
     /// Changes when the server joins a cluster.
     pub cluster: u128,
     pub has_history: bool,
@@ -112,22 +112,22 @@ pub struct Standing {
     pub version: u16,
 }
 
-impl Identity {
-    pub fn new(standing: Standing) -> Identity {
-        Identity(Mutex::new(standing))
+impl SharedClusterState {
+    pub fn new(standing: DurableClusterState) -> SharedClusterState {
+        SharedClusterState(Mutex::new(standing))
     }
 
-    pub fn set(&self, standing: Standing) {
+    pub fn set(&self, standing: DurableClusterState) {
         *self.0.lock().expect("lock is not poisoned") = standing;
     }
 
-    pub(crate) fn get(&self) -> Standing {
+    pub(crate) fn get(&self) -> DurableClusterState {
         *self.0.lock().expect("lock is not poisoned")
     }
 }
 
 /// State shared by the listener, dialler and handshake threads.
-struct Shared {
+struct ConnectorState {
     server: u16,
     incarnation: u128,
     roster: Mutex<Roster>,
@@ -136,20 +136,20 @@ struct Shared {
     /// Held by the thread that is asking peers for their membership.
     discovery: Mutex<()>,
     takes_new: bool,
-    credentials: Arc<Current>,
+    credentials: Arc<SharedPeerCredentials>,
     silence: Duration,
-    identity: Arc<Identity>,
-    established: Box<dyn Fn(Link) + Send + Sync>,
-    complaints: Mutex<Complaints>,
+    identity: Arc<SharedClusterState>,
+    established: Box<dyn Fn(PeerLink) + Send + Sync>,
+    complaints: Mutex<LinkFailureThrottle>,
     /// Each peer's address and the channel to its dialler thread.
-    diallers: Mutex<BTreeMap<u16, (PeerAddress, mpsc::Sender<Word>)>>,
+    diallers: Mutex<BTreeMap<u16, (PeerAddress, mpsc::Sender<DiallerEvent>)>>,
     stopped: AtomicBool,
 }
 
-impl Shared {
-    fn introduction(&self) -> Introduction {
-        let Standing { cluster, has_history, version } = self.identity.get();
-        Introduction { server: self.server, cluster, has_history, incarnation: self.incarnation, uses: version, reads: version::NEWEST }
+impl ConnectorState {
+    fn introduction(&self) -> PeerHello {
+        let DurableClusterState { cluster, has_history, version } = self.identity.get();
+        PeerHello { server: self.server, cluster, has_history, incarnation: self.incarnation, uses: version, reads: version::NEWEST }
     }
 
     /// Returns the servers that are currently dialled and accepted.
@@ -162,24 +162,24 @@ impl Shared {
     }
 
     /// Returns true if connections with `address` are allowed.
-    fn trusts(&self, address: IpAddr) -> bool {
+    fn allows_address(&self, address: IpAddr) -> bool {
         address.to_canonical().is_loopback() || self.credentials.get().authenticate()
     }
 
     /// Logs a failure, unless the same kind was logged recently.
-    fn complain(&self, about: About, kind: Kind, peer: Option<u16>, address: Option<&str>, error: &str) {
+    fn log_failure(&self, about: LinkFailureSource, kind: LinkFailureKind, peer: Option<u16>, address: Option<&str>, error: &str) {
         let due = self.complaints.lock().expect("lock is not poisoned").is_due(about, kind, Instant::now());
         if due {
             tracing::warn!(peer, address = address.map(tracing::field::display), %error, "cannot establish peer link");
         }
     }
 
-    fn forget_complaints(&self, about: About) {
+    fn reset_failure_throttle(&self, about: LinkFailureSource) {
         self.complaints.lock().expect("lock is not poisoned").forget(about);
     }
 
     /// Notifies the dialler thread of `peer`, if there is one.
-    fn tell(&self, peer: u16, word: Word) {
+    fn notify_dialler(&self, peer: u16, word: DiallerEvent) {
         if let Some((_, dialler)) = self.diallers.lock().expect("lock is not poisoned").get(&peer) {
             // The thread has exited if the peer is the side that dials.
             let _ = dialler.send(word);
@@ -191,15 +191,15 @@ impl Shared {
     }
 
     /// Passes an established link to the `established` callback.
-    fn hand_over(&self, stream: TcpStream, established: falconer_core::peer::Established, tls: Option<Channel>) {
+    fn hand_over(&self, stream: TcpStream, established: falconer_core::peer::HandshakeOutcome, tls: Option<PeerTlsSession>) {
         let peer = established.peer;
-        self.forget_complaints(About::Server(peer.server));
+        self.reset_failure_throttle(LinkFailureSource::Server(peer.server));
         if self.is_stopped() {
             return;
         }
         // Clear the handshake's timeouts. This fails only on a broken socket, which the link's owner will notice.
         let _ = stream.set_read_timeout(None).and(stream.set_write_timeout(None));
-        (self.established)(Link {
+        (self.established)(PeerLink {
             peer: peer.server,
             socket: stream.into(),
             keys: established.keys,
@@ -212,35 +212,35 @@ impl Shared {
 }
 
 /// Owns the threads that establish peer links. Dropping it stops them.
-pub struct Links {
-    shared: Arc<Shared>,
-    listeners: Vec<Arc<Listener>>,
+pub struct PeerConnector {
+    shared: Arc<ConnectorState>,
+    listeners: Vec<Arc<TcpListenSocket>>,
     listening: Vec<thread::JoinHandle<()>>,
 }
 
-impl Links {
+impl PeerConnector {
     /// Starts listening and dialling. `established` may be called on any thread. A new link replaces the peer's existing one, because
     /// the peer has restarted or abandoned it.
     pub fn start(
-        config: LinksConfig,
-        identity: Arc<Identity>,
-        established: impl Fn(Link) + Send + Sync + 'static,
-    ) -> Result<Links, LinksError> {
+        config: PeerConnectorConfig,
+        identity: Arc<SharedClusterState>,
+        established: impl Fn(PeerLink) + Send + Sync + 'static,
+    ) -> Result<PeerConnector, PeerConnectorError> {
         let exposed = config.listen.iter().find(|address| !address.ip().to_canonical().is_loopback());
         if let Some(exposed) = exposed.filter(|_| !config.credentials.get().authenticate()) {
-            return Err(LinksError::NoSecret(*exposed));
+            return Err(PeerConnectorError::NoSecret(*exposed));
         }
         let refused = |error| match error {
-            ListenError::Taken(address) => LinksError::Taken(address),
-            other => LinksError::Listen(other),
+            ListenError::Taken(address) => PeerConnectorError::Taken(address),
+            other => PeerConnectorError::Listen(other),
         };
         let listener = |address: &SocketAddr| {
-            let listener = Listener::bind(*address)?;
+            let listener = TcpListenSocket::bind(*address)?;
             listener.listen(listen::BACKLOG)?;
             Ok(Arc::new(listener))
         };
         let listeners = config.listen.iter().map(listener).collect::<Result<Vec<_>, _>>().map_err(refused)?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ConnectorState {
             server: config.server,
             incarnation: config.incarnation,
             roster: Mutex::new(Roster::new(if identity.get().has_history { Vec::new() } else { config.peers.clone() })),
@@ -255,11 +255,11 @@ impl Links {
             diallers: Mutex::default(),
             stopped: AtomicBool::new(false),
         });
-        let mut links = Links { shared: shared.clone(), listeners, listening: Vec::new() };
+        let mut links = PeerConnector { shared: shared.clone(), listeners, listening: Vec::new() };
         for listener in &links.listeners {
-            links.listening.push(listen::spawn(shared.clone(), listener.clone()).map_err(LinksError::Thread)?);
+            links.listening.push(listen::spawn(shared.clone(), listener.clone()).map_err(PeerConnectorError::Thread)?);
         }
-        links.keep(config.peers, |_| false).map_err(LinksError::Thread)?;
+        links.keep(config.peers, |_| false).map_err(PeerConnectorError::Thread)?;
         Ok(links)
     }
 
@@ -288,7 +288,7 @@ impl Links {
     }
 
     /// Returns true if `peer` is in the roster and presented a certificate for its address.
-    pub(crate) fn is_listed(&self, peer: u16, channel: Option<&Channel>) -> bool {
+    pub(crate) fn is_listed(&self, peer: u16, channel: Option<&PeerTlsSession>) -> bool {
         self.shared.peers().iter().any(|known| known.server == peer)
             && channel.is_some_and(|channel| self.judge_again(peer, channel).is_ok())
     }
@@ -322,14 +322,14 @@ impl Links {
     }
 
     /// Returns true if the credentials differ from `judged`, and sets `judged` to the current ones.
-    pub fn have_changed(&self, judged: &mut Option<Arc<Credentials>>) -> bool {
+    pub fn have_changed(&self, judged: &mut Option<Arc<PeerCredentials>>) -> bool {
         let now = self.shared.credentials.get();
         let before = judged.replace(now.clone());
         before.is_some_and(|before| !Arc::ptr_eq(&before, &now))
     }
 
     /// Verifies the certificate of an open link against the current trust store and the address of `peer`.
-    pub fn judge_again(&self, peer: u16, channel: &Channel) -> Result<(), BadCertificate> {
+    pub fn judge_again(&self, peer: u16, channel: &PeerTlsSession) -> Result<(), BadCertificate> {
         let peers = self.shared.peers();
         let named = peers.iter().filter(|known| known.server == peer);
         let Some(within) = self.shared.credentials.get().within(channel, named) else { return Ok(()) };
@@ -340,11 +340,11 @@ impl Links {
 
     /// Reports that the link with `peer` is closed. The peer is dialled again if this server is the side that dials.
     pub fn lost(&self, peer: u16) {
-        self.shared.tell(peer, Word::Lost);
+        self.shared.notify_dialler(peer, DiallerEvent::Lost);
     }
 }
 
-impl Drop for Links {
+impl Drop for PeerConnector {
     /// Waits for the listeners only. Each dialler exits by itself after its current attempt.
     fn drop(&mut self) {
         self.shared.stopped.store(true, Ordering::Release);

@@ -13,9 +13,9 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// Space-separated list of all modules that emit log events.
 const MODULES: &str = env!("FALCONER_MODULES");
 /// Precedes the user's directives. Hides glommio's warnings about its own buffers, which the server does not use.
-const BEFORE: &str = "glommio=error";
+const LEADING_DIRECTIVES: &str = "glommio=error";
 /// Follows the user's directives, so that [`say`] and [`say_why`] are never filtered out.
-const BEHIND: &str = concat!(module_path!(), "=info");
+const TRAILING_DIRECTIVES: &str = concat!(module_path!(), "=info");
 
 /// The `falconer::` module paths that filters accept, and the log targets that they stand for. The first match applies.
 const TARGETS: &[(&str, &[&str])] = &[
@@ -34,15 +34,15 @@ const TARGETS: &[(&str, &[&str])] = &[
     ("falconer::zab", &["falconer_core::zab"]),
 ];
 
-type Change = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
+type ReloadFilter = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
 
 /// The process-wide logger.
-struct Log {
+struct Logger {
     format: LogFormat,
-    change: Change,
+    change: ReloadFilter,
 }
 
-static LOG: OnceLock<Log> = OnceLock::new();
+static LOG: OnceLock<Logger> = OnceLock::new();
 
 /// Installs the logger. `FALCONER_LOG` overrides the configured level and may name modules: `info,falconer::zab=debug`.
 pub fn start(config: &Config) -> Result<(), String> {
@@ -57,22 +57,22 @@ pub fn start(config: &Config) -> Result<(), String> {
     match config.log.format {
         LogFormat::Text => {
             let log = log.with_ansi(std::io::stderr().is_terminal()).with_filter_reloading();
-            keep(LogFormat::Text, log.reload_handle());
+            register_logger(LogFormat::Text, log.reload_handle());
             log.init();
         }
         LogFormat::Json => {
             let log = log.json().flatten_event(true).with_filter_reloading();
-            keep(LogFormat::Json, log.reload_handle());
+            register_logger(LogFormat::Json, log.reload_handle());
             log.init();
         }
     }
     Ok(())
 }
 
-fn keep<S: 'static>(format: LogFormat, handle: Handle<EnvFilter, S>) {
+fn register_logger<S: 'static>(format: LogFormat, handle: Handle<EnvFilter, S>) {
     let change = Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string()));
     // Only the first logger of a process takes effect.
-    let _ = LOG.set(Log { format, change });
+    let _ = LOG.set(Logger { format, change });
 }
 
 /// Replaces the log filter. `levels` uses the syntax of `FALCONER_LOG`.
@@ -100,7 +100,7 @@ pub use tell_line;
 
 /// Prints a message regardless of the log filter: as a plain line, or as an info event if the log format is JSON.
 pub fn say(what: impl Display) {
-    match is_for_machines() {
+    match is_json() {
         true => tracing::info!("{what}"),
         false => tell(format_args!("{what}")),
     }
@@ -108,13 +108,13 @@ pub fn say(what: impl Display) {
 
 /// Like [`say`], for the error that ends the process.
 pub fn say_why(what: impl Display) {
-    match is_for_machines() {
+    match is_json() {
         true => tracing::error!("{what}"),
         false => tell(format_args!("{what}")),
     }
 }
 
-fn is_for_machines() -> bool {
+fn is_json() -> bool {
     LOG.get().is_some_and(|log| log.format == LogFormat::Json)
 }
 
@@ -125,7 +125,7 @@ fn filter(levels: &str) -> Result<EnvFilter, String> {
     }
     directives.iter().try_for_each(|directive| check(directive))?;
     let directives: Vec<String> = directives.into_iter().flat_map(translate).collect();
-    EnvFilter::try_new(format!("{BEFORE},{},{BEHIND}", directives.join(","))).map_err(|error| error.to_string())
+    EnvFilter::try_new(format!("{LEADING_DIRECTIVES},{},{TRAILING_DIRECTIVES}", directives.join(","))).map_err(|error| error.to_string())
 }
 
 const EXAMPLE: &str = "MODULE=LEVEL such as falconer::zab=debug";
@@ -140,14 +140,14 @@ fn check(directive: &str) -> Result<(), String> {
     if let Some(level) = level.filter(|level| !LEVELS.contains(&level.to_ascii_lowercase().as_str())) {
         return Err(format!("unknown log level {level:?}: expected {}, or {EXAMPLE}", LEVELS.join(", ")));
     }
-    match module.filter(|module| *module != "falconer" && !translate(module).iter().any(|target| logs(target))) {
+    match module.filter(|module| *module != "falconer" && !translate(module).iter().any(|target| is_known_module(target))) {
         Some(module) => Err(format!("unknown log module {module:?}: expected one of {}", MODULES.replace(' ', ", "))),
         None => Ok(()),
     }
 }
 
 /// Returns true if the module or one of its submodules emits log events.
-fn logs(module: &str) -> bool {
+fn is_known_module(module: &str) -> bool {
     MODULES.split(' ').any(|known| known.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::")))
 }
 

@@ -31,15 +31,15 @@ const WARM_BYTES: usize = if cfg!(test) { 32 } else { 128 << 10 };
 /// A core's sleep flag. The consumer calls `announce`, checks its queues once more and only then waits; the producer publishes and then
 /// calls `claim`. Every access is a swap, so accesses are totally ordered: either the consumer sees the published data, or the producer
 /// sees the announcement.
-pub struct Sleep(Padded<AtomicU32>);
+pub struct SleepFlag(Padded<AtomicU32>);
 
-impl Default for Sleep {
-    fn default() -> Sleep {
-        Sleep(Padded(AtomicU32::new(0)))
+impl Default for SleepFlag {
+    fn default() -> SleepFlag {
+        SleepFlag(Padded(AtomicU32::new(0)))
     }
 }
 
-impl Sleep {
+impl SleepFlag {
     /// Announces that the consumer is about to sleep. It must check its queues again afterwards.
     pub fn announce(&self) {
         self.0.0.swap(1, Ordering::AcqRel);
@@ -59,19 +59,19 @@ impl Sleep {
 // ---- bytes
 
 /// The memory of a byte ring. It is stored as words so that records are aligned and loom can track accesses.
-struct Words(Box<[UnsafeCell<u64>]>);
+struct RingMemory(Box<[UnsafeCell<u64>]>);
 
-impl Words {
+impl RingMemory {
     /// Allocates zeroed pages, which use no physical memory until they are written.
     #[cfg(not(feature = "loom"))]
-    fn new(bytes: usize) -> Words {
+    fn new(bytes: usize) -> RingMemory {
         // SAFETY: all zeros is a valid `UnsafeCell<u64>`.
-        Words(unsafe { Box::new_zeroed_slice(bytes / 8).assume_init() })
+        RingMemory(unsafe { Box::new_zeroed_slice(bytes / 8).assume_init() })
     }
 
     #[cfg(feature = "loom")]
-    fn new(bytes: usize) -> Words {
-        Words((0..bytes / 8).map(|_| UnsafeCell::new(0)).collect())
+    fn new(bytes: usize) -> RingMemory {
+        RingMemory((0..bytes / 8).map(|_| UnsafeCell::new(0)).collect())
     }
 
     /// Copies `bytes` to offset `at`.
@@ -116,15 +116,15 @@ impl Words {
 
 /// Positions count bytes since creation and never wrap: 2^64 bytes take centuries.
 struct ByteRing {
-    words: Words,
+    words: RingMemory,
     capacity: usize,
     written: Padded<AtomicU64>,
     read: Padded<AtomicU64>,
-    large: Mutex<Large>,
+    large: Mutex<LargeRecordQueue>,
 }
 
 #[derive(Default)]
-struct Large {
+struct LargeRecordQueue {
     records: VecDeque<Box<[u8]>>,
     bytes: usize,
 }
@@ -152,7 +152,7 @@ pub struct ByteConsumer {
 pub fn byte_ring(capacity: usize) -> (ByteProducer, ByteConsumer) {
     assert!(capacity.is_power_of_two() && capacity >= 64, "a ring's capacity is a power of two");
     let ring = Arc::new(ByteRing {
-        words: Words::new(capacity),
+        words: RingMemory::new(capacity),
         capacity,
         written: Padded(AtomicU64::new(0)),
         read: Padded(AtomicU64::new(0)),
@@ -252,7 +252,7 @@ impl ByteProducer {
 }
 
 /// An entry of a byte ring.
-enum Found<R> {
+enum ByteRingEntry<R> {
     Wrap,
     Large,
     Record(R),
@@ -288,32 +288,32 @@ impl ByteConsumer {
             if position == written {
                 return;
             }
-            position = self.look_at(position, &mut see).1;
+            position = self.entry_at(position, &mut see).1;
         }
     }
 
     /// Reads one record, or skips a wrap marker and returns `None`.
     fn read_one(&mut self, f: &mut impl FnMut(&[u8]) -> bool) -> Option<bool> {
-        let (found, next) = self.look_at(self.read, &mut *f);
+        let (found, next) = self.entry_at(self.read, &mut *f);
         self.read = next;
         match found {
-            Found::Wrap => None,
-            Found::Large => Some(f(&self.take_large())),
-            Found::Record(more) => Some(more),
+            ByteRingEntry::Wrap => None,
+            ByteRingEntry::Large => Some(f(&self.take_large())),
+            ByteRingEntry::Record(more) => Some(more),
         }
     }
 
     /// Returns the entry at `position` and the position after it. `position` must be between `read` and a value of `written` loaded with
     /// Acquire.
-    fn look_at<R>(&self, position: u64, f: impl FnOnce(&[u8]) -> R) -> (Found<R>, u64) {
+    fn entry_at<R>(&self, position: u64, f: impl FnOnce(&[u8]) -> R) -> (ByteRingEntry<R>, u64) {
         let at = position as usize & (self.ring.capacity - 1);
         // SAFETY: the entry is published, and the producer does not write it until `read` advances.
         let len = unsafe { self.ring.words.with(at, LEN_BYTES, |b| u32::from_le_bytes(b.try_into().expect("four bytes"))) };
         let (found, bytes) = match len {
-            WRAP => (Found::Wrap, self.ring.capacity - at),
-            LARGE => (Found::Large, footprint(0)),
+            WRAP => (ByteRingEntry::Wrap, self.ring.capacity - at),
+            LARGE => (ByteRingEntry::Large, footprint(0)),
             // SAFETY: as above; the whole record was published together with its length.
-            len => (Found::Record(unsafe { self.ring.words.with(at + LEN_BYTES, len as usize, f) }), footprint(len as usize)),
+            len => (ByteRingEntry::Record(unsafe { self.ring.words.with(at + LEN_BYTES, len as usize, f) }), footprint(len as usize)),
         };
         (found, position + bytes as u64)
     }

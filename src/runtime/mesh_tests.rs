@@ -103,7 +103,7 @@ mod plain {
     fn two_threads_exchange_values_and_nobody_sleeps_for_ever() {
         const COUNT: u64 = 200_000;
         let (mut producer, mut consumer) = slot_ring::<u64>(64);
-        let sleep = Arc::new(Sleep::default());
+        let sleep = Arc::new(SleepFlag::default());
         let writers_sleep = sleep.clone();
         let reader = thread::spawn(move || {
             let mut expected = 0;
@@ -190,7 +190,7 @@ mod model {
     fn loom_ring_wake() {
         loom::model(|| {
             let (mut producer, mut consumer) = slot_ring::<u64>(2);
-            let sleep = loom::sync::Arc::new(Sleep::default());
+            let sleep = loom::sync::Arc::new(SleepFlag::default());
             let bell = loom::sync::Arc::new((loom::sync::Mutex::new(false), loom::sync::Condvar::new()));
             let (writers_sleep, writers_bell) = (sleep.clone(), bell.clone());
             let writer = thread::spawn(move || {

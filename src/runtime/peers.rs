@@ -9,12 +9,12 @@
 //!
 //! A descriptor is closed only after all operations on it have completed. A link is closed if its send queue exceeds the limit.
 
-use crate::links::{Credentials, Link, LinkAdmission, Links, PeerAddress, ReplicationView};
-use crate::ring::{Event, PIECES_MAX, Piece, Ring, Token};
-use falconer_auth::tls::{Channel, Failed};
-use falconer_core::peer::{BadFrame, PING, Receiver, Room, Seal, frame_around};
-use falconer_core::pipeline::PeerNews;
-use falconer_core::zab::message::Outgoing;
+use crate::links::{LinkAdmission, PeerAddress, PeerConnector, PeerCredentials, PeerLink, ReplicationView};
+use crate::ring::{IoEvent, IoRing, PIECES_MAX, SendBuffer, SocketToken};
+use falconer_auth::tls::{PeerTlsSession, TlsSessionError};
+use falconer_core::peer::{FrameMac, FrameReceiver, PING, PeerFrameError, ReceiveBuffers, frame_around};
+use falconer_core::pipeline::PeerEvent;
+use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_wire::limits::PEER_QUEUE_BYTES_MAX;
 use slab::Slab;
 use socket2::SockRef;
@@ -28,20 +28,20 @@ const SEND_BYTES: usize = 1 << 20;
 /// Message heads longer than this are sent in place instead of being copied.
 const COPIED_BYTES_MAX: usize = 4096;
 /// Interval between checks for changed certificates.
-const LOOK_EVERY_MS: u64 = 1000;
+const CERTIFICATE_CHECK_INTERVAL_MS: u64 = 1000;
 /// Number of pings that an idle link sends per silence timeout.
-const PINGS: u64 = 4;
+const PINGS_PER_TIMEOUT: u64 = 4;
 
-struct Conn {
+struct PeerConn {
     peer: u16,
     admission: LinkAdmission,
-    token: Token,
+    token: SocketToken,
     socket: OwnedFd,
-    seal: Seal,
-    receiver: Receiver,
+    mac: FrameMac,
+    receiver: FrameReceiver,
     /// The TLS session and its receive buffer. `seal` and `receiver` see only plaintext.
-    tls: Option<(Box<Channel>, Vec<u8>)>,
-    queue: VecDeque<Outgoing>,
+    tls: Option<(Box<PeerTlsSession>, Vec<u8>)>,
+    queue: VecDeque<EncodedPeerMessage>,
     /// Bytes queued or being sent.
     queued_bytes: usize,
     sending_bytes: usize,
@@ -53,65 +53,65 @@ struct Conn {
     announced: bool,
     /// Number of received messages still in the event queue.
     unread: usize,
-    heard: bool,
-    heard_ms: u64,
-    said_ms: u64,
+    received: bool,
+    last_received_ms: u64,
+    last_sent_ms: u64,
 }
 
 /// The established links to all peers.
-pub struct Peers {
-    links: Links,
-    conns: Slab<Conn>,
+pub struct PeerLinkDriver {
+    links: PeerConnector,
+    conns: Slab<PeerConn>,
     /// Index of each peer's current link.
     current: BTreeMap<u16, usize>,
     generation: u32,
-    news: VecDeque<PeerNews>,
+    events: VecDeque<PeerEvent>,
     /// Peers whose `Down` event was consumed in this iteration. Pending effects for the old link must not reach a new one.
-    fallen: BTreeSet<u16>,
+    down_this_iteration: BTreeSet<u16>,
     silence_ms: u64,
     now_ms: u64,
     /// The credentials that certificates were last verified against.
-    judged: Option<Arc<Credentials>>,
-    next_look_ms: u64,
+    verified_with: Option<Arc<PeerCredentials>>,
+    next_certificate_check_ms: u64,
 }
 
-impl Peers {
-    pub fn new(links: Links) -> Peers {
+impl PeerLinkDriver {
+    pub fn new(links: PeerConnector) -> PeerLinkDriver {
         let silence_ms = links.silence_ms();
-        Peers {
+        PeerLinkDriver {
             links,
             conns: Slab::new(),
             current: BTreeMap::new(),
             generation: 0,
-            news: VecDeque::new(),
-            fallen: BTreeSet::new(),
+            events: VecDeque::new(),
+            down_this_iteration: BTreeSet::new(),
             silence_ms,
             now_ms: 0,
-            judged: None,
-            next_look_ms: 0,
+            verified_with: None,
+            next_certificate_check_ms: 0,
         }
     }
 
     // ---- inputs
 
     /// Adds a link, replacing the peer's previous one.
-    pub fn add(&mut self, link: Link) {
-        let Link { peer, version, socket, keys, tls, incarnation, .. } = link;
+    pub fn add(&mut self, link: PeerLink) {
+        let PeerLink { peer, version, socket, keys, tls, incarnation, .. } = link;
         if let Some(old) = self.current.remove(&peer) {
             self.shut(old, "replaced by a new link");
         }
         tracing::info!(peer, run = format_args!("{incarnation:032x}"), "peer link up");
         self.generation = (self.generation + 1) & 0x0fff_ffff;
         let vacant = self.conns.vacant_entry();
-        let token = Token { slot: vacant.key() as u32, generation: self.generation };
+        let token = SocketToken { slot: vacant.key() as u32, generation: self.generation };
         self.current.insert(peer, vacant.key());
-        vacant.insert(Conn {
+        vacant.insert(PeerConn {
             peer,
             admission: self.links.initial_admission(),
             token,
             socket,
-            seal: keys.send,
-            receiver: Receiver::new(keys.receive),
+            mac: keys.send,
+            receiver: FrameReceiver::new(keys.receive),
             tls: tls.map(|channel| (channel, Vec::new())),
             queue: VecDeque::new(),
             queued_bytes: 0,
@@ -121,19 +121,19 @@ impl Peers {
             open: true,
             announced: false,
             unread: 0,
-            heard: true,
-            heard_ms: self.now_ms,
-            said_ms: self.now_ms,
+            received: true,
+            last_received_ms: self.now_ms,
+            last_sent_ms: self.now_ms,
         });
-        self.news.push_back(PeerNews::Up { peer, version });
+        self.events.push_back(PeerEvent::Up { peer, version });
         // The first messages may have arrived with the end of the TLS handshake.
         if self.conn(token).tls.is_some() {
-            self.take_in(token, Room::plain(Vec::new()), 0);
+            self.on_received(token, ReceiveBuffers::plain(Vec::new()), 0);
         }
     }
 
     /// Queues a message for `peer`. Drops it if there is no link or its `Up` event is unconsumed, since it was meant for an earlier link.
-    pub fn send(&mut self, peer: u16, message: Outgoing) {
+    pub fn send(&mut self, peer: u16, message: EncodedPeerMessage) {
         let Some(&index) = self.current.get(&peer) else { return };
         let conn = &mut self.conns[index];
         if !conn.announced {
@@ -149,33 +149,33 @@ impl Peers {
     /// Closes the link and discards its unconsumed messages.
     pub fn disconnect(&mut self, peer: u16, why: &str) {
         let Some(&index) = self.current.get(&peer) else { return };
-        self.news.retain(|news| news.peer() != peer || matches!(news, PeerNews::Up { .. } | PeerNews::Down { .. }));
+        self.events.retain(|news| news.peer() != peer || matches!(news, PeerEvent::Up { .. } | PeerEvent::Down { .. }));
         self.close(index, why);
     }
 
     /// Handles the completion of an operation on a link.
-    pub fn handle(&mut self, event: Event) {
+    pub fn handle(&mut self, event: IoEvent) {
         match event {
-            Event::LinkReceived { token, room, bytes, errno } => {
+            IoEvent::LinkReceived { token, room, bytes, errno } => {
                 let conn = self.conn(token);
                 conn.receiving = false;
                 if !conn.open {
-                    return self.settle(token.slot as usize);
+                    return self.release_if_idle(token.slot as usize);
                 }
                 if errno != 0 || bytes == 0 {
-                    return self.close(token.slot as usize, &ended(errno));
+                    return self.close(token.slot as usize, &close_reason(errno));
                 }
-                conn.heard = true;
-                self.take_in(token, room, bytes);
+                conn.received = true;
+                self.on_received(token, room, bytes);
             }
-            Event::LinkSent { token, errno } => {
+            IoEvent::LinkSent { token, errno } => {
                 let conn = self.conn(token);
                 conn.sending = false;
                 conn.queued_bytes -= std::mem::take(&mut conn.sending_bytes);
                 match (conn.open, errno) {
-                    (false, _) => self.settle(token.slot as usize),
+                    (false, _) => self.release_if_idle(token.slot as usize),
                     (true, 0) => {}
-                    (true, errno) => self.close(token.slot as usize, &ended(errno)),
+                    (true, errno) => self.close(token.slot as usize, &close_reason(errno)),
                 }
             }
             other => unreachable!("not a link event: {other:?}"),
@@ -183,37 +183,37 @@ impl Peers {
     }
 
     /// Decodes the `bytes` received into `room` and queues the frames as events.
-    fn take_in(&mut self, token: Token, room: Room, bytes: usize) {
+    fn on_received(&mut self, token: SocketToken, room: ReceiveBuffers, bytes: usize) {
         let conn = self.conn(token);
-        let result = conn.take_in(room, bytes);
+        let result = conn.on_received(room, bytes);
         let (peer, frames) = (conn.peer, Vec::from_iter(std::iter::from_fn(|| conn.receiver.next_frame())));
         conn.unread += frames.len();
-        self.news.extend(frames.into_iter().map(|frame| PeerNews::Message { peer, frame }));
+        self.events.extend(frames.into_iter().map(|frame| PeerEvent::Message { peer, frame }));
         if let Err(broken) = result {
             self.close(token.slot as usize, &broken.to_string());
         }
     }
 
     /// Returns the link of an operation. A link is kept until its last completion.
-    fn conn(&mut self, token: Token) -> &mut Conn {
+    fn conn(&mut self, token: SocketToken) -> &mut PeerConn {
         let conn = &mut self.conns[token.slot as usize];
         assert_eq!(conn.token, token, "a link outlives its operations");
         conn
     }
 
     /// Returns the next event. An `Up` that follows a `Down` of the same peer is held until the next iteration.
-    pub fn next_news(&mut self) -> Option<PeerNews> {
-        let fallen = &mut self.fallen;
-        let news = self.news.pop_front_if(|news| !matches!(news, PeerNews::Up { peer, .. } if fallen.contains(peer)))?;
-        if let PeerNews::Down { peer, .. } = news {
+    pub fn next_news(&mut self) -> Option<PeerEvent> {
+        let fallen = &mut self.down_this_iteration;
+        let news = self.events.pop_front_if(|news| !matches!(news, PeerEvent::Up { peer, .. } if fallen.contains(peer)))?;
+        if let PeerEvent::Down { peer, .. } = news {
             fallen.insert(peer);
         }
         if let Some(conn) = self.current.get(&news.peer()).map(|index| &mut self.conns[*index]) {
             match news {
-                PeerNews::Up { .. } => conn.announced = true,
+                PeerEvent::Up { .. } => conn.announced = true,
                 // The message may be from the peer's previous link.
-                PeerNews::Message { .. } => conn.unread = conn.unread.saturating_sub(1),
-                PeerNews::Down { .. } => {}
+                PeerEvent::Message { .. } => conn.unread = conn.unread.saturating_sub(1),
+                PeerEvent::Down { .. } => {}
             }
         }
         Some(news)
@@ -221,54 +221,55 @@ impl Peers {
 
     /// Returns true if there are unconsumed events.
     pub fn has_news(&self) -> bool {
-        !self.news.is_empty()
+        !self.events.is_empty()
     }
 
     // ---- once per loop iteration
 
     /// Starts sends and receives, pings idle links and closes silent ones. Call at the end of an iteration, after events are consumed and
     /// messages are queued.
-    pub fn tick(&mut self, ring: &mut Ring, now_ms: u64) {
+    pub fn tick(&mut self, ring: &mut IoRing, now_ms: u64) {
         // Time during which this core was stalled does not count as a peer's silence.
         let slept_ms = now_ms.saturating_sub(self.now_ms);
         let forgiven_ms = if slept_ms > self.silence_ms / 2 { slept_ms } else { 0 };
         self.now_ms = now_ms;
-        self.fallen.clear();
+        self.down_this_iteration.clear();
         let mut silent = Vec::new(); // does not allocate while empty
         for index in self.current.values().copied() {
             let conn = &mut self.conns[index];
-            conn.heard_ms = if std::mem::take(&mut conn.heard) { now_ms } else { (conn.heard_ms + forgiven_ms).min(now_ms) };
-            if now_ms >= conn.heard_ms + self.silence_ms {
+            conn.last_received_ms =
+                if std::mem::take(&mut conn.received) { now_ms } else { (conn.last_received_ms + forgiven_ms).min(now_ms) };
+            if now_ms >= conn.last_received_ms + self.silence_ms {
                 silent.push(index);
                 continue;
             }
-            conn.flush(ring, now_ms, self.silence_ms / PINGS);
+            conn.flush(ring, now_ms, self.silence_ms / PINGS_PER_TIMEOUT);
             if !conn.receiving && conn.unread == 0 {
                 conn.receiving = true;
                 let room = match &mut conn.tls {
-                    Some((_, memory)) => Room::plain(std::mem::take(memory)),
+                    Some((_, memory)) => ReceiveBuffers::plain(std::mem::take(memory)),
                     None => conn.receiver.room(),
                 };
                 ring.link_receive(conn.socket.as_raw_fd(), conn.token, room);
             }
         }
         silent.into_iter().for_each(|index| self.close(index, "timed out waiting for data"));
-        if now_ms >= self.next_look_ms {
-            self.next_look_ms = now_ms + LOOK_EVERY_MS;
-            if self.links.have_changed(&mut self.judged) {
-                self.judge_again();
+        if now_ms >= self.next_certificate_check_ms {
+            self.next_certificate_check_ms = now_ms + CERTIFICATE_CHECK_INTERVAL_MS;
+            if self.links.have_changed(&mut self.verified_with) {
+                self.reverify_certificates();
             }
         }
     }
 
-    /// Closes the links of peers that are not admitted. Must run before [`Peers::tick`] sends them what is queued.
+    /// Closes the links of peers that are not admitted. Must run before [`PeerLinkDriver::tick`] sends them what is queued.
     pub(crate) fn enforce_admission(&mut self, view: &ReplicationView<'_>) {
         if self.links.update_roster(view, |peer| self.current.contains_key(&peer)) {
-            self.judge_again();
+            self.reverify_certificates();
         }
         let mut rejected = Vec::new();
         for (&peer, &index) in &self.current {
-            let Conn { admission, tls, .. } = &mut self.conns[index];
+            let PeerConn { admission, tls, .. } = &mut self.conns[index];
             if !admission.review(peer, view, || self.links.is_listed(peer, tls.as_ref().map(|(channel, _)| &**channel))) {
                 rejected.push(peer);
             }
@@ -279,7 +280,7 @@ impl Peers {
     }
 
     /// Closes the links whose certificates fail against the current trust store and membership.
-    fn judge_again(&mut self) {
+    fn reverify_certificates(&mut self) {
         for (peer, index) in self.current.clone() {
             let verdict = self.conns[index].tls.as_ref().map_or(Ok(()), |(channel, _)| self.links.judge_again(peer, channel));
             if let Err(bad) = verdict {
@@ -288,12 +289,12 @@ impl Peers {
         }
     }
 
-    /// Returns the time by which [`Peers::tick`] must run again.
+    /// Returns the time by which [`PeerLinkDriver::tick`] must run again.
     pub fn deadline_ms(&self) -> u64 {
         let deadlines = self.current.values().map(|index| {
             let conn = &self.conns[*index];
-            let ping_ms = if conn.sending { u64::MAX } else { conn.said_ms + self.silence_ms / PINGS };
-            ping_ms.min(conn.heard_ms + self.silence_ms)
+            let ping_ms = if conn.sending { u64::MAX } else { conn.last_sent_ms + self.silence_ms / PINGS_PER_TIMEOUT };
+            ping_ms.min(conn.last_received_ms + self.silence_ms)
         });
         deadlines.min().unwrap_or(u64::MAX)
     }
@@ -326,12 +327,12 @@ impl Peers {
         conn.queue.clear();
         // This fails only if the connection is already closed, which also ends the operations.
         let _ = SockRef::from(&conn.socket).shutdown(Shutdown::Both);
-        self.news.push_back(PeerNews::Down { peer: conn.peer, why: why.to_string() });
-        self.settle(index);
+        self.events.push_back(PeerEvent::Down { peer: conn.peer, why: why.to_string() });
+        self.release_if_idle(index);
     }
 
     /// Closes the descriptor if the link is shut down and has no operation in flight.
-    fn settle(&mut self, index: usize) {
+    fn release_if_idle(&mut self, index: usize) {
         let conn = &self.conns[index];
         if !conn.open && !conn.sending && !conn.receiving {
             self.conns.remove(index);
@@ -339,66 +340,66 @@ impl Peers {
     }
 }
 
-fn ended(errno: i32) -> String {
+fn close_reason(errno: i32) -> String {
     if errno == 0 { "connection closed by the peer".to_string() } else { std::io::Error::from_raw_os_error(errno).to_string() }
 }
 
 /// A fatal decoding error on a link.
 #[derive(Debug, thiserror::Error)]
-enum Broken {
+enum PeerLinkError {
     #[error(transparent)]
-    Frame(#[from] BadFrame),
+    Frame(#[from] PeerFrameError),
     #[error(transparent)]
-    Tls(#[from] Failed),
+    Tls(#[from] TlsSessionError),
 }
 
-impl Conn {
-    fn take_in(&mut self, room: Room, bytes: usize) -> Result<(), Broken> {
+impl PeerConn {
+    fn on_received(&mut self, room: ReceiveBuffers, bytes: usize) -> Result<(), PeerLinkError> {
         let Some((channel, memory)) = &mut self.tls else { return Ok(self.receiver.filled(room, bytes)?) };
         *memory = room.into_plain();
         channel.open(&memory[..bytes], |text| Ok(self.receiver.take(text)?))
     }
 
     /// Sends the queued messages, or a ping if nothing was sent for `idle_ms`.
-    fn flush(&mut self, ring: &mut Ring, now_ms: u64, idle_ms: u64) {
-        if self.sending || (self.queue.is_empty() && now_ms < self.said_ms + idle_ms) {
+    fn flush(&mut self, ring: &mut IoRing, now_ms: u64, idle_ms: u64) {
+        if self.sending || (self.queue.is_empty() && now_ms < self.last_sent_ms + idle_ms) {
             return;
         }
         let mut pieces = if self.queue.is_empty() { vec![self.ping()] } else { self.gather() };
         if let Some((channel, _)) = &mut self.tls {
-            pieces = vec![Piece::Own(channel.seal(pieces.iter().map(Piece::bytes)))];
+            pieces = vec![SendBuffer::Own(channel.seal(pieces.iter().map(SendBuffer::bytes)))];
         }
         self.sending = true;
-        self.said_ms = now_ms;
+        self.last_sent_ms = now_ms;
         ring.link_send(self.socket.as_raw_fd(), self.token, pieces);
     }
 
-    fn ping(&mut self) -> Piece {
-        let (before, mac) = frame_around(&mut self.seal, PING, &[]);
-        Piece::Own([&before, PING, &mac].concat())
+    fn ping(&mut self) -> SendBuffer {
+        let (before, mac) = frame_around(&mut self.mac, PING, &[]);
+        SendBuffer::Own([&before, PING, &mac].concat())
     }
 
     /// Frames queued messages and adds their MACs. Small parts are coalesced; batches are not copied.
-    fn gather(&mut self) -> Vec<Piece> {
+    fn gather(&mut self) -> Vec<SendBuffer> {
         let (mut pieces, mut run, mut bytes) = (Vec::new(), Vec::new(), 0);
         while bytes < SEND_BYTES
             && pieces.len() + 4 < PIECES_MAX
             && let Some(message) = self.queue.pop_front()
         {
-            let (before, mac) = frame_around(&mut self.seal, &message.head, message.batch_bytes());
+            let (before, mac) = frame_around(&mut self.mac, &message.head, message.batch_bytes());
             bytes += message.bytes();
             run.extend_from_slice(&before);
             if message.head.len() <= COPIED_BYTES_MAX {
                 run.extend_from_slice(&message.head);
             } else {
-                pieces.extend([Piece::Own(std::mem::take(&mut run)), Piece::Shared(message.head)]);
+                pieces.extend([SendBuffer::Own(std::mem::take(&mut run)), SendBuffer::Shared(message.head)]);
             }
             if let Some(batch) = message.batch {
-                pieces.extend([Piece::Own(std::mem::take(&mut run)), Piece::Batch(batch)]);
+                pieces.extend([SendBuffer::Own(std::mem::take(&mut run)), SendBuffer::Batch(batch)]);
             }
             run.extend_from_slice(&mac);
         }
-        pieces.push(Piece::Own(run));
+        pieces.push(SendBuffer::Own(run));
         self.sending_bytes = bytes;
         pieces
     }

@@ -2,13 +2,13 @@
 //! however the kernel splits them, and a failed link must close.
 
 use super::*;
-use crate::links::{Credentials, Current, Identity, LinksConfig, Standing};
-use crate::os::sys::Bell;
-use crate::ring::Host;
+use crate::links::{DurableClusterState, PeerConnectorConfig, PeerCredentials, SharedClusterState, SharedPeerCredentials};
+use crate::os::sys::Waker;
+use crate::ring::IoBackend;
 use crate::ring::tests::on_each_host;
-use falconer_auth::tls::LinkTls;
-use falconer_core::peer::{Established, Frame, Handshake, Introduction, Secret, SessionKeys};
-use falconer_core::zab::message::Message;
+use falconer_auth::tls::PeerTlsConfig;
+use falconer_core::peer::{HandshakeOutcome, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys};
+use falconer_core::zab::message::PeerMessage;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder};
 use falconer_wire::txn::{Change, Op, Origin, Txn};
@@ -35,31 +35,36 @@ on_each_host! {
 }
 
 /// A core that only drives peer links. The test controls its clock.
-struct Core {
-    ring: Ring,
-    peers: Peers,
-    news: Vec<PeerNews>,
+struct PeerTestCore {
+    ring: IoRing,
+    peers: PeerLinkDriver,
+    news: Vec<PeerEvent>,
     now_ms: u64,
 }
 
-fn core(host: Host, server: u16) -> Core {
-    let config = LinksConfig {
+fn core(host: IoBackend, server: u16) -> PeerTestCore {
+    let config = PeerConnectorConfig {
         server,
         incarnation: 1,
         listen: vec!["127.0.0.1:0".parse().unwrap()],
         peers: Vec::new(),
-        credentials: Current::new(Credentials::of_secret(None)),
+        credentials: SharedPeerCredentials::new(PeerCredentials::of_secret(None)),
         takes_new: false,
         silence_ms: SILENCE_MS,
     };
-    let links = Links::start(config, Arc::new(Identity::new(Standing { cluster: 0, has_history: false, version: 1 })), |_| {}).unwrap();
-    let ring = Ring::new(host, Arc::new(Bell::new().unwrap()), 4, 4096).unwrap();
-    Core { ring, peers: Peers::new(links), news: Vec::new(), now_ms: 0 }
+    let links = PeerConnector::start(
+        config,
+        Arc::new(SharedClusterState::new(DurableClusterState { cluster: 0, has_history: false, version: 1 })),
+        |_| {},
+    )
+    .unwrap();
+    let ring = IoRing::new(host, Arc::new(Waker::new().unwrap()), 4, 4096).unwrap();
+    PeerTestCore { ring, peers: PeerLinkDriver::new(links), news: Vec::new(), now_ms: 0 }
 }
 
-impl Core {
+impl PeerTestCore {
     /// Runs one loop iteration.
-    fn turn(&mut self) {
+    fn run_iteration(&mut self) {
         let mut events = Vec::new();
         self.ring.enter(Some(Duration::from_millis(1))).unwrap();
         self.ring.reap(&mut events).unwrap();
@@ -80,31 +85,31 @@ impl Core {
         events.into_iter().for_each(|event| self.peers.handle(event));
     }
 
-    fn until(&mut self, done: impl Fn(&Core) -> bool) {
+    fn until(&mut self, done: impl Fn(&PeerTestCore) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(10);
         while !done(self) {
             assert!(Instant::now() < deadline, "timed out; last event: {:?}", self.news.last());
-            self.turn();
+            self.run_iteration();
         }
     }
 
-    fn frames(&self) -> Vec<&Frame> {
-        self.news.iter().filter_map(|news| if let PeerNews::Message { frame, .. } = news { Some(frame) } else { None }).collect()
+    fn frames(&self) -> Vec<&PeerFrame> {
+        self.news.iter().filter_map(|news| if let PeerEvent::Message { frame, .. } = news { Some(frame) } else { None }).collect()
     }
 
     fn down(&self) -> Option<&str> {
-        self.news.iter().find_map(|news| if let PeerNews::Down { why, .. } = news { Some(why.as_str()) } else { None })
+        self.news.iter().find_map(|news| if let PeerEvent::Down { why, .. } = news { Some(why.as_str()) } else { None })
     }
 }
 
 /// Returns the keys of one link, for server 2, which dialled, and for server 1.
 fn keys() -> (SessionKeys, SessionKeys) {
-    let us = |server| Introduction { server, cluster: 1, has_history: false, incarnation: 1, uses: 1, reads: 1 };
+    let us = |server| PeerHello { server, cluster: 1, has_history: false, incarnation: 1, uses: 1, reads: 1 };
     let (mut first, mut second, mut third, mut fourth) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let mut dials = Handshake::dial(us(2), 1, Secret::none(), [1; 32], &mut first);
-    let mut listens = Handshake::listen(us(1), vec![2], Secret::none(), [2; 32]);
-    let none = |step: Option<Established>| assert!(step.is_none());
-    let give = |to: &mut Handshake, bytes: &[u8], out: &mut Vec<u8>| {
+    let mut dials = PeerHandshake::dial(us(2), 1, PeerSecretKey::none(), [1; 32], &mut first);
+    let mut listens = PeerHandshake::listen(us(1), vec![2], PeerSecretKey::none(), [2; 32]);
+    let none = |step: Option<HandshakeOutcome>| assert!(step.is_none());
+    let give = |to: &mut PeerHandshake, bytes: &[u8], out: &mut Vec<u8>| {
         let (head, tail) = bytes.split_at(8);
         none(to.receive(head, out).unwrap());
         to.receive(tail, out).unwrap()
@@ -116,8 +121,8 @@ fn keys() -> (SessionKeys, SessionKeys) {
     (at_two.keys, at_one.keys)
 }
 
-fn link(peer: u16, socket: TcpStream, keys: SessionKeys) -> Link {
-    Link { peer, version: 1, socket: socket.into(), keys, tls: None, incarnation: 1, cluster: 1 }
+fn link(peer: u16, socket: TcpStream, keys: SessionKeys) -> PeerLink {
+    PeerLink { peer, version: 1, socket: socket.into(), keys, tls: None, incarnation: 1, cluster: 1 }
 }
 
 fn sockets() -> (TcpStream, TcpStream) {
@@ -129,13 +134,13 @@ fn sockets() -> (TcpStream, TcpStream) {
 }
 
 /// Returns server 2 on a ring, and the other end as a plain socket with its keys.
-fn lone(host: Host) -> (Core, TcpStream, SessionKeys) {
+fn lone(host: IoBackend) -> (PeerTestCore, TcpStream, SessionKeys) {
     let (near, far) = sockets();
     let (at_two, at_one) = keys();
     let mut core = core(host, 2);
     core.peers.add(link(1, near, at_two));
-    core.turn();
-    assert!(matches!(core.news[..], [PeerNews::Up { peer: 1, .. }]));
+    core.run_iteration();
+    assert!(matches!(core.news[..], [PeerEvent::Up { peer: 1, .. }]));
     (core, far, at_one)
 }
 
@@ -148,18 +153,18 @@ fn batch(zxid: Zxid, bytes: usize) -> Arc<Batch> {
     Arc::new(builder.close(7, Zxid::ZERO, 0, AlignedBuf::with_capacity(4096)))
 }
 
-fn small(round: u64) -> Outgoing {
-    Outgoing::new(&Message::Append { epoch: 1, committed: Zxid::ZERO, round, batch: None })
+fn small(round: u64) -> EncodedPeerMessage {
+    EncodedPeerMessage::new(&PeerMessage::Append { epoch: 1, committed: Zxid::ZERO, round, batch: None })
 }
 
-fn sealed(keys: &mut SessionKeys, message: &Outgoing) -> Vec<u8> {
+fn sealed(keys: &mut SessionKeys, message: &EncodedPeerMessage) -> Vec<u8> {
     let (before, mac) = frame_around(&mut keys.send, &message.head, message.batch_bytes());
     [&before, &message.head[..], message.batch_bytes(), &mac].concat()
 }
 
 /// Returns both ends of a TLS session, established over blocking sockets.
-fn channels(near: &TcpStream, far: &TcpStream) -> [Option<Box<Channel>>; 2] {
-    let tls = LinkTls::without_certificates();
+fn channels(near: &TcpStream, far: &TcpStream) -> [Option<Box<PeerTlsSession>>; 2] {
+    let tls = PeerTlsConfig::without_certificates();
     let (mut one, mut other) = (tls.dial(), tls.listen());
     std::thread::scope(|scope| {
         scope.spawn(|| one.shake_hands(&mut { near }).unwrap());
@@ -168,7 +173,7 @@ fn channels(near: &TcpStream, far: &TcpStream) -> [Option<Box<Channel>>; 2] {
     [one, other].map(|end| Some(Box::new(end)))
 }
 
-fn batches_of_every_size_cross_between_two_cores_in_order(host: Host) {
+fn batches_of_every_size_cross_between_two_cores_in_order(host: IoBackend) {
     for with_tls in [false, true] {
         let (near, far) = sockets();
         let [at_two, at_one] = if with_tls { channels(&near, &far) } else { [None, None] };
@@ -176,32 +181,43 @@ fn batches_of_every_size_cross_between_two_cores_in_order(host: Host) {
     }
 }
 
-fn batches_cross(host: Host, near: TcpStream, far: TcpStream, tls_at_two: Option<Box<Channel>>, tls_at_one: Option<Box<Channel>>) {
+fn batches_cross(
+    host: IoBackend,
+    near: TcpStream,
+    far: TcpStream,
+    tls_at_two: Option<Box<PeerTlsSession>>,
+    tls_at_one: Option<Box<PeerTlsSession>>,
+) {
     // Small socket buffers force many partial sends and receives.
     SockRef::from(&near).set_send_buffer_size(16 << 10).unwrap();
     SockRef::from(&far).set_recv_buffer_size(16 << 10).unwrap();
     let (at_two, at_one) = keys();
     let (mut two, mut one) = (core(host, 2), core(host, 1));
-    two.peers.add(Link { tls: tls_at_two, ..link(1, near, at_two) });
-    one.peers.add(Link { tls: tls_at_one, ..link(2, far, at_one) });
-    two.turn();
-    one.turn();
+    two.peers.add(PeerLink { tls: tls_at_two, ..link(1, near, at_two) });
+    one.peers.add(PeerLink { tls: tls_at_one, ..link(2, far, at_one) });
+    two.run_iteration();
+    one.run_iteration();
     let chunk = vec![9; 256 << 10];
     let mut sent = Vec::new();
     for (round, bytes) in [10, 5000, 200_000, 8 << 20, 100, 250_000, 60_000].into_iter().enumerate() {
-        sent.push(Outgoing::append(1, Zxid(5), round as u64, batch(Zxid::new(1, round as u32), bytes)));
+        sent.push(EncodedPeerMessage::append(1, Zxid(5), round as u64, batch(Zxid::new(1, round as u32), bytes)));
         sent.push(small(round as u64));
-        sent.push(Outgoing::new(&Message::SnapshotChunk { epoch: 1, zxid: Zxid(2), offset: 3, bytes: &chunk[..bytes.min(256 << 10)] }));
+        sent.push(EncodedPeerMessage::new(&PeerMessage::SnapshotChunk {
+            epoch: 1,
+            zxid: Zxid(2),
+            offset: 3,
+            bytes: &chunk[..bytes.min(256 << 10)],
+        }));
     }
     sent.iter().for_each(|message| two.peers.send(1, message.clone()));
     let deadline = Instant::now() + Duration::from_secs(20);
     while one.frames().len() < sent.len() {
         assert!(Instant::now() < deadline, "received {} of {} frames", one.frames().len(), sent.len());
-        two.turn();
-        one.turn();
+        two.run_iteration();
+        one.run_iteration();
     }
     for (news, message) in one.news.drain(..).skip(1).zip(&sent) {
-        let PeerNews::Message { peer: 2, frame } = news else { panic!("{news:?}") };
+        let PeerEvent::Message { peer: 2, frame } = news else { panic!("{news:?}") };
         assert!(frame.fields == message.head[4..]);
         if let Some(batch) = &message.batch {
             let came = frame.batch.expect("the frame has a batch").check().expect("the batch is intact");
@@ -214,29 +230,29 @@ fn batches_cross(host: Host, near: TcpStream, far: TcpStream, tls_at_two: Option
     assert!(held, "sent batches are released");
 }
 
-fn a_batch_is_sent_from_its_own_memory(host: Host) {
+fn a_batch_is_sent_from_its_own_memory(host: IoBackend) {
     let (mut core, _far, _keys) = lone(host);
-    let message = Outgoing::append(1, Zxid(5), 1, batch(Zxid::begin(1), 100_000));
+    let message = EncodedPeerMessage::append(1, Zxid(5), 1, batch(Zxid::begin(1), 100_000));
     core.peers.send(1, small(0));
     core.peers.send(1, message.clone());
     core.peers.send(1, small(1));
     let pieces = core.peers.conns.iter_mut().next().unwrap().1.gather();
-    let [Piece::Own(_), Piece::Batch(batch), Piece::Own(_)] = &pieces[..] else { panic!("{} pieces", pieces.len()) };
+    let [SendBuffer::Own(_), SendBuffer::Batch(batch), SendBuffer::Own(_)] = &pieces[..] else { panic!("{} pieces", pieces.len()) };
     assert!(Arc::ptr_eq(batch, message.batch.as_ref().unwrap()));
 }
 
-fn what_a_peer_sends_in_crumbs_arrives_whole(host: Host) {
+fn what_a_peer_sends_in_crumbs_arrives_whole(host: IoBackend) {
     let (mut core, mut far, mut keys) = lone(host);
-    let messages = [small(1), Outgoing::append(1, Zxid(5), 2, batch(Zxid::begin(1), 3000)), small(3)];
+    let messages = [small(1), EncodedPeerMessage::append(1, Zxid(5), 2, batch(Zxid::begin(1), 3000)), small(3)];
     for byte in messages.iter().flat_map(|message| sealed(&mut keys, message)).collect::<Vec<_>>().chunks(101) {
         far.write_all(byte).unwrap();
-        core.turn();
+        core.run_iteration();
     }
     core.until(|core| core.frames().len() == 3);
     assert!(core.frames()[1].batch.as_ref().is_some_and(|batch| batch.bytes() == messages[1].batch_bytes()));
 }
 
-fn a_broken_seal_and_a_stream_that_ends_take_the_link_down(host: Host) {
+fn a_broken_seal_and_a_stream_that_ends_take_the_link_down(host: IoBackend) {
     let (mut core, mut far, mut keys) = lone(host);
     let mut bytes = sealed(&mut keys, &small(1));
     bytes.extend(sealed(&mut keys, &small(2)));
@@ -244,7 +260,7 @@ fn a_broken_seal_and_a_stream_that_ends_take_the_link_down(host: Host) {
     far.write_all(&bytes).unwrap();
     core.until(|core| core.down().is_some());
     assert!(core.down().unwrap().contains("MAC") && core.frames().len() == 1, "the frame before the corrupt one is delivered");
-    assert!(matches!(core.news[..], [PeerNews::Up { peer: 1, .. }, PeerNews::Message { .. }, PeerNews::Down { peer: 1, .. }]));
+    assert!(matches!(core.news[..], [PeerEvent::Up { peer: 1, .. }, PeerEvent::Message { .. }, PeerEvent::Down { peer: 1, .. }]));
     core.until(|core| core.peers.conns.is_empty());
     assert_eq!(far.read(&mut [0; 10]).unwrap(), 0);
 
@@ -254,7 +270,7 @@ fn a_broken_seal_and_a_stream_that_ends_take_the_link_down(host: Host) {
     assert_eq!(core.down(), Some("connection closed by the peer"));
 }
 
-fn an_idle_link_lives_and_a_silent_one_does_not(host: Host) {
+fn an_idle_link_lives_and_a_silent_one_does_not(host: IoBackend) {
     let (near, far) = sockets();
     let (at_two, at_one) = keys();
     let (mut two, mut one) = (core(host, 2), core(host, 1));
@@ -262,8 +278,8 @@ fn an_idle_link_lives_and_a_silent_one_does_not(host: Host) {
     one.peers.add(link(2, far, at_one));
     for ms in (0..10 * SILENCE_MS).step_by(20) {
         (two.now_ms, one.now_ms) = (ms, ms);
-        two.turn();
-        one.turn();
+        two.run_iteration();
+        one.run_iteration();
         assert!(two.peers.deadline_ms() <= ms + SILENCE_MS);
     }
     assert!(two.down().is_none() && one.down().is_none(), "pings keep it alive");
@@ -271,34 +287,34 @@ fn an_idle_link_lives_and_a_silent_one_does_not(host: Host) {
     let from_ms = two.now_ms;
     while two.down().is_none() {
         two.now_ms += 20;
-        two.turn();
+        two.run_iteration();
         assert!(two.now_ms <= from_ms + 2 * SILENCE_MS);
     }
     assert!(two.now_ms >= from_ms + SILENCE_MS - 40 && two.down().unwrap().contains("timed out"));
 }
 
-fn time_in_which_we_slept_ourselves_is_not_held_against_peers(host: Host) {
+fn time_in_which_we_slept_ourselves_is_not_held_against_peers(host: IoBackend) {
     let (mut core, _far, _keys) = lone(host);
     core.now_ms += 50 * SILENCE_MS;
-    core.turn();
+    core.run_iteration();
     assert!(core.down().is_none());
 }
 
-fn a_new_link_takes_the_place_of_the_old_one(host: Host) {
+fn a_new_link_takes_the_place_of_the_old_one(host: IoBackend) {
     let (mut core, _far, _keys) = lone(host);
-    core.peers.send(1, Outgoing::append(1, Zxid(5), 2, batch(Zxid::begin(1), 8 << 20)));
-    core.turn();
+    core.peers.send(1, EncodedPeerMessage::append(1, Zxid(5), 2, batch(Zxid::begin(1), 8 << 20)));
+    core.run_iteration();
     let ((near, mut new_far), (at_two, _), (mut same, _)) = (sockets(), keys(), keys());
     core.peers.add(link(1, near, at_two));
     core.peers.send(1, small(7));
-    core.turn();
-    assert!(matches!(core.news[1..], [PeerNews::Down { peer: 1, .. }]), "`Up` is held until the iteration after `Down`");
+    core.run_iteration();
+    assert!(matches!(core.news[1..], [PeerEvent::Down { peer: 1, .. }]), "`Up` is held until the iteration after `Down`");
     core.peers.send(1, small(7));
-    core.turn();
+    core.run_iteration();
     core.peers.send(1, small(8));
-    core.turn();
-    core.turn();
-    assert!(matches!(core.news[1..], [PeerNews::Down { peer: 1, .. }, PeerNews::Up { peer: 1, .. }]));
+    core.run_iteration();
+    core.run_iteration();
+    assert!(matches!(core.news[1..], [PeerEvent::Down { peer: 1, .. }, PeerEvent::Up { peer: 1, .. }]));
     let expected = sealed(&mut same, &small(8));
     let mut came = vec![0; expected.len()];
     new_far.read_exact(&mut came).unwrap();
@@ -306,50 +322,50 @@ fn a_new_link_takes_the_place_of_the_old_one(host: Host) {
     core.until(|core| core.peers.conns.len() == 1);
 }
 
-fn a_disconnected_peer_says_nothing_more(host: Host) {
+fn a_disconnected_peer_says_nothing_more(host: IoBackend) {
     let (mut core, mut far, mut keys) = lone(host);
     far.write_all(&[sealed(&mut keys, &small(1)), sealed(&mut keys, &small(2))].concat()).unwrap();
     core.handle_some();
-    assert!(matches!(core.peers.next_news(), Some(PeerNews::Message { peer: 1, .. })));
+    assert!(matches!(core.peers.next_news(), Some(PeerEvent::Message { peer: 1, .. })));
     core.peers.disconnect(1, "malformed message");
     core.peers.send(1, small(3));
-    assert!(matches!(core.peers.next_news(), Some(PeerNews::Down { peer: 1, .. })));
+    assert!(matches!(core.peers.next_news(), Some(PeerEvent::Down { peer: 1, .. })));
     assert!(core.peers.next_news().is_none());
     core.until(|core| core.peers.conns.is_empty());
 }
 
-fn nothing_more_is_received_until_the_news_is_taken(host: Host) {
+fn nothing_more_is_received_until_the_news_is_taken(host: IoBackend) {
     let (mut core, mut far, mut keys) = lone(host);
     far.write_all(&sealed(&mut keys, &small(1))).unwrap();
     core.handle_some();
     core.peers.tick(&mut core.ring, 0);
-    let receives = |core: &Core| core.peers.conns.iter().any(|(_, conn)| conn.receiving);
+    let receives = |core: &PeerTestCore| core.peers.conns.iter().any(|(_, conn)| conn.receiving);
     assert!(!receives(&core));
     assert!(core.peers.next_news().is_some());
     core.peers.tick(&mut core.ring, 0);
     assert!(receives(&core));
 }
 
-fn a_peer_that_takes_nothing_loses_its_link(host: Host) {
+fn a_peer_that_takes_nothing_loses_its_link(host: IoBackend) {
     let (mut core, _far, _keys) = lone(host);
-    let message = Outgoing::append(1, Zxid(5), 2, batch(Zxid::begin(1), 8 << 20));
+    let message = EncodedPeerMessage::append(1, Zxid(5), 2, batch(Zxid::begin(1), 8 << 20));
     for _ in 0..PEER_QUEUE_BYTES_MAX / message.bytes() {
         core.peers.send(1, message.clone());
-        core.turn();
+        core.run_iteration();
     }
     assert!(core.down().is_none());
     core.peers.send(1, message.clone());
-    core.turn();
+    core.run_iteration();
     assert!(core.down().is_some_and(|why| why.contains("send queue is full")));
     core.until(|core| core.peers.conns.is_empty());
     assert_eq!(Arc::strong_count(message.batch.as_ref().unwrap()), 1);
 }
 
-fn a_ring_that_goes_while_a_link_is_busy_gives_its_memory_back(host: Host) {
+fn a_ring_that_goes_while_a_link_is_busy_gives_its_memory_back(host: IoBackend) {
     let (mut core, _far, _keys) = lone(host);
-    let message = Outgoing::append(1, Zxid(5), 2, batch(Zxid::begin(1), 8 << 20));
+    let message = EncodedPeerMessage::append(1, Zxid(5), 2, batch(Zxid::begin(1), 8 << 20));
     core.peers.send(1, message.clone());
-    core.turn();
+    core.run_iteration();
     drop(core.ring);
     assert_eq!(Arc::strong_count(message.batch.as_ref().unwrap()), 1);
 }

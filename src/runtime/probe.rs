@@ -2,10 +2,10 @@
 //!
 //! Without io_uring the event loops fall back to epoll, unless the configuration requires io_uring.
 
-use crate::config::Runtime;
+use crate::config::IoRuntime;
 use crate::logging;
-use crate::os::sys::{self, Bell};
-use crate::ring::{Host, RECEIVE_BUFFER_BYTES, Uring};
+use crate::os::sys::{self, Waker};
+use crate::ring::{IoBackend, RECEIVE_BUFFER_BYTES, Uring};
 use io_uring::{Probe, opcode};
 use std::io;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub enum ProbeError {
     Disabled(String),
     #[error(
         "io_uring is forbidden for this process: allow the system calls io_uring_setup, io_uring_enter and io_uring_register \
-         in the container's seccomp profile, as packaging/seccomp.json does (docs/containers.md)"
+         in the container's seccomp profile, as packaging/seccomp.json does (docs/operating/containers.md)"
     )]
     Forbidden,
     #[error("Linux {found} is too old: {missing} is missing, Linux 6.1 or newer is needed")]
@@ -42,16 +42,16 @@ pub enum ProbeError {
 pub const EPOLL_COST: &str = "uses about 10% more CPU per write";
 
 /// Chooses the I/O backend for `cores` threads, and prints a notice when falling back to epoll.
-pub fn choose(wanted: Runtime, cores: usize) -> Result<Host, ProbeError> {
-    if wanted == Runtime::Epoll {
-        return Ok(Host::Epoll);
+pub fn choose(wanted: IoRuntime, cores: usize) -> Result<IoBackend, ProbeError> {
+    if wanted == IoRuntime::Epoll {
+        return Ok(IoBackend::Epoll);
     }
     match probe(cores) {
-        Ok(()) => Ok(Host::Uring),
-        Err(error) if wanted == Runtime::Uring => Err(error),
+        Ok(()) => Ok(IoBackend::Uring),
+        Err(error) if wanted == IoRuntime::Uring => Err(error),
         Err(error) => {
             logging::say(format_args!("running on epoll, which {EPOLL_COST}: {error}"));
-            Ok(Host::Epoll)
+            Ok(IoBackend::Epoll)
         }
     }
 }
@@ -60,7 +60,7 @@ pub fn choose(wanted: Runtime, cores: usize) -> Result<Host, ProbeError> {
 pub fn probe(cores: usize) -> Result<(), ProbeError> {
     let locked = sys::locked_memory().soft;
     check_locked_memory(locked, sys::may_lock_memory(), cores)?;
-    let uring = Uring::builder().build(8).map_err(|error| refused(&error, locked, cores))?;
+    let uring = Uring::builder().build(8).map_err(|error| diagnose(&error, locked, cores))?;
     let mut supported = Probe::new();
     uring.submitter().register_probe(&mut supported).map_err(ProbeError::Other)?;
     let needed = [
@@ -71,15 +71,15 @@ pub fn probe(cores: usize) -> Result<(), ProbeError> {
         (opcode::AsyncCancel::CODE, "cancelling (ASYNC_CANCEL)"),
     ];
     match needed.iter().find(|(code, _)| !supported.is_supported(*code)) {
-        Some((_, missing)) => return Err(ProbeError::TooOld { found: release(), missing }),
+        Some((_, missing)) => return Err(ProbeError::TooOld { found: kernel_release(), missing }),
         None => drop(uring),
     }
-    let bell = Bell::new().map_err(ProbeError::Other)?;
+    let bell = Waker::new().map_err(ProbeError::Other)?;
     match Uring::new(Arc::new(bell), 8, RECEIVE_BUFFER_BYTES) {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-            Err(ProbeError::TooOld { found: release(), missing: "a ring of provided buffers" })
+            Err(ProbeError::TooOld { found: kernel_release(), missing: "a ring of provided buffers" })
         }
-        made => made.map(drop).map_err(|error| refused(&error, locked, cores)),
+        made => made.map(drop).map_err(|error| diagnose(&error, locked, cores)),
     }
 }
 
@@ -92,10 +92,10 @@ fn check_locked_memory(soft: u64, exempt: bool, cores: usize) -> Result<(), Prob
 }
 
 /// Diagnoses an error from creating a ring.
-fn refused(error: &io::Error, locked: u64, cores: usize) -> ProbeError {
+fn diagnose(error: &io::Error, locked: u64, cores: usize) -> ProbeError {
     match error.raw_os_error() {
-        Some(libc::ENOSYS) if !is_filtered() => ProbeError::NoIoUring(release()),
-        Some(libc::EINVAL) => ProbeError::TooOld { found: release(), missing: "deferred task running (DEFER_TASKRUN)" },
+        Some(libc::ENOSYS) if !is_filtered() => ProbeError::NoIoUring(kernel_release()),
+        Some(libc::EINVAL) => ProbeError::TooOld { found: kernel_release(), missing: "deferred task running (DEFER_TASKRUN)" },
         Some(libc::EPERM | libc::EACCES | libc::ENOSYS) => match disabled() {
             Some(level) => ProbeError::Disabled(level),
             None => ProbeError::Forbidden,
@@ -121,7 +121,7 @@ fn disabled() -> Option<String> {
     proc_value("/proc/sys/kernel/io_uring_disabled").filter(|level| level != "0")
 }
 
-fn release() -> String {
+fn kernel_release() -> String {
     proc_value("/proc/sys/kernel/osrelease").unwrap_or_else(|| "of unknown version".into())
 }
 
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn every_refusal_is_one_line_with_a_remedy() {
         for (errno, remedy) in [(libc::ENOSYS, "io_uring"), (libc::EINVAL, "6.1"), (libc::ENOMEM, "ulimit -l"), (libc::EPERM, "io_uring")] {
-            let text = refused(&io::Error::from_raw_os_error(errno), 64 << 10, 3).to_string();
+            let text = diagnose(&io::Error::from_raw_os_error(errno), 64 << 10, 3).to_string();
             assert!(text.contains(remedy) && !text.contains('\n'), "{text}");
         }
         let little = check_locked_memory(64 << 10, false, 2).unwrap_err().to_string();

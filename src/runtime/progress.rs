@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Progress of loading the data at startup.
-pub struct Progress {
+pub struct LoadProgress {
     done: Arc<AtomicU64>,
     total: u64,
     /// Number of cores whose loops have not started.
@@ -15,10 +15,10 @@ pub struct Progress {
     took_ms: AtomicU64,
 }
 
-impl Progress {
+impl LoadProgress {
     /// `total` bytes must be loaded before the `cores` can start; `done` counts the bytes loaded.
-    pub fn new(cores: usize, total: u64, done: Arc<AtomicU64>) -> Progress {
-        Progress { done, total, loading: AtomicUsize::new(cores), took_ms: AtomicU64::new(0) }
+    pub fn new(cores: usize, total: u64, done: Arc<AtomicU64>) -> LoadProgress {
+        LoadProgress { done, total, loading: AtomicUsize::new(cores), took_ms: AtomicU64::new(0) }
     }
 
     /// Records how many bytes are loaded.
@@ -44,7 +44,7 @@ impl Progress {
     }
 }
 
-impl fmt::Display for Progress {
+impl fmt::Display for LoadProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} MiB", self.done.load(Ordering::Relaxed) >> 20, self.total >> 20)
     }

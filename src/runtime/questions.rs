@@ -3,28 +3,28 @@
 //! It collects a report from every core and aggregates them; `admin` formats the result. Slow directory scans and long connection lists
 //! therefore do not delay clients.
 
-use crate::admin::api::{WATCHERS_MAX, Watcher, Watchers};
-use crate::admin::history::{self, History, Totals};
-use crate::admin::status::{AdminListener, Disk, Memory};
-use crate::admin::top::{Asked, Heaviest, Slow, Stages};
+use crate::admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
+use crate::admin::history::{self, LatencyTotals, StatsHistory};
+use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage};
+use crate::admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
 use crate::admin::{
-    Certificate, Host, LastSnapshot, Latency, LimitFigures, Lists, MemoryParts, Mode, ServerStats, Settings, Traffic, fourletter,
-    membership,
+    CertificateStatus, HostInfo, LastSnapshot, Latency, LimitCounters, MemoryParts, ReportedSettings, ServerMode, ServerStats,
+    StatsListings, TrafficStats, fourletter, membership,
 };
 use crate::audit::AuditLog;
-use crate::config::{Admin, Config};
-use crate::control::{Core, CoreReport, Mail, Server, TAKE};
-use crate::links::Identity;
+use crate::config::{AdminConfig, Config};
+use crate::control::{CoreHandle, CoreMessage, CoreReport, ServerShared, TAKE};
+use crate::links::SharedClusterState;
 use crate::os::{memory, sys};
-use crate::progress::Progress;
+use crate::progress::LoadProgress;
 use falconer_core::conn_id::ConnId;
 use falconer_core::log::snapshot;
-use falconer_core::sequencer::Waits;
-use falconer_core::shard::sampler::{Sample, SlowRequest};
-use falconer_core::shard::{self, ShardFigures, SomeWatch};
-use falconer_core::timing::{Sizes, Stage, Times};
-use falconer_core::tree::View;
-use falconer_core::watch::WatchPlace;
+use falconer_core::sequencer::SequencerQueueStats;
+use falconer_core::shard::sampler::{RequestSample, SlowRequest};
+use falconer_core::shard::{self, ShardStats, WatchSample};
+use falconer_core::timing::{LatencyHistogram, SizeStats, WriteStage};
+use falconer_core::tree::TreeView;
+use falconer_core::watch::WatchTableCursor;
 use falconer_wire::operation::Operation;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -40,7 +40,7 @@ const TICK: Duration = Duration::from_millis(history::TICK_MS);
 const REPORT_WAIT: Duration = Duration::from_secs(1);
 
 /// The origin of an admin request.
-pub enum Asker {
+pub enum FourLetterRequester {
     /// A connection that sent a four-letter command. It receives text.
     Client { core: usize, conn: ConnId, address: Option<IpAddr> },
     /// An HTTP handler. It receives the stats.
@@ -48,8 +48,8 @@ pub enum Asker {
 }
 
 /// A four-letter command, which selects the action and the stats to collect.
-pub struct Question {
-    pub asker: Asker,
+pub struct FourLetterRequest {
+    pub asker: FourLetterRequester,
     pub word: [u8; 4],
     /// The bytes after the command.
     pub argument: Box<[u8]>,
@@ -57,15 +57,15 @@ pub struct Question {
 
 /// Starts the admin thread, which exits when the last sender is dropped.
 pub fn start(
-    server: Arc<Server>,
-    progress: Arc<Progress>,
-    identity: Arc<Identity>,
+    server: Arc<ServerShared>,
+    progress: Arc<LoadProgress>,
+    identity: Arc<SharedClusterState>,
     config: &Config,
-) -> std::io::Result<mpsc::Sender<Question>> {
-    let (sender, questions) = mpsc::channel::<Question>();
+) -> std::io::Result<mpsc::Sender<FourLetterRequest>> {
+    let (sender, questions) = mpsc::channel::<FourLetterRequest>();
     let read_only_mode = config.replication.read_only_mode;
-    let Admin { enabled, https, https_only, .. } = config.admin;
-    let mut desk = Desk {
+    let AdminConfig { enabled, https, https_only, .. } = config.admin;
+    let mut desk = AdminHandler {
         identity,
         instance_id: getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))?,
         admin: AdminListener { enabled, address: None, https: https || https_only, https_only },
@@ -79,9 +79,9 @@ pub fn start(
         log_dir: config.data.log_dir.clone(),
         host: host(),
         trace_mask: fourletter::TRACE_MASK,
-        history: History::default(),
-        heaviest: Heaviest::default(),
-        linked: Vec::new(),
+        history: StatsHistory::default(),
+        heaviest: TopTracker::default(),
+        peer_addresses: Vec::new(),
     };
     thread::Builder::new().name("questions".into()).spawn(move || {
         sys::give_way();
@@ -96,56 +96,56 @@ pub fn start(
                 }
                 Err(mpsc::RecvTimeoutError::Disconnected) => return,
             };
-            let Question { asker, word, argument } = question;
+            let FourLetterRequest { asker, word, argument } = question;
             match asker {
-                Asker::Client { core, conn, address } => {
+                FourLetterRequester::Client { core, conn, address } => {
                     let text = desk.text(word, &argument, address);
-                    desk.server.cores[core].post(Mail::Answer(conn, text));
+                    desk.server.cores[core].post(CoreMessage::Answer(conn, text));
                 }
                 // The requester may be gone.
-                Asker::Http(asker) => drop(asker.send(Box::new(desk.figures(word, &argument)))),
+                FourLetterRequester::Http(asker) => drop(asker.send(Box::new(desk.collect_stats(word, &argument)))),
             }
         }
     })?;
     Ok(sender)
 }
 
-struct Desk {
-    identity: Arc<Identity>,
+struct AdminHandler {
+    identity: Arc<SharedClusterState>,
     instance_id: u64,
     admin: AdminListener,
-    server: Arc<Server>,
-    progress: Arc<Progress>,
+    server: Arc<ServerShared>,
+    progress: Arc<LoadProgress>,
     allowed: fourletter::Whitelist,
     /// True if read-only clients are served while there is no leader.
     reads_without_leader: bool,
-    settings: Settings,
+    settings: ReportedSettings,
     data_dir: PathBuf,
     log_dir: PathBuf,
-    host: Host,
+    host: HostInfo,
     /// Stored and reported for ZooKeeper compatibility; it has no effect.
     trace_mask: i64,
-    history: History,
-    heaviest: Heaviest,
+    history: StatsHistory,
+    heaviest: TopTracker,
     /// Addresses of the connected peers.
-    linked: Vec<IpAddr>,
+    peer_addresses: Vec<IpAddr>,
 }
 
-impl Desk {
+impl AdminHandler {
     fn text(&mut self, word: [u8; 4], argument: &[u8], address: Option<IpAddr>) -> String {
-        let is_ours = address.is_some_and(|address| address.is_loopback() || self.linked.contains(&address));
+        let is_ours = address.is_some_and(|address| address.is_loopback() || self.peer_addresses.contains(&address));
         let allowed = if is_ours && fourletter::OWN.contains(&word) { self.allowed.with(word) } else { self.allowed };
         // A command that is not allowed is rejected and must have no side effects.
         let done = if allowed.allows(word) { word } else { *b"ruok" };
-        fourletter::answer(word, allowed, &self.figures(done, argument))
+        fourletter::answer(word, allowed, &self.collect_stats(done, argument))
     }
 
     /// Executes the command and returns the stats for its response.
-    fn figures(&mut self, word: [u8; 4], argument: &[u8]) -> ServerStats {
+    fn collect_stats(&mut self, word: [u8; 4], argument: &[u8]) -> ServerStats {
         if let (b"stmk", Some(mask)) = (&word, argument.first_chunk()) {
             self.trace_mask = i64::from_be_bytes(*mask);
         }
-        let mut stats = self.sum(word, &self.reports(word));
+        let mut stats = self.aggregate(word, &self.reports(word));
         if word == fourletter::WATCHERS {
             stats.watchers = self.watchers(fourletter::path_of(argument));
         }
@@ -157,24 +157,24 @@ impl Desk {
     }
 
     /// Lists one core's data watches in pages, so that the core can serve clients in between.
-    fn data_watches(&self, core: &Core) -> impl Iterator<Item = (i64, String)> {
-        let page = move |from| self.ask(std::slice::from_ref(core), |to| Mail::DataWatches { from, to }).pop();
-        std::iter::successors(page(WatchPlace::default()), move |last| page(last.next?)).flat_map(|page| page.watches)
+    fn data_watches(&self, core: &CoreHandle) -> impl Iterator<Item = (i64, String)> {
+        let page = move |from| self.query_cores(std::slice::from_ref(core), |to| CoreMessage::DataWatches { from, to }).pop();
+        std::iter::successors(page(WatchTableCursor::default()), move |last| page(last.next?)).flat_map(|page| page.watches)
     }
 
     /// Collects the cores' stats and samples since the last tick.
     fn tick(&mut self) {
         let mut reports = self.reports(TAKE);
-        let stats = self.sum(TAKE, &reports);
+        let stats = self.aggregate(TAKE, &reports);
         self.history.tick(&stats);
-        self.linked = reports.iter().flat_map(|report| &report.linked).copied().collect();
+        self.peer_addresses = reports.iter().flat_map(|report| &report.linked).copied().collect();
         let to_wall = stats.now_ms - stats.uptime_ms as i64;
         let slowest = reports.iter().flat_map(|report| &report.slowest).map(|request| slow(request, to_wall)).collect();
         let samples = reports.iter_mut().flat_map(|report| std::mem::take(&mut report.samples));
-        self.heaviest.tick(stats.uptime_ms, samples.map(asked), slowest);
+        self.heaviest.tick(stats.uptime_ms, samples.map(sample_usage), slowest);
     }
 
-    fn sum(&self, word: [u8; 4], reports: &[CoreReport]) -> ServerStats {
+    fn aggregate(&self, word: [u8; 4], reports: &[CoreReport]) -> ServerStats {
         let pipeline = reports.iter().find(|r| r.core == self.server.pipeline).or(reports.first()).cloned().unwrap_or_default();
         let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
         let mut latency = Latency::default();
@@ -182,9 +182,9 @@ impl Desk {
         let (now, totals) = (self.server.now(), totals(reports, &pipeline));
         let reads_only = self.reads_without_leader && !self.server.is_serving() && self.progress.loading().is_none();
         let mode = match &pipeline.replication {
-            _ if reads_only => Mode::ReadOnly,
+            _ if reads_only => ServerMode::ReadOnly,
             Some(replication) => replication.mode,
-            None => Mode::Standalone,
+            None => ServerMode::Standalone,
         };
         ServerStats {
             serving: self.server.is_serving() || reads_only,
@@ -222,12 +222,12 @@ impl Desk {
             totals,
             namespaces: self.heaviest.namespaces().clone(),
             quota_refusals: pipeline.quota_refusals.clone(),
-            watchers: Watchers::default(),
+            watchers: NodeWatchers::default(),
             points: if word == fourletter::HISTORY { self.history.points().iter().cloned().collect() } else { Vec::new() },
-            top: (word == fourletter::TOP).then(|| self.heaviest.top(reports.iter().flat_map(|r| &r.some_watches).map(watched))),
+            top: (word == fourletter::TOP).then(|| self.heaviest.top(reports.iter().flat_map(|r| &r.some_watches).map(watch_usage))),
             disks: self.disks(),
             memory_parts: memory_parts(reports, &pipeline),
-            memory: Memory { used_bytes: memory::used_bytes(), total_bytes: memory::total_bytes() },
+            memory: MemoryUsage { used_bytes: memory::used_bytes(), total_bytes: memory::total_bytes() },
             open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64),
             open_files_max: sys::open_files().soft,
             data_dir_bytes: directory_bytes(&self.data_dir),
@@ -242,17 +242,17 @@ impl Desk {
     }
 
     /// Returns the usage of the data directory, and of the log directory if it is separate.
-    fn disks(&self) -> Vec<Disk> {
+    fn disks(&self) -> Vec<DiskUsage> {
         let directories = if self.data_dir == self.log_dir { vec![&self.data_dir] } else { vec![&self.data_dir, &self.log_dir] };
         let disk = |dir: &PathBuf| {
             let (free_bytes, total_bytes) = sys::room(dir).ok()?;
-            Some(Disk { used_bytes: directory_bytes(dir), free_bytes, total_bytes })
+            Some(DiskUsage { used_bytes: directory_bytes(dir), free_bytes, total_bytes })
         };
         directories.into_iter().filter_map(disk).collect()
     }
 
     /// Returns the settings with the current membership, which may differ from the configured one.
-    fn settings(&self, members: Option<&str>) -> Settings {
+    fn settings(&self, members: Option<&str>) -> ReportedSettings {
         let mut settings = self.settings.clone();
         if let (Some(ensemble), Some(text)) = (&mut settings.ensemble, members) {
             let listed = membership::servers(text);
@@ -263,16 +263,16 @@ impl Desk {
         settings
     }
 
-    fn certificate(&self) -> Option<Certificate> {
+    fn certificate(&self) -> Option<CertificateStatus> {
         let state = &self.server.certificates;
         let expires_unix_s = state.expires_unix_s()?;
         let left_s = expires_unix_s - self.server.now().wall_ms / 1000;
-        let certificate = Certificate { days_left: left_s.max(0) as u64 / 86_400, is_stale: state.is_stale.load(Ordering::Relaxed) };
+        let certificate = CertificateStatus { days_left: left_s.max(0) as u64 / 86_400, is_stale: state.is_stale.load(Ordering::Relaxed) };
         Some(certificate)
     }
 
-    fn lists(&self, reports: &[CoreReport], pipeline: &CoreReport) -> Lists {
-        Lists {
+    fn lists(&self, reports: &[CoreReport], pipeline: &CoreReport) -> StatsListings {
+        StatsListings {
             sessionless: reports.iter().flat_map(|r| r.lists.sessionless.iter().copied()).collect(),
             ephemerals: pipeline.view.as_deref().map(ephemerals).unwrap_or_default(),
             expiry_step_ms: i64::from(self.settings.tick_time_ms),
@@ -282,23 +282,23 @@ impl Desk {
 
     /// Returns the cores' reports, sorted by core.
     fn reports(&self, word: [u8; 4]) -> Vec<CoreReport> {
-        let mut found = self.ask(&self.server.cores, |to| Mail::Report { to, word });
+        let mut found = self.query_cores(&self.server.cores, |to| CoreMessage::Report { to, word });
         found.sort_by_key(|report| report.core);
         found
     }
 
     /// Returns this server's clients that watch `path`.
-    fn watchers(&self, path: &str) -> Watchers {
-        let mail = |to| Mail::Watchers { path: path.to_owned(), most: WATCHERS_MAX, to };
-        let mut all = Watchers::default();
-        for (clients, total) in self.ask(&self.server.cores[..self.server.shards], mail) {
-            all.merge(Watchers { total, clients: clients.into_iter().map(watcher).collect() });
+    fn watchers(&self, path: &str) -> NodeWatchers {
+        let mail = |to| CoreMessage::Watchers { path: path.to_owned(), most: WATCHERS_MAX, to };
+        let mut all = NodeWatchers::default();
+        for (clients, total) in self.query_cores(&self.server.cores[..self.server.shards], mail) {
+            all.merge(NodeWatchers { total, clients: clients.into_iter().map(watcher).collect() });
         }
         all
     }
 
     /// Sends a request to each core and returns the responses that arrive in time.
-    fn ask<T>(&self, cores: &[Core], mail: impl Fn(mpsc::Sender<T>) -> Mail) -> Vec<T> {
+    fn query_cores<T>(&self, cores: &[CoreHandle], mail: impl Fn(mpsc::Sender<T>) -> CoreMessage) -> Vec<T> {
         if self.progress.loading().is_some() {
             // The event loops are not running yet.
             return Vec::new();
@@ -310,28 +310,29 @@ impl Desk {
 }
 
 /// Returns the ephemeral nodes, grouped by session.
-fn ephemerals(view: &View) -> Vec<(i64, Vec<String>)> {
+fn ephemerals(view: &TreeView) -> Vec<(i64, Vec<String>)> {
     let owners = view.sessions().filter(|(_, session)| session.ephemeral_count() > 0);
     owners.map(|(id, _)| (id, view.ephemerals(id))).collect()
 }
 
-fn watcher(client: shard::Watcher) -> Watcher {
-    let shard::Watcher { session, address, from_above } = client;
+fn watcher(client: shard::NodeWatcher) -> Watcher {
+    let shard::NodeWatcher { session, address, from_above } = client;
     Watcher { session: format!("0x{session:x}"), address: address.to_string(), from_above }
 }
 
-fn totals(reports: &[CoreReport], pipeline: &CoreReport) -> Totals {
-    let (mut operations, mut stages) = (vec![Times::default(); Operation::ALL.len()], vec![Times::default(); Stage::ALL.len()]);
+fn totals(reports: &[CoreReport], pipeline: &CoreReport) -> LatencyTotals {
+    let (mut operations, mut stages) =
+        (vec![LatencyHistogram::default(); Operation::ALL.len()], vec![LatencyHistogram::default(); WriteStage::ALL.len()]);
     for report in reports {
         operations.iter_mut().zip(&report.times).for_each(|(all, times)| all.merge(times));
         stages.iter_mut().zip(&report.stages).for_each(|(all, times)| all.merge(times));
     }
-    Totals { operations, stages, log: pipeline.log.clone() }
+    LatencyTotals { operations, stages, log: pipeline.log.clone() }
 }
 
-fn asked(sample: Sample) -> Asked {
-    let Sample { weight, address, session, identity, operation, path, bytes, work } = sample;
-    Asked {
+fn sample_usage(sample: RequestSample) -> LoadSample {
+    let RequestSample { weight, address, session, identity, operation, path, bytes, work } = sample;
+    LoadSample {
         address: address.to_canonical().to_string(),
         session,
         identity,
@@ -345,10 +346,10 @@ fn asked(sample: Sample) -> Asked {
     }
 }
 
-fn watched(watch: &SomeWatch) -> Asked {
-    let SomeWatch { stands_for, address, session, identity, path } = watch.clone();
+fn watch_usage(watch: &WatchSample) -> LoadSample {
+    let WatchSample { stands_for, address, session, identity, path } = watch.clone();
     let (address, watches) = (address.to_canonical().to_string(), stands_for as u64);
-    Asked { address, session, identity, path, watches, ..Asked::default() }
+    LoadSample { address, session, identity, path, watches, ..LoadSample::default() }
 }
 
 /// `to_wall` is the offset in ms from the server's monotonic clock to wall time.
@@ -359,10 +360,10 @@ fn slow(request: &SlowRequest, to_wall: i64) -> Slow {
         Some(batch) => {
             let (log, quorum) = batch.log_and_quorum_us();
             let (queue, apply) = (batch.ordered_us.saturating_sub(came_us), turn_us.saturating_sub(batch.committed_us));
-            Some(Stages { queue, log, quorum, apply, send })
+            Some(StageLatencies { queue, log, quorum, apply, send })
         }
         None if request.operation.is_write() => None,
-        None => Some(Stages { queue: turn_us - came_us, send, ..Stages::default() }),
+        None => Some(StageLatencies { queue: turn_us - came_us, send, ..StageLatencies::default() }),
     };
     Slow {
         at_ms: (came_us / 1000) as i64 + to_wall,
@@ -377,12 +378,12 @@ fn slow(request: &SlowRequest, to_wall: i64) -> Slow {
     }
 }
 
-fn traffic(reports: &[CoreReport]) -> Traffic {
-    let sum = |of: fn(&ShardFigures) -> u64| reports.iter().map(|report| of(&report.figures)).sum();
-    let (mut events, mut response_sizes) = ([0; 4], Sizes::default());
+fn traffic(reports: &[CoreReport]) -> TrafficStats {
+    let sum = |of: fn(&ShardStats) -> u64| reports.iter().map(|report| of(&report.figures)).sum();
+    let (mut events, mut response_sizes) = ([0; 4], SizeStats::default());
     reports.iter().for_each(|report| response_sizes.merge(report.figures.response_sizes));
     reports.iter().for_each(|report| events.iter_mut().zip(report.figures.events).for_each(|(all, own)| *all += own));
-    Traffic {
+    TrafficStats {
         bytes_received: sum(|f| f.bytes_received),
         connection_requests: sum(|f| f.connection_requests),
         connections_rejected: sum(|f| f.connections_rejected),
@@ -399,7 +400,7 @@ fn traffic(reports: &[CoreReport]) -> Traffic {
 
 fn memory_parts(reports: &[CoreReport], pipeline: &CoreReport) -> MemoryParts {
     let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
-    let of_pipeline = |of: fn(&Waits) -> usize| pipeline.waits.as_ref().map_or(0, of) as u64;
+    let of_pipeline = |of: fn(&SequencerQueueStats) -> usize| pipeline.waits.as_ref().map_or(0, of) as u64;
     MemoryParts {
         tree: pipeline.tree_bytes,
         watches: sum(|r| r.watch_bytes),
@@ -410,9 +411,9 @@ fn memory_parts(reports: &[CoreReport], pipeline: &CoreReport) -> MemoryParts {
     }
 }
 
-fn limits(reports: &[CoreReport]) -> LimitFigures {
-    let sum = |of: fn(&ShardFigures) -> u64| reports.iter().map(|report| of(&report.figures)).sum();
-    LimitFigures {
+fn limits(reports: &[CoreReport]) -> LimitCounters {
+    let sum = |of: fn(&ShardStats) -> u64| reports.iter().map(|report| of(&report.figures)).sum();
+    LimitCounters {
         unparsed_bytes: sum(|f| f.unparsed_bytes),
         queued_bytes: sum(|f| f.queued_bytes),
         large_requests_rejected: sum(|f| f.large_requests_rejected),
@@ -443,10 +444,10 @@ fn last_snapshot(dir: &Path) -> Option<LastSnapshot> {
     Some(LastSnapshot { zxid, at_ms: written.as_millis() as i64 })
 }
 
-fn host() -> Host {
+fn host() -> HostInfo {
     let kernel = |name: &str| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default().trim().to_string();
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
-    Host {
+    HostInfo {
         name: kernel("hostname"),
         os_version: kernel("osrelease"),
         user: variable("USER"),

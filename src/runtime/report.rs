@@ -1,20 +1,20 @@
 //! Builds one core's stats report: its counters, plus the lists that a command asks for. `questions` aggregates the reports.
 
 use crate::admin::fourletter::{SESSIONS, TOP};
-use crate::admin::{ConnectionStats, Lists, SessionStats};
+use crate::admin::{ConnectionStats, SessionStats, StatsListings};
 use crate::control::CoreReport;
-use crate::shields::Shields;
-use falconer_core::pipeline::Now;
-use falconer_core::shard::Replica;
-use falconer_core::shard::conn::{Conn, Phase};
+use crate::shields::TlsLayer;
+use falconer_core::pipeline::ClockReading;
+use falconer_core::shard::Shard;
+use falconer_core::shard::conn::{ClientConn, ConnPhase};
 use falconer_wire::request::opcode;
 
 /// Builds the report of `core` for the command `word`.
-pub fn of(core: usize, replica: &Replica, shields: &Shields, word: [u8; 4], now: Now) -> CoreReport {
+pub fn of(core: usize, replica: &Shard, shields: &TlsLayer, word: [u8; 4], now: ClockReading) -> CoreReport {
     let (state, watches) = (replica.state(), replica.watches());
     let data = watches.data_watches();
     let lists_connections = matches!(&word, b"stat" | b"cons" | b"dump") || word == SESSIONS;
-    let mut lists = Lists { digest: state.digest(), ..Lists::default() };
+    let mut lists = StatsListings { digest: state.digest(), ..StatsListings::default() };
     if word == *b"dump" {
         lists.sessionless = sessionless(replica, now);
     }
@@ -33,7 +33,7 @@ pub fn of(core: usize, replica: &Replica, shields: &Shields, word: [u8; 4], now:
         watched_paths: data.paths as u64,
         watching_connections: data.conns as u64,
         connections: if lists_connections {
-            replica.conns().map(|conn| particulars(replica, shields, conn, now)).collect()
+            replica.conns().map(|conn| connection_stats(replica, shields, conn, now)).collect()
         } else {
             Vec::new()
         },
@@ -47,16 +47,16 @@ pub fn of(core: usize, replica: &Replica, shields: &Shields, word: [u8; 4], now:
     }
 }
 
-fn sessionless(replica: &Replica, now: Now) -> Vec<(std::net::SocketAddr, i64)> {
-    let ends = |conn: &Conn| now.wall_ms + (conn.established_ms + replica.handshake_timeout_ms()) as i64 - now.ms as i64;
-    replica.conns().filter(|conn| conn.phase != Phase::Open).map(|conn| (conn.peer, ends(conn))).collect()
+fn sessionless(replica: &Shard, now: ClockReading) -> Vec<(std::net::SocketAddr, i64)> {
+    let ends = |conn: &ClientConn| now.wall_ms + (conn.established_ms + replica.handshake_timeout_ms()) as i64 - now.ms as i64;
+    replica.conns().filter(|conn| conn.phase != ConnPhase::Open).map(|conn| (conn.peer, ends(conn))).collect()
 }
 
 /// Returns a connection's stats, as shown by `cons`.
-fn particulars(replica: &Replica, shields: &Shields, conn: &Conn, now: Now) -> ConnectionStats {
+fn connection_stats(replica: &Shard, shields: &TlsLayer, conn: &ClientConn, now: ClockReading) -> ConnectionStats {
     let figures = &conn.figures;
     let answered = figures.answers.count() > 0;
-    let session = (conn.phase == Phase::Open).then(|| SessionStats {
+    let session = (conn.phase == ConnPhase::Open).then(|| SessionStats {
         id: conn.session,
         last_op: if answered { opcode::short_name(figures.last_opcode) } else { "NA" },
         established_ms: now.wall_ms - (now.ms - conn.established_ms) as i64,
@@ -71,7 +71,7 @@ fn particulars(replica: &Replica, shields: &Shields, conn: &Conn, now: Now) -> C
         peer: conn.peer,
         is_secure: shields.is_tls(conn.id),
         // A connection is not read after it has sent a four-letter command.
-        reading: !conn.paused && conn.phase != Phase::FourLetter,
+        reading: !conn.paused && conn.phase != ConnPhase::FourLetter,
         queued: conn.pending.len() as u64,
         received: figures.received,
         sent: figures.answers.count(),

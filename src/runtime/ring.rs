@@ -7,15 +7,15 @@
 //! ```
 //!
 //! Each operation dispatches on the backend, which is a perfectly predicted branch. The ring does not close sockets or retry failed
-//! operations: it reports the outcome as an [`Event`].
+//! operations: it reports the outcome as an [`IoEvent`].
 
 mod epoll;
 mod uring;
 
-use crate::os::sys::Bell;
+use crate::os::sys::Waker;
 use epoll::Epoll;
-use falconer_core::log::Frame;
-use falconer_core::peer::Room;
+use falconer_core::log::LogWriteBuffer;
+use falconer_core::peer::ReceiveBuffers;
 use falconer_wire::batch::Batch;
 use std::io;
 use std::os::fd::{OwnedFd, RawFd};
@@ -36,33 +36,33 @@ pub const PIECES_MAX: usize = 1024;
 
 /// The I/O backend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Host {
+pub enum IoBackend {
     Uring,
     Epoll,
 }
 
 /// Identifies a socket by the caller's slot and the slot's generation, so that stale completions are recognised.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Token {
+pub struct SocketToken {
     pub slot: u32,
     /// Only the low 28 bits are passed through the kernel.
     pub generation: u32,
 }
 
 /// A token is packed with the kind of operation or socket: `kind u4 | generation u28 | slot u32`.
-impl Token {
+impl SocketToken {
     fn data(self, kind: u64) -> u64 {
         kind << 60 | u64::from(self.generation & 0x0fff_ffff) << 32 | u64::from(self.slot)
     }
 
-    fn of(data: u64) -> Token {
-        Token { slot: data as u32, generation: (data >> 32) as u32 & 0x0fff_ffff }
+    fn of(data: u64) -> SocketToken {
+        SocketToken { slot: data as u32, generation: (data >> 32) as u32 & 0x0fff_ffff }
     }
 }
 
 /// Destination of a log write.
 #[derive(Clone, Copy, Debug)]
-pub struct Target {
+pub struct WriteTarget {
     pub file: RawFd,
     pub offset: u64,
     /// Request O_DSYNC semantics for this write, because the file was opened without the flag.
@@ -71,71 +71,71 @@ pub struct Target {
 
 /// A buffer of received bytes. It must be returned with [`Ring::give_back`], not dropped.
 #[derive(Debug)]
-pub struct Filled {
+pub struct ReceivedBuffer {
     buffer: u16,
     len: u32,
 }
 
 /// A buffer to send on a peer link. Its bytes do not move or change while this value exists.
-pub enum Piece {
+pub enum SendBuffer {
     Own(Vec<u8>),
     Shared(Arc<Vec<u8>>),
     Batch(Arc<Batch>),
 }
 
-impl Piece {
+impl SendBuffer {
     pub fn bytes(&self) -> &[u8] {
         match self {
-            Piece::Own(bytes) => bytes,
-            Piece::Shared(bytes) => bytes,
-            Piece::Batch(batch) => batch.bytes(),
+            SendBuffer::Own(bytes) => bytes,
+            SendBuffer::Shared(bytes) => bytes,
+            SendBuffer::Batch(batch) => batch.bytes(),
         }
     }
 }
 
 /// An I/O completion. Events are delivered in the kernel's order.
 #[derive(Debug)]
-pub enum Event {
+pub enum IoEvent {
     /// A client connected. `more`: accepting is still armed.
     Accepted { listener: RawFd, socket: OwnedFd, more: bool },
     /// Accepting stopped with this errno; it has to be armed again.
     AcceptEnded { listener: RawFd, errno: i32 },
     /// Bytes arrived. `more`: the receive is still armed.
-    Received { token: Token, data: Filled, more: bool },
+    Received { token: SocketToken, data: ReceivedBuffer, more: bool },
     /// The receive ended: 0 for the end of the stream, or an errno (ENOBUFS, ECANCELED, or the connection is broken).
-    ReceiveEnded { token: Token, errno: i32 },
+    ReceiveEnded { token: SocketToken, errno: i32 },
     /// A send finished and returns its buffer. Errno 0 means that the kernel accepted all bytes.
-    Sent { token: Token, errno: i32, buffer: Vec<u8> },
+    Sent { token: SocketToken, errno: i32, buffer: Vec<u8> },
     /// A send on a peer link finished. Errno 0 means that the kernel accepted all bytes.
-    LinkSent { token: Token, errno: i32 },
+    LinkSent { token: SocketToken, errno: i32 },
     /// A receive on a peer link filled `bytes` of `room`. Zero bytes with errno 0 means end of stream.
-    LinkReceived { token: Token, room: Room, bytes: usize, errno: i32 },
+    LinkReceived { token: SocketToken, room: ReceiveBuffers, bytes: usize, errno: i32 },
     /// Another thread signalled this ring's eventfd.
     Bell,
 }
 
 /// Completion of a log write. Errno 0 means that all of it is on stable storage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Written {
+pub struct WriteCompletion {
     pub op: u64,
     pub errno: i32,
 }
 
-impl Written {
+impl WriteCompletion {
     /// `written` is a byte count or an errno. A short write is reported as EIO, since this layer cannot resume it.
-    fn new(op: u64, frame: &Frame, written: Result<usize, i32>) -> Written {
+    fn new(op: u64, frame: &LogWriteBuffer, written: Result<usize, i32>) -> WriteCompletion {
         let errno = match written {
             Ok(all) if all == frame.bytes().len() => 0,
             Ok(_) => libc::EIO,
             Err(errno) => errno,
         };
-        Written { op, errno }
+        WriteCompletion { op, errno }
     }
 }
 
 /// One core's I/O ring. It must be created, used and dropped on one thread.
 #[expect(clippy::large_enum_variant, reason = "there is one for each core")]
-pub enum Ring {
+pub enum IoRing {
     Uring(Uring),
     Epoll(Epoll),
 }
@@ -143,18 +143,18 @@ pub enum Ring {
 macro_rules! on {
     ($ring:expr, $host:ident => $operation:expr) => {
         match $ring {
-            Ring::Uring($host) => $operation,
-            Ring::Epoll($host) => $operation,
+            IoRing::Uring($host) => $operation,
+            IoRing::Epoll($host) => $operation,
         }
     };
 }
 
-impl Ring {
+impl IoRing {
     /// Creates a ring for the calling thread that is woken by `bell` and has `buffers` receive buffers of `buffer_bytes` each.
-    pub fn new(host: Host, bell: Arc<Bell>, buffers: u16, buffer_bytes: u32) -> io::Result<Ring> {
+    pub fn new(host: IoBackend, bell: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<IoRing> {
         Ok(match host {
-            Host::Uring => Ring::Uring(Uring::new(bell, buffers, buffer_bytes)?),
-            Host::Epoll => Ring::Epoll(Epoll::new(bell, buffers, buffer_bytes)?),
+            IoBackend::Uring => IoRing::Uring(Uring::new(bell, buffers, buffer_bytes)?),
+            IoBackend::Epoll => IoRing::Epoll(Epoll::new(bell, buffers, buffer_bytes)?),
         })
     }
 
@@ -165,44 +165,44 @@ impl Ring {
 
     // ---- operations
 
-    /// Accepts connections on `listener` until [`Event::AcceptEnded`].
+    /// Accepts connections on `listener` until [`IoEvent::AcceptEnded`].
     pub fn accept(&mut self, listener: RawFd) {
         on!(self, host => host.accept(listener));
     }
 
-    /// Stops accepting there; [`Event::AcceptEnded`] follows.
+    /// Stops accepting there; [`IoEvent::AcceptEnded`] follows.
     pub fn cancel_accept(&mut self, listener: RawFd) {
         on!(self, host => host.cancel_accept(listener));
     }
 
-    /// Receives until [`Event::ReceiveEnded`] or a [`Event::Received`] without `more`.
-    pub fn receive(&mut self, socket: RawFd, token: Token) {
+    /// Receives until [`IoEvent::ReceiveEnded`] or a [`IoEvent::Received`] without `more`.
+    pub fn receive(&mut self, socket: RawFd, token: SocketToken) {
         on!(self, host => host.receive(socket, token));
     }
 
-    /// Cancels the receive. If one was armed, [`Event::ReceiveEnded`] follows.
-    pub fn cancel_receive(&mut self, token: Token) {
+    /// Cancels the receive. If one was armed, [`IoEvent::ReceiveEnded`] follows.
+    pub fn cancel_receive(&mut self, token: SocketToken) {
         on!(self, host => host.cancel_receive(token));
     }
 
-    /// Sends all of `buffer`; one [`Event::Sent`] follows. At most one send in flight per slot.
-    pub fn send(&mut self, socket: RawFd, token: Token, buffer: Vec<u8>) {
+    /// Sends all of `buffer`; one [`IoEvent::Sent`] follows. At most one send in flight per slot.
+    pub fn send(&mut self, socket: RawFd, token: SocketToken, buffer: Vec<u8>) {
         on!(self, host => host.send(socket, token, buffer));
     }
 
-    /// Sends all pieces, in order; one [`Event::LinkSent`] follows. At most [`PIECES_MAX`], and one send in flight per socket.
-    pub fn link_send(&mut self, socket: RawFd, token: Token, pieces: Vec<Piece>) {
+    /// Sends all pieces, in order; one [`IoEvent::LinkSent`] follows. At most [`PIECES_MAX`], and one send in flight per socket.
+    pub fn link_send(&mut self, socket: RawFd, token: SocketToken, pieces: Vec<SendBuffer>) {
         assert!(pieces.len() <= PIECES_MAX, "too many buffers for one send");
         on!(self, host => host.link_send(socket, token, pieces));
     }
 
-    /// Receives the available bytes into `room`; one [`Event::LinkReceived`] follows. At most one receive in flight per socket.
-    pub fn link_receive(&mut self, socket: RawFd, token: Token, room: Room) {
+    /// Receives the available bytes into `room`; one [`IoEvent::LinkReceived`] follows. At most one receive in flight per socket.
+    pub fn link_receive(&mut self, socket: RawFd, token: SocketToken, room: ReceiveBuffers) {
         on!(self, host => host.link_receive(socket, token, room));
     }
 
     /// Writes `frame` to the log; `op` comes back in [`Ring::next_written`]. At most [`WRITES_MAX`] in flight.
-    pub fn write(&mut self, op: u64, target: Target, frame: Frame) {
+    pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
         on!(self, host => host.write(op, target, frame));
     }
 
@@ -214,17 +214,17 @@ impl Ring {
     // ---- buffers
 
     /// Returns the received bytes.
-    pub fn bytes(&self, data: &Filled) -> &[u8] {
+    pub fn bytes(&self, data: &ReceivedBuffer) -> &[u8] {
         on!(self, host => host.bytes(data))
     }
 
     /// Returns the received bytes for modification in place.
-    pub fn bytes_mut(&mut self, data: &mut Filled) -> &mut [u8] {
+    pub fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
         on!(self, host => host.bytes_mut(data))
     }
 
     /// Returns a receive buffer to the ring. Must be called in the iteration that received it.
-    pub fn give_back(&mut self, data: Filled) {
+    pub fn give_back(&mut self, data: ReceivedBuffer) {
         on!(self, host => host.give_back(data));
     }
 
@@ -236,12 +236,12 @@ impl Ring {
     }
 
     /// Collects up to [`EVENTS_MAX`] completions.
-    pub fn reap(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
+    pub fn reap(&mut self, events: &mut Vec<IoEvent>) -> io::Result<()> {
         on!(self, host => host.reap(events))
     }
 
     /// Returns the next completed log write. These are separate from other events because an iteration handles them first.
-    pub fn next_written(&mut self) -> Option<Written> {
+    pub fn next_written(&mut self) -> Option<WriteCompletion> {
         on!(self, host => host.next_written())
     }
 }

@@ -2,19 +2,19 @@
 
 use crate::admin::fourletter;
 use crate::config::{Config, EnsembleConfig};
-use crate::control::Server;
+use crate::control::ServerShared;
 use crate::os::memory;
 use crate::os::sys;
 use crate::os::sys::hash_seed;
 use falconer_core::acl::AuthConfig;
-use falconer_core::acl::schemes::Schemes;
+use falconer_core::acl::schemes::AuthSchemes;
 use falconer_core::log::LogConfig;
-use falconer_core::log::recovery::Recovered;
+use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::prepare::PrepareConfig;
-use falconer_core::sequencer::{LocalConfig, MembersConfig, NodeConfig, ReapConfig};
-use falconer_core::shard::ReplicaConfig;
-use falconer_core::shard::bounds::Bounds;
-use falconer_core::tree::View;
+use falconer_core::sequencer::{LocalSessionConfig, MembersConfig, ReapConfig, SequencerConfig};
+use falconer_core::shard::ShardConfig;
+use falconer_core::shard::bounds::ShardLimits;
+use falconer_core::tree::TreeView;
 use falconer_core::zab::ZabConfig;
 use falconer_wire::limits::SEGMENT_BYTES;
 use falconer_wire::limits::{READ_WORK_MAX, TURN_WORK_MAX};
@@ -43,9 +43,9 @@ pub(crate) fn auth_config(config: &Config) -> AuthConfig {
     }
 }
 
-fn schemes(config: &Config) -> Schemes {
+fn schemes(config: &Config) -> AuthSchemes {
     let named = |scheme: &str| config.auth.schemes.iter().any(|named| named == scheme);
-    Schemes {
+    AuthSchemes {
         x509: config.client.takes_tls() || named("x509"),
         super_certificate: config.auth.super_certificate.clone(),
         sasl: config.sasl.has_somebody() || named("sasl"),
@@ -60,7 +60,7 @@ fn schemes(config: &Config) -> Schemes {
 }
 
 /// Collects the configured membership and the one stored in the tree, which takes precedence.
-fn members_config(config: &Config, tree: &View) -> MembersConfig {
+fn members_config(config: &Config, tree: &TreeView) -> MembersConfig {
     let configured = config.ensemble.as_ref().map(EnsembleConfig::members);
     let known = tree.members().filter(|_| configured.is_some()).and_then(|text| Members::parse(text).ok());
     if let (Some(configured), Some(known)) = (&configured, &known)
@@ -88,9 +88,9 @@ fn zab_config(config: &Config, members: &MembersConfig, seed: u64) -> ZabConfig 
     }
 }
 
-pub(crate) fn node_config(config: &Config, recovered: &Recovered, tree: &View, cores: usize, seed: u64) -> NodeConfig {
+pub(crate) fn sequencer_config(config: &Config, recovered: &RecoveredLog, tree: &TreeView, cores: usize, seed: u64) -> SequencerConfig {
     let members = members_config(config, tree);
-    NodeConfig {
+    SequencerConfig {
         boot: recovered.run(),
         tick_ms: u64::from(config.session.tick_time_ms),
         leaderless_ms: config.replication.leaderless_ms,
@@ -105,7 +105,7 @@ pub(crate) fn node_config(config: &Config, recovered: &Recovered, tree: &View, c
             hash_key: hash_seed(),
         },
         zookeeper_passwords: config.session.zookeeper_passwords,
-        local: LocalConfig {
+        local: LocalSessionConfig {
             enabled: has_local_sessions(config),
             upgrading: config.replication.upgrade_local_sessions,
             sessions_max: config.limits.sessions_max as usize,
@@ -115,7 +115,7 @@ pub(crate) fn node_config(config: &Config, recovered: &Recovered, tree: &View, c
             per_minute_max: config.container.deletions_per_minute_max as usize,
             never_used_ms: config.container.never_used_ms as i64,
         },
-        ..NodeConfig::alone(config.server.id, cores)
+        ..SequencerConfig::alone(config.server.id, cores)
     }
 }
 
@@ -132,9 +132,9 @@ fn tree_bytes_max(config: &Config) -> usize {
 }
 
 /// Returns the limits of one shard. Server-wide limits are divided among the `shards`, as connections are.
-fn bounds(config: &Config, shards: usize) -> Bounds {
+fn shard_limits(config: &Config, shards: usize) -> ShardLimits {
     let limits = &config.limits;
-    Bounds {
+    ShardLimits {
         frame_bytes_max: config.client.frame_bytes_max,
         set_watches_bytes_max: limits.set_watches_bytes_max as usize,
         requests_per_connection_max: limits.requests_per_connection_max as usize,
@@ -153,10 +153,10 @@ fn bounds(config: &Config, shards: usize) -> Bounds {
     }
 }
 
-pub(crate) fn replica_config(config: &Config, boot: u32, core: usize, server: &Server) -> ReplicaConfig {
+pub(crate) fn shard_config(config: &Config, boot: u32, core: usize, server: &ServerShared) -> ShardConfig {
     let mut hash_key = [0; 16];
     getrandom::fill(&mut hash_key).expect("cannot get random bytes from the kernel");
-    ReplicaConfig {
+    ShardConfig {
         server: config.server.id,
         shard: core as u16,
         boot,
@@ -166,7 +166,7 @@ pub(crate) fn replica_config(config: &Config, boot: u32, core: usize, server: &S
         connections_per_address_max: config.client.connections_per_address_max as usize,
         loopback_exempt: !config.client.limit_loopback,
         connections_max: config.client.connections_max as usize,
-        bounds: bounds(config, server.shards),
+        bounds: shard_limits(config, server.shards),
         read_work_max: READ_WORK_MAX,
         event_work_max: TURN_WORK_MAX,
         credit_pool: server.credit_pool.clone(),
@@ -187,8 +187,8 @@ pub(crate) fn replica_config(config: &Config, boot: u32, core: usize, server: &S
     }
 }
 
-/// The log may use 1/`LOG_SHARE` of its file system to reach back to the second newest snapshot.
-const LOG_SHARE: u64 = 8;
+/// The log may use 1/`LOG_SPACE_DIVISOR` of its file system to reach back to the second newest snapshot.
+const LOG_SPACE_DIVISOR: u64 = 8;
 
 /// ZooKeeper's log size limit caps our snapshot threshold, which follows the size of the last snapshot.
 pub(crate) fn log_config(config: &Config) -> LogConfig {
@@ -202,7 +202,7 @@ pub(crate) fn log_config(config: &Config) -> LogConfig {
         snapshot_payload_bytes: payload_bytes,
         snapshot_txns: u64::from(config.data.snapshot_txns),
         snapshots_retained: config.data.snapshots_retained as usize,
-        slots_for_fallback: (room_bytes / LOG_SHARE / SEGMENT_BYTES as u64).min(u64::from(u32::MAX)) as u32,
+        slots_for_fallback: (room_bytes / LOG_SPACE_DIVISOR / SEGMENT_BYTES as u64).min(u64::from(u32::MAX)) as u32,
         ..defaults
     }
 }

@@ -3,7 +3,7 @@
 //! A port that accepts both tells them apart by the first byte. A handshake costs as much as a thousand requests, so handshakes are queued
 //! and get a slice of each loop iteration. Thousands of reconnecting clients therefore do not stall the others.
 
-use falconer_auth::tls::{Acceptor, Failed, Session};
+use falconer_auth::tls::{TlsAcceptor, TlsSession, TlsSessionError};
 use falconer_core::conn_id::ConnId;
 use std::collections::VecDeque;
 
@@ -12,79 +12,79 @@ pub const HANDSHAKE_RECORD: u8 = 0x16;
 
 /// The transports that a port accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Port {
+pub enum PortTransport {
     Plain,
     Tls,
     Either,
 }
 
-enum Shield {
+enum ConnTransport {
     Plain,
     /// The port accepts both, and no byte has arrived yet.
     Unknown,
-    Tls(Box<Session>),
+    Tls(Box<TlsSession>),
 }
 
-struct Slot {
+struct TlsLayerSlot {
     conn: ConnId,
-    shield: Shield,
+    shield: ConnTransport,
     /// True while its handshake is queued.
     waits: bool,
 }
 
 /// The result of passing received bytes through the TLS layer.
-pub enum Opened<'a> {
+pub enum TlsInput<'a> {
     /// Plaintext for the connection; may be empty.
     Text(&'a [u8]),
     /// The connection must be closed.
-    Failed(Failed),
+    Failed(TlsSessionError),
 }
 
 /// The TLS state of one shard's connections, indexed by connection slot.
 #[derive(Default)]
-pub struct Shields {
+pub struct TlsLayer {
     /// `None` if no port accepts TLS.
-    acceptor: Option<Acceptor>,
-    slots: Vec<Option<Slot>>,
+    acceptor: Option<TlsAcceptor>,
+    slots: Vec<Option<TlsLayerSlot>>,
     waiting: VecDeque<ConnId>,
     /// Connections whose certificates must be re-verified after a reload.
-    doubted: Vec<ConnId>,
+    to_reverify: Vec<ConnId>,
     /// Decrypted bytes of the connection being processed.
-    text: Vec<u8>,
+    plaintext: Vec<u8>,
     /// Spare buffer for the next encrypted output.
     spare: Vec<u8>,
 }
 
-impl Shields {
+impl TlsLayer {
     /// Uses `acceptor` for new sessions, and queues the existing ones for re-verification against it.
-    pub fn set_acceptor(&mut self, acceptor: Acceptor) {
+    pub fn set_acceptor(&mut self, acceptor: TlsAcceptor) {
         self.acceptor = Some(acceptor);
-        let sessions = self.slots.iter().flatten().filter(|slot| matches!(slot.shield, Shield::Tls(_)));
-        self.doubted = sessions.map(|slot| slot.conn).collect();
+        let sessions = self.slots.iter().flatten().filter(|slot| matches!(slot.shield, ConnTransport::Tls(_)));
+        self.to_reverify = sessions.map(|slot| slot.conn).collect();
     }
 
     /// Re-verifies the next queued connection, which must be closed on error. Returns `None` if the queue is empty.
-    pub fn judge_next(&mut self) -> Option<(ConnId, Result<(), Failed>)> {
-        let (conn, acceptor) = (self.doubted.pop()?, self.acceptor.clone()?);
+    pub fn judge_next(&mut self) -> Option<(ConnId, Result<(), TlsSessionError>)> {
+        let (conn, acceptor) = (self.to_reverify.pop()?, self.acceptor.clone()?);
         Some((conn, self.session_of(conn).map_or(Ok(()), |session| session.judge_again(&acceptor))))
     }
 
     /// Registers a new connection on a port of the given kind.
-    pub fn insert(&mut self, conn: ConnId, port: Port) {
+    pub fn insert(&mut self, conn: ConnId, port: PortTransport) {
         if conn.slot() >= self.slots.len() {
             self.slots.resize_with(conn.slot() + 1, || None);
         }
         let shield = match port {
-            Port::Plain => Shield::Plain,
-            Port::Either => Shield::Unknown,
-            Port::Tls => self.session(),
+            PortTransport::Plain => ConnTransport::Plain,
+            PortTransport::Either => ConnTransport::Unknown,
+            PortTransport::Tls => self.session(),
         };
-        self.slots[conn.slot()] = Some(Slot { conn, shield, waits: false });
+        self.slots[conn.slot()] = Some(TlsLayerSlot { conn, shield, waits: false });
     }
 
-    fn session(&self) -> Shield {
+    fn session(&self) -> ConnTransport {
         let acceptor = self.acceptor.as_ref().expect("certificates are set before a TLS port opens");
-        Shield::Tls(Box::new(Session::new(acceptor)))
+        ConnTransport::Tls(Box::new(TlsSession::new(acceptor)))
     }
 
     /// Removes a closed connection.
@@ -94,43 +94,45 @@ impl Shields {
 
     /// Returns true if the connection is known to be plaintext.
     pub fn is_plain(&self, conn: ConnId) -> bool {
-        matches!(&self.slots[conn.slot()], Some(Slot { shield: Shield::Plain, .. }))
+        matches!(&self.slots[conn.slot()], Some(TlsLayerSlot { shield: ConnTransport::Plain, .. }))
     }
 
     /// Returns true if the connection uses TLS.
     pub fn is_tls(&self, conn: ConnId) -> bool {
-        matches!(self.slots.get(conn.slot()), Some(Some(Slot { shield: Shield::Tls(_), .. })))
+        matches!(self.slots.get(conn.slot()), Some(Some(TlsLayerSlot { shield: ConnTransport::Tls(_), .. })))
     }
 
-    fn session_of(&mut self, conn: ConnId) -> Option<&mut Session> {
+    fn session_of(&mut self, conn: ConnId) -> Option<&mut TlsSession> {
         match self.slots[conn.slot()].as_mut()? {
-            Slot { conn: own, shield: Shield::Tls(session), .. } if *own == conn => Some(session),
+            TlsLayerSlot { conn: own, shield: ConnTransport::Tls(session), .. } if *own == conn => Some(session),
             _ => None,
         }
     }
 
     /// Processes bytes received on a connection that is not known to be plaintext.
-    pub fn open<'a>(&'a mut self, conn: ConnId, bytes: &'a mut [u8]) -> Opened<'a> {
-        if matches!(&self.slots[conn.slot()], Some(Slot { shield: Shield::Unknown, .. })) {
+    pub fn open<'a>(&'a mut self, conn: ConnId, bytes: &'a mut [u8]) -> TlsInput<'a> {
+        if matches!(&self.slots[conn.slot()], Some(TlsLayerSlot { shield: ConnTransport::Unknown, .. })) {
             let is_tls = bytes.first() == Some(&HANDSHAKE_RECORD);
-            self.insert(conn, if is_tls { Port::Tls } else { Port::Plain });
+            self.insert(conn, if is_tls { PortTransport::Tls } else { PortTransport::Plain });
         }
-        let Some(Slot { shield: Shield::Tls(session), waits, .. }) = &mut self.slots[conn.slot()] else { return Opened::Text(bytes) };
-        self.text.clear();
+        let Some(TlsLayerSlot { shield: ConnTransport::Tls(session), waits, .. }) = &mut self.slots[conn.slot()] else {
+            return TlsInput::Text(bytes);
+        };
+        self.plaintext.clear();
         let outcome = if session.is_handshaking() {
             if !std::mem::replace(waits, true) {
                 self.waiting.push_back(conn);
             }
             session.keep(bytes)
         } else {
-            session.receive(bytes, &mut self.text)
+            session.receive(bytes, &mut self.plaintext)
         };
-        outcome.map_or_else(Opened::Failed, |()| Opened::Text(&self.text))
+        outcome.map_or_else(TlsInput::Failed, |()| TlsInput::Text(&self.plaintext))
     }
 
     /// Returns true if handshakes or re-verifications are queued.
     pub fn are_waiting(&self) -> bool {
-        !self.waiting.is_empty() || !self.doubted.is_empty()
+        !self.waiting.is_empty() || !self.to_reverify.is_empty()
     }
 
     /// Returns the next connection whose handshake can advance.
@@ -147,14 +149,14 @@ impl Shields {
 
     /// Advances the connection's handshake. Once it completes, returns the name in the client's certificate, if one was presented, and any
     /// plaintext that followed.
-    pub fn shake_hands(&mut self, conn: ConnId) -> (Option<String>, Opened<'_>) {
-        let mut text = std::mem::take(&mut self.text);
+    pub fn shake_hands(&mut self, conn: ConnId) -> (Option<String>, TlsInput<'_>) {
+        let mut text = std::mem::take(&mut self.plaintext);
         text.clear();
-        let Some(session) = self.session_of(conn) else { return (None, Opened::Text(&[])) };
+        let Some(session) = self.session_of(conn) else { return (None, TlsInput::Text(&[])) };
         let outcome = session.go_on(&mut text);
         let name = if session.is_handshaking() || outcome.is_err() { None } else { session.client_name() };
-        self.text = text;
-        (name, outcome.map_or_else(Opened::Failed, |()| Opened::Text(&self.text)))
+        self.plaintext = text;
+        (name, outcome.map_or_else(TlsInput::Failed, |()| TlsInput::Text(&self.plaintext)))
     }
 
     /// Returns true if the TLS session has records of its own to send.

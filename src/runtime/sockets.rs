@@ -8,7 +8,7 @@
 //! While draining, our side is shut down for writing and further input is discarded: closing a socket with unread bytes resets the
 //! connection and may destroy a response in transit. A descriptor is closed only after all operations on it have completed.
 
-use crate::ring::{Ring, Token};
+use crate::ring::{IoRing, SocketToken};
 use falconer_core::conn_id::ConnId;
 use socket2::SockRef;
 use std::collections::VecDeque;
@@ -19,18 +19,18 @@ use std::os::fd::{AsRawFd, OwnedFd};
 const CLOSE_MS: u64 = 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Phase {
+enum SocketPhase {
     Open,
     Flushing,
     Draining,
     Broken,
 }
 
-struct Socket {
+struct ClientSocket {
     fd: OwnedFd,
     conn: ConnId,
     address: IpAddr,
-    phase: Phase,
+    phase: SocketPhase,
     /// A receive is in flight.
     armed: bool,
     /// A receive should be in flight. False while the connection is paused.
@@ -40,67 +40,77 @@ struct Socket {
     /// The client has closed its sending side.
     ended: bool,
     /// A four-letter command awaits its response, which is sent even if the client has closed its sending side.
-    asked: bool,
+    awaits_four_letter_response: bool,
 }
 
 /// A closed socket's connection and client address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Gone {
+pub struct ClosedSocket {
     pub conn: ConnId,
     pub address: IpAddr,
 }
 
 /// The sockets of one shard, indexed by connection slot.
 #[derive(Default)]
-pub struct Sockets {
-    slots: Vec<Option<Socket>>,
+pub struct ClientSockets {
+    slots: Vec<Option<ClientSocket>>,
     /// Connections whose receive has ended without an error, such as for lack of buffers. Rearmed at the end of the iteration.
     rearm: Vec<ConnId>,
     /// Clients that closed their sending side in this iteration.
     ended: Vec<ConnId>,
     /// Closing connections in the order of their deadline.
     deadlines: VecDeque<(u64, ConnId)>,
-    gone: Vec<Gone>,
+    gone: Vec<ClosedSocket>,
 }
 
-fn token(conn: ConnId) -> Token {
-    Token { slot: conn.slot() as u32, generation: (conn.0 >> 32) as u32 }
+fn token(conn: ConnId) -> SocketToken {
+    SocketToken { slot: conn.slot() as u32, generation: (conn.0 >> 32) as u32 }
 }
 
-impl Sockets {
+impl ClientSockets {
     /// Takes ownership of a new connection's socket and starts receiving.
-    pub fn insert(&mut self, ring: &mut Ring, conn: ConnId, fd: OwnedFd, address: IpAddr) {
+    pub fn insert(&mut self, ring: &mut IoRing, conn: ConnId, fd: OwnedFd, address: IpAddr) {
         let slot = conn.slot();
         if slot >= self.slots.len() {
             self.slots.resize_with(slot + 1, || None);
         }
         assert!(self.slots[slot].is_none(), "a slot is used again only after its socket is gone");
         ring.receive(fd.as_raw_fd(), token(conn));
-        let phase = Phase::Open;
-        let socket = Socket { fd, conn, address, phase, armed: true, wanted: true, sending: false, ended: false, asked: false };
+        let phase = SocketPhase::Open;
+        let socket = ClientSocket {
+            fd,
+            conn,
+            address,
+            phase,
+            armed: true,
+            wanted: true,
+            sending: false,
+            ended: false,
+            awaits_four_letter_response: false,
+        };
         self.slots[slot] = Some(socket);
     }
 
     /// Returns the socket of an operation. A socket is kept until its last completion.
-    fn of(&mut self, of: Token) -> &mut Socket {
+    fn of(&mut self, of: SocketToken) -> &mut ClientSocket {
         let socket = self.slots[of.slot as usize].as_mut().expect("a socket outlives its operations");
         assert_eq!(token(socket.conn).generation & 0x0fff_ffff, of.generation, "a socket outlives its operations");
         socket
     }
 
     /// Returns the socket of a connection, unless it has been closed.
-    fn get(&mut self, conn: ConnId) -> Option<&mut Socket> {
+    fn get(&mut self, conn: ConnId) -> Option<&mut ClientSocket> {
         self.slots.get_mut(conn.slot())?.as_mut().filter(|socket| socket.conn == conn)
     }
 
     // ---- completions
 
     /// Handles received bytes. Returns their connection, or `None` if they must be discarded.
-    pub fn received(&mut self, of: Token, more: bool) -> Option<ConnId> {
+    pub fn received(&mut self, of: SocketToken, more: bool) -> Option<ConnId> {
         let socket = self.of(of);
         socket.armed = more;
         let conn = socket.conn;
-        let open = socket.phase == Phase::Open;
+        let open = socket.phase == SocketPhase::Open;
         if !more {
             self.rearm.push(conn);
         }
@@ -108,7 +118,7 @@ impl Sockets {
     }
 
     /// Handles the end of a receive. `errno` is 0 at the end of the stream.
-    pub fn receive_ended(&mut self, of: Token, errno: i32) {
+    pub fn receive_ended(&mut self, of: SocketToken, errno: i32) {
         let socket = self.of(of);
         socket.armed = false;
         let conn = socket.conn;
@@ -118,20 +128,20 @@ impl Sockets {
                 socket.ended = true;
                 self.ended.push(conn);
             }
-            _ => self.break_off(conn),
+            _ => self.abort(conn),
         }
-        self.settle(conn);
+        self.release_if_idle(conn);
     }
 
     /// Handles a completed send. Returns the connection if its socket still exists.
-    pub fn sent(&mut self, of: Token, errno: i32) -> Option<ConnId> {
+    pub fn sent(&mut self, of: SocketToken, errno: i32) -> Option<ConnId> {
         let socket = self.of(of);
         socket.sending = false;
         let conn = socket.conn;
         if errno != 0 {
-            self.break_off(conn);
+            self.abort(conn);
         }
-        self.settle(conn);
+        self.release_if_idle(conn);
         self.get(conn).map(|socket| socket.conn)
     }
 
@@ -139,11 +149,11 @@ impl Sockets {
 
     /// Returns true if a send can be started on this connection.
     pub fn may_send(&mut self, conn: ConnId) -> bool {
-        self.get(conn).is_some_and(|socket| !socket.sending && matches!(socket.phase, Phase::Open | Phase::Flushing))
+        self.get(conn).is_some_and(|socket| !socket.sending && matches!(socket.phase, SocketPhase::Open | SocketPhase::Flushing))
     }
 
     /// Starts a send. `may_send` must have returned true.
-    pub fn send(&mut self, ring: &mut Ring, conn: ConnId, bytes: Vec<u8>) {
+    pub fn send(&mut self, ring: &mut IoRing, conn: ConnId, bytes: Vec<u8>) {
         let socket = self.get(conn).expect("the caller checked `may_send`");
         assert!(!socket.sending, "one send at a time");
         socket.sending = true;
@@ -151,7 +161,7 @@ impl Sockets {
     }
 
     /// Stops receiving.
-    pub fn pause(&mut self, ring: &mut Ring, conn: ConnId) {
+    pub fn pause(&mut self, ring: &mut IoRing, conn: ConnId) {
         if let Some(socket) = self.get(conn)
             && std::mem::replace(&mut socket.wanted, false)
             && socket.armed
@@ -171,59 +181,59 @@ impl Sockets {
     /// Records that the connection awaits the response to a four-letter command.
     pub fn asked(&mut self, conn: ConnId) {
         if let Some(socket) = self.get(conn) {
-            socket.asked = true;
+            socket.awaits_four_letter_response = true;
         }
     }
 
     /// Closes the connection once its output has been sent.
     pub fn close(&mut self, conn: ConnId, now_ms: u64) {
         if let Some(socket) = self.get(conn)
-            && socket.phase == Phase::Open
+            && socket.phase == SocketPhase::Open
         {
-            socket.phase = Phase::Flushing;
+            socket.phase = SocketPhase::Flushing;
             self.deadlines.push_back((now_ms + CLOSE_MS, conn));
         }
     }
 
     /// Returns true if the connection is closing and has no send in flight.
     pub fn is_flushing(&mut self, conn: ConnId) -> bool {
-        self.get(conn).is_some_and(|socket| socket.phase == Phase::Flushing && !socket.sending)
+        self.get(conn).is_some_and(|socket| socket.phase == SocketPhase::Flushing && !socket.sending)
     }
 
     /// Returns true if every connection has finished sending.
     pub fn have_said_all(&self) -> bool {
-        self.slots.iter().flatten().all(|socket| matches!(socket.phase, Phase::Draining | Phase::Broken))
+        self.slots.iter().flatten().all(|socket| matches!(socket.phase, SocketPhase::Draining | SocketPhase::Broken))
     }
 
     /// Shuts down the sending side of a closing connection after its last output, and waits for the client to close.
     pub fn flushed(&mut self, conn: ConnId) {
         let Some(socket) = self.get(conn) else { return };
-        socket.phase = Phase::Draining;
+        socket.phase = SocketPhase::Draining;
         socket.wanted = true;
         // This fails only if the connection is already closed, which its receive reports.
         let _ = SockRef::from(&socket.fd).shutdown(Shutdown::Write);
         if !socket.armed && !socket.ended {
             self.rearm.push(conn);
         }
-        self.settle(conn);
+        self.release_if_idle(conn);
     }
 
     /// Shuts the socket down, which makes its pending operations complete with errors.
-    fn break_off(&mut self, conn: ConnId) {
+    fn abort(&mut self, conn: ConnId) {
         let Some(socket) = self.get(conn) else { return };
-        socket.phase = Phase::Broken;
+        socket.phase = SocketPhase::Broken;
         // This fails only if the connection is already closed, which also ends the operations.
         let _ = SockRef::from(&socket.fd).shutdown(Shutdown::Both);
     }
 
     /// Closes the descriptor if the connection is finished and has no operation in flight.
-    fn settle(&mut self, conn: ConnId) {
+    fn release_if_idle(&mut self, conn: ConnId) {
         let Some(socket) = self.get(conn) else { return };
-        let over = socket.phase == Phase::Broken || (socket.phase == Phase::Draining && socket.ended);
+        let over = socket.phase == SocketPhase::Broken || (socket.phase == SocketPhase::Draining && socket.ended);
         if over && !socket.armed && !socket.sending {
             let address = socket.address;
             self.slots[conn.slot()] = None;
-            self.gone.push(Gone { conn, address });
+            self.gone.push(ClosedSocket { conn, address });
         }
     }
 
@@ -231,16 +241,16 @@ impl Sockets {
 
     /// Closes the connections whose clients have closed their side, and rearms receives. Call after the iteration's requests are executed
     /// and its receive buffers are returned.
-    pub fn settle_turn(&mut self, ring: &mut Ring) {
+    pub fn settle_turn(&mut self, ring: &mut IoRing) {
         for conn in std::mem::take(&mut self.ended) {
-            if self.get(conn).is_some_and(|socket| socket.phase == Phase::Open && !socket.asked) {
-                self.break_off(conn);
+            if self.get(conn).is_some_and(|socket| socket.phase == SocketPhase::Open && !socket.awaits_four_letter_response) {
+                self.abort(conn);
             }
-            self.settle(conn);
+            self.release_if_idle(conn);
         }
         for conn in std::mem::take(&mut self.rearm) {
             if let Some(socket) = self.get(conn)
-                && socket.phase != Phase::Broken
+                && socket.phase != SocketPhase::Broken
                 && socket.wanted
                 && !socket.armed
                 && !socket.ended
@@ -248,20 +258,20 @@ impl Sockets {
                 socket.armed = true;
                 ring.receive(socket.fd.as_raw_fd(), token(conn));
             }
-            self.settle(conn);
+            self.release_if_idle(conn);
         }
     }
 
     /// Aborts connections that have missed their close deadline.
     pub fn expire(&mut self, now_ms: u64) {
         while let Some((_, conn)) = self.deadlines.pop_front_if(|(deadline_ms, _)| *deadline_ms <= now_ms) {
-            self.break_off(conn);
-            self.settle(conn);
+            self.abort(conn);
+            self.release_if_idle(conn);
         }
     }
 
     /// Returns the connections whose sockets were closed since the last call.
-    pub fn take_gone(&mut self) -> Vec<Gone> {
+    pub fn take_gone(&mut self) -> Vec<ClosedSocket> {
         std::mem::take(&mut self.gone)
     }
 }

@@ -2,9 +2,9 @@
 //! and a descriptor outlives its operations. The tests stand in for the shard's state machine.
 
 use super::*;
-use crate::os::sys::Bell;
+use crate::os::sys::Waker;
 use crate::ring::tests::on_each_host;
-use crate::ring::{Event, Host};
+use crate::ring::{IoBackend, IoEvent};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
@@ -18,35 +18,35 @@ on_each_host! {
     a_paused_connection_receives_nothing_until_it_is_resumed
 }
 
-struct Rig {
-    ring: Ring,
-    sockets: Sockets,
+struct SocketsFixture {
+    ring: IoRing,
+    sockets: ClientSockets,
     received: Vec<u8>,
-    gone: Vec<Gone>,
+    gone: Vec<ClosedSocket>,
 }
 
 const CONN: ConnId = ConnId(7 << 32 | 2);
 
-fn rig(host: Host) -> (Rig, TcpStream) {
+fn rig(host: IoBackend) -> (SocketsFixture, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     let (server, peer) = listener.accept().unwrap();
-    let ring = Ring::new(host, Arc::new(Bell::new().unwrap()), 4, 4096).unwrap();
-    let mut rig = Rig { ring, sockets: Sockets::default(), received: Vec::new(), gone: Vec::new() };
+    let ring = IoRing::new(host, Arc::new(Waker::new().unwrap()), 4, 4096).unwrap();
+    let mut rig = SocketsFixture { ring, sockets: ClientSockets::default(), received: Vec::new(), gone: Vec::new() };
     rig.sockets.insert(&mut rig.ring, CONN, server.into(), peer.ip());
     (rig, client)
 }
 
-impl Rig {
+impl SocketsFixture {
     /// Runs one loop iteration.
-    fn turn(&mut self) {
+    fn run_iteration(&mut self) {
         let mut events = Vec::new();
         self.ring.enter(Some(Duration::from_millis(10))).unwrap();
         self.ring.reap(&mut events).unwrap();
         for event in events {
             match event {
-                Event::Received { token, data, more } => {
+                IoEvent::Received { token, data, more } => {
                     if self.sockets.received(token, more).is_some() {
                         self.received.extend_from_slice(self.ring.bytes(&data));
                     }
@@ -55,8 +55,8 @@ impl Rig {
                         self.sockets.asked(CONN);
                     }
                 }
-                Event::ReceiveEnded { token, errno } => self.sockets.receive_ended(token, errno),
-                Event::Sent { token, errno, .. } => {
+                IoEvent::ReceiveEnded { token, errno } => self.sockets.receive_ended(token, errno),
+                IoEvent::Sent { token, errno, .. } => {
                     let conn = self.sockets.sent(token, errno);
                     if conn.is_some_and(|conn| self.sockets.is_flushing(conn)) {
                         self.sockets.flushed(CONN);
@@ -69,11 +69,11 @@ impl Rig {
         self.gone.extend(self.sockets.take_gone());
     }
 
-    fn until(&mut self, done: impl Fn(&Rig) -> bool) {
+    fn until(&mut self, done: impl Fn(&SocketsFixture) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(5);
         while !done(self) {
             assert!(Instant::now() < deadline, "timed out");
-            self.turn();
+            self.run_iteration();
         }
     }
 
@@ -82,7 +82,7 @@ impl Rig {
     }
 }
 
-fn an_answer_arrives_whole_though_the_client_goes_on_sending(host: Host) {
+fn an_answer_arrives_whole_though_the_client_goes_on_sending(host: IoBackend) {
     let (mut rig, mut client) = rig(host);
     client.write_all(b"ruok").unwrap();
     rig.until(|rig| rig.received == b"ruok");
@@ -96,53 +96,53 @@ fn an_answer_arrives_whole_though_the_client_goes_on_sending(host: Host) {
         client.read_to_end(&mut got).unwrap();
         got
     });
-    rig.until(Rig::is_gone);
+    rig.until(SocketsFixture::is_gone);
     assert!(reading.join().unwrap() == answer);
     assert_eq!(rig.received, b"ruok", "input after the close is discarded");
 }
 
-fn a_client_that_has_asked_may_close_its_side_first(host: Host) {
+fn a_client_that_has_asked_may_close_its_side_first(host: IoBackend) {
     let (mut rig, mut client) = rig(host);
     client.write_all(b"srvr").unwrap();
     client.shutdown(Shutdown::Write).unwrap();
     rig.until(|rig| !rig.received.is_empty());
-    (0..5).for_each(|_| rig.turn());
+    (0..5).for_each(|_| rig.run_iteration());
     assert!(!rig.is_gone());
     rig.sockets.close(CONN, 0);
     rig.sockets.send(&mut rig.ring, CONN, b"fine".to_vec());
-    rig.until(Rig::is_gone);
+    rig.until(SocketsFixture::is_gone);
     let mut got = String::new();
     client.read_to_string(&mut got).unwrap();
     assert_eq!(got, "fine");
 }
 
-fn a_client_that_closes_is_let_go_with_a_send_in_flight(host: Host) {
+fn a_client_that_closes_is_let_go_with_a_send_in_flight(host: IoBackend) {
     let (mut rig, client) = rig(host);
     rig.sockets.send(&mut rig.ring, CONN, vec![0; 32 << 20]);
-    rig.turn();
+    rig.run_iteration();
     drop(client);
-    rig.until(Rig::is_gone);
+    rig.until(SocketsFixture::is_gone);
     assert!(!rig.sockets.may_send(CONN));
 }
 
-fn a_client_that_does_not_read_is_cut_off_in_time(host: Host) {
+fn a_client_that_does_not_read_is_cut_off_in_time(host: IoBackend) {
     let (mut rig, _client) = rig(host);
     rig.sockets.send(&mut rig.ring, CONN, vec![0; 32 << 20]);
     rig.sockets.close(CONN, 100);
-    rig.turn();
+    rig.run_iteration();
     rig.sockets.expire(100 + CLOSE_MS - 1);
-    rig.turn();
+    rig.run_iteration();
     assert!(!rig.is_gone());
     rig.sockets.expire(100 + CLOSE_MS);
-    rig.until(Rig::is_gone);
+    rig.until(SocketsFixture::is_gone);
 }
 
-fn a_paused_connection_receives_nothing_until_it_is_resumed(host: Host) {
+fn a_paused_connection_receives_nothing_until_it_is_resumed(host: IoBackend) {
     let (mut rig, mut client) = rig(host);
     rig.sockets.pause(&mut rig.ring, CONN);
-    rig.turn();
+    rig.run_iteration();
     client.write_all(b"waiting").unwrap();
-    rig.turn();
+    rig.run_iteration();
     assert!(rig.received.is_empty());
     rig.sockets.resume(CONN);
     rig.until(|rig| rig.received == b"waiting");

@@ -4,19 +4,19 @@
 //! A startup failure is reported in one line and leaves the data unchanged. If any core fails to start or dies, the process exits.
 
 use crate::audit::AuditLog;
-use crate::background::{self, Background};
+use crate::background::{self, BackgroundThreads};
 use crate::certificates::{self, Certificates};
 use crate::commit_ring::commit_ring;
 use crate::config::{self, Config};
-use crate::control::{Mail, PipelineMail, Server};
-use crate::core_thread::{CoreSeed, CoreThread, spawn};
-use crate::doors::Doors;
-use crate::head_start::HeadStart;
+use crate::control::{CoreMessage, PipelineMessage, ServerShared};
+use crate::core_thread::{CoreThread, CoreThreadArgs, spawn};
+use crate::doors::ClientListeners;
+use crate::head_start::SnapshotPreload;
 use crate::http;
 use crate::kerberos;
 use crate::learners;
-use crate::lifecycle::{Milestone, StartError};
-use crate::links::{Current, Identity, Links, LinksConfig, PeerAddress, Standing};
+use crate::lifecycle::{LifecycleEvent, StartError};
+use crate::links::{DurableClusterState, PeerAddress, PeerConnector, PeerConnectorConfig, SharedClusterState, SharedPeerCredentials};
 use crate::logging;
 use crate::membership_file::MembershipFile;
 use crate::mesh::{byte_ring, slot_ring};
@@ -24,18 +24,18 @@ use crate::os::files::FileDisk;
 use crate::os::memory;
 use crate::os::readiness;
 use crate::os::sys;
-use crate::os::topology::Topology;
-use crate::pipeline::Ends;
-use crate::placement::Placements;
+use crate::os::topology::CpuTopology;
+use crate::pipeline::PipelineChannels;
+use crate::placement::ThreadPlacement;
 use crate::probe;
-use crate::progress::Progress;
+use crate::progress::LoadProgress;
 use crate::questions;
-use crate::ring::Host;
-use crate::shard::ShardEnds;
+use crate::ring::IoBackend;
+use crate::shard::ShardChannels;
 use falconer_core::log::mend;
-use falconer_core::log::recovery::{self, Format, Recovered, RecoveryError};
+use falconer_core::log::recovery::{self, FormatOptions, RecoveredLog, RecoveryError};
 use falconer_core::pipeline;
-use falconer_core::shard::rates::Rates;
+use falconer_core::shard::rates::RateLimiter;
 use falconer_core::zookeeper;
 use falconer_wire::limits::{COMMIT_RING_SLOTS, DOWN_RING_SLOTS, SEGMENT_BYTES, SHARDS_MAX, SUBMIT_RING_BYTES};
 use falconer_wire::zxid::Zxid;
@@ -65,16 +65,16 @@ pub fn serve(mut config: Config, is_new: bool, reload: impl Fn() -> Option<Confi
     sys::reserve_descriptors(sys::raise_open_files().min(DESCRIPTORS_RESERVED));
     sys::use_small_pages();
     memory::release_regularly()?;
-    let placements = Placements::on(&Topology::of_this_machine(), &config.threads, config.server.id);
+    let placements = ThreadPlacement::on(&CpuTopology::of_this_machine(), &config.threads, config.server.id);
     if placements.shards > SHARDS_MAX {
         return Err(StartError::Shards(placements.shards));
     }
     let host = probe::choose(config.threads.runtime, placements.cores().len())?;
     let disk = Arc::new(FileDisk::open(&config.data.dir, &config.data.log_dir)?);
-    let doors = Doors::bind(&config)?;
-    let learners = learners::Doors::bind(&config.learners)?;
+    let doors = ClientListeners::bind(&config)?;
+    let learners = learners::ZkLearnerListeners::bind(&config.learners)?;
     let (loaded_bytes, mut head_start) = (Arc::new(AtomicU64::new(0)), None);
-    let settled = || head_start = HeadStart::begin(disk.clone(), loaded_bytes.clone()).ok();
+    let settled = || head_start = SnapshotPreload::begin(disk.clone(), loaded_bytes.clone()).ok();
     let recovered = recover(&disk, &config, is_new, settled)?.salted(random()? as u64);
     let membership_file = MembershipFile::of(&config);
     if let Some(file) = membership_file.as_ref().filter(|_| recovered.is_empty() && !recovered.superblock.founds)
@@ -84,9 +84,9 @@ pub fn serve(mut config: Config, is_new: bool, reload: impl Fn() -> Option<Confi
     }
     tracing::info!("{placements}");
     let cores = placements.cores().len() + usize::from(learners.is_some());
-    let progress = Progress::new(cores, recovered.bytes_to_load(), loaded_bytes);
-    let data = Data { disk, recovered, head_start, progress, membership_file };
-    let mut running = Running::start(config, host, &placements, data, doors, learners)?;
+    let progress = LoadProgress::new(cores, recovered.bytes_to_load(), loaded_bytes);
+    let data = RecoveredData { disk, recovered, head_start, progress, membership_file };
+    let mut running = RunningServer::start(config, host, &placements, data, doors, learners)?;
     running.run(&reload)?;
     running.stop();
     Ok(())
@@ -94,7 +94,7 @@ pub fn serve(mut config: Config, is_new: bool, reload: impl Fn() -> Option<Confi
 
 /// Recovers the data directory, or formats a new one. An ensemble member replaces corrupt data from its peers. For `settled`, see
 /// [`recovery::open_as`].
-fn recover(disk: &FileDisk, config: &Config, is_new: bool, settled: impl FnOnce()) -> Result<Recovered, StartError> {
+fn recover(disk: &FileDisk, config: &Config, is_new: bool, settled: impl FnOnce()) -> Result<RecoveredLog, StartError> {
     if disk.is_half_set_aside() {
         disk.set_aside()?;
     }
@@ -107,12 +107,12 @@ fn recover(disk: &FileDisk, config: &Config, is_new: bool, settled: impl FnOnce(
         Err(RecoveryError::Unformatted { directory }) if holds_zookeeper(&config.data) => return Err(StartError::ZooKeeper { directory }),
         Err(RecoveryError::Unformatted { directory }) => {
             tracing::info!(path = %directory, "initializing a new data directory");
-            make_new(disk, config, is_new)?
+            format_and_open(disk, config, is_new)?
         }
         Err(error) if config.ensemble.is_some() && error.damage().is_some() => {
             let (damage, aside) = (error.damage().unwrap_or_default(), disk.set_aside()?);
             tracing::error!(error = %damage, path = %aside.display(), "quarantined corrupt data files; fetching the data from the other servers");
-            make_new(disk, config, false)?
+            format_and_open(disk, config, false)?
         }
         other => other?,
     };
@@ -138,8 +138,8 @@ fn recover(disk: &FileDisk, config: &Config, is_new: bool, settled: impl FnOnce(
     Ok(recovered)
 }
 
-fn make_new(disk: &FileDisk, config: &Config, founds: bool) -> Result<Recovered, StartError> {
-    let format = Format {
+fn format_and_open(disk: &FileDisk, config: &Config, founds: bool) -> Result<RecoveredLog, StartError> {
+    let format = FormatOptions {
         cluster: random()?,
         server: u64::from(config.server.id),
         incarnation: random()?,
@@ -154,10 +154,10 @@ fn make_new(disk: &FileDisk, config: &Config, founds: bool) -> Result<Recovered,
 }
 
 /// Detects ZooKeeper's data files. Starting empty next to them would look like total data loss.
-fn holds_zookeeper(data: &config::Data) -> bool {
+fn holds_zookeeper(data: &config::DataDirConfig) -> bool {
     [&data.dir, &data.log_dir].into_iter().any(|dir| {
         let names = std::fs::read_dir(dir.join(zookeeper::VERSION_DIR)).into_iter().flatten().flatten();
-        !zookeeper::Files::among(names.filter_map(|entry| entry.file_name().into_string().ok())).is_empty()
+        !zookeeper::ZkDataFiles::among(names.filter_map(|entry| entry.file_name().into_string().ok())).is_empty()
     })
 }
 
@@ -168,52 +168,52 @@ fn random() -> Result<u128, StartError> {
 }
 
 /// The recovered data directory and the progress of loading it.
-struct Data {
+struct RecoveredData {
     disk: Arc<FileDisk>,
-    recovered: Recovered,
-    head_start: Option<HeadStart>,
-    progress: Progress,
+    recovered: RecoveredLog,
+    head_start: Option<SnapshotPreload>,
+    progress: LoadProgress,
     membership_file: Option<MembershipFile>,
 }
 
 /// The main thread's handle to a running server.
-struct Running {
-    server: Arc<Server>,
+struct RunningServer {
+    server: Arc<ServerShared>,
     /// True for a standalone server.
-    alone: bool,
+    standalone: bool,
     /// Configuration and credentials of the peer links, until those are started.
-    links: Option<(Arc<Config>, Arc<Current>)>,
+    links: Option<(Arc<Config>, Arc<SharedPeerCredentials>)>,
     /// True once the failure to resolve this server's own address has been logged.
-    nameless: bool,
-    introduction: Arc<Identity>,
-    doors: Doors,
+    resolve_failure_logged: bool,
+    advertised: Arc<SharedClusterState>,
+    listeners: ClientListeners,
     backlog: u32,
     cores: Vec<CoreThread>,
-    progress: Arc<Progress>,
-    milestones: mpsc::Receiver<Milestone>,
+    progress: Arc<LoadProgress>,
+    milestones: mpsc::Receiver<LifecycleEvent>,
     started: Instant,
 }
 
-impl Running {
+impl RunningServer {
     fn start(
         config: Config,
-        host: Host,
-        placements: &Placements,
-        data: Data,
-        doors: Doors,
-        mut learners: Option<learners::Doors>,
-    ) -> Result<Running, StartError> {
-        let Data { disk, recovered, mut head_start, progress, membership_file } = data;
+        host: IoBackend,
+        placements: &ThreadPlacement,
+        data: RecoveredData,
+        doors: ClientListeners,
+        mut learners: Option<learners::ZkLearnerListeners>,
+    ) -> Result<RunningServer, StartError> {
+        let RecoveredData { disk, recovered, mut head_start, progress, membership_file } = data;
         let audit = audit_log(&config)?;
-        let server = Arc::new(Server::new(placements.shards, placements.dedicated(), learners.is_some(), audit)?);
+        let server = Arc::new(ServerShared::new(placements.shards, placements.dedicated(), learners.is_some(), audit)?);
         let (sender, milestones) = mpsc::channel();
         let count = server.cores.len();
         let progress = Arc::new(progress);
-        let background = Background::start(&disk, &server)?;
+        let background = BackgroundThreads::start(&disk, &server)?;
         let has_history = recovered.tail.zxid > Zxid::ZERO;
         let promise = recovered.promise();
-        let standing = Standing { cluster: promise.cluster, has_history, version: promise.version };
-        let introduction = Arc::new(Identity::new(standing));
+        let standing = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };
+        let introduction = Arc::new(SharedClusterState::new(standing));
         let questions = questions::start(server.clone(), progress.clone(), introduction.clone(), &config)?;
         let (commits, readers) = commit_ring(COMMIT_RING_SLOTS, count);
         let (waiting, first_views): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
@@ -221,14 +221,14 @@ impl Running {
         let (downs, down_ends): (Vec<_>, Vec<_>) = (0..count).map(|_| slot_ring(DOWN_RING_SLOTS)).unzip();
         let milestone = sender.clone();
         let mut ends = Some((
-            Ends {
+            PipelineChannels {
                 server: server.clone(),
                 commits,
                 ups,
                 downs,
                 disk: disk.clone(),
                 background,
-                introduction: introduction.clone(),
+                advertised: introduction.clone(),
                 milestones: milestone,
                 membership_file: membership_file.map(MembershipFile::start).transpose()?,
             },
@@ -242,15 +242,16 @@ impl Running {
         let mut cores = Vec::new();
         for (core, (((commits, up), downs), first_view)) in readers.into_iter().zip(up_ends).zip(down_ends).zip(first_views).enumerate() {
             let (questions, kerberos, long_reads) = (questions.clone(), kerberos.clone(), background::long_reads(server.clone(), core)?);
-            let links = ShardEnds { server: server.clone(), core, commits, downs, up, questions, long_reads, kerberos };
+            let links = ShardChannels { server: server.clone(), core, commits, downs, up, questions, long_reads, kerberos };
             if core == placements.cores().len() {
                 let doors = learners.take().expect("the extra core exists only for learners");
                 let (config, progress, milestones) = (config.clone(), progress.clone(), sender.clone());
-                let seed = learners::Seed { ends: links, doors, first_view, boot: recovered.run(), config, progress, milestones };
+                let seed =
+                    learners::ZkLearnerThreadArgs { ends: links, doors, first_view, boot: recovered.run(), config, progress, milestones };
                 cores.push(CoreThread::Plain(learners::spawn(seed)?));
                 continue;
             }
-            let seed = CoreSeed {
+            let seed = CoreThreadArgs {
                 host,
                 links,
                 ends: if core == server.pipeline { ends.take() } else { None },
@@ -264,16 +265,16 @@ impl Running {
             };
             cores.push(spawn(seed, placements.cores()[core])?);
         }
-        server.set_rates(Rates::new(config.limits.rates.clone()));
+        server.set_rates(RateLimiter::new(config.limits.rates.clone()));
         let (backlog, alone) = (config.client.backlog, config.ensemble.is_none());
         let links = config.ensemble.is_some().then(|| (config.clone(), credentials));
-        Ok(Running {
+        Ok(RunningServer {
             server,
-            alone,
+            standalone: alone,
             links,
-            nameless: false,
-            introduction,
-            doors,
+            resolve_failure_logged: false,
+            advertised: introduction,
+            listeners: doors,
             backlog,
             cores,
             progress,
@@ -292,22 +293,22 @@ impl Running {
                 _ => PROGRESS_EVERY,
             };
             match self.milestones.recv_timeout(patience) {
-                Ok(Milestone::Loaded) => {
+                Ok(LifecycleEvent::Loaded) => {
                     loading -= 1;
                     if loading == 0 {
                         self.begin()?;
                     }
                 }
-                Ok(Milestone::Serving) => self.serving()?,
-                Ok(Milestone::Failed(error)) => return Err(error),
-                Ok(Milestone::Stopping) => return Ok(()),
-                Ok(Milestone::Reload) => {
+                Ok(LifecycleEvent::Serving) => self.on_serving()?,
+                Ok(LifecycleEvent::Failed(error)) => return Err(error),
+                Ok(LifecycleEvent::Stopping) => return Ok(()),
+                Ok(LifecycleEvent::Reload) => {
                     if let Some(config) = reload() {
                         tracing::info!(count = config.limits.rates.len(), "reloaded the client rate limits; other settings need a restart");
-                        self.server.set_rates(Rates::new(config.limits.rates.clone()));
+                        self.server.set_rates(RateLimiter::new(config.limits.rates.clone()));
                     }
                 }
-                Ok(Milestone::Settled) => unreachable!("shutdown has not been requested"),
+                Ok(LifecycleEvent::Settled) => unreachable!("shutdown has not been requested"),
                 Err(mpsc::RecvTimeoutError::Timeout) if loading == 0 => self.join()?,
                 Err(mpsc::RecvTimeoutError::Timeout) => logging::say(format_args!("loading data: {}", self.progress)),
                 Err(mpsc::RecvTimeoutError::Disconnected) => unreachable!("this thread's own sender is alive"),
@@ -317,8 +318,8 @@ impl Running {
 
     /// Starts the pipeline once every core has its view of the tree. In an ensemble that also waits until peers can connect.
     fn begin(&mut self) -> Result<(), StartError> {
-        if self.alone {
-            self.server.post_pipeline(PipelineMail::Begin);
+        if self.standalone {
+            self.server.post_pipeline(PipelineMessage::Begin);
         }
         self.join()
     }
@@ -329,7 +330,7 @@ impl Running {
         let Some((config, credentials)) = &self.links else { return Ok(()) };
         let config = match links_config(config, credentials.clone()) {
             Err(error @ StartError::Resolve { .. }) => {
-                if !std::mem::replace(&mut self.nameless, true) {
+                if !std::mem::replace(&mut self.resolve_failure_logged, true) {
                     tracing::warn!(%error, "waiting for this server's address to resolve before joining the ensemble");
                 }
                 return Ok(());
@@ -338,25 +339,25 @@ impl Running {
         };
         self.links = None;
         let server = self.server.clone();
-        let links = Links::start(config, self.introduction.clone(), move |link| server.post_pipeline(PipelineMail::Link(link)))?;
-        self.server.post_pipeline(PipelineMail::Begin);
-        self.server.post_pipeline(PipelineMail::Links(links));
+        let links = PeerConnector::start(config, self.advertised.clone(), move |link| server.post_pipeline(PipelineMessage::Link(link)))?;
+        self.server.post_pipeline(PipelineMessage::Begin);
+        self.server.post_pipeline(PipelineMessage::Links(links));
         self.accept_clients()
     }
 
     /// Announces that clients are served. Runs once.
-    fn serving(&self) -> Result<(), StartError> {
-        note(&self.server, "serverStart", "success");
-        if self.alone {
+    fn on_serving(&self) -> Result<(), StartError> {
+        audit_event(&self.server, "serverStart", "success");
+        if self.standalone {
             self.accept_clients()?;
         }
         tracing::info!(elapsed_ms = self.started.elapsed().as_millis() as u64, "server started");
-        logging::say(format_args!("serving clients on {}", self.doors));
+        logging::say(format_args!("serving clients on {}", self.listeners));
         Ok(())
     }
 
     fn accept_clients(&self) -> Result<(), StartError> {
-        self.doors.open(self.backlog, &self.server.cores[..self.server.shards])?;
+        self.listeners.open(self.backlog, &self.server.cores[..self.server.shards])?;
         readiness::notify("READY=1");
         Ok(())
     }
@@ -365,28 +366,28 @@ impl Running {
     /// complete and joins the threads.
     fn stop(self) {
         readiness::notify("STOPPING=1");
-        self.doors.shut();
-        self.server.post_pipeline(PipelineMail::Stop);
+        self.listeners.shut();
+        self.server.post_pipeline(PipelineMessage::Stop);
         let deadline = Instant::now() + STOP_WAIT;
         while let Ok(milestone) = self.milestones.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-            if matches!(milestone, Milestone::Settled) {
+            if matches!(milestone, LifecycleEvent::Settled) {
                 break;
             }
         }
-        self.server.post_all(|| Mail::Exit);
+        self.server.post_all(|| CoreMessage::Exit);
         self.cores.into_iter().for_each(CoreThread::join);
-        note(&self.server, "serverStop", "invoked");
+        audit_event(&self.server, "serverStop", "invoked");
     }
 }
 
 /// Records a server start or stop in the audit log, if it is enabled.
-fn note(server: &Server, operation: &str, result: &str) {
+fn audit_event(server: &ServerShared, operation: &str, result: &str) {
     server.audit.iter().for_each(|audit| audit.note(operation, result, server.now().wall_ms));
 }
 
 /// Starts the audit log if it is enabled.
 fn audit_log(config: &Config) -> Result<Option<AuditLog>, StartError> {
-    let config::Audit { enabled, file } = &config.audit;
+    let config::AuditLogConfig { enabled, file } = &config.audit;
     let started = enabled.then(|| AuditLog::start(file.as_deref())).transpose();
     started.map_err(|error| StartError::Audit { file: file.clone().unwrap_or_default().display().to_string(), error })
 }
@@ -395,7 +396,7 @@ fn audit_log(config: &Config) -> Result<Option<AuditLog>, StartError> {
 const SILENT_TIMEOUTS: u64 = 5;
 
 /// Builds the configuration of the peer links.
-fn links_config(config: &Config, credentials: Arc<Current>) -> Result<LinksConfig, StartError> {
+fn links_config(config: &Config, credentials: Arc<SharedPeerCredentials>) -> Result<PeerConnectorConfig, StartError> {
     let ensemble = config.ensemble.as_ref().expect("only a server of an ensemble has links");
     let resolve = |place: (&str, u16)| {
         let found = place.to_socket_addrs().and_then(|mut found| found.next().ok_or_else(|| io::ErrorKind::NotFound.into()));
@@ -403,7 +404,7 @@ fn links_config(config: &Config, credentials: Arc<Current>) -> Result<LinksConfi
     };
     let listen = ensemble.listen_places().into_iter().map(resolve).collect::<Result<_, _>>()?;
     let peers = ensemble.peers().map(PeerAddress::from);
-    Ok(LinksConfig {
+    Ok(PeerConnectorConfig {
         server: config.server.id,
         incarnation: random()?,
         listen,
@@ -416,7 +417,7 @@ fn links_config(config: &Config, credentials: Arc<Current>) -> Result<LinksConfi
 
 /// Starts the thread that turns signals into milestones. A second SIGTERM or SIGINT exits immediately. SIGHUP also wakes the `certificates`
 /// thread to check for changed files.
-fn handle_signals(milestones: mpsc::Sender<Milestone>, certificates: Option<Thread>) -> io::Result<()> {
+fn handle_signals(milestones: mpsc::Sender<LifecycleEvent>, certificates: Option<Thread>) -> io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
     std::thread::Builder::new().name("signals".into()).spawn(move || {
         let mut stopping = false;
@@ -428,7 +429,7 @@ fn handle_signals(milestones: mpsc::Sender<Milestone>, certificates: Option<Thre
                 certificates.iter().for_each(Thread::unpark);
             }
             // The main thread lives as long as the process.
-            let _ = milestones.send(if signal == SIGHUP { Milestone::Reload } else { Milestone::Stopping });
+            let _ = milestones.send(if signal == SIGHUP { LifecycleEvent::Reload } else { LifecycleEvent::Stopping });
         }
     })?;
     Ok(())

@@ -1,8 +1,8 @@
 //! Collects the status of all servers of an ensemble in parallel, over their client ports. Any one server supplies the membership.
 //! For Apache ZooKeeper, the status is limited to what `srvr` reports.
 
-use crate::admin::api::Told;
-use crate::admin::findings::Seen;
+use crate::admin::api::ServerResponses;
+use crate::admin::findings::SurveyedServer;
 use crate::admin::membership::{self, ListedServer};
 use crate::admin::status::ServerStatus;
 use falconer_auth::tls::meaning;
@@ -21,7 +21,7 @@ const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 /// Connection options for a survey.
 #[derive(Clone)]
-pub struct Manner {
+pub struct SurveyOptions {
     /// Timeout for each server.
     pub patience: Duration,
     /// `None` is plain text.
@@ -30,18 +30,18 @@ pub struct Manner {
 
 /// Result of a survey.
 pub struct Survey {
-    pub servers: Vec<Seen>,
+    pub servers: Vec<SurveyedServer>,
     /// The reported membership. Empty for a standalone server and for Apache ZooKeeper.
     pub listed: Vec<ListedServer>,
 }
 
 /// Queries the servers at `addresses`, and then the other members that they report.
-pub fn survey(addresses: &[String], manner: &Manner) -> Survey {
+pub fn survey(addresses: &[String], manner: &SurveyOptions) -> Survey {
     complete(ask_all(addresses.iter().map(|address| (0, address.clone())).collect(), manner), manner)
 }
 
 /// Queries the members that are missing from `servers`.
-pub fn complete(mut servers: Vec<Seen>, manner: &Manner) -> Survey {
+pub fn complete(mut servers: Vec<SurveyedServer>, manner: &SurveyOptions) -> Survey {
     let told = servers.iter().find_map(|seen| Some((seen, seen.status.as_ref()?)).filter(|(_, status)| !status.membership.is_empty()));
     let Some((reporter, status)) = told else { return Survey { servers, listed: Vec::new() } };
     let listed = membership::servers(&status.membership);
@@ -59,7 +59,13 @@ pub fn complete(mut servers: Vec<Seen>, manner: &Manner) -> Survey {
 
 /// Sends a four-letter command to every member except `own`, and returns the JSON responses by server id. `question` is the command
 /// with its argument. `port` is the client port to assume for members that list none.
-pub fn ask_others<T: DeserializeOwned + Send>(membership: &str, own: u16, port: u16, question: &[u8], manner: &Manner) -> Told<T> {
+pub fn ask_others<T: DeserializeOwned + Send>(
+    membership: &str,
+    own: u16,
+    port: u16,
+    question: &[u8],
+    manner: &SurveyOptions,
+) -> ServerResponses<T> {
     let others = membership::servers(membership).into_iter().filter(|server| server.id != own);
     let ask = |address: String| {
         let answer = four_letters(&address, question, Instant::now() + manner.patience, manner).map_err(|error| describe_error(&error))?;
@@ -91,21 +97,21 @@ pub fn port_of(address: &str) -> u16 {
     address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(CLIENT_PORT)
 }
 
-fn ask_all(servers: Vec<(u16, String)>, manner: &Manner) -> Vec<Seen> {
+fn ask_all(servers: Vec<(u16, String)>, manner: &SurveyOptions) -> Vec<SurveyedServer> {
     thread::scope(|scope| {
         let asked: Vec<_> = servers.into_iter().map(|(id, address)| scope.spawn(move || ask(id, address, manner))).collect();
         asked.into_iter().map(|thread| thread.join().expect("status requests do not panic")).collect()
     })
 }
 
-fn ask(id: u16, address: String, manner: &Manner) -> Seen {
+fn ask(id: u16, address: String, manner: &SurveyOptions) -> SurveyedServer {
     let answer = status(&address, manner);
     let (status, error) = match answer {
         Ok(status) => (Some(status), None),
         Err(error) => (None, Some(describe_error(&error))),
     };
     let id = status.as_ref().map_or(id, |status| status.id);
-    Seen { id, address, status, error }
+    SurveyedServer { id, address, status, error }
 }
 
 #[doc(hidden)]
@@ -121,7 +127,7 @@ pub fn describe_error(error: &io::Error) -> String {
 }
 
 #[doc(hidden)]
-pub fn status(address: &str, manner: &Manner) -> io::Result<ServerStatus> {
+pub fn status(address: &str, manner: &SurveyOptions) -> io::Result<ServerStatus> {
     let deadline = Instant::now() + manner.patience;
     let own = four_letters(address, b"stts", deadline, manner)?;
     if let Ok(status) = serde_json::from_str(&own) {
@@ -133,7 +139,7 @@ pub fn status(address: &str, manner: &Manner) -> io::Result<ServerStatus> {
 }
 
 /// Sends a four-letter command with its argument. The response is empty if the server does not know the command.
-pub fn four_letters(address: &str, question: &[u8], deadline: Instant, manner: &Manner) -> io::Result<String> {
+pub fn four_letters(address: &str, question: &[u8], deadline: Instant, manner: &SurveyOptions) -> io::Result<String> {
     let left = || Some(deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero()).ok_or(ErrorKind::TimedOut);
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let full = if has_port { address.to_owned() } else { format!("{address}:{CLIENT_PORT}") };
@@ -183,7 +189,7 @@ mod tests {
 
     #[test]
     fn nobody_there_is_said_in_words() {
-        let found = survey(&["127.0.0.1:1".into()], &Manner { patience: Duration::from_secs(5), tls: None });
+        let found = survey(&["127.0.0.1:1".into()], &SurveyOptions { patience: Duration::from_secs(5), tls: None });
         assert_eq!((found.servers.len(), found.servers[0].error.as_deref()), (1, Some("connection refused")));
     }
 }

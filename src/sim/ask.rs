@@ -9,7 +9,7 @@ use falconer_wire::request::opcode;
 use falconer_wire::zxid::Zxid;
 
 /// Node data: None is null.
-pub type Data = Option<Vec<u8>>;
+pub type SimNodeData = Option<Vec<u8>>;
 
 /// The lists of a setWatches2.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -24,7 +24,7 @@ pub struct WatchLists {
 
 /// A reconfiguration request: server ids, each with an observer flag.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Wish {
+pub struct ReconfigSpec {
     /// Replaces the whole membership. Otherwise the change is incremental and removes `leaving`.
     pub all: bool,
     pub joining: Vec<(u16, bool)>,
@@ -32,18 +32,18 @@ pub struct Wish {
     pub version: i64,
 }
 
-impl Wish {
+impl ReconfigSpec {
     /// A server whose host is malformed: without the outer brackets it is the host of server 2.
     pub(crate) const MALFORMED: u16 = 200;
 
     /// Returns the `server.N` line of a simulated server.
     pub fn line(server: u16, observer: bool) -> String {
-        let host = if server == Wish::MALFORMED { "[[s2]]".to_owned() } else { format!("s{server}") };
+        let host = if server == ReconfigSpec::MALFORMED { "[[s2]]".to_owned() } else { format!("s{server}") };
         format!("server.{server}={host}:1:2:{};0.0.0.0:9", if observer { "observer" } else { "participant" })
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        let lines: Vec<String> = self.joining.iter().map(|(server, observer)| Wish::line(*server, *observer)).collect();
+        let lines: Vec<String> = self.joining.iter().map(|(server, observer)| ReconfigSpec::line(*server, *observer)).collect();
         let leaving: Vec<String> = self.leaving.iter().map(u16::to_string).collect();
         let (joining, leaving) = (lines.join(","), leaving.join(","));
         match self.all {
@@ -58,12 +58,12 @@ impl Wish {
 
 /// One request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Ask {
+pub enum SimRequest {
     /// `op` is one of the four creating opcodes, or createIfNotExists; `ttl_ms` is only sent with createTTL.
     Create {
         op: i32,
         path: String,
-        data: Data,
+        data: SimNodeData,
         acl: Vec<Acl>,
         mode: CreateMode,
         ttl_ms: i64,
@@ -84,7 +84,7 @@ pub enum Ask {
     },
     SetData {
         path: String,
-        data: Data,
+        data: SimNodeData,
         version: i32,
     },
     SetAcl {
@@ -97,8 +97,8 @@ pub enum Ask {
         path: String,
         version: i32,
     },
-    Multi(Vec<Ask>),
-    Reconfig(Wish),
+    Multi(Vec<SimRequest>),
+    Reconfig(ReconfigSpec),
     /// Extension: transfers leadership to this server.
     Lead {
         server: u16,
@@ -129,7 +129,7 @@ pub enum Ask {
         path: String,
     },
     /// Contains only `GetData` and `GetChildren` requests.
-    MultiRead(Vec<Ask>),
+    MultiRead(Vec<SimRequest>),
     GetEphemerals {
         prefix: String,
     },
@@ -157,37 +157,37 @@ pub enum Ask {
     SetWatches(WatchLists),
 }
 
-impl Ask {
+impl SimRequest {
     pub fn opcode(&self) -> i32 {
         match self {
-            Ask::Create { op, .. } => *op,
-            Ask::Delete { .. } => opcode::DELETE,
-            Ask::TryRemove { .. } => extension::TRY_REMOVE,
-            Ask::RemoveRecursive { .. } => extension::REMOVE_RECURSIVE,
-            Ask::SetData { .. } => opcode::SET_DATA,
-            Ask::SetAcl { .. } => opcode::SET_ACL,
-            Ask::Check { .. } => opcode::CHECK,
-            Ask::Multi(_) => opcode::MULTI,
-            Ask::Reconfig(_) => opcode::RECONFIG,
-            Ask::Lead { .. } => extension::LEAD,
-            Ask::Replace => extension::REPLACE,
-            Ask::CloseSession => opcode::CLOSE_SESSION,
-            Ask::Sync { .. } => opcode::SYNC,
-            Ask::Exists { .. } => opcode::EXISTS,
-            Ask::GetData { .. } => opcode::GET_DATA,
-            Ask::GetChildren { .. } => opcode::GET_CHILDREN,
-            Ask::GetChildren2 { .. } => opcode::GET_CHILDREN2,
-            Ask::GetAcl { .. } => opcode::GET_ACL,
-            Ask::MultiRead(_) => opcode::MULTI_READ,
-            Ask::GetEphemerals { .. } => opcode::GET_EPHEMERALS,
-            Ask::GetAllChildrenNumber { .. } => opcode::GET_ALL_CHILDREN_NUMBER,
-            Ask::WhoAmI => opcode::WHO_AM_I,
-            Ask::Ping => opcode::PING,
-            Ask::Auth { .. } => opcode::AUTH,
-            Ask::AddWatch { .. } => opcode::ADD_WATCH,
-            Ask::CheckWatches { .. } => opcode::CHECK_WATCHES,
-            Ask::RemoveWatches { .. } => opcode::REMOVE_WATCHES,
-            Ask::SetWatches(_) => opcode::SET_WATCHES2,
+            SimRequest::Create { op, .. } => *op,
+            SimRequest::Delete { .. } => opcode::DELETE,
+            SimRequest::TryRemove { .. } => extension::TRY_REMOVE,
+            SimRequest::RemoveRecursive { .. } => extension::REMOVE_RECURSIVE,
+            SimRequest::SetData { .. } => opcode::SET_DATA,
+            SimRequest::SetAcl { .. } => opcode::SET_ACL,
+            SimRequest::Check { .. } => opcode::CHECK,
+            SimRequest::Multi(_) => opcode::MULTI,
+            SimRequest::Reconfig(_) => opcode::RECONFIG,
+            SimRequest::Lead { .. } => extension::LEAD,
+            SimRequest::Replace => extension::REPLACE,
+            SimRequest::CloseSession => opcode::CLOSE_SESSION,
+            SimRequest::Sync { .. } => opcode::SYNC,
+            SimRequest::Exists { .. } => opcode::EXISTS,
+            SimRequest::GetData { .. } => opcode::GET_DATA,
+            SimRequest::GetChildren { .. } => opcode::GET_CHILDREN,
+            SimRequest::GetChildren2 { .. } => opcode::GET_CHILDREN2,
+            SimRequest::GetAcl { .. } => opcode::GET_ACL,
+            SimRequest::MultiRead(_) => opcode::MULTI_READ,
+            SimRequest::GetEphemerals { .. } => opcode::GET_EPHEMERALS,
+            SimRequest::GetAllChildrenNumber { .. } => opcode::GET_ALL_CHILDREN_NUMBER,
+            SimRequest::WhoAmI => opcode::WHO_AM_I,
+            SimRequest::Ping => opcode::PING,
+            SimRequest::Auth { .. } => opcode::AUTH,
+            SimRequest::AddWatch { .. } => opcode::ADD_WATCH,
+            SimRequest::CheckWatches { .. } => opcode::CHECK_WATCHES,
+            SimRequest::RemoveWatches { .. } => opcode::REMOVE_WATCHES,
+            SimRequest::SetWatches(_) => opcode::SET_WATCHES2,
         }
     }
 
@@ -195,36 +195,39 @@ impl Ask {
     pub fn is_write(&self) -> bool {
         matches!(
             self,
-            Ask::Create { .. }
-                | Ask::Delete { .. }
-                | Ask::TryRemove { .. }
-                | Ask::RemoveRecursive { .. }
-                | Ask::SetData { .. }
-                | Ask::SetAcl { .. }
-                | Ask::Multi(_)
-                | Ask::Reconfig(_)
-                | Ask::Replace
-                | Ask::CloseSession
+            SimRequest::Create { .. }
+                | SimRequest::Delete { .. }
+                | SimRequest::TryRemove { .. }
+                | SimRequest::RemoveRecursive { .. }
+                | SimRequest::SetData { .. }
+                | SimRequest::SetAcl { .. }
+                | SimRequest::Multi(_)
+                | SimRequest::Reconfig(_)
+                | SimRequest::Replace
+                | SimRequest::CloseSession
         )
     }
 
     /// Whether the pipeline orders it among the writes.
     pub fn is_ordered(&self) -> bool {
-        self.is_write() || matches!(self, Ask::Sync { .. } | Ask::Lead { .. })
+        self.is_write() || matches!(self, SimRequest::Sync { .. } | SimRequest::Lead { .. })
     }
 
     /// Whether the request creates an ephemeral node.
     pub fn makes_ephemeral(&self) -> bool {
         match self {
-            Ask::Create { op, mode, .. } => mode.is_ephemeral() && *op != opcode::CREATE_CONTAINER,
-            Ask::Multi(asks) => asks.iter().any(Ask::makes_ephemeral),
+            SimRequest::Create { op, mode, .. } => mode.is_ephemeral() && *op != opcode::CREATE_CONTAINER,
+            SimRequest::Multi(asks) => asks.iter().any(SimRequest::makes_ephemeral),
             _ => false,
         }
     }
 
     /// Whether a server with a full disk may reject the request. Requests that free space are always accepted.
     pub fn may_grow(&self) -> bool {
-        let shrinks = matches!(self, Ask::Delete { .. } | Ask::TryRemove { .. } | Ask::RemoveRecursive { .. } | Ask::CloseSession);
+        let shrinks = matches!(
+            self,
+            SimRequest::Delete { .. } | SimRequest::TryRemove { .. } | SimRequest::RemoveRecursive { .. } | SimRequest::CloseSession
+        );
         self.is_write() && !shrinks
     }
 
@@ -241,10 +244,10 @@ impl Ask {
 
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Ask::Reconfig(wish) => wish.encode(out),
-            Ask::Lead { server } => write_i32(out, i32::from(*server)),
-            Ask::Replace | Ask::CloseSession | Ask::WhoAmI | Ask::Ping => {}
-            Ask::Create { op, path, data, acl, mode, ttl_ms } => {
+            SimRequest::Reconfig(wish) => wish.encode(out),
+            SimRequest::Lead { server } => write_i32(out, i32::from(*server)),
+            SimRequest::Replace | SimRequest::CloseSession | SimRequest::WhoAmI | SimRequest::Ping => {}
+            SimRequest::Create { op, path, data, acl, mode, ttl_ms } => {
                 write_string(out, path);
                 write_buffer(out, data.as_deref());
                 write_acl(out, acl);
@@ -253,49 +256,52 @@ impl Ask {
                     write_i64(out, *ttl_ms);
                 }
             }
-            Ask::SetData { path, data, version } => {
+            SimRequest::SetData { path, data, version } => {
                 write_string(out, path);
                 write_buffer(out, data.as_deref());
                 write_i32(out, *version);
             }
-            Ask::SetAcl { path, acl, version } => {
+            SimRequest::SetAcl { path, acl, version } => {
                 write_string(out, path);
                 write_acl(out, acl);
                 write_i32(out, *version);
             }
-            Ask::Delete { path, version: number }
-            | Ask::TryRemove { path, version: number }
-            | Ask::RemoveRecursive { path, nodes_max: number }
-            | Ask::Check { path, version: number }
-            | Ask::AddWatch { path, mode: number }
-            | Ask::CheckWatches { path, kind: number }
-            | Ask::RemoveWatches { path, kind: number } => {
+            SimRequest::Delete { path, version: number }
+            | SimRequest::TryRemove { path, version: number }
+            | SimRequest::RemoveRecursive { path, nodes_max: number }
+            | SimRequest::Check { path, version: number }
+            | SimRequest::AddWatch { path, mode: number }
+            | SimRequest::CheckWatches { path, kind: number }
+            | SimRequest::RemoveWatches { path, kind: number } => {
                 write_string(out, path);
                 write_i32(out, *number);
             }
-            Ask::Sync { path } | Ask::GetAcl { path } | Ask::GetAllChildrenNumber { path } | Ask::GetEphemerals { prefix: path } => {
+            SimRequest::Sync { path }
+            | SimRequest::GetAcl { path }
+            | SimRequest::GetAllChildrenNumber { path }
+            | SimRequest::GetEphemerals { prefix: path } => {
                 write_string(out, path);
             }
-            Ask::Exists { path, watch }
-            | Ask::GetData { path, watch }
-            | Ask::GetChildren { path, watch }
-            | Ask::GetChildren2 { path, watch } => {
+            SimRequest::Exists { path, watch }
+            | SimRequest::GetData { path, watch }
+            | SimRequest::GetChildren { path, watch }
+            | SimRequest::GetChildren2 { path, watch } => {
                 write_string(out, path);
                 write_bool(out, *watch);
             }
-            Ask::Multi(asks) | Ask::MultiRead(asks) => {
+            SimRequest::Multi(asks) | SimRequest::MultiRead(asks) => {
                 for ask in asks {
                     write_multi_header(out, ask.opcode(), false, -1);
                     ask.encode(out);
                 }
                 write_multi_header(out, -1, true, -1);
             }
-            Ask::Auth { credentials } => {
+            SimRequest::Auth { credentials } => {
                 write_i32(out, 0);
                 write_string(out, "digest");
                 write_buffer(out, Some(credentials));
             }
-            Ask::SetWatches(lists) => {
+            SimRequest::SetWatches(lists) => {
                 write_i64(out, lists.relative_zxid.into());
                 for list in [&lists.data, &lists.exist, &lists.child, &lists.persistent, &lists.recursive] {
                     write_i32(out, list.len() as i32);
@@ -332,25 +338,25 @@ mod tests {
     fn the_server_reads_what_clients_write() {
         let path = || "/a".to_string();
         let acl = || vec![Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
-        let create = |op, mode| Ask::Create { op, path: path(), data: Some(vec![1]), acl: acl(), mode, ttl_ms: 5 };
+        let create = |op, mode| SimRequest::Create { op, path: path(), data: Some(vec![1]), acl: acl(), mode, ttl_ms: 5 };
         let lists = WatchLists { relative_zxid: Zxid(3), data: vec![path()], recursive: vec![path()], ..WatchLists::default() };
         for ask in [
             create(opcode::CREATE, CreateMode::Ephemeral),
             create(opcode::CREATE_TTL, CreateMode::Ttl),
             create(extension::CREATE_IF_NOT_EXISTS, CreateMode::Ephemeral),
-            Ask::TryRemove { path: path(), version: 3 },
-            Ask::RemoveRecursive { path: path(), nodes_max: 4 },
-            Ask::Multi(vec![create(opcode::CREATE2, CreateMode::Persistent), Ask::Check { path: path(), version: 1 }]),
-            Ask::MultiRead(vec![Ask::GetData { path: path(), watch: true }]),
-            Ask::SetAcl { path: path(), acl: acl(), version: 2 },
-            Ask::SetData { path: path(), data: None, version: 2 },
-            Ask::GetChildren2 { path: path(), watch: true },
-            Ask::AddWatch { path: path(), mode: 1 },
-            Ask::SetWatches(lists),
-            Ask::Replace,
-            Ask::Auth { credentials: b"u:p".to_vec() },
-            Ask::Reconfig(Wish { all: true, joining: vec![(1, false)], version: -1, ..Wish::default() }),
-            Ask::Reconfig(Wish { joining: vec![(1, true)], leaving: vec![2, 3], ..Wish::default() }),
+            SimRequest::TryRemove { path: path(), version: 3 },
+            SimRequest::RemoveRecursive { path: path(), nodes_max: 4 },
+            SimRequest::Multi(vec![create(opcode::CREATE2, CreateMode::Persistent), SimRequest::Check { path: path(), version: 1 }]),
+            SimRequest::MultiRead(vec![SimRequest::GetData { path: path(), watch: true }]),
+            SimRequest::SetAcl { path: path(), acl: acl(), version: 2 },
+            SimRequest::SetData { path: path(), data: None, version: 2 },
+            SimRequest::GetChildren2 { path: path(), watch: true },
+            SimRequest::AddWatch { path: path(), mode: 1 },
+            SimRequest::SetWatches(lists),
+            SimRequest::Replace,
+            SimRequest::Auth { credentials: b"u:p".to_vec() },
+            SimRequest::Reconfig(ReconfigSpec { all: true, joining: vec![(1, false)], version: -1, ..ReconfigSpec::default() }),
+            SimRequest::Reconfig(ReconfigSpec { joining: vec![(1, true)], leaving: vec![2, 3], ..ReconfigSpec::default() }),
         ] {
             let mut frame = Vec::new();
             ask.encode_frame(9, &mut frame);

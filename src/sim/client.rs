@@ -4,17 +4,17 @@
 //!
 //! The world moves the bytes and the checker verifies the responses. An operation interrupted by a disconnect is never retried.
 
-use crate::ask::{Ask, WatchLists};
-use crate::checker::{Checker, Heard, Hello, Link, Welcome};
-use crate::linear::{Call, Token};
+use crate::ask::{SimRequest, WatchLists};
+use crate::checker::{CheckedConnId, CheckedFrame, CheckedHandshake, ClientChecker, SimHandshake};
+use crate::linear::{RegisterCall, RegisterOpId};
 use crate::model::access::SUPER;
-use crate::plan::Focus;
+use crate::plan::WorkloadFocus;
 use crate::recipes::Recipe;
-use crate::workload::Swarm;
-use falconer_core::testing::random::Dice;
+use crate::workload::RequestMix;
+use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::jute::Reader;
+use falconer_wire::jute::JuteReader;
 use falconer_wire::record::{ConnectRequest, event, xid as xids};
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ const RECENT_MAX: usize = 8;
 
 /// Statistics of one client.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
-pub struct Tally {
+pub struct SimClientStats {
     pub replies: u64,
     pub writes_acknowledged: u64,
     pub reads_checked: u64,
@@ -39,8 +39,8 @@ pub struct Tally {
     pub unknown: u64,
 }
 
-impl Tally {
-    pub fn add(&mut self, other: &Tally) {
+impl SimClientStats {
+    pub fn add(&mut self, other: &SimClientStats) {
         self.replies += other.replies;
         self.writes_acknowledged += other.writes_acknowledged;
         self.reads_checked += other.reads_checked;
@@ -54,7 +54,7 @@ impl Tally {
 
 /// The misbehaviours enabled for a client.
 #[derive(Clone, Copy, Default, Debug)]
-struct Manners {
+struct Misbehaviours {
     falls_silent: bool,
     stops_reading: bool,
     halves_frames: bool,
@@ -63,23 +63,29 @@ struct Manners {
     stays_away: bool,
 }
 
-impl Manners {
-    fn roll(focus: Focus, dice: &mut Dice) -> Manners {
+impl Misbehaviours {
+    fn roll(focus: WorkloadFocus, dice: &mut SimRng) -> Misbehaviours {
         let mut bad = || dice.chance(25);
-        let manners =
-            Manners { falls_silent: bad(), stops_reading: bad(), halves_frames: bad(), lies: bad(), takes_over: bad(), stays_away: bad() };
+        let manners = Misbehaviours {
+            falls_silent: bad(),
+            stops_reading: bad(),
+            halves_frames: bad(),
+            lies: bad(),
+            takes_over: bad(),
+            stays_away: bad(),
+        };
         match focus {
             // Recipes give no guarantees to clients that share a session.
-            Focus::Recipes => Manners { takes_over: false, ..manners },
-            Focus::Permissions => Manners { takes_over: true, ..manners },
-            Focus::Everything | Focus::Registers | Focus::Restores => manners,
+            WorkloadFocus::Recipes => Misbehaviours { takes_over: false, ..manners },
+            WorkloadFocus::Permissions => Misbehaviours { takes_over: true, ..manners },
+            WorkloadFocus::Everything | WorkloadFocus::Registers | WorkloadFocus::Restores => manners,
         }
     }
 }
 
 /// The watches that the client restores after a reconnect.
 #[derive(Clone, Default)]
-struct Beliefs {
+struct ClientWatches {
     data: BTreeSet<String>,
     exist: BTreeSet<String>,
     child: BTreeSet<String>,
@@ -88,15 +94,15 @@ struct Beliefs {
 }
 
 /// A simulated client.
-pub struct Client {
+pub struct SimClient {
     /// Bytes for the server, in order; the world takes them from the front.
     pub outgoing: Vec<u8>,
-    pub tally: Tally,
+    pub tally: SimClientStats,
     /// The request mix.
-    pub swarm: Swarm,
+    pub swarm: RequestMix,
     id: u64,
-    dice: Dice,
-    manners: Manners,
+    dice: SimRng,
+    manners: Misbehaviours,
     /// Comes back at once when its connection breaks.
     eager: bool,
     /// A read needs no sync before it.
@@ -113,7 +119,7 @@ pub struct Client {
     last_zxid: Zxid,
     /// The highest zxid of a response, for setWatches. Events do not count: a transaction's later events may have been lost.
     reply_zxid: Zxid,
-    link: Option<Link>,
+    link: Option<CheckedConnId>,
     attached: bool,
     lied: bool,
     /// It has sent closeSession, and sends nothing after it.
@@ -129,26 +135,26 @@ pub struct Client {
     silent_until_ms: u64,
     deaf_until_ms: u64,
     credentials: Vec<Vec<u8>>,
-    beliefs: Beliefs,
+    beliefs: ClientWatches,
     recent: Vec<String>,
     values: u64,
 }
 
-impl Client {
+impl SimClient {
     /// Creates a client with a random behaviour and workload. `id` must be unique.
-    pub fn new(id: u64, focus: Focus, linearizable_reads: bool, dice: &mut Dice) -> Client {
-        let mut dice = Dice::new(dice.roll() ^ id);
-        let restores = focus == Focus::Restores && id == 0;
-        Client {
+    pub fn new(id: u64, focus: WorkloadFocus, linearizable_reads: bool, dice: &mut SimRng) -> SimClient {
+        let mut dice = SimRng::new(dice.roll() ^ id);
+        let restores = focus == WorkloadFocus::Restores && id == 0;
+        SimClient {
             outgoing: Vec::new(),
-            tally: Tally::default(),
-            swarm: Swarm::roll(focus, id, &mut dice),
+            tally: SimClientStats::default(),
+            swarm: RequestMix::roll(focus, id, &mut dice),
             id,
-            manners: Manners::roll(focus, &mut dice),
+            manners: Misbehaviours::roll(focus, &mut dice),
             linearizable_reads,
-            eager: focus == Focus::Registers,
-            only_reads: focus == Focus::Registers && id % 2 == 1,
-            recipe: (focus == Focus::Recipes).then(|| Recipe::roll(id, &mut dice)),
+            eager: focus == WorkloadFocus::Registers,
+            only_reads: focus == WorkloadFocus::Registers && id % 2 == 1,
+            recipe: (focus == WorkloadFocus::Recipes).then(|| Recipe::roll(id, &mut dice)),
             dice,
             session: 0,
             borrowed: false,
@@ -170,7 +176,7 @@ impl Client {
             silent_until_ms: 0,
             deaf_until_ms: 0,
             credentials: restores.then(|| SUPER.to_vec()).into_iter().collect(),
-            beliefs: Beliefs::default(),
+            beliefs: ClientWatches::default(),
             recent: Vec::new(),
             values: 0,
         }
@@ -178,14 +184,14 @@ impl Client {
 
     /// Makes this client an operator, which mostly reconfigures the ensemble.
     pub fn operate(&mut self) {
-        self.swarm = Swarm::of_operator(self.swarm.servers);
+        self.swarm = RequestMix::of_operator(self.swarm.servers);
         self.recipe = None;
         self.credentials.push(SUPER.to_vec());
     }
 
     /// Disables all misbehaviour.
     pub fn behave(&mut self) {
-        self.manners = Manners::default();
+        self.manners = Misbehaviours::default();
         (self.silent_until_ms, self.deaf_until_ms, self.next_connect_ms) = (0, 0, 0);
     }
 
@@ -194,7 +200,7 @@ impl Client {
     }
 
     /// The connection it has, for the checker.
-    pub fn link(&self) -> Option<Link> {
+    pub fn link(&self) -> Option<CheckedConnId> {
         self.link
     }
 
@@ -215,7 +221,7 @@ impl Client {
 
     /// Describes the client's state for a violation report.
     pub fn describe(&self) -> String {
-        let Client { session, attached, closing, waiting, stash, outgoing, .. } = self;
+        let SimClient { session, attached, closing, waiting, stash, outgoing, .. } = self;
         let (stash, outgoing) = (stash.len(), outgoing.len());
         let (last_zxid, timeout_ms) = (self.last_zxid, self.timeout_ms);
         format!(
@@ -229,7 +235,7 @@ impl Client {
     }
 
     /// Sends the handshake on a new connection. Returns the checker's id for it.
-    pub fn connect(&mut self, checker: &mut Checker, now_ms: u64) -> Link {
+    pub fn connect(&mut self, checker: &mut ClientChecker, now_ms: u64) -> CheckedConnId {
         assert!(self.link.is_none(), "one connection at a time");
         if self.manners.stays_away && self.dice.chance(20) {
             self.forget_session(checker);
@@ -255,7 +261,7 @@ impl Client {
             read_only,
         };
         request.encode(&mut self.outgoing);
-        let hello = Hello {
+        let hello = SimHandshake {
             session: self.session,
             password_right: !self.lied,
             timeout_ms,
@@ -268,7 +274,7 @@ impl Client {
         link
     }
 
-    fn take_over(&mut self, checker: &mut Checker) {
+    fn take_over(&mut self, checker: &mut ClientChecker) {
         if let Some((session, password)) = checker.some_session(self.dice.roll())
             && session != self.session
         {
@@ -277,18 +283,18 @@ impl Client {
         }
     }
 
-    fn forget_session(&mut self, checker: &mut Checker) {
+    fn forget_session(&mut self, checker: &mut ClientChecker) {
         if let Some(recipe) = &mut self.recipe {
             recipe.session_lost(&mut checker.recipes);
         }
         (self.session, self.password, self.last_zxid, self.reply_zxid) = (0, [0; 16], Zxid::ZERO, Zxid::ZERO);
         self.borrowed = false;
-        self.beliefs = Beliefs::default();
+        self.beliefs = ClientWatches::default();
         self.credentials.clear();
     }
 
     /// Handles a lost connection and abandons the requests in flight.
-    pub fn disconnected(&mut self, checker: &mut Checker, now_ms: u64) {
+    pub fn disconnected(&mut self, checker: &mut ClientChecker, now_ms: u64) {
         if let Some(link) = self.link.take() {
             checker.broken(link);
         }
@@ -315,7 +321,7 @@ impl Client {
     }
 
     /// Sends one random request, if it may.
-    pub fn act(&mut self, dice: &mut Dice, checker: &mut Checker, now_ms: u64) {
+    pub fn act(&mut self, dice: &mut SimRng, checker: &mut ClientChecker, now_ms: u64) {
         if !self.attached || self.closing || self.waiting >= WAITING_MAX || now_ms < self.silent_until_ms {
             return;
         }
@@ -339,39 +345,45 @@ impl Client {
     }
 
     /// One operation on the register in use.
-    fn use_register(&mut self, dice: &mut Dice, checker: &mut Checker, now_ms: u64) {
+    fn use_register(&mut self, dice: &mut SimRng, checker: &mut ClientChecker, now_ms: u64) {
         let path = checker.registers.path();
         self.values += 1;
         let value = self.id << 32 | self.values;
         let data = Some(value.to_be_bytes().to_vec());
         match if self.only_reads { 9 } else { dice.below(10) } {
             0..2 => {
-                let token = checker.registers.call(Call::Create(value));
+                let token = checker.registers.call(RegisterCall::Create(value));
                 let acl = vec![falconer_wire::record::Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
-                let create =
-                    Ask::Create { op: falconer_wire::request::opcode::CREATE, path, data, acl, mode: CreateMode::Persistent, ttl_ms: 0 };
+                let create = SimRequest::Create {
+                    op: falconer_wire::request::opcode::CREATE,
+                    path,
+                    data,
+                    acl,
+                    mode: CreateMode::Persistent,
+                    ttl_ms: 0,
+                };
                 self.ask(create, Some(token), checker, now_ms);
             }
             2..5 => {
-                let token = checker.registers.call(Call::Set(value));
-                self.ask(Ask::SetData { path, data, version: -1 }, Some(token), checker, now_ms);
+                let token = checker.registers.call(RegisterCall::Set(value));
+                self.ask(SimRequest::SetData { path, data, version: -1 }, Some(token), checker, now_ms);
             }
             5 => {
-                let token = checker.registers.call(Call::Delete);
-                self.ask(Ask::Delete { path, version: -1 }, Some(token), checker, now_ms);
+                let token = checker.registers.call(RegisterCall::Delete);
+                self.ask(SimRequest::Delete { path, version: -1 }, Some(token), checker, now_ms);
             }
             _ => {
-                let token = checker.registers.call(Call::Read);
+                let token = checker.registers.call(RegisterCall::Read);
                 if !self.linearizable_reads {
-                    self.ask(Ask::Sync { path: path.clone() }, None, checker, now_ms);
+                    self.ask(SimRequest::Sync { path: path.clone() }, None, checker, now_ms);
                 }
-                self.ask(Ask::GetData { path, watch: false }, Some(token), checker, now_ms);
+                self.ask(SimRequest::GetData { path, watch: false }, Some(token), checker, now_ms);
             }
         }
     }
 
     /// Sends a ping if one is due, and the rest of a partial frame.
-    pub fn tick(&mut self, checker: &mut Checker, now_ms: u64) {
+    pub fn tick(&mut self, checker: &mut ClientChecker, now_ms: u64) {
         if !self.attached || now_ms < self.silent_until_ms {
             return;
         }
@@ -379,15 +391,15 @@ impl Client {
             self.outgoing.append(&mut self.stash);
         }
         if !self.closing && now_ms >= self.last_sent_ms + self.timeout_ms / 3 {
-            self.ask(Ask::Ping, None, checker, now_ms);
+            self.ask(SimRequest::Ping, None, checker, now_ms);
         }
     }
 
-    fn ask(&mut self, ask: Ask, token: Option<Token>, checker: &mut Checker, now_ms: u64) {
+    fn ask(&mut self, ask: SimRequest, token: Option<RegisterOpId>, checker: &mut ClientChecker, now_ms: u64) {
         let xid = match ask {
-            Ask::Ping => xids::PING,
-            Ask::Auth { .. } => xids::AUTH,
-            Ask::SetWatches(_) => xids::SET_WATCHES,
+            SimRequest::Ping => xids::PING,
+            SimRequest::Auth { .. } => xids::AUTH,
+            SimRequest::SetWatches(_) => xids::SET_WATCHES,
             _ => self.next_xid,
         };
         self.next_xid += 1;
@@ -398,8 +410,8 @@ impl Client {
         if self.manners.halves_frames && self.dice.chance(5) {
             self.stash = self.outgoing.split_off(start + self.dice.below(len));
         }
-        self.closing = matches!(ask, Ask::CloseSession);
-        if let Ask::Auth { credentials } = &ask {
+        self.closing = matches!(ask, SimRequest::CloseSession);
+        if let SimRequest::Auth { credentials } = &ask {
             if !self.credentials.contains(credentials) {
                 self.credentials.push(credentials.clone());
             }
@@ -411,7 +423,7 @@ impl Client {
     }
 
     /// Bytes from the server.
-    pub fn receive(&mut self, bytes: &[u8], checker: &mut Checker, now_ms: u64) {
+    pub fn receive(&mut self, bytes: &[u8], checker: &mut ClientChecker, now_ms: u64) {
         if self.link.is_none() {
             return;
         }
@@ -430,15 +442,15 @@ impl Client {
         self.incoming = rest.to_vec();
     }
 
-    fn welcome(&mut self, frame: &[u8], checker: &mut Checker, now_ms: u64) {
+    fn welcome(&mut self, frame: &[u8], checker: &mut ClientChecker, now_ms: u64) {
         match checker.welcome(self.link.expect("it receives"), frame, now_ms) {
             // The wrong password was rejected; the session is still valid.
-            Welcome::Expired if self.lied => {}
-            Welcome::Expired => {
+            CheckedHandshake::Expired if self.lied => {}
+            CheckedHandshake::Expired => {
                 self.forget_session(checker);
                 self.tally.expired += 1;
             }
-            Welcome::Open { session, timeout_ms, password } => {
+            CheckedHandshake::Open { session, timeout_ms, password } => {
                 match self.session == session {
                     true => self.tally.resumed += 1,
                     false => self.tally.sessions += 1,
@@ -446,14 +458,14 @@ impl Client {
                 (self.session, self.password, self.timeout_ms) = (session, password, timeout_ms as u64);
                 self.attached = true;
                 for credentials in std::mem::take(&mut self.credentials) {
-                    self.ask(Ask::Auth { credentials }, None, checker, now_ms);
+                    self.ask(SimRequest::Auth { credentials }, None, checker, now_ms);
                 }
                 self.watch_again(checker, now_ms);
             }
         }
     }
 
-    fn watch_again(&mut self, checker: &mut Checker, now_ms: u64) {
+    fn watch_again(&mut self, checker: &mut ClientChecker, now_ms: u64) {
         let list = |set: &BTreeSet<String>| set.iter().cloned().collect();
         let lists = WatchLists {
             relative_zxid: self.reply_zxid,
@@ -464,19 +476,19 @@ impl Client {
             recursive: list(&self.beliefs.recursive),
         };
         if lists != (WatchLists { relative_zxid: self.reply_zxid, ..WatchLists::default() }) {
-            self.ask(Ask::SetWatches(lists), None, checker, now_ms);
+            self.ask(SimRequest::SetWatches(lists), None, checker, now_ms);
         }
     }
 
-    fn frame(&mut self, frame: &[u8], checker: &mut Checker) {
+    fn frame(&mut self, frame: &[u8], checker: &mut ClientChecker) {
         match checker.frame(self.link.expect("it receives"), frame) {
-            Heard::Authenticated => {}
-            Heard::Event { kind, path, zxid } => {
+            CheckedFrame::Authenticated => {}
+            CheckedFrame::Event { kind, path, zxid } => {
                 self.tally.events += 1;
                 self.last_zxid = self.last_zxid.max(zxid.unwrap_or_default());
-                self.beliefs.told(kind, &path);
+                self.beliefs.on_watch_event(kind, &path);
             }
-            Heard::Reply { ask, zxid, err, record } => {
+            CheckedFrame::Reply { ask, zxid, err, record } => {
                 self.waiting -= 1;
                 self.tally.replies += 1;
                 (self.last_zxid, self.reply_zxid) = (zxid, zxid);
@@ -489,19 +501,19 @@ impl Client {
         }
     }
 
-    fn learn(&mut self, ask: &Ask, err: Code, record: &[u8], checker: &mut Checker) {
+    fn learn(&mut self, ask: &SimRequest, err: Code, record: &[u8], checker: &mut ClientChecker) {
         self.beliefs.learn(ask, err);
         if let Some(recipe) = &mut self.recipe {
             checker.follow_recipe(recipe, (self.session, ask, err, record), &mut self.dice);
         }
         match ask {
-            Ask::CloseSession if err == Code::OK => self.forget_session(checker),
+            SimRequest::CloseSession if err == Code::OK => self.forget_session(checker),
             // Registers are left alone by everything else.
-            Ask::Create { path, .. } if err == Code::OK && !path.starts_with("/register-") => {
+            SimRequest::Create { path, .. } if err == Code::OK && !path.starts_with("/register-") => {
                 if self.recent.len() >= RECENT_MAX {
                     self.recent.remove(0);
                 }
-                let path = Reader::new(record).required().map(|path| path.into_owned());
+                let path = JuteReader::new(record).required().map(|path| path.into_owned());
                 self.recent.push(path.expect("the checker has compared it"));
             }
             _ => {}
@@ -509,22 +521,22 @@ impl Client {
     }
 }
 
-impl Beliefs {
+impl ClientWatches {
     /// Records the watch that a response registered.
-    fn learn(&mut self, ask: &Ask, err: Code) {
+    fn learn(&mut self, ask: &SimRequest, err: Code) {
         let ok = err == Code::OK;
         match ask {
-            Ask::GetData { path, watch: true } if ok => drop(self.data.insert(path.clone())),
-            Ask::Exists { path, watch: true } if ok => drop(self.data.insert(path.clone())),
-            Ask::Exists { path, watch: true } if err == Code::NO_NODE => drop(self.exist.insert(path.clone())),
-            Ask::GetChildren { path, watch: true } | Ask::GetChildren2 { path, watch: true } if ok => {
+            SimRequest::GetData { path, watch: true } if ok => drop(self.data.insert(path.clone())),
+            SimRequest::Exists { path, watch: true } if ok => drop(self.data.insert(path.clone())),
+            SimRequest::Exists { path, watch: true } if err == Code::NO_NODE => drop(self.exist.insert(path.clone())),
+            SimRequest::GetChildren { path, watch: true } | SimRequest::GetChildren2 { path, watch: true } if ok => {
                 self.child.insert(path.clone());
             }
-            Ask::AddWatch { path, mode } if ok => match mode {
+            SimRequest::AddWatch { path, mode } if ok => match mode {
                 0 => drop(self.persistent.insert(path.clone())),
                 _ => drop(self.recursive.insert(path.clone())),
             },
-            Ask::RemoveWatches { path, kind } if ok => {
+            SimRequest::RemoveWatches { path, kind } if ok => {
                 if matches!(kind, 2 | 3) {
                     self.data.remove(path);
                     self.exist.remove(path);
@@ -540,7 +552,7 @@ impl Beliefs {
     }
 
     /// Removes the watches that an event consumed.
-    fn told(&mut self, kind: i32, path: &str) {
+    fn on_watch_event(&mut self, kind: i32, path: &str) {
         if kind != event::NODE_CHILDREN_CHANGED {
             self.data.remove(path);
             self.exist.remove(path);

@@ -3,7 +3,7 @@
 use falconer_core::log::disk::Disk;
 use falconer_core::log::snapshot::zxid_of;
 use falconer_core::testing::disk::SimDisk;
-use falconer_core::testing::random::Dice;
+use falconer_core::testing::random::SimRng;
 use falconer_wire::limits::BLOCK_BYTES;
 
 /// Returns the file and offset of each non-empty block.
@@ -38,7 +38,7 @@ pub fn rot_snapshot(disk: &SimDisk, pick: u32) -> bool {
 }
 
 fn rot_one_of(disk: &SimDisk, blocks: &[(String, u64)], pick: u32) -> bool {
-    let mut dice = Dice::new(u64::from(pick));
+    let mut dice = SimRng::new(u64::from(pick));
     if blocks.is_empty() {
         return false;
     }
@@ -55,7 +55,7 @@ fn rot_one_of(disk: &SimDisk, blocks: &[(String, u64)], pick: u32) -> bool {
 /// Overwrites one block with another. The source keeps its data or reads as zeros; zeros only if it was written after the target, because a
 /// later write to the target would have overwritten it.
 pub fn misdirect(disk: &SimDisk, pick: u32) -> bool {
-    let mut dice = Dice::new(u64::from(pick));
+    let mut dice = SimRng::new(u64::from(pick));
     let blocks: Vec<_> = used_blocks(disk).into_iter().filter(|(name, _)| name.starts_with("log.")).collect();
     if blocks.len() < 2 {
         return false;

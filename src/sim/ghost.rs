@@ -1,24 +1,24 @@
-//! Checks the replication invariants listed in docs/zab.md. It tracks the committed history, all proposals, each server's durable log,
+//! Checks the replication invariants listed in docs/internals/replication.md. It tracks the committed history, all proposals, each server's durable log,
 //! leaders and votes, using only the servers' observable actions. The first violation panics with the invariant's id.
 
-use crate::lies::Known;
+use crate::lies::ProtocolFacts;
 use falconer_core::zab::electorate::members_in;
-use falconer_core::zab::message::{Message, Term};
+use falconer_core::zab::message::{EpochKind, PeerMessage};
 use falconer_core::zab::quorum::Ensemble;
-use falconer_wire::batch::{Batch, Position};
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::txn::ArchivedOp;
 use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The replication invariant checker. Servers are indexed by id.
-pub struct Ghost {
+pub struct InvariantChecker {
     /// The membership as of the last committed batch.
     ensemble: Ensemble,
     /// Proposed but uncommitted memberships, by zxid.
     lists: BTreeMap<Zxid, Ensemble>,
     /// Positions of all membership records ever proposed.
-    changes: Vec<Position>,
+    changes: Vec<LogPosition>,
     /// The zxid of the last membership and the membership before it, kept until servers can know that the change is committed.
     leaving: Option<(Zxid, Ensemble)>,
     /// The voters of all memberships so far.
@@ -26,26 +26,26 @@ pub struct Ghost {
     /// The voters in the static configuration.
     configured: Vec<u16>,
     /// The committed history. Append-only.
-    committed: Vec<Position>,
+    committed: Vec<LogPosition>,
     /// The highest commit zxid of any voter. Publishing may lag behind it during a tree replacement.
     called: Zxid,
     /// By first zxid: the batch that was proposed there.
-    proposed: BTreeMap<Zxid, Position>,
+    proposed: BTreeMap<Zxid, LogPosition>,
     leaders: BTreeMap<u32, u16>,
     votes: BTreeMap<(u16, u32), u16>,
-    calls: BTreeMap<(u16, u16, u32), Term>,
-    servers: BTreeMap<u16, Seen>,
+    calls: BTreeMap<(u16, u16, u32), EpochKind>,
+    servers: BTreeMap<u16, ObservedServer>,
     /// Servers whose disk was replaced and not yet admitted.
     outsiders: BTreeSet<u16>,
 }
 
 /// The observed state of one server.
 #[derive(Default)]
-struct Seen {
+struct ObservedServer {
     /// Durable batch ends. Everything up to `floor` is in the snapshot.
-    durable: Vec<Position>,
+    durable: Vec<LogPosition>,
     /// Batches appended but not durable yet.
-    taken: Vec<Position>,
+    taken: Vec<LogPosition>,
     floor: Zxid,
     promised: u32,
     /// How many batches of the committed history it has published in this run.
@@ -53,31 +53,31 @@ struct Seen {
     wiped: bool,
     incarnation: u128,
     /// Batches on replaced disks, which may have been acknowledged.
-    lost: Vec<Position>,
+    lost: Vec<LogPosition>,
     lost_floor: Zxid,
 }
 
-impl Seen {
-    fn has(&self, position: Position) -> bool {
+impl ObservedServer {
+    fn has(&self, position: LogPosition) -> bool {
         position.zxid <= self.floor || at(&self.durable, position.zxid) == Some(position)
     }
 }
 
-impl Seen {
+impl ObservedServer {
     /// Whether `position` was on a replaced disk.
-    fn had(&self, position: Position) -> bool {
+    fn had(&self, position: LogPosition) -> bool {
         position.zxid <= self.lost_floor || self.lost.contains(&position)
     }
 }
 
-fn at(ends: &[Position], zxid: Zxid) -> Option<Position> {
+fn at(ends: &[LogPosition], zxid: Zxid) -> Option<LogPosition> {
     ends.binary_search_by_key(&zxid, |p| p.zxid).ok().map(|i| ends[i])
 }
 
-impl Ghost {
-    pub fn new(ensemble: Ensemble) -> Ghost {
-        let servers = ensemble.servers().map(|server| (server, Seen::default())).collect();
-        Ghost {
+impl InvariantChecker {
+    pub fn new(ensemble: Ensemble) -> InvariantChecker {
+        let servers = ensemble.servers().map(|server| (server, ObservedServer::default())).collect();
+        InvariantChecker {
             lists: BTreeMap::new(),
             changes: Vec::new(),
             leaving: None,
@@ -106,7 +106,7 @@ impl Ghost {
         &self.ensemble
     }
 
-    fn seen(&mut self, server: u16) -> &mut Seen {
+    fn seen(&mut self, server: u16) -> &mut ObservedServer {
         self.servers.get_mut(&server).expect("a server of the ensemble")
     }
 
@@ -135,11 +135,11 @@ impl Ghost {
     }
 
     /// Returns recent protocol state, from which plausible faulty messages are built.
-    pub fn known(&self) -> Known {
-        let last = |positions: &mut dyn DoubleEndedIterator<Item = Position>| positions.rev().take(8).collect::<Vec<_>>();
+    pub fn known(&self) -> ProtocolFacts {
+        let last = |positions: &mut dyn DoubleEndedIterator<Item = LogPosition>| positions.rev().take(8).collect::<Vec<_>>();
         let positions = [last(&mut self.committed.iter().copied()), last(&mut self.proposed.values().copied())].concat();
         let epoch = self.leaders.last_key_value().map_or(0, |(epoch, _)| *epoch);
-        Known { epoch, positions, ..Known::default() }
+        ProtocolFacts { epoch, positions, ..ProtocolFacts::default() }
     }
 
     // ---- logs and disks
@@ -178,13 +178,13 @@ impl Ghost {
         let position = batch.position();
         if let Some(members) = members_in(batch).filter(|_| !self.changes.contains(&position)) {
             self.changes.push(position);
-            self.list_proposed(server, position, Ensemble::from(&members));
+            self.on_membership_proposed(server, position, Ensemble::from(&members));
         }
     }
 
     /// Checks a membership proposal: one at a time (C1), and only if a quorum of the new voters has caught up (C2). Proposals of later
     /// leaders are ignored, since this one cannot know them.
-    fn list_proposed(&mut self, server: u16, position: Position, list: Ensemble) {
+    fn on_membership_proposed(&mut self, server: u16, position: LogPosition, list: Ensemble) {
         let first = Zxid::begin(position.zxid.epoch());
         let before = self.lists.range(first..position.zxid).next_back().filter(|(zxid, _)| **zxid > self.called);
         assert!(before.is_none(), "C1: server {server} proposes a membership at {} while {before:?} is in flight", position.zxid);
@@ -196,7 +196,7 @@ impl Ghost {
     }
 
     /// Records that a server's log is durable up to `position`.
-    pub fn durable(&mut self, server: u16, position: Position) {
+    pub fn durable(&mut self, server: u16, position: LogPosition) {
         let seen = self.seen(server);
         assert!(seen.durable.last().is_none_or(|last| last.zxid < position.zxid), "A7: the durable zxid of server {server} decreases");
         let written = seen.taken.iter().position(|taken| *taken == position).expect("D1: it was written");
@@ -204,7 +204,7 @@ impl Ghost {
     }
 
     /// Checks a log truncation (B3).
-    pub fn truncated(&mut self, server: u16, to: Position) {
+    pub fn truncated(&mut self, server: u16, to: LogPosition) {
         let last = self.last_committed();
         let committed = std::mem::take(&mut self.committed);
         let seen = self.seen(server);
@@ -217,7 +217,7 @@ impl Ghost {
     }
 
     /// Checks a snapshot installation (B3, B5).
-    pub fn installed(&mut self, server: u16, position: Position) {
+    pub fn installed(&mut self, server: u16, position: LogPosition) {
         assert_eq!(at(&self.committed, position.zxid), Some(position), "B5: server {server} installs what was never committed");
         let seen = self.seen(server);
         assert!(seen.floor <= position.zxid, "B3: server {server} goes back to an older snapshot");
@@ -235,7 +235,7 @@ impl Ghost {
     }
 
     /// Checks a server's recovered state: no durable batch is lost (B2), and its commit zxid is really committed (D5).
-    pub fn restarted(&mut self, server: u16, promised: u32, ends: &[Position], snapshot: Option<Position>, committed: Zxid) {
+    pub fn restarted(&mut self, server: u16, promised: u32, ends: &[LogPosition], snapshot: Option<LogPosition>, committed: Zxid) {
         let known = self.committed.partition_point(|p| p.zxid <= committed);
         let exact = committed == Zxid::ZERO || at(&self.committed, committed).is_some();
         assert!(exact, "D5: server {server} recovers commit zxid {committed}, which was never committed");
@@ -251,9 +251,9 @@ impl Ghost {
 
     /// The disk of a server was replaced.
     pub fn wiped(&mut self, server: u16) {
-        let Seen { durable, floor, mut lost, lost_floor, .. } = std::mem::take(self.seen(server));
+        let ObservedServer { durable, floor, mut lost, lost_floor, .. } = std::mem::take(self.seen(server));
         lost.extend(durable);
-        *self.seen(server) = Seen { wiped: true, lost, lost_floor: lost_floor.max(floor), ..Seen::default() };
+        *self.seen(server) = ObservedServer { wiped: true, lost, lost_floor: lost_floor.max(floor), ..ObservedServer::default() };
         self.votes.retain(|(voter, _), _| *voter != server);
         if !self.committed.is_empty() {
             self.outsiders.insert(server);
@@ -278,7 +278,7 @@ impl Ghost {
     }
 
     /// Checks that an admission was committed without the admitted server (R3), unless its disk was already a member.
-    fn admitted(&mut self, server: u16, incarnation: u128, position: Position) {
+    fn admitted(&mut self, server: u16, incarnation: u128, position: LogPosition) {
         let others =
             self.ensemble.is_quorum(|voter| voter != server && (self.servers[&voter].has(position) || self.servers[&voter].had(position)));
         assert!(others || !self.outsiders.contains(&server), "R3: server {server} is admitted by {position:x?}, which too few others have");
@@ -290,7 +290,7 @@ impl Ghost {
     // ---- server actions
 
     /// A server leads (A2, and A5 when it begins). `has`: whether its log has a batch end.
-    pub fn leads(&mut self, server: u16, of: u32, has: impl Fn(Position) -> bool) {
+    pub fn leads(&mut self, server: u16, of: u32, has: impl Fn(LogPosition) -> bool) {
         if let Some(known) = self.leaders.insert(of, server) {
             return assert_eq!(known, server, "A2: two servers lead epoch {of}");
         }
@@ -301,34 +301,34 @@ impl Ghost {
     }
 
     /// A message leaves a server (A3, D1, D2, D3).
-    pub fn sends(&mut self, server: u16, to: u16, message: &Message<'_>) {
+    pub fn sends(&mut self, server: u16, to: u16, message: &PeerMessage<'_>) {
         match message {
-            Message::NewEpoch { epoch, term, .. } => {
+            PeerMessage::NewEpoch { epoch, term, .. } => {
                 self.calls.insert((server, to, *epoch), *term);
                 let promised = self.seen(server).promised;
                 assert!(promised >= *epoch, "D2: server {server} calls for epoch {epoch} with {promised} promised");
             }
-            Message::AckEpoch { epoch, granted: true, member, table, .. } => {
+            PeerMessage::AckEpoch { epoch, granted: true, member, table, .. } => {
                 assert!(!member || !self.outsiders.contains(&server), "A4: server {server} votes with a disk that is not admitted");
                 self.votes(server, to, *epoch, table);
             }
-            Message::Ack { upto, .. } if upto.zxid > Zxid::ZERO => {
+            PeerMessage::Ack { upto, .. } if upto.zxid > Zxid::ZERO => {
                 assert!(self.seen(server).has(*upto), "D1: server {server} acknowledges {upto:x?}, which it could lose");
             }
-            Message::PreVote { last, .. } | Message::PreVoteReply { last, .. } if last.zxid > Zxid::ZERO => {
+            PeerMessage::PreVote { last, .. } | PeerMessage::PreVoteReply { last, .. } if last.zxid > Zxid::ZERO => {
                 assert!(self.seen(server).has(*last), "D3: server {server} claims {last:x?}, which it could lose");
             }
             _ => {}
         }
     }
 
-    fn votes(&mut self, server: u16, to: u16, of: u32, table: &[Position]) {
+    fn votes(&mut self, server: u16, to: u16, of: u32, table: &[LogPosition]) {
         let seen = self.seen(server);
         assert!(seen.promised >= of, "D2: server {server} acknowledges epoch {of} with {} promised", seen.promised);
         let last = table.last().copied().unwrap_or_default();
         assert!(last.zxid == Zxid::ZERO || seen.has(last), "D3: server {server} claims {last:x?}, which it could lose");
         // An observer sends the same message to its relay, which has not requested a vote.
-        if self.calls.get(&(to, server, of)).is_some_and(|term| *term != Term::Established) {
+        if self.calls.get(&(to, server, of)).is_some_and(|term| *term != EpochKind::Established) {
             let known = *self.votes.entry((server, of)).or_insert(to);
             assert_eq!(known, to, "A3: server {server} votes twice in epoch {of}");
         }

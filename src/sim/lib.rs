@@ -1,5 +1,5 @@
 //! The deterministic simulator: runs an ensemble's production state machines and formats in one process, with simulated queues, sockets,
-//! disks and clocks driven by a seed. docs/simulator.md lists the faults and the checks.
+//! disks and clocks driven by a seed. docs/internals/simulator.md lists the faults and the checks.
 
 pub mod ask;
 pub mod checker;

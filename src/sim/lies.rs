@@ -2,10 +2,10 @@
 //! never claims a newer membership, which correct servers would have to trust.
 
 use falconer_core::log::snapshot::SnapshotPointer;
-use falconer_core::zab::message::{AnswerCode, Message, Sync, Term};
-use falconer_core::zab::witness::Seen;
+use falconer_core::zab::message::{EpochKind, ForwardResponseCode, PeerMessage, SyncMode};
+use falconer_core::zab::witness::AckWatermark;
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{BatchBuilder, Position};
+use falconer_wire::batch::{BatchBuilder, LogPosition};
 use falconer_wire::code::Code;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::txn::{AclRef, Change, Op, Origin, Txn};
@@ -13,11 +13,11 @@ use falconer_wire::zxid::Zxid;
 
 /// Real protocol state, which makes the generated messages plausible.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
+pub struct ProtocolFacts {
     pub cluster: u128,
     pub epoch: u32,
     /// Batch ends of real histories.
-    pub positions: Vec<Position>,
+    pub positions: Vec<LogPosition>,
     /// Heartbeat rounds, sync attempts and pre-vote rounds seen so far.
     pub numbers: Vec<u64>,
     /// Origins of requests in flight.
@@ -25,8 +25,8 @@ pub struct Known {
 }
 
 /// Returns a frame, possibly malformed. `choose(n)` must return a number below `n`.
-pub fn invent(known: &Known, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> {
-    let mut liar = Liar { known, choose };
+pub fn invent(known: &ProtocolFacts, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> {
+    let mut liar = FaultyPeer { known, choose };
     let mut frame = Vec::new();
     liar.message().encode(&mut frame);
     match liar.one_in(12) {
@@ -42,21 +42,21 @@ pub fn invent(known: &Known, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> 
 }
 
 /// Returns an `Append` that continues the log after `after` and commits random, probably inconsistent transactions.
-pub fn invent_history(known: &Known, after: Position, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> {
-    let (mut liar, mut frame) = (Liar { known, choose }, Vec::new());
+pub fn invent_history(known: &ProtocolFacts, after: LogPosition, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> {
+    let (mut liar, mut frame) = (FaultyPeer { known, choose }, Vec::new());
     let count = 1 + liar.below(3) as u64;
     let batch = Some(liar.batch_of(after, after.zxid.0.wrapping_add(1), count));
     let committed = Zxid(after.zxid.0.saturating_add(count));
-    Message::Append { epoch: known.epoch, committed, round: liar.number(), batch }.encode(&mut frame);
+    PeerMessage::Append { epoch: known.epoch, committed, round: liar.number(), batch }.encode(&mut frame);
     frame
 }
 
-struct Liar<'k, 'c> {
-    known: &'k Known,
+struct FaultyPeer<'k, 'c> {
+    known: &'k ProtocolFacts,
     choose: &'c mut dyn FnMut(usize) -> usize,
 }
 
-impl Liar<'_, '_> {
+impl FaultyPeer<'_, '_> {
     fn below(&mut self, n: usize) -> usize {
         (self.choose)(n) % n.max(1)
     }
@@ -80,20 +80,20 @@ impl Liar<'_, '_> {
         }
     }
 
-    fn position(&mut self) -> Position {
+    fn position(&mut self) -> LogPosition {
         let known = self.known.positions.len();
-        let real = if known > 0 { self.known.positions[self.below(known)] } else { Position::default() };
+        let real = if known > 0 { self.known.positions[self.below(known)] } else { LogPosition::default() };
         match self.below(8) {
-            0 => Position::default(),
-            1 => Position { chain: real.chain ^ 1, ..real },
-            2 => Position { zxid: real.zxid.next(), ..real },
-            3 => Position { zxid: Zxid::MAX, ..real },
+            0 => LogPosition::default(),
+            1 => LogPosition { chain: real.chain ^ 1, ..real },
+            2 => LogPosition { zxid: real.zxid.next(), ..real },
+            3 => LogPosition { zxid: Zxid::MAX, ..real },
             _ => real,
         }
     }
 
-    fn table(&mut self) -> Vec<Position> {
-        let mut table: Vec<Position> = (0..1 + self.below(4)).map(|_| self.position()).collect();
+    fn table(&mut self) -> Vec<LogPosition> {
+        let mut table: Vec<LogPosition> = (0..1 + self.below(4)).map(|_| self.position()).collect();
         table.sort_by_key(|position| position.zxid);
         table.dedup_by_key(|position| position.zxid.epoch());
         table
@@ -168,7 +168,7 @@ impl Liar<'_, '_> {
         }
     }
 
-    fn batch_of(&mut self, after: Position, first: u64, count: u64) -> RawBatch {
+    fn batch_of(&mut self, after: LogPosition, first: u64, count: u64) -> RawBatch {
         let mut builder = BatchBuilder::default();
         for zxid in (0..count).filter_map(|more| first.checked_add(more)) {
             let (origin, session, op) = (self.origin(), self.session(), self.op());
@@ -178,12 +178,12 @@ impl Liar<'_, '_> {
         RawBatch::copy_of(builder.close(cluster, committed, after.chain, AlignedBuf::with_capacity(0)).bytes())
     }
 
-    fn message(&mut self) -> Message<'static> {
+    fn message(&mut self) -> PeerMessage<'static> {
         let (epoch, cluster) = (self.epoch(), self.known.cluster ^ u128::from(self.one_in(10)));
         let (member, granted) = (!self.one_in(4), !self.one_in(3));
         match self.below(19) {
-            0 => Message::PreVote { round: self.number(), last: self.position(), members: Zxid::ZERO, ended: epoch },
-            1 => Message::PreVoteReply {
+            0 => PeerMessage::PreVote { round: self.number(), last: self.position(), members: Zxid::ZERO, ended: epoch },
+            1 => PeerMessage::PreVoteReply {
                 round: self.number(),
                 granted,
                 member,
@@ -193,24 +193,25 @@ impl Liar<'_, '_> {
                 last: self.position(),
             },
             2 | 3 => {
-                let term = [Term::Vote, Term::Bootstrap, Term::Found, Term::Established, Term::Established][self.below(5)];
-                Message::NewEpoch { epoch, term, cluster, last: self.position(), members: Zxid::ZERO, version: 1 }
+                let term = [EpochKind::Vote, EpochKind::Bootstrap, EpochKind::Found, EpochKind::Established, EpochKind::Established]
+                    [self.below(5)];
+                PeerMessage::NewEpoch { epoch, term, cluster, last: self.position(), members: Zxid::ZERO, version: 1 }
             }
             4 | 5 => {
                 let (attempt, promised) = (self.number(), self.epoch());
-                Message::AckEpoch { epoch, attempt, granted, member, incarnation: 1, promised, table: self.table() }
+                PeerMessage::AckEpoch { epoch, attempt, granted, member, incarnation: 1, promised, table: self.table() }
             }
             6 | 7 => {
                 let sync = match self.below(4) {
-                    0 | 1 => Sync::Diff,
-                    2 => Sync::Trunc(self.position()),
-                    _ => Sync::Snap(self.snapshot()),
+                    0 | 1 => SyncMode::Diff,
+                    2 => SyncMode::Trunc(self.position()),
+                    _ => SyncMode::Snap(self.snapshot()),
                 };
-                Message::SyncStart { epoch, attempt: self.number(), sync }
+                PeerMessage::SyncStart { epoch, attempt: self.number(), sync }
             }
-            8 => Message::NeedSnapshot { epoch },
-            9 => Message::SnapshotWanted { epoch, zxid: self.position().zxid, offset: [0, 1, 899, u64::MAX][self.below(4)] },
-            10 => Message::SnapshotChunk {
+            8 => PeerMessage::NeedSnapshot { epoch },
+            9 => PeerMessage::SnapshotWanted { epoch, zxid: self.position().zxid, offset: [0, 1, 899, u64::MAX][self.below(4)] },
+            10 => PeerMessage::SnapshotChunk {
                 epoch,
                 zxid: self.position().zxid,
                 offset: self.below(2) as u64,
@@ -219,24 +220,25 @@ impl Liar<'_, '_> {
             11..=13 => {
                 let batch = (!self.one_in(4)).then(|| self.batch());
                 let committed = if self.one_in(4) { Zxid(self.number()) } else { self.position().zxid };
-                Message::Append { epoch, committed, round: self.number(), batch }
+                PeerMessage::Append { epoch, committed, round: self.number(), batch }
             }
-            14 => Message::Ack { epoch, upto: self.position(), round: self.number(), full: self.one_in(4) },
-            15 => Message::Touch { epoch, round: self.number(), sessions: vec![0, i64::MIN, 1 << 56 | 1] },
+            14 => PeerMessage::Ack { epoch, upto: self.position(), round: self.number(), full: self.one_in(4) },
+            15 => PeerMessage::Touch { epoch, round: self.number(), sessions: vec![0, i64::MIN, 1 << 56 | 1] },
             16 => {
                 let Origin { conn, sequence, boot, shard, .. } = self.origin();
-                let code = [AnswerCode::Refused(Code::MARSHALLING_ERROR), AnswerCode::Drop, AnswerCode::Synced][self.below(3)];
-                Message::Answer { epoch, boot, shard, conn, sequence, after: self.position().zxid, code }
+                let code = [ForwardResponseCode::Refused(Code::MARSHALLING_ERROR), ForwardResponseCode::Drop, ForwardResponseCode::Synced]
+                    [self.below(3)];
+                PeerMessage::Answer { epoch, boot, shard, conn, sequence, after: self.position().zxid, code }
             }
             17 if self.one_in(2) => {
-                Message::Seen { disks: vec![Seen { server: self.below(5) as u16, incarnation: 1, zxid: Zxid(self.number()) }] }
+                PeerMessage::Seen { disks: vec![AckWatermark { server: self.below(5) as u16, incarnation: 1, zxid: Zxid(self.number()) }] }
             }
-            17 if self.one_in(2) => Message::Counts { epoch },
-            17 if self.one_in(2) => Message::Feeds { epoch, on: granted },
-            17 => Message::FedBy { epoch, source: self.below(5) as u16, member, incarnation: 1 },
-            _ if self.one_in(2) => Message::StepDown { heir: self.below(4) as u16 },
+            17 if self.one_in(2) => PeerMessage::Counts { epoch },
+            17 if self.one_in(2) => PeerMessage::Feeds { epoch, on: granted },
+            17 => PeerMessage::FedBy { epoch, source: self.below(5) as u16, member, incarnation: 1 },
+            _ if self.one_in(2) => PeerMessage::StepDown { heir: self.below(4) as u16 },
             // A malformed request.
-            _ => Message::Forward { epoch, boot: 1, shard: u16::MAX, submit: &[1; 50][..self.below(50)] },
+            _ => PeerMessage::Forward { epoch, boot: 1, shard: u16::MAX, submit: &[1; 50][..self.below(50)] },
         }
     }
 }
@@ -244,15 +246,20 @@ impl Liar<'_, '_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_core::testing::random::Dice;
+    use falconer_core::testing::random::SimRng;
     use falconer_core::zab::message::frame_len;
 
     #[test]
     fn most_lies_are_messages() {
-        let known = Known { cluster: 7, epoch: 3, positions: vec![Position { zxid: Zxid::new(3, 4), chain: 5 }], ..Known::default() };
-        let mut dice = Dice::new(1);
+        let known = ProtocolFacts {
+            cluster: 7,
+            epoch: 3,
+            positions: vec![LogPosition { zxid: Zxid::new(3, 4), chain: 5 }],
+            ..ProtocolFacts::default()
+        };
+        let mut dice = SimRng::new(1);
         let frames: Vec<Vec<u8>> = (0..2000).map(|_| invent(&known, &mut |n| dice.below(n))).collect();
-        let whole = |frame: &&Vec<u8>| frame_len(frame) == Ok(Some(frame.len())) && Message::decode(&frame[4..]).is_ok();
+        let whole = |frame: &&Vec<u8>| frame_len(frame) == Ok(Some(frame.len())) && PeerMessage::decode(&frame[4..]).is_ok();
         assert!(frames.iter().filter(whole).count() > 1500);
     }
 }

@@ -17,7 +17,7 @@ const SEARCHED_MAX: usize = 50_000;
 
 /// A register operation. Written values are unique.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Call {
+pub enum RegisterCall {
     Create(u64),
     Set(u64),
     Delete,
@@ -27,7 +27,7 @@ pub enum Call {
 
 /// The result of a register operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reply {
+pub enum RegisterReply {
     Done,
     /// The node unexpectedly existed or was missing.
     Failed,
@@ -36,15 +36,15 @@ pub enum Reply {
 
 /// An operation with its logical call and return times.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Op {
-    pub call: Call,
+pub struct RegisterOp {
+    pub call: RegisterCall,
     pub called: u64,
     /// `None` if the outcome is unknown.
-    pub returned: Option<(u64, Reply)>,
+    pub returned: Option<(u64, RegisterReply)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum LinearizabilityVerdict {
     Linearizable,
     NotLinearizable,
     /// The search was given up.
@@ -52,44 +52,44 @@ pub enum Verdict {
 }
 
 /// Returns the state after `op`, or `None` if its result is inconsistent with `state`. Unknown results always match.
-fn step(state: Option<u64>, op: &Op) -> Option<Option<u64>> {
+fn step(state: Option<u64>, op: &RegisterOp) -> Option<Option<u64>> {
     let reply = op.returned.map(|(_, reply)| reply);
     let change = |applies: bool, after: Option<u64>| match reply {
         None => Some(if applies { after } else { state }),
-        Some(Reply::Done) => applies.then_some(after),
-        Some(Reply::Failed) => (!applies).then_some(state),
-        Some(Reply::Value(_)) => None,
+        Some(RegisterReply::Done) => applies.then_some(after),
+        Some(RegisterReply::Failed) => (!applies).then_some(state),
+        Some(RegisterReply::Value(_)) => None,
     };
     match op.call {
-        Call::Create(value) => change(state.is_none(), Some(value)),
-        Call::Set(value) => change(state.is_some(), Some(value)),
-        Call::Delete => change(state.is_some(), None),
-        Call::Read => (reply.is_none() || reply == Some(Reply::Value(state))).then_some(state),
+        RegisterCall::Create(value) => change(state.is_none(), Some(value)),
+        RegisterCall::Set(value) => change(state.is_some(), Some(value)),
+        RegisterCall::Delete => change(state.is_some(), None),
+        RegisterCall::Read => (reply.is_none() || reply == Some(RegisterReply::Value(state))).then_some(state),
     }
 }
 
 /// Whether some order explains the history of a register that was absent at first. At most 128 operations.
-pub fn check(ops: &[Op]) -> Verdict {
+pub fn check(ops: &[RegisterOp]) -> LinearizabilityVerdict {
     assert!(ops.len() <= 128, "a set of operations is a u128");
     let known: u128 = ops.iter().enumerate().filter(|(_, op)| op.returned.is_some()).fold(0, |set, (i, _)| set | 1 << i);
     let mut seen: HashSet<(u128, Option<u64>), BuildHasherDefault<DefaultHasher>> = HashSet::default();
     let mut stack = vec![(0u128, None)];
     while let Some((done, state)) = stack.pop() {
         if done & known == known {
-            return Verdict::Linearizable;
+            return LinearizabilityVerdict::Linearizable;
         }
         if !seen.insert((done, state)) {
             continue;
         }
         if seen.len() > SEARCHED_MAX {
-            return Verdict::Unknown;
+            return LinearizabilityVerdict::Unknown;
         }
         // The operation that returned first must precede all that were called after its return.
         let open = || ops.iter().enumerate().filter(|(i, _)| done & 1 << i == 0);
         let first_return = open().filter_map(|(_, op)| op.returned).map(|(at, _)| at).min().unwrap_or(u64::MAX);
         // The stack tries known results before unknown ones, and early calls before late ones.
         for known in [false, true] {
-            let ready = |op: &Op| op.called < first_return && op.returned.is_some() == known;
+            let ready = |op: &RegisterOp| op.called < first_return && op.returned.is_some() == known;
             for (i, op) in ops.iter().enumerate().rev().filter(|(i, op)| done & 1 << i == 0 && ready(op)) {
                 if let Some(after) = step(state, op) {
                     stack.push((done | 1 << i, after));
@@ -97,24 +97,24 @@ pub fn check(ops: &[Op]) -> Verdict {
             }
         }
     }
-    Verdict::NotLinearizable
+    LinearizabilityVerdict::NotLinearizable
 }
 
 /// Names an operation of a register.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Token {
+pub struct RegisterOpId {
     register: u64,
     op: usize,
 }
 
-struct Window {
+struct RegisterWindow {
     register: u64,
-    ops: Vec<Op>,
+    ops: Vec<RegisterOp>,
     open: usize,
     unknown: usize,
 }
 
-impl Window {
+impl RegisterWindow {
     fn is_full(&self) -> bool {
         self.ops.len() >= WINDOW || self.unknown >= UNKNOWN_MAX
     }
@@ -123,7 +123,7 @@ impl Window {
 /// The register in use and those that wait for their last answers.
 #[derive(Default)]
 pub struct Registers {
-    windows: Vec<Window>,
+    windows: Vec<RegisterWindow>,
     next: u64,
     now: u64,
     checked: u64,
@@ -138,43 +138,43 @@ impl Registers {
 
     /// The path of the register in use.
     pub fn path(&mut self) -> String {
-        if self.windows.last().is_none_or(Window::is_full) {
-            self.windows.push(Window { register: self.next, ops: Vec::new(), open: 0, unknown: 0 });
+        if self.windows.last().is_none_or(RegisterWindow::is_full) {
+            self.windows.push(RegisterWindow { register: self.next, ops: Vec::new(), open: 0, unknown: 0 });
             self.next += 1;
         }
         format!("/register-{}", self.next - 1)
     }
 
     /// An operation on the register in use is called now.
-    pub fn call(&mut self, call: Call) -> Token {
+    pub fn call(&mut self, call: RegisterCall) -> RegisterOpId {
         let called = self.tick();
         let window = self.windows.last_mut().expect("its path was asked for");
-        window.ops.push(Op { call, called, returned: None });
+        window.ops.push(RegisterOp { call, called, returned: None });
         window.open += 1;
-        Token { register: window.register, op: window.ops.len() - 1 }
+        RegisterOpId { register: window.register, op: window.ops.len() - 1 }
     }
 
     /// Completes an operation. `reply` is `None` if it was rejected without effect.
-    pub fn complete(&mut self, token: Token, reply: Option<Reply>) {
+    pub fn complete(&mut self, token: RegisterOpId, reply: Option<RegisterReply>) {
         let now = self.tick();
         let window = self.windows.iter_mut().find(|w| w.register == token.register).expect("it has an open operation");
         window.ops[token.op].returned = reply.map(|reply| (now, reply));
         if reply.is_none() {
             // Turn it into a read with an unknown outcome, which constrains nothing.
-            window.ops[token.op].call = Call::Read;
+            window.ops[token.op].call = RegisterCall::Read;
         }
         self.done(token);
     }
 
     /// Marks an operation's outcome as unknown.
-    pub fn unknown(&mut self, token: Token) {
+    pub fn unknown(&mut self, token: RegisterOpId) {
         self.tick();
         let window = self.windows.iter_mut().find(|w| w.register == token.register).expect("it has an open operation");
-        window.unknown += usize::from(window.ops[token.op].call != Call::Read);
+        window.unknown += usize::from(window.ops[token.op].call != RegisterCall::Read);
         self.done(token);
     }
 
-    fn done(&mut self, token: Token) {
+    fn done(&mut self, token: RegisterOpId) {
         let in_use = self.windows.last().map(|w| w.register);
         let at = self.windows.iter().position(|w| w.register == token.register).expect("it has an open operation");
         self.windows[at].open -= 1;
@@ -185,12 +185,12 @@ impl Registers {
         }
     }
 
-    fn judge(&mut self, window: &Window) {
+    fn judge(&mut self, window: &RegisterWindow) {
         self.checked += 1;
         match check(&window.ops) {
-            Verdict::Linearizable => {}
-            Verdict::Unknown => self.unknown += 1,
-            Verdict::NotLinearizable => panic!("E1: register {} is not linearizable: {:?}", window.register, window.ops),
+            LinearizabilityVerdict::Linearizable => {}
+            LinearizabilityVerdict::Unknown => self.unknown += 1,
+            LinearizabilityVerdict::NotLinearizable => panic!("E1: register {} is not linearizable: {:?}", window.register, window.ops),
         }
     }
 
@@ -211,57 +211,66 @@ impl Registers {
 mod tests {
     use super::*;
 
-    fn op(call: Call, called: u64, returned: u64, reply: Reply) -> Op {
-        Op { call, called, returned: Some((returned, reply)) }
+    fn op(call: RegisterCall, called: u64, returned: u64, reply: RegisterReply) -> RegisterOp {
+        RegisterOp { call, called, returned: Some((returned, reply)) }
     }
 
-    fn lost(call: Call, called: u64) -> Op {
-        Op { call, called, returned: None }
+    fn lost(call: RegisterCall, called: u64) -> RegisterOp {
+        RegisterOp { call, called, returned: None }
     }
 
-    const DONE: Reply = Reply::Done;
+    const DONE: RegisterReply = RegisterReply::Done;
 
-    fn read(called: u64, returned: u64, value: Option<u64>) -> Op {
-        op(Call::Read, called, returned, Reply::Value(value))
+    fn read(called: u64, returned: u64, value: Option<u64>) -> RegisterOp {
+        op(RegisterCall::Read, called, returned, RegisterReply::Value(value))
     }
 
     #[test]
     fn sequential_histories_need_the_last_value() {
-        let history = |seen| [op(Call::Create(1), 1, 2, DONE), op(Call::Set(2), 3, 4, DONE), read(5, 6, seen)];
-        assert_eq!(check(&history(Some(2))), Verdict::Linearizable);
+        let history = |seen| [op(RegisterCall::Create(1), 1, 2, DONE), op(RegisterCall::Set(2), 3, 4, DONE), read(5, 6, seen)];
+        assert_eq!(check(&history(Some(2))), LinearizabilityVerdict::Linearizable);
         for wrong in [Some(1), Some(3), None] {
-            assert_eq!(check(&history(wrong)), Verdict::NotLinearizable, "{wrong:?}");
+            assert_eq!(check(&history(wrong)), LinearizabilityVerdict::NotLinearizable, "{wrong:?}");
         }
     }
 
     #[test]
     fn a_stale_read_is_found_and_an_overlapping_one_is_fine() {
-        let writes = [op(Call::Create(1), 1, 2, DONE), op(Call::Set(2), 3, 8, DONE)];
-        let with = |reads: &[Op]| check(&[&writes[..], reads].concat());
-        assert_eq!(with(&[read(4, 5, Some(2)), read(6, 7, Some(2))]), Verdict::Linearizable);
-        assert_eq!(with(&[read(4, 5, Some(1)), read(6, 7, Some(2))]), Verdict::Linearizable);
+        let writes = [op(RegisterCall::Create(1), 1, 2, DONE), op(RegisterCall::Set(2), 3, 8, DONE)];
+        let with = |reads: &[RegisterOp]| check(&[&writes[..], reads].concat());
+        assert_eq!(with(&[read(4, 5, Some(2)), read(6, 7, Some(2))]), LinearizabilityVerdict::Linearizable);
+        assert_eq!(with(&[read(4, 5, Some(1)), read(6, 7, Some(2))]), LinearizabilityVerdict::Linearizable);
         // New, then old: no order explains it, although both overlap the write.
-        assert_eq!(with(&[read(4, 5, Some(2)), read(6, 7, Some(1))]), Verdict::NotLinearizable);
-        assert_eq!(with(&[read(9, 10, Some(1))]), Verdict::NotLinearizable);
+        assert_eq!(with(&[read(4, 5, Some(2)), read(6, 7, Some(1))]), LinearizabilityVerdict::NotLinearizable);
+        assert_eq!(with(&[read(9, 10, Some(1))]), LinearizabilityVerdict::NotLinearizable);
     }
 
     #[test]
     fn errors_are_answers_too() {
-        let failed = |call, called| op(call, called, called + 1, Reply::Failed);
-        assert_eq!(check(&[failed(Call::Delete, 1), failed(Call::Set(1), 3), op(Call::Create(2), 5, 6, DONE)]), Verdict::Linearizable);
-        assert_eq!(check(&[op(Call::Create(2), 1, 2, DONE), failed(Call::Delete, 3)]), Verdict::NotLinearizable);
-        assert_eq!(check(&[failed(Call::Create(2), 1)]), Verdict::NotLinearizable);
-        assert_eq!(check(&[op(Call::Create(2), 1, 2, DONE), op(Call::Create(3), 3, 4, DONE)]), Verdict::NotLinearizable);
+        let failed = |call, called| op(call, called, called + 1, RegisterReply::Failed);
+        assert_eq!(
+            check(&[failed(RegisterCall::Delete, 1), failed(RegisterCall::Set(1), 3), op(RegisterCall::Create(2), 5, 6, DONE)]),
+            LinearizabilityVerdict::Linearizable
+        );
+        assert_eq!(
+            check(&[op(RegisterCall::Create(2), 1, 2, DONE), failed(RegisterCall::Delete, 3)]),
+            LinearizabilityVerdict::NotLinearizable
+        );
+        assert_eq!(check(&[failed(RegisterCall::Create(2), 1)]), LinearizabilityVerdict::NotLinearizable);
+        assert_eq!(
+            check(&[op(RegisterCall::Create(2), 1, 2, DONE), op(RegisterCall::Create(3), 3, 4, DONE)]),
+            LinearizabilityVerdict::NotLinearizable
+        );
     }
 
     #[test]
     fn what_is_lost_may_have_happened_once_or_never() {
-        let create = op(Call::Create(1), 1, 2, DONE);
-        let set = lost(Call::Set(2), 3);
-        assert_eq!(check(&[create, set, read(5, 6, Some(1)), read(7, 8, Some(2))]), Verdict::Linearizable);
-        assert_eq!(check(&[create, set, read(5, 6, Some(1)), read(7, 8, Some(1))]), Verdict::Linearizable);
-        assert_eq!(check(&[create, set, read(5, 6, Some(2)), read(7, 8, Some(1))]), Verdict::NotLinearizable);
-        assert_eq!(check(&[create, read(3, 4, Some(2)), lost(Call::Set(2), 5)]), Verdict::NotLinearizable);
+        let create = op(RegisterCall::Create(1), 1, 2, DONE);
+        let set = lost(RegisterCall::Set(2), 3);
+        assert_eq!(check(&[create, set, read(5, 6, Some(1)), read(7, 8, Some(2))]), LinearizabilityVerdict::Linearizable);
+        assert_eq!(check(&[create, set, read(5, 6, Some(1)), read(7, 8, Some(1))]), LinearizabilityVerdict::Linearizable);
+        assert_eq!(check(&[create, set, read(5, 6, Some(2)), read(7, 8, Some(1))]), LinearizabilityVerdict::NotLinearizable);
+        assert_eq!(check(&[create, read(3, 4, Some(2)), lost(RegisterCall::Set(2), 5)]), LinearizabilityVerdict::NotLinearizable);
     }
 
     #[test]
@@ -269,10 +278,10 @@ mod tests {
     fn a_window_is_judged_when_the_run_ends() {
         let mut registers = Registers::default();
         assert_eq!(registers.path(), "/register-0");
-        let create = registers.call(Call::Create(1));
-        registers.complete(create, Some(Reply::Done));
-        let read = registers.call(Call::Read);
-        registers.complete(read, Some(Reply::Value(None)));
+        let create = registers.call(RegisterCall::Create(1));
+        registers.complete(create, Some(RegisterReply::Done));
+        let read = registers.call(RegisterCall::Read);
+        registers.complete(read, Some(RegisterReply::Value(None)));
         registers.finish();
     }
 
@@ -281,8 +290,8 @@ mod tests {
         let mut registers = Registers::default();
         for i in 0..WINDOW as u64 {
             registers.path();
-            let call = registers.call(if i == 0 { Call::Create(1) } else { Call::Set(i) });
-            registers.complete(call, Some(Reply::Done));
+            let call = registers.call(if i == 0 { RegisterCall::Create(1) } else { RegisterCall::Set(i) });
+            registers.complete(call, Some(RegisterReply::Done));
         }
         assert_eq!((registers.path().as_str(), registers.windows()), ("/register-1", (1, 0)));
     }

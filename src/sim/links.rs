@@ -1,12 +1,12 @@
 //! The peer links of one simulated server, as its pipeline sees them. Incoming bytes are split into frames; outgoing messages go to the
 //! most recently announced link.
 
-use falconer_core::peer::Frame;
-use falconer_core::pipeline::PeerNews;
+use falconer_core::peer::PeerFrame;
+use falconer_core::pipeline::PeerEvent;
 use falconer_core::zab::message::frame_len;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-struct Link {
+struct SimPeerLink {
     generation: u64,
     /// The pipeline has received the `Up` event.
     announced: bool,
@@ -16,19 +16,19 @@ struct Link {
 
 /// The peer links of one server and their pending events.
 #[derive(Default)]
-pub struct PeerLinks {
-    links: BTreeMap<u16, Link>,
-    news: VecDeque<PeerNews>,
+pub struct SimPeerLinks {
+    links: BTreeMap<u16, SimPeerLink>,
+    news: VecDeque<PeerEvent>,
     /// Peers whose `Down` event was delivered in this loop iteration.
     fallen: BTreeSet<u16>,
 }
 
-impl PeerLinks {
+impl SimPeerLinks {
     /// Adds a connection to `peer`, replacing any existing one.
     pub fn up(&mut self, peer: u16, version: u16, generation: u64) {
         self.end(peer);
-        self.links.insert(peer, Link { generation, announced: false, partial: Vec::new() });
-        self.news.push_back(PeerNews::Up { peer, version });
+        self.links.insert(peer, SimPeerLink { generation, announced: false, partial: Vec::new() });
+        self.news.push_back(PeerEvent::Up { peer, version });
     }
 
     /// That connection is gone.
@@ -40,13 +40,13 @@ impl PeerLinks {
 
     /// Closes the connection and drops its undelivered events.
     pub fn close(&mut self, peer: u16) {
-        self.news.retain(|news| !matches!(news, PeerNews::Message { peer: from, .. } if *from == peer));
+        self.news.retain(|news| !matches!(news, PeerEvent::Message { peer: from, .. } if *from == peer));
         self.end(peer);
     }
 
     fn end(&mut self, peer: u16) {
         match self.links.remove(&peer) {
-            Some(link) if link.announced => self.news.push_back(PeerNews::Down { peer, why: String::new() }),
+            Some(link) if link.announced => self.news.push_back(PeerEvent::Down { peer, why: String::new() }),
             // The link was never announced, so it needs no `Down` event.
             Some(_) => self.forget_last(peer),
             None => {}
@@ -55,7 +55,7 @@ impl PeerLinks {
 
     fn forget_last(&mut self, peer: u16) {
         let begin =
-            self.news.iter().position(|news| matches!(news, PeerNews::Up { peer: up, .. } if *up == peer)).expect("it was not announced");
+            self.news.iter().position(|news| matches!(news, PeerEvent::Up { peer: up, .. } if *up == peer)).expect("it was not announced");
         let later = self.news.split_off(begin);
         self.news.extend(later.into_iter().filter(|news| news.peer() != peer));
     }
@@ -72,7 +72,7 @@ impl PeerLinks {
         while let Some(len) = frame_len(&link.partial).expect("servers send frames") {
             let rest = link.partial.split_off(len);
             let fields = std::mem::replace(&mut link.partial, rest).split_off(4);
-            self.news.push_back(PeerNews::Message { peer, frame: Frame { fields, batch: None } });
+            self.news.push_back(PeerEvent::Message { peer, frame: PeerFrame { fields, batch: None } });
         }
     }
 
@@ -82,17 +82,17 @@ impl PeerLinks {
     }
 
     /// Returns the next event. An `Up` that follows a `Down` of the same peer waits for the next loop iteration.
-    pub fn next_news(&mut self) -> Option<PeerNews> {
+    pub fn next_news(&mut self) -> Option<PeerEvent> {
         let fallen = &self.fallen;
-        let news = self.news.pop_front_if(|news| !matches!(news, PeerNews::Up { peer, .. } if fallen.contains(peer)))?;
+        let news = self.news.pop_front_if(|news| !matches!(news, PeerEvent::Up { peer, .. } if fallen.contains(peer)))?;
         match &news {
-            PeerNews::Up { peer, .. } => {
+            PeerEvent::Up { peer, .. } => {
                 if let Some(link) = self.links.get_mut(peer) {
                     link.announced = true;
                 }
             }
-            PeerNews::Down { peer, .. } => drop(self.fallen.insert(*peer)),
-            PeerNews::Message { .. } => {}
+            PeerEvent::Down { peer, .. } => drop(self.fallen.insert(*peer)),
+            PeerEvent::Message { .. } => {}
         }
         Some(news)
     }

@@ -1,9 +1,9 @@
 //! A simulated machine: its disk, clocks, server process and active faults.
 
-use crate::process::Process;
-use falconer_core::pipeline::Now;
+use crate::process::SimProcess;
+use falconer_core::pipeline::ClockReading;
 use falconer_core::testing::disk::SimDisk;
-use falconer_core::testing::random::Dice;
+use falconer_core::testing::random::SimRng;
 use falconer_wire::version;
 use std::rc::Rc;
 
@@ -11,18 +11,18 @@ const WALL_MS: i64 = 1_700_000_000_000;
 
 /// The clocks of a machine. They start anywhere and run at a rate of their own; only the wall clock ever jumps.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock {
+pub struct MachineClock {
     started_ms: u64,
     /// Clock drift, in ppm.
     ppm: i64,
     wall_ms: i64,
 }
 
-impl Clock {
-    fn roll(drift_ppm: u32, dice: &mut Dice) -> Clock {
+impl MachineClock {
+    fn roll(drift_ppm: u32, dice: &mut SimRng) -> MachineClock {
         let ppm = dice.below(2 * drift_ppm as usize + 1) as i64 - i64::from(drift_ppm);
         let wrong_ms = if drift_ppm > 0 { dice.below(4000) as i64 - 2000 } else { 0 };
-        Clock { started_ms: dice.below(100_000) as u64, ppm, wall_ms: WALL_MS + wrong_ms }
+        MachineClock { started_ms: dice.below(100_000) as u64, ppm, wall_ms: WALL_MS + wrong_ms }
     }
 
     /// Returns the monotonic clock's value at simulated time `now_us`.
@@ -31,9 +31,9 @@ impl Clock {
         self.started_ms + ran_us as u64 / 1000
     }
 
-    pub fn read(&self, now_us: u64) -> Now {
+    pub fn read(&self, now_us: u64) -> ClockReading {
         let ms = self.now_ms(now_us);
-        Now { ms, us: ms * 1000, wall_ms: self.wall_ms + ms as i64 }
+        ClockReading { ms, us: ms * 1000, wall_ms: self.wall_ms + ms as i64 }
     }
 
     pub fn step(&mut self, by_ms: i64) {
@@ -42,10 +42,10 @@ impl Clock {
 }
 
 /// The state of one machine, which outlives its server process.
-pub struct Machine {
+pub struct SimMachine {
     pub disk: Rc<SimDisk>,
-    pub clock: Clock,
-    pub process: Option<Process>,
+    pub clock: MachineClock,
+    pub process: Option<SimProcess>,
     /// The newest protocol version of the installed release. The running process may be older.
     pub reads: u16,
     pub paused_until_us: u64,
@@ -63,7 +63,7 @@ pub struct Machine {
     pub put_back: bool,
     /// Its configuration lists no other server.
     pub has_stale_config: bool,
-    /// See [`falconer_core::log::recovery::Recovered::salted`]. It changes only where nothing else tells two runs apart.
+    /// See [`falconer_core::log::recovery::RecoveredLog::salted`]. It changes only where nothing else tells two runs apart.
     pub salt: u64,
     pub next_incarnation: u64,
     /// The id of the current server run in request origins.
@@ -71,11 +71,11 @@ pub struct Machine {
     pub formats: u64,
 }
 
-impl Machine {
-    pub fn new(disk: SimDisk, drift_ppm: u32, dice: &mut Dice) -> Machine {
-        Machine {
+impl SimMachine {
+    pub fn new(disk: SimDisk, drift_ppm: u32, dice: &mut SimRng) -> SimMachine {
+        SimMachine {
             disk: Rc::new(disk),
-            clock: Clock::roll(drift_ppm, dice),
+            clock: MachineClock::roll(drift_ppm, dice),
             process: None,
             reads: version::NEWEST,
             paused_until_us: 0,

@@ -1,12 +1,12 @@
 //! The simulated network between servers, at the level of connections. Bytes arrive in order, delayed and possibly in chunks. They wait
 //! during a partition and are lost when the connection breaks.
 
-use falconer_core::testing::random::Dice;
+use falconer_core::testing::random::SimRng;
 use std::collections::{BTreeMap, VecDeque};
 
 /// One direction of a connection.
 #[derive(Default)]
-struct Pipe {
+struct SimPipe {
     /// Chunks in flight, with their arrival times in µs.
     queue: VecDeque<(u64, Vec<u8>)>,
     last_us: u64,
@@ -14,10 +14,10 @@ struct Pipe {
 
 /// Connections between servers.
 #[derive(Default)]
-pub struct Net {
+pub struct SimNetwork {
     /// The generation of the connection between two servers, if there is one; the smaller number first.
     up: BTreeMap<(u16, u16), u64>,
-    pipes: BTreeMap<(u16, u16), Pipe>,
+    pipes: BTreeMap<(u16, u16), SimPipe>,
     /// End time of each one-way partition, in µs.
     cuts: BTreeMap<(u16, u16), u64>,
     next_generation: u64,
@@ -29,7 +29,7 @@ fn pair(a: u16, b: u16) -> (u16, u16) {
     (a.min(b), a.max(b))
 }
 
-impl Net {
+impl SimNetwork {
     /// The generation of the connection, if there is one.
     pub fn generation(&self, a: u16, b: u16) -> Option<u64> {
         self.up.get(&pair(a, b)).copied()
@@ -38,8 +38,8 @@ impl Net {
     /// A new connection.
     pub fn connect(&mut self, a: u16, b: u16) -> u64 {
         self.next_generation += 1;
-        self.pipes.insert((a, b), Pipe::default());
-        self.pipes.insert((b, a), Pipe::default());
+        self.pipes.insert((a, b), SimPipe::default());
+        self.pipes.insert((b, a), SimPipe::default());
         self.up.insert(pair(a, b), self.next_generation);
         self.next_generation
     }
@@ -66,7 +66,7 @@ impl Net {
     }
 
     /// Sends bytes; returns when they arrive, None if there is no connection.
-    pub fn send(&mut self, from: u16, to: u16, bytes: &[u8], now_us: u64, dice: &mut Dice) -> Option<u64> {
+    pub fn send(&mut self, from: u16, to: u16, bytes: &[u8], now_us: u64, dice: &mut SimRng) -> Option<u64> {
         let open_us = self.open_us(from, to, now_us);
         let pipe = self.pipes.get_mut(&(from, to))?;
         let tail_us = if dice.chance(2) { dice.below(30_000) as u64 } else { 0 };

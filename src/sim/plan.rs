@@ -1,14 +1,14 @@
 //! The plan of a run: the numbers of servers, shards and clients, and each fault with its time. A plan is derived from a seed and runs
 //! deterministically, so a failing one can be shrunk and saved. A standalone server's disk is never corrupted or replaced.
 
-use crate::scenario::Story;
-use falconer_core::testing::random::Dice;
+use crate::scenario::Scenario;
+use falconer_core::testing::random::SimRng;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// An injected fault. Servers are numbered from 1; 0 means the current leader. Times are in ms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Fault {
+pub enum SimFault {
     /// The process dies; what it wrote without syncing stays visible.
     Kill { server: u16, down_ms: u64 },
     /// SIGTERM: the process answers its clients, closes their connections, and ends.
@@ -73,7 +73,7 @@ pub enum Fault {
 
 /// The main workload of the clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Focus {
+pub enum WorkloadFocus {
     /// Everything, each client with weights of its own.
     Everything,
     /// Registers and syncs, which expose stale reads.
@@ -88,15 +88,15 @@ pub enum Focus {
 
 /// The parameters and faults of one run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct SimPlan {
     pub seed: u64,
     /// The scenario that generated the faults, if any.
-    pub story: Option<Story>,
+    pub story: Option<Scenario>,
     pub voters: u16,
     pub observers: u16,
     pub shards: usize,
     pub clients: usize,
-    pub focus: Focus,
+    pub focus: WorkloadFocus,
     /// Duration of faults and load. Afterwards all faults heal and the ensemble must converge.
     pub duration_ms: u64,
     /// The fault phase ends early after this many events.
@@ -136,31 +136,31 @@ pub struct Plan {
     #[serde(default)]
     pub upgrades: bool,
     /// When each fault strikes, in ms, in order.
-    pub faults: Vec<(u64, Fault)>,
+    pub faults: Vec<(u64, SimFault)>,
 }
 
 /// Number of fault kinds that are drawn independently.
 const KINDS: usize = 21;
 
-impl Plan {
+impl SimPlan {
     /// Derives the plan of a seed. Favours small ensembles and dense faults, which find the most bugs.
-    pub fn of_seed(seed: u64) -> Plan {
-        let mut dice = Dice::new(seed ^ 0xfa17);
+    pub fn of_seed(seed: u64) -> SimPlan {
+        let mut dice = SimRng::new(seed ^ 0xfa17);
         let voters = *dice.pick(&[1, 3, 3, 3, 3, 3, 5]);
         let observers = if voters > 1 && dice.chance(25) { 1 } else { 0 };
         let duration_ms = 1500 + dice.below(5000) as u64;
-        let mut plan = Plan {
+        let mut plan = SimPlan {
             seed,
-            story: Story::roll(&mut dice).filter(|_| voters > 1),
+            story: Scenario::roll(&mut dice).filter(|_| voters > 1),
             voters,
             observers,
             shards: 1 + dice.below(2),
             clients: 1 + dice.below(5),
             focus: match dice.below(100) {
-                0..15 => Focus::Recipes,
-                15..25 => Focus::Permissions,
-                25..30 => Focus::Restores,
-                _ => Focus::Everything,
+                0..15 => WorkloadFocus::Recipes,
+                15..25 => WorkloadFocus::Permissions,
+                25..30 => WorkloadFocus::Restores,
+                _ => WorkloadFocus::Everything,
             },
             duration_ms,
             events_max: 50_000,
@@ -170,7 +170,7 @@ impl Plan {
             drift_ppm: *dice.pick(&[0, 200, 1000, 20_000]),
             tight: dice.chance(25),
             small_writes: false,
-            offloads: Dice::new(seed ^ 0x0ff1).chance(15),
+            offloads: SimRng::new(seed ^ 0x0ff1).chance(15),
             linearizable_reads: false,
             local_sessions: false,
             relays: false,
@@ -182,28 +182,28 @@ impl Plan {
         if plan.reconfigures {
             plan.observers += dice.below(3) as u16;
         }
-        let mut relay_dice = Dice::new(seed ^ 0x4e1a);
+        let mut relay_dice = SimRng::new(seed ^ 0x4e1a);
         if voters > 1 && relay_dice.chance(25) {
             plan.relays = true;
             plan.observers = plan.observers.max(1 + relay_dice.below(3) as u16);
         }
         match plan.story {
-            Some(story) => story.tell(&mut plan, &mut dice),
+            Some(story) => story.apply_to(&mut plan, &mut dice),
             None => plan.roll_faults(&mut dice),
         }
         plan.faults.sort_by_key(|(at_ms, _)| *at_ms);
         // A faulty observer must not be promoted to a voter.
-        plan.reconfigures &= !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Lie { .. }));
+        plan.reconfigures &= !plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::Lie { .. }));
         // With a full disk, a rejected request cannot be distinguished from a waiting one.
-        let refuses = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::DiskFull { .. }));
+        let refuses = plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::DiskFull { .. }));
         plan.linearizable_reads = dice.chance(20) && !refuses;
         // A separate generator keeps the seeds that detect known bugs valid.
-        plan.stop_in_order(&mut Dice::new(seed ^ 0x5709));
+        plan.stop_in_order(&mut SimRng::new(seed ^ 0x5709));
         // Observers trust their relay, so a faulty observer must not be one.
-        plan.relays &= !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Lie { .. }));
+        plan.relays &= !plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::Lie { .. }));
         // Also a separate generator. Not with restores, which end local sessions without a transaction that the checker could see.
-        plan.local_sessions = Dice::new(seed ^ 0x11ac).chance(20) && plan.servers() > 1 && plan.focus != Focus::Restores;
-        plan.roll_upgrades(&mut Dice::new(seed ^ 0x0b5e));
+        plan.local_sessions = SimRng::new(seed ^ 0x11ac).chance(20) && plan.servers() > 1 && plan.focus != WorkloadFocus::Restores;
+        plan.roll_upgrades(&mut SimRng::new(seed ^ 0x0b5e));
         plan
     }
 
@@ -211,7 +211,7 @@ impl Plan {
         self.voters + self.observers
     }
 
-    fn roll_faults(&mut self, dice: &mut Dice) {
+    fn roll_faults(&mut self, dice: &mut SimRng) {
         let every_ms = *dice.pick(&[30, 100, 300, 1000]);
         let kinds: Vec<usize> = (0..KINDS).filter(|_| dice.chance(50)).collect();
         let mut at_ms = 100 + dice.below(600) as u64;
@@ -226,79 +226,79 @@ impl Plan {
     }
 
     /// Turns some kills into graceful stops.
-    fn stop_in_order(&mut self, dice: &mut Dice) {
+    fn stop_in_order(&mut self, dice: &mut SimRng) {
         for (_, fault) in &mut self.faults {
-            if let Fault::Kill { server, down_ms } = *fault
+            if let SimFault::Kill { server, down_ms } = *fault
                 && dice.chance(30)
             {
-                *fault = Fault::Stop { server, down_ms };
+                *fault = SimFault::Stop { server, down_ms };
             }
         }
     }
 
     /// Adds a rolling upgrade to some runs.
-    fn roll_upgrades(&mut self, dice: &mut Dice) {
+    fn roll_upgrades(&mut self, dice: &mut SimRng) {
         self.upgrades = dice.chance(15);
         if self.upgrades {
             for server in 1..=self.servers() {
                 let (at_ms, down_ms) = (dice.below(self.duration_ms as usize) as u64, *dice.pick(&[1, 50, 400]));
-                self.faults.push((at_ms, Fault::Upgrade { server, down_ms }));
+                self.faults.push((at_ms, SimFault::Upgrade { server, down_ms }));
             }
             self.faults.sort_by_key(|(at_ms, _)| *at_ms);
         }
     }
 
     /// Returns a random server id, or 0 for the leader.
-    fn roll_server(&self, dice: &mut Dice) -> u16 {
+    fn roll_server(&self, dice: &mut SimRng) -> u16 {
         if dice.chance(20) { 0 } else { 1 + dice.below(usize::from(self.servers())) as u16 }
     }
 
-    fn roll_fault(&self, kind: usize, dice: &mut Dice) -> Fault {
+    fn roll_fault(&self, kind: usize, dice: &mut SimRng) -> SimFault {
         let (server, other) = (self.roll_server(dice), self.roll_server(dice));
         let voter = 1 + dice.below(usize::from(self.voters)) as u16;
         let down_ms = *dice.pick(&[1, 20, 100, 400, 1500]);
         let for_ms = *dice.pick(&[10, 60, 150, 400, 1200]);
         let pick = dice.roll() as u32;
         match kind {
-            0 => Fault::Kill { server, down_ms },
-            1 => Fault::PowerCut { server, down_ms },
-            2 => Fault::Blackout { down_ms },
-            3 => Fault::Pause { server, for_ms },
-            4 => Fault::Reset { a: server, b: other },
-            5 => Fault::Cut { from: server, to: other, for_ms },
-            6 => Fault::Isolate { server, for_ms },
-            7 => Fault::SlowDisk { server, factor: *dice.pick(&[10, 100, 1000]), for_ms },
-            8 => Fault::DiskError { server, job: dice.chance(30) },
-            9 if dice.chance(60) => Fault::Replace { server: voter, down_ms },
-            9 if dice.chance(20) => Fault::Wipe { server: voter, down_ms },
-            10 => Fault::Mute { server, for_ms },
-            11 => Fault::Deafen { server, for_ms },
-            12 if dice.chance(30) => Fault::Usurp { for_ms: 3 * for_ms },
-            13 if dice.chance(60) => Fault::DiskFull { server, for_ms: 2 * for_ms },
-            14 if dice.chance(20) => Fault::Rot { server: voter, pick },
-            15 if dice.chance(20) => Fault::Misdirect { server: voter, pick },
-            16 => Fault::Interrupt { for_ms: 2 * for_ms },
-            17 => Fault::ClockStep { server, by_ms: *dice.pick(&[-3_600_000, -500, -3, 3, 500, 3_600_000]) },
-            18 => Fault::BadStart { server, down_ms, read: dice.below(60) as u64 },
-            19 if self.observers > 0 => Fault::Lie { server: self.servers(), for_ms: 2 * for_ms },
-            _ => Fault::Client { client: dice.below(self.clients) },
+            0 => SimFault::Kill { server, down_ms },
+            1 => SimFault::PowerCut { server, down_ms },
+            2 => SimFault::Blackout { down_ms },
+            3 => SimFault::Pause { server, for_ms },
+            4 => SimFault::Reset { a: server, b: other },
+            5 => SimFault::Cut { from: server, to: other, for_ms },
+            6 => SimFault::Isolate { server, for_ms },
+            7 => SimFault::SlowDisk { server, factor: *dice.pick(&[10, 100, 1000]), for_ms },
+            8 => SimFault::DiskError { server, job: dice.chance(30) },
+            9 if dice.chance(60) => SimFault::Replace { server: voter, down_ms },
+            9 if dice.chance(20) => SimFault::Wipe { server: voter, down_ms },
+            10 => SimFault::Mute { server, for_ms },
+            11 => SimFault::Deafen { server, for_ms },
+            12 if dice.chance(30) => SimFault::Usurp { for_ms: 3 * for_ms },
+            13 if dice.chance(60) => SimFault::DiskFull { server, for_ms: 2 * for_ms },
+            14 if dice.chance(20) => SimFault::Rot { server: voter, pick },
+            15 if dice.chance(20) => SimFault::Misdirect { server: voter, pick },
+            16 => SimFault::Interrupt { for_ms: 2 * for_ms },
+            17 => SimFault::ClockStep { server, by_ms: *dice.pick(&[-3_600_000, -500, -3, 3, 500, 3_600_000]) },
+            18 => SimFault::BadStart { server, down_ms, read: dice.below(60) as u64 },
+            19 if self.observers > 0 => SimFault::Lie { server: self.servers(), for_ms: 2 * for_ms },
+            _ => SimFault::Client { client: dice.below(self.clients) },
         }
     }
 }
 
-impl Fault {
+impl SimFault {
     /// Whether any fault permanently corrupts or replaces a disk.
     pub fn damages(&self) -> bool {
-        use Fault::{LoseLog, Misdirect, PutBack, Replace, RollBack, Rot, RotSnapshot, Wipe};
+        use SimFault::{LoseLog, Misdirect, PutBack, Replace, RollBack, Rot, RotSnapshot, Wipe};
         let rots = matches!(self, Rot { .. } | RotSnapshot { .. } | Misdirect { .. } | LoseLog { .. });
         rots || matches!(self, PutBack { .. } | RollBack { .. } | Wipe { .. } | Replace { .. })
     }
 }
 
-impl fmt::Display for Plan {
+impl fmt::Display for SimPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Plan { seed, voters, observers, shards, clients, focus, duration_ms, .. } = self;
-        let Plan {
+        let SimPlan { seed, voters, observers, shards, clients, focus, duration_ms, .. } = self;
+        let SimPlan {
             counter_max,
             snapshot_txns,
             election_timeout_ms,
@@ -331,9 +331,9 @@ mod tests {
 
     #[test]
     fn a_seed_is_always_the_same_plan() {
-        assert_eq!(Plan::of_seed(7), Plan::of_seed(7));
-        let damaged = |plan: &Plan| plan.faults.iter().filter(|(_, f)| f.damages()).count();
-        let plans: Vec<Plan> = (0..300).map(Plan::of_seed).collect();
+        assert_eq!(SimPlan::of_seed(7), SimPlan::of_seed(7));
+        let damaged = |plan: &SimPlan| plan.faults.iter().filter(|(_, f)| f.damages()).count();
+        let plans: Vec<SimPlan> = (0..300).map(SimPlan::of_seed).collect();
         assert!(plans.iter().all(|plan| damaged(plan) == 0 || plan.voters > 2) && plans.iter().any(|plan| damaged(plan) > 3));
         assert!(plans.iter().any(|plan| plan.faults.len() > 20));
         assert!(plans.iter().all(|plan| plan.faults.is_sorted_by_key(|(at_ms, _)| *at_ms)));
@@ -341,9 +341,9 @@ mod tests {
 
     #[test]
     fn a_plan_can_be_kept_as_text() {
-        for plan in (0..50).map(Plan::of_seed) {
+        for plan in (0..50).map(SimPlan::of_seed) {
             let text = toml::to_string(&plan).unwrap();
-            assert_eq!(toml::from_str::<Plan>(&text).unwrap(), plan);
+            assert_eq!(toml::from_str::<SimPlan>(&text).unwrap(), plan);
         }
     }
 }

@@ -1,26 +1,29 @@
 //! A running server in the simulator: the production pipeline and shards, with queues in place of rings, mailboxes and background threads.
-//! External effects are emitted as [`Out`]. It accesses the disk only to start and to load snapshots.
+//! External effects are emitted as [`ProcessEffect`]. It accesses the disk only to start and to load snapshots.
 
-use crate::links::PeerLinks;
+use crate::links::SimPeerLinks;
 use crate::model::access::{self, SUPER};
 use falconer_core::acl::AuthConfig;
 use falconer_core::conn_id::ConnId;
-use falconer_core::handoff::committed::Committed;
-use falconer_core::handoff::message::{Down, next_record};
-use falconer_core::log::recovery::Recovered;
+use falconer_core::handoff::committed::CommittedBatch;
+use falconer_core::handoff::message::{FromSequencer, next_record};
+use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::log::snapshot::SnapshotPointer;
-use falconer_core::log::{Frame, Journal, LogConfig, OpId};
-use falconer_core::pipeline::work::{Done, Lane, Task, Worker};
-use falconer_core::pipeline::{Arrivals, Effect, LoadError, Now, Order, PeerNews, Pipeline, PipelineConfig, Tiding, Tree, load_state};
+use falconer_core::log::{Journal, LogConfig, LogWriteBuffer, LogWriteId};
+use falconer_core::pipeline::work::{BackgroundTask, LaneWorker, TaskLane, TaskResult};
+use falconer_core::pipeline::{
+    AppliedTree, ClockReading, CoreControl, LoadError, PeerEvent, Pipeline, PipelineConfig, PipelineEffect, PipelineInputs, ShardMessage,
+    load_state,
+};
 use falconer_core::prepare::PrepareConfig;
-use falconer_core::sequencer::{LocalConfig, MembersConfig, Node, NodeConfig, WaitingConfig};
-use falconer_core::shard::{Action, LongRead, Replica, ReplicaConfig};
+use falconer_core::sequencer::{LocalSessionConfig, MembersConfig, Sequencer, SequencerConfig, SequencerQueueLimits};
+use falconer_core::shard::{LongRead, Shard, ShardAction, ShardConfig};
 use falconer_core::testing::disk::SimDisk;
-use falconer_core::tree::View;
-use falconer_core::zab::message::Outgoing;
+use falconer_core::tree::TreeView;
+use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_core::zab::positions::Positions;
-use falconer_core::zab::{Start, ZabConfig};
-use falconer_wire::batch::{Batch, Position};
+use falconer_core::zab::{ZabConfig, ZabStartState};
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::{COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, LARGE_STEP_NODES, PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX};
 use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
@@ -35,7 +38,7 @@ const HASH_SEED: u64 = 0;
 
 /// The settings of a server that differ between runs.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct ProcessSettings {
     pub server: u16,
     /// See [`ZabConfig::version`].
     pub version: u16,
@@ -63,10 +66,10 @@ pub struct Settings {
 }
 
 /// An effect that the world performs for a process.
-pub enum Out {
+pub enum ProcessEffect {
     Send {
         peer: u16,
-        message: Outgoing,
+        message: EncodedPeerMessage,
     },
     Disconnect {
         peer: u16,
@@ -75,7 +78,7 @@ pub enum Out {
     /// A batch was appended to the log.
     Took(Arc<Batch>),
     /// The log was truncated.
-    Truncated(Position),
+    Truncated(LogPosition),
     Published(Arc<Batch>),
     /// This snapshot replaced the log.
     Installed(SnapshotPointer),
@@ -94,35 +97,35 @@ pub enum Out {
 }
 
 /// A write to the log that the disk has not confirmed.
-pub struct Write {
-    pub op: OpId,
+pub struct PendingLogWrite {
+    pub op: LogWriteId,
     pub slot: u32,
     pub offset: u64,
-    pub frame: Frame,
+    pub frame: LogWriteBuffer,
 }
 
 /// A message from another thread to the pipeline.
-pub enum Notice {
-    Done(Done),
+pub enum ThreadNotice {
+    Done(TaskResult),
     Evicted,
     Answered,
     Swapped,
 }
 
 /// A background thread.
-pub struct Thread {
-    pub tasks: VecDeque<Task>,
+pub struct SimThread {
+    pub tasks: VecDeque<BackgroundTask>,
     /// The first task is running.
     pub busy: bool,
-    pub worker: Worker<Rc<SimDisk>>,
+    pub worker: LaneWorker<Rc<SimDisk>>,
 }
 
-pub struct Shard {
-    pub replica: Replica,
+pub struct SimShard {
+    pub replica: Shard,
     /// Batches of `published` already passed.
     applied: usize,
-    answers: VecDeque<Down>,
-    orders: VecDeque<Order>,
+    answers: VecDeque<FromSequencer>,
+    orders: VecDeque<CoreControl>,
     /// Answered in the next loop iteration, after the batches committed by then.
     long_read: Option<LongRead>,
     /// Bytes received from clients, by connection.
@@ -135,49 +138,49 @@ pub struct Shard {
 }
 
 /// A simulated server process.
-pub struct Process {
+pub struct SimProcess {
     pub incarnation: u64,
     /// See [`ZabConfig::version`].
     pub reads: u16,
-    pub shards: Vec<Shard>,
+    pub shards: Vec<SimShard>,
     pub pipeline: Pipeline,
-    published: Vec<Arc<Committed>>,
+    published: Vec<Arc<CommittedBatch>>,
     /// Batches that a shard may be behind.
     ring_slots: usize,
-    /// The zxid of the last [`Out::Published`].
+    /// The zxid of the last [`ProcessEffect::Published`].
     reported: Zxid,
     /// Requests on their way to the pipeline, by shard.
     requests: Vec<VecDeque<Vec<u8>>>,
-    pub write: Option<Write>,
+    pub write: Option<PendingLogWrite>,
     /// A write is in flight.
     pub writing: bool,
-    pub threads: BTreeMap<Lane, Thread>,
+    pub threads: BTreeMap<TaskLane, SimThread>,
     /// The last durable batch and promised epoch reported to the invariant checker.
-    pub medium: (Position, u32),
-    pub notices: VecDeque<Notice>,
-    pub links: PeerLinks,
+    pub medium: (LogPosition, u32),
+    pub notices: VecDeque<ThreadNotice>,
+    pub links: SimPeerLinks,
     /// Time of the pipeline's next loop iteration, in µs.
     pub turn_us: Option<u64>,
-    pub outs: Vec<Out>,
+    pub outs: Vec<ProcessEffect>,
     /// A graceful stop was requested.
     pub stops: bool,
 }
 
 /// The inputs pending for the pipeline's next loop iteration.
-struct Waiting<'a> {
-    links: &'a mut PeerLinks,
+struct SimPipelineInputs<'a> {
+    links: &'a mut SimPeerLinks,
     requests: &'a mut [VecDeque<Vec<u8>>],
-    outs: &'a mut Vec<Out>,
+    outs: &'a mut Vec<ProcessEffect>,
 }
 
-impl Arrivals for Waiting<'_> {
-    fn next_news(&mut self) -> Option<PeerNews> {
+impl PipelineInputs for SimPipelineInputs<'_> {
+    fn next_news(&mut self) -> Option<PeerEvent> {
         self.links.next_news()
     }
 
     fn refuse(&mut self, peer: u16, why: &'static str) {
         self.links.close(peer);
-        self.outs.push(Out::Disconnect { peer, why });
+        self.outs.push(ProcessEffect::Disconnect { peer, why });
     }
 
     fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8])) {
@@ -194,17 +197,23 @@ impl Arrivals for Waiting<'_> {
     }
 }
 
-impl Process {
+impl SimProcess {
     /// Starts from the recovered state, loading the tree up to the known commit zxid.
-    pub fn start(settings: &Settings, disk: &Rc<SimDisk>, found: &Recovered, incarnation: u64, now: Now) -> Result<Process, LoadError> {
+    pub fn start(
+        settings: &ProcessSettings,
+        disk: &Rc<SimDisk>,
+        found: &RecoveredLog,
+        incarnation: u64,
+        now: ClockReading,
+    ) -> Result<SimProcess, LoadError> {
         let boot = found.run();
         let committed = found.committed;
         let known = found.positions().iter().copied().chain(found.snapshot.map(|s| s.position));
         let position = known.into_iter().find(|p| p.zxid == committed).expect("what is committed is a batch end");
-        let tree = Tree::new(load_state(disk, found, committed, HASH_SEED, |_| ())?, position);
+        let tree = AppliedTree::new(load_state(disk, found, committed, HASH_SEED, |_| ())?, position);
         let replica = replica_config(settings, boot);
-        let shard = |k| Shard {
-            replica: Replica::new(ReplicaConfig { shard: k as u16, ..replica.clone() }, tree.view().clone()),
+        let shard = |k| SimShard {
+            replica: Shard::new(ShardConfig { shard: k as u16, ..replica.clone() }, tree.view().clone()),
             applied: 0,
             answers: VecDeque::new(),
             orders: VecDeque::new(),
@@ -217,7 +226,7 @@ impl Process {
         let shards = (0..settings.shards).map(shard).collect();
         let journal = Journal::new(found, log_config(settings), u128::from(settings.seed) + u128::from(boot));
         let pending = found.pending(disk, committed)?;
-        let start = Start {
+        let start = ZabStartState {
             promise: found.promise(),
             positions: Positions::new(found.positions().iter().copied()),
             committed,
@@ -229,11 +238,11 @@ impl Process {
             hole: found.hole.clone(),
             seen: found.superblock.seen.to_vec(),
         };
-        let thread = |lane| (lane, Thread { tasks: VecDeque::new(), busy: false, worker: Worker::new(disk.clone()) });
+        let thread = |lane| (lane, SimThread { tasks: VecDeque::new(), busy: false, worker: LaneWorker::new(disk.clone()) });
         let known = tree.view().members().and_then(|text| Members::parse(text).ok());
-        let node = Node::new(node_config(settings, boot, known), start, now.ms);
+        let node = Sequencer::new(node_config(settings, boot, known), start, now.ms);
         let medium = (journal.durable(), journal.superblock().promise().epoch);
-        let mut process = Process {
+        let mut process = SimProcess {
             incarnation,
             reads: settings.version,
             shards,
@@ -244,10 +253,10 @@ impl Process {
             requests: vec![VecDeque::new(); settings.shards],
             write: None,
             writing: false,
-            threads: Lane::ALL.into_iter().map(thread).collect(),
+            threads: TaskLane::ALL.into_iter().map(thread).collect(),
             medium,
             notices: VecDeque::new(),
-            links: PeerLinks::default(),
+            links: SimPeerLinks::default(),
             turn_us: None,
             outs: Vec::new(),
             stops: false,
@@ -258,13 +267,13 @@ impl Process {
     }
 
     /// The background thread for these tasks.
-    pub fn thread(&mut self, lane: Lane) -> &mut Thread {
+    pub fn thread(&mut self, lane: TaskLane) -> &mut SimThread {
         self.threads.get_mut(&lane).expect("every lane has one")
     }
 
     /// Begins a graceful stop (SIGTERM): transfers leadership, sends pending responses and drains the pipeline. The caller polls for
     /// completion.
-    pub fn stop(&mut self, now: Now) {
+    pub fn stop(&mut self, now: ClockReading) {
         self.stops = true;
         self.pipeline.stop(now);
         self.carry_out();
@@ -273,7 +282,7 @@ impl Process {
     // ---- a shard
 
     /// Takes responses, then applies published batches. The order matters: responses belong between transactions.
-    fn hear(&mut self, k: usize, now_ms: u64, mut applied: impl FnMut(&View)) {
+    fn hear(&mut self, k: usize, now_ms: u64, mut applied: impl FnMut(&TreeView)) {
         let shard = &mut self.shards[k];
         shard.replica.begin_turn(now_ms * 1000);
         while let Some(message) = shard.answers.pop_front() {
@@ -293,7 +302,7 @@ impl Process {
     }
 
     /// Runs one loop iteration of a shard. Returns true if the pipeline has new input.
-    pub fn shard_turn(&mut self, k: usize, now_ms: u64, applied: impl FnMut(&View)) -> bool {
+    pub fn shard_turn(&mut self, k: usize, now_ms: u64, applied: impl FnMut(&TreeView)) -> bool {
         self.hear(k, now_ms, applied);
         while let Some(order) = self.shards[k].orders.pop_front() {
             self.obey(k, order);
@@ -313,20 +322,20 @@ impl Process {
         !self.requests[k].is_empty() || !self.notices.is_empty() || self.pipeline.tiding().is_some() || self.shards[k].long_read.is_some()
     }
 
-    fn obey(&mut self, k: usize, order: Order) {
+    fn obey(&mut self, k: usize, order: CoreControl) {
         let shard = &mut self.shards[k];
         match order {
-            Order::Evict => {
+            CoreControl::Evict => {
                 shard.replica.evict();
-                self.notices.push_back(Notice::Evicted);
+                self.notices.push_back(ThreadNotice::Evicted);
             }
-            Order::Leave => {
+            CoreControl::Leave => {
                 shard.parting = true;
                 shard.replica.leave();
             }
-            Order::Swap(view) => {
+            CoreControl::Swap(view) => {
                 shard.replica.replace_state(view);
-                self.notices.push_back(Notice::Swapped);
+                self.notices.push_back(ThreadNotice::Swapped);
             }
         }
     }
@@ -339,12 +348,12 @@ impl Process {
         shard.submit(requests);
         while let Some(action) = shard.replica.next_action() {
             let (conn, close) = match action {
-                Action::Flush(conn) => (conn, false),
-                Action::Close(conn) => (conn, true),
-                Action::Pause(_) | Action::Resume(_) | Action::FourLetter(..) | Action::Kerberos(_) => continue,
+                ShardAction::Flush(conn) => (conn, false),
+                ShardAction::Close(conn) => (conn, true),
+                ShardAction::Pause(_) | ShardAction::Resume(_) | ShardAction::FourLetter(..) | ShardAction::Kerberos(_) => continue,
             };
             let bytes = if close { shard.replica.take_last_output(conn) } else { shard.replica.take_output(conn) };
-            self.outs.push(Out::Client { shard: k, conn, bytes: bytes.clone(), close });
+            self.outs.push(ProcessEffect::Client { shard: k, conn, bytes: bytes.clone(), close });
             shard.replica.sent(conn, bytes);
             if close {
                 shard.replica.closed(conn);
@@ -353,7 +362,7 @@ impl Process {
         }
         shard.long_read = shard.long_read.take().or_else(|| shard.replica.next_long_read());
         if shard.replica.conns().next().is_none() && std::mem::take(&mut shard.parting) {
-            self.notices.push_back(Notice::Answered);
+            self.notices.push_back(ThreadNotice::Answered);
         }
         shard.replica.check_accounts();
     }
@@ -361,20 +370,20 @@ impl Process {
     // ---- the pipeline
 
     /// Runs one loop iteration of the pipeline.
-    pub fn pipeline_turn(&mut self, now: Now, applied: impl FnMut(&View)) {
+    pub fn pipeline_turn(&mut self, now: ClockReading, applied: impl FnMut(&TreeView)) {
         self.hear(0, now.ms, applied);
         while let Some(notice) = self.notices.pop_front() {
             match notice {
-                Notice::Done(done) => self.pipeline.done(done, now),
-                Notice::Evicted => self.pipeline.evicted(),
-                Notice::Answered => self.pipeline.answered(now),
-                Notice::Swapped => self.pipeline.swapped(now),
+                ThreadNotice::Done(done) => self.pipeline.done(done, now),
+                ThreadNotice::Evicted => self.pipeline.evicted(),
+                ThreadNotice::Answered => self.pipeline.answered(now),
+                ThreadNotice::Swapped => self.pipeline.swapped(now),
             }
             self.carry_out();
         }
         self.act(0);
-        let Process { pipeline, links, requests, outs, .. } = self;
-        pipeline.turn(&mut Waiting { links, requests, outs }, now);
+        let SimProcess { pipeline, links, requests, outs, .. } = self;
+        pipeline.turn(&mut SimPipelineInputs { links, requests, outs }, now);
         self.carry_out();
         self.links.end_turn();
     }
@@ -383,40 +392,40 @@ impl Process {
     pub fn carry_out(&mut self) {
         while let Some(effect) = self.pipeline.next_effect() {
             match effect {
-                Effect::Write { op, slot, offset, frame } => {
-                    self.outs.extend(frame.batches().iter().cloned().map(Out::Took));
-                    self.write = Some(Write { op, slot, offset, frame });
+                PipelineEffect::Write { op, slot, offset, frame } => {
+                    self.outs.extend(frame.batches().iter().cloned().map(ProcessEffect::Took));
+                    self.write = Some(PendingLogWrite { op, slot, offset, frame });
                 }
                 // Simulated servers are always fully meshed.
-                Effect::Members(_) => {}
-                Effect::Send { peer, message } => self.outs.push(Out::Send { peer, message }),
-                Effect::Disconnect { peer, why } => {
+                PipelineEffect::Members(_) => {}
+                PipelineEffect::Send { peer, message } => self.outs.push(ProcessEffect::Send { peer, message }),
+                PipelineEffect::Disconnect { peer, why } => {
                     self.links.close(peer);
-                    self.outs.push(Out::Disconnect { peer, why });
+                    self.outs.push(ProcessEffect::Disconnect { peer, why });
                 }
-                Effect::Work(task) => {
-                    if let Task::Load { pointer, .. } = &task {
-                        self.outs.push(Out::Installed(*pointer));
+                PipelineEffect::Work(task) => {
+                    if let BackgroundTask::Load { pointer, .. } = &task {
+                        self.outs.push(ProcessEffect::Installed(*pointer));
                     }
                     self.threads.get_mut(&task.lane()).expect("every lane has a thread").tasks.push_back(task);
                 }
-                Effect::TellAll(order) => self.shards.iter_mut().for_each(|shard| shard.orders.push_back(order.clone())),
-                Effect::SetAside => self.outs.push(Out::SetAside),
-                Effect::StartAgain => self.outs.push(Out::StartAgain),
-                Effect::Fatal(_) => self.outs.push(Out::Died),
+                PipelineEffect::TellAll(order) => self.shards.iter_mut().for_each(|shard| shard.orders.push_back(order.clone())),
+                PipelineEffect::SetAside => self.outs.push(ProcessEffect::SetAside),
+                PipelineEffect::StartAgain => self.outs.push(ProcessEffect::StartAgain),
+                PipelineEffect::Fatal(_) => self.outs.push(ProcessEffect::Died),
             }
         }
         // The log may say that a batch is committed before it is applied.
         for batch in self.pipeline.untold() {
             if batch.position().zxid > self.reported {
                 self.reported = batch.position().zxid;
-                self.outs.push(Out::Published(batch.clone()));
+                self.outs.push(ProcessEffect::Published(batch.clone()));
             }
         }
         while let Some(tiding) = self.pipeline.tiding() {
             match tiding {
-                Tiding::Answer { shard, message } => self.shards[usize::from(*shard)].answers.push_back(*message),
-                Tiding::Batch(committed) => {
+                ShardMessage::Answer { shard, message } => self.shards[usize::from(*shard)].answers.push_back(*message),
+                ShardMessage::Batch(committed) => {
                     let slowest = self.shards.iter().map(|shard| shard.applied).min().expect("a server has a shard");
                     if self.published.len() - slowest >= self.ring_slots {
                         return;
@@ -429,7 +438,7 @@ impl Process {
     }
 }
 
-impl Shard {
+impl SimShard {
     /// Moves the shard's submitted requests into the ring, record by record.
     fn submit(&mut self, ring: &mut VecDeque<Vec<u8>>) {
         let submits = std::mem::take(self.replica.submits());
@@ -445,12 +454,12 @@ fn auth_config() -> AuthConfig {
     AuthConfig { digest_enabled: true, super_digest: Some(access::digest_id(SUPER)), ..AuthConfig::default() }
 }
 
-fn pipeline_config(settings: &Settings, boot: u32) -> PipelineConfig {
+fn pipeline_config(settings: &ProcessSettings, boot: u32) -> PipelineConfig {
     let (server, cores, alone) = (settings.server, settings.shards, settings.members.is_none());
     PipelineConfig { boot, server, cores, alone, tick_ms: TICK_MS, hash_seed: HASH_SEED, large_step_nodes: settings.offloads.then_some(1) }
 }
 
-fn log_config(settings: &Settings) -> LogConfig {
+fn log_config(settings: &ProcessSettings) -> LogConfig {
     let defaults = LogConfig::default();
     LogConfig {
         slots: 3,
@@ -462,11 +471,11 @@ fn log_config(settings: &Settings) -> LogConfig {
     }
 }
 
-fn replica_config(settings: &Settings, boot: u32) -> ReplicaConfig {
+fn replica_config(settings: &ProcessSettings, boot: u32) -> ShardConfig {
     let alone = settings.members.is_none();
-    let Settings { server, linearizable_reads, local_sessions, .. } = *settings;
+    let ProcessSettings { server, linearizable_reads, local_sessions, .. } = *settings;
     let (read_work_max, event_work_max) = if settings.offloads { (0, 0) } else { (READ_WORK_MAX, TURN_WORK_MAX) };
-    ReplicaConfig {
+    ShardConfig {
         server,
         boot,
         alone,
@@ -475,19 +484,19 @@ fn replica_config(settings: &Settings, boot: u32) -> ReplicaConfig {
         auth: auth_config(),
         linearizable_reads,
         local_sessions,
-        ..ReplicaConfig::default()
+        ..ShardConfig::default()
     }
 }
 
-/// See [`Settings::tight`].
-pub fn waiting_config(tight: bool) -> WaitingConfig {
+/// See [`ProcessSettings::tight`].
+pub fn waiting_config(tight: bool) -> SequencerQueueLimits {
     match tight {
-        true => WaitingConfig { proposed_bytes_max: 32 << 10, forwarded_bytes_max: 400, parked_bytes_max: 2 << 10 },
-        false => WaitingConfig::default(),
+        true => SequencerQueueLimits { proposed_bytes_max: 32 << 10, forwarded_bytes_max: 400, parked_bytes_max: 2 << 10 },
+        false => SequencerQueueLimits::default(),
     }
 }
 
-fn zab_config(settings: &Settings, boot: u32, members: &MembersConfig) -> ZabConfig {
+fn zab_config(settings: &ProcessSettings, boot: u32, members: &MembersConfig) -> ZabConfig {
     let election_timeout_ms = settings.election_timeout_ms;
     let (ensemble, ensemble_since) = members.at_start(settings.server);
     ZabConfig {
@@ -509,18 +518,18 @@ fn zab_config(settings: &Settings, boot: u32, members: &MembersConfig) -> ZabCon
     }
 }
 
-fn node_config(settings: &Settings, boot: u32, known: Option<Members>) -> NodeConfig {
+fn node_config(settings: &ProcessSettings, boot: u32, known: Option<Members>) -> SequencerConfig {
     let members = MembersConfig { configured: settings.members.clone(), known, may_change: settings.reconfigures };
     let lists_members = settings.members.is_some();
-    NodeConfig {
+    SequencerConfig {
         boot,
         counter_max: settings.counter_max,
         large_step_nodes: if settings.offloads { 1 } else { LARGE_STEP_NODES },
         waiting: waiting_config(settings.tight),
-        local: LocalConfig { enabled: settings.local_sessions, upgrading: true, sessions_max: 0 },
+        local: LocalSessionConfig { enabled: settings.local_sessions, upgrading: true, sessions_max: 0 },
         prepare: PrepareConfig { auth: auth_config(), extended_types_enabled: true, lists_members, ..PrepareConfig::default() },
         zab: zab_config(settings, boot, &members),
         members,
-        ..NodeConfig::alone(settings.server, settings.shards)
+        ..SequencerConfig::alone(settings.server, settings.shards)
     }
 }

@@ -2,12 +2,12 @@
 //! only responses and the final model: one lock holder at a time with increasing tokens, each item taken exactly once, and each increment
 //! counted.
 
-use crate::ask::Ask;
+use crate::ask::SimRequest;
 use crate::model::Model;
-use falconer_core::testing::random::Dice;
+use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::jute::Reader;
+use falconer_wire::jute::JuteReader;
 use falconer_wire::record::Acl;
 use falconer_wire::request::opcode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ const COUNTER: &str = "/counter";
 const QUEUE: &str = "/queue";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+enum RecipeKind {
     /// A lock under `path`, held for `keeps` steps.
     Lock {
         path: &'static str,
@@ -29,7 +29,7 @@ enum Kind {
 
 /// The next step of a recipe.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Step {
+enum RecipeStep {
     /// Create the recipe's parent node.
     Prepare,
     /// Lock: join the queue.
@@ -59,8 +59,8 @@ enum Step {
 #[derive(Clone, Debug)]
 pub struct Recipe {
     client: u64,
-    kind: Kind,
-    step: Step,
+    kind: RecipeKind,
+    step: RecipeStep,
     asked: bool,
 }
 
@@ -83,8 +83,8 @@ fn open() -> Vec<Acl> {
     vec![Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }]
 }
 
-fn create(path: String, data: &[u8], mode: CreateMode) -> Ask {
-    Ask::Create { op: opcode::CREATE, path, data: Some(data.to_vec()), acl: open(), mode, ttl_ms: 0 }
+fn create(path: String, data: &[u8], mode: CreateMode) -> SimRequest {
+    SimRequest::Create { op: opcode::CREATE, path, data: Some(data.to_vec()), acl: open(), mode, ttl_ms: 0 }
 }
 
 /// The number at the end of a sequential node's name.
@@ -93,48 +93,48 @@ fn number(name: &str) -> u64 {
 }
 
 fn names(record: &[u8]) -> Vec<String> {
-    let mut reader = Reader::new(record);
+    let mut reader = JuteReader::new(record);
     let count = reader.vector(4).expect("a list").unwrap_or(0);
     (0..count).map(|_| reader.required().expect("a name").into_owned()).collect()
 }
 
 impl Recipe {
-    pub fn roll(client: u64, dice: &mut Dice) -> Recipe {
+    pub fn roll(client: u64, dice: &mut SimRng) -> Recipe {
         let kind = match dice.below(6) {
-            0 | 1 => Kind::Lock { path: "/lock", keeps: 1 + dice.below(6) },
-            2 => Kind::Lock { path: "/election", keeps: 1000 },
-            3 => Kind::Producer,
-            4 => Kind::Consumer,
-            _ => Kind::Counter,
+            0 | 1 => RecipeKind::Lock { path: "/lock", keeps: 1 + dice.below(6) },
+            2 => RecipeKind::Lock { path: "/election", keeps: 1000 },
+            3 => RecipeKind::Producer,
+            4 => RecipeKind::Consumer,
+            _ => RecipeKind::Counter,
         };
-        Recipe { client, kind, step: Step::Prepare, asked: false }
+        Recipe { client, kind, step: RecipeStep::Prepare, asked: false }
     }
 
     /// The next request, unless the last one is not answered yet.
-    pub fn next(&mut self, recipes: &mut Recipes) -> Option<Ask> {
+    pub fn next(&mut self, recipes: &mut Recipes) -> Option<SimRequest> {
         if self.asked {
             return None;
         }
         let ask = match &mut self.step {
-            Step::Prepare => create(self.under().into(), &0u64.to_be_bytes(), CreateMode::Persistent),
-            Step::Enter => create(format!("{}/{}-", self.under(), self.client), &[], CreateMode::EphemeralSequential),
-            Step::Look | Step::Choose => Ask::GetChildren { path: self.under().into(), watch: false },
-            Step::Hold { left, .. } if *left > 0 => {
+            RecipeStep::Prepare => create(self.under().into(), &0u64.to_be_bytes(), CreateMode::Persistent),
+            RecipeStep::Enter => create(format!("{}/{}-", self.under(), self.client), &[], CreateMode::EphemeralSequential),
+            RecipeStep::Look | RecipeStep::Choose => SimRequest::GetChildren { path: self.under().into(), watch: false },
+            RecipeStep::Hold { left, .. } if *left > 0 => {
                 *left -= 1;
                 return None;
             }
-            Step::Hold { node, .. } => {
+            RecipeStep::Hold { node, .. } => {
                 let node = node.clone();
                 recipes.leaves(self.under(), self.client);
-                self.step = Step::Leave { node: node.clone() };
-                Ask::Delete { path: node, version: -1 }
+                self.step = RecipeStep::Leave { node: node.clone() };
+                SimRequest::Delete { path: node, version: -1 }
             }
-            Step::Leave { node } => Ask::Delete { path: node.clone(), version: -1 },
-            Step::Produce => create(format!("{QUEUE}/item-"), &self.client.to_be_bytes(), CreateMode::PersistentSequential),
-            Step::Take { item } => Ask::Delete { path: item.clone(), version: -1 },
-            Step::Count => Ask::GetData { path: COUNTER.into(), watch: false },
-            Step::Add { value, version } => {
-                Ask::SetData { path: COUNTER.into(), data: Some((*value + 1).to_be_bytes().to_vec()), version: *version }
+            RecipeStep::Leave { node } => SimRequest::Delete { path: node.clone(), version: -1 },
+            RecipeStep::Produce => create(format!("{QUEUE}/item-"), &self.client.to_be_bytes(), CreateMode::PersistentSequential),
+            RecipeStep::Take { item } => SimRequest::Delete { path: item.clone(), version: -1 },
+            RecipeStep::Count => SimRequest::GetData { path: COUNTER.into(), watch: false },
+            RecipeStep::Add { value, version } => {
+                SimRequest::SetData { path: COUNTER.into(), data: Some((*value + 1).to_be_bytes().to_vec()), version: *version }
             }
         };
         self.asked = true;
@@ -143,69 +143,84 @@ impl Recipe {
 
     fn under(&self) -> &'static str {
         match self.kind {
-            Kind::Lock { path, .. } => path,
-            Kind::Producer | Kind::Consumer => QUEUE,
-            Kind::Counter => COUNTER,
+            RecipeKind::Lock { path, .. } => path,
+            RecipeKind::Producer | RecipeKind::Consumer => QUEUE,
+            RecipeKind::Counter => COUNTER,
         }
     }
 
     /// Handles the response to the last request.
-    pub fn heard(&mut self, session: i64, ask: &Ask, (err, record): (Code, &[u8]), recipes: &mut Recipes, model: &Model, dice: &mut Dice) {
-        let ours =
-            matches!(ask, Ask::Create { .. } | Ask::Delete { .. } | Ask::SetData { .. } | Ask::GetData { .. } | Ask::GetChildren { .. });
+    pub fn heard(
+        &mut self,
+        session: i64,
+        ask: &SimRequest,
+        (err, record): (Code, &[u8]),
+        recipes: &mut Recipes,
+        model: &Model,
+        dice: &mut SimRng,
+    ) {
+        let ours = matches!(
+            ask,
+            SimRequest::Create { .. }
+                | SimRequest::Delete { .. }
+                | SimRequest::SetData { .. }
+                | SimRequest::GetData { .. }
+                | SimRequest::GetChildren { .. }
+        );
         if !self.asked || !ours {
             return;
         }
         self.asked = false;
         // Retry after a full disk, a lagging server or an ended session.
-        let again = matches!(self.step, Step::Enter | Step::Look | Step::Produce | Step::Choose | Step::Count);
+        let again =
+            matches!(self.step, RecipeStep::Enter | RecipeStep::Look | RecipeStep::Produce | RecipeStep::Choose | RecipeStep::Count);
         if err == Code::SYSTEM_ERROR || again && err != Code::OK {
             return;
         }
-        self.step = match std::mem::replace(&mut self.step, Step::Prepare) {
-            Step::Prepare => self.begins(),
-            Step::Enter => Step::Look,
-            Step::Look => self.looks(session, &names(record), recipes, model),
-            Step::Leave { .. } => Step::Enter,
-            Step::Produce => {
-                let made = Reader::new(record).required().expect("the checker has compared it").into_owned();
+        self.step = match std::mem::replace(&mut self.step, RecipeStep::Prepare) {
+            RecipeStep::Prepare => self.begins(),
+            RecipeStep::Enter => RecipeStep::Look,
+            RecipeStep::Look => self.looks(session, &names(record), recipes, model),
+            RecipeStep::Leave { .. } => RecipeStep::Enter,
+            RecipeStep::Produce => {
+                let made = JuteReader::new(record).required().expect("the checker has compared it").into_owned();
                 recipes.produced.insert(made);
-                Step::Produce
+                RecipeStep::Produce
             }
-            Step::Choose => chooses(names(record), dice),
-            Step::Take { item } => {
+            RecipeStep::Choose => chooses(names(record), dice),
+            RecipeStep::Take { item } => {
                 recipes.took(item, err);
-                Step::Choose
+                RecipeStep::Choose
             }
-            Step::Count => reads(record),
-            Step::Add { .. } => {
+            RecipeStep::Count => reads(record),
+            RecipeStep::Add { .. } => {
                 recipes.added += u64::from(err == Code::OK);
-                Step::Count
+                RecipeStep::Count
             }
-            hold @ Step::Hold { .. } => hold,
+            hold @ RecipeStep::Hold { .. } => hold,
         };
     }
 
-    fn begins(&self) -> Step {
+    fn begins(&self) -> RecipeStep {
         match self.kind {
-            Kind::Lock { .. } => Step::Look,
-            Kind::Producer => Step::Produce,
-            Kind::Consumer => Step::Choose,
-            Kind::Counter => Step::Count,
+            RecipeKind::Lock { .. } => RecipeStep::Look,
+            RecipeKind::Producer => RecipeStep::Produce,
+            RecipeKind::Consumer => RecipeStep::Choose,
+            RecipeKind::Counter => RecipeStep::Count,
         }
     }
 
     /// Finds our lock node by the client id. Nodes of our earlier sessions expire by themselves.
-    fn looks(&self, session: i64, names: &[String], recipes: &mut Recipes, model: &Model) -> Step {
-        let Kind::Lock { path, keeps } = self.kind else { unreachable!("only locks look") };
+    fn looks(&self, session: i64, names: &[String], recipes: &mut Recipes, model: &Model) -> RecipeStep {
+        let RecipeKind::Lock { path, keeps } = self.kind else { unreachable!("only locks look") };
         let prefix = format!("{}-", self.client);
         let owned = |name: &&String| name.starts_with(&prefix) && model.owner(&format!("{path}/{name}")) == Some(session);
-        let Some(ours) = names.iter().filter(owned).min_by_key(|name| number(name)) else { return Step::Enter };
+        let Some(ours) = names.iter().filter(owned).min_by_key(|name| number(name)) else { return RecipeStep::Enter };
         if names.iter().any(|name| number(name) < number(ours)) {
-            return Step::Look;
+            return RecipeStep::Look;
         }
         recipes.enters(path, self.client, session, number(ours), model);
-        Step::Hold { node: format!("{path}/{ours}"), left: keeps }
+        RecipeStep::Hold { node: format!("{path}/{ours}"), left: keeps }
     }
 
     /// Handles a lost connection, which leaves the last request's outcome unknown.
@@ -214,14 +229,14 @@ impl Recipe {
             return;
         }
         match &self.step {
-            Step::Enter | Step::Leave { .. } => self.step = Step::Look,
-            Step::Take { item } => {
+            RecipeStep::Enter | RecipeStep::Leave { .. } => self.step = RecipeStep::Look,
+            RecipeStep::Take { item } => {
                 recipes.perhaps_taken.insert(item.clone());
-                self.step = Step::Choose;
+                self.step = RecipeStep::Choose;
             }
-            Step::Add { .. } => {
+            RecipeStep::Add { .. } => {
                 recipes.perhaps_added += 1;
-                self.step = Step::Count;
+                self.step = RecipeStep::Count;
             }
             _ => {}
         }
@@ -231,27 +246,27 @@ impl Recipe {
     pub fn session_lost(&mut self, recipes: &mut Recipes) {
         self.unknown(recipes);
         recipes.leaves(self.under(), self.client);
-        self.step = Step::Prepare;
+        self.step = RecipeStep::Prepare;
     }
 }
 
-fn chooses(mut items: Vec<String>, dice: &mut Dice) -> Step {
+fn chooses(mut items: Vec<String>, dice: &mut SimRng) -> RecipeStep {
     items.sort_by_key(|name| number(name));
     items.truncate(3);
     match items.is_empty() {
-        true => Step::Choose,
-        false => Step::Take { item: format!("{QUEUE}/{}", dice.pick(&items)) },
+        true => RecipeStep::Choose,
+        false => RecipeStep::Take { item: format!("{QUEUE}/{}", dice.pick(&items)) },
     }
 }
 
-fn reads(record: &[u8]) -> Step {
-    let mut reader = Reader::new(record);
+fn reads(record: &[u8]) -> RecipeStep {
+    let mut reader = JuteReader::new(record);
     let data = reader.buffer().ok().flatten().and_then(|data| data.try_into().ok());
     let stat = reader.rest();
     // czxid, mzxid, ctime and mtime come before the version.
     let version = stat.get(32..36).and_then(|bytes| bytes.try_into().ok()).map(i32::from_be_bytes);
     match (data.map(u64::from_be_bytes), version) {
-        (Some(value), Some(version)) => Step::Add { value, version },
+        (Some(value), Some(version)) => RecipeStep::Add { value, version },
         _ => panic!("X3: the counter is {record:?}"),
     }
 }

@@ -1,7 +1,7 @@
 //! Regression plans, replayed by the tests. Each reproduces a fixed bug or detects a mutant. The whole plan is stored, because code changes
 //! can alter what a seed generates. Unknown fields are rejected.
 
-use crate::plan::Plan;
+use crate::plan::SimPlan;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
@@ -17,12 +17,12 @@ pub struct Regression {
     /// The mutant that the plan detects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,
-    pub plan: Plan,
+    pub plan: SimPlan,
 }
 
 /// A file that cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum BadRegression {
+pub enum RegressionFileError {
     #[error("{path}: {error}")]
     Io { path: PathBuf, error: std::io::Error },
     #[error("cannot parse plan {path}: {why}")]
@@ -30,20 +30,20 @@ pub enum BadRegression {
 }
 
 impl Regression {
-    pub fn read(path: &Path) -> Result<Regression, BadRegression> {
-        let text = std::fs::read_to_string(path).map_err(|error| BadRegression::Io { path: path.into(), error })?;
-        toml::from_str(&text).map_err(|error| BadRegression::Text { path: path.into(), why: error.to_string() })
+    pub fn read(path: &Path) -> Result<Regression, RegressionFileError> {
+        let text = std::fs::read_to_string(path).map_err(|error| RegressionFileError::Io { path: path.into(), error })?;
+        toml::from_str(&text).map_err(|error| RegressionFileError::Text { path: path.into(), why: error.to_string() })
     }
 
-    pub fn write(&self, path: &Path) -> Result<(), BadRegression> {
-        let text = toml::to_string(self).map_err(|error| BadRegression::Text { path: path.into(), why: error.to_string() })?;
-        std::fs::write(path, text).map_err(|error| BadRegression::Io { path: path.into(), error })
+    pub fn write(&self, path: &Path) -> Result<(), RegressionFileError> {
+        let text = toml::to_string(self).map_err(|error| RegressionFileError::Text { path: path.into(), why: error.to_string() })?;
+        std::fs::write(path, text).map_err(|error| RegressionFileError::Io { path: path.into(), error })
     }
 }
 
 /// All files of a directory, by name.
-pub fn all(directory: &Path) -> Result<Vec<(String, Regression)>, BadRegression> {
-    let bad = |error| BadRegression::Io { path: directory.into(), error };
+pub fn all(directory: &Path) -> Result<Vec<(String, Regression)>, RegressionFileError> {
+    let bad = |error| RegressionFileError::Io { path: directory.into(), error };
     let mut paths = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(bad)? {
         paths.push(entry.map_err(bad)?.path());

@@ -1,13 +1,13 @@
 //! Scenarios: timed sequences of faults for bugs that independent random faults rarely trigger. Most seeds use one. Timings are randomised,
 //! so each scenario has many variants.
 
-use crate::plan::{Fault, Focus, Plan};
-use falconer_core::testing::random::Dice;
+use crate::plan::{SimFault, SimPlan, WorkloadFocus};
+use falconer_core::testing::random::SimRng;
 use serde::{Deserialize, Serialize};
 
 /// A fault scenario.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Story {
+pub enum Scenario {
     PingPong,
     ReplacedDisk,
     DiskByDisk,
@@ -20,23 +20,23 @@ pub enum Story {
     OldCopy,
 }
 
-pub const STORIES: [Story; 10] = [
-    Story::PingPong,
-    Story::ReplacedDisk,
-    Story::DiskByDisk,
-    Story::RotEverywhere,
-    Story::DeposedLeader,
-    Story::LeftBehind,
-    Story::Flapping,
-    Story::SlowLeader,
-    Story::SlowFollower,
-    Story::OldCopy,
+pub const STORIES: [Scenario; 10] = [
+    Scenario::PingPong,
+    Scenario::ReplacedDisk,
+    Scenario::DiskByDisk,
+    Scenario::RotEverywhere,
+    Scenario::DeposedLeader,
+    Scenario::LeftBehind,
+    Scenario::Flapping,
+    Scenario::SlowLeader,
+    Scenario::SlowFollower,
+    Scenario::OldCopy,
 ];
 
-impl Story {
+impl Scenario {
     /// Picks a scenario, or `None` for independent random faults.
-    pub(crate) fn roll(dice: &mut Dice) -> Option<Story> {
-        use Story::*;
+    pub(crate) fn roll(dice: &mut SimRng) -> Option<Scenario> {
+        use Scenario::*;
         // Scenarios with a narrower timing window are picked more often.
         let often = [PingPong, PingPong, ReplacedDisk, ReplacedDisk, DeposedLeader, DeposedLeader, DeposedLeader];
         let others = [LeftBehind, LeftBehind, DiskByDisk, DiskByDisk, RotEverywhere, Flapping, SlowLeader, SlowFollower, OldCopy];
@@ -44,66 +44,66 @@ impl Story {
     }
 
     /// Adds the scenario's faults to `plan` and adjusts its parameters.
-    pub(crate) fn tell(self, plan: &mut Plan, dice: &mut Dice) {
+    pub(crate) fn apply_to(self, plan: &mut SimPlan, dice: &mut SimRng) {
         // A separate generator, so that a new variant leaves the plans of the other seeds unchanged.
-        let mut variant = Dice::new(plan.seed ^ 0x7e71);
+        let mut variant = SimRng::new(plan.seed ^ 0x7e71);
         match self {
-            Story::PingPong => ping_pong(plan, dice),
-            Story::ReplacedDisk => match variant.below(10) {
+            Scenario::PingPong => ping_pong(plan, dice),
+            Scenario::ReplacedDisk => match variant.below(10) {
                 0..3 => retired_disk(plan, dice),
                 3 => stale_config(plan, dice),
                 _ => replaced_disk(plan, dice),
             },
-            Story::DiskByDisk => disk_by_disk(plan, dice),
-            Story::RotEverywhere => rot_everywhere(plan, dice),
-            Story::DeposedLeader => deposed_leader(plan, dice),
-            Story::LeftBehind => left_behind(plan, dice),
-            Story::Flapping => flapping(plan, dice),
-            Story::SlowLeader => slow_leader(plan, dice),
-            Story::SlowFollower => slow_follower(plan, dice),
-            Story::OldCopy => old_copy(plan, dice),
+            Scenario::DiskByDisk => disk_by_disk(plan, dice),
+            Scenario::RotEverywhere => rot_everywhere(plan, dice),
+            Scenario::DeposedLeader => deposed_leader(plan, dice),
+            Scenario::LeftBehind => left_behind(plan, dice),
+            Scenario::Flapping => flapping(plan, dice),
+            Scenario::SlowLeader => slow_leader(plan, dice),
+            Scenario::SlowFollower => slow_follower(plan, dice),
+            Scenario::OldCopy => old_copy(plan, dice),
         }
     }
 }
 
 /// `percent` of a span, and up to as much again.
-fn about(dice: &mut Dice, ms: u64, percent: u64) -> u64 {
+fn about(dice: &mut SimRng, ms: u64, percent: u64) -> u64 {
     let least = ms * percent / 100;
     least + dice.below(least as usize + 1) as u64
 }
 
-fn voter(plan: &Plan, dice: &mut Dice) -> u16 {
+fn voter(plan: &SimPlan, dice: &mut SimRng) -> u16 {
     1 + dice.below(usize::from(plan.voters)) as u16
 }
 
 /// A voter that is none of these.
-fn another(plan: &Plan, dice: &mut Dice, but: &[u16]) -> u16 {
+fn another(plan: &SimPlan, dice: &mut SimRng, but: &[u16]) -> u16 {
     let others: Vec<u16> = (1..=plan.voters).filter(|server| !but.contains(server)).collect();
     *dice.pick(&others)
 }
 
-impl Plan {
-    fn strikes(&mut self, at_ms: u64, fault: Fault) {
+impl SimPlan {
+    fn strikes(&mut self, at_ms: u64, fault: SimFault) {
         self.faults.push((at_ms, fault));
     }
 }
 
 /// Short-lived leaders on disks of different speeds, so that each new leader meets batches that its predecessor left on a minority.
-fn ping_pong(plan: &mut Plan, dice: &mut Dice) {
+fn ping_pong(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.voters = 3;
     plan.election_timeout_ms = *dice.pick(&[60, 60, 120]);
     plan.duration_ms = 3000 + dice.below(3000) as u64;
-    plan.strikes(300 + dice.below(300) as u64, Fault::Usurp { for_ms: plan.duration_ms });
+    plan.strikes(300 + dice.below(300) as u64, SimFault::Usurp { for_ms: plan.duration_ms });
     let mut at_ms = 300;
     while at_ms < plan.duration_ms {
         let (server, for_ms) = (voter(plan, dice), 100 + dice.below(600) as u64);
-        plan.strikes(at_ms, Fault::SlowDisk { server, factor: *dice.pick(&[5, 20, 60]), for_ms });
+        plan.strikes(at_ms, SimFault::SlowDisk { server, factor: *dice.pick(&[5, 20, 60]), for_ms });
         at_ms += dice.below(400) as u64 + 50;
     }
 }
 
 /// A disk is replaced while another voter lags; then the only up-to-date voter is down for a while.
-fn replaced_disk(plan: &mut Plan, dice: &mut Dice) {
+fn replaced_disk(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.voters = 3;
     plan.clients = plan.clients.max(3);
     plan.election_timeout_ms = 300;
@@ -116,16 +116,16 @@ fn replaced_disk(plan: &mut Plan, dice: &mut Dice) {
     let wiped_ms = lags_ms + 330 + dice.below(300) as u64;
     // The replaced disk has joined by then, and is slow to take the history.
     let gone_ms = wiped_ms + 100 + dice.below(300) as u64;
-    plan.strikes(lags_ms, Fault::Isolate { server: lags, for_ms: gone_ms - lags_ms - 3 });
-    plan.strikes(wiped_ms, Fault::Wipe { server: replaced, down_ms: 1 });
-    plan.strikes(wiped_ms + 2, Fault::SlowDisk { server: replaced, factor: *dice.pick(&[10, 30, 80]), for_ms: 2500 });
-    plan.strikes(gone_ms, Fault::Isolate { server: knows, for_ms: 1500 + dice.below(1000) as u64 });
+    plan.strikes(lags_ms, SimFault::Isolate { server: lags, for_ms: gone_ms - lags_ms - 3 });
+    plan.strikes(wiped_ms, SimFault::Wipe { server: replaced, down_ms: 1 });
+    plan.strikes(wiped_ms + 2, SimFault::SlowDisk { server: replaced, factor: *dice.pick(&[10, 30, 80]), for_ms: 2500 });
+    plan.strikes(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + dice.below(1000) as u64 });
     plan.duration_ms = gone_ms + 2500;
 }
 
 /// A voter boots on an empty disk and is readmitted. Later its old disk returns. In most runs the only other running voter has
 /// lost power in between and missed the latest writes, and the voter that has them is unreachable.
-fn retired_disk(plan: &mut Plan, dice: &mut Dice) {
+fn retired_disk(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.voters = 3;
     (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
     plan.clients = plan.clients.max(3);
@@ -134,36 +134,36 @@ fn retired_disk(plan: &mut Plan, dice: &mut Dice) {
     let lags = another(plan, dice, &[knows]);
     let retired = another(plan, dice, &[knows, lags]);
     let wiped_ms = 500 + dice.below(300) as u64;
-    plan.strikes(wiped_ms, Fault::Copy { server: retired });
-    plan.strikes(wiped_ms, Fault::Wipe { server: retired, down_ms: 1 });
+    plan.strikes(wiped_ms, SimFault::Copy { server: retired });
+    plan.strikes(wiped_ms, SimFault::Wipe { server: retired, down_ms: 1 });
     let lags_ms = wiped_ms + 30 + dice.below(400) as u64;
     let back_ms = lags_ms + 100 + dice.below(300) as u64;
-    plan.strikes(back_ms, Fault::PutBack { server: retired, down_ms: 1 });
+    plan.strikes(back_ms, SimFault::PutBack { server: retired, down_ms: 1 });
     if dice.chance(80) {
-        plan.strikes(lags_ms, Fault::PowerCut { server: lags, down_ms: back_ms - lags_ms });
-        plan.strikes(back_ms, Fault::Isolate { server: knows, for_ms: 800 + dice.below(500) as u64 });
+        plan.strikes(lags_ms, SimFault::PowerCut { server: lags, down_ms: back_ms - lags_ms });
+        plan.strikes(back_ms, SimFault::Isolate { server: knows, for_ms: 800 + dice.below(500) as u64 });
     }
     plan.duration_ms = back_ms + 2000;
 }
 
 /// A voter whose configuration lists only itself loses its disk. In half of the runs the other two have no leader for a while,
 /// because one of them is down.
-fn stale_config(plan: &mut Plan, dice: &mut Dice) {
+fn stale_config(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.voters = 3;
     (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
     plan.election_timeout_ms = *dice.pick(&[60, 120]);
     let stale = voter(plan, dice);
     let wiped_ms = 600 + dice.below(300) as u64;
-    plan.strikes(wiped_ms, Fault::StaleConfig { server: stale });
-    plan.strikes(wiped_ms, Fault::Wipe { server: stale, down_ms: *dice.pick(&[1, 200]) });
+    plan.strikes(wiped_ms, SimFault::StaleConfig { server: stale });
+    plan.strikes(wiped_ms, SimFault::Wipe { server: stale, down_ms: *dice.pick(&[1, 200]) });
     if dice.chance(50) {
-        plan.strikes(wiped_ms, Fault::PowerCut { server: another(plan, dice, &[stale]), down_ms: 1200 });
+        plan.strikes(wiped_ms, SimFault::PowerCut { server: another(plan, dice, &[stale]), down_ms: 1200 });
     }
     plan.duration_ms = wiped_ms + 2000;
 }
 
 /// Disks are replaced in turn, each as soon as the others form a quorum, while servers (mostly leaders) crash.
-fn disk_by_disk(plan: &mut Plan, dice: &mut Dice) {
+fn disk_by_disk(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.voters = *dice.pick(&[3, 3, 5]);
     plan.clients = plan.clients.max(3);
     plan.duration_ms = 5000 + dice.below(3000) as u64;
@@ -172,16 +172,16 @@ fn disk_by_disk(plan: &mut Plan, dice: &mut Dice) {
     for turn in 0..2 * u64::from(plan.voters) {
         let server = 1 + (turn % u64::from(plan.voters)) as u16;
         let down_ms = *dice.pick(&[1, 20, 200]);
-        plan.strikes(500 + turn * every_ms, Fault::Replace { server, down_ms });
+        plan.strikes(500 + turn * every_ms, SimFault::Replace { server, down_ms });
     }
     let mut at_ms = 600;
     while at_ms < plan.duration_ms && dice.chance(95) {
         let (server, down_ms) = (*dice.pick(&[0, 0, 1, 2, 3]), 1 + dice.below(300) as u64);
         let fault = match dice.below(4) {
-            0 => Fault::Kill { server, down_ms },
-            1 => Fault::PowerCut { server, down_ms },
-            2 => Fault::Isolate { server, for_ms: down_ms },
-            _ => Fault::SlowDisk { server, factor: 50, for_ms: 3 * down_ms },
+            0 => SimFault::Kill { server, down_ms },
+            1 => SimFault::PowerCut { server, down_ms },
+            2 => SimFault::Isolate { server, for_ms: down_ms },
+            _ => SimFault::SlowDisk { server, factor: 50, for_ms: 3 * down_ms },
         };
         plan.strikes(at_ms, fault);
         at_ms += 50 + dice.below(900) as u64;
@@ -190,20 +190,20 @@ fn disk_by_disk(plan: &mut Plan, dice: &mut Dice) {
 
 /// All disks are corrupted before any server restarts. Ranges that a peer still has are repaired; servers that lost files must not
 /// bootstrap a new ensemble.
-fn rot_everywhere(plan: &mut Plan, dice: &mut Dice) {
+fn rot_everywhere(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.voters = 3;
     plan.duration_ms = 2500;
     let files = dice.chance(30);
     for turn in 0..24 {
         let (server, pick) = (1 + (turn % 3) as u16, dice.roll() as u32);
-        plan.strikes(1000 + turn * 10, if files { Fault::LoseLog { server, pick } } else { Fault::Rot { server, pick } });
+        plan.strikes(1000 + turn * 10, if files { SimFault::LoseLog { server, pick } } else { SimFault::Rot { server, pick } });
     }
-    plan.strikes(1400, Fault::Blackout { down_ms: 50 });
+    plan.strikes(1400, SimFault::Blackout { down_ms: 50 });
 }
 
 /// A deposed leader keeps leading for a while because messages are delayed. Clients on both sides use the same registers.
-fn deposed_leader(plan: &mut Plan, dice: &mut Dice) {
-    plan.focus = Focus::Registers;
+fn deposed_leader(plan: &mut SimPlan, dice: &mut SimRng) {
+    plan.focus = WorkloadFocus::Registers;
     plan.clients = 3 + dice.below(3);
     plan.election_timeout_ms = *dice.pick(&[120, 120, 300]);
     let timeout_ms = plan.election_timeout_ms;
@@ -212,11 +212,11 @@ fn deposed_leader(plan: &mut Plan, dice: &mut Dice) {
         let late_ms = about(dice, timeout_ms, 45);
         let muted_ms = at_ms + dice.below(late_ms as usize / 2 + 1) as u64;
         let for_ms = about(dice, timeout_ms, 200);
-        plan.strikes(at_ms, Fault::Deafen { server: 0, for_ms: late_ms });
-        plan.strikes(muted_ms, Fault::Mute { server: 0, for_ms });
-        plan.strikes(at_ms + late_ms + 1 + dice.below(3) as u64, Fault::Deafen { server: 0, for_ms });
+        plan.strikes(at_ms, SimFault::Deafen { server: 0, for_ms: late_ms });
+        plan.strikes(muted_ms, SimFault::Mute { server: 0, for_ms });
+        plan.strikes(at_ms + late_ms + 1 + dice.below(3) as u64, SimFault::Deafen { server: 0, for_ms });
         if dice.chance(30) {
-            plan.strikes(muted_ms, Fault::Pause { server: 0, for_ms: about(dice, timeout_ms, 60) });
+            plan.strikes(muted_ms, SimFault::Pause { server: 0, for_ms: about(dice, timeout_ms, 60) });
         }
         at_ms += for_ms + about(dice, timeout_ms, 80);
     }
@@ -224,28 +224,28 @@ fn deposed_leader(plan: &mut Plan, dice: &mut Dice) {
 
 /// A leader with uncommitted batches is partitioned until the others' logs no longer reach back to it. Its snapshot transfer is then
 /// followed by a crash, or the snapshot is corrupt at the source.
-fn left_behind(plan: &mut Plan, dice: &mut Dice) {
+fn left_behind(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.voters = 3;
     plan.snapshot_txns = 15;
     plan.clients = plan.clients.max(3);
     if dice.chance(60) {
-        plan.strikes(300, Fault::Interrupt { for_ms: plan.duration_ms });
+        plan.strikes(300, SimFault::Interrupt { for_ms: plan.duration_ms });
     }
     let mut at_ms = 400 + dice.below(400) as u64;
     let mut rots = dice.chance(50);
     while at_ms < plan.duration_ms {
         let for_ms = 800 + dice.below(1000) as u64;
         let server = if dice.chance(70) { 0 } else { voter(plan, dice) };
-        plan.strikes(at_ms, Fault::Isolate { server, for_ms });
+        plan.strikes(at_ms, SimFault::Isolate { server, for_ms });
         at_ms += for_ms;
         if std::mem::take(&mut rots) {
             // The returning server is about to request this snapshot.
-            plan.strikes(at_ms - dice.below(20) as u64, Fault::RotSnapshot { server: 0, pick: dice.roll() as u32 });
+            plan.strikes(at_ms - dice.below(20) as u64, SimFault::RotSnapshot { server: 0, pick: dice.roll() as u32 });
         }
         for _ in 0..dice.below(4) {
             at_ms += 30 + dice.below(150) as u64;
             let (server, down_ms) = (voter(plan, dice), 1 + dice.below(30) as u64);
-            let dies = if dice.chance(50) { Fault::Kill { server, down_ms } } else { Fault::PowerCut { server, down_ms } };
+            let dies = if dice.chance(50) { SimFault::Kill { server, down_ms } } else { SimFault::PowerCut { server, down_ms } };
             plan.strikes(at_ms, dies);
         }
         at_ms += 100 + dice.below(400) as u64;
@@ -253,7 +253,7 @@ fn left_behind(plan: &mut Plan, dice: &mut Dice) {
 }
 
 /// The links between a voter and its leader flap, each direction independently, at about the election timeout.
-fn flapping(plan: &mut Plan, dice: &mut Dice) {
+fn flapping(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.voters = 3;
     plan.election_timeout_ms = *dice.pick(&[60, 60, 120]);
     let (flaps, timeout_ms) = (voter(plan, dice), plan.election_timeout_ms);
@@ -262,32 +262,32 @@ fn flapping(plan: &mut Plan, dice: &mut Dice) {
         while at_ms < plan.duration_ms {
             let for_ms = about(dice, timeout_ms, *dice.clone().pick(&[60, 120, 200]));
             let (from, to) = if towards { (flaps, 0) } else { (0, flaps) };
-            plan.strikes(at_ms, Fault::Cut { from, to, for_ms });
+            plan.strikes(at_ms, SimFault::Cut { from, to, for_ms });
             at_ms += for_ms + *dice.pick(&[1, 2, 5, 12, 40]);
         }
     }
     if dice.chance(50) {
-        plan.strikes(800 + dice.below(1500) as u64, Fault::Isolate { server: 0, for_ms: about(dice, timeout_ms, 200) });
+        plan.strikes(800 + dice.below(1500) as u64, SimFault::Isolate { server: 0, for_ms: about(dice, timeout_ms, 200) });
     }
 }
 
 /// Only the leader's disk is slow or stalls.
-fn slow_leader(plan: &mut Plan, dice: &mut Dice) {
+fn slow_leader(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.clients = plan.clients.max(3);
     let mut at_ms = 500 + dice.below(300) as u64;
     while at_ms < plan.duration_ms {
         let for_ms = 100 + dice.below(1500) as u64;
-        plan.strikes(at_ms, Fault::SlowDisk { server: 0, factor: *dice.pick(&[20, 100, 1000, 5000]), for_ms });
+        plan.strikes(at_ms, SimFault::SlowDisk { server: 0, factor: *dice.pick(&[20, 100, 1000, 5000]), for_ms });
         at_ms += for_ms + 100 + dice.below(600) as u64;
         if dice.chance(40) {
             let (server, down_ms) = (*dice.pick(&[0, 1, 2]), 1 + dice.below(200) as u64);
-            plan.strikes(at_ms - dice.below(300) as u64, Fault::PowerCut { server, down_ms });
+            plan.strikes(at_ms - dice.below(300) as u64, SimFault::PowerCut { server, down_ms });
         }
     }
 }
 
 /// A voter's disk is slow until the others have recycled their logs, while many received batches still wait for it.
-fn slow_follower(plan: &mut Plan, dice: &mut Dice) {
+fn slow_follower(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.voters = 3;
     plan.clients = 8;
     (plan.tight, plan.small_writes) = (true, true);
@@ -296,12 +296,12 @@ fn slow_follower(plan: &mut Plan, dice: &mut Dice) {
     plan.duration_ms = 5000 + dice.below(2000) as u64;
     plan.events_max = 100_000;
     let server = voter(plan, dice);
-    plan.strikes(600, Fault::SlowDisk { server, factor: *dice.pick(&[40, 60, 120]), for_ms: plan.duration_ms });
+    plan.strikes(600, SimFault::SlowDisk { server, factor: *dice.pick(&[40, 60, 120]), for_ms: plan.duration_ms });
 }
 
 /// A voter's disk is rolled back while another voter lags, and the leader, which alone has the acknowledged writes, is down. In half of the
 /// runs all servers have stopped in between.
-fn old_copy(plan: &mut Plan, dice: &mut Dice) {
+fn old_copy(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.voters = 3;
     (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
     plan.clients = plan.clients.max(3);
@@ -309,13 +309,13 @@ fn old_copy(plan: &mut Plan, dice: &mut Dice) {
     let knows = if dice.chance(80) { 3 } else { voter(plan, dice) };
     let lags = another(plan, dice, &[knows]);
     let old = another(plan, dice, &[knows, lags]);
-    plan.strikes(700 + dice.below(300) as u64, Fault::Copy { server: old });
+    plan.strikes(700 + dice.below(300) as u64, SimFault::Copy { server: old });
     let slow_ms = 1300 + dice.below(300) as u64;
-    plan.strikes(slow_ms, Fault::SlowDisk { server: lags, factor: *dice.pick(&[300, 1000]), for_ms: 500 });
+    plan.strikes(slow_ms, SimFault::SlowDisk { server: lags, factor: *dice.pick(&[300, 1000]), for_ms: 500 });
     let gone_ms = slow_ms + 150 + dice.below(200) as u64;
-    let back = if dice.chance(50) { Fault::PutBack { server: old, down_ms: 1 } } else { Fault::RollBack { server: old, down_ms: 1 } };
+    let back = if dice.chance(50) { SimFault::PutBack { server: old, down_ms: 1 } } else { SimFault::RollBack { server: old, down_ms: 1 } };
     plan.strikes(gone_ms, back);
-    plan.strikes(gone_ms, Fault::Isolate { server: knows, for_ms: 1500 + dice.below(1000) as u64 });
+    plan.strikes(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + dice.below(1000) as u64 });
     plan.duration_ms = gone_ms + 3000;
 }
 
@@ -327,8 +327,8 @@ mod tests {
     fn every_story_is_told_within_its_time() {
         for story in STORIES {
             for seed in 0..50 {
-                let mut plan = Plan { faults: Vec::new(), voters: 3, ..Plan::of_seed(seed) };
-                story.tell(&mut plan, &mut Dice::new(seed));
+                let mut plan = SimPlan { faults: Vec::new(), voters: 3, ..SimPlan::of_seed(seed) };
+                story.apply_to(&mut plan, &mut SimRng::new(seed));
                 let servers = plan.servers();
                 let first = plan.faults.iter().map(|(at_ms, _)| *at_ms).min();
                 assert!(first.is_some_and(|at_ms| at_ms < plan.duration_ms), "{plan}");

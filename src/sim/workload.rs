@@ -1,11 +1,11 @@
 //! Generates client requests: every opcode, on few paths so that clients conflict. Each client draws which request classes it uses and how
 //! often (swarm testing). Quotas are left out because the model lacks them.
 
-use crate::ask::{Ask, Data, Wish};
+use crate::ask::{ReconfigSpec, SimNodeData, SimRequest};
 use crate::model::access::SUPER;
 use crate::model::old_tree;
-use crate::plan::Focus;
-use falconer_core::testing::random::Dice;
+use crate::plan::WorkloadFocus;
+use falconer_core::testing::random::SimRng;
 use falconer_core::tree::replacement::PARTS;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::extension::opcode as extension;
@@ -15,7 +15,7 @@ use falconer_wire::zxid::Zxid;
 
 /// Classes of requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Class {
+pub enum RequestClass {
     Create,
     Ephemeral,
     Sequential,
@@ -53,37 +53,37 @@ pub enum Class {
 }
 
 /// All classes, with their relative weights when enabled.
-const CLASSES: [(Class, u32); 30] = [
-    (Class::Create, 12),
-    (Class::Ephemeral, 8),
-    (Class::Sequential, 8),
-    (Class::Container, 2),
-    (Class::Ttl, 2),
-    (Class::Delete, 12),
-    (Class::IfNotExists, 2),
-    (Class::TryRemove, 2),
-    (Class::RemoveTree, 2),
-    (Class::Set, 14),
-    (Class::Get, 20),
-    (Class::Exists, 8),
-    (Class::Children, 8),
-    (Class::GetAcl, 2),
-    (Class::SetAcl, 2),
-    (Class::Multi, 6),
-    (Class::MultiRead, 2),
-    (Class::Ephemerals, 1),
-    (Class::AllChildren, 1),
-    (Class::WhoAmI, 1),
-    (Class::Sync, 2),
-    (Class::Ping, 2),
-    (Class::AddWatch, 2),
-    (Class::RemoveWatches, 1),
-    (Class::CheckWatches, 1),
-    (Class::Auth, 1),
-    (Class::Reconfig, 1),
-    (Class::Lead, 1),
-    (Class::Close, 1),
-    (Class::Register, 6),
+const CLASSES: [(RequestClass, u32); 30] = [
+    (RequestClass::Create, 12),
+    (RequestClass::Ephemeral, 8),
+    (RequestClass::Sequential, 8),
+    (RequestClass::Container, 2),
+    (RequestClass::Ttl, 2),
+    (RequestClass::Delete, 12),
+    (RequestClass::IfNotExists, 2),
+    (RequestClass::TryRemove, 2),
+    (RequestClass::RemoveTree, 2),
+    (RequestClass::Set, 14),
+    (RequestClass::Get, 20),
+    (RequestClass::Exists, 8),
+    (RequestClass::Children, 8),
+    (RequestClass::GetAcl, 2),
+    (RequestClass::SetAcl, 2),
+    (RequestClass::Multi, 6),
+    (RequestClass::MultiRead, 2),
+    (RequestClass::Ephemerals, 1),
+    (RequestClass::AllChildren, 1),
+    (RequestClass::WhoAmI, 1),
+    (RequestClass::Sync, 2),
+    (RequestClass::Ping, 2),
+    (RequestClass::AddWatch, 2),
+    (RequestClass::RemoveWatches, 1),
+    (RequestClass::CheckWatches, 1),
+    (RequestClass::Auth, 1),
+    (RequestClass::Reconfig, 1),
+    (RequestClass::Lead, 1),
+    (RequestClass::Close, 1),
+    (RequestClass::Register, 6),
 ];
 
 const PATHS: [&str; 14] = ["/a", "/b", "/c", "/a/x", "/a/y", "/a/x/p", "/b/x", "/e", "/e/x", "/k", "/k/x", "/t", "/t/x", "/q"];
@@ -94,7 +94,7 @@ const ODD_PATHS: [&str; 13] =
 
 /// The request mix of one client.
 #[derive(Clone, Debug)]
-pub struct Swarm {
+pub struct RequestMix {
     weights: [u32; CLASSES.len()],
     /// Percentage of requests that use one of `ODD_PATHS`.
     odd_percent: usize,
@@ -105,31 +105,31 @@ pub struct Swarm {
     restores: bool,
 }
 
-impl Swarm {
+impl RequestMix {
     /// Each class is off in one of four swarms, and now and then very frequent.
-    pub fn roll(focus: Focus, id: u64, dice: &mut Dice) -> Swarm {
-        if focus == Focus::Registers && id % 2 == 1 {
-            return Swarm::only(&[Class::Register, Class::Sync, Class::Get]);
+    pub fn roll(focus: WorkloadFocus, id: u64, dice: &mut SimRng) -> RequestMix {
+        if focus == WorkloadFocus::Registers && id % 2 == 1 {
+            return RequestMix::only(&[RequestClass::Register, RequestClass::Sync, RequestClass::Get]);
         }
         let mut weights = CLASSES.map(|(class, weight)| match dice.below(8) {
-            _ if focus == Focus::Registers && matches!(class, Class::Register | Class::Sync) => 100,
+            _ if focus == WorkloadFocus::Registers && matches!(class, RequestClass::Register | RequestClass::Sync) => 100,
             // A restore would delete the register outside its checked history.
-            _ if focus == Focus::Restores && class == Class::Register => 0,
-            _ if focus == Focus::Permissions && matches!(class, Class::Auth | Class::SetAcl) => 20,
+            _ if focus == WorkloadFocus::Restores && class == RequestClass::Register => 0,
+            _ if focus == WorkloadFocus::Permissions && matches!(class, RequestClass::Auth | RequestClass::SetAcl) => 20,
             0 | 1 => 0,
             2 => weight * 5,
             _ => weight,
         });
-        let restores = focus == Focus::Restores && id == 0;
+        let restores = focus == WorkloadFocus::Restores && id == 0;
         if weights.iter().sum::<u32>() == 0 {
             weights[0] = 1;
         }
-        Swarm { weights, odd_percent: *dice.pick(&[0, 2, 10]), watch_percent: *dice.pick(&[0, 30, 60, 90]), servers: 1, restores }
+        RequestMix { weights, odd_percent: *dice.pick(&[0, 2, 10]), watch_percent: *dice.pick(&[0, 30, 60, 90]), servers: 1, restores }
     }
 
     /// Returns a mix of `classes` with equal weights.
-    pub fn only(classes: &[Class]) -> Swarm {
-        Swarm {
+    pub fn only(classes: &[RequestClass]) -> RequestMix {
+        RequestMix {
             weights: CLASSES.map(|(class, _)| u32::from(classes.contains(&class))),
             odd_percent: 0,
             watch_percent: 20,
@@ -139,17 +139,17 @@ impl Swarm {
     }
 
     /// Returns an operator's mix: reconfigurations, leadership transfers and config reads.
-    pub fn of_operator(servers: u16) -> Swarm {
+    pub fn of_operator(servers: u16) -> RequestMix {
         let weight = |class| match class {
-            Class::Reconfig | Class::Lead | Class::Auth => 1,
-            Class::Get => 20,
+            RequestClass::Reconfig | RequestClass::Lead | RequestClass::Auth => 1,
+            RequestClass::Get => 20,
             _ => 0,
         };
-        Swarm { weights: CLASSES.map(|(class, _)| weight(class)), servers, ..Swarm::only(&[]) }
+        RequestMix { weights: CLASSES.map(|(class, _)| weight(class)), servers, ..RequestMix::only(&[]) }
     }
 
     /// Returns a random reconfiguration, occasionally without any voter.
-    fn wish(&self, dice: &mut Dice) -> Wish {
+    fn wish(&self, dice: &mut SimRng) -> ReconfigSpec {
         let all = dice.chance(60);
         let (mut joining, mut leaving) = (Vec::new(), Vec::new());
         for server in 1..=self.servers {
@@ -158,16 +158,16 @@ impl Swarm {
                 4 => joining.push((server, true)),
                 5 if !all => joining.push((server, false)),
                 6 if !all => leaving.push(server),
-                7 if !all && server == 1 => joining.push((Wish::MALFORMED, true)),
+                7 if !all && server == 1 => joining.push((ReconfigSpec::MALFORMED, true)),
                 _ => {}
             }
         }
-        Wish { all, joining, leaving, version: if dice.chance(90) { -1 } else { Zxid::new(1, 1).into() } }
+        ReconfigSpec { all, joining, leaving, version: if dice.chance(90) { -1 } else { Zxid::new(1, 1).into() } }
     }
 
-    pub fn pick(&self, dice: &mut Dice) -> Class {
+    pub fn pick(&self, dice: &mut SimRng) -> RequestClass {
         if self.restores && dice.chance(40) {
-            return Class::Restore;
+            return RequestClass::Restore;
         }
         let mut left = dice.below(self.weights.iter().sum::<u32>() as usize) as u32;
         for ((class, _), weight) in CLASSES.iter().zip(&self.weights) {
@@ -180,66 +180,68 @@ impl Swarm {
     }
 
     /// A random request of a class; `recent` are paths that the client has made. None: the class is not one request.
-    pub fn ask(&self, class: Class, dice: &mut Dice, recent: &[String]) -> Option<Ask> {
+    pub fn ask(&self, class: RequestClass, dice: &mut SimRng, recent: &[String]) -> Option<SimRequest> {
         use CreateMode::*;
         let path = self.path(dice, recent);
         let watch = dice.chance(self.watch_percent);
         let version = if dice.chance(70) { -1 } else { dice.below(3) as i32 };
         Some(match class {
-            Class::Create => create(dice, *dice.clone().pick(&[opcode::CREATE, opcode::CREATE2]), path, Persistent, 0),
-            Class::Ephemeral => create(dice, opcode::CREATE, path, Ephemeral, 0),
-            Class::Sequential => {
+            RequestClass::Create => create(dice, *dice.clone().pick(&[opcode::CREATE, opcode::CREATE2]), path, Persistent, 0),
+            RequestClass::Ephemeral => create(dice, opcode::CREATE, path, Ephemeral, 0),
+            RequestClass::Sequential => {
                 let prefix = *dice.pick(&["/q/", "/a/s-", "/b/s-", "/q/lock-"]);
                 let mode = *dice.pick(&[PersistentSequential, EphemeralSequential]);
                 create(dice, *dice.clone().pick(&[opcode::CREATE, opcode::CREATE2]), prefix.into(), mode, 0)
             }
-            Class::Container => {
+            RequestClass::Container => {
                 let mode = *dice.pick(&[Container, Container, Container, Persistent]);
                 create(dice, opcode::CREATE_CONTAINER, path, mode, 0)
             }
-            Class::Ttl => {
+            RequestClass::Ttl => {
                 let (mode, ttl_ms) =
                     *dice.pick(&[(Ttl, 200), (Ttl, 5_000), (TtlSequential, 1_000), (Ttl, 0), (Persistent, 10), (Unknown(7), 10)]);
                 create(dice, opcode::CREATE_TTL, path, mode, ttl_ms)
             }
-            Class::Delete => Ask::Delete { path, version },
-            Class::IfNotExists => {
+            RequestClass::Delete => SimRequest::Delete { path, version },
+            RequestClass::IfNotExists => {
                 let mode = *dice.pick(&[Persistent, Persistent, Ephemeral, PersistentSequential]);
                 create(dice, extension::CREATE_IF_NOT_EXISTS, path, mode, 0)
             }
-            Class::TryRemove => Ask::TryRemove { path, version },
-            Class::RemoveTree => Ask::RemoveRecursive { path, nodes_max: *dice.pick(&[1, 2, 4, 1000, -1]) },
-            Class::Set => Ask::SetData { path, data: data(dice), version },
-            Class::Get => Ask::GetData { path, watch },
-            Class::Exists => Ask::Exists { path, watch },
-            Class::Children => match dice.chance(50) {
-                true => Ask::GetChildren { path, watch },
-                false => Ask::GetChildren2 { path, watch },
+            RequestClass::TryRemove => SimRequest::TryRemove { path, version },
+            RequestClass::RemoveTree => SimRequest::RemoveRecursive { path, nodes_max: *dice.pick(&[1, 2, 4, 1000, -1]) },
+            RequestClass::Set => SimRequest::SetData { path, data: data(dice), version },
+            RequestClass::Get => SimRequest::GetData { path, watch },
+            RequestClass::Exists => SimRequest::Exists { path, watch },
+            RequestClass::Children => match dice.chance(50) {
+                true => SimRequest::GetChildren { path, watch },
+                false => SimRequest::GetChildren2 { path, watch },
             },
-            Class::GetAcl => Ask::GetAcl { path },
+            RequestClass::GetAcl => SimRequest::GetAcl { path },
             // Keep the root's ACL, or no more nodes could be created.
-            Class::SetAcl if path == "/" => Ask::GetAcl { path },
-            Class::SetAcl => Ask::SetAcl { path, acl: acl(dice), version },
-            Class::Multi => Ask::Multi((0..dice.below(5)).map(|_| self.in_multi(dice, recent)).collect()),
-            Class::MultiRead => Ask::MultiRead((0..dice.below(4)).map(|_| self.in_multi_read(dice, recent)).collect()),
-            Class::Ephemerals => Ask::GetEphemerals { prefix: dice.pick(&["", "/", "/a", "/e", " ", " /\u{1}", "\u{a0}"]).to_string() },
-            Class::AllChildren => Ask::GetAllChildrenNumber { path },
-            Class::WhoAmI => Ask::WhoAmI,
-            Class::Sync => Ask::Sync { path },
-            Class::Ping => Ask::Ping,
-            Class::AddWatch => Ask::AddWatch { path, mode: *dice.pick(&[0, 1, 1, 0, 2]) },
-            Class::RemoveWatches => Ask::RemoveWatches { path, kind: dice.below(7) as i32 },
-            Class::CheckWatches => Ask::CheckWatches { path, kind: dice.below(7) as i32 },
-            Class::Auth => Ask::Auth { credentials: dice.pick(&[&b"bob:secret"[..], b"eve:x", b"bare", SUPER]).to_vec() },
-            Class::Reconfig => Ask::Reconfig(self.wish(dice)),
-            Class::Lead => Ask::Lead { server: 1 + dice.below(usize::from(self.servers)) as u16 },
-            Class::Close => Ask::CloseSession,
-            Class::Restore => restore(dice),
-            Class::Register => return None,
+            RequestClass::SetAcl if path == "/" => SimRequest::GetAcl { path },
+            RequestClass::SetAcl => SimRequest::SetAcl { path, acl: acl(dice), version },
+            RequestClass::Multi => SimRequest::Multi((0..dice.below(5)).map(|_| self.in_multi(dice, recent)).collect()),
+            RequestClass::MultiRead => SimRequest::MultiRead((0..dice.below(4)).map(|_| self.in_multi_read(dice, recent)).collect()),
+            RequestClass::Ephemerals => {
+                SimRequest::GetEphemerals { prefix: dice.pick(&["", "/", "/a", "/e", " ", " /\u{1}", "\u{a0}"]).to_string() }
+            }
+            RequestClass::AllChildren => SimRequest::GetAllChildrenNumber { path },
+            RequestClass::WhoAmI => SimRequest::WhoAmI,
+            RequestClass::Sync => SimRequest::Sync { path },
+            RequestClass::Ping => SimRequest::Ping,
+            RequestClass::AddWatch => SimRequest::AddWatch { path, mode: *dice.pick(&[0, 1, 1, 0, 2]) },
+            RequestClass::RemoveWatches => SimRequest::RemoveWatches { path, kind: dice.below(7) as i32 },
+            RequestClass::CheckWatches => SimRequest::CheckWatches { path, kind: dice.below(7) as i32 },
+            RequestClass::Auth => SimRequest::Auth { credentials: dice.pick(&[&b"bob:secret"[..], b"eve:x", b"bare", SUPER]).to_vec() },
+            RequestClass::Reconfig => SimRequest::Reconfig(self.wish(dice)),
+            RequestClass::Lead => SimRequest::Lead { server: 1 + dice.below(usize::from(self.servers)) as u16 },
+            RequestClass::Close => SimRequest::CloseSession,
+            RequestClass::Restore => restore(dice),
+            RequestClass::Register => return None,
         })
     }
 
-    fn path(&self, dice: &mut Dice, recent: &[String]) -> String {
+    fn path(&self, dice: &mut SimRng, recent: &[String]) -> String {
         match dice.below(100) {
             roll if roll < self.odd_percent => dice.pick(&ODD_PATHS).to_string(),
             roll if roll < 25 && !recent.is_empty() => dice.pick(recent).clone(),
@@ -247,44 +249,44 @@ impl Swarm {
         }
     }
 
-    fn in_multi(&self, dice: &mut Dice, recent: &[String]) -> Ask {
+    fn in_multi(&self, dice: &mut SimRng, recent: &[String]) -> SimRequest {
         let class = *dice.pick(&[
-            Class::Create,
-            Class::Create,
-            Class::Ephemeral,
-            Class::Set,
-            Class::Delete,
-            Class::Sequential,
-            Class::Ttl,
-            Class::IfNotExists,
-            Class::TryRemove,
-            Class::RemoveTree,
+            RequestClass::Create,
+            RequestClass::Create,
+            RequestClass::Ephemeral,
+            RequestClass::Set,
+            RequestClass::Delete,
+            RequestClass::Sequential,
+            RequestClass::Ttl,
+            RequestClass::IfNotExists,
+            RequestClass::TryRemove,
+            RequestClass::RemoveTree,
         ]);
         if dice.chance(15) {
-            return Ask::Check { path: self.path(dice, recent), version: dice.below(3) as i32 - 1 };
+            return SimRequest::Check { path: self.path(dice, recent), version: dice.below(3) as i32 - 1 };
         }
         self.ask(class, dice, recent).expect("each is one request")
     }
 
-    fn in_multi_read(&self, dice: &mut Dice, recent: &[String]) -> Ask {
+    fn in_multi_read(&self, dice: &mut SimRng, recent: &[String]) -> SimRequest {
         let (path, watch) = (self.path(dice, recent), dice.chance(20));
-        if dice.chance(50) { Ask::GetData { path, watch } } else { Ask::GetChildren { path, watch } }
+        if dice.chance(50) { SimRequest::GetData { path, watch } } else { SimRequest::GetChildren { path, watch } }
     }
 }
 
 /// Returns a random restore step, regardless of whether the earlier steps were done.
-fn restore(dice: &mut Dice) -> Ask {
+fn restore(dice: &mut SimRng) -> SimRequest {
     let (records, cut) = (old_tree::records(), 100);
     let (path, data, mode) = match dice.below(4) {
         0 => (PARTS.to_owned(), &[][..], CreateMode::Persistent),
         1 => (format!("{PARTS}/1"), &records[..cut], CreateMode::Ephemeral),
         2 => (format!("{PARTS}/2"), &records[cut..], CreateMode::Ephemeral),
-        _ => return Ask::Replace,
+        _ => return SimRequest::Replace,
     };
-    Ask::Create { op: opcode::CREATE, path, data: Some(data.to_vec()), acl: open(), mode, ttl_ms: 0 }
+    SimRequest::Create { op: opcode::CREATE, path, data: Some(data.to_vec()), acl: open(), mode, ttl_ms: 0 }
 }
 
-fn create(dice: &mut Dice, op: i32, path: String, mode: CreateMode, ttl_ms: i64) -> Ask {
+fn create(dice: &mut SimRng, op: i32, path: String, mode: CreateMode, ttl_ms: i64) -> SimRequest {
     let acl = if dice.chance(90) { open() } else { acl(dice) };
     let mode = match dice.chance(1) {
         true if op == opcode::CREATE_TTL => CreateMode::Unknown(9),
@@ -292,10 +294,10 @@ fn create(dice: &mut Dice, op: i32, path: String, mode: CreateMode, ttl_ms: i64)
         true => CreateMode::Container,
         false => mode,
     };
-    Ask::Create { op, path, data: data(dice), acl, mode, ttl_ms }
+    SimRequest::Create { op, path, data: data(dice), acl, mode, ttl_ms }
 }
 
-fn data(dice: &mut Dice) -> Data {
+fn data(dice: &mut SimRng) -> SimNodeData {
     let len = match dice.below(50) {
         0..5 => return None,
         5 => 0,
@@ -315,7 +317,7 @@ fn entry(perms: i32, scheme: &str, id: &str) -> Acl {
     Acl { perms, scheme: scheme.into(), id: id.into() }
 }
 
-fn acl(dice: &mut Dice) -> Vec<Acl> {
+fn acl(dice: &mut SimRng) -> Vec<Acl> {
     match dice.below(10) {
         0 => vec![],
         1 => vec![entry(31, "world", "everybody")],

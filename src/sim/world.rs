@@ -2,28 +2,28 @@
 //! simultaneous events run in the order in which they were scheduled. After the fault phase everything heals, and all servers must converge
 //! to the same state.
 
-use crate::ask::Wish;
-use crate::checker::{Checker, Judged, Settings as CheckerSettings};
-use crate::client::{Client, Tally};
-use crate::ghost::Ghost;
-use crate::machine::Machine;
-use crate::net::Net;
-use crate::plan::{Fault, Plan};
-use crate::process::{Out, Process, Settings, waiting_config};
+use crate::ask::ReconfigSpec;
+use crate::checker::{CheckCounts, CheckerSettings, ClientChecker};
+use crate::client::{SimClient, SimClientStats};
+use crate::ghost::InvariantChecker;
+use crate::machine::SimMachine;
+use crate::net::SimNetwork;
+use crate::plan::{SimFault, SimPlan};
+use crate::process::{ProcessEffect, ProcessSettings, SimProcess, waiting_config};
 use falconer_core::conn_id::ConnId;
 use falconer_core::log::disk::Disk;
-use falconer_core::log::mend::{self, Missing};
-use falconer_core::log::recovery::{self, Format};
+use falconer_core::log::mend::{self, MissingBatch};
+use falconer_core::log::recovery::{self, FormatOptions};
 use falconer_core::log::segment::file_name;
-use falconer_core::pipeline::Now;
-use falconer_core::pipeline::work::Lane;
-use falconer_core::sequencer::{Node, WaitingConfig};
-use falconer_core::shard::Census;
+use falconer_core::pipeline::ClockReading;
+use falconer_core::pipeline::work::TaskLane;
+use falconer_core::sequencer::{Sequencer, SequencerQueueLimits};
+use falconer_core::shard::ConnectionCounts;
 use falconer_core::testing::disk::SimDisk;
-use falconer_core::testing::random::Dice;
-use falconer_core::tree::View;
-use falconer_core::zab::Standing;
-use falconer_core::zab::message::{Message, frame_len};
+use falconer_core::testing::random::SimRng;
+use falconer_core::tree::TreeView;
+use falconer_core::zab::RoleStatus;
+use falconer_core::zab::message::{PeerMessage, frame_len};
 use falconer_core::zab::quorum::Ensemble;
 use falconer_wire::limits::BATCH_BYTES_POOLED;
 use falconer_wire::members::Members;
@@ -50,9 +50,9 @@ const ENDING_MS: u64 = 3_000;
 
 /// Statistics of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
-    pub tally: Tally,
-    pub judged: Judged,
+pub struct SimReport {
+    pub tally: SimClientStats,
+    pub judged: CheckCounts,
     pub events: u64,
     pub simulated_ms: u64,
     pub batches: u64,
@@ -64,7 +64,7 @@ pub struct Report {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Event {
+enum SimEvent {
     ShardTurn {
         server: u16,
         incarnation: u64,
@@ -104,7 +104,7 @@ enum Event {
     TaskDone {
         server: u16,
         incarnation: u64,
-        lane: Lane,
+        lane: TaskLane,
     },
     Restart {
         server: u16,
@@ -153,18 +153,18 @@ enum Event {
 
 /// The complete state of a simulation.
 pub struct World {
-    plan: Plan,
-    dice: Dice,
+    plan: SimPlan,
+    dice: SimRng,
     now_us: u64,
     sequence: u64,
-    queue: BinaryHeap<Reverse<(u64, u64, Event)>>,
-    machines: BTreeMap<u16, Machine>,
+    queue: BinaryHeap<Reverse<(u64, u64, SimEvent)>>,
+    machines: BTreeMap<u16, SimMachine>,
     /// The membership in every server's configuration.
     members: Option<Members>,
-    net: Net,
-    clients: Vec<clients::Slot>,
-    ghost: Ghost,
-    checker: Checker,
+    net: SimNetwork,
+    clients: Vec<clients::ClientSlot>,
+    ghost: InvariantChecker,
+    checker: ClientChecker,
     /// No fault is active, so sessions must survive and the leader must not change.
     quiet: bool,
     digests: BTreeMap<Zxid, u128>,
@@ -180,11 +180,11 @@ pub struct World {
     interrupted_until_us: u64,
     /// Observers that have sent faulty messages. Their disconnects are not violations.
     liars: BTreeSet<u16>,
-    report: Report,
+    report: SimReport,
 }
 
 /// Runs a plan to its end; panics at the first violation.
-pub fn run(plan: Plan) -> Report {
+pub fn run(plan: SimPlan) -> SimReport {
     let mut world = World::new(plan);
     world.run_faults();
     world.settle();
@@ -192,21 +192,21 @@ pub fn run(plan: Plan) -> Report {
 }
 
 impl World {
-    fn new(plan: Plan) -> World {
+    fn new(plan: SimPlan) -> World {
         let ensemble = Ensemble::majority(1..=plan.voters, plan.voters + 1..=plan.servers());
-        let lines: Vec<String> = (1..=plan.servers()).map(|server| Wish::line(server, server > plan.voters)).collect();
+        let lines: Vec<String> = (1..=plan.servers()).map(|server| ReconfigSpec::line(server, server > plan.voters)).collect();
         let members = (plan.servers() > 1).then(|| Members::parse(&lines.join("\n")).expect("servers that can vote"));
         let mut world = World {
-            dice: Dice::new(plan.seed ^ 0x5eed),
+            dice: SimRng::new(plan.seed ^ 0x5eed),
             now_us: 0,
             sequence: 0,
             queue: BinaryHeap::new(),
             machines: BTreeMap::new(),
-            ghost: Ghost::new(ensemble),
+            ghost: InvariantChecker::new(ensemble),
             members,
-            net: Net::default(),
+            net: SimNetwork::default(),
             clients: Vec::new(),
-            checker: Checker::new(checker_settings(&plan)),
+            checker: ClientChecker::new(checker_settings(&plan)),
             quiet: false,
             digests: BTreeMap::new(),
             version_led: 0,
@@ -216,29 +216,29 @@ impl World {
             usurper: None,
             interrupted_until_us: 0,
             liars: BTreeSet::new(),
-            report: Report::default(),
+            report: SimReport::default(),
             plan,
         };
         for server in 1..=world.plan.servers() {
             let disk = SimDisk::new(world.plan.seed ^ u64::from(server) << 40);
-            let machine = Machine::new(disk, world.plan.drift_ppm, &mut world.dice);
+            let machine = SimMachine::new(disk, world.plan.drift_ppm, &mut world.dice);
             let reads = if world.plan.upgrades { version::OLDEST } else { version::NEWEST };
-            world.machines.insert(server, Machine { reads, ..machine });
+            world.machines.insert(server, SimMachine { reads, ..machine });
             world.format(server, false);
             let comes_late = world.plan.founded && server == world.plan.voters;
             let delay_us = world.dice.below(if comes_late { 2_000_000 } else { 50_000 }) as u64;
-            world.at(delay_us, Event::Restart { server });
+            world.at(delay_us, SimEvent::Restart { server });
         }
         for client in 0..world.plan.clients {
-            world.clients.push(clients::Slot::new(client as u64, &world.plan, &mut world.dice));
-            world.at(1000, Event::ClientTurn { client });
+            world.clients.push(clients::ClientSlot::new(client as u64, &world.plan, &mut world.dice));
+            world.at(1000, SimEvent::ClientTurn { client });
         }
         for (index, (at_ms, _)) in world.plan.faults.clone().iter().enumerate() {
-            world.at(at_ms * 1000, Event::Fault { index });
+            world.at(at_ms * 1000, SimEvent::Fault { index });
         }
         for a in 1..=world.plan.servers() {
             for b in a + 1..=world.plan.servers() {
-                world.at(1000, Event::Connect { a, b });
+                world.at(1000, SimEvent::Connect { a, b });
             }
         }
         world
@@ -252,7 +252,8 @@ impl World {
         let (incarnation, segment_bytes) = (identity, SEGMENT_BYTES);
         // An operator never sets the bootstrap flag on a replacement disk.
         let founds = self.plan.founded && machine.formats == 1;
-        let format = Format { cluster: identity, server: u64::from(server), incarnation, segment_bytes, member, after_damage, founds };
+        let format =
+            FormatOptions { cluster: identity, server: u64::from(server), incarnation, segment_bytes, member, after_damage, founds };
         recovery::format(&machine.disk, &format).expect("an empty disk can be formatted");
     }
 
@@ -267,16 +268,16 @@ impl World {
         self.machines[&server].clock.now_ms(self.now_us)
     }
 
-    fn clock(&self, server: u16) -> Now {
+    fn clock(&self, server: u16) -> ClockReading {
         self.machines[&server].clock.read(self.now_us)
     }
 
-    fn at(&mut self, at_us: u64, event: Event) {
+    fn at(&mut self, at_us: u64, event: SimEvent) {
         self.sequence += 1;
         self.queue.push(Reverse((at_us.max(self.now_us), self.sequence, event)));
     }
 
-    fn after(&mut self, delay_us: u64, event: Event) {
+    fn after(&mut self, delay_us: u64, event: SimEvent) {
         self.at(self.now_us + delay_us, event);
     }
 
@@ -315,7 +316,7 @@ impl World {
                 }
             }
         }
-        if !self.ghost.is_quorum(|server| self.is_member(server)) && self.mends_in_vain() {
+        if !self.ghost.is_quorum(|server| self.is_member(server)) && self.is_repair_impossible() {
             // A reconfiguration is in flight, and the servers that it needs have lost their disks.
             return falconer_wire::mark!("a change of servers waits for disks that are gone");
         }
@@ -333,8 +334,8 @@ impl World {
     }
 
     /// Whether no peer can supply the ranges that corrupt logs are missing.
-    fn mends_in_vain(&self) -> bool {
-        let has = |missing: Missing| {
+    fn is_repair_impossible(&self) -> bool {
+        let has = |missing: MissingBatch| {
             let mut processes = self.machines.values().filter_map(|machine| Some((&machine.disk, machine.process.as_ref()?)));
             processes.any(|(disk, process)| matches!(mend::find(disk, &process.pipeline.journal().reader_map(), missing), Ok(Some(_))))
         };
@@ -345,10 +346,10 @@ impl World {
     /// Whether the servers with intact disks no longer form a quorum, in which case the ensemble must stop.
     fn must_stop(&self) -> bool {
         let has_history =
-            |machine: &Machine| machine.process.as_ref().is_some_and(|process| process.pipeline.journal().durable().zxid > Zxid::ZERO);
+            |machine: &SimMachine| machine.process.as_ref().is_some_and(|process| process.pipeline.journal().durable().zxid > Zxid::ZERO);
         let all_run = self.machines.values().all(|machine| machine.process.is_some());
         let began = self.ghost.batches_committed() > 0 || self.machines.values().any(has_history);
-        all_run && began && !self.ghost.ensemble().is_quorum(|server| self.is_member(server)) && self.mends_in_vain()
+        all_run && began && !self.ghost.ensemble().is_quorum(|server| self.is_member(server)) && self.is_repair_impossible()
     }
 
     /// Asserts that an ensemble that has lost too many disks commits nothing (R4).
@@ -369,16 +370,16 @@ impl World {
         self.quiet = true;
         let epoch = self.ghost.last_committed().epoch();
         // The zxid counter may run out, and a leader with a full disk transfers leadership.
-        let mut may_end = self.plan.counter_max < 1000 || self.is_short_of_room();
+        let mut may_end = self.plan.counter_max < 1000 || self.is_any_disk_full();
         let end_us = self.now_us + QUIET_MS * 1000;
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
             self.now_us = at_us;
             self.report.events += 1;
             self.handle(event);
-            may_end |= self.is_short_of_room();
+            may_end |= self.is_any_disk_full();
             assert!(may_end || self.ghost.last_committed().epoch() == epoch, "L2: a new epoch starts without any fault");
         }
-        self.judge_clients();
+        self.check_clients();
         let last = self.ghost.last_committed();
         let shards = self.machines.values().filter_map(|m| m.process.as_ref()).flat_map(|p| &p.shards);
         shards.filter(|s| s.replica.applied() == last).for_each(|s| self.checker.same_state(s.replica.state()));
@@ -388,7 +389,7 @@ impl World {
     }
 
     /// Whether any server's disk is currently full.
-    fn is_short_of_room(&self) -> bool {
+    fn is_any_disk_full(&self) -> bool {
         let mut processes = self.machines.values().filter_map(|machine| machine.process.as_ref());
         processes.any(|process| process.pipeline.journal().space_low())
     }
@@ -401,7 +402,7 @@ impl World {
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
             self.now_us = at_us;
             self.report.events += 1;
-            if !matches!(event, Event::ClientTurn { .. }) {
+            if !matches!(event, SimEvent::ClientTurn { .. }) {
                 self.handle(event);
             }
         }
@@ -413,11 +414,11 @@ impl World {
     fn is_settled(&self) -> bool {
         let last = self.ghost.last_committed();
         // Skip a leader that is transferring leadership.
-        let leads = |m: &&Machine| {
+        let leads = |m: &&SimMachine| {
             let node = m.process.as_ref().map(|process| process.pipeline.node());
-            node.is_some_and(|node| matches!(node.standing(), Standing::Leading { established: true, .. }) && node.proposes())
+            node.is_some_and(|node| matches!(node.standing(), RoleStatus::Leading { established: true, .. }) && node.proposes())
         };
-        let caught_up = |m: &Machine| {
+        let caught_up = |m: &SimMachine| {
             m.process
                 .as_ref()
                 .is_some_and(|p| p.pipeline.node().serves() && !p.stops && p.shards.iter().all(|s| s.replica.applied() == last))
@@ -425,11 +426,11 @@ impl World {
         self.machines.values().filter(leads).count() == 1
             && self.machines.values().all(caught_up)
             && self.machines.keys().all(|server| self.is_member(*server) && self.uses(*server) == version::NEWEST)
-            && self.clients.iter().all(clients::Slot::is_idle)
+            && self.clients.iter().all(clients::ClientSlot::is_idle)
     }
 
     fn describe(&self) -> String {
-        let server = |(server, m): (&u16, &Machine)| match &m.process {
+        let server = |(server, m): (&u16, &SimMachine)| match &m.process {
             None => format!("server {server} is down"),
             Some(p) => {
                 let applied: Vec<String> = p.shards.iter().map(|s| s.replica.applied().to_string()).collect();
@@ -442,11 +443,11 @@ impl World {
             }
         };
         let servers: Vec<String> = self.machines.iter().map(server).collect();
-        let waiting: Vec<String> = self.clients.iter().filter(|c| !c.is_idle()).map(clients::Slot::describe).collect();
+        let waiting: Vec<String> = self.clients.iter().filter(|c| !c.is_idle()).map(clients::ClientSlot::describe).collect();
         format!("{}; committed {}; clients wait: {waiting:?}", servers.join("; "), self.ghost.last_committed())
     }
 
-    fn report(mut self) -> Report {
+    fn report(mut self) -> SimReport {
         for slot in &self.clients {
             self.report.tally.add(&slot.client.tally);
         }
@@ -460,31 +461,31 @@ impl World {
 
     // ---- events
 
-    fn handle(&mut self, event: Event) {
+    fn handle(&mut self, event: SimEvent) {
         match event {
-            Event::ShardTurn { server, incarnation, shard } => self.shard_turn(server, incarnation, shard),
-            Event::PipelineTurn { server, incarnation } => self.pipeline_turn(server, incarnation),
-            Event::Arrive { from, to, generation } => self.arrive(from, to, generation),
-            Event::Connect { a, b } => self.connect(a, b),
-            Event::LinkUp { server, peer, generation } => self.link_up(server, peer, generation),
-            Event::LinkDown { server, peer, generation } => self.link_down(server, peer, generation),
-            Event::DiskDone { server, incarnation } => self.disk_done(server, incarnation),
-            Event::TaskDone { server, incarnation, lane } => self.task_done(server, incarnation, lane),
-            Event::Restart { server } => self.restart(server),
-            Event::ClientTurn { client } => self.client_turn(client),
-            Event::ToServer { client, generation } => self.server_receives(client, generation),
-            Event::ToClient { client, generation } => self.client_receives(client, generation),
-            Event::Fault { index } => self.strike(index),
-            Event::Depose { server, alone } => self.depose(server, alone),
-            Event::Die { server } => self.die(server),
-            Event::Stopping { server, incarnation, down_us, until_us } => self.stopping(server, incarnation, down_us, until_us),
-            Event::Lie { server, until_us } => self.lie(server, until_us),
-            Event::Room { server } => self.make_room(server),
+            SimEvent::ShardTurn { server, incarnation, shard } => self.shard_turn(server, incarnation, shard),
+            SimEvent::PipelineTurn { server, incarnation } => self.pipeline_turn(server, incarnation),
+            SimEvent::Arrive { from, to, generation } => self.arrive(from, to, generation),
+            SimEvent::Connect { a, b } => self.connect(a, b),
+            SimEvent::LinkUp { server, peer, generation } => self.link_up(server, peer, generation),
+            SimEvent::LinkDown { server, peer, generation } => self.link_down(server, peer, generation),
+            SimEvent::DiskDone { server, incarnation } => self.disk_done(server, incarnation),
+            SimEvent::TaskDone { server, incarnation, lane } => self.task_done(server, incarnation, lane),
+            SimEvent::Restart { server } => self.restart(server),
+            SimEvent::ClientTurn { client } => self.client_turn(client),
+            SimEvent::ToServer { client, generation } => self.server_receives(client, generation),
+            SimEvent::ToClient { client, generation } => self.client_receives(client, generation),
+            SimEvent::Fault { index } => self.strike(index),
+            SimEvent::Depose { server, alone } => self.depose(server, alone),
+            SimEvent::Die { server } => self.die(server),
+            SimEvent::Stopping { server, incarnation, down_us, until_us } => self.stopping(server, incarnation, down_us, until_us),
+            SimEvent::Lie { server, until_us } => self.lie(server, until_us),
+            SimEvent::Room { server } => self.make_room(server),
         }
     }
 
     /// Runs `f` on the process and performs its effects, unless it has restarted since. A paused process gets `event` when it resumes.
-    fn with_process(&mut self, server: u16, incarnation: u64, event: Event, f: impl FnOnce(&mut World, &mut Process)) {
+    fn with_process(&mut self, server: u16, incarnation: u64, event: SimEvent, f: impl FnOnce(&mut World, &mut SimProcess)) {
         let Some(machine) = self.machines.get_mut(&server) else { return };
         if machine.process.as_ref().is_none_or(|p| p.incarnation != incarnation) {
             return;
@@ -496,10 +497,10 @@ impl World {
         let Some(mut process) = machine.process.take() else { return };
         f(self, &mut process);
         process.carry_out();
-        self.look_at_medium(server, &mut process);
+        self.report_durable_state(server, &mut process);
         let outs = std::mem::take(&mut process.outs);
         let leads = match process.pipeline.node().standing() {
-            Standing::Leading { epoch, .. } => Some(epoch),
+            RoleStatus::Leading { epoch, .. } => Some(epoch),
             _ => None,
         };
         if let Some(epoch) = leads {
@@ -513,7 +514,7 @@ impl World {
     }
 
     fn shard_turn(&mut self, server: u16, incarnation: u64, shard: usize) {
-        let event = Event::ShardTurn { server, incarnation, shard };
+        let event = SimEvent::ShardTurn { server, incarnation, shard };
         self.with_process(server, incarnation, event, |world, process| {
             if process.shards[shard].turn_us.take_if(|due| *due <= world.now_us).is_none() {
                 return;
@@ -531,7 +532,7 @@ impl World {
     }
 
     fn pipeline_turn(&mut self, server: u16, incarnation: u64) {
-        let event = Event::PipelineTurn { server, incarnation };
+        let event = SimEvent::PipelineTurn { server, incarnation };
         self.with_process(server, incarnation, event, |world, process| {
             if process.turn_us.take_if(|due| *due <= world.now_us).is_none() {
                 return;
@@ -565,8 +566,8 @@ impl World {
     }
 
     /// Asserts that a server's queues are bounded (L3).
-    fn check_waits(&self, server: u16, node: &Node) {
-        let WaitingConfig { proposed_bytes_max, forwarded_bytes_max, parked_bytes_max } = waiting_config(self.plan.tight);
+    fn check_waits(&self, server: u16, node: &Sequencer) {
+        let SequencerQueueLimits { proposed_bytes_max, forwarded_bytes_max, parked_bytes_max } = waiting_config(self.plan.tight);
         let waits = node.waits();
         let forwards = waits.forwarded_bytes - waits.longest_bytes <= forwarded_bytes_max;
         let heartbeat_ms = self.plan.election_timeout_ms / 6 + 50;
@@ -578,19 +579,19 @@ impl World {
     }
 
     /// Schedules a pipeline loop iteration within `delay_us`, unless one is due earlier.
-    fn wake_pipeline(&mut self, process: &mut Process, server: u16, delay_us: u64) {
+    fn wake_pipeline(&mut self, process: &mut SimProcess, server: u16, delay_us: u64) {
         let at_us = self.now_us + delay_us;
         if process.turn_us.is_none_or(|due| due > at_us) {
             process.turn_us = Some(at_us);
-            self.at(at_us, Event::PipelineTurn { server, incarnation: process.incarnation });
+            self.at(at_us, SimEvent::PipelineTurn { server, incarnation: process.incarnation });
         }
     }
 
-    fn wake_shard(&mut self, process: &mut Process, server: u16, shard: usize, delay_us: u64) {
+    fn wake_shard(&mut self, process: &mut SimProcess, server: u16, shard: usize, delay_us: u64) {
         let at_us = self.now_us + delay_us;
         if process.shards[shard].turn_us.is_none_or(|due| due > at_us) {
             process.shards[shard].turn_us = Some(at_us);
-            self.at(at_us, Event::ShardTurn { server, incarnation: process.incarnation, shard });
+            self.at(at_us, SimEvent::ShardTurn { server, incarnation: process.incarnation, shard });
         }
     }
 
@@ -613,7 +614,7 @@ impl World {
     /// Attempts a connection, retrying until both servers are up and not partitioned.
     fn connect(&mut self, a: u16, b: u16) {
         let again_us = 20_000 + self.dice.below(60_000) as u64;
-        self.after(again_us, Event::Connect { a, b });
+        self.after(again_us, SimEvent::Connect { a, b });
         let runs = |server: u16| self.machines[&server].process.is_some() && self.machines[&server].paused_until_us <= self.now_us;
         let open = self.net.open_us(a, b, self.now_us) == self.now_us && self.net.open_us(b, a, self.now_us) == self.now_us;
         if self.net.generation(a, b).is_none()
@@ -625,8 +626,8 @@ impl World {
         {
             let generation = self.net.connect(a, b);
             let delay_us = self.dice.below(2000) as u64;
-            self.after(delay_us, Event::LinkUp { server: a, peer: b, generation });
-            self.after(delay_us / 2, Event::LinkUp { server: b, peer: a, generation });
+            self.after(delay_us, SimEvent::LinkUp { server: a, peer: b, generation });
+            self.after(delay_us / 2, SimEvent::LinkUp { server: b, peer: a, generation });
         }
     }
 
@@ -646,17 +647,17 @@ impl World {
             return;
         }
         let Some(incarnation) = self.machines[&server].process.as_ref().map(|p| p.incarnation) else { return };
-        self.with_process(server, incarnation, Event::LinkUp { server, peer, generation }, |world, process| {
+        self.with_process(server, incarnation, SimEvent::LinkUp { server, peer, generation }, |world, process| {
             process.links.up(peer, world.reads(peer), generation);
             // Deliver the bytes that arrived before the link was announced.
-            world.at(world.now_us, Event::Arrive { from: peer, to: server, generation });
+            world.at(world.now_us, SimEvent::Arrive { from: peer, to: server, generation });
             world.wake_pipeline(process, server, 5);
         });
     }
 
     fn link_down(&mut self, server: u16, peer: u16, generation: u64) {
         let Some(incarnation) = self.machines[&server].process.as_ref().map(|p| p.incarnation) else { return };
-        self.with_process(server, incarnation, Event::LinkDown { server, peer, generation }, |world, process| {
+        self.with_process(server, incarnation, SimEvent::LinkDown { server, peer, generation }, |world, process| {
             process.links.down(peer, generation);
             world.wake_pipeline(process, server, 5);
         });
@@ -668,21 +669,21 @@ impl World {
         for (server, peer) in [(a, b), (b, a)] {
             let open_us = self.net.open_us(peer, server, self.now_us).min(self.now_us + 2_000_000);
             let delay_us = self.dice.below(500) as u64;
-            self.at(open_us + delay_us, Event::LinkDown { server, peer, generation });
+            self.at(open_us + delay_us, SimEvent::LinkDown { server, peer, generation });
         }
     }
 }
 
 /// Derives the checker's settings from a plan.
-fn checker_settings(plan: &Plan) -> CheckerSettings {
-    let refusals = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::DiskFull { .. }));
-    let Plan { linearizable_reads, local_sessions, reconfigures, .. } = *plan;
+fn checker_settings(plan: &SimPlan) -> CheckerSettings {
+    let refusals = plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::DiskFull { .. }));
+    let SimPlan { linearizable_reads, local_sessions, reconfigures, .. } = *plan;
     let (drift_ppm, in_ensemble) = (u64::from(plan.drift_ppm), plan.servers() > 1);
     CheckerSettings { refusals, drift_ppm, linearizable_reads, local_sessions, in_ensemble, reconfigures, ..CheckerSettings::default() }
 }
 
 /// Asserts that states with equal zxids have equal digests (B4).
-fn agree(digests: &mut BTreeMap<Zxid, u128>, state: &View) {
+fn agree(digests: &mut BTreeMap<Zxid, u128>, state: &TreeView) {
     assert_eq!(state.skipped_changes(), 0, "B4: a change up to zxid {} is inconsistent with the tree", state.applied());
     let digest = state.digest().expect("the simulator keeps digests");
     let known = *digests.entry(state.applied()).or_insert(digest);
@@ -690,11 +691,11 @@ fn agree(digests: &mut BTreeMap<Zxid, u128>, state: &View) {
 }
 
 trait PopBefore {
-    fn pop_if_before(&mut self, end_us: u64) -> Option<Reverse<(u64, u64, Event)>>;
+    fn pop_if_before(&mut self, end_us: u64) -> Option<Reverse<(u64, u64, SimEvent)>>;
 }
 
-impl PopBefore for BinaryHeap<Reverse<(u64, u64, Event)>> {
-    fn pop_if_before(&mut self, end_us: u64) -> Option<Reverse<(u64, u64, Event)>> {
+impl PopBefore for BinaryHeap<Reverse<(u64, u64, SimEvent)>> {
+    fn pop_if_before(&mut self, end_us: u64) -> Option<Reverse<(u64, u64, SimEvent)>> {
         if self.peek()?.0.0 > end_us { None } else { self.pop() }
     }
 }
@@ -702,7 +703,7 @@ impl PopBefore for BinaryHeap<Reverse<(u64, u64, Event)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Focus;
+    use crate::plan::WorkloadFocus;
 
     /// The paths that are rare, and that a run of these seeds must have taken.
     const RARE: [&str; 27] = [
@@ -761,8 +762,8 @@ mod tests {
     #[test]
     fn many_seeds_keep_every_promise_and_take_rare_paths() {
         falconer_wire::marks::take_hits();
-        let mut total = Tally::default();
-        (160..220).for_each(|seed| total.add(&run(Plan::of_seed(seed)).tally));
+        let mut total = SimClientStats::default();
+        (160..220).for_each(|seed| total.add(&run(SimPlan::of_seed(seed)).tally));
         assert!(total.events > 100 && total.reads_checked > 1000 && total.writes_acknowledged > 1000, "{total:?}");
         let hits = falconer_wire::marks::take_hits();
         let missed: Vec<&str> = RARE.into_iter().filter(|name| !hits.contains_key(name)).collect();
@@ -771,15 +772,15 @@ mod tests {
     }
 
     /// Runs three voters and five clients with a single fault after one second.
-    fn one_fault(seed: u64, fault: Fault, end_ms: u64) -> Report {
-        run(Plan {
+    fn one_fault(seed: u64, fault: SimFault, end_ms: u64) -> SimReport {
+        run(SimPlan {
             seed,
             story: None,
             voters: 3,
             observers: 0,
             shards: 1,
             clients: 5,
-            focus: Focus::Everything,
+            focus: WorkloadFocus::Everything,
             duration_ms: end_ms,
             events_max: 200_000,
             election_timeout_ms: 300,
@@ -799,15 +800,15 @@ mod tests {
         })
     }
 
-    fn slow_leader(seed: u64, factor: u64, for_ms: u64, end_ms: u64) -> Report {
-        one_fault(seed, Fault::SlowDisk { server: 0, factor, for_ms }, end_ms)
+    fn slow_leader(seed: u64, factor: u64, for_ms: u64, end_ms: u64) -> SimReport {
+        one_fault(seed, SimFault::SlowDisk { server: 0, factor, for_ms }, end_ms)
     }
 
     /// Requests sent to a partitioned leader are answered once it follows the next leader.
     #[test]
     fn clients_of_a_deposed_leader_keep_their_connections() {
         falconer_wire::marks::take_hits();
-        let epochs: u64 = (0..20).map(|seed| one_fault(seed, Fault::Isolate { server: 0, for_ms: 700 }, 2500).epochs).sum();
+        let epochs: u64 = (0..20).map(|seed| one_fault(seed, SimFault::Isolate { server: 0, for_ms: 700 }, 2500).epochs).sum();
         let hits = falconer_wire::marks::take_hits();
         assert!(epochs >= 40 && hits.contains_key("clients of a deposed leader wait for the next one"), "{epochs} epochs, {hits:?}");
         assert!(!hits.contains_key("clients are sent away, since nobody knows what became of their requests"), "{hits:?}");
@@ -837,17 +838,17 @@ mod tests {
     /// A graceful stop of a leader or a follower leaves no committed request without a response.
     #[test]
     fn who_stops_leaves_no_request_unanswered() {
-        let unanswered = |server, fault: fn(u16, u64) -> Fault| -> u64 {
+        let unanswered = |server, fault: fn(u16, u64) -> SimFault| -> u64 {
             (0..4).map(|seed| one_fault(seed, fault(server, 300), 1500).judged.unanswered).sum()
         };
         for server in 0..=3 {
-            assert_eq!(unanswered(server, |server, down_ms| Fault::Stop { server, down_ms }), 0, "server {server}");
+            assert_eq!(unanswered(server, |server, down_ms| SimFault::Stop { server, down_ms }), 0, "server {server}");
         }
-        assert!(unanswered(0, |server, down_ms| Fault::Kill { server, down_ms }) > 0, "clients have requests in flight");
+        assert!(unanswered(0, |server, down_ms| SimFault::Kill { server, down_ms }) > 0, "clients have requests in flight");
     }
 
     #[test]
     fn a_seed_repeats_itself() {
-        assert_eq!(run(Plan::of_seed(42)), run(Plan::of_seed(42)));
+        assert_eq!(run(SimPlan::of_seed(42)), run(SimPlan::of_seed(42)));
     }
 }

@@ -8,15 +8,15 @@ const PERMISSIONS: [(char, u32); 5] = [('c', 4), ('d', 8), ('r', 1), ('w', 2), (
 
 /// An ACL in wire format.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Encoded(Vec<u8>);
+pub struct EncodedAcl(Vec<u8>);
 
-impl Encoded {
-    pub fn of(list: &AclList<'_>) -> Encoded {
+impl EncodedAcl {
+    pub fn of(list: &AclList<'_>) -> EncodedAcl {
         let entries: Vec<(u32, &str, &str)> = list.iter().map(|entry| (entry.perms, entry.scheme, entry.id)).collect();
-        Encoded::write(&entries)
+        EncodedAcl::write(&entries)
     }
 
-    pub fn write(entries: &[(u32, &str, &str)]) -> Encoded {
+    pub fn write(entries: &[(u32, &str, &str)]) -> EncodedAcl {
         let mut bytes = Vec::new();
         write_i32(&mut bytes, entries.len() as i32);
         for (permissions, scheme, id) in entries {
@@ -24,7 +24,7 @@ impl Encoded {
             write_string(&mut bytes, scheme);
             write_string(&mut bytes, id);
         }
-        Encoded(bytes)
+        EncodedAcl(bytes)
     }
 
     pub fn list(&self) -> AclList<'_> {
@@ -33,8 +33,8 @@ impl Encoded {
 }
 
 /// Parses an ACL.
-pub fn encoded(text: &str) -> Result<Encoded, String> {
-    text.split(',').map(entry).collect::<Result<Vec<_>, _>>().map(|entries| Encoded::write(&entries))
+pub fn encoded(text: &str) -> Result<EncodedAcl, String> {
+    text.split(',').map(entry).collect::<Result<Vec<_>, _>>().map(|entries| EncodedAcl::write(&entries))
 }
 
 /// Parses one entry. The id may contain colons: the scheme ends at the first colon and the permissions follow the last.

@@ -11,16 +11,16 @@ use rkyv::ser::{Positional, Serializer, writer::Buffer};
 use rkyv::{Serialize, api::serialize_using};
 
 /// Scratch memory for serialization, reused between calls.
-pub struct Scratch(Arena);
+pub struct ArchiveScratch(Arena);
 
-impl Default for Scratch {
-    fn default() -> Scratch {
-        Scratch(Arena::with_capacity(4096))
+impl Default for ArchiveScratch {
+    fn default() -> ArchiveScratch {
+        ArchiveScratch(Arena::with_capacity(4096))
     }
 }
 
 /// Serializes `txn` at the start of `room`, which must be 8-byte aligned. Returns the length in bytes, or `None` if it does not fit.
-pub fn write(txn: &Txn<'_>, room: &mut [u8], scratch: &mut Scratch) -> Option<usize> {
+pub fn write(txn: &Txn<'_>, room: &mut [u8], scratch: &mut ArchiveScratch) -> Option<usize> {
     debug_assert!(room.as_ptr().addr().is_multiple_of(8));
     let mut serializer = Serializer::new(Buffer::from(room), scratch.0.acquire(), ());
     serialize(txn, &mut serializer)?;
@@ -96,7 +96,7 @@ mod tests {
         let sum = |op| {
             let mut buf = AlignedBuf::with_capacity(4096);
             let txn = Txn { zxid: Zxid::new(1, 4), time_ms: 1, session: 2, origin: Origin::default(), op };
-            let len = write(&txn, &mut buf, &mut Scratch::default()).unwrap();
+            let len = write(&txn, &mut buf, &mut ArchiveScratch::default()).unwrap();
             xxhash_rust::xxh3::xxh3_64(&buf[..len]) as u32
         };
         let expected = [
@@ -121,7 +121,7 @@ mod tests {
         };
         let origin = Origin { conn: 5, sequence: 9, boot: 2, server: 1, shard: 0 };
         let txn = Txn { zxid: Zxid::new(1, 4), time_ms: 1, session: -3, origin, op: Op::Change(change) };
-        let len = write(&txn, &mut buf, &mut Scratch::default()).unwrap();
+        let len = write(&txn, &mut buf, &mut ArchiveScratch::default()).unwrap();
         assert!(check(&buf[..len]));
         let read = access(&buf[..len]);
         assert_eq!(read.zxid.to_native(), txn.zxid);
@@ -129,6 +129,6 @@ mod tests {
         assert_eq!((&**path, data.as_ref().map(|d| &**d)), ("/a", Some(&b"hello"[..])));
         assert_eq!(&*acl.as_ref().unwrap()[0].scheme, "digest");
         assert!(!check(&buf[..len - 8]));
-        assert!(write(&txn, &mut buf[..64], &mut Scratch::default()).is_none());
+        assert!(write(&txn, &mut buf[..64], &mut ArchiveScratch::default()).is_none());
     }
 }

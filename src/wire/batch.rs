@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!   0   local header   64   specific to one disk; filled in by the log, never sent
-//!  64   header        128   see `Header`
+//!  64   header        128   see `BatchHeader`
 //! 192   transactions        each an rkyv archive at an 8-aligned offset
 //!       offset table        count x (start u32, end u32), relative to the buffer
 //!       zeros               to the next multiple of 4096, never sent
@@ -12,7 +12,7 @@
 //! All integers are little-endian. A closed batch is never split, merged or modified.
 
 use crate::aligned::AlignedBuf;
-use crate::archived::{self, Scratch};
+use crate::archived::{self, ArchiveScratch};
 use crate::limits::{BATCH_BYTES_POOLED, BATCH_TXNS_MAX, BLOCK_BYTES, TXN_BYTES_MAX};
 use crate::txn::{ArchivedOp, ArchivedTxn, Change, Op, Txn};
 use crate::zxid::Zxid;
@@ -31,7 +31,7 @@ pub const FORMAT: u16 = 1;
 
 /// A position in the history: the last zxid of a batch and the chain hash of everything up to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Position {
+pub struct LogPosition {
     pub zxid: Zxid,
     pub chain: u128,
 }
@@ -45,7 +45,7 @@ pub struct Position {
 ///  64 prev chain u128   80 chain u128   96 zeros
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Header {
+pub struct BatchHeader {
     pub cluster: u128,
     pub epoch: u32,
     pub count: u32,
@@ -60,7 +60,7 @@ pub struct Header {
 
 /// The reason why bytes are not a valid batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum BadBatch {
+pub enum BatchError {
     #[error("invalid batch magic number")]
     Magic,
     #[error("written by a newer version (format {0})")]
@@ -78,17 +78,17 @@ fn get<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes[at..at + N].try_into().expect("a fixed-size range")
 }
 
-impl Header {
+impl BatchHeader {
     /// Decodes the header at the start of `bytes` and runs the checks that do not need the body.
-    pub fn decode(bytes: &[u8]) -> Result<Header, BadBatch> {
+    pub fn decode(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         if bytes.len() < HEADER_BYTES || u32::from_le_bytes(get(bytes, 0)) != MAGIC {
-            return Err(BadBatch::Magic);
+            return Err(BatchError::Magic);
         }
         let format = u16::from_le_bytes(get(bytes, 4));
         if format != FORMAT {
-            return Err(BadBatch::Format(format));
+            return Err(BatchError::Format(format));
         }
-        let header = Header {
+        let header = BatchHeader {
             cluster: u128::from_le_bytes(get(bytes, 8)),
             epoch: u32::from_le_bytes(get(bytes, 24)),
             count: u32::from_le_bytes(get(bytes, 28)),
@@ -104,7 +104,7 @@ impl Header {
         Ok(header)
     }
 
-    fn check_shape(&self) -> Result<(), BadBatch> {
+    fn check_shape(&self) -> Result<(), BatchError> {
         let (count, bytes, table) = (self.count as usize, self.bytes as usize, self.table as usize);
         let fits = (1..=BATCH_TXNS_MAX).contains(&count)
             && bytes <= TXN_BYTES_MAX + BLOCK_BYTES + BATCH_BYTES_POOLED
@@ -113,7 +113,7 @@ impl Header {
             && table + count * 8 == LOCAL_HEADER_BYTES + bytes;
         // Evaluated only once `count` is known to be in range, because no checksum has verified the header yet.
         let zxids = || self.first_zxid.epoch() == self.epoch && self.last_zxid.since(self.first_zxid) == Some(u64::from(self.count) - 1);
-        if fits && zxids() { Ok(()) } else { Err(BadBatch::Shape) }
+        if fits && zxids() { Ok(()) } else { Err(BatchError::Shape) }
     }
 
     fn encode(&self, out: &mut [u8]) {
@@ -150,12 +150,12 @@ pub struct BatchBuilder {
     offsets: Vec<(u32, u32)>,
     first_zxid: Zxid,
     last_zxid: Zxid,
-    scratch: Scratch,
+    scratch: ArchiveScratch,
 }
 
 /// The transaction does not fit in the open batch. Close the batch and retry; an empty builder grows as needed, up to the size limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Full;
+pub struct BatchFull;
 
 impl Default for BatchBuilder {
     fn default() -> BatchBuilder {
@@ -165,7 +165,7 @@ impl Default for BatchBuilder {
             offsets: Vec::with_capacity(256),
             first_zxid: Zxid::ZERO,
             last_zxid: Zxid::ZERO,
-            scratch: Scratch::default(),
+            scratch: ArchiveScratch::default(),
         }
     }
 }
@@ -181,7 +181,7 @@ impl BatchBuilder {
     }
 
     /// Appends a transaction; its zxid must follow the last one. An empty builder grows to take one large transaction.
-    pub fn push(&mut self, txn: &Txn<'_>) -> Result<(), Full> {
+    pub fn push(&mut self, txn: &Txn<'_>) -> Result<(), BatchFull> {
         assert!(self.is_empty() || txn.zxid == self.last_zxid.next(), "zxids in a batch are consecutive");
         // Estimate the size of a multi first, to avoid serializing it repeatedly into buffers that are too small.
         let bytes_min = if let Op::Multi(changes) = &txn.op { changes.iter().map(Change::archived_bytes).sum() } else { 0 };
@@ -197,7 +197,7 @@ impl BatchBuilder {
                 return Ok(());
             }
             if !self.is_empty() || self.buf.len() > TXN_BYTES_MAX {
-                return Err(Full);
+                return Err(BatchFull);
             }
             let bytes = if bytes_min > self.buf.len() { bytes_min + bytes_min / 8 } else { self.buf.len() * 4 };
             self.buf = AlignedBuf::with_capacity(bytes.min(TXN_BYTES_MAX + BLOCK_BYTES));
@@ -232,7 +232,7 @@ impl BatchBuilder {
         }
         let padded = at.next_multiple_of(BLOCK_BYTES);
         buf[at..padded].fill(0);
-        let mut header = Header {
+        let mut header = BatchHeader {
             cluster,
             epoch: self.first_zxid.epoch(),
             count: ((at - table) / 8) as u32,
@@ -255,35 +255,35 @@ impl BatchBuilder {
 /// A closed batch. It was either validated or built by this process, so reading it needs no further checks.
 pub struct Batch {
     buf: AlignedBuf,
-    header: Header,
+    header: BatchHeader,
 }
 
 impl Batch {
     /// Validates a batch from disk or from a peer: the header, the chain hash, the offset table and every transaction. `buf` starts with
     /// the 64-byte local header.
-    pub fn check(buf: AlignedBuf) -> Result<Batch, BadBatch> {
-        let header = Header::decode(buf.get(LOCAL_HEADER_BYTES..).unwrap_or(&[]))?;
+    pub fn check(buf: AlignedBuf) -> Result<Batch, BatchError> {
+        let header = BatchHeader::decode(buf.get(LOCAL_HEADER_BYTES..).unwrap_or(&[]))?;
         if LOCAL_HEADER_BYTES + header.bytes as usize > buf.len() {
-            return Err(BadBatch::Shape);
+            return Err(BatchError::Shape);
         }
         if chain_hash(&buf, header.bytes as usize) != header.chain {
-            return Err(BadBatch::Chain);
+            return Err(BatchError::Chain);
         }
         let batch = Batch { buf, header };
         batch.check_txns()?;
         Ok(batch)
     }
 
-    fn check_txns(&self) -> Result<(), BadBatch> {
+    fn check_txns(&self) -> Result<(), BatchError> {
         let mut floor = BODY_START;
         for i in 0..self.header.count {
             let (start, end) = self.range(i);
             let ordered = start == floor && start < end && end <= self.header.table as usize;
             if !ordered || !archived::check(&self.buf[start..end]) {
-                return Err(BadBatch::Txn(i));
+                return Err(BatchError::Txn(i));
             }
             if archived::access(&self.buf[start..end]).zxid.to_native().since(self.header.first_zxid) != Some(u64::from(i)) {
-                return Err(BadBatch::Txn(i));
+                return Err(BatchError::Txn(i));
             }
             floor = end.next_multiple_of(8);
         }
@@ -295,12 +295,12 @@ impl Batch {
         (u32::from_le_bytes(get(&self.buf, at)) as usize, u32::from_le_bytes(get(&self.buf, at + 4)) as usize)
     }
 
-    pub fn header(&self) -> &Header {
+    pub fn header(&self) -> &BatchHeader {
         &self.header
     }
 
-    pub fn position(&self) -> Position {
-        Position { zxid: self.header.last_zxid, chain: self.header.chain }
+    pub fn position(&self) -> LogPosition {
+        LogPosition { zxid: self.header.last_zxid, chain: self.header.chain }
     }
 
     /// Copies the batch, reusing `buffer` if it is large enough.
@@ -401,8 +401,8 @@ mod tests {
         let sound = *close(&mut builder).header();
         for (epoch, first_zxid, count) in [(0, Zxid::ZERO, 0), (u32::MAX, Zxid::MAX, 2), (1, Zxid::begin(1), u32::MAX)] {
             let mut bytes = [0; HEADER_BYTES];
-            Header { epoch, first_zxid, count, ..sound }.encode(&mut bytes);
-            assert_eq!(Header::decode(&bytes), Err(BadBatch::Shape));
+            BatchHeader { epoch, first_zxid, count, ..sound }.encode(&mut bytes);
+            assert_eq!(BatchHeader::decode(&bytes), Err(BatchError::Shape));
         }
     }
 
@@ -411,11 +411,11 @@ mod tests {
         let mut builder = BatchBuilder::default();
         let large = vec![7; 5 << 20];
         builder.push(&txn(Zxid::new(1, 1), b"small")).unwrap();
-        assert_eq!(builder.push(&txn(Zxid::new(1, 2), &large)), Err(Full));
+        assert_eq!(builder.push(&txn(Zxid::new(1, 2), &large)), Err(BatchFull));
         close(&mut builder);
         builder.push(&txn(Zxid::new(1, 2), &large)).unwrap();
         let batch = Batch::check(copy(&close(&mut builder))).unwrap();
         assert_eq!(batch.header().count, 1);
-        assert_eq!(builder.push(&txn(Zxid::new(1, 3), &vec![0; TXN_BYTES_MAX + BLOCK_BYTES])), Err(Full));
+        assert_eq!(builder.push(&txn(Zxid::new(1, 3), &vec![0; TXN_BYTES_MAX + BLOCK_BYTES])), Err(BatchFull));
     }
 }

@@ -1,11 +1,11 @@
-//! Extensions to the ZooKeeper protocol. `docs/extensions.md` specifies the encoding.
+//! Extensions to the ZooKeeper protocol. `docs/reference/extensions.md` specifies the encoding.
 //!
 //! Opcodes 500 to 506 come from ClickHouse Keeper and are encoded as its clients expect. Paged child listing (2000), leadership transfer
 //! (2001) and tree replacement (2002) are specific to Falconer. Other Keeper opcodes are rejected like any unknown opcode.
 
-use crate::jute::{Malformed, Reader, write_bool, write_i32, write_string};
+use crate::jute::{JuteReader, Malformed, write_bool, write_i32, write_string};
 use crate::record::Stat;
-use crate::request::Create;
+use crate::request::CreateRequest;
 use std::borrow::Cow;
 
 /// Extension opcodes. They are far from ZooKeeper's range, so no stock client sends one.
@@ -39,7 +39,7 @@ pub mod opcode {
 
 /// Selects the children that a listing returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Filter {
+pub enum ChildFilter {
     All,
     Persistent,
     Ephemeral,
@@ -47,18 +47,18 @@ pub enum Filter {
 
 /// An extension request, borrowed from its frame.
 #[derive(Clone, Debug)]
-pub enum Extension<'a> {
+pub enum ExtensionRequest<'a> {
     FilteredList {
         path: Cow<'a, str>,
         watch: bool,
-        filter: Filter,
+        filter: ChildFilter,
     },
     /// Succeeds if the node does not exist or has a different version. Version -1 matches any version.
     CheckNotExists {
         path: Cow<'a, str>,
         version: i32,
     },
-    CreateIfNotExists(Create<'a>),
+    CreateIfNotExists(CreateRequest<'a>),
     /// Removes the node and its descendants, unless they number more than `nodes_max`.
     RemoveRecursive {
         path: Cow<'a, str>,
@@ -78,11 +78,11 @@ pub enum Extension<'a> {
     ListWithStatsAndData {
         path: Cow<'a, str>,
         watch: bool,
-        filter: Filter,
+        filter: ChildFilter,
         stats: bool,
         data: bool,
     },
-    ChildrenPage(Page<'a>),
+    ChildrenPage(ChildrenPageRequest<'a>),
     /// Transfers leadership to `server`.
     Lead {
         server: i32,
@@ -93,7 +93,7 @@ pub enum Extension<'a> {
 
 /// A request for children in name order, starting at the first name greater than `after`.
 #[derive(Clone, Debug)]
-pub struct Page<'a> {
+pub struct ChildrenPageRequest<'a> {
     pub path: Cow<'a, str>,
     /// Empty for the first page.
     pub after: Cow<'a, str>,
@@ -105,43 +105,45 @@ pub struct Page<'a> {
     pub watch: bool,
 }
 
-impl Filter {
-    fn read(r: &mut Reader<'_>) -> Result<Filter, Malformed> {
+impl ChildFilter {
+    fn read(r: &mut JuteReader<'_>) -> Result<ChildFilter, Malformed> {
         match r.u8()? {
-            0 => Ok(Filter::All),
-            1 => Ok(Filter::Persistent),
-            2 => Ok(Filter::Ephemeral),
+            0 => Ok(ChildFilter::All),
+            1 => Ok(ChildFilter::Persistent),
+            2 => Ok(ChildFilter::Ephemeral),
             _ => Err(Malformed),
         }
     }
 }
 
-impl<'a> Extension<'a> {
+impl<'a> ExtensionRequest<'a> {
     /// Decodes the record of an extension request. Returns `None` if `op` is not an extension opcode.
-    pub(crate) fn decode(op: i32, r: &mut Reader<'a>) -> Result<Option<Extension<'a>>, Malformed> {
+    pub(crate) fn decode(op: i32, r: &mut JuteReader<'a>) -> Result<Option<ExtensionRequest<'a>>, Malformed> {
         Ok(Some(match op {
-            opcode::FILTERED_LIST => Extension::FilteredList { path: r.required()?, watch: r.bool()?, filter: Filter::read(r)? },
-            opcode::CHECK_NOT_EXISTS => Extension::CheckNotExists { path: r.required()?, version: r.i32()? },
-            opcode::CREATE_IF_NOT_EXISTS => Extension::CreateIfNotExists(Create::read(r)?),
-            opcode::REMOVE_RECURSIVE => Extension::RemoveRecursive { path: r.required()?, nodes_max: r.i32()? as u32 },
-            opcode::CHECK_STAT => Extension::CheckStat { path: r.required()?, version: r.i32()?, stat: Stat::decode(r)? },
-            opcode::TRY_REMOVE => Extension::TryRemove { path: r.required()?, version: r.i32()? },
-            opcode::LIST_WITH_STATS_AND_DATA => Extension::ListWithStatsAndData {
+            opcode::FILTERED_LIST => {
+                ExtensionRequest::FilteredList { path: r.required()?, watch: r.bool()?, filter: ChildFilter::read(r)? }
+            }
+            opcode::CHECK_NOT_EXISTS => ExtensionRequest::CheckNotExists { path: r.required()?, version: r.i32()? },
+            opcode::CREATE_IF_NOT_EXISTS => ExtensionRequest::CreateIfNotExists(CreateRequest::read(r)?),
+            opcode::REMOVE_RECURSIVE => ExtensionRequest::RemoveRecursive { path: r.required()?, nodes_max: r.i32()? as u32 },
+            opcode::CHECK_STAT => ExtensionRequest::CheckStat { path: r.required()?, version: r.i32()?, stat: Stat::decode(r)? },
+            opcode::TRY_REMOVE => ExtensionRequest::TryRemove { path: r.required()?, version: r.i32()? },
+            opcode::LIST_WITH_STATS_AND_DATA => ExtensionRequest::ListWithStatsAndData {
                 path: r.required()?,
                 watch: r.bool()?,
-                filter: Filter::read(r)?,
+                filter: ChildFilter::read(r)?,
                 stats: r.bool()?,
                 data: r.bool()?,
             },
-            opcode::CHILDREN_PAGE => Extension::ChildrenPage(Page {
+            opcode::CHILDREN_PAGE => ExtensionRequest::ChildrenPage(ChildrenPageRequest {
                 path: r.required()?,
                 after: r.string()?.unwrap_or_default(),
                 names_max: r.i32()?,
                 bytes_max: r.i32()?,
                 watch: r.bool()?,
             }),
-            opcode::LEAD => Extension::Lead { server: r.i32()? },
-            opcode::REPLACE => Extension::Replace,
+            opcode::LEAD => ExtensionRequest::Lead { server: r.i32()? },
+            opcode::REPLACE => ExtensionRequest::Replace,
             _ => return Ok(None),
         }))
     }
@@ -149,39 +151,39 @@ impl<'a> Extension<'a> {
     /// Returns the request's opcode.
     pub fn opcode(&self) -> i32 {
         match self {
-            Extension::FilteredList { .. } => opcode::FILTERED_LIST,
-            Extension::CheckNotExists { .. } => opcode::CHECK_NOT_EXISTS,
-            Extension::CreateIfNotExists(_) => opcode::CREATE_IF_NOT_EXISTS,
-            Extension::RemoveRecursive { .. } => opcode::REMOVE_RECURSIVE,
-            Extension::CheckStat { .. } => opcode::CHECK_STAT,
-            Extension::TryRemove { .. } => opcode::TRY_REMOVE,
-            Extension::ListWithStatsAndData { .. } => opcode::LIST_WITH_STATS_AND_DATA,
-            Extension::ChildrenPage(_) => opcode::CHILDREN_PAGE,
-            Extension::Lead { .. } => opcode::LEAD,
-            Extension::Replace => opcode::REPLACE,
+            ExtensionRequest::FilteredList { .. } => opcode::FILTERED_LIST,
+            ExtensionRequest::CheckNotExists { .. } => opcode::CHECK_NOT_EXISTS,
+            ExtensionRequest::CreateIfNotExists(_) => opcode::CREATE_IF_NOT_EXISTS,
+            ExtensionRequest::RemoveRecursive { .. } => opcode::REMOVE_RECURSIVE,
+            ExtensionRequest::CheckStat { .. } => opcode::CHECK_STAT,
+            ExtensionRequest::TryRemove { .. } => opcode::TRY_REMOVE,
+            ExtensionRequest::ListWithStatsAndData { .. } => opcode::LIST_WITH_STATS_AND_DATA,
+            ExtensionRequest::ChildrenPage(_) => opcode::CHILDREN_PAGE,
+            ExtensionRequest::Lead { .. } => opcode::LEAD,
+            ExtensionRequest::Replace => opcode::REPLACE,
         }
     }
 
     /// Returns the request's path, or an empty string if it has none.
     pub fn path(&self) -> &str {
         match self {
-            Extension::FilteredList { path, .. }
-            | Extension::CheckNotExists { path, .. }
-            | Extension::CreateIfNotExists(Create { path, .. })
-            | Extension::RemoveRecursive { path, .. }
-            | Extension::CheckStat { path, .. }
-            | Extension::TryRemove { path, .. }
-            | Extension::ListWithStatsAndData { path, .. }
-            | Extension::ChildrenPage(Page { path, .. }) => path,
-            Extension::Lead { .. } | Extension::Replace => "",
+            ExtensionRequest::FilteredList { path, .. }
+            | ExtensionRequest::CheckNotExists { path, .. }
+            | ExtensionRequest::CreateIfNotExists(CreateRequest { path, .. })
+            | ExtensionRequest::RemoveRecursive { path, .. }
+            | ExtensionRequest::CheckStat { path, .. }
+            | ExtensionRequest::TryRemove { path, .. }
+            | ExtensionRequest::ListWithStatsAndData { path, .. }
+            | ExtensionRequest::ChildrenPage(ChildrenPageRequest { path, .. }) => path,
+            ExtensionRequest::Lead { .. } | ExtensionRequest::Replace => "",
         }
     }
 
     /// Returns whether the request sets a watch.
     pub fn watches(&self) -> bool {
         match self {
-            Extension::FilteredList { watch, .. } | Extension::ListWithStatsAndData { watch, .. } => *watch,
-            Extension::ChildrenPage(page) => page.watch,
+            ExtensionRequest::FilteredList { watch, .. } | ExtensionRequest::ListWithStatsAndData { watch, .. } => *watch,
+            ExtensionRequest::ChildrenPage(page) => page.watch,
             _ => false,
         }
     }
@@ -189,41 +191,41 @@ impl<'a> Extension<'a> {
     /// Appends the record, without header.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Extension::FilteredList { path, watch, filter } => {
+            ExtensionRequest::FilteredList { path, watch, filter } => {
                 write_string(out, path);
                 write_bool(out, *watch);
                 out.push(*filter as u8);
             }
-            Extension::CheckNotExists { path, version } | Extension::TryRemove { path, version } => {
+            ExtensionRequest::CheckNotExists { path, version } | ExtensionRequest::TryRemove { path, version } => {
                 write_string(out, path);
                 write_i32(out, *version);
             }
-            Extension::CreateIfNotExists(create) => create.encode(out),
-            Extension::RemoveRecursive { path, nodes_max } => {
+            ExtensionRequest::CreateIfNotExists(create) => create.encode(out),
+            ExtensionRequest::RemoveRecursive { path, nodes_max } => {
                 write_string(out, path);
                 write_i32(out, *nodes_max as i32);
             }
-            Extension::CheckStat { path, version, stat } => {
+            ExtensionRequest::CheckStat { path, version, stat } => {
                 write_string(out, path);
                 write_i32(out, *version);
                 stat.encode(out);
             }
-            Extension::ListWithStatsAndData { path, watch, filter, stats, data } => {
+            ExtensionRequest::ListWithStatsAndData { path, watch, filter, stats, data } => {
                 write_string(out, path);
                 write_bool(out, *watch);
                 out.push(*filter as u8);
                 write_bool(out, *stats);
                 write_bool(out, *data);
             }
-            Extension::ChildrenPage(page) => {
+            ExtensionRequest::ChildrenPage(page) => {
                 write_string(out, &page.path);
                 write_string(out, &page.after);
                 write_i32(out, page.names_max);
                 write_i32(out, page.bytes_max);
                 write_bool(out, page.watch);
             }
-            Extension::Lead { server } => write_i32(out, *server),
-            Extension::Replace => {}
+            ExtensionRequest::Lead { server } => write_i32(out, *server),
+            ExtensionRequest::Replace => {}
         }
     }
 }
@@ -232,27 +234,27 @@ impl<'a> Extension<'a> {
 mod tests {
     use super::*;
     use crate::create_mode::CreateMode;
-    use crate::request::{DecodeError, MultiOps, OPEN_ACL, Request, opcode as stock};
+    use crate::request::{MultiOps, OPEN_ACL, Request, RequestDecodeError, opcode as stock};
 
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|b| format!("{b:02x}")).collect()
     }
 
-    fn all() -> Vec<Extension<'static>> {
+    fn all() -> Vec<ExtensionRequest<'static>> {
         let path = Cow::Borrowed("/p");
         let stat = Stat { czxid: -1, mzxid: 2, version: 3, ..Stat::default() };
-        let create = Create { path: path.clone(), data: Some(b"d"), acl: OPEN_ACL, mode: CreateMode::Ephemeral };
+        let create = CreateRequest { path: path.clone(), data: Some(b"d"), acl: OPEN_ACL, mode: CreateMode::Ephemeral };
         vec![
-            Extension::FilteredList { path: path.clone(), watch: true, filter: Filter::Ephemeral },
-            Extension::CheckNotExists { path: path.clone(), version: -1 },
-            Extension::CreateIfNotExists(create),
-            Extension::RemoveRecursive { path: path.clone(), nodes_max: u32::MAX },
-            Extension::CheckStat { path: path.clone(), version: 3, stat },
-            Extension::TryRemove { path: path.clone(), version: 7 },
-            Extension::ListWithStatsAndData { path: path.clone(), watch: false, filter: Filter::All, stats: true, data: false },
-            Extension::ChildrenPage(Page { path, after: "x".into(), names_max: 10, bytes_max: 0, watch: false }),
-            Extension::Lead { server: 3 },
-            Extension::Replace,
+            ExtensionRequest::FilteredList { path: path.clone(), watch: true, filter: ChildFilter::Ephemeral },
+            ExtensionRequest::CheckNotExists { path: path.clone(), version: -1 },
+            ExtensionRequest::CreateIfNotExists(create),
+            ExtensionRequest::RemoveRecursive { path: path.clone(), nodes_max: u32::MAX },
+            ExtensionRequest::CheckStat { path: path.clone(), version: 3, stat },
+            ExtensionRequest::TryRemove { path: path.clone(), version: 7 },
+            ExtensionRequest::ListWithStatsAndData { path: path.clone(), watch: false, filter: ChildFilter::All, stats: true, data: false },
+            ExtensionRequest::ChildrenPage(ChildrenPageRequest { path, after: "x".into(), names_max: 10, bytes_max: 0, watch: false }),
+            ExtensionRequest::Lead { server: 3 },
+            ExtensionRequest::Replace,
         ]
     }
 
@@ -265,7 +267,7 @@ mod tests {
             assert_eq!(format!("{again:?}"), format!("Extension({extension:?})"));
             assert_eq!(again.opcode(), op);
             for end in 0..body.len() {
-                assert_eq!(Request::decode(op, &body[..end]).unwrap_err(), DecodeError::Malformed, "{op} truncated at {end}");
+                assert_eq!(Request::decode(op, &body[..end]).unwrap_err(), RequestDecodeError::Malformed, "{op} truncated at {end}");
             }
         }
     }
@@ -293,7 +295,7 @@ mod tests {
             assert_eq!(Request::decode(stock::MULTI_READ, &raw).is_ok(), opcode::in_multi_read(op), "{op}");
         }
         for op in [499, 507, 997, 1000, 1999, 2003] {
-            assert_eq!(Request::decode(op, &[0; 100]).unwrap_err(), DecodeError::Unimplemented, "{op}");
+            assert_eq!(Request::decode(op, &[0; 100]).unwrap_err(), RequestDecodeError::Unimplemented, "{op}");
         }
     }
 }

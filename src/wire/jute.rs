@@ -13,13 +13,13 @@ pub struct Malformed;
 
 /// A cursor over a record.
 #[derive(Clone, Copy, Debug)]
-pub struct Reader<'a> {
+pub struct JuteReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
-    pub fn new(bytes: &'a [u8]) -> Reader<'a> {
-        Reader { rest: bytes }
+impl<'a> JuteReader<'a> {
+    pub fn new(bytes: &'a [u8]) -> JuteReader<'a> {
+        JuteReader { rest: bytes }
     }
 
     /// Returns the unread bytes.
@@ -127,22 +127,22 @@ mod tests {
 
     #[test]
     fn lengths_are_not_believed() {
-        let mut reader = Reader::new(&[0x7f, 0xff, 0xff, 0xff, 1, 2]);
+        let mut reader = JuteReader::new(&[0x7f, 0xff, 0xff, 0xff, 1, 2]);
         assert_eq!(reader.buffer(), Err(Malformed));
-        let mut reader = Reader::new(&[0, 0, 0, 3, 1, 2, 3, 4]);
+        let mut reader = JuteReader::new(&[0, 0, 0, 3, 1, 2, 3, 4]);
         assert_eq!(reader.vector(2), Err(Malformed));
-        let mut reader = Reader::new(&[0xff, 0xff, 0xff, 0xff, 0xff]);
+        let mut reader = JuteReader::new(&[0xff, 0xff, 0xff, 0xff, 0xff]);
         assert_eq!(reader.buffer(), Ok(None));
         assert_eq!(reader.i32(), Err(Malformed));
         let below_null = [0xff, 0xff, 0xff, 0xfe];
-        assert_eq!(Reader::new(&below_null).buffer(), Err(Malformed));
-        assert_eq!(Reader::new(&below_null).vector(4), Ok(Some(0)));
+        assert_eq!(JuteReader::new(&below_null).buffer(), Err(Malformed));
+        assert_eq!(JuteReader::new(&below_null).vector(4), Ok(Some(0)));
     }
 
     #[test]
     fn bad_utf8_is_replaced_or_refused() {
         let bytes = [0, 0, 0, 3, b'a', 0xff, b'b'];
-        assert_eq!(Reader::new(&bytes).required().unwrap(), "a\u{fffd}b");
-        assert_eq!(Reader::new(&bytes).utf8(), Err(Malformed));
+        assert_eq!(JuteReader::new(&bytes).required().unwrap(), "a\u{fffd}b");
+        assert_eq!(JuteReader::new(&bytes).utf8(), Err(Malformed));
     }
 }

@@ -20,7 +20,7 @@ pub struct Member {
     /// Unused, but distinct from `peer_port`: ZooKeeper's clients reject a membership in which the two are equal.
     pub election_port: u16,
     /// Additional peer addresses.
-    pub others: Vec<Place>,
+    pub others: Vec<MemberAddress>,
     /// Address for clients, if the membership gives one.
     pub client_address: Option<String>,
     pub client_port: Option<u16>,
@@ -33,7 +33,7 @@ pub struct Member {
 
 /// One peer address of a [`Member`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Place {
+pub struct MemberAddress {
     pub host: String,
     pub peer_port: u16,
     pub election_port: u16,
@@ -49,7 +49,7 @@ pub struct Members {
 
 /// Reason why a membership is invalid. Displays as a clause for use in a longer message.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum BadMembers {
+pub enum MembershipError {
     #[error("{0:?} is not a server.N, group.N or weight.N line")]
     Line(String),
     #[error("{0:?} is not server.ID=HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT] with an ID from 1 to 254")]
@@ -73,7 +73,7 @@ pub enum BadMembers {
 impl Member {
     /// Creates a voter with weight 1, no group and no client address.
     pub fn new(id: u16, host: String, peer_port: u16) -> Member {
-        let (election_port, others, client_address, client_port) = (other_port(peer_port), Vec::new(), None, None);
+        let (election_port, others, client_address, client_port) = (default_election_port(peer_port), Vec::new(), None, None);
         Member { id, host, peer_port, election_port, others, client_address, client_port, observer: false, weight: 1, group: 0 }
     }
 
@@ -84,19 +84,19 @@ impl Member {
         let (mut places, mut observer) = (Vec::new(), false);
         for address in addresses.split('|').map(str::trim) {
             let (head, tail) = address.rsplit_once(':')?;
-            places.push(Place::parse(match tail.trim().to_ascii_lowercase().as_str() {
+            places.push(MemberAddress::parse(match tail.trim().to_ascii_lowercase().as_str() {
                 "observer" => (observer = true, head).1,
                 "participant" => head,
                 _ => address,
             })?);
         }
-        let Place { host, peer_port, election_port } = places.remove(0);
+        let MemberAddress { host, peer_port, election_port } = places.remove(0);
         let mut server = Member { election_port, observer, others: places, ..Member::new(id, host, peer_port) };
         if let Some(client) = client {
             // Ignore the optional TLS address that follows.
             let plain = client.split(';').next().unwrap_or(client).trim();
             let (address, port) = plain.rsplit_once(':').map_or((None, plain), |(a, p)| (Some(a), p));
-            server.client_address = address.map(bare).map_or(Some(None), |address| address.map(Some))?;
+            server.client_address = address.map(strip_brackets).map_or(Some(None), |address| address.map(Some))?;
             server.client_port = Some(port.trim().parse().ok()?);
         }
         Some(server)
@@ -121,19 +121,19 @@ impl Member {
     }
 }
 
-impl Place {
+impl MemberAddress {
     /// Parses `host:quorumPort:electionPort`.
-    pub fn parse(text: &str) -> Option<Place> {
+    pub fn parse(text: &str) -> Option<MemberAddress> {
         let (rest, election) = text.rsplit_once(':')?;
         let (host, peer) = rest.rsplit_once(':')?;
         let (peer_port, election_port) = (peer.trim().parse().ok()?, election.trim().parse::<u16>().ok()?);
-        let election_port = if election_port == peer_port { other_port(peer_port) } else { election_port };
-        Some(Place { host: bare(host)?, peer_port, election_port })
+        let election_port = if election_port == peer_port { default_election_port(peer_port) } else { election_port };
+        Some(MemberAddress { host: strip_brackets(host)?, peer_port, election_port })
     }
 }
 
 /// Derives an election port from the peer port, such as 3888 from 2888.
-fn other_port(peer_port: u16) -> u16 {
+fn default_election_port(peer_port: u16) -> u16 {
     peer_port.checked_add(1000).unwrap_or_else(|| peer_port - 1000)
 }
 
@@ -141,15 +141,15 @@ fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-/// Uses the format that [`Place::parse`] reads.
-impl fmt::Display for Place {
+/// Uses the format that [`MemberAddress::parse`] reads.
+impl fmt::Display for MemberAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}:{}", bracketed(&self.host), self.peer_port, self.election_port)
     }
 }
 
 /// Strips the brackets from a host. Returns `None` if it is empty or contains whitespace or control characters.
-fn bare(host: &str) -> Option<String> {
+fn strip_brackets(host: &str) -> Option<String> {
     let host = host.trim();
     let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
     (!bare.is_empty() && !bare.contains(|c: char| c.is_whitespace() || c.is_control())).then(|| bare.to_owned())
@@ -171,34 +171,34 @@ impl fmt::Display for Member {
 
 impl Members {
     /// Validates `servers`: ids are in range, ids and addresses are unique, and at least one vote has weight.
-    pub fn new(mut servers: Vec<Member>, version: u64) -> Result<Members, BadMembers> {
+    pub fn new(mut servers: Vec<Member>, version: u64) -> Result<Members, MembershipError> {
         servers.sort_by_key(|server| server.id);
         for (index, server) in servers.iter().enumerate() {
             if !IDS.contains(&server.id) {
-                return Err(BadMembers::Id(server.id.to_string()));
+                return Err(MembershipError::Id(server.id.to_string()));
             }
             for before in &servers[..index] {
                 if before.id == server.id {
-                    return Err(BadMembers::Twice(server.id));
+                    return Err(MembershipError::Twice(server.id));
                 }
                 if before.shares_place(server) {
-                    return Err(BadMembers::SameAddress(before.id, server.id));
+                    return Err(MembershipError::SameAddress(before.id, server.id));
                 }
             }
         }
         let votes = servers.iter().any(|server| !server.observer && server.weight > 0);
-        if votes { Ok(Members { servers, version }) } else { Err(BadMembers::NoVotes) }
+        if votes { Ok(Members { servers, version }) } else { Err(MembershipError::NoVotes) }
     }
 
     /// Parses entries separated by newlines or, as in reconfig requests, by commas.
-    pub fn parse(text: &str) -> Result<Members, BadMembers> {
+    pub fn parse(text: &str) -> Result<Members, MembershipError> {
         let (mut servers, mut version) = (Vec::new(), 0);
         let (mut groups, mut weights) = (BTreeMap::new(), BTreeMap::new());
         for line in text.split(['\n', ',']).map(str::trim).filter(|line| !line.is_empty()) {
-            let bad = || BadMembers::Line(line.to_owned());
+            let bad = || MembershipError::Line(line.to_owned());
             let (key, value) = line.split_once('=').map(|(key, value)| (key.trim(), value.trim())).ok_or_else(bad)?;
             match key.split_once('.') {
-                Some(("server", id)) => servers.push(Member::parse(id, value).ok_or_else(|| BadMembers::Server(line.to_owned()))?),
+                Some(("server", id)) => servers.push(Member::parse(id, value).ok_or_else(|| MembershipError::Server(line.to_owned()))?),
                 Some(("group", group)) => {
                     let group: u64 = group.parse().map_err(|_| bad())?;
                     for id in value.split(':') {
@@ -217,7 +217,7 @@ impl Members {
             match groups.get(&server.id) {
                 Some(group) => server.group = *group,
                 None if groups.is_empty() || server.observer => {}
-                None => return Err(BadMembers::Ungrouped(server.id)),
+                None => return Err(MembershipError::Ungrouped(server.id)),
             }
         }
         Members::new(servers, version)
@@ -225,21 +225,21 @@ impl Members {
 
     /// Applies an incremental reconfig: removes the ids in `leaving` (`2,3`) and adds the servers in `joining` (`server.4=...,5=...`). A
     /// joining server replaces one with the same id.
-    pub fn changed(&self, joining: Option<&str>, leaving: Option<&str>) -> Result<Members, BadMembers> {
+    pub fn changed(&self, joining: Option<&str>, leaving: Option<&str>) -> Result<Members, MembershipError> {
         if !self.is_plain() {
-            return Err(BadMembers::Weighted);
+            return Err(MembershipError::Weighted);
         }
         let mut servers = self.servers.clone();
         for id in entries(leaving) {
-            let id: u16 = id.parse().map_err(|_| BadMembers::Id(id.to_owned()))?;
+            let id: u16 = id.parse().map_err(|_| MembershipError::Id(id.to_owned()))?;
             servers.retain(|server| server.id != id);
         }
         for entry in entries(joining) {
             // As in ZooKeeper, the id is the part of the key after the last dot, if there is one.
             let parsed = entry.split_once('=').and_then(|(key, value)| Member::parse(key.trim().rsplit('.').next()?, value.trim()));
-            let server = parsed.ok_or_else(|| BadMembers::Server(entry.to_owned()))?;
+            let server = parsed.ok_or_else(|| MembershipError::Server(entry.to_owned()))?;
             if server.client_port.is_none() {
-                return Err(BadMembers::NoClientPort(server.id));
+                return Err(MembershipError::NoClientPort(server.id));
             }
             servers.retain(|before| before.id != server.id);
             servers.push(server);
@@ -330,7 +330,7 @@ mod tests {
             client_address: Some("::1".into()),
             client_port: Some(2181),
             election_port: 2,
-            others: vec![Place { host: "b".into(), peer_port: 3, election_port: 4 }],
+            others: vec![MemberAddress { host: "b".into(), peer_port: 3, election_port: 4 }],
             ..Member::new(1, "a".into(), 1)
         };
         assert_eq!(full, Some(want));
@@ -369,14 +369,14 @@ mod tests {
         let commas = Members::parse(&THREE.replace('\n', ",")).unwrap();
         assert_eq!((commas.version, commas.servers().len()), (0x1_0000_0001, 3));
         let refused = |text: &str| Members::parse(text).unwrap_err();
-        assert_eq!(refused("server.1=a:1:2\nserver.1=b:1:2"), BadMembers::Twice(1));
-        assert_eq!(refused("server.1=a:1:2\nserver.2=A:1:3"), BadMembers::SameAddress(1, 2));
-        assert_eq!(refused("server.1=a:1:2|b:1:2\nserver.2=c:1:2|B:1:3"), BadMembers::SameAddress(1, 2));
-        assert_eq!(refused("server.0=a:1:2"), BadMembers::Id("0".into()));
-        assert_eq!(refused("server.1=a:1:2:observer"), BadMembers::NoVotes);
-        assert_eq!(refused("server.1=a:1:2\nserver.2=b:1:2\ngroup.1=1"), BadMembers::Ungrouped(2));
-        assert_eq!(refused("clientPort=1"), BadMembers::Line("clientPort=1".into()));
-        assert_eq!(refused(""), BadMembers::NoVotes);
+        assert_eq!(refused("server.1=a:1:2\nserver.1=b:1:2"), MembershipError::Twice(1));
+        assert_eq!(refused("server.1=a:1:2\nserver.2=A:1:3"), MembershipError::SameAddress(1, 2));
+        assert_eq!(refused("server.1=a:1:2|b:1:2\nserver.2=c:1:2|B:1:3"), MembershipError::SameAddress(1, 2));
+        assert_eq!(refused("server.0=a:1:2"), MembershipError::Id("0".into()));
+        assert_eq!(refused("server.1=a:1:2:observer"), MembershipError::NoVotes);
+        assert_eq!(refused("server.1=a:1:2\nserver.2=b:1:2\ngroup.1=1"), MembershipError::Ungrouped(2));
+        assert_eq!(refused("clientPort=1"), MembershipError::Line("clientPort=1".into()));
+        assert_eq!(refused(""), MembershipError::NoVotes);
     }
 
     #[test]
@@ -385,12 +385,12 @@ mod tests {
         let ids = |members: &Members| members.servers().iter().map(|server| server.id).collect::<Vec<_>>();
         let changed = three.changed(Some("server.4=d:1:2;9, server.1=e:1:2;9"), Some("2,9")).unwrap();
         assert_eq!((ids(&changed), changed.get(1).unwrap().host.as_str()), (vec![1, 3, 4], "e"));
-        assert_eq!(three.changed(None, Some("x")), Err(BadMembers::Id("x".into())));
-        assert_eq!(three.changed(Some("server.4=d:1:2"), None), Err(BadMembers::NoClientPort(4)));
+        assert_eq!(three.changed(None, Some("x")), Err(MembershipError::Id("x".into())));
+        assert_eq!(three.changed(Some("server.4=d:1:2"), None), Err(MembershipError::NoClientPort(4)));
         assert_eq!(ids(&three.changed(Some("4=d:1:2;9"), None).unwrap()), [1, 2, 3, 4]);
-        assert_eq!(three.changed(Some("d:1:2;9"), None), Err(BadMembers::Server("d:1:2;9".into())));
-        assert_eq!(three.changed(None, Some("1,2")), Err(BadMembers::NoVotes));
+        assert_eq!(three.changed(Some("d:1:2;9"), None), Err(MembershipError::Server("d:1:2;9".into())));
+        assert_eq!(three.changed(None, Some("1,2")), Err(MembershipError::NoVotes));
         let weighted = Members::parse("server.1=a:1:2\nweight.1=2").unwrap();
-        assert_eq!(weighted.changed(None, None), Err(BadMembers::Weighted));
+        assert_eq!(weighted.changed(None, None), Err(MembershipError::Weighted));
     }
 }

@@ -4,7 +4,7 @@
 //! [`RawBatch::check`] turns it into a [`Batch`].
 
 use crate::aligned::AlignedBuf;
-use crate::batch::{BadBatch, Batch, HEADER_BYTES, LOCAL_HEADER_BYTES};
+use crate::batch::{Batch, BatchError, HEADER_BYTES, LOCAL_HEADER_BYTES};
 
 /// A received batch that has not been validated.
 pub struct RawBatch {
@@ -35,12 +35,12 @@ impl RawBatch {
     }
 
     /// Validates the batch and checks that its declared length matches the received length.
-    pub fn check(self) -> Result<Batch, BadBatch> {
+    pub fn check(self) -> Result<Batch, BatchError> {
         if self.bytes < HEADER_BYTES {
-            return Err(BadBatch::Shape);
+            return Err(BatchError::Shape);
         }
         let batch = Batch::check(self.buf)?;
-        if batch.bytes().len() == self.bytes { Ok(batch) } else { Err(BadBatch::Shape) }
+        if batch.bytes().len() == self.bytes { Ok(batch) } else { Err(BatchError::Shape) }
     }
 }
 
@@ -87,6 +87,6 @@ mod tests {
             assert!(RawBatch::copy_of(&sent.bytes()[..len]).check().is_err(), "{len}");
         }
         let longer = [sent.bytes(), &[0]].concat();
-        assert!(matches!(RawBatch::copy_of(&longer).check(), Err(BadBatch::Shape)));
+        assert!(matches!(RawBatch::copy_of(&longer).check(), Err(BatchError::Shape)));
     }
 }

@@ -1,6 +1,6 @@
-//! Plain records and constants of the client protocol: `Stat`, `Acl`, `Id` and the handshake. Layouts follow `zookeeper.jute`.
+//! Plain records and constants of the client protocol: `Stat`, `Acl`, `AuthId` and the handshake. Layouts follow `zookeeper.jute`.
 
-use crate::jute::{Malformed, Reader, write_bool, write_buffer, write_i32, write_i64};
+use crate::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64};
 
 /// Reserved request ids.
 pub mod xid {
@@ -54,7 +54,7 @@ impl Stat {
         out.extend_from_slice(&bytes);
     }
 
-    pub fn decode(reader: &mut Reader<'_>) -> Result<Stat, Malformed> {
+    pub fn decode(reader: &mut JuteReader<'_>) -> Result<Stat, Malformed> {
         Ok(Stat {
             czxid: reader.i64()?,
             mzxid: reader.i64()?,
@@ -73,7 +73,7 @@ impl Stat {
 
 /// An identity: scheme and id.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Id {
+pub struct AuthId {
     pub scheme: String,
     pub id: String,
 }
@@ -101,7 +101,7 @@ pub struct ConnectRequest<'a> {
 
 impl<'a> ConnectRequest<'a> {
     pub fn decode(frame: &'a [u8]) -> Result<ConnectRequest<'a>, Malformed> {
-        let mut reader = Reader::new(frame);
+        let mut reader = JuteReader::new(frame);
         Ok(ConnectRequest {
             protocol_version: reader.i32()?,
             last_zxid_seen: reader.i64()?,
@@ -138,7 +138,7 @@ pub struct ConnectResponse<'a> {
 
 impl<'a> ConnectResponse<'a> {
     pub fn decode(frame: &'a [u8]) -> Result<ConnectResponse<'a>, Malformed> {
-        let mut reader = Reader::new(frame);
+        let mut reader = JuteReader::new(frame);
         Ok(ConnectResponse {
             protocol_version: reader.i32()?,
             timeout_ms: reader.i32()?,
@@ -200,6 +200,6 @@ mod tests {
         let mut bytes = Vec::new();
         stat.encode(&mut bytes);
         assert_eq!(bytes.len(), 68);
-        assert_eq!(Stat::decode(&mut Reader::new(&bytes)), Ok(stat));
+        assert_eq!(Stat::decode(&mut JuteReader::new(&bytes)), Ok(stat));
     }
 }

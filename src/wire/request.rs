@@ -4,8 +4,8 @@
 //! produce the same two errors as in ZooKeeper.
 
 use crate::create_mode::CreateMode;
-use crate::extension::{self, Extension};
-use crate::jute::{Malformed, Reader, write_bool, write_buffer, write_i32, write_i64, write_string};
+use crate::extension::{self, ExtensionRequest};
+use crate::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string};
 use crate::limits::MULTI_OPS_MAX;
 use crate::txn::AclRef;
 use std::borrow::Cow;
@@ -78,27 +78,27 @@ pub mod opcode {
 /// Returns the unvalidated path of a common request without decoding the rest. It is only a prefetch hint.
 pub fn leading_path(op: i32, body: &[u8]) -> Option<&[u8]> {
     use opcode::*;
-    matches!(op, GET_DATA | EXISTS | CREATE | CREATE2 | SET_DATA | DELETE).then(|| Reader::new(body).buffer().ok()?)?
+    matches!(op, GET_DATA | EXISTS | CREATE | CREATE2 | SET_DATA | DELETE).then(|| JuteReader::new(body).buffer().ok()?)?
 }
 
 /// The reason why a request cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DecodeError {
+pub enum RequestDecodeError {
     /// The server responds with UNIMPLEMENTED and closes the connection.
     Unimplemented,
     /// The server responds with MARSHALLINGERROR.
     Malformed,
 }
 
-impl From<Malformed> for DecodeError {
-    fn from(_: Malformed) -> DecodeError {
-        DecodeError::Malformed
+impl From<Malformed> for RequestDecodeError {
+    fn from(_: Malformed) -> RequestDecodeError {
+        RequestDecodeError::Malformed
     }
 }
 
 /// The record of create, create2, createContainer and createTTL.
 #[derive(Clone, Debug)]
-pub struct Create<'a> {
+pub struct CreateRequest<'a> {
     pub path: Cow<'a, str>,
     pub data: Option<&'a [u8]>,
     pub acl: AclList<'a>,
@@ -128,7 +128,7 @@ pub enum WatchList {
 
 /// The record of reconfig: either joining and leaving servers or the full membership, and the expected version (-1 for any).
 #[derive(Clone, Debug)]
-pub struct Reconfig<'a> {
+pub struct ReconfigRequest<'a> {
     pub joining: Option<Cow<'a, str>>,
     pub leaving: Option<Cow<'a, str>>,
     pub members: Option<Cow<'a, str>>,
@@ -138,11 +138,11 @@ pub struct Reconfig<'a> {
 /// One client request, borrowed from its frame.
 #[derive(Clone, Debug)]
 pub enum Request<'a> {
-    Create(Create<'a>),
-    Create2(Create<'a>),
-    CreateContainer(Create<'a>),
+    Create(CreateRequest<'a>),
+    Create2(CreateRequest<'a>),
+    CreateContainer(CreateRequest<'a>),
     /// The second field is the TTL in milliseconds.
-    CreateTtl(Create<'a>, i64),
+    CreateTtl(CreateRequest<'a>, i64),
     Delete {
         path: Cow<'a, str>,
         version: i32,
@@ -187,7 +187,7 @@ pub enum Request<'a> {
     },
     Multi(MultiOps<'a>),
     MultiRead(MultiOps<'a>),
-    Reconfig(Reconfig<'a>),
+    Reconfig(ReconfigRequest<'a>),
     CheckWatches {
         path: Cow<'a, str>,
         kind: i32,
@@ -215,13 +215,13 @@ pub enum Request<'a> {
     WhoAmI,
     CloseSession,
     /// A request that is not part of ZooKeeper's protocol.
-    Extension(Extension<'a>),
+    Extension(ExtensionRequest<'a>),
 }
 
 impl<'a> Request<'a> {
     /// Decodes the record of a request. Trailing bytes are ignored, as in ZooKeeper.
-    pub fn decode(op: i32, body: &'a [u8]) -> Result<Request<'a>, DecodeError> {
-        let mut r = Reader::new(body);
+    pub fn decode(op: i32, body: &'a [u8]) -> Result<Request<'a>, RequestDecodeError> {
+        let mut r = JuteReader::new(body);
         if let Some(request) = Request::decode_op(op, &mut r)? {
             return Ok(request);
         }
@@ -238,7 +238,7 @@ impl<'a> Request<'a> {
             opcode::MULTI_READ => Request::MultiRead(MultiOps::read(&mut r, is_read)?),
             opcode::RECONFIG => {
                 let (joining, leaving, members) = (r.string()?, r.string()?, r.string()?);
-                Request::Reconfig(Reconfig { joining, leaving, members, version: r.i64()? })
+                Request::Reconfig(ReconfigRequest { joining, leaving, members, version: r.i64()? })
             }
             opcode::CHECK_WATCHES => Request::CheckWatches { path: r.required()?, kind: r.i32()? },
             opcode::REMOVE_WATCHES => Request::RemoveWatches { path: r.required()?, kind: r.i32()? },
@@ -253,38 +253,38 @@ impl<'a> Request<'a> {
             opcode::GET_ALL_CHILDREN_NUMBER => Request::GetAllChildrenNumber { path: r.required()? },
             opcode::ADD_WATCH => Request::AddWatch { path: r.required()?, mode: r.i32()? },
             // ZooKeeper rejects check outside a multi since 3.9.3 (T80).
-            _ => return Err(DecodeError::Unimplemented),
+            _ => return Err(RequestDecodeError::Unimplemented),
         })
     }
 
     /// Like [`Request::decode`], but also accepts getChildren2 in a multiRead. ClickHouse Keeper clients send it; ZooKeeper rejects it.
-    pub fn decode_of_keeper(op: i32, body: &'a [u8]) -> Result<Request<'a>, DecodeError> {
+    pub fn decode_of_keeper(op: i32, body: &'a [u8]) -> Result<Request<'a>, RequestDecodeError> {
         match op {
-            opcode::MULTI_READ => Ok(Request::MultiRead(MultiOps::read(&mut Reader::new(body), is_read_of_keeper)?)),
+            opcode::MULTI_READ => Ok(Request::MultiRead(MultiOps::read(&mut JuteReader::new(body), is_read_of_keeper)?)),
             _ => Request::decode(op, body),
         }
     }
 
     /// Decodes the requests that are also allowed in a multi or multiRead, and all extensions.
-    fn decode_op(op: i32, r: &mut Reader<'a>) -> Result<Option<Request<'a>>, Malformed> {
+    fn decode_op(op: i32, r: &mut JuteReader<'a>) -> Result<Option<Request<'a>>, Malformed> {
         Ok(Some(match op {
-            opcode::CREATE => Request::Create(Create::read(r)?),
-            opcode::CREATE2 => Request::Create2(Create::read(r)?),
-            opcode::CREATE_CONTAINER => Request::CreateContainer(Create::read(r)?),
-            opcode::CREATE_TTL => Request::CreateTtl(Create::read(r)?, r.i64()?),
+            opcode::CREATE => Request::Create(CreateRequest::read(r)?),
+            opcode::CREATE2 => Request::Create2(CreateRequest::read(r)?),
+            opcode::CREATE_CONTAINER => Request::CreateContainer(CreateRequest::read(r)?),
+            opcode::CREATE_TTL => Request::CreateTtl(CreateRequest::read(r)?, r.i64()?),
             opcode::DELETE => Request::Delete { path: r.required()?, version: r.i32()? },
             opcode::SET_DATA => Request::SetData { path: r.string()?.unwrap_or_default(), data: r.buffer()?, version: r.i32()? },
             opcode::GET_DATA => Request::GetData { path: r.required()?, watch: r.bool()? },
             opcode::GET_CHILDREN => Request::GetChildren { path: r.required()?, watch: r.bool()? },
             opcode::EXISTS => Request::Exists { path: r.required()?, watch: r.bool()? },
-            _ => return Ok(Extension::decode(op, r)?.map(Request::Extension)),
+            _ => return Ok(ExtensionRequest::decode(op, r)?.map(Request::Extension)),
         }))
     }
 
     /// Returns whether the request, or any operation of a multi, creates an ephemeral node. createContainer never does, whatever its mode.
     pub fn makes_ephemeral(&self) -> bool {
         match self {
-            Request::Create(create) | Request::Create2(create) | Request::Extension(Extension::CreateIfNotExists(create)) => {
+            Request::Create(create) | Request::Create2(create) | Request::Extension(ExtensionRequest::CreateIfNotExists(create)) => {
                 create.mode.is_ephemeral()
             }
             Request::Multi(ops) => ops.iter().any(|op| op.makes_ephemeral()),
@@ -356,7 +356,7 @@ impl<'a> Request<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Request::Ping | Request::WhoAmI | Request::CloseSession => {}
-            Request::Reconfig(Reconfig { joining, leaving, members, version }) => {
+            Request::Reconfig(ReconfigRequest { joining, leaving, members, version }) => {
                 [joining, leaving, members].into_iter().for_each(|text| write_buffer(out, text.as_deref().map(str::as_bytes)));
                 write_i64(out, *version);
             }
@@ -429,9 +429,9 @@ fn is_read_of_keeper(op: i32) -> bool {
     op == opcode::GET_CHILDREN2 || is_read(op)
 }
 
-impl<'a> Create<'a> {
-    pub(crate) fn read(r: &mut Reader<'a>) -> Result<Create<'a>, Malformed> {
-        Ok(Create { path: r.required()?, data: r.buffer()?, acl: AclList::read(r)?, mode: r.i32()?.into() })
+impl<'a> CreateRequest<'a> {
+    pub(crate) fn read(r: &mut JuteReader<'a>) -> Result<CreateRequest<'a>, Malformed> {
+        Ok(CreateRequest { path: r.required()?, data: r.buffer()?, acl: AclList::read(r)?, mode: r.i32()?.into() })
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -443,7 +443,7 @@ impl<'a> Create<'a> {
 }
 
 /// A cursor over the paths of a setWatches request, so that a long request is decoded only once however often processing resumes.
-pub struct WatchCursor {
+pub struct SetWatchesCursor {
     pub relative_zxid: i64,
     /// Total number of paths in all lists.
     pub paths: usize,
@@ -453,13 +453,13 @@ pub struct WatchCursor {
     read_bytes: usize,
 }
 
-impl WatchCursor {
+impl SetWatchesCursor {
     /// Returns the next path of `record` and the list that contains it.
     pub fn next<'a>(&mut self, record: &'a [u8]) -> Option<(WatchList, Cow<'a, str>)> {
         let (nth, (list, left)) = self.left.iter_mut().enumerate().find(|(_, (_, left))| *left > 0)?;
         // Skip the zxid and the counts of this list and the preceding lists.
         let rest = &record[8 + 4 * (nth + 1) + self.read_bytes..];
-        let mut reader = Reader::new(rest);
+        let mut reader = JuteReader::new(rest);
         let path = reader.required().expect("the record was decoded before");
         *left -= 1;
         self.read_bytes += rest.len() - reader.rest().len();
@@ -468,7 +468,7 @@ impl WatchCursor {
 }
 
 impl<'a> SetWatches<'a> {
-    fn read(r: &mut Reader<'a>, persistent: bool) -> Result<SetWatches<'a>, Malformed> {
+    fn read(r: &mut JuteReader<'a>, persistent: bool) -> Result<SetWatches<'a>, Malformed> {
         Ok(SetWatches {
             relative_zxid: r.i64()?,
             data: StringList::read(r)?,
@@ -496,9 +496,9 @@ impl<'a> SetWatches<'a> {
     }
 
     /// Returns a cursor at the first path of the record that `self` was decoded from.
-    pub fn cursor(&self) -> WatchCursor {
+    pub fn cursor(&self) -> SetWatchesCursor {
         let left = self.lists().map(|(list, paths)| (list, paths.len() as u32));
-        WatchCursor { relative_zxid: self.relative_zxid, paths: self.len(), left: Box::new(left), read_bytes: 0 }
+        SetWatchesCursor { relative_zxid: self.relative_zxid, paths: self.len(), left: Box::new(left), read_bytes: 0 }
     }
 
     /// Returns the total length of all paths.
@@ -528,7 +528,7 @@ impl<'a> SetWatches<'a> {
 }
 
 /// Returns the bytes consumed between two states of a reader.
-fn between<'a>(start: Reader<'a>, end: Reader<'a>) -> &'a [u8] {
+fn between<'a>(start: JuteReader<'a>, end: JuteReader<'a>) -> &'a [u8] {
     let all = start.rest();
     &all[..all.len() - end.rest().len()]
 }
@@ -544,7 +544,7 @@ pub struct AclList<'a> {
 pub const OPEN_ACL: AclList<'static> = AclList { raw: b"\0\0\0\x01\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone" };
 
 impl<'a> AclList<'a> {
-    pub(crate) fn read(r: &mut Reader<'a>) -> Result<AclList<'a>, Malformed> {
+    pub(crate) fn read(r: &mut JuteReader<'a>) -> Result<AclList<'a>, Malformed> {
         let start = *r;
         for _ in 0..r.vector(12)?.unwrap_or(0) {
             r.i32()?;
@@ -556,7 +556,7 @@ impl<'a> AclList<'a> {
 
     /// Validates the structure of an encoded ACL.
     pub fn from_encoded(raw: &'a [u8]) -> Result<AclList<'a>, Malformed> {
-        AclList::read(&mut Reader::new(raw))
+        AclList::read(&mut JuteReader::new(raw))
     }
 
     /// Returns whether the encoding is identical to [`OPEN_ACL`], which nearly every client sends.
@@ -567,7 +567,7 @@ impl<'a> AclList<'a> {
     /// Returns the index of the first entry with a null id and a scheme that needs an id. ZooKeeper rejects such an entry with
     /// MARSHALLINGERROR instead of INVALIDACL.
     pub fn null_id_at(&self) -> Option<usize> {
-        let mut r = Reader::new(self.raw);
+        let mut r = JuteReader::new(self.raw);
         let count = r.vector(12).ok().flatten().unwrap_or(0);
         (0..count).find(|_| {
             let scheme = r.i32().and_then(|_| r.buffer()).ok().flatten();
@@ -577,9 +577,11 @@ impl<'a> AclList<'a> {
 
     /// Returns the entries. A null or non-UTF-8 string reads as empty, which no scheme accepts.
     pub fn iter(&self) -> impl Iterator<Item = AclRef<'a>> + use<'a> {
-        let mut r = Reader::new(self.raw);
+        let mut r = JuteReader::new(self.raw);
         let count = r.vector(12).ok().flatten().unwrap_or(0);
-        (0..count).map_while(move |_| Some(AclRef { perms: r.i32().ok()? as u32, scheme: plain(&mut r)?, id: plain(&mut r)? }))
+        (0..count).map_while(move |_| {
+            Some(AclRef { perms: r.i32().ok()? as u32, scheme: read_str_or_empty(&mut r)?, id: read_str_or_empty(&mut r)? })
+        })
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -588,7 +590,7 @@ impl<'a> AclList<'a> {
 }
 
 /// Reads a string of a validated list. A null or non-UTF-8 string reads as empty.
-fn plain<'a>(r: &mut Reader<'a>) -> Option<&'a str> {
+fn read_str_or_empty<'a>(r: &mut JuteReader<'a>) -> Option<&'a str> {
     let bytes = r.buffer().ok()?;
     Some(bytes.and_then(|b| std::str::from_utf8(b).ok()).unwrap_or(""))
 }
@@ -607,7 +609,7 @@ impl Default for StringList<'_> {
 }
 
 impl<'a> StringList<'a> {
-    pub(crate) fn read(r: &mut Reader<'a>) -> Result<StringList<'a>, Malformed> {
+    pub(crate) fn read(r: &mut JuteReader<'a>) -> Result<StringList<'a>, Malformed> {
         let start = *r;
         // ZooKeeper fails on a null list or a null element when it uses the list.
         for _ in 0..r.vector(4)?.ok_or(Malformed)? {
@@ -618,12 +620,12 @@ impl<'a> StringList<'a> {
 
     /// Validates an encoded list.
     pub fn from_encoded(raw: &'a [u8]) -> Result<StringList<'a>, Malformed> {
-        StringList::read(&mut Reader::new(raw))
+        StringList::read(&mut JuteReader::new(raw))
     }
 
     /// Returns the number of strings.
     pub fn len(&self) -> usize {
-        Reader::new(self.raw).vector(4).ok().flatten().unwrap_or(0)
+        JuteReader::new(self.raw).vector(4).ok().flatten().unwrap_or(0)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -631,7 +633,7 @@ impl<'a> StringList<'a> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Cow<'a, str>> + use<'a> {
-        let mut r = Reader::new(self.raw);
+        let mut r = JuteReader::new(self.raw);
         let count = r.vector(4).ok().flatten().unwrap_or(0);
         (0..count).map_while(move |_| r.required().ok())
     }
@@ -651,11 +653,11 @@ pub struct MultiOps<'a> {
 }
 
 impl<'a> MultiOps<'a> {
-    fn read(r: &mut Reader<'a>, allowed: fn(i32) -> bool) -> Result<MultiOps<'a>, Malformed> {
+    fn read(r: &mut JuteReader<'a>, allowed: fn(i32) -> bool) -> Result<MultiOps<'a>, Malformed> {
         let start = *r;
         let (mut count, mut removes_subtree) = (0, false);
         while let Some(op) = MultiOps::read_op(r)? {
-            removes_subtree |= matches!(op, Request::Extension(Extension::RemoveRecursive { .. }));
+            removes_subtree |= matches!(op, Request::Extension(ExtensionRequest::RemoveRecursive { .. }));
             count += 1;
             if !allowed(op.opcode()) || count > MULTI_OPS_MAX || !mode_is_known(&op) {
                 return Err(Malformed);
@@ -665,7 +667,7 @@ impl<'a> MultiOps<'a> {
     }
 
     /// Reads one operation header and its record. Returns `None` at the end marker.
-    fn read_op(r: &mut Reader<'a>) -> Result<Option<Request<'a>>, Malformed> {
+    fn read_op(r: &mut JuteReader<'a>) -> Result<Option<Request<'a>>, Malformed> {
         let (kind, done, _err) = (r.i32()?, r.bool()?, r.i32()?);
         if done {
             return Ok(None);
@@ -681,7 +683,7 @@ impl<'a> MultiOps<'a> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Request<'a>> + use<'a> {
-        let mut r = Reader::new(self.raw);
+        let mut r = JuteReader::new(self.raw);
         std::iter::from_fn(move || MultiOps::read_op(&mut r).ok().flatten())
     }
 
@@ -698,7 +700,7 @@ impl<'a> MultiOps<'a> {
 
     /// Validates encoded operations, such as the output of [`MultiOps::encode_ops`].
     pub fn from_encoded(raw: &'a [u8]) -> Result<MultiOps<'a>, Malformed> {
-        MultiOps::read(&mut Reader::new(raw), |op| is_write(op) || is_read_of_keeper(op))
+        MultiOps::read(&mut JuteReader::new(raw), |op| is_write(op) || is_read_of_keeper(op))
     }
 }
 
@@ -730,7 +732,7 @@ mod tests {
     #[test]
     fn requests_read_back_and_every_cut_is_noticed() {
         let path = Cow::Borrowed("/some/path");
-        let create = Create { path: path.clone(), data: Some(b"data"), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
+        let create = CreateRequest { path: path.clone(), data: Some(b"data"), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
         let ops = MultiOps::encode_ops(&[Request::Create(create.clone()), Request::Check { path: path.clone(), version: 2 }]);
         let mut list = Vec::new();
         write_i32(&mut list, 2);
@@ -752,7 +754,7 @@ mod tests {
         ] {
             let frame = round_trip(&request);
             for end in 12..frame.len() {
-                assert_eq!(Request::decode(request.opcode(), &frame[12..end]).unwrap_err(), DecodeError::Malformed);
+                assert_eq!(Request::decode(request.opcode(), &frame[12..end]).unwrap_err(), RequestDecodeError::Malformed);
             }
         }
     }
@@ -762,8 +764,9 @@ mod tests {
         let path = Cow::Borrowed("/p");
         let get = Request::GetData { path: path.clone(), watch: false };
         let delete = Request::Delete { path, version: -1 };
-        let decode =
-            |op, ops: &[Request<'_>]| Request::decode(op, &MultiOps::encode_ops(ops)).map(|_| ()).map_err(|e| e == DecodeError::Malformed);
+        let decode = |op, ops: &[Request<'_>]| {
+            Request::decode(op, &MultiOps::encode_ops(ops)).map(|_| ()).map_err(|e| e == RequestDecodeError::Malformed)
+        };
         assert_eq!(decode(opcode::MULTI, std::slice::from_ref(&delete)), Ok(()));
         assert_eq!(decode(opcode::MULTI, &[]), Ok(()));
         assert_eq!(decode(opcode::MULTI_READ, std::slice::from_ref(&get)), Ok(()));
@@ -774,7 +777,7 @@ mod tests {
     #[test]
     fn unknown_opcodes_are_unimplemented() {
         for op in [0, 10, 13, 20, 23, 99, 108, -10, -12, i32::MAX] {
-            assert_eq!(Request::decode(op, &[]).unwrap_err(), DecodeError::Unimplemented, "{op}");
+            assert_eq!(Request::decode(op, &[]).unwrap_err(), RequestDecodeError::Unimplemented, "{op}");
         }
     }
 }

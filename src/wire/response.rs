@@ -2,7 +2,7 @@
 
 use crate::code::Code;
 use crate::extension::opcode as extension;
-use crate::jute::{Malformed, Reader, write_bool, write_buffer, write_i32, write_i64, write_string};
+use crate::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string};
 use crate::record::{ConnectResponse, STATE_SYNC_CONNECTED, Stat, xid as xids};
 use crate::request::{AclList, StringList, opcode};
 use crate::zxid::Zxid;
@@ -86,7 +86,7 @@ pub struct ReplyHeader {
 }
 
 impl ReplyHeader {
-    pub fn decode(reader: &mut Reader<'_>) -> Result<ReplyHeader, Malformed> {
+    pub fn decode(reader: &mut JuteReader<'_>) -> Result<ReplyHeader, Malformed> {
         Ok(ReplyHeader { xid: reader.i32()?, zxid: reader.i64()?, err: Code(reader.i32()?) })
     }
 
@@ -107,7 +107,7 @@ pub struct WatchEvent<'a> {
 }
 
 impl<'a> WatchEvent<'a> {
-    pub fn decode(reader: &mut Reader<'a>) -> Result<WatchEvent<'a>, Malformed> {
+    pub fn decode(reader: &mut JuteReader<'a>) -> Result<WatchEvent<'a>, Malformed> {
         Ok(WatchEvent { kind: reader.i32()?, state: reader.i32()?, path: reader.required()? })
     }
 }
@@ -155,7 +155,7 @@ pub struct OpResponse<'a> {
 
 impl<'a> Response<'a> {
     /// Decodes the response record for opcode `op`. An opcode without a known record decodes as `Done`.
-    pub fn decode(op: i32, r: &mut Reader<'a>) -> Result<Response<'a>, Malformed> {
+    pub fn decode(op: i32, r: &mut JuteReader<'a>) -> Result<Response<'a>, Malformed> {
         Ok(match op {
             opcode::CREATE | opcode::SYNC | extension::CREATE_IF_NOT_EXISTS => Response::Path(r.required()?),
             opcode::CREATE2 | opcode::CREATE_CONTAINER | opcode::CREATE_TTL => Response::Created(r.required()?, Stat::decode(r)?),
@@ -238,7 +238,7 @@ impl<'a> Response<'a> {
 
 impl<'a> OpResponse<'a> {
     /// Decodes one result header and its record. Returns `None` at the end marker.
-    fn decode(r: &mut Reader<'a>) -> Result<Option<OpResponse<'a>>, Malformed> {
+    fn decode(r: &mut JuteReader<'a>) -> Result<Option<OpResponse<'a>>, Malformed> {
         let (kind, done, _err) = (r.i32()?, r.bool()?, r.i32()?);
         let result = match kind {
             _ if done => return Ok(None),
@@ -272,7 +272,7 @@ mod tests {
         let mut out = vec![9];
         watch_event(&mut out, Zxid(5), 1, "/a");
         assert_eq!(out[1..5], [0, 0, 0, 16 + 8 + 6]);
-        let mut reader = Reader::new(&out[5..]);
+        let mut reader = JuteReader::new(&out[5..]);
         assert_eq!(ReplyHeader::decode(&mut reader), Ok(ReplyHeader { xid: -1, zxid: 5, err: Code::OK }));
         assert_eq!((reader.i32(), reader.i32(), reader.utf8()), (Ok(1), Ok(3), Ok("/a")));
     }

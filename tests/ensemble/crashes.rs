@@ -110,7 +110,7 @@ pub fn no_other_build() -> Option<String> {
 }
 
 /// Servers go over to this build, and back again, one after the other: all the time both are there. Once all have it the ensemble may use
-/// what the other build does not read. Then that one refuses the data, and leaves it as it is.
+/// what the other build does not read. Then that one refuses the data, and leaves it is.
 pub async fn an_upgrade_and_back() {
     let [before, this] = [std::env::var_os(OTHER_BUILD).expect("that was looked at"), crate::process::binary()];
     let mut ensemble = Ensemble::prepare(&Shape::voters(3));
@@ -158,7 +158,7 @@ async fn go_over(ensemble: &mut Ensemble, load: &Load, build: &OsString, ids: &[
     }
 }
 
-/// The version that a server's data have (docs/data-files.md).
+/// The version that a server's data have (docs/internals/data-files.md).
 fn data_version(ensemble: &Ensemble, id: u16) -> u32 {
     let superblock = std::fs::read(ensemble.data_dir(id).join("superblock")).expect("it has data");
     u32::from_le_bytes(superblock[8..12].try_into().expect("four bytes"))

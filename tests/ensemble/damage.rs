@@ -1,5 +1,5 @@
 //! Data that rots under one server while the others run: what it does at its next start, row by row, and what its operator
-//! does about it. docs/faults.md has the same table in words.
+//! does about it. docs/internals/fault-testing.md has the same table in words.
 //! The last stories damage all of them at once.
 
 use crate::load::Load;
@@ -76,7 +76,7 @@ fn number<const N: usize>(file: &File, at: u64) -> u64 {
     u64::from_le_bytes(bytes)
 }
 
-/// The newest segment, where each of its frames with a batch begins, and where the last frame ends. docs/data-files.md has
+/// The newest segment, where each of its frames with a batch begins, and where the last frame ends. docs/internals/data-files.md has
 /// the layout.
 fn newest_segment(dir: &Path) -> (PathBuf, Vec<u64>, u64) {
     let newest = files(dir, "log.").into_iter().max_by_key(|path| number::<8>(&open(path), 40));

@@ -4,7 +4,7 @@
 
 use crate::history::{Fate, History, Node, Observed, Pair, Write};
 use crate::process::despite_connection_loss;
-use falconer::sim::linear::{Call, Registers, Reply};
+use falconer::sim::linear::{RegisterCall, RegisterReply, Registers};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -351,38 +351,38 @@ impl Session {
     async fn use_register(&mut self) -> bool {
         let value = self.shared.value();
         let call = match self.random.random_range(0..10) {
-            0..3 => Call::Create(value),
-            3..6 => Call::Set(value),
-            6 => Call::Delete,
-            _ => Call::Read,
+            0..3 => RegisterCall::Create(value),
+            3..6 => RegisterCall::Set(value),
+            6 => RegisterCall::Delete,
+            _ => RegisterCall::Read,
         };
         let (path, token) = {
             let mut registers = self.shared.registers.lock().expect("no session panicked");
             (registers.path(), registers.call(call))
         };
         let answer = match call {
-            Call::Create(_) => self.client.create(&path, data(value).as_bytes(), &persistent()).await.map(|_| Reply::Done),
-            Call::Set(_) => self.client.set_data(&path, data(value).as_bytes(), None).await.map(|_| Reply::Done),
-            Call::Delete => self.client.delete(&path, None).await.map(|()| Reply::Done),
-            Call::Read => self.read_register(&path).await,
+            RegisterCall::Create(_) => self.client.create(&path, data(value).as_bytes(), &persistent()).await.map(|_| RegisterReply::Done),
+            RegisterCall::Set(_) => self.client.set_data(&path, data(value).as_bytes(), None).await.map(|_| RegisterReply::Done),
+            RegisterCall::Delete => self.client.delete(&path, None).await.map(|()| RegisterReply::Done),
+            RegisterCall::Read => self.read_register(&path).await,
         };
         let mut registers = self.shared.registers.lock().expect("no session panicked");
         match &answer {
             Ok(reply) => registers.complete(token, Some(*reply)),
-            Err(zk::Error::NoNode | zk::Error::NodeExists) => registers.complete(token, Some(Reply::Failed)),
+            Err(zk::Error::NoNode | zk::Error::NodeExists) => registers.complete(token, Some(RegisterReply::Failed)),
             Err(error) if fate(error) == Fate::Refused => registers.complete(token, None),
             Err(_) => registers.unknown(token),
         }
         !answer.is_err_and(|error| is_over(&error))
     }
 
-    async fn read_register(&self, path: &str) -> Result<Reply, zk::Error> {
+    async fn read_register(&self, path: &str) -> Result<RegisterReply, zk::Error> {
         if self.shared.sync_first {
             self.client.sync(path).await?;
         }
         match self.client.get_data(path).await {
-            Ok((bytes, _)) => Ok(Reply::Value(Some(value_of(&bytes)))),
-            Err(zk::Error::NoNode) => Ok(Reply::Value(None)),
+            Ok((bytes, _)) => Ok(RegisterReply::Value(Some(value_of(&bytes)))),
+            Err(zk::Error::NoNode) => Ok(RegisterReply::Value(None)),
             Err(error) => Err(error),
         }
     }

@@ -1,5 +1,5 @@
 //! Faults of real servers under real clients: the binary as an ensemble of processes, killed, paused, cut off, without power
-//! and without room, while sessions write and remember what they were told. docs/faults.md has the list.
+//! and without room, while sessions write and remember what they were told. docs/internals/fault-testing.md has the list.
 //! A test that this machine cannot run is counted as ignored, and its line says why. One at a time: they share the machine.
 
 #[path = "../process/mod.rs"]

@@ -4,12 +4,12 @@
 //! This is enough to pass the load generator's checks for `read`, `write` and `create`.
 
 use falconer::wire::code::Code;
-use falconer::wire::jute::{Malformed, Reader, write_buffer, write_string};
+use falconer::wire::jute::{JuteReader, Malformed, write_buffer, write_string};
 use falconer::wire::record::{ConnectRequest, Stat, xid};
 use falconer::wire::request::opcode;
 use falconer::wire::response;
 use falconer::wire::zxid::Zxid;
-use falconer_loadgen::content::{Content, Sizes};
+use falconer_loadgen::content::{Content, SizeDistribution};
 
 /// The zxid in all responses.
 const ZXID: Zxid = Zxid::begin(256);
@@ -17,16 +17,16 @@ const ZXID: Zxid = Zxid::begin(256);
 const FRAME_BYTES_MAX: usize = 16 << 20;
 
 /// Builds responses.
-pub struct Answers {
+pub struct CannedResponder {
     content: Content,
     data: Vec<u8>,
     next_session: i64,
 }
 
-impl Answers {
+impl CannedResponder {
     /// Gets return `size` bytes. Session ids count up from `first_session`.
-    pub fn new(size: u32, first_session: i64) -> Answers {
-        Answers { content: Content::new(Sizes::Fixed(size)), data: Vec::new(), next_session: first_session }
+    pub fn new(size: u32, first_session: i64) -> CannedResponder {
+        CannedResponder { content: Content::new(SizeDistribution::Fixed(size)), data: Vec::new(), next_session: first_session }
     }
 
     /// Responds to every complete frame at the start of `bytes` and returns the number of bytes consumed. `greeted` records whether the
@@ -57,7 +57,7 @@ impl Answers {
     }
 
     fn answer(&mut self, frame: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
-        let mut request = Reader::new(frame);
+        let mut request = JuteReader::new(frame);
         let (id, op) = (request.i32()?, request.i32()?);
         let err = match op {
             _ if id == xid::PING => Code::OK,
@@ -115,14 +115,14 @@ mod tests {
         let mut bytes = hello();
         Request::GetData { path: "/r/d0000/k0000007".into(), watch: false }.encode_frame(9, &mut bytes);
         for cut in 0..bytes.len() {
-            let (mut answers, mut greeted, mut out) = (Answers::new(100, 0), false, Vec::new());
+            let (mut answers, mut greeted, mut out) = (CannedResponder::new(100, 0), false, Vec::new());
             let taken = answers.answer_all(&bytes[..cut], &mut greeted, &mut out).unwrap();
             let rest = answers.answer_all(&bytes[taken..], &mut greeted, &mut out).unwrap();
             assert_eq!(taken + rest, bytes.len());
             // Skip the handshake response, which is 4 + 36 bytes without the read-only flag.
-            let mut reader = Reader::new(&out[44..]);
+            let mut reader = JuteReader::new(&out[44..]);
             assert_eq!(ReplyHeader::decode(&mut reader).unwrap(), ReplyHeader { xid: 9, zxid: ZXID.into(), err: Code::OK });
-            assert!(Content::new(Sizes::Fixed(100)).matches(7, 0, reader.buffer().unwrap().unwrap()));
+            assert!(Content::new(SizeDistribution::Fixed(100)).matches(7, 0, reader.buffer().unwrap().unwrap()));
             assert_eq!(Stat::decode(&mut reader).unwrap().data_length, 100);
             assert!(reader.rest().is_empty());
         }
@@ -130,6 +130,6 @@ mod tests {
 
     #[test]
     fn what_is_no_frame_is_refused() {
-        assert!(Answers::new(1, 0).answer_all(b"srvr", &mut false, &mut Vec::new()).is_err());
+        assert!(CannedResponder::new(1, 0).answer_all(b"srvr", &mut false, &mut Vec::new()).is_err());
     }
 }

@@ -1,8 +1,8 @@
 //! The event loop of one canned server thread: accepts, receives and sends on one I/O ring. `answers` parses the frames.
 
-use crate::answers::Answers;
-use falconer::runtime::Bell;
-use falconer::runtime::ring::{Event, Filled, Host, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, Ring, Token};
+use crate::answers::CannedResponder;
+use falconer::runtime::Waker;
+use falconer::runtime::ring::{IoBackend, IoEvent, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, ReceivedBuffer, SocketToken};
 use slab::Slab;
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -13,9 +13,9 @@ use std::time::Duration;
 /// ENOBUFS: all receive buffers are temporarily in use.
 const NO_BUFFERS: i32 = 105;
 
-struct Conn {
+struct CannedConn {
     socket: TcpStream,
-    token: Token,
+    token: SocketToken,
     greeted: bool,
     /// A partially received frame.
     partial: Vec<u8>,
@@ -28,19 +28,19 @@ struct Conn {
 }
 
 /// The state of one event loop.
-pub struct Serving {
-    ring: Ring,
-    answers: Answers,
-    conns: Slab<Conn>,
+pub struct CannedLoop {
+    ring: IoRing,
+    answers: CannedResponder,
+    conns: Slab<CannedConn>,
     accepted: u32,
     /// Connections that have new responses in this loop iteration.
     dirty: Vec<usize>,
 }
 
-impl Serving {
-    pub fn new(host: Host, answers: Answers) -> io::Result<Serving> {
-        let ring = Ring::new(host, Arc::new(Bell::new()?), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
-        Ok(Serving { ring, answers, conns: Slab::new(), accepted: 0, dirty: Vec::new() })
+impl CannedLoop {
+    pub fn new(host: IoBackend, answers: CannedResponder) -> io::Result<CannedLoop> {
+        let ring = IoRing::new(host, Arc::new(Waker::new()?), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
+        Ok(CannedLoop { ring, answers, conns: Slab::new(), accepted: 0, dirty: Vec::new() })
     }
 
     /// Serves connections until the process exits.
@@ -59,36 +59,36 @@ impl Serving {
         }
     }
 
-    fn take(&mut self, event: Event, listener: &TcpListener) {
+    fn take(&mut self, event: IoEvent, listener: &TcpListener) {
         match event {
-            Event::Accepted { socket, more, .. } => {
+            IoEvent::Accepted { socket, more, .. } => {
                 self.open(socket);
                 if !more {
                     self.ring.accept(listener.as_raw_fd());
                 }
             }
-            Event::AcceptEnded { errno, .. } => {
+            IoEvent::AcceptEnded { errno, .. } => {
                 eprintln!("canned-server: cannot accept a connection: {}", io::Error::from_raw_os_error(errno));
                 std::thread::sleep(Duration::from_millis(10));
                 self.ring.accept(listener.as_raw_fd());
             }
-            Event::Received { token, data, more } => self.received(token, data, more),
-            Event::ReceiveEnded { token, errno: NO_BUFFERS } => self.receive(token),
-            Event::ReceiveEnded { token, .. } => self.ended(token),
-            Event::Sent { token, errno, buffer } => self.sent(token, errno, buffer),
-            Event::Bell => {}
-            Event::LinkSent { .. } | Event::LinkReceived { .. } => unreachable!("the canned server has no peer links"),
+            IoEvent::Received { token, data, more } => self.received(token, data, more),
+            IoEvent::ReceiveEnded { token, errno: NO_BUFFERS } => self.receive(token),
+            IoEvent::ReceiveEnded { token, .. } => self.ended(token),
+            IoEvent::Sent { token, errno, buffer } => self.sent(token, errno, buffer),
+            IoEvent::Bell => {}
+            IoEvent::LinkSent { .. } | IoEvent::LinkReceived { .. } => unreachable!("the canned server has no peer links"),
         }
     }
 
     fn open(&mut self, socket: OwnedFd) {
         let socket = TcpStream::from(socket);
         let entry = self.conns.vacant_entry();
-        let token = Token { slot: entry.key() as u32, generation: self.accepted & 0x0fff_ffff };
+        let token = SocketToken { slot: entry.key() as u32, generation: self.accepted & 0x0fff_ffff };
         self.accepted = self.accepted.wrapping_add(1);
         // If the socket is already closed, the first receive reports it.
         let _ = socket.set_nodelay(true);
-        entry.insert(Conn {
+        entry.insert(CannedConn {
             socket,
             token,
             greeted: false,
@@ -101,18 +101,18 @@ impl Serving {
         self.receive(token);
     }
 
-    fn conn(&mut self, token: Token) -> Option<&mut Conn> {
+    fn conn(&mut self, token: SocketToken) -> Option<&mut CannedConn> {
         self.conns.get_mut(token.slot as usize).filter(|conn| conn.token == token && !conn.ended)
     }
 
-    fn receive(&mut self, token: Token) {
+    fn receive(&mut self, token: SocketToken) {
         if let Some(conn) = self.conn(token) {
             let socket = conn.socket.as_raw_fd();
             self.ring.receive(socket, token);
         }
     }
 
-    fn received(&mut self, token: Token, data: Filled, more: bool) {
+    fn received(&mut self, token: SocketToken, data: ReceivedBuffer, more: bool) {
         if let Some(conn) = self.conns.get_mut(token.slot as usize).filter(|conn| conn.token == token && !conn.ended) {
             let fresh = self.ring.bytes(&data);
             let whole = conn.partial.is_empty();
@@ -144,7 +144,7 @@ impl Serving {
         self.ring.send(conn.socket.as_raw_fd(), conn.token, buffer);
     }
 
-    fn sent(&mut self, token: Token, errno: i32, mut buffer: Vec<u8>) {
+    fn sent(&mut self, token: SocketToken, errno: i32, mut buffer: Vec<u8>) {
         // A slot is not reused while its send is in flight.
         let conn = &mut self.conns[token.slot as usize];
         buffer.clear();
@@ -157,7 +157,7 @@ impl Serving {
         }
     }
 
-    fn ended(&mut self, token: Token) {
+    fn ended(&mut self, token: SocketToken) {
         let Some(conn) = self.conn(token) else { return };
         conn.ended = true;
         if !conn.sending {

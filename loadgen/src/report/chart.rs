@@ -12,7 +12,7 @@ const BOTTOM: f64 = 26.0;
 const COLOURS: usize = 4;
 
 /// One series of a line chart.
-pub struct Line<'a> {
+pub struct ChartSeries<'a> {
     pub name: &'a str,
     pub points: Vec<(f64, f64)>,
 }
@@ -32,7 +32,7 @@ pub type Axis = (Scale, fn(f64) -> String);
 
 /// A line chart, with event markers on the x axis and limits on the y axis.
 pub struct Chart<'a> {
-    pub lines: Vec<Line<'a>>,
+    pub lines: Vec<ChartSeries<'a>>,
     pub x: Axis,
     pub y: Axis,
     pub events: Vec<(f64, String)>,
@@ -84,12 +84,12 @@ pub fn escape(text: &str) -> String {
 }
 
 /// Maps scaled values to SVG coordinates.
-struct Frame {
+struct PlotArea {
     x: (f64, f64),
     y: (f64, f64),
 }
 
-impl Frame {
+impl PlotArea {
     fn px(&self, at: f64) -> f64 {
         LEFT + (at - self.x.0) / (self.x.1 - self.x.0).max(1e-9) * (WIDTH - LEFT - RIGHT)
     }
@@ -120,7 +120,7 @@ impl Chart<'_> {
         out + "</svg>"
     }
 
-    fn frame(&self, placed: &[Vec<(f64, f64)>]) -> Frame {
+    fn frame(&self, placed: &[Vec<(f64, f64)>]) -> PlotArea {
         let edge = |values: &mut dyn Iterator<Item = f64>| {
             values.fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), value| (low.min(value), high.max(value)))
         };
@@ -131,10 +131,10 @@ impl Chart<'_> {
             Scale::Linear => (0.0, if high > 0.0 { high * 1.05 } else { 1.0 }),
             _ => (low.floor(), high.ceil().max(low.floor() + 1.0)),
         };
-        Frame { x, y }
+        PlotArea { x, y }
     }
 
-    fn grid(&self, out: &mut String, frame: &Frame) {
+    fn grid(&self, out: &mut String, frame: &PlotArea) {
         for (at, text) in self.y.0.marks(frame.y.0, frame.y.1, self.y.1) {
             let (at, right) = (frame.py(at), WIDTH - RIGHT);
             let _ = write!(out, "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>");
@@ -146,7 +146,7 @@ impl Chart<'_> {
     }
 
     /// Draws events as vertical lines and limits as horizontal lines, with labels.
-    fn marked(&self, out: &mut String, frame: &Frame) {
+    fn marked(&self, out: &mut String, frame: &PlotArea) {
         for (at, text) in &self.events {
             let at = frame.px(self.x.0.place(*at));
             let _ = write!(out, "<line class=\"event\" x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"{TOP}\" y2=\"{}\">", HEIGHT - BOTTOM);
@@ -177,7 +177,7 @@ pub fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> String {
     }
     let mut out = format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">");
     let (room, top) = ((WIDTH - LEFT - RIGHT) / groups.len() as f64, nice_step(most * 5.0));
-    let frame = Frame { x: (0.0, 1.0), y: (0.0, top) };
+    let frame = PlotArea { x: (0.0, 1.0), y: (0.0, top) };
     for (at, text) in Scale::Linear.marks(0.0, top, |percent| format!("{percent:.0} %")) {
         let (at, right) = (frame.py(at), WIDTH - RIGHT);
         let _ = write!(out, "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>");
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn a_limit_is_in_the_picture_even_if_no_line_reaches_it() {
-        let lines = vec![Line { name: "p99", points: vec![(1.0, 100.0), (2.0, 200.0)] }];
+        let lines = vec![ChartSeries { name: "p99", points: vec![(1.0, 100.0), (2.0, 200.0)] }];
         let axis = (Scale::Linear, number as fn(f64) -> String);
         let svg = Chart { lines, x: axis, y: axis, events: Vec::new(), limits: vec![("p99<1ms".into(), 1000.0)] }.svg();
         assert!(svg.contains("p99&lt;1ms") && !svg.contains("y1=\"-"), "{svg}");

@@ -69,12 +69,15 @@ pub fn hgrm(report: &Report) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conductor::Row;
-    use crate::report::Latency;
+    use crate::conductor::SecondStats;
+    use crate::report::LatencySummary;
 
     fn report() -> Report {
-        let all = Latency { ops: 1000, p99_us: 1500.0, max_us: 9000.0, ..Latency::default() };
-        let rows = vec![Row { second: 0, ops: 500, ..Row::default() }, Row { second: 1, ops: 480, ..Row::default() }];
+        let all = LatencySummary { ops: 1000, p99_us: 1500.0, max_us: 9000.0, ..LatencySummary::default() };
+        let rows = vec![
+            SecondStats { second: 0, ops: 500, ..SecondStats::default() },
+            SecondStats { second: 1, ops: 480, ..SecondStats::default() },
+        ];
         Report { all: Some(all), rows, spectrum: vec![(0.5, 800.0), (1.0, 9000.0)], ..Report::default() }
     }
 

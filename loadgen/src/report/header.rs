@@ -1,8 +1,8 @@
 //! The context needed to reproduce a run: command line, versions, machine and server configuration. Unavailable values are left empty.
 
-use crate::args::Target;
+use crate::args::TargetArgs;
 use crate::clock::now_ns;
-use crate::control::Control;
+use crate::control::ControlClient;
 use crate::figures::four_letters;
 use crate::server::Server;
 use falconer::cli::doctor::durable_writes;
@@ -11,7 +11,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-const ANSWER_TIMEOUT_MS: u64 = 2000;
+const RESPONSE_TIMEOUT_MS: u64 = 2000;
 /// Duration of the disk probe.
 const DISK_PROBE: Duration = Duration::from_secs(2);
 
@@ -48,7 +48,7 @@ impl DiskProbe {
 /// The environment of a run.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 #[serde(default)]
-pub struct Header {
+pub struct RunEnvironment {
     pub command: String,
     pub generator: String,
     pub seed: u64,
@@ -69,9 +69,9 @@ pub struct Header {
     pub load_average: String,
 }
 
-impl Header {
+impl RunEnvironment {
     /// Collects the header. Fails only if the `--disk` directory is not writable.
-    pub fn collect(target: &Target, seed: u64) -> Result<Header, String> {
+    pub fn collect(target: &TargetArgs, seed: u64) -> Result<RunEnvironment, String> {
         let ask = |server, word| four_letters(server, &target.security, word).unwrap_or_default();
         let answers: Vec<String> = target.servers.iter().map(|server| ask(server, "srvr")).collect();
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -80,7 +80,7 @@ impl Header {
             found.map_or(String::new(), |rest| rest.trim_start_matches([' ', '\t', ':']).to_string())
         };
         let memory = line(&read("/proc/meminfo"), "MemTotal");
-        Ok(Header {
+        Ok(RunEnvironment {
             command: without_passwords(std::env::args()),
             generator: format!("falconer-loadgen {}", env!("CARGO_PKG_VERSION")),
             seed,
@@ -103,7 +103,7 @@ impl Header {
     }
 
     /// Returns the servers that responded to `srvr`.
-    pub fn talkative(&self, target: &Target) -> Vec<Server> {
+    pub fn talkative(&self, target: &TargetArgs) -> Vec<Server> {
         let answered = |(server, version): (&Server, &String)| (!version.is_empty()).then(|| server.clone());
         target.servers.iter().zip(&self.server_versions).filter_map(answered).collect()
     }
@@ -124,8 +124,8 @@ fn without_passwords(words: impl Iterator<Item = String>) -> String {
     shown.join(" ")
 }
 
-fn round_trip_us(target: &Target) -> Option<f64> {
-    let mut control = Control::connect(&target.servers[0], &target.security, ANSWER_TIMEOUT_MS).ok()?;
+fn round_trip_us(target: &TargetArgs) -> Option<f64> {
+    let mut control = ControlClient::connect(&target.servers[0], &target.security, RESPONSE_TIMEOUT_MS).ok()?;
     let mut times_ns = Vec::new();
     for _ in 0..ROUND_TRIPS {
         let begin_ns = now_ns();

@@ -1,9 +1,9 @@
 //! A self-contained HTML report: summary, charts and tables. It has no scripts and loads no external resources.
 
-use super::chart::{Axis, Chart, Line, Scale, bars, escape};
+use super::chart::{Axis, Chart, ChartSeries, Scale, bars, escape};
 use super::{CurvePoint, Report, curve_rows, si, us_text};
 use crate::compare::{self, SideReports};
-use crate::conductor::Row;
+use crate::conductor::SecondStats;
 use std::fmt::Write;
 
 const STYLE: &str = include_str!("page.css");
@@ -29,33 +29,33 @@ const SECONDS: Axis = (Scale::Linear, second_mark);
 /// Renders the report of one run.
 pub fn html(report: &Report) -> String {
     let mut body = String::new();
-    answer(&mut body, report);
+    summary(&mut body, report);
     let plain = |lines, x, y| Chart { lines, x, y, events: Vec::new(), limits: Vec::new() };
     let curve = |value: fn(&CurvePoint) -> f64| report.curve.iter().map(|point| (point.offered_per_s, value(point))).collect();
     let lines = vec![
-        Line { name: "p50", points: curve(|point| point.p50_us) },
-        Line { name: "p99", points: curve(|point| point.p99_us) },
-        Line { name: "p99.9", points: curve(|point| point.p999_us) },
+        ChartSeries { name: "p50", points: curve(|point| point.p50_us) },
+        ChartSeries { name: "p99", points: curve(|point| point.p99_us) },
+        ChartSeries { name: "p99.9", points: curve(|point| point.p999_us) },
     ];
     section(&mut body, "Latency by offered rate", &Chart { limits: report.curve_limits.clone(), ..plain(lines, COUNT, LATENCY) }.svg());
     section(&mut body, "Rates tested", &if report.curve.is_empty() { String::new() } else { table(&curve_rows(report)) });
     over_time(&mut body, report);
-    let mut lines = vec![Line { name: "response", points: below_all(&report.spectrum) }];
+    let mut lines = vec![ChartSeries { name: "response", points: below_all(&report.spectrum) }];
     if !report.service_spectrum.is_empty() {
-        lines.push(Line { name: "service", points: below_all(&report.service_spectrum) });
+        lines.push(ChartSeries { name: "service", points: below_all(&report.service_spectrum) });
     }
     section(&mut body, "Latency by percentile", &plain(lines, SHARE, LATENCY).svg());
     let total = report.bars.iter().map(|(_, count)| count).sum::<u64>().max(1) as f64;
     let groups: Vec<_> = report.bars.iter().map(|(upper_us, count)| (us_text(*upper_us), vec![100.0 * *count as f64 / total])).collect();
     section(&mut body, "Latency histogram", &bars(&["operations"], &groups));
     operations(&mut body, report);
-    figures(&mut body, report);
-    circumstances(&mut body, report);
+    server_metrics(&mut body, report);
+    environment(&mut body, report);
     page(&report.scenario, &body)
 }
 
 /// Writes the headline result, the bottleneck and any errors.
-fn answer(body: &mut String, report: &Report) {
+fn summary(body: &mut String, report: &Report) {
     let rate = si(report.ops_per_s);
     let headline = match &report.all {
         Some(_) if !report.curve.is_empty() => {
@@ -84,15 +84,15 @@ fn answer(body: &mut String, report: &Report) {
 }
 
 fn over_time(body: &mut String, report: &Report) {
-    let series = |value: fn(&Row) -> f64| report.rows.iter().map(|row| (f64::from(row.second), value(row))).collect();
+    let series = |value: fn(&SecondStats) -> f64| report.rows.iter().map(|row| (f64::from(row.second), value(row))).collect();
     let events: Vec<(f64, String)> = report.actions.iter().map(|action| (action.at_s, action.command.clone())).collect();
     let chart = |lines, y| Chart { lines, x: SECONDS, y, events: events.clone(), limits: Vec::new() }.svg();
-    let operations = vec![Line { name: "operations per second", points: series(|row| row.ops as f64) }];
+    let operations = vec![ChartSeries { name: "operations per second", points: series(|row| row.ops as f64) }];
     section(body, "Throughput over time", &chart(operations, COUNT));
     let latencies = vec![
-        Line { name: "p50", points: series(|row| row.p50_us) },
-        Line { name: "p99", points: series(|row| row.p99_us) },
-        Line { name: "max", points: series(|row| row.max_us) },
+        ChartSeries { name: "p50", points: series(|row| row.p50_us) },
+        ChartSeries { name: "p99", points: series(|row| row.p99_us) },
+        ChartSeries { name: "max", points: series(|row| row.max_us) },
     ];
     section(body, "Latency over time", &chart(latencies, LATENCY));
 }
@@ -110,7 +110,7 @@ fn operations(body: &mut String, report: &Report) {
 }
 
 /// Lists the server metrics that changed during the run.
-fn figures(body: &mut String, report: &Report) {
+fn server_metrics(body: &mut String, report: &Report) {
     for (server, figures) in &report.server_figures {
         let changed = figures.iter().filter(|(_, (start, end))| start != end);
         let rows: Vec<Vec<String>> = changed.map(|(name, (start, end))| vec![name.clone(), start.to_string(), end.to_string()]).collect();
@@ -122,7 +122,7 @@ fn figures(body: &mut String, report: &Report) {
     }
 }
 
-fn circumstances(body: &mut String, report: &Report) {
+fn environment(body: &mut String, report: &Report) {
     let header = serde_json::to_string_pretty(&report.header).expect("strings and numbers only");
     let _ = write!(body, "<section><details><summary>Command and environment</summary><pre>{}</pre></details></section>", escape(&header));
 }
@@ -136,16 +136,16 @@ pub fn compare_html(sides: &[SideReports]) -> String {
         compare::rows(sides).into_iter().map(|row| row.into_iter().map(|cell| cell.replace("**", "")).collect()).collect();
     section(&mut body, "Medians (min to max) and ratios (confidence interval)", &table(&rows));
     let medians: Vec<Report> = sides.iter().map(|side| Report::median(side.reports.clone())).collect();
-    let spectra = sides.iter().zip(&medians).map(|(side, report)| Line { name: &side.name, points: below_all(&report.spectrum) });
+    let spectra = sides.iter().zip(&medians).map(|(side, report)| ChartSeries { name: &side.name, points: below_all(&report.spectrum) });
     let chart = |lines, x, y| Chart { lines, x, y, events: Vec::new(), limits: Vec::new() }.svg();
     section(&mut body, "Latency by percentile", &chart(spectra.collect(), SHARE, LATENCY));
     let names: Vec<&str> = sides.iter().map(|side| side.name.as_str()).collect();
     let groups: Vec<_> = compare::distribution(sides).into_iter().map(|(upper_us, shares)| (us_text(upper_us), shares)).collect();
     section(&mut body, "Latency histogram", &bars(&names, &groups));
     let rounds = |side: &SideReports| side.reports.iter().enumerate().map(|(at, report)| (at as f64 + 1.0, report.ops_per_s)).collect();
-    let lines = sides.iter().map(|side| Line { name: &side.name, points: rounds(side) }).collect();
+    let lines = sides.iter().map(|side| ChartSeries { name: &side.name, points: rounds(side) }).collect();
     section(&mut body, "Operations per second by round", &chart(lines, (Scale::Linear, round_mark), COUNT));
-    medians.first().into_iter().for_each(|report| circumstances(&mut body, report));
+    medians.first().into_iter().for_each(|report| environment(&mut body, report));
     page(&title_of(sides), &body)
 }
 
@@ -188,7 +188,7 @@ fn section(body: &mut String, heading: &str, content: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Latency;
+    use crate::report::LatencySummary;
 
     #[test]
     fn the_page_stands_alone_and_escapes_what_it_shows() {
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn the_answer_comes_first_and_a_knee_shows_its_limit() {
-        let all = Latency { p99_us: 1500.0, ..Latency::default() };
+        let all = LatencySummary { p99_us: 1500.0, ..LatencySummary::default() };
         let point = |offered_per_s| CurvePoint { offered_per_s, p50_us: 100.0, p99_us: 900.0, p999_us: 1e3, ..CurvePoint::default() };
         let run = Report { ops_per_s: 4200.0, all: Some(all), ..Report::default() };
         assert!(html(&run).contains("<h1>4200 operations per second, p99 1.50 ms</h1><p>Limited by "));

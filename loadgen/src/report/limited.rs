@@ -36,22 +36,26 @@ impl Report {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Generator, Header, Latency};
+    use super::super::{GeneratorStats, LatencySummary, RunEnvironment};
     use super::*;
 
     #[test]
     fn each_run_has_one_limit() {
-        let run =
-            Report { ops_per_s: 900.0, all: Some(Latency { p50_us: 2000.0, ..Latency::default() }), under_way: 32, ..Report::default() };
+        let run = Report {
+            ops_per_s: 900.0,
+            all: Some(LatencySummary { p50_us: 2000.0, ..LatencySummary::default() }),
+            under_way: 32,
+            ..Report::default()
+        };
         let says = |report: &Report, text: &str| assert!(report.limited_by().unwrap().contains(text), "{:?}", report.limited_by());
         assert_eq!(Report::default().limited_by(), None);
         says(&run, "32 operations in flight at a p50 latency of 2.00 ms");
         says(&Report { offered_per_s: Some(1000.0), ..run.clone() }, "the server: 1000 operations per second were offered");
         says(&Report { offered_per_s: Some(900.0), ..run.clone() }, "kept up");
-        let header = Header { cores: 2, ..Header::default() };
-        let generator = Generator { cpu_percent: 80.0, ..Generator::default() };
+        let header = RunEnvironment { cores: 2, ..RunEnvironment::default() };
+        let generator = GeneratorStats { cpu_percent: 80.0, ..GeneratorStats::default() };
         says(&Report { server_cpu_percent: Some(110.0), header, generator, ..run.clone() }, "the 2 cores of this machine");
-        let generator = Generator { invalid: vec!["it was late".into()], ..Generator::default() };
+        let generator = GeneratorStats { invalid: vec!["it was late".into()], ..GeneratorStats::default() };
         says(&Report { offered_per_s: Some(900.0), generator, ..run }, "the load generator, not by the server: it was late");
     }
 }

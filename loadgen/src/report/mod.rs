@@ -10,15 +10,15 @@ mod limited;
 mod text;
 
 pub use files::{csv, curve_rows, hgrm, md};
-pub use header::Header;
+pub use header::RunEnvironment;
 pub use html::{compare_html, html};
 pub use text::{one_line, screen, si, us_text};
 
-use crate::actions::ActionDone;
-use crate::conductor::{Measured, Row};
-use crate::figures::Figures;
-use crate::process::Look;
-use crate::tally::{Latencies, Op, Times};
+use crate::actions::ActionResult;
+use crate::conductor::{RunMeasurements, SecondStats};
+use crate::figures::ServerMetrics;
+use crate::process::MonitorSample;
+use crate::tally::{Latencies, Op, OpLatencies};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ const LAG_US_MAX: f64 = 1000.0;
 
 /// The unit for which a run reports memory use, if any.
 #[derive(Clone, Copy)]
-pub enum Extra {
+pub enum MemoryUnit {
     None,
     /// Number of nodes created by `fill`; memory is reported per node.
     Nodes(u32),
@@ -40,7 +40,7 @@ pub enum Extra {
 
 /// Latencies in microseconds.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
-pub struct Latency {
+pub struct LatencySummary {
     pub ops: u64,
     pub mean_us: f64,
     pub p50_us: f64,
@@ -51,10 +51,10 @@ pub struct Latency {
     pub max_us: f64,
 }
 
-impl Latency {
-    fn of(histogram: &Latencies) -> Option<Latency> {
+impl LatencySummary {
+    fn of(histogram: &Latencies) -> Option<LatencySummary> {
         let us = |quantile| histogram.value_at_quantile(quantile) as f64 / 1000.0;
-        (!histogram.is_empty()).then(|| Latency {
+        (!histogram.is_empty()).then(|| LatencySummary {
             ops: histogram.len(),
             mean_us: histogram.mean() / 1000.0,
             p50_us: us(0.5),
@@ -71,15 +71,15 @@ impl Latency {
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub struct OpReport {
     /// Measured from when the operation was due.
-    pub response: Latency,
+    pub response: LatencySummary,
     /// Measured from when it was sent. Open loop only.
     #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub service: Option<Latency>,
+    pub service: Option<LatencySummary>,
 }
 
 /// The load generator's own resource use and lag.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
-pub struct Generator {
+pub struct GeneratorStats {
     /// CPU use of the whole process, as a percentage of one core.
     pub cpu_percent: f64,
     /// Percentages of time that the busiest worker thread spent running and waiting for a core.
@@ -94,7 +94,7 @@ pub struct Generator {
 
 /// The range of results across repeated runs.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
-pub struct Spread {
+pub struct RunSpread {
     pub runs: u32,
     pub ops_per_s_min: f64,
     pub ops_per_s_max: f64,
@@ -129,7 +129,7 @@ impl CurvePoint {
 pub struct Report {
     pub scenario: String,
     pub title: String,
-    pub header: Header,
+    pub header: RunEnvironment,
     pub ops: u64,
     pub seconds: f64,
     pub ops_per_s: f64,
@@ -149,20 +149,20 @@ pub struct Report {
     pub disconnects: u64,
     pub expiries: u64,
     pub events: u64,
-    pub all: Option<Latency>,
-    pub service: Option<Latency>,
-    pub read: Option<Latency>,
-    pub write: Option<Latency>,
+    pub all: Option<LatencySummary>,
+    pub service: Option<LatencySummary>,
+    pub read: Option<LatencySummary>,
+    pub write: Option<LatencySummary>,
     pub operations: BTreeMap<String, OpReport>,
-    pub servers: BTreeMap<String, Latency>,
+    pub servers: BTreeMap<String, LatencySummary>,
     /// Operations in the slowest full second, and the number of full seconds below half the mean.
     pub worst_second_ops: Option<u64>,
     pub slow_seconds: u32,
     pub longest_stall_ms: f64,
     pub longest_stall_at_s: f64,
-    pub actions: Vec<ActionDone>,
-    pub generator: Generator,
-    pub spread: Option<Spread>,
+    pub actions: Vec<ActionResult>,
+    pub generator: GeneratorStats,
+    pub spread: Option<RunSpread>,
     pub client_cpu_us_per_op: Option<f64>,
     pub server_cpu_us_per_op: Option<f64>,
     pub server_cpu_percent: Option<f64>,
@@ -176,7 +176,7 @@ pub struct Report {
     pub bytes_per_node: Option<f64>,
     pub bytes_per_session: Option<f64>,
     pub sessions_per_s: Option<f64>,
-    pub rows: Vec<Row>,
+    pub rows: Vec<SecondStats>,
     /// Pairs of quantile and latency in microseconds, for response time and for service time.
     pub spectrum: Vec<(f64, f64)>,
     pub service_spectrum: Vec<(f64, f64)>,
@@ -221,8 +221,8 @@ fn bars(histogram: &Latencies) -> Vec<(f64, u64)> {
 }
 
 /// Returns the start and end value of every metric present in both samples.
-fn figures(start: &Look, end: &Look) -> BTreeMap<String, BTreeMap<String, (f64, f64)>> {
-    let of = |(server, last): (&String, &Figures)| {
+fn metric_pairs(start: &MonitorSample, end: &MonitorSample) -> BTreeMap<String, BTreeMap<String, (f64, f64)>> {
+    let of = |(server, last): (&String, &ServerMetrics)| {
         let first = start.figures.get(server)?;
         let pairs = last.iter().filter_map(|(name, value)| Some((name.clone(), (*first.get(name)?, *value))));
         Some((server.clone(), pairs.collect()))
@@ -231,7 +231,7 @@ fn figures(start: &Look, end: &Look) -> BTreeMap<String, BTreeMap<String, (f64, 
 }
 
 impl Report {
-    pub fn new(scenario: &str, title: String, header: Header, measured: &Measured, extra: Extra) -> Report {
+    pub fn new(scenario: &str, title: String, header: RunEnvironment, measured: &RunMeasurements, extra: MemoryUnit) -> Report {
         let (tally, seconds) = (&measured.tally, measured.elapsed.as_secs_f64());
         let all = tally.times(|_| true);
         // In an open loop, throughput counts operations completed within the phase, while latency covers those due within it.
@@ -255,10 +255,10 @@ impl Report {
             disconnects: tally.disconnects,
             expiries: tally.expiries,
             events: tally.events,
-            all: Latency::of(&all.response),
-            service: Latency::of(&all.service),
-            read: Latency::of(&tally.times(Op::is_read).response),
-            write: Latency::of(&tally.times(|op| !op.is_read()).response),
+            all: LatencySummary::of(&all.response),
+            service: LatencySummary::of(&all.service),
+            read: LatencySummary::of(&tally.times(Op::is_read).response),
+            write: LatencySummary::of(&tally.times(|op| !op.is_read()).response),
             operations: tally.ops.iter().filter_map(|(op, times)| Some((op.name().to_string(), op_report(times)?))).collect(),
             longest_stall_ms: measured.stall.1.as_secs_f64() * 1000.0,
             longest_stall_at_s: measured.stall.0,
@@ -268,7 +268,7 @@ impl Report {
             server_cpu_percent: server_cpu_ns.map(|cpu_ns| cpu_ns as f64 / seconds / 1e7),
             server_disk_bytes_per_op: disk_bytes.filter(|_| ops > 0).map(|bytes| bytes as f64 / ops as f64),
             server_disk_bytes_per_s: disk_bytes.filter(|_| seconds > 0.0).map(|bytes| bytes as f64 / seconds),
-            server_figures: figures(&measured.start, &measured.after),
+            server_figures: metric_pairs(&measured.start, &measured.after),
             server_rss_before_bytes: measured.before.server_rss_bytes(),
             server_rss_after_bytes: measured.after.server_rss_bytes(),
             rows: measured.rows.clone(),
@@ -278,7 +278,7 @@ impl Report {
             ..Report::default()
         };
         for (name, latencies) in header.servers.iter().zip(&tally.servers) {
-            report.servers.extend(Latency::of(latencies).map(|latency| (name.clone(), latency)));
+            report.servers.extend(LatencySummary::of(latencies).map(|latency| (name.clone(), latency)));
         }
         report.header = header;
         report.add_stability();
@@ -293,7 +293,7 @@ impl Report {
         self.slow_seconds = self.rows.iter().filter(|row| (row.ops as f64) < half).count() as u32;
     }
 
-    fn add_generator(&mut self, measured: &Measured) {
+    fn add_generator(&mut self, measured: &RunMeasurements) {
         let (tally, percent) = (&measured.tally, |part: u64, whole: u64| 100.0 * part as f64 / whole.max(1) as f64);
         let thread = tally.thread;
         let own_ns = measured.after.own_cpu_ns_since(&measured.start);
@@ -308,7 +308,7 @@ impl Report {
             );
             generator.invalid.push(text);
         }
-        if let Some(lag) = Latency::of(&tally.lag) {
+        if let Some(lag) = LatencySummary::of(&tally.lag) {
             (generator.lag_p99_us, generator.lag_max_us) = (Some(lag.p99_us), Some(lag.max_us));
             let p99_us = self.all.as_ref().map_or(0.0, |all| all.p99_us);
             if lag.p99_us > LAG_US_MAX && lag.p99_us > p99_us / 10.0 {
@@ -317,12 +317,12 @@ impl Report {
         }
     }
 
-    fn add_extra(&mut self, measured: &Measured, extra: Extra) {
+    fn add_extra(&mut self, measured: &RunMeasurements, extra: MemoryUnit) {
         let grown = |to: Option<u64>, count: u32| Some((to? as f64 - measured.before.server_rss_bytes()? as f64) / f64::from(count));
         match extra {
-            Extra::None => {}
-            Extra::Nodes(count) => self.bytes_per_node = grown(self.server_rss_after_bytes, count),
-            Extra::Sessions(count) => {
+            MemoryUnit::None => {}
+            MemoryUnit::Nodes(count) => self.bytes_per_node = grown(self.server_rss_after_bytes, count),
+            MemoryUnit::Sessions(count) => {
                 self.bytes_per_session = grown(measured.opened.server_rss_bytes(), count);
                 self.sessions_per_s = Some(f64::from(count) / measured.opening.as_secs_f64());
             }
@@ -348,7 +348,7 @@ impl Report {
     pub fn median(mut reports: Vec<Report>) -> Report {
         reports.sort_by(|a, b| a.ops_per_s.total_cmp(&b.ops_per_s));
         let p99 = |report: &Report| report.all.as_ref().map_or(0.0, |all| all.p99_us);
-        let spread = Spread {
+        let spread = RunSpread {
             runs: reports.len() as u32,
             ops_per_s_min: reports[0].ops_per_s,
             ops_per_s_max: reports[reports.len() - 1].ops_per_s,
@@ -369,8 +369,8 @@ impl Report {
     }
 }
 
-fn op_report(times: &Times) -> Option<OpReport> {
-    Some(OpReport { response: Latency::of(&times.response)?, service: Latency::of(&times.service) })
+fn op_report(times: &OpLatencies) -> Option<OpReport> {
+    Some(OpReport { response: LatencySummary::of(&times.response)?, service: LatencySummary::of(&times.service) })
 }
 
 /// Returns the JSON name of a unit variant.

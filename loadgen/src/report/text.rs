@@ -1,6 +1,6 @@
 //! Plain-text reports: a full screen, or a one-line summary.
 
-use super::{Latency, Report, curve_rows};
+use super::{LatencySummary, Report, curve_rows};
 use crate::compare::markdown;
 use falconer::wire::code::Code;
 use std::fmt::Write;
@@ -28,7 +28,7 @@ pub fn us_text(us: f64) -> String {
     }
 }
 
-fn quantiles(l: &Latency) -> String {
+fn quantiles(l: &LatencySummary) -> String {
     let [p50, p90, p99, p999, max] = [l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.max_us].map(us_text);
     format!("p50 {p50:>8}  p90 {p90:>8}  p99 {p99:>8}  p99.9 {p999:>8}  max {max:>8}")
 }
@@ -92,7 +92,7 @@ fn header_lines(f: &mut String, report: &Report) {
 }
 
 /// The server metrics shown in the text report: `mntr` name and label.
-const FIGURES: [(&str, &str); 5] = [
+const SHOWN_METRICS: [(&str, &str); 5] = [
     ("zk_znode_count", "znodes"),
     ("zk_num_alive_connections", "connections"),
     ("zk_watch_count", "watches"),
@@ -100,9 +100,9 @@ const FIGURES: [(&str, &str); 5] = [
     ("zk_max_latency", "max latency ms"),
 ];
 
-fn figure_lines(f: &mut String, report: &Report) {
+fn metric_lines(f: &mut String, report: &Report) {
     for (server, figures) in &report.server_figures {
-        let known = FIGURES.iter().filter_map(|(name, text)| Some(format!("{text} {}", figures.get(*name)?.1)));
+        let known = SHOWN_METRICS.iter().filter_map(|(name, text)| Some(format!("{text} {}", figures.get(*name)?.1)));
         let known: Vec<String> = known.collect();
         if !known.is_empty() {
             let _ = writeln!(f, "  {server:12} reports: {}", known.join(", "));
@@ -197,7 +197,7 @@ fn resource_lines(f: &mut String, report: &Report) {
     if let (Some(per_op), Some(per_s)) = (report.server_disk_bytes_per_op, report.server_disk_bytes_per_s) {
         let _ = writeln!(f, "  server disk  {per_op:.0} B written per operation, {:.1} MB/s", per_s / 1e6);
     }
-    figure_lines(f, report);
+    metric_lines(f, report);
     let mb = |bytes: u64| bytes as f64 / 1e6;
     if let (Some(before), Some(after)) = (report.server_rss_before_bytes, report.server_rss_after_bytes) {
         let _ = writeln!(f, "  server RSS   {:.1} MB before, {:.1} MB after", mb(before), mb(after));

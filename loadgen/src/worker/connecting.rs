@@ -5,9 +5,9 @@
 
 use super::Worker;
 use crate::clock::now_ns;
-use crate::failure::{Cause, WorkerError};
-use crate::link::Link;
-use crate::session::{Broken, Session};
+use crate::failure::{DisconnectCause, WorkerError};
+use crate::link::WorkerConnection;
+use crate::session::{Session, SessionError};
 use crate::workload::Workload;
 use mio::Token;
 
@@ -23,7 +23,7 @@ impl<W: Workload> Worker<W> {
             let index = self.links.len();
             let server = self.number(index) as usize % self.settings.servers.len();
             let session = Session::new(self.settings.timeout_ms, now_ns());
-            self.links.push(Link::new(server, session, now_ns()));
+            self.links.push(WorkerConnection::new(server, session, now_ns()));
             self.connect(index)?;
         }
         if self.open < self.links.len() && self.settings.reconnect {
@@ -43,12 +43,12 @@ impl<W: Workload> Worker<W> {
         let (server, security) = (&self.settings.servers[link.server], &self.settings.security);
         match link.connect(server, security, number, self.poll.registry(), Token(index)) {
             Ok(()) => Ok(()),
-            Err(cause) => self.broken(index, cause),
+            Err(cause) => self.on_disconnect(index, cause),
         }
     }
 
     /// Handles a lost connection: schedules a reconnect to the next server, or fails the worker.
-    pub(super) fn broken(&mut self, index: usize, cause: Cause) -> Result<(), WorkerError> {
+    pub(super) fn on_disconnect(&mut self, index: usize, cause: DisconnectCause) -> Result<(), WorkerError> {
         if !self.settings.reconnect || !cause.is_lost_connection() {
             return Err(self.error(index, cause));
         }
@@ -61,7 +61,7 @@ impl<W: Workload> Worker<W> {
         if link.is_up() {
             self.meter.tally.disconnects += 1;
         }
-        let expired = matches!(cause, Cause::Session(Broken::Expired));
+        let expired = matches!(cause, DisconnectCause::Session(SessionError::Expired));
         if expired {
             self.meter.tally.expiries += 1;
             self.workload.expired(index);
@@ -79,7 +79,7 @@ impl<W: Workload> Worker<W> {
         for index in 0..self.links.len() {
             if self.links[index].session.is_open() {
                 let unanswered = self.links[index].session.outstanding();
-                self.broken(index, Broken::ClosedByServer { unanswered }.into())?;
+                self.on_disconnect(index, SessionError::ClosedByServer { unanswered }.into())?;
                 self.links[index].retry_ns = 0;
             }
         }

@@ -3,7 +3,7 @@
 //! A due operation is never dropped; it waits in the backlog until a connection has capacity.
 
 use super::Worker;
-use crate::session::Span;
+use crate::session::OpTiming;
 use crate::workload::Workload;
 
 impl<W: Workload> Worker<W> {
@@ -24,23 +24,23 @@ impl<W: Workload> Worker<W> {
         while !self.backlog.is_empty() && full < self.links.len() && !self.finished {
             let index = self.next_link;
             self.next_link = (index + 1) % self.links.len();
-            if !self.has_room(index) {
+            if !self.has_capacity(index) {
                 full += 1;
                 continue;
             }
             full = 0;
             let due_ns = self.backlog.pop_front().expect("the backlog is not empty");
-            self.begin(index, Span { due_ns, begun_ns: now_ns }, now_ns);
+            self.begin(index, OpTiming { due_ns, begun_ns: now_ns }, now_ns);
             self.dirty.push(index);
         }
     }
 
-    pub(super) fn has_room(&self, index: usize) -> bool {
+    pub(super) fn has_capacity(&self, index: usize) -> bool {
         let link = &self.links[index];
         link.session.is_open() && (link.running as usize) < self.settings.outstanding
     }
 
-    pub(super) fn begin(&mut self, index: usize, span: Span, now_ns: u64) {
+    pub(super) fn begin(&mut self, index: usize, span: OpTiming, now_ns: u64) {
         let link = &mut self.links[index];
         link.running += 1;
         link.asked = span;
@@ -54,14 +54,14 @@ impl<W: Workload> Worker<W> {
     /// Starts operations until the connection is at capacity.
     pub(super) fn refill(&mut self, index: usize, now_ns: u64) {
         if self.settings.schedule.is_none() {
-            while !self.finished && self.has_room(index) {
-                self.begin(index, Span { due_ns: now_ns, begun_ns: now_ns }, now_ns);
+            while !self.finished && self.has_capacity(index) {
+                self.begin(index, OpTiming { due_ns: now_ns, begun_ns: now_ns }, now_ns);
             }
             return;
         }
-        while !self.finished && self.has_room(index) {
+        while !self.finished && self.has_capacity(index) {
             let Some(due_ns) = self.backlog.pop_front() else { break };
-            self.begin(index, Span { due_ns, begun_ns: now_ns }, now_ns);
+            self.begin(index, OpTiming { due_ns, begun_ns: now_ns }, now_ns);
         }
     }
 

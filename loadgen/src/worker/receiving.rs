@@ -3,10 +3,10 @@
 use super::Worker;
 use crate::clock::now_ns;
 use crate::failure::WorkerError;
-use crate::meter::Stage;
-use crate::session::{Broken, Incoming};
+use crate::meter::RunPhase;
+use crate::session::{Incoming, SessionError};
 use crate::tally::Op;
-use crate::workload::{Port, Workload};
+use crate::workload::{ConnectionHandle, Workload};
 use std::io::ErrorKind;
 
 /// Maximum bytes per read.
@@ -14,7 +14,7 @@ pub(super) const READ_BYTES: usize = 256 << 10;
 
 impl<W: Workload> Worker<W> {
     /// Handles a readiness event: reads input, starts new operations and flushes output.
-    pub(super) fn serve(&mut self, index: usize, readable: bool, read_closed: bool) -> Result<(), WorkerError> {
+    pub(super) fn on_ready(&mut self, index: usize, readable: bool, read_closed: bool) -> Result<(), WorkerError> {
         if readable {
             // Stop if the socket is replaced; the new one gets its own events.
             let socket = self.links[index].sockets;
@@ -34,21 +34,21 @@ impl<W: Workload> Worker<W> {
         let count = match stream.read_out(&mut self.scratch) {
             Ok(0) => {
                 let result = link.session.closed_by_peer();
-                return result.or_else(|broken| self.broken(index, broken.into())).map(|()| 0);
+                return result.or_else(|broken| self.on_disconnect(index, broken.into())).map(|()| 0);
             }
             Ok(count) => count,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(0),
             Err(_) if link.session.is_closed() => return Ok(0),
-            Err(error) => return self.broken(index, error.into()).map(|()| 0),
+            Err(error) => return self.on_disconnect(index, error.into()).map(|()| 0),
         };
         let now_ns = now_ns();
-        match self.take(index, count, now_ns) {
+        match self.on_input(index, count, now_ns) {
             Ok(()) => {}
-            Err(broken) => return self.broken(index, broken.into()).map(|()| 0),
+            Err(broken) => return self.on_disconnect(index, broken.into()).map(|()| 0),
         }
         self.finished |= self.meter.is_full();
         if std::mem::take(&mut self.links[index].just_closed) {
-            if self.settings.storm && self.stage != Stage::Drain && !self.finished {
+            if self.settings.storm && self.stage != RunPhase::Drain && !self.finished {
                 return self.reopen(index, now_ns).map(|()| 0);
             }
             self.closed += 1;
@@ -58,14 +58,14 @@ impl<W: Workload> Worker<W> {
     }
 
     /// Passes the input to the session, and its messages to the workload.
-    pub(super) fn take(&mut self, index: usize, count: usize, now_ns: u64) -> Result<(), Broken> {
+    pub(super) fn on_input(&mut self, index: usize, count: usize, now_ns: u64) -> Result<(), SessionError> {
         let link = &mut self.links[index];
         let was_closed = link.session.is_closed();
         let (workload, meter, running, server) = (&mut self.workload, &mut self.meter, &mut link.running, link.server);
         let (opening, was_open, auth) = (link.opening, &mut link.was_open, &self.settings.auth);
         let mut opened = 0;
         let result = link.session.receive(&self.scratch[..count], |session, incoming| {
-            let mut port = Port { index, server, now_ns, session, meter: &mut *meter, running: &mut *running };
+            let mut port = ConnectionHandle { index, server, now_ns, session, meter: &mut *meter, running: &mut *running };
             match incoming {
                 Incoming::Opened => {
                     opened += 1;
@@ -90,9 +90,9 @@ impl<W: Workload> Worker<W> {
 
     pub(super) fn after_replies(&mut self, index: usize, now_ns: u64) {
         match self.stage {
-            Stage::Open => {}
-            Stage::WarmUp | Stage::Measure => self.refill(index, now_ns),
-            Stage::Drain => self.close_if_idle(index, now_ns),
+            RunPhase::Open => {}
+            RunPhase::WarmUp | RunPhase::Measure => self.refill(index, now_ns),
+            RunPhase::Drain => self.close_if_idle(index, now_ns),
         }
     }
 
@@ -107,7 +107,7 @@ impl<W: Workload> Worker<W> {
     pub(super) fn flush(&mut self, index: usize) -> Result<(), WorkerError> {
         match self.links[index].flush() {
             Ok(()) => Ok(()),
-            Err(error) => self.broken(index, error.into()),
+            Err(error) => self.on_disconnect(index, error.into()),
         }
     }
 }

@@ -4,15 +4,15 @@
 //! Verifies that no event is unexpected, duplicated or missing, and that each instance's own node exists at the end. Watching starts only
 //! once all instances have registered; otherwise the initial listings would cost more than the run itself.
 
-use super::{Ledger, Port, Workload};
-use crate::content::Paths;
-use crate::session::{Reply, Span};
-use crate::tally::{Miss, Op, Violation};
+use super::{ConnectionHandle, Ledger, Workload};
+use crate::content::NodePaths;
+use crate::session::{OpTiming, Reply};
+use crate::tally::{Op, Violation, ViolationKind};
 use falconer::wire::code::Code;
 use falconer::wire::create_mode::CreateMode;
-use falconer::wire::jute::{Malformed, Reader};
+use falconer::wire::jute::{JuteReader, Malformed};
 use falconer::wire::record::{Stat, event};
-use falconer::wire::request::{Create, OPEN_ACL, Request};
+use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer::wire::response::WatchEvent;
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,17 +22,17 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 const REMEMBERED: usize = 4096;
 
 /// State shared by all workers: the number of instances, and the due times of directory changes.
-pub struct Directory {
+pub struct DiscoveryShared {
     instances: u32,
     registered: AtomicU32,
     changes: AtomicU32,
     due_ns: Vec<AtomicU64>,
 }
 
-impl Directory {
-    pub fn new(instances: u32) -> Arc<Directory> {
+impl DiscoveryShared {
+    pub fn new(instances: u32) -> Arc<DiscoveryShared> {
         let due_ns = (0..REMEMBERED).map(|_| AtomicU64::new(0)).collect();
-        Arc::new(Directory { instances, registered: AtomicU32::new(0), changes: AtomicU32::new(0), due_ns })
+        Arc::new(DiscoveryShared { instances, registered: AtomicU32::new(0), changes: AtomicU32::new(0), due_ns })
     }
 
     /// Records a change's due time. Assumes that changes are rare enough for the server to apply them in the order sent.
@@ -49,7 +49,7 @@ impl Directory {
 
 /// The request that a response belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum DiscoveryStep {
     /// Watches for the barrier node.
     Await,
     Register,
@@ -64,9 +64,9 @@ pub enum Step {
 
 /// One worker's instances.
 pub struct Discovery {
-    paths: Paths,
+    paths: NodePaths,
     numbers: Range<u32>,
-    directory: Arc<Directory>,
+    directory: Arc<DiscoveryShared>,
     /// For each connection with a pending watch, the directory's `cversion` when it was set.
     watched: Vec<Option<i32>>,
     settled: Vec<bool>,
@@ -74,7 +74,7 @@ pub struct Discovery {
 }
 
 impl Discovery {
-    pub fn new(paths: Paths, numbers: Range<u32>, directory: Arc<Directory>) -> Discovery {
+    pub fn new(paths: NodePaths, numbers: Range<u32>, directory: Arc<DiscoveryShared>) -> Discovery {
         let (watched, settled) = (vec![None; numbers.len()], vec![false; numbers.len()]);
         Discovery { paths, numbers, directory, watched, settled, path: String::new() }
     }
@@ -83,53 +83,56 @@ impl Discovery {
         format!("instance-{:05}", self.numbers.start + index as u32)
     }
 
-    fn send(&mut self, port: &mut Port<'_, Step>, step: Step, span: Span) {
+    fn send(&mut self, port: &mut ConnectionHandle<'_, DiscoveryStep>, step: DiscoveryStep, span: OpTiming) {
         // The barrier node is in a separate directory.
-        self.paths.line(&mut self.path, u32::from(matches!(step, Step::Await | Step::Begin)));
+        self.paths.line(&mut self.path, u32::from(matches!(step, DiscoveryStep::Await | DiscoveryStep::Begin)));
         match step {
-            Step::Await | Step::Begin => self.path += "/all",
-            Step::Register | Step::Stop | Step::Start => self.path += &format!("/{}", self.name(port.index)),
-            Step::List | Step::Last => {}
+            DiscoveryStep::Await | DiscoveryStep::Begin => self.path += "/all",
+            DiscoveryStep::Register | DiscoveryStep::Stop | DiscoveryStep::Start => self.path += &format!("/{}", self.name(port.index)),
+            DiscoveryStep::List | DiscoveryStep::Last => {}
         }
         let path = self.path.as_str().into();
-        let create = |path, mode| Request::Create(Create { path, data: None, acl: OPEN_ACL, mode });
+        let create = |path, mode| Request::Create(CreateRequest { path, data: None, acl: OPEN_ACL, mode });
         let request = match step {
-            Step::Await => Request::Exists { path, watch: true },
-            Step::Begin => create(path, CreateMode::Persistent),
-            Step::Register | Step::Start => create(path, CreateMode::Ephemeral),
-            Step::Stop => Request::Delete { path, version: -1 },
-            Step::List | Step::Last => Request::GetChildren2 { path, watch: step == Step::List },
+            DiscoveryStep::Await => Request::Exists { path, watch: true },
+            DiscoveryStep::Begin => create(path, CreateMode::Persistent),
+            DiscoveryStep::Register | DiscoveryStep::Start => create(path, CreateMode::Ephemeral),
+            DiscoveryStep::Stop => Request::Delete { path, version: -1 },
+            DiscoveryStep::List | DiscoveryStep::Last => Request::GetChildren2 { path, watch: step == DiscoveryStep::List },
         };
-        if matches!(step, Step::Register | Step::Start | Step::Stop) {
+        if matches!(step, DiscoveryStep::Register | DiscoveryStep::Start | DiscoveryStep::Stop) {
             self.directory.changes(span.due_ns);
         }
         port.send(&request, step, span);
     }
 
     /// Sends an unscheduled request.
-    fn ask(&mut self, port: &mut Port<'_, Step>, step: Step) {
+    fn send_unscheduled(&mut self, port: &mut ConnectionHandle<'_, DiscoveryStep>, step: DiscoveryStep) {
         *port.running += 1;
-        self.send(port, step, Span { due_ns: port.now_ns, begun_ns: port.now_ns });
+        self.send(port, step, OpTiming { due_ns: port.now_ns, begun_ns: port.now_ns });
     }
 
-    fn listed(&mut self, index: usize, step: Step, body: &[u8]) -> Result<(), Violation> {
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, "malformed instance list");
-        let mut reader = Reader::new(body);
+    fn on_list(&mut self, index: usize, step: DiscoveryStep, body: &[u8]) -> Result<(), Violation> {
+        let malformed = |_: Malformed| Violation::new(ViolationKind::Malformed, "malformed instance list");
+        let mut reader = JuteReader::new(body);
         let (count, own) = (reader.vector(4).map_err(malformed)?.unwrap_or(0), self.name(index));
         let mut is_there = false;
         for _ in 0..count {
             is_there |= reader.utf8().map_err(malformed)? == own;
         }
         let changes = Stat::decode(&mut reader).map_err(malformed)?.cversion;
-        if step == Step::Last && !is_there {
-            return Err(Violation::new(Miss::LostWrite, format!("{own} is not in the list of instances")));
+        if step == DiscoveryStep::Last && !is_there {
+            return Err(Violation::new(ViolationKind::LostWrite, format!("{own} is not in the list of instances")));
         }
         if let Some(seen) = self.watched[index]
             && changes > seen
         {
-            return Err(Violation::new(Miss::LostEvent, format!("{own}: watched after {seen} changes, now {changes}, and no event")));
+            return Err(Violation::new(
+                ViolationKind::LostEvent,
+                format!("{own}: watched after {seen} changes, now {changes}, and no event"),
+            ));
         }
-        if step == Step::List {
+        if step == DiscoveryStep::List {
             self.watched[index] = Some(changes);
         }
         Ok(())
@@ -137,57 +140,59 @@ impl Discovery {
 }
 
 impl Workload for Discovery {
-    type Sent = Step;
+    type Sent = DiscoveryStep;
 
-    fn opened(&mut self, port: &mut Port<'_, Step>) {
-        self.ask(port, Step::Await);
-        self.ask(port, Step::Register);
+    fn opened(&mut self, port: &mut ConnectionHandle<'_, DiscoveryStep>) {
+        self.send_unscheduled(port, DiscoveryStep::Await);
+        self.send_unscheduled(port, DiscoveryStep::Register);
     }
 
-    fn issue(&mut self, port: &mut Port<'_, Step>, span: Span) -> bool {
-        self.send(port, Step::Stop, span);
+    fn issue(&mut self, port: &mut ConnectionHandle<'_, DiscoveryStep>, span: OpTiming) -> bool {
+        self.send(port, DiscoveryStep::Stop, span);
         true
     }
 
-    fn reply(&mut self, port: &mut Port<'_, Step>, reply: &Reply<'_, Step>) {
+    fn reply(&mut self, port: &mut ConnectionHandle<'_, DiscoveryStep>, reply: &Reply<'_, DiscoveryStep>) {
         let (step, span) = (reply.what, reply.span);
         let result = match (step, reply.header.err) {
-            (Step::Await, Code::NO_NODE) | (Step::Register | Step::Begin | Step::Start, Code::OK) => Ok(()),
-            (Step::Stop, Code::OK) => return self.send(port, Step::Start, span),
-            (Step::List | Step::Last, Code::OK) => self.listed(port.index, step, reply.body),
+            (DiscoveryStep::Await, Code::NO_NODE) | (DiscoveryStep::Register | DiscoveryStep::Begin | DiscoveryStep::Start, Code::OK) => {
+                Ok(())
+            }
+            (DiscoveryStep::Stop, Code::OK) => return self.send(port, DiscoveryStep::Start, span),
+            (DiscoveryStep::List | DiscoveryStep::Last, Code::OK) => self.on_list(port.index, step, reply.body),
             (_, code) => Err(port.bad_code(&format!("{step:?}"), code)),
         };
         let op = match step {
-            Step::Await => Op::Watch,
-            Step::List | Step::Last => Op::List,
+            DiscoveryStep::Await => Op::Watch,
+            DiscoveryStep::List | DiscoveryStep::Last => Op::List,
             _ => Op::Create,
         };
         port.ended(op, span, result);
-        if step == Step::Register && self.directory.registered.fetch_add(1, Ordering::Relaxed) + 1 == self.directory.instances {
-            self.ask(port, Step::Begin);
+        if step == DiscoveryStep::Register && self.directory.registered.fetch_add(1, Ordering::Relaxed) + 1 == self.directory.instances {
+            self.send_unscheduled(port, DiscoveryStep::Begin);
         }
     }
 
-    fn event(&mut self, port: &mut Port<'_, Step>, told: &WatchEvent<'_>) {
+    fn event(&mut self, port: &mut ConnectionHandle<'_, DiscoveryStep>, told: &WatchEvent<'_>) {
         if told.kind == event::NODE_CHILDREN_CHANGED {
             let Some(seen) = self.watched[port.index].take() else {
                 let text = format!("{}: unexpected or duplicate event", self.name(port.index));
-                return port.meter.violation(Violation::new(Miss::DuplicateEvent, text));
+                return port.meter.violation(Violation::new(ViolationKind::DuplicateEvent, text));
             };
             let due_ns = self.directory.due_ns(seen);
-            port.meter.done(Op::Notify, port.server, Span { due_ns, begun_ns: due_ns }, port.now_ns);
+            port.meter.done(Op::Notify, port.server, OpTiming { due_ns, begun_ns: due_ns }, port.now_ns);
         }
         // A closing session sends no more requests.
         if port.session.is_open() {
-            self.ask(port, Step::List);
+            self.send_unscheduled(port, DiscoveryStep::List);
         }
     }
 
-    fn settle(&mut self, port: &mut Port<'_, Step>) -> bool {
+    fn settle(&mut self, port: &mut ConnectionHandle<'_, DiscoveryStep>) -> bool {
         if std::mem::replace(&mut self.settled[port.index], true) {
             return true;
         }
-        self.ask(port, Step::Last);
+        self.send_unscheduled(port, DiscoveryStep::Last);
         false
     }
 

@@ -1,14 +1,14 @@
 //! Prefills the tree, creating each node once: first a range of keys, then each connection's initial nodes.
 
-use super::{Ledger, Port, Workload};
-use crate::access::Access;
-use crate::content::{Content, Paths, Sizes};
-use crate::session::{Reply, Span};
-use crate::tally::{Miss, Op, Violation};
+use super::{ConnectionHandle, Ledger, Workload};
+use crate::access::EncodedAcl;
+use crate::content::{Content, NodePaths, SizeDistribution};
+use crate::session::{OpTiming, Reply};
+use crate::tally::{Op, Violation, ViolationKind};
 use falconer::wire::code::Code;
 use falconer::wire::create_mode::CreateMode;
-use falconer::wire::jute::Reader;
-use falconer::wire::request::{Create, Request};
+use falconer::wire::jute::JuteReader;
+use falconer::wire::request::{CreateRequest, Request};
 use std::ops::Range;
 
 /// A node to create.
@@ -20,9 +20,9 @@ pub enum FillNode {
 
 /// One worker's share of the nodes.
 pub struct Fill {
-    paths: Paths,
+    paths: NodePaths,
     content: Content,
-    access: Access,
+    access: EncodedAcl,
     keys: Range<u32>,
     /// Nodes to create for each connection in `numbers`.
     population: u32,
@@ -34,14 +34,14 @@ pub struct Fill {
 }
 
 impl Fill {
-    pub fn new(paths: Paths, sizes: Sizes, keys: Range<u32>, numbers: Range<u32>, population: u32) -> Fill {
+    pub fn new(paths: NodePaths, sizes: SizeDistribution, keys: Range<u32>, numbers: Range<u32>, population: u32) -> Fill {
         let content = Content::new(sizes);
-        let access = Access::new(&[]).expect("open to all");
+        let access = EncodedAcl::new(&[]).expect("open to all");
         Fill { paths, content, access, keys, population, numbers, next_own: 0, path: String::new(), data: Vec::new() }
     }
 
     /// Uses `access` instead of the open ACL.
-    pub fn with_access(self, access: Access) -> Fill {
+    pub fn with_access(self, access: EncodedAcl) -> Fill {
         Fill { access, ..self }
     }
 
@@ -68,7 +68,7 @@ impl Fill {
 impl Workload for Fill {
     type Sent = FillNode;
 
-    fn issue(&mut self, port: &mut Port<'_, FillNode>, span: Span) -> bool {
+    fn issue(&mut self, port: &mut ConnectionHandle<'_, FillNode>, span: OpTiming) -> bool {
         let Some(node) = self.next() else { return false };
         self.write_path(node);
         let key = match node {
@@ -76,19 +76,23 @@ impl Workload for Fill {
             FillNode::Own { number, sequence } => number ^ sequence,
         };
         self.content.write(key, 0, &mut self.data);
-        let create =
-            Create { path: self.path.as_str().into(), data: Some(&self.data), acl: self.access.list(), mode: CreateMode::Persistent };
+        let create = CreateRequest {
+            path: self.path.as_str().into(),
+            data: Some(&self.data),
+            acl: self.access.list(),
+            mode: CreateMode::Persistent,
+        };
         port.send(&Request::Create(create), node, span);
         true
     }
 
-    fn reply(&mut self, port: &mut Port<'_, FillNode>, reply: &Reply<'_, FillNode>) {
+    fn reply(&mut self, port: &mut ConnectionHandle<'_, FillNode>, reply: &Reply<'_, FillNode>) {
         self.write_path(reply.what);
         let result = match reply.header.err {
-            Code::OK => match Reader::new(reply.body).required() {
+            Code::OK => match JuteReader::new(reply.body).required() {
                 Ok(path) if path == self.path => Ok(()),
-                Ok(path) => Err(Violation::new(Miss::Path, format!("created {path:?} instead of {:?}", self.path))),
-                Err(_) => Err(Violation::new(Miss::Malformed, format!("create {}: malformed response", self.path))),
+                Ok(path) => Err(Violation::new(ViolationKind::Path, format!("created {path:?} instead of {:?}", self.path))),
+                Err(_) => Err(Violation::new(ViolationKind::Malformed, format!("create {}: malformed response", self.path))),
             },
             code => Err(port.bad_code(&format!("create {}", self.path), code)),
         };
@@ -111,8 +115,8 @@ mod tests {
 
     #[test]
     fn every_node_is_made_once() {
-        let paths = Paths { root: "/r".into(), directories: Directories::Even(10), names: Sizes::Fixed(0) };
-        let mut fill = Fill::new(paths, Sizes::Fixed(3), 5..7, 2..4, 2);
+        let paths = NodePaths { root: "/r".into(), directories: Directories::Even(10), names: SizeDistribution::Fixed(0) };
+        let mut fill = Fill::new(paths, SizeDistribution::Fixed(3), 5..7, 2..4, 2);
         let all: Vec<FillNode> = std::iter::from_fn(|| fill.next()).collect();
         let own = |number, sequence| FillNode::Own { number, sequence };
         assert_eq!(all, [FillNode::Key(5), FillNode::Key(6), own(2, 0), own(2, 1), own(3, 0), own(3, 1)]);

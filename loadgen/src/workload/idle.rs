@@ -1,7 +1,7 @@
 //! Idle sessions, which send only pings.
 
-use super::{Ledger, Port, Workload};
-use crate::session::{Reply, Span};
+use super::{ConnectionHandle, Ledger, Workload};
+use crate::session::{OpTiming, Reply};
 use crate::tally::Op;
 
 /// A workload with no operations.
@@ -10,11 +10,11 @@ pub struct Idle;
 impl Workload for Idle {
     type Sent = ();
 
-    fn issue(&mut self, _port: &mut Port<'_, ()>, _span: Span) -> bool {
+    fn issue(&mut self, _port: &mut ConnectionHandle<'_, ()>, _span: OpTiming) -> bool {
         false
     }
 
-    fn reply(&mut self, _port: &mut Port<'_, ()>, _reply: &Reply<'_, ()>) {}
+    fn reply(&mut self, _port: &mut ConnectionHandle<'_, ()>, _reply: &Reply<'_, ()>) {}
 
     fn usual_op(&self) -> Op {
         Op::Connect

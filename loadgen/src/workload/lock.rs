@@ -3,14 +3,14 @@
 //!
 //! Verifies mutual exclusion, that only expected watch events arrive, and that no node remains at the end.
 
-use super::{Ledger, Port, Workload, sequence_numbers};
-use crate::content::{Dice, Paths};
-use crate::session::{Reply, Span};
-use crate::tally::{Miss, Op, Violation};
+use super::{ConnectionHandle, Ledger, Workload, sequence_numbers};
+use crate::content::{NodePaths, XorShiftRng};
+use crate::session::{OpTiming, Reply};
+use crate::tally::{Op, Violation, ViolationKind};
 use falconer::wire::code::Code;
 use falconer::wire::create_mode::CreateMode;
-use falconer::wire::jute::Reader;
-use falconer::wire::request::{Create, OPEN_ACL, Request};
+use falconer::wire::jute::JuteReader;
+use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer::wire::response::WatchEvent;
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub type Holders = Arc<Vec<AtomicU32>>;
 
 /// The request that a response belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum LockStep {
     Create,
     List,
     /// Sets an exists watch on the predecessor.
@@ -39,24 +39,24 @@ struct Claim {
     lock: u32,
     /// Sequence number of this connection's node.
     counter: u32,
-    span: Span,
+    span: OpTiming,
     /// Sequence number of the predecessor whose deletion is awaited.
     watched: Option<u32>,
 }
 
 /// The lock workload of one worker.
 pub struct Lock {
-    paths: Paths,
+    paths: NodePaths,
     numbers: Range<u32>,
     holders: Holders,
     claims: Vec<Option<Claim>>,
-    dice: Dice,
+    dice: XorShiftRng,
     path: String,
 }
 
 impl Lock {
-    pub fn new(paths: Paths, numbers: Range<u32>, holders: Holders, seed: u64) -> Lock {
-        let dice = Dice::new(seed ^ u64::from(numbers.start) << 32);
+    pub fn new(paths: NodePaths, numbers: Range<u32>, holders: Holders, seed: u64) -> Lock {
+        let dice = XorShiftRng::new(seed ^ u64::from(numbers.start) << 32);
         Lock { paths, claims: vec![None; numbers.len()], numbers, holders, dice, path: String::new() }
     }
 
@@ -65,36 +65,36 @@ impl Lock {
         self.path += &format!("{NAME}{counter:010}");
     }
 
-    fn list(&mut self, port: &mut Port<'_, Step>, claim: Claim) {
+    fn list(&mut self, port: &mut ConnectionHandle<'_, LockStep>, claim: Claim) {
         self.paths.line(&mut self.path, claim.lock);
-        port.send(&Request::GetChildren { path: self.path.as_str().into(), watch: false }, Step::List, claim.span);
+        port.send(&Request::GetChildren { path: self.path.as_str().into(), watch: false }, LockStep::List, claim.span);
     }
 
     /// Handles the child list: takes the lock, or watches the predecessor.
-    fn judge(&mut self, port: &mut Port<'_, Step>, claim: Claim, body: &[u8]) -> Result<(), Violation> {
-        let numbers = sequence_numbers(body).map_err(|_| Violation::new(Miss::Malformed, "lock: malformed child list"))?;
+    fn on_list(&mut self, port: &mut ConnectionHandle<'_, LockStep>, claim: Claim, body: &[u8]) -> Result<(), Violation> {
+        let numbers = sequence_numbers(body).map_err(|_| Violation::new(ViolationKind::Malformed, "lock: malformed child list"))?;
         if !numbers.contains(&claim.counter) {
             let text = format!("lock {}: this connection's node {} is missing from the child list", claim.lock, claim.counter);
-            return Err(Violation::new(Miss::LostWrite, text));
+            return Err(Violation::new(ViolationKind::LostWrite, text));
         }
         match numbers.iter().filter(|number| **number < claim.counter).max() {
             None => self.hold(port, claim),
             Some(&before) => {
                 self.write_node(claim.lock, before);
                 self.claims[port.index] = Some(Claim { watched: Some(before), ..claim });
-                port.send(&Request::Exists { path: self.path.as_str().into(), watch: true }, Step::Watch, claim.span);
+                port.send(&Request::Exists { path: self.path.as_str().into(), watch: true }, LockStep::Watch, claim.span);
                 Ok(())
             }
         }
     }
 
     /// Takes the lock, checks that it had no other holder, and sends the read.
-    fn hold(&mut self, port: &mut Port<'_, Step>, claim: Claim) -> Result<(), Violation> {
+    fn hold(&mut self, port: &mut ConnectionHandle<'_, LockStep>, claim: Claim) -> Result<(), Violation> {
         let me = self.numbers.start + port.index as u32 + 1;
         let other = self.holders[claim.lock as usize].swap(me, Ordering::SeqCst);
         port.meter.done(Op::Acquire, port.server, claim.span, port.now_ns);
         self.paths.line(&mut self.path, claim.lock);
-        port.send(&Request::Exists { path: self.path.as_str().into(), watch: false }, Step::Work, claim.span);
+        port.send(&Request::Exists { path: self.path.as_str().into(), watch: false }, LockStep::Work, claim.span);
         match other {
             0 => Ok(()),
             other => Err(two_holders(claim.lock, other, me)),
@@ -102,42 +102,43 @@ impl Lock {
     }
 
     /// Releases the lock, and checks that this connection still held it.
-    fn give_back(&mut self, port: &mut Port<'_, Step>, claim: Claim) -> Result<(), Violation> {
+    fn release(&mut self, port: &mut ConnectionHandle<'_, LockStep>, claim: Claim) -> Result<(), Violation> {
         let me = self.numbers.start + port.index as u32 + 1;
         let holder = self.holders[claim.lock as usize].swap(0, Ordering::SeqCst);
         self.write_node(claim.lock, claim.counter);
-        let span = Span { due_ns: port.now_ns, begun_ns: port.now_ns };
-        port.send(&Request::Delete { path: self.path.as_str().into(), version: -1 }, Step::Delete, span);
+        let span = OpTiming { due_ns: port.now_ns, begun_ns: port.now_ns };
+        port.send(&Request::Delete { path: self.path.as_str().into(), version: -1 }, LockStep::Delete, span);
         if holder == me { Ok(()) } else { Err(two_holders(claim.lock, holder, me)) }
     }
 
-    fn step(&mut self, port: &mut Port<'_, Step>, reply: &Reply<'_, Step>) -> Result<(), Violation> {
+    fn step(&mut self, port: &mut ConnectionHandle<'_, LockStep>, reply: &Reply<'_, LockStep>) -> Result<(), Violation> {
         let claim = self.claims[port.index].expect("a reply belongs to a claim");
         match (reply.what, reply.header.err) {
-            (Step::Create, Code::OK) => {
-                let path =
-                    Reader::new(reply.body).required().map_err(|_| Violation::new(Miss::Malformed, "lock: malformed create response"))?;
+            (LockStep::Create, Code::OK) => {
+                let path = JuteReader::new(reply.body)
+                    .required()
+                    .map_err(|_| Violation::new(ViolationKind::Malformed, "lock: malformed create response"))?;
                 let counter = path.rsplit_once(NAME).and_then(|(_, digits)| digits.parse().ok());
                 let Some(counter) = counter else {
-                    return Err(Violation::new(Miss::Path, format!("lock: created {path:?}, expected {NAME} and ten digits")));
+                    return Err(Violation::new(ViolationKind::Path, format!("lock: created {path:?}, expected {NAME} and ten digits")));
                 };
                 let claim = Claim { counter, ..claim };
                 self.claims[port.index] = Some(claim);
                 self.list(port, claim);
                 Ok(())
             }
-            (Step::List, Code::OK) => self.judge(port, claim, reply.body),
-            (Step::Work, Code::OK) => self.give_back(port, claim),
+            (LockStep::List, Code::OK) => self.on_list(port, claim, reply.body),
+            (LockStep::Work, Code::OK) => self.release(port, claim),
             // The predecessor exists; wait for its deletion event.
-            (Step::Watch, Code::OK) => Ok(()),
+            (LockStep::Watch, Code::OK) => Ok(()),
             // The predecessor is already gone. The watch now waits for its creation and never fires.
-            (Step::Watch, Code::NO_NODE) => {
+            (LockStep::Watch, Code::NO_NODE) => {
                 let claim = Claim { watched: None, ..claim };
                 self.claims[port.index] = Some(claim);
                 self.list(port, claim);
                 Ok(())
             }
-            (Step::Delete, Code::OK) => {
+            (LockStep::Delete, Code::OK) => {
                 self.claims[port.index] = None;
                 port.done(Op::Release, reply.span);
                 Ok(())
@@ -149,28 +150,28 @@ impl Lock {
 
 fn two_holders(lock: u32, one: u32, two: u32) -> Violation {
     let text = format!("lock {lock}: held by connection {} and by connection {}", one.saturating_sub(1), two - 1);
-    Violation::new(Miss::Exclusion, text)
+    Violation::new(ViolationKind::Exclusion, text)
 }
 
 impl Workload for Lock {
-    type Sent = Step;
+    type Sent = LockStep;
 
-    fn issue(&mut self, port: &mut Port<'_, Step>, span: Span) -> bool {
+    fn issue(&mut self, port: &mut ConnectionHandle<'_, LockStep>, span: OpTiming) -> bool {
         let lock = self.dice.below(self.holders.len() as u32);
         assert!(self.claims[port.index].is_none(), "one claim at a time");
         self.claims[port.index] = Some(Claim { lock, counter: 0, span, watched: None });
         self.paths.line(&mut self.path, lock);
         self.path += NAME;
         let path = self.path.as_str().into();
-        let create = Create { path, data: Some(&[]), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
-        port.send(&Request::Create(create), Step::Create, span);
+        let create = CreateRequest { path, data: Some(&[]), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
+        port.send(&Request::Create(create), LockStep::Create, span);
         true
     }
 
-    fn reply(&mut self, port: &mut Port<'_, Step>, reply: &Reply<'_, Step>) {
+    fn reply(&mut self, port: &mut ConnectionHandle<'_, LockStep>, reply: &Reply<'_, LockStep>) {
         if let Err(violation) = self.step(port, reply) {
             // Any other violation abandons the claim; its node is deleted with the session.
-            if violation.miss == Miss::Exclusion {
+            if violation.miss == ViolationKind::Exclusion {
                 port.meter.violation(violation);
             } else {
                 self.claims[port.index] = None;
@@ -179,7 +180,7 @@ impl Workload for Lock {
         }
     }
 
-    fn event(&mut self, port: &mut Port<'_, Step>, event: &WatchEvent<'_>) {
+    fn event(&mut self, port: &mut ConnectionHandle<'_, LockStep>, event: &WatchEvent<'_>) {
         let counter = event.path.rsplit_once(NAME).and_then(|(_, digits)| digits.parse::<u32>().ok());
         match self.claims[port.index] {
             Some(claim) if claim.watched.is_some() && claim.watched == counter => {
@@ -189,7 +190,7 @@ impl Workload for Lock {
             }
             _ => {
                 let text = format!("lock: unexpected event for {}", event.path);
-                port.meter.violation(Violation::new(Miss::DuplicateEvent, text));
+                port.meter.violation(Violation::new(ViolationKind::DuplicateEvent, text));
             }
         }
     }
@@ -212,15 +213,15 @@ impl Workload for Lock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::content::{Directories, Sizes};
-    use crate::meter::{Meter, Shared};
+    use crate::content::{Directories, SizeDistribution};
+    use crate::meter::{Meter, SharedRunState};
     use crate::session::Session;
     use falconer::wire::jute::{write_i32, write_string};
     use falconer::wire::response::{self, ReplyHeader};
 
-    const SPAN: Span = Span { due_ns: 0, begun_ns: 0 };
+    const SPAN: OpTiming = OpTiming { due_ns: 0, begun_ns: 0 };
 
-    fn session() -> Session<Step> {
+    fn session() -> Session<LockStep> {
         let (mut session, mut bytes) = (Session::new(9000, 0), Vec::new());
         response::connect(&mut bytes, 6000, 77, &[1; 16], Some(false));
         session.receive(&bytes, |_, _| {}).unwrap();
@@ -229,21 +230,33 @@ mod tests {
 
     /// Replays responses (connection, step, error, body) for two connections and one lock. Returns the violations and the number of
     /// operations still in flight.
-    fn play(replies: &[(usize, Step, Code, Vec<u8>)]) -> (Vec<Miss>, u32) {
-        let paths = Paths { root: "/r".into(), directories: Directories::Even(10), names: Sizes::Fixed(0) };
+    fn play(replies: &[(usize, LockStep, Code, Vec<u8>)]) -> (Vec<ViolationKind>, u32) {
+        let paths = NodePaths { root: "/r".into(), directories: Directories::Even(10), names: SizeDistribution::Fixed(0) };
         let holders: Holders = Arc::new(vec![AtomicU32::new(0)]);
         let mut lock = Lock::new(paths, 0..2, holders, 1);
-        let mut meter = Meter::new(1, false, None, Arc::new(Shared::default()));
+        let mut meter = Meter::new(1, false, None, Arc::new(SharedRunState::default()));
         let (mut sessions, mut running) = ([session(), session()], [1, 1]);
         for index in 0..2 {
-            let port =
-                &mut Port { index, server: 0, now_ns: 0, session: &mut sessions[index], meter: &mut meter, running: &mut running[index] };
+            let port = &mut ConnectionHandle {
+                index,
+                server: 0,
+                now_ns: 0,
+                session: &mut sessions[index],
+                meter: &mut meter,
+                running: &mut running[index],
+            };
             lock.issue(port, SPAN);
         }
         for (index, what, err, body) in replies {
             let index = *index;
-            let port =
-                &mut Port { index, server: 0, now_ns: 0, session: &mut sessions[index], meter: &mut meter, running: &mut running[index] };
+            let port = &mut ConnectionHandle {
+                index,
+                server: 0,
+                now_ns: 0,
+                session: &mut sessions[index],
+                meter: &mut meter,
+                running: &mut running[index],
+            };
             lock.reply(port, &Reply { what: *what, span: SPAN, header: ReplyHeader { xid: 1, zxid: 1, err: *err }, body });
         }
         (meter.tally.misses.keys().copied().collect(), running[0] + running[1])
@@ -264,22 +277,26 @@ mod tests {
 
     #[test]
     fn one_after_the_other_is_right() {
-        let list = |index, numbers: &[u32]| (index, Step::List, Code::OK, listed(numbers));
+        let list = |index, numbers: &[u32]| (index, LockStep::List, Code::OK, listed(numbers));
         let plain = |index, step| (index, step, Code::OK, Vec::new());
-        let mut replies =
-            vec![(0, Step::Create, Code::OK, created(3)), (1, Step::Create, Code::OK, created(4)), list(0, &[3, 4]), list(1, &[4, 3])];
-        replies.extend([plain(0, Step::Work), plain(0, Step::Delete), (1, Step::Watch, Code::NO_NODE, Vec::new())]);
-        replies.extend([list(1, &[4]), plain(1, Step::Work), plain(1, Step::Delete)]);
+        let mut replies = vec![
+            (0, LockStep::Create, Code::OK, created(3)),
+            (1, LockStep::Create, Code::OK, created(4)),
+            list(0, &[3, 4]),
+            list(1, &[4, 3]),
+        ];
+        replies.extend([plain(0, LockStep::Work), plain(0, LockStep::Delete), (1, LockStep::Watch, Code::NO_NODE, Vec::new())]);
+        replies.extend([list(1, &[4]), plain(1, LockStep::Work), plain(1, LockStep::Delete)]);
         assert_eq!(play(&replies), (vec![], 0));
     }
 
     #[test]
     fn two_holders_and_a_vanished_node_are_reported() {
-        let creates = [(0, Step::Create, Code::OK, created(3)), (1, Step::Create, Code::OK, created(4))];
-        let list = |index, numbers: &[u32]| (index, Step::List, Code::OK, listed(numbers));
+        let creates = [(0, LockStep::Create, Code::OK, created(3)), (1, LockStep::Create, Code::OK, created(4))];
+        let list = |index, numbers: &[u32]| (index, LockStep::List, Code::OK, listed(numbers));
         let both = [&creates[..], &[list(0, &[3, 4]), list(1, &[4])]].concat();
-        assert_eq!(play(&both).0, [Miss::Exclusion]);
+        assert_eq!(play(&both).0, [ViolationKind::Exclusion]);
         let gone = [&creates[..], &[list(0, &[4])]].concat();
-        assert_eq!(play(&gone).0, [Miss::LostWrite]);
+        assert_eq!(play(&gone).0, [ViolationKind::LostWrite]);
     }
 }

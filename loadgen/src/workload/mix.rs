@@ -3,15 +3,15 @@
 //! Every node has a single writer, so each write's version is known in advance and stale reads are detectable. A mix with both creates and
 //! deletes keeps the node count steady.
 
-use super::watching::{Asked, Kind, Told, Watching};
-use super::{KeyEntry, Ledger, OwnEntry, Port, Workload};
-use crate::access::Access;
-use crate::content::{Content, Dice, Paths, Sizes};
-use crate::session::{Reply, Span};
-use crate::spec::{Doing, Operation, Pick, WatchCounts};
+use super::watching::{MixWatchKind, WatchFollowUp, WatchRequest, WatchTracker};
+use super::{ConnectionHandle, KeyEntry, Ledger, OwnEntry, Workload};
+use crate::access::EncodedAcl;
+use crate::content::{Content, NodePaths, SizeDistribution, XorShiftRng};
+use crate::session::{OpTiming, Reply};
+use crate::spec::{KeyDistribution, MixEntry, OperationKind, WatchCounts};
 use crate::tally::Op;
 use falconer::wire::create_mode::CreateMode;
-use falconer::wire::request::{AclList, Create, MultiOps, Request};
+use falconer::wire::request::{AclList, CreateRequest, MultiOps, Request};
 use falconer::wire::response::WatchEvent;
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
@@ -67,7 +67,7 @@ pub enum MixSent {
         count: u32,
     },
     /// A request that sets or checks a watch.
-    Watch(Asked),
+    Watch(WatchRequest),
 }
 
 impl MixSent {
@@ -89,7 +89,7 @@ impl MixSent {
 
 /// The known state of a key.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Key {
+pub(super) struct MixKey {
     /// Label of the last set sent. It equals the version unless a set was lost.
     pub sent: i32,
     /// The highest version seen in a response, and its mzxid (0 if unknown).
@@ -100,7 +100,7 @@ pub(super) struct Key {
     pub unsure: i32,
 }
 
-impl Key {
+impl MixKey {
     /// Returns the range of versions possible once all sent writes have completed.
     pub fn version_range(&self) -> (i32, i32) {
         (self.sent - self.skew - self.unsure, self.sent - self.skew)
@@ -109,7 +109,7 @@ impl Key {
 
 /// The nodes that one connection has created. They are numbered consecutively and deleted oldest first.
 #[derive(Default)]
-pub(super) struct Own {
+pub(super) struct OwnedNodes {
     pub oldest: u32,
     pub next: u32,
     /// Nodes whose existence is unknown after a connection loss.
@@ -123,7 +123,7 @@ pub(super) struct Own {
     pub counters_unsure: i64,
 }
 
-impl Own {
+impl OwnedNodes {
     fn live(&self) -> u32 {
         self.next - self.oldest + self.counters.len() as u32 + self.awaited
     }
@@ -132,8 +132,8 @@ impl Own {
 /// The parameters of one worker's part of the mix.
 #[derive(Clone, Debug)]
 pub struct MixPlan {
-    pub paths: Paths,
-    pub sizes: Sizes,
+    pub paths: NodePaths,
+    pub sizes: SizeDistribution,
     /// The keys that this worker owns, and the total across all workers.
     pub keys: Range<u32>,
     pub keys_total: u32,
@@ -141,10 +141,10 @@ pub struct MixPlan {
     pub numbers: Range<u32>,
     /// Initial number of nodes per connection.
     pub population: u32,
-    pub operations: Vec<Operation>,
-    pub pick: Pick,
+    pub operations: Vec<MixEntry>,
+    pub pick: KeyDistribution,
     pub watch: WatchCounts,
-    pub access: Access,
+    pub access: EncodedAcl,
     /// True with a single server, where a version seen by one connection must be visible to all.
     pub one_server: bool,
     pub seed: u64,
@@ -154,15 +154,15 @@ pub struct MixPlan {
 pub struct Mix {
     pub(super) plan: MixPlan,
     pub(super) content: Content,
-    pub(super) keys: Vec<Key>,
-    pub(super) own: Vec<Own>,
+    pub(super) keys: Vec<MixKey>,
+    pub(super) own: Vec<OwnedNodes>,
     pub(super) given: Vec<u32>,
-    pub(super) watching: Watching,
+    pub(super) watching: WatchTracker,
     weights: u32,
     /// True if the mix has both creates and deletes, which are then kept in balance.
     balanced: bool,
     ephemeral: bool,
-    dice: Dice,
+    dice: XorShiftRng,
     pub(super) path: String,
     data: Vec<u8>,
 }
@@ -170,26 +170,26 @@ pub struct Mix {
 impl Mix {
     /// Expects the keys to exist at version 0, and each connection's nodes `0..population` to exist.
     pub fn new(plan: MixPlan) -> Mix {
-        let has = |wanted: fn(Doing) -> bool| plan.operations.iter().any(|operation| wanted(operation.doing));
-        let grows = has(|doing| matches!(doing, Doing::Create | Doing::MultiCreate));
-        let shrinks = has(|doing| matches!(doing, Doing::Delete | Doing::MultiDelete));
+        let has = |wanted: fn(OperationKind) -> bool| plan.operations.iter().any(|operation| wanted(operation.doing));
+        let grows = has(|doing| matches!(doing, OperationKind::Create | OperationKind::MultiCreate));
+        let shrinks = has(|doing| matches!(doing, OperationKind::Delete | OperationKind::MultiDelete));
         Mix {
             content: Content::new(plan.sizes.clone()),
-            keys: vec![Key::default(); plan.keys.len()],
-            own: plan.numbers.clone().map(|_| Own { next: plan.population, ..Own::default() }).collect(),
+            keys: vec![MixKey::default(); plan.keys.len()],
+            own: plan.numbers.clone().map(|_| OwnedNodes { next: plan.population, ..OwnedNodes::default() }).collect(),
             given: Vec::new(),
             watching: watching(&plan),
             weights: plan.operations.iter().map(|operation| operation.weight).sum(),
             balanced: grows && shrinks,
             ephemeral: plan.operations.iter().any(|operation| operation.ephemeral),
-            dice: Dice::new(plan.seed ^ u64::from(plan.numbers.start) << 32),
+            dice: XorShiftRng::new(plan.seed ^ u64::from(plan.numbers.start) << 32),
             path: String::new(),
             data: Vec::new(),
             plan,
         }
     }
 
-    fn next_operation(&mut self) -> Operation {
+    fn next_operation(&mut self) -> MixEntry {
         let mut point = self.dice.below(self.weights);
         for operation in &self.plan.operations {
             match point.checked_sub(operation.weight) {
@@ -201,19 +201,19 @@ impl Mix {
     }
 
     /// Turns a create into a delete if the connection has too many nodes, and a delete into a create if it has too few.
-    fn keep_balance(&self, operation: Operation, index: usize) -> Doing {
+    fn keep_balance(&self, operation: MixEntry, index: usize) -> OperationKind {
         let (live, population) = (self.own[index].live(), self.plan.population);
         let slack = (population / 10).max(4 * operation.ops[1]).max(8);
         match operation.doing {
-            Doing::Delete if live == 0 => Doing::Create,
-            Doing::MultiDelete if live < operation.ops[1] => Doing::MultiCreate,
-            Doing::Churn if live > population => Doing::Delete,
-            Doing::Churn => Doing::Create,
+            OperationKind::Delete if live == 0 => OperationKind::Create,
+            OperationKind::MultiDelete if live < operation.ops[1] => OperationKind::MultiCreate,
+            OperationKind::Churn if live > population => OperationKind::Delete,
+            OperationKind::Churn => OperationKind::Create,
             doing if !self.balanced => doing,
-            Doing::Create if live > population + slack => Doing::Delete,
-            Doing::Delete if live + slack <= population => Doing::Create,
-            Doing::MultiCreate if live > population + slack => Doing::MultiDelete,
-            Doing::MultiDelete if live + slack <= population => Doing::MultiCreate,
+            OperationKind::Create if live > population + slack => OperationKind::Delete,
+            OperationKind::Delete if live + slack <= population => OperationKind::Create,
+            OperationKind::MultiCreate if live > population + slack => OperationKind::MultiDelete,
+            OperationKind::MultiDelete if live + slack <= population => OperationKind::MultiCreate,
             doing => doing,
         }
     }
@@ -221,9 +221,9 @@ impl Mix {
     /// Draws a number below `count` from the key distribution.
     fn pick(&mut self, count: u32) -> u32 {
         match self.plan.pick {
-            Pick::Uniform => self.dice.below(count),
-            Pick::One => 0,
-            Pick::Zipf(skew) => {
+            KeyDistribution::Uniform => self.dice.below(count),
+            KeyDistribution::One => 0,
+            KeyDistribution::Zipf(skew) => {
                 let power = 1.0 - skew;
                 let span = (f64::from(count) + 1.0).powf(power) - 1.0;
                 let rank = (1.0 + (1.0 - self.dice.unit()) * span).powf(1.0 / power) as u32;
@@ -247,7 +247,7 @@ impl Mix {
         }
     }
 
-    fn send_read(&mut self, port: &mut Port<'_, MixSent>, span: Span, data: bool) {
+    fn send_read(&mut self, port: &mut ConnectionHandle<'_, MixSent>, span: OpTiming, data: bool) {
         let offset = self.pick(self.keys.len() as u32) as usize;
         let key = self.plan.keys.start + offset as u32;
         let floor = self.floor(offset, port.index, port.session.last_zxid());
@@ -270,7 +270,7 @@ impl Mix {
     }
 
     /// Increments the key's label and generates its path and data. Returns the key and the label.
-    fn next_data(&mut self, offset: usize, span: Span) -> (u32, i32) {
+    fn next_data(&mut self, offset: usize, span: OpTiming) -> (u32, i32) {
         let (key, known) = (self.plan.keys.start + offset as u32, &mut self.keys[offset]);
         known.sent = known.sent.wrapping_add(1);
         let label = known.sent;
@@ -280,7 +280,7 @@ impl Mix {
         (key, label)
     }
 
-    fn send_set(&mut self, port: &mut Port<'_, MixSent>, span: Span) {
+    fn send_set(&mut self, port: &mut ConnectionHandle<'_, MixSent>, span: OpTiming) {
         let owned = self.owned(port.index);
         let offset = self.owned_offset(port.index, 0) + self.own.len() * self.pick(owned) as usize;
         let (key, label) = self.next_data(offset, span);
@@ -288,7 +288,7 @@ impl Mix {
         port.send(&request, MixSent::Set { key, label }, span);
     }
 
-    fn send_create(&mut self, port: &mut Port<'_, MixSent>, span: Span, operation: Operation) {
+    fn send_create(&mut self, port: &mut ConnectionHandle<'_, MixSent>, span: OpTiming, operation: MixEntry) {
         let number = self.plan.numbers.start + port.index as u32;
         let mode = match (operation.ephemeral, operation.sequential) {
             (false, false) => CreateMode::Persistent,
@@ -310,11 +310,11 @@ impl Mix {
             self.content.write(number ^ sequence, 0, &mut self.data);
             MixSent::Create { sequence }
         };
-        let create = Create { path: self.path.as_str().into(), data: Some(&self.data), acl: self.plan.access.list(), mode };
+        let create = CreateRequest { path: self.path.as_str().into(), data: Some(&self.data), acl: self.plan.access.list(), mode };
         port.send(&Request::Create(create), sent, span);
     }
 
-    fn send_delete(&mut self, port: &mut Port<'_, MixSent>, span: Span, operation: Operation) {
+    fn send_delete(&mut self, port: &mut ConnectionHandle<'_, MixSent>, span: OpTiming, operation: MixEntry) {
         let own = &mut self.own[port.index];
         let sent = if let Some(counter) = own.counters.pop_front() {
             self.plan.paths.line(&mut self.path, 0);
@@ -333,22 +333,22 @@ impl Mix {
     }
 
     /// Sends a watch request. An exists watch first moves to the node that its neighbour will create next.
-    fn ask(&mut self, port: &mut Port<'_, MixSent>, asked: Asked) {
-        if let Asked::Set(place) = asked {
+    fn send_watch_request(&mut self, port: &mut ConnectionHandle<'_, MixSent>, asked: WatchRequest) {
+        if let WatchRequest::Set(place) = asked {
             let (paths, first, own) = (&self.plan.paths, self.plan.numbers.start, &self.own);
             let watch = self.watching.watch(port.index, place);
-            if watch.kind == Kind::Exist {
+            if watch.kind == MixWatchKind::Exist {
                 paths.own(&mut watch.path, first + watch.at as u32, own[watch.at].next);
             }
         }
         self.watching.ask(port, asked, MixSent::Watch(asked));
     }
 
-    fn send_multi(&mut self, port: &mut Port<'_, MixSent>, span: Span, doing: Doing, count: u32) {
+    fn send_multi(&mut self, port: &mut ConnectionHandle<'_, MixSent>, span: OpTiming, doing: OperationKind, count: u32) {
         let (index, number) = (port.index, self.plan.numbers.start + port.index as u32);
         let mut parts: Vec<(String, Vec<u8>)> = Vec::new();
         let sent = match doing {
-            Doing::MultiSet => {
+            OperationKind::MultiSet => {
                 let owned = self.owned(index);
                 let count = count.min(owned);
                 let first = self.dice.below(owned - count + 1);
@@ -358,7 +358,7 @@ impl Mix {
                 }
                 MixSent::MultiSet { first, count }
             }
-            Doing::MultiGet => {
+            OperationKind::MultiGet => {
                 let total = self.keys.len() as u32;
                 let count = count.min(total);
                 let first = self.dice.below(total - count + 1);
@@ -370,7 +370,7 @@ impl Mix {
             }
             _ => {
                 let own = &mut self.own[index];
-                let creates = doing == Doing::MultiCreate;
+                let creates = doing == OperationKind::MultiCreate;
                 let at = if creates { &mut own.next } else { &mut own.oldest };
                 let sequence = *at;
                 *at += count;
@@ -385,35 +385,35 @@ impl Mix {
         let ops: Vec<Request<'_>> = parts.iter().map(|(path, data)| part_of_multi(sent, path, data, self.plan.access.list())).collect();
         let raw = MultiOps::encode_ops(&ops);
         let ops = MultiOps::from_encoded(&raw).expect("just encoded");
-        let request = if doing == Doing::MultiGet { Request::MultiRead(ops) } else { Request::Multi(ops) };
+        let request = if doing == OperationKind::MultiGet { Request::MultiRead(ops) } else { Request::Multi(ops) };
         port.send(&request, sent, span);
     }
 }
 
 /// Assigns watches on consecutive keys and neighbours, so that no connection watches the same target twice.
-fn watching(plan: &MixPlan) -> Watching {
+fn watching(plan: &MixPlan) -> WatchTracker {
     let WatchCounts { data, persistent, child, exist, recursive } = plan.watch;
-    let kinds = |list: &[(Kind, u32)]| list.iter().flat_map(|&(kind, count)| (0..count).map(move |_| kind)).collect::<Vec<_>>();
-    let of_keys = kinds(&[(Kind::Data, data), (Kind::Persistent, persistent)]);
-    let of_neighbours = kinds(&[(Kind::Child, child), (Kind::Exist, exist), (Kind::Recursive, recursive)]);
+    let kinds = |list: &[(MixWatchKind, u32)]| list.iter().flat_map(|&(kind, count)| (0..count).map(move |_| kind)).collect::<Vec<_>>();
+    let of_keys = kinds(&[(MixWatchKind::Data, data), (MixWatchKind::Persistent, persistent)]);
+    let of_neighbours = kinds(&[(MixWatchKind::Child, child), (MixWatchKind::Exist, exist), (MixWatchKind::Recursive, recursive)]);
     let connections = plan.numbers.len();
     let watches_of = |index: usize| {
-        let key = |(nth, kind): (usize, &Kind)| {
+        let key = |(nth, kind): (usize, &MixWatchKind)| {
             let (at, mut path) = ((index * of_keys.len() + nth) % plan.keys.len(), String::new());
             plan.paths.key(&mut path, plan.keys.start + at as u32);
             (*kind, at, path)
         };
-        let neighbour = |(nth, kind): (usize, &Kind)| {
+        let neighbour = |(nth, kind): (usize, &MixWatchKind)| {
             let (at, mut path) = ((index + 1 + nth) % connections, String::new());
             match kind {
-                Kind::Exist => plan.paths.own(&mut path, plan.numbers.start + at as u32, plan.population),
+                MixWatchKind::Exist => plan.paths.own(&mut path, plan.numbers.start + at as u32, plan.population),
                 _ => plan.paths.own_dir(&mut path, plan.numbers.start + at as u32),
             }
             (*kind, at, path)
         };
         of_keys.iter().enumerate().map(key).chain(of_neighbours.iter().enumerate().map(neighbour)).collect()
     };
-    Watching::new((0..connections).map(watches_of).collect())
+    WatchTracker::new((0..connections).map(watches_of).collect())
 }
 
 /// Builds one operation of a multi.
@@ -421,7 +421,7 @@ fn part_of_multi<'a>(sent: MixSent, path: &'a str, data: &'a [u8], acl: AclList<
     let path = Cow::Borrowed(path);
     match sent {
         MixSent::MultiSet { .. } => Request::SetData { path, data: Some(data), version: -1 },
-        MixSent::MultiCreate { .. } => Request::Create(Create { path, data: Some(data), acl, mode: CreateMode::Persistent }),
+        MixSent::MultiCreate { .. } => Request::Create(CreateRequest { path, data: Some(data), acl, mode: CreateMode::Persistent }),
         MixSent::MultiDelete { .. } => Request::Delete { path, version: -1 },
         _ => Request::GetData { path, watch: false },
     }
@@ -430,60 +430,60 @@ fn part_of_multi<'a>(sent: MixSent, path: &'a str, data: &'a [u8], acl: AclList<
 impl Workload for Mix {
     type Sent = MixSent;
 
-    fn issue(&mut self, port: &mut Port<'_, MixSent>, span: Span) -> bool {
+    fn issue(&mut self, port: &mut ConnectionHandle<'_, MixSent>, span: OpTiming) -> bool {
         let operation = self.next_operation();
         let count = operation.ops[0] + self.dice.below(operation.ops[1] - operation.ops[0] + 1);
         match self.keep_balance(operation, port.index) {
-            Doing::Get => self.send_read(port, span, true),
-            Doing::Exists => self.send_read(port, span, false),
-            Doing::List => {
+            OperationKind::Get => self.send_read(port, span, true),
+            OperationKind::Exists => self.send_read(port, span, false),
+            OperationKind::List => {
                 let dirs = self.plan.paths.directories.count(self.plan.keys_total);
                 let dir = self.pick(dirs);
                 self.plan.paths.dir(&mut self.path, dir);
                 let request = Request::GetChildren2 { path: self.path.as_str().into(), watch: false };
                 port.send(&request, MixSent::List { dir }, span);
             }
-            Doing::Sync => port.send(&Request::Sync { path: self.plan.paths.root.as_str().into() }, MixSent::Sync, span),
-            Doing::Set => self.send_set(port, span),
-            Doing::Create | Doing::Churn => self.send_create(port, span, operation),
-            Doing::Delete => self.send_delete(port, span, operation),
+            OperationKind::Sync => port.send(&Request::Sync { path: self.plan.paths.root.as_str().into() }, MixSent::Sync, span),
+            OperationKind::Set => self.send_set(port, span),
+            OperationKind::Create | OperationKind::Churn => self.send_create(port, span, operation),
+            OperationKind::Delete => self.send_delete(port, span, operation),
             doing => self.send_multi(port, span, doing, count),
         }
         true
     }
 
-    fn reply(&mut self, port: &mut Port<'_, MixSent>, reply: &Reply<'_, MixSent>) {
+    fn reply(&mut self, port: &mut ConnectionHandle<'_, MixSent>, reply: &Reply<'_, MixSent>) {
         let result = self.check(port, reply);
         port.ended(reply.what.op(), reply.span, result);
     }
 
-    fn opened(&mut self, port: &mut Port<'_, MixSent>) {
+    fn opened(&mut self, port: &mut ConnectionHandle<'_, MixSent>) {
         for asked in self.watching.opened(port.index, port.session.is_resumed()) {
-            self.ask(port, asked);
+            self.send_watch_request(port, asked);
         }
     }
 
-    fn event(&mut self, port: &mut Port<'_, MixSent>, event: &WatchEvent<'_>) {
+    fn event(&mut self, port: &mut ConnectionHandle<'_, MixSent>, event: &WatchEvent<'_>) {
         match self.watching.told(port.index, &event.path) {
             Ok((told, due_ns)) => {
                 // There is no due time for a change made while the connection was down.
                 if let Some(due_ns) = due_ns.filter(|due_ns| *due_ns > 0) {
-                    port.meter.done(Op::Notify, port.server, Span { due_ns, begun_ns: due_ns }, port.now_ns);
+                    port.meter.done(Op::Notify, port.server, OpTiming { due_ns, begun_ns: due_ns }, port.now_ns);
                 }
                 // A closing session sends no more requests.
-                if let Told::SetAgain(place) = told
+                if let WatchFollowUp::SetAgain(place) = told
                     && port.session.is_open()
                 {
-                    self.ask(port, Asked::Set(place));
+                    self.send_watch_request(port, WatchRequest::Set(place));
                 }
             }
             Err(violation) => port.meter.violation(violation),
         }
     }
 
-    fn settle(&mut self, port: &mut Port<'_, MixSent>) -> bool {
+    fn settle(&mut self, port: &mut ConnectionHandle<'_, MixSent>) -> bool {
         let asked = self.watching.settle(port.index);
-        asked.iter().for_each(|asked| self.ask(port, *asked));
+        asked.iter().for_each(|asked| self.send_watch_request(port, *asked));
         asked.is_empty()
     }
 

@@ -1,13 +1,13 @@
 //! Verifies the responses to a mix against the known state.
 
-use super::Port;
+use super::ConnectionHandle;
 use super::mix::{Mix, MixSent};
-use super::watching::{Asked, Kind};
+use super::watching::{MixWatchKind, WatchRequest};
 use crate::content::Content;
 use crate::session::Reply;
-use crate::tally::{Miss, Violation};
+use crate::tally::{Violation, ViolationKind};
 use falconer::wire::code::Code;
-use falconer::wire::jute::{Malformed, Reader};
+use falconer::wire::jute::{JuteReader, Malformed};
 use falconer::wire::record::Stat;
 use falconer::wire::request::opcode;
 use falconer::wire::response::Response;
@@ -16,7 +16,7 @@ type Checked = Result<(), Violation>;
 
 impl Mix {
     /// Checks a response against its request and the known state.
-    pub(super) fn check(&mut self, port: &mut Port<'_, MixSent>, reply: &Reply<'_, MixSent>) -> Checked {
+    pub(super) fn check(&mut self, port: &mut ConnectionHandle<'_, MixSent>, reply: &Reply<'_, MixSent>) -> Checked {
         let sent = reply.what;
         if let MixSent::CreateSequential = sent {
             self.own[port.index].awaited -= 1;
@@ -27,8 +27,8 @@ impl Mix {
             (MixSent::Delete { sequence }, Code::NO_NODE) if self.own[port.index].unsure.remove(&sequence) => return Ok(()),
             (_, code) => return Err(port.bad_code(&format!("{sent:?}"), code)),
         }
-        let mut reader = Reader::new(reply.body);
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("{sent:?}: malformed response"));
+        let mut reader = JuteReader::new(reply.body);
+        let malformed = |_: Malformed| Violation::new(ViolationKind::Malformed, format!("{sent:?}: malformed response"));
         match sent {
             MixSent::Watch(_) => unreachable!("checked above"),
             MixSent::Get { key, floor } => {
@@ -72,25 +72,25 @@ impl Mix {
     }
 
     /// Checks the response to a watch request.
-    fn check_watch(&mut self, port: &mut Port<'_, MixSent>, asked: Asked, err: Code, body: &[u8]) -> Checked {
-        let mut reader = Reader::new(body);
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("{asked:?}: malformed response"));
-        let (Asked::Set(place) | Asked::Look(place)) = asked else {
+    fn check_watch(&mut self, port: &mut ConnectionHandle<'_, MixSent>, asked: WatchRequest, err: Code, body: &[u8]) -> Checked {
+        let mut reader = JuteReader::new(body);
+        let malformed = |_: Malformed| Violation::new(ViolationKind::Malformed, format!("{asked:?}: malformed response"));
+        let (WatchRequest::Set(place) | WatchRequest::Look(place)) = asked else {
             return if err == Code::OK { Ok(()) } else { Err(port.bad_code("setWatches", err)) };
         };
         let watch = self.watching.watch(port.index, place);
         let (kind, at) = (watch.kind, watch.at);
         let shown = match (kind, err) {
-            (Kind::Exist, Code::NO_NODE) => Some(0),
-            (Kind::Exist, Code::OK) => Some(1),
+            (MixWatchKind::Exist, Code::NO_NODE) => Some(0),
+            (MixWatchKind::Exist, Code::OK) => Some(1),
             (_, Code::OK) => {
-                let set_for_good = matches!((asked, kind), (Asked::Set(_), Kind::Persistent | Kind::Recursive));
+                let set_for_good = matches!((asked, kind), (WatchRequest::Set(_), MixWatchKind::Persistent | MixWatchKind::Recursive));
                 if set_for_good { None } else { Some(self.check_watched(asked, kind, at, &mut reader).map_err(malformed)??) }
             }
             _ => return Err(port.bad_code(&format!("{kind:?} watch: {asked:?}"), err)),
         };
         match (asked, shown) {
-            (Asked::Look(_), Some(shown)) => self.watching.looked(port.index, place, shown),
+            (WatchRequest::Look(_), Some(shown)) => self.watching.looked(port.index, place, shown),
             _ => {
                 let next = self.watching.was_set(port.index, place, shown);
                 next.into_iter().for_each(|next| self.watching.ask(port, next, MixSent::Watch(next)));
@@ -100,11 +100,17 @@ impl Mix {
     }
 
     /// Decodes a get, list or exists response for a watched node, and returns its version or `cversion`.
-    fn check_watched(&mut self, asked: Asked, kind: Kind, at: usize, reader: &mut Reader<'_>) -> Result<Result<i64, Violation>, Malformed> {
+    fn check_watched(
+        &mut self,
+        asked: WatchRequest,
+        kind: MixWatchKind,
+        at: usize,
+        reader: &mut JuteReader<'_>,
+    ) -> Result<Result<i64, Violation>, Malformed> {
         let mut data = None;
         match (asked, kind) {
-            (Asked::Set(_), Kind::Data) => data = Some(reader.buffer()?.unwrap_or(&[])),
-            (Asked::Set(_), Kind::Child) => {
+            (WatchRequest::Set(_), MixWatchKind::Data) => data = Some(reader.buffer()?.unwrap_or(&[])),
+            (WatchRequest::Set(_), MixWatchKind::Child) => {
                 for _ in 0..reader.vector(4)?.unwrap_or(0) {
                     reader.utf8()?;
                 }
@@ -121,7 +127,7 @@ impl Mix {
     fn check_path(&self, got: &str) -> Checked {
         match got == self.path {
             true => Ok(()),
-            false => Err(Violation::new(Miss::Path, format!("created {got:?} instead of {:?}", self.path))),
+            false => Err(Violation::new(ViolationKind::Path, format!("created {got:?} instead of {:?}", self.path))),
         }
     }
 
@@ -130,11 +136,11 @@ impl Mix {
         let (got, newest) = (stat.version, known.sent - known.skew);
         if got < floor {
             let text = format!("key {key}: stale read: version {got}, but version {floor} was already known");
-            return Err(Violation::new(Miss::StaleRead, text));
+            return Err(Violation::new(ViolationKind::StaleRead, text));
         }
         if got > newest {
             let text = format!("key {key}: version {got}, but only {newest} was ever written");
-            return Err(Violation::new(Miss::FromTheFuture, text));
+            return Err(Violation::new(ViolationKind::FromTheFuture, text));
         }
         let lost = known.skew + known.unsure;
         let label = match data {
@@ -150,7 +156,7 @@ impl Mix {
             let bytes = data.map_or(stat.data_length as usize, <[u8]>::len);
             let expected = self.content.size(key, label);
             let text = format!("key {key}: the data of version {got} is not what was written ({bytes} bytes, {expected} expected)");
-            return Err(Violation::new(Miss::Data, text));
+            return Err(Violation::new(ViolationKind::Data, text));
         }
         self.learn(key, stat)
     }
@@ -160,13 +166,13 @@ impl Mix {
         let (last, first) = (label - known.skew, label - known.skew - known.unsure);
         if !(first..=last).contains(&stat.version) {
             let text = format!("key {key}: set produced version {} instead of {last}: a write was lost or duplicated", stat.version);
-            return Err(Violation::new(Miss::Version, text));
+            return Err(Violation::new(ViolationKind::Version, text));
         }
         (known.skew, known.unsure) = (label - stat.version, 0);
         let (got, expected) = (stat.data_length as usize, self.content.size(key, label));
         if got != expected {
             let text = format!("key {key}: version {} is {got} bytes long, {expected} were written", stat.version);
-            return Err(Violation::new(Miss::Data, text));
+            return Err(Violation::new(ViolationKind::Data, text));
         }
         self.learn(key, stat)
     }
@@ -183,7 +189,7 @@ impl Mix {
         if !right {
             let (version, mzxid) = (stat.version, stat.mzxid);
             let text = format!("key {key}: version {version} with mzxid {mzxid:#x}, but version {} had {:#x}", known.seen, known.mzxid);
-            return Err(Violation::new(Miss::Mzxid, text));
+            return Err(Violation::new(ViolationKind::Mzxid, text));
         }
         if stat.version >= known.seen {
             (known.seen, known.mzxid) = (stat.version, stat.mzxid);
@@ -192,7 +198,7 @@ impl Mix {
     }
 
     /// Checks that the directory's children are exactly its keys, by count and by the sum of their numbers.
-    fn check_list(&self, dir: u32, reader: &mut Reader<'_>) -> Result<Checked, Malformed> {
+    fn check_list(&self, dir: u32, reader: &mut JuteReader<'_>) -> Result<Checked, Malformed> {
         let keys = self.plan.paths.directories.keys(dir, self.plan.keys_total);
         let expected = keys.len();
         let count = reader.vector(4)?.unwrap_or(0);
@@ -208,7 +214,7 @@ impl Mix {
             true => Ok(()),
             false => {
                 let text = format!("directory {dir}: {count} names, numChildren {}, {expected} keys were created", stat.num_children);
-                Err(Violation::new(Miss::List, text))
+                Err(Violation::new(ViolationKind::List, text))
             }
         })
     }
@@ -218,7 +224,7 @@ impl Mix {
         self.plan.paths.line(&mut self.path, 0);
         let name = path.strip_prefix(self.path.as_str()).and_then(|rest| rest.strip_prefix("/s-"));
         let Some(counter) = name.filter(|name| name.len() == 10).and_then(|name| name.parse::<u32>().ok()) else {
-            return Err(Violation::new(Miss::Path, format!("created {path:?}, expected {}/s- and ten digits", self.path)));
+            return Err(Violation::new(ViolationKind::Path, format!("created {path:?}, expected {}/s- and ten digits", self.path)));
         };
         let own = &mut self.own[index];
         let before = own.last_counter.replace(counter);
@@ -227,13 +233,13 @@ impl Mix {
         match before {
             Some(before) if before >= counter => {
                 let text = format!("sequence number {counter} was assigned after {before}");
-                Err(Violation::new(Miss::Sequence, text))
+                Err(Violation::new(ViolationKind::Sequence, text))
             }
             _ => Ok(()),
         }
     }
 
-    fn check_multi(&mut self, port: &mut Port<'_, MixSent>, sent: MixSent, response: &Response<'_>) -> Checked {
+    fn check_multi(&mut self, port: &mut ConnectionHandle<'_, MixSent>, sent: MixSent, response: &Response<'_>) -> Checked {
         let Response::Multi(results) = response else { unreachable!("decoded as a multi") };
         let (MixSent::MultiSet { count, .. }
         | MixSent::MultiCreate { count, .. }
@@ -244,7 +250,7 @@ impl Mix {
         };
         if results.len() != count as usize {
             let text = format!("{sent:?}: {} results for {count} operations", results.len());
-            return Err(Violation::new(Miss::List, text));
+            return Err(Violation::new(ViolationKind::List, text));
         }
         for (at, result) in results.iter().enumerate() {
             let at = at as u32;
@@ -266,7 +272,7 @@ impl Mix {
                 (MixSent::MultiGet { first, .. }, Response::Data(data, stat)) => {
                     self.check_read(self.plan.keys.start + first + at, 0, Some(data.unwrap_or(&[])), stat)?;
                 }
-                _ => return Err(Violation::new(Miss::Malformed, format!("{sent:?}: unexpected result type"))),
+                _ => return Err(Violation::new(ViolationKind::Malformed, format!("{sent:?}: unexpected result type"))),
             }
         }
         Ok(())
@@ -279,7 +285,7 @@ impl Mix {
         let newest = known.sent - known.skew;
         if stat.version <= 0 || stat.version > newest {
             let text = format!("key {key}: set produced version {}, but only {newest} were sent", stat.version);
-            return Err(Violation::new(Miss::Version, text));
+            return Err(Violation::new(ViolationKind::Version, text));
         }
         self.learn(key, stat)
     }

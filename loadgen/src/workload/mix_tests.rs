@@ -1,13 +1,13 @@
 //! Tests that the mix accepts correct responses and reports incorrect ones.
 
 use super::super::mix::{Mix, MixPlan, MixSent};
-use super::super::{Port, Workload};
-use crate::access::Access;
-use crate::content::{Content, Directories, Paths, Sizes};
-use crate::meter::{Meter, Shared};
-use crate::session::{Incoming, Reply, Session, Span};
-use crate::spec::{Doing, Operation, Pick, WatchCounts};
-use crate::tally::Miss;
+use super::super::{ConnectionHandle, Workload};
+use crate::access::EncodedAcl;
+use crate::content::{Content, Directories, NodePaths, SizeDistribution};
+use crate::meter::{Meter, SharedRunState};
+use crate::session::{Incoming, OpTiming, Reply, Session};
+use crate::spec::{KeyDistribution, MixEntry, OperationKind, WatchCounts};
+use crate::tally::ViolationKind;
 use falconer::wire::code::Code;
 use falconer::wire::jute::{write_buffer, write_i32, write_string};
 use falconer::wire::record::Stat;
@@ -16,29 +16,29 @@ use falconer::wire::zxid::Zxid;
 use std::sync::Arc;
 
 const SIZE: u32 = 40;
-const SPAN: Span = Span { due_ns: 0, begun_ns: 0 };
+const SPAN: OpTiming = OpTiming { due_ns: 0, begun_ns: 0 };
 
 /// Fixture: a mix with one session and a meter.
-struct Bench {
+struct MixFixture {
     mix: Mix,
     session: Session<MixSent>,
     meter: Meter,
     running: u32,
 }
 
-fn bench(doing: &[Doing], one_server: bool) -> Bench {
-    let operation = |&doing| Operation { doing, weight: 1, ops: [2, 2], ephemeral: false, sequential: false };
+fn bench(doing: &[OperationKind], one_server: bool) -> MixFixture {
+    let operation = |&doing| MixEntry { doing, weight: 1, ops: [2, 2], ephemeral: false, sequential: false };
     let plan = MixPlan {
-        paths: Paths { root: "/r".into(), directories: Directories::Even(10), names: Sizes::Fixed(0) },
-        sizes: Sizes::Fixed(SIZE),
+        paths: NodePaths { root: "/r".into(), directories: Directories::Even(10), names: SizeDistribution::Fixed(0) },
+        sizes: SizeDistribution::Fixed(SIZE),
         keys: 10..12,
         keys_total: 12,
         numbers: 0..2,
         population: 0,
         operations: doing.iter().map(operation).collect(),
-        pick: Pick::Uniform,
+        pick: KeyDistribution::Uniform,
         watch: WatchCounts::default(),
-        access: Access::new(&[]).unwrap(),
+        access: EncodedAcl::new(&[]).unwrap(),
         one_server,
         seed: 1,
     };
@@ -46,13 +46,13 @@ fn bench(doing: &[Doing], one_server: bool) -> Bench {
     let mut bytes = Vec::new();
     response::connect(&mut bytes, 6000, 77, &[1; 16], Some(false));
     session.receive(&bytes, |_, _| {}).unwrap();
-    Bench { mix: Mix::new(plan), session, meter: Meter::new(1, false, None, Arc::new(Shared::default())), running: 0 }
+    MixFixture { mix: Mix::new(plan), session, meter: Meter::new(1, false, None, Arc::new(SharedRunState::default())), running: 0 }
 }
 
-impl Bench {
-    fn port(&mut self, index: usize) -> (&mut Mix, Port<'_, MixSent>) {
-        let Bench { mix, session, meter, running } = self;
-        (mix, Port { index, server: 0, now_ns: 0, session, meter, running })
+impl MixFixture {
+    fn port(&mut self, index: usize) -> (&mut Mix, ConnectionHandle<'_, MixSent>) {
+        let MixFixture { mix, session, meter, running } = self;
+        (mix, ConnectionHandle { index, server: 0, now_ns: 0, session, meter, running })
     }
 
     fn issue(&mut self, index: usize) {
@@ -62,7 +62,7 @@ impl Bench {
     }
 
     /// Delivers a response to connection `index` and returns the violation it causes, if any.
-    fn check(&mut self, index: usize, what: MixSent, err: Code, body: &[u8]) -> Option<Miss> {
+    fn check(&mut self, index: usize, what: MixSent, err: Code, body: &[u8]) -> Option<ViolationKind> {
         let before = self.meter.tally.misses.clone();
         self.running += 1;
         let (mix, mut port) = self.port(index);
@@ -80,15 +80,15 @@ fn stat(version: i32, mzxid: i64) -> Vec<u8> {
 
 fn data_and_stat(key: u32, label: i32, version: i32, mzxid: i64) -> Vec<u8> {
     let (mut body, mut data) = (Vec::new(), Vec::new());
-    Content::new(Sizes::Fixed(SIZE)).write(key, label, &mut data);
+    Content::new(SizeDistribution::Fixed(SIZE)).write(key, label, &mut data);
     write_buffer(&mut body, Some(&data));
     body.extend(stat(version, mzxid));
     body
 }
 
 /// Connection 0 has sent versions 1 and 2 of key 10, and version 1 is acknowledged.
-fn written(one_server: bool) -> Bench {
-    let mut bench = bench(&[Doing::Set], one_server);
+fn written(one_server: bool) -> MixFixture {
+    let mut bench = bench(&[OperationKind::Set], one_server);
     bench.issue(0);
     bench.issue(0);
     assert_eq!(bench.check(0, MixSent::Set { key: 10, label: 1 }, Code::OK, &stat(1, 100)), None);
@@ -109,18 +109,18 @@ fn right_replies_pass() {
 fn stale_and_impossible_reads_are_reported() {
     let mut bench = written(true);
     let get = MixSent::Get { key: 10, floor: 1 };
-    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 0, 0, 90)), Some(Miss::StaleRead));
-    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 3, 3, 102)), Some(Miss::FromTheFuture));
-    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 0, 1, 100)), Some(Miss::Data));
-    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(11, 1, 1, 100)), Some(Miss::Data));
-    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 2, 2, 100)), Some(Miss::Mzxid));
-    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 1, 1, 101)), Some(Miss::Mzxid));
+    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 0, 0, 90)), Some(ViolationKind::StaleRead));
+    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 3, 3, 102)), Some(ViolationKind::FromTheFuture));
+    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 0, 1, 100)), Some(ViolationKind::Data));
+    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(11, 1, 1, 100)), Some(ViolationKind::Data));
+    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 2, 2, 100)), Some(ViolationKind::Mzxid));
+    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 1, 1, 101)), Some(ViolationKind::Mzxid));
 }
 
 #[test]
 fn a_lost_or_doubled_write_shows_in_the_version() {
     for got in [1, 3] {
-        assert_eq!(written(true).check(0, MixSent::Set { key: 10, label: 2 }, Code::OK, &stat(got, 105)), Some(Miss::Version));
+        assert_eq!(written(true).check(0, MixSent::Set { key: 10, label: 2 }, Code::OK, &stat(got, 105)), Some(ViolationKind::Version));
     }
 }
 
@@ -130,23 +130,23 @@ fn a_lost_connection_leaves_room_for_what_nobody_knows_and_no_more() {
     bench.mix.lost(0, MixSent::Set { key: 10, label: 2 });
     let get = MixSent::Get { key: 10, floor: 1 };
     assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 1, 1, 100)), None);
-    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 0, 1, 100)), Some(Miss::Data));
+    assert_eq!(bench.check(0, get, Code::OK, &data_and_stat(10, 0, 1, 100)), Some(ViolationKind::Data));
     bench.issue(0);
     // The lost set was not applied: the third set produces version 2, which resolves the uncertainty.
     assert_eq!(bench.check(0, MixSent::Set { key: 10, label: 3 }, Code::OK, &stat(2, 107)), None);
     assert_eq!(bench.check(0, MixSent::Get { key: 10, floor: 2 }, Code::OK, &data_and_stat(10, 3, 2, 107)), None);
     bench.issue(0);
-    assert_eq!(bench.check(0, MixSent::Set { key: 10, label: 4 }, Code::OK, &stat(4, 108)), Some(Miss::Version));
+    assert_eq!(bench.check(0, MixSent::Set { key: 10, label: 4 }, Code::OK, &stat(4, 108)), Some(ViolationKind::Version));
     let entry = bench.mix.ledger().keys[0];
     assert_eq!((entry.version_min, entry.version_max, entry.label), (3, 3, 4));
 }
 
 /// Returns the minimum version that a connection's next read of key 10 accepts.
-fn floor(bench: &mut Bench, index: usize) -> i32 {
+fn floor(bench: &mut MixFixture, index: usize) -> i32 {
     for _ in 0..100 {
-        let Bench { mix, meter, running, .. } = &mut *bench;
-        let mut fresh = self::bench(&[Doing::Get], true).session;
-        let port = &mut Port { index, server: 0, now_ns: 0, session: &mut fresh, meter, running };
+        let MixFixture { mix, meter, running, .. } = &mut *bench;
+        let mut fresh = self::bench(&[OperationKind::Get], true).session;
+        let port = &mut ConnectionHandle { index, server: 0, now_ns: 0, session: &mut fresh, meter, running };
         mix.issue(port, SPAN);
         let (mut reply, mut sent) = (Vec::new(), None);
         response::reply(&mut reply, 1, Zxid(1), Code::OK);
@@ -168,29 +168,29 @@ fn floor(bench: &mut Bench, index: usize) -> i32 {
 fn the_writer_reads_its_own_write_and_others_what_was_confirmed() {
     for (one_server, expected) in [(true, [2, 1]), (false, [2, 0])] {
         let mut bench = written(one_server);
-        bench.mix.plan.operations[0].doing = Doing::Get;
+        bench.mix.plan.operations[0].doing = OperationKind::Get;
         assert_eq!([floor(&mut bench, 0), floor(&mut bench, 1)], expected);
     }
 }
 
 #[test]
 fn error_codes_cut_replies_and_wrong_paths_are_reported() {
-    let mut bench = bench(&[Doing::Create], true);
+    let mut bench = bench(&[OperationKind::Create], true);
     let sent = MixSent::Create { sequence: 0 };
-    assert_eq!(bench.check(0, sent, Code::NODE_EXISTS, &[]), Some(Miss::Code));
+    assert_eq!(bench.check(0, sent, Code::NODE_EXISTS, &[]), Some(ViolationKind::Code));
     assert_eq!(bench.meter.tally.codes[&-110], 1);
-    assert_eq!(bench.check(0, sent, Code::OK, &[0, 0]), Some(Miss::Malformed));
+    assert_eq!(bench.check(0, sent, Code::OK, &[0, 0]), Some(ViolationKind::Malformed));
     let mut body = Vec::new();
     write_string(&mut body, "/r/c0000/n00000000");
     assert_eq!(bench.check(0, sent, Code::OK, &body), None);
-    assert_eq!(bench.check(0, MixSent::Create { sequence: 1 }, Code::OK, &body), Some(Miss::Path));
+    assert_eq!(bench.check(0, MixSent::Create { sequence: 1 }, Code::OK, &body), Some(ViolationKind::Path));
     body.push(0);
-    assert_eq!(bench.check(0, sent, Code::OK, &body), Some(Miss::Malformed));
+    assert_eq!(bench.check(0, sent, Code::OK, &body), Some(ViolationKind::Malformed));
 }
 
 #[test]
 fn a_list_must_hold_exactly_the_keys() {
-    let mut bench = bench(&[Doing::List], true);
+    let mut bench = bench(&[OperationKind::List], true);
     let body = |names: &[&str], children: i32| {
         let mut body = Vec::new();
         write_i32(&mut body, names.len() as i32);
@@ -200,14 +200,14 @@ fn a_list_must_hold_exactly_the_keys() {
     };
     let list = MixSent::List { dir: 1 };
     assert_eq!(bench.check(0, list, Code::OK, &body(&["k0000011", "k0000010"], 2)), None);
-    assert_eq!(bench.check(0, list, Code::OK, &body(&["k0000011"], 1)), Some(Miss::List));
-    assert_eq!(bench.check(0, list, Code::OK, &body(&["k0000011", "k0000010"], 3)), Some(Miss::List));
-    assert_eq!(bench.check(0, list, Code::OK, &body(&["k0000011", "k0000011"], 2)), Some(Miss::List));
+    assert_eq!(bench.check(0, list, Code::OK, &body(&["k0000011"], 1)), Some(ViolationKind::List));
+    assert_eq!(bench.check(0, list, Code::OK, &body(&["k0000011", "k0000010"], 3)), Some(ViolationKind::List));
+    assert_eq!(bench.check(0, list, Code::OK, &body(&["k0000011", "k0000011"], 2)), Some(ViolationKind::List));
 }
 
 #[test]
 fn sequence_numbers_must_grow() {
-    let mut bench = bench(&[Doing::Create], true);
+    let mut bench = bench(&[OperationKind::Create], true);
     bench.mix.own[0].awaited = 3;
     let path = |name: &str| {
         let mut body = Vec::new();
@@ -216,8 +216,8 @@ fn sequence_numbers_must_grow() {
     };
     let sent = MixSent::CreateSequential;
     assert_eq!(bench.check(0, sent, Code::OK, &path("s-0000000007")), None);
-    assert_eq!(bench.check(0, sent, Code::OK, &path("s-0000000007")), Some(Miss::Sequence));
-    assert_eq!(bench.check(0, sent, Code::OK, &path("s-8")), Some(Miss::Path));
+    assert_eq!(bench.check(0, sent, Code::OK, &path("s-0000000007")), Some(ViolationKind::Sequence));
+    assert_eq!(bench.check(0, sent, Code::OK, &path("s-8")), Some(ViolationKind::Path));
     let mut ledger = bench.mix.ledger();
     assert_eq!(ledger.repeated_sequences(), [("/r/q0000".to_string(), 7)]);
     assert_eq!(ledger.children["/r/q0000"], (2, 2));
@@ -225,7 +225,7 @@ fn sequence_numbers_must_grow() {
 
 #[test]
 fn a_multi_is_checked_part_by_part() {
-    let mut bench = bench(&[Doing::MultiSet], true);
+    let mut bench = bench(&[OperationKind::MultiSet], true);
     bench.issue(0);
     let sent = MixSent::MultiSet { first: 0, count: 1 };
     let body = |version: i32| {
@@ -235,17 +235,17 @@ fn a_multi_is_checked_part_by_part() {
         response::multi_end(&mut body);
         body
     };
-    assert_eq!(bench.check(0, sent, Code::OK, &body(2)), Some(Miss::Version));
+    assert_eq!(bench.check(0, sent, Code::OK, &body(2)), Some(ViolationKind::Version));
     assert_eq!(bench.check(0, sent, Code::OK, &body(1)), None);
     let mut refused = Vec::new();
     response::multi_error(&mut refused, Code::BAD_VERSION);
     response::multi_end(&mut refused);
-    assert_eq!(bench.check(0, sent, Code::OK, &refused), Some(Miss::Code));
+    assert_eq!(bench.check(0, sent, Code::OK, &refused), Some(ViolationKind::Code));
 }
 
 #[test]
 fn creates_and_deletes_keep_the_population() {
-    let mut bench = bench(&[Doing::Create, Doing::Delete], true);
+    let mut bench = bench(&[OperationKind::Create, OperationKind::Delete], true);
     bench.mix.plan.population = 20;
     bench.mix.own[0].next = 20;
     for _ in 0..5000 {

@@ -16,7 +16,7 @@ mod storm;
 mod sweep;
 mod watching;
 
-pub use discovery::{Directory, Discovery};
+pub use discovery::{Discovery, DiscoveryShared};
 pub use fill::Fill;
 pub use idle::Idle;
 pub use ledger::{KeyEntry, Ledger, OwnEntry};
@@ -25,18 +25,18 @@ pub use mix::{Mix, MixPlan};
 pub use queue::Queue;
 pub use registry::Registry;
 pub use storm::Storm;
-pub use sweep::Sweep;
+pub use sweep::FinalCheck;
 
 use crate::meter::Meter;
-use crate::session::{Reply, Session, Span};
-use crate::tally::{Miss, Op, Violation};
+use crate::session::{OpTiming, Reply, Session};
+use crate::tally::{Op, Violation, ViolationKind};
 use falconer::wire::code::Code;
-use falconer::wire::jute::{Malformed, Reader};
+use falconer::wire::jute::{JuteReader, Malformed};
 use falconer::wire::request::Request;
 use falconer::wire::response::WatchEvent;
 
 /// A workload's handle to one connection, valid during a callback.
-pub struct Port<'a, S> {
+pub struct ConnectionHandle<'a, S> {
     /// Index of the connection within its worker.
     pub index: usize,
     /// Index into the server list.
@@ -48,14 +48,14 @@ pub struct Port<'a, S> {
     pub running: &'a mut u32,
 }
 
-impl<S> Port<'_, S> {
+impl<S> ConnectionHandle<'_, S> {
     /// Sends one request of an operation.
-    pub fn send(&mut self, request: &Request<'_>, what: S, span: Span) {
+    pub fn send(&mut self, request: &Request<'_>, what: S, span: OpTiming) {
         self.session.send(request, what, span, self.now_ns);
     }
 
     /// Completes an operation successfully.
-    pub fn done(&mut self, op: Op, span: Span) {
+    pub fn done(&mut self, op: Op, span: OpTiming) {
         *self.running -= 1;
         self.meter.done(op, self.server, span, self.now_ns);
     }
@@ -67,7 +67,7 @@ impl<S> Port<'_, S> {
     }
 
     /// Completes an operation with `result`.
-    pub fn ended(&mut self, op: Op, span: Span, result: Result<(), Violation>) {
+    pub fn ended(&mut self, op: Op, span: OpTiming, result: Result<(), Violation>) {
         match result {
             Ok(()) => self.done(op, span),
             Err(violation) => self.failed(violation),
@@ -77,7 +77,7 @@ impl<S> Port<'_, S> {
     /// Counts an unexpected error code and returns it as a violation.
     pub fn bad_code(&mut self, what: &str, code: Code) -> Violation {
         *self.meter.tally.codes.entry(code.0).or_default() += 1;
-        Violation::new(Miss::Code, format!("{what}: error {code} ({})", code.name()))
+        Violation::new(ViolationKind::Code, format!("{what}: error {code} ({})", code.name()))
     }
 }
 
@@ -87,18 +87,18 @@ pub trait Workload: Send + 'static {
     type Sent: Copy + Send;
 
     /// Called when a session is opened or resumed.
-    fn opened(&mut self, _port: &mut Port<'_, Self::Sent>) {}
+    fn opened(&mut self, _port: &mut ConnectionHandle<'_, Self::Sent>) {}
 
     /// Starts the connection's next operation, which the worker counts as in flight. Returns false if there are none left.
-    fn issue(&mut self, port: &mut Port<'_, Self::Sent>, span: Span) -> bool;
+    fn issue(&mut self, port: &mut ConnectionHandle<'_, Self::Sent>, span: OpTiming) -> bool;
 
     /// Handles a response, completing or continuing its operation.
-    fn reply(&mut self, port: &mut Port<'_, Self::Sent>, reply: &Reply<'_, Self::Sent>);
+    fn reply(&mut self, port: &mut ConnectionHandle<'_, Self::Sent>, reply: &Reply<'_, Self::Sent>);
 
     /// Handles a watch event.
-    fn event(&mut self, port: &mut Port<'_, Self::Sent>, event: &WatchEvent<'_>) {
+    fn event(&mut self, port: &mut ConnectionHandle<'_, Self::Sent>, event: &WatchEvent<'_>) {
         let text = format!("unexpected watch event for {}: no watch was set", event.path);
-        port.meter.violation(Violation::new(Miss::DuplicateEvent, text));
+        port.meter.violation(Violation::new(ViolationKind::DuplicateEvent, text));
     }
 
     /// Called for each request lost with its connection. The request may or may not have been applied.
@@ -108,7 +108,7 @@ pub trait Workload: Send + 'static {
     fn expired(&mut self, _index: usize) {}
 
     /// Called on an idle connection at the end of the run, to send final checks. Returns true when none remain.
-    fn settle(&mut self, _port: &mut Port<'_, Self::Sent>) -> bool {
+    fn settle(&mut self, _port: &mut ConnectionHandle<'_, Self::Sent>) -> bool {
         true
     }
 
@@ -121,7 +121,7 @@ pub trait Workload: Send + 'static {
 
 /// Returns the sequence numbers in a child list: the digits after the last `-` of each name.
 fn sequence_numbers(body: &[u8]) -> Result<Vec<u32>, Malformed> {
-    let mut reader = Reader::new(body);
+    let mut reader = JuteReader::new(body);
     let count = reader.vector(4)?.unwrap_or(0);
     (0..count)
         .map(|_| {

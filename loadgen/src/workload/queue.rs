@@ -3,13 +3,13 @@
 //!
 //! Verifies that no item is dequeued twice and that the right number of items remains at the end.
 
-use super::{Ledger, Port, Workload, sequence_numbers};
-use crate::content::{Content, Dice, Paths, Sizes};
-use crate::session::{Reply, Span};
-use crate::tally::{Miss, Op, Violation};
+use super::{ConnectionHandle, Ledger, Workload, sequence_numbers};
+use crate::content::{Content, NodePaths, SizeDistribution, XorShiftRng};
+use crate::session::{OpTiming, Reply};
+use crate::tally::{Op, Violation, ViolationKind};
 use falconer::wire::code::Code;
 use falconer::wire::create_mode::CreateMode;
-use falconer::wire::request::{Create, OPEN_ACL, Request};
+use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
 use std::ops::Range;
 
 const NAME: &str = "/item-";
@@ -20,7 +20,7 @@ const LENGTH_MAX: usize = 500;
 
 /// The request that a response belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum QueueStep {
     Put,
     List,
     Take(u32),
@@ -28,7 +28,7 @@ pub enum Step {
 
 /// The queue workload of one worker. Each queue is a directory.
 pub struct Queue {
-    paths: Paths,
+    paths: NodePaths,
     numbers: Range<u32>,
     queues: u32,
     content: Content,
@@ -38,13 +38,13 @@ pub struct Queue {
     balance: Vec<i64>,
     /// Dequeued items, by queue.
     taken: Vec<Vec<u32>>,
-    dice: Dice,
+    dice: XorShiftRng,
     path: String,
     data: Vec<u8>,
 }
 
 impl Queue {
-    pub fn new(paths: Paths, sizes: Sizes, numbers: Range<u32>, queues: u32, seed: u64) -> Queue {
+    pub fn new(paths: NodePaths, sizes: SizeDistribution, numbers: Range<u32>, queues: u32, seed: u64) -> Queue {
         Queue {
             paths,
             queues,
@@ -52,7 +52,7 @@ impl Queue {
             seen_length: vec![0; numbers.len()],
             balance: vec![0; queues as usize],
             taken: vec![Vec::new(); queues as usize],
-            dice: Dice::new(seed ^ u64::from(numbers.start) << 32),
+            dice: XorShiftRng::new(seed ^ u64::from(numbers.start) << 32),
             numbers,
             path: String::new(),
             data: Vec::new(),
@@ -64,32 +64,32 @@ impl Queue {
         ((self.numbers.start + index as u32) / 2) % self.queues
     }
 
-    fn put(&mut self, port: &mut Port<'_, Step>, span: Span) {
+    fn put(&mut self, port: &mut ConnectionHandle<'_, QueueStep>, span: OpTiming) {
         let queue = self.queue_of(port.index);
         self.paths.line(&mut self.path, queue);
         self.path += NAME;
         self.content.write(self.numbers.start + port.index as u32, 0, &mut self.data);
         let path = self.path.as_str().into();
-        let create = Create { path, data: Some(&self.data), acl: OPEN_ACL, mode: CreateMode::PersistentSequential };
-        port.send(&Request::Create(create), Step::Put, span);
+        let create = CreateRequest { path, data: Some(&self.data), acl: OPEN_ACL, mode: CreateMode::PersistentSequential };
+        port.send(&Request::Create(create), QueueStep::Put, span);
     }
 
-    fn list(&mut self, port: &mut Port<'_, Step>, span: Span) {
+    fn list(&mut self, port: &mut ConnectionHandle<'_, QueueStep>, span: OpTiming) {
         let queue = self.queue_of(port.index);
         self.paths.line(&mut self.path, queue);
-        port.send(&Request::GetChildren { path: self.path.as_str().into(), watch: false }, Step::List, span);
+        port.send(&Request::GetChildren { path: self.path.as_str().into(), watch: false }, QueueStep::List, span);
     }
 
-    fn step(&mut self, port: &mut Port<'_, Step>, reply: &Reply<'_, Step>) -> Result<(), Violation> {
+    fn step(&mut self, port: &mut ConnectionHandle<'_, QueueStep>, reply: &Reply<'_, QueueStep>) -> Result<(), Violation> {
         let queue = self.queue_of(port.index) as usize;
         match (reply.what, reply.header.err) {
-            (Step::Put, Code::OK) => {
+            (QueueStep::Put, Code::OK) => {
                 self.balance[queue] += 1;
                 self.seen_length[port.index] += 1;
                 port.done(Op::Enqueue, reply.span);
             }
-            (Step::List, Code::OK) => {
-                let malformed = |_| Violation::new(Miss::Malformed, "queue: malformed child list");
+            (QueueStep::List, Code::OK) => {
+                let malformed = |_| Violation::new(ViolationKind::Malformed, "queue: malformed child list");
                 let mut items = sequence_numbers(reply.body).map_err(malformed)?;
                 self.seen_length[port.index] = items.len();
                 if items.is_empty() {
@@ -101,16 +101,16 @@ impl Queue {
                 let item = items[self.dice.below(AMONG_FIRST.min(items.len() as u32)) as usize];
                 self.paths.line(&mut self.path, queue as u32);
                 self.path += &format!("{NAME}{item:010}");
-                port.send(&Request::Delete { path: self.path.as_str().into(), version: -1 }, Step::Take(item), reply.span);
+                port.send(&Request::Delete { path: self.path.as_str().into(), version: -1 }, QueueStep::Take(item), reply.span);
             }
-            (Step::Take(item), Code::OK) => {
+            (QueueStep::Take(item), Code::OK) => {
                 self.balance[queue] -= 1;
                 self.taken[queue].push(item);
                 self.seen_length[port.index] = self.seen_length[port.index].saturating_sub(1);
                 port.done(Op::Dequeue, reply.span);
             }
             // Another consumer took the item first.
-            (Step::Take(_), Code::NO_NODE) => self.list(port, reply.span),
+            (QueueStep::Take(_), Code::NO_NODE) => self.list(port, reply.span),
             (step, code) => return Err(port.bad_code(&format!("queue {queue}: {step:?}"), code)),
         }
         Ok(())
@@ -118,9 +118,9 @@ impl Queue {
 }
 
 impl Workload for Queue {
-    type Sent = Step;
+    type Sent = QueueStep;
 
-    fn issue(&mut self, port: &mut Port<'_, Step>, span: Span) -> bool {
+    fn issue(&mut self, port: &mut ConnectionHandle<'_, QueueStep>, span: OpTiming) -> bool {
         let produces = (self.numbers.start + port.index as u32).is_multiple_of(2);
         match produces && self.seen_length[port.index] < LENGTH_MAX {
             true => self.put(port, span),
@@ -129,7 +129,7 @@ impl Workload for Queue {
         true
     }
 
-    fn reply(&mut self, port: &mut Port<'_, Step>, reply: &Reply<'_, Step>) {
+    fn reply(&mut self, port: &mut ConnectionHandle<'_, QueueStep>, reply: &Reply<'_, QueueStep>) {
         if let Err(violation) = self.step(port, reply) {
             port.failed(violation);
         }

@@ -3,12 +3,12 @@
 //!
 //! Verifies that each event is expected, arrives once and precedes any response that shows the change, and that none is missing at the end.
 
-use super::{KeyEntry, Ledger, Port, Workload};
-use crate::content::{Content, Paths, Sizes};
-use crate::session::{Reply, Span};
-use crate::tally::{Miss, Op, Violation};
+use super::{ConnectionHandle, KeyEntry, Ledger, Workload};
+use crate::content::{Content, NodePaths, SizeDistribution};
+use crate::session::{OpTiming, Reply};
+use crate::tally::{Op, Violation, ViolationKind};
 use falconer::wire::code::Code;
-use falconer::wire::jute::{Malformed, Reader};
+use falconer::wire::jute::{JuteReader, Malformed};
 use falconer::wire::record::Stat;
 use falconer::wire::request::Request;
 use falconer::wire::response::WatchEvent;
@@ -19,7 +19,7 @@ const REMEMBERED: usize = 256;
 
 /// The request that a response belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Asked {
+pub enum RegistryRequest {
     /// Reads and watches the connection's `slot`-th key.
     Watch {
         slot: u32,
@@ -36,14 +36,14 @@ pub enum Asked {
 
 /// A watched key, and the version at which its pending watch was set.
 #[derive(Clone, Copy)]
-struct Watched {
+struct WatchedKey {
     offset: u32,
     armed_at: Option<i32>,
 }
 
 /// The write history of a key.
 #[derive(Clone)]
-struct Key {
+struct RegistryKey {
     sent: i32,
     /// Due time of each version, indexed by version modulo [`REMEMBERED`].
     due_ns: Vec<u64>,
@@ -51,12 +51,12 @@ struct Key {
 
 /// The registry workload of one worker.
 pub struct Registry {
-    paths: Paths,
+    paths: NodePaths,
     content: Content,
     first_key: u32,
-    keys: Vec<Key>,
+    keys: Vec<RegistryKey>,
     /// Watched keys, by connection.
-    watched: Vec<Vec<Watched>>,
+    watched: Vec<Vec<WatchedKey>>,
     /// Counter that selects the next key to write.
     next: u32,
     settled: Vec<bool>,
@@ -66,17 +66,17 @@ pub struct Registry {
 
 impl Registry {
     /// Each connection watches `watches` keys, chosen by its index.
-    pub fn new(paths: Paths, sizes: Sizes, keys: Range<u32>, connections: usize, watches: u32) -> Registry {
+    pub fn new(paths: NodePaths, sizes: SizeDistribution, keys: Range<u32>, connections: usize, watches: u32) -> Registry {
         let count = keys.len() as u32;
         let spread = |connection: u32| {
-            let slot = move |slot: u32| Watched { offset: (connection * watches + slot) % count, armed_at: None };
+            let slot = move |slot: u32| WatchedKey { offset: (connection * watches + slot) % count, armed_at: None };
             (0..watches.min(count)).map(slot).collect()
         };
         Registry {
             paths,
             content: Content::new(sizes),
             first_key: keys.start,
-            keys: vec![Key { sent: 0, due_ns: vec![0; REMEMBERED] }; keys.len()],
+            keys: vec![RegistryKey { sent: 0, due_ns: vec![0; REMEMBERED] }; keys.len()],
             watched: (0..connections as u32).map(spread).collect(),
             next: 0,
             settled: vec![false; connections],
@@ -85,32 +85,32 @@ impl Registry {
         }
     }
 
-    fn read(&mut self, port: &mut Port<'_, Asked>, slot: u32, watch: bool) {
+    fn read(&mut self, port: &mut ConnectionHandle<'_, RegistryRequest>, slot: u32, watch: bool) {
         let offset = self.watched[port.index][slot as usize].offset;
         self.paths.key(&mut self.path, self.first_key + offset);
-        let span = Span { due_ns: port.now_ns, begun_ns: port.now_ns };
-        let asked = if watch { Asked::Watch { slot } } else { Asked::Last { slot } };
+        let span = OpTiming { due_ns: port.now_ns, begun_ns: port.now_ns };
+        let asked = if watch { RegistryRequest::Watch { slot } } else { RegistryRequest::Last { slot } };
         *port.running += 1;
         port.send(&Request::GetData { path: self.path.as_str().into(), watch }, asked, span);
     }
 
-    fn take_read(&mut self, port: &mut Port<'_, Asked>, slot: u32, watch: bool, body: &[u8]) -> Result<(), Violation> {
+    fn on_read(&mut self, port: &mut ConnectionHandle<'_, RegistryRequest>, slot: u32, watch: bool, body: &[u8]) -> Result<(), Violation> {
         let watched = self.watched[port.index][slot as usize];
         let key = self.first_key + watched.offset;
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("key {key}: malformed response"));
-        let mut reader = Reader::new(body);
+        let malformed = |_: Malformed| Violation::new(ViolationKind::Malformed, format!("key {key}: malformed response"));
+        let mut reader = JuteReader::new(body);
         let data = reader.buffer().map_err(malformed)?.unwrap_or(&[]);
         let stat = Stat::decode(&mut reader).map_err(malformed)?;
         if stat.version > self.keys[watched.offset as usize].sent || !self.content.matches(key, stat.version, data) {
             let text = format!("key {key}: the data of version {} is not what was written", stat.version);
-            return Err(Violation::new(Miss::Data, text));
+            return Err(Violation::new(ViolationKind::Data, text));
         }
         // An event must arrive before any response that shows its change.
         if let Some(armed_at) = watched.armed_at
             && stat.version > armed_at
         {
             let text = format!("key {key}: watched at version {armed_at}, now {}, and no event", stat.version);
-            return Err(Violation::new(Miss::LostEvent, text));
+            return Err(Violation::new(ViolationKind::LostEvent, text));
         }
         if watch {
             self.watched[port.index][slot as usize].armed_at = Some(stat.version);
@@ -118,28 +118,31 @@ impl Registry {
         Ok(())
     }
 
-    fn take_set(&mut self, offset: u32, version: i32, body: &[u8]) -> Result<(), Violation> {
+    fn on_set(&mut self, offset: u32, version: i32, body: &[u8]) -> Result<(), Violation> {
         let key = self.first_key + offset;
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("key {key}: malformed response"));
-        let stat = Stat::decode(&mut Reader::new(body)).map_err(malformed)?;
+        let malformed = |_: Malformed| Violation::new(ViolationKind::Malformed, format!("key {key}: malformed response"));
+        let stat = Stat::decode(&mut JuteReader::new(body)).map_err(malformed)?;
         match stat.version == version {
             true => Ok(()),
-            false => Err(Violation::new(Miss::Version, format!("key {key}: set produced version {} instead of {version}", stat.version))),
+            false => Err(Violation::new(
+                ViolationKind::Version,
+                format!("key {key}: set produced version {} instead of {version}", stat.version),
+            )),
         }
     }
 }
 
 impl Workload for Registry {
-    type Sent = Asked;
+    type Sent = RegistryRequest;
 
-    fn opened(&mut self, port: &mut Port<'_, Asked>) {
+    fn opened(&mut self, port: &mut ConnectionHandle<'_, RegistryRequest>) {
         for slot in 0..self.watched[port.index].len() as u32 {
             self.read(port, slot, true);
         }
     }
 
     /// Writes the connection's next key. Key n belongs to connection n modulo the number of connections.
-    fn issue(&mut self, port: &mut Port<'_, Asked>, span: Span) -> bool {
+    fn issue(&mut self, port: &mut ConnectionHandle<'_, RegistryRequest>, span: OpTiming) -> bool {
         let (connections, count) = (self.watched.len() as u32, self.keys.len() as u32);
         let own = (count - port.index as u32).div_ceil(connections);
         let offset = port.index as u32 + connections * (self.next % own);
@@ -151,34 +154,34 @@ impl Workload for Registry {
         self.paths.key(&mut self.path, number);
         self.content.write(number, version, &mut self.data);
         let request = Request::SetData { path: self.path.as_str().into(), data: Some(&self.data), version: -1 };
-        port.send(&request, Asked::Set { offset, version }, span);
+        port.send(&request, RegistryRequest::Set { offset, version }, span);
         true
     }
 
-    fn reply(&mut self, port: &mut Port<'_, Asked>, reply: &Reply<'_, Asked>) {
+    fn reply(&mut self, port: &mut ConnectionHandle<'_, RegistryRequest>, reply: &Reply<'_, RegistryRequest>) {
         let (op, result) = match (reply.what, reply.header.err) {
-            (Asked::Watch { slot }, Code::OK) => (Op::Get, self.take_read(port, slot, true, reply.body)),
-            (Asked::Last { slot }, Code::OK) => (Op::Get, self.take_read(port, slot, false, reply.body)),
-            (Asked::Set { offset, version }, Code::OK) => (Op::Set, self.take_set(offset, version, reply.body)),
+            (RegistryRequest::Watch { slot }, Code::OK) => (Op::Get, self.on_read(port, slot, true, reply.body)),
+            (RegistryRequest::Last { slot }, Code::OK) => (Op::Get, self.on_read(port, slot, false, reply.body)),
+            (RegistryRequest::Set { offset, version }, Code::OK) => (Op::Set, self.on_set(offset, version, reply.body)),
             (asked, code) => (Op::Set, Err(port.bad_code(&format!("{asked:?}"), code))),
         };
         port.ended(op, reply.span, result);
     }
 
-    fn event(&mut self, port: &mut Port<'_, Asked>, event: &WatchEvent<'_>) {
+    fn event(&mut self, port: &mut ConnectionHandle<'_, RegistryRequest>, event: &WatchEvent<'_>) {
         let key = event.path.rsplit_once("/k").and_then(|(_, digits)| digits.parse::<u32>().ok());
         let offset = key.and_then(|key| key.checked_sub(self.first_key));
         let slot = self.watched[port.index].iter().position(|watched| Some(watched.offset) == offset);
         let armed_at = slot.and_then(|slot| self.watched[port.index][slot].armed_at.take());
         let (Some(slot), Some(offset), Some(armed_at)) = (slot, offset, armed_at) else {
             let text = format!("unexpected or duplicate event for {}", event.path);
-            return port.meter.violation(Violation::new(Miss::DuplicateEvent, text));
+            return port.meter.violation(Violation::new(ViolationKind::DuplicateEvent, text));
         };
         // The event is for the first change after the watch was set.
         let key = &self.keys[offset as usize];
         if ((key.sent - armed_at) as usize) < REMEMBERED {
             let due_ns = key.due_ns[(armed_at + 1) as usize % REMEMBERED];
-            let span = Span { due_ns, begun_ns: due_ns };
+            let span = OpTiming { due_ns, begun_ns: due_ns };
             port.meter.done(Op::Notify, port.server, span, port.now_ns);
         }
         // A closing session sends no more requests.
@@ -187,7 +190,7 @@ impl Workload for Registry {
         }
     }
 
-    fn settle(&mut self, port: &mut Port<'_, Asked>) -> bool {
+    fn settle(&mut self, port: &mut ConnectionHandle<'_, RegistryRequest>) -> bool {
         if std::mem::replace(&mut self.settled[port.index], true) {
             return true;
         }
@@ -202,7 +205,7 @@ impl Workload for Registry {
     }
 
     fn ledger(self) -> Ledger {
-        let entry = |(at, key): (usize, &Key)| KeyEntry {
+        let entry = |(at, key): (usize, &RegistryKey)| KeyEntry {
             key: self.first_key + at as u32,
             version_min: key.sent,
             version_max: key.sent,

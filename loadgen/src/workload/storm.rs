@@ -1,7 +1,7 @@
 //! Session churn. Each operation closes a session; the worker then opens a new one and times its handshake.
 
-use super::{Ledger, Port, Workload};
-use crate::session::{Reply, Span};
+use super::{ConnectionHandle, Ledger, Workload};
+use crate::session::{OpTiming, Reply};
 use crate::tally::Op;
 
 /// A workload that only opens and closes sessions.
@@ -10,14 +10,14 @@ pub struct Storm;
 impl Workload for Storm {
     type Sent = ();
 
-    fn issue(&mut self, port: &mut Port<'_, ()>, _span: Span) -> bool {
+    fn issue(&mut self, port: &mut ConnectionHandle<'_, ()>, _span: OpTiming) -> bool {
         port.session.close(port.now_ns);
         // The timed operation is the handshake that follows.
         *port.running -= 1;
         true
     }
 
-    fn reply(&mut self, _port: &mut Port<'_, ()>, _reply: &Reply<'_, ()>) {}
+    fn reply(&mut self, _port: &mut ConnectionHandle<'_, ()>, _reply: &Reply<'_, ()>) {}
 
     fn usual_op(&self) -> Op {
         Op::Connect

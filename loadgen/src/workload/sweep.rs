@@ -1,18 +1,18 @@
 //! The read-only final check: every key has its acknowledged version and data, every created node exists, and no deleted node remains. Each
 //! session starts with a sync, so that a lagging server catches up first.
 
-use super::{KeyEntry, Ledger, OwnEntry, Port, Workload};
-use crate::content::{Content, Paths, Sizes};
-use crate::session::{Reply, Span};
-use crate::tally::{Miss, Op, Violation};
+use super::{ConnectionHandle, KeyEntry, Ledger, OwnEntry, Workload};
+use crate::content::{Content, NodePaths, SizeDistribution};
+use crate::session::{OpTiming, Reply};
+use crate::tally::{Op, Violation, ViolationKind};
 use falconer::wire::code::Code;
-use falconer::wire::jute::{Malformed, Reader};
+use falconer::wire::jute::{JuteReader, Malformed};
 use falconer::wire::record::Stat;
 use falconer::wire::request::Request;
 
 /// The request that a response belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Look {
+pub enum SweepRequest {
     Sync,
     /// Index into the ledger's keys.
     Key(usize),
@@ -25,8 +25,8 @@ pub enum Look {
 }
 
 /// Verifies one worker's part of the ledger.
-pub struct Sweep {
-    paths: Paths,
+pub struct FinalCheck {
+    paths: NodePaths,
     content: Content,
     keys: Vec<KeyEntry>,
     own: Vec<OwnEntry>,
@@ -37,10 +37,10 @@ pub struct Sweep {
     path: String,
 }
 
-impl Sweep {
-    pub fn new(paths: Paths, sizes: Sizes, ledger: Ledger) -> Sweep {
+impl FinalCheck {
+    pub fn new(paths: NodePaths, sizes: SizeDistribution, ledger: Ledger) -> FinalCheck {
         let first = ledger.own.first().map_or(0, |entry| entry.sequences.start);
-        Sweep {
+        FinalCheck {
             paths,
             content: Content::new(sizes),
             keys: ledger.keys,
@@ -53,45 +53,45 @@ impl Sweep {
         }
     }
 
-    fn next(&mut self) -> Option<Look> {
+    fn next(&mut self) -> Option<SweepRequest> {
         if self.next_key < self.keys.len() {
             self.next_key += 1;
-            return Some(Look::Key(self.next_key - 1));
+            return Some(SweepRequest::Key(self.next_key - 1));
         }
         while let Some(own) = self.own.get(self.next_own.0) {
             let (entry, sequence) = self.next_own;
             if sequence < own.sequences.end {
                 self.next_own.1 += 1;
-                return Some(Look::Own { entry, sequence });
+                return Some(SweepRequest::Own { entry, sequence });
             }
             self.next_own = (entry + 1, self.own.get(entry + 1).map_or(0, |own| own.sequences.start));
         }
         self.next_children += 1;
-        (self.next_children <= self.children.len()).then(|| Look::Children(self.next_children - 1))
+        (self.next_children <= self.children.len()).then(|| SweepRequest::Children(self.next_children - 1))
     }
 
-    fn write_path(&mut self, look: Look) {
+    fn write_path(&mut self, look: SweepRequest) {
         match look {
-            Look::Sync => self.path.clone_from(&self.paths.root),
-            Look::Key(at) => self.paths.key(&mut self.path, self.keys[at].key),
-            Look::Own { entry, sequence } => self.paths.own(&mut self.path, self.own[entry].number, sequence),
-            Look::Children(at) => self.path.clone_from(&self.children[at].0),
+            SweepRequest::Sync => self.path.clone_from(&self.paths.root),
+            SweepRequest::Key(at) => self.paths.key(&mut self.path, self.keys[at].key),
+            SweepRequest::Own { entry, sequence } => self.paths.own(&mut self.path, self.own[entry].number, sequence),
+            SweepRequest::Children(at) => self.path.clone_from(&self.children[at].0),
         }
     }
 
-    fn check(&mut self, look: Look, err: Code, body: &[u8]) -> Result<(), Violation> {
-        let lost = |what: String| Err(Violation::new(Miss::LostWrite, format!("final check: {what}")));
+    fn check(&mut self, look: SweepRequest, err: Code, body: &[u8]) -> Result<(), Violation> {
+        let lost = |what: String| Err(Violation::new(ViolationKind::LostWrite, format!("final check: {what}")));
         self.write_path(look);
         let path = &self.path;
-        let malformed = |_: Malformed| Violation::new(Miss::Malformed, format!("final check: {path}: malformed response"));
-        let mut reader = Reader::new(body);
+        let malformed = |_: Malformed| Violation::new(ViolationKind::Malformed, format!("final check: {path}: malformed response"));
+        let mut reader = JuteReader::new(body);
         match look {
-            Look::Sync => Ok(()),
-            Look::Key(at) => {
+            SweepRequest::Sync => Ok(()),
+            SweepRequest::Key(at) => {
                 let (data, stat) = (reader.buffer().map_err(malformed)?, Stat::decode(&mut reader).map_err(malformed)?);
                 self.check_key(self.keys[at], data.unwrap_or(&[]), &stat)
             }
-            Look::Own { entry, sequence } => {
+            SweepRequest::Own { entry, sequence } => {
                 let own = &self.own[entry];
                 match err {
                     Code::NO_NODE if own.unsure.contains(&sequence) => Ok(()),
@@ -105,14 +105,14 @@ impl Sweep {
                     }
                 }
             }
-            Look::Children(at) => {
+            SweepRequest::Children(at) => {
                 let got = Stat::decode(&mut reader).map_err(malformed)?.num_children;
                 let (_, min, max) = self.children[at];
                 match i64::from(got) {
                     got if got < min => lost(format!("{path} has {got} children, at least {min} were acknowledged")),
                     got if got > max => {
                         let text = format!("final check: {path} has {got} children, at most {max} should be left");
-                        Err(Violation::new(Miss::LeftBehind, text))
+                        Err(Violation::new(ViolationKind::LeftBehind, text))
                     }
                     _ => Ok(()),
                 }
@@ -125,7 +125,7 @@ impl Sweep {
         if !(version_min..=version_max).contains(&stat.version) {
             let expected = if version_min == version_max { version_min.to_string() } else { format!("{version_min} to {version_max}") };
             let text = format!("final check: key {key} has version {}, expected {expected}", stat.version);
-            return Err(Violation::new(Miss::LostWrite, text));
+            return Err(Violation::new(ViolationKind::LostWrite, text));
         }
         // After a connection loss, the last write applied may not be the last one sent.
         let written = if version_min == version_max { label } else { Content::version_in(data).unwrap_or(label) };
@@ -133,43 +133,43 @@ impl Sweep {
             true => Ok(()),
             false => {
                 let text = format!("final check: key {key}: the data of version {} is not what was written", stat.version);
-                Err(Violation::new(Miss::LostWrite, text))
+                Err(Violation::new(ViolationKind::LostWrite, text))
             }
         }
     }
 }
 
-impl Workload for Sweep {
-    type Sent = Look;
+impl Workload for FinalCheck {
+    type Sent = SweepRequest;
 
-    fn opened(&mut self, port: &mut Port<'_, Look>) {
-        let span = Span { due_ns: port.now_ns, begun_ns: port.now_ns };
+    fn opened(&mut self, port: &mut ConnectionHandle<'_, SweepRequest>) {
+        let span = OpTiming { due_ns: port.now_ns, begun_ns: port.now_ns };
         *port.running += 1;
-        port.send(&Request::Sync { path: self.paths.root.as_str().into() }, Look::Sync, span);
+        port.send(&Request::Sync { path: self.paths.root.as_str().into() }, SweepRequest::Sync, span);
     }
 
-    fn issue(&mut self, port: &mut Port<'_, Look>, span: Span) -> bool {
+    fn issue(&mut self, port: &mut ConnectionHandle<'_, SweepRequest>, span: OpTiming) -> bool {
         let Some(look) = self.next() else { return false };
         self.write_path(look);
         let path = self.path.as_str().into();
         match look {
-            Look::Children(_) => port.send(&Request::Exists { path, watch: false }, look, span),
+            SweepRequest::Children(_) => port.send(&Request::Exists { path, watch: false }, look, span),
             _ => port.send(&Request::GetData { path, watch: false }, look, span),
         }
         true
     }
 
-    fn reply(&mut self, port: &mut Port<'_, Look>, reply: &Reply<'_, Look>) {
+    fn reply(&mut self, port: &mut ConnectionHandle<'_, SweepRequest>, reply: &Reply<'_, SweepRequest>) {
         let (look, err) = (reply.what, reply.header.err);
         self.write_path(look);
         let result = match (look, err) {
-            (Look::Key(_) | Look::Children(_), Code::NO_NODE) => {
-                Err(Violation::new(Miss::LostWrite, format!("final check: {} is missing", self.path)))
+            (SweepRequest::Key(_) | SweepRequest::Children(_), Code::NO_NODE) => {
+                Err(Violation::new(ViolationKind::LostWrite, format!("final check: {} is missing", self.path)))
             }
-            (Look::Own { .. }, Code::NO_NODE) | (_, Code::OK) => self.check(look, err, reply.body),
+            (SweepRequest::Own { .. }, Code::NO_NODE) | (_, Code::OK) => self.check(look, err, reply.body),
             _ => Err(port.bad_code(&format!("final check: {}", self.path), err)),
         };
-        port.ended(if look == Look::Sync { Op::Sync } else { Op::Get }, reply.span, result);
+        port.ended(if look == SweepRequest::Sync { Op::Sync } else { Op::Get }, reply.span, result);
     }
 
     fn usual_op(&self) -> Op {

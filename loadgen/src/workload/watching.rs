@@ -4,9 +4,9 @@
 //! Verifies that no event is unexpected or duplicated, that an event precedes any response that shows its change, and that none is missing
 //! at the end.
 
-use crate::session::{Session, Span};
-use crate::tally::{Miss, Violation};
-use crate::workload::Port;
+use crate::session::{OpTiming, Session};
+use crate::tally::{Violation, ViolationKind};
+use crate::workload::ConnectionHandle;
 use falconer::wire::jute::{write_i32, write_string};
 use falconer::wire::request::{Request, SetWatches, StringList};
 use std::collections::HashMap;
@@ -19,7 +19,7 @@ const PERSISTENT_RECURSIVE: i32 = 1;
 
 /// The kind of a watch. A watch's `at` is a key offset for key watches, and a neighbour's connection index otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum MixWatchKind {
     /// One-shot watch on a key, set with `getData`.
     Data,
     /// One-shot watch on a neighbour's directory, set with `getChildren2`.
@@ -32,20 +32,20 @@ pub enum Kind {
     Recursive,
 }
 
-impl Kind {
+impl MixWatchKind {
     fn is_one_shot(self) -> bool {
-        matches!(self, Kind::Data | Kind::Child | Kind::Exist)
+        matches!(self, MixWatchKind::Data | MixWatchKind::Child | MixWatchKind::Exist)
     }
 
     /// Returns true if the watch is on a key.
     pub fn is_of_key(self) -> bool {
-        matches!(self, Kind::Data | Kind::Persistent)
+        matches!(self, MixWatchKind::Data | MixWatchKind::Persistent)
     }
 }
 
 /// A request that sets or checks a watch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Asked {
+pub enum WatchRequest {
     /// Sets the watch at this index.
     Set(u32),
     /// Reads the watched node's current state without setting a watch.
@@ -55,25 +55,25 @@ pub enum Asked {
 }
 
 /// A node's change counter: a key's version, a directory's `cversion`, or 1 if the node exists and 0 if not.
-pub type Shown = i64;
+pub type ChangeCounter = i64;
 
 /// One watch of one connection.
 #[derive(Clone, Debug)]
 pub struct Watch {
-    pub kind: Kind,
+    pub kind: MixWatchKind,
     pub at: usize,
     pub path: String,
     /// True while the watch is registered on the server.
     set: bool,
     /// For a one-shot watch, the change counter when it was set. For a persistent watch, the counter minus the events received by then.
-    seen: Option<Shown>,
+    seen: Option<ChangeCounter>,
     /// Events received since the watch was set or restored.
     events: i64,
 }
 
 /// The watches of one worker's connections.
 #[derive(Default)]
-pub struct Watching {
+pub struct WatchTracker {
     of: Vec<Vec<Watch>>,
     /// Due times of changes to watched keys, indexed by version modulo [`REMEMBERED`].
     due_ns: HashMap<usize, [u64; REMEMBERED]>,
@@ -81,21 +81,21 @@ pub struct Watching {
 }
 
 /// The action required after an event.
-pub enum Told {
-    /// Set the watch again: on the same node, or on the next one for [`Kind::Exist`].
+pub enum WatchFollowUp {
+    /// Set the watch again: on the same node, or on the next one for [`MixWatchKind::Exist`].
     SetAgain(u32),
     Stays,
 }
 
-impl Watching {
+impl WatchTracker {
     /// `wanted` lists the kind, target index and path of each connection's watches.
-    pub fn new(wanted: Vec<Vec<(Kind, usize, String)>>) -> Watching {
+    pub fn new(wanted: Vec<Vec<(MixWatchKind, usize, String)>>) -> WatchTracker {
         let watch = |(kind, at, path)| Watch { kind, at, path, set: false, seen: None, events: 0 };
         let settled = vec![false; wanted.len()];
         let of: Vec<Vec<Watch>> = wanted.into_iter().map(|list| list.into_iter().map(watch).collect()).collect();
         let keys = of.iter().flatten().filter(|watch| watch.kind.is_of_key());
         let due_ns = keys.map(|watch| (watch.at, [0; REMEMBERED])).collect();
-        Watching { of, due_ns, settled }
+        WatchTracker { of, due_ns, settled }
     }
 
     pub fn watch(&mut self, index: usize, place: u32) -> &mut Watch {
@@ -103,7 +103,7 @@ impl Watching {
     }
 
     /// Returns the requests to send, in order, after a session is opened or resumed.
-    pub fn opened(&mut self, index: usize, resumed: bool) -> Vec<Asked> {
+    pub fn opened(&mut self, index: usize, resumed: bool) -> Vec<WatchRequest> {
         let mut asked = Vec::new();
         for (place, watch) in self.of[index].iter_mut().enumerate() {
             watch.set &= resumed;
@@ -112,35 +112,35 @@ impl Watching {
                 watch.seen = None;
             }
             match (watch.set, watch.kind.is_one_shot()) {
-                (false, _) => asked.push(Asked::Set(place as u32)),
-                (true, false) => asked.push(Asked::Look(place as u32)),
+                (false, _) => asked.push(WatchRequest::Set(place as u32)),
+                (true, false) => asked.push(WatchRequest::Look(place as u32)),
                 (true, true) => {}
             }
         }
         if self.of[index].iter().any(|watch| watch.set) {
-            asked.insert(0, Asked::Restore);
+            asked.insert(0, WatchRequest::Restore);
         }
         asked
     }
 
     /// Sends the request for `asked`.
-    pub fn ask<S>(&self, port: &mut Port<'_, S>, asked: Asked, what: S) {
-        let span = Span { due_ns: port.now_ns, begun_ns: port.now_ns };
+    pub fn ask<S>(&self, port: &mut ConnectionHandle<'_, S>, asked: WatchRequest, what: S) {
+        let span = OpTiming { due_ns: port.now_ns, begun_ns: port.now_ns };
         let request = match asked {
-            Asked::Restore => return self.restore(port, what, span),
-            Asked::Look(place) => {
+            WatchRequest::Restore => return self.restore(port, what, span),
+            WatchRequest::Look(place) => {
                 let path = self.of[port.index][place as usize].path.as_str().into();
                 Request::Exists { path, watch: false }
             }
-            Asked::Set(place) => {
+            WatchRequest::Set(place) => {
                 let watch = &self.of[port.index][place as usize];
                 let path = watch.path.as_str().into();
                 match watch.kind {
-                    Kind::Data => Request::GetData { path, watch: true },
-                    Kind::Child => Request::GetChildren2 { path, watch: true },
-                    Kind::Exist => Request::Exists { path, watch: true },
-                    Kind::Persistent => Request::AddWatch { path, mode: PERSISTENT },
-                    Kind::Recursive => Request::AddWatch { path, mode: PERSISTENT_RECURSIVE },
+                    MixWatchKind::Data => Request::GetData { path, watch: true },
+                    MixWatchKind::Child => Request::GetChildren2 { path, watch: true },
+                    MixWatchKind::Exist => Request::Exists { path, watch: true },
+                    MixWatchKind::Persistent => Request::AddWatch { path, mode: PERSISTENT },
+                    MixWatchKind::Recursive => Request::AddWatch { path, mode: PERSISTENT_RECURSIVE },
                 }
             }
         };
@@ -148,7 +148,7 @@ impl Watching {
         port.send(&request, what, span);
     }
 
-    fn restore<S>(&self, port: &mut Port<'_, S>, what: S, span: Span) {
+    fn restore<S>(&self, port: &mut ConnectionHandle<'_, S>, what: S, span: OpTiming) {
         let list = |wanted: &dyn Fn(&Watch) -> bool| {
             let paths = || self.of[port.index].iter().filter(|watch| watch.set && wanted(watch));
             let mut raw = Vec::new();
@@ -157,10 +157,11 @@ impl Watching {
             raw
         };
         // An exists watch on an existing node is a data watch, as if set with `getData`.
-        let exists = |watch: &Watch| watch.kind == Kind::Exist && watch.seen != Some(1);
-        let data = list(&|watch| watch.kind == Kind::Data || (watch.kind == Kind::Exist && !exists(watch)));
-        let (exist, child) = (list(&exists), list(&|watch| watch.kind == Kind::Child));
-        let (persistent, recursive) = (list(&|watch| watch.kind == Kind::Persistent), list(&|watch| watch.kind == Kind::Recursive));
+        let exists = |watch: &Watch| watch.kind == MixWatchKind::Exist && watch.seen != Some(1);
+        let data = list(&|watch| watch.kind == MixWatchKind::Data || (watch.kind == MixWatchKind::Exist && !exists(watch)));
+        let (exist, child) = (list(&exists), list(&|watch| watch.kind == MixWatchKind::Child));
+        let (persistent, recursive) =
+            (list(&|watch| watch.kind == MixWatchKind::Persistent), list(&|watch| watch.kind == MixWatchKind::Recursive));
         let read = |raw| StringList::from_encoded(raw).expect("just encoded");
         let set = SetWatches {
             relative_zxid: port.session.last_zxid(),
@@ -177,33 +178,33 @@ impl Watching {
         Session::set_watches(port.session, &request, what, span, port.now_ns);
     }
 
-    /// Handles the response to [`Asked::Set`]. `shown` is the change counter, if the response has one. Returns a follow-up request.
-    pub fn was_set(&mut self, index: usize, place: u32, shown: Option<Shown>) -> Option<Asked> {
+    /// Handles the response to [`WatchRequest::Set`]. `shown` is the change counter, if the response has one. Returns a follow-up request.
+    pub fn was_set(&mut self, index: usize, place: u32, shown: Option<ChangeCounter>) -> Option<WatchRequest> {
         let watch = self.watch(index, place);
         watch.set = true;
         match watch.kind.is_one_shot() {
             true => watch.seen = shown,
             // Read the node to get the baseline for counting events.
-            false => return Some(Asked::Look(place)),
+            false => return Some(WatchRequest::Look(place)),
         }
         None
     }
 
-    /// Handles the response to [`Asked::Look`].
-    pub fn looked(&mut self, index: usize, place: u32, shown: Shown) -> Result<(), Violation> {
+    /// Handles the response to [`WatchRequest::Look`].
+    pub fn looked(&mut self, index: usize, place: u32, shown: ChangeCounter) -> Result<(), Violation> {
         let watch = self.watch(index, place);
         let Watch { kind, ref path, set, seen, events, .. } = *watch;
         let miss = |miss, text: String| Err(Violation::new(miss, format!("{kind:?} watch of {path}: {text}")));
         match seen {
             _ if !set => {}
             Some(seen) if kind.is_one_shot() && seen != shown => {
-                return miss(Miss::LostEvent, format!("set at {seen}, now {shown}, and no event"));
+                return miss(ViolationKind::LostEvent, format!("set at {seen}, now {shown}, and no event"));
             }
             Some(seen) if !kind.is_one_shot() && shown - seen > events => {
-                return miss(Miss::LostEvent, format!("{} changes and {events} events", shown - seen));
+                return miss(ViolationKind::LostEvent, format!("{} changes and {events} events", shown - seen));
             }
             Some(seen) if !kind.is_one_shot() && shown - seen < events => {
-                return miss(Miss::DuplicateEvent, format!("{} changes and {events} events", shown - seen));
+                return miss(ViolationKind::DuplicateEvent, format!("{} changes and {events} events", shown - seen));
             }
             None if !kind.is_one_shot() => watch.seen = Some(shown - events),
             _ => {}
@@ -213,11 +214,11 @@ impl Watching {
 
     /// Checks a response that shows `key` at `version`: if this connection watches the key, the event must already have arrived.
     pub fn shown(&self, index: usize, key: usize, version: i32) -> Result<(), Violation> {
-        let watch = self.of[index].iter().find(|watch| watch.kind == Kind::Data && watch.at == key && watch.set);
+        let watch = self.of[index].iter().find(|watch| watch.kind == MixWatchKind::Data && watch.at == key && watch.set);
         match watch.and_then(|watch| Some((watch, watch.seen?))) {
             Some((watch, seen)) if i64::from(version) > seen => {
                 let text = format!("{}: watched at version {seen}, now {version}, and no event", watch.path);
-                Err(Violation::new(Miss::LostEvent, text))
+                Err(Violation::new(ViolationKind::LostEvent, text))
             }
             _ => Ok(()),
         }
@@ -231,13 +232,13 @@ impl Watching {
     }
 
     /// Handles an event. Returns the required action and, for a key, the change's due time.
-    pub fn told(&mut self, index: usize, path: &str) -> Result<(Told, Option<u64>), Violation> {
+    pub fn told(&mut self, index: usize, path: &str) -> Result<(WatchFollowUp, Option<u64>), Violation> {
         let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
-        let fits = |watch: &Watch| watch.path == path || (watch.kind == Kind::Recursive && watch.path == parent);
+        let fits = |watch: &Watch| watch.path == path || (watch.kind == MixWatchKind::Recursive && watch.path == parent);
         let watches = self.of.get_mut(index).into_iter().flatten();
         let Some((place, watch)) = watches.enumerate().find(|(_, watch)| watch.set && fits(watch)) else {
             let text = format!("unexpected or duplicate event for {path}");
-            return Err(Violation::new(Miss::DuplicateEvent, text));
+            return Err(Violation::new(ViolationKind::DuplicateEvent, text));
         };
         watch.events += 1;
         let version = watch.seen.map(|seen| if watch.kind.is_one_shot() { seen + 1 } else { seen + watch.events });
@@ -245,19 +246,19 @@ impl Watching {
         let due_ns = if watch.kind.is_of_key() { self.due_ns.get(&watch.at).and_then(due) } else { None };
         let told = if watch.kind.is_one_shot() {
             (watch.set, watch.seen) = (false, None);
-            Told::SetAgain(place as u32)
+            WatchFollowUp::SetAgain(place as u32)
         } else {
-            Told::Stays
+            WatchFollowUp::Stays
         };
         Ok((told, due_ns))
     }
 
     /// Returns the final checks to send before the connection closes. Later calls return nothing.
-    pub fn settle(&mut self, index: usize) -> Vec<Asked> {
+    pub fn settle(&mut self, index: usize) -> Vec<WatchRequest> {
         if std::mem::replace(&mut self.settled[index], true) {
             return Vec::new();
         }
-        (0..self.of[index].len() as u32).map(Asked::Look).collect()
+        (0..self.of[index].len() as u32).map(WatchRequest::Look).collect()
     }
 }
 
@@ -265,58 +266,58 @@ impl Watching {
 mod tests {
     use super::*;
 
-    fn watching(kind: Kind) -> Watching {
-        Watching::new(vec![vec![(kind, 3, "/r/d/k".into())]])
+    fn watching(kind: MixWatchKind) -> WatchTracker {
+        WatchTracker::new(vec![vec![(kind, 3, "/r/d/k".into())]])
     }
 
     #[test]
     fn a_one_shot_watch_fires_once_and_is_set_again() {
-        let mut watching = watching(Kind::Data);
-        assert_eq!(watching.opened(0, false), [Asked::Set(0)]);
+        let mut watching = watching(MixWatchKind::Data);
+        assert_eq!(watching.opened(0, false), [WatchRequest::Set(0)]);
         assert!(watching.was_set(0, 0, Some(5)).is_none());
         watching.will_change(3, 6, 77);
         assert!(watching.shown(0, 3, 5).is_ok());
-        assert_eq!(watching.shown(0, 3, 6).unwrap_err().miss, Miss::LostEvent);
+        assert_eq!(watching.shown(0, 3, 6).unwrap_err().miss, ViolationKind::LostEvent);
         let (told, due_ns) = watching.told(0, "/r/d/k").unwrap();
-        assert!(matches!(told, Told::SetAgain(0)) && due_ns == Some(77));
+        assert!(matches!(told, WatchFollowUp::SetAgain(0)) && due_ns == Some(77));
         assert!(watching.shown(0, 3, 6).is_ok());
-        assert_eq!(watching.told(0, "/r/d/k").err().unwrap().miss, Miss::DuplicateEvent);
+        assert_eq!(watching.told(0, "/r/d/k").err().unwrap().miss, ViolationKind::DuplicateEvent);
     }
 
     #[test]
     fn a_change_that_nobody_told_is_seen_at_the_end() {
-        for kind in [Kind::Data, Kind::Child, Kind::Exist] {
+        for kind in [MixWatchKind::Data, MixWatchKind::Child, MixWatchKind::Exist] {
             let mut watching = watching(kind);
             watching.was_set(0, 0, Some(0));
-            assert_eq!(watching.settle(0), [Asked::Look(0)]);
+            assert_eq!(watching.settle(0), [WatchRequest::Look(0)]);
             assert!(watching.looked(0, 0, 0).is_ok());
-            assert_eq!(watching.looked(0, 0, 1).unwrap_err().miss, Miss::LostEvent);
+            assert_eq!(watching.looked(0, 0, 1).unwrap_err().miss, ViolationKind::LostEvent);
             assert!(watching.settle(0).is_empty());
         }
     }
 
     #[test]
     fn a_watch_for_good_tells_every_change_once() {
-        let mut watching = watching(Kind::Recursive);
-        assert_eq!(watching.was_set(0, 0, None), Some(Asked::Look(0)));
+        let mut watching = watching(MixWatchKind::Recursive);
+        assert_eq!(watching.was_set(0, 0, None), Some(WatchRequest::Look(0)));
         // An event received before the baseline read is already included in it.
         assert!(watching.told(0, "/r/d/k/n1").is_ok());
         watching.looked(0, 0, 10).unwrap();
         assert!(watching.told(0, "/r/d/k/n2").is_ok() && watching.looked(0, 0, 11).is_ok());
-        assert_eq!(watching.looked(0, 0, 12).unwrap_err().miss, Miss::LostEvent);
+        assert_eq!(watching.looked(0, 0, 12).unwrap_err().miss, ViolationKind::LostEvent);
         assert!(watching.told(0, "/r/d/k/n2").is_ok());
-        assert_eq!(watching.looked(0, 0, 11).unwrap_err().miss, Miss::DuplicateEvent);
+        assert_eq!(watching.looked(0, 0, 11).unwrap_err().miss, ViolationKind::DuplicateEvent);
         assert!(watching.told(0, "/r/d/other").is_err());
     }
 
     #[test]
     fn watches_come_along_when_a_session_is_taken_up_again_and_die_with_it() {
-        let mut watching = Watching::new(vec![vec![(Kind::Data, 3, "/k".into()), (Kind::Persistent, 4, "/l".into())]]);
-        assert_eq!(watching.opened(0, true), [Asked::Set(0), Asked::Set(1)], "none was set yet");
+        let mut watching = WatchTracker::new(vec![vec![(MixWatchKind::Data, 3, "/k".into()), (MixWatchKind::Persistent, 4, "/l".into())]]);
+        assert_eq!(watching.opened(0, true), [WatchRequest::Set(0), WatchRequest::Set(1)], "none was set yet");
         watching.was_set(0, 0, Some(1));
         watching.was_set(0, 1, None);
-        assert_eq!(watching.opened(0, true), [Asked::Restore, Asked::Look(1)]);
-        assert_eq!(watching.opened(0, false), [Asked::Set(0), Asked::Set(1)]);
+        assert_eq!(watching.opened(0, true), [WatchRequest::Restore, WatchRequest::Look(1)]);
+        assert_eq!(watching.opened(0, false), [WatchRequest::Set(0), WatchRequest::Set(1)]);
         assert!(watching.told(0, "/k").is_err());
     }
 }

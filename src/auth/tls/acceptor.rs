@@ -3,7 +3,7 @@
 
 use super::certificate::{Certificate, next_list_due};
 use super::session::FRAGMENT_BYTES;
-use super::store::Store;
+use super::store::KeyStore;
 use super::trust::ClientVerifier;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// Client certificate policy (`ssl.clientAuth`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Clients {
+pub enum ClientAuth {
     /// A valid certificate is required.
     Need,
     /// A certificate is optional, but an invalid one is rejected.
@@ -27,15 +27,15 @@ pub enum Clients {
 
 /// Handshake parameters that the settings allow.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Policy {
-    pub clients: Clients,
+pub struct TlsPolicy {
+    pub clients: ClientAuth,
     /// `TLSv1.2` and `TLSv1.3`; other entries are ignored. Empty means both.
     pub versions: Vec<String>,
     /// Java names of cipher suites, in order of preference; unsupported entries are ignored. Empty means all supported suites.
     pub ciphers: Vec<String>,
 }
 
-impl Policy {
+impl TlsPolicy {
     /// Returns the configured versions and cipher suites that are not supported.
     pub fn left_out(&self) -> Vec<&str> {
         let known: Vec<String> = ring::ALL_CIPHER_SUITES.iter().map(java_name).chain(["TLSv1.2".into(), "TLSv1.3".into()]).collect();
@@ -46,7 +46,7 @@ impl Policy {
 
 /// An unusable TLS configuration. Displays as a predicate that follows the name of a file or setting.
 #[derive(Debug, thiserror::Error)]
-pub enum BadTls {
+pub enum TlsConfigError {
     #[error("contains no supported private key (RSA of at least 2048 bits, P-256, P-384, Ed25519)")]
     NoKey,
     #[error("contains no certificate for its private key")]
@@ -63,7 +63,7 @@ pub enum BadTls {
 
 /// Server-side TLS configuration. Cheap to clone.
 #[derive(Clone)]
-pub struct Acceptor {
+pub struct TlsAcceptor {
     pub(super) config: Arc<ServerConfig>,
     /// Verifies client certificates.
     pub(super) clients: Arc<dyn ClientCertVerifier>,
@@ -93,7 +93,7 @@ fn cipher_names() -> String {
 }
 
 /// Returns a provider with the allowed cipher suites, and the allowed versions that have at least one suite.
-pub(super) fn provider(policy: &Policy) -> Result<(CryptoProvider, Vec<&'static SupportedProtocolVersion>), BadTls> {
+pub(super) fn provider(policy: &TlsPolicy) -> Result<(CryptoProvider, Vec<&'static SupportedProtocolVersion>), TlsConfigError> {
     #[expect(deprecated, reason = "ring has no post-quantum key exchange; aws-lc-rs has, but takes minutes to build")]
     let mut provider = ring::default_provider();
     // By default rustls picks P-384 whenever a client offers it, which costs more than the rest of the handshake.
@@ -104,22 +104,22 @@ pub(super) fn provider(policy: &Policy) -> Result<(CryptoProvider, Vec<&'static 
     let mut versions = vec![&TLS12, &TLS13];
     versions.retain(|version| allowed(&policy.versions, if **version == TLS13 { "TLSv1.3" } else { "TLSv1.2" }));
     if versions.is_empty() {
-        return Err(BadTls::Versions);
+        return Err(TlsConfigError::Versions);
     }
     versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
-    if versions.is_empty() { Err(BadTls::Ciphers) } else { Ok((provider, versions)) }
+    if versions.is_empty() { Err(TlsConfigError::Ciphers) } else { Ok((provider, versions)) }
 }
 
 /// Returns the first supported key that has a certificate, with its chain in leaf-to-root order.
-pub(super) fn certified_key(provider: &CryptoProvider, store: &Store) -> Result<CertifiedKey, BadTls> {
-    let mut error = BadTls::NoKey;
+pub(super) fn certified_key(provider: &CryptoProvider, store: &KeyStore) -> Result<CertifiedKey, TlsConfigError> {
+    let mut error = TlsConfigError::NoKey;
     for key in &store.keys {
         let Ok(key) = provider.key_provider.load_private_key(key.clone_key()) else { continue };
         let Some(public) = key.public_key() else { continue };
         let own = store.certificates.iter().find(|der| Certificate::read(der).is_some_and(|c| c.key == public.as_ref()));
         match own {
             Some(own) => return Ok(CertifiedKey::new(chain(own, &store.certificates), key)),
-            None => error = BadTls::NoCertificate,
+            None => error = TlsConfigError::NoCertificate,
         }
     }
     Err(error)
@@ -137,22 +137,22 @@ fn chain(own: &CertificateDer<'static>, all: &[CertificateDer<'static>]) -> Vec<
     chain
 }
 
-impl Acceptor {
+impl TlsAcceptor {
     /// Builds the configuration from the server's key store `own` and the trust store `trusted` for client certificates.
-    pub fn new(policy: &Policy, own: &Store, trusted: &Store) -> Result<Acceptor, BadTls> {
+    pub fn new(policy: &TlsPolicy, own: &KeyStore, trusted: &KeyStore) -> Result<TlsAcceptor, TlsConfigError> {
         let (provider, versions) = provider(policy)?;
         let own = certified_key(&provider, own)?;
         let shown = own.cert[0].clone();
-        let expires_unix_s = Certificate::read(&shown).ok_or(BadTls::NoCertificate)?.valid.1;
+        let expires_unix_s = Certificate::read(&shown).ok_or(TlsConfigError::NoCertificate)?.valid.1;
         let lists_due_unix_s = trusted.revocations.iter().filter_map(|list| next_list_due(list)).min();
         let provider = Arc::new(provider);
         let verifier: Arc<dyn ClientCertVerifier> = match policy.clients {
-            Clients::None => WebPkiClientVerifier::no_client_auth(),
-            Clients::Need | Clients::Want => Arc::new(ClientVerifier::new(&provider, trusted, policy.clients == Clients::Need)?),
+            ClientAuth::None => WebPkiClientVerifier::no_client_auth(),
+            ClientAuth::Need | ClientAuth::Want => Arc::new(ClientVerifier::new(&provider, trusted, policy.clients == ClientAuth::Need)?),
         };
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions)
-            .map_err(|_| BadTls::Ciphers)?
+            .map_err(|_| TlsConfigError::Ciphers)?
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         // Java and OpenSSL clients list the most expensive suite first.
@@ -161,11 +161,11 @@ impl Acceptor {
         // No stock client resumes sessions, and the cache would be a mutex shared by all cores.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        Ok(Acceptor { config: Arc::new(config), clients: verifier, expires_unix_s, own: shown, lists_due_unix_s })
+        Ok(TlsAcceptor { config: Arc::new(config), clients: verifier, expires_unix_s, own: shown, lists_due_unix_s })
     }
 }
 
-impl Acceptor {
+impl TlsAcceptor {
     /// See [`Certificate::unfit_for_server`].
     pub fn unfit(&self, unix_s: i64) -> Option<&'static str> {
         Certificate::read(&self.own).expect("parsed in `new`").unfit_for_server(unix_s)
@@ -182,7 +182,7 @@ impl Acceptor {
     }
 }
 
-impl std::fmt::Debug for Acceptor {
+impl std::fmt::Debug for TlsAcceptor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Acceptor").field("expires_unix_s", &self.expires_unix_s).finish_non_exhaustive()
     }

@@ -1,6 +1,6 @@
 //! Parses the certificate fields that the server uses directly. Verification is in `trust`.
 
-use super::der::{Reader, Value, tag};
+use super::der::{DerReader, DerValue, tag};
 use super::name;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -14,7 +14,7 @@ pub struct Certificate<'a> {
     /// DER-encoded `SubjectPublicKeyInfo`.
     pub key: &'a [u8],
     /// DER-encoded subject alternative names; `None` without the extension.
-    pub alternative_names: Option<Reader<'a>>,
+    pub alternative_names: Option<DerReader<'a>>,
     /// True if the extended key usage is absent or allows server authentication.
     pub(super) is_for_servers: bool,
 }
@@ -34,7 +34,7 @@ const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 impl<'a> Certificate<'a> {
     /// Parses a DER certificate.
     pub fn read(der: &'a [u8]) -> Option<Certificate<'a>> {
-        let mut fields = Reader(der).open(tag::SEQUENCE)?.open(tag::SEQUENCE)?;
+        let mut fields = DerReader(der).open(tag::SEQUENCE)?.open(tag::SEQUENCE)?;
         fields.take(tag::context(0));
         fields.take(tag::INTEGER)?;
         fields.take(tag::SEQUENCE)?;
@@ -65,7 +65,7 @@ impl<'a> Certificate<'a> {
 
     /// Returns the subject's last common name, which is the most specific one.
     pub fn common_name(&self) -> Option<String> {
-        let (mut parts, mut found) = (Reader(self.subject).open(tag::SEQUENCE)?, None);
+        let (mut parts, mut found) = (DerReader(self.subject).open(tag::SEQUENCE)?, None);
         while let Some(mut values) = parts.open(tag::SET) {
             while let Some(mut pair) = values.open(tag::SEQUENCE) {
                 if pair.take(tag::OID)?.content == COMMON_NAME {
@@ -78,17 +78,17 @@ impl<'a> Certificate<'a> {
 
     /// Returns the subject in the format of ZooKeeper's `x509` ACLs.
     pub fn subject_text(&self) -> Option<String> {
-        name::text(Reader(self.subject).value()?.content)
+        name::text(DerReader(self.subject).value()?.content)
     }
 
     /// Returns the issuer, in the same format as the subject.
     pub fn issuer_text(&self) -> Option<String> {
-        name::text(Reader(self.issuer).value()?.content)
+        name::text(DerReader(self.issuer).value()?.content)
     }
 
     /// Returns the host names and IP addresses among the subject alternative names.
     pub fn names(&self) -> Vec<String> {
-        let (mut names, mut found) = (self.alternative_names.unwrap_or(Reader(&[])), Vec::new());
+        let (mut names, mut found) = (self.alternative_names.unwrap_or(DerReader(&[])), Vec::new());
         while let Some(name) = names.value() {
             match (name.tag, name.content) {
                 (DNS_NAME, host) => found.push(String::from_utf8_lossy(host).into_owned()),
@@ -117,7 +117,7 @@ impl<'a> Certificate<'a> {
 
 /// Returns the `nextUpdate` of a DER revocation list in Unix seconds, if it has one.
 pub fn next_list_due(der: &[u8]) -> Option<i64> {
-    let mut fields = Reader(der).open(tag::SEQUENCE)?.open(tag::SEQUENCE)?;
+    let mut fields = DerReader(der).open(tag::SEQUENCE)?.open(tag::SEQUENCE)?;
     fields.take(tag::INTEGER);
     fields.take(tag::SEQUENCE)?;
     fields.take(tag::SEQUENCE)?;
@@ -126,7 +126,7 @@ pub fn next_list_due(der: &[u8]) -> Option<i64> {
 }
 
 /// Converts `YYMMDDhhmmssZ` or `YYYYMMDDhhmmssZ` to Unix seconds.
-fn seconds(time: Value<'_>) -> Option<i64> {
+fn seconds(time: DerValue<'_>) -> Option<i64> {
     let digits = time.content.strip_suffix(b"Z")?;
     let (year, rest) = match time.tag {
         tag::UTC_TIME if digits.len() == 12 => {
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     fn at(tag: u8, text: &str) -> Option<i64> {
-        seconds(Value { tag, content: text.as_bytes(), whole: &[] })
+        seconds(DerValue { tag, content: text.as_bytes(), whole: &[] })
     }
 
     #[test]

@@ -1,20 +1,20 @@
 //! Client-side TLS configuration and error messages for the command line. There are no default trust anchors.
 
-use super::acceptor::{BadTls, certified_key, provider};
+use super::acceptor::{TlsConfigError, certified_key, provider};
 use super::trust::ServerVerifier;
-use super::{Clients, Policy, Store};
+use super::{ClientAuth, KeyStore, TlsPolicy};
 use rustls::sign::SingleCertAndKey;
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 use std::sync::Arc;
 
 /// Builds a configuration that verifies servers against `trusted` and presents `own` when a server requests a certificate.
-pub fn client_config(trusted: &Store, own: Option<&Store>) -> Result<Arc<ClientConfig>, BadTls> {
-    let policy = Policy { clients: Clients::None, versions: Vec::new(), ciphers: Vec::new() };
+pub fn client_config(trusted: &KeyStore, own: Option<&KeyStore>) -> Result<Arc<ClientConfig>, TlsConfigError> {
+    let policy = TlsPolicy { clients: ClientAuth::None, versions: Vec::new(), ciphers: Vec::new() };
     let (provider, versions) = provider(&policy)?;
     let own = own.map(|own| certified_key(&provider, own)).transpose()?;
     let provider = Arc::new(provider);
     let servers = Arc::new(ServerVerifier::new(&provider, trusted)?);
-    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions).map_err(|_| BadTls::Versions)?;
+    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions).map_err(|_| TlsConfigError::Versions)?;
     let builder = builder.dangerous().with_custom_certificate_verifier(servers);
     Ok(Arc::new(match own {
         Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),

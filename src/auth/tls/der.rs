@@ -25,27 +25,27 @@ pub mod tag {
 
 /// A DER value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Value<'a> {
+pub struct DerValue<'a> {
     pub tag: u8,
     pub content: &'a [u8],
     /// The full encoding, including tag and length.
     pub whole: &'a [u8],
 }
 
-impl<'a> Value<'a> {
+impl<'a> DerValue<'a> {
     /// Returns a reader over the nested values.
-    pub fn inside(&self) -> Reader<'a> {
-        Reader(self.content)
+    pub fn inside(&self) -> DerReader<'a> {
+        DerReader(self.content)
     }
 }
 
 /// A cursor over consecutive DER values.
 #[derive(Clone, Copy, Debug)]
-pub struct Reader<'a>(pub &'a [u8]);
+pub struct DerReader<'a>(pub &'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> DerReader<'a> {
     /// Reads the next value. Returns `None` at the end or if the encoding is malformed.
-    pub fn value(&mut self) -> Option<Value<'a>> {
+    pub fn value(&mut self) -> Option<DerValue<'a>> {
         let bytes = self.0;
         let (&tag, &short) = (bytes.first()?, bytes.get(1)?);
         // Tag numbers of 31 and above use a multi-byte form that certificates and key stores do not need.
@@ -63,11 +63,11 @@ impl<'a> Reader<'a> {
         let end = header.checked_add(len)?;
         let whole = bytes.get(..end)?;
         self.0 = &bytes[end..];
-        Some(Value { tag, content: &whole[header..], whole })
+        Some(DerValue { tag, content: &whole[header..], whole })
     }
 
     /// Reads the next value if it has this tag.
-    pub fn take(&mut self, tag: u8) -> Option<Value<'a>> {
+    pub fn take(&mut self, tag: u8) -> Option<DerValue<'a>> {
         let mut ahead = *self;
         let value = ahead.value().filter(|value| value.tag == tag)?;
         *self = ahead;
@@ -75,7 +75,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the next value if it has this tag, and returns a reader over its content.
-    pub fn open(&mut self, tag: u8) -> Option<Reader<'a>> {
+    pub fn open(&mut self, tag: u8) -> Option<DerReader<'a>> {
         self.take(tag).map(|value| value.inside())
     }
 
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn values_are_cut_by_their_lengths() {
-        let mut reader = Reader(&[0x30, 3, 2, 1, 5, 4, 0x81, 1, 9]);
+        let mut reader = DerReader(&[0x30, 3, 2, 1, 5, 4, 0x81, 1, 9]);
         let mut inside = reader.open(tag::SEQUENCE).unwrap();
         assert_eq!((inside.number(), inside.is_empty()), (Some(5), true));
         assert_eq!(reader.take(tag::OID), None);
@@ -109,10 +109,10 @@ mod tests {
     #[test]
     fn what_reaches_too_far_is_nothing() {
         for bytes in [&[0x30][..], &[0x30, 2, 1], &[0x30, 0x80, 0, 0], &[0x30, 0x84, 255, 255, 255, 255], &[0x3f, 1, 0], &[0x30, 0x82, 1]] {
-            assert_eq!(Reader(bytes).value(), None, "{bytes:x?}");
+            assert_eq!(DerReader(bytes).value(), None, "{bytes:x?}");
         }
-        assert_eq!(Reader(&[2, 1, 0x80]).number(), None);
-        assert_eq!(Reader(&[2, 5, 0, 255, 255, 255, 255]).number(), Some(u32::MAX));
-        assert_eq!(Reader(&[2, 5, 1, 255, 255, 255, 255]).number(), None);
+        assert_eq!(DerReader(&[2, 1, 0x80]).number(), None);
+        assert_eq!(DerReader(&[2, 5, 0, 255, 255, 255, 255]).number(), Some(u32::MAX));
+        assert_eq!(DerReader(&[2, 5, 1, 255, 255, 255, 255]).number(), None);
     }
 }

@@ -1,11 +1,11 @@
 //! TLS diagnostics for `falconer tls check`. The handshake accepts any certificate, so that each property can be checked and reported
 //! separately afterwards. These sessions are not authenticated and must not carry user data.
 
-use super::acceptor::{BadTls, certified_key, provider};
+use super::acceptor::{TlsConfigError, certified_key, provider};
 use super::certificate::Certificate;
-use super::link::{BadCertificate, names};
+use super::link::{BadCertificate, matches_host};
 use super::trust::ServerVerifier;
-use super::{Clients, Policy, Store};
+use super::{ClientAuth, KeyStore, TlsPolicy};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// A printable summary of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Shown {
+pub struct CertificateSummary {
     pub subject: String,
     pub issuer: String,
     /// Host names and IP addresses among the subject alternative names.
@@ -27,21 +27,21 @@ pub struct Shown {
     pub valid_unix_s: (i64, i64),
 }
 
-impl Shown {
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<Shown> {
+impl CertificateSummary {
+    pub fn of(certificate: &CertificateDer<'_>) -> Option<CertificateSummary> {
         let fields = Certificate::read(certificate)?;
         let (subject, issuer) = (fields.subject_text()?, fields.issuer_text()?);
-        Some(Shown { subject, issuer, names: fields.names(), valid_unix_s: fields.valid })
+        Some(CertificateSummary { subject, issuer, names: fields.names(), valid_unix_s: fields.valid })
     }
 }
 
 /// Returns true if a subject alternative name matches `host`.
 pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    Certificate::read(certificate).is_some_and(|fields| fields.alternative_names.is_some()) && names(certificate, host)
+    Certificate::read(certificate).is_some_and(|fields| fields.alternative_names.is_some()) && matches_host(certificate, host)
 }
 
 /// Verifies a server's chain, leaf first, against `trusted` as of `at_unix_s`. Ignores the host name.
-pub fn check_chain(chain: &[CertificateDer<'_>], trusted: &Store, at_unix_s: u64) -> Result<(), BadCertificate> {
+pub fn check_chain(chain: &[CertificateDer<'_>], trusted: &KeyStore, at_unix_s: u64) -> Result<(), BadCertificate> {
     let (own, others) = chain.split_first().ok_or(BadCertificate::Unusable)?;
     let provider = Arc::new(crypto(&[]).map_err(|_| BadCertificate::Unusable)?.0);
     let verifier = ServerVerifier::new(&provider, trusted).map_err(|_| BadCertificate::Foreign)?;
@@ -56,28 +56,29 @@ pub fn check_chain(chain: &[CertificateDer<'_>], trusted: &Store, at_unix_s: u64
     }
 }
 
-fn crypto(versions: &[&str]) -> Result<(CryptoProvider, Vec<&'static rustls::SupportedProtocolVersion>), BadTls> {
+fn crypto(versions: &[&str]) -> Result<(CryptoProvider, Vec<&'static rustls::SupportedProtocolVersion>), TlsConfigError> {
     let versions = versions.iter().map(|version| (*version).to_owned()).collect();
-    provider(&Policy { clients: Clients::None, versions, ciphers: Vec::new() })
+    provider(&TlsPolicy { clients: ClientAuth::None, versions, ciphers: Vec::new() })
 }
 
 /// A client that accepts any certificate. Records the server's chain and whether the server requested a client certificate.
 #[derive(Debug)]
-pub struct Onlooker {
+pub struct HandshakeProbe {
     crypto: Arc<CryptoProvider>,
     own: Option<Arc<CertifiedKey>>,
     shown: OnceLock<Vec<CertificateDer<'static>>>,
     was_asked: AtomicBool,
 }
 
-impl Onlooker {
+impl HandshakeProbe {
     /// Prepares one session of `version` (`TLSv1.2` or `TLSv1.3`) that presents `own` on request.
-    pub fn new(version: &str, own: Option<&Store>) -> Result<(Arc<Onlooker>, Arc<ClientConfig>), BadTls> {
+    pub fn new(version: &str, own: Option<&KeyStore>) -> Result<(Arc<HandshakeProbe>, Arc<ClientConfig>), TlsConfigError> {
         let (crypto, versions) = crypto(&[version])?;
         let own = own.map(|own| certified_key(&crypto, own).map(Arc::new)).transpose()?;
-        let onlooker = Arc::new(Onlooker { crypto: Arc::new(crypto), own, shown: OnceLock::new(), was_asked: AtomicBool::new(false) });
+        let onlooker =
+            Arc::new(HandshakeProbe { crypto: Arc::new(crypto), own, shown: OnceLock::new(), was_asked: AtomicBool::new(false) });
         let builder = ClientConfig::builder_with_provider(onlooker.crypto.clone()).with_protocol_versions(&versions);
-        let builder = builder.map_err(|_| BadTls::Versions)?.dangerous().with_custom_certificate_verifier(onlooker.clone());
+        let builder = builder.map_err(|_| TlsConfigError::Versions)?.dangerous().with_custom_certificate_verifier(onlooker.clone());
         let mut config = builder.with_client_cert_resolver(onlooker.clone());
         config.resumption = Resumption::disabled();
         Ok((onlooker, Arc::new(config)))
@@ -99,7 +100,7 @@ impl Onlooker {
     }
 }
 
-impl ResolvesClientCert for Onlooker {
+impl ResolvesClientCert for HandshakeProbe {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         self.was_asked.store(true, Ordering::Relaxed);
         self.own.clone()
@@ -110,7 +111,7 @@ impl ResolvesClientCert for Onlooker {
     }
 }
 
-impl ServerCertVerifier for Onlooker {
+impl ServerCertVerifier for HandshakeProbe {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,

@@ -1,13 +1,13 @@
 //! TLS 1.3 between servers.
 //!
 //! A peer states its id inside the session, so the TLS handshake only proves that it holds the key of its certificate. The peer is
-//! unauthenticated until [`LinkTls::vouch`] has said which ids that certificate is valid for. A server without a certificate generates
-//! one and relies on the peer secret; [`Channel::binding`] ties the proof of the secret to the session, so that it cannot be relayed.
+//! unauthenticated until [`PeerTlsConfig::vouch`] has said which ids that certificate is valid for. A server without a certificate generates
+//! one and relies on the peer secret; [`PeerTlsSession::binding`] ties the proof of the secret to the session, so that it cannot be relayed.
 
-use super::acceptor::{BadTls, certified_key, provider};
+use super::acceptor::{TlsConfigError, certified_key, provider};
 use super::certificate::Certificate;
 use super::trust::ClientVerifier;
-use super::{Clients, Failed, Policy, Store};
+use super::{ClientAuth, KeyStore, TlsPolicy, TlsSessionError};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
@@ -61,7 +61,7 @@ impl From<Error> for BadCertificate {
 const CIPHER: &str = "TLS_AES_256_GCM_SHA384";
 
 /// The rules for verifying peer certificates.
-struct Vouching {
+struct PeerVerification {
     trust: ClientVerifier,
     /// Require the certificate to match the peer's host.
     checks_names: bool,
@@ -69,39 +69,39 @@ struct Vouching {
 
 /// TLS configuration shared by all peer links of a server. Cheap to clone.
 #[derive(Clone)]
-pub struct LinkTls {
+pub struct PeerTlsConfig {
     dials: Arc<ClientConfig>,
     listens: Arc<ServerConfig>,
     own: Arc<CertifiedKey>,
     /// `None` if peer certificates are not verified.
-    vouching: Option<Arc<Vouching>>,
+    vouching: Option<Arc<PeerVerification>>,
     /// Expiry of this server's certificate, in Unix seconds; `None` if it was generated at startup.
     pub expires_unix_s: Option<i64>,
 }
 
-impl LinkTls {
+impl PeerTlsConfig {
     /// Generates a self-signed certificate and verifies no peer certificate.
-    pub fn without_certificates() -> LinkTls {
+    pub fn without_certificates() -> PeerTlsConfig {
         let made = rcgen::generate_simple_self_signed(["falconer".to_owned()]).expect("key generation succeeds for a valid name");
-        let own = Store {
+        let own = KeyStore {
             keys: vec![PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()).into()],
             certificates: vec![made.cert.der().clone()],
-            ..Store::default()
+            ..KeyStore::default()
         };
-        LinkTls { expires_unix_s: None, ..LinkTls::new(&own, None, false).expect("a generated certificate is usable") }
+        PeerTlsConfig { expires_unix_s: None, ..PeerTlsConfig::new(&own, None, false).expect("a generated certificate is usable") }
     }
 
     /// Builds the configuration from this server's key store `own`. Peer certificates are verified only if `trusted` is given.
-    pub fn new(own: &Store, trusted: Option<&Store>, checks_names: bool) -> Result<LinkTls, BadTls> {
-        let policy = Policy { clients: Clients::Need, versions: vec!["TLSv1.3".into()], ciphers: vec![CIPHER.into()] };
+    pub fn new(own: &KeyStore, trusted: Option<&KeyStore>, checks_names: bool) -> Result<PeerTlsConfig, TlsConfigError> {
+        let policy = TlsPolicy { clients: ClientAuth::Need, versions: vec!["TLSv1.3".into()], ciphers: vec![CIPHER.into()] };
         let provider = Arc::new(provider(&policy)?.0);
         let own = Arc::new(certified_key(&provider, own)?);
-        let expires_unix_s = Some(Certificate::read(&own.cert[0]).ok_or(BadTls::NoCertificate)?.valid.1);
+        let expires_unix_s = Some(Certificate::read(&own.cert[0]).ok_or(TlsConfigError::NoCertificate)?.valid.1);
         let shown = Arc::new(SingleCertAndKey::from(own.clone()));
-        let anybody = Arc::new(Anybody(provider.clone()));
+        let anybody = Arc::new(DeferredVerifier(provider.clone()));
         let mut dials = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
-            .map_err(|_| BadTls::Versions)?
+            .map_err(|_| TlsConfigError::Versions)?
             .dangerous()
             .with_custom_certificate_verifier(anybody.clone())
             .with_client_cert_resolver(shown.clone());
@@ -109,14 +109,14 @@ impl LinkTls {
         dials.resumption = Resumption::disabled();
         let mut listens = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
-            .map_err(|_| BadTls::Versions)?
+            .map_err(|_| TlsConfigError::Versions)?
             .with_client_cert_verifier(anybody)
             .with_cert_resolver(shown);
         listens.send_tls13_tickets = 0;
         listens.session_storage = Arc::new(NoServerSessionStorage {});
-        let vouching =
-            trusted.map(|store| ClientVerifier::new(&provider, store, true).map(|trust| Arc::new(Vouching { trust, checks_names })));
-        Ok(LinkTls { dials: Arc::new(dials), listens: Arc::new(listens), own, vouching: vouching.transpose()?, expires_unix_s })
+        let vouching = trusted
+            .map(|store| ClientVerifier::new(&provider, store, true).map(|trust| Arc::new(PeerVerification { trust, checks_names })));
+        Ok(PeerTlsConfig { dials: Arc::new(dials), listens: Arc::new(listens), own, vouching: vouching.transpose()?, expires_unix_s })
     }
 
     /// See [`Certificate::unfit_for_server`]. Returns `None` for a generated certificate.
@@ -130,36 +130,36 @@ impl LinkTls {
     }
 
     /// Starts the session of an outgoing connection.
-    pub fn dial(&self) -> Channel {
+    pub fn dial(&self) -> PeerTlsSession {
         // The name is neither sent nor compared.
         let name = ServerName::try_from("falconer").expect("a host name");
-        Channel::new(ClientConnection::new(self.dials.clone(), name).expect("the configuration is complete").into())
+        PeerTlsSession::new(ClientConnection::new(self.dials.clone(), name).expect("the configuration is complete").into())
     }
 
     /// Starts the session of an accepted connection.
-    pub fn listen(&self) -> Channel {
-        Channel::new(ServerConnection::new(self.listens.clone()).expect("the configuration is complete").into())
+    pub fn listen(&self) -> PeerTlsSession {
+        PeerTlsSession::new(ServerConnection::new(self.listens.clone()).expect("the configuration is complete").into())
     }
 
     /// Verifies the peer's certificate and returns the ids among `servers`, given as (id, host), that it is valid for.
     pub fn vouch<'a>(
         &self,
-        channel: &Channel,
+        channel: &PeerTlsSession,
         servers: impl Iterator<Item = (u16, &'a str)>,
         now_unix_s: u64,
     ) -> Result<Vec<u16>, BadCertificate> {
-        self.judge(channel.0.peer_certificates().unwrap_or_default(), servers, now_unix_s)
+        self.verify_chain(channel.0.peer_certificates().unwrap_or_default(), servers, now_unix_s)
     }
 
     /// Verifies this server's own certificate for `host`, as a peer with the same trust store would.
     pub fn check_own(&self, host: &str, now_unix_s: u64) -> Result<(), BadCertificate> {
-        match self.judge(&self.own.cert, [(0, host)].into_iter(), now_unix_s)?.is_empty() {
+        match self.verify_chain(&self.own.cert, [(0, host)].into_iter(), now_unix_s)?.is_empty() {
             true => Err(BadCertificate::Name),
             false => Ok(()),
         }
     }
 
-    fn judge<'a>(
+    fn verify_chain<'a>(
         &self,
         chain: &[CertificateDer<'_>],
         servers: impl Iterator<Item = (u16, &'a str)>,
@@ -177,12 +177,12 @@ impl LinkTls {
         if !Certificate::read(own).ok_or(BadCertificate::Unusable)?.is_for_servers {
             return Err(BadCertificate::Purpose);
         }
-        Ok(servers.filter(|(_, host)| !vouching.checks_names || names(own, host)).map(|(server, _)| server).collect())
+        Ok(servers.filter(|(_, host)| !vouching.checks_names || matches_host(own, host)).map(|(server, _)| server).collect())
     }
 }
 
 /// Returns true if the certificate matches `host`. Uses the common name if there are no alternative names, as in ZooKeeper's manual.
-pub(super) fn names(certificate: &CertificateDer<'_>, host: &str) -> bool {
+pub(super) fn matches_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let Some(fields) = Certificate::read(certificate) else { return false };
     if fields.alternative_names.is_none() {
         return fields.common_name().is_some_and(|name| name.eq_ignore_ascii_case(host));
@@ -192,12 +192,12 @@ pub(super) fn names(certificate: &CertificateDer<'_>, host: &str) -> bool {
 }
 
 /// One end of a TLS session between two servers. Both ends have the same interface.
-pub struct Channel(Connection);
+pub struct PeerTlsSession(Connection);
 
-impl Channel {
-    fn new(mut tls: Connection) -> Channel {
+impl PeerTlsSession {
+    fn new(mut tls: Connection) -> PeerTlsSession {
         tls.set_buffer_limit(None);
-        Channel(tls)
+        PeerTlsSession(tls)
     }
 
     /// Completes the TLS handshake on a blocking socket.
@@ -214,8 +214,8 @@ impl Channel {
     }
 
     /// Returns a plaintext stream over a blocking socket.
-    pub fn over<'a, S: Read + Write>(&'a mut self, socket: &'a mut S) -> Over<'a, S> {
-        Over { tls: &mut self.0, socket }
+    pub fn over<'a, S: Read + Write>(&'a mut self, socket: &'a mut S) -> PeerTlsStream<'a, S> {
+        PeerTlsStream { tls: &mut self.0, socket }
     }
 
     /// Encrypts the concatenation of `parts` and returns the TLS records.
@@ -232,7 +232,7 @@ impl Channel {
     }
 
     /// Decrypts `received` and passes the plaintext to `take` in chunks, starting with any that was already buffered.
-    pub fn open<E: From<Failed>>(&mut self, mut received: &[u8], mut take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+    pub fn open<E: From<TlsSessionError>>(&mut self, mut received: &[u8], mut take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         loop {
             let mut reader = self.0.reader();
             while let Ok(text) = reader.fill_buf()
@@ -246,7 +246,7 @@ impl Channel {
             if received.is_empty() || self.0.read_tls(&mut received).is_ok_and(|len| len == 0) {
                 return Ok(());
             }
-            self.0.process_new_packets().map_err(Failed::from)?;
+            self.0.process_new_packets().map_err(TlsSessionError::from)?;
         }
     }
 }
@@ -260,13 +260,13 @@ pub fn is_not_tls(error: &io::Error) -> bool {
 const RECORD_BYTES: usize = 16 << 10;
 const RECORD_OVERHEAD_BYTES: usize = 22;
 
-/// See [`Channel::over`].
-pub struct Over<'a, S> {
+/// See [`PeerTlsSession::over`].
+pub struct PeerTlsStream<'a, S> {
     tls: &'a mut Connection,
     socket: &'a mut S,
 }
 
-impl<S: Read + Write> Over<'_, S> {
+impl<S: Read + Write> PeerTlsStream<'_, S> {
     /// Waits for plaintext and returns true if its first record starts with `prefix`. Consumes nothing.
     #[doc(hidden)]
     pub fn starts_with(&mut self, prefix: &[u8]) -> io::Result<bool> {
@@ -279,7 +279,7 @@ impl<S: Read + Write> Over<'_, S> {
     }
 }
 
-impl<S: Read + Write> Read for Over<'_, S> {
+impl<S: Read + Write> Read for PeerTlsStream<'_, S> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.tls.reader().read(into) {
@@ -290,7 +290,7 @@ impl<S: Read + Write> Read for Over<'_, S> {
     }
 }
 
-impl<S: Read + Write> Write for Over<'_, S> {
+impl<S: Read + Write> Write for PeerTlsStream<'_, S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let len = self.tls.writer().write(bytes)?;
         self.flush()?;
@@ -307,11 +307,11 @@ impl<S: Read + Write> Write for Over<'_, S> {
 
 const OLD: &str = "TLS 1.2 is not supported between servers";
 
-/// Accepts any certificate whose key the peer holds. [`LinkTls::vouch`] verifies the certificate afterwards.
+/// Accepts any certificate whose key the peer holds. [`PeerTlsConfig::vouch`] verifies the certificate afterwards.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct DeferredVerifier(Arc<CryptoProvider>);
 
-impl Anybody {
+impl DeferredVerifier {
     fn check(
         &self,
         message: &[u8],
@@ -322,7 +322,7 @@ impl Anybody {
     }
 }
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for DeferredVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -357,7 +357,7 @@ impl ServerCertVerifier for Anybody {
     }
 }
 
-impl ClientCertVerifier for Anybody {
+impl ClientCertVerifier for DeferredVerifier {
     fn verify_client_cert(&self, _: &CertificateDer<'_>, _: &[CertificateDer<'_>], _: UnixTime) -> Result<ClientCertVerified, Error> {
         Ok(ClientCertVerified::assertion())
     }
@@ -394,13 +394,13 @@ mod tests {
     use super::*;
     use crate::tls::read_store;
 
-    fn store(bytes: &[u8]) -> Store {
+    fn store(bytes: &[u8]) -> KeyStore {
         read_store(bytes, "").unwrap()
     }
 
     macro_rules! certified {
         ($name:literal) => {
-            LinkTls::new(&store(include_bytes!(concat!("../../../tests/tls/", $name))), Some(&store(AUTHORITY)), true).unwrap()
+            PeerTlsConfig::new(&store(include_bytes!(concat!("../../../tests/tls/", $name))), Some(&store(AUTHORITY)), true).unwrap()
         };
     }
 
@@ -408,12 +408,12 @@ mod tests {
     /// A time in 2030.
     const NOW: u64 = 1_900_000_000;
 
-    fn pair(dials: &LinkTls, listens: &LinkTls) -> [Channel; 2] {
+    fn pair(dials: &PeerTlsConfig, listens: &PeerTlsConfig) -> [PeerTlsSession; 2] {
         let (mut one, mut other) = (dials.dial(), listens.listen());
         for _ in 0..4 {
             for _ in 0..2 {
                 let said = one.seal([].into_iter());
-                other.open(&said, |_| Ok::<_, Failed>(())).unwrap();
+                other.open(&said, |_| Ok::<_, TlsSessionError>(())).unwrap();
                 std::mem::swap(&mut one, &mut other);
             }
         }
@@ -423,8 +423,8 @@ mod tests {
 
     #[test]
     fn batches_go_through_whole_however_they_are_cut() {
-        let tls = LinkTls::without_certificates();
-        let [mut one, mut other] = pair(&tls, &LinkTls::without_certificates());
+        let tls = PeerTlsConfig::without_certificates();
+        let [mut one, mut other] = pair(&tls, &PeerTlsConfig::without_certificates());
         assert_eq!(one.0.negotiated_cipher_suite().unwrap().suite(), rustls::CipherSuite::TLS13_AES_256_GCM_SHA384);
         assert_eq!(one.binding(), other.binding());
         assert_ne!(one.binding(), pair(&tls, &tls)[0].binding());
@@ -434,7 +434,7 @@ mod tests {
             assert!(sealed.len() < 170_005 + 12 * RECORD_OVERHEAD_BYTES, "small parts share records: {}", sealed.len());
             let mut text = Vec::new();
             for piece in sealed.chunks(piece_bytes) {
-                let keep = |part: &[u8]| -> Result<(), Failed> {
+                let keep = |part: &[u8]| -> Result<(), TlsSessionError> {
                     text.extend_from_slice(part);
                     Ok(())
                 };
@@ -444,12 +444,12 @@ mod tests {
         }
         let mut sealed = one.seal([&b"changed"[..]].into_iter());
         *sealed.last_mut().unwrap() ^= 1;
-        assert!(other.open(&sealed, |_| Ok::<_, Failed>(())).is_err());
+        assert!(other.open(&sealed, |_| Ok::<_, TlsSessionError>(())).is_err());
     }
 
     #[test]
     fn a_certificate_is_good_for_the_hosts_that_it_names() {
-        let judge = |shown: &LinkTls| {
+        let judge = |shown: &PeerTlsConfig| {
             let servers = [(1, "127.0.0.1"), (2, "localhost"), (3, "10.0.0.3"), (4, "ALICE")];
             certified!("server.pem").vouch(&pair(shown, &certified!("server.pem"))[1], servers.into_iter(), NOW)
         };
@@ -458,7 +458,7 @@ mod tests {
         assert_eq!(judge(&certified!("expired.pem")), Err(BadCertificate::Expired));
         assert_eq!(judge(&certified!("foreign.pem")), Err(BadCertificate::Foreign));
         assert_eq!(judge(&certified!("self.pem")), Err(BadCertificate::Foreign));
-        assert_eq!(judge(&LinkTls::without_certificates()), Err(BadCertificate::Foreign));
+        assert_eq!(judge(&PeerTlsConfig::without_certificates()), Err(BadCertificate::Foreign));
         assert_eq!(certified!("server.pem").check_own("10.0.0.1", NOW), Err(BadCertificate::Name));
         assert_eq!(certified!("server.pem").check_own("localhost", 0), Err(BadCertificate::NotYetValid));
     }

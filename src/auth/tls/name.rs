@@ -4,7 +4,7 @@
 //! Relative distinguished names appear in reverse order, separated by `,`; the attributes within one are separated by `+`. Nine attribute
 //! types have a keyword. All others, including email addresses, appear as their OID and the hexadecimal DER encoding of their value.
 
-use super::der::{Reader, tag};
+use super::der::{DerReader, tag};
 use std::fmt::Write;
 
 /// Attribute types that have a keyword, by encoded OID.
@@ -22,7 +22,7 @@ const KEYWORDS: &[(&[u8], &str)] = &[
 
 /// Formats a distinguished name, given its DER content without tag and length. Returns `None` if it is malformed.
 pub fn text(name: &[u8]) -> Option<String> {
-    let (mut parts, mut rest) = (Vec::new(), Reader(name));
+    let (mut parts, mut rest) = (Vec::new(), DerReader(name));
     while !rest.is_empty() {
         let mut values = rest.open(tag::SET)?;
         let mut part = String::new();
@@ -39,7 +39,7 @@ pub fn text(name: &[u8]) -> Option<String> {
     Some(parts.join(","))
 }
 
-fn write_attribute(out: &mut String, kind: &[u8], value: super::der::Value<'_>) -> Option<()> {
+fn write_attribute(out: &mut String, kind: &[u8], value: super::der::DerValue<'_>) -> Option<()> {
     let keyword = KEYWORDS.iter().find(|(known, _)| *known == kind).map(|(_, keyword)| *keyword);
     match (keyword, characters(value.tag, value.content)) {
         (Some(keyword), Some(text)) => {
@@ -154,7 +154,7 @@ fn skip_value(text: &str) -> Option<&str> {
         let (digits, rest) = digits.split_at(digits.find([',', ';', '+']).unwrap_or(digits.len()));
         let pair = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok().filter(|_| pair.len() == 2);
         let encoded: Vec<u8> = digits.trim_end().as_bytes().chunks(2).map(pair).collect::<Option<_>>()?;
-        let mut reader = Reader(&encoded);
+        let mut reader = DerReader(&encoded);
         return (reader.value().is_some() && reader.is_empty()).then_some(rest);
     }
     let (text, is_quoted) = text.strip_prefix('"').map_or((text, false), |quoted| (quoted, true));

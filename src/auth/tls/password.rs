@@ -1,6 +1,6 @@
 //! Decrypts password-protected PKCS#8 keys and PKCS#12 contents, with the current and legacy algorithms of OpenSSL and keytool.
 
-use super::der::{Reader, tag};
+use super::der::{DerReader, tag};
 use cbc::Decryptor;
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, InnerIvInit, KeyInit};
@@ -21,7 +21,7 @@ const AES_CBC: &[u8] = &[0x60, 0x86, 0x48, 1, 0x65, 3, 4, 1];
 
 /// The reason why decryption failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Closed {
+pub enum DecryptError {
     /// The encoding is malformed.
     Damaged,
     /// An unsupported algorithm, or too many iterations.
@@ -30,38 +30,38 @@ pub enum Closed {
 }
 
 /// Decrypts an `EncryptedPrivateKeyInfo`: an algorithm and an octet string.
-pub fn open(encrypted: &[u8], password: &str) -> Result<Vec<u8>, Closed> {
-    let mut parts = Reader(encrypted).open(tag::SEQUENCE).ok_or(Closed::Damaged)?;
-    let algorithm = parts.open(tag::SEQUENCE).ok_or(Closed::Damaged)?;
-    let data = parts.take(tag::OCTET_STRING).ok_or(Closed::Damaged)?;
+pub fn open(encrypted: &[u8], password: &str) -> Result<Vec<u8>, DecryptError> {
+    let mut parts = DerReader(encrypted).open(tag::SEQUENCE).ok_or(DecryptError::Damaged)?;
+    let algorithm = parts.open(tag::SEQUENCE).ok_or(DecryptError::Damaged)?;
+    let data = parts.take(tag::OCTET_STRING).ok_or(DecryptError::Damaged)?;
     decrypt(algorithm, data.content, password)
 }
 
 /// Decrypts `data` with `algorithm`, an OID followed by its parameters.
-pub fn decrypt(mut algorithm: Reader<'_>, data: &[u8], password: &str) -> Result<Vec<u8>, Closed> {
-    let kind = algorithm.take(tag::OID).ok_or(Closed::Damaged)?.content;
-    let parameters = algorithm.open(tag::SEQUENCE).ok_or(Closed::Unknown)?;
+pub fn decrypt(mut algorithm: DerReader<'_>, data: &[u8], password: &str) -> Result<Vec<u8>, DecryptError> {
+    let kind = algorithm.take(tag::OID).ok_or(DecryptError::Damaged)?.content;
+    let parameters = algorithm.open(tag::SEQUENCE).ok_or(DecryptError::Unknown)?;
     match kind.strip_prefix(PKCS12_SHA1) {
         Some(&[cipher]) => decrypt_pkcs12(cipher, parameters, data, password),
         _ if kind == PBES2 => decrypt_pbes2(parameters, data, password),
-        _ => Err(Closed::Unknown),
+        _ => Err(DecryptError::Unknown),
     }
 }
 
 /// Validates an iteration count.
-pub(super) fn rounds(number: Option<u32>) -> Result<NonZeroU32, Closed> {
-    let number = number.and_then(NonZeroU32::new).ok_or(Closed::Damaged)?;
-    if number.get() > ROUNDS_MAX { Err(Closed::Unknown) } else { Ok(number) }
+pub(super) fn rounds(number: Option<u32>) -> Result<NonZeroU32, DecryptError> {
+    let number = number.and_then(NonZeroU32::new).ok_or(DecryptError::Damaged)?;
+    if number.get() > ROUNDS_MAX { Err(DecryptError::Unknown) } else { Ok(number) }
 }
 
-fn decrypt_pbes2(mut parameters: Reader<'_>, data: &[u8], password: &str) -> Result<Vec<u8>, Closed> {
-    let mut derivation = parameters.open(tag::SEQUENCE).ok_or(Closed::Damaged)?;
-    let mut cipher = parameters.open(tag::SEQUENCE).ok_or(Closed::Damaged)?;
+fn decrypt_pbes2(mut parameters: DerReader<'_>, data: &[u8], password: &str) -> Result<Vec<u8>, DecryptError> {
+    let mut derivation = parameters.open(tag::SEQUENCE).ok_or(DecryptError::Damaged)?;
+    let mut cipher = parameters.open(tag::SEQUENCE).ok_or(DecryptError::Damaged)?;
     if derivation.take(tag::OID).is_none_or(|kind| kind.content != PBKDF2) {
-        return Err(Closed::Unknown);
+        return Err(DecryptError::Unknown);
     }
-    let mut derivation = derivation.open(tag::SEQUENCE).ok_or(Closed::Damaged)?;
-    let salt = derivation.take(tag::OCTET_STRING).ok_or(Closed::Damaged)?.content;
+    let mut derivation = derivation.open(tag::SEQUENCE).ok_or(DecryptError::Damaged)?;
+    let salt = derivation.take(tag::OCTET_STRING).ok_or(DecryptError::Damaged)?.content;
     let rounds = rounds(derivation.number())?;
     // Skip the optional key length, which the cipher implies.
     derivation.take(tag::INTEGER);
@@ -72,11 +72,11 @@ fn decrypt_pbes2(mut parameters: Reader<'_>, data: &[u8], password: &str) -> Res
             Some([9]) => pbkdf2::PBKDF2_HMAC_SHA256,
             Some([10]) => pbkdf2::PBKDF2_HMAC_SHA384,
             Some([11]) => pbkdf2::PBKDF2_HMAC_SHA512,
-            _ => return Err(Closed::Unknown),
+            _ => return Err(DecryptError::Unknown),
         },
     };
-    let kind = cipher.take(tag::OID).ok_or(Closed::Damaged)?.content;
-    let iv = cipher.take(tag::OCTET_STRING).ok_or(Closed::Damaged)?.content;
+    let kind = cipher.take(tag::OID).ok_or(DecryptError::Damaged)?.content;
+    let iv = cipher.take(tag::OCTET_STRING).ok_or(DecryptError::Damaged)?.content;
     let key = |bytes: usize| {
         let mut key = vec![0; bytes];
         pbkdf2::derive(hash, rounds, salt, password.as_bytes(), &mut key);
@@ -87,36 +87,36 @@ fn decrypt_pbes2(mut parameters: Reader<'_>, data: &[u8], password: &str) -> Res
         Some([22]) => cbc::<aes::Aes192>(&key(24), iv, data),
         Some([42]) => cbc::<aes::Aes256>(&key(32), iv, data),
         _ if kind == DES3_CBC => cbc::<des::TdesEde3>(&key(24), iv, data),
-        _ => Err(Closed::Unknown),
+        _ => Err(DecryptError::Unknown),
     }
 }
 
-fn decrypt_pkcs12(cipher: u8, mut parameters: Reader<'_>, data: &[u8], password: &str) -> Result<Vec<u8>, Closed> {
-    let salt = parameters.take(tag::OCTET_STRING).ok_or(Closed::Damaged)?.content;
+fn decrypt_pkcs12(cipher: u8, mut parameters: DerReader<'_>, data: &[u8], password: &str) -> Result<Vec<u8>, DecryptError> {
+    let salt = parameters.take(tag::OCTET_STRING).ok_or(DecryptError::Damaged)?.content;
     let rounds = rounds(parameters.number())?;
     let derive = |purpose, bytes| derive_pkcs12(&digest::SHA1_FOR_LEGACY_USE_ONLY, purpose, password, salt, rounds, bytes);
-    let iv = derive(Purpose::Iv, 8);
+    let iv = derive(Pkcs12KeyPurpose::Iv, 8);
     match cipher {
-        3 => cbc::<des::TdesEde3>(&derive(Purpose::Key, 24), &iv, data),
-        5 => cbc::<rc2::Rc2>(&derive(Purpose::Key, 16), &iv, data),
-        6 => cbc::<rc2::Rc2>(&derive(Purpose::Key, 5), &iv, data),
-        _ => Err(Closed::Unknown),
+        3 => cbc::<des::TdesEde3>(&derive(Pkcs12KeyPurpose::Key, 24), &iv, data),
+        5 => cbc::<rc2::Rc2>(&derive(Pkcs12KeyPurpose::Key, 16), &iv, data),
+        6 => cbc::<rc2::Rc2>(&derive(Pkcs12KeyPurpose::Key, 5), &iv, data),
+        _ => Err(DecryptError::Unknown),
     }
 }
 
-fn cbc<C: BlockCipherDecrypt + KeyInit>(key: &[u8], iv: &[u8], data: &[u8]) -> Result<Vec<u8>, Closed> {
-    let cipher = C::new_from_slice(key).map_err(|_| Closed::Damaged)?;
-    let decryptor = Decryptor::<C>::inner_iv_slice_init(cipher, iv).map_err(|_| Closed::Damaged)?;
+fn cbc<C: BlockCipherDecrypt + KeyInit>(key: &[u8], iv: &[u8], data: &[u8]) -> Result<Vec<u8>, DecryptError> {
+    let cipher = C::new_from_slice(key).map_err(|_| DecryptError::Damaged)?;
+    let decryptor = Decryptor::<C>::inner_iv_slice_init(cipher, iv).map_err(|_| DecryptError::Damaged)?;
     let mut plain = data.to_vec();
     // A wrong key yields invalid padding in about 255 of 256 cases.
-    let bytes = decryptor.decrypt_padded::<Pkcs7>(&mut plain).map_err(|_| Closed::WrongPassword)?.len();
+    let bytes = decryptor.decrypt_padded::<Pkcs7>(&mut plain).map_err(|_| DecryptError::WrongPassword)?.len();
     plain.truncate(bytes);
     Ok(plain)
 }
 
 /// The ID byte of the PKCS#12 key derivation.
 #[derive(Clone, Copy)]
-pub enum Purpose {
+pub enum Pkcs12KeyPurpose {
     Key = 1,
     Iv = 2,
     Mac = 3,
@@ -125,7 +125,7 @@ pub enum Purpose {
 /// The key derivation of PKCS#12 (RFC 7292, appendix B.2).
 pub fn derive_pkcs12(
     hash: &'static digest::Algorithm,
-    purpose: Purpose,
+    purpose: Pkcs12KeyPurpose,
     password: &str,
     salt: &[u8],
     rounds: NonZeroU32,

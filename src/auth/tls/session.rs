@@ -4,7 +4,7 @@
 //! rustls keeps offsets into input that it has not finished with, such as a handshake message that spans records, and panics if that
 //! input is missing from the next call. So every call receives the unconsumed bytes, and no call follows an error.
 
-use super::acceptor::Acceptor;
+use super::acceptor::TlsAcceptor;
 use super::certificate::Certificate;
 use rustls::pki_types::UnixTime;
 use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
@@ -22,7 +22,7 @@ const HANDSHAKE_BYTES_MAX: usize = 128 << 10;
 
 /// The reason why a session ended. Displays as a clause about the client.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
-pub enum Failed {
+pub enum TlsSessionError {
     #[error("TLS failed: {0}")]
     Tls(#[from] rustls::Error),
     #[error("TLS failed: more than {HANDSHAKE_BYTES_MAX} bytes before the handshake completed")]
@@ -32,7 +32,7 @@ pub enum Failed {
 }
 
 /// The server side of a TLS session with a client.
-pub struct Session {
+pub struct TlsSession {
     tls: UnbufferedServerConnection,
     /// Input that has not been decrypted yet.
     received: Vec<u8>,
@@ -43,10 +43,10 @@ pub struct Session {
     has_failed: bool,
 }
 
-impl Session {
-    pub fn new(acceptor: &Acceptor) -> Session {
+impl TlsSession {
+    pub fn new(acceptor: &TlsAcceptor) -> TlsSession {
         let tls = UnbufferedServerConnection::new(acceptor.config.clone()).expect("the fragment size is valid");
-        Session { tls, received: Vec::new(), outgoing: Vec::new(), said_goodbye: false, has_failed: false }
+        TlsSession { tls, received: Vec::new(), outgoing: Vec::new(), said_goodbye: false, has_failed: false }
     }
 
     pub fn is_handshaking(&self) -> bool {
@@ -64,24 +64,24 @@ impl Session {
     }
 
     /// Verifies the client's certificate again, against `acceptor`. A client without a certificate passes.
-    pub fn judge_again(&self, acceptor: &Acceptor) -> Result<(), Failed> {
+    pub fn judge_again(&self, acceptor: &TlsAcceptor) -> Result<(), TlsSessionError> {
         let Some((own, others)) = self.tls.peer_certificates().and_then(<[_]>::split_first) else { return Ok(()) };
-        acceptor.clients.verify_client_cert(own, others, UnixTime::now()).map(|_| ()).map_err(Failed::Distrusted)
+        acceptor.clients.verify_client_cert(own, others, UnixTime::now()).map(|_| ()).map_err(TlsSessionError::Distrusted)
     }
 
     /// Buffers input without processing it. A handshake costs as much as a thousand requests, so the caller schedules it.
-    pub fn keep(&mut self, bytes: &[u8]) -> Result<(), Failed> {
+    pub fn keep(&mut self, bytes: &[u8]) -> Result<(), TlsSessionError> {
         self.received.extend_from_slice(bytes);
-        if self.received.len() > HANDSHAKE_BYTES_MAX { Err(Failed::TooMuch) } else { Ok(()) }
+        if self.received.len() > HANDSHAKE_BYTES_MAX { Err(TlsSessionError::TooMuch) } else { Ok(()) }
     }
 
     /// Processes the buffered input and appends any plaintext to `plain`.
-    pub fn go_on(&mut self, plain: &mut Vec<u8>) -> Result<(), Failed> {
+    pub fn go_on(&mut self, plain: &mut Vec<u8>) -> Result<(), TlsSessionError> {
         self.receive(&mut [], plain)
     }
 
     /// Decrypts the complete records in `bytes` in place, appends the plaintext to `plain` and buffers the rest.
-    pub fn receive(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>) -> Result<(), Failed> {
+    pub fn receive(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>) -> Result<(), TlsSessionError> {
         if self.received.is_empty() {
             let used = self.process(bytes, plain)?;
             self.received.extend_from_slice(&bytes[used..]);
@@ -98,7 +98,7 @@ impl Session {
     }
 
     /// Processes the complete records at the start of `bytes` and returns the number of bytes consumed.
-    fn process(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>) -> Result<usize, Failed> {
+    fn process(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>) -> Result<usize, TlsSessionError> {
         let mut used = 0;
         while !self.has_failed {
             let (discard, is_idle) = self.step(&mut bytes[used..], plain);

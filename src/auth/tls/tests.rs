@@ -15,9 +15,9 @@ macro_rules! file {
     };
 }
 
-const ANY: Policy = Policy { clients: Clients::None, versions: Vec::new(), ciphers: Vec::new() };
+const ANY: TlsPolicy = TlsPolicy { clients: ClientAuth::None, versions: Vec::new(), ciphers: Vec::new() };
 
-fn store(bytes: &[u8]) -> Store {
+fn store(bytes: &[u8]) -> KeyStore {
     read_store(bytes, "changeit").unwrap()
 }
 
@@ -69,7 +69,7 @@ fn client(version: &'static SupportedProtocolVersion, certificate: Option<&[u8]>
     let config = match certificate {
         None => builder.with_no_client_auth(),
         Some(bytes) => {
-            let Store { mut keys, certificates, .. } = store(bytes);
+            let KeyStore { mut keys, certificates, .. } = store(bytes);
             builder.with_client_auth_cert(certificates, keys.remove(0)).unwrap()
         }
     };
@@ -79,18 +79,18 @@ fn client(version: &'static SupportedProtocolVersion, certificate: Option<&[u8]>
 /// A client, its server-side session, and the plaintext that each has received.
 struct Pair {
     client: ClientConnection,
-    session: Session,
+    session: TlsSession,
     text: Vec<u8>,
     heard: Vec<u8>,
 }
 
 impl Pair {
-    fn new(client: ClientConnection, acceptor: &Acceptor) -> Pair {
-        Pair { client, session: Session::new(acceptor), text: Vec::new(), heard: Vec::new() }
+    fn new(client: ClientConnection, acceptor: &TlsAcceptor) -> Pair {
+        Pair { client, session: TlsSession::new(acceptor), text: Vec::new(), heard: Vec::new() }
     }
 
     /// Exchanges records until neither side has output. The server receives its input in chunks of `piece_bytes`.
-    fn talk(&mut self, piece_bytes: usize) -> Result<(), Failed> {
+    fn talk(&mut self, piece_bytes: usize) -> Result<(), TlsSessionError> {
         loop {
             let mut to_server = Vec::new();
             while self.client.wants_write() {
@@ -121,15 +121,15 @@ impl Pair {
     }
 }
 
-fn acceptor(clients: Clients) -> Acceptor {
-    Acceptor::new(&Policy { clients, ..ANY }, &store(file!("server.pem")), &store(file!("ca.pem"))).unwrap()
+fn acceptor(clients: ClientAuth) -> TlsAcceptor {
+    TlsAcceptor::new(&TlsPolicy { clients, ..ANY }, &store(file!("server.pem")), &store(file!("ca.pem"))).unwrap()
 }
 
 #[test]
 fn text_goes_both_ways_in_both_versions_however_it_is_cut() {
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         for piece_bytes in [1, 7, 1 << 20] {
-            let mut pair = Pair::new(client(version, None), &acceptor(Clients::None));
+            let mut pair = Pair::new(client(version, None), &acceptor(ClientAuth::None));
             pair.talk(piece_bytes).unwrap();
             assert!(!pair.session.is_handshaking());
             let long: Vec<u8> = (0..50_000).map(|n| n as u8).collect();
@@ -150,8 +150,8 @@ fn text_goes_both_ways_in_both_versions_however_it_is_cut() {
 #[test]
 fn the_cheapest_suite_is_taken_or_the_first_that_is_listed() {
     let taken = |ciphers: &[&str]| {
-        let policy = Policy { ciphers: ciphers.iter().map(|name| (*name).to_owned()).collect(), ..ANY };
-        let acceptor = Acceptor::new(&policy, &store(file!("server.pem")), &Store::default()).unwrap();
+        let policy = TlsPolicy { ciphers: ciphers.iter().map(|name| (*name).to_owned()).collect(), ..ANY };
+        let acceptor = TlsAcceptor::new(&policy, &store(file!("server.pem")), &KeyStore::default()).unwrap();
         let mut pair = Pair::new(client(&rustls::version::TLS13, None), &acceptor);
         pair.talk(1 << 20).unwrap();
         pair.client.negotiated_cipher_suite().unwrap().suite()
@@ -181,12 +181,14 @@ fn certificates_are_asked_for_and_checked() {
     trusted.revocations = store(file!("revocations.pem")).revocations;
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         for (who, certificate, expected) in &cases {
-            for clients in [Clients::Need, Clients::Want] {
-                let acceptor = Acceptor::new(&Policy { clients, ..ANY }, &store(file!("server.pem")), &trusted).unwrap();
+            for clients in [ClientAuth::Need, ClientAuth::Want] {
+                let acceptor = TlsAcceptor::new(&TlsPolicy { clients, ..ANY }, &store(file!("server.pem")), &trusted).unwrap();
                 let mut pair = Pair::new(client(version, *certificate), &acceptor);
                 match (pair.talk(100), expected) {
                     (Ok(()), Ok(name)) => assert_eq!(pair.session.client_name().as_deref(), *name, "{who}"),
-                    (Ok(()), Err(_)) if certificate.is_none() && clients == Clients::Want => assert_eq!(pair.session.client_name(), None),
+                    (Ok(()), Err(_)) if certificate.is_none() && clients == ClientAuth::Want => {
+                        assert_eq!(pair.session.client_name(), None)
+                    }
                     (Err(failed), Err(why)) => {
                         let why = if certificate.is_none() { "peer sent no certificates" } else { why };
                         assert!(failed.to_string().to_lowercase().contains(why), "{who}: {failed}");
@@ -200,8 +202,8 @@ fn certificates_are_asked_for_and_checked() {
 
 #[test]
 fn a_certificate_in_the_trust_store_is_good_by_itself() {
-    let policy = Policy { clients: Clients::Need, ..ANY };
-    let trusting = |bytes| Acceptor::new(&policy, &store(file!("server.pem")), &store(bytes)).unwrap();
+    let policy = TlsPolicy { clients: ClientAuth::Need, ..ANY };
+    let trusting = |bytes| TlsAcceptor::new(&policy, &store(file!("server.pem")), &store(bytes)).unwrap();
     let mut by_hand = Pair::new(client(&rustls::version::TLS13, Some(file!("self.pem"))), &trusting(file!("self.pem")));
     by_hand.talk(100).unwrap();
     assert_eq!(by_hand.session.client_name().as_deref(), Some("CN=by hand,O=Falconer"));
@@ -224,11 +226,11 @@ fn stores_of_every_kind_hold_the_same() {
     for (name, bytes) in stores {
         let own = read_store(bytes, "changeit").unwrap_or_else(|error| panic!("{name} {error}"));
         assert!(own.trusted.contains(&server), "{name}");
-        let mut pair = Pair::new(client(&rustls::version::TLS13, None), &Acceptor::new(&ANY, &own, &Store::default()).unwrap());
+        let mut pair = Pair::new(client(&rustls::version::TLS13, None), &TlsAcceptor::new(&ANY, &own, &KeyStore::default()).unwrap());
         pair.talk(1 << 20).unwrap();
         assert_eq!(pair.client.peer_certificates().unwrap()[0], server, "{name}");
         if name != "server.pem" {
-            assert!(matches!(read_store(bytes, "wrong"), Err(BadStore::WrongPassword)), "{name}");
+            assert!(matches!(read_store(bytes, "wrong"), Err(KeyStoreError::WrongPassword)), "{name}");
         }
     }
     let authority = store(file!("ca.pem")).certificates;
@@ -239,19 +241,19 @@ fn stores_of_every_kind_hold_the_same() {
     assert!(
         !store(file!("server-java.p12")).trusted.contains(&authority[0]) && !store(file!("server.jks")).trusted.contains(&authority[0])
     );
-    assert!(matches!(read_store(b"\xce\xce\xce\xce", ""), Err(BadStore::Unknown)));
+    assert!(matches!(read_store(b"\xce\xce\xce\xce", ""), Err(KeyStoreError::Unknown)));
 }
 
 #[test]
 fn settings_that_nobody_could_use_are_refused() {
     let own = store(file!("server.pem"));
-    let make = |policy: Policy, own: &Store| Acceptor::new(&policy, own, &Store::default()).unwrap_err().to_string();
+    let make = |policy: TlsPolicy, own: &KeyStore| TlsAcceptor::new(&policy, own, &KeyStore::default()).unwrap_err().to_string();
     let names = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-    assert!(make(Policy { versions: names(&["SSLv3"]), ..ANY }, &own).contains("use TLSv1.2 or TLSv1.3"));
-    assert!(make(Policy { ciphers: names(&["TLS_RSA_WITH_AES_128_CBC_SHA"]), ..ANY }, &own).contains("TLS_AES_256_GCM_SHA384"));
-    let only_old = Policy { versions: names(&["TLSv1.3"]), ciphers: names(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]), ..ANY };
+    assert!(make(TlsPolicy { versions: names(&["SSLv3"]), ..ANY }, &own).contains("use TLSv1.2 or TLSv1.3"));
+    assert!(make(TlsPolicy { ciphers: names(&["TLS_RSA_WITH_AES_128_CBC_SHA"]), ..ANY }, &own).contains("TLS_AES_256_GCM_SHA384"));
+    let only_old = TlsPolicy { versions: names(&["TLSv1.3"]), ciphers: names(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]), ..ANY };
     assert!(make(only_old, &own).contains("with these versions"));
-    assert!(make(Policy { clients: Clients::Need, ..ANY }, &own).contains("no certificate to trust"));
+    assert!(make(TlsPolicy { clients: ClientAuth::Need, ..ANY }, &own).contains("no certificate to trust"));
     assert!(make(ANY, &store(file!("ca.pem"))).contains("no supported private key"));
     let mut mixed = store(file!("server.pem"));
     mixed.certificates = store(file!("alice.pem")).certificates;
@@ -260,10 +262,10 @@ fn settings_that_nobody_could_use_are_refused() {
 
 #[test]
 fn a_client_that_never_ends_its_handshake_is_not_listened_to_for_ever() {
-    let mut session = Session::new(&acceptor(Clients::None));
+    let mut session = TlsSession::new(&acceptor(ClientAuth::None));
     let record = [[0x16, 3, 1, 0x40, 0].as_slice(), &[0; 1 << 14]].concat();
     let outcome = (0..20).try_for_each(|_| session.keep(&record));
-    assert_eq!(outcome, Err(Failed::TooMuch));
+    assert_eq!(outcome, Err(TlsSessionError::TooMuch));
 }
 
 /// Sends the first part of a handshake message, followed by an unexpected or malformed record.
@@ -272,7 +274,7 @@ fn half_a_message_is_remembered() {
     // The first byte of a ClientHello, in its own record.
     let half = [0x16, 3, 1, 0, 1, 1];
     for next in [&[0x17, 3, 3, 0, 1, 0][..], &[0xff; 9], &[0x16, 3, 1, 0, 4, 0, 0, 1, 0]] {
-        let (mut session, mut text, mut out) = (Session::new(&acceptor(Clients::None)), Vec::new(), Vec::new());
+        let (mut session, mut text, mut out) = (TlsSession::new(&acceptor(ClientAuth::None)), Vec::new(), Vec::new());
         session.receive(&mut half.clone(), &mut text).unwrap();
         session.seal(b"too early", true, &mut out);
         let outcome = session.receive(&mut next.to_vec(), &mut text);

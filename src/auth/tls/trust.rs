@@ -8,9 +8,9 @@
 //! Unlike in Java, a pinned certificate must also be within its validity period and absent from the revocation lists.
 //! Revocation lists come from files only.
 
-use super::acceptor::BadTls;
+use super::acceptor::TlsConfigError;
 use super::certificate::Certificate;
-use super::store::Store;
+use super::store::KeyStore;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -49,12 +49,12 @@ pub(super) struct TrustStore {
 }
 
 impl TrustStore {
-    fn new(provider: &CryptoProvider, store: &Store) -> Result<TrustStore, BadTls> {
+    fn new(provider: &CryptoProvider, store: &KeyStore) -> Result<TrustStore, TlsConfigError> {
         let (mut all, mut anchors) = (RootCertStore::empty(), RootCertStore::empty());
         all.add_parsable_certificates(store.trusted.iter().cloned());
         anchors.add_parsable_certificates(store.trusted.iter().filter(|der| is_ca(der)).cloned());
         if all.is_empty() {
-            return Err(BadTls::NoTrust);
+            return Err(TlsConfigError::NoTrust);
         }
         Ok(TrustStore {
             anchors: Arc::new(anchors),
@@ -85,10 +85,10 @@ impl TrustStore {
 /// Returns the entries of `store` that its revocation lists name, by issuer and serial number.
 ///
 /// The lists' signatures are not verified: the issuer of a pinned certificate need not be in the store, and the operator supplies both.
-fn revoked_entries(store: &Store) -> Result<Vec<CertificateDer<'static>>, BadTls> {
+fn revoked_entries(store: &KeyStore) -> Result<Vec<CertificateDer<'static>>, TlsConfigError> {
     let mut revoked = Vec::new();
     for der in &store.revocations {
-        let (_, list) = parse_x509_crl(der).map_err(|error| BadTls::Revocations(error.to_string()))?;
+        let (_, list) = parse_x509_crl(der).map_err(|error| TlsConfigError::Revocations(error.to_string()))?;
         let is_listed = |entry: &&CertificateDer<'_>| {
             parse_x509_certificate(entry).is_ok_and(|(_, entry)| {
                 entry.issuer().as_raw() == list.issuer().as_raw()
@@ -100,17 +100,17 @@ fn revoked_entries(store: &Store) -> Result<Vec<CertificateDer<'static>>, BadTls
     Ok(revoked)
 }
 
-fn revocation_lists(store: &Store) -> impl Iterator<Item = CertificateRevocationListDer<'static>> {
+fn revocation_lists(store: &KeyStore) -> impl Iterator<Item = CertificateRevocationListDer<'static>> {
     store.revocations.iter().cloned().map(CertificateRevocationListDer::from)
 }
 
 /// Maps the result of building a webpki verifier. A store without a CA has no such verifier.
-fn chain_verifier<V>(built: Result<V, VerifierBuilderError>) -> Result<Option<V>, BadTls> {
+fn chain_verifier<V>(built: Result<V, VerifierBuilderError>) -> Result<Option<V>, TlsConfigError> {
     match built {
         Ok(verifier) => Ok(Some(verifier)),
         Err(VerifierBuilderError::NoRootAnchors) => Ok(None),
-        Err(VerifierBuilderError::InvalidCrl(why)) => Err(BadTls::Revocations(format!("{why:?}"))),
-        Err(_) => Err(BadTls::NoTrust),
+        Err(VerifierBuilderError::InvalidCrl(why)) => Err(TlsConfigError::Revocations(format!("{why:?}"))),
+        Err(_) => Err(TlsConfigError::NoTrust),
     }
 }
 
@@ -124,7 +124,7 @@ pub(super) struct ClientVerifier {
 }
 
 impl ClientVerifier {
-    pub(super) fn new(provider: &Arc<CryptoProvider>, trusted: &Store, mandatory: bool) -> Result<ClientVerifier, BadTls> {
+    pub(super) fn new(provider: &Arc<CryptoProvider>, trusted: &KeyStore, mandatory: bool) -> Result<ClientVerifier, TlsConfigError> {
         let store = TrustStore::new(provider, trusted)?;
         let builder = WebPkiClientVerifier::builder_with_provider(store.anchors.clone(), provider.clone());
         // An issuer without a revocation list has revoked nothing.
@@ -185,7 +185,7 @@ pub(super) struct ServerVerifier {
 }
 
 impl ServerVerifier {
-    pub(super) fn new(provider: &Arc<CryptoProvider>, trusted: &Store) -> Result<ServerVerifier, BadTls> {
+    pub(super) fn new(provider: &Arc<CryptoProvider>, trusted: &KeyStore) -> Result<ServerVerifier, TlsConfigError> {
         let store = TrustStore::new(provider, trusted)?;
         let builder = WebPkiServerVerifier::builder_with_provider(store.anchors.clone(), provider.clone());
         let chains = chain_verifier(builder.with_crls(revocation_lists(trusted)).allow_unknown_revocation_status().build())?;

@@ -1,4 +1,4 @@
-//! `cargo run --release --bin sim -- --seed N` runs simulated ensembles under faults; see docs/simulator.md. At the first violation it
+//! `cargo run --release --bin sim -- --seed N` runs simulated ensembles under faults; see docs/internals/simulator.md. At the first violation it
 //! reports the seed, the invariant and the shortest failing plan, and exits with code 1. With debug assertions, `--mutants` checks that
 //! each known bug is detected.
 
@@ -7,9 +7,9 @@ mod shrink;
 
 use clap::Parser;
 use falconer::marks;
-use falconer::sim::plan::Plan;
+use falconer::sim::plan::SimPlan;
 use falconer::sim::regressions::{self, Regression};
-use falconer::sim::scenario::{STORIES, Story};
+use falconer::sim::scenario::{STORIES, Scenario};
 use falconer::sim::world;
 use std::collections::BTreeMap;
 use std::panic::PanicHookInfo;
@@ -18,7 +18,7 @@ use std::time::Instant;
 
 /// Runs simulated ensembles and checks their invariants.
 #[derive(Parser, Clone)]
-struct Args {
+struct SimArgs {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -36,7 +36,7 @@ struct Args {
     threads: u64,
     /// Run only seeds with this scenario; see `sim::scenario`.
     #[arg(long, value_parser = story)]
-    story: Option<Story>,
+    story: Option<Scenario>,
     /// Run the plan in this file instead of seeds.
     #[arg(long, value_name = "FILE")]
     plan: Option<PathBuf>,
@@ -68,7 +68,7 @@ struct Args {
 
 /// Statistics summed over all seeds.
 #[derive(Default)]
-struct Total {
+struct RunTotals {
     seeds: u64,
     events: u64,
     simulated_ms: u64,
@@ -80,7 +80,7 @@ struct Total {
 }
 
 fn main() {
-    let args = Args::parse();
+    let args = SimArgs::parse();
     if !marks::PRESENT && (args.mutants.is_some() || args.mutant.is_some()) {
         fail(&"mutants need a build with debug assertions: omit `--release`");
     }
@@ -88,7 +88,7 @@ fn main() {
         mutants::hunt(&args, seconds);
     }
     let started = Instant::now();
-    let mut total = Total::default();
+    let mut total = RunTotals::default();
     if let Some(directory) = &args.regressions {
         replay(&args, directory, &mut total);
     } else if let Some(file) = &args.plan {
@@ -101,13 +101,13 @@ fn main() {
     if marks::PRESENT {
         println!("rare paths {:?}", total.marks);
     }
-    let Total { seeds, events, simulated_ms, batches, epochs, faults, .. } = total;
+    let RunTotals { seeds, events, simulated_ms, batches, epochs, faults, .. } = total;
     let rate = events as f64 / seconds / args.threads as f64;
     println!("{seeds} seeds, {events} events, {batches} batches, {epochs} epochs, {} simulated s in {seconds:.1} s", simulated_ms / 1000);
     println!("{rate:.0} events a second per thread; faults {faults:?}");
 }
 
-fn story(name: &str) -> Result<Story, String> {
+fn story(name: &str) -> Result<Scenario, String> {
     let known = STORIES.iter().find(|story| format!("{story:?}") == name);
     known.copied().ok_or_else(|| format!("one of {STORIES:?}"))
 }
@@ -118,7 +118,7 @@ fn fail(error: &dyn std::fmt::Display) -> ! {
 }
 
 /// Replays every regression plan.
-fn replay(args: &Args, directory: &Path, total: &mut Total) {
+fn replay(args: &SimArgs, directory: &Path, total: &mut RunTotals) {
     let kept = regressions::all(directory).unwrap_or_else(|error| fail(&error));
     for (name, Regression { plan, .. }) in &kept {
         println!("{name}");
@@ -126,27 +126,27 @@ fn replay(args: &Args, directory: &Path, total: &mut Total) {
     }
 }
 
-fn run_threads(args: &Args, started: Instant) -> Total {
+fn run_threads(args: &SimArgs, started: Instant) -> RunTotals {
     let threads: Vec<_> = (0..args.threads)
         .map(|thread| {
             let args = args.clone();
             std::thread::spawn(move || run_seeds(&args, thread, started))
         })
         .collect();
-    let mut total = Total::default();
+    let mut total = RunTotals::default();
     for thread in threads {
         total.add(thread.join().expect("a violation ends the process"));
     }
     total
 }
 
-fn run_seeds(args: &Args, thread: u64, started: Instant) -> Total {
-    let mut total = Total::default();
+fn run_seeds(args: &SimArgs, thread: u64, started: Instant) -> RunTotals {
+    let mut total = RunTotals::default();
     for seed in (args.seed..args.seed + args.seeds).skip(thread as usize).step_by(args.threads as usize) {
         if args.minutes.is_some_and(|minutes| started.elapsed().as_secs_f64() > minutes * 60.0) {
             break;
         }
-        let plan = Plan::of_seed(seed);
+        let plan = SimPlan::of_seed(seed);
         if args.story.is_none() || args.story == plan.story {
             total.run(args, plan);
         }
@@ -154,8 +154,8 @@ fn run_seeds(args: &Args, thread: u64, started: Instant) -> Total {
     total
 }
 
-impl Total {
-    fn run(&mut self, args: &Args, mut plan: Plan) {
+impl RunTotals {
+    fn run(&mut self, args: &SimArgs, mut plan: SimPlan) {
         plan.events_max = args.events.unwrap_or(plan.events_max);
         if args.verbose {
             println!("{plan}");
@@ -175,7 +175,7 @@ impl Total {
         marks::take_hits().into_iter().for_each(|(name, n)| *self.marks.entry(name).or_default() += n);
     }
 
-    fn add(&mut self, other: Total) {
+    fn add(&mut self, other: RunTotals) {
         self.seeds += other.seeds;
         self.events += other.events;
         self.simulated_ms += other.simulated_ms;
@@ -187,9 +187,9 @@ impl Total {
 }
 
 /// Installs a panic hook that reports the violation and how to reproduce it, then exits.
-fn report_violations(args: &Args, plan: &Plan) {
+fn report_violations(args: &SimArgs, plan: &SimPlan) {
     thread_local! {
-        static RUNNING: std::cell::RefCell<Option<(Args, Plan)>> = const { std::cell::RefCell::new(None) };
+        static RUNNING: std::cell::RefCell<Option<(SimArgs, SimPlan)>> = const { std::cell::RefCell::new(None) };
     }
     RUNNING.set(Some((args.clone(), plan.clone())));
     std::panic::set_hook(Box::new(|panic| {
@@ -199,7 +199,7 @@ fn report_violations(args: &Args, plan: &Plan) {
     }));
 }
 
-fn report(args: &Args, plan: Plan, panic: &PanicHookInfo<'_>) {
+fn report(args: &SimArgs, plan: SimPlan, panic: &PanicHookInfo<'_>) {
     eprintln!("seed {} violates an invariant\n{panic}", plan.seed);
     if args.no_shrink {
         return;

@@ -1,6 +1,6 @@
 //! Mutation testing: for each known bug, reports whether and after how many seeds it is detected. A saved plan must pass without the bug.
 
-use super::{Args, fail};
+use super::{SimArgs, fail};
 use falconer::marks;
 use falconer::sim::mutants::{MUTANTS, NOTICED_BY};
 use falconer::sim::regressions::Regression;
@@ -26,18 +26,19 @@ pub fn activate(name: Option<&str>) {
 }
 
 /// A detection of a mutant.
-struct Catch {
+struct MutantDetection {
     seed: u64,
     seeds: u64,
     said: String,
 }
 
 /// Searches for every mutant and exits, with code 0 if all were detected every time.
-pub fn hunt(args: &Args, seconds: f64) -> ! {
+pub fn hunt(args: &SimArgs, seconds: f64) -> ! {
     let mut survivors = Vec::new();
     for (name, what) in MUTANTS.iter().filter(|(name, _)| args.mutant.as_deref().is_none_or(|only| only == *name)) {
         let started = Instant::now();
-        let caught: Vec<Option<Catch>> = (0..args.repeats).map(|round| hunt_one(args, seconds, name, first_seed(name, round))).collect();
+        let caught: Vec<Option<MutantDetection>> =
+            (0..args.repeats).map(|round| hunt_one(args, seconds, name, first_seed(name, round))).collect();
         let after = started.elapsed().as_secs_f64() / args.repeats as f64;
         let mut seeds: Vec<u64> = caught.iter().flatten().map(|caught| caught.seeds).collect();
         seeds.sort_unstable();
@@ -58,7 +59,7 @@ pub fn hunt(args: &Args, seconds: f64) -> ! {
     std::process::exit(i32::from(!survivors.is_empty()));
 }
 
-fn hunt_one(args: &Args, seconds: f64, name: &str, first: u64) -> Option<Catch> {
+fn hunt_one(args: &SimArgs, seconds: f64, name: &str, first: u64) -> Option<MutantDetection> {
     let mut command = Command::new(std::env::current_exe().expect("the executable has a path"));
     let minutes = (seconds / 60.0).to_string();
     command.args(["--seeds", "1000000", "--minutes", &minutes, "--mutant", name, "--seed", &first.to_string()]);
@@ -78,7 +79,7 @@ fn hunt_one(args: &Args, seconds: f64, name: &str, first: u64) -> Option<Catch> 
     if let Some(directory) = &args.collect {
         passes_without(&directory.join(format!("{name}.toml")));
     }
-    Some(Catch { seed, seeds: seed - first + 1, said })
+    Some(MutantDetection { seed, seeds: seed - first + 1, said })
 }
 
 /// Exits if the plan fails without the mutant, which indicates a different bug.

@@ -1,8 +1,8 @@
 //! Shrinks a failing plan by removing faults, clients and other load while it still fails. Each attempt runs in its own process. Stops
 //! after one minute.
 
-use super::Args;
-use falconer::sim::plan::Plan;
+use super::SimArgs;
+use falconer::sim::plan::SimPlan;
 use falconer::sim::regressions::Regression;
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,20 +10,20 @@ use std::time::{Duration, Instant};
 
 const SHRINK_FOR: Duration = Duration::from_secs(60);
 
-struct Shrink<'a> {
-    args: &'a Args,
+struct PlanShrinker<'a> {
+    args: &'a SimArgs,
     /// The invariant id at the start of the violation report.
     promise: &'a str,
-    best: Plan,
+    best: SimPlan,
     file: PathBuf,
     until: Instant,
 }
 
 /// Returns the shortest plan found that violates the same invariant as the report `what`.
-pub fn shrink(args: &Args, plan: Plan, what: &str) -> Plan {
+pub fn shrink(args: &SimArgs, plan: SimPlan, what: &str) -> SimPlan {
     let file = std::env::temp_dir().join(format!("falconer-sim-{}.toml", std::process::id()));
     let promise = what.split(':').next().unwrap_or_default();
-    let mut shrink = Shrink { args, promise, best: plan, file, until: Instant::now() + SHRINK_FOR };
+    let mut shrink = PlanShrinker { args, promise, best: plan, file, until: Instant::now() + SHRINK_FOR };
     shrink.leave_faults_out();
     shrink.simplify();
     shrink.leave_faults_out();
@@ -32,9 +32,9 @@ pub fn shrink(args: &Args, plan: Plan, what: &str) -> Plan {
     shrink.best
 }
 
-impl Shrink<'_> {
+impl PlanShrinker<'_> {
     /// Keeps `candidate` if it still fails. Returns false if it passes or time is up.
-    fn take(&mut self, candidate: Plan) -> bool {
+    fn take(&mut self, candidate: SimPlan) -> bool {
         let better = candidate != self.best && Instant::now() < self.until && self.fails(&candidate);
         if better {
             self.best = candidate;
@@ -63,22 +63,22 @@ impl Shrink<'_> {
 
     fn simplify(&mut self) {
         for clients in 1..self.best.clients {
-            if self.take(Plan { clients, ..self.best.clone() }) {
+            if self.take(SimPlan { clients, ..self.best.clone() }) {
                 break;
             }
         }
-        self.take(Plan { observers: 0, ..self.best.clone() });
-        self.take(Plan { shards: 1, ..self.best.clone() });
-        self.take(Plan { drift_ppm: 0, ..self.best.clone() });
+        self.take(SimPlan { observers: 0, ..self.best.clone() });
+        self.take(SimPlan { shards: 1, ..self.best.clone() });
+        self.take(SimPlan { drift_ppm: 0, ..self.best.clone() });
         for part in [2, 4, 8, 16] {
             let last_ms = self.best.faults.last().map_or(0, |(at_ms, _)| *at_ms);
             let duration_ms = self.best.duration_ms - (self.best.duration_ms - last_ms.min(self.best.duration_ms)) / part;
-            self.take(Plan { duration_ms, ..self.best.clone() });
-            self.take(Plan { events_max: self.best.events_max / 2, ..self.best.clone() });
+            self.take(SimPlan { duration_ms, ..self.best.clone() });
+            self.take(SimPlan { events_max: self.best.events_max / 2, ..self.best.clone() });
         }
     }
 
-    fn fails(&self, candidate: &Plan) -> bool {
+    fn fails(&self, candidate: &SimPlan) -> bool {
         let kept = Regression { what: String::new(), mutant: None, plan: candidate.clone() };
         if kept.write(&self.file).is_err() {
             return false;

@@ -4,11 +4,11 @@
 //! belong to one ensemble.
 
 use super::discovery::ClientPorts;
-use super::endpoint::Endpoint;
-use super::http_client::{Credentials, HttpClient, Route};
-use crate::access::Access;
+use super::endpoint::AdminEndpoint;
+use super::http_client::{AdminCredentials, AdminRoute, HttpClient};
+use crate::access::ClientSettings;
 use crate::error::CliError;
-use crate::secured::Tls;
+use crate::secured::TlsOptions;
 use clap::Args;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub struct HttpArguments {
     #[arg(long, value_name = "digest:USER:PASSWORD", env = "FALCONER_AUTH", hide_env_values = true)]
     auth: Option<String>,
     #[command(flatten)]
-    tls: Tls,
+    tls: TlsOptions,
 }
 
 /// Options for the admin port.
@@ -69,15 +69,15 @@ impl AdminPort {
     }
 
     /// Returns true if any source names a target. `server` is the value of `--server` or its variable, here and below.
-    pub(super) fn names_target(&self, server: Option<&str>, access: &Access) -> bool {
+    pub(super) fn names_target(&self, server: Option<&str>, access: &ClientSettings) -> bool {
         server.is_some() || self.urls().is_some() || access.names_server || access.http.is_some()
     }
 
-    pub(super) fn open(&self, server: Option<&str>, access: &Access, timeout: Duration) -> Result<HttpClient, CliError> {
+    pub(super) fn open(&self, server: Option<&str>, access: &ClientSettings, timeout: Duration) -> Result<HttpClient, CliError> {
         let tls = access.tls_config()?;
         let ports = |list: &str| ClientPorts::new(list, tls.clone(), timeout);
-        let named = |urls: &str| -> Result<Vec<Route>, CliError> {
-            urls.split(',').map(|url| Endpoint::parse(url.trim(), tls.as_ref()).map(Route::Named)).collect()
+        let named = |urls: &str| -> Result<Vec<AdminRoute>, CliError> {
+            urls.split(',').map(|url| AdminEndpoint::parse(url.trim(), tls.as_ref()).map(AdminRoute::Named)).collect()
         };
         let (ports, routes) = match (server, self.urls(), &access.http) {
             (server, Some(urls), _) => (server.map(ports).transpose()?, named(&urls)?),
@@ -86,7 +86,7 @@ impl AdminPort {
                 let mut routes = discovered(&ports);
                 // The file may describe another ensemble, which the option overrides.
                 for url in configured.iter().flat_map(|urls| urls.split(',')) {
-                    routes.push(Route::Fallback(Endpoint::parse(url.trim(), tls.as_ref())?));
+                    routes.push(AdminRoute::Fallback(AdminEndpoint::parse(url.trim(), tls.as_ref())?));
                 }
                 (Some(ports), routes)
             }
@@ -98,7 +98,7 @@ impl AdminPort {
                     (Some(ports), routes)
                 } else if !ports.reaches_falconer() {
                     (None, named(DEFAULT_URL)?)
-                } else if Endpoint::parse(DEFAULT_URL, None)?.connect(timeout).is_ok() {
+                } else if AdminEndpoint::parse(DEFAULT_URL, None)?.connect(timeout).is_ok() {
                     // If the two defaults are different ensembles, the user has to choose.
                     (Some(ports), named(DEFAULT_URL)?)
                 } else {
@@ -110,27 +110,27 @@ impl AdminPort {
     }
 
     /// For a command that uses only the client port: fails if the user named an admin port of another ensemble.
-    pub(super) fn check_agrees(&self, server: Option<&str>, access: &Access, timeout: Duration) -> Result<(), CliError> {
+    pub(super) fn check_agrees(&self, server: Option<&str>, access: &ClientSettings, timeout: Duration) -> Result<(), CliError> {
         let configured = access.http.clone().filter(|_| !access.names_server);
         let http = if server.is_some() { self.http.clone() } else { self.urls().or(configured) };
         if http.is_none() {
             return Ok(());
         }
         AdminPort { http, token_file: None }
-            .open(Some(&access.server), &Access { auth: Vec::new(), ..access.clone() }, timeout)?
+            .open(Some(&access.server), &ClientSettings { auth: Vec::new(), ..access.clone() }, timeout)?
             .pin()
             .map(drop)
     }
 
-    fn credentials(&self, auth: &[String]) -> Result<Credentials, CliError> {
+    fn credentials(&self, auth: &[String]) -> Result<AdminCredentials, CliError> {
         match auth.iter().find_map(|auth| auth.strip_prefix("digest:")) {
-            Some(digest) => Ok(Credentials::Given(format!("digest {digest}"))),
+            Some(digest) => Ok(AdminCredentials::Given(format!("digest {digest}"))),
             None if !auth.is_empty() => Err(CliError::Usage("--auth: the admin port accepts only digest:USER:PASSWORD".into())),
-            None => Ok(self.token_file.clone().map_or_else(|| Credentials::Local(Default::default()), Credentials::TokenFile)),
+            None => Ok(self.token_file.clone().map_or_else(|| AdminCredentials::Local(Default::default()), AdminCredentials::TokenFile)),
         }
     }
 }
 
-fn discovered(ports: &ClientPorts) -> Vec<Route> {
-    ports.addresses().iter().cloned().map(Route::Discovered).collect()
+fn discovered(ports: &ClientPorts) -> Vec<AdminRoute> {
+    ports.addresses().iter().cloned().map(AdminRoute::Discovered).collect()
 }

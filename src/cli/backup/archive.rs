@@ -1,18 +1,18 @@
 //! Reads a backup: a single snapshot file, or a directory written by `backup --follow`.
 //!
 //! ```text
-//! <zxid>.base      snapshot of the tree after that transaction (docs/data-files.md)
+//! <zxid>.base      snapshot of the tree after that transaction (docs/internals/data-files.md)
 //! <zxid>.changes   the batches after that transaction in wire format, up to the start of the next file
 //! ```
 //! Each batch carries the hash of its predecessor, which exposes missing, corrupt and foreign batches.
 
 use crate::error::CliError;
-use falconer_core::log::snapshot::{self, BadSnapshot, SnapshotPointer};
-use falconer_core::tree::snapshot::Loader;
-use falconer_core::tree::{Applied, State, Want};
+use falconer_core::log::snapshot::{self, SnapshotFileError, SnapshotPointer};
+use falconer_core::tree::snapshot::SnapshotLoader;
+use falconer_core::tree::{ApplyOptions, ApplyOutput, TreeState};
 use falconer_runtime::hash_seed;
-use falconer_runtime::os::files::ReadOnly;
-use falconer_wire::batch::{BadBatch, Batch, HEADER_BYTES, Header, Position};
+use falconer_runtime::os::files::ReadOnlyDisk;
+use falconer_wire::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES, LogPosition};
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::txn::{ArchivedOp, ArchivedTxn};
 use falconer_wire::zxid::Zxid;
@@ -22,35 +22,35 @@ use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use super::moment::Moment;
+use super::moment::PointInTime;
 use super::steps::who;
 
 /// A snapshot from which changes are replayed.
 #[derive(Clone, Debug)]
-pub struct Base {
+pub struct BaseSnapshot {
     /// `None` is the empty tree at the start of every history.
     pub path: Option<PathBuf>,
     pub cluster: u128,
-    pub position: Position,
+    pub position: LogPosition,
 }
 
-impl Base {
-    fn of(path: &Path) -> Result<Base, CliError> {
-        let (disk, name) = ReadOnly::beside(path);
+impl BaseSnapshot {
+    fn of(path: &Path) -> Result<BaseSnapshot, CliError> {
+        let (disk, name) = ReadOnlyDisk::beside(path);
         let (cluster, position) = snapshot::describe(&disk, &name).map_err(|bad| damaged(path, &bad))?;
-        Ok(Base { path: Some(path.into()), cluster, position })
+        Ok(BaseSnapshot { path: Some(path.into()), cluster, position })
     }
 
     /// Loads the tree and verifies all checksums. `progress` receives the number of bytes read.
-    pub fn load(&self, progress: impl FnMut(u64)) -> Result<State, CliError> {
-        let Some(path) = &self.path else { return Ok(State::with_seed(true, hash_seed())) };
-        let mut loader = Loader::with_seed(true, hash_seed());
+    pub fn load(&self, progress: impl FnMut(u64)) -> Result<TreeState, CliError> {
+        let Some(path) = &self.path else { return Ok(TreeState::with_seed(true, hash_seed())) };
+        let mut loader = SnapshotLoader::with_seed(true, hash_seed());
         self.read(path, |chunk| loader.push(chunk), progress)?;
         loader.finish().map_err(|bad| damaged(path, &bad))
     }
 
     fn read(&self, path: &Path, on_chunk: impl FnMut(&[u8]), progress: impl FnMut(u64)) -> Result<SnapshotPointer, CliError> {
-        let (disk, name) = ReadOnly::beside(path);
+        let (disk, name) = ReadOnlyDisk::beside(path);
         snapshot::read(&disk, &name, self.cluster, on_chunk, progress).map_err(|bad| damaged(path, &bad))
     }
 }
@@ -61,9 +61,9 @@ pub fn damaged(path: &Path, what: &dyn std::fmt::Display) -> CliError {
 
 /// The files of one backup, oldest first.
 #[derive(Debug)]
-pub struct Archive {
+pub struct BackupArchive {
     pub path: PathBuf,
-    pub bases: Vec<Base>,
+    pub bases: Vec<BaseSnapshot>,
     /// Changes files, each with the zxid after which it starts.
     pub changes: Vec<(Zxid, PathBuf)>,
 }
@@ -90,56 +90,56 @@ pub fn changes_name(zxid: Zxid) -> String {
     format!("{zxid:016x}.changes")
 }
 
-impl Archive {
-    pub fn open(path: &Path) -> Result<Archive, CliError> {
+impl BackupArchive {
+    pub fn open(path: &Path) -> Result<BackupArchive, CliError> {
         let unreadable = |error: io::Error| CliError::Failed(format!("{}: {error}", path.display()));
         if std::fs::metadata(path).map_err(unreadable)?.is_file() {
-            return Ok(Archive { path: path.into(), bases: vec![Base::of(path)?], changes: Vec::new() });
+            return Ok(BackupArchive { path: path.into(), bases: vec![BaseSnapshot::of(path)?], changes: Vec::new() });
         }
         let changes = numbered(path, ".changes").map_err(unreadable)?;
         let mut bases =
-            numbered(path, ".base").map_err(unreadable)?.iter().map(|(_, path)| Base::of(path)).collect::<Result<Vec<_>, _>>()?;
+            numbered(path, ".base").map_err(unreadable)?.iter().map(|(_, path)| BaseSnapshot::of(path)).collect::<Result<Vec<_>, _>>()?;
         if changes.first().is_some_and(|(zxid, _)| *zxid == Zxid::ZERO) {
-            bases.insert(0, Base { path: None, cluster: 0, position: Position::default() });
+            bases.insert(0, BaseSnapshot { path: None, cluster: 0, position: LogPosition::default() });
         }
         if bases.is_empty() {
             return Err(CliError::Failed(format!("{}: no backup found", path.display())));
         }
-        Ok(Archive { path: path.into(), bases, changes })
+        Ok(BackupArchive { path: path.into(), bases, changes })
     }
 
     /// Returns the batches that follow `base`.
-    pub fn after(&self, base: &Base) -> Changes {
+    pub fn after(&self, base: &BaseSnapshot) -> BatchReader {
         let first = self.changes.iter().rposition(|(zxid, _)| *zxid <= base.position.zxid);
         let files = self.changes[first.unwrap_or(self.changes.len())..].iter().cloned().collect();
-        Changes { files, file: None, at: base.position }
+        BatchReader { files, file: None, at: base.position }
     }
 
     /// Replays up to `moment`, or to the end of the backup if it is `None`.
-    pub fn state_at(&self, moment: Option<Moment>) -> Result<Past, CliError> {
+    pub fn state_at(&self, moment: Option<PointInTime>) -> Result<BackupReplay, CliError> {
         let begins = || format!("{}: the backup starts later, after zxid {}", self.path.display(), self.bases[0].position.zxid);
         let mut past = self.start(self.base_before(moment)?.ok_or_else(|| CliError::Failed(begins()))?)?;
-        past.forward(moment.unwrap_or(Moment::Zxid(Zxid::MAX)), |_, _, _| Ok(()))?;
+        past.forward(moment.unwrap_or(PointInTime::Zxid(Zxid::MAX)), |_, _, _| Ok(()))?;
         Ok(past)
     }
 
     /// Loads `base` as the start of a replay.
-    pub fn start(&self, base: &Base) -> Result<Past, CliError> {
-        Ok(Past { state: base.load(|_| ())?, changes: self.after(base), next: None, time_ms: None, clients: HashMap::new() })
+    pub fn start(&self, base: &BaseSnapshot) -> Result<BackupReplay, CliError> {
+        Ok(BackupReplay { state: base.load(|_| ())?, changes: self.after(base), next: None, time_ms: None, clients: HashMap::new() })
     }
 
     /// Returns true if the backup starts at or before `moment`.
-    pub fn reaches(&self, moment: Moment) -> Result<bool, CliError> {
+    pub fn reaches(&self, moment: PointInTime) -> Result<bool, CliError> {
         Ok(self.base_before(Some(moment))?.is_some())
     }
 
     /// Returns the newest base at or before `moment`.
-    fn base_before(&self, moment: Option<Moment>) -> Result<Option<&Base>, CliError> {
+    fn base_before(&self, moment: Option<PointInTime>) -> Result<Option<&BaseSnapshot>, CliError> {
         let newest = self.bases.last().expect("an archive has a base");
         let last = match moment {
             None => return Ok(Some(newest)),
-            Some(Moment::Zxid(zxid)) => zxid,
-            Some(Moment::Time(ms)) => match self.last_before(ms)? {
+            Some(PointInTime::Zxid(zxid)) => zxid,
+            Some(PointInTime::Time(ms)) => match self.last_before(ms)? {
                 Some(zxid) => zxid,
                 // No transaction lies between the first base and this time.
                 None if self.taken_ms(&self.bases[0]).is_some_and(|taken_ms| taken_ms <= ms) => self.bases[0].position.zxid,
@@ -167,16 +167,16 @@ impl Archive {
         Ok(None)
     }
 
-    fn taken_ms(&self, base: &Base) -> Option<i64> {
+    fn taken_ms(&self, base: &BaseSnapshot) -> Option<i64> {
         let written = std::fs::metadata(base.path.as_ref()?).ok()?.modified().ok()?;
         Some(written.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis() as i64)
     }
 }
 
 /// A replay in progress: the tree at one point, and the batches after it.
-pub struct Past {
-    pub state: State,
-    changes: Changes,
+pub struct BackupReplay {
+    pub state: TreeState,
+    changes: BatchReader,
     /// A partly applied batch.
     next: Option<Batch>,
     /// Time of the last applied transaction.
@@ -185,12 +185,12 @@ pub struct Past {
     pub clients: HashMap<i64, String>,
 }
 
-impl Past {
+impl BackupReplay {
     /// Replays up to `until`. Calls `before` ahead of each transaction, with the tree, the transaction and its client.
     pub fn forward(
         &mut self,
-        until: Moment,
-        mut before: impl FnMut(&State, &ArchivedTxn<'_>, Option<&String>) -> Result<(), CliError>,
+        until: PointInTime,
+        mut before: impl FnMut(&TreeState, &ArchivedTxn<'_>, Option<&String>) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         loop {
             let batch = match self.next.take() {
@@ -213,7 +213,7 @@ impl Past {
                     ArchivedOp::CloseSession => drop(self.clients.remove(&session)),
                     _ => {}
                 }
-                self.state.apply(txn, &mut Applied::default(), Want::default());
+                self.state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default());
                 self.time_ms = Some(txn.time_ms.to_native());
             }
             if reached {
@@ -225,14 +225,14 @@ impl Past {
 }
 
 /// Reads the batches after a base, up to the first gap.
-pub struct Changes {
+pub struct BatchReader {
     files: VecDeque<(Zxid, PathBuf)>,
     file: Option<ChangesFile>,
     /// Position of the last batch that was returned.
-    at: Position,
+    at: LogPosition,
 }
 
-impl Changes {
+impl BatchReader {
     pub fn next(&mut self) -> Result<Option<Batch>, CliError> {
         loop {
             let Some(file) = &mut self.file else {
@@ -257,7 +257,7 @@ impl Changes {
     }
 
     /// Returns the position of the last batch that was read.
-    pub fn at(&self) -> Position {
+    pub fn at(&self) -> LogPosition {
         self.at
     }
 }
@@ -283,59 +283,59 @@ impl ChangesFile {
                 self.offset += batch.as_ref().map_or(0, |batch| batch.bytes().len() as u64);
                 Ok(batch)
             }
-            Err(BadRead::Io(error)) if error.kind() == ErrorKind::UnexpectedEof => Ok(None),
-            Err(BadRead::Io(error)) => Err(CliError::Failed(format!("{}: {error}", self.path.display()))),
-            Err(BadRead::Batch(bad)) => Err(damaged(&self.path, &format!("corrupt at byte {}: {bad}", self.offset))),
+            Err(ReadBatchError::Io(error)) if error.kind() == ErrorKind::UnexpectedEof => Ok(None),
+            Err(ReadBatchError::Io(error)) => Err(CliError::Failed(format!("{}: {error}", self.path.display()))),
+            Err(ReadBatchError::Batch(bad)) => Err(damaged(&self.path, &format!("corrupt at byte {}: {bad}", self.offset))),
         }
     }
 }
 
 /// Failure to read a batch.
 #[derive(Debug, thiserror::Error)]
-pub enum BadRead {
+pub enum ReadBatchError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Batch(#[from] BadBatch),
+    Batch(#[from] BatchError),
 }
 
 /// Reads and verifies the next batch. Returns `None` at the end of the input.
-pub fn read_batch(source: &mut impl Read) -> Result<Option<Batch>, BadRead> {
+pub fn read_batch(source: &mut impl Read) -> Result<Option<Batch>, ReadBatchError> {
     let mut header = [0; HEADER_BYTES];
     if source.read(&mut header[..1])? == 0 {
         return Ok(None);
     }
     source.read_exact(&mut header[1..])?;
-    let bytes = Header::decode(&header)?.bytes as usize;
+    let bytes = BatchHeader::decode(&header)?.bytes as usize;
     let mut raw = RawBatch::with_room(bytes);
-    let (head, rest) = raw.bytes_mut().split_at_mut_checked(HEADER_BYTES).ok_or(BadBatch::Shape)?;
+    let (head, rest) = raw.bytes_mut().split_at_mut_checked(HEADER_BYTES).ok_or(BatchError::Shape)?;
     head.copy_from_slice(&header);
     source.read_exact(rest)?;
     Ok(Some(raw.check()?))
 }
 
 /// Summary of a base whose checksums, records and tree digest were verified.
-pub struct Checked {
+pub struct VerifiedBase {
     pub bytes: u64,
     pub nodes: usize,
     pub sessions: usize,
     pub zxid: Zxid,
 }
 
-impl Checked {
+impl VerifiedBase {
     /// Returns the summary for `--json`.
     pub fn record(&self, file: &Path) -> Value {
-        let Checked { bytes, nodes, sessions, zxid } = self;
+        let VerifiedBase { bytes, nodes, sessions, zxid } = self;
         json!({ "file": file.display().to_string(), "bytes": bytes, "nodes": nodes, "sessions": sessions, "zxid": zxid.to_string() })
     }
 }
 
 /// Verifies a base by loading it.
-pub fn check_base(path: &Path, progress: impl FnMut(u64)) -> Result<Checked, CliError> {
-    let (base, bytes) = (Base::of(path)?, std::fs::metadata(path)?.len());
+pub fn check_base(path: &Path, progress: impl FnMut(u64)) -> Result<VerifiedBase, CliError> {
+    let (base, bytes) = (BaseSnapshot::of(path)?, std::fs::metadata(path)?.len());
     let state = base.load(progress)?;
     if state.applied() != base.position.zxid {
-        return Err(damaged(path, &BadSnapshot::Header));
+        return Err(damaged(path, &SnapshotFileError::Header));
     }
-    Ok(Checked { bytes, nodes: state.node_count(), sessions: state.session_count(), zxid: state.applied() })
+    Ok(VerifiedBase { bytes, nodes: state.node_count(), sessions: state.session_count(), zxid: state.applied() })
 }

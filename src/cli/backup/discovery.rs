@@ -3,11 +3,11 @@
 //! Both rest on the status that a server reports to the four-letter command `stts`, which needs no whitelist entry. A reported address
 //! is only a hint: behind port forwarding it can lead to another server, so the caller compares the status of both ports.
 
-use super::endpoint::Endpoint;
+use super::endpoint::AdminEndpoint;
 use crate::error::CliError;
 use crate::secured::host;
 use falconer_runtime::admin::status::{AdminListener, ServerStatus};
-use falconer_runtime::survey::{self, Manner};
+use falconer_runtime::survey::{self, SurveyOptions};
 use rustls::ClientConfig;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl ClientPorts {
     }
 
     pub fn status(&self, address: &str) -> Result<ClientPortStatus, CliError> {
-        let request = |tls| survey::status(address, &Manner { patience: self.timeout, tls });
+        let request = |tls| survey::status(address, &SurveyOptions { patience: self.timeout, tls });
         let (status, over_tls) = match request(self.tls.clone()) {
             Ok(status) => Ok((status, self.tls.is_some())),
             // TLS may be meant for the admin port alone. `stts` carries no secret, and `admin_ports` then insists on HTTPS.
@@ -79,7 +79,7 @@ impl ClientPorts {
     }
 
     /// Returns the endpoints at which the admin port of `server` may be, most likely first.
-    pub fn admin_ports(&self, server: &ClientPortStatus) -> Result<Vec<Endpoint>, CliError> {
+    pub fn admin_ports(&self, server: &ClientPortStatus) -> Result<Vec<AdminEndpoint>, CliError> {
         let (address, name) = (&server.address, host(&server.address));
         let is_local = is_local(name);
         let on_same_host = |port: u16| if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") };
@@ -90,7 +90,9 @@ impl ClientPorts {
             let mut addresses: Vec<String> = is_local.then_some(loopback).into_iter().chain([on_same_host(DEFAULT_ADMIN_PORT)]).collect();
             addresses.dedup();
             let schemes = self.tls.iter().map(Some).chain(allows_plain.then_some(None));
-            return Ok(schemes.flat_map(|tls| addresses.iter().map(move |address| Endpoint::new(address.clone(), tls, name))).collect());
+            return Ok(schemes
+                .flat_map(|tls| addresses.iter().map(move |address| AdminEndpoint::new(address.clone(), tls, name)))
+                .collect());
         };
         if !enabled {
             return Err(CliError::Failed(format!("{address}: the admin port is disabled; set admin.enableServer=true (admin.enabled)")));
@@ -111,7 +113,7 @@ impl ClientPorts {
             return Err(CliError::Failed(format!("{address}: TLS was requested, but the admin port has none; {remedy}")));
         }
         let target = if bound.ip().is_unspecified() { on_same_host(bound.port()) } else { bound.to_string() };
-        Ok(vec![Endpoint::new(target, self.tls.as_ref().filter(|_| https), name)])
+        Ok(vec![AdminEndpoint::new(target, self.tls.as_ref().filter(|_| https), name)])
     }
 }
 

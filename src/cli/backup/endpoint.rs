@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone)]
-pub(super) struct Endpoint {
+pub(super) struct AdminEndpoint {
     /// For messages.
     pub url: String,
     /// `HOST:PORT`.
@@ -18,15 +18,15 @@ pub(super) struct Endpoint {
     pub tls: Option<(Arc<ClientConfig>, String)>,
 }
 
-impl Endpoint {
+impl AdminEndpoint {
     /// `certified_name` may differ from the host in `address`: a server reports its admin port by IP address.
-    pub fn new(address: String, tls: Option<&Arc<ClientConfig>>, certified_name: &str) -> Endpoint {
+    pub fn new(address: String, tls: Option<&Arc<ClientConfig>>, certified_name: &str) -> AdminEndpoint {
         let scheme = if tls.is_some() { "https" } else { "http" };
-        Endpoint { url: format!("{scheme}://{address}"), address, tls: tls.map(|config| (config.clone(), certified_name.to_owned())) }
+        AdminEndpoint { url: format!("{scheme}://{address}"), address, tls: tls.map(|config| (config.clone(), certified_name.to_owned())) }
     }
 
     /// Parses one URL of `--http`. Without a scheme it is HTTPS if TLS is configured, so that no password is sent in plain text.
-    pub fn parse(url: &str, tls: Option<&Arc<ClientConfig>>) -> Result<Endpoint, CliError> {
+    pub fn parse(url: &str, tls: Option<&Arc<ClientConfig>>) -> Result<AdminEndpoint, CliError> {
         let (scheme, rest) = url.split_once("://").unwrap_or((if tls.is_some() { "https" } else { "http" }, url));
         let address = rest.trim_end_matches('/');
         if address.is_empty() {
@@ -39,7 +39,7 @@ impl Endpoint {
         };
         let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let address = if has_port { address.to_owned() } else { format!("{address}:{default_port}") };
-        Ok(Endpoint::new(address.clone(), tls, host(&address)))
+        Ok(AdminEndpoint::new(address.clone(), tls, host(&address)))
     }
 
     pub fn connect(&self, timeout: Duration) -> Result<TcpStream, CliError> {

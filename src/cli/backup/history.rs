@@ -2,15 +2,15 @@
 //! that a running server retains, so an old value is exactly what the tree held at that transaction.
 
 use super::admin_port::HttpArguments;
-use super::archive::{Archive, Past, base_name, changes_name};
-use super::http_client::{Download, HttpClient};
-use super::moment::Moment;
-use super::printer::{Event, Held, Origin, Printer};
+use super::archive::{BackupArchive, BackupReplay, base_name, changes_name};
+use super::http_client::{HttpClient, ResponseBody};
+use super::moment::PointInTime;
+use super::printer::{ChangeEvent, ChangeOrigin, ChangePrinter, NodeValue};
 use super::steps::steps;
 use crate::error::CliError;
 use crate::path;
 use clap::Args;
-use falconer_core::tree::{NodeRef, State, View};
+use falconer_core::tree::{NodeRef, TreeState, TreeView};
 use falconer_runtime::logging::tell_line;
 use falconer_wire::txn::{ArchivedOp, ArchivedTxn};
 use falconer_wire::zxid::Zxid;
@@ -22,7 +22,7 @@ use tempfile::TempDir;
 
 /// HistorySource of the history, and output options.
 #[derive(Args, Debug)]
-pub struct PastOf {
+pub struct HistorySourceArgs {
     /// Read this directory of `backup --follow` instead of the log of a running server.
     #[arg(long, value_name = "BACKUP", conflicts_with = "server")]
     from: Option<PathBuf>,
@@ -38,17 +38,17 @@ pub struct PastOf {
 
 /// Show the changes below a path, with time and client.
 #[derive(Args, Debug)]
-pub struct History {
+pub struct HistoryCommand {
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
     /// Start at this point: a duration ago such as 1h, a time in UTC, or a zxid.
-    #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
-    since: Option<Moment>,
+    #[arg(long, value_name = "MOMENT", value_parser = PointInTime::parse)]
+    since: Option<PointInTime>,
     /// Stop at this point.
-    #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
-    until: Option<Moment>,
+    #[arg(long, value_name = "MOMENT", value_parser = PointInTime::parse)]
+    until: Option<PointInTime>,
     #[command(flatten)]
-    past: PastOf,
+    past: HistorySourceArgs,
 }
 
 /// Compare a subtree at two points in time.
@@ -57,27 +57,27 @@ pub struct Diff {
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
     /// The earlier point: a duration ago such as 1h, a time in UTC, or a zxid.
-    #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
-    since: Moment,
+    #[arg(long, value_name = "MOMENT", value_parser = PointInTime::parse)]
+    since: PointInTime,
     /// The later point. Default: now.
-    #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
-    until: Option<Moment>,
+    #[arg(long, value_name = "MOMENT", value_parser = PointInTime::parse)]
+    until: Option<PointInTime>,
     #[command(flatten)]
-    past: PastOf,
+    past: HistorySourceArgs,
 }
 
 /// An open archive, and the temporary directory that holds it if it was downloaded.
 struct HistorySource {
-    archive: Archive,
+    archive: BackupArchive,
     /// The path that the user gave, with the chroot of `--server` applied.
     root: String,
     _fetched: Option<TempDir>,
 }
 
-impl PastOf {
+impl HistorySourceArgs {
     fn open(&self, path: &str) -> Result<HistorySource, CliError> {
         if let Some(backup) = &self.from {
-            return Ok(HistorySource { archive: Archive::open(backup)?, root: path.into(), _fetched: None });
+            return Ok(HistorySource { archive: BackupArchive::open(backup)?, root: path.into(), _fetched: None });
         }
         let http = self.server.open()?;
         let root = if http.chroot().is_empty() { path.to_owned() } else { path::join(http.chroot(), path) };
@@ -90,13 +90,13 @@ impl PastOf {
             Err(CliError::Gone(_)) => fetch(&http, &dir)?,
             done => done?,
         }
-        Ok(HistorySource { archive: Archive::open(dir.path())?, root, _fetched: Some(dir) })
+        Ok(HistorySource { archive: BackupArchive::open(dir.path())?, root, _fetched: Some(dir) })
     }
 }
 
 /// Downloads the oldest snapshot that the server's log continues, and that log.
 fn fetch(http: &HttpClient, dir: &TempDir) -> Result<(), CliError> {
-    let save = |mut from: Download<'_>, name: &str| -> Result<u64, CliError> {
+    let save = |mut from: ResponseBody<'_>, name: &str| -> Result<u64, CliError> {
         let mut file = File::create(dir.path().join(name))?;
         let (mut chunk, mut bytes) = (vec![0; 1 << 20], 0);
         loop {
@@ -110,7 +110,7 @@ fn fetch(http: &HttpClient, dir: &TempDir) -> Result<(), CliError> {
     };
     let name = base_name(Zxid::ZERO);
     let position = if save(http.get("/backup/past")?, &name)? > 0 {
-        Archive::open(&dir.path().join(&name))?.bases[0].position
+        BackupArchive::open(&dir.path().join(&name))?.bases[0].position
     } else {
         std::fs::remove_file(dir.path().join(&name))?;
         Default::default()
@@ -120,7 +120,7 @@ fn fetch(http: &HttpClient, dir: &TempDir) -> Result<(), CliError> {
 
 impl HistorySource {
     /// Returns the state at `since`, or the earliest one with a notice if the archive starts later. Fails if that is after `until`.
-    fn start(&self, since: Option<Moment>, until: Option<Moment>) -> Result<Past, CliError> {
+    fn start(&self, since: Option<PointInTime>, until: Option<PointInTime>) -> Result<BackupReplay, CliError> {
         let past = match since {
             Some(moment) if self.archive.reaches(moment)? => self.archive.state_at(Some(moment))?,
             since => {
@@ -134,22 +134,22 @@ impl HistorySource {
         let (zxid, time_ms) = (past.state.applied(), past.time_ms.unwrap_or(i64::MIN));
         match until {
             Some(until) if until.is_before(zxid, time_ms) || since.is_some_and(|since| until.comes_before(since)) => {
-                Err(CliError::Usage(format!("--until is earlier than the start, {}", since.unwrap_or(Moment::Zxid(zxid)))))
+                Err(CliError::Usage(format!("--until is earlier than the start, {}", since.unwrap_or(PointInTime::Zxid(zxid)))))
             }
             _ => Ok(past),
         }
     }
 }
 
-impl History {
+impl HistoryCommand {
     pub fn run(&self) -> Result<(), CliError> {
         let source = self.past.open(&self.path)?;
         let mut past = source.start(self.since, self.until)?;
-        let mut printer = Printer::new(self.past.json, self.past.full);
-        let until = self.until.unwrap_or(Moment::Zxid(Zxid::MAX));
+        let mut printer = ChangePrinter::new(self.past.json, self.past.full);
+        let until = self.until.unwrap_or(PointInTime::Zxid(Zxid::MAX));
         past.forward(until, |state, txn, client| {
-            let origin = Origin::of(txn.zxid.to_native(), txn.time_ms.to_native(), txn.session.to_native());
-            let origin = Origin { client: client.cloned(), ..origin };
+            let origin = ChangeOrigin::of(txn.zxid.to_native(), txn.time_ms.to_native(), txn.session.to_native());
+            let origin = ChangeOrigin { client: client.cloned(), ..origin };
             TxnReporter { root: &source.root, state, origin, to: &mut printer }.report(txn)
         })?;
         Ok(printer.out.flush()?)
@@ -163,9 +163,9 @@ fn is_below(root: &str, path: &str) -> bool {
 /// Prints the changes that one transaction is about to make below `root`.
 struct TxnReporter<'s> {
     root: &'s str,
-    state: &'s State,
-    origin: Origin,
-    to: &'s mut Printer,
+    state: &'s TreeState,
+    origin: ChangeOrigin,
+    to: &'s mut ChangePrinter,
 }
 
 impl TxnReporter<'_> {
@@ -182,7 +182,7 @@ impl TxnReporter<'_> {
             };
             return differences(state, &after, self.root, |change, path, old, new| {
                 let change = format!("{change} by a backup");
-                self.to.print(&Event { origin: Some(self.origin.clone()), change: &change, path, old, new })
+                self.to.print(&ChangeEvent { origin: Some(self.origin.clone()), change: &change, path, old, new })
             });
         }
         for step in steps(&txn.op).into_iter().filter(|step| !step.path.is_empty()) {
@@ -197,21 +197,21 @@ impl TxnReporter<'_> {
         Ok(())
     }
 
-    fn report_change(&mut self, change: &str, path: &str, new: Option<Held<'_>>) -> Result<(), CliError> {
+    fn report_change(&mut self, change: &str, path: &str, new: Option<NodeValue<'_>>) -> Result<(), CliError> {
         if !is_below(self.root, path) {
             return Ok(());
         }
         // The node is absent if this transaction creates it.
         let old = self.state.find(path).map(|node| match new {
-            Some(Held::Acl { .. }) => acl_of(self.state, &node),
-            _ => Held::of(node.data()),
+            Some(NodeValue::Acl { .. }) => acl_of(self.state, &node),
+            _ => NodeValue::of(node.data()),
         });
-        self.to.print(&Event { origin: Some(self.origin.clone()), change, path, old, new })
+        self.to.print(&ChangeEvent { origin: Some(self.origin.clone()), change, path, old, new })
     }
 }
 
 /// Visits `root` and its descendants, parents first.
-fn below<'v>(view: &'v View, root: &str, mut each: impl FnMut(NodeRef<'v>)) {
+fn below<'v>(view: &'v TreeView, root: &str, mut each: impl FnMut(NodeRef<'v>)) {
     let mut waiting: Vec<NodeRef<'v>> = view.find(root).into_iter().collect();
     while let Some(node) = waiting.pop() {
         each(node);
@@ -224,10 +224,10 @@ impl Diff {
         let source = self.past.open(&self.path)?;
         let mut past = source.start(Some(self.since), self.until)?;
         let before = past.state.publish();
-        past.forward(self.until.unwrap_or(Moment::Zxid(Zxid::MAX)), |_, _, _| Ok(()))?;
-        let mut printer = Printer::new(self.past.json, self.past.full);
+        past.forward(self.until.unwrap_or(PointInTime::Zxid(Zxid::MAX)), |_, _, _| Ok(()))?;
+        let mut printer = ChangePrinter::new(self.past.json, self.past.full);
         differences(&before, &past.state, &source.root, |change, path, old, new| {
-            printer.print(&Event { origin: None, change, path, old, new })
+            printer.print(&ChangeEvent { origin: None, change, path, old, new })
         })?;
         Ok(printer.out.flush()?)
     }
@@ -235,10 +235,10 @@ impl Diff {
 
 /// Reports each node at or below `root` that differs, with the kind of change, the path, and the old and new values.
 fn differences<'v>(
-    before: &'v View,
-    after: &'v View,
+    before: &'v TreeView,
+    after: &'v TreeView,
     root: &str,
-    mut report: impl FnMut(&str, &str, Option<Held<'v>>, Option<Held<'v>>) -> Result<(), CliError>,
+    mut report: impl FnMut(&str, &str, Option<NodeValue<'v>>, Option<NodeValue<'v>>) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let mut paths = BTreeSet::new();
     for view in [before, after] {
@@ -257,13 +257,13 @@ fn differences<'v>(
             _ => continue,
         };
         let shown = |view, node: Option<NodeRef<'v>>| {
-            node.map(|node| if change.starts_with("access") { acl_of(view, &node) } else { Held::of(node.data()) })
+            node.map(|node| if change.starts_with("access") { acl_of(view, &node) } else { NodeValue::of(node.data()) })
         };
         report(change, path, shown(before, old), shown(after, new))?;
     }
     Ok(())
 }
 
-fn acl_of<'v>(view: &View, node: &NodeRef<'_>) -> Held<'v> {
-    Held::acl(view.acl(node.acl_id()).iter().map(|acl| (acl.perms as u32, &*acl.scheme, &*acl.id)))
+fn acl_of<'v>(view: &TreeView, node: &NodeRef<'_>) -> NodeValue<'v> {
+    NodeValue::acl(view.acl(node.acl_id()).iter().map(|acl| (acl.perms as u32, &*acl.scheme, &*acl.id)))
 }

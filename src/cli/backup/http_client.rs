@@ -4,11 +4,11 @@
 //! only after it. A truncated response is an error, never a short file.
 
 use super::discovery::{AdminPortStatus, ClientPorts, are_peers};
-use super::endpoint::Endpoint;
+use super::endpoint::AdminEndpoint;
 use super::token::{self, LocalToken};
 use crate::error::CliError;
-use falconer_core::tree::View;
-use falconer_core::tree::snapshot::Walk;
+use falconer_core::tree::TreeView;
+use falconer_core::tree::snapshot::SnapshotEncoder;
 use falconer_runtime::admin::status::ServerStatus;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Bytes, Frame, Incoming};
@@ -43,15 +43,15 @@ const DOCUMENT_BYTES_MAX: u64 = 16 << 20;
 struct AdminRequest<'r> {
     path: &'r str,
     /// The tree to upload as a snapshot. `None` makes it a GET.
-    view: Option<Arc<View>>,
+    view: Option<Arc<TreeView>>,
     authorization: Option<&'r str>,
     timeout: Duration,
 }
 
 /// Request body that encodes a snapshot while it is sent.
-struct Records(Option<Walk>);
+struct SnapshotBody(Option<SnapshotEncoder>);
 
-impl Body for Records {
+impl Body for SnapshotBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -71,17 +71,17 @@ impl Body for Records {
 }
 
 /// One way to reach an admin port.
-pub(super) enum Route {
+pub(super) enum AdminRoute {
     /// Named by the user. It is an error if it belongs to another ensemble than the client ports.
-    Named(Endpoint),
+    Named(AdminEndpoint),
     /// Reported by the server at this client address.
     Discovered(String),
     /// Skipped if it belongs to another ensemble than the client ports.
-    Fallback(Endpoint),
+    Fallback(AdminEndpoint),
 }
 
 /// Source of the `Authorization` header. Tokens are read for each request, because a server writes a new one at every start.
-pub(super) enum Credentials {
+pub(super) enum AdminCredentials {
     Given(String),
     TokenFile(PathBuf),
     /// The token of a server on this host, if there is one.
@@ -91,27 +91,27 @@ pub(super) enum Credentials {
 /// Client of one ensemble. All members hold the same history, so a download can continue on any of them.
 pub struct HttpClient {
     runtime: Runtime,
-    routes: Vec<Route>,
+    routes: Vec<AdminRoute>,
     /// Index of the route that responded last.
     current: Cell<usize>,
     /// Identify the ensemble. `None` if only admin ports were named.
     client_ports: Option<ClientPorts>,
     /// Status of the last server that was found to belong to `client_ports`.
     verified: RefCell<Option<ServerStatus>>,
-    credentials: Credentials,
+    credentials: AdminCredentials,
     /// For connecting and for status requests.
     timeout: Duration,
 }
 
 /// An admin port with its name resolved, so that consecutive requests reach the same server.
-struct Resolved {
-    endpoint: Endpoint,
+struct ResolvedEndpoint {
+    endpoint: AdminEndpoint,
     socket: SocketAddr,
 }
 
 /// The one server that a destructive request goes to.
 pub(super) struct PinnedServer {
-    port: Resolved,
+    port: ResolvedEndpoint,
     /// For the user: the client ports, if any were named, and the admin port.
     pub address: String,
     pub admin: AdminPortStatus,
@@ -119,9 +119,9 @@ pub(super) struct PinnedServer {
 
 impl HttpClient {
     pub(super) fn new(
-        routes: Vec<Route>,
+        routes: Vec<AdminRoute>,
         client_ports: Option<ClientPorts>,
-        credentials: Credentials,
+        credentials: AdminCredentials,
         timeout: Duration,
     ) -> Result<HttpClient, CliError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -134,7 +134,7 @@ impl HttpClient {
     }
 
     /// Returns the response body from the first server that has one.
-    pub fn get(&self, path: &str) -> Result<Download<'_>, CliError> {
+    pub fn get(&self, path: &str) -> Result<ResponseBody<'_>, CliError> {
         let (first, mut failure) = (self.current.get(), None);
         for index in (first..self.routes.len()).chain(0..first) {
             let route = &self.routes[index];
@@ -177,7 +177,7 @@ impl HttpClient {
     }
 
     /// Uploads a snapshot of `view` to `server` and to no other, and returns the response body.
-    pub(super) fn post_snapshot(&self, server: &PinnedServer, path: &str, view: Arc<View>) -> Result<Download<'_>, CliError> {
+    pub(super) fn post_snapshot(&self, server: &PinnedServer, path: &str, view: Arc<TreeView>) -> Result<ResponseBody<'_>, CliError> {
         // Another process may have taken the port while the user read the prompt.
         let (before, now) = (&server.admin.status, self.status(&server.port)?.status);
         if now.instance_id != before.instance_id || now.uptime_ms < before.uptime_ms {
@@ -188,7 +188,7 @@ impl HttpClient {
         self.authorized(&server.port, path, Some(view))
     }
 
-    fn describe(&self, route: &Route) -> Result<PinnedServer, CliError> {
+    fn describe(&self, route: &AdminRoute) -> Result<PinnedServer, CliError> {
         let port = self.resolve(route)?;
         let (admin, url) = (self.status(&port)?, &port.endpoint.url);
         if !admin.status.serving {
@@ -202,10 +202,10 @@ impl HttpClient {
     }
 
     /// Returns the admin port that `route` leads to, provided it belongs to the ensemble of the client ports.
-    fn resolve(&self, route: &Route) -> Result<Resolved, CliError> {
+    fn resolve(&self, route: &AdminRoute) -> Result<ResolvedEndpoint, CliError> {
         let endpoint = match route {
-            Route::Named(endpoint) | Route::Fallback(endpoint) => endpoint,
-            Route::Discovered(address) => return self.discover(address),
+            AdminRoute::Named(endpoint) | AdminRoute::Fallback(endpoint) => endpoint,
+            AdminRoute::Discovered(address) => return self.discover(address),
         };
         let port = self.locate(endpoint)?;
         let Some(client_ports) = &self.client_ports else { return Ok(port) };
@@ -228,13 +228,13 @@ impl HttpClient {
         }
         match (other, route) {
             // After a success, a mismatch can be an election or a reconfiguration, which `backup --follow` must outlast.
-            (Some(address), Route::Named(_)) if verified.is_none() => Err(conflict(address, &endpoint.url)),
+            (Some(address), AdminRoute::Named(_)) if verified.is_none() => Err(conflict(address, &endpoint.url)),
             (Some(address), _) => Err(CliError::NoServer(format!("{} is not in the ensemble of {address}", endpoint.url))),
             (None, _) => Err(failure.expect("there is at least one client port")),
         }
     }
 
-    fn discover(&self, address: &str) -> Result<Resolved, CliError> {
+    fn discover(&self, address: &str) -> Result<ResolvedEndpoint, CliError> {
         let client_ports = self.client_ports.as_ref().expect("a discovered route starts at a client port");
         let server = client_ports.status(address)?;
         let is_reported = server.status.admin.is_some();
@@ -252,12 +252,12 @@ impl HttpClient {
         Err(CliError::NoServer(format!("cannot reach the admin port of {address}{release}: {}; name it with --http", reasons.join("; "))))
     }
 
-    fn locate(&self, endpoint: &Endpoint) -> Result<Resolved, CliError> {
+    fn locate(&self, endpoint: &AdminEndpoint) -> Result<ResolvedEndpoint, CliError> {
         let socket = endpoint.connect(self.timeout)?.peer_addr().map_err(|error| endpoint.unreachable(&error))?;
-        Ok(Resolved { endpoint: endpoint.clone(), socket })
+        Ok(ResolvedEndpoint { endpoint: endpoint.clone(), socket })
     }
 
-    fn status(&self, port: &Resolved) -> Result<AdminPortStatus, CliError> {
+    fn status(&self, port: &ResolvedEndpoint) -> Result<AdminPortStatus, CliError> {
         let not_falconer = || CliError::Failed(format!("{} is not the admin port of a Falconer server", port.endpoint.url));
         let (status, client_port) = match self.document(port, "/statusz")? {
             Some(status) => (status, None),
@@ -273,7 +273,7 @@ impl HttpClient {
     }
 
     /// Fetches JSON without credentials. Returns `None` if the route does not exist or is not JSON.
-    fn document(&self, port: &Resolved, path: &str) -> Result<Option<Value>, CliError> {
+    fn document(&self, port: &ResolvedEndpoint, path: &str) -> Result<Option<Value>, CliError> {
         let response = self.send(port, &AdminRequest { path, view: None, authorization: None, timeout: self.timeout })?;
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(None);
@@ -281,14 +281,14 @@ impl HttpClient {
         Ok(serde_json::from_str(&read_text(self.body(port, response, false)?, port)?).ok())
     }
 
-    fn authorized(&self, port: &Resolved, path: &str, view: Option<Arc<View>>) -> Result<Download<'_>, CliError> {
+    fn authorized(&self, port: &ResolvedEndpoint, path: &str, view: Option<Arc<TreeView>>) -> Result<ResponseBody<'_>, CliError> {
         let bearer = |token: String| format!("Bearer {token}");
         let authorization = match &self.credentials {
-            Credentials::Given(value) => Some(value.clone()),
-            Credentials::TokenFile(file) => {
+            AdminCredentials::Given(value) => Some(value.clone()),
+            AdminCredentials::TokenFile(file) => {
                 Some(bearer(token::read(file).map_err(|error| CliError::Usage(format!("cannot read {}: {error}", file.display())))?))
             }
-            Credentials::Local(local) => self.local_token(port, local).map(bearer),
+            AdminCredentials::Local(local) => self.local_token(port, local).map(bearer),
         };
         let timeout = if view.is_some() { POST_TIMEOUT } else { READ_TIMEOUT };
         let response = self.send(port, &AdminRequest { path, view, authorization: authorization.as_deref(), timeout })?;
@@ -296,7 +296,7 @@ impl HttpClient {
     }
 
     /// A user who can read the data directory needs no other credentials. With `None`, the server's response says what is missing.
-    fn local_token(&self, port: &Resolved, local: &LocalToken) -> Option<String> {
+    fn local_token(&self, port: &ResolvedEndpoint, local: &LocalToken) -> Option<String> {
         if !port.socket.ip().to_canonical().is_loopback() {
             return None;
         }
@@ -305,9 +305,9 @@ impl HttpClient {
     }
 
     /// Returns the body of a successful response, and turns any other into an error.
-    fn body(&self, port: &Resolved, response: Response<Incoming>, sent_credentials: bool) -> Result<Download<'_>, CliError> {
+    fn body(&self, port: &ResolvedEndpoint, response: Response<Incoming>, sent_credentials: bool) -> Result<ResponseBody<'_>, CliError> {
         let status = response.status();
-        let body = Download { runtime: &self.runtime, body: response.into_body(), chunk: Bytes::new() };
+        let body = ResponseBody { runtime: &self.runtime, body: response.into_body(), chunk: Bytes::new() };
         if status == StatusCode::OK {
             return Ok(body);
         }
@@ -323,14 +323,15 @@ impl HttpClient {
         })
     }
 
-    fn send(&self, port: &Resolved, request: &AdminRequest<'_>) -> Result<Response<Incoming>, CliError> {
+    fn send(&self, port: &ResolvedEndpoint, request: &AdminRequest<'_>) -> Result<Response<Incoming>, CliError> {
         let unreachable = |error: &dyn std::fmt::Display| port.endpoint.unreachable(error);
         let method = if request.view.is_some() { Method::POST } else { Method::GET };
         let mut head = Request::builder().method(method).uri(request.path).header(HOST, &port.endpoint.address);
         if let Some(value) = request.authorization {
             head = head.header(AUTHORIZATION, value);
         }
-        let message = head.body(Records(request.view.clone().map(Walk::new))).map_err(|error| CliError::Usage(error.to_string()))?;
+        let message =
+            head.body(SnapshotBody(request.view.clone().map(SnapshotEncoder::new))).map_err(|error| CliError::Usage(error.to_string()))?;
         let stream = TcpStream::connect_timeout(&port.socket, self.timeout).map_err(|error| unreachable(&error))?;
         stream.set_nonblocking(true)?;
         let response = async {
@@ -365,7 +366,7 @@ fn most_useful(first: Option<CliError>, next: CliError) -> CliError {
     first.filter(|_| !matches!(next, CliError::Gone(_))).unwrap_or(next)
 }
 
-fn read_text(body: Download<'_>, port: &Resolved) -> Result<String, CliError> {
+fn read_text(body: ResponseBody<'_>, port: &ResolvedEndpoint) -> Result<String, CliError> {
     let mut text = String::new();
     body.take(DOCUMENT_BYTES_MAX).read_to_string(&mut text).map_err(|error| port.endpoint.unreachable(&error))?;
     Ok(text)
@@ -373,7 +374,7 @@ fn read_text(body: Download<'_>, port: &Resolved) -> Result<String, CliError> {
 
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<Records>,
+    request: Request<SnapshotBody>,
 ) -> hyper::Result<Response<Incoming>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     // Connection errors surface when the body is read.
@@ -382,13 +383,13 @@ async fn exchange(
 }
 
 /// A streamed response body.
-pub struct Download<'o> {
+pub struct ResponseBody<'o> {
     runtime: &'o Runtime,
     body: Incoming,
     chunk: Bytes,
 }
 
-impl Read for Download<'_> {
+impl Read for ResponseBody<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
             let next = self.runtime.block_on(async { timeout(READ_TIMEOUT, self.body.frame()).await });

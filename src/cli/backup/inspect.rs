@@ -3,22 +3,22 @@
 
 use super::archive::{ChangesFile, damaged};
 use super::moment::utc;
-use super::printer::{Event, Held, Origin, Printer};
+use super::printer::{ChangeEvent, ChangeOrigin, ChangePrinter, NodeValue};
 use super::steps::steps;
 use crate::commands::each;
 use crate::error::CliError;
-use crate::output::{Data, Node, kind};
+use crate::output::{NodeDataJson, NodeJson, kind};
 use clap::Args;
 use falconer_core::log::disk::Errno;
-use falconer_core::log::inspect::{self, Item};
+use falconer_core::log::inspect::{self, SegmentItem};
 use falconer_core::log::segment;
 use falconer_core::log::snapshot;
 use falconer_core::log::superblock::{self, Superblock};
 use falconer_core::tree::path;
-use falconer_core::tree::snapshot::Loader;
+use falconer_core::tree::snapshot::SnapshotLoader;
 use falconer_core::zookeeper::{self, Compression, FileOp};
 use falconer_runtime::hash_seed;
-use falconer_runtime::os::files::ReadOnly;
+use falconer_runtime::os::files::ReadOnlyDisk;
 use falconer_wire::batch::Batch;
 use falconer_wire::record::Stat;
 use serde_json::Value;
@@ -42,7 +42,7 @@ pub struct Inspect {
 
 impl Inspect {
     pub fn run(&self) -> Result<(), CliError> {
-        let mut to = Printer::new(self.json, self.full);
+        let mut to = ChangePrinter::new(self.json, self.full);
         each(&self.files, |file| {
             if self.files.len() > 1 && !self.json {
                 writeln!(to.out, "{}:", file.display())?;
@@ -54,7 +54,7 @@ impl Inspect {
     }
 }
 
-fn inspect(file: &Path, to: &mut Printer) -> Result<(), CliError> {
+fn inspect(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
     if file.is_dir() {
         return Err(CliError::Usage(format!("{0} is a directory: name the files in it, as in {0}/log.*", file.display())));
     }
@@ -75,7 +75,7 @@ fn inspect(file: &Path, to: &mut Printer) -> Result<(), CliError> {
 }
 
 /// Prints named values, one per line or as one JSON object.
-fn fields(to: &mut Printer, record: &[(&str, Value)]) -> Result<(), CliError> {
+fn fields(to: &mut ChangePrinter, record: &[(&str, Value)]) -> Result<(), CliError> {
     if to.out.json {
         return to.out.record(&record.iter().cloned().collect::<BTreeMap<_, _>>());
     }
@@ -90,8 +90,8 @@ fn hex(number: impl std::fmt::LowerHex) -> String {
     format!("{number:#x}")
 }
 
-fn superblock(file: &Path, to: &mut Printer) -> Result<(), CliError> {
-    let (disk, name) = ReadOnly::beside(file);
+fn superblock(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
+    let (disk, name) = ReadOnlyDisk::beside(file);
     if !superblock::FILES.contains(&name.as_str()) {
         return Err(CliError::Usage(format!("{}: a superblock file must have its original name, superblock", file.display())));
     }
@@ -118,15 +118,15 @@ fn superblock(file: &Path, to: &mut Printer) -> Result<(), CliError> {
     )
 }
 
-fn segment(file: &Path, to: &mut Printer) -> Result<(), CliError> {
-    let (disk, name) = ReadOnly::beside(file);
+fn segment(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
+    let (disk, name) = ReadOnlyDisk::beside(file);
     let slot = segment::slot_of(&name)
         .ok_or_else(|| CliError::Usage(format!("{}: a log segment must have its original name, log.NNNN", file.display())))?;
     let mut done = Ok(());
     let seen = inspect::segment(&disk, slot, |item| {
         if done.is_ok() {
             done = match item {
-                Item::Header(header) => fields(
+                SegmentItem::Header(header) => fields(
                     to,
                     &[
                         ("segment", header.sequence.into()),
@@ -136,8 +136,8 @@ fn segment(file: &Path, to: &mut Printer) -> Result<(), CliError> {
                         ("follows_zxid", hex(header.base.zxid).into()),
                     ],
                 ),
-                Item::Batch { batch, .. } => show(batch, to),
-                Item::End { offset, why } => fields(to, &[("ends_at", offset.into()), ("because", why.into())]),
+                SegmentItem::Batch { batch, .. } => show(batch, to),
+                SegmentItem::End { offset, why } => fields(to, &[("ends_at", offset.into()), ("because", why.into())]),
             };
         }
     });
@@ -149,7 +149,7 @@ fn segment(file: &Path, to: &mut Printer) -> Result<(), CliError> {
     }
 }
 
-fn changes(file: &Path, to: &mut Printer) -> Result<(), CliError> {
+fn changes(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
     let mut changes = ChangesFile::open(file)?;
     while let Some(batch) = changes.next()? {
         show(&batch, to)?;
@@ -157,20 +157,20 @@ fn changes(file: &Path, to: &mut Printer) -> Result<(), CliError> {
     Ok(())
 }
 
-fn show(batch: &Batch, to: &mut Printer) -> Result<(), CliError> {
+fn show(batch: &Batch, to: &mut ChangePrinter) -> Result<(), CliError> {
     for txn in batch.txns() {
         for step in steps(&txn.op) {
-            let origin = Origin::of(txn.zxid.to_native(), txn.time_ms.to_native(), txn.session.to_native());
-            to.print(&Event { origin: Some(origin), change: &step.what, path: step.path, old: None, new: step.data })?;
+            let origin = ChangeOrigin::of(txn.zxid.to_native(), txn.time_ms.to_native(), txn.session.to_native());
+            to.print(&ChangeEvent { origin: Some(origin), change: &step.what, path: step.path, old: None, new: step.data })?;
         }
     }
     Ok(())
 }
 
 /// Prints one node of a snapshot.
-fn node(to: &mut Printer, path: &str, data: Option<&[u8]>, stat: &Stat) -> Result<(), CliError> {
+fn node(to: &mut ChangePrinter, path: &str, data: Option<&[u8]>, stat: &Stat) -> Result<(), CliError> {
     if to.out.json {
-        return to.out.record(&Node { path, data: Some(Data::of(data)), stat: Some(stat.into()) });
+        return to.out.record(&NodeJson { path, data: Some(NodeDataJson::of(data)), stat: Some(stat.into()) });
     }
     let change = format!(
         "{}, version {}, {} bytes, set at {} by zxid {:#x}",
@@ -180,13 +180,13 @@ fn node(to: &mut Printer, path: &str, data: Option<&[u8]>, stat: &Stat) -> Resul
         utc(stat.mtime),
         stat.mzxid
     );
-    to.print(&Event { origin: None, change: &change, path, old: None, new: None })
+    to.print(&ChangeEvent { origin: None, change: &change, path, old: None, new: None })
 }
 
-fn snapshot(file: &Path, to: &mut Printer) -> Result<(), CliError> {
-    let (disk, name) = ReadOnly::beside(file);
+fn snapshot(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
+    let (disk, name) = ReadOnlyDisk::beside(file);
     let (cluster, position) = snapshot::describe(&disk, &name).map_err(|bad| damaged(file, &bad))?;
-    let mut loader = Loader::with_seed(true, hash_seed());
+    let mut loader = SnapshotLoader::with_seed(true, hash_seed());
     snapshot::read(&disk, &name, cluster, |chunk| loader.push(chunk), |_| ()).map_err(|bad| damaged(file, &bad))?;
     let state = loader.finish().map_err(|bad| damaged(file, &bad))?;
     fields(
@@ -200,7 +200,7 @@ fn snapshot(file: &Path, to: &mut Printer) -> Result<(), CliError> {
     )?;
     for (id, session) in state.sessions() {
         let change = format!("session {}, timeout {} ms", hex(id), session.timeout_ms);
-        to.print(&Event { origin: None, change: &change, path: "", old: None, new: None })?;
+        to.print(&ChangeEvent { origin: None, change: &change, path: "", old: None, new: None })?;
     }
     let mut waiting: Vec<_> = state.find(path::ROOT).into_iter().collect();
     while let Some(next) = waiting.pop() {
@@ -214,11 +214,11 @@ fn snapshot(file: &Path, to: &mut Printer) -> Result<(), CliError> {
 
 // ZooKeeper's file formats.
 
-fn zookeeper_log(file: &Path, to: &mut Printer) -> Result<(), CliError> {
-    let bad = |damage: zookeeper::Damage| damaged(file, &damage);
-    let Some(mut log) = zookeeper::TxnLog::open(File::open(file)?).map_err(bad)? else { return Ok(()) };
+fn zookeeper_log(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
+    let bad = |damage: zookeeper::ZkReadError| damaged(file, &damage);
+    let Some(mut log) = zookeeper::ZkTxnLogReader::open(File::open(file)?).map_err(bad)? else { return Ok(()) };
     while let Some(entry) = log.next_entry().map_err(bad)? {
-        let txn = zookeeper::Txn::decode(entry).map_err(|_| damaged(file, &"malformed transaction"))?;
+        let txn = zookeeper::ZkTxn::decode(entry).map_err(|_| damaged(file, &"malformed transaction"))?;
         let ops = if let FileOp::Multi(ops) = &txn.op { ops.as_slice() } else { std::slice::from_ref(&txn.op) };
         for op in ops {
             let text;
@@ -234,19 +234,19 @@ fn zookeeper_log(file: &Path, to: &mut Printer) -> Result<(), CliError> {
                 FileOp::CloseSession { .. } => ("session ended", "", None),
                 FileOp::Multi(_) | FileOp::Nothing => ("refused, or a check", "", None),
             };
-            to.print(&Event {
-                origin: Some(Origin::of(txn.zxid, txn.time_ms, txn.session)),
+            to.print(&ChangeEvent {
+                origin: Some(ChangeOrigin::of(txn.zxid, txn.time_ms, txn.session)),
                 change,
                 path,
                 old: None,
-                new: data.map(Held::of),
+                new: data.map(NodeValue::of),
             })?;
         }
     }
     Ok(())
 }
 
-fn zookeeper_snapshot(file: &Path, to: &mut Printer) -> Result<(), CliError> {
+fn zookeeper_snapshot(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
     let compression = match file.extension().and_then(|ending| ending.to_str()) {
         Some("gz") => Compression::Gzip,
         Some("snappy") => Compression::Snappy,
@@ -256,7 +256,7 @@ fn zookeeper_snapshot(file: &Path, to: &mut Printer) -> Result<(), CliError> {
     fields(to, &[("nodes", tree.nodes().len().into()), ("sessions", tree.sessions().len().into())])?;
     for (id, timeout_ms) in tree.sessions() {
         let change = format!("session {}, timeout {timeout_ms} ms", hex(id));
-        to.print(&Event { origin: None, change: &change, path: "", old: None, new: None })?;
+        to.print(&ChangeEvent { origin: None, change: &change, path: "", old: None, new: None })?;
     }
     for (path, found) in tree.nodes() {
         let stat = found.stat;

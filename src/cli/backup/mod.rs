@@ -22,7 +22,7 @@ mod token;
 mod verify;
 
 pub use archive::read_batch;
-pub use history::{Diff, History};
+pub use history::{Diff, HistoryCommand};
 pub use inspect::Inspect;
 pub use restore::Restore;
 pub use take::Backup;
@@ -39,7 +39,7 @@ pub enum BackupCommand {
     Backup(Backup),
     Verify(Verify),
     Restore(Restore),
-    History(History),
+    History(HistoryCommand),
     Diff(Diff),
     Inspect(Inspect),
 }

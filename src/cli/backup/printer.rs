@@ -2,7 +2,7 @@
 
 use super::moment::utc;
 use crate::error::CliError;
-use crate::output::{Data, Output, hex_lines};
+use crate::output::{CommandOutput, NodeDataJson, hex_lines};
 use falconer_wire::acl_text::entry_text;
 use falconer_wire::zxid::Zxid;
 use serde::Serialize;
@@ -19,7 +19,7 @@ const PLAIN: &str = "\x1b[0m";
 
 /// Time and author of a change.
 #[derive(Serialize, Clone, Debug)]
-pub struct Origin {
+pub struct ChangeOrigin {
     pub time: String,
     pub zxid: String,
     pub session: String,
@@ -28,69 +28,69 @@ pub struct Origin {
     pub client: Option<String>,
 }
 
-impl Origin {
-    pub fn of(zxid: Zxid, time_ms: i64, session: i64) -> Origin {
+impl ChangeOrigin {
+    pub fn of(zxid: Zxid, time_ms: i64, session: i64) -> ChangeOrigin {
         let session = if session == 0 { "server".into() } else { format!("{session:#x}") };
-        Origin { time: utc(time_ms), zxid: format!("{zxid:#x}"), session, client: None }
+        ChangeOrigin { time: utc(time_ms), zxid: format!("{zxid:#x}"), session, client: None }
     }
 }
 
 /// The data or the ACL of a node.
 #[derive(Serialize)]
 #[serde(untagged)]
-pub enum Held<'a> {
-    Data(Data<'a>),
+pub enum NodeValue<'a> {
+    Data(NodeDataJson<'a>),
     Acl { acl: String },
 }
 
-impl<'a> Held<'a> {
-    pub fn of(data: Option<&'a [u8]>) -> Held<'a> {
-        Held::Data(Data::of(data))
+impl<'a> NodeValue<'a> {
+    pub fn of(data: Option<&'a [u8]>) -> NodeValue<'a> {
+        NodeValue::Data(NodeDataJson::of(data))
     }
 
     /// Formats an ACL from entries of permissions, scheme and id.
-    pub fn acl<'e>(entries: impl IntoIterator<Item = (u32, &'e str, &'e str)>) -> Held<'a> {
+    pub fn acl<'e>(entries: impl IntoIterator<Item = (u32, &'e str, &'e str)>) -> NodeValue<'a> {
         let entries = entries.into_iter().map(|(permissions, scheme, id)| entry_text(permissions, scheme, id));
-        Held::Acl { acl: entries.collect::<Vec<_>>().join(",") }
+        NodeValue::Acl { acl: entries.collect::<Vec<_>>().join(",") }
     }
 }
 
 /// One change.
 #[derive(Serialize)]
-pub struct Event<'a> {
+pub struct ChangeEvent<'a> {
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
-    pub origin: Option<Origin>,
+    pub origin: Option<ChangeOrigin>,
     pub change: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     pub path: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub old: Option<Held<'a>>,
+    pub old: Option<NodeValue<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub new: Option<Held<'a>>,
+    pub new: Option<NodeValue<'a>>,
 }
 
 /// Writes events to standard output.
-pub struct Printer {
-    pub out: Output,
+pub struct ChangePrinter {
+    pub out: CommandOutput,
     /// Disables abbreviation of data.
     full: bool,
 }
 
-impl Printer {
-    pub fn new(json: bool, full: bool) -> Printer {
-        Printer { out: Output::new(json, false), full }
+impl ChangePrinter {
+    pub fn new(json: bool, full: bool) -> ChangePrinter {
+        ChangePrinter { out: CommandOutput::new(json, false), full }
     }
 
     fn paint(&self, style: &str, text: &str) -> String {
         if self.out.terminal { format!("{style}{text}{PLAIN}") } else { text.to_owned() }
     }
 
-    pub fn print(&mut self, event: &Event<'_>) -> Result<(), CliError> {
+    pub fn print(&mut self, event: &ChangeEvent<'_>) -> Result<(), CliError> {
         if self.out.json {
             return self.out.record(event);
         }
-        let Event { origin, change, path, old, new } = event;
-        let begin = |Origin { time, zxid, session, client }: &Origin| {
+        let ChangeEvent { origin, change, path, old, new } = event;
+        let begin = |ChangeOrigin { time, zxid, session, client }: &ChangeOrigin| {
             let client = client.as_ref().map_or(String::new(), |client| format!("  {client}"));
             self.paint(FAINT, &format!("{time}  {zxid}  {session}{client}")) + "  "
         };
@@ -104,11 +104,11 @@ impl Printer {
     }
 
     /// Formats a value: as hex if it has control characters, otherwise abbreviated to one line unless `full` is set.
-    fn shown(&self, held: &Held<'_>) -> String {
+    fn shown(&self, held: &NodeValue<'_>) -> String {
         let (text, what) = match held {
-            Held::Data(Data::Text(text)) => (text.unwrap_or_default(), ""),
-            Held::Data(Data::Binary(text)) => (text.as_str(), "base64 "),
-            Held::Acl { acl } => (acl.as_str(), ""),
+            NodeValue::Data(NodeDataJson::Text(text)) => (text.unwrap_or_default(), ""),
+            NodeValue::Data(NodeDataJson::Binary(text)) => (text.as_str(), "base64 "),
+            NodeValue::Acl { acl } => (acl.as_str(), ""),
         };
         let is_plain = text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\t'));
         if !is_plain {

@@ -1,22 +1,22 @@
 //! `falconer restore`: restores a backup into a new data directory, into a subtree of a running ensemble, or over its whole tree.
 
 use super::admin_port::AdminPort;
-use super::archive::{Archive, Past};
-use super::moment::{Moment, utc};
-use super::subtree::{self, Manner};
-use crate::client::Format;
-use crate::connection::To;
+use super::archive::{BackupArchive, BackupReplay};
+use super::moment::{PointInTime, utc};
+use super::subtree::{self, LiveRestoreOptions};
+use crate::client::OutputFormat;
+use crate::connection::ConnectOptions;
 use crate::error::CliError;
 use crate::new_data_dir::{EPOCH_JUMP, NewDataDir, apply};
-use crate::output::Output;
+use crate::output::CommandOutput;
 use crate::status::describe_ensemble;
-use crate::{Serve, Settings, path};
+use crate::{Serve, ServeFlags, path};
 use clap::Args;
-use falconer_core::tree::State;
+use falconer_core::tree::TreeState;
 use falconer_core::tree::path::{CONFIG, hash};
 use falconer_runtime::config;
 use falconer_runtime::os::files::FileDisk;
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::txn::{Change, Op};
 use serde_json::json;
 use std::io::IsTerminal;
@@ -35,8 +35,8 @@ pub struct Restore {
     /// Configuration file of the server whose data directory to create. Run the command once for each server of an ensemble.
     config: Option<PathBuf>,
     /// Restore to this point: a zxid, a duration ago such as 15m, or a time in UTC. Default: the end of the backup.
-    #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
-    at: Option<Moment>,
+    #[arg(long, value_name = "MOMENT", value_parser = PointInTime::parse)]
+    at: Option<PointInTime>,
     /// Data directory to create.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
@@ -50,13 +50,13 @@ pub struct Restore {
     #[arg(long, group = "running", conflicts_with_all = ["config", "data_dir", "id"])]
     everything: bool,
     #[command(flatten)]
-    manner: Manner,
+    manner: LiveRestoreOptions,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
     admin: AdminPort,
     #[command(flatten)]
-    to: To,
+    to: ConnectOptions,
 }
 
 impl Restore {
@@ -65,8 +65,8 @@ impl Restore {
             let why = "no restore target: give CONFIG or --data-dir for a new server, or --path or --everything for a running ensemble";
             return Err(CliError::Usage(why.into()));
         }
-        let past = Archive::open(&self.backup)?.state_at(self.at)?;
-        let mut out = Output::new(self.format.json, false);
+        let past = BackupArchive::open(&self.backup)?.state_at(self.at)?;
+        let mut out = CommandOutput::new(self.format.json, false);
         if let Some(path) = &self.path {
             self.admin.check_agrees(self.to.server(), &self.to.access()?, self.timeout())?;
             let mut to = self.to.open()?;
@@ -81,8 +81,8 @@ impl Restore {
         Duration::from_secs(self.to.timeout_s().into())
     }
 
-    fn make_data_dir(&self, past: Past, out: &mut Output) -> Result<(), CliError> {
-        let settings = Settings { data_dir: self.data_dir.clone(), id: self.id, ..Settings::default() };
+    fn make_data_dir(&self, past: BackupReplay, out: &mut CommandOutput) -> Result<(), CliError> {
+        let settings = ServeFlags { data_dir: self.data_dir.clone(), id: self.id, ..ServeFlags::default() };
         let serve = Serve { config: self.config.clone(), settings };
         let config = config::load(&serve.sources()).map_err(|error| CliError::Usage(error.to_string()))?.config;
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir).map_err(|error| CliError::Failed(error.to_string()))?;
@@ -97,7 +97,7 @@ impl Restore {
         )
     }
 
-    fn replace_everything(&self, mut past: Past, out: &mut Output) -> Result<(), CliError> {
+    fn replace_everything(&self, mut past: BackupReplay, out: &mut CommandOutput) -> Result<(), CliError> {
         let (nodes, zxid) = (past.state.node_count() - past.state.ephemeral_count(), past.state.applied());
         let when = past.time_ms.map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
         let access = self.to.access()?;
@@ -138,7 +138,7 @@ impl Restore {
 }
 
 /// Derives the cluster id from the restored state, so that only servers restored to the same point form an ensemble.
-fn begin(state: &mut State, server: u64) -> NewDataDir {
+fn begin(state: &mut TreeState, server: u64) -> NewDataDir {
     // Clears the stored membership, so that the configuration file defines it.
     if state.members().is_some() {
         let change = Change::SetData { path: CONFIG, path_hash: hash(CONFIG), data: Some(b""), version: 0 };
@@ -149,6 +149,6 @@ fn begin(state: &mut State, server: u64) -> NewDataDir {
     // The epoch grows with the clock: after a second restore of the same backup, clients have seen the epochs of the first.
     let minutes = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / 60;
     let epoch = state.applied().epoch() + EPOCH_JUMP + minutes.saturating_sub(FIRST_MINUTE) as u32;
-    let position = Position { zxid: state.applied(), chain };
+    let position = LogPosition { zxid: state.applied(), chain };
     NewDataDir { server, cluster: xxh3_128(&chain.to_le_bytes()), position, epoch }
 }

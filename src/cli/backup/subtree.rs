@@ -3,26 +3,26 @@
 //! Only nodes that differ are changed, in one transaction if it fits, and each write is conditional on the version that was read.
 //! Ephemeral nodes and `/zookeeper` are never changed.
 
-use crate::changes::{Changes, Refusal, Tally};
+use crate::changes::{ChangeCounts, ChangePlan, RejectedChange};
 use crate::commands::create::create_parents;
-use crate::connection::Connection;
+use crate::connection::ClientConnection;
 use crate::error::CliError;
-use crate::output::Output;
+use crate::output::CommandOutput;
 use crate::path::{below, child, join};
 use crate::status::confirm_on;
-use crate::transfer::{Entry, Source};
+use crate::transfer::{SubtreeEntry, SubtreeReader};
 use crate::walk::SYSTEM;
 use clap::Args;
-use falconer_core::tree::owner::Owner;
-use falconer_core::tree::{AclId, NodeRef, View, path};
-use falconer_wire::acl_text::Encoded;
+use falconer_core::tree::owner::NodeOwner;
+use falconer_core::tree::{AclId, NodeRef, TreeView, path};
+use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// Options for restoring into a running ensemble.
 #[derive(Args, Debug)]
-pub struct Manner {
+pub struct LiveRestoreOptions {
     /// Show the changes without making them.
     #[arg(long, requires = "running")]
     pub dry_run: bool,
@@ -39,11 +39,17 @@ pub struct Manner {
 struct SubtreeSummary<'a> {
     path: &'a str,
     #[serde(flatten)]
-    tally: Tally,
+    tally: ChangeCounts,
 }
 
 /// Makes the subtree at `root` equal to the one in `past`.
-pub fn run(to: &mut Connection, out: &mut Output, past: &View, root: &str, manner: &Manner) -> Result<(), CliError> {
+pub fn run(
+    to: &mut ClientConnection,
+    out: &mut CommandOutput,
+    past: &TreeView,
+    root: &str,
+    manner: &LiveRestoreOptions,
+) -> Result<(), CliError> {
     let Some(top) = past.find(&to.full_path(root)) else {
         return Err(CliError::Failed(format!("{root} does not exist in the backup at that point")));
     };
@@ -69,28 +75,28 @@ pub fn run(to: &mut Connection, out: &mut Output, past: &View, root: &str, manne
 }
 
 /// Returns the non-ephemeral nodes at and below `top`, by path.
-fn gather(past: &View, top: NodeRef<'_>, place: &str) -> BTreeMap<String, Entry> {
+fn gather(past: &TreeView, top: NodeRef<'_>, place: &str) -> BTreeMap<String, SubtreeEntry> {
     let (mut found, mut waiting) = (BTreeMap::new(), vec![(place.to_owned(), top)]);
     while let Some((place, node)) = waiting.pop() {
-        let owner = Owner::of(node.owner());
-        if node.path() == SYSTEM || matches!(owner, Owner::Session(_)) {
+        let owner = NodeOwner::of(node.owner());
+        if node.path() == SYSTEM || matches!(owner, NodeOwner::Session(_)) {
             continue;
         }
         let acl = (node.acl_id() != AclId::OPEN).then(|| {
             let entries: Vec<_> = past.acl(node.acl_id()).iter().map(|acl| (acl.perms as u32, &*acl.scheme, &*acl.id)).collect();
-            Encoded::write(&entries)
+            EncodedAcl::write(&entries)
         });
         waiting.extend(node.child_nodes().map(|node| (child(&place, node.name()), node)));
         let data = node.data().map(Into::into);
-        found.insert(place.clone(), Entry { path: place, data, acl, owner, version: -1, aversion: -1 });
+        found.insert(place.clone(), SubtreeEntry { path: place, data, acl, owner, version: -1, aversion: -1 });
     }
     found
 }
 
 /// Reads the live subtree, by path. It is empty if `root` does not exist.
-fn current(to: &mut Connection, root: &str) -> Result<BTreeMap<String, Entry>, CliError> {
+fn current(to: &mut ClientConnection, root: &str) -> Result<BTreeMap<String, SubtreeEntry>, CliError> {
     let mut found = BTreeMap::new();
-    let mut source = Source::new(root, true, true);
+    let mut source = SubtreeReader::new(root, true, true);
     loop {
         let entries = match source.next(to) {
             Err(error) if error.is(Code::NO_NODE) && found.is_empty() => return Ok(found),
@@ -101,14 +107,14 @@ fn current(to: &mut Connection, root: &str) -> Result<BTreeMap<String, Entry>, C
         }
         for entry in entries {
             let place = join(root, &entry.path);
-            found.insert(place.clone(), Entry { path: place, ..entry });
+            found.insert(place.clone(), SubtreeEntry { path: place, ..entry });
         }
     }
 }
 
 /// Returns the changes that turn `there` into `wanted`.
-fn compare(wanted: BTreeMap<String, Entry>, mut there: BTreeMap<String, Entry>) -> Changes {
-    let (mut changes, mut replaced) = (Changes::default(), Vec::<String>::new());
+fn compare(wanted: BTreeMap<String, SubtreeEntry>, mut there: BTreeMap<String, SubtreeEntry>) -> ChangePlan {
+    let (mut changes, mut replaced) = (ChangePlan::default(), Vec::<String>::new());
     for (place, entry) in wanted {
         let is_below = |above: &String| below(above, &place).is_some();
         match there.remove(&place) {
@@ -121,10 +127,10 @@ fn compare(wanted: BTreeMap<String, Entry>, mut there: BTreeMap<String, Entry>) 
             }
             Some(now) => {
                 if now.data != entry.data {
-                    changes.set.push(Entry { version: now.version, path: place.clone(), data: entry.data, acl: None, ..now });
+                    changes.set.push(SubtreeEntry { version: now.version, path: place.clone(), data: entry.data, acl: None, ..now });
                 }
                 if now.acl != entry.acl {
-                    changes.protect.push(Entry { path: place, data: None, acl: entry.acl, ..now });
+                    changes.protect.push(SubtreeEntry { path: place, data: None, acl: entry.acl, ..now });
                 }
             }
         }
@@ -134,8 +140,8 @@ fn compare(wanted: BTreeMap<String, Entry>, mut there: BTreeMap<String, Entry>) 
     changes
 }
 
-fn explain(refusal: &Refusal) -> String {
-    let Refusal { code, path, transactions, .. } = refusal;
+fn explain(refusal: &RejectedChange) -> String {
+    let RejectedChange { code, path, transactions, .. } = refusal;
     let outcome =
         if *transactions == 0 { "nothing was changed".to_owned() } else { format!("{transactions} transactions were already committed") };
     match *code {
@@ -149,13 +155,13 @@ fn explain(refusal: &Refusal) -> String {
 mod tests {
     use super::*;
 
-    fn entry(path: &str, data: &str, owner: Owner) -> (String, Entry) {
-        (path.into(), Entry { path: path.into(), data: Some(data.into()), acl: None, owner, version: 3, aversion: 0 })
+    fn entry(path: &str, data: &str, owner: NodeOwner) -> (String, SubtreeEntry) {
+        (path.into(), SubtreeEntry { path: path.into(), data: Some(data.into()), acl: None, owner, version: 3, aversion: 0 })
     }
 
     #[test]
     fn only_what_differs_is_changed() {
-        let none = Owner::None;
+        let none = NodeOwner::None;
         let wanted = [entry("/a", "", none), entry("/a/new", "", none), entry("/a/other", "x", none), entry("/a/same", "x", none)];
         let there = [
             entry("/a", "", none),
@@ -165,7 +171,7 @@ mod tests {
             entry("/a/same", "x", none),
         ];
         let plan = compare(wanted.into(), there.into());
-        let paths = |part: &[Entry]| part.iter().map(|entry| entry.path.clone()).collect::<Vec<_>>().join(" ");
+        let paths = |part: &[SubtreeEntry]| part.iter().map(|entry| entry.path.clone()).collect::<Vec<_>>().join(" ");
         assert_eq!(
             (paths(&plan.delete), paths(&plan.create), paths(&plan.set)),
             ("/a/old/x /a/old".into(), "/a/new".into(), "/a/other".into())
@@ -176,10 +182,10 @@ mod tests {
 
     #[test]
     fn a_container_that_was_none_comes_again_with_everything_below() {
-        let wanted = [entry("/a", "", Owner::Container), entry("/a-b", "", Owner::None), entry("/a/b", "", Owner::None)];
-        let there = [entry("/a", "", Owner::None), entry("/a-b", "", Owner::None), entry("/a/b", "", Owner::None)];
+        let wanted = [entry("/a", "", NodeOwner::Container), entry("/a-b", "", NodeOwner::None), entry("/a/b", "", NodeOwner::None)];
+        let there = [entry("/a", "", NodeOwner::None), entry("/a-b", "", NodeOwner::None), entry("/a/b", "", NodeOwner::None)];
         let plan = compare(wanted.into(), there.into());
-        let paths = |part: &[Entry]| part.iter().map(|entry| entry.path.clone()).collect::<Vec<_>>().join(" ");
+        let paths = |part: &[SubtreeEntry]| part.iter().map(|entry| entry.path.clone()).collect::<Vec<_>>().join(" ");
         assert_eq!((paths(&plan.delete), paths(&plan.create)), ("/a/b /a".into(), "/a /a/b".into()));
     }
 }

@@ -3,15 +3,15 @@
 //! A snapshot gets its final name only after it has been fsynced and verified.
 
 use super::admin_port::HttpArguments;
-use super::archive::{Archive, ChangesFile, base_name, changes_name, check_base, read_batch};
+use super::archive::{BackupArchive, ChangesFile, base_name, changes_name, check_base, read_batch};
 use super::http_client::HttpClient;
-use crate::client::Format;
+use crate::client::OutputFormat;
 use crate::error::CliError;
-use crate::output::Output;
-use crate::progress::Bytes;
+use crate::output::CommandOutput;
+use crate::progress::ByteProgress;
 use clap::Args;
 use falconer_runtime::logging::tell_line;
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -50,14 +50,14 @@ pub struct Backup {
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = humantime::parse_duration)]
     every: Duration,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
     #[command(flatten)]
     server: HttpArguments,
 }
 
 impl Backup {
     pub fn run(&self) -> Result<(), CliError> {
-        let (http, mut out) = (self.server.open()?, Output::new(self.format.json, false));
+        let (http, mut out) = (self.server.open()?, CommandOutput::new(self.format.json, false));
         if !http.chroot().is_empty() {
             tell_line!("a backup contains the whole tree, not only the chroot {}", http.chroot());
         }
@@ -69,7 +69,7 @@ impl Backup {
     }
 }
 
-fn take(http: &HttpClient, file: &Path, overwrite: bool, out: &mut Output) -> Result<(), CliError> {
+fn take(http: &HttpClient, file: &Path, overwrite: bool, out: &mut CommandOutput) -> Result<(), CliError> {
     if !overwrite && file.exists() {
         return Err(CliError::Failed(format!("{} already exists; --overwrite replaces it", file.display())));
     }
@@ -96,10 +96,10 @@ fn sync_parent(path: &Path) -> Result<(), CliError> {
 }
 
 /// Downloads and verifies a snapshot, then renames it to `file`.
-fn save(http: &HttpClient, file: &Path, show: bool) -> Result<super::archive::Checked, CliError> {
+fn save(http: &HttpClient, file: &Path, show: bool) -> Result<super::archive::VerifiedBase, CliError> {
     let unfinished = PathBuf::from(format!("{}.unfinished", file.display()));
     let saved = fetch(http, &unfinished, show).and_then(|()| {
-        let mut progress = Bytes::new("checked", show);
+        let mut progress = ByteProgress::new("checked", show);
         check_base(&unfinished, |bytes| progress.add(bytes))
     });
     let saved = match saved {
@@ -117,7 +117,7 @@ fn save(http: &HttpClient, file: &Path, show: bool) -> Result<super::archive::Ch
 fn fetch(http: &HttpClient, path: &Path, show: bool) -> Result<(), CliError> {
     let mut download = http.get("/backup")?;
     let mut file = private().truncate(true).open(path).map_err(at(path))?;
-    let (mut progress, mut chunk) = (Bytes::new("saved", show), vec![0; CHUNK_BYTES]);
+    let (mut progress, mut chunk) = (ByteProgress::new("saved", show), vec![0; CHUNK_BYTES]);
     loop {
         let len = download.read(&mut chunk).map_err(|error| CliError::NoServer(error.to_string()))?;
         if len == 0 {
@@ -140,17 +140,17 @@ struct ContinuousBackup<'o> {
     dir: PathBuf,
     http: &'o HttpClient,
     /// Position of the last saved batch.
-    at: Position,
+    at: LogPosition,
     /// The file that batches are appended to.
     changes: File,
     changes_path: PathBuf,
     stop: Arc<AtomicBool>,
-    out: Output,
+    out: CommandOutput,
     _lock: File,
 }
 
 impl<'o> ContinuousBackup<'o> {
-    fn open(dir: &Path, http: &'o HttpClient, mut out: Output) -> Result<ContinuousBackup<'o>, CliError> {
+    fn open(dir: &Path, http: &'o HttpClient, mut out: CommandOutput) -> Result<ContinuousBackup<'o>, CliError> {
         use std::os::unix::fs::DirBuilderExt;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(at(dir))?;
         let lock = private().open(dir.join(LOCK)).map_err(at(dir))?;
@@ -213,10 +213,10 @@ impl<'o> ContinuousBackup<'o> {
             }
             done => done?,
         }
-        let archive = Archive::open(&self.dir)?;
+        let archive = BackupArchive::open(&self.dir)?;
         if age(archive.bases.last().and_then(|base| base.path.as_deref())) >= every {
             self.renew()?;
-            prune(&Archive::open(&self.dir)?, keep, &mut self.out)?;
+            prune(&BackupArchive::open(&self.dir)?, keep, &mut self.out)?;
         }
         Ok(())
     }
@@ -273,25 +273,25 @@ fn age(path: Option<&Path>) -> Duration {
 }
 
 /// Saves a base. Returns its position and the path for the changes that follow it.
-fn save_base(dir: &Path, http: &HttpClient, out: &mut Output) -> Result<(Position, PathBuf), CliError> {
+fn save_base(dir: &Path, http: &HttpClient, out: &mut CommandOutput) -> Result<(LogPosition, PathBuf), CliError> {
     let path = dir.join("new");
     let checked = save(http, &path, false)?;
     let base = dir.join(base_name(checked.zxid));
     fs::rename(&path, &base).map_err(at(&base))?;
     sync_parent(&base)?;
-    let archive = Archive::open(&base)?;
+    let archive = BackupArchive::open(&base)?;
     let position = archive.bases[0].position;
     out.result(&checked.record(&base), format_args!("{}: {} nodes as of zxid {}", base.display(), checked.nodes, checked.zxid))?;
     Ok((position, dir.join(changes_name(position.zxid))))
 }
 
 /// Returns the position and the changes file at which to resume, after truncating a partial write. `None` if there is no backup yet.
-fn resume_point(dir: &Path) -> Result<Option<(Position, PathBuf)>, CliError> {
+fn resume_point(dir: &Path) -> Result<Option<(LogPosition, PathBuf)>, CliError> {
     let is_base = |entry: fs::DirEntry| entry.file_name().to_string_lossy().ends_with(".base");
     if !fs::read_dir(dir).map_err(at(dir))?.flatten().any(is_base) {
         return Ok(None);
     }
-    let archive = Archive::open(dir)?;
+    let archive = BackupArchive::open(dir)?;
     if let Some((_, path)) = archive.changes.last() {
         truncate_partial_write(path)?;
     }
@@ -321,8 +321,8 @@ fn truncate_partial_write(path: &Path) -> Result<(), CliError> {
 }
 
 /// Deletes the files that no restore within `keep` needs.
-fn prune(archive: &Archive, keep: Duration, out: &mut Output) -> Result<(), CliError> {
-    let is_old = |base: &&super::archive::Base| age(base.path.as_deref()) >= keep;
+fn prune(archive: &BackupArchive, keep: Duration, out: &mut CommandOutput) -> Result<(), CliError> {
+    let is_old = |base: &&super::archive::BaseSnapshot| age(base.path.as_deref()) >= keep;
     let Some(needed) = archive.bases.iter().rev().find(is_old) else { return Ok(()) };
     let old_bases = archive.bases.iter().filter(|base| base.position.zxid < needed.position.zxid).filter_map(|base| base.path.clone());
     let first = archive.changes.iter().rposition(|(begins, _)| *begins <= needed.position.zxid).unwrap_or(0);

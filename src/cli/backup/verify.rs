@@ -1,12 +1,12 @@
 //! `falconer verify`: checks a backup by doing what a restore does. It verifies all checksums, loads every snapshot and replays every
 //! change.
 
-use super::archive::{Archive, Base, check_base};
-use super::moment::{Moment, utc};
-use crate::client::Format;
+use super::archive::{BackupArchive, BaseSnapshot, check_base};
+use super::moment::{PointInTime, utc};
+use crate::client::OutputFormat;
 use crate::error::CliError;
-use crate::output::Output;
-use crate::progress::Bytes;
+use crate::output::CommandOutput;
+use crate::progress::ByteProgress;
 use crate::subtree_archive::read_archive;
 use clap::Args;
 use falconer_wire::batch::MAGIC;
@@ -22,12 +22,12 @@ pub struct Verify {
     /// A file written by `backup` or `dump --archive`, or a directory written by `backup --follow`.
     backup: PathBuf,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormat,
 }
 
 impl Verify {
     pub fn run(&self) -> Result<(), CliError> {
-        let mut out = Output::new(self.format.json, false);
+        let mut out = CommandOutput::new(self.format.json, false);
         if self.backup.is_file() {
             let mut source = BufReader::new(File::open(&self.backup)?);
             match source.fill_buf()? {
@@ -39,10 +39,10 @@ impl Verify {
                 _ => {}
             }
         }
-        let archive = Archive::open(&self.backup)?;
+        let archive = BackupArchive::open(&self.backup)?;
         for base in &archive.bases {
             if let Some(path) = &base.path {
-                let mut progress = Bytes::new("read", true);
+                let mut progress = ByteProgress::new("read", true);
                 let found = check_base(path, |bytes| progress.add(bytes))?;
                 drop(progress);
                 let (nodes, sessions, zxid) = (found.nodes, found.sessions, found.zxid);
@@ -60,7 +60,7 @@ impl Verify {
     }
 
     /// Verifies a file written by `dump --archive`.
-    fn check_subtree(&self, source: &mut impl BufRead, out: &mut Output) -> Result<(), CliError> {
+    fn check_subtree(&self, source: &mut impl BufRead, out: &mut CommandOutput) -> Result<(), CliError> {
         let (path, mut nodes, mut data_bytes) = (self.backup.display(), 0_u64, 0);
         let read = read_archive(source, |entry| {
             nodes += 1;
@@ -77,10 +77,10 @@ impl Verify {
 }
 
 /// Replays the changes after `base` and returns the last zxid.
-fn check_changes(archive: &Archive, base: &Base, out: &mut Output) -> Result<Zxid, CliError> {
+fn check_changes(archive: &BackupArchive, base: &BaseSnapshot, out: &mut CommandOutput) -> Result<Zxid, CliError> {
     let mut past = archive.start(base)?;
     let mut first_ms = None;
-    past.forward(Moment::Zxid(Zxid::MAX), |_, txn, _| {
+    past.forward(PointInTime::Zxid(Zxid::MAX), |_, txn, _| {
         first_ms.get_or_insert(txn.time_ms.to_native());
         Ok(())
     })?;

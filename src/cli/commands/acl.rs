@@ -1,12 +1,12 @@
 //! `getacl` and `setacl`: read and change ACLs.
 
-use super::consent::Consent;
-use super::{Connection, Output, Run};
+use super::consent::ConfirmOptions;
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::connection::WINDOW;
 use crate::error::CliError;
 use crate::path;
-use crate::progress::Progress;
-use crate::walk::{self, Walk};
+use crate::progress::NodeProgress;
+use crate::walk::{self, SubtreeWalk};
 use clap::Args;
 use falconer_wire::acl_text as acl;
 use falconer_wire::code::Code;
@@ -28,18 +28,18 @@ pub struct GetAcl {
 }
 
 #[derive(Serialize)]
-struct Record<'a> {
+struct AclJson<'a> {
     path: &'a str,
     acl: Vec<String>,
 }
 
-impl Run for GetAcl {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for GetAcl {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let answer = to.call(&Request::GetAcl { path: to.full_path(&self.path).into() }, &self.path)?;
         let Response::Acl(list, stat) = answer.response()? else { unreachable!("the reply to getACL") };
         let acl = acl::text(&list);
         if out.json {
-            out.record(&Record { path: &self.path, acl })?;
+            out.record(&AclJson { path: &self.path, acl })?;
         } else {
             writeln!(out, "{}", acl.join("\n"))?;
         }
@@ -59,7 +59,7 @@ pub struct SetAcl {
     path: String,
     /// The new ACL, such as world:anyone:r,digest:ann:HASH:cdrwa. The permissions are create, delete, read, write and admin.
     #[arg(value_parser = acl::encoded)]
-    acl: acl::Encoded,
+    acl: acl::EncodedAcl,
     /// Fail unless the ACL has this version.
     #[arg(short, long, value_name = "N", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
     version: i32,
@@ -70,19 +70,19 @@ pub struct SetAcl {
     #[arg(short)]
     stat: bool,
     #[command(flatten)]
-    consent: Consent,
+    consent: ConfirmOptions,
 }
 
 #[derive(Serialize)]
-struct Changed<'a> {
+struct AclChangeJson<'a> {
     path: &'a str,
     nodes_changed: u64,
 }
 
-impl Run for SetAcl {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for SetAcl {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let levels = if self.recursive { usize::MAX } else { 0 };
-        let walk = Walk::from(&self.path).without_system().down_to(levels);
+        let walk = SubtreeWalk::from(&self.path).without_system().down_to(levels);
         match (self.consent.dry_run, self.recursive) {
             (true, _) => walk.print(to, out),
             (false, true) => self.set_subtree(walk, to, out),
@@ -95,21 +95,27 @@ impl Run for SetAcl {
 }
 
 impl SetAcl {
-    fn request(&self, path: &str, to: &Connection) -> Request<'_> {
+    fn request(&self, path: &str, to: &ClientConnection) -> Request<'_> {
         Request::SetAcl { path: to.full_path(path).into(), acl: self.acl.list(), version: self.version }
     }
 
-    fn set_subtree(&self, walk: Walk, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+    fn set_subtree(&self, walk: SubtreeWalk, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let path = &self.path;
         let total = walk::count(to, path)?;
         self.consent.ask(to, std::slice::from_ref(path), total, "get the new ACL", out)?;
-        let mut progress = Progress::new("changed", total);
+        let mut progress = NodeProgress::new("changed", total);
         self.set_all(walk, to, out, &mut progress).map_err(|error| progress.stopped(error))?;
         let nodes_changed = progress.done();
-        out.result(&Changed { path, nodes_changed }, format_args!("{path}: {nodes_changed} nodes changed"))
+        out.result(&AclChangeJson { path, nodes_changed }, format_args!("{path}: {nodes_changed} nodes changed"))
     }
 
-    fn set_all(&self, mut walk: Walk, to: &mut Connection, out: &mut Output, progress: &mut Progress) -> Result<(), CliError> {
+    fn set_all(
+        &self,
+        mut walk: SubtreeWalk,
+        to: &mut ClientConnection,
+        out: &mut CommandOutput,
+        progress: &mut NodeProgress,
+    ) -> Result<(), CliError> {
         loop {
             // List the nodes before changing them, since the new ACL may revoke this client's read permission.
             let nodes = walk.next_nodes(to, WINDOW)?;

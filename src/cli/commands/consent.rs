@@ -1,6 +1,6 @@
 //! Confirmation and dry runs for commands that change many nodes.
 
-use super::{Connection, Output};
+use super::{ClientConnection, CommandOutput};
 use crate::error::CliError;
 use crate::path;
 use crate::status::confirm_on;
@@ -10,7 +10,7 @@ use clap::Args;
 const UNCONFIRMED_NODES_MAX: u64 = 10;
 
 #[derive(Args, Debug)]
-pub struct Consent {
+pub struct ConfirmOptions {
     /// Do not ask for confirmation.
     #[arg(short, long)]
     yes: bool,
@@ -19,9 +19,9 @@ pub struct Consent {
     pub dry_run: bool,
 }
 
-impl Consent {
+impl ConfirmOptions {
     /// Succeeds if `nodes` nodes below `paths` may be changed. `fate` completes "nodes will", as in "be deleted".
-    pub fn ask(&self, to: &Connection, paths: &[String], nodes: u64, fate: &str, out: &mut Output) -> Result<(), CliError> {
+    pub fn ask(&self, to: &ClientConnection, paths: &[String], nodes: u64, fate: &str, out: &mut CommandOutput) -> Result<(), CliError> {
         let is_everything = paths.iter().any(|path| path == path::ROOT);
         if self.yes || nodes <= UNCONFIRMED_NODES_MAX && !is_everything {
             return Ok(());

@@ -1,10 +1,10 @@
 //! `cp`, `dump` and `load`: copy nodes to another path, another server or a file.
 
-use super::{Connection, Output, Run};
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
-use crate::path::{self, Place};
+use crate::path::{self, ServerPath};
 use crate::subtree_archive::{ArchiveWriter, is_archive, read_archive};
-use crate::transfer::{Entry, Source, Target};
+use crate::transfer::{SubtreeEntry, SubtreeReader, SubtreeWriter};
 use clap::Args;
 use std::io::{BufRead, Write};
 
@@ -13,10 +13,10 @@ use std::io::{BufRead, Write};
 pub struct Cp {
     /// Node to copy: /PATH, or HOST:PORT,.../PATH for another server.
     #[arg(value_parser = path::place)]
-    source: Place,
+    source: ServerPath,
     /// Path of the copy, in the same form as SOURCE.
     #[arg(value_parser = path::place)]
-    target: Place,
+    target: ServerPath,
     /// Copy all descendants too.
     #[arg(short)]
     recursive: bool,
@@ -28,8 +28,8 @@ pub struct Cp {
     no_acl: bool,
 }
 
-impl Run for Cp {
-    fn run(&self, to: &mut Connection, _: &mut Output) -> Result<(), CliError> {
+impl RunCommand for Cp {
+    fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
         let (source, target) = (&self.source, &self.target);
         let is_part = path::below(&source.path, &target.path).is_some_and(|below| self.recursive || below == path::ROOT);
         if source.server == target.server && is_part {
@@ -39,19 +39,19 @@ impl Run for Cp {
         let mut elsewhere = target.server.as_deref().map(|server| to.another(Some(server))).transpose()?;
         let done = self.copy(&mut from, elsewhere.as_mut().unwrap_or(to));
         from.close();
-        elsewhere.into_iter().for_each(Connection::close);
+        elsewhere.into_iter().for_each(ClientConnection::close);
         done
     }
 }
 
 impl Cp {
-    fn copy(&self, from: &mut Connection, to: &mut Connection) -> Result<(), CliError> {
-        let mut source = Source::new(&self.source.path, self.recursive, !self.no_acl);
+    fn copy(&self, from: &mut ClientConnection, to: &mut ClientConnection) -> Result<(), CliError> {
+        let mut source = SubtreeReader::new(&self.source.path, self.recursive, !self.no_acl);
         let mut entries = source.next(from)?;
         if entries.is_empty() {
             return Err(CliError::Failed(format!("cannot copy ephemeral node {}", self.source.path)));
         }
-        Target::write(to, &self.target.path, self.overwrite, |target, to| {
+        SubtreeWriter::write(to, &self.target.path, self.overwrite, |target, to| {
             while !entries.is_empty() {
                 entries.into_iter().try_for_each(|entry| target.add(to, entry))?;
                 entries = source.next(from)?;
@@ -77,12 +77,12 @@ pub struct Dump {
     archive: bool,
 }
 
-impl Run for Dump {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for Dump {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         if self.archive && out.terminal {
             return Err(CliError::Usage("cannot write a binary archive to a terminal: use dump --archive > FILE".into()));
         }
-        let mut source = Source::new(&self.path, true, !self.no_acl);
+        let mut source = SubtreeReader::new(&self.path, true, !self.no_acl);
         let mut archive = self.archive.then(ArchiveWriter::new);
         loop {
             let entries = source.next(to)?;
@@ -110,15 +110,15 @@ pub struct Load {
     overwrite: bool,
 }
 
-impl Run for Load {
-    fn run(&self, to: &mut Connection, _: &mut Output) -> Result<(), CliError> {
-        Target::write(to, &self.path, self.overwrite, |target, to| {
+impl RunCommand for Load {
+    fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
+        SubtreeWriter::write(to, &self.path, self.overwrite, |target, to| {
             let mut input = std::io::stdin().lock();
             if is_archive(input.fill_buf()?) {
                 return read_archive(&mut input, |entry| target.add(to, entry));
             }
             input.lines().enumerate().try_for_each(|(number, line)| {
-                let entry = Entry::from_json(&line?).map_err(|error| CliError::Failed(format!("line {}: {error}", number + 1)))?;
+                let entry = SubtreeEntry::from_json(&line?).map_err(|error| CliError::Failed(format!("line {}: {error}", number + 1)))?;
                 target.add(to, entry)
             })
         })

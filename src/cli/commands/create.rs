@@ -1,8 +1,8 @@
 //! `create`: creates a node of any type, optionally with its parents.
 
-use super::{Connection, Output, Run};
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
-use crate::input::Input;
+use crate::input::DataInput;
 use crate::path;
 use clap::Args;
 use falconer_wire::acl_text as acl;
@@ -12,15 +12,15 @@ use falconer_wire::request::{self, AclList, OPEN_ACL, Request};
 
 /// Create a node and print its path.
 #[derive(Args, Debug)]
-pub struct Create {
+pub struct CreateArgs {
     /// Path of the new node.
     #[arg(value_parser = path::new_node)]
     path: String,
     #[command(flatten)]
-    input: Input,
+    input: DataInput,
     /// ACL of the node, such as world:anyone:r,digest:ann:HASH:cdrwa. Default: open to everyone.
     #[arg(value_parser = acl::encoded)]
-    acl: Option<acl::Encoded>,
+    acl: Option<acl::EncodedAcl>,
     /// Append a ten-digit sequence number to the name.
     #[arg(short)]
     sequential: bool,
@@ -38,7 +38,7 @@ pub struct Create {
     parents: bool,
 }
 
-impl Create {
+impl CreateArgs {
     fn mode(&self) -> CreateMode {
         match (self.container, self.ttl, self.ephemeral, self.sequential) {
             (true, ..) => CreateMode::Container,
@@ -52,8 +52,8 @@ impl Create {
     }
 }
 
-impl Run for Create {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for CreateArgs {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         if self.ephemeral && !out.shell {
             return Err(CliError::Usage(
                 "an ephemeral node would be deleted as soon as this command exits: use `falconer member` or `falconer shell`".into(),
@@ -65,7 +65,7 @@ impl Run for Create {
         if self.parents {
             create_parents(to, &to.full_path(path))?;
         }
-        let acl = self.acl.as_ref().map_or(OPEN_ACL, acl::Encoded::list);
+        let acl = self.acl.as_ref().map_or(OPEN_ACL, acl::EncodedAcl::list);
         match create(to, path, data.as_deref(), acl, self.mode(), self.ttl) {
             Err(error) if error.is(Code::NO_NODE) => {
                 let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
@@ -78,14 +78,14 @@ impl Run for Create {
 
 /// Creates a node and returns its path.
 pub fn create(
-    to: &mut Connection,
+    to: &mut ClientConnection,
     path: &str,
     data: Option<&[u8]>,
     acl: AclList<'_>,
     mode: CreateMode,
     ttl_ms: Option<i64>,
 ) -> Result<String, CliError> {
-    let record = request::Create { path: to.full_path(path).into(), data, acl, mode };
+    let record = request::CreateRequest { path: to.full_path(path).into(), data, acl, mode };
     let request = match (ttl_ms, mode) {
         (Some(ttl_ms), _) => Request::CreateTtl(record, ttl_ms),
         (None, CreateMode::Container) => Request::CreateContainer(record),
@@ -97,10 +97,10 @@ pub fn create(
 }
 
 /// Creates the missing ancestors of a node, with no data and the open ACL. The path includes the chroot.
-pub fn create_parents(to: &mut Connection, full_path: &str) -> Result<(), CliError> {
+pub fn create_parents(to: &mut ClientConnection, full_path: &str) -> Result<(), CliError> {
     for (at, _) in full_path.match_indices('/').skip(1) {
         let parent = &full_path[..at];
-        let create = request::Create { path: parent.into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent };
+        let create = request::CreateRequest { path: parent.into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent };
         match to.call(&Request::Create(create), parent) {
             Err(error) if !error.is(Code::NODE_EXISTS) => return Err(error),
             _ => {}

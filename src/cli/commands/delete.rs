@@ -1,15 +1,15 @@
 //! `delete`: deletes nodes or subtrees. A subtree is deleted in one transaction if the server supports it.
 
-use super::consent::Consent;
-use super::{Connection, Output, Run, each};
+use super::consent::ConfirmOptions;
+use super::{ClientConnection, CommandOutput, RunCommand, each};
 use crate::connection::WINDOW;
 use crate::error::CliError;
 use crate::path;
-use crate::progress::Progress;
-use crate::walk::{self, SYSTEM, Step, Walk};
+use crate::progress::NodeProgress;
+use crate::walk::{self, SYSTEM, SubtreeWalk, WalkStep};
 use clap::Args;
 use falconer_wire::code::Code;
-use falconer_wire::extension::Extension;
+use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::limits::REMOVE_NODES_MAX;
 use falconer_wire::request::Request;
 
@@ -22,7 +22,7 @@ const FEATURES: (&str, usize) = ("/keeper/feature_flags", 4);
 
 /// Delete nodes.
 #[derive(Args, Debug)]
-pub struct Delete {
+pub struct DeleteArgs {
     /// Paths of the nodes.
     #[arg(required = true, value_parser = path::node)]
     paths: Vec<String>,
@@ -33,7 +33,7 @@ pub struct Delete {
     #[arg(short, conflicts_with = "version")]
     recursive: bool,
     #[command(flatten)]
-    consent: Consent,
+    consent: ConfirmOptions,
 }
 
 /// Delete subtrees; the same as delete -r.
@@ -44,17 +44,17 @@ pub struct DeleteAll {
     #[arg(required = true, value_parser = path::node)]
     paths: Vec<String>,
     #[command(flatten)]
-    consent: Consent,
+    consent: ConfirmOptions,
 }
 
-impl Run for DeleteAll {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for DeleteAll {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         delete_subtrees(to, &self.paths, &self.consent, out)
     }
 }
 
-impl Run for Delete {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for DeleteArgs {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         if self.recursive {
             return delete_subtrees(to, &self.paths, &self.consent, out);
         }
@@ -65,14 +65,14 @@ impl Run for Delete {
     }
 }
 
-fn delete_subtrees(to: &mut Connection, paths: &[String], consent: &Consent, out: &mut Output) -> Result<(), CliError> {
+fn delete_subtrees(to: &mut ClientConnection, paths: &[String], consent: &ConfirmOptions, out: &mut CommandOutput) -> Result<(), CliError> {
     if consent.dry_run {
         return each(paths, |path| show(to, path, out));
     }
     let total = paths.iter().map(|path| count(to, path)).sum::<Result<u64, _>>()?;
     consent.ask(to, paths, total, "be deleted", out)?;
     let atomic = removes_subtrees(to)?;
-    let mut progress = Progress::new("deleted", total);
+    let mut progress = NodeProgress::new("deleted", total);
     let done = each(paths, |path| match path.as_str() {
         // Keep the root and the `/zookeeper` subtree.
         path::ROOT => children_of_root(to)?.iter().try_for_each(|path| delete_subtree(to, path, atomic, &mut progress)),
@@ -81,8 +81,8 @@ fn delete_subtrees(to: &mut Connection, paths: &[String], consent: &Consent, out
     done.map_err(|error| progress.stopped(error))
 }
 
-fn show(to: &mut Connection, path: &str, out: &mut Output) -> Result<(), CliError> {
-    let mut walk = Walk::from(path).without_system();
+fn show(to: &mut ClientConnection, path: &str, out: &mut CommandOutput) -> Result<(), CliError> {
+    let mut walk = SubtreeWalk::from(path).without_system();
     if path == path::ROOT {
         // Skip the root, which is never deleted.
         walk.next(to)?;
@@ -91,7 +91,7 @@ fn show(to: &mut Connection, path: &str, out: &mut Output) -> Result<(), CliErro
 }
 
 /// Counts the nodes that deleting this subtree would remove.
-fn count(to: &mut Connection, path: &str) -> Result<u64, CliError> {
+fn count(to: &mut ClientConnection, path: &str) -> Result<u64, CliError> {
     match walk::count(to, path) {
         // The deletion itself reports the missing node.
         Err(error) if error.is(Code::NO_NODE) => Ok(0),
@@ -99,7 +99,7 @@ fn count(to: &mut Connection, path: &str) -> Result<u64, CliError> {
     }
 }
 
-fn children_of_root(to: &mut Connection) -> Result<Vec<String>, CliError> {
+fn children_of_root(to: &mut ClientConnection) -> Result<Vec<String>, CliError> {
     let root = to.full_path(path::ROOT);
     let answer = to.call(&Request::GetChildren { path: root.into(), watch: false }, path::ROOT)?;
     let paths = answer.reply().children()?.iter().map(|name| path::child(path::ROOT, name)).collect::<Vec<_>>();
@@ -107,7 +107,7 @@ fn children_of_root(to: &mut Connection) -> Result<Vec<String>, CliError> {
 }
 
 /// Returns true if the server can delete a subtree in one transaction, as Falconer and ClickHouse Keeper can.
-fn removes_subtrees(to: &mut Connection) -> Result<bool, CliError> {
+fn removes_subtrees(to: &mut ClientConnection) -> Result<bool, CliError> {
     let (path, bit) = FEATURES;
     match to.call(&Request::GetData { path: path.into(), watch: false }, path) {
         Ok(answer) => {
@@ -119,9 +119,9 @@ fn removes_subtrees(to: &mut Connection) -> Result<bool, CliError> {
     }
 }
 
-fn delete_subtree(to: &mut Connection, path: &str, atomic: bool, progress: &mut Progress) -> Result<(), CliError> {
+fn delete_subtree(to: &mut ClientConnection, path: &str, atomic: bool, progress: &mut NodeProgress) -> Result<(), CliError> {
     if atomic {
-        let remove = Extension::RemoveRecursive { path: to.full_path(path).into(), nodes_max: REMOVE_NODES_MAX as u32 };
+        let remove = ExtensionRequest::RemoveRecursive { path: to.full_path(path).into(), nodes_max: REMOVE_NODES_MAX as u32 };
         match to.call(&Request::Extension(remove), path) {
             // The subtree is too large for one transaction.
             Err(error) if error.is(Code::NOT_EMPTY) => {}
@@ -138,12 +138,12 @@ fn delete_subtree(to: &mut Connection, path: &str, atomic: bool, progress: &mut 
 }
 
 /// Deletes a subtree in batches, children before parents.
-fn delete_by_batch(to: &mut Connection, root: &str, progress: &mut Progress) -> Result<(), CliError> {
-    let (mut walk, mut batch) = (Walk::from(root), Vec::with_capacity(BATCH));
+fn delete_by_batch(to: &mut ClientConnection, root: &str, progress: &mut NodeProgress) -> Result<(), CliError> {
+    let (mut walk, mut batch) = (SubtreeWalk::from(root), Vec::with_capacity(BATCH));
     loop {
         let step = walk.next(to)?;
         let at_end = step.is_none();
-        if let Some(Step::Left(path)) = step {
+        if let Some(WalkStep::Left(path)) = step {
             batch.push(path);
         }
         if batch.len() == BATCH || at_end {
@@ -158,7 +158,7 @@ fn delete_by_batch(to: &mut Connection, root: &str, progress: &mut Progress) -> 
 }
 
 /// Deletes the nodes in one transaction. If that fails, for example because of concurrent deletes, deletes them one by one.
-fn delete_all(to: &mut Connection, paths: &[String]) -> Result<(), CliError> {
+fn delete_all(to: &mut ClientConnection, paths: &[String]) -> Result<(), CliError> {
     let requests: Vec<Request<'_>> = paths.iter().map(|path| Request::Delete { path: to.full_path(path).into(), version: -1 }).collect();
     if to.transaction(&requests)?.is_none() {
         return Ok(());

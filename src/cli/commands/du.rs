@@ -1,9 +1,9 @@
 //! `du`: node counts and data sizes per subtree.
 
-use super::{Connection, Output, Run};
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::path;
-use crate::walk::{Step, Walk};
+use crate::walk::{SubtreeWalk, WalkStep};
 use clap::Args;
 use serde::Serialize;
 use std::io::Write;
@@ -20,17 +20,17 @@ pub struct Du {
 }
 
 #[derive(Serialize)]
-struct Sum {
+struct SubtreeUsage {
     bytes: u64,
     nodes: u64,
     path: String,
 }
 
-impl Run for Du {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
-        let mut walk = Walk::from(&self.path);
+impl RunCommand for Du {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+        let mut walk = SubtreeWalk::from(&self.path);
         // `open` holds the current node's ancestors down to the depth limit. Deeper nodes are added to the last of them.
-        let (mut open, mut sums): (Vec<Sum>, Vec<Sum>) = (Vec::new(), Vec::new());
+        let (mut open, mut sums): (Vec<SubtreeUsage>, Vec<SubtreeUsage>) = (Vec::new(), Vec::new());
         // Print the totals even if some nodes are unreadable.
         let end = loop {
             let step = match walk.next(to) {
@@ -40,15 +40,15 @@ impl Run for Du {
                 Err(error) => return Err(error),
             };
             match step {
-                Step::Node(node) => {
+                WalkStep::Node(node) => {
                     if node.depth <= self.depth {
-                        open.push(Sum { bytes: 0, nodes: 0, path: node.path });
+                        open.push(SubtreeUsage { bytes: 0, nodes: 0, path: node.path });
                     }
                     let sum = open.last_mut().expect("the root is open");
                     sum.bytes += node.stat.data_length as u64;
                     sum.nodes += 1;
                 }
-                Step::Left(path) => {
+                WalkStep::Left(path) => {
                     let Some(sum) = open.pop_if(|sum| sum.path == path) else { continue };
                     if let Some(parent) = open.last_mut() {
                         parent.bytes += sum.bytes;

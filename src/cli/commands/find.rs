@@ -1,10 +1,10 @@
 //! `find`: searches for nodes by name, type, size and age.
 
-use super::{Connection, Output, Run};
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::output::kind;
 use crate::path;
-use crate::walk::{Found, Step, Walk};
+use crate::walk::{SubtreeWalk, WalkStep, WalkedNode};
 use clap::{Args, ValueEnum};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,7 +19,7 @@ pub struct Find {
     name: Option<String>,
     /// Match the node type.
     #[arg(short, long, value_enum)]
-    kind: Option<Kind>,
+    kind: Option<NodeTypeFilter>,
     /// Last modified at least this long ago, such as 90s, 15m, 12h or 30d.
     #[arg(long, value_name = "AGE", value_parser = age)]
     older: Option<Duration>,
@@ -41,20 +41,20 @@ pub struct Find {
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
-enum Kind {
+enum NodeTypeFilter {
     Persistent,
     Ephemeral,
     Container,
     Ttl,
 }
 
-impl Run for Find {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for Find {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let mut walk = Walk::from(&self.path);
+        let mut walk = SubtreeWalk::from(&self.path);
         while let Some(step) = walk.next(to)? {
             match step {
-                Step::Node(node) if self.wants(&node, now) => {
+                WalkStep::Node(node) if self.accepts(&node, now) => {
                     if !(self.stat && out.json) {
                         out.path(&node.path)?;
                     }
@@ -70,7 +70,7 @@ impl Run for Find {
 }
 
 impl Find {
-    fn wants(&self, node: &Found, now: Duration) -> bool {
+    fn accepts(&self, node: &WalkedNode, now: Duration) -> bool {
         let stat = &node.stat;
         let age = now.saturating_sub(Duration::from_millis(stat.mtime.max(0) as u64));
         self.name.as_ref().is_none_or(|pattern| matches(pattern, path::name(&node.path)))

@@ -1,8 +1,8 @@
 //! `get`: prints node data.
 
-use super::{Connection, Output, Run, each};
+use super::{ClientConnection, CommandOutput, RunCommand, each};
 use crate::error::CliError;
-use crate::output::{Data, Node, hex_lines};
+use crate::output::{NodeDataJson, NodeJson, hex_lines};
 use crate::{path, watch};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +12,7 @@ use std::io::Write;
 
 /// Print the data of nodes.
 #[derive(Args, Debug)]
-pub struct Get {
+pub struct GetArgs {
     /// Paths of the nodes.
     #[arg(required = true, value_parser = path::node)]
     paths: Vec<String>,
@@ -30,19 +30,19 @@ pub struct Get {
     watch: bool,
 }
 
-impl Run for Get {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for GetArgs {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         each(&self.paths, |path| self.show(path, to, out))?;
         if self.watch { watch::wait(to, out) } else { Ok(()) }
     }
 }
 
-impl Get {
-    fn show(&self, path: &str, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl GetArgs {
+    fn show(&self, path: &str, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let answer = to.call(&Request::GetData { path: to.full_path(path).into(), watch: self.watch }, path)?;
         let (data, stat) = answer.reply().data_and_stat()?;
         if out.json {
-            return out.record(&Node { path, data: Some(Data::of(data)), stat: self.stat.then(|| (&stat).into()) });
+            return out.record(&NodeJson { path, data: Some(NodeDataJson::of(data)), stat: self.stat.then(|| (&stat).into()) });
         }
         let data = data.unwrap_or_default();
         match (self.base64, self.hex) {

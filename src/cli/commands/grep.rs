@@ -1,10 +1,10 @@
 //! `grep`: searches node data with a regular expression.
 
-use super::{Connection, Output, Run};
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
-use crate::output::{Data, Node};
+use crate::output::{NodeDataJson, NodeJson};
 use crate::path;
-use crate::walk::{Walk, data_of};
+use crate::walk::{SubtreeWalk, data_of};
 use clap::Args;
 use regex::bytes::{Regex, RegexBuilder};
 use std::io::Write;
@@ -28,11 +28,11 @@ pub struct Grep {
     paths: bool,
 }
 
-impl Run for Grep {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for Grep {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let pattern = RegexBuilder::new(&self.pattern).case_insensitive(self.ignore_case).build();
         let pattern = pattern.map_err(|error| CliError::Usage(error.to_string()))?;
-        let (mut walk, mut found) = (Walk::from(&self.path), false);
+        let (mut walk, mut found) = (SubtreeWalk::from(&self.path), false);
         loop {
             let nodes = walk.next_nodes(to, AT_ONCE)?;
             if nodes.is_empty() {
@@ -45,7 +45,7 @@ impl Run for Grep {
                 }
                 found = true;
                 match out.json {
-                    true => out.record(&Node { path: &node.path, data: Some(Data::of(Some(data))), stat: None }),
+                    true => out.record(&NodeJson { path: &node.path, data: Some(NodeDataJson::of(Some(data))), stat: None }),
                     false if self.paths => out.path(&node.path),
                     false => show(&node.path, data, &pattern, out),
                 }
@@ -56,7 +56,7 @@ impl Run for Grep {
 }
 
 /// Prints the matching lines, each prefixed with the path.
-fn show(path: &str, data: &[u8], pattern: &Regex, out: &mut Output) -> Result<(), CliError> {
+fn show(path: &str, data: &[u8], pattern: &Regex, out: &mut CommandOutput) -> Result<(), CliError> {
     let Ok(text) = std::str::from_utf8(data) else { return Ok(writeln!(out, "{path}: binary data matches")?) };
     Ok(text.lines().filter(|line| pattern.is_match(line.as_bytes())).try_for_each(|line| writeln!(out, "{path}: {line}"))?)
 }

@@ -1,12 +1,12 @@
 //! `ls`: lists children or a whole subtree. Large directories are read in pages if the server supports it, so that neither side holds
 //! all names at once.
 
-use super::{Connection, Output, Run, each};
+use super::{ClientConnection, CommandOutput, RunCommand, each};
 use crate::error::CliError;
-use crate::walk::Walk;
+use crate::walk::SubtreeWalk;
 use crate::{path, watch};
 use clap::Args;
-use falconer_wire::extension::{Extension, Page};
+use falconer_wire::extension::{ChildrenPageRequest, ExtensionRequest};
 use falconer_wire::record::Stat;
 use falconer_wire::request::Request;
 use std::io::Write;
@@ -35,18 +35,18 @@ pub struct Ls {
     page: Option<i32>,
 }
 
-impl Run for Ls {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for Ls {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         if self.page.is_some() && !to.has_pages() {
             return Err(CliError::Failed("--page: this server cannot list children in pages; run ls without it".into()));
         }
-        each(&self.paths, |path| if self.recursive { Walk::from(path).print(to, out) } else { self.list(path, to, out) })?;
+        each(&self.paths, |path| if self.recursive { SubtreeWalk::from(path).print(to, out) } else { self.list(path, to, out) })?;
         if self.watch { watch::wait(to, out) } else { Ok(()) }
     }
 }
 
 impl Ls {
-    fn list(&self, path: &str, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+    fn list(&self, path: &str, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let own = to.call(&Request::Exists { path: to.full_path(path).into(), watch: false }, path)?.reply().stat()?;
         if self.paths.len() > 1 && !out.json {
             writeln!(out, "{path}:")?;
@@ -63,7 +63,7 @@ impl Ls {
 /// Calls `each` with every child name in order, and returns the Stat of the node. With `page_names` the names are read in pages: a child
 /// that is created or deleted meanwhile may be missed, and every other child is seen once.
 fn each_child(
-    to: &mut Connection,
+    to: &mut ClientConnection,
     path: &str,
     page_names: Option<i32>,
     watch: bool,
@@ -89,15 +89,15 @@ fn each_child(
 }
 
 /// Returns one page of names after `after`, whether more follow, and the Stat of the node.
-fn page(to: &mut Connection, path: &str, after: &str, names_max: i32, watch: bool) -> Result<(Vec<String>, bool, Stat), CliError> {
-    let page = Page { path: to.full_path(path).into(), after: after.into(), names_max, bytes_max: 0, watch };
-    let answer = to.call(&Request::Extension(Extension::ChildrenPage(page)), path)?;
+fn page(to: &mut ClientConnection, path: &str, after: &str, names_max: i32, watch: bool) -> Result<(Vec<String>, bool, Stat), CliError> {
+    let page = ChildrenPageRequest { path: to.full_path(path).into(), after: after.into(), names_max, bytes_max: 0, watch };
+    let answer = to.call(&Request::Extension(ExtensionRequest::ChildrenPage(page)), path)?;
     let (names, more, own) = answer.reply().children_page()?;
     Ok((names.into_iter().map(Into::into).collect(), more, own))
 }
 
 /// Returns up to `count` child names with the prefix `start`. Reads only one page of a large directory.
-pub fn names_with(to: &mut Connection, path: &str, start: &str, count: usize) -> Result<Vec<String>, CliError> {
+pub fn names_with(to: &mut ClientConnection, path: &str, start: &str, count: usize) -> Result<Vec<String>, CliError> {
     let request = Request::Exists { path: to.full_path(path).into(), watch: false };
     let own = to.call(&request, path)?.reply().stat()?;
     let mut names = if own.num_children >= LARGE && to.has_pages() {

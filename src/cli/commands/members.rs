@@ -1,19 +1,19 @@
 //! `members`: shows and changes the membership. A change waits until new voters have caught up, and then sends the complete new
 //! membership, conditional on the version that was read.
 
-use super::{Connection, Output, Run};
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::output::aligned;
 use crate::status::{behind, free};
 use clap::{Args, ValueEnum};
 use falconer_core::tree::path::CONFIG;
-use falconer_runtime::admin::findings::{Seen, health};
-use falconer_runtime::admin::status::{Disk, LearnerStatus, ServerStatus};
+use falconer_runtime::admin::findings::{SurveyedServer, health};
+use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
 use falconer_runtime::logging::tell_line;
 use falconer_wire::code::Code;
-use falconer_wire::extension::Extension;
+use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::members::{Member, Members as List};
-use falconer_wire::request::{Reconfig, Request};
+use falconer_wire::request::{ReconfigRequest, Request};
 use serde::Serialize;
 use std::io::Write;
 use std::thread;
@@ -56,7 +56,7 @@ Examples:
   falconer members add '4=zk4:2888:3888;2181' --auth digest:super:secret
   falconer members replace 2 '5=zk5:2888:3888;2181' --auth digest:super:secret
   falconer members lead 3 --auth digest:super:secret")]
-pub struct Members {
+pub struct MembersCommand {
     #[arg(value_enum, default_value = "list")]
     action: MembersAction,
     /// Server ids, or N=HOST:PORT:PORT[:observer][;CLIENTPORT].
@@ -83,8 +83,8 @@ struct MemberRow<'a> {
     health: String,
 }
 
-impl Run for Members {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for MembersCommand {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let now = read(to)?;
         if self.action == MembersAction::List {
             return show(&now, to, out);
@@ -101,15 +101,15 @@ impl Run for Members {
     }
 }
 
-impl Members {
+impl MembersCommand {
     /// Transfers leadership, and returns once the server is the leader.
-    fn lead(&self, now: &List, to: &mut Connection) -> Result<(), CliError> {
+    fn lead(&self, now: &List, to: &mut ClientConnection) -> Result<(), CliError> {
         let [server] = &self.servers[..] else { return Err(CliError::Usage("lead needs exactly one server id".into())) };
         let votes = |id: &u16| now.get(*id).is_some_and(|server| !server.observer);
         let Some(id) = server.parse().ok().filter(votes) else {
             return Err(CliError::Usage(format!("server {server} is not a voter of this ensemble")));
         };
-        let request = Request::Extension(Extension::Lead { server: i32::from(id) });
+        let request = Request::Extension(ExtensionRequest::Lead { server: i32::from(id) });
         let mut again = None;
         for _ in 0..TRIES {
             match again.as_mut().unwrap_or(&mut *to).call(&request, CONFIG) {
@@ -158,7 +158,7 @@ impl Members {
 }
 
 /// Replaces the membership `now` with `next` once the new voters have caught up.
-pub fn change(now: &List, next: &List, wait: Duration, to: &mut Connection) -> Result<(), CliError> {
+pub fn change(now: &List, next: &List, wait: Duration, to: &mut ClientConnection) -> Result<(), CliError> {
     let voted = |id: u16| now.get(id).is_some_and(|server| !server.observer);
     let new: Vec<u16> = next.servers().iter().filter(|server| !server.observer && !voted(server.id)).map(|server| server.id).collect();
     let deadline = Instant::now() + wait;
@@ -178,7 +178,13 @@ pub fn change(now: &List, next: &List, wait: Duration, to: &mut Connection) -> R
 /// Adds those of the `new` voters that do not join by themselves as observers, and returns the resulting membership.
 ///
 /// Where certificates are the only peer credential, a server cannot catch up until the membership lists it.
-fn admit_as_observers(now: &List, next: &List, new: &[u16], to: &mut Connection, deadline: Instant) -> Result<Option<List>, CliError> {
+fn admit_as_observers(
+    now: &List,
+    next: &List,
+    new: &[u16],
+    to: &mut ClientConnection,
+    deadline: Instant,
+) -> Result<Option<List>, CliError> {
     let admit_at = Instant::now() + ADMIT_AFTER;
     let mut absent: Vec<&Member> =
         next.servers().iter().filter(|server| new.contains(&server.id) && now.get(server.id).is_none()).collect();
@@ -198,8 +204,8 @@ fn admit_as_observers(now: &List, next: &List, new: &[u16], to: &mut Connection,
 }
 
 /// Replaces the membership `now`, unless it has changed, and returns the new one with its version.
-fn reconfig(now: &List, next: &List, to: &mut Connection) -> Result<List, CliError> {
-    let wanted = Reconfig { joining: None, leaving: None, members: Some(next.to_string().into()), version: now.version as i64 };
+fn reconfig(now: &List, next: &List, to: &mut ClientConnection) -> Result<List, CliError> {
+    let wanted = ReconfigRequest { joining: None, leaving: None, members: Some(next.to_string().into()), version: now.version as i64 };
     let response = to.call(&Request::Reconfig(wanted), CONFIG).map_err(explained)?;
     let (_, stat) = response.reply().data_and_stat()?;
     let mut committed = next.clone();
@@ -207,7 +213,7 @@ fn reconfig(now: &List, next: &List, to: &mut Connection) -> Result<List, CliErr
     Ok(committed)
 }
 
-pub fn read(to: &mut Connection) -> Result<List, CliError> {
+pub fn read(to: &mut ClientConnection) -> Result<List, CliError> {
     let answer = to.call(&Request::GetData { path: CONFIG.into(), watch: false }, CONFIG)?;
     let (data, _) = answer.reply().data_and_stat()?;
     match std::str::from_utf8(data.unwrap_or_default()).ok().map(List::parse) {
@@ -222,13 +228,13 @@ pub fn clients(server: &Member) -> Option<String> {
 }
 
 /// Prints the membership with the status of each member.
-pub fn show(list: &List, to: &Connection, out: &mut Output) -> Result<(), CliError> {
+pub fn show(list: &List, to: &ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
     let found = to.survey(STATUS_TIMEOUT).servers;
     let leader = found.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads());
     let head = ["SERVER", "ROLE", "ADDRESS", "CLIENTS", "VERSION", "BEHIND", "DISK FREE", "HEALTH"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for server in list.servers() {
-        let silent = || Seen { id: server.id, address: String::new(), status: None, error: None };
+        let silent = || SurveyedServer { id: server.id, address: String::new(), status: None, error: None };
         let seen = found.iter().find(|seen| seen.id == server.id).cloned().unwrap_or_else(silent);
         let learner = leader.and_then(|leader| leader.learner(server.id));
         let disk = seen.status.as_ref().and_then(ServerStatus::fullest_disk);
@@ -266,7 +272,7 @@ pub fn show(list: &List, to: &Connection, out: &mut Output) -> Result<(), CliErr
     Ok(())
 }
 
-fn row(listed: MemberRow<'_>, learner: Option<&LearnerStatus>, disk: Option<&Disk>) -> Vec<String> {
+fn row(listed: MemberRow<'_>, learner: Option<&LearnerStatus>, disk: Option<&DiskUsage>) -> Vec<String> {
     let none = || "-".to_owned();
     vec![
         listed.id.to_string(),
@@ -282,7 +288,7 @@ fn row(listed: MemberRow<'_>, learner: Option<&LearnerStatus>, disk: Option<&Dis
 }
 
 /// Waits until the leader reports the `new` servers as synchronised and eligible to vote. Does not wait if no leader reports a status.
-fn wait_for(new: &[u16], to: &Connection, deadline: Instant) -> Result<(), CliError> {
+fn wait_for(new: &[u16], to: &ClientConnection, deadline: Instant) -> Result<(), CliError> {
     let joined_by = deadline.min(Instant::now() + JOIN_TIMEOUT);
     for id in new {
         let mut reported: Option<Instant> = None;
@@ -332,7 +338,7 @@ mod tests {
 
     fn changed(action: MembersAction, servers: &[&str]) -> Result<String, CliError> {
         let now = List::parse("server.1=a:1:2;9\nserver.2=b:1:2;9\nserver.3=c:1:2:observer;9").unwrap();
-        let asked = Members { action, servers: servers.iter().map(ToString::to_string).collect(), wait: 0 };
+        let asked = MembersCommand { action, servers: servers.iter().map(ToString::to_string).collect(), wait: 0 };
         let shown =
             |list: List| list.servers().iter().map(|s| format!("{}{}{}", s.id, s.host, if s.observer { "-" } else { "" })).collect();
         asked.next(&now).map(shown)

@@ -22,15 +22,15 @@ mod tree;
 pub use ls::names_with;
 pub use reconfig::with_two_dashes;
 
-use crate::connection::Connection;
+use crate::connection::ClientConnection;
 use crate::error::CliError;
-use crate::output::Output;
+use crate::output::CommandOutput;
 use clap::Subcommand;
 use falconer_runtime::logging::tell_line;
 
 /// A command that talks to a server.
-pub trait Run {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError>;
+pub trait RunCommand {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError>;
 }
 
 /// Calls `act` for each item, continuing after errors that affect only that item. Returns the last error and prints the earlier ones.
@@ -57,8 +57,8 @@ macro_rules! commands {
             $($name($command),)*
         }
 
-        impl Run for ClientCommand {
-            fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+        impl RunCommand for ClientCommand {
+            fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
                 match self {
                     $(ClientCommand::$name(command) => command.run(to, out),)*
                 }
@@ -69,16 +69,16 @@ macro_rules! commands {
 
 commands! {
     Ls: ls::Ls,
-    Tree: tree::Tree,
+    Tree: tree::TreeArgs,
     Find: find::Find,
     Grep: grep::Grep,
     Du: du::Du,
-    Count: session::Count,
-    Get: get::Get,
-    Stat: stat::Stat,
-    Create: create::Create,
-    Set: set::Set,
-    Delete: delete::Delete,
+    Count: session::CountArgs,
+    Get: get::GetArgs,
+    Stat: stat::StatArgs,
+    Create: create::CreateArgs,
+    Set: set::SetArgs,
+    Delete: delete::DeleteArgs,
     Deleteall: delete::DeleteAll,
     Cp: copy::Cp,
     Dump: copy::Dump,
@@ -88,10 +88,10 @@ commands! {
     Setquota: quota::SetQuota,
     Listquota: quota::ListQuota,
     Delquota: quota::DelQuota,
-    Sync: session::Sync,
+    Sync: session::SyncArgs,
     Whoami: session::WhoAmI,
-    Ephemerals: session::Ephemerals,
-    Members: members::Members,
-    Config: reconfig::Config,
-    Reconfig: reconfig::Reconfig,
+    Ephemerals: session::EphemeralsArgs,
+    Members: members::MembersCommand,
+    Config: reconfig::ConfigArgs,
+    Reconfig: reconfig::ReconfigArgs,
 }

@@ -2,21 +2,21 @@
 //! reads.
 
 use super::create::create_parents;
-use super::{Connection, Output, Run};
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::path;
 use clap::Args;
-use falconer_core::tree::Track;
+use falconer_core::tree::QuotaValues;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{Create, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use serde::Serialize;
 use std::io::Write;
 
-const HOME: &str = "/zookeeper/quota";
+const QUOTA_ROOT: &str = "/zookeeper/quota";
 const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";
-const UNLIMITED: Track = Track { count: -1, bytes: -1, count_hard: -1, bytes_hard: -1 };
+const UNLIMITED: QuotaValues = QuotaValues { count: -1, bytes: -1, count_hard: -1, bytes_hard: -1 };
 
 /// Set a quota on the node count and data size of a subtree.
 #[derive(Args, Debug)]
@@ -39,13 +39,13 @@ pub struct SetQuota {
     bytes_hard: Option<i64>,
 }
 
-impl Run for SetQuota {
-    fn run(&self, to: &mut Connection, _: &mut Output) -> Result<(), CliError> {
-        refuse_nested(to, &self.path)?;
+impl RunCommand for SetQuota {
+    fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
+        ensure_not_nested(to, &self.path)?;
         to.call(&Request::Exists { path: to.full_path(&self.path).into(), watch: false }, &self.path)?;
         let now = read(to, &self.path, LIMITS)?;
         let old = now.unwrap_or(UNLIMITED);
-        let limits = Track {
+        let limits = QuotaValues {
             count: self.nodes.unwrap_or(old.count),
             bytes: self.bytes.unwrap_or(old.bytes),
             count_hard: self.nodes_hard.unwrap_or(old.count_hard),
@@ -64,7 +64,7 @@ pub struct ListQuota {
 }
 
 #[derive(Serialize)]
-struct Record<'a> {
+struct QuotaJson<'a> {
     path: &'a str,
     nodes: i64,
     nodes_max: Option<i64>,
@@ -74,13 +74,13 @@ struct Record<'a> {
     bytes_hard_max: Option<i64>,
 }
 
-impl Run for ListQuota {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
-        let limits = read(to, &self.path, LIMITS)?.ok_or_else(|| none(&self.path))?;
+impl RunCommand for ListQuota {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+        let limits = read(to, &self.path, LIMITS)?.ok_or_else(|| no_quota_error(&self.path))?;
         let used = read(to, &self.path, STATS)?.unwrap_or(limits);
         let limit = |value| (value >= 0).then_some(value);
         if out.json {
-            return out.record(&Record {
+            return out.record(&QuotaJson {
                 path: &self.path,
                 nodes: used.count,
                 nodes_max: limit(limits.count),
@@ -117,12 +117,12 @@ pub struct DelQuota {
     bytes_hard: bool,
 }
 
-impl Run for DelQuota {
-    fn run(&self, to: &mut Connection, _: &mut Output) -> Result<(), CliError> {
-        let old = read(to, &self.path, LIMITS)?.ok_or_else(|| none(&self.path))?;
+impl RunCommand for DelQuota {
+    fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
+        let old = read(to, &self.path, LIMITS)?.ok_or_else(|| no_quota_error(&self.path))?;
         let all = !(self.nodes || self.bytes || self.nodes_hard || self.bytes_hard);
         let left = |gone, value| if gone || all { -1 } else { value };
-        let limits = Track {
+        let limits = QuotaValues {
             count: left(self.nodes, old.count),
             bytes: left(self.bytes, old.bytes),
             count_hard: left(self.nodes_hard, old.count_hard),
@@ -132,28 +132,28 @@ impl Run for DelQuota {
             return write(to, &self.path, true, limits);
         }
         for name in [LIMITS, STATS] {
-            let path = place(to, &self.path, name);
+            let path = quota_path(to, &self.path, name);
             to.call(&Request::Delete { path: path.as_str().into(), version: -1 }, &path)?;
         }
         Ok(())
     }
 }
 
-fn none(path: &str) -> CliError {
+fn no_quota_error(path: &str) -> CliError {
     CliError::Failed(format!("no quota is set on {path}"))
 }
 
 /// Returns the path of the quota node `name` for `path`. Quota paths include the chroot.
-fn place(to: &Connection, path: &str, name: &str) -> String {
-    path::child(&format!("{HOME}{}", to.full_path(path).trim_end_matches('/')), name)
+fn quota_path(to: &ClientConnection, path: &str, name: &str) -> String {
+    path::child(&format!("{QUOTA_ROOT}{}", to.full_path(path).trim_end_matches('/')), name)
 }
 
-fn read(to: &mut Connection, path: &str, name: &str) -> Result<Option<Track>, CliError> {
-    let place = place(to, path, name);
+fn read(to: &mut ClientConnection, path: &str, name: &str) -> Result<Option<QuotaValues>, CliError> {
+    let place = quota_path(to, path, name);
     match to.call(&Request::GetData { path: place.as_str().into(), watch: false }, &place) {
         Ok(answer) => {
             let (data, _) = answer.reply().data_and_stat()?;
-            let track = Track::parse(data.unwrap_or_default());
+            let track = QuotaValues::parse(data.unwrap_or_default());
             track.map(Some).ok_or_else(|| CliError::Failed(format!("{place} does not contain a valid quota")))
         }
         Err(error) if error.is(Code::NO_NODE) => Ok(None),
@@ -162,12 +162,12 @@ fn read(to: &mut Connection, path: &str, name: &str) -> Result<Option<Track>, Cl
 }
 
 /// Writes the limits. Without hard limits, uses the format that older servers also read.
-fn write(to: &mut Connection, path: &str, there: bool, limits: Track) -> Result<(), CliError> {
+fn write(to: &mut ClientConnection, path: &str, there: bool, limits: QuotaValues) -> Result<(), CliError> {
     let mut text = limits.to_string();
     if limits.count_hard >= 0 || limits.bytes_hard >= 0 {
         text += &format!("=;byteHardLimit={};countHardLimit={}", limits.bytes_hard, limits.count_hard);
     }
-    let place_of_limits = place(to, path, LIMITS);
+    let place_of_limits = quota_path(to, path, LIMITS);
     if there {
         let request = Request::SetData { path: place_of_limits.as_str().into(), data: Some(text.as_bytes()), version: -1 };
         return to.call(&request, &place_of_limits).map(drop);
@@ -175,8 +175,9 @@ fn write(to: &mut Connection, path: &str, there: bool, limits: Track) -> Result<
     create_parents(to, &place_of_limits)?;
     // The server computes the current usage when the stats node is created.
     for (name, text) in [(LIMITS, text.as_str()), (STATS, "count=0,bytes=0")] {
-        let place = place(to, path, name);
-        let create = Create { path: place.as_str().into(), data: Some(text.as_bytes()), acl: OPEN_ACL, mode: CreateMode::Persistent };
+        let place = quota_path(to, path, name);
+        let create =
+            CreateRequest { path: place.as_str().into(), data: Some(text.as_bytes()), acl: OPEN_ACL, mode: CreateMode::Persistent };
         match to.call(&Request::Create(create), &place) {
             Err(error) if !error.is(Code::NODE_EXISTS) => return Err(error),
             _ => {}
@@ -186,18 +187,18 @@ fn write(to: &mut Connection, path: &str, there: bool, limits: Track) -> Result<
 }
 
 /// Fails if an ancestor or descendant has a quota. Only the innermost of nested quotas applies, which is rarely intended.
-fn refuse_nested(to: &mut Connection, path: &str) -> Result<(), CliError> {
-    let own = place(to, path, "");
+fn ensure_not_nested(to: &mut ClientConnection, path: &str) -> Result<(), CliError> {
+    let own = quota_path(to, path, "");
     let own = own.trim_end_matches('/');
-    for (at, _) in own.match_indices('/').filter(|(at, _)| *at > HOME.len()) {
+    for (at, _) in own.match_indices('/').filter(|(at, _)| *at > QUOTA_ROOT.len()) {
         let limits = path::child(&own[..at], LIMITS);
         match to.call(&Request::Exists { path: limits.as_str().into(), watch: false }, &limits) {
             Err(error) if error.is(Code::NO_NODE) => {}
-            answer => return answer.and(Err(nested(path, &own[HOME.len()..at]))),
+            answer => return answer.and(Err(nested(path, &own[QUOTA_ROOT.len()..at]))),
         }
     }
     match inner_quota(to, own)? {
-        Some(inner) => Err(nested(path, &inner[HOME.len()..])),
+        Some(inner) => Err(nested(path, &inner[QUOTA_ROOT.len()..])),
         None => Ok(()),
     }
 }
@@ -207,7 +208,7 @@ fn nested(path: &str, other: &str) -> CliError {
 }
 
 /// Finds a quota strictly below `top`, a node under `/zookeeper/quota`.
-fn inner_quota(to: &mut Connection, top: &str) -> Result<Option<String>, CliError> {
+fn inner_quota(to: &mut ClientConnection, top: &str) -> Result<Option<String>, CliError> {
     let mut left = vec![top.to_owned()];
     while let Some(node) = left.pop() {
         let answer = match to.call(&Request::GetChildren { path: node.as_str().into(), watch: false }, &node) {

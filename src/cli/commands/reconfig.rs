@@ -1,7 +1,7 @@
 //! `config` and `reconfig`: zkCli-compatible equivalents of `members`.
 
 use super::members::{change, clients, read, show};
-use super::{Connection, Output, Run};
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use clap::Args;
 use falconer_runtime::config::java_properties;
@@ -17,14 +17,14 @@ const WAIT: Duration = Duration::from_secs(600);
 /// Print the membership in ZooKeeper's format; see also `members`.
 #[derive(Args, Debug)]
 #[command(hide = true)]
-pub struct Config {
+pub struct ConfigArgs {
     /// Print only the version and the client addresses.
     #[arg(short)]
     clients: bool,
 }
 
-impl Run for Config {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for ConfigArgs {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let list = read(to)?;
         if out.json {
             return show(&list, to, out);
@@ -41,7 +41,7 @@ impl Run for Config {
 #[derive(Args, Debug)]
 #[command(hide = true)]
 #[group(id = "change", required = true, multiple = true, args = ["add", "remove", "members", "file"])]
-pub struct Reconfig {
+pub struct ReconfigArgs {
     /// Servers to add or update: server.N=HOST:PORT:PORT;CLIENTPORT,...
     #[arg(long, value_name = "SERVERS")]
     add: Option<String>,
@@ -63,18 +63,18 @@ fn version(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| "expected a hexadecimal version".into())
 }
 
-impl Run for Reconfig {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for ReconfigArgs {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let now = read(to)?;
         if self.version.is_some_and(|version| version != now.version) {
             return Err(CliError::Failed(format!("nothing was changed: the current membership version is {:x}", now.version)));
         }
         change(&now, &self.next(&now)?, WAIT, to)?;
-        Config { clients: false }.run(to, out)
+        ConfigArgs { clients: false }.run(to, out)
     }
 }
 
-impl Reconfig {
+impl ReconfigArgs {
     /// Returns the requested membership.
     fn next(&self, now: &List) -> Result<List, CliError> {
         let next = match (&self.members, &self.file) {
@@ -115,16 +115,16 @@ mod tests {
     #[test]
     fn lists_as_zookeepers_command_line_takes_them() {
         let now = List::parse("server.1=a:1:2;9\nserver.2=b:1:2;9").unwrap();
-        let none = || Reconfig { add: None, remove: None, members: None, file: None, version: None };
-        let ids = |asked: Reconfig| asked.next(&now).map(|list| list.servers().iter().map(|server| server.id).collect::<Vec<_>>());
+        let none = || ReconfigArgs { add: None, remove: None, members: None, file: None, version: None };
+        let ids = |asked: ReconfigArgs| asked.next(&now).map(|list| list.servers().iter().map(|server| server.id).collect::<Vec<_>>());
         let (three, text) = ("server.3=c:1:2;9", |text: &str| Some(text.to_owned()));
-        assert_eq!(ids(Reconfig { add: text(three), remove: text("1"), ..none() }).unwrap(), [2, 3]);
-        assert_eq!(ids(Reconfig { members: text(three), ..none() }).unwrap(), [3]);
+        assert_eq!(ids(ReconfigArgs { add: text(three), remove: text("1"), ..none() }).unwrap(), [2, 3]);
+        assert_eq!(ids(ReconfigArgs { members: text(three), ..none() }).unwrap(), [3]);
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("zoo.cfg.dynamic");
         std::fs::write(&file, format!("# ours\n{three}\nserver.4=d:1:2;9\n")).unwrap();
-        assert_eq!(ids(Reconfig { file: Some(file), ..none() }).unwrap(), [3, 4]);
-        assert_eq!(ids(Reconfig { add: text("3=c"), ..none() }).unwrap_err().exit() as u8, 2);
+        assert_eq!(ids(ReconfigArgs { file: Some(file), ..none() }).unwrap(), [3, 4]);
+        assert_eq!(ids(ReconfigArgs { add: text("3=c"), ..none() }).unwrap_err().exit() as u8, 2);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Single-request commands: `whoami`, `ephemerals`, `count` and `sync`.
 
-use super::{Connection, Output, Run};
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::path;
 use clap::Args;
@@ -14,17 +14,17 @@ use std::io::Write;
 pub struct WhoAmI {}
 
 #[derive(Serialize)]
-struct Identity<'a> {
+struct IdentityJson<'a> {
     scheme: &'a str,
     user: &'a str,
 }
 
-impl Run for WhoAmI {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for WhoAmI {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let answer = to.call(&Request::WhoAmI, "whoami")?;
         let Response::Identities(identities) = answer.response()? else { unreachable!("the reply to whoAmI") };
         identities.iter().try_for_each(|(scheme, user)| match out.json {
-            true => out.record(&Identity { scheme, user }),
+            true => out.record(&IdentityJson { scheme, user }),
             false => Ok(writeln!(out, "{scheme}: {user}")?),
         })
     }
@@ -33,14 +33,14 @@ impl Run for WhoAmI {
 /// List the ephemeral nodes of the shell's session.
 #[derive(Args, Debug)]
 #[command(alias = "getEphemerals")]
-pub struct Ephemerals {
+pub struct EphemeralsArgs {
     /// List only paths that start with this prefix.
     #[arg(default_value = "/")]
     prefix: String,
 }
 
-impl Run for Ephemerals {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for EphemeralsArgs {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let answer = to.call(&Request::GetEphemerals { prefix: to.full_path(&self.prefix).into() }, &self.prefix)?;
         let Response::Names(paths) = answer.response()? else { unreachable!("the reply to getEphemerals") };
         let mut paths: Vec<_> = paths.iter().map(|path| to.shown_path(&path).to_owned()).collect();
@@ -52,25 +52,25 @@ impl Run for Ephemerals {
 /// Count the descendants of a node.
 #[derive(Args, Debug)]
 #[command(alias = "getAllChildrenNumber")]
-pub struct Count {
+pub struct CountArgs {
     /// Path of the node.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
 }
 
 #[derive(Serialize)]
-struct Below<'a> {
+struct DescendantCountJson<'a> {
     path: &'a str,
     nodes_below: i32,
 }
 
-impl Run for Count {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for CountArgs {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let path = &self.path;
         let answer = to.call(&Request::GetAllChildrenNumber { path: to.full_path(path).into() }, path)?;
         let Response::Number(nodes_below) = answer.response()? else { unreachable!("the reply to getAllChildrenNumber") };
         match out.json {
-            true => out.record(&Below { path, nodes_below }),
+            true => out.record(&DescendantCountJson { path, nodes_below }),
             false => Ok(writeln!(out, "{nodes_below}")?),
         }
     }
@@ -78,14 +78,14 @@ impl Run for Count {
 
 /// Wait until the server has applied all committed writes.
 #[derive(Args, Debug)]
-pub struct Sync {
+pub struct SyncArgs {
     /// Path to send in the sync request.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
 }
 
-impl Run for Sync {
-    fn run(&self, to: &mut Connection, _: &mut Output) -> Result<(), CliError> {
+impl RunCommand for SyncArgs {
+    fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
         to.call(&Request::Sync { path: to.full_path(&self.path).into() }, &self.path).map(drop)
     }
 }

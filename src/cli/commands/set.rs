@@ -1,20 +1,20 @@
 //! `set`: replaces the data of a node.
 
-use super::{Connection, Output, Run};
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
-use crate::input::Input;
+use crate::input::DataInput;
 use crate::path;
 use clap::Args;
 use falconer_wire::request::Request;
 
 /// Set the data of a node.
 #[derive(Args, Debug)]
-pub struct Set {
+pub struct SetArgs {
     /// Path of the node.
     #[arg(value_parser = path::node)]
     path: String,
     #[command(flatten)]
-    input: Input,
+    input: DataInput,
     /// Fail unless the node has this data version.
     #[arg(short, long, value_name = "N", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
     version: i32,
@@ -23,8 +23,8 @@ pub struct Set {
     stat: bool,
 }
 
-impl Run for Set {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for SetArgs {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let Some(data) = self.input.bytes()? else {
             return Err(CliError::Usage("no data given: pass it as an argument (\"\" for empty data), or use --stdin".into()));
         };

@@ -1,6 +1,6 @@
 //! `stat`: prints node metadata.
 
-use super::{Connection, Output, Run, each};
+use super::{ClientConnection, CommandOutput, RunCommand, each};
 use crate::error::CliError;
 use crate::{path, watch};
 use clap::Args;
@@ -8,7 +8,7 @@ use falconer_wire::request::Request;
 
 /// Print the stat (metadata) of nodes.
 #[derive(Args, Debug)]
-pub struct Stat {
+pub struct StatArgs {
     /// Paths of the nodes.
     #[arg(required = true, value_parser = path::node)]
     paths: Vec<String>,
@@ -17,8 +17,8 @@ pub struct Stat {
     watch: bool,
 }
 
-impl Run for Stat {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
+impl RunCommand for StatArgs {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         each(&self.paths, |path| {
             let answer = to.call(&Request::Exists { path: to.full_path(path).into(), watch: self.watch }, path)?;
             out.stat(path, &answer.reply().stat()?)

@@ -1,15 +1,15 @@
 //! `tree`: prints a subtree as a diagram.
 
-use super::{Connection, Output, Run};
+use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::path;
-use crate::walk::{Step, Walk};
+use crate::walk::{SubtreeWalk, WalkStep};
 use clap::Args;
 use std::io::Write;
 
 /// Print a subtree as a tree diagram.
 #[derive(Args, Debug)]
-pub struct Tree {
+pub struct TreeArgs {
     /// Root of the subtree.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
@@ -18,13 +18,13 @@ pub struct Tree {
     levels: Option<usize>,
 }
 
-impl Run for Tree {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<(), CliError> {
-        let mut walk = Walk::from(&self.path).down_to(self.levels.unwrap_or(usize::MAX));
+impl RunCommand for TreeArgs {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+        let mut walk = SubtreeWalk::from(&self.path).down_to(self.levels.unwrap_or(usize::MAX));
         // For each level, whether more siblings follow and its vertical line continues.
         let mut goes_on: Vec<bool> = Vec::new();
         while let Some(step) = walk.next(to)? {
-            let Step::Node(node) = step else { continue };
+            let WalkStep::Node(node) = step else { continue };
             if out.json {
                 out.stat(&node.path, &node.stat)?;
                 continue;

@@ -1,7 +1,7 @@
 //! Supervises a child process that may run only while a session and its ephemeral node exist.
 
-use super::Program;
-use crate::connection::{Connection, Event};
+use super::ChildProgram;
+use crate::connection::{ClientConnection, SessionEvent};
 use crate::error::CliError;
 use falconer_runtime::logging::tell_line;
 use falconer_runtime::{die_with_parent, send_signal};
@@ -13,20 +13,20 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 /// While disconnected, the child gets SIGTERM 1/6 and SIGKILL 1/24 of the session timeout before the session can expire.
-const ASK_BEFORE_END: u32 = 6;
-const KILL_BEFORE_END: u32 = 24;
+const SIGTERM_MARGIN_DIVISOR: u32 = 6;
+const SIGKILL_MARGIN_DIVISOR: u32 = 24;
 
-pub struct Guard {
+pub struct ChildGuard {
     child: Child,
     /// True if the child leads its own process group, so that signals also reach its descendants.
     group: bool,
     /// The ephemeral node that must exist, without the chroot.
     node: String,
     /// True while disconnected.
-    broken: bool,
+    disconnected: bool,
 }
 
-impl<const REQUIRED: bool> Program<REQUIRED> {
+impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
     pub fn is_given(&self) -> bool {
         !self.words.is_empty()
     }
@@ -47,7 +47,13 @@ impl<const REQUIRED: bool> Program<REQUIRED> {
 
     /// Runs the program until it exits or `node` may be lost, and returns its exit code. If `input` is given, the program reads it on
     /// standard input; otherwise it inherits this process's standard input.
-    pub fn run_while(&self, node: &str, to: &mut Connection, environment: &[(&str, &str)], input: Option<&[u8]>) -> Result<u8, CliError> {
+    pub fn run_while(
+        &self,
+        node: &str,
+        to: &mut ClientConnection,
+        environment: &[(&str, &str)],
+        input: Option<&[u8]>,
+    ) -> Result<u8, CliError> {
         let mut command = self.command(environment);
         // To read from a terminal, the child must stay in the foreground process group.
         let group = input.is_some() || !std::io::stdin().is_terminal();
@@ -65,7 +71,7 @@ impl<const REQUIRED: bool> Program<REQUIRED> {
             // Write on a separate thread, since the child may read slowly or not at all.
             std::thread::Builder::new().name("input".into()).spawn(move || drop(stdin.write_all(&input)))?;
         }
-        Guard { child, group, node: node.into(), broken: false }.watch(to)
+        ChildGuard { child, group, node: node.into(), disconnected: false }.watch(to)
     }
 }
 
@@ -74,8 +80,8 @@ pub fn exit_code(status: ExitStatus) -> u8 {
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0)) as u8
 }
 
-impl Guard {
-    fn watch(&mut self, to: &mut Connection) -> Result<u8, CliError> {
+impl ChildGuard {
+    fn watch(&mut self, to: &mut ClientConnection) -> Result<u8, CliError> {
         let mut asked = false;
         // Sets the watch.
         if !self.is_alive(to) {
@@ -85,21 +91,21 @@ impl Guard {
             if let Some(status) = self.child.try_wait()? {
                 return if asked { Err(CliError::Lost) } else { Ok(exit_code(status)) };
             }
-            let before_end = to.session_timeout() / if asked { KILL_BEFORE_END } else { ASK_BEFORE_END };
-            let deadline = self.broken.then(|| to.alive_until() - before_end);
+            let before_end = to.session_timeout() / if asked { SIGKILL_MARGIN_DIVISOR } else { SIGTERM_MARGIN_DIVISOR };
+            let deadline = self.disconnected.then(|| to.alive_until() - before_end);
             match to.next_event(deadline) {
                 None if asked => return self.kill(),
                 None => {
                     asked = true;
                     send_signal(&self.child, SIGTERM, self.group);
                 }
-                Some(Event::Signal(SIGCHLD)) => {}
+                Some(SessionEvent::Signal(SIGCHLD)) => {}
                 // The terminal has already sent SIGINT to the whole process group.
-                Some(Event::Signal(SIGINT)) if !self.group => {}
-                Some(Event::Signal(number)) => send_signal(&self.child, number, self.group),
-                Some(Event::Broken) => self.broken = true,
-                Some(Event::Expired) => return self.kill(),
-                Some(Event::Resumed | Event::Watch { .. }) => {
+                Some(SessionEvent::Signal(SIGINT)) if !self.group => {}
+                Some(SessionEvent::Signal(number)) => send_signal(&self.child, number, self.group),
+                Some(SessionEvent::Broken) => self.disconnected = true,
+                Some(SessionEvent::Expired) => return self.kill(),
+                Some(SessionEvent::Resumed | SessionEvent::Watch { .. }) => {
                     if !self.is_alive(to) {
                         return self.kill();
                     }
@@ -109,9 +115,9 @@ impl Guard {
     }
 
     /// Returns false if the node is known to be deleted or owned by another session. Also sets a watch on it.
-    fn is_alive(&mut self, to: &mut Connection) -> bool {
+    fn is_alive(&mut self, to: &mut ClientConnection) -> bool {
         let answer = to.call(&Request::Exists { path: to.full_path(&self.node).into(), watch: true }, &self.node);
-        self.broken = matches!(&answer, Err(error) if error.is_interruption());
+        self.disconnected = matches!(&answer, Err(error) if error.is_interruption());
         match answer {
             Ok(answer) => answer.reply().stat().is_ok_and(|stat| stat.ephemeral_owner == to.session_id()),
             Err(error) => !error.is(Code::NO_NODE),

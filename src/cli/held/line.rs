@@ -1,35 +1,35 @@
 //! Wait queue for locks and elections. Each contender creates an ephemeral sequential node and watches only its predecessor; the lowest
 //! number wins. Node names follow Curator's, but any name that ends in a sequence number takes part.
 
-use super::persist;
+use super::retry_on_disconnect;
 use crate::commands::create::create_parents;
-use crate::connection::{Connection, Event};
+use crate::connection::{ClientConnection, SessionEvent};
 use crate::error::CliError;
 use crate::path;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{Create, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use signal_hook::consts::SIGCHLD;
 use std::time::Instant;
 
 /// This client's node in the queue.
-pub struct Place {
+pub struct LockContender {
     parent: String,
     pub node: String,
     /// Fencing token: the zxid that created the node. It increases with each holder.
     pub token: i64,
 }
 
-impl Place {
+impl LockContender {
     /// Joins the queue under `parent`, creating `parent` if needed. `kind` precedes the sequence number in the node's name.
-    pub fn join(to: &mut Connection, parent: &str, kind: &str, data: &[u8]) -> Result<Place, CliError> {
+    pub fn join(to: &mut ClientConnection, parent: &str, kind: &str, data: &[u8]) -> Result<LockContender, CliError> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| CliError::Failed(error.to_string()))?;
         let id: String = id.iter().map(|byte| format!("{byte:02x}")).collect();
         let prefix = path::child(parent, &format!("_c_{id}-{kind}-"));
-        persist(to, |to| create_parents(to, &to.full_path(&prefix)))?;
+        retry_on_disconnect(to, |to| create_parents(to, &to.full_path(&prefix)))?;
         let mut first = true;
-        persist(to, |to| {
+        retry_on_disconnect(to, |to| {
             // An earlier attempt may have succeeded and lost its reply. The random id in the name identifies its node.
             let made =
                 if std::mem::take(&mut first) { None } else { children(to, parent, false)?.into_iter().find(|name| name.contains(&id)) };
@@ -37,25 +37,29 @@ impl Place {
                 Some(name) => path::child(parent, &name),
                 None => {
                     let path = to.full_path(&prefix);
-                    let create = Create { path: path.into(), data: Some(data), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
+                    let create =
+                        CreateRequest { path: path.into(), data: Some(data), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
                     let answer = to.call(&Request::Create(create), parent)?;
                     to.shown_path(&answer.reply().path()?).to_owned()
                 }
             };
             let stat = to.call(&Request::Exists { path: to.full_path(&node).into(), watch: false }, &node)?.reply().stat()?;
-            Ok(Place { parent: parent.into(), node, token: stat.czxid })
+            Ok(LockContender { parent: parent.into(), node, token: stat.czxid })
         })
     }
 
     /// Waits until this node is first in the queue. Returns false if `deadline` passes first.
-    pub fn wait(&self, to: &mut Connection, deadline: Option<Instant>) -> Result<bool, CliError> {
+    pub fn wait(&self, to: &mut ClientConnection, deadline: Option<Instant>) -> Result<bool, CliError> {
         loop {
-            let mut line: Vec<(u32, String)> =
-                persist(to, |to| children(to, &self.parent, false))?.into_iter().filter_map(|name| Some((number(&name)?, name))).collect();
+            let mut line: Vec<(u32, String)> = retry_on_disconnect(to, |to| children(to, &self.parent, false))?
+                .into_iter()
+                .filter_map(|name| Some((number(&name)?, name)))
+                .collect();
             line.sort_unstable();
             let own = line.iter().position(|(_, name)| *name == path::name(&self.node)).ok_or(CliError::Lost)?;
             let Some(before) = own.checked_sub(1).map(|before| path::child(&self.parent, &line[before].1)) else { return Ok(true) };
-            let watched = persist(to, |to| to.call(&Request::Exists { path: to.full_path(&before).into(), watch: true }, &before));
+            let watched =
+                retry_on_disconnect(to, |to| to.call(&Request::Exists { path: to.full_path(&before).into(), watch: true }, &before));
             match watched {
                 Err(error) if error.is(Code::NO_NODE) => continue,
                 watched => drop(watched?),
@@ -68,20 +72,20 @@ impl Place {
 }
 
 /// Waits until a watch fires or is lost in a reconnect. Returns false if `deadline` passes first.
-pub fn changed(to: &mut Connection, deadline: Option<Instant>) -> Result<bool, CliError> {
+pub fn changed(to: &mut ClientConnection, deadline: Option<Instant>) -> Result<bool, CliError> {
     loop {
         match to.next_event(deadline) {
             None => return Ok(false),
-            Some(Event::Watch { .. } | Event::Resumed) => return Ok(true),
-            Some(Event::Expired) => return Err(CliError::Expired),
-            Some(Event::Signal(number)) if number != SIGCHLD => return Err(CliError::Signal(number)),
-            Some(Event::Broken | Event::Signal(_)) => {}
+            Some(SessionEvent::Watch { .. } | SessionEvent::Resumed) => return Ok(true),
+            Some(SessionEvent::Expired) => return Err(CliError::Expired),
+            Some(SessionEvent::Signal(number)) if number != SIGCHLD => return Err(CliError::Signal(number)),
+            Some(SessionEvent::Broken | SessionEvent::Signal(_)) => {}
         }
     }
 }
 
 /// Returns the names of a node's children, unsorted.
-pub fn children(to: &mut Connection, path: &str, watch: bool) -> Result<Vec<String>, CliError> {
+pub fn children(to: &mut ClientConnection, path: &str, watch: bool) -> Result<Vec<String>, CliError> {
     let answer = to.call(&Request::GetChildren { path: to.full_path(path).into(), watch }, path)?;
     Ok(answer.reply().children()?.into_iter().map(Into::into).collect())
 }

@@ -1,8 +1,8 @@
 //! `lock` and `elect`: run a command under mutual exclusion.
 
-use super::line::Place;
-use super::{Hold, Program, own_name, persist};
-use crate::connection::{Connection, To};
+use super::line::LockContender;
+use super::{ChildProgram, HoldCommand, own_name, retry_on_disconnect};
+use crate::connection::{ClientConnection, ConnectOptions};
 use crate::error::CliError;
 use crate::path;
 use clap::Args;
@@ -24,18 +24,18 @@ pub struct Lock {
     #[arg(long, value_name = "SECONDS")]
     wait: Option<u64>,
     #[command(flatten)]
-    program: Program<true>,
+    program: ChildProgram<true>,
     #[command(flatten)]
-    to: To,
+    to: ConnectOptions,
 }
 
-impl Hold for Lock {
-    fn to(&self) -> &To {
+impl HoldCommand for Lock {
+    fn to(&self) -> &ConnectOptions {
         &self.to
     }
 
-    fn hold(&self, to: &mut Connection) -> Result<u8, CliError> {
-        let place = Place::join(to, &self.path, "lock", own_name().as_bytes())?;
+    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
+        let place = LockContender::join(to, &self.path, "lock", own_name().as_bytes())?;
         let deadline = self.wait.map(|seconds| Instant::now() + Duration::from_secs(seconds));
         if !place.wait(to, deadline)? {
             return Err(CliError::Failed(format!("timed out waiting for the lock {}: another client holds it", self.path)));
@@ -56,22 +56,22 @@ pub struct Elect {
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
-    program: Program<true>,
+    program: ChildProgram<true>,
     #[command(flatten)]
-    to: To,
+    to: ConnectOptions,
 }
 
-impl Hold for Elect {
-    fn to(&self) -> &To {
+impl HoldCommand for Elect {
+    fn to(&self) -> &ConnectOptions {
         &self.to
     }
 
-    fn hold(&self, to: &mut Connection) -> Result<u8, CliError> {
+    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
         let name = self.name.clone().unwrap_or_else(own_name);
-        let place = Place::join(to, &self.path, "latch", name.as_bytes())?;
+        let place = LockContender::join(to, &self.path, "latch", name.as_bytes())?;
         place.wait(to, None)?;
         let announcement = format!("{name} {}", place.token);
-        persist(to, |to| {
+        retry_on_disconnect(to, |to| {
             // Check this client's node in the same transaction, so that a deposed leader cannot announce itself.
             let (own, election) = (to.full_path(&place.node), to.full_path(&self.path));
             let set = Request::SetData { path: election.into(), data: Some(announcement.as_bytes()), version: -1 };
@@ -85,6 +85,6 @@ impl Hold for Elect {
     }
 }
 
-fn run(program: &Program<true>, place: &Place, to: &mut Connection) -> Result<u8, CliError> {
+fn run(program: &ChildProgram<true>, place: &LockContender, to: &mut ClientConnection) -> Result<u8, CliError> {
     program.run_while(&place.node, to, &[("FALCONER_TOKEN", &place.token.to_string()), ("FALCONER_NODE", &place.node)], None)
 }

@@ -1,9 +1,9 @@
 //! `member`: registers an ephemeral node while a program runs.
 
 use super::line::changed;
-use super::{Hold, Program, persist};
+use super::{ChildProgram, HoldCommand, retry_on_disconnect};
 use crate::commands::create::{create, create_parents};
-use crate::connection::{Connection, To};
+use crate::connection::{ClientConnection, ConnectOptions};
 use crate::error::CliError;
 use crate::path;
 use clap::Args;
@@ -16,7 +16,7 @@ use falconer_wire::request::{OPEN_ACL, Request};
 /// Keeps an ephemeral node while the command runs. If this machine fails or is disconnected, the server deletes the node. The command is
 /// then stopped too, and the exit code is 75.
 #[derive(Args, Debug)]
-pub struct Member {
+pub struct MemberArgs {
     /// Path of the member's node, such as /services/web/10.0.0.5:80. If it exists, waits until it is deleted.
     #[arg(value_parser = path::node)]
     path: String,
@@ -24,29 +24,29 @@ pub struct Member {
     #[arg(long)]
     data: Option<String>,
     #[command(flatten)]
-    program: Program<true>,
+    program: ChildProgram<true>,
     #[command(flatten)]
-    to: To,
+    to: ConnectOptions,
 }
 
-impl Hold for Member {
-    fn to(&self) -> &To {
+impl HoldCommand for MemberArgs {
+    fn to(&self) -> &ConnectOptions {
         &self.to
     }
 
-    fn hold(&self, to: &mut Connection) -> Result<u8, CliError> {
+    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
         let path = &self.path;
-        persist(to, |to| create_parents(to, &to.full_path(path)))?;
-        while !persist(to, |to| self.join(to))? {
+        retry_on_disconnect(to, |to| create_parents(to, &to.full_path(path)))?;
+        while !retry_on_disconnect(to, |to| self.join(to))? {
             changed(to, None)?;
         }
         self.program.run_while(path, to, &[("FALCONER_NODE", path)], None)
     }
 }
 
-impl Member {
+impl MemberArgs {
     /// Creates the node. If another session owns it, sets a watch on it and returns false.
-    fn join(&self, to: &mut Connection) -> Result<bool, CliError> {
+    fn join(&self, to: &mut ClientConnection) -> Result<bool, CliError> {
         match create(to, &self.path, self.data.as_ref().map(String::as_bytes), OPEN_ACL, CreateMode::Ephemeral, None) {
             Err(error) if error.is(Code::NODE_EXISTS) => {}
             done => return done.map(|_| true),

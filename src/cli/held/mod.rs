@@ -10,11 +10,11 @@ mod queue;
 mod watch;
 
 pub use lock::{Elect, Lock};
-pub use member::Member;
-pub use queue::Queue;
-pub use watch::Watch;
+pub use member::MemberArgs;
+pub use queue::QueueArgs;
+pub use watch::WatchArgs;
 
-use crate::connection::{Connection, Event, To};
+use crate::connection::{ClientConnection, ConnectOptions, SessionEvent};
 use crate::error::CliError;
 use clap::Args;
 use falconer_runtime::logging::tell_line;
@@ -22,13 +22,13 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use std::process::ExitCode;
 
 /// A command that chooses its own exit code, usually that of its child process.
-pub trait Hold {
-    fn to(&self) -> &To;
-    fn hold(&self, to: &mut Connection) -> Result<u8, CliError>;
+pub trait HoldCommand {
+    fn to(&self) -> &ConnectOptions;
+    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError>;
 }
 
 /// Connects, runs the command and closes the session, which releases what it held immediately.
-pub fn run(command: &impl Hold) -> ExitCode {
+pub fn run(command: &impl HoldCommand) -> ExitCode {
     let done = command.to().open().and_then(|mut connection| {
         connection.take_signals(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM])?;
         let done = command.hold(&mut connection);
@@ -48,7 +48,7 @@ pub fn run(command: &impl Hold) -> ExitCode {
 
 /// The child command after `--`. Optional unless `REQUIRED` is true.
 #[derive(Args, Debug)]
-pub struct Program<const REQUIRED: bool> {
+pub struct ChildProgram<const REQUIRED: bool> {
     /// Command to run, with its arguments.
     #[arg(last = true, required = REQUIRED, value_name = "COMMAND")]
     words: Vec<std::ffi::OsString>,
@@ -62,7 +62,10 @@ pub fn own_name() -> String {
 
 /// Retries `attempt` after each reconnect until it gets a reply or the session expires. `attempt` must be idempotent or detect that it has
 /// already succeeded.
-fn persist<T>(to: &mut Connection, mut attempt: impl FnMut(&mut Connection) -> Result<T, CliError>) -> Result<T, CliError> {
+fn retry_on_disconnect<T>(
+    to: &mut ClientConnection,
+    mut attempt: impl FnMut(&mut ClientConnection) -> Result<T, CliError>,
+) -> Result<T, CliError> {
     loop {
         match attempt(to) {
             Err(error) if error.is_interruption() => wait_for_connection(to)?,
@@ -71,12 +74,12 @@ fn persist<T>(to: &mut Connection, mut attempt: impl FnMut(&mut Connection) -> R
     }
 }
 
-fn wait_for_connection(to: &mut Connection) -> Result<(), CliError> {
+fn wait_for_connection(to: &mut ClientConnection) -> Result<(), CliError> {
     loop {
         match to.next_event(None) {
-            Some(Event::Resumed) => return Ok(()),
-            Some(Event::Expired) | None => return Err(CliError::Expired),
-            Some(Event::Signal(number)) if number != SIGCHLD => return Err(CliError::Signal(number)),
+            Some(SessionEvent::Resumed) => return Ok(()),
+            Some(SessionEvent::Expired) | None => return Err(CliError::Expired),
+            Some(SessionEvent::Signal(number)) if number != SIGCHLD => return Err(CliError::Signal(number)),
             Some(_) => {}
         }
     }

@@ -2,37 +2,37 @@
 //! docs/recipes/queue.md, so applications can share a queue with this command.
 
 use super::line::{changed, children};
-use super::{Hold, Program, persist};
+use super::{ChildProgram, HoldCommand, retry_on_disconnect};
 use crate::commands::create::create_parents;
-use crate::connection::{Connection, To};
+use crate::connection::{ClientConnection, ConnectOptions};
 use crate::error::CliError;
-use crate::output::{Data, Node, Output};
+use crate::output::{CommandOutput, NodeDataJson, NodeJson};
 use crate::path;
 use clap::{Args, Subcommand};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{Create, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use std::io::Write;
 
 /// Add items to a work queue, or take and process them.
 #[derive(Args, Debug)]
-pub struct Queue {
+pub struct QueueArgs {
     /// Print one JSON object per line.
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
-    action: Action,
+    action: QueueAction,
 }
 
 #[derive(Subcommand, Debug)]
-enum Action {
-    Put(Put),
-    Take(Take),
+enum QueueAction {
+    Put(QueuePut),
+    Take(QueueTake),
 }
 
 /// Append items to a queue in one transaction.
 #[derive(Args, Debug)]
-struct Put {
+struct QueuePut {
     /// Path of the queue; created if missing.
     #[arg(value_parser = path::node)]
     path: String,
@@ -40,7 +40,7 @@ struct Put {
     #[arg(required = true)]
     items: Vec<String>,
     #[command(flatten)]
-    to: To,
+    to: ConnectOptions,
 }
 
 /// Take the oldest item, print it or pass it to a command, then delete it.
@@ -48,7 +48,7 @@ struct Put {
 /// The command reads the item on standard input. If the command fails or this machine goes down, the item stays in the queue for another
 /// consumer. A command may therefore receive an item that was already partly processed.
 #[derive(Args, Debug)]
-struct Take {
+struct QueueTake {
     /// Path of the queue; created if missing.
     #[arg(value_parser = path::node)]
     path: String,
@@ -56,58 +56,58 @@ struct Take {
     #[arg(short, long)]
     follow: bool,
     #[command(flatten)]
-    program: Program<false>,
+    program: ChildProgram<false>,
     #[command(flatten)]
-    to: To,
+    to: ConnectOptions,
 }
 
-impl Hold for Queue {
-    fn to(&self) -> &To {
+impl HoldCommand for QueueArgs {
+    fn to(&self) -> &ConnectOptions {
         match &self.action {
-            Action::Put(put) => &put.to,
-            Action::Take(take) => &take.to,
+            QueueAction::Put(put) => &put.to,
+            QueueAction::Take(take) => &take.to,
         }
     }
 
-    fn hold(&self, to: &mut Connection) -> Result<u8, CliError> {
+    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
         match &self.action {
-            Action::Put(put) => put.run(to),
-            Action::Take(take) => take.run(to, &mut Output::new(self.json, false)),
+            QueueAction::Put(put) => put.run(to),
+            QueueAction::Take(take) => take.run(to, &mut CommandOutput::new(self.json, false)),
         }
     }
 }
 
 /// Paths of a queue's three child nodes.
-struct Places {
+struct QueuePaths {
     items: String,
     claims: String,
     producers: String,
 }
 
-impl Places {
-    fn prepare(path: &str, to: &mut Connection) -> Result<Places, CliError> {
+impl QueuePaths {
+    fn prepare(path: &str, to: &mut ClientConnection) -> Result<QueuePaths, CliError> {
         let below = |name| path::child(path, name);
-        let places = Places { items: below("items"), claims: below("claims"), producers: below("producers") };
+        let places = QueuePaths { items: below("items"), claims: below("claims"), producers: below("producers") };
         for part in [&places.items, &places.claims, &places.producers] {
-            persist(to, |to| create_parents(to, &to.full_path(&path::child(part, "x"))))?;
+            retry_on_disconnect(to, |to| create_parents(to, &to.full_path(&path::child(part, "x"))))?;
         }
         Ok(places)
     }
 }
 
-impl Put {
-    fn run(&self, to: &mut Connection) -> Result<u8, CliError> {
-        let places = Places::prepare(&self.path, to)?;
+impl QueuePut {
+    fn run(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
+        let places = QueuePaths::prepare(&self.path, to)?;
         // The transaction also bumps the producer node's version, so a retry after a lost reply cannot add the items twice.
         let producer = to.full_path(&path::child(&places.producers, &format!("{:x}", to.session_id())));
         let name = to.full_path(&path::child(&places.items, "item-"));
-        persist(to, |to| match to.call(&create(&producer, b"", CreateMode::Ephemeral), &producer) {
+        retry_on_disconnect(to, |to| match to.call(&create(&producer, b"", CreateMode::Ephemeral), &producer) {
             Err(error) if !error.is(Code::NODE_EXISTS) => Err(error),
             _ => Ok(()),
         })?;
         let mut ops = vec![Request::SetData { path: producer.as_str().into(), data: None, version: 0 }];
         ops.extend(self.items.iter().map(|item| create(&name, item.as_bytes(), CreateMode::PersistentSequential)));
-        match persist(to, |to| to.transaction(&ops))? {
+        match retry_on_disconnect(to, |to| to.transaction(&ops))? {
             None | Some((0, Code::BAD_VERSION)) => Ok(0),
             Some((_, code)) => Err(CliError::Refused { code, path: self.path.clone() }),
         }
@@ -115,16 +115,17 @@ impl Put {
 }
 
 fn create<'a>(path: &'a str, data: &'a [u8], mode: CreateMode) -> Request<'a> {
-    Request::Create(Create { path: path.into(), data: Some(data), acl: OPEN_ACL, mode })
+    Request::Create(CreateRequest { path: path.into(), data: Some(data), acl: OPEN_ACL, mode })
 }
 
-impl Take {
-    fn run(&self, to: &mut Connection, out: &mut Output) -> Result<u8, CliError> {
-        let places = Places::prepare(&self.path, to)?;
+impl QueueTake {
+    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<u8, CliError> {
+        let places = QueuePaths::prepare(&self.path, to)?;
         loop {
             let claim = places.claim_next(to)?;
-            let answer =
-                persist(to, |to| to.call(&Request::GetData { path: to.full_path(&claim.item).into(), watch: false }, &claim.item))?;
+            let answer = retry_on_disconnect(to, |to| {
+                to.call(&Request::GetData { path: to.full_path(&claim.item).into(), watch: false }, &claim.item)
+            })?;
             let item = answer.reply().data_and_stat()?.0.unwrap_or_default();
             let code = if self.program.is_given() {
                 self.program.run_while(&claim.node, to, &[("FALCONER_ITEM", &claim.item)], Some(item))?
@@ -144,23 +145,23 @@ impl Take {
 }
 
 /// An item claimed by this session.
-struct Claim {
+struct QueueClaim {
     item: String,
     /// The ephemeral claim node.
     node: String,
 }
 
-impl Places {
+impl QueuePaths {
     /// Claims the oldest unclaimed item, waiting for one if necessary.
-    fn claim_next(&self, to: &mut Connection) -> Result<Claim, CliError> {
+    fn claim_next(&self, to: &mut ClientConnection) -> Result<QueueClaim, CliError> {
         loop {
             // Listing also sets the watches, so any later change ends the wait below.
-            let mut items = persist(to, |to| children(to, &self.items, true))?;
-            let claims = persist(to, |to| children(to, &self.claims, true))?;
+            let mut items = retry_on_disconnect(to, |to| children(to, &self.items, true))?;
+            let claims = retry_on_disconnect(to, |to| children(to, &self.claims, true))?;
             items.sort_unstable();
             for item in items.iter().filter(|item| !claims.contains(item)) {
-                let claim = Claim { item: path::child(&self.items, item), node: path::child(&self.claims, item) };
-                if persist(to, |to| claim.make(to))? {
+                let claim = QueueClaim { item: path::child(&self.items, item), node: path::child(&self.claims, item) };
+                if retry_on_disconnect(to, |to| claim.try_acquire(to))? {
                     return Ok(claim);
                 }
             }
@@ -169,9 +170,9 @@ impl Places {
     }
 }
 
-impl Claim {
+impl QueueClaim {
     /// Tries to claim the item. Returns false if another consumer has claimed or finished it.
-    fn make(&self, to: &mut Connection) -> Result<bool, CliError> {
+    fn try_acquire(&self, to: &mut ClientConnection) -> Result<bool, CliError> {
         let (item, node) = (to.full_path(&self.item), to.full_path(&self.node));
         let there = Request::Check { path: item.into(), version: 0 };
         match to.transaction(&[there, create(&node, b"", CreateMode::Ephemeral)])? {
@@ -188,9 +189,9 @@ impl Claim {
         }
     }
 
-    fn print(&self, item: &[u8], out: &mut Output) -> Result<(), CliError> {
+    fn print(&self, item: &[u8], out: &mut CommandOutput) -> Result<(), CliError> {
         if out.json {
-            out.record(&Node { path: &self.item, data: Some(Data::of(Some(item))), stat: None })?;
+            out.record(&NodeJson { path: &self.item, data: Some(NodeDataJson::of(Some(item))), stat: None })?;
         } else {
             out.write_all(item)?;
             out.end_line(item)?;
@@ -199,10 +200,10 @@ impl Claim {
     }
 
     /// Removes the item and the claim.
-    fn finish(&self, to: &mut Connection) -> Result<(), CliError> {
+    fn finish(&self, to: &mut ClientConnection) -> Result<(), CliError> {
         let delete = |path: String| Request::Delete { path: path.into(), version: 0 };
         let ops = [delete(to.full_path(&self.node)), delete(to.full_path(&self.item))];
-        match persist(to, |to| to.transaction(&ops))? {
+        match retry_on_disconnect(to, |to| to.transaction(&ops))? {
             // Only this session deletes its claim, so a missing claim means that an earlier attempt succeeded and lost its reply.
             None | Some((0, Code::NO_NODE)) => Ok(()),
             Some((_, code)) => Err(CliError::Refused { code, path: self.item.clone() }),

@@ -1,10 +1,10 @@
 //! `watch`: reports each change to a node or subtree, by printing it or by running a program.
 
 use super::guard::exit_code;
-use super::{Hold, Program, persist};
-use crate::connection::{Connection, Event, To};
+use super::{ChildProgram, HoldCommand, retry_on_disconnect};
+use crate::connection::{ClientConnection, ConnectOptions, SessionEvent};
 use crate::error::CliError;
-use crate::output::Output;
+use crate::output::CommandOutput;
 use crate::{path, watch};
 use clap::Args;
 use falconer_wire::request::Request;
@@ -16,7 +16,7 @@ use signal_hook::consts::SIGCHLD;
 /// environment. Changes that occur while it runs are queued. After a reconnect, a Resumed event for the watched path signals that changes
 /// may have been missed.
 #[derive(Args, Debug)]
-pub struct Watch {
+pub struct WatchArgs {
     /// Path of the node to watch.
     #[arg(value_parser = path::node)]
     path: String,
@@ -30,31 +30,31 @@ pub struct Watch {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    program: Program<false>,
+    program: ChildProgram<false>,
     #[command(flatten)]
-    to: To,
+    to: ConnectOptions,
 }
 
-impl Hold for Watch {
-    fn to(&self) -> &To {
+impl HoldCommand for WatchArgs {
+    fn to(&self) -> &ConnectOptions {
         &self.to
     }
 
-    fn hold(&self, to: &mut Connection) -> Result<u8, CliError> {
-        let mut out = Output::new(self.json, false);
+    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
+        let mut out = CommandOutput::new(self.json, false);
         self.set(to)?;
         loop {
             let (event, path) = match to.next_event(None) {
-                Some(Event::Watch { kind, path }) => (watch::name(kind), path),
-                Some(Event::Resumed) => {
+                Some(SessionEvent::Watch { kind, path }) => (watch::name(kind), path),
+                Some(SessionEvent::Resumed) => {
                     self.set(to)?;
                     ("Resumed", self.path.clone())
                 }
-                Some(Event::Signal(SIGCHLD) | Event::Broken) => continue,
-                Some(Event::Signal(number)) => return Err(CliError::Signal(number)),
-                Some(Event::Expired) | None => return Err(CliError::Expired),
+                Some(SessionEvent::Signal(SIGCHLD) | SessionEvent::Broken) => continue,
+                Some(SessionEvent::Signal(number)) => return Err(CliError::Signal(number)),
+                Some(SessionEvent::Expired) | None => return Err(CliError::Expired),
             };
-            let code = self.tell(event, &path, &mut out)?;
+            let code = self.on_event(event, &path, &mut out)?;
             if self.once || code != 0 {
                 return Ok(code);
             }
@@ -62,14 +62,14 @@ impl Hold for Watch {
     }
 }
 
-impl Watch {
-    fn set(&self, to: &mut Connection) -> Result<(), CliError> {
+impl WatchArgs {
+    fn set(&self, to: &mut ClientConnection) -> Result<(), CliError> {
         let mode = i32::from(self.recursive);
-        persist(to, |to| to.call(&Request::AddWatch { path: to.full_path(&self.path).into(), mode }, &self.path).map(drop))
+        retry_on_disconnect(to, |to| to.call(&Request::AddWatch { path: to.full_path(&self.path).into(), mode }, &self.path).map(drop))
     }
 
     /// Prints the event or runs the program. Returns the program's exit code, or 0 if there is no program.
-    fn tell(&self, event: &'static str, path: &str, out: &mut Output) -> Result<u8, CliError> {
+    fn on_event(&self, event: &'static str, path: &str, out: &mut CommandOutput) -> Result<u8, CliError> {
         if !self.program.is_given() {
             watch::print(event, path, out)?;
             return Ok(0);

@@ -6,15 +6,15 @@
 //!                  /copies/%2Fapp     the source of /app. Set in every transaction, so newer nodes were written by other clients
 //! ```
 
-use super::side::Pace;
+use super::side::MirrorRateLimiter;
 use crate::commands::create::create_parents;
-use crate::connection::Connection;
+use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::held::own_name;
 use crate::path::{below, child};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{Create, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::thread::sleep;
@@ -26,11 +26,11 @@ const RUNNING: &str = "/falconer-mirrors/running";
 const COPIES: &str = "/falconer-mirrors/copies";
 /// Extra time beyond the session timeout to wait for a dead mirror's session to expire.
 const EXPIRY_SLACK: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Records the source of a mirrored subtree.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Copied {
+pub struct MirrorOrigin {
     /// The source as given on the command line.
     pub source: String,
     /// Lower bound on the source's zxid when this record was written.
@@ -48,12 +48,12 @@ fn top(name: &str) -> String {
 
 /// Locks `top` against other mirrors for the lifetime of the session. Waits long enough for a dead mirror's session to expire. `top`
 /// includes the chroot.
-pub fn lock(to: &mut Connection, top: &str, pace: &Pace) -> Result<(), CliError> {
+pub fn lock(to: &mut ClientConnection, top: &str, pace: &MirrorRateLimiter) -> Result<(), CliError> {
     let node = child(RUNNING, &name(top));
     create_parents(to, &node)?;
     let (name, until) = (own_name(), Instant::now() + to.session_timeout() + EXPIRY_SLACK);
     loop {
-        let create = Create { path: node.as_str().into(), data: Some(name.as_bytes()), acl: OPEN_ACL, mode: CreateMode::Ephemeral };
+        let create = CreateRequest { path: node.as_str().into(), data: Some(name.as_bytes()), acl: OPEN_ACL, mode: CreateMode::Ephemeral };
         match to.call(&Request::Create(create), &node) {
             Err(error) if error.is(Code::NODE_EXISTS) => {}
             done => return done.map(drop),
@@ -73,12 +73,12 @@ pub fn lock(to: &mut Connection, top: &str, pace: &Pace) -> Result<(), CliError>
             }
         }
         pace.check()?;
-        sleep(LOOK_AGAIN);
+        sleep(LOCK_RETRY_INTERVAL);
     }
 }
 
 /// Returns the targets of running mirrors in this ensemble that overlap the subtree `own`.
-pub fn written(to: &mut Connection, own: &str) -> Result<Vec<String>, CliError> {
+pub fn written(to: &mut ClientConnection, own: &str) -> Result<Vec<String>, CliError> {
     let names = match to.call(&Request::GetChildren { path: RUNNING.into(), watch: false }, RUNNING) {
         Err(error) if error.is(Code::NO_NODE) => return Ok(Vec::new()),
         answer => answer?.reply().children()?.iter().map(|name| top(name)).collect::<Vec<_>>(),
@@ -87,7 +87,7 @@ pub fn written(to: &mut Connection, own: &str) -> Result<Vec<String>, CliError> 
 }
 
 /// Returns the source record of `top` and the zxid that last wrote it.
-pub fn read(to: &mut Connection, top: &str) -> Result<Option<(Copied, i64)>, CliError> {
+pub fn read(to: &mut ClientConnection, top: &str) -> Result<Option<(MirrorOrigin, i64)>, CliError> {
     let node = node(top);
     match to.call(&Request::GetData { path: node.as_str().into(), watch: false }, &node) {
         Err(error) if error.is(Code::NO_NODE) => Ok(None),
@@ -101,10 +101,10 @@ pub fn read(to: &mut Connection, top: &str) -> Result<Option<(Copied, i64)>, Cli
 }
 
 /// Creates or replaces the source record of `top`.
-pub fn write(to: &mut Connection, top: &str, copied: &[u8]) -> Result<(), CliError> {
+pub fn write(to: &mut ClientConnection, top: &str, copied: &[u8]) -> Result<(), CliError> {
     let node = node(top);
     create_parents(to, &node)?;
-    let create = Create { path: node.as_str().into(), data: Some(copied), acl: OPEN_ACL, mode: CreateMode::Persistent };
+    let create = CreateRequest { path: node.as_str().into(), data: Some(copied), acl: OPEN_ACL, mode: CreateMode::Persistent };
     match to.call(&Request::Create(create), &node) {
         Err(error) if error.is(Code::NODE_EXISTS) => {
             to.call(&Request::SetData { path: node.as_str().into(), data: Some(copied), version: -1 }, &node).map(drop)

@@ -2,35 +2,35 @@
 //!
 //! The target's ephemeral nodes are never changed. Nodes that another client wrote in the target are replaced only with `--overwrite`.
 
-use crate::changes::Changes;
+use crate::changes::ChangePlan;
 use crate::path::{ROOT, below};
-use crate::transfer::Entry;
-use falconer_core::tree::owner::Owner;
+use crate::transfer::SubtreeEntry;
+use falconer_core::tree::owner::NodeOwner;
 use falconer_wire::record::Stat;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 
 /// A node's contents and `Stat`, as read from a server.
-pub type Node = (Entry, Stat);
+pub type MirroredNode = (SubtreeEntry, Stat);
 
 /// Version of a node; changes whenever its data or ACL changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Mark {
+struct NodeVersion {
     mzxid: i64,
     aversion: i32,
 }
 
-impl From<&Stat> for Mark {
-    fn from(stat: &Stat) -> Mark {
-        Mark { mzxid: stat.mzxid, aversion: stat.aversion }
+impl From<&Stat> for NodeVersion {
+    fn from(stat: &Stat) -> NodeVersion {
+        NodeVersion { mzxid: stat.mzxid, aversion: stat.aversion }
     }
 }
 
 /// Last known state of a node in the target.
 #[derive(Debug)]
-enum Known {
+enum TargetNodeState {
     /// Source and target were equal at these versions.
-    Equal { source: Mark, target: Mark },
+    Equal { source: NodeVersion, target: NodeVersion },
     /// This mirror has written the node since it was last read.
     Ours,
     /// Another client has written the node.
@@ -39,7 +39,7 @@ enum Known {
 
 /// Reason why a target node that differs from the source cannot be changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Conflict {
+pub enum MirrorConflict {
     /// Another client has written the node.
     Foreign(String),
     /// The node is ephemeral, or has a descendant that must be kept.
@@ -48,28 +48,28 @@ pub enum Conflict {
 
 /// Tracks which target nodes are copies and which were written by other clients.
 #[derive(Default)]
-pub struct Ledger {
-    nodes: HashMap<String, Known>,
+pub struct MirrorLedger {
+    nodes: HashMap<String, TargetNodeState>,
     /// A node that is not in `nodes` is a copy if it was last modified at or before this zxid of the target.
     copied_until: i64,
     /// Replace nodes that other clients have written.
     pub overwrite: bool,
 }
 
-impl Ledger {
-    pub fn new(overwrite: bool) -> Ledger {
-        Ledger { overwrite, ..Ledger::default() }
+impl MirrorLedger {
+    pub fn new(overwrite: bool) -> MirrorLedger {
+        MirrorLedger { overwrite, ..MirrorLedger::default() }
     }
 
     /// Resets tracking after a reconnect, when watch events may have been missed. Nodes written up to `copied_until` count as copies.
     pub fn resume(&mut self, copied_until: i64) {
         self.copied_until = copied_until;
-        self.nodes.retain(|_, known| !matches!(known, Known::Ours));
+        self.nodes.retain(|_, known| !matches!(known, TargetNodeState::Ours));
     }
 
     /// Records that this mirror is about to write the node.
     pub fn note_own(&mut self, path: &str) {
-        self.nodes.insert(path.into(), Known::Ours);
+        self.nodes.insert(path.into(), TargetNodeState::Ours);
     }
 
     /// Forgets a node that no longer exists on either side.
@@ -79,23 +79,23 @@ impl Ledger {
 
     /// Records that another client has written the node.
     pub fn note_foreign(&mut self, path: &str) {
-        self.nodes.insert(path.into(), Known::Foreign);
+        self.nodes.insert(path.into(), TargetNodeState::Foreign);
     }
 
     fn is_equal(&self, path: &str, source: &Stat, target: &Stat) -> bool {
-        let now = (Mark::from(source), Mark::from(target));
-        matches!(self.nodes.get(path), Some(Known::Equal { source, target }) if (*source, *target) == now)
+        let now = (NodeVersion::from(source), NodeVersion::from(target));
+        matches!(self.nodes.get(path), Some(TargetNodeState::Equal { source, target }) if (*source, *target) == now)
     }
 
     /// Fails unless the mirror may replace the target's node.
-    fn check(&self, path: &str, target: &Stat) -> Result<(), Conflict> {
+    fn check(&self, path: &str, target: &Stat) -> Result<(), MirrorConflict> {
         let is_ours = match self.nodes.get(path) {
-            Some(Known::Equal { target: before, .. }) => *before == target.into(),
-            Some(Known::Ours) => true,
-            Some(Known::Foreign) => false,
+            Some(TargetNodeState::Equal { target: before, .. }) => *before == target.into(),
+            Some(TargetNodeState::Ours) => true,
+            Some(TargetNodeState::Foreign) => false,
             None => target.mzxid <= self.copied_until,
         };
-        if is_ours || self.overwrite { Ok(()) } else { Err(Conflict::Foreign(path.into())) }
+        if is_ours || self.overwrite { Ok(()) } else { Err(MirrorConflict::Foreign(path.into())) }
     }
 
     /// Adds to `changes` the writes that make the target's node at `place` equal to the source's. Returns false if the node types differ:
@@ -104,26 +104,26 @@ impl Ledger {
         &mut self,
         path: &str,
         place: &str,
-        source: Option<Node>,
-        target: Option<Node>,
-        changes: &mut Changes,
-    ) -> Result<bool, Conflict> {
-        let source = source.filter(|(entry, _)| lasts(entry.owner));
+        source: Option<MirroredNode>,
+        target: Option<MirroredNode>,
+        changes: &mut ChangePlan,
+    ) -> Result<bool, MirrorConflict> {
+        let source = source.filter(|(entry, _)| is_not_ephemeral(entry.owner));
         match (source, target) {
             (None, None) => drop(self.nodes.remove(path)),
-            (None, Some((entry, _))) if !lasts(entry.owner) => drop(self.nodes.remove(path)),
-            (Some(_), Some((entry, _))) if !lasts(entry.owner) => return Err(Conflict::InTheWay(path.into())),
+            (None, Some((entry, _))) if !is_not_ephemeral(entry.owner) => drop(self.nodes.remove(path)),
+            (Some(_), Some((entry, _))) if !is_not_ephemeral(entry.owner) => return Err(MirrorConflict::InTheWay(path.into())),
             (None, Some((entry, stat))) => {
                 self.check(path, &stat)?;
                 changes.delete.push(entry);
             }
-            (Some((entry, _)), None) => changes.create.push(Entry { path: place.into(), ..entry }),
+            (Some((entry, _)), None) => changes.create.push(SubtreeEntry { path: place.into(), ..entry }),
             (Some((wanted, source)), Some((there, target))) => {
                 let (same_data, same_acl) = (wanted.data == there.data, wanted.acl == there.acl);
                 // The type of the root node cannot be changed.
                 let same_kind = wanted.owner == there.owner || place == ROOT;
                 if same_data && same_acl && same_kind {
-                    self.nodes.insert(path.into(), Known::Equal { source: (&source).into(), target: (&target).into() });
+                    self.nodes.insert(path.into(), TargetNodeState::Equal { source: (&source).into(), target: (&target).into() });
                     return Ok(true);
                 }
                 self.check(path, &target)?;
@@ -131,10 +131,10 @@ impl Ledger {
                     return Ok(false);
                 }
                 if !same_acl {
-                    changes.protect.push(Entry { path: place.into(), data: None, acl: wanted.acl, ..there });
+                    changes.protect.push(SubtreeEntry { path: place.into(), data: None, acl: wanted.acl, ..there });
                 }
                 if !same_data {
-                    changes.set.push(Entry { path: place.into(), data: wanted.data, acl: None, ..there });
+                    changes.set.push(SubtreeEntry { path: place.into(), data: wanted.data, acl: None, ..there });
                 }
             }
         }
@@ -142,17 +142,17 @@ impl Ledger {
     }
 }
 
-fn lasts(owner: Owner) -> bool {
-    !matches!(owner, Owner::Session(_))
+fn is_not_ephemeral(owner: NodeOwner) -> bool {
+    !matches!(owner, NodeOwner::Session(_))
 }
 
 /// A relative path and its `Stat`.
-pub type Listed = (String, Stat);
+pub type ListedNode = (String, Stat);
 
 /// Merges two listings in walk order, pairing nodes with the same path. The caller must stop at the first error.
 pub fn side_by_side<E>(
-    source: impl Iterator<Item = Result<Listed, E>>,
-    target: impl Iterator<Item = Result<Listed, E>>,
+    source: impl Iterator<Item = Result<ListedNode, E>>,
+    target: impl Iterator<Item = Result<ListedNode, E>>,
 ) -> impl Iterator<Item = Result<(String, Option<Stat>, Option<Stat>), E>> {
     let (mut source, mut target) = (source.peekable(), target.peekable());
     std::iter::from_fn(move || {
@@ -174,7 +174,7 @@ pub fn side_by_side<E>(
 
 /// Differences between two listings.
 #[derive(Default)]
-pub struct Findings {
+pub struct ListingDiff {
     /// Nodes that exist only in the source; parents first.
     pub missing: Vec<String>,
     /// Nodes that exist on both sides and whose data or ACL may differ.
@@ -184,17 +184,17 @@ pub struct Findings {
     /// Nodes whose sequence counter is lower in the target, with the difference.
     pub behind: Vec<(String, u32)>,
     /// Nodes that must be kept because a descendant is ephemeral or excluded.
-    stay: HashSet<String>,
+    kept: HashSet<String>,
     /// The most recently seen node whose type differs in the target.
     replaced: Option<String>,
     /// Number of non-ephemeral nodes in the source.
     pub nodes: usize,
 }
 
-impl Findings {
+impl ListingDiff {
     /// Nodes in `excluded` are ignored on both sides.
-    pub fn new(excluded: &[String]) -> Findings {
-        let mut findings = Findings::default();
+    pub fn new(excluded: &[String]) -> ListingDiff {
+        let mut findings = ListingDiff::default();
         excluded.iter().for_each(|path| findings.keep(path));
         findings
     }
@@ -205,23 +205,25 @@ impl Findings {
         path: String,
         source: Option<Stat>,
         target: Option<Stat>,
-        ledger: &Ledger,
+        ledger: &MirrorLedger,
         is_root: bool,
-    ) -> Result<(), Conflict> {
-        let owner = |stat: &Stat| Owner::of(stat.ephemeral_owner);
-        let source = source.filter(|stat| lasts(owner(stat)));
+    ) -> Result<(), MirrorConflict> {
+        let owner = |stat: &Stat| NodeOwner::of(stat.ephemeral_owner);
+        let source = source.filter(|stat| is_not_ephemeral(owner(stat)));
         self.nodes += usize::from(source.is_some());
         let is_replaced = self.replaced.as_ref().is_some_and(|above| below(above, &path).is_some());
         match (source, target) {
             (None, None) => {}
-            (source, Some(stat)) if !lasts(owner(&stat)) && (source.is_some() || is_replaced) => return Err(Conflict::InTheWay(path)),
-            (None, Some(stat)) if !lasts(owner(&stat)) => self.keep(&path),
+            (source, Some(stat)) if !is_not_ephemeral(owner(&stat)) && (source.is_some() || is_replaced) => {
+                return Err(MirrorConflict::InTheWay(path));
+            }
+            (None, Some(stat)) if !is_not_ephemeral(owner(&stat)) => self.keep(&path),
             // Created in a later pass, after the ancestor of the wrong type has been deleted.
             (Some(_), None) if is_replaced => {}
             (Some(_), None) => self.missing.push(path),
             (Some(source), Some(target)) if !is_replaced && (is_root || owner(&source) == owner(&target)) => {
-                if let Some(lead @ 1..) = numbers_used(&source).checked_sub(numbers_used(&target))
-                    && !(owner(&target) == Owner::Container && target.num_children == 0)
+                if let Some(lead @ 1..) = sequence_counter(&source).checked_sub(sequence_counter(&target))
+                    && !(owner(&target) == NodeOwner::Container && target.num_children == 0)
                 {
                     self.behind.push((path.clone(), lead));
                 }
@@ -232,8 +234,8 @@ impl Findings {
             (source, Some(target)) => {
                 ledger.check(&path, &target)?;
                 if source.is_some() && !is_replaced {
-                    if self.stay.contains(&path) {
-                        return Err(Conflict::InTheWay(path));
+                    if self.kept.contains(&path) {
+                        return Err(MirrorConflict::InTheWay(path));
                     }
                     self.replaced = Some(path.clone());
                 }
@@ -244,7 +246,7 @@ impl Findings {
     }
 
     fn keep(&mut self, path: &str) {
-        self.stay.extend(path.match_indices('/').map(|(at, _)| if at == 0 { ROOT } else { &path[..at] }.to_owned()));
+        self.kept.extend(path.match_indices('/').map(|(at, _)| if at == 0 { ROOT } else { &path[..at] }.to_owned()));
     }
 
     /// Returns true if a node must be recreated with a different type, which needs another pass.
@@ -254,12 +256,12 @@ impl Findings {
 
     /// Returns the nodes to delete from the target, children first.
     pub fn surplus(&self) -> impl Iterator<Item = (&str, &Stat)> {
-        self.surplus.iter().rev().filter(|(path, _)| !self.stay.contains(path)).map(|(path, stat)| (path.as_str(), stat))
+        self.surplus.iter().rev().filter(|(path, _)| !self.kept.contains(path)).map(|(path, stat)| (path.as_str(), stat))
     }
 }
 
 /// Returns the next sequence number under a node, which is the number of children ever created. `cversion` also counts deletions.
-fn numbers_used(stat: &Stat) -> u32 {
+fn sequence_counter(stat: &Stat) -> u32 {
     (stat.cversion as u32).wrapping_add(stat.num_children as u32) / 2
 }
 
@@ -272,15 +274,15 @@ mod tests {
 
     /// A model tree that panics on operations that a server would reject.
     #[derive(Clone, Default, Debug)]
-    struct Tree {
+    struct MirrorModelTree {
         nodes: BTreeMap<String, (Vec<u8>, Stat)>,
         zxid: i64,
     }
 
-    impl Tree {
+    impl MirrorModelTree {
         /// Builds a tree from paths, data and owners. Creates missing parents and skips nodes below ephemeral ones.
-        fn of(nodes: Vec<(Vec<usize>, u8, i64)>) -> Tree {
-            let mut tree = Tree::default();
+        fn of(nodes: Vec<(Vec<usize>, u8, i64)>) -> MirrorModelTree {
+            let mut tree = MirrorModelTree::default();
             tree.put(ROOT, &[], 0);
             for (names, data, owner) in nodes {
                 let mut path = String::new();
@@ -290,7 +292,7 @@ mod tests {
                     if !tree.nodes.contains_key(&path) {
                         tree.put(&path, &[], 0);
                     }
-                    lasts(Owner::of(tree.nodes[&path].1.ephemeral_owner))
+                    is_not_ephemeral(NodeOwner::of(tree.nodes[&path].1.ephemeral_owner))
                 });
                 path += ["/a", "/a-b", "/b"][*last];
                 if fits && !tree.nodes.contains_key(&path) {
@@ -309,26 +311,30 @@ mod tests {
             self.nodes.keys().filter(|other| below(path, other).is_some_and(|rest| rest != ROOT)).count()
         }
 
-        fn list(&self) -> Vec<Result<Listed, Infallible>> {
+        fn list(&self) -> Vec<Result<ListedNode, Infallible>> {
             let mut paths: Vec<&String> = self.nodes.keys().collect();
             paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));
             paths.into_iter().map(|path| Ok((path.clone(), self.nodes[path].1))).collect()
         }
 
-        fn read(&self, path: &str) -> Option<Node> {
+        fn read(&self, path: &str) -> Option<MirroredNode> {
             let (data, stat) = self.nodes.get(path)?;
-            let owner = Owner::of(stat.ephemeral_owner);
-            Some((Entry { path: path.into(), data: Some(data.clone()), acl: None, owner, version: 0, aversion: 0 }, *stat))
+            let owner = NodeOwner::of(stat.ephemeral_owner);
+            Some((SubtreeEntry { path: path.into(), data: Some(data.clone()), acl: None, owner, version: 0, aversion: 0 }, *stat))
         }
 
-        fn make(&mut self, changes: Changes) {
+        fn make(&mut self, changes: ChangePlan) {
             for entry in changes.delete {
                 self.delete(&entry.path);
             }
             for entry in changes.create {
                 let parent = &entry.path[..entry.path.rfind('/').unwrap()];
                 let parent = &self.nodes[if parent.is_empty() { ROOT } else { parent }];
-                assert!(lasts(Owner::of(parent.1.ephemeral_owner)) && !self.nodes.contains_key(&entry.path), "{}", entry.path);
+                assert!(
+                    is_not_ephemeral(NodeOwner::of(parent.1.ephemeral_owner)) && !self.nodes.contains_key(&entry.path),
+                    "{}",
+                    entry.path
+                );
                 self.put(&entry.path, &entry.data.unwrap(), entry.owner.raw());
             }
             for entry in changes.set {
@@ -345,20 +351,20 @@ mod tests {
         /// Returns the non-ephemeral nodes, which a mirror must keep equal.
         fn lasting(&self) -> BTreeMap<&String, (&Vec<u8>, i64)> {
             let nodes = self.nodes.iter().map(|(path, (data, stat))| (path, (data, stat.ephemeral_owner)));
-            nodes.filter(|(_, (_, owner))| lasts(Owner::of(*owner))).collect()
+            nodes.filter(|(_, (_, owner))| is_not_ephemeral(NodeOwner::of(*owner))).collect()
         }
     }
 
     /// Runs one comparison and applies the resulting changes.
-    fn compare(source: &Tree, target: &mut Tree, ledger: &mut Ledger) -> Result<(), Conflict> {
-        let mut findings = Findings::new(&[]);
+    fn compare(source: &MirrorModelTree, target: &mut MirrorModelTree, ledger: &mut MirrorLedger) -> Result<(), MirrorConflict> {
+        let mut findings = ListingDiff::new(&[]);
         for pair in side_by_side(source.list().into_iter(), target.list().into_iter()) {
             let (path, source, target) = pair.unwrap();
             let is_root = path == ROOT;
             findings.take(path, source, target, ledger, is_root)?;
         }
         for path in findings.missing.iter().chain(&findings.doubtful) {
-            let mut changes = Changes::default();
+            let mut changes = ChangePlan::default();
             assert!(ledger.judge(path, path, source.read(path), target.read(path), &mut changes)?);
             target.make(changes);
         }
@@ -366,22 +372,22 @@ mod tests {
         Ok(())
     }
 
-    fn tree() -> impl Strategy<Value = Tree> {
-        let owner = prop_oneof![4 => Just(0), 1 => Just(Owner::Container.raw()), 1 => Just(7)];
+    fn tree() -> impl Strategy<Value = MirrorModelTree> {
+        let owner = prop_oneof![4 => Just(0), 1 => Just(NodeOwner::Container.raw()), 1 => Just(7)];
         let names = prop::collection::vec(0..3_usize, 1..4);
-        prop::collection::vec((names, 0..2_u8, owner), 0..12).prop_map(Tree::of)
+        prop::collection::vec((names, 0..2_u8, owner), 0..12).prop_map(MirrorModelTree::of)
     }
 
     proptest! {
         #[test]
         fn any_target_becomes_what_the_source_is(source in tree(), there in tree()) {
-            let (mut target, mut ledger) = (there.clone(), Ledger::new(true));
+            let (mut target, mut ledger) = (there.clone(), MirrorLedger::new(true));
             // A node of the wrong type is deleted in the first pass and recreated in the second.
             for _ in 0..2 {
                 match compare(&source, &mut target, &mut ledger) {
                     Ok(()) => {}
-                    Err(Conflict::InTheWay(path)) => {
-                        prop_assert!(there.nodes.iter().any(|(other, (_, stat))| !lasts(Owner::of(stat.ephemeral_owner)) && below(&path, other).is_some()));
+                    Err(MirrorConflict::InTheWay(path)) => {
+                        prop_assert!(there.nodes.iter().any(|(other, (_, stat))| !is_not_ephemeral(NodeOwner::of(stat.ephemeral_owner)) && below(&path, other).is_some()));
                         return Ok(());
                     }
                     Err(conflict) => panic!("{conflict:?}"),
@@ -395,7 +401,7 @@ mod tests {
             for path in got.keys().filter(|path| !wanted.contains_key(**path)) {
                 prop_assert!(target.children(path) > 0, "{}", path);
             }
-            let ephemeral = |tree: &Tree| tree.nodes.iter().filter(|(_, (_, stat))| stat.ephemeral_owner == 7).map(|(path, _)| path.clone()).collect::<Vec<_>>();
+            let ephemeral = |tree: &MirrorModelTree| tree.nodes.iter().filter(|(_, (_, stat))| stat.ephemeral_owner == 7).map(|(path, _)| path.clone()).collect::<Vec<_>>();
             prop_assert_eq!(ephemeral(&target), ephemeral(&there));
             // A further comparison changes nothing.
             let zxid = target.zxid;
@@ -406,7 +412,7 @@ mod tests {
         #[test]
         fn what_others_have_written_is_not_touched_unless_it_is_the_same(source in tree(), there in tree()) {
             let mut target = there.clone();
-            let done = compare(&source, &mut target, &mut Ledger::new(false));
+            let done = compare(&source, &mut target, &mut MirrorLedger::new(false));
             let left = target.lasting();
             prop_assert!(there.lasting().iter().all(|(path, node)| *path == ROOT || left.get(path) == Some(node)));
             if done.is_ok() {
@@ -415,16 +421,16 @@ mod tests {
         }
     }
 
-    fn node(data: &str, mzxid: i64) -> Option<Node> {
-        let entry = Entry { path: "/a".into(), data: Some(data.into()), acl: None, owner: Owner::None, version: 0, aversion: 0 };
+    fn node(data: &str, mzxid: i64) -> Option<MirroredNode> {
+        let entry = SubtreeEntry { path: "/a".into(), data: Some(data.into()), acl: None, owner: NodeOwner::None, version: 0, aversion: 0 };
         Some((entry, Stat { mzxid, ..Stat::default() }))
     }
 
     #[test]
     fn a_copy_is_told_from_what_somebody_else_has_written() {
-        let judge = |ledger: &mut Ledger, target| ledger.judge("/a", "/a", node("new", 1), target, &mut Changes::default());
-        let foreign = Err(Conflict::Foreign("/a".into()));
-        let mut ledger = Ledger::new(false);
+        let judge = |ledger: &mut MirrorLedger, target| ledger.judge("/a", "/a", node("new", 1), target, &mut ChangePlan::default());
+        let foreign = Err(MirrorConflict::Foreign("/a".into()));
+        let mut ledger = MirrorLedger::new(false);
         ledger.resume(10);
         assert_eq!((judge(&mut ledger, node("old", 10)), judge(&mut ledger, node("old", 11))), (Ok(true), foreign.clone()));
         // Equal at first, then changed in the target.
@@ -443,10 +449,10 @@ mod tests {
     #[test]
     fn numbers_of_sequential_nodes_go_on_where_they_are() {
         let stat = |cversion, num_children| Some(Stat { cversion, num_children, ..Stat::default() });
-        let mut findings = Findings::new(&[]);
+        let mut findings = ListingDiff::new(&[]);
         // The source created seven children and deleted five; the target created two.
-        findings.take("/queue".into(), stat(12, 2), stat(2, 2), &Ledger::default(), false).unwrap();
-        findings.take("/ahead".into(), stat(2, 2), stat(12, 2), &Ledger::default(), false).unwrap();
+        findings.take("/queue".into(), stat(12, 2), stat(2, 2), &MirrorLedger::default(), false).unwrap();
+        findings.take("/ahead".into(), stat(2, 2), stat(12, 2), &MirrorLedger::default(), false).unwrap();
         assert_eq!(findings.behind, [("/queue".into(), 5)]);
     }
 }

@@ -11,15 +11,15 @@ mod side;
 mod work;
 
 use crate::Exit;
-use crate::access::Access;
-use crate::connection::To;
+use crate::access::ClientSettings;
+use crate::connection::ConnectOptions;
 use crate::error::CliError;
-use crate::path::{self, Place};
+use crate::path::{self, ServerPath};
 use clap::Args;
-use falconer_runtime::config::Login;
+use falconer_runtime::config::SaslLogin;
 use falconer_runtime::logging::tell_line;
 use std::path::PathBuf;
-use work::Work;
+use work::MirrorTask;
 
 /// Continuously copy a subtree to another ensemble.
 ///
@@ -30,10 +30,10 @@ use work::Work;
 pub struct Mirror {
     /// Subtree to copy: /PATH, or HOST:PORT,.../PATH for another server.
     #[arg(value_parser = path::place)]
-    source: Place,
+    source: ServerPath,
     /// Path of the copy, in the same form as SOURCE.
     #[arg(value_parser = path::place)]
-    target: Place,
+    target: ServerPath,
     /// Exit as soon as a comparison finds no differences.
     #[arg(long)]
     once: bool,
@@ -63,18 +63,18 @@ pub struct Mirror {
     source_auth: Vec<String>,
     /// Like --sasl, for the source.
     #[arg(long, value_name = "USER:PASSWORD|kerberos", env = "FALCONER_SOURCE_SASL", hide_env_values = true)]
-    source_sasl: Option<Login>,
+    source_sasl: Option<SaslLogin>,
     /// Like --client-config, for the source. Required for TLS to the source.
     #[arg(long, value_name = "FILE")]
     source_client_config: Option<PathBuf>,
     #[command(flatten)]
-    to: To,
+    to: ConnectOptions,
 }
 
 impl Mirror {
     /// The `--source-*` options always apply. A source that names no server falls back to the general options.
-    fn source_access(&self) -> Result<Access, CliError> {
-        let file = self.source_client_config.as_deref().map(Access::read).transpose()?;
+    fn source_access(&self) -> Result<ClientSettings, CliError> {
+        let file = self.source_client_config.as_deref().map(ClientSettings::read).transpose()?;
         let (server, mut access) = match (self.source.server.clone(), file) {
             (Some(server), file) => (server, file.unwrap_or_default()),
             (None, Some(file)) if file.names_server => (file.server.clone(), file),
@@ -86,12 +86,12 @@ impl Mirror {
         if !self.source_auth.is_empty() {
             access.auth = self.source_auth.clone();
         }
-        Ok(Access { server, sasl: self.source_sasl.clone().or(access.sasl), ..access })
+        Ok(ClientSettings { server, sasl: self.source_sasl.clone().or(access.sasl), ..access })
     }
 
-    fn target_access(&self) -> Result<Access, CliError> {
+    fn target_access(&self) -> Result<ClientSettings, CliError> {
         let access = self.to.access()?;
-        Ok(Access { server: self.target.server.clone().unwrap_or(access.server), ..access })
+        Ok(ClientSettings { server: self.target.server.clone().unwrap_or(access.server), ..access })
     }
 
     /// Builds the error for a missing source, which must never cause the copy to be deleted.
@@ -100,7 +100,7 @@ impl Mirror {
     }
 
     fn work(&self) -> Result<(), CliError> {
-        let mut work = Work::open(self)?;
+        let mut work = MirrorTask::open(self)?;
         let done = if self.dry_run { work.show() } else { work.run() };
         work.close();
         done

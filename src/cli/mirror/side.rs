@@ -1,12 +1,12 @@
 //! The connection to a mirror's source or target, and the rate limiter.
 
-use super::judge::{Listed, Node};
-use crate::access::Access;
-use crate::connection::{Connection, Event};
+use super::judge::{ListedNode, MirroredNode};
+use crate::access::ClientSettings;
+use crate::connection::{ClientConnection, SessionEvent};
 use crate::error::CliError;
 use crate::path::{below, join};
 use crate::transfer::read_nodes;
-use crate::walk::{Step, Walk};
+use crate::walk::{SubtreeWalk, WalkStep};
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
 use std::sync::Arc;
@@ -16,32 +16,32 @@ use std::time::{Duration, Instant};
 /// The addWatch mode for a persistent recursive watch.
 const RECURSIVE: i32 = 1;
 /// Longest sleep between checks for a signal.
-const NAP: Duration = Duration::from_millis(100);
+const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// Shortest delay that is worth sleeping for.
-const TOO_SHORT: Duration = Duration::from_millis(10);
+const SLEEP_MIN: Duration = Duration::from_millis(10);
 
-pub struct Side {
+pub struct MirrorEndpoint {
     /// Server and path, as shown in messages.
     pub name: String,
-    access: Access,
+    access: ClientSettings,
     timeout_s: u32,
-    pub connection: Connection,
+    pub connection: ClientConnection,
     /// Root of the subtree, without the chroot.
     pub top: String,
     /// True if the server supports persistent recursive watches (ZooKeeper 3.6 and later).
     pub tells: bool,
 }
 
-impl Side {
-    pub fn open(access: Access, timeout_s: u32, top: &str) -> Result<Side, CliError> {
-        let connection = Connection::open(&access, timeout_s)?;
-        Ok(Side { name: format!("{}{}", access.server, top), access, timeout_s, connection, top: top.into(), tells: false })
+impl MirrorEndpoint {
+    pub fn open(access: ClientSettings, timeout_s: u32, top: &str) -> Result<MirrorEndpoint, CliError> {
+        let connection = ClientConnection::open(&access, timeout_s)?;
+        Ok(MirrorEndpoint { name: format!("{}{}", access.server, top), access, timeout_s, connection, top: top.into(), tells: false })
     }
 
     /// Checks that the server responds, opening a new session if the old one has expired. Discards queued events.
     pub fn revive(&mut self) -> Result<(), CliError> {
         if self.connection.is_over() {
-            self.connection = Connection::open(&self.access, self.timeout_s)?;
+            self.connection = ClientConnection::open(&self.access, self.timeout_s)?;
         }
         self.sync()?;
         while self.connection.next_event(Some(Instant::now())).is_some() {}
@@ -71,29 +71,29 @@ impl Side {
         while let Some(event) = self.connection.next_event(Some(until)) {
             until = Instant::now();
             match event {
-                Event::Watch { path, .. } => changed.extend(below(&self.top, &path).map(String::from)),
-                Event::Expired => return Err(CliError::Expired),
-                Event::Broken => return Err(CliError::Closed),
-                Event::Resumed | Event::Signal(_) => {}
+                SessionEvent::Watch { path, .. } => changed.extend(below(&self.top, &path).map(String::from)),
+                SessionEvent::Expired => return Err(CliError::Expired),
+                SessionEvent::Broken => return Err(CliError::Closed),
+                SessionEvent::Resumed | SessionEvent::Signal(_) => {}
             }
         }
         Ok(changed)
     }
 
-    pub fn read(&mut self, paths: &[String], with_acl: bool) -> Result<Vec<Option<Node>>, CliError> {
+    pub fn read(&mut self, paths: &[String], with_acl: bool) -> Result<Vec<Option<MirroredNode>>, CliError> {
         let places: Vec<String> = paths.iter().map(|path| join(&self.top, path)).collect();
         read_nodes(&mut self.connection, &places.iter().map(String::as_str).collect::<Vec<_>>(), with_acl)
     }
 
     /// Lists the subtree in walk order. If `may_be_missing` is true, a missing root yields an empty listing instead of an error.
-    pub fn list(&mut self, without: &[String], may_be_missing: bool) -> impl Iterator<Item = Result<Listed, CliError>> {
+    pub fn list(&mut self, without: &[String], may_be_missing: bool) -> impl Iterator<Item = Result<ListedNode, CliError>> {
         let without = without.iter().map(|path| self.connection.full_path(&join(&self.top, path))).collect();
-        let mut walk = Walk::from(&self.top).without(without);
+        let mut walk = SubtreeWalk::from(&self.top).without(without);
         std::iter::from_fn(move || {
             loop {
                 return match walk.next(&mut self.connection) {
-                    Ok(Some(Step::Left(_))) => continue,
-                    Ok(Some(Step::Node(found))) => below(&self.top, &found.path).map(|path| Ok((path.into(), found.stat))),
+                    Ok(Some(WalkStep::Left(_))) => continue,
+                    Ok(Some(WalkStep::Node(found))) => below(&self.top, &found.path).map(|path| Ok((path.into(), found.stat))),
                     Ok(None) => None,
                     Err(error) if may_be_missing && error.is(Code::NO_NODE) => None,
                     Err(error) => Some(Err(error)),
@@ -104,7 +104,7 @@ impl Side {
 }
 
 /// Limits the number of nodes processed per second, and stops the work between nodes when a signal arrives.
-pub struct Pace {
+pub struct MirrorRateLimiter {
     per_second: u32,
     since: Instant,
     nodes: usize,
@@ -112,9 +112,9 @@ pub struct Pace {
     pub signal: Arc<AtomicUsize>,
 }
 
-impl Pace {
-    pub fn new(per_second: u32) -> Pace {
-        Pace { per_second, since: Instant::now(), nodes: 0, signal: Arc::default() }
+impl MirrorRateLimiter {
+    pub fn new(per_second: u32) -> MirrorRateLimiter {
+        MirrorRateLimiter { per_second, since: Instant::now(), nodes: 0, signal: Arc::default() }
     }
 
     pub fn check(&self) -> Result<(), CliError> {
@@ -131,7 +131,7 @@ impl Pace {
             self.check()?;
             let due = Duration::from_secs_f64(self.nodes as f64 / f64::from(self.per_second));
             match due.checked_sub(self.since.elapsed()) {
-                Some(early) if early >= TOO_SHORT => std::thread::sleep(early.min(NAP)),
+                Some(early) if early >= SLEEP_MIN => std::thread::sleep(early.min(SLEEP_MAX)),
                 _ => break,
             }
         }
@@ -149,9 +149,9 @@ mod tests {
 
     #[test]
     fn no_more_nodes_than_allowed_and_none_after_a_signal() {
-        let (mut pace, begin) = (Pace::new(1000), Instant::now());
+        let (mut pace, begin) = (MirrorRateLimiter::new(1000), Instant::now());
         (0..30).for_each(|_| pace.spend(10).unwrap());
-        assert!(begin.elapsed() >= Duration::from_millis(300) - TOO_SHORT);
+        assert!(begin.elapsed() >= Duration::from_millis(300) - SLEEP_MIN);
         pace.signal.store(15, Ordering::Relaxed);
         assert_eq!(pace.spend(1).unwrap_err().to_string(), "stopped by signal 15");
     }

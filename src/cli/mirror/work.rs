@@ -2,20 +2,20 @@
 //! with each node. Never writes to the source.
 
 use super::Mirror;
-use super::claim::{self, Copied, MIRRORS};
-use super::judge::{Conflict, Findings, Ledger, Node, side_by_side};
-use super::report::{Report, State};
-use super::side::{Pace, Side};
-use crate::changes::{Changes, Refusal};
+use super::claim::{self, MIRRORS, MirrorOrigin};
+use super::judge::{ListingDiff, MirrorConflict, MirrorLedger, MirroredNode, side_by_side};
+use super::report::{MirrorReport, MirrorState};
+use super::side::{MirrorEndpoint, MirrorRateLimiter};
+use crate::changes::{ChangePlan, RejectedChange};
 use crate::commands::create::create_parents;
 use crate::error::CliError;
 use crate::path::{ROOT, below, child, join};
-use crate::transfer::{Entry, READ_AT_ONCE};
+use crate::transfer::{READ_AT_ONCE, SubtreeEntry};
 use crate::walk::SYSTEM;
-use falconer_core::tree::owner::Owner;
+use falconer_core::tree::owner::NodeOwner;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{Create, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer_wire::zxid::Zxid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -27,32 +27,32 @@ const DELETE_AT_ONCE: usize = 1000;
 /// Maximum number of comparisons with `--once`. Needing more means that the source keeps changing.
 const PASSES: usize = 5;
 /// Maximum number of attempts to read the changed nodes without a concurrent change.
-const READINGS: usize = 3;
+const READ_ATTEMPTS_MAX: usize = 3;
 /// Maximum number of consecutive transactions that may fail because of concurrent writes to the target.
-const REFUSALS: usize = 10;
+const REJECTIONS_MAX: usize = 10;
 /// Interval between checks for signals and for the target's watch events.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// Largest gap in a node's sequence counter that the mirror closes.
-const NUMBERS_MAX: u32 = 10_000_000;
+const SEQUENCE_GAP_MAX: u32 = 10_000_000;
 /// Create and delete pairs per transaction when advancing a sequence counter.
-const NUMBERS_AT_ONCE: u32 = 500;
+const SEQUENCE_STEPS_PER_TXN: u32 = 500;
 
 /// Default intervals between full comparisons, with and without persistent watches.
 const COMPARE_EVERY: Duration = Duration::from_secs(600);
-const COMPARE_EVERY_WITHOUT_NEWS: Duration = Duration::from_secs(10);
+const COMPARE_EVERY_WITHOUT_WATCHES: Duration = Duration::from_secs(10);
 /// Minimum ratio of the pause between comparisons to the time spent listing.
-const REST: u32 = 9;
+const PAUSE_FACTOR: u32 = 9;
 
-pub struct Work<'a> {
+pub struct MirrorTask<'a> {
     arguments: &'a Mirror,
-    source: Side,
-    target: Side,
+    source: MirrorEndpoint,
+    target: MirrorEndpoint,
     /// Relative paths that are ignored on both sides.
     excluded: Vec<String>,
-    ledger: Ledger,
-    report: Report,
-    pace: Pace,
+    ledger: MirrorLedger,
+    report: MirrorReport,
+    pace: MirrorRateLimiter,
     /// Paths reported as changed, and the time of the oldest report.
     changed: BTreeSet<String>,
     changed_since: Instant,
@@ -60,11 +60,11 @@ pub struct Work<'a> {
     refusals: usize,
 }
 
-impl<'a> Work<'a> {
-    pub fn open(arguments: &'a Mirror) -> Result<Work<'a>, CliError> {
+impl<'a> MirrorTask<'a> {
+    pub fn open(arguments: &'a Mirror) -> Result<MirrorTask<'a>, CliError> {
         let timeout_s = arguments.to.timeout_s();
-        let source = Side::open(arguments.source_access()?, timeout_s, &arguments.source.path)?;
-        let target = Side::open(arguments.target_access()?, timeout_s, &arguments.target.path)?;
+        let source = MirrorEndpoint::open(arguments.source_access()?, timeout_s, &arguments.source.path)?;
+        let target = MirrorEndpoint::open(arguments.target_access()?, timeout_s, &arguments.target.path)?;
         let mut excluded = Vec::new();
         for path in &arguments.exclude {
             let inside = below(&source.top, path).filter(|path| *path != ROOT);
@@ -78,13 +78,25 @@ impl<'a> Work<'a> {
                 excluded.extend(below(&side.server_path(), system).map(String::from));
             }
         }
-        let pace = Pace::new(arguments.rate);
+        let pace = MirrorRateLimiter::new(arguments.rate);
         for signal in [SIGHUP, SIGINT, SIGTERM] {
             flag::register_usize(signal, pace.signal.clone(), signal as usize)?;
         }
-        let (ledger, report, now) = (Ledger::new(arguments.overwrite), Report::new(arguments.json), Instant::now());
+        let (ledger, report, now) = (MirrorLedger::new(arguments.overwrite), MirrorReport::new(arguments.json), Instant::now());
         let changed = BTreeSet::new();
-        Ok(Work { arguments, source, target, excluded, ledger, report, pace, changed, changed_since: now, compare_at: now, refusals: 0 })
+        Ok(MirrorTask {
+            arguments,
+            source,
+            target,
+            excluded,
+            ledger,
+            report,
+            pace,
+            changed,
+            changed_since: now,
+            compare_at: now,
+            refusals: 0,
+        })
     }
 
     /// Prints the changes that a real run would make.
@@ -124,21 +136,21 @@ impl<'a> Work<'a> {
         self.source.watch()?;
         self.target.watch()?;
         self.source.sync()?;
-        self.check_circle(&top)?;
+        self.check_cycle(&top)?;
         match claim::read(&mut self.target.connection, &top)? {
             Some((copied, zxid)) if self.is_origin(&copied)? => self.ledger.resume(zxid),
             _ => self.claim(&top)?,
         }
         if !self.source.tells && !self.arguments.once {
             let every = self.compare_every().as_secs();
-            self.report.say(State::Copying, &format!("the source does not support persistent watches; comparing every {every} s"))?;
+            self.report.say(MirrorState::Copying, &format!("the source does not support persistent watches; comparing every {every} s"))?;
         }
         // Two passes are enough before following: the second finds only what changed since the first.
         for _ in 0..if self.arguments.once { PASSES } else { 2 } {
             if self.compare()? {
                 return Ok(());
             }
-            self.hear(Instant::now())?;
+            self.collect_events(Instant::now())?;
             self.catch_up()?;
         }
         if self.arguments.once {
@@ -147,12 +159,12 @@ impl<'a> Work<'a> {
                 self.source.name
             )));
         }
-        self.report.say(State::Following, "following: the source is changing continuously")
+        self.report.say(MirrorState::Following, "following: the source is changing continuously")
     }
 
     /// Rejects cycles and overlapping targets. Any source that a mirror writes to could be part of a cycle. The target is already locked,
     /// so of two mirrors that start together at least one sees the other, and a mirror into its own source sees itself.
-    fn check_circle(&mut self, top: &str) -> Result<(), CliError> {
+    fn check_cycle(&mut self, top: &str) -> Result<(), CliError> {
         let (source, own) = (self.source.server_path(), &mut self.source.connection);
         if let Some(written) = claim::written(own, &source)?.first() {
             let why = format!("a mirror is writing to {written} in the source: copy from that mirror's source instead");
@@ -166,11 +178,11 @@ impl<'a> Work<'a> {
     }
 
     /// Returns true if the target is a copy of this source. Otherwise fails, or returns false with `--overwrite`.
-    fn is_origin(&self, copied: &Copied) -> Result<bool, CliError> {
+    fn is_origin(&self, copied: &MirrorOrigin) -> Result<bool, CliError> {
         let (name, now) = (&self.source.name, Zxid::from(self.source.connection.last_zxid()));
         let why = match copied {
-            Copied { source, .. } if source != name => format!("{} is a copy of {source}, not of {name}", self.target.name),
-            Copied { source_zxid, .. } if *source_zxid > now => {
+            MirrorOrigin { source, .. } if source != name => format!("{} is a copy of {source}, not of {name}", self.target.name),
+            MirrorOrigin { source_zxid, .. } if *source_zxid > now => {
                 format!("{name} went back from zxid {source_zxid:#x} to {now:#x}: it has lost data or is a different ensemble")
             }
             _ => return Ok(true),
@@ -197,16 +209,16 @@ impl<'a> Work<'a> {
     }
 
     fn copied(&self) -> Vec<u8> {
-        let copied = Copied { source: self.source.name.clone(), source_zxid: self.source.connection.last_zxid().into() };
+        let copied = MirrorOrigin { source: self.source.name.clone(), source_zxid: self.source.connection.last_zxid().into() };
         serde_json::to_vec(&copied).expect("plain values always serialize")
     }
 
     fn follow(&mut self) -> Result<(), CliError> {
         loop {
-            self.hear(Instant::now() + LOOK_EVERY)?;
+            self.collect_events(Instant::now() + POLL_INTERVAL)?;
             self.pace.check()?;
             self.catch_up()?;
-            self.report.tell_progress(State::Following)?;
+            self.report.tell_progress(MirrorState::Following)?;
             if Instant::now() >= self.compare_at {
                 self.compare()?;
             }
@@ -214,11 +226,11 @@ impl<'a> Work<'a> {
     }
 
     /// Collects watch events from both sides. Only this mirror is expected to write to the target.
-    fn hear(&mut self, wait_until: Instant) -> Result<(), CliError> {
+    fn collect_events(&mut self, wait_until: Instant) -> Result<(), CliError> {
         let waits = self.changed.is_empty();
         let changed = self.source.changed(wait_until)?;
         self.note_changed(changed);
-        self.hear_target(&HashSet::new())?;
+        self.collect_target_events(&HashSet::new())?;
         if waits {
             self.changed_since = Instant::now();
         }
@@ -231,7 +243,7 @@ impl<'a> Work<'a> {
 
     /// Collects the target's watch events and marks nodes outside `own` as written by other clients. `own` holds the paths that this mirror
     /// just wrote; their events arrive before the reply.
-    fn hear_target(&mut self, own: &HashSet<String>) -> Result<(), CliError> {
+    fn collect_target_events(&mut self, own: &HashSet<String>) -> Result<(), CliError> {
         let mut foreign = self.target.changed(Instant::now())?;
         foreign.retain(|path| !own.contains(path));
         foreign.iter().for_each(|path| self.ledger.note_foreign(path));
@@ -248,13 +260,13 @@ impl<'a> Work<'a> {
         if paths.is_empty() {
             return Ok(());
         }
-        for _ in 0..READINGS {
+        for _ in 0..READ_ATTEMPTS_MAX {
             if paths.len() > READ_AT_ONCE {
                 break;
             }
             let list: Vec<String> = paths.iter().cloned().collect();
             let source = self.source.read(&list, !self.arguments.no_acl)?;
-            self.hear(Instant::now())?;
+            self.collect_events(Instant::now())?;
             if self.changed.is_empty() {
                 let changes = self.judge(&list, source, true)?;
                 self.write(&changes)?;
@@ -272,10 +284,10 @@ impl<'a> Work<'a> {
     fn compare(&mut self) -> Result<bool, CliError> {
         let (begin, before) = (Instant::now(), (self.report.total, self.refusals));
         let findings = self.list()?;
-        let rest = if findings.is_replacing() { Duration::ZERO } else { self.compare_every().max(begin.elapsed() * REST) };
+        let rest = if findings.is_replacing() { Duration::ZERO } else { self.compare_every().max(begin.elapsed() * PAUSE_FACTOR) };
         self.compare_at = Instant::now() + rest;
         if !findings.missing.is_empty() {
-            self.report.say(State::Copying, &format!("copying {} of {} nodes", findings.missing.len(), findings.nodes))?;
+            self.report.say(MirrorState::Copying, &format!("copying {} of {} nodes", findings.missing.len(), findings.nodes))?;
         }
         self.update(&findings.missing, false)?;
         self.update(&findings.doubtful, true)?;
@@ -283,7 +295,7 @@ impl<'a> Work<'a> {
         let is_equal = (self.report.total, self.refusals) == before;
         if is_equal {
             self.refusals = 0;
-            self.use_up_numbers(&findings.behind)?;
+            self.advance_sequence_counters(&findings.behind)?;
             self.report.say_equal(findings.nodes)?;
         }
         Ok(is_equal)
@@ -293,15 +305,15 @@ impl<'a> Work<'a> {
         match self.arguments.compare_every {
             Some(seconds) => Duration::from_secs(seconds.into()),
             None if self.source.tells => COMPARE_EVERY,
-            None => COMPARE_EVERY_WITHOUT_NEWS,
+            None => COMPARE_EVERY_WITHOUT_WATCHES,
         }
     }
 
     /// Lists both subtrees and compares the listings.
-    fn list(&mut self) -> Result<Findings, CliError> {
+    fn list(&mut self) -> Result<ListingDiff, CliError> {
         let is_root = self.target.server_path() == ROOT;
-        let Work { arguments, source, target, excluded, ledger, pace, .. } = self;
-        let mut findings = Findings::new(excluded);
+        let MirrorTask { arguments, source, target, excluded, ledger, pace, .. } = self;
+        let mut findings = ListingDiff::new(excluded);
         let pairs = side_by_side(source.list(excluded, false), target.list(excluded, true));
         let mut conflict = None;
         for pair in pairs {
@@ -309,7 +321,7 @@ impl<'a> Work<'a> {
                 Err(error) if error.is(Code::NO_NODE) => return Err(arguments.no_source()),
                 pair => pair?,
             };
-            if path == ROOT && source.is_none_or(|stat| matches!(Owner::of(stat.ephemeral_owner), Owner::Session(_))) {
+            if path == ROOT && source.is_none_or(|stat| matches!(NodeOwner::of(stat.ephemeral_owner), NodeOwner::Session(_))) {
                 return Err(CliError::Failed(format!("cannot mirror ephemeral node {}", arguments.source.path)));
             }
             pace.spend(1)?;
@@ -320,7 +332,7 @@ impl<'a> Work<'a> {
             }
         }
         match conflict {
-            Some(conflict) => Err(self.give_up(conflict)),
+            Some(conflict) => Err(self.on_conflict(conflict)),
             None => Ok(findings),
         }
     }
@@ -333,7 +345,7 @@ impl<'a> Work<'a> {
             let mut changes = self.judge(paths, source, in_target)?;
             gone.append(&mut changes.delete);
             self.write(&changes)?;
-            self.report.tell_progress(State::Copying)?;
+            self.report.tell_progress(MirrorState::Copying)?;
             self.pace.spend(paths.len())?;
         }
         gone.sort_by(|a, b| b.path.cmp(&a.path));
@@ -341,9 +353,9 @@ impl<'a> Work<'a> {
     }
 
     /// Returns the changes that these nodes need.
-    fn judge(&mut self, paths: &[String], source: Vec<Option<Node>>, in_target: bool) -> Result<Changes, CliError> {
+    fn judge(&mut self, paths: &[String], source: Vec<Option<MirroredNode>>, in_target: bool) -> Result<ChangePlan, CliError> {
         let target = if in_target { self.target.read(paths, !self.arguments.no_acl)? } else { paths.iter().map(|_| None).collect() };
-        let mut changes = Changes::default();
+        let mut changes = ChangePlan::default();
         for ((path, source), target) in paths.iter().zip(source).zip(target) {
             if path == ROOT && source.is_none() {
                 return Err(self.arguments.no_source());
@@ -351,7 +363,7 @@ impl<'a> Work<'a> {
             match self.ledger.judge(path, &join(&self.target.top, path), source, target, &mut changes) {
                 Ok(true) => {}
                 Ok(false) => self.compare_at = Instant::now(),
-                Err(conflict) => return Err(self.give_up(conflict)),
+                Err(conflict) => return Err(self.on_conflict(conflict)),
             }
         }
         changes.delete.sort_by(|a, b| b.path.cmp(&a.path));
@@ -359,10 +371,10 @@ impl<'a> Work<'a> {
     }
 
     /// Deletes `entries` in batches. They must be ordered children first.
-    fn delete(&mut self, mut entries: Vec<Entry>) -> Result<(), CliError> {
+    fn delete(&mut self, mut entries: Vec<SubtreeEntry>) -> Result<(), CliError> {
         while !entries.is_empty() {
             let rest = entries.split_off(entries.len().min(DELETE_AT_ONCE));
-            let changes = Changes { delete: entries, ..Changes::default() };
+            let changes = ChangePlan { delete: entries, ..ChangePlan::default() };
             self.write(&changes)?;
             self.pace.spend(changes.delete.len())?;
             entries = rest;
@@ -370,7 +382,7 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
-    fn write(&mut self, changes: &Changes) -> Result<(), CliError> {
+    fn write(&mut self, changes: &ChangePlan) -> Result<(), CliError> {
         if changes.is_empty() {
             return Ok(());
         }
@@ -378,7 +390,7 @@ impl<'a> Work<'a> {
             self.report.add(changes.tally());
             return changes.show(&mut self.report.out);
         }
-        let Changes { delete, create, set, protect } = changes;
+        let ChangePlan { delete, create, set, protect } = changes;
         let top = &self.target.top;
         let own: HashSet<String> =
             [delete, create, set, protect].into_iter().flatten().filter_map(|entry| below(top, &entry.path)).map(String::from).collect();
@@ -386,9 +398,9 @@ impl<'a> Work<'a> {
         let (node, data) = (claim::node(&self.target.server_path()), self.copied());
         let note = Request::SetData { path: node.as_str().into(), data: Some(&data), version: -1 };
         if let Some(refusal) = changes.make(&mut self.target.connection, true, Some(&note))? {
-            return self.take_refusal(&refusal, &node);
+            return self.on_rejection(&refusal, &node);
         }
-        self.hear_target(&own)?;
+        self.collect_target_events(&own)?;
         delete.iter().filter_map(|entry| below(&self.target.top, &entry.path)).for_each(|path| self.ledger.forget(path));
         self.refusals = 0;
         self.report.add(changes.tally());
@@ -396,7 +408,7 @@ impl<'a> Work<'a> {
     }
 
     /// Handles a rejected transaction. If a concurrent write may have caused it, schedules a full comparison.
-    fn take_refusal(&mut self, refusal: &Refusal, claim: &str) -> Result<(), CliError> {
+    fn on_rejection(&mut self, refusal: &RejectedChange, claim: &str) -> Result<(), CliError> {
         if refusal.path == claim {
             return Err(CliError::Failed(format!(
                 "cannot write to {}: another client deleted the mirror's record {claim}",
@@ -404,10 +416,10 @@ impl<'a> Work<'a> {
             )));
         }
         self.refusals += 1;
-        if !refusal.is_overtaken() || self.refusals > REFUSALS {
+        if !refusal.is_overtaken() || self.refusals > REJECTIONS_MAX {
             return Err(refusal.error());
         }
-        self.hear_target(&HashSet::new())?;
+        self.collect_target_events(&HashSet::new())?;
         if matches!(refusal.code, Code::BAD_VERSION | Code::NODE_EXISTS) {
             below(&self.target.top, &refusal.path).into_iter().for_each(|path| self.ledger.note_foreign(path));
         }
@@ -416,11 +428,11 @@ impl<'a> Work<'a> {
     }
 
     /// Advances the target's sequence counters to match the source's.
-    fn use_up_numbers(&mut self, behind: &[(String, u32)]) -> Result<(), CliError> {
+    fn advance_sequence_counters(&mut self, behind: &[(String, u32)]) -> Result<(), CliError> {
         for (path, lead) in behind {
             let place = join(&self.target.top, path);
             let why = match *lead {
-                0..=NUMBERS_MAX => match self.use_up(&place, *lead) {
+                0..=SEQUENCE_GAP_MAX => match self.advance_sequence_counter(&place, *lead) {
                     Err(CliError::Refused { code, .. }) => code.name().to_owned(),
                     done => {
                         done?;
@@ -430,25 +442,25 @@ impl<'a> Work<'a> {
                 _ => "the gap is too large to close".to_owned(),
             };
             let what = format!("cannot advance the sequence counter of {place}, which is {lead} behind the source: {why}");
-            self.report.say(State::Following, &what)?;
+            self.report.say(MirrorState::Following, &what)?;
         }
         Ok(())
     }
 
     /// Advances the sequence counter of `parent` by creating and deleting a child `numbers` times.
-    fn use_up(&mut self, parent: &str, mut numbers: u32) -> Result<(), CliError> {
+    fn advance_sequence_counter(&mut self, parent: &str, mut numbers: u32) -> Result<(), CliError> {
         let child = child(parent, "falconer-mirror");
         let node = self.target.connection.full_path(&child);
-        let create = Create { path: node.as_str().into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent };
+        let create = CreateRequest { path: node.as_str().into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent };
         let pair = [Request::Create(create), Request::Delete { path: node.as_str().into(), version: -1 }];
         let own = below(&self.target.top, &child).into_iter().map(String::from).collect();
         while numbers > 0 {
-            let now = numbers.min(NUMBERS_AT_ONCE);
+            let now = numbers.min(SEQUENCE_STEPS_PER_TXN);
             let requests: Vec<_> = pair.iter().cycle().take(2 * now as usize).cloned().collect();
             if let Some((at, code)) = self.target.connection.transaction(&requests)? {
                 return Err(CliError::refused(requests[at].opcode(), code, &child));
             }
-            self.hear_target(&own)?;
+            self.collect_target_events(&own)?;
             self.pace.spend(requests.len())?;
             numbers -= now;
         }
@@ -457,14 +469,14 @@ impl<'a> Work<'a> {
 
     /// Converts a conflict into an error. After another client's write, also deletes the source record: the target is no longer a copy, so
     /// the next mirror needs `--overwrite`.
-    fn give_up(&mut self, conflict: Conflict) -> CliError {
+    fn on_conflict(&mut self, conflict: MirrorConflict) -> CliError {
         let place = |path: &str| join(&self.target.name, path);
         match conflict {
-            Conflict::InTheWay(path) => CliError::Failed(format!(
+            MirrorConflict::InTheWay(path) => CliError::Failed(format!(
                 "cannot replace {}: it is ephemeral, or it has a different node type and a descendant that must be kept",
                 place(&path)
             )),
-            Conflict::Foreign(path) => {
+            MirrorConflict::Foreign(path) => {
                 let what = format!(
                     "{} was written by another client and differs from the source: use --overwrite to replace \
                      it, or --dry-run to list all differences",
@@ -485,10 +497,10 @@ impl<'a> Work<'a> {
             let found = [&mut self.source, &mut self.target].into_iter().find_map(|side| Some((side.name.clone(), side.revive().err()?)));
             match found {
                 None if told.is_empty() => return Ok(()),
-                None => return self.report.say(State::Copying, "reconnected to source and target"),
+                None => return self.report.say(MirrorState::Copying, "reconnected to source and target"),
                 Some((name, error)) if is_interruption(&error) => {
                     if told != name {
-                        self.report.say(State::Waiting, &format!("waiting for {name}: {error}"))?;
+                        self.report.say(MirrorState::Waiting, &format!("waiting for {name}: {error}"))?;
                         told = name;
                     }
                 }
@@ -500,12 +512,12 @@ impl<'a> Work<'a> {
     }
 }
 
-fn surplus(target: &Side, findings: &Findings) -> Vec<Entry> {
-    let entry = |(path, stat): (&str, &falconer_wire::record::Stat)| Entry {
+fn surplus(target: &MirrorEndpoint, findings: &ListingDiff) -> Vec<SubtreeEntry> {
+    let entry = |(path, stat): (&str, &falconer_wire::record::Stat)| SubtreeEntry {
         path: join(&target.top, path),
         data: None,
         acl: None,
-        owner: Owner::of(stat.ephemeral_owner),
+        owner: NodeOwner::of(stat.ephemeral_owner),
         version: stat.version,
         aversion: stat.aversion,
     };

@@ -1,6 +1,6 @@
 //! Tab completion for the shell: commands, options and node paths from the server.
 
-use super::{Line, Open};
+use super::{ShellConnection, ShellLine};
 use crate::commands::names_with;
 use crate::path;
 use clap::CommandFactory;
@@ -13,17 +13,17 @@ use rustyline::{Context, Helper};
 /// Maximum number of names to offer.
 const NAMES_MAX: usize = 200;
 
-pub struct Completion {
-    open: Open,
+pub struct ShellCompleter {
+    open: ShellConnection,
     commands: clap::Command,
 }
 
-impl Completion {
-    pub fn new(open: Open) -> Completion {
-        let mut commands = Line::command();
+impl ShellCompleter {
+    pub fn new(open: ShellConnection) -> ShellCompleter {
+        let mut commands = ShellLine::command();
         // Adds the generated `--help` option to every command.
         commands.build();
-        Completion { open, commands }
+        ShellCompleter { open, commands }
     }
 
     fn commands(&self, start: &str) -> Vec<String> {
@@ -55,7 +55,7 @@ impl Completion {
     }
 }
 
-impl Completer for Completion {
+impl Completer for ShellCompleter {
     type Candidate = String;
 
     fn complete(&self, line: &str, position: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
@@ -75,9 +75,9 @@ impl Completer for Completion {
     }
 }
 
-impl Helper for Completion {}
-impl Hinter for Completion {
+impl Helper for ShellCompleter {}
+impl Hinter for ShellCompleter {
     type Hint = String;
 }
-impl Highlighter for Completion {}
-impl Validator for Completion {}
+impl Highlighter for ShellCompleter {}
+impl Validator for ShellCompleter {}

@@ -4,18 +4,18 @@
 mod completion;
 mod own;
 
-use crate::access::Access;
-use crate::client::{Format, With, explain};
-use crate::commands::{Run, with_two_dashes};
-use crate::connection::{Connection, Event, To};
+use crate::access::ClientSettings;
+use crate::client::{CommandWithOptions, OutputFormat, explain};
+use crate::commands::{RunCommand, with_two_dashes};
+use crate::connection::{ClientConnection, ConnectOptions, SessionEvent};
 use crate::error::CliError;
-use crate::output::Output;
+use crate::output::CommandOutput;
 use crate::{Exit, watch};
 use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
-use completion::Completion;
+use completion::ShellCompleter;
 use falconer_runtime::logging::tell_line;
-use own::OwnCommand;
+use own::ShellBuiltin;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor, ExternalPrinter};
@@ -32,51 +32,51 @@ use std::sync::{Arc, Mutex};
 #[derive(Args, Debug)]
 pub struct Shell {
     #[command(flatten)]
-    to: To,
+    to: ConnectOptions,
 }
 
 /// Commands available in the shell.
 #[derive(Parser, Debug)]
 #[command(name = "", no_binary_name = true, override_usage = "COMMAND [OPTIONS]", max_term_width = 100)]
-struct Line {
+struct ShellLine {
     #[command(subcommand)]
-    command: Typed,
+    command: ShellCommand,
 }
 
 #[derive(Subcommand, Debug)]
-enum Typed {
+enum ShellCommand {
     #[command(flatten)]
-    Client(With<Format>),
+    Client(CommandWithOptions<OutputFormat>),
     #[command(flatten)]
-    Own(OwnCommand),
+    Own(ShellBuiltin),
 }
 
 /// Whether the shell continues after a command.
 #[derive(PartialEq, Eq)]
-enum Next {
-    GoOn,
+enum ShellFlow {
+    Continue,
     Quit,
 }
 
 /// The current session, if any. Shared with tab completion.
-type Open = Rc<RefCell<Option<Connection>>>;
+type ShellConnection = Rc<RefCell<Option<ClientConnection>>>;
 /// Prints a line above the prompt.
-type Printer = Arc<Mutex<dyn FnMut(String) + Send>>;
+type ShellPrinter = Arc<Mutex<dyn FnMut(String) + Send>>;
 
-struct Running {
-    access: Access,
+struct ShellState {
+    access: ClientSettings,
     timeout_s: u32,
-    open: Open,
-    out: Output,
-    printer: Printer,
+    open: ShellConnection,
+    out: CommandOutput,
+    printer: ShellPrinter,
     /// True if watch events are printed (`printwatches`).
-    tells_changes: Arc<AtomicBool>,
+    print_watches: Arc<AtomicBool>,
     lines: Vec<String>,
 }
 
 /// Runs until the end of the input.
 pub fn run(shell: &Shell) -> Exit {
-    let printer: Printer = Arc::new(Mutex::new(|line: String| println!("{line}")));
+    let printer: ShellPrinter = Arc::new(Mutex::new(|line: String| println!("{line}")));
     let access = match shell.to.access() {
         Ok(access) => access,
         Err(error) => {
@@ -84,16 +84,16 @@ pub fn run(shell: &Shell) -> Exit {
             return error.exit();
         }
     };
-    let mut running = Running {
+    let mut running = ShellState {
         access,
         timeout_s: shell.to.timeout_s(),
-        open: Open::default(),
-        out: Output::new(false, true),
+        open: ShellConnection::default(),
+        out: CommandOutput::new(false, true),
         printer,
-        tells_changes: Arc::new(AtomicBool::new(true)),
+        print_watches: Arc::new(AtomicBool::new(true)),
         lines: Vec::new(),
     };
-    let done = if std::io::stdin().is_terminal() { running.by_hand() } else { running.script() };
+    let done = if std::io::stdin().is_terminal() { running.run_interactive() } else { running.run_script() };
     if let Some(connection) = running.open.take() {
         connection.close();
     }
@@ -106,12 +106,12 @@ pub fn run(shell: &Shell) -> Exit {
     }
 }
 
-impl Running {
-    fn script(&mut self) -> Result<(), CliError> {
+impl ShellState {
+    fn run_script(&mut self) -> Result<(), CliError> {
         for (number, line) in std::io::stdin().lock().lines().enumerate() {
             match self.execute(&line?) {
-                Ok(Next::GoOn) => {}
-                Ok(Next::Quit) => break,
+                Ok(ShellFlow::Continue) => {}
+                Ok(ShellFlow::Quit) => break,
                 Err(error) => {
                     tell_line!("line {}:", number + 1);
                     return Err(error);
@@ -121,12 +121,12 @@ impl Running {
         Ok(())
     }
 
-    fn by_hand(&mut self) -> Result<(), CliError> {
+    fn run_interactive(&mut self) -> Result<(), CliError> {
         self.connect()?;
         println!("Connected to {}. Type `help` for commands, Tab to complete commands and paths, Ctrl-D to exit.", self.access.server);
         let config = Config::builder().completion_type(CompletionType::List).history_ignore_dups(true).map_err(other)?.build();
-        let mut editor: Editor<Completion, FileHistory> = Editor::with_config(config).map_err(other)?;
-        editor.set_helper(Some(Completion::new(self.open.clone())));
+        let mut editor: Editor<ShellCompleter, FileHistory> = Editor::with_config(config).map_err(other)?;
+        editor.set_helper(Some(ShellCompleter::new(self.open.clone())));
         if let Ok(mut printer) = editor.create_external_printer() {
             // If the terminal cannot be written to, the event is dropped.
             self.printer = Arc::new(Mutex::new(move |line: String| drop(printer.print(line + "\n"))));
@@ -144,14 +144,14 @@ impl Running {
             match editor.readline(&format!("{}> ", self.access.server)) {
                 Ok(text) => {
                     let commands = commands(&text);
-                    for command in commands.iter().filter(|command| is_worth_keeping(command)) {
+                    for command in commands.iter().filter(|command| belongs_in_history(command)) {
                         editor.add_history_entry(command).map_err(other)?;
                         if let Some(file) = &history {
                             // Ignore failures, such as a read-only home directory.
                             let _ = editor.append_history(file);
                         }
                     }
-                    if matches!(self.execute_all(&commands), Next::Quit) {
+                    if matches!(self.execute_all(&commands), ShellFlow::Quit) {
                         return Ok(());
                     }
                 }
@@ -163,37 +163,37 @@ impl Running {
     }
 
     /// Runs the commands in order, continuing after errors. Ctrl-C cancels the rest.
-    fn execute_all(&mut self, commands: &[String]) -> Next {
+    fn execute_all(&mut self, commands: &[String]) -> ShellFlow {
         for command in commands {
             match self.execute(command) {
-                Ok(Next::Quit) => return Next::Quit,
-                Ok(Next::GoOn) => {}
+                Ok(ShellFlow::Quit) => return ShellFlow::Quit,
+                Ok(ShellFlow::Continue) => {}
                 Err(error) => eprintln!("{error}"),
             }
             if self.out.stop.swap(false, Ordering::Relaxed) {
                 break;
             }
         }
-        Next::GoOn
+        ShellFlow::Continue
     }
 
-    fn execute(&mut self, line: &str) -> Result<Next, CliError> {
+    fn execute(&mut self, line: &str) -> Result<ShellFlow, CliError> {
         let words = shlex::split(line).ok_or_else(|| CliError::Usage("unterminated quote".into()))?;
         if words.is_empty() {
-            return Ok(Next::GoOn);
+            return Ok(ShellFlow::Continue);
         }
         self.lines.push(line.into());
-        let typed = match Line::try_parse_from(with_two_dashes(words.into_iter().map(Into::into))) {
+        let typed = match ShellLine::try_parse_from(with_two_dashes(words.into_iter().map(Into::into))) {
             Ok(line) => line.command,
             Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
                 print!("{error}");
-                return Ok(Next::GoOn);
+                return Ok(ShellFlow::Continue);
             }
             Err(error) => return Err(CliError::Usage(error.to_string().trim_start_matches("error: ").trim_end().into())),
         };
         match typed {
-            Typed::Own(command) => self.execute_own(command),
-            Typed::Client(With { command, options }) => {
+            ShellCommand::Own(command) => self.execute_builtin(command),
+            ShellCommand::Client(CommandWithOptions { command, options }) => {
                 self.out.json = options.json;
                 self.connect()?;
                 let mut open = self.open.borrow_mut();
@@ -201,7 +201,7 @@ impl Running {
                 let done = explain(command.run(connection, &mut self.out), connection);
                 drop(open);
                 done.and(self.out.flush().map_err(CliError::from))?;
-                Ok(Next::GoOn)
+                Ok(ShellFlow::Continue)
             }
         }
     }
@@ -211,25 +211,25 @@ impl Running {
         if self.open.borrow().as_ref().is_some_and(|connection| !connection.is_over()) {
             return Ok(());
         }
-        let connection = Connection::open(&self.access, self.timeout_s)?;
+        let connection = ClientConnection::open(&self.access, self.timeout_s)?;
         *self.open.borrow_mut() = Some(connection);
         self.listen();
         Ok(())
     }
 
     fn listen(&self) {
-        let (printer, tells_changes) = (self.printer.clone(), self.tells_changes.clone());
+        let (printer, tells_changes) = (self.printer.clone(), self.print_watches.clone());
         if let Some(connection) = self.open.borrow().as_ref() {
             connection.listen(move |event| {
                 let line = match event {
-                    Event::Watch { .. } if !tells_changes.load(Ordering::Relaxed) => return,
-                    Event::Watch { kind, path } => format!("{} {path}", watch::name(*kind)),
-                    Event::Broken => "Connection lost; reconnecting.".into(),
-                    Event::Resumed => "Reconnected with the same session; its watches were lost.".into(),
-                    Event::Expired => {
+                    SessionEvent::Watch { .. } if !tells_changes.load(Ordering::Relaxed) => return,
+                    SessionEvent::Watch { kind, path } => format!("{} {path}", watch::name(*kind)),
+                    SessionEvent::Broken => "Connection lost; reconnecting.".into(),
+                    SessionEvent::Resumed => "Reconnected with the same session; its watches were lost.".into(),
+                    SessionEvent::Expired => {
                         "The session expired and its ephemeral nodes were deleted; the next command opens a new session.".into()
                     }
-                    Event::Signal(_) => return,
+                    SessionEvent::Signal(_) => return,
                 };
                 (printer.lock().expect("printing does not panic"))(line);
             });
@@ -257,7 +257,7 @@ fn commands(text: &str) -> Vec<String> {
 }
 
 /// Returns false for blank lines and for `addauth`, whose password must not reach the history file.
-fn is_worth_keeping(line: &str) -> bool {
+fn belongs_in_history(line: &str) -> bool {
     let command = line.split_whitespace().next();
     command.is_some_and(|command| !command.eq_ignore_ascii_case("addauth"))
 }
@@ -285,8 +285,8 @@ mod tests {
     #[test]
     fn passwords_are_not_kept() {
         for line in ["", "  ", "addauth digest a:b", " addAuth digest a:b"] {
-            assert!(!is_worth_keeping(line), "{line}");
+            assert!(!belongs_in_history(line), "{line}");
         }
-        assert!(is_worth_keeping("ls /addauth"));
+        assert!(belongs_in_history("ls /addauth"));
     }
 }

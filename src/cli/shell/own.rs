@@ -1,6 +1,6 @@
 //! Commands that exist only in the shell, because they act on its session or history.
 
-use super::{Next, Running};
+use super::{ShellFlow, ShellState};
 use crate::error::CliError;
 use crate::path;
 use clap::{Subcommand, ValueEnum};
@@ -8,7 +8,7 @@ use falconer_wire::request::Request;
 use std::sync::atomic::Ordering;
 
 #[derive(Subcommand, Debug)]
-pub enum OwnCommand {
+pub enum ShellBuiltin {
     /// Close the session and connect to another server.
     Connect {
         /// HOST:PORT,... Default: the current servers.
@@ -25,7 +25,7 @@ pub enum OwnCommand {
         #[arg(value_parser = path::node)]
         path: String,
         #[arg(short, long, value_enum, ignore_case = true, default_value = "persistent-recursive")]
-        mode: Mode,
+        mode: AddWatchModeArg,
     },
     /// Remove all watches from a node.
     #[command(alias = "removeWatches")]
@@ -35,7 +35,7 @@ pub enum OwnCommand {
     },
     /// Show or set whether watch events are printed.
     #[command(alias = "printWatches")]
-    Printwatches { value: Option<Switch> },
+    Printwatches { value: Option<OnOff> },
     /// List the command history.
     History,
     /// Run a command from the history again.
@@ -48,14 +48,14 @@ pub enum OwnCommand {
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Switch {
+pub enum OnOff {
     On,
     Off,
 }
 
 /// Mode of addWatch. The discriminants are the protocol's values.
 #[derive(ValueEnum, Clone, Copy, Debug)]
-pub enum Mode {
+pub enum AddWatchModeArg {
     /// Watch the node and its list of children.
     #[value(alias = "PERSISTENT")]
     Persistent,
@@ -67,49 +67,49 @@ pub enum Mode {
 /// The removeWatches type that matches every watch.
 const ANY: i32 = 3;
 
-impl Running {
-    pub(super) fn execute_own(&mut self, command: OwnCommand) -> Result<Next, CliError> {
+impl ShellState {
+    pub(super) fn execute_builtin(&mut self, command: ShellBuiltin) -> Result<ShellFlow, CliError> {
         match command {
-            OwnCommand::Connect { server } => {
+            ShellBuiltin::Connect { server } => {
                 self.close();
                 self.access.server = server.unwrap_or_else(|| self.access.server.clone());
                 self.connect()?;
             }
-            OwnCommand::Close => self.close(),
-            OwnCommand::Addauth { scheme, credentials } => {
+            ShellBuiltin::Close => self.close(),
+            ShellBuiltin::Addauth { scheme, credentials } => {
                 let auth = format!("{scheme}:{credentials}");
                 self.with_session(|session| session.authenticate(&auth))?;
                 // Also use the credentials for later sessions.
                 self.access.auth.push(auth);
             }
-            OwnCommand::Addwatch { path, mode } => self.with_session(|session| {
+            ShellBuiltin::Addwatch { path, mode } => self.with_session(|session| {
                 session.call(&Request::AddWatch { path: session.full_path(&path).into(), mode: mode as i32 }, &path).map(drop)
             })?,
-            OwnCommand::Removewatches { path } => self.with_session(|session| {
+            ShellBuiltin::Removewatches { path } => self.with_session(|session| {
                 session.call(&Request::RemoveWatches { path: session.full_path(&path).into(), kind: ANY }, &path).map(drop)
             })?,
-            OwnCommand::Printwatches { value: Some(value) } => self.tells_changes.store(value == Switch::On, Ordering::Relaxed),
-            OwnCommand::Printwatches { value: None } => {
-                println!("printwatches is {}", if self.tells_changes.load(Ordering::Relaxed) { "on" } else { "off" });
+            ShellBuiltin::Printwatches { value: Some(value) } => self.print_watches.store(value == OnOff::On, Ordering::Relaxed),
+            ShellBuiltin::Printwatches { value: None } => {
+                println!("printwatches is {}", if self.print_watches.load(Ordering::Relaxed) { "on" } else { "off" });
             }
-            OwnCommand::History => {
+            ShellBuiltin::History => {
                 for (number, line) in self.lines.iter().enumerate() {
                     println!("{number} - {line}");
                 }
             }
-            OwnCommand::Redo { number } => {
+            ShellBuiltin::Redo { number } => {
                 // Remove this `redo` from the history, so that it cannot repeat itself forever.
                 self.lines.pop();
                 let line = self.lines.get(number).cloned();
                 return self.execute(&line.ok_or_else(|| CliError::Usage(format!("the history has no line {number}")))?);
             }
-            OwnCommand::Version => println!("{}", env!("CARGO_PKG_VERSION")),
-            OwnCommand::Quit => return Ok(Next::Quit),
+            ShellBuiltin::Version => println!("{}", env!("CARGO_PKG_VERSION")),
+            ShellBuiltin::Quit => return Ok(ShellFlow::Quit),
         }
-        Ok(Next::GoOn)
+        Ok(ShellFlow::Continue)
     }
 
-    fn with_session(&mut self, act: impl FnOnce(&mut crate::connection::Connection) -> Result<(), CliError>) -> Result<(), CliError> {
+    fn with_session(&mut self, act: impl FnOnce(&mut crate::connection::ClientConnection) -> Result<(), CliError>) -> Result<(), CliError> {
         self.connect()?;
         act(self.open.borrow_mut().as_mut().expect("it was just opened"))
     }

@@ -19,53 +19,53 @@ const TEXT_BYTES_MAX: usize = 1 << 20;
 
 /// MAC key derived from the peer secret.
 #[derive(Clone)]
-pub struct Key([u8; 32]);
+pub struct ControlKey([u8; 32]);
 
-impl Key {
+impl ControlKey {
     /// Derives the key from the configuration. As for peer links, servers on loopback addresses need no secret.
-    pub fn of(config: &Config) -> Result<Key, String> {
+    pub fn of(config: &Config) -> Result<ControlKey, String> {
         let secret = config.ensemble.as_ref().and_then(|ensemble| ensemble.secret.as_ref());
         if secret.is_none() && config.links.tls.certificate.is_some() {
             return Err(
                 "takeover requires a peer secret in addition to certificates: set peerSecretFile (replication.peer_secret_file)".into()
             );
         }
-        Ok(Key(blake3::derive_key(CONTEXT, secret.map_or(&[], |secret| secret.bytes()))))
+        Ok(ControlKey(blake3::derive_key(CONTEXT, secret.map_or(&[], |secret| secret.bytes()))))
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Side {
+pub enum ControlRole {
     Asking,
     Answering,
 }
 
 /// One authenticated control connection.
-pub struct Channel {
+pub struct ControlChannel {
     stream: TcpStream,
-    side: Side,
+    side: ControlRole,
     key: [u8; 32],
     sent: u64,
     received: u64,
 }
 
-impl Channel {
+impl ControlChannel {
     /// Exchanges nonces and derives the connection's key. The caller must set the stream's timeouts.
-    pub fn open(mut stream: TcpStream, key: &Key, side: Side) -> io::Result<Channel> {
+    pub fn open(mut stream: TcpStream, key: &ControlKey, side: ControlRole) -> io::Result<ControlChannel> {
         let (mut own, mut theirs) = ([0; NONCE_BYTES], [0; NONCE_BYTES]);
         getrandom::fill(&mut own).map_err(Error::other)?;
         stream.set_nodelay(true)?;
         stream.write_all(&own)?;
         stream.read_exact(&mut theirs)?;
-        let nonces = if side == Side::Asking { [own, theirs] } else { [theirs, own] };
+        let nonces = if side == ControlRole::Asking { [own, theirs] } else { [theirs, own] };
         let key = *blake3::keyed_hash(&key.0, nonces.as_flattened()).as_bytes();
-        Ok(Channel { stream, side, key, sent: 0, received: 0 })
+        Ok(ControlChannel { stream, side, key, sent: 0, received: 0 })
     }
 
     pub fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
         let text = serde_json::to_vec(message)?;
         let mut frame = (text.len() as u32).to_le_bytes().to_vec();
-        frame.extend(self.proof(self.side, self.sent, &text).as_bytes());
+        frame.extend(self.mac(self.side, self.sent, &text).as_bytes());
         frame.extend(text);
         self.sent += 1;
         self.stream.write_all(&frame)
@@ -81,16 +81,16 @@ impl Channel {
         }
         let mut text = vec![0; len];
         self.stream.read_exact(&mut text)?;
-        let other = if self.side == Side::Asking { Side::Answering } else { Side::Asking };
+        let other = if self.side == ControlRole::Asking { ControlRole::Answering } else { ControlRole::Asking };
         // `blake3::Hash` compares in constant time.
-        if self.proof(other, self.received, &text) != proof {
+        if self.mac(other, self.received, &text) != proof {
             return Err(Error::other("MAC verification failed: the peer secret differs"));
         }
         self.received += 1;
         Ok(serde_json::from_slice(&text)?)
     }
 
-    fn proof(&self, side: Side, number: u64, text: &[u8]) -> blake3::Hash {
+    fn mac(&self, side: ControlRole, number: u64, text: &[u8]) -> blake3::Hash {
         let mut hash = blake3::Hasher::new_keyed(&self.key);
         hash.update(&[side as u8]).update(&number.to_le_bytes()).update(text);
         hash.finalize()
@@ -104,16 +104,16 @@ mod tests {
     use std::thread;
 
     fn talk(asking: &'static [u8], answering: &'static [u8]) -> io::Result<(String, String)> {
-        let key = |secret| Key(blake3::derive_key(CONTEXT, secret));
+        let key = |secret| ControlKey(blake3::derive_key(CONTEXT, secret));
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let answer = thread::spawn(move || {
-            let mut channel = Channel::open(listener.accept()?.0, &key(answering), Side::Answering)?;
+            let mut channel = ControlChannel::open(listener.accept()?.0, &key(answering), ControlRole::Answering)?;
             let asked: String = channel.receive()?;
             channel.send(&"fine")?;
             Ok::<_, Error>(asked)
         });
-        let mut channel = Channel::open(TcpStream::connect(address)?, &key(asking), Side::Asking)?;
+        let mut channel = ControlChannel::open(TcpStream::connect(address)?, &key(asking), ControlRole::Asking)?;
         channel.send(&"how are you?")?;
         let answered = channel.receive();
         Ok((answer.join().expect("it does not panic")?, answered?))

@@ -1,9 +1,12 @@
-//! Connection to the old ensemble's leader. Finds the leader, moves bytes between its peer port and the [`Follower`] state machine, and
+//! Connection to the old ensemble's leader. Finds the leader, moves bytes between its peer port and the [`ZkFollower`] state machine, and
 //! reconnects when the connection ends. All protocol decisions are the state machine's.
 
-use super::old::Old;
-use super::standing::Standing;
-use falconer_core::zookeeper::{Broken, Damage, Fault, Follower, Input, Mark, Packet, Phase, Vow, read_streamed};
+use super::old::OldEnsemble;
+use super::standing::ShadowStatus;
+use falconer_core::zookeeper::{
+    CutoverState, TakeoverMarker, ZkFollower, ZkInput, ZkLeaderPacket, ZkLinkError, ZkLinkPhase, ZkReadError, ZkReadErrorKind,
+    read_streamed,
+};
 use falconer_runtime::config::Config;
 use falconer_wire::members::Member;
 use std::convert::Infallible;
@@ -14,9 +17,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Base of the server ids used towards ZooKeeper. Voter ids end at 255; using one would make this server's acks count towards the quorum.
-const FIRST_NUMBER: i64 = 1 << 32;
+const LEARNER_ID_BASE: i64 = 1 << 32;
 /// Connect and handshake timeout. A non-leader refuses immediately; a hung server accepts and stays silent.
-const DIAL_PATIENCE: Duration = Duration::from_secs(1);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay between passes over the old voters.
 const DIAL_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum backoff for a server that accepts connections but does not respond as a leader.
@@ -28,9 +31,9 @@ const SILENT_TICKS: u32 = 2;
 
 /// Reason why the connection to the leader ended.
 #[derive(Debug, thiserror::Error)]
-enum End {
+enum ZkLeaderLinkEnd {
     #[error(transparent)]
-    Broken(#[from] Broken),
+    Broken(#[from] ZkLinkError),
     #[error("the connection was closed or timed out")]
     Gone,
     #[error("the cutover barrier was reached")]
@@ -39,50 +42,61 @@ enum End {
     Io(#[from] Error),
 }
 
-impl From<Damage> for End {
-    fn from(damage: Damage) -> End {
-        if matches!(damage.fault, Fault::Early | Fault::Unreadable(_)) { End::Gone } else { End::Broken(damage.into()) }
+impl From<ZkReadError> for ZkLeaderLinkEnd {
+    fn from(damage: ZkReadError) -> ZkLeaderLinkEnd {
+        if matches!(damage.fault, ZkReadErrorKind::Early | ZkReadErrorKind::Unreadable(_)) {
+            ZkLeaderLinkEnd::Gone
+        } else {
+            ZkLeaderLinkEnd::Broken(damage.into())
+        }
     }
 }
 
 /// Replication state, shared with the threads that serve control requests and relay clients.
-pub struct Link {
-    old: Old,
+pub struct ZkLeaderLink {
+    old: OldEnsemble,
     /// Id of this new server.
     server: u16,
     client_port: u16,
     /// Settings of this server that would break the old ensemble's clients.
-    losses: Vec<String>,
-    inner: Mutex<Inner>,
+    incompatibilities: Vec<String>,
+    inner: Mutex<ZkLeaderLinkState>,
     changed: Condvar,
 }
 
-struct Inner {
-    follower: Follower,
+struct ZkLeaderLinkState {
+    follower: ZkFollower,
     socket: Option<TcpStream>,
     /// The old server that is, or was last, followed.
     leader: Option<u16>,
-    heard: Instant,
-    trouble: Option<String>,
+    last_received: Instant,
+    last_error: Option<String>,
     /// True after the replicated state has been handed over; following is paused.
-    rests: bool,
+    handed_over: bool,
 }
 
-impl Link {
+impl ZkLeaderLink {
     /// `config` is the configuration of this new server.
-    pub fn new(old: Old, config: &Config) -> Link {
-        let inner = Inner { follower: Follower::default(), socket: None, leader: None, heard: Instant::now(), trouble: None, rests: false };
+    pub fn new(old: OldEnsemble, config: &Config) -> ZkLeaderLink {
+        let inner = ZkLeaderLinkState {
+            follower: ZkFollower::default(),
+            socket: None,
+            leader: None,
+            last_received: Instant::now(),
+            last_error: None,
+            handed_over: false,
+        };
         let (server, client_port, losses) = (config.server.id, config.client.port, old.losses(config));
-        Link { old, server, client_port, losses, inner: Mutex::new(inner), changed: Condvar::new() }
+        ZkLeaderLink { old, server, client_port, incompatibilities: losses, inner: Mutex::new(inner), changed: Condvar::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, ZkLeaderLinkState> {
         self.inner.lock().expect("the link lock is not poisoned")
     }
 
     /// Follows the current leader of the old ensemble. Never returns.
     pub fn run(&self) -> ! {
-        let mut doors: Vec<(&Member, Pace)> = self.old.voters().map(|server| (server, Pace::new(Instant::now()))).collect();
+        let mut doors: Vec<(&Member, DialBackoff)> = self.old.voters().map(|server| (server, DialBackoff::new(Instant::now()))).collect();
         loop {
             thread::sleep(DIAL_PAUSE);
             for (server, pace) in &mut doors {
@@ -92,7 +106,7 @@ impl Link {
                 // A non-leader refuses the connection without logging it.
                 let Ok(socket) = connect(server) else { continue };
                 let Err(end) = self.follow(server, &socket);
-                let has_led = self.leave(server, &end);
+                let has_led = self.on_disconnect(server, &end);
                 pace.note(has_led, Instant::now());
             }
         }
@@ -100,38 +114,38 @@ impl Link {
 
     /// Cleans up after a connection ends, and returns true if the server had acted as leader. After a barrier, blocks until the switch
     /// attempt is released.
-    fn leave(&self, server: &Member, end: &End) -> bool {
+    fn on_disconnect(&self, server: &Member, end: &ZkLeaderLinkEnd) -> bool {
         let mut inner = self.lock();
         inner.socket = None;
-        let has_led = inner.follower.phase() > Phase::Greeting;
+        let has_led = inner.follower.phase() > ZkLinkPhase::Greeting;
         let name = format!("server {} ({})", server.id, server.host);
         if has_led {
             tracing::warn!(peer = server.id, address = %server.host, error = %end, "connection to the ZooKeeper leader ended");
-            inner.trouble = Some(end.to_string());
+            inner.last_error = Some(end.to_string());
         } else {
-            inner.trouble = Some(format!("old {name} accepts connections but does not respond; it may require TLS or SASL: {end}"));
+            inner.last_error = Some(format!("old {name} accepts connections but does not respond; it may require TLS or SASL: {end}"));
         }
         if inner.follower.barrier().is_none() {
             inner.follower.hang_up();
         }
-        if matches!(end, End::Broken(broken) if broken.needs_new_copy()) {
+        if matches!(end, ZkLeaderLinkEnd::Broken(broken) if broken.needs_new_copy()) {
             tracing::error!("discarding the replicated data and starting a new copy");
-            inner.follower = Follower::default();
+            inner.follower = ZkFollower::default();
         }
-        let ended = |inner: &mut Inner| inner.rests || inner.follower.barrier().is_some();
+        let ended = |inner: &mut ZkLeaderLinkState| inner.handed_over || inner.follower.barrier().is_some();
         drop(self.changed.wait_while(inner, ended).expect("the link lock is not poisoned"));
         has_led
     }
 
     /// Follows `server` until the connection ends or a barrier is reached.
-    fn follow(&self, server: &Member, mut socket: &TcpStream) -> Result<Infallible, End> {
-        let mut input = Input::new(socket.try_clone()?);
+    fn follow(&self, server: &Member, mut socket: &TcpStream) -> Result<Infallible, ZkLeaderLinkEnd> {
+        let mut input = ZkInput::new(socket.try_clone()?);
         let mut inner = self.lock();
-        inner.follower.dial(FIRST_NUMBER + i64::from(self.server));
+        inner.follower.dial(LEARNER_ID_BASE + i64::from(self.server));
         socket.write_all(&inner.follower.outgoing())?;
         drop(inner);
         loop {
-            let packet = Packet::read(&mut input)?;
+            let packet = ZkLeaderPacket::read(&mut input)?;
             let mut inner = self.lock();
             let before = inner.follower.phase();
             if let Some(zxid) = inner.follower.take(packet)? {
@@ -140,80 +154,80 @@ impl Link {
                 inner = self.lock();
                 inner.follower.install(tree, zxid);
             }
-            inner.heard = Instant::now();
+            inner.last_received = Instant::now();
             if inner.follower.phase() != before {
-                self.enter(&mut inner, server, socket)?;
+                self.on_phase_change(&mut inner, server, socket)?;
             }
             if input.is_drained() {
                 socket.write_all(&inner.follower.outgoing())?;
             }
             if inner.follower.barrier().is_some() {
-                return Err(End::Barrier);
+                return Err(ZkLeaderLinkEnd::Barrier);
             }
         }
     }
 
     /// Updates the read timeout and status after the follower changes phase.
-    fn enter(&self, inner: &mut Inner, server: &Member, socket: &TcpStream) -> io::Result<()> {
+    fn on_phase_change(&self, inner: &mut ZkLeaderLinkState, server: &Member, socket: &TcpStream) -> io::Result<()> {
         let tick = Duration::from_millis(self.old.tick_ms);
         match inner.follower.phase() {
-            Phase::CatchingUp => {
+            ZkLinkPhase::CatchingUp => {
                 (inner.leader, inner.socket) = (Some(server.id), Some(socket.try_clone()?));
                 socket.set_read_timeout(Some(tick * CATCH_UP_TICKS))
             }
-            Phase::Following => {
-                inner.trouble = None;
+            ZkLinkPhase::Following => {
+                inner.last_error = None;
                 let (epoch, committed) = (inner.follower.epoch(), inner.follower.committed());
                 tracing::info!(peer = server.id, address = %server.host, epoch, zxid = %committed, "following the ZooKeeper leader");
                 socket.set_read_timeout(Some(tick * SILENT_TICKS))
             }
-            Phase::Apart | Phase::Greeting => Ok(()),
+            ZkLinkPhase::Apart | ZkLinkPhase::Greeting => Ok(()),
         }
     }
 
     // ---- Called from other threads
 
     /// Returns this server's status, given its cutover state `vow`.
-    pub fn standing(&self, vow: Vow) -> Standing {
+    pub fn standing(&self, vow: CutoverState) -> ShadowStatus {
         let inner = self.lock();
         let follower = &inner.follower;
-        Standing {
+        ShadowStatus {
             vow,
             phase: follower.phase(),
             leader: inner.leader,
             epoch: follower.epoch(),
             committed: follower.committed(),
             behind: follower.behind(),
-            silent_ms: inner.heard.elapsed().as_millis() as u64,
+            silent_ms: inner.last_received.elapsed().as_millis() as u64,
             checked: follower.checked(),
             digest: follower.tree().digest(),
             nodes: follower.tree().nodes().len(),
             sessions: follower.tree().sessions().len(),
-            trouble: inner.trouble.clone(),
+            trouble: inner.last_error.clone(),
             old: self.old.members.to_string(),
             listed: String::from_utf8_lossy(follower.members()).into_owned(),
             tick_ms: self.old.tick_ms,
             client_port: self.client_port,
-            losses: self.losses.clone(),
+            losses: self.incompatibilities.clone(),
             proof: follower.proof(),
             barrier: follower.barrier(),
         }
     }
 
     /// Sends a marker request to the old leader.
-    pub fn request(&self, mark: Mark, attempt: i64) -> Result<(), String> {
+    pub fn request(&self, mark: TakeoverMarker, attempt: i64) -> Result<(), String> {
         let inner = self.lock();
-        let socket = inner.socket.as_ref().filter(|_| inner.follower.phase() == Phase::Following).ok_or("not following a leader")?;
+        let socket = inner.socket.as_ref().filter(|_| inner.follower.phase() == ZkLinkPhase::Following).ok_or("not following a leader")?;
         { socket }.write_all(&mark.request(attempt)).map_err(|error| error.to_string())
     }
 
-    /// Hands over the state at this attempt's barrier. Following pauses until [`Link::resume`].
-    pub fn take_over(&self, attempt: i64) -> Result<Follower, String> {
+    /// Hands over the state at this attempt's barrier. Following pauses until [`ZkLeaderLink::resume`].
+    pub fn take_over(&self, attempt: i64) -> Result<ZkFollower, String> {
         let mut inner = self.lock();
         if inner.follower.barrier().is_none_or(|barrier| barrier.attempt != attempt) {
             return Err("the cutover barrier has not been received".into());
         }
-        inner.rests = true;
+        inner.handed_over = true;
         Ok(std::mem::take(&mut inner.follower))
     }
 
@@ -221,7 +235,7 @@ impl Link {
     pub fn resume(&self) {
         let mut inner = self.lock();
         inner.follower.end_attempt();
-        inner.rests = false;
+        inner.handed_over = false;
         self.changed.notify_all();
     }
 
@@ -235,14 +249,14 @@ impl Link {
 }
 
 /// Exponential backoff for one old server. Each failed handshake adds lines to that server's log, so the delay doubles every time.
-struct Pace {
+struct DialBackoff {
     pause: Duration,
     next: Instant,
 }
 
-impl Pace {
-    fn new(now: Instant) -> Pace {
-        Pace { pause: DIAL_PAUSE, next: now }
+impl DialBackoff {
+    fn new(now: Instant) -> DialBackoff {
+        DialBackoff { pause: DIAL_PAUSE, next: now }
     }
 
     fn is_due(&self, now: Instant) -> bool {
@@ -258,14 +272,14 @@ impl Pace {
 
 fn connect(server: &Member) -> io::Result<TcpStream> {
     let address = (server.host.as_str(), server.peer_port).to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
-    let socket = TcpStream::connect_timeout(&address, DIAL_PATIENCE)?;
+    let socket = TcpStream::connect_timeout(&address, DIAL_TIMEOUT)?;
     // On the same machine, connecting to a closed port can result in a TCP self-connect.
     if socket.local_addr()? == socket.peer_addr()? {
         return Err(ErrorKind::ConnectionRefused.into());
     }
     socket.set_nodelay(true)?;
-    socket.set_read_timeout(Some(DIAL_PATIENCE))?;
-    socket.set_write_timeout(Some(DIAL_PATIENCE))?;
+    socket.set_read_timeout(Some(DIAL_TIMEOUT))?;
+    socket.set_write_timeout(Some(DIAL_TIMEOUT))?;
     Ok(socket)
 }
 
@@ -276,7 +290,7 @@ mod tests {
     #[test]
     fn who_does_not_answer_is_left_alone() {
         let begin = Instant::now();
-        let (mut pace, mut dialed) = (Pace::new(begin), 0);
+        let (mut pace, mut dialed) = (DialBackoff::new(begin), 0);
         for now in (0..10_000).map(|ms| begin + Duration::from_millis(ms)) {
             if pace.is_due(now) {
                 dialed += 1;

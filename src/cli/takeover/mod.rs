@@ -16,11 +16,11 @@ mod switch;
 use crate::Exit;
 use crate::output::print;
 use clap::{Args, Subcommand};
-use falconer_core::zookeeper::{Mark, Right};
-use falconer_runtime::config::{self, Config, EnsembleConfig, Sources};
+use falconer_core::zookeeper::{ServingEnsemble, TakeoverMarker};
+use falconer_runtime::config::{self, Config, ConfigSources, EnsembleConfig};
 use falconer_runtime::logging::tell_line;
 use falconer_wire::members::Member;
-use new::{New, is_served, status_command};
+use new::{NewEnsembleArgs, is_served, status_command};
 use serde::{Deserialize, Serialize};
 use standing::{obstacles, page};
 use std::collections::BTreeSet;
@@ -28,61 +28,61 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Timeout for each step of a control request.
-const PATIENCE: Duration = Duration::from_secs(1);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Migrate from a running ZooKeeper ensemble.
 #[derive(Args, Debug)]
 pub struct Takeover {
     #[command(subcommand)]
-    step: Step,
+    step: TakeoverCommand,
 }
 
 #[derive(Subcommand, Debug)]
-enum Step {
-    Shadow(shadow::Shadow),
+enum TakeoverCommand {
+    Shadow(shadow::ShadowArgs),
     /// Show the replication status of the new servers and any problems.
-    Status(New),
+    Status(NewEnsembleArgs),
     /// List everything that prevents a switch.
-    Check(New),
-    Switch(switch::Switch),
+    Check(NewEnsembleArgs),
+    Switch(switch::SwitchArgs),
     /// Abort an interrupted switch; the new servers resume following the old ensemble.
-    Abort(New),
+    Abort(NewEnsembleArgs),
 }
 
 /// A control request to a shadow server. Unless noted otherwise, the response is `Result<(), String>`.
 #[derive(Clone, Copy, Serialize, Deserialize, Debug)]
-enum Question {
+enum ControlRequest {
     /// Return the server's [`standing::Standing`].
     Standing,
     /// Join this switch attempt.
     Begin { attempt: i64 },
     /// Send this marker request to the old leader.
-    Mark { mark: Mark, attempt: i64 },
+    Mark { mark: TakeoverMarker, attempt: i64 },
     /// Write the state at this attempt's barrier to disk.
     Write { attempt: i64 },
     /// Durably commit to serving. Once a majority has done so, the switch cannot be undone.
     Seal { attempt: i64 },
     /// Start serving; a majority has committed.
     Open { attempt: i64 },
-    /// Leave the attempt and follow the old ensemble again, if still possible. Returns the resulting [`falconer_core::zookeeper::Vow`]. `decided`
+    /// Leave the attempt and follow the old ensemble again, if still possible. Returns the resulting [`falconer_core::zookeeper::CutoverState`]. `decided`
     /// means that the attempt is known to have failed, so even a committed server may leave it.
     Release { attempt: i64, decided: bool },
 }
 
-type Failed = (Exit, String);
+type TakeoverFailure = (Exit, String);
 
-fn failed(error: impl ToString) -> Failed {
+fn failed(error: impl ToString) -> TakeoverFailure {
     (Exit::Failed, error.to_string())
 }
 
 /// Runs a `takeover` subcommand. `status` and `check` exit with 0 only if they find no problems.
 pub fn run(takeover: &Takeover) -> Exit {
     let done = match &takeover.step {
-        Step::Shadow(shadow) => shadow.run(),
-        Step::Status(new) => new.status(),
-        Step::Check(new) => new.check(),
-        Step::Switch(switch) => switch.run(),
-        Step::Abort(new) => new.abort(),
+        TakeoverCommand::Shadow(shadow) => shadow.run(),
+        TakeoverCommand::Status(new) => new.status(),
+        TakeoverCommand::Check(new) => new.check(),
+        TakeoverCommand::Switch(switch) => switch.run(),
+        TakeoverCommand::Abort(new) => new.abort(),
     };
     done.unwrap_or_else(|(exit, text)| {
         tell_line!("{text}");
@@ -91,8 +91,8 @@ pub fn run(takeover: &Takeover) -> Exit {
 }
 
 /// Loads a new server's configuration and its ensemble section.
-fn load(file: &Path) -> Result<(Config, EnsembleConfig), Failed> {
-    let sources = Sources { file: Some(file.to_path_buf()), ..Sources::default() };
+fn load(file: &Path) -> Result<(Config, EnsembleConfig), TakeoverFailure> {
+    let sources = ConfigSources { file: Some(file.to_path_buf()), ..ConfigSources::default() };
     let config = config::load(&sources).map_err(|error| (Exit::Usage, error.to_string()))?.config;
     let ensemble = config.ensemble.clone().ok_or_else(|| {
         let what = "no servers are listed (server.N); for a single server, list it and set standaloneEnabled=false";
@@ -101,8 +101,8 @@ fn load(file: &Path) -> Result<(Config, EnsembleConfig), Failed> {
     Ok((config, ensemble))
 }
 
-impl New {
-    fn status(&self) -> Result<Exit, Failed> {
+impl NewEnsembleArgs {
+    fn status(&self) -> Result<Exit, TakeoverFailure> {
         let new = self.load()?;
         let found = new.survey();
         let (text, wrong) = match new.done(&found) {
@@ -113,7 +113,7 @@ impl New {
         Ok(if wrong.is_empty() { Exit::Clean } else { Exit::Failed })
     }
 
-    fn check(&self) -> Result<Exit, Failed> {
+    fn check(&self) -> Result<Exit, TakeoverFailure> {
         let new = self.load()?;
         match switch::plan(&new.survey(), &new) {
             Ok(plan) => {
@@ -124,7 +124,7 @@ impl New {
         }
     }
 
-    fn abort(&self) -> Result<Exit, Failed> {
+    fn abort(&self) -> Result<Exit, TakeoverFailure> {
         let new = self.load()?;
         let found = new.survey();
         let vows = || found.iter().map(|found| (found.member, found.standing.as_ref().ok().map(|standing| standing.vow)));
@@ -133,8 +133,8 @@ impl New {
         for attempt in attempts {
             right = new.end(attempt);
         }
-        if right != Right::Old {
-            return Err(failed(no_way_back(right, &new.client_addresses(&found))));
+        if right != ServingEnsemble::Old {
+            return Err(failed(cannot_roll_back_message(right, &new.client_addresses(&found))));
         }
         print("the new servers are following the old ensemble again; restart any old servers that were stopped\n", Exit::Clean);
         Ok(Exit::Clean)
@@ -142,9 +142,9 @@ impl New {
 }
 
 /// Explains why the old servers must not be restarted. `addresses` are the new servers' client addresses.
-fn no_way_back(right: Right, addresses: &[String]) -> String {
+fn cannot_roll_back_message(right: ServingEnsemble, addresses: &[String]) -> String {
     let look = status_command(addresses);
-    if right == Right::New || is_served(addresses) {
+    if right == ServingEnsemble::New || is_served(addresses) {
         return format!(
             "too late to roll back: the new servers are serving clients or are about to. DO NOT START THE OLD SERVERS: they \
              will not have the new writes. Check the new servers with {look}"

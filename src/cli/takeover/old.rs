@@ -14,7 +14,7 @@ const SESSION_MAX: u64 = 20;
 
 /// Membership and client-visible limits of the old ensemble.
 #[derive(Clone, Debug)]
-pub struct Old {
+pub struct OldEnsemble {
     pub members: Members,
     /// The old ensemble's `tickTime`.
     pub tick_ms: u64,
@@ -24,15 +24,15 @@ pub struct Old {
     session_ms_max: u64,
 }
 
-impl Old {
+impl OldEnsemble {
     /// Reads the zoo.cfg of any old server, and its dynamic configuration file if it has one.
-    pub fn read(file: &Path) -> Result<Old, String> {
+    pub fn read(file: &Path) -> Result<OldEnsemble, String> {
         let text = read(file).map_err(|error| format!("{error}; expected the zoo.cfg of one of the old servers"))?;
-        let settings = Settings { name: file.display().to_string(), values: java_properties(&text) };
+        let settings = OldZooCfg { name: file.display().to_string(), values: java_properties(&text) };
         let members = settings.members(file)?;
-        settings.refuse_closed()?;
+        settings.ensure_followable()?;
         let tick_ms = settings.number("tickTime")?.unwrap_or(TICK_MS);
-        Ok(Old {
+        Ok(OldEnsemble {
             members,
             tick_ms,
             local_sessions: settings.is_on("localSessionsEnabled"),
@@ -74,12 +74,12 @@ impl Old {
 }
 
 /// A parsed zoo.cfg.
-struct Settings {
+struct OldZooCfg {
     name: String,
     values: BTreeMap<String, String>,
 }
 
-impl Settings {
+impl OldZooCfg {
     /// Returns `None` if the key is absent or -1, which selects the default.
     fn number(&self, key: &str) -> Result<Option<u64>, String> {
         let Some(value) = self.values.get(key).map(|value| value.trim()).filter(|value| *value != "-1") else { return Ok(None) };
@@ -92,7 +92,7 @@ impl Settings {
     }
 
     /// Fails if the old servers require TLS or SASL from their followers.
-    fn refuse_closed(&self) -> Result<(), String> {
+    fn ensure_followable(&self) -> Result<(), String> {
         let closed = match () {
             () if self.is_on("sslQuorum") && !self.is_on("portUnification") => "sslQuorum",
             () if self.is_on("quorum.auth.serverRequireSasl") => "quorum.auth.serverRequireSasl",
@@ -142,12 +142,12 @@ mod tests {
     use super::*;
     use falconer_runtime::config;
 
-    fn read_text(text: &str, dynamic: &str) -> Result<Old, String> {
+    fn read_text(text: &str, dynamic: &str) -> Result<OldEnsemble, String> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("zoo.cfg");
         fs::write(&file, text).unwrap();
         fs::write(dir.path().join("list"), dynamic).unwrap();
-        Old::read(&file)
+        OldEnsemble::read(&file)
     }
 
     #[test]
@@ -175,7 +175,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let file = dir.path().join("new.cfg");
             fs::write(&file, format!("dataDir={}\n{new}", dir.path().display())).unwrap();
-            let new = config::load(&config::Sources { file: Some(file), ..Default::default() }).unwrap().config;
+            let new = config::load(&config::ConfigSources { file: Some(file), ..Default::default() }).unwrap().config;
             read_text(&format!("{servers}{text}"), "").unwrap().losses(&new)
         };
         assert_eq!(losses("", "tickTime=2000\n"), [""; 0]);
@@ -192,7 +192,7 @@ mod tests {
         assert!(secured("sslQuorum=true\n").unwrap_err().contains("sslQuorum"));
         assert!(secured("sslQuorum=true\nportUnification=true\n").is_ok());
         assert!(secured("quorum.auth.serverRequireSasl=true\n").unwrap_err().contains("serverRequireSasl"));
-        assert!(Old::read(Path::new("zk1,zk2,zk3")).unwrap_err().contains("the zoo.cfg of one of the old servers"));
+        assert!(OldEnsemble::read(Path::new("zk1,zk2,zk3")).unwrap_err().contains("the zoo.cfg of one of the old servers"));
         assert!(read_text("clientPort=2181\n", "").unwrap_err().contains("falconer import"));
         assert!(read_text("server.1=zk1\n", "").unwrap_err().contains("server.1=zk1"));
         assert!(read_text("tickTime=soon\nserver.1=zk1:1:2\n", "").unwrap_err().contains("tickTime"));

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// Polling interval.
 pub const PAUSE: Duration = Duration::from_millis(2);
 /// Timeout for an old server to accept or refuse a connection.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to hold an idle connection. ZooKeeper closes one without a handshake after 10 s.
 const WATCH_FOR: Duration = Duration::from_secs(5);
 
@@ -23,7 +23,7 @@ const WATCH_FOR: Duration = Duration::from_secs(5);
 
 /// Result of probing a remote server's ports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Sight {
+pub enum ProbedState {
     /// All ports refuse connections.
     Gone,
     /// No response: the machine is down or unreachable from here.
@@ -31,33 +31,33 @@ pub enum Sight {
     Runs,
 }
 
-pub fn look_at(server: &Member) -> Sight {
+pub fn look_at(server: &Member) -> ProbedState {
     let ports = server.client_port.into_iter().chain([server.election_port]);
-    ports.map(|port| look_at_port(&server.host, port)).max().expect("there is one port")
+    ports.map(|port| probe_port(&server.host, port)).max().expect("there is one port")
 }
 
 /// Probes all servers in parallel.
-pub fn look_at_all(servers: &[Member]) -> Vec<(&Member, Sight)> {
+pub fn look_at_all(servers: &[Member]) -> Vec<(&Member, ProbedState)> {
     thread::scope(|scope| {
         let looks: Vec<_> = servers.iter().map(|server| scope.spawn(move || (server, look_at(server)))).collect();
         looks.into_iter().map(|look| look.join().expect("the probe thread does not panic")).collect()
     })
 }
 
-fn look_at_port(host: &str, port: u16) -> Sight {
+fn probe_port(host: &str, port: u16) -> ProbedState {
     let address = (host, port).to_socket_addrs().ok().and_then(|mut found| found.next());
-    match address.map(|address| TcpStream::connect_timeout(&address, CONNECT_PATIENCE)) {
+    match address.map(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)) {
         // On the same machine, connecting to a closed port can result in a TCP self-connect.
-        Some(Ok(stream)) if stream.local_addr().ok() == stream.peer_addr().ok() => Sight::Gone,
-        Some(Ok(_)) => Sight::Runs,
-        Some(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Sight::Gone,
-        _ => Sight::Silent,
+        Some(Ok(stream)) if stream.local_addr().ok() == stream.peer_addr().ok() => ProbedState::Gone,
+        Some(Ok(_)) => ProbedState::Runs,
+        Some(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => ProbedState::Gone,
+        _ => ProbedState::Silent,
     }
 }
 
 /// Blocks until the server is gone. Holds an idle connection, which closes as soon as the process exits.
 pub fn watch_until_gone(server: &Member) {
-    while look_at(server) != Sight::Gone {
+    while look_at(server) != ProbedState::Gone {
         let address = (server.host.as_str(), server.client_port.unwrap_or_default());
         if let Ok(mut stream) = TcpStream::connect(address) {
             // Probe again whatever the outcome.

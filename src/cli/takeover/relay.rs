@@ -1,7 +1,7 @@
 //! TCP proxy from a new server's client port to the old ensemble, so that clients can move to the new addresses well before the switch.
 //! Forwards bytes without parsing them.
 
-use super::link::Link;
+use super::link::ZkLeaderLink;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,21 +13,21 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 /// Connect timeout, after which the next old server is tried.
-const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of proxied clients. Each uses two sockets.
 const CLIENTS_MAX: usize = 20_000;
 /// Delay after a failed accept, which usually means that file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Starts a thread that proxies clients from `address` until the process exits.
-pub fn start(address: SocketAddr, link: Arc<Link>) -> io::Result<()> {
+pub fn start(address: SocketAddr, link: Arc<ZkLeaderLink>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = runtime.block_on(TcpListener::bind(address))?;
     thread::Builder::new().name("relay".into()).spawn(move || runtime.block_on(accept(listener, link)))?;
     Ok(())
 }
 
-async fn accept(listener: TcpListener, link: Arc<Link>) {
+async fn accept(listener: TcpListener, link: Arc<ZkLeaderLink>) {
     let places = Arc::new(Semaphore::new(CLIENTS_MAX));
     loop {
         let place = places.clone().acquire_owned().await.expect("it is never closed");
@@ -49,7 +49,7 @@ async fn accept(listener: TcpListener, link: Arc<Link>) {
 
 async fn relay(mut client: TcpStream, addresses: Vec<(String, u16)>) {
     for address in addresses {
-        let Ok(Ok(mut server)) = timeout(CONNECT_PATIENCE, TcpStream::connect(address)).await else { continue };
+        let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await else { continue };
         let (Ok(()), Ok(())) = (client.set_nodelay(true), server.set_nodelay(true)) else { return };
         // Either side may disconnect at any time; the client then reconnects.
         let _ = copy_bidirectional(&mut client, &mut server).await;

@@ -7,18 +7,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Maximum time to wait for the last lines to be written.
-const PATIENCE: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub struct Report {
+pub struct SwitchReport {
     begin: Instant,
     lines: Sender<String>,
     /// Disconnects when the writer thread exits.
     writes: Receiver<()>,
 }
 
-impl Report {
+impl SwitchReport {
     /// Starts the thread that writes to standard output.
-    pub fn begin() -> Report {
+    pub fn begin() -> SwitchReport {
         let (lines, to_write) = mpsc::channel::<String>();
         let (alive, writes) = mpsc::channel::<()>();
         thread::spawn(move || {
@@ -26,7 +26,7 @@ impl Report {
             to_write.iter().for_each(|line| drop(io::stdout().write_all(line.as_bytes())));
             drop(alive);
         });
-        Report { begin: Instant::now(), lines, writes }
+        SwitchReport { begin: Instant::now(), lines, writes }
     }
 
     pub fn say(&self, what: &str) {
@@ -37,6 +37,6 @@ impl Report {
     /// Waits briefly for the remaining lines to be written.
     pub fn end(self) {
         drop(self.lines);
-        let _ = self.writes.recv_timeout(PATIENCE);
+        let _ = self.writes.recv_timeout(FLUSH_TIMEOUT);
     }
 }

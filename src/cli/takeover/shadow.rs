@@ -1,17 +1,17 @@
 //! `falconer takeover shadow`: runs a new server from its initial copy until the switch. It handles control requests, and finally executes
 //! `falconer serve`.
 
-use super::channel::{Channel, Key, Side};
-use super::link::Link;
-use super::new::Servers;
-use super::old::Old;
-use super::{Failed, PATIENCE, Question, failed, load, relay};
+use super::channel::{ControlChannel, ControlKey, ControlRole};
+use super::link::ZkLeaderLink;
+use super::new::NewEnsemble;
+use super::old::OldEnsemble;
+use super::{CONTROL_TIMEOUT, ControlRequest, TakeoverFailure, failed, load, relay};
 use crate::Exit;
 use crate::imported::store;
-use crate::new_data_dir::{NewDataDirError, Stored, prepare, take_back};
+use crate::new_data_dir::{NewDataDirError, UnsealedDataDir, prepare, take_back};
 use clap::Args;
 use falconer_core::log::recovery::{self, RecoveryError};
-use falconer_core::zookeeper::{History, Vow};
+use falconer_core::zookeeper::{CutoverState, ZkHistory};
 use falconer_runtime::logging;
 use falconer_runtime::os::files::FileDisk;
 use falconer_runtime::raise_open_files;
@@ -25,13 +25,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 
 /// Maximum number of control connections; further ones are closed.
-const ASKING_MAX: usize = 64;
+const CONTROL_CONNECTIONS_MAX: usize = 64;
 
 /// Replicate the old ensemble as a non-voting follower.
 ///
 /// Keeps a copy of the data in memory and proxies clients to the old servers. Can be stopped at any time.
 #[derive(Args, Debug)]
-pub struct Shadow {
+pub struct ShadowArgs {
     /// Configuration file that this server will use after the switch.
     config: PathBuf,
     /// The zoo.cfg of one of the old servers.
@@ -39,12 +39,12 @@ pub struct Shadow {
     from: PathBuf,
 }
 
-impl Shadow {
+impl ShadowArgs {
     /// Runs the shadow server. Returns only on error.
-    pub fn run(&self) -> Result<Exit, Failed> {
+    pub fn run(&self) -> Result<Exit, TakeoverFailure> {
         let (config, ensemble) = load(&self.config)?;
-        let new = Servers::of(&config, &ensemble)?;
-        let old = Old::read(&self.from).map_err(|text| (Exit::Usage, text))?;
+        let new = NewEnsemble::of(&config, &ensemble)?;
+        let old = OldEnsemble::read(&self.from).map_err(|text| (Exit::Usage, text))?;
         logging::start(&config).map_err(|text| (Exit::Usage, text))?;
         // After the switch, this server would proxy its clients to an ensemble that has stopped.
         if let Some(done) = new.done(&new.survey()) {
@@ -52,7 +52,7 @@ impl Shadow {
         }
         raise_open_files();
         let disk = empty_disk(&config.data.dir, &config.data.log_dir)?;
-        let link = Arc::new(Link::new(old, &config));
+        let link = Arc::new(ZkLeaderLink::new(old, &config));
         let listen = ensemble.listen_places()[0];
         let listener = TcpListener::bind(listen).map_err(|error| failed(format!("cannot listen on {}:{}: {error}", listen.0, listen.1)))?;
         if config.client.uses_port() {
@@ -60,15 +60,18 @@ impl Shadow {
             relay::start(address, link.clone()).map_err(|error| failed(format!("cannot listen on {address}: {error}")))?;
             tracing::info!(%address, "proxying clients to the old ensemble");
         }
-        let store = Mutex::new(Store { disk, server: config.server.id, written: None });
-        let desk = Arc::new(Desk { link: link.clone(), config: self.config.clone(), vow: Mutex::default(), store });
-        thread::Builder::new().name("questions".into()).spawn(move || answer_all(&listener, &new.key, &desk)).map_err(failed)?;
+        let store = Mutex::new(ShadowStore { disk, server: config.server.id, written: None });
+        let desk = Arc::new(ControlHandler { link: link.clone(), config: self.config.clone(), cutover: Mutex::default(), store });
+        thread::Builder::new()
+            .name("questions".into())
+            .spawn(move || serve_control_requests(&listener, &new.key, &desk))
+            .map_err(failed)?;
         link.run()
     }
 }
 
 /// Opens and prepares an empty data directory. Locks it so that no server can start on it.
-fn empty_disk(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, Failed> {
+fn empty_disk(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, TakeoverFailure> {
     let disk = FileDisk::open(data_dir, log_dir).map_err(failed)?;
     match recovery::inspect(&disk) {
         Err(RecoveryError::Unformatted { .. } | RecoveryError::Unfinished { .. }) => {
@@ -85,16 +88,16 @@ fn empty_disk(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, Failed> {
     }
 }
 
-fn answer_all(listener: &TcpListener, key: &Key, desk: &Arc<Desk>) {
+fn serve_control_requests(listener: &TcpListener, key: &ControlKey, desk: &Arc<ControlHandler>) {
     let asking = Arc::new(AtomicUsize::new(0));
     for stream in listener.incoming().flatten() {
-        if asking.load(Ordering::Relaxed) >= ASKING_MAX {
+        if asking.load(Ordering::Relaxed) >= CONTROL_CONNECTIONS_MAX {
             continue;
         }
         asking.fetch_add(1, Ordering::Relaxed);
         let (key, desk, asking) = (key.clone(), desk.clone(), asking.clone());
         thread::spawn(move || {
-            if let Err(error) = desk.answer(stream, &key) {
+            if let Err(error) = desk.on_request(stream, &key) {
                 tracing::debug!(%error, "control request failed");
             }
             asking.fetch_sub(1, Ordering::Relaxed);
@@ -103,40 +106,40 @@ fn answer_all(listener: &TcpListener, key: &Key, desk: &Arc<Desk>) {
 }
 
 /// Handles control requests.
-struct Desk {
-    link: Arc<Link>,
+struct ControlHandler {
+    link: Arc<ZkLeaderLink>,
     config: PathBuf,
     /// Held only briefly, so that a release request never waits for the snapshot to be written.
-    vow: Mutex<Vow>,
+    cutover: Mutex<CutoverState>,
     /// Lock order: `store` before `vow`.
-    store: Mutex<Store>,
+    store: Mutex<ShadowStore>,
 }
 
-impl Desk {
-    fn vow(&self) -> MutexGuard<'_, Vow> {
-        self.vow.lock().expect("the cutover state lock is not poisoned")
+impl ControlHandler {
+    fn cutover(&self) -> MutexGuard<'_, CutoverState> {
+        self.cutover.lock().expect("the cutover state lock is not poisoned")
     }
 
-    fn store(&self) -> MutexGuard<'_, Store> {
+    fn store(&self) -> MutexGuard<'_, ShadowStore> {
         self.store.lock().expect("the store lock is not poisoned")
     }
 
-    fn answer(&self, stream: TcpStream, key: &Key) -> io::Result<()> {
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
-        let mut channel = Channel::open(stream, key, Side::Answering)?;
+    fn on_request(&self, stream: TcpStream, key: &ControlKey) -> io::Result<()> {
+        stream.set_read_timeout(Some(CONTROL_TIMEOUT))?;
+        stream.set_write_timeout(Some(CONTROL_TIMEOUT))?;
+        let mut channel = ControlChannel::open(stream, key, ControlRole::Answering)?;
         match channel.receive()? {
-            Question::Standing => channel.send(&self.link.standing(*self.vow())),
-            Question::Begin { attempt } => channel.send(&self.vow().begin(attempt).map_err(|refused| refused.to_string())),
-            Question::Mark { mark, attempt } => channel.send(&self.link.request(mark, attempt)),
-            Question::Write { attempt } => channel.send(&self.write(attempt)),
-            Question::Seal { attempt } => channel.send(&self.seal(attempt)),
-            Question::Open { attempt } => {
+            ControlRequest::Standing => channel.send(&self.link.standing(*self.cutover())),
+            ControlRequest::Begin { attempt } => channel.send(&self.cutover().begin(attempt).map_err(|refused| refused.to_string())),
+            ControlRequest::Mark { mark, attempt } => channel.send(&self.link.request(mark, attempt)),
+            ControlRequest::Write { attempt } => channel.send(&self.write(attempt)),
+            ControlRequest::Seal { attempt } => channel.send(&self.seal(attempt)),
+            ControlRequest::Open { attempt } => {
                 let ready = self.make_ready(attempt);
                 channel.send(&ready)?;
                 if ready.is_ok() { Err(self.serve()) } else { Ok(()) }
             }
-            Question::Release { attempt, decided } => {
+            ControlRequest::Release { attempt, decided } => {
                 let told = channel.send(&self.release(attempt, decided));
                 self.clean_up();
                 told
@@ -158,13 +161,13 @@ impl Desk {
     }
 
     fn check(&self, attempt: i64) -> Result<(), String> {
-        self.vow().serves(attempt).map_err(|refused| refused.to_string())
+        self.cutover().serves(attempt).map_err(|refused| refused.to_string())
     }
 
     /// Commits to serving. Holds the `vow` lock until the commitment is durable, so that status and release requests wait for it.
     fn seal(&self, attempt: i64) -> Result<(), String> {
         let store = self.store();
-        let mut vow = self.vow();
+        let mut vow = self.cutover();
         let sealed = vow.sealed(attempt).map_err(|refused| refused.to_string())?;
         store.seal(attempt)?;
         *vow = sealed;
@@ -175,11 +178,11 @@ impl Desk {
     fn make_ready(&self, attempt: i64) -> Result<(), String> {
         let mut store = self.store();
         self.check(attempt)?;
-        if *self.vow() == Vow::Bound(attempt) { store.clear().map_err(|error| error.to_string()) } else { Ok(()) }
+        if *self.cutover() == CutoverState::Bound(attempt) { store.clear().map_err(|error| error.to_string()) } else { Ok(()) }
     }
 
-    fn release(&self, attempt: i64, decided: bool) -> Vow {
-        let mut vow = self.vow();
+    fn release(&self, attempt: i64, decided: bool) -> CutoverState {
+        let mut vow = self.cutover();
         if vow.release(attempt, decided) {
             tracing::info!("switch aborted; following the old ensemble again");
             self.link.resume();
@@ -207,15 +210,15 @@ impl Desk {
 }
 
 /// The new server's data directory.
-struct Store {
+struct ShadowStore {
     disk: FileDisk,
     server: u16,
     /// The attempt whose snapshot is on disk, and that snapshot.
-    written: Option<(i64, Stored)>,
+    written: Option<(i64, UnsealedDataDir)>,
 }
 
-impl Store {
-    fn write(&mut self, attempt: i64, history: &History) -> Result<(), String> {
+impl ShadowStore {
+    fn write(&mut self, attempt: i64, history: &ZkHistory) -> Result<(), String> {
         self.clear().map_err(|error| error.to_string())?;
         let (contents, stored) = store(&self.disk, self.server, history).map_err(|error| {
             let left = take_back(&self.disk).map_or_else(|errno| format!("; cannot remove the partial data: {errno}"), |()| String::new());

@@ -1,7 +1,7 @@
 //! Status of the shadow servers: formats the status table and lists the problems that prevent a switch. Does no I/O.
 
 use super::server_name;
-use falconer_core::zookeeper::{Barrier, Checked, Phase, Vow};
+use falconer_core::zookeeper::{CutoverState, DigestStatus, TakeoverBarrier, ZkLinkPhase};
 use falconer_wire::members::Member;
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
@@ -12,9 +12,9 @@ const BEHIND_MAX: u64 = 1000;
 
 /// Status reported by a shadow server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Standing {
-    pub vow: Vow,
-    pub phase: Phase,
+pub struct ShadowStatus {
+    pub vow: CutoverState,
+    pub phase: ZkLinkPhase,
     /// The old server that it follows or last followed.
     pub leader: Option<u16>,
     /// Epoch of the old ensemble.
@@ -25,7 +25,7 @@ pub struct Standing {
     pub behind: u64,
     /// Time since the last packet from the leader.
     pub silent_ms: u64,
-    pub checked: Checked,
+    pub checked: DigestStatus,
     /// ZooKeeper's digest of the tree, computed locally.
     pub digest: u64,
     pub nodes: usize,
@@ -44,68 +44,70 @@ pub struct Standing {
     pub losses: Vec<String>,
     /// The attempt whose proof marker it has seen committed.
     pub proof: Option<i64>,
-    pub barrier: Option<Barrier>,
+    pub barrier: Option<TakeoverBarrier>,
 }
 
-impl Standing {
+impl ShadowStatus {
     fn state(&self) -> &'static str {
         match self.phase {
-            _ if self.vow != Vow::Free => "in a switch",
-            Phase::Apart | Phase::Greeting => "no leader",
-            Phase::CatchingUp => "copying",
-            Phase::Following => "following",
+            _ if self.vow != CutoverState::Free => "in a switch",
+            ZkLinkPhase::Apart | ZkLinkPhase::Greeting => "no leader",
+            ZkLinkPhase::CatchingUp => "copying",
+            ZkLinkPhase::Following => "following",
         }
     }
 
     fn digest(&self) -> &'static str {
         match self.checked {
-            Checked::Equal => "equal",
-            Checked::NotYet => "not yet equal",
-            Checked::Never => "none sent",
+            DigestStatus::Equal => "equal",
+            DigestStatus::NotYet => "not yet equal",
+            DigestStatus::Never => "none sent",
         }
     }
 
     /// Returns the reason why this server is not ready for a switch, if any.
-    fn obstacle(&self) -> Option<String> {
+    fn not_ready_reason(&self) -> Option<String> {
         match self.phase {
-            _ if self.vow != Vow::Free => Some("is in an unfinished switch: if it was interrupted, run `falconer takeover abort`".into()),
-            Phase::Apart | Phase::Greeting => {
+            _ if self.vow != CutoverState::Free => {
+                Some("is in an unfinished switch: if it was interrupted, run `falconer takeover abort`".into())
+            }
+            ZkLinkPhase::Apart | ZkLinkPhase::Greeting => {
                 let why = self.trouble.as_ref().map_or(String::new(), |trouble| format!("; last error: {trouble}"));
                 Some(format!("cannot find the leader of the old ensemble{why}"))
             }
-            Phase::CatchingUp => Some("is still copying the tree".into()),
-            Phase::Following if self.behind > BEHIND_MAX => Some(format!("is {} transactions behind", self.behind)),
-            Phase::Following if self.checked == Checked::NotYet => {
+            ZkLinkPhase::CatchingUp => Some("is still copying the tree".into()),
+            ZkLinkPhase::Following if self.behind > BEHIND_MAX => Some(format!("is {} transactions behind", self.behind)),
+            ZkLinkPhase::Following if self.checked == DigestStatus::NotYet => {
                 Some("has not yet matched its tree digest with the old ensemble's; this takes a few writes".into())
             }
-            Phase::Following => None,
+            ZkLinkPhase::Following => None,
         }
     }
 }
 
 /// A new server and its status, or the reason why it did not respond.
-pub struct Found<'m> {
+pub struct SurveyedShadow<'m> {
     pub member: &'m Member,
-    pub standing: Result<Standing, String>,
+    pub standing: Result<ShadowStatus, String>,
 }
 
 /// Lists the problems that prevent a switch, one sentence each.
-pub fn obstacles(found: &[Found<'_>]) -> Vec<String> {
+pub fn obstacles(found: &[SurveyedShadow<'_>]) -> Vec<String> {
     let mut obstacles: Vec<String> = found
         .iter()
-        .filter_map(|Found { member, standing }| {
+        .filter_map(|SurveyedShadow { member, standing }| {
             let name = server_name(member);
             match standing {
-                Ok(standing) => standing.obstacle().map(|what| format!("{name} {what}")),
+                Ok(standing) => standing.not_ready_reason().map(|what| format!("{name} {what}")),
                 Err(error) => Some(format!("{name} does not respond: {error}; check that `falconer takeover shadow` is running there")),
             }
         })
         .collect();
-    let known: Vec<&Standing> = found.iter().filter_map(|found| found.standing.as_ref().ok()).collect();
+    let known: Vec<&ShadowStatus> = found.iter().filter_map(|found| found.standing.as_ref().ok()).collect();
     for (place, one) in known.iter().enumerate() {
-        let differs = |other: &&&Standing| other.committed == one.committed && other.digest != one.digest;
-        if one.checked == Checked::Equal
-            && known[..place].iter().filter(|other| other.checked == Checked::Equal).any(|other| differs(&other))
+        let differs = |other: &&&ShadowStatus| other.committed == one.committed && other.digest != one.digest;
+        if one.checked == DigestStatus::Equal
+            && known[..place].iter().filter(|other| other.checked == DigestStatus::Equal).any(|other| differs(&other))
         {
             obstacles.push(format!("the new servers have different trees at zxid {}", one.committed));
         }
@@ -114,10 +116,10 @@ pub fn obstacles(found: &[Found<'_>]) -> Vec<String> {
 }
 
 /// Formats the status table.
-pub fn page(found: &[Found<'_>]) -> String {
+pub fn page(found: &[SurveyedShadow<'_>]) -> String {
     let mut out = String::new();
     let known = found.iter().filter_map(|found| found.standing.as_ref().ok());
-    if let Some(best) = known.filter(|standing| standing.phase == Phase::Following).max_by_key(|standing| standing.epoch) {
+    if let Some(best) = known.filter(|standing| standing.phase == ZkLinkPhase::Following).max_by_key(|standing| standing.epoch) {
         let leader = best.leader.map_or(String::new(), |leader| leader.to_string());
         writeln!(out, "The leader of the old ensemble is server {leader}, in epoch {}.\n", best.epoch).expect("a string");
     }
@@ -132,12 +134,12 @@ pub fn page(found: &[Found<'_>]) -> String {
 }
 
 /// Lists the servers that are still shadowing although the switch has completed.
-pub fn left_behind(found: &[Found<'_>]) -> Vec<String> {
+pub fn left_behind(found: &[SurveyedShadow<'_>]) -> Vec<String> {
     let left = found.iter().filter(|found| found.standing.is_ok()).map(|found| server_name(found.member));
     left.map(|name| format!("{name} is still following the old ensemble: stop its shadow process and run `falconer serve` there")).collect()
 }
 
-fn row(found: &Found<'_>) -> [String; 7] {
+fn row(found: &SurveyedShadow<'_>) -> [String; 7] {
     let id = found.member.id.to_string();
     match &found.standing {
         Ok(standing) => [
@@ -157,16 +159,16 @@ fn row(found: &Found<'_>) -> [String; 7] {
 mod tests {
     use super::*;
 
-    fn following() -> Standing {
-        Standing {
-            vow: Vow::Free,
-            phase: Phase::Following,
+    fn following() -> ShadowStatus {
+        ShadowStatus {
+            vow: CutoverState::Free,
+            phase: ZkLinkPhase::Following,
             leader: Some(2),
             epoch: 5,
             committed: Zxid::new(5, 7),
             behind: 0,
             silent_ms: 3,
-            checked: Checked::Equal,
+            checked: DigestStatus::Equal,
             digest: 99,
             nodes: 12,
             sessions: 1,
@@ -185,15 +187,15 @@ mod tests {
     fn what_is_wrong_is_named() {
         let members = [1, 2, 3].map(|id| Member::new(id, "new".into(), 2888));
         let wrong = [
-            Ok(Standing { behind: BEHIND_MAX + 1, ..following() }),
+            Ok(ShadowStatus { behind: BEHIND_MAX + 1, ..following() }),
             Err("connection refused".to_string()),
-            Ok(Standing { digest: 98, ..following() }),
+            Ok(ShadowStatus { digest: 98, ..following() }),
         ];
-        let found: Vec<Found> = members.iter().zip(wrong).map(|(member, standing)| Found { member, standing }).collect();
+        let found: Vec<SurveyedShadow> = members.iter().zip(wrong).map(|(member, standing)| SurveyedShadow { member, standing }).collect();
         let named = obstacles(&found);
         assert_eq!(named.len(), 3, "{named:?}");
         assert!(named[0].contains("1001 transactions") && named[1].contains("refused") && named[2].contains("different trees"));
-        let fine = [Found { member: &members[0], standing: Ok(following()) }];
+        let fine = [SurveyedShadow { member: &members[0], standing: Ok(following()) }];
         assert_eq!(obstacles(&fine), [""; 0]);
         let want = "The leader of the old ensemble is server 2, in epoch 5.\n\n\
                     SERVER  STATE      BEHIND  ZXID         NODES  SESSIONS  DIGEST\n\

@@ -2,14 +2,14 @@
 //!
 //! Each step's preconditions are checked first. Any failure before a majority of the new servers has committed to serving is rolled back.
 
-use super::new::{New, Servers, is_served, status_command};
-use super::process::{PAUSE, Sight, look_at, look_at_all, run, watch_until_gone};
-use super::report::Report;
-use super::standing::{Found, Standing, obstacles};
-use super::{Failed, PATIENCE, Question, failed, no_way_back, server_name};
+use super::new::{NewEnsemble, NewEnsembleArgs, is_served, status_command};
+use super::process::{PAUSE, ProbedState, look_at, look_at_all, run, watch_until_gone};
+use super::report::SwitchReport;
+use super::standing::{ShadowStatus, SurveyedShadow, obstacles};
+use super::{CONTROL_TIMEOUT, ControlRequest, TakeoverFailure, cannot_roll_back_message, failed, server_name};
 use crate::Exit;
 use clap::Args;
-use falconer_core::zookeeper::{Mark, Right, Step, Switch as Steps};
+use falconer_core::zookeeper::{CutoverPlan as Steps, CutoverStep, ServingEnsemble, TakeoverMarker};
 use falconer_wire::members::{Member, Members};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,19 +17,19 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Time allowed for an old server's ports to close after the stop command has finished.
-const GONE_PATIENCE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time allowed for the new servers to write their snapshots. A million nodes take a few seconds.
-const WRITE_PATIENCE: Duration = Duration::from_secs(300);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time allowed for the new servers to commit to serving, which is one small durable write.
-const SEAL_PATIENCE: Duration = Duration::from_secs(10);
+const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time allowed for the new servers to elect a leader.
-const SERVE_PATIENCE: Duration = Duration::from_secs(60);
+const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Stop the old servers in an order that loses no writes, then start serving from the new ones.
 #[derive(Args, Debug)]
-pub struct Switch {
+pub struct SwitchArgs {
     #[command(flatten)]
-    new: New,
+    new: NewEnsembleArgs,
     /// Shell command that stops an old server, keeps it from restarting and waits for it to exit, such as `ssh $HOST sudo systemctl ...`.
     /// HOST and ID identify the server. Without this option, you are prompted to stop each server.
     #[arg(long, value_name = "COMMAND")]
@@ -46,7 +46,7 @@ pub struct Switch {
 }
 
 /// The servers involved in a switch.
-pub struct Plan {
+pub struct SwitchPlan {
     old: Members,
     /// The old ensemble's `tickTime`.
     tick_ms: u64,
@@ -56,11 +56,11 @@ pub struct Plan {
     /// Client addresses of the new servers.
     addresses: Vec<String>,
     /// Warnings that `--accept-doubts` overrides.
-    doubts: Vec<String>,
+    warnings: Vec<String>,
 }
 
 /// Plans a switch, or returns all the problems that prevent it.
-pub fn plan(found: &[Found<'_>], new: &Servers) -> Result<Plan, Vec<String>> {
+pub fn plan(found: &[SurveyedShadow<'_>], new: &NewEnsemble) -> Result<SwitchPlan, Vec<String>> {
     if let Some(done) = new.done(found) {
         return Err(vec![done]);
     }
@@ -68,36 +68,36 @@ pub fn plan(found: &[Found<'_>], new: &Servers) -> Result<Plan, Vec<String>> {
     if !new.members.is_plain() {
         wrong.push("the new servers have weights or groups: configure those after the switch".into());
     }
-    let standings: Vec<&Standing> = found.iter().filter_map(|found| found.standing.as_ref().ok()).collect();
+    let standings: Vec<&ShadowStatus> = found.iter().filter_map(|found| found.standing.as_ref().ok()).collect();
     let Some(first) = standings.first() else { return Err(wrong) };
     if standings.iter().any(|other| (other.leader, &other.old) != (first.leader, &first.old)) {
         wrong.push("the new servers follow different leaders, or were started with different lists of old servers".into());
     }
     let old = Members::parse(&first.old).expect("the shadow server validated this membership");
-    wrong.extend(misfits(&old, first));
+    wrong.extend(membership_problems(&old, first));
     let Some(leader) = first.leader.filter(|_| wrong.is_empty()) else { return Err(wrong) };
     let sights = look_at_all(old.servers());
     let mut followers: Vec<_> = sights.iter().filter(|(server, _)| !server.observer && server.id != leader).collect();
     // Stop the followers that are already down first, since that does not reduce availability.
-    followers.sort_by_key(|(_, sight)| *sight == Sight::Runs);
+    followers.sort_by_key(|(_, sight)| *sight == ProbedState::Runs);
     let losses: BTreeSet<String> = standings.iter().flat_map(|standing| standing.losses.clone()).collect();
     let down = sights
         .iter()
-        .filter(|(_, sight)| *sight != Sight::Runs)
+        .filter(|(_, sight)| *sight != ProbedState::Runs)
         .map(|(server, _)| format!("old {} is not running: start it, or make sure that it stays down", server_name(server)));
-    Ok(Plan {
+    Ok(SwitchPlan {
         leader,
         followers: followers.into_iter().map(|(server, _)| server.id).collect(),
         observers: old.servers().iter().filter(|server| server.observer).map(|server| server.id).collect(),
         addresses: new.client_addresses(found),
-        doubts: losses.into_iter().chain(down).collect(),
+        warnings: losses.into_iter().chain(down).collect(),
         tick_ms: first.tick_ms,
         old,
     })
 }
 
 /// Lists the reasons why the old ensemble's membership does not allow a takeover, as `seen` by one shadow server.
-fn misfits(old: &Members, seen: &Standing) -> Vec<String> {
+fn membership_problems(old: &Members, seen: &ShadowStatus) -> Vec<String> {
     let mut wrong = Vec::new();
     if !old.is_plain() {
         wrong.push("the old servers have weights or groups: use `falconer import`".into());
@@ -114,62 +114,62 @@ fn misfits(old: &Members, seen: &Standing) -> Vec<String> {
     wrong
 }
 
-impl Plan {
+impl SwitchPlan {
     pub fn is_beyond_doubt(&self) -> bool {
-        self.doubts.is_empty()
+        self.warnings.is_empty()
     }
 }
 
 /// Formats the warnings and the order in which the old servers will be stopped.
-impl fmt::Display for Plan {
+impl fmt::Display for SwitchPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let order = Steps::new(self.leader, &self.followers, &self.observers).filter_map(|step| match step {
-            Step::Stop(server) => Some(server.to_string()),
+            CutoverStep::Stop(server) => Some(server.to_string()),
             _ => None,
         });
-        self.doubts.iter().try_for_each(|doubt| writeln!(f, "! {doubt}"))?;
+        self.warnings.iter().try_for_each(|doubt| writeln!(f, "! {doubt}"))?;
         let way = if self.is_beyond_doubt() { "Ready to switch." } else { "A switch needs --accept-doubts." };
         writeln!(f, "{way} Old servers will be stopped in this order: {}.", order.collect::<Vec<_>>().join(", "))
     }
 }
 
-impl Switch {
-    pub fn run(&self) -> Result<Exit, Failed> {
+impl SwitchArgs {
+    pub fn run(&self) -> Result<Exit, TakeoverFailure> {
         let new = self.new.load()?;
         let refuse = |wrong: &[String]| failed(format!("the switch was not started:\n{}", wrong.join("\n")));
         let plan = plan(&new.survey(), &new).map_err(|wrong| refuse(&wrong))?;
         if !plan.is_beyond_doubt() && !self.accept_doubts {
-            return Err(refuse(&[plan.doubts.as_slice(), &["use --accept-doubts to switch anyway".into()]].concat()));
+            return Err(refuse(&[plan.warnings.as_slice(), &["use --accept-doubts to switch anyway".into()]].concat()));
         }
         let mut bytes = [0; 8];
         getrandom::fill(&mut bytes).map_err(failed)?;
         let id = i64::from_le_bytes(bytes) & i64::MAX;
-        let attempt = Attempt { switch: self, plan: &plan, new: &new, id, report: Report::begin() };
+        let attempt = SwitchAttempt { switch: self, plan: &plan, new: &new, id, report: SwitchReport::begin() };
         let done = attempt.run();
         attempt.report.end();
         done
     }
 }
 
-struct Attempt<'a> {
-    switch: &'a Switch,
-    plan: &'a Plan,
-    new: &'a Servers,
+struct SwitchAttempt<'a> {
+    switch: &'a SwitchArgs,
+    plan: &'a SwitchPlan,
+    new: &'a NewEnsemble,
     id: i64,
-    report: Report,
+    report: SwitchReport,
 }
 
-impl Attempt<'_> {
-    fn run(&self) -> Result<Exit, Failed> {
+impl SwitchAttempt<'_> {
+    fn run(&self) -> Result<Exit, TakeoverFailure> {
         self.begin()?;
         let mut steps = Steps::new(self.plan.leader, &self.plan.followers, &self.plan.observers);
         let (mut still_since, mut before) = (None, None);
         while let Some(step) = steps.next() {
-            if before.replace(step) == Some(Step::Prove) {
+            if before.replace(step) == Some(CutoverStep::Prove) {
                 still_since = Some(Instant::now());
             }
-            if let Err(why) = self.take(step) {
-                return Err(if step == Step::Open { failed(why) } else { self.undo(&why, steps.stopped()) });
+            if let Err(why) = self.execute_step(step) {
+                return Err(if step == CutoverStep::Open { failed(why) } else { self.roll_back(&why, steps.stopped()) });
             }
         }
         let still_ms = still_since.map_or(0, |since: Instant| since.elapsed().as_millis());
@@ -177,33 +177,33 @@ impl Attempt<'_> {
         Ok(Exit::Clean)
     }
 
-    /// Registers the attempt with every new server, which must precede all other steps: see [`falconer_core::zookeeper::Vow`].
-    fn begin(&self) -> Result<(), Failed> {
-        let told = self.new.tell_all(&Question::Begin { attempt: self.id }, PATIENCE);
+    /// Registers the attempt with every new server, which must precede all other steps: see [`falconer_core::zookeeper::CutoverState`].
+    fn begin(&self) -> Result<(), TakeoverFailure> {
+        let told = self.new.tell_all(&ControlRequest::Begin { attempt: self.id }, CONTROL_TIMEOUT);
         let Some((server, why)) = told.into_iter().find_map(|(server, told)| Some((server, told.err()?))) else { return Ok(()) };
         self.new.end(self.id);
         Err(failed(format!("the switch was not started: new {} did not join it: {why}", server_name(server))))
     }
 
-    fn take(&self, step: Step) -> Result<(), String> {
+    fn execute_step(&self, step: CutoverStep) -> Result<(), String> {
         match step {
-            Step::Stop(server) => self.stop(self.member(server)),
-            Step::Prove => {
-                self.mark(Mark::Proof)?;
-                self.wait_for_most(|standing| standing.proof == Some(self.id)).map_err(|_| "the old leader can no longer commit")?;
+            CutoverStep::Stop(server) => self.stop(self.member(server)),
+            CutoverStep::Prove => {
+                self.mark(TakeoverMarker::Proof)?;
+                self.wait_for_majority(|standing| standing.proof == Some(self.id)).map_err(|_| "the old leader can no longer commit")?;
                 self.report.say("all running old servers follow the same leader");
                 Ok(())
             }
-            Step::Barrier => {
-                self.mark(Mark::Barrier)?;
-                self.wait_for_most(|standing| standing.barrier.is_some_and(|barrier| barrier.attempt == self.id))
+            CutoverStep::Barrier => {
+                self.mark(TakeoverMarker::Barrier)?;
+                self.wait_for_majority(|standing| standing.barrier.is_some_and(|barrier| barrier.attempt == self.id))
                     .map_err(|_| "the old leader stopped leading before the new servers had received everything")?;
                 self.report.say("the new servers have every committed transaction");
                 Ok(())
             }
-            Step::Write => self.write(),
-            Step::Seal => self.seal(),
-            Step::Open => self.open(),
+            CutoverStep::Write => self.write(),
+            CutoverStep::Seal => self.seal(),
+            CutoverStep::Open => self.open(),
         }
     }
 
@@ -219,9 +219,9 @@ impl Attempt<'_> {
             Some(command) => {
                 self.report.say(&format!("stopping {name} ..."));
                 self.run_command(command, server).map_err(|error| format!("cannot stop {name}: {error}"))?;
-                let deadline = Instant::now() + GONE_PATIENCE;
+                let deadline = Instant::now() + STOP_TIMEOUT;
                 // If the machine does not respond, trust the stop command's success.
-                while look_at(server) == Sight::Runs {
+                while look_at(server) == ProbedState::Runs {
                     if Instant::now() > deadline {
                         return Err(format!("{name} still accepts connections after the stop command finished"));
                     }
@@ -244,11 +244,11 @@ impl Attempt<'_> {
     }
 
     /// Rolls back the attempt if possible, restarts the stopped servers and returns the error to report.
-    fn undo(&self, why: &str, stopped: &[u16]) -> Failed {
+    fn roll_back(&self, why: &str, stopped: &[u16]) -> TakeoverFailure {
         self.report.say(why);
         let right = self.new.end(self.id);
-        if right != Right::Old {
-            return failed(no_way_back(right, &self.plan.addresses));
+        if right != ServingEnsemble::Old {
+            return failed(cannot_roll_back_message(right, &self.plan.addresses));
         }
         let mut left = Vec::new();
         for server in stopped.iter().map(|id| self.member(*id)) {
@@ -262,8 +262,8 @@ impl Attempt<'_> {
     }
 
     /// Fails if an old server is running again, because the old leader may then have committed transactions after the barrier.
-    fn refuse_revived(&self) -> Result<(), String> {
-        match look_at_all(self.plan.old.servers()).into_iter().find(|(_, sight)| *sight == Sight::Runs) {
+    fn ensure_old_stopped(&self) -> Result<(), String> {
+        match look_at_all(self.plan.old.servers()).into_iter().find(|(_, sight)| *sight == ProbedState::Runs) {
             Some((server, _)) => Err(format!("{} is running again: disable whatever restarts it", server_name(server))),
             None => Ok(()),
         }
@@ -272,8 +272,8 @@ impl Attempt<'_> {
     // ---- New servers
 
     /// Sends a marker request to the old leader through the first new server that can forward it.
-    fn mark(&self, mark: Mark) -> Result<(), String> {
-        let question = Question::Mark { mark, attempt: self.id };
+    fn mark(&self, mark: TakeoverMarker) -> Result<(), String> {
+        let question = ControlRequest::Mark { mark, attempt: self.id };
         let mut last = String::new();
         for server in self.new.members.servers() {
             match self.new.tell(server, &question) {
@@ -285,7 +285,7 @@ impl Attempt<'_> {
     }
 
     /// Waits up to two ticks until `reached` holds for a majority. A leader takes one tick to notice that it has lost its quorum.
-    fn wait_for_most(&self, reached: impl Fn(&Standing) -> bool) -> Result<(), ()> {
+    fn wait_for_majority(&self, reached: impl Fn(&ShadowStatus) -> bool) -> Result<(), ()> {
         let deadline = Instant::now() + Duration::from_millis(2 * self.plan.tick_ms);
         while Instant::now() < deadline {
             let found = self.new.survey();
@@ -299,7 +299,7 @@ impl Attempt<'_> {
     }
 
     /// Sends the request to all new servers and reports each failure. Returns true if a majority succeeded.
-    fn have_most_done(&self, question: &Question, patience: Duration, what: &str) -> bool {
+    fn majority_succeeds(&self, question: &ControlRequest, patience: Duration, what: &str) -> bool {
         let told = self.new.tell_all(question, patience);
         for (server, answer) in &told {
             if let Err(error) = answer {
@@ -310,8 +310,8 @@ impl Attempt<'_> {
     }
 
     fn write(&self) -> Result<(), String> {
-        self.refuse_revived()?;
-        if !self.have_most_done(&Question::Write { attempt: self.id }, WRITE_PATIENCE, "did not write its snapshot") {
+        self.ensure_old_stopped()?;
+        if !self.majority_succeeds(&ControlRequest::Write { attempt: self.id }, WRITE_TIMEOUT, "did not write its snapshot") {
             return Err("fewer than a majority of the new servers wrote the data to disk".into());
         }
         self.report.say("a majority of the new servers wrote the data to disk");
@@ -319,7 +319,7 @@ impl Attempt<'_> {
     }
 
     fn seal(&self) -> Result<(), String> {
-        if !self.have_most_done(&Question::Seal { attempt: self.id }, SEAL_PATIENCE, "did not commit to serving") {
+        if !self.majority_succeeds(&ControlRequest::Seal { attempt: self.id }, SEAL_TIMEOUT, "did not commit to serving") {
             return Err("fewer than a majority of the new servers committed to serving".into());
         }
         self.report.say("a majority of the new servers committed to serving: rollback is no longer possible");
@@ -327,9 +327,13 @@ impl Attempt<'_> {
     }
 
     fn open(&self) -> Result<(), String> {
-        self.have_most_done(&Question::Open { attempt: self.id }, PATIENCE, "did not start serving; run `falconer serve` there");
+        self.majority_succeeds(
+            &ControlRequest::Open { attempt: self.id },
+            CONTROL_TIMEOUT,
+            "did not start serving; run `falconer serve` there",
+        );
         let addresses = &self.plan.addresses;
-        let deadline = Instant::now() + SERVE_PATIENCE;
+        let deadline = Instant::now() + SERVE_TIMEOUT;
         while Instant::now() < deadline {
             if is_served(addresses) {
                 return Ok(());

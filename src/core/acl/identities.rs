@@ -1,8 +1,8 @@
 //! A client's identities, indexed for fast comparison with long ACLs, and a per-request cache of ACL results. `auth` evaluates the ACLs.
 
 use super::AuthConfig;
-use falconer_wire::jute::{self, Malformed, Reader};
-use falconer_wire::record::{Acl, Id};
+use falconer_wire::jute::{self, JuteReader, Malformed};
+use falconer_wire::record::{Acl, AuthId};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use std::net::IpAddr;
 #[derive(Default, Debug)]
 pub struct Identities {
     /// In the order in which they were added.
-    list: Vec<Id>,
+    list: Vec<AuthId>,
     /// Indexes into `list`, sorted by scheme and id.
     sorted: Vec<u32>,
     address: Option<IpAddr>,
@@ -20,7 +20,7 @@ pub struct Identities {
 }
 
 impl Identities {
-    pub fn new(list: Vec<Id>) -> Identities {
+    pub fn new(list: Vec<AuthId>) -> Identities {
         let mut encoded = Vec::new();
         jute::write_i32(&mut encoded, list.len() as i32);
         for id in &list {
@@ -36,14 +36,14 @@ impl Identities {
 
     /// Decodes the output of [`Identities::encoded`].
     pub fn decode(encoded: &[u8]) -> Result<Identities, Malformed> {
-        let mut reader = Reader::new(encoded);
+        let mut reader = JuteReader::new(encoded);
         let count = reader.vector(8)?.unwrap_or(0);
-        let id = |_| Ok(Id { scheme: reader.utf8()?.into(), id: reader.utf8()?.into() });
+        let id = |_| Ok(AuthId { scheme: reader.utf8()?.into(), id: reader.utf8()?.into() });
         (0..count).map(id).collect::<Result<_, _>>().map(Identities::new)
     }
 
     /// Returns these identities plus those in `added` that are new.
-    pub fn with(&self, added: Vec<Id>) -> Identities {
+    pub fn with(&self, added: Vec<AuthId>) -> Identities {
         let mut list = self.list.clone();
         for id in added {
             if !list.contains(&id) {
@@ -53,7 +53,7 @@ impl Identities {
         Identities::new(list)
     }
 
-    pub fn list(&self) -> &[Id] {
+    pub fn list(&self) -> &[AuthId] {
         &self.list
     }
 
@@ -69,7 +69,7 @@ impl Identities {
 
     /// Returns the first identity that is not an address, as `scheme:id` without secrets, or an empty string.
     pub fn name(&self) -> String {
-        let Some(Id { scheme, id }) = self.list.iter().find(|id| id.scheme != "ip") else { return String::new() };
+        let Some(AuthId { scheme, id }) = self.list.iter().find(|id| id.scheme != "ip") else { return String::new() };
         let id = if scheme == "digest" { id.split(':').next().unwrap_or_default() } else { id };
         format!("{scheme}:{id}")
     }
@@ -90,25 +90,25 @@ impl Identities {
     }
 }
 
-fn key(id: &Id) -> (&str, &str) {
+fn key(id: &AuthId) -> (&str, &str) {
     (&id.scheme, &id.id)
 }
 
 /// ACL length up to which evaluating it again is cheaper than caching.
-const SHORT: usize = 8;
+const UNCACHED_ACL_ENTRIES_MAX: usize = 8;
 
 /// Caches the results for long ACLs during one request, so that a thousand operations on nodes with the same ACL evaluate it once. ACLs are
 /// keyed by memory address: the `State` does not change during a request, and ACLs proposed in a multi live until it ends.
 #[derive(Default)]
-pub struct Verdicts {
+pub struct AclResultCache {
     long: RefCell<BTreeMap<(usize, i32), bool>>,
     compared: Cell<usize>,
 }
 
-impl Verdicts {
+impl AclResultCache {
     /// Like [`super::permits`], with caching.
     pub fn permits(&self, config: &AuthConfig, acl: &[Acl], need: i32, ids: &Identities) -> bool {
-        if acl.len() <= SHORT {
+        if acl.len() <= UNCACHED_ACL_ENTRIES_MAX {
             return super::permits(config, acl, need, ids);
         }
         let compare = || {
@@ -128,8 +128,8 @@ impl Verdicts {
 mod tests {
     use super::*;
 
-    fn id(scheme: &str, id: &str) -> Id {
-        Id { scheme: scheme.into(), id: id.into() }
+    fn id(scheme: &str, id: &str) -> AuthId {
+        AuthId { scheme: scheme.into(), id: id.into() }
     }
 
     #[test]
@@ -149,7 +149,7 @@ mod tests {
         let entry = |n: usize| Acl { perms: 1, scheme: "digest".into(), id: format!("u{n}:x") };
         let (list, other): (Vec<Acl>, Vec<Acl>) = ((0..1000).map(entry).collect(), (0..500).map(entry).collect());
         let ids = Identities::new((990..3000).map(|n| id("digest", &format!("u{n}:x"))).collect());
-        let (verdicts, config) = (Verdicts::default(), AuthConfig::default());
+        let (verdicts, config) = (AclResultCache::default(), AuthConfig::default());
         for _ in 0..100 {
             assert!(verdicts.permits(&config, &list, 1, &ids) && !verdicts.permits(&config, &other, 1, &ids));
         }

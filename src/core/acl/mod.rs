@@ -8,12 +8,12 @@ pub mod schemes;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use falconer_auth::digest::same_secret;
-use falconer_auth::digest::{self, Algorithm};
+use falconer_auth::digest::{self, DigestAlgorithm};
 use falconer_wire::limits::{ACL_BYTES_MAX, ACL_ENTRIES_MAX};
-use falconer_wire::record::{Acl, Id};
+use falconer_wire::record::{Acl, AuthId};
 use falconer_wire::txn::AclRef;
 use identities::Identities;
-use schemes::Schemes;
+use schemes::AuthSchemes;
 use std::net::IpAddr;
 
 /// Permission bits, as on the wire.
@@ -35,8 +35,8 @@ pub struct AuthConfig {
     pub super_digest: Option<String>,
     /// Whether the digest scheme is enabled (`DigestAuthenticationProvider.enabled`).
     pub digest_enabled: bool,
-    pub digest_algorithm: Algorithm,
-    pub schemes: Schemes,
+    pub digest_algorithm: DigestAlgorithm,
+    pub schemes: AuthSchemes,
     /// Maximum number of distinct entries in one ACL.
     pub acl_entries_max: usize,
     /// Maximum stored size of one ACL; never more than [`ACL_BYTES_MAX`].
@@ -57,7 +57,7 @@ impl Default for AuthConfig {
             super_digest: None,
             digest_enabled: false,
             digest_algorithm: digest::DEFAULT,
-            schemes: Schemes::NONE,
+            schemes: AuthSchemes::NONE,
             acl_entries_max: ACL_ENTRIES_MAX,
             acl_bytes_max: ACL_BYTES_MAX,
         }
@@ -65,11 +65,11 @@ impl Default for AuthConfig {
 }
 
 /// Including duplicates, a requested ACL may have this multiple of `acl_entries_max` entries.
-const REPEATED: usize = 10;
+const DUPLICATE_FACTOR: usize = 10;
 
 /// The reason an ACL is rejected. Clients see INVALIDACL for both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BadAcl {
+pub enum AclError {
     Invalid,
     /// Exceeds the ACL size limits.
     TooLong,
@@ -118,7 +118,7 @@ fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
 }
 
 /// Returns the id for `addauth digest`: the text before the first colon, a colon, and base64(hash(credentials)).
-pub fn digest_id(algorithm: Algorithm, credentials: &[u8]) -> String {
+pub fn digest_id(algorithm: DigestAlgorithm, credentials: &[u8]) -> String {
     let user = credentials.split(|&b| b == b':').next().unwrap_or(&[]);
     format!("{}:{}", String::from_utf8_lossy(user), STANDARD.encode(algorithm.of(credentials)))
 }
@@ -130,8 +130,8 @@ pub fn claims_super(config: &AuthConfig, credentials: &[u8]) -> bool {
 }
 
 /// Returns the identities that an auth packet adds, or `None` if it fails (AUTHFAILED, and the connection is closed).
-pub fn authenticate(config: &AuthConfig, scheme: &str, credentials: &[u8], address: IpAddr) -> Option<Vec<Id>> {
-    let id = |scheme: &str, id: String| Id { scheme: scheme.into(), id };
+pub fn authenticate(config: &AuthConfig, scheme: &str, credentials: &[u8], address: IpAddr) -> Option<Vec<AuthId>> {
+    let id = |scheme: &str, id: String| AuthId { scheme: scheme.into(), id };
     match scheme {
         "ip" => Some(vec![id("ip", address.to_string())]),
         "digest" if config.digest_enabled => {
@@ -156,18 +156,18 @@ pub fn fix_acl<'a>(
     config: &AuthConfig,
     requested: impl Iterator<Item = AclRef<'a>>,
     ids: &'a Identities,
-) -> Result<Vec<AclRef<'a>>, BadAcl> {
+) -> Result<Vec<AclRef<'a>>, AclError> {
     let mut fixed: Vec<AclRef<'a>> = Vec::new();
     let mut bytes = 0;
     // Sorted.
     let mut seen: Vec<AclRef<'a>> = Vec::new();
     for (count, entry) in requested.enumerate() {
-        if count >= config.acl_entries_max.saturating_mul(REPEATED) {
-            return Err(BadAcl::TooLong);
+        if count >= config.acl_entries_max.saturating_mul(DUPLICATE_FACTOR) {
+            return Err(AclError::TooLong);
         }
         let Err(at) = seen.binary_search_by_key(&by_content(&entry), by_content) else { continue };
         if seen.len() == config.acl_entries_max {
-            return Err(BadAcl::TooLong);
+            return Err(AclError::TooLong);
         }
         seen.insert(at, entry);
         let before = fixed.len();
@@ -177,20 +177,20 @@ pub fn fix_acl<'a>(
                 let authenticated = ids.list().iter().filter(|id| config.authenticates(&id.scheme));
                 fixed.extend(authenticated.map(|id| AclRef { perms: entry.perms, scheme: &id.scheme, id: &id.id }));
                 if fixed.len() == before {
-                    return Err(BadAcl::Invalid);
+                    return Err(AclError::Invalid);
                 }
             }
             "ip" if parse_cidr(entry.id).is_some() => fixed.push(entry),
             "digest" if config.digest_enabled && is_digest_id(entry.id) => fixed.push(entry),
             scheme if config.schemes.is_valid(scheme, entry.id) => fixed.push(entry),
-            _ => return Err(BadAcl::Invalid),
+            _ => return Err(AclError::Invalid),
         }
         bytes += stored_bytes(&fixed[before..]);
         if bytes > config.acl_bytes_max {
-            return Err(BadAcl::TooLong);
+            return Err(AclError::TooLong);
         }
     }
-    if fixed.is_empty() { Err(BadAcl::Invalid) } else { Ok(fixed) }
+    if fixed.is_empty() { Err(AclError::Invalid) } else { Ok(fixed) }
 }
 
 fn by_content<'a>(entry: &AclRef<'a>) -> (u32, &'a str, &'a str) {
@@ -234,7 +234,7 @@ mod tests {
         super_digest: None,
         digest_enabled: true,
         digest_algorithm: digest::DEFAULT,
-        schemes: Schemes::NONE,
+        schemes: AuthSchemes::NONE,
         acl_entries_max: ACL_ENTRIES_MAX,
         acl_bytes_max: ACL_BYTES_MAX,
     };
@@ -244,7 +244,7 @@ mod tests {
     }
 
     fn ids<const N: usize>(ids: [(&str, &str); N]) -> Identities {
-        Identities::new(ids.iter().map(|(scheme, id)| Id { scheme: (*scheme).into(), id: (*id).into() }).collect())
+        Identities::new(ids.iter().map(|(scheme, id)| AuthId { scheme: (*scheme).into(), id: (*id).into() }).collect())
     }
 
     fn entry<'a>(scheme: &'a str, id: &'a str) -> AclRef<'a> {
@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn the_digest_is_zookeepers() {
         assert_eq!(digest_id(digest::DEFAULT, b"user:password"), "user:tpUq/4Pn5A64fVZyQ0gOJ8ZWqkY=");
-        let longer = Algorithm::named("SHA-256").unwrap();
+        let longer = DigestAlgorithm::named("SHA-256").unwrap();
         assert_eq!(digest_id(longer, b"super:test"), "super:wjySwxg860UATFtciuZ1lpzrCHrPeov6SPu/ZD56uig=");
     }
 
@@ -290,32 +290,32 @@ mod tests {
     fn lists_are_fixed_as_zookeeper_does() {
         let bob = ids([("ip", "1.2.3.4"), ("digest", "bob:h")]);
         let fix = |list: &[AclRef<'static>]| fix_acl(&CONFIG, list.iter().copied(), &bob);
-        assert_eq!(fix(&[]), Err(BadAcl::Invalid));
+        assert_eq!(fix(&[]), Err(AclError::Invalid));
         assert_eq!(fix(&[entry("world", "anyone"), entry("world", "anyone")]).unwrap().len(), 1);
-        assert_eq!(fix(&[entry("world", "all")]), Err(BadAcl::Invalid));
+        assert_eq!(fix(&[entry("world", "all")]), Err(AclError::Invalid));
         assert_eq!(fix(&[entry("auth", "ignored")]).unwrap(), [entry("digest", "bob:h")]);
         for (id, valid) in [("u:h", true), ("u:", false), ("u:h:", true), ("a:b:c", false), ("", false), (":h", true)] {
             assert_eq!(fix(&[AclRef { perms: 1, scheme: "digest", id }]).is_ok(), valid, "{id}");
         }
         assert_eq!(fix(&[entry("ip", "10.0.0.0/8")]).unwrap().len(), 1);
-        assert_eq!(fix(&[entry("ip", "10.0.0.0/99")]), Err(BadAcl::Invalid));
-        assert_eq!(fix(&[entry("sasl", "x")]), Err(BadAcl::Invalid));
-        assert_eq!(fix_acl(&CONFIG, [entry("auth", "")].into_iter(), &ids([("ip", "1.2.3.4")])), Err(BadAcl::Invalid));
+        assert_eq!(fix(&[entry("ip", "10.0.0.0/99")]), Err(AclError::Invalid));
+        assert_eq!(fix(&[entry("sasl", "x")]), Err(AclError::Invalid));
+        assert_eq!(fix_acl(&CONFIG, [entry("auth", "")].into_iter(), &ids([("ip", "1.2.3.4")])), Err(AclError::Invalid));
     }
 
     #[test]
     fn a_list_never_outgrows_a_transaction() {
-        let many = Identities::new((0..30).map(|n| Id { scheme: "digest".into(), id: format!("{n:02000}") }).collect());
+        let many = Identities::new((0..30).map(|n| AuthId { scheme: "digest".into(), id: format!("{n:02000}") }).collect());
         let bob = ids([("digest", "b:h")]);
         let entries = |count: u32| (0..count).map(|perms| AclRef { perms, scheme: "auth", id: "" });
         assert_eq!(fix_acl(&CONFIG, entries(10), &many).map(|list| list.len()), Ok(300));
-        assert_eq!(fix_acl(&CONFIG, entries(100), &many), Err(BadAcl::TooLong));
+        assert_eq!(fix_acl(&CONFIG, entries(100), &many), Err(AclError::TooLong));
         assert!(fix_acl(&CONFIG, entries(ACL_ENTRIES_MAX as u32), &bob).is_ok());
-        assert_eq!(fix_acl(&CONFIG, entries(ACL_ENTRIES_MAX as u32 + 1), &bob), Err(BadAcl::TooLong));
+        assert_eq!(fix_acl(&CONFIG, entries(ACL_ENTRIES_MAX as u32 + 1), &bob), Err(AclError::TooLong));
         let narrow = AuthConfig { acl_entries_max: 2, ..CONFIG };
-        assert_eq!(fix_acl(&narrow, entries(3), &bob), Err(BadAcl::TooLong));
+        assert_eq!(fix_acl(&narrow, entries(3), &bob), Err(AclError::TooLong));
         let repeated = |count| std::iter::repeat_n(entry("world", "anyone"), count);
         assert_eq!(fix_acl(&narrow, repeated(20), &bob).map(|list| list.len()), Ok(1));
-        assert_eq!(fix_acl(&narrow, repeated(21), &bob), Err(BadAcl::TooLong));
+        assert_eq!(fix_acl(&narrow, repeated(21), &bob), Err(AclError::TooLong));
     }
 }

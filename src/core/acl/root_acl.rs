@@ -61,7 +61,7 @@ mod tests {
     use super::super::identities::Identities;
     use super::*;
     use crate::acl::{AuthConfig, is_owner, permits};
-    use falconer_wire::record::Id;
+    use falconer_wire::record::AuthId;
 
     fn acl(entries: &[(i32, &str, &str)]) -> Vec<Acl> {
         entries.iter().map(|&(perms, scheme, id)| Acl { perms, scheme: scheme.into(), id: id.into() }).collect()
@@ -74,7 +74,7 @@ mod tests {
     }
 
     fn client(scheme: &str, id: &str) -> Identities {
-        Identities::new(vec![Id { scheme: scheme.into(), id: id.into() }])
+        Identities::new(vec![AuthId { scheme: scheme.into(), id: id.into() }])
     }
 
     #[test]

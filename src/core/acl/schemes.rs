@@ -3,9 +3,9 @@
 
 use super::identities::Identities;
 use falconer_auth::principals;
-use falconer_auth::sasl::{self, Users};
+use falconer_auth::sasl::{self, SaslUsers};
 use falconer_auth::tls::name;
-use falconer_wire::record::Id;
+use falconer_wire::record::AuthId;
 
 /// The scheme of an operator who has been granted full access on the admin port. It is not valid in ACLs, and clients cannot obtain it
 /// themselves.
@@ -13,13 +13,13 @@ pub const OPERATOR: &str = "operator";
 
 /// Settings of the schemes. By default both are disabled and no authentication is required.
 #[derive(Clone, Default, Debug)]
-pub struct Schemes {
+pub struct AuthSchemes {
     pub x509: bool,
     /// The certificate name that bypasses all ACL checks.
     pub super_certificate: Option<String>,
     pub sasl: bool,
     /// Users of DIGEST-MD5. The mechanism is disabled if there are none.
-    pub users: Users,
+    pub users: SaslUsers,
     /// Whether the GSSAPI mechanism is enabled.
     pub kerberos: bool,
     /// The SASL identities that bypass all ACL checks.
@@ -37,12 +37,12 @@ pub struct Schemes {
 /// The SASL user that matches every `sasl` ACL entry.
 const SASL_SUPER: &str = "super";
 
-impl Schemes {
-    pub const NONE: Schemes = Schemes {
+impl AuthSchemes {
+    pub const NONE: AuthSchemes = AuthSchemes {
         x509: false,
         super_certificate: None,
         sasl: false,
-        users: Users(Vec::new()),
+        users: SaslUsers(Vec::new()),
         kerberos: false,
         super_sasl: Vec::new(),
         every_sasl: None,
@@ -52,17 +52,17 @@ impl Schemes {
     };
 
     /// Returns the identities for a client certificate with this name.
-    pub fn of_certificate(&self, name: String) -> Vec<Id> {
+    pub fn of_certificate(&self, name: String) -> Vec<AuthId> {
         let is_super = self.super_certificate.as_ref() == Some(&name);
-        let more = is_super.then(|| Id { scheme: "super".into(), id: name.clone() });
-        [Id { scheme: "x509".into(), id: name }].into_iter().chain(more).collect()
+        let more = is_super.then(|| AuthId { scheme: "super".into(), id: name.clone() });
+        [AuthId { scheme: "x509".into(), id: name }].into_iter().chain(more).collect()
     }
 
     /// Returns the identities for a client authenticated by SASL as `user`.
-    pub fn of_sasl(&self, user: String) -> Vec<Id> {
+    pub fn of_sasl(&self, user: String) -> Vec<AuthId> {
         let is_super = self.super_sasl.contains(&user);
-        let more = is_super.then(|| Id { scheme: "super".into(), id: String::new() });
-        [Id { scheme: "sasl".into(), id: user }].into_iter().chain(more).collect()
+        let more = is_super.then(|| AuthId { scheme: "super".into(), id: String::new() });
+        [AuthId { scheme: "sasl".into(), id: user }].into_iter().chain(more).collect()
     }
 
     /// Returns whether an `auth` ACL entry expands to identities of this scheme. `digest` is handled by the caller.
@@ -110,18 +110,18 @@ impl Schemes {
 mod tests {
     use super::*;
 
-    fn schemes() -> Schemes {
-        Schemes {
+    fn schemes() -> AuthSchemes {
+        AuthSchemes {
             x509: true,
             super_certificate: Some("CN=root".into()),
             sasl: true,
             super_sasl: vec!["ann".into()],
             required: vec!["sasl".into(), "x509".into()],
-            ..Schemes::NONE
+            ..AuthSchemes::NONE
         }
     }
 
-    fn names(ids: &[Id]) -> Vec<String> {
+    fn names(ids: &[AuthId]) -> Vec<String> {
         ids.iter().map(|id| format!("{}:{}", id.scheme, id.id)).collect()
     }
 
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn an_entry_may_mean_every_sasl_user() {
-        let (open, closed) = (Schemes { every_sasl: Some("all".into()), ..schemes() }, schemes());
+        let (open, closed) = (AuthSchemes { every_sasl: Some("all".into()), ..schemes() }, schemes());
         let [bob, alice] = [closed.of_sasl("bob".into()), closed.of_certificate("CN=alice".into())].map(Identities::new);
         assert!(open.sasl_matches(&bob, "all") && !open.sasl_matches(&bob, "ann") && !open.sasl_matches(&alice, "all"));
         assert!(!closed.sasl_matches(&bob, "all") && closed.sasl_matches(&bob, "bob"));
@@ -155,14 +155,14 @@ mod tests {
         ];
         for (scheme, id, valid) in cases {
             assert_eq!(schemes().is_valid(scheme, id), valid, "{scheme}:{id}");
-            assert!(!Schemes::NONE.is_valid(scheme, id));
+            assert!(!AuthSchemes::NONE.is_valid(scheme, id));
         }
     }
 
     #[test]
     fn one_of_the_required_schemes_is_enough() {
-        let (schemes, ip) = (schemes(), Identities::new(vec![Id { scheme: "ip".into(), id: "::1".into() }]));
-        assert!(!schemes.are_enough(&ip) && Schemes::NONE.are_enough(&ip));
+        let (schemes, ip) = (schemes(), Identities::new(vec![AuthId { scheme: "ip".into(), id: "::1".into() }]));
+        assert!(!schemes.are_enough(&ip) && AuthSchemes::NONE.are_enough(&ip));
         assert!(schemes.are_enough(&ip.with(schemes.of_sasl("bob".into()))));
     }
 }

@@ -1,12 +1,12 @@
 //! A committed batch as delivered to the shards: its transactions, their results and the resulting view of the tree.
 //!
-//! The owner of the `State` builds it once. It is immutable, and every shard reads it in place.
+//! The owner of the `TreeState` builds it once. It is immutable, and every shard reads it in place.
 //!
 //! The changes that watches need are always included, because a shard can set watches before it applies the batch. A read queued between
 //! two writes of its connection must see the first and not the second, so it gets a view from the middle of the batch. A value without a
 //! batch carries a compacted view of the unchanged tree.
 
-use crate::tree::{Applied, ChangeKind, Changed, OpResult, Session, State, View, Want};
+use crate::tree::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult, SessionRecord, TreeState, TreeView};
 use falconer_wire::batch::Batch;
 use falconer_wire::record::Acl;
 use falconer_wire::text;
@@ -17,13 +17,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// An applied batch and its results, shared by all shards.
-pub struct Committed {
+pub struct CommittedBatch {
     batch: Option<Arc<Batch>>,
-    steps: Vec<Entry>,
+    steps: Vec<StoredTxnOutcome>,
     /// The results of all transactions, concatenated; likewise `changes`.
     results: Vec<OpResult>,
-    changes: Vec<Change>,
-    view: Arc<View>,
+    changes: Vec<CommittedChange>,
+    view: Arc<TreeView>,
     times: Option<BatchTimes>,
 }
 
@@ -50,32 +50,32 @@ impl BatchTimes {
 
 /// The outcome of one transaction.
 #[derive(Clone, Copy)]
-pub struct Step<'a> {
+pub struct TxnOutcome<'a> {
     /// The tree before the transaction, if reads of its connection precede it.
-    pub before: Option<&'a Arc<View>>,
+    pub before: Option<&'a Arc<TreeView>>,
     /// One result per change, if a client of this server made the request or the transaction replaces the tree.
     pub results: &'a [OpResult],
     /// The node changes, for matching against watches.
-    pub changes: &'a [Change],
+    pub changes: &'a [CommittedChange],
     /// The session that the transaction attaches to a connection of this server.
-    pub session: Option<&'a Session>,
-    /// See [`Applied::has_skipped`].
+    pub session: Option<&'a SessionRecord>,
+    /// See [`ApplyOutput::has_skipped`].
     pub has_skipped: bool,
 }
 
-/// The stored form of a [`Step`].
-struct Entry {
-    before: Option<Arc<View>>,
+/// The stored form of a [`TxnOutcome`].
+struct StoredTxnOutcome {
+    before: Option<Arc<TreeView>>,
     results: Range<usize>,
     changes: Range<usize>,
-    session: Option<Box<Session>>,
+    session: Option<Box<SessionRecord>>,
     has_skipped: bool,
 }
 
 /// A change of one node. An ACL is `None` if it is open to everyone.
-pub struct Change {
+pub struct CommittedChange {
     pub kind: ChangeKind,
-    path: Place,
+    path: ChangePath,
     /// The node's ACL, even if the node was deleted.
     pub acl: Option<Arc<[Acl]>>,
     /// The parent's ACL; for the root, its own.
@@ -83,30 +83,30 @@ pub struct Change {
 }
 
 /// The location of a path. Most are a byte range of the batch.
-enum Place {
-    There(Range<usize>),
-    Here(Box<str>),
+enum ChangePath {
+    InBatch(Range<usize>),
+    Owned(Box<str>),
 }
 
-impl Change {
-    fn of(state: &State, batch: &Batch, changed: Changed<'_>) -> Change {
+impl CommittedChange {
+    fn of(state: &TreeState, batch: &Batch, changed: NodeChange<'_>) -> CommittedChange {
         let path = match changed.path {
             Cow::Borrowed(path) => {
                 let start = path.as_ptr() as usize - batch.bytes().as_ptr() as usize;
-                Place::There(start..start + path.len())
+                ChangePath::InBatch(start..start + path.len())
             }
-            Cow::Owned(path) => Place::Here(path.into()),
+            Cow::Owned(path) => ChangePath::Owned(path.into()),
         };
-        Change { kind: changed.kind, path, acl: state.closed_acl(changed.acl), parent_acl: state.closed_acl(changed.parent_acl) }
+        CommittedChange { kind: changed.kind, path, acl: state.closed_acl(changed.acl), parent_acl: state.closed_acl(changed.parent_acl) }
     }
 }
 
-impl Committed {
+impl CommittedBatch {
     /// Applies `batch`, which must be the next in the history. `boot` and `server` identify the origins of this run.
-    pub fn new(state: &mut State, batch: Arc<Batch>, boot: u32, server: u16) -> Committed {
+    pub fn new(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16) -> CommittedBatch {
         let count = batch.header().count as usize;
         let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(count), Vec::with_capacity(count));
-        let (mut applied, mut ahead) = (Applied::default(), State::ahead(batch.txns()));
+        let (mut applied, mut ahead) = (ApplyOutput::default(), TreeState::ahead(batch.txns()));
         for txn in batch.txns() {
             ahead.step(state);
             let own = txn.origin.boot == boot && txn.origin.server == server;
@@ -114,33 +114,33 @@ impl Committed {
             let before = behind_reads.then(|| state.publish());
             // Every shard needs to know whether a replacement succeeded.
             let wants_results = own || matches!(txn.op, ArchivedOp::Replace);
-            state.apply(txn, &mut applied, Want { results: wants_results, paths: true });
+            state.apply(txn, &mut applied, ApplyOptions { results: wants_results, paths: true });
             let (first_result, first_change) = (results.len(), changes.len());
             results.extend_from_slice(&applied.results);
-            changes.extend(applied.changes.drain(..).map(|changed| Change::of(state, &batch, changed)));
+            changes.extend(applied.changes.drain(..).map(|changed| CommittedChange::of(state, &batch, changed)));
             let attaches = matches!(txn.op, ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. });
             let session = if own && attaches { state.session(txn.session.to_native()).map(Box::new) } else { None };
             let (results, changes) = (first_result..results.len(), first_change..changes.len());
-            steps.push(Entry { before, results, changes, session, has_skipped: applied.has_skipped });
+            steps.push(StoredTxnOutcome { before, results, changes, session, has_skipped: applied.has_skipped });
         }
         drop((applied, ahead));
-        Committed { steps, results, changes, view: state.publish(), batch: Some(batch), times: None }
+        CommittedBatch { steps, results, changes, view: state.publish(), batch: Some(batch), times: None }
     }
 
     /// Describes a batch that replaces the tree `before` with `state`, unless `result` is an error.
-    pub fn replaced(state: &mut State, before: Arc<View>, batch: Arc<Batch>, result: OpResult) -> Committed {
-        let step = Entry { before: Some(before), results: 0..1, changes: 0..0, session: None, has_skipped: false };
-        Committed { steps: vec![step], results: vec![result], batch: Some(batch), ..Committed::nothing(state.publish()) }
+    pub fn replaced(state: &mut TreeState, before: Arc<TreeView>, batch: Arc<Batch>, result: OpResult) -> CommittedBatch {
+        let step = StoredTxnOutcome { before: Some(before), results: 0..1, changes: 0..0, session: None, has_skipped: false };
+        CommittedBatch { steps: vec![step], results: vec![result], batch: Some(batch), ..CommittedBatch::nothing(state.publish()) }
     }
 
     /// Wraps a view without a batch. Cores that switch to it release the memory of older versions.
-    pub fn nothing(view: Arc<View>) -> Committed {
-        Committed { batch: None, steps: Vec::new(), results: Vec::new(), changes: Vec::new(), view, times: None }
+    pub fn nothing(view: Arc<TreeView>) -> CommittedBatch {
+        CommittedBatch { batch: None, steps: Vec::new(), results: Vec::new(), changes: Vec::new(), view, times: None }
     }
 
     /// Attaches the batch's timestamps.
-    pub fn timed(self, times: Option<BatchTimes>) -> Committed {
-        Committed { times, ..self }
+    pub fn timed(self, times: Option<BatchTimes>) -> CommittedBatch {
+        CommittedBatch { times, ..self }
     }
 
     /// Returns the batch's timestamps, if they were recorded.
@@ -153,30 +153,30 @@ impl Committed {
     }
 
     /// Returns the tree after the last transaction.
-    pub fn view(&self) -> &Arc<View> {
+    pub fn view(&self) -> &Arc<TreeView> {
         &self.view
     }
 
     /// Returns the transactions in order, with their outcomes.
-    pub fn steps(&self) -> impl Iterator<Item = (&ArchivedTxn<'_>, Step<'_>)> {
+    pub fn steps(&self) -> impl Iterator<Item = (&ArchivedTxn<'_>, TxnOutcome<'_>)> {
         self.batch.iter().flat_map(|batch| batch.txns()).enumerate().map(|(index, txn)| (txn, self.step(index)))
     }
 
     #[inline]
-    pub fn step(&self, index: usize) -> Step<'_> {
-        let Entry { before, results, changes, session, has_skipped } = &self.steps[index];
+    pub fn step(&self, index: usize) -> TxnOutcome<'_> {
+        let StoredTxnOutcome { before, results, changes, session, has_skipped } = &self.steps[index];
         let (results, changes) = (&self.results[results.clone()], &self.changes[changes.clone()]);
-        Step { before: before.as_ref(), results, changes, session: session.as_deref(), has_skipped: *has_skipped }
+        TxnOutcome { before: before.as_ref(), results, changes, session: session.as_deref(), has_skipped: *has_skipped }
     }
 
     /// Returns the path of a change in this batch.
-    pub fn path<'a>(&'a self, change: &'a Change) -> &'a str {
+    pub fn path<'a>(&'a self, change: &'a CommittedChange) -> &'a str {
         match &change.path {
-            Place::There(range) => {
+            ChangePath::InBatch(range) => {
                 let batch = self.batch.as_ref().expect("a change belongs to a batch");
                 text::of(&batch.bytes()[range.clone()]).expect("paths are UTF-8")
             }
-            Place::Here(path) => path,
+            ChangePath::Owned(path) => path,
         }
     }
 

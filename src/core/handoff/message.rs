@@ -13,9 +13,9 @@ use falconer_wire::zxid::Zxid;
 
 /// Opcodes of internal requests, outside ZooKeeper's range.
 pub mod op {
-    /// Body: [`super::Terms`].
+    /// Body: [`super::SessionParams`].
     pub const CREATE_SESSION: i32 = -10;
-    /// Body: [`super::Terms`]. The session moves to the submitting connection.
+    /// Body: [`super::SessionParams`]. The session moves to the submitting connection.
     pub const ATTACH_SESSION: i32 = -12;
     /// An internal sync: later reads see every write acknowledged before they arrived. No body.
     pub const BARRIER: i32 = -13;
@@ -28,34 +28,34 @@ pub mod op {
 
 /// The parameters for creating or resuming a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Terms {
+pub struct SessionParams {
     pub timeout_ms: i32,
     pub password: [u8; 16],
 }
 
-impl Terms {
+impl SessionParams {
     const BYTES: usize = 20;
 
-    pub fn encode(&self) -> [u8; Terms::BYTES] {
-        let mut bytes = [0; Terms::BYTES];
+    pub fn encode(&self) -> [u8; SessionParams::BYTES] {
+        let mut bytes = [0; SessionParams::BYTES];
         bytes[..4].copy_from_slice(&self.timeout_ms.to_be_bytes());
         bytes[4..].copy_from_slice(&self.password);
         bytes
     }
 
     /// Returns `None` for bytes that no shard would encode. A shard clamps the timeout, so it is never negative.
-    pub fn decode(bytes: &[u8]) -> Option<Terms> {
+    pub fn decode(bytes: &[u8]) -> Option<SessionParams> {
         let (timeout_ms, password) = bytes.split_first_chunk::<4>()?;
-        let terms = Terms { timeout_ms: i32::from_be_bytes(*timeout_ms), password: password.try_into().ok()? };
+        let terms = SessionParams { timeout_ms: i32::from_be_bytes(*timeout_ms), password: password.try_into().ok()? };
         (terms.timeout_ms >= 0).then_some(terms)
     }
 }
 
 /// The details of a local session, attached to its requests: see `node::local`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Local {
+pub struct LocalSessionInfo {
     /// The parameters that the session keeps when it is upgraded.
-    pub terms: Terms,
+    pub terms: SessionParams,
     /// The last zxid at which the session is known to have been local.
     pub as_of: Zxid,
 }
@@ -72,7 +72,7 @@ pub fn goes_up(op: i32) -> bool {
 
 /// A write or sync submitted to the sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Submit<'a> {
+pub struct SubmitRequest<'a> {
     pub conn: ConnId,
     pub sequence: u32,
     /// The leader generation known to the shard. Requests of an older one are dropped, so that none overtakes an abandoned request.
@@ -80,7 +80,7 @@ pub struct Submit<'a> {
     pub opcode: i32,
     pub session: i64,
     /// Set for a local session, by the sequencer of the request's server and never by a shard.
-    pub local: Option<Local>,
+    pub local: Option<LocalSessionInfo>,
     /// The connection's identities as a jute vector of Id, or `None` if they were already sent in this leader generation.
     pub ids: Option<&'a [u8]>,
     /// The request record as received, without its header.
@@ -95,8 +95,8 @@ pub fn next_record(submits: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// A record from a shard to the sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Up<'a> {
-    Submit(Submit<'a>),
+pub enum ToSequencer<'a> {
+    Submit(SubmitRequest<'a>),
     /// The session was active since this shard's last report.
     Touch {
         session: i64,
@@ -110,26 +110,26 @@ pub enum Up<'a> {
 const SUBMIT: u32 = 1;
 const TOUCH: u32 = 2;
 const REPORT: u32 = 3;
-/// Like [`SUBMIT`], with a [`Local`] after the fixed part.
+/// Like [`SUBMIT`], with a [`LocalSessionInfo`] after the fixed part.
 const LOCAL_SUBMIT: u32 = 4;
-const LOCAL_BYTES: usize = Terms::BYTES + 8;
+const LOCAL_BYTES: usize = SessionParams::BYTES + 8;
 
 /// The identities length that means "no identities in this record".
-const AS_BEFORE: u32 = u32::MAX;
+const NO_IDENTITIES: u32 = u32::MAX;
 
 /// Bytes of the fixed part of a Submit record.
 const SUBMIT_HEADER: usize = 40;
 
-impl<'a> Submit<'a> {
+impl<'a> SubmitRequest<'a> {
     /// Parses a record, given its kind and the bytes after it.
-    fn parse(kind: u32, fields: &'a [u8]) -> Option<Submit<'a>> {
+    fn parse(kind: u32, fields: &'a [u8]) -> Option<SubmitRequest<'a>> {
         let (head, rest) = fields.split_at_checked(SUBMIT_HEADER - 4)?;
         let (local, rest) = match kind {
             SUBMIT => (None, rest),
             LOCAL_SUBMIT => {
                 let (local, rest) = rest.split_at_checked(LOCAL_BYTES)?;
                 let (terms, as_of) = local.split_last_chunk::<8>()?;
-                (Some(Local { terms: Terms::decode(terms)?, as_of: Zxid(u64::from_le_bytes(*as_of)) }), rest)
+                (Some(LocalSessionInfo { terms: SessionParams::decode(terms)?, as_of: Zxid(u64::from_le_bytes(*as_of)) }), rest)
             }
             _ => return None,
         };
@@ -137,10 +137,10 @@ impl<'a> Submit<'a> {
         let u64_at = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("eight bytes"));
         let (ids_len, body_len) = (u32_at(28), u32_at(32) as usize);
         let (ids, body) = match ids_len {
-            AS_BEFORE => (None, rest),
+            NO_IDENTITIES => (None, rest),
             len => rest.split_at_checked(len as usize).map(|(ids, body)| (Some(ids), body))?,
         };
-        (body.len() == body_len).then(|| Submit {
+        (body.len() == body_len).then(|| SubmitRequest {
             conn: ConnId(u64_at(0)),
             sequence: u32_at(8),
             route: u32_at(12),
@@ -155,21 +155,21 @@ impl<'a> Submit<'a> {
     /// Encodes the record as it is sent between servers, without a length prefix.
     pub fn record(&self) -> Vec<u8> {
         let mut record = Vec::new();
-        Up::Submit(*self).encode(&mut record);
+        ToSequencer::Submit(*self).encode(&mut record);
         record.drain(..4);
         record
     }
 
     /// Decodes a record from another server, without its length prefix. Returns `None` if no shard could have sent it.
-    pub fn from_peer(record: &'a [u8]) -> Option<Submit<'a>> {
+    pub fn from_peer(record: &'a [u8]) -> Option<SubmitRequest<'a>> {
         let (kind, fields) = record.split_first_chunk::<4>()?;
-        Submit::parse(u32::from_le_bytes(*kind), fields).filter(Submit::is_sound)
+        SubmitRequest::parse(u32::from_le_bytes(*kind), fields).filter(SubmitRequest::is_valid)
     }
 
     /// Returns whether the identities and the body are valid for the opcode.
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let sound_body = match self.opcode {
-            op::CREATE_SESSION | op::ATTACH_SESSION => Terms::decode(self.body).is_some(),
+            op::CREATE_SESSION | op::ATTACH_SESSION => SessionParams::decode(self.body).is_some(),
             _ if self.body.len() > FRAME_BYTES_CEILING => false,
             op::BARRIER | op::FORGET => self.body.is_empty(),
             op::LEADS => Request::decode(extension::opcode::LEAD, self.body).is_ok(),
@@ -180,11 +180,11 @@ impl<'a> Submit<'a> {
     }
 }
 
-impl<'a> Up<'a> {
+impl<'a> ToSequencer<'a> {
     /// Appends the record to `out`, preceded by its length (u32, little endian, of what follows).
     pub fn encode(&self, out: &mut Vec<u8>) {
         match *self {
-            Up::Submit(s) => {
+            ToSequencer::Submit(s) => {
                 let ids = s.ids.unwrap_or_default();
                 let (kind, local_bytes) = if s.local.is_some() { (LOCAL_SUBMIT, LOCAL_BYTES) } else { (SUBMIT, 0) };
                 let len = SUBMIT_HEADER + local_bytes + ids.len() + s.body.len();
@@ -197,22 +197,22 @@ impl<'a> Up<'a> {
                 head[20..24].copy_from_slice(&s.route.to_le_bytes());
                 head[24..28].copy_from_slice(&s.opcode.to_le_bytes());
                 head[28..36].copy_from_slice(&s.session.to_le_bytes());
-                head[36..40].copy_from_slice(&s.ids.map_or(AS_BEFORE, |ids| ids.len() as u32).to_le_bytes());
+                head[36..40].copy_from_slice(&s.ids.map_or(NO_IDENTITIES, |ids| ids.len() as u32).to_le_bytes());
                 head[40..44].copy_from_slice(&(s.body.len() as u32).to_le_bytes());
                 out.extend_from_slice(&head);
-                if let Some(Local { terms, as_of }) = s.local {
+                if let Some(LocalSessionInfo { terms, as_of }) = s.local {
                     out.extend_from_slice(&terms.encode());
                     out.extend_from_slice(&as_of.0.to_le_bytes());
                 }
                 out.extend_from_slice(ids);
                 out.extend_from_slice(s.body);
             }
-            Up::Touch { session } => {
+            ToSequencer::Touch { session } => {
                 out.extend_from_slice(&12u32.to_le_bytes());
                 out.extend_from_slice(&TOUCH.to_le_bytes());
                 out.extend_from_slice(&session.to_le_bytes());
             }
-            Up::Report { at_ms } => {
+            ToSequencer::Report { at_ms } => {
                 out.extend_from_slice(&12u32.to_le_bytes());
                 out.extend_from_slice(&REPORT.to_le_bytes());
                 out.extend_from_slice(&at_ms.to_le_bytes());
@@ -221,15 +221,15 @@ impl<'a> Up<'a> {
     }
 
     /// Decodes a record without its length prefix. Panics if it is malformed, since only the local encoder produces these.
-    pub fn decode(record: &'a [u8]) -> Up<'a> {
+    pub fn decode(record: &'a [u8]) -> ToSequencer<'a> {
         let u32_at = |at: usize| u32::from_le_bytes(record[at..at + 4].try_into().expect("four bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("eight bytes"));
         match u32_at(0) {
             kind @ (SUBMIT | LOCAL_SUBMIT) => {
-                Up::Submit(Submit::parse(kind, &record[4..]).expect("a submit record matches its declared length"))
+                ToSequencer::Submit(SubmitRequest::parse(kind, &record[4..]).expect("a submit record matches its declared length"))
             }
-            TOUCH => Up::Touch { session: u64_at(4) as i64 },
-            REPORT => Up::Report { at_ms: u64_at(4) },
+            TOUCH => ToSequencer::Touch { session: u64_at(4) as i64 },
+            REPORT => ToSequencer::Report { at_ms: u64_at(4) },
             kind => panic!("unknown up record {kind}"),
         }
     }
@@ -237,9 +237,9 @@ impl<'a> Up<'a> {
 
 /// A message from the sequencer to a shard, other than a committed batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Down {
+pub enum FromSequencer {
     /// A response without a transaction. The shard delivers it once it has applied everything up to `after`.
-    Answer { conn: ConnId, sequence: u32, after: Zxid, what: Answer },
+    Answer { conn: ConnId, sequence: u32, after: Zxid, what: SequencerResponse },
     /// The current leader generation. If it changed, connections with requests in flight close at once, because their outcome is unknown.
     /// If `open` is false, the server has been unable to serve for too long: all connections close and no handshake is accepted.
     Route { number: u32, open: bool },
@@ -248,7 +248,7 @@ pub enum Down {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum SequencerResponse {
     /// Rejected without a transaction, for example because the disk is full.
     Refused { code: Code },
     /// The connection is unusable, for example because its session moved or is unknown. Close it without a response.
@@ -256,7 +256,7 @@ pub enum Answer {
     /// A sync has completed.
     Synced,
     /// The connection now owns this local session.
-    Attached { session: i64, terms: Terms },
+    Attached { session: i64, terms: SessionParams },
     /// The local session was closed as requested.
     Closed,
 }
@@ -268,51 +268,55 @@ mod tests {
     #[test]
     fn records_read_back() {
         let (conn, ids) = (ConnId::new(7, 3), Some(&b"who"[..]));
-        let submit = Submit { conn, sequence: 9, route: 2, opcode: 5, session: -8, local: None, ids, body: b"what is wanted" };
-        let as_before = Submit { ids: None, ..submit };
-        let local = Local { terms: Terms { timeout_ms: 7000, password: [3; 16] }, as_of: Zxid::new(2, 9) };
-        let of_local = Submit { local: Some(local), ..submit };
-        for up in
-            [Up::Submit(submit), Up::Submit(as_before), Up::Submit(of_local), Up::Touch { session: -1 }, Up::Report { at_ms: 1 << 40 }]
-        {
+        let submit = SubmitRequest { conn, sequence: 9, route: 2, opcode: 5, session: -8, local: None, ids, body: b"what is wanted" };
+        let as_before = SubmitRequest { ids: None, ..submit };
+        let local = LocalSessionInfo { terms: SessionParams { timeout_ms: 7000, password: [3; 16] }, as_of: Zxid::new(2, 9) };
+        let of_local = SubmitRequest { local: Some(local), ..submit };
+        for up in [
+            ToSequencer::Submit(submit),
+            ToSequencer::Submit(as_before),
+            ToSequencer::Submit(of_local),
+            ToSequencer::Touch { session: -1 },
+            ToSequencer::Report { at_ms: 1 << 40 },
+        ] {
             let mut bytes = Vec::new();
             up.encode(&mut bytes);
             assert_eq!(u32::from_le_bytes(bytes[..4].try_into().unwrap()) as usize, bytes.len() - 4);
-            assert_eq!(Up::decode(&bytes[4..]), up);
+            assert_eq!(ToSequencer::decode(&bytes[4..]), up);
         }
     }
 
     #[test]
     fn a_peers_submit_is_read_with_care() {
-        let record = |submit: Submit<'_>| {
+        let record = |submit: SubmitRequest<'_>| {
             let mut bytes = Vec::new();
-            Up::Submit(submit).encode(&mut bytes);
+            ToSequencer::Submit(submit).encode(&mut bytes);
             bytes.split_off(4)
         };
-        let sound = Submit {
+        let sound = SubmitRequest {
             conn: ConnId::new(7, 3),
             sequence: 9,
             route: 2,
             opcode: op::CREATE_SESSION,
             session: 0,
-            local: Some(Local { terms: Terms { timeout_ms: 1, password: [0; 16] }, as_of: Zxid::ZERO }),
+            local: Some(LocalSessionInfo { terms: SessionParams { timeout_ms: 1, password: [0; 16] }, as_of: Zxid::ZERO }),
             ids: Some(&[0, 0, 0, 0]),
             body: &[1; 20],
         };
         let bytes = record(sound);
-        assert_eq!(Submit::from_peer(&bytes), Some(sound));
+        assert_eq!(SubmitRequest::from_peer(&bytes), Some(sound));
         for len in 0..bytes.len() {
-            assert_eq!(Submit::from_peer(&bytes[..len]), None, "cut to {len}");
+            assert_eq!(SubmitRequest::from_peer(&bytes[..len]), None, "cut to {len}");
         }
         let bad = [
-            Submit { body: &[1; 19], ..sound },
-            Submit { ids: Some(&[0, 0, 0, 9]), ..sound },
-            Submit { opcode: opcode::SET_DATA, ..sound },
-            Submit { opcode: opcode::GET_DATA, body: &[0, 0, 0, 1, b'/', 0], ..sound },
+            SubmitRequest { body: &[1; 19], ..sound },
+            SubmitRequest { ids: Some(&[0, 0, 0, 9]), ..sound },
+            SubmitRequest { opcode: opcode::SET_DATA, ..sound },
+            SubmitRequest { opcode: opcode::GET_DATA, body: &[0, 0, 0, 1, b'/', 0], ..sound },
         ];
-        assert!(bad.into_iter().all(|submit| Submit::from_peer(&record(submit)).is_none()));
+        assert!(bad.into_iter().all(|submit| SubmitRequest::from_peer(&record(submit)).is_none()));
         let mut touch = Vec::new();
-        Up::Touch { session: 1 }.encode(&mut touch);
-        assert_eq!(Submit::from_peer(&touch[4..]), None);
+        ToSequencer::Touch { session: 1 }.encode(&mut touch);
+        assert_eq!(SubmitRequest::from_peer(&touch[4..]), None);
     }
 }

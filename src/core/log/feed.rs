@@ -1,34 +1,34 @@
 //! Reads batches from the log for a peer that lags behind the in-memory window.
 //!
-//! Reads run on a background thread, concurrently with the `Journal`. A [`ReaderMap`] describes the log when the map was made, and each
+//! Reads run on a background thread, concurrently with the `Journal`. A [`LogReaderMap`] describes the log when the map was made, and each
 //! read verifies that the description still holds. A read never returns a batch that was not durable or data from a reused segment.
 
 use super::disk::{Disk, Errno};
 use super::load::copy;
-use super::scan::{End, FaultKind, ScanFault, Segment, SegmentReader, Step, Walk};
+use super::scan::{LogSegment, ScanEnd, ScanFault, ScanFaultKind, ScanStep, SegmentReader, SegmentScan};
 use super::segment::file_name;
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{Batch, Position};
+use falconer_wire::batch::{Batch, LogPosition};
 use std::sync::Arc;
 
 /// The log's segments in order, and its durable position. Cheap to clone and send to another thread.
 #[derive(Clone, Debug)]
-pub struct ReaderMap {
-    pub(super) segments: Arc<[Segment]>,
+pub struct LogReaderMap {
+    pub(super) segments: Arc<[LogSegment]>,
     pub(super) segment_bytes: u64,
-    pub(super) durable: Position,
+    pub(super) durable: LogPosition,
 }
 
-impl ReaderMap {
+impl LogReaderMap {
     /// Returns the last position that [`read`] can reach with this map.
-    pub fn durable(&self) -> Position {
+    pub fn durable(&self) -> LogPosition {
         self.durable
     }
 }
 
 /// The reason why batches could not be read.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum FeedError {
+pub enum LogReadError {
     /// The position is not in the log. Either the peer needs a snapshot or the caller needs a newer map.
     #[error("the position is no longer in the log")]
     Gone,
@@ -44,12 +44,12 @@ pub enum FeedError {
 ///
 /// A map does not notice a truncation, so it may return batches that have since been truncated. After truncating the log, the caller must
 /// discard the results of earlier reads.
-pub fn read<D: Disk>(disk: &D, map: &ReaderMap, after: Position, bytes_max: usize) -> Result<Vec<Batch>, FeedError> {
-    let mut feed = Feed { disk, map, at: after, bytes_max, bytes: 0, batches: Vec::new() };
+pub fn read<D: Disk>(disk: &D, map: &LogReaderMap, after: LogPosition, bytes_max: usize) -> Result<Vec<Batch>, LogReadError> {
+    let mut feed = LogRangeReader { disk, map, at: after, bytes_max, bytes: 0, batches: Vec::new() };
     if after == map.durable {
         return Ok(feed.batches);
     }
-    let holder = map.segments.iter().rposition(|segment| segment.header.base.zxid <= after.zxid).ok_or(FeedError::Gone)?;
+    let holder = map.segments.iter().rposition(|segment| segment.header.base.zxid <= after.zxid).ok_or(LogReadError::Gone)?;
     for (index, segment) in map.segments.iter().enumerate().skip(holder) {
         let until = map.segments.get(index + 1).map_or(map.durable, |next| next.header.base);
         if !feed.segment(segment, until)? || feed.at == map.durable {
@@ -59,50 +59,50 @@ pub fn read<D: Disk>(disk: &D, map: &ReaderMap, after: Position, bytes_max: usiz
     Ok(feed.batches)
 }
 
-struct Feed<'d, D: Disk> {
+struct LogRangeReader<'d, D: Disk> {
     disk: &'d D,
-    map: &'d ReaderMap,
+    map: &'d LogReaderMap,
     /// Position of the last batch read, or the starting position.
-    at: Position,
+    at: LogPosition,
     bytes_max: usize,
     bytes: usize,
     batches: Vec<Batch>,
 }
 
-impl<D: Disk> Feed<'_, D> {
+impl<D: Disk> LogRangeReader<'_, D> {
     /// Reads the segment up to `until`. Returns false if `bytes_max` was reached.
-    fn segment(&mut self, segment: &Segment, until: Position) -> Result<bool, FeedError> {
+    fn segment(&mut self, segment: &LogSegment, until: LogPosition) -> Result<bool, LogReadError> {
         let slot = segment.header.slot;
         let opened = SegmentReader::open(self.disk, slot, self.map.segment_bytes).map_err(|errno| self.io(slot, 0, errno))?;
-        let mut reader = opened.ok_or_else(|| FeedError::Corrupt { path: self.disk.path(&file_name(slot)), offset: 0 })?;
-        self.in_use(segment, &reader)?;
-        let walk = Walk::resume(segment.header, Some(until), segment.seek(self.at.zxid));
+        let mut reader = opened.ok_or_else(|| LogReadError::Corrupt { path: self.disk.path(&file_name(slot)), offset: 0 })?;
+        self.check_not_reused(segment, &reader)?;
+        let walk = SegmentScan::resume(segment.header, Some(until), segment.seek(self.at.zxid));
         match self.walk(walk, &mut reader, until) {
-            Ok(more) => more.ok_or(FeedError::Gone),
+            Ok(more) => more.ok_or(LogReadError::Gone),
             // The segment may have been reused during the read.
-            Err(fault) => self.in_use(segment, &reader).and(Err(self.fault(slot, fault))),
+            Err(fault) => self.check_not_reused(segment, &reader).and(Err(self.fault(slot, fault))),
         }
     }
 
     /// Checks that the segment has not been reused. Reuse starts by writing a header with a later generation, so any other unexpected
     /// header is corruption.
-    fn in_use(&self, segment: &Segment, reader: &SegmentReader<'_, D>) -> Result<(), FeedError> {
+    fn check_not_reused(&self, segment: &LogSegment, reader: &SegmentReader<'_, D>) -> Result<(), LogReadError> {
         let slot = segment.header.slot;
         match reader.header().map_err(|fault| self.fault(slot, fault))? {
             Some(header) if header == segment.header => Ok(()),
-            Some(header) if header.slot == slot && header.generation > segment.header.generation => Err(FeedError::Gone),
-            _ => Err(FeedError::Corrupt { path: self.disk.path(&file_name(slot)), offset: 0 }),
+            Some(header) if header.slot == slot && header.generation > segment.header.generation => Err(LogReadError::Gone),
+            _ => Err(LogReadError::Corrupt { path: self.disk.path(&file_name(slot)), offset: 0 }),
         }
     }
 
     /// Returns `None` if the starting position is not in the segment, and otherwise whether the byte budget allows more.
-    fn walk(&mut self, mut walk: Walk, reader: &mut SegmentReader<'_, D>, until: Position) -> Result<Option<bool>, ScanFault> {
-        let ends_too_soon = |offset| ScanFault { offset, kind: FaultKind::Misfit("the log ends prematurely") };
+    fn walk(&mut self, mut walk: SegmentScan, reader: &mut SegmentReader<'_, D>, until: LogPosition) -> Result<Option<bool>, ScanFault> {
+        let ends_too_soon = |offset| ScanFault { offset, kind: ScanFaultKind::Inconsistent("the log ends prematurely") };
         while walk.position.zxid < self.at.zxid {
             match walk.next(reader)? {
-                Step::Batch(..) => {}
-                Step::End(End::Continued) => return Ok(None),
-                Step::End(_) => return Err(ends_too_soon(walk.offset)),
+                ScanStep::Batch(..) => {}
+                ScanStep::End(ScanEnd::Continued) => return Ok(None),
+                ScanStep::End(_) => return Err(ends_too_soon(walk.offset)),
             }
         }
         if walk.position != self.at {
@@ -110,13 +110,13 @@ impl<D: Disk> Feed<'_, D> {
         }
         while self.at != until {
             let offset = walk.offset;
-            let Step::Batch(header, frame) = walk.next(reader)? else { return Err(ends_too_soon(offset)) };
+            let ScanStep::Batch(header, frame) = walk.next(reader)? else { return Err(ends_too_soon(offset)) };
             let bytes = header.bytes as usize;
             if !self.batches.is_empty() && self.bytes + bytes > self.bytes_max {
                 return Ok(Some(false));
             }
             let checked = Batch::check(copy(frame, AlignedBuf::with_capacity(frame.len())));
-            let batch = checked.map_err(|bad| ScanFault { offset, kind: FaultKind::Batch(bad) })?;
+            let batch = checked.map_err(|bad| ScanFault { offset, kind: ScanFaultKind::Batch(bad) })?;
             self.bytes += bytes;
             self.at = batch.position();
             self.batches.push(batch);
@@ -124,15 +124,15 @@ impl<D: Disk> Feed<'_, D> {
         Ok(Some(true))
     }
 
-    fn io(&self, slot: u32, offset: u64, errno: Errno) -> FeedError {
-        FeedError::Io { path: self.disk.path(&file_name(slot)), offset, errno }
+    fn io(&self, slot: u32, offset: u64, errno: Errno) -> LogReadError {
+        LogReadError::Io { path: self.disk.path(&file_name(slot)), offset, errno }
     }
 
-    fn fault(&self, slot: u32, fault: ScanFault) -> FeedError {
+    fn fault(&self, slot: u32, fault: ScanFault) -> LogReadError {
         match fault.kind {
-            FaultKind::Io(errno) => self.io(slot, fault.offset, errno),
-            FaultKind::Misfit(_) | FaultKind::Batch(_) => {
-                FeedError::Corrupt { path: self.disk.path(&file_name(slot)), offset: fault.offset }
+            ScanFaultKind::Io(errno) => self.io(slot, fault.offset, errno),
+            ScanFaultKind::Inconsistent(_) | ScanFaultKind::Batch(_) => {
+                LogReadError::Corrupt { path: self.disk.path(&file_name(slot)), offset: fault.offset }
             }
         }
     }

@@ -3,23 +3,23 @@
 //! Segments older than the snapshot are also scanned, for lagging peers. Corrupt ones are dropped, because recovery does not need them.
 
 use super::disk::Disk;
-use super::recovery::{RecoveryError, corrupt, io, judge};
-use super::scan::{End, ScanFault, Segment, SegmentReader, Step, Walk, any_headers};
-use super::segment::{FIRST_FRAME, Place, SegmentHeader, file_name};
+use super::recovery::{RecoveryError, corrupt, io, to_recovery_error};
+use super::scan::{LogSegment, ScanEnd, ScanFault, ScanStep, SegmentReader, SegmentScan, any_headers};
+use super::segment::{FIRST_FRAME, LogLocation, SegmentHeader, file_name};
 use super::superblock::Superblock;
-use falconer_wire::batch::{Header, Position};
+use falconer_wire::batch::{BatchHeader, LogPosition};
 use falconer_wire::zxid::Zxid;
 
 /// Totals of the batches logged since the snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Since {
+pub(super) struct LogGrowth {
     pub payload_bytes: u64,
     pub frame_bytes: u64,
     pub txns: u64,
 }
 
-impl Since {
-    pub fn add(&mut self, batch: &Header, frame_bytes: u64) {
+impl LogGrowth {
+    pub fn add(&mut self, batch: &BatchHeader, frame_bytes: u64) {
         self.payload_bytes += u64::from(batch.bytes);
         self.frame_bytes += frame_bytes;
         self.txns += u64::from(batch.count);
@@ -27,20 +27,20 @@ impl Since {
 }
 
 /// The result of scanning the log from the snapshot on.
-pub(super) struct Log {
-    pub tail: Position,
+pub(super) struct ScannedLog {
+    pub tail: LogPosition,
     /// The highest commit watermark in any batch.
     pub committed: Zxid,
     pub end: u64,
     pub marked: bool,
-    pub vouched: Position,
-    pub since: Since,
+    pub vouched: LogPosition,
+    pub since: LogGrowth,
     pub cut: Option<(String, u64)>,
     /// Offsets of frames in the last segment that lie beyond the end of the log.
     pub orphans: Vec<u64>,
-    pub segments: Vec<Segment>,
+    pub segments: Vec<LogSegment>,
     /// Every batch boundary, including the base of the first segment.
-    pub positions: Vec<Position>,
+    pub positions: Vec<LogPosition>,
 }
 
 pub(super) fn open<'d, D: Disk>(disk: &'d D, superblock: &Superblock, slot: u32) -> Result<SegmentReader<'d, D>, RecoveryError> {
@@ -49,14 +49,19 @@ pub(super) fn open<'d, D: Disk>(disk: &'d D, superblock: &Superblock, slot: u32)
 }
 
 /// Verifies checksums and the hash chain across the segments in `run`. `floor` is the snapshot's position, or the start of the history.
-pub(super) fn follow<D: Disk>(disk: &D, superblock: &Superblock, run: &[SegmentHeader], floor: Position) -> Result<Log, RecoveryError> {
-    let mut log = Log {
+pub(super) fn scan_log<D: Disk>(
+    disk: &D,
+    superblock: &Superblock,
+    run: &[SegmentHeader],
+    floor: LogPosition,
+) -> Result<ScannedLog, RecoveryError> {
+    let mut log = ScannedLog {
         tail: floor,
         committed: floor.zxid,
         end: FIRST_FRAME,
         marked: true,
         vouched: floor,
-        since: Since::default(),
+        since: LogGrowth::default(),
         cut: None,
         orphans: Vec::new(),
         segments: Vec::new(),
@@ -73,24 +78,24 @@ pub(super) fn follow<D: Disk>(disk: &D, superblock: &Superblock, run: &[SegmentH
     }
 }
 
-impl Log {
+impl ScannedLog {
     fn segment<D: Disk>(
         &mut self,
         disk: &D,
         superblock: &Superblock,
         header: &SegmentHeader,
         next: Option<&SegmentHeader>,
-        floor: Position,
+        floor: LogPosition,
     ) -> Result<(), RecoveryError> {
         let slot = header.slot;
         let mut reader = open(disk, superblock, slot)?;
-        let mut walk = Walk::new(*header, next.map(|next| next.base));
-        let mut segment = Segment::new(*header);
+        let mut walk = SegmentScan::new(*header, next.map(|next| next.base));
+        let mut segment = LogSegment::new(*header);
         check_floor(disk, header, walk.place(), walk.position, floor)?;
         let end = loop {
-            match walk.next(&mut reader).map_err(|fault| judge(disk, slot, walk.position.zxid, fault))? {
-                Step::End(end) => break end,
-                Step::Batch(batch, frame) => {
+            match walk.next(&mut reader).map_err(|fault| to_recovery_error(disk, slot, walk.position.zxid, fault))? {
+                ScanStep::End(end) => break end,
+                ScanStep::Batch(batch, frame) => {
                     if batch.first_zxid > floor.zxid {
                         self.since.add(&batch, frame.len() as u64);
                     } else if batch.last_zxid > floor.zxid {
@@ -103,9 +108,9 @@ impl Log {
                 }
             }
         };
-        self.orphans = judge_end(disk, &mut reader, &walk, end, next.is_some(), slot)?;
+        self.orphans = check_end(disk, &mut reader, &walk, end, next.is_some(), slot)?;
         (self.tail, self.end, self.marked, self.vouched) = (walk.position, walk.offset, walk.marked, walk.vouched);
-        let torn = next.is_none() && matches!(end, End::Torn | End::Garbage);
+        let torn = next.is_none() && matches!(end, ScanEnd::Torn | ScanEnd::Garbage);
         self.cut = torn.then(|| (disk.path(&file_name(slot)), walk.offset));
         self.segments.push(segment);
         Ok(())
@@ -126,24 +131,35 @@ impl Log {
 }
 
 /// Reads a segment older than the snapshot and returns its batch boundaries from its base to `until`, or `None` if it is unreadable.
-fn read_older<D: Disk>(disk: &D, superblock: &Superblock, header: &SegmentHeader, until: Position) -> Option<(Segment, Vec<Position>)> {
+fn read_older<D: Disk>(
+    disk: &D,
+    superblock: &Superblock,
+    header: &SegmentHeader,
+    until: LogPosition,
+) -> Option<(LogSegment, Vec<LogPosition>)> {
     let mut reader = SegmentReader::open(disk, header.slot, superblock.segment_bytes).ok()??;
-    let mut walk = Walk::new(*header, Some(until));
-    let (mut segment, mut ends) = (Segment::new(*header), vec![header.base]);
+    let mut walk = SegmentScan::new(*header, Some(until));
+    let (mut segment, mut ends) = (LogSegment::new(*header), vec![header.base]);
     loop {
         match walk.next(&mut reader).ok()? {
-            Step::Batch(..) => {
+            ScanStep::Batch(..) => {
                 ends.push(walk.position);
                 segment.note(walk.position, walk.offset);
             }
-            Step::End(End::Continued) => return Some((segment, ends)),
-            Step::End(_) => return None,
+            ScanStep::End(ScanEnd::Continued) => return Some((segment, ends)),
+            ScanStep::End(_) => return None,
         }
     }
 }
 
 /// Checks that the log has the snapshot's chain hash if it is at the snapshot's zxid.
-fn check_floor<D: Disk>(disk: &D, segment: &SegmentHeader, at: Place, now: Position, floor: Position) -> Result<(), RecoveryError> {
+fn check_floor<D: Disk>(
+    disk: &D,
+    segment: &SegmentHeader,
+    at: LogLocation,
+    now: LogPosition,
+    floor: LogPosition,
+) -> Result<(), RecoveryError> {
     if now.zxid == floor.zxid && now.chain != floor.chain {
         return Err(corrupt(disk, segment.slot, at.offset, now.zxid, "the log and the snapshot have different histories"));
     }
@@ -152,22 +168,22 @@ fn check_floor<D: Disk>(disk: &D, segment: &SegmentHeader, at: Place, now: Posit
 
 /// Checks that a segment's frames may end here. An inner segment must reach the base of the next. In the last segment, no later frame may
 /// record anything beyond this point as durable. Returns the offsets of the later frames.
-fn judge_end<D: Disk>(
+fn check_end<D: Disk>(
     disk: &D,
     reader: &mut SegmentReader<'_, D>,
-    walk: &Walk,
-    end: End,
+    walk: &SegmentScan,
+    end: ScanEnd,
     in_the_middle: bool,
     slot: u32,
 ) -> Result<Vec<u64>, RecoveryError> {
     let after = walk.position.zxid;
-    if end == End::Continued {
+    if end == ScanEnd::Continued {
         return Ok(Vec::new());
     }
     if in_the_middle {
         return Err(corrupt(disk, slot, walk.offset, after, "the batch that precedes the next segment is missing"));
     }
-    match walk.objection(reader).map_err(|fault: ScanFault| judge(disk, slot, after, fault))? {
+    match walk.objection(reader).map_err(|fault: ScanFault| to_recovery_error(disk, slot, after, fault))? {
         Err(why) => Err(corrupt(disk, slot, walk.offset, after, why)),
         Ok(orphans) => Ok(orphans),
     }
@@ -175,7 +191,7 @@ fn judge_end<D: Disk>(
 
 /// Checks that a slot with an unreadable header is blank. A header torn at the start of reuse has no frames of its generation, so a frame
 /// newer than every known segment proves corruption.
-pub(super) fn refuse_hidden_frames<D: Disk>(
+pub(super) fn check_no_hidden_frames<D: Disk>(
     disk: &D,
     superblock: &Superblock,
     slot: u32,
@@ -185,7 +201,8 @@ pub(super) fn refuse_hidden_frames<D: Disk>(
     let mut reader = open(disk, superblock, slot)?;
     let last = last.map_or(superblock.log_floor.saturating_sub(1), |header| header.generation);
     let mut hidden = false;
-    any_headers(&mut reader, |local, _| hidden |= local.generation > last).map_err(|fault| judge(disk, slot, tail_zxid, fault))?;
+    any_headers(&mut reader, |local, _| hidden |= local.generation > last)
+        .map_err(|fault| to_recovery_error(disk, slot, tail_zxid, fault))?;
     if hidden {
         return Err(corrupt(disk, slot, 0, tail_zxid, "the segment contains batches but its header is unreadable"));
     }

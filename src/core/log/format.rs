@@ -19,7 +19,7 @@ const FORMAT_MARKER: &str = "formatting";
 
 /// Identity and geometry of a new data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Format {
+pub struct FormatOptions {
     pub cluster: u128,
     pub server: u64,
     pub incarnation: u128,
@@ -35,20 +35,20 @@ pub struct Format {
 }
 
 /// Formats an empty data directory. Fails if it already contains data.
-pub fn format<D: Disk>(disk: &D, format: &Format) -> Result<(), RecoveryError> {
+pub fn format<D: Disk>(disk: &D, format: &FormatOptions) -> Result<(), RecoveryError> {
     prepare(disk, format.segment_bytes)?;
     finish(disk, format, None, 0)
 }
 
 /// Finishes formatting a prepared directory, with a snapshot stored there as the start of its history. Its first epoch will follow `epoch`.
 /// Until this completes, no server starts on the directory and the whole operation can be repeated.
-pub fn format_with_snapshot<D: Disk>(disk: &D, format: &Format, epoch: u32, snapshot: SnapshotPointer) -> Result<(), RecoveryError> {
+pub fn format_with_snapshot<D: Disk>(disk: &D, format: &FormatOptions, epoch: u32, snapshot: SnapshotPointer) -> Result<(), RecoveryError> {
     finish(disk, format, Some(snapshot), epoch)
 }
 
 /// Reverts the formatting of a directory that no server has ever started on.
 pub fn unformat<D: Disk>(disk: &D) -> Result<(), Errno> {
-    claim_names(disk)?;
+    create_format_marker(disk)?;
     // From here on, a crash looks like an interrupted format.
     Superblock::remove(disk)?;
     let is_data = |name: &&String| slot_of(name).is_some() || snapshot::zxid_of(name).is_some();
@@ -66,15 +66,15 @@ pub fn prepare<D: Disk>(disk: &D, segment_bytes: u64) -> Result<(), RecoveryErro
         Err(other) => return Err(other),
         Ok(_) => return Err(RecoveryError::Formatted { directory: disk.directory() }),
     }
-    refuse_foreign_files(disk)?;
-    claim_names(disk).map_err(|e| io(disk, FORMAT_MARKER, 0, e))?;
+    check_no_foreign_files(disk)?;
+    create_format_marker(disk).map_err(|e| io(disk, FORMAT_MARKER, 0, e))?;
     for slot in 0..SLOTS_AT_FORMAT {
         segment::prepare(disk, slot, segment_bytes).map_err(|e| io(disk, &file_name(slot), 0, e))?;
     }
     Ok(())
 }
 
-fn finish<D: Disk>(disk: &D, format: &Format, snapshot: Option<SnapshotPointer>, epoch: u32) -> Result<(), RecoveryError> {
+fn finish<D: Disk>(disk: &D, format: &FormatOptions, snapshot: Option<SnapshotPointer>, epoch: u32) -> Result<(), RecoveryError> {
     let first = Superblock {
         sequence: 1,
         parent: 0,
@@ -110,14 +110,14 @@ pub(super) fn is_unfinished<D: Disk>(disk: &D) -> Result<bool, Errno> {
 }
 
 /// Creates the format marker. Without it or a superblock, files with Falconer's names are foreign and are never overwritten.
-fn claim_names<D: Disk>(disk: &D) -> Result<(), Errno> {
+fn create_format_marker<D: Disk>(disk: &D) -> Result<(), Errno> {
     if disk.open(FORMAT_MARKER)?.is_none() {
         disk.create(FORMAT_MARKER)?;
     }
     disk.sync_names()
 }
 
-fn refuse_foreign_files<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
+fn check_no_foreign_files<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
     let names = disk.list().map_err(|e| io(disk, "", 0, e))?;
     if names.iter().any(|name| name == FORMAT_MARKER) {
         return Ok(());

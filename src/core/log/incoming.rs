@@ -3,7 +3,7 @@
 //! The file has no effect until `Journal::install` records it in the superblock. If that never happens, the next startup removes it.
 
 use super::disk::{Disk, Errno};
-use super::snapshot::{BadSnapshot, SnapshotPointer, read};
+use super::snapshot::{SnapshotFileError, SnapshotPointer, read};
 
 /// Amount of unsynced data that triggers an fsync.
 const SYNC_BYTES: u64 = 16 << 20;
@@ -37,10 +37,10 @@ impl<D: Disk> IncomingSnapshot<D> {
     }
 
     /// Writes the next chunk. A chunk at the wrong offset or past the announced length has no effect and returns
-    /// [`BadSnapshot::Misplaced`].
-    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), BadSnapshot> {
+    /// [`SnapshotFileError::Misplaced`].
+    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), SnapshotFileError> {
         if offset != self.received || bytes.len() as u64 > self.pointer.bytes - self.received {
-            return Err(BadSnapshot::Misplaced(self.received));
+            return Err(SnapshotFileError::Misplaced(self.received));
         }
         self.disk.write_at(&self.file, offset, bytes)?;
         self.received += bytes.len() as u64;
@@ -52,13 +52,13 @@ impl<D: Disk> IncomingSnapshot<D> {
     }
 
     /// Syncs the file and its directory, then verifies that it is the announced snapshot. On success, the caller may install it. If
-    /// verification fails, the file is removed. Only [`BadSnapshot::Io`] indicates a problem with the local disk.
-    pub fn finish(self) -> Result<SnapshotPointer, BadSnapshot> {
+    /// verification fails, the file is removed. Only [`SnapshotFileError::Io`] indicates a problem with the local disk.
+    pub fn finish(self) -> Result<SnapshotPointer, SnapshotFileError> {
         let checked = self.check();
         match checked {
             Ok(()) => Ok(self.pointer),
             // A disk failure ends the process, so do not try to remove the file.
-            Err(BadSnapshot::Io(errno)) if !errno.is_full() => Err(BadSnapshot::Io(errno)),
+            Err(SnapshotFileError::Io(errno)) if !errno.is_full() => Err(SnapshotFileError::Io(errno)),
             Err(bad) => {
                 self.abandon()?;
                 Err(bad)
@@ -66,11 +66,11 @@ impl<D: Disk> IncomingSnapshot<D> {
         }
     }
 
-    fn check(&self) -> Result<(), BadSnapshot> {
+    fn check(&self) -> Result<(), SnapshotFileError> {
         self.disk.sync(&self.file)?;
         self.disk.sync_names()?;
         let found = read(&self.disk, &self.pointer.file_name(), self.cluster, |_| (), |_| ())?;
-        if found == self.pointer { Ok(()) } else { Err(BadSnapshot::Other) }
+        if found == self.pointer { Ok(()) } else { Err(SnapshotFileError::Other) }
     }
 
     /// Removes the partial file.
@@ -86,12 +86,12 @@ mod tests {
     use crate::log::outgoing::OutgoingSnapshots;
     use crate::log::snapshot::SnapshotFile;
     use crate::testing::disk::SimDisk;
-    use falconer_wire::batch::Position;
+    use falconer_wire::batch::LogPosition;
     use falconer_wire::zxid::Zxid;
 
     fn sender() -> (SimDisk, SnapshotPointer) {
         let disk = SimDisk::new(1);
-        let mut file = SnapshotFile::create(&disk, 5, Position { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
+        let mut file = SnapshotFile::create(&disk, 5, LogPosition { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
         (0..50).for_each(|i| file.push(&vec![i; 1000 * usize::from(i)]).unwrap());
         let pointer = file.finish().unwrap();
         (disk, pointer)
@@ -112,11 +112,11 @@ mod tests {
         let mut incoming = IncomingSnapshot::create(&disk, 5, pointer).unwrap();
         send(&from, &pointer, &mut incoming, 3);
         let received = incoming.received();
-        assert_eq!(incoming.write(received - 1, b"x"), Err(BadSnapshot::Misplaced(received)));
-        assert_eq!(incoming.write(received + 1, b"x"), Err(BadSnapshot::Misplaced(received)));
+        assert_eq!(incoming.write(received - 1, b"x"), Err(SnapshotFileError::Misplaced(received)));
+        assert_eq!(incoming.write(received + 1, b"x"), Err(SnapshotFileError::Misplaced(received)));
         send(&from, &pointer, &mut incoming, pointer.bytes.div_ceil(70_000) - 3);
         assert_eq!(incoming.received(), pointer.bytes);
-        assert_eq!(incoming.write(pointer.bytes, b"x"), Err(BadSnapshot::Misplaced(pointer.bytes)));
+        assert_eq!(incoming.write(pointer.bytes, b"x"), Err(SnapshotFileError::Misplaced(pointer.bytes)));
         assert_eq!(incoming.finish(), Ok(pointer));
         disk.power_on_worst();
         assert_eq!(read(&disk, &pointer.file_name(), 5, |_| (), |_| ()), Ok(pointer));
@@ -127,14 +127,14 @@ mod tests {
         let (from, pointer) = sender();
         for (what, announced) in [
             ("digest", SnapshotPointer { digest: pointer.digest ^ 1, ..pointer }),
-            ("chain", SnapshotPointer { position: Position { chain: 8, ..pointer.position }, ..pointer }),
-            ("zxid", SnapshotPointer { position: Position { zxid: Zxid(9), ..pointer.position }, ..pointer }),
+            ("chain", SnapshotPointer { position: LogPosition { chain: 8, ..pointer.position }, ..pointer }),
+            ("zxid", SnapshotPointer { position: LogPosition { zxid: Zxid(9), ..pointer.position }, ..pointer }),
             ("length", SnapshotPointer { bytes: pointer.bytes + 1, ..pointer }),
         ] {
             let disk = SimDisk::new(2);
             let mut incoming = IncomingSnapshot::create(&disk, 5, announced).unwrap();
             send(&from, &pointer, &mut incoming, pointer.bytes.div_ceil(70_000));
-            assert!(matches!(incoming.finish(), Err(bad) if !matches!(bad, BadSnapshot::Io(_))), "{what}");
+            assert!(matches!(incoming.finish(), Err(bad) if !matches!(bad, SnapshotFileError::Io(_))), "{what}");
             assert!(disk.open(&announced.file_name()).unwrap().is_none(), "{what}");
         }
         let disk = SimDisk::new(2);
@@ -143,6 +143,6 @@ mod tests {
         assert!(incoming.finish().is_err(), "an incomplete snapshot is rejected");
         let mut incoming = IncomingSnapshot::create(&disk, 6, pointer).unwrap();
         send(&from, &pointer, &mut incoming, pointer.bytes.div_ceil(70_000));
-        assert_eq!(incoming.finish(), Err(BadSnapshot::Header), "another ensemble's snapshot is rejected");
+        assert_eq!(incoming.finish(), Err(SnapshotFileError::Header), "another ensemble's snapshot is rejected");
     }
 }

@@ -10,7 +10,7 @@ use falconer_wire::zxid::Zxid;
 
 /// A background job of the `Journal`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Job {
+pub enum LogJob {
     /// Writes zeros to the range `from..to` of a new segment file of length `bytes`. Creates the file if `from` is 0.
     PrepareSegment {
         slot: u32,
@@ -24,13 +24,13 @@ pub enum Job {
     },
 }
 
-impl Job {
+impl LogJob {
     /// Runs the job to completion.
     pub fn run<D: Disk>(&self, disk: &D) -> Result<(), Errno> {
         match self {
-            Job::PrepareSegment { slot, bytes, from, to } => segment::prepare_slice(disk, *slot, *bytes, *from..*to),
-            Job::WriteSuperblock(superblock) => superblock.write(disk, 1),
-            Job::RemoveSnapshot { zxid } => {
+            LogJob::PrepareSegment { slot, bytes, from, to } => segment::prepare_slice(disk, *slot, *bytes, *from..*to),
+            LogJob::WriteSuperblock(superblock) => superblock.write(disk, 1),
+            LogJob::RemoveSnapshot { zxid } => {
                 disk.remove(&snapshot::file_name(*zxid))?;
                 disk.sync_names()
             }
@@ -39,9 +39,9 @@ impl Job {
 
     pub(super) fn file_name(&self) -> String {
         match self {
-            Job::PrepareSegment { slot, .. } => segment::file_name(*slot),
-            Job::WriteSuperblock(_) => FILE_NAME.to_string(),
-            Job::RemoveSnapshot { zxid } => snapshot::file_name(*zxid),
+            LogJob::PrepareSegment { slot, .. } => segment::file_name(*slot),
+            LogJob::WriteSuperblock(_) => FILE_NAME.to_string(),
+            LogJob::RemoveSnapshot { zxid } => snapshot::file_name(*zxid),
         }
     }
 }

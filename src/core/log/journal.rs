@@ -13,16 +13,16 @@
 //! At most one write is in flight. It holds one batch, or several that queued up during the previous write. A failed write is never
 //! retried: it ends the process. The journal reads no clock and does no I/O.
 
-use super::Job;
+use super::LogJob;
 use super::disk::Errno;
-use super::feed::ReaderMap;
-use super::recovery::Recovered;
-use super::segment::{FIRST_FRAME, LocalHeader, Place, SegmentHeader, file_name};
+use super::feed::LogReaderMap;
+use super::recovery::RecoveredLog;
+use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
 use super::snapshot::SnapshotPointer;
-use super::space::{LogConfig, Space};
-use super::superblock::{Promise, Seen, Superblock};
+use super::space::{LogConfig, LogSpace};
+use super::superblock::{AckWatermark, EpochPromise, Superblock};
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{Batch, Position};
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
@@ -31,11 +31,11 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 
 /// Identifies a write until it completes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct OpId(pub u64);
+pub struct LogWriteId(pub u64);
 
 /// The bytes of one write: whole blocks, aligned in memory and in the file.
 #[derive(Clone)]
-pub enum Frame {
+pub enum LogWriteBuffer {
     Batch(Arc<Batch>),
     /// Consecutive batches and their concatenated frames.
     Batches(Arc<[Arc<Batch>]>, Arc<AlignedBuf>),
@@ -43,10 +43,10 @@ pub enum Frame {
     Block(Arc<AlignedBuf>),
 }
 
-impl Frame {
-    fn of(batches: &[Arc<Batch>]) -> Frame {
+impl LogWriteBuffer {
+    fn of(batches: &[Arc<Batch>]) -> LogWriteBuffer {
         if let [one] = batches {
-            return Frame::Batch(one.clone());
+            return LogWriteBuffer::Batch(one.clone());
         }
         let mut bytes = AlignedBuf::with_capacity(batches.iter().map(|batch| batch.frame().len()).sum());
         let mut end = 0;
@@ -54,22 +54,22 @@ impl Frame {
             bytes[end..end + frame.len()].copy_from_slice(frame);
             end += frame.len();
         }
-        Frame::Batches(batches.into(), Arc::new(bytes))
+        LogWriteBuffer::Batches(batches.into(), Arc::new(bytes))
     }
 
     /// Returns the batches that this write adds to the log.
     pub fn batches(&self) -> &[Arc<Batch>] {
         match self {
-            Frame::Batch(batch) => std::slice::from_ref(batch),
-            Frame::Batches(batches, _) => batches,
-            Frame::Block(_) => &[],
+            LogWriteBuffer::Batch(batch) => std::slice::from_ref(batch),
+            LogWriteBuffer::Batches(batches, _) => batches,
+            LogWriteBuffer::Block(_) => &[],
         }
     }
 
     pub fn bytes(&self) -> &[u8] {
         match self {
-            Frame::Batch(batch) => batch.frame(),
-            Frame::Batches(_, bytes) | Frame::Block(bytes) => bytes,
+            LogWriteBuffer::Batch(batch) => batch.frame(),
+            LogWriteBuffer::Batches(_, bytes) | LogWriteBuffer::Block(bytes) => bytes,
         }
     }
 }
@@ -77,39 +77,39 @@ impl Frame {
 /// A failed disk operation. The process exits with the corresponding exit code.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("cannot write {file} at byte {offset}: {errno}")]
-pub struct Failure {
+pub struct DiskFailure {
     pub file: String,
     pub offset: u64,
     pub errno: Errno,
 }
 
 /// An action for the event loop.
-pub enum Effect {
+pub enum JournalEffect {
     /// Write the frame durably (`O_DSYNC`) to the slot's file, then call [`Journal::written`]. A short write is an error.
-    Write { op: OpId, slot: u32, offset: u64, frame: Frame },
+    Write { op: LogWriteId, slot: u32, offset: u64, frame: LogWriteBuffer },
     /// Every batch up to this position is on stable storage.
-    Durable(Position),
-    /// Call [`Job::run`] on a thread that runs no slower work, then call [`Journal::background_done`].
-    Background(Job),
+    Durable(LogPosition),
+    /// Call [`LogJob::run`] on a thread that runs no slower work, then call [`Journal::background_done`].
+    Background(LogJob),
     /// The promise is on stable storage, so the server may act on it.
-    Promised(Promise),
+    Promised(EpochPromise),
     /// The snapshot has replaced this server's history. [`Journal::appended`] and [`Journal::durable`] return its position.
     Installed(SnapshotPointer),
     /// End the process. The server must send nothing more that depends on this disk.
-    Fatal(Failure),
+    Fatal(DiskFailure),
 }
 
-enum What {
+enum LogWriteKind {
     /// A segment header, with the batches to write after it.
-    Header(Frame),
+    Header(LogWriteBuffer),
     Batches,
     Mark,
 }
 
 /// The write in flight.
-struct Flight {
-    op: OpId,
-    what: What,
+struct LogWriteInFlight {
+    op: LogWriteId,
+    kind: LogWriteKind,
     slot: u32,
     offset: u64,
     /// True if the log was truncated or replaced after the write was issued, so the write is no longer part of it.
@@ -118,13 +118,13 @@ struct Flight {
 
 /// The state machine that appends to the log and manages its segments, snapshots and superblock.
 pub struct Journal {
-    space: Space,
+    space: LogSpace,
     config: LogConfig,
     /// Offset of the next frame in the current segment.
     end: u64,
-    appended: Position,
-    durable: Position,
-    flight: Option<Flight>,
+    appended: LogPosition,
+    durable: LogPosition,
+    in_flight: Option<LogWriteInFlight>,
     next_op: u64,
     /// Time at which the last batch became durable, while no later frame records that.
     unmarked_since_ms: Option<u64>,
@@ -134,14 +134,14 @@ pub struct Journal {
 
 impl Journal {
     /// Creates the journal for a recovered log. `seed` salts the segments; it must be secret and random for each startup.
-    pub fn new(recovered: &Recovered, config: LogConfig, seed: u128) -> Journal {
+    pub fn new(recovered: &RecoveredLog, config: LogConfig, seed: u128) -> Journal {
         Journal {
-            space: Space::new(recovered, config, seed),
+            space: LogSpace::new(recovered, config, seed),
             config,
             end: recovered.end,
             appended: recovered.tail,
             durable: recovered.tail,
-            flight: None,
+            in_flight: None,
             next_op: 0,
             unmarked_since_ms: (!recovered.marked).then_some(0),
             now_ms: 0,
@@ -150,12 +150,12 @@ impl Journal {
     }
 
     /// Returns the position of the last batch on stable storage.
-    pub fn durable(&self) -> Position {
+    pub fn durable(&self) -> LogPosition {
         self.durable
     }
 
     /// Returns the position of the last batch passed to [`Journal::append`].
-    pub fn appended(&self) -> Position {
+    pub fn appended(&self) -> LogPosition {
         self.appended
     }
 
@@ -170,12 +170,12 @@ impl Journal {
     }
 
     /// Returns the oldest position that [`super::feed::read`] can start from.
-    pub fn log_base(&self) -> Position {
+    pub fn log_base(&self) -> LogPosition {
         self.space.base().unwrap_or(self.appended)
     }
 
     /// Returns a map of the current log, for [`super::feed::read`] on another thread.
-    pub fn reader_map(&self) -> ReaderMap {
+    pub fn reader_map(&self) -> LogReaderMap {
         self.space.reader_map(self.durable)
     }
 
@@ -187,7 +187,7 @@ impl Journal {
 
     /// Returns whether a batch of any size can be appended: no write is in flight, the log is not being replaced, and there is space.
     pub fn ready(&self) -> bool {
-        let free = !self.failed && self.flight.is_none() && !self.space.switching();
+        let free = !self.failed && self.in_flight.is_none() && !self.space.switching();
         free && (self.space.available() > 0 || self.fits(self.frame_bytes_max()))
     }
 
@@ -203,7 +203,7 @@ impl Journal {
 
     /// Returns the time at which [`Journal::tick`] next has work to do, on the caller's clock.
     pub fn deadline_ms(&self) -> Option<u64> {
-        let mark = self.unmarked_since_ms.filter(|_| self.flight.is_none()).map(|since| since + self.config.mark_idle_ms);
+        let mark = self.unmarked_since_ms.filter(|_| self.in_flight.is_none()).map(|since| since + self.config.mark_idle_ms);
         [mark, self.space.retry_at_ms(self.now_ms)].into_iter().flatten().min()
     }
 
@@ -212,7 +212,7 @@ impl Journal {
     ///
     /// Call only when [`Journal::ready`]. The batches must be consecutive and follow [`Journal::appended`], and the first frame must not
     /// exceed [`Journal::frame_bytes_max`].
-    pub fn append(&mut self, first: Batch, mut next: impl FnMut(u64) -> Option<Batch>, out: &mut Vec<Effect>) -> Vec<Arc<Batch>> {
+    pub fn append(&mut self, first: Batch, mut next: impl FnMut(u64) -> Option<Batch>, out: &mut Vec<JournalEffect>) -> Vec<Arc<Batch>> {
         assert!(self.ready(), "append called while the journal is not ready");
         let frame_bytes = first.frame().len() as u64;
         assert!(frame_bytes <= self.frame_bytes_max(), "the batch is too large for a segment");
@@ -227,13 +227,13 @@ impl Journal {
             batch = next(in_segment.min((start + self.config.write_bytes_max).saturating_sub(end)));
         }
         self.unmarked_since_ms = None;
-        let frame = Frame::of(&batches);
+        let frame = LogWriteBuffer::of(&batches);
         if rotates {
-            let block = Frame::Block(Arc::new(segment.block()));
-            self.issue(What::Header(frame), &segment, 0, block, out);
+            let block = LogWriteBuffer::Block(Arc::new(segment.block()));
+            self.issue(LogWriteKind::Header(frame), &segment, 0, block, out);
             self.space.pump(self.durable.zxid, self.now_ms, out);
         } else {
-            self.issue(What::Batches, &segment, self.end, frame, out);
+            self.issue(LogWriteKind::Batches, &segment, self.end, frame, out);
         }
         batches
     }
@@ -243,7 +243,7 @@ impl Journal {
         let header = *batch.header();
         assert_eq!(header.prev_chain, self.appended.chain, "a batch must continue the hash chain");
         assert!(header.first_zxid > self.appended.zxid && header.cluster == self.space.superblock().cluster);
-        let durable_upto = Place { sequence: segment.sequence, offset: start };
+        let durable_upto = LogLocation { sequence: segment.sequence, offset: start };
         LocalHeader::new(segment, offset, header.bytes, durable_upto).stamp(&mut batch);
         self.space.note(self.appended, offset);
         self.appended = batch.position();
@@ -256,41 +256,41 @@ impl Journal {
         self.space.take(self.appended)
     }
 
-    fn issue(&mut self, what: What, segment: &SegmentHeader, offset: u64, frame: Frame, out: &mut Vec<Effect>) {
-        assert!(self.flight.is_none(), "a write is already in flight");
-        let op = OpId(self.next_op);
+    fn issue(&mut self, what: LogWriteKind, segment: &SegmentHeader, offset: u64, frame: LogWriteBuffer, out: &mut Vec<JournalEffect>) {
+        assert!(self.in_flight.is_none(), "a write is already in flight");
+        let op = LogWriteId(self.next_op);
         self.next_op += 1;
         if offset > 0 {
             assert_eq!(offset, self.end);
             self.end += frame.bytes().len() as u64;
             assert!(self.end <= self.space.segment_bytes());
         }
-        self.flight = Some(Flight { op, what, slot: segment.slot, offset, void: false });
-        out.push(Effect::Write { op, slot: segment.slot, offset, frame });
+        self.in_flight = Some(LogWriteInFlight { op, kind: what, slot: segment.slot, offset, void: false });
+        out.push(JournalEffect::Write { op, slot: segment.slot, offset, frame });
     }
 
     /// Handles the completion of write `op`. This is the only event that makes batches durable.
-    pub fn written(&mut self, op: OpId, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<Effect>) {
+    pub fn written(&mut self, op: LogWriteId, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<JournalEffect>) {
         self.now_ms = now_ms;
-        let Flight { op: expected, what, slot, offset, void } = self.flight.take().expect("a write is in flight");
+        let LogWriteInFlight { op: expected, kind: what, slot, offset, void } = self.in_flight.take().expect("a write is in flight");
         assert_eq!(op, expected);
         if let Err(errno) = result
             && !falconer_wire::mutant!(GoesOnAfterFailedWrite)
         {
-            return self.fail(Failure { file: file_name(slot), offset, errno }, out);
+            return self.fail(DiskFailure { file: file_name(slot), offset, errno }, out);
         }
         match what {
             _ if void => self.space.pump(self.durable.zxid, now_ms, out),
-            What::Header(frame) => {
+            LogWriteKind::Header(frame) => {
                 self.space.begun();
                 let segment = *self.space.current().expect("the segment was just started");
-                self.issue(What::Batches, &segment, self.end, frame, out);
+                self.issue(LogWriteKind::Batches, &segment, self.end, frame, out);
             }
-            What::Mark => self.unmarked_since_ms = None,
-            What::Batches => {
+            LogWriteKind::Mark => self.unmarked_since_ms = None,
+            LogWriteKind::Batches => {
                 self.durable = self.appended;
                 self.unmarked_since_ms = Some(now_ms);
-                out.push(Effect::Durable(self.durable));
+                out.push(JournalEffect::Durable(self.durable));
                 self.space.pump(self.durable.zxid, now_ms, out);
             }
         }
@@ -300,7 +300,7 @@ impl Journal {
     ///
     /// The truncation takes effect in memory at once, but becomes durable only with the next segment header. Until then a crash restores
     /// the longer log, so nothing may depend on the truncation yet. A write in flight is awaited but not reported as durable.
-    pub fn truncate(&mut self, to: Position, out: &mut Vec<Effect>) {
+    pub fn truncate(&mut self, to: LogPosition, out: &mut Vec<JournalEffect>) {
         assert!(!self.space.switching(), "the log is being replaced");
         if self.failed || to == self.appended {
             return;
@@ -309,36 +309,36 @@ impl Journal {
         assert!(to.zxid != self.durable.zxid || to == self.durable, "the truncation point is not in this log");
         self.space.truncate(to);
         (self.appended, self.durable) = (to, to);
-        self.abandon_flight();
+        self.void_write_in_flight();
         self.space.pump(self.durable.zxid, self.now_ms, out);
     }
 
     /// Voids the write in flight and cancels the pending durability mark.
-    fn abandon_flight(&mut self) {
+    fn void_write_in_flight(&mut self) {
         self.unmarked_since_ms = None;
-        if let Some(flight) = &mut self.flight {
+        if let Some(flight) = &mut self.in_flight {
             flight.void = true;
         }
     }
 
-    /// Persists a promise. [`Effect::Promised`] reports it once it is durable, or immediately if it already is. A promise that is
+    /// Persists a promise. [`JournalEffect::Promised`] reports it once it is durable, or immediately if it already is. A promise that is
     /// superseded before its write starts is never reported.
     ///
     /// The epoch must not decrease. The cluster id may change only while there is no batch and no snapshot, and [`Journal::ready`] is false
     /// during that change.
-    pub fn promise(&mut self, promise: Promise, out: &mut Vec<Effect>) {
+    pub fn promise(&mut self, promise: EpochPromise, out: &mut Vec<JournalEffect>) {
         if self.failed {
             return;
         }
-        let empty = self.appended == Position::default() && self.flight.is_none() && self.space.without_snapshot();
+        let empty = self.appended == LogPosition::default() && self.in_flight.is_none() && self.space.without_snapshot();
         if self.space.promise(promise, empty) {
-            out.push(Effect::Promised(promise));
+            out.push(JournalEffect::Promised(promise));
         }
         self.space.pump(self.durable.zxid, self.now_ms, out);
     }
 
     /// Persists the acknowledgement watermarks of as many disks as fit in the superblock.
-    pub fn remember(&mut self, disks: &[Seen], out: &mut Vec<Effect>) {
+    pub fn remember(&mut self, disks: &[AckWatermark], out: &mut Vec<JournalEffect>) {
         if !self.failed {
             self.space.remember(disks);
             self.space.pump(self.durable.zxid, self.now_ms, out);
@@ -359,51 +359,51 @@ impl Journal {
     /// Replaces the whole log with a complete, verified snapshot from a peer. One superblock write atomically records the snapshot and
     /// invalidates all existing segments.
     ///
-    /// Nothing can be appended until [`Effect::Installed`], and a write in flight is not reported as durable. The snapshot must not be
+    /// Nothing can be appended until [`JournalEffect::Installed`], and a write in flight is not reported as durable. The snapshot must not be
     /// older than what this server knows to be committed. A local snapshot in progress finishes normally and is then discarded.
-    pub fn install(&mut self, pointer: SnapshotPointer, out: &mut Vec<Effect>) {
+    pub fn install(&mut self, pointer: SnapshotPointer, out: &mut Vec<JournalEffect>) {
         if self.failed {
             return;
         }
         self.space.install(pointer);
-        self.abandon_flight();
+        self.void_write_in_flight();
         self.space.pump(self.durable.zxid, self.now_ms, out);
     }
 
-    fn fail(&mut self, failure: Failure, out: &mut Vec<Effect>) {
+    fn fail(&mut self, failure: DiskFailure, out: &mut Vec<JournalEffect>) {
         self.failed = true;
-        out.push(Effect::Fatal(failure));
+        out.push(JournalEffect::Fatal(failure));
     }
 
     /// Writes a durability mark after an idle period, and retries background work that failed for lack of space. Call once after
     /// [`Journal::new`] to start the first jobs, then at each [`Journal::deadline_ms`].
-    pub fn tick(&mut self, now_ms: u64, out: &mut Vec<Effect>) {
+    pub fn tick(&mut self, now_ms: u64, out: &mut Vec<JournalEffect>) {
         self.now_ms = now_ms;
         if self.failed {
             return;
         }
         self.space.pump(self.durable.zxid, now_ms, out);
         let idle = self.unmarked_since_ms.is_some_and(|since| now_ms >= since + self.config.mark_idle_ms);
-        if idle && self.flight.is_none() {
+        if idle && self.in_flight.is_none() {
             let segment = *self.space.current().expect("an unmarked batch is in the current segment");
-            let here = Place { sequence: segment.sequence, offset: self.end };
+            let here = LogLocation { sequence: segment.sequence, offset: self.end };
             let mark = LocalHeader::new(&segment, self.end, 0, here).mark(self.appended);
-            self.issue(What::Mark, &segment, self.end, Frame::Block(Arc::new(mark)), out);
+            self.issue(LogWriteKind::Mark, &segment, self.end, LogWriteBuffer::Block(Arc::new(mark)), out);
         }
     }
 
-    /// Handles the completion of the last [`Effect::Background`] job.
-    pub fn background_done(&mut self, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<Effect>) {
+    /// Handles the completion of the last [`JournalEffect::Background`] job.
+    pub fn background_done(&mut self, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<JournalEffect>) {
         self.now_ms = now_ms;
         let switched = match self.space.job_done(result, now_ms) {
             Err(failure) => return self.fail(failure, out),
             Ok(_) if self.failed => return,
             Ok(switched) => switched,
         };
-        out.extend(switched.promised.map(Effect::Promised));
+        out.extend(switched.promised.map(JournalEffect::Promised));
         if let Some(pointer) = switched.installed {
             (self.appended, self.durable) = (pointer.position, pointer.position);
-            out.push(Effect::Installed(pointer));
+            out.push(JournalEffect::Installed(pointer));
         }
         self.space.pump(self.durable.zxid, now_ms, out);
     }
@@ -424,14 +424,14 @@ impl Journal {
     }
 
     /// Handles the result of writing a snapshot (see `SnapshotFile::finish`). Every error except a full disk is fatal.
-    pub fn snapshot_written(&mut self, result: Result<SnapshotPointer, Errno>, now_ms: u64, out: &mut Vec<Effect>) {
+    pub fn snapshot_written(&mut self, result: Result<SnapshotPointer, Errno>, now_ms: u64, out: &mut Vec<JournalEffect>) {
         self.now_ms = now_ms;
         match result {
             Ok(pointer) => self.space.snapshot_written(pointer),
             Err(errno) if errno.is_full() => self.space.snapshot_refused(now_ms),
             Err(errno) => {
                 let file = "snapshot".to_string();
-                return self.fail(Failure { file, offset: 0, errno }, out);
+                return self.fail(DiskFailure { file, offset: 0, errno }, out);
             }
         }
         self.space.pump(self.durable.zxid, now_ms, out);

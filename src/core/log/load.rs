@@ -1,8 +1,8 @@
 //! Reads the recovered history: first the snapshot's chunks, then every later batch. The caller's closures build the state from them.
 
 use super::disk::Disk;
-use super::recovery::{Recovered, RecoveryError, io, judge};
-use super::scan::{FaultKind, ScanFault, SegmentReader, Step, Walk};
+use super::recovery::{RecoveredLog, RecoveryError, io, to_recovery_error};
+use super::scan::{ScanFault, ScanFaultKind, ScanStep, SegmentReader, SegmentScan};
 use super::segment::file_name;
 use super::snapshot;
 use falconer_wire::aligned::AlignedBuf;
@@ -10,8 +10,8 @@ use falconer_wire::batch::Batch;
 use falconer_wire::limits::BATCH_BYTES_POOLED;
 use falconer_wire::zxid::Zxid;
 
-impl Recovered {
-    /// Returns the number of bytes that [`Recovered::load_snapshot`] and [`Recovered::replay`] read in total.
+impl RecoveredLog {
+    /// Returns the number of bytes that [`RecoveredLog::load_snapshot`] and [`RecoveredLog::replay`] read in total.
     pub fn bytes_to_load(&self) -> u64 {
         let segments = &self.segments[self.first_segment..];
         let log = (segments.len() as u64).saturating_sub(1) * self.superblock.segment_bytes;
@@ -40,13 +40,13 @@ impl Recovered {
         let path = disk.path(&name);
         match read {
             Ok(found) if found == pointer => Ok(()),
-            Ok(_) => Err(RecoveryError::Snapshot { path, bad: snapshot::BadSnapshot::Other }),
+            Ok(_) => Err(RecoveryError::Snapshot { path, bad: snapshot::SnapshotFileError::Other }),
             Err(bad) => Err(RecoveryError::Snapshot { path, bad }),
         }
     }
 
     /// Calls `on_batch`, in order, with each fully validated batch after the snapshot whose last zxid is at most `until`. Reports
-    /// `progress` like [`Recovered::load_snapshot`]. A standalone server passes the tail's zxid.
+    /// `progress` like [`RecoveredLog::load_snapshot`]. A standalone server passes the tail's zxid.
     pub fn replay<D: Disk>(
         &self,
         disk: &D,
@@ -56,7 +56,7 @@ impl Recovered {
     ) -> Result<(), RecoveryError> {
         let total = self.bytes_to_load();
         let start = self.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
-        let (mut replay, snapshot_bytes) = (Replay::new(start, until), self.snapshot_bytes());
+        let (mut replay, snapshot_bytes) = (LogReplay::new(start, until), self.snapshot_bytes());
         let take = |batch: Batch| {
             on_batch(&batch);
             Some(batch.into_buffer())
@@ -68,7 +68,7 @@ impl Recovered {
     }
 
     /// Loads all batches from `after` to the tail into memory. `after` must be a batch boundary and not before the snapshot. With
-    /// [`Recovered::committed`], these are the logged batches that are not known to be committed.
+    /// [`RecoveredLog::committed`], these are the logged batches that are not known to be committed.
     pub fn pending<D: Disk>(&self, disk: &D, after: Zxid) -> Result<Vec<Batch>, RecoveryError> {
         let reaching = self.segments.iter().rposition(|segment| segment.header.base.zxid <= after).unwrap_or(0).max(self.first_segment);
         let mut batches = Vec::new();
@@ -76,28 +76,28 @@ impl Recovered {
             batches.push(batch);
             None
         };
-        Replay::new(after, Zxid::MAX).run(self, disk, reaching, take, |_| ())?;
+        LogReplay::new(after, Zxid::MAX).run(self, disk, reaching, take, |_| ())?;
         Ok(batches)
     }
 }
 
 /// Reads the whole batches in a range of zxids.
-struct Replay {
+struct LogReplay {
     /// The last zxid passed to the caller.
     reached: Zxid,
     until: Zxid,
     spare: AlignedBuf,
 }
 
-impl Replay {
-    fn new(after: Zxid, until: Zxid) -> Replay {
-        Replay { reached: after, until, spare: AlignedBuf::with_capacity(BATCH_BYTES_POOLED) }
+impl LogReplay {
+    fn new(after: Zxid, until: Zxid) -> LogReplay {
+        LogReplay { reached: after, until, spare: AlignedBuf::with_capacity(BATCH_BYTES_POOLED) }
     }
 
     /// Passes each batch to `take`, which may return its buffer for reuse. `progress` receives the bytes done since segment `first`.
     fn run<D: Disk>(
         &mut self,
-        found: &Recovered,
+        found: &RecoveredLog,
         disk: &D,
         first: usize,
         mut take: impl FnMut(Batch) -> Option<AlignedBuf>,
@@ -110,21 +110,21 @@ impl Replay {
             let opened = SegmentReader::open(disk, slot, bytes).map_err(|errno| io(disk, &file_name(slot), 0, errno))?;
             let reader = opened.expect("recovery has read this file");
             let done = (index - first) as u64 * bytes;
-            let walk = Walk::resume(segment.header, next, segment.seek(self.reached));
+            let walk = SegmentScan::resume(segment.header, next, segment.seek(self.reached));
             let run = self.segment(walk, reader, &mut take, |offset| progress(done + offset));
-            run.map_err(|fault| judge(disk, slot, self.reached, fault))?;
+            run.map_err(|fault| to_recovery_error(disk, slot, self.reached, fault))?;
         }
         Ok(())
     }
 
     fn segment<D: Disk>(
         &mut self,
-        mut walk: Walk,
+        mut walk: SegmentScan,
         mut reader: SegmentReader<'_, D>,
         take: &mut impl FnMut(Batch) -> Option<AlignedBuf>,
         mut progress: impl FnMut(u64),
     ) -> Result<(), ScanFault> {
-        while let Step::Batch(batch, frame) = walk.next(&mut reader)? {
+        while let ScanStep::Batch(batch, frame) = walk.next(&mut reader)? {
             if batch.first_zxid <= self.reached {
                 continue;
             }
@@ -133,7 +133,7 @@ impl Replay {
             }
             let offset = walk.offset - frame.len() as u64;
             let spare = std::mem::replace(&mut self.spare, AlignedBuf::with_capacity(0));
-            let checked = Batch::check(copy(frame, spare)).map_err(|bad| ScanFault { offset, kind: FaultKind::Batch(bad) })?;
+            let checked = Batch::check(copy(frame, spare)).map_err(|bad| ScanFault { offset, kind: ScanFaultKind::Batch(bad) })?;
             self.reached = batch.last_zxid;
             self.spare = take(checked).unwrap_or_else(|| AlignedBuf::with_capacity(0));
             progress(walk.offset);

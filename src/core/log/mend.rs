@@ -8,18 +8,18 @@
 //! ```
 //! Corruption whose contents the hash chain does not identify is not repaired here.
 
-use super::Failure;
+use super::DiskFailure;
 use super::disk::{Disk, Errno};
-use super::feed::{FeedError, ReaderMap};
+use super::feed::{LogReadError, LogReaderMap};
 use super::follow;
 use super::load::copy;
-use super::recovery::{Corruption, Recovered, RecoveryError, io, judge, open_as, read_superblock};
-use super::scan::{FaultKind, ScanFault, Segment, SegmentReader, Step, Walk};
-use super::segment::{FIRST_FRAME, LocalHeader, Place, SegmentHeader, file_name};
-use super::slots::Slots;
+use super::recovery::{LogCorruption, RecoveredLog, RecoveryError, io, open_as, read_superblock, to_recovery_error};
+use super::scan::{LogSegment, ScanFault, ScanFaultKind, ScanStep, SegmentReader, SegmentScan};
+use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
+use super::slots::SegmentSlots;
 use super::superblock::{self, Superblock};
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{Batch, Header, LOCAL_HEADER_BYTES, Position};
+use falconer_wire::batch::{Batch, BatchHeader, LOCAL_HEADER_BYTES, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 use std::fmt;
@@ -28,56 +28,56 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 
 /// Identifies a missing batch: the last one before zxid `before`, with chain hash `chain`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Missing {
+pub struct MissingBatch {
     pub before: Zxid,
     pub chain: u128,
 }
 
-impl Missing {
-    fn last_of(position: Position) -> Missing {
-        Missing { before: position.zxid.next(), chain: position.chain }
+impl MissingBatch {
+    fn last_of(position: LogPosition) -> MissingBatch {
+        MissingBatch { before: position.zxid.next(), chain: position.chain }
     }
 
     /// Identifies the predecessor of `batch`.
-    pub fn before(batch: &Header) -> Missing {
-        Missing { before: batch.first_zxid, chain: batch.prev_chain }
+    pub fn before(batch: &BatchHeader) -> MissingBatch {
+        MissingBatch { before: batch.first_zxid, chain: batch.prev_chain }
     }
 
     /// Returns whether the missing batch comes after `position`, a batch boundary of the same log.
-    fn is_after(&self, position: Position) -> bool {
+    fn is_after(&self, position: LogPosition) -> bool {
         position.zxid < self.before && position.chain != self.chain
     }
 }
 
 /// A range of a segment that was durable and is now corrupt.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Hole {
+pub struct CorruptRange {
     segment: SegmentHeader,
     from: u64,
     to: u64,
     /// True if the log continues at `to`. Otherwise it continues in the next segment, and the rest of this one is irrelevant.
-    goes_on: bool,
+    log_continues: bool,
     /// The last batch before the range.
-    pub after: Position,
+    pub after: LogPosition,
     /// The last batch in the range, or the preceding batch if the range held none.
-    pub last: Missing,
+    pub last: MissingBatch,
 }
 
-impl Hole {
+impl CorruptRange {
     /// Returns an upper bound of the log space that the missing batches occupied.
     pub fn bytes(&self) -> u64 {
         self.to - self.from
     }
 
     /// Returns the failure to report if writing the repair fails.
-    pub fn failure(&self, errno: Errno) -> Failure {
-        Failure { file: file_name(self.segment.slot), offset: self.from, errno }
+    pub fn failure(&self, errno: Errno) -> DiskFailure {
+        DiskFailure { file: file_name(self.segment.slot), offset: self.from, errno }
     }
 }
 
-impl fmt::Display for Hole {
+impl fmt::Display for CorruptRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Hole { segment, from, after, last, .. } = self;
+        let CorruptRange { segment, from, after, last, .. } = self;
         write!(
             f,
             "{} is corrupt at byte {from}: the transactions after zxid {} and before {} are missing",
@@ -88,11 +88,11 @@ impl fmt::Display for Hole {
     }
 }
 
-/// Like [`open_as`], for a member of an ensemble. Corruption that peers can repair is not an error: the result then has a [`Hole`] and no
+/// Like [`open_as`], for a member of an ensemble. Corruption that peers can repair is not an error: the result then has a [`CorruptRange`] and no
 /// history.
-pub fn open<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<Recovered, RecoveryError> {
+pub fn open<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<RecoveredLog, RecoveryError> {
     match open_as(disk, is_new, settled) {
-        Err(RecoveryError::Corrupt(damage)) => match survey(disk, &damage)? {
+        Err(RecoveryError::Corrupt(damage)) => match scan_for_repair(disk, &damage)? {
             Some(found) => Ok(found),
             None => Err(RecoveryError::Corrupt(damage)),
         },
@@ -101,17 +101,17 @@ pub fn open<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<R
 }
 
 /// Finds the first corrupt range and indexes the readable parts of the log for peers. Returns `None` if it cannot be repaired.
-fn survey<D: Disk>(disk: &D, damage: &Corruption) -> Result<Option<Recovered>, RecoveryError> {
+fn scan_for_repair<D: Disk>(disk: &D, damage: &LogCorruption) -> Result<Option<RecoveredLog>, RecoveryError> {
     let (superblock, spare) = read_superblock(disk)?;
-    let Ok(slots) = Slots::read(disk, &superblock) else { return Ok(None) };
+    let Ok(slots) = SegmentSlots::read(disk, &superblock) else { return Ok(None) };
     let Some(index) = slots.run.iter().position(|header| header.slot == damage.slot) else { return Ok(None) };
     let next = slots.run.get(index + 1).map(|next| next.base);
-    let Some(hole) = find_hole(disk, &superblock, &slots.run[index], next, damage.offset)? else { return Ok(None) };
-    let segments = slots.run.iter().map(|header| readable(disk, &superblock, header)).collect::<Result<Vec<_>, _>>()?;
+    let Some(hole) = find_corrupt_range(disk, &superblock, &slots.run[index], next, damage.offset)? else { return Ok(None) };
+    let segments = slots.run.iter().map(|header| index_readable_frames(disk, &superblock, header)).collect::<Result<Vec<_>, _>>()?;
     // This counts as a startup too, so that no two runs share an id.
     let superblock = Superblock { boot: superblock.boot + 1, ..superblock.successor() };
     superblock.write(disk, spare).map_err(|errno| io(disk, superblock::FILE_NAME, 0, errno))?;
-    Ok(Some(Recovered {
+    Ok(Some(RecoveredLog {
         salt: 0,
         superblock,
         // No segment is loaded.
@@ -120,22 +120,22 @@ fn survey<D: Disk>(disk: &D, damage: &Corruption) -> Result<Option<Recovered>, R
         blank: slots.blank,
         generation: slots.generation,
         hole: Some(hole),
-        ..Recovered::nothing(superblock.cluster, superblock.server as u16, Position::default())
+        ..RecoveredLog::nothing(superblock.cluster, superblock.server as u16, LogPosition::default())
     }))
 }
 
 /// Determines the corrupt range that starts at offset `damaged`. `next` is the base of the next segment.
-fn find_hole<D: Disk>(
+fn find_corrupt_range<D: Disk>(
     disk: &D,
     superblock: &Superblock,
     segment: &SegmentHeader,
-    next: Option<Position>,
+    next: Option<LogPosition>,
     damaged: u64,
-) -> Result<Option<Hole>, RecoveryError> {
-    let fault = |fault: ScanFault| judge(disk, segment.slot, segment.base.zxid, fault);
+) -> Result<Option<CorruptRange>, RecoveryError> {
+    let fault = |fault: ScanFault| to_recovery_error(disk, segment.slot, segment.base.zxid, fault);
     let mut reader = follow::open(disk, superblock, segment.slot)?;
-    let mut walk = Walk::new(*segment, next);
-    while walk.offset < damaged && matches!(walk.next(&mut reader), Ok(Step::Batch(..))) {}
+    let mut walk = SegmentScan::new(*segment, next);
+    while walk.offset < damaged && matches!(walk.next(&mut reader), Ok(ScanStep::Batch(..))) {}
     let (from, after) = (walk.offset, walk.position);
     if from != damaged {
         return Ok(None);
@@ -144,35 +144,35 @@ fn find_hole<D: Disk>(
     let (mut behind, mut marked) = (None, None);
     let look = |offset: u64, local: &LocalHeader, frame: &[u8]| {
         if local.length == 0 {
-            marked = LocalHeader::marked(frame).map(|last| (offset, Missing::last_of(last))).or(marked);
+            marked = LocalHeader::marked(frame).map(|last| (offset, MissingBatch::last_of(last))).or(marked);
             return true;
         }
-        behind = Header::decode(&frame[LOCAL_HEADER_BYTES..]).ok().map(|batch| (offset, Missing::before(&batch)));
+        behind = BatchHeader::decode(&frame[LOCAL_HEADER_BYTES..]).ok().map(|batch| (offset, MissingBatch::before(&batch)));
         behind.is_none()
     };
     intact_frames(&mut reader, segment, from, look).map_err(fault)?;
-    let cut_off = |missing: &Missing| next.is_some_and(|next| missing.before > next.zxid);
+    let cut_off = |missing: &MissingBatch| next.is_some_and(|next| missing.before > next.zxid);
     let end = match (behind.filter(|(_, missing)| !cut_off(missing)), next) {
         (Some((to, last)), _) => Some((to, last, true)),
-        (None, Some(next)) => Some((behind.map_or(reader.bytes(), |(to, _)| to), Missing::last_of(next), false)),
+        (None, Some(next)) => Some((behind.map_or(reader.bytes(), |(to, _)| to), MissingBatch::last_of(next), false)),
         (None, None) => marked.map(|(to, last)| (to, last, true)),
     };
-    let is_one = |(to, last, _): &(u64, Missing, bool)| *to > from && (last.is_after(after) || last.chain == after.chain);
-    Ok(end.filter(is_one).map(|(to, last, goes_on)| Hole { segment: *segment, from, to, goes_on, after, last }))
+    let is_one = |(to, last, _): &(u64, MissingBatch, bool)| *to > from && (last.is_after(after) || last.chain == after.chain);
+    Ok(end.filter(is_one).map(|(to, last, goes_on)| CorruptRange { segment: *segment, from, to, log_continues: goes_on, after, last }))
 }
 
 /// Builds the seek points of a segment, including those after corrupt ranges.
-fn readable<D: Disk>(disk: &D, superblock: &Superblock, header: &SegmentHeader) -> Result<Segment, RecoveryError> {
+fn index_readable_frames<D: Disk>(disk: &D, superblock: &Superblock, header: &SegmentHeader) -> Result<LogSegment, RecoveryError> {
     let mut reader = follow::open(disk, superblock, header.slot)?;
-    let mut segment = Segment::new(*header);
+    let mut segment = LogSegment::new(*header);
     let note = |offset: u64, local: &LocalHeader, frame: &[u8]| {
-        if let Ok(batch) = Header::decode(&frame[LOCAL_HEADER_BYTES..]) {
-            segment.note(Position { zxid: batch.last_zxid, chain: batch.chain }, offset + local.frame_bytes());
+        if let Ok(batch) = BatchHeader::decode(&frame[LOCAL_HEADER_BYTES..]) {
+            segment.note(LogPosition { zxid: batch.last_zxid, chain: batch.chain }, offset + local.frame_bytes());
         }
         true
     };
     let read = intact_frames(&mut reader, header, FIRST_FRAME, note);
-    read.map_err(|fault| judge(disk, header.slot, header.base.zxid, fault))?;
+    read.map_err(|fault| to_recovery_error(disk, header.slot, header.base.zxid, fault))?;
     Ok(segment)
 }
 
@@ -201,14 +201,14 @@ fn intact_frames<D: Disk>(
 }
 
 /// Returns the batch that a peer requests for a repair, if it is in the log and intact.
-pub fn find<D: Disk>(disk: &D, map: &ReaderMap, missing: Missing) -> Result<Option<Batch>, FeedError> {
+pub fn find<D: Disk>(disk: &D, map: &LogReaderMap, missing: MissingBatch) -> Result<Option<Batch>, LogReadError> {
     let Some(segment) = map.segments.iter().rev().find(|segment| missing.is_after(segment.header.base)) else { return Ok(None) };
     let slot = segment.header.slot;
-    let io = |offset, errno| FeedError::Io { path: disk.path(&file_name(slot)), offset, errno };
+    let io = |offset, errno| LogReadError::Io { path: disk.path(&file_name(slot)), offset, errno };
     let Some(mut reader) = SegmentReader::open(disk, slot, map.segment_bytes).map_err(|errno| io(0, errno))? else { return Ok(None) };
     let from = segment.seeks.iter().rev().find(|seek| missing.is_after(seek.after)).map_or(FIRST_FRAME, |seek| seek.offset);
     let mut batch = None;
-    let look = |_: u64, _: &LocalHeader, frame: &[u8]| match Header::decode(&frame[LOCAL_HEADER_BYTES..]) {
+    let look = |_: u64, _: &LocalHeader, frame: &[u8]| match BatchHeader::decode(&frame[LOCAL_HEADER_BYTES..]) {
         Ok(header) if header.chain == missing.chain => {
             batch = Batch::check(copy(frame, AlignedBuf::with_capacity(frame.len()))).ok();
             false
@@ -217,20 +217,20 @@ pub fn find<D: Disk>(disk: &D, map: &ReaderMap, missing: Missing) -> Result<Opti
         Err(_) => true,
     };
     match intact_frames(&mut reader, &segment.header, from, look) {
-        Err(ScanFault { offset, kind: FaultKind::Io(errno) }) => Err(io(offset, errno)),
+        Err(ScanFault { offset, kind: ScanFaultKind::Io(errno) }) => Err(io(offset, errno)),
         Err(_) | Ok(()) => Ok(batch),
     }
 }
 
 /// Writes the missing batches in order at their original location and reads them back. If this is interrupted, the next startup finds the
 /// remaining corrupt range.
-pub fn fill<D: Disk>(disk: &D, hole: &Hole, batches: Vec<Batch>) -> Result<(), Errno> {
-    let Hole { segment, from, goes_on, after, .. } = hole;
+pub fn fill<D: Disk>(disk: &D, hole: &CorruptRange, batches: Vec<Batch>) -> Result<(), Errno> {
+    let CorruptRange { segment, from, log_continues: goes_on, after, .. } = hole;
     let batches_bytes: u64 = batches.iter().map(|batch| batch.frame().len() as u64).sum();
     let bytes = if *goes_on { hole.bytes() } else { batches_bytes };
     assert!(batches_bytes <= bytes, "the repaired batches must fit in the corrupt range");
     let mut all = AlignedBuf::with_capacity(bytes as usize);
-    let (durable_upto, mut offset, mut last) = (Place { sequence: segment.sequence, offset: *from }, *from, *after);
+    let (durable_upto, mut offset, mut last) = (LogLocation { sequence: segment.sequence, offset: *from }, *from, *after);
     let mut put = |offset: u64, frame: &[u8]| all[(offset - from) as usize..][..frame.len()].copy_from_slice(frame);
     for mut batch in batches {
         LocalHeader::new(segment, offset, batch.header().bytes, durable_upto).stamp(&mut batch);
@@ -240,7 +240,7 @@ pub fn fill<D: Disk>(disk: &D, hole: &Hole, batches: Vec<Batch>) -> Result<(), E
     }
     // Fill the remaining blocks, which originally held durability marks.
     while offset < from + bytes {
-        put(offset, &LocalHeader::new(segment, offset, 0, Place { sequence: segment.sequence, offset }).mark(last));
+        put(offset, &LocalHeader::new(segment, offset, 0, LogLocation { sequence: segment.sequence, offset }).mark(last));
         offset += BLOCK;
     }
     let file = disk.open(&file_name(segment.slot))?.ok_or(Errno::EIO)?;

@@ -1,4 +1,4 @@
-//! On-disk storage: the superblock, the write-ahead log and snapshot files. `docs/data-files.md` specifies the formats.
+//! On-disk storage: the superblock, the write-ahead log and snapshot files. `docs/internals/data-files.md` specifies the formats.
 //!
 //! ```text
 //! superblock            server identity, promise, current snapshot, number of segments
@@ -48,7 +48,7 @@ pub mod superblock;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use job::Job;
-pub use journal::{Effect, Failure, Frame, Journal, OpId};
+pub use job::LogJob;
+pub use journal::{DiskFailure, Journal, JournalEffect, LogWriteBuffer, LogWriteId};
 pub use space::LogConfig;
-pub use superblock::{Promise, Seen};
+pub use superblock::{AckWatermark, EpochPromise};

@@ -4,25 +4,25 @@
 //! again and receive the same bytes. A corrupt file is left untouched for recovery to handle at the next startup.
 
 use super::disk::{Disk, Errno};
-use super::snapshot::{BadSnapshot, Checker, SnapshotPointer};
+use super::snapshot::{SnapshotFileError, SnapshotPointer, SnapshotVerifier};
 use std::collections::BTreeMap;
 
 /// The snapshot transfer of each peer and its progress. Used on the background thread.
 #[derive(Default)]
 pub struct OutgoingSnapshots {
-    peers: BTreeMap<u16, Outgoing>,
+    peers: BTreeMap<u16, SnapshotTransfer>,
 }
 
-struct Outgoing {
+struct SnapshotTransfer {
     pointer: SnapshotPointer,
     /// Has verified everything before the next chunk.
-    checker: Checker,
+    checker: SnapshotVerifier,
     /// The checker's state before the last chunk, which the peer may request again.
-    before: Checker,
+    before: SnapshotVerifier,
 }
 
 impl OutgoingSnapshots {
-    /// Fills `buf` with the snapshot's bytes from `offset` on and returns their number, or 0 at the end. [`BadSnapshot::Missing`] means
+    /// Fills `buf` with the snapshot's bytes from `offset` on and returns their number, or 0 at the end. [`SnapshotFileError::Missing`] means
     /// that a newer snapshot has replaced this one. Any other error means that the disk is unreliable.
     pub fn read<D: Disk>(
         &mut self,
@@ -32,13 +32,13 @@ impl OutgoingSnapshots {
         pointer: &SnapshotPointer,
         offset: u64,
         buf: &mut [u8],
-    ) -> Result<usize, BadSnapshot> {
-        let file = disk.open(&pointer.file_name())?.ok_or(BadSnapshot::Missing)?;
+    ) -> Result<usize, SnapshotFileError> {
+        let file = disk.open(&pointer.file_name())?.ok_or(SnapshotFileError::Missing)?;
         if disk.len(&file)? != pointer.bytes {
-            return Err(BadSnapshot::Other);
+            return Err(SnapshotFileError::Other);
         }
-        let fresh = Checker::new(cluster, *pointer)?;
-        let new = || Outgoing { pointer: *pointer, checker: fresh.clone(), before: fresh.clone() };
+        let fresh = SnapshotVerifier::new(cluster, *pointer)?;
+        let new = || SnapshotTransfer { pointer: *pointer, checker: fresh.clone(), before: fresh.clone() };
         let outgoing = self.peers.entry(peer).or_insert_with(new);
         if outgoing.pointer != *pointer {
             *outgoing = new();
@@ -47,7 +47,7 @@ impl OutgoingSnapshots {
             let len = pointer.bytes.saturating_sub(at).min(buf.len() as u64) as usize;
             if len > 0 { disk.read_at(&file, at, &mut buf[..len]).map(|()| len) } else { Ok(0) }
         };
-        outgoing.go_to(offset.min(pointer.bytes), fresh, buf, read)?;
+        outgoing.seek(offset.min(pointer.bytes), fresh, buf, read)?;
         let len = read(offset, buf)?;
         outgoing.checker.pass(&buf[..len]).inspect_err(|_| falconer_wire::mark!("a snapshot turns out to be damaged while it is sent"))?;
         if outgoing.checker.passed() == pointer.bytes {
@@ -57,15 +57,15 @@ impl OutgoingSnapshots {
     }
 }
 
-impl Outgoing {
+impl SnapshotTransfer {
     /// Moves the checker to `offset`, rereading the file from the start if necessary.
-    fn go_to(
+    fn seek(
         &mut self,
         offset: u64,
-        fresh: Checker,
+        fresh: SnapshotVerifier,
         buf: &mut [u8],
         read: impl Fn(u64, &mut [u8]) -> Result<usize, Errno>,
-    ) -> Result<(), BadSnapshot> {
+    ) -> Result<(), SnapshotFileError> {
         if self.checker.passed() != offset {
             self.checker = if self.before.passed() == offset { self.before.clone() } else { fresh };
         }
@@ -84,14 +84,14 @@ mod tests {
     use super::*;
     use crate::log::snapshot::SnapshotFile;
     use crate::testing::disk::SimDisk;
-    use falconer_wire::batch::Position;
+    use falconer_wire::batch::LogPosition;
     use falconer_wire::zxid::Zxid;
 
     const CLUSTER: u128 = 5;
 
     fn disk() -> (SimDisk, SnapshotPointer) {
         let disk = SimDisk::new(1);
-        let mut file = SnapshotFile::create(&disk, CLUSTER, Position { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
+        let mut file = SnapshotFile::create(&disk, CLUSTER, LogPosition { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
         for chunk in [&b"one"[..], b"", &[3; 500], b"four"] {
             file.push(chunk).unwrap();
         }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     /// Fetches the whole snapshot in chunks of `piece` bytes.
-    fn fetch(disk: &SimDisk, pointer: &SnapshotPointer, piece: usize) -> Result<Vec<u8>, BadSnapshot> {
+    fn fetch(disk: &SimDisk, pointer: &SnapshotPointer, piece: usize) -> Result<Vec<u8>, SnapshotFileError> {
         let (mut outgoing, mut got, mut buf) = (OutgoingSnapshots::default(), Vec::new(), vec![0; piece]);
         while (got.len() as u64) < pointer.bytes {
             let len = outgoing.read(disk, CLUSTER, 2, pointer, got.len() as u64, &mut buf)?;
@@ -129,17 +129,17 @@ mod tests {
             }
         }
         disk.cut(&pointer.file_name(), pointer.bytes - 1);
-        assert_eq!(fetch(&disk, &pointer, 64), Err(BadSnapshot::Other));
+        assert_eq!(fetch(&disk, &pointer, 64), Err(SnapshotFileError::Other));
     }
 
     #[test]
     fn another_snapshot_of_the_same_name_is_not_sent() {
         let (disk, pointer) = disk();
-        assert_eq!(fetch(&disk, &SnapshotPointer { digest: 1, ..pointer }, 64), Err(BadSnapshot::Other));
-        let elsewhere = Position { chain: 8, ..pointer.position };
-        assert_eq!(fetch(&disk, &SnapshotPointer { position: elsewhere, ..pointer }, 64), Err(BadSnapshot::Other));
+        assert_eq!(fetch(&disk, &SnapshotPointer { digest: 1, ..pointer }, 64), Err(SnapshotFileError::Other));
+        let elsewhere = LogPosition { chain: 8, ..pointer.position };
+        assert_eq!(fetch(&disk, &SnapshotPointer { position: elsewhere, ..pointer }, 64), Err(SnapshotFileError::Other));
         disk.remove(&pointer.file_name()).unwrap();
-        assert_eq!(fetch(&disk, &pointer, 64), Err(BadSnapshot::Missing));
+        assert_eq!(fetch(&disk, &pointer, 64), Err(SnapshotFileError::Missing));
     }
 
     #[test]

@@ -10,22 +10,22 @@
 //! Corruption is reported as an error and never skipped. `mend` repairs it for members of an ensemble.
 
 use super::disk::{Disk, Errno};
-use super::follow::{Since, follow, refuse_hidden_frames};
-use super::mend::Hole;
-use super::scan::{FaultKind, ScanFault, Segment};
+use super::follow::{LogGrowth, check_no_hidden_frames, scan_log};
+use super::mend::CorruptRange;
+use super::scan::{LogSegment, ScanFault, ScanFaultKind};
 use super::segment::{LocalHeader, SEGMENT_BYTES_SERVING_MIN, SegmentHeader, file_name, slot_of};
-use super::slots::Slots;
-use super::snapshot::{self, BadSnapshot, SnapshotPointer};
-use super::superblock::{self, BadSuperblock, Promise, Superblock};
+use super::slots::SegmentSlots;
+use super::snapshot::{self, SnapshotFileError, SnapshotPointer};
+use super::superblock::{self, EpochPromise, Superblock, SuperblockError};
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{BadBatch, Position};
+use falconer_wire::batch::{BatchError, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 
 use super::format::is_unfinished;
-pub use super::format::{Format, SLOTS_AT_FORMAT, format, format_with_snapshot, prepare, unformat};
+pub use super::format::{FormatOptions, SLOTS_AT_FORMAT, format, format_with_snapshot, prepare, unformat};
 
 /// The reason why the data directory cannot be used. Nothing has been modified.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -37,30 +37,30 @@ pub enum RecoveryError {
     #[error("{directory} already contains data")]
     Formatted { directory: String },
     #[error("{path}: {bad}, but the directory contains a log or snapshots")]
-    Superblock { path: String, bad: BadSuperblock },
+    Superblock { path: String, bad: SuperblockError },
     #[error("{path}: I/O error at byte {offset}: {errno}")]
     Io { path: String, offset: u64, errno: Errno },
     #[error("{path} belongs to {what}")]
     Foreign { path: String, what: &'static str },
     #[error("{path}: {bad}")]
-    Version { path: String, bad: BadSuperblock },
+    Version { path: String, bad: SuperblockError },
     #[error("{path}: written by a newer version")]
     Newer { path: String },
     #[error("{0}")]
-    Corrupt(Corruption),
+    Corrupt(LogCorruption),
     #[error("{path}: {bad}, and the log does not reach back far enough to recover without it")]
-    Snapshot { path: String, bad: BadSnapshot },
+    Snapshot { path: String, bad: SnapshotFileError },
 }
 
 impl RecoveryError {
     /// Returns a description if the error is corruption, which means that the disk works and peers may still have the data.
     pub fn damage(&self) -> Option<String> {
         match self {
-            RecoveryError::Corrupt(Corruption { path, offset, after, why, .. }) => {
+            RecoveryError::Corrupt(LogCorruption { path, offset, after, why, .. }) => {
                 Some(format!("{path}: corrupt at byte {offset}, after zxid {after}: {why}"))
             }
-            RecoveryError::Superblock { bad: BadSuperblock::Lost | BadSuperblock::Fork(_), .. } => Some(self.to_string()),
-            RecoveryError::Snapshot { bad, .. } if !matches!(bad, BadSnapshot::Io(_)) => Some(self.to_string()),
+            RecoveryError::Superblock { bad: SuperblockError::Lost | SuperblockError::Fork(_), .. } => Some(self.to_string()),
+            RecoveryError::Snapshot { bad, .. } if !matches!(bad, SnapshotFileError::Io(_)) => Some(self.to_string()),
             _ => None,
         }
     }
@@ -68,7 +68,7 @@ impl RecoveryError {
 
 /// The location and cause of corruption in durable data.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Corruption {
+pub struct LogCorruption {
     pub slot: u32,
     pub path: String,
     pub directory: String,
@@ -78,9 +78,9 @@ pub struct Corruption {
     pub why: &'static str,
 }
 
-impl std::fmt::Display for Corruption {
+impl std::fmt::Display for LogCorruption {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Corruption { path, offset, after, why, directory, .. } = self;
+        let LogCorruption { path, offset, after, why, directory, .. } = self;
         write!(f, "{path}: corrupt at byte {offset}, after zxid {after}: {why}. Nothing was changed. ")?;
         write!(f, "`falconer recover --data-dir {directory} --show` reports the data that would be lost by discarding the corrupt part")
     }
@@ -88,12 +88,12 @@ impl std::fmt::Display for Corruption {
 
 /// The state recovered from a data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Recovered {
+pub struct RecoveredLog {
     /// The superblock on disk. After [`open`], its `boot` is the number of this startup.
     pub superblock: Superblock,
     pub(super) salt: u64,
     /// The last batch in the log. A member of an ensemble learns from its peers how much of the log is committed.
-    pub tail: Position,
+    pub tail: LogPosition,
     /// The highest zxid known to be committed: the snapshot's, or the highest commit watermark in the log.
     pub committed: Zxid,
     /// The snapshot to load. `None` means starting from an empty state.
@@ -101,10 +101,10 @@ pub struct Recovered {
     /// File and offset of a torn tail that was truncated. It held nothing acknowledged.
     pub cut: Option<(String, u64)>,
     /// Path and error of the superblock's snapshot, if it was unusable and recovery started from an earlier point.
-    pub fell_back: Option<(String, BadSnapshot)>,
+    pub fell_back: Option<(String, SnapshotFileError)>,
     /// All segments of the log, oldest first.
-    pub(super) segments: Vec<Segment>,
-    pub(super) positions: Vec<Position>,
+    pub(super) segments: Vec<LogSegment>,
+    pub(super) positions: Vec<LogPosition>,
     /// Slots that hold no part of the log.
     pub(super) blank: Vec<u32>,
     /// The highest generation ever assigned to a segment.
@@ -117,20 +117,20 @@ pub struct Recovered {
     pub(super) orphans: Vec<u64>,
     pub(super) marked: bool,
     /// The last batch that a later frame records as durable. Batches after it belong to the last write.
-    pub vouched: Position,
-    pub(super) since: Since,
+    pub vouched: LogPosition,
+    pub(super) since: LogGrowth,
     /// Snapshots on disk that can serve as a fallback, oldest first, including `snapshot`.
     pub(super) snapshots: Vec<Zxid>,
     /// Snapshot files newer than `snapshot`, which are to be removed.
     pub(super) garbage: Vec<Zxid>,
     /// A corrupt range that peers must repair before any history is loaded. See [`super::mend`].
-    pub hole: Option<Hole>,
+    pub hole: Option<CorruptRange>,
     pub(super) spare: usize,
 }
 
-impl Recovered {
+impl RecoveredLog {
     /// Returns an empty log at `tail`, as [`open`] would find in a new directory, for a server without storage.
-    pub fn nothing(cluster: u128, server: u16, tail: Position) -> Recovered {
+    pub fn nothing(cluster: u128, server: u16, tail: LogPosition) -> RecoveredLog {
         let superblock = Superblock {
             sequence: 1,
             parent: 0,
@@ -150,7 +150,7 @@ impl Recovered {
             snapshot: None,
             seen: Default::default(),
         };
-        Recovered {
+        RecoveredLog {
             salt: 0,
             superblock,
             tail,
@@ -167,7 +167,7 @@ impl Recovered {
             orphans: Vec::new(),
             marked: true,
             vouched: tail,
-            since: Since::default(),
+            since: LogGrowth::default(),
             snapshots: Vec::new(),
             garbage: Vec::new(),
             hole: None,
@@ -176,8 +176,8 @@ impl Recovered {
     }
 
     /// Mixes a random number into the run id, because an old copy of the disk would repeat earlier boot numbers.
-    pub fn salted(self, salt: u64) -> Recovered {
-        Recovered { salt, ..self }
+    pub fn salted(self, salt: u64) -> RecoveredLog {
+        RecoveredLog { salt, ..self }
     }
 
     /// Returns the id of this run for transaction origins. It differs between runs even if the disk was replaced and the boot counter
@@ -195,11 +195,11 @@ impl Recovered {
 
     /// Returns whether the history is empty.
     pub fn is_empty(&self) -> bool {
-        self.tail == Position::default()
+        self.tail == LogPosition::default()
     }
 
     /// Returns the server's durable promise.
-    pub fn promise(&self) -> Promise {
+    pub fn promise(&self) -> EpochPromise {
         self.superblock.promise()
     }
 
@@ -210,26 +210,26 @@ impl Recovered {
 
     /// Returns every batch boundary in the log, oldest first, starting with the base of the oldest segment. The list reaches back before
     /// the snapshot if older segments are intact.
-    pub fn positions(&self) -> &[Position] {
+    pub fn positions(&self) -> &[LogPosition] {
         &self.positions
     }
 }
 
 /// Syncs and reads the directory, truncates a torn tail and increments the boot counter.
-pub fn open<D: Disk>(disk: &D) -> Result<Recovered, RecoveryError> {
+pub fn open<D: Disk>(disk: &D) -> Result<RecoveredLog, RecoveryError> {
     open_as(disk, false, || ())
 }
 
 /// Like [`open`]. `is_new` is the operator's request to bootstrap a new ensemble; it is ignored if the directory has a history or replaces
 /// a corrupt one. `settled` is called once reads are known to come from stable storage.
-pub fn open_as<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<Recovered, RecoveryError> {
-    settle(disk)?;
+pub fn open_as<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<RecoveredLog, RecoveryError> {
+    sync_and_drop_caches(disk)?;
     settled();
     let mut found = inspect(disk)?;
     if let Some(last) = found.segments.last() {
         let name = file_name(last.header.slot);
         let torn = found.cut.iter().map(|cut| cut.1).chain(found.orphans.drain(..));
-        cut_tail(disk, &name, &torn.collect::<BTreeSet<u64>>()).map_err(|e| io(disk, &name, found.end, e))?;
+        truncate_torn_tail(disk, &name, &torn.collect::<BTreeSet<u64>>()).map_err(|e| io(disk, &name, found.end, e))?;
     }
     let founds = found.superblock.founds || is_new && found.is_empty() && !found.superblock.after_damage;
     let next = Superblock { boot: found.superblock.boot + 1, snapshot: found.snapshot, founds, ..found.superblock.successor() };
@@ -240,7 +240,7 @@ pub fn open_as<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Resul
 
 /// Syncs every file and drops its cached pages, so that recovery reads stable storage. A cached block may not be durable, and an fsync that
 /// follows a failed one can succeed without writing anything.
-fn settle<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
+fn sync_and_drop_caches<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
     if falconer_wire::mutant!(TrustsPageCache) {
         return Ok(());
     }
@@ -256,7 +256,7 @@ fn settle<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
 
 /// Zeroes the first block of each frame of a torn write, so that a later torn write cannot complete one and a later scan cannot run into
 /// one.
-fn cut_tail<D: Disk>(disk: &D, name: &str, torn: &BTreeSet<u64>) -> Result<(), Errno> {
+fn truncate_torn_tail<D: Disk>(disk: &D, name: &str, torn: &BTreeSet<u64>) -> Result<(), Errno> {
     if torn.is_empty() {
         return Ok(());
     }
@@ -272,23 +272,23 @@ pub fn named_snapshot<D: Disk>(disk: &D) -> Option<(SnapshotPointer, u128)> {
 }
 
 /// Reads and validates the directory without modifying it.
-pub fn inspect<D: Disk>(disk: &D) -> Result<Recovered, RecoveryError> {
+pub fn inspect<D: Disk>(disk: &D) -> Result<RecoveredLog, RecoveryError> {
     let (superblock, spare) = read_superblock(disk)?;
-    let slots = Slots::read(disk, &superblock)?;
-    let snapshots = Snapshots::list(disk, &superblock)?;
+    let slots = SegmentSlots::read(disk, &superblock)?;
+    let snapshots = SnapshotFiles::list(disk, &superblock)?;
     let start = choose_start(disk, &superblock, &slots, &snapshots)?;
-    let floor = start.snapshot.map_or(Position::default(), |s| s.position);
+    let floor = start.snapshot.map_or(LogPosition::default(), |s| s.position);
     let (older, needed) = slots.run.split_at(start.first_segment);
-    let mut log = follow(disk, &superblock, needed, floor)?;
+    let mut log = scan_log(disk, &superblock, needed, floor)?;
     for slot in &slots.unreadable {
-        refuse_hidden_frames(disk, &superblock, *slot, slots.run.last(), log.tail.zxid)?;
+        check_no_hidden_frames(disk, &superblock, *slot, slots.run.last(), log.tail.zxid)?;
     }
     let needed = log.segments.len();
     let given_up = log.reach_back(disk, &superblock, older);
     let mut blank = [slots.blank, slots.unreadable, given_up].concat();
     blank.sort_unstable();
     let known = superblock.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
-    Ok(Recovered {
+    Ok(RecoveredLog {
         salt: 0,
         superblock,
         tail: log.tail,
@@ -319,17 +319,17 @@ pub(super) fn io<D: Disk>(disk: &D, name: &str, offset: u64, errno: Errno) -> Re
 
 pub(super) fn corrupt<D: Disk>(disk: &D, slot: u32, offset: u64, after: Zxid, why: &'static str) -> RecoveryError {
     let path = disk.path(&file_name(slot));
-    RecoveryError::Corrupt(Corruption { slot, path, directory: disk.directory(), offset, after, why })
+    RecoveryError::Corrupt(LogCorruption { slot, path, directory: disk.directory(), offset, after, why })
 }
 
 /// Converts a scan fault into a recovery error.
-pub(super) fn judge<D: Disk>(disk: &D, slot: u32, after: Zxid, fault: ScanFault) -> RecoveryError {
+pub(super) fn to_recovery_error<D: Disk>(disk: &D, slot: u32, after: Zxid, fault: ScanFault) -> RecoveryError {
     let path = disk.path(&file_name(slot));
     match fault.kind {
-        FaultKind::Io(errno) => RecoveryError::Io { path, offset: fault.offset, errno },
-        FaultKind::Batch(BadBatch::Format(_)) => RecoveryError::Newer { path },
-        FaultKind::Batch(_) => corrupt(disk, slot, fault.offset, after, "a batch with a valid checksum is malformed"),
-        FaultKind::Misfit(why) => corrupt(disk, slot, fault.offset, after, why),
+        ScanFaultKind::Io(errno) => RecoveryError::Io { path, offset: fault.offset, errno },
+        ScanFaultKind::Batch(BatchError::Format(_)) => RecoveryError::Newer { path },
+        ScanFaultKind::Batch(_) => corrupt(disk, slot, fault.offset, after, "a batch with a valid checksum is malformed"),
+        ScanFaultKind::Inconsistent(why) => corrupt(disk, slot, fault.offset, after, why),
     }
 }
 
@@ -337,10 +337,10 @@ pub(super) fn read_superblock<D: Disk>(disk: &D) -> Result<(Superblock, usize), 
     let path = disk.path(superblock::FILE_NAME);
     match Superblock::read(disk) {
         Ok(Some(found)) => Ok(found),
-        Err(BadSuperblock::Io(errno)) => Err(RecoveryError::Io { path, offset: 0, errno }),
-        Err(bad @ BadSuperblock::Fork(_)) => Err(RecoveryError::Superblock { path, bad }),
-        Err(bad @ BadSuperblock::Version(_)) => Err(RecoveryError::Version { path, bad }),
-        Ok(None) | Err(BadSuperblock::Lost) => Err(without_superblock(disk)?),
+        Err(SuperblockError::Io(errno)) => Err(RecoveryError::Io { path, offset: 0, errno }),
+        Err(bad @ SuperblockError::Fork(_)) => Err(RecoveryError::Superblock { path, bad }),
+        Err(bad @ SuperblockError::Version(_)) => Err(RecoveryError::Version { path, bad }),
+        Ok(None) | Err(SuperblockError::Lost) => Err(without_superblock(disk)?),
     }
 }
 
@@ -350,7 +350,7 @@ fn without_superblock<D: Disk>(disk: &D) -> Result<RecoveryError, RecoveryError>
     let names = disk.list().map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
     for name in names.iter().filter(|name| slot_of(name).is_some()) {
         if segment_was_used(disk, name).map_err(|e| io(disk, name, 0, e))? {
-            return Ok(RecoveryError::Superblock { path, bad: BadSuperblock::Lost });
+            return Ok(RecoveryError::Superblock { path, bad: SuperblockError::Lost });
         }
     }
     let has_snapshot = names.iter().any(|name| snapshot::zxid_of(name).is_some());
@@ -358,7 +358,7 @@ fn without_superblock<D: Disk>(disk: &D) -> Result<RecoveryError, RecoveryError>
     Ok(match (has_snapshot, unfinished) {
         (false, _) => RecoveryError::Unformatted { directory },
         (true, true) => RecoveryError::Unfinished { directory },
-        (true, false) => RecoveryError::Superblock { path, bad: BadSuperblock::Lost },
+        (true, false) => RecoveryError::Superblock { path, bad: SuperblockError::Lost },
     })
 }
 
@@ -373,34 +373,39 @@ fn segment_was_used<D: Disk>(disk: &D, name: &str) -> Result<bool, Errno> {
 }
 
 /// Snapshot files in the directory, oldest first.
-struct Snapshots {
+struct SnapshotFiles {
     zxids: Vec<Zxid>,
 }
 
-impl Snapshots {
-    fn list<D: Disk>(disk: &D, superblock: &Superblock) -> Result<Snapshots, RecoveryError> {
+impl SnapshotFiles {
+    fn list<D: Disk>(disk: &D, superblock: &Superblock) -> Result<SnapshotFiles, RecoveryError> {
         let names = disk.list().map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
         let mut zxids: Vec<Zxid> = names.iter().filter_map(|name| snapshot::zxid_of(name)).collect();
         zxids.extend(superblock.snapshot.map(|pointer| pointer.position.zxid));
         zxids.sort_unstable();
         zxids.dedup();
-        Ok(Snapshots { zxids })
+        Ok(SnapshotFiles { zxids })
     }
 }
 
-struct Start {
+struct RecoveryStart {
     snapshot: Option<SnapshotPointer>,
     first_segment: usize,
-    fell_back: Option<(String, BadSnapshot)>,
+    fell_back: Option<(String, SnapshotFileError)>,
 }
 
 /// Chooses the newest valid snapshot that the log continues: the superblock's, else an older one, else none if the log reaches back to the
 /// start of the history.
-fn choose_start<D: Disk>(disk: &D, superblock: &Superblock, slots: &Slots, files: &Snapshots) -> Result<Start, RecoveryError> {
+fn choose_start<D: Disk>(
+    disk: &D,
+    superblock: &Superblock,
+    slots: &SegmentSlots,
+    files: &SnapshotFiles,
+) -> Result<RecoveryStart, RecoveryError> {
     let Some(pointer) = superblock.snapshot else {
-        let start = Start { snapshot: None, first_segment: 0, fell_back: None };
+        let start = RecoveryStart { snapshot: None, first_segment: 0, fell_back: None };
         return match slots.run.first() {
-            Some(first) if first.base != Position::default() => Err(gap(disk, slots, first)),
+            Some(first) if first.base != LogPosition::default() => Err(gap(disk, slots, first)),
             _ => Ok(start),
         };
     };
@@ -410,38 +415,40 @@ fn choose_start<D: Disk>(disk: &D, superblock: &Superblock, slots: &Slots, files
             let alone = slots.run.is_empty() && superblock.log_floor > 0;
             let reaching = slots.reaching(pointer.position.zxid).or(alone.then_some(0));
             let first_segment = reaching.ok_or_else(|| lost_log(disk, slots, pointer.position.zxid))?;
-            return Ok(Start { snapshot: Some(pointer), first_segment, fell_back: None });
+            return Ok(RecoveryStart { snapshot: Some(pointer), first_segment, fell_back: None });
         }
-        Ok(_) => BadSnapshot::Other,
+        Ok(_) => SnapshotFileError::Other,
         Err(bad) => bad,
     };
     let path = disk.path(&pointer.file_name());
-    if let BadSnapshot::Format(_) = bad {
+    if let SnapshotFileError::Format(_) = bad {
         return Err(RecoveryError::Newer { path });
     }
     let older = files.zxids.iter().rev().filter(|zxid| **zxid < pointer.position.zxid);
     for zxid in older {
         if let (Some(first_segment), Ok(found)) = (slots.reaching(*zxid), verify(disk, superblock, *zxid)) {
-            return Ok(Start { snapshot: Some(found), first_segment, fell_back: Some((path, bad)) });
+            return Ok(RecoveryStart { snapshot: Some(found), first_segment, fell_back: Some((path, bad)) });
         }
     }
     match slots.run.first() {
-        Some(first) if first.base == Position::default() => Ok(Start { snapshot: None, first_segment: 0, fell_back: Some((path, bad)) }),
+        Some(first) if first.base == LogPosition::default() => {
+            Ok(RecoveryStart { snapshot: None, first_segment: 0, fell_back: Some((path, bad)) })
+        }
         _ => Err(RecoveryError::Snapshot { path, bad }),
     }
 }
 
-fn verify<D: Disk>(disk: &D, superblock: &Superblock, zxid: Zxid) -> Result<SnapshotPointer, BadSnapshot> {
+fn verify<D: Disk>(disk: &D, superblock: &Superblock, zxid: Zxid) -> Result<SnapshotPointer, SnapshotFileError> {
     let found = snapshot::read(disk, &snapshot::file_name(zxid), superblock.cluster, |_| (), |_| ())?;
-    if found.position.zxid == zxid { Ok(found) } else { Err(BadSnapshot::Header) }
+    if found.position.zxid == zxid { Ok(found) } else { Err(SnapshotFileError::Header) }
 }
 
-fn gap<D: Disk>(disk: &D, slots: &Slots, first: &SegmentHeader) -> RecoveryError {
+fn gap<D: Disk>(disk: &D, slots: &SegmentSlots, first: &SegmentHeader) -> RecoveryError {
     let slot = slots.unreadable.first().copied().unwrap_or(first.slot);
     corrupt(disk, slot, 0, first.base.zxid, "the log between the snapshot and this segment is missing or unreadable")
 }
 
-fn lost_log<D: Disk>(disk: &D, slots: &Slots, zxid: Zxid) -> RecoveryError {
+fn lost_log<D: Disk>(disk: &D, slots: &SegmentSlots, zxid: Zxid) -> RecoveryError {
     match slots.run.first() {
         Some(first) => gap(disk, slots, first),
         None => {

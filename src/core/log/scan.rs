@@ -4,9 +4,9 @@
 //! decides whether an end is a torn tail or corruption.
 
 use super::disk::{Disk, Errno};
-use super::segment::{FIRST_FRAME, LocalHeader, Place, SegmentHeader, file_name};
+use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{BadBatch, Header, LOCAL_HEADER_BYTES, Position};
+use falconer_wire::batch::{BatchError, BatchHeader, LOCAL_HEADER_BYTES, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
@@ -19,15 +19,15 @@ const READ_BYTES: usize = 1 << 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ScanFault {
     pub offset: u64,
-    pub kind: FaultKind,
+    pub kind: ScanFaultKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum FaultKind {
+pub(super) enum ScanFaultKind {
     Io(Errno),
     /// A frame has a valid checksum but is inconsistent with the log.
-    Misfit(&'static str),
-    Batch(BadBatch),
+    Inconsistent(&'static str),
+    Batch(BatchError),
 }
 
 /// A buffered sequential reader of one segment file.
@@ -59,7 +59,7 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
     pub fn header(&self) -> Result<Option<SegmentHeader>, ScanFault> {
         let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
         let read = self.disk.read_at(&self.file, 0, &mut block);
-        read.map_err(|errno| ScanFault { offset: 0, kind: FaultKind::Io(errno) })?;
+        read.map_err(|errno| ScanFault { offset: 0, kind: ScanFaultKind::Io(errno) })?;
         Ok(SegmentHeader::decode(&block))
     }
 
@@ -81,7 +81,7 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
         let want = (self.buf.len() as u64).min(self.bytes - offset) as usize;
         self.filled = 0;
         let read = self.disk.read_at(&self.file, offset, &mut self.buf[..want]);
-        read.map_err(|errno| ScanFault { offset, kind: FaultKind::Io(errno) })?;
+        read.map_err(|errno| ScanFault { offset, kind: ScanFaultKind::Io(errno) })?;
         (self.start, self.filled) = (offset, want);
         Ok(())
     }
@@ -89,44 +89,44 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
 
 /// A seek point: the frame at `offset` follows the batch `after`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Seek {
-    pub after: Position,
+pub(super) struct SeekPoint {
+    pub after: LogPosition,
     pub offset: u64,
 }
 
 /// A segment of the log with its seek points, in order and about [`SEEK_BYTES`] apart.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Segment {
+pub(super) struct LogSegment {
     pub header: SegmentHeader,
-    pub seeks: Arc<Vec<Seek>>,
+    pub seeks: Arc<Vec<SeekPoint>>,
 }
 
 /// Minimum distance between seek points.
 const SEEK_BYTES: u64 = 1 << 20;
 
-impl Segment {
-    pub fn new(header: SegmentHeader) -> Segment {
-        Segment { header, seeks: Arc::default() }
+impl LogSegment {
+    pub fn new(header: SegmentHeader) -> LogSegment {
+        LogSegment { header, seeks: Arc::default() }
     }
 
     /// Records that the frame at `offset` follows the batch `after`. Offsets must ascend.
-    pub fn note(&mut self, after: Position, offset: u64) {
+    pub fn note(&mut self, after: LogPosition, offset: u64) {
         let last = self.seeks.last().map_or(FIRST_FRAME, |seek| seek.offset);
         if offset >= last + SEEK_BYTES {
-            Arc::make_mut(&mut self.seeks).push(Seek { after, offset });
+            Arc::make_mut(&mut self.seeks).push(SeekPoint { after, offset });
         }
     }
 
     /// Returns the last seek point at or before zxid `after`.
-    pub fn seek(&self, after: Zxid) -> Seek {
-        let first = Seek { after: self.header.base, offset: FIRST_FRAME };
+    pub fn seek(&self, after: Zxid) -> SeekPoint {
+        let first = SeekPoint { after: self.header.base, offset: FIRST_FRAME };
         self.seeks.iter().copied().take_while(|seek| seek.after.zxid <= after).last().unwrap_or(first)
     }
 }
 
 /// The reason why a scan ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum End {
+pub(super) enum ScanEnd {
     /// The next segment continues from here. Any later frames in this segment were truncated.
     Continued,
     /// Zeros, or the end of the file.
@@ -140,58 +140,58 @@ pub(super) enum End {
 }
 
 /// The result of one scan step.
-pub(super) enum Step<'a> {
+pub(super) enum ScanStep<'a> {
     /// A batch header and the whole frame, starting with the local header.
-    Batch(Header, &'a [u8]),
-    End(End),
+    Batch(BatchHeader, &'a [u8]),
+    End(ScanEnd),
 }
 
 /// A scan of one segment.
-pub(super) struct Walk {
+pub(super) struct SegmentScan {
     segment: SegmentHeader,
     /// The base of the next segment, where the scan stops.
-    until: Option<Position>,
+    until: Option<LogPosition>,
     /// Offset of the next frame.
     pub offset: u64,
     /// Position of the last batch scanned.
-    pub position: Position,
+    pub position: LogPosition,
     /// False if the last frame scanned was a batch rather than a durability mark.
     pub marked: bool,
     /// The last batch that a later frame records as durable.
-    pub vouched: Position,
+    pub vouched: LogPosition,
 }
 
-impl Walk {
+impl SegmentScan {
     /// Starts a scan at the first frame. It ends at `until`, or where the frames end.
-    pub fn new(segment: SegmentHeader, until: Option<Position>) -> Walk {
-        Walk { segment, until, offset: FIRST_FRAME, position: segment.base, marked: true, vouched: segment.base }
+    pub fn new(segment: SegmentHeader, until: Option<LogPosition>) -> SegmentScan {
+        SegmentScan { segment, until, offset: FIRST_FRAME, position: segment.base, marked: true, vouched: segment.base }
     }
 
-    /// Like [`Walk::new`], but starts at `seek`.
-    pub fn resume(segment: SegmentHeader, until: Option<Position>, seek: Seek) -> Walk {
-        Walk { offset: seek.offset, position: seek.after, ..Walk::new(segment, until) }
+    /// Like [`SegmentScan::new`], but starts at `seek`.
+    pub fn resume(segment: SegmentHeader, until: Option<LogPosition>, seek: SeekPoint) -> SegmentScan {
+        SegmentScan { offset: seek.offset, position: seek.after, ..SegmentScan::new(segment, until) }
     }
 
-    pub fn place(&self) -> Place {
-        Place { sequence: self.segment.sequence, offset: self.offset }
+    pub fn place(&self) -> LogLocation {
+        LogLocation { sequence: self.segment.sequence, offset: self.offset }
     }
 
-    fn fault(&self, kind: FaultKind) -> ScanFault {
+    fn fault(&self, kind: ScanFaultKind) -> ScanFault {
         ScanFault { offset: self.offset, kind }
     }
 
     /// Returns the next batch, skipping durability marks.
-    pub fn next<'a, D: Disk>(&mut self, reader: &'a mut SegmentReader<'_, D>) -> Result<Step<'a>, ScanFault> {
+    pub fn next<'a, D: Disk>(&mut self, reader: &'a mut SegmentReader<'_, D>) -> Result<ScanStep<'a>, ScanFault> {
         loop {
             if self.until == Some(self.position) {
-                return Ok(Step::End(End::Continued));
+                return Ok(ScanStep::End(ScanEnd::Continued));
             }
             let local = self.header_here(reader)?;
             if local.is_ok_and(|local| local.durable_upto == self.place()) {
                 self.vouched = self.position;
             }
             let frame_bytes = match local {
-                Err(end) => return Ok(Step::End(end)),
+                Err(end) => return Ok(ScanStep::End(end)),
                 Ok(local) if local.length == 0 => {
                     self.offset += BLOCK;
                     self.marked = true;
@@ -200,37 +200,37 @@ impl Walk {
                 Ok(local) => local.frame_bytes(),
             };
             let frame = reader.view(self.offset, frame_bytes as usize)?;
-            let header = Header::decode(&frame[LOCAL_HEADER_BYTES..]).map_err(|bad| self.fault(FaultKind::Batch(bad)))?;
+            let header = BatchHeader::decode(&frame[LOCAL_HEADER_BYTES..]).map_err(|bad| self.fault(ScanFaultKind::Batch(bad)))?;
             self.check_follows(&header, frame_bytes)?;
             self.offset += frame_bytes;
-            self.position = Position { zxid: header.last_zxid, chain: header.chain };
+            self.position = LogPosition { zxid: header.last_zxid, chain: header.chain };
             self.marked = false;
-            return Ok(Step::Batch(header, frame));
+            return Ok(ScanStep::Batch(header, frame));
         }
     }
 
     /// Returns the local header of the intact frame at the current offset, or the reason why there is none.
-    fn header_here<D: Disk>(&self, reader: &mut SegmentReader<'_, D>) -> Result<Result<LocalHeader, End>, ScanFault> {
+    fn header_here<D: Disk>(&self, reader: &mut SegmentReader<'_, D>) -> Result<Result<LocalHeader, ScanEnd>, ScanFault> {
         if self.offset + BLOCK > reader.bytes() {
-            return Ok(Err(End::Clean));
+            return Ok(Err(ScanEnd::Clean));
         }
         let block = reader.view(self.offset, BLOCK_BYTES)?;
         let Some(local) = LocalHeader::decode(block) else {
             let clean = block.iter().all(|byte| *byte == 0);
-            return Ok(Err(if clean { End::Clean } else { End::Garbage }));
+            return Ok(Err(if clean { ScanEnd::Clean } else { ScanEnd::Garbage }));
         };
         if !local.belongs(&self.segment, self.offset) {
-            return Ok(Err(End::Stale));
+            return Ok(Err(ScanEnd::Stale));
         }
         if self.offset + local.frame_bytes() > reader.bytes() {
-            return Err(self.fault(FaultKind::Misfit("a frame is longer than its segment")));
+            return Err(self.fault(ScanFaultKind::Inconsistent("a frame is longer than its segment")));
         }
         let frame = reader.view(self.offset, local.frame_bytes() as usize)?;
-        Ok(if local.body_intact(frame) { Ok(local) } else { Err(End::Torn) })
+        Ok(if local.body_intact(frame) { Ok(local) } else { Err(ScanEnd::Torn) })
     }
 
-    fn check_follows(&self, header: &Header, frame_bytes: u64) -> Result<(), ScanFault> {
-        let misfit = |why| Err(self.fault(FaultKind::Misfit(why)));
+    fn check_follows(&self, header: &BatchHeader, frame_bytes: u64) -> Result<(), ScanFault> {
+        let misfit = |why| Err(self.fault(ScanFaultKind::Inconsistent(why)));
         let length = (LOCAL_HEADER_BYTES as u64 + u64::from(header.bytes)).next_multiple_of(BLOCK);
         let (last, first) = (self.position.zxid, header.first_zxid);
         if header.cluster != self.segment.cluster {
@@ -275,13 +275,13 @@ impl Walk {
 /// Calls `found` with every intact, correctly placed local header in the file, of any generation.
 pub(super) fn any_headers<D: Disk>(
     reader: &mut SegmentReader<'_, D>,
-    mut found: impl FnMut(LocalHeader, Option<Header>),
+    mut found: impl FnMut(LocalHeader, Option<BatchHeader>),
 ) -> Result<(), ScanFault> {
     let mut offset = FIRST_FRAME;
     while offset + BLOCK <= reader.bytes() {
         let block = reader.view(offset, BLOCK_BYTES)?;
         if let Some(local) = LocalHeader::decode(block).filter(|local| local.at.offset == offset) {
-            found(local, Header::decode(&block[LOCAL_HEADER_BYTES..]).ok());
+            found(local, BatchHeader::decode(&block[LOCAL_HEADER_BYTES..]).ok());
         }
         offset += BLOCK;
     }

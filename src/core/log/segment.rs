@@ -11,7 +11,7 @@
 use super::disk::{Disk, Errno};
 use crc32c::{crc32c, crc32c_append};
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{Batch, LOCAL_HEADER_BYTES, Position};
+use falconer_wire::batch::{Batch, LOCAL_HEADER_BYTES, LogPosition};
 use falconer_wire::limits::{BLOCK_BYTES, SEGMENT_BYTES, TXN_BYTES_MAX};
 use falconer_wire::zxid::Zxid;
 use std::ops::Range;
@@ -46,7 +46,7 @@ pub fn slot_of(name: &str) -> Option<u32> {
 
 /// A location in the log: a segment's sequence number and a byte offset in that segment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Place {
+pub struct LogLocation {
     pub sequence: u64,
     pub offset: u64,
 }
@@ -68,7 +68,7 @@ pub struct SegmentHeader {
     /// Random bits that prevent a client from writing data that looks like a frame.
     pub salt: u64,
     /// The last batch before this segment.
-    pub base: Position,
+    pub base: LogPosition,
     /// Generation of the preceding segment, which may have been reused since, or 0 if there was none. After a truncation, several segments
     /// on disk may share a sequence number; this field identifies the one that belongs to the log.
     pub previous: u64,
@@ -121,7 +121,7 @@ impl SegmentHeader {
             sequence: u64::from_le_bytes(get(bytes, 32)),
             generation: u64::from_le_bytes(get(bytes, 40)),
             salt: u64::from_le_bytes(get(bytes, 48)),
-            base: Position { zxid: Zxid(u64::from_le_bytes(get(bytes, 56))), chain: u128::from_le_bytes(get(bytes, 64)) },
+            base: LogPosition { zxid: Zxid(u64::from_le_bytes(get(bytes, 56))), chain: u128::from_le_bytes(get(bytes, 64)) },
             previous: u64::from_le_bytes(get(bytes, 80)),
             slot: u32::from_le_bytes(get(bytes, 88)),
         })
@@ -141,17 +141,17 @@ impl SegmentHeader {
 pub struct LocalHeader {
     pub generation: u64,
     pub salt: u64,
-    pub at: Place,
+    pub at: LogLocation,
     /// Length of the batch that follows, or 0 for a durability mark.
     pub length: u32,
     /// Everything before this location was on stable storage when the frame's write was issued.
-    pub durable_upto: Place,
+    pub durable_upto: LogLocation,
     body_crc: u32,
 }
 
 impl LocalHeader {
-    pub fn new(segment: &SegmentHeader, offset: u64, length: u32, durable_upto: Place) -> LocalHeader {
-        let at = Place { sequence: segment.sequence, offset };
+    pub fn new(segment: &SegmentHeader, offset: u64, length: u32, durable_upto: LogLocation) -> LocalHeader {
+        let at = LogLocation { sequence: segment.sequence, offset };
         LocalHeader { generation: segment.generation, salt: segment.salt, at, length, durable_upto, body_crc: 0 }
     }
 
@@ -180,7 +180,7 @@ impl LocalHeader {
     }
 
     /// Encodes a durability mark: a block with this header and no batch. `last` is the preceding batch.
-    pub fn mark(&self, last: Position) -> AlignedBuf {
+    pub fn mark(&self, last: LogPosition) -> AlignedBuf {
         assert_eq!(self.length, 0, "a mark has no batch");
         let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
         block[..LOCAL_HEADER_BYTES].copy_from_slice(&self.encode(&[]));
@@ -192,8 +192,8 @@ impl LocalHeader {
     }
 
     /// Returns the position of the preceding batch that the mark in `block` records, if it is intact.
-    pub fn marked(block: &[u8]) -> Option<Position> {
-        let last = || Position { zxid: Zxid(u64::from_le_bytes(get(block, 64))), chain: u128::from_le_bytes(get(block, 72)) };
+    pub fn marked(block: &[u8]) -> Option<LogPosition> {
+        let last = || LogPosition { zxid: Zxid(u64::from_le_bytes(get(block, 64))), chain: u128::from_le_bytes(get(block, 72)) };
         (u32::from_le_bytes(get(block, 88)) == crc32c(&block[..88])).then(last)
     }
 
@@ -203,9 +203,12 @@ impl LocalHeader {
         intact.then(|| LocalHeader {
             generation: u64::from_le_bytes(get(block, 8)),
             salt: u64::from_le_bytes(get(block, 16)),
-            at: Place { sequence: u64::from_le_bytes(get(block, 24)), offset: u64::from(u32::from_le_bytes(get(block, 32))) },
+            at: LogLocation { sequence: u64::from_le_bytes(get(block, 24)), offset: u64::from(u32::from_le_bytes(get(block, 32))) },
             length: u32::from_le_bytes(get(block, 36)),
-            durable_upto: Place { sequence: u64::from_le_bytes(get(block, 40)), offset: u64::from(u32::from_le_bytes(get(block, 48))) },
+            durable_upto: LogLocation {
+                sequence: u64::from_le_bytes(get(block, 40)),
+                offset: u64::from(u32::from_le_bytes(get(block, 48))),
+            },
             body_crc: u32::from_le_bytes(get(block, 56)),
         })
     }
@@ -279,13 +282,13 @@ mod tests {
             sequence: 3,
             generation: 4,
             salt: 5,
-            base: Position { zxid: Zxid(6), chain: 7 },
+            base: LogPosition { zxid: Zxid(6), chain: 7 },
             previous: 9,
             slot: 8,
         }
     }
 
-    /// Checks the layout documented in `docs/data-files.md`.
+    /// Checks the layout documented in `docs/internals/data-files.md`.
     #[test]
     fn every_field_has_its_place() {
         let mut expected = [0; SEGMENT_HEADER_BYTES];
@@ -318,8 +321,8 @@ mod tests {
 
     #[test]
     fn a_mark_belongs_to_one_place_and_generation() {
-        let local = LocalHeader::new(&header(), 8192, 0, Place { sequence: 3, offset: 8192 });
-        let last = Position { zxid: Zxid(6), chain: 7 };
+        let local = LocalHeader::new(&header(), 8192, 0, LogLocation { sequence: 3, offset: 8192 });
+        let last = LogPosition { zxid: Zxid(6), chain: 7 };
         let mut mark = local.mark(last);
         let read = LocalHeader::decode(&mark).unwrap();
         assert!(read.belongs(&header(), 8192) && read.body_intact(&mark));

@@ -4,7 +4,7 @@
 //! outside that chain is blank: never used, disconnected from the chain, truncated, or below the superblock's log floor.
 
 use super::disk::Disk;
-use super::recovery::{RecoveryError, corrupt, io, judge};
+use super::recovery::{RecoveryError, corrupt, io, to_recovery_error};
 use super::scan::SegmentReader;
 use super::segment::{SLOTS_MAX, SegmentHeader, file_name};
 use super::superblock::Superblock;
@@ -13,7 +13,7 @@ use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 
 /// The classification of all slots by their headers.
-pub(super) struct Slots {
+pub(super) struct SegmentSlots {
     /// The longest chain of consecutive segments that leads to the end of the log, oldest first.
     pub run: Vec<SegmentHeader>,
     pub blank: Vec<u32>,
@@ -23,12 +23,12 @@ pub(super) struct Slots {
     pub generation: u64,
 }
 
-impl Slots {
-    pub fn read<D: Disk>(disk: &D, superblock: &Superblock) -> Result<Slots, RecoveryError> {
+impl SegmentSlots {
+    pub fn read<D: Disk>(disk: &D, superblock: &Superblock) -> Result<SegmentSlots, RecoveryError> {
         assert!(superblock.slots <= SLOTS_MAX);
         // Start at the log floor, so that the next floor is higher than all earlier ones.
         let generation = superblock.log_floor;
-        let mut slots = Slots { run: Vec::new(), blank: Vec::new(), unreadable: Vec::new(), generation };
+        let mut slots = SegmentSlots { run: Vec::new(), blank: Vec::new(), unreadable: Vec::new(), generation };
         let mut headers = BTreeMap::new();
         for slot in 0..superblock.slots {
             let Some(header) = slots.read_one(disk, superblock, slot)? else { continue };
@@ -36,7 +36,7 @@ impl Slots {
                 return Err(corrupt(disk, slot, 0, header.base.zxid, "two segments have the same generation"));
             }
         }
-        slots.follow(headers);
+        slots.link_segments(headers);
         Ok(slots)
     }
 
@@ -47,7 +47,7 @@ impl Slots {
         let Some(mut reader) = opened else {
             return Err(corrupt(disk, slot, 0, Zxid::ZERO, "the file is missing or has the wrong length"));
         };
-        let blocks = reader.view(0, 2 * BLOCK_BYTES).map_err(|fault| judge(disk, slot, Zxid::ZERO, fault))?;
+        let blocks = reader.view(0, 2 * BLOCK_BYTES).map_err(|fault| to_recovery_error(disk, slot, Zxid::ZERO, fault))?;
         let Some(header) = SegmentHeader::decode(&blocks[..BLOCK_BYTES]) else {
             let clean = blocks.iter().all(|byte| *byte == 0);
             if clean {
@@ -71,7 +71,7 @@ impl Slots {
         Ok(Some(header))
     }
 
-    fn follow(&mut self, mut headers: BTreeMap<u64, SegmentHeader>) {
+    fn link_segments(&mut self, mut headers: BTreeMap<u64, SegmentHeader>) {
         let mut next = headers.pop_last().map(|(_, last)| last);
         while let Some(header) = next {
             self.run.push(header);

@@ -12,7 +12,7 @@
 
 use super::disk::{Disk, Errno};
 use crc32c::{crc32c, crc32c_append};
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -33,7 +33,7 @@ const READ_BACK_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotPointer {
     /// The batch boundary at which the snapshot was taken.
-    pub position: Position,
+    pub position: LogPosition,
     /// Length of the file.
     pub bytes: u64,
     /// xxh3-128 over everything before the trailer.
@@ -59,7 +59,7 @@ pub fn zxid_of(name: &str) -> Option<Zxid> {
 
 /// The reason why a file is not the expected snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum BadSnapshot {
+pub enum SnapshotFileError {
     #[error("the snapshot file does not exist")]
     Missing,
     #[error("the snapshot header is corrupt or belongs to another snapshot")]
@@ -84,17 +84,17 @@ fn get<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 }
 
 /// Encodes chunks into the file format. It does no I/O: it appends to a buffer that the caller drains.
-pub struct Encoder {
-    position: Position,
+pub struct SnapshotFileEncoder {
+    position: LogPosition,
     hash: Xxh3,
     chunks: u32,
     payload_bytes: u64,
     bytes: u64,
 }
 
-impl Encoder {
+impl SnapshotFileEncoder {
     /// Appends the header.
-    pub fn new(cluster: u128, position: Position, out: &mut Vec<u8>) -> Encoder {
+    pub fn new(cluster: u128, position: LogPosition, out: &mut Vec<u8>) -> SnapshotFileEncoder {
         let mut header = [0; END_BYTES];
         header[0..4].copy_from_slice(&HEADER_MAGIC.to_le_bytes());
         header[4..8].copy_from_slice(&FORMAT.to_le_bytes());
@@ -103,7 +103,7 @@ impl Encoder {
         header[32..48].copy_from_slice(&position.chain.to_le_bytes());
         let crc = crc32c(&header[..60]);
         header[60..64].copy_from_slice(&crc.to_le_bytes());
-        let mut encoder = Encoder { position, hash: Xxh3::new(), chunks: 0, payload_bytes: 0, bytes: 0 };
+        let mut encoder = SnapshotFileEncoder { position, hash: Xxh3::new(), chunks: 0, payload_bytes: 0, bytes: 0 };
         encoder.emit(&header, out);
         encoder
     }
@@ -150,18 +150,18 @@ pub struct SnapshotFile<D: Disk> {
     disk: D,
     file: D::File,
     name: String,
-    encoder: Encoder,
+    encoder: SnapshotFileEncoder,
     pending: Vec<u8>,
     written: u64,
 }
 
 impl<D: Disk> SnapshotFile<D> {
     /// Creates the file for the snapshot at `position`.
-    pub fn create(disk: D, cluster: u128, position: Position) -> Result<SnapshotFile<D>, Errno> {
+    pub fn create(disk: D, cluster: u128, position: LogPosition) -> Result<SnapshotFile<D>, Errno> {
         let name = file_name(position.zxid);
         let file = disk.create(&name)?;
         let mut pending = Vec::with_capacity(2 * WRITE_BYTES);
-        let encoder = Encoder::new(cluster, position, &mut pending);
+        let encoder = SnapshotFileEncoder::new(cluster, position, &mut pending);
         Ok(SnapshotFile { disk, file, name, encoder, pending, written: 0 })
     }
 
@@ -209,10 +209,10 @@ impl<D: Disk> SnapshotFile<D> {
 }
 
 /// Returns the cluster id and position from a snapshot's header. Only [`read`] verifies the rest of the file.
-pub fn describe<D: Disk>(disk: &D, name: &str) -> Result<(u128, Position), BadSnapshot> {
-    let file = disk.open(name)?.ok_or(BadSnapshot::Missing)?;
+pub fn describe<D: Disk>(disk: &D, name: &str) -> Result<(u128, LogPosition), SnapshotFileError> {
+    let file = disk.open(name)?.ok_or(SnapshotFileError::Missing)?;
     if disk.len(&file)? < 2 * END_BYTES as u64 {
-        return Err(BadSnapshot::Trailer);
+        return Err(SnapshotFileError::Trailer);
     }
     let mut header = [0; END_BYTES];
     disk.read_at(&file, 0, &mut header)?;
@@ -228,11 +228,11 @@ pub fn read<D: Disk>(
     cluster: u128,
     mut on_chunk: impl FnMut(&[u8]),
     mut progress: impl FnMut(u64),
-) -> Result<SnapshotPointer, BadSnapshot> {
-    let file = disk.open(name)?.ok_or(BadSnapshot::Missing)?;
+) -> Result<SnapshotPointer, SnapshotFileError> {
+    let file = disk.open(name)?.ok_or(SnapshotFileError::Missing)?;
     let bytes = disk.len(&file)?;
     if bytes < 2 * END_BYTES as u64 {
-        return Err(BadSnapshot::Trailer);
+        return Err(SnapshotFileError::Trailer);
     }
     let mut header = [0; END_BYTES];
     disk.read_at(&file, 0, &mut header)?;
@@ -261,7 +261,7 @@ pub fn read<D: Disk>(
 
 /// Verifies a snapshot file as a stream of bytes, in slices of any size.
 #[derive(Clone)]
-pub(super) struct Checker {
+pub(super) struct SnapshotVerifier {
     cluster: u128,
     pointer: SnapshotPointer,
     passed: u64,
@@ -274,16 +274,16 @@ pub(super) struct Checker {
     /// Remaining payload bytes, running checksum and expected checksum of the current chunk.
     left: usize,
     crc: u32,
-    sum: u32,
+    expected_crc: u32,
 }
 
-impl Checker {
-    pub fn new(cluster: u128, pointer: SnapshotPointer) -> Result<Checker, BadSnapshot> {
+impl SnapshotVerifier {
+    pub fn new(cluster: u128, pointer: SnapshotPointer) -> Result<SnapshotVerifier, SnapshotFileError> {
         if pointer.bytes < 2 * END_BYTES as u64 {
-            return Err(BadSnapshot::Trailer);
+            return Err(SnapshotFileError::Trailer);
         }
         let (hash, head) = (Xxh3::new(), Vec::new());
-        Ok(Checker { cluster, pointer, passed: 0, hash, chunks: 0, payload_bytes: 0, head, left: 0, crc: 0, sum: 0 })
+        Ok(SnapshotVerifier { cluster, pointer, passed: 0, hash, chunks: 0, payload_bytes: 0, head, left: 0, crc: 0, expected_crc: 0 })
     }
 
     /// Returns the number of bytes processed.
@@ -292,16 +292,16 @@ impl Checker {
     }
 
     /// Processes the next bytes. The file is verified once `pointer.bytes` have been processed.
-    pub fn pass(&mut self, mut bytes: &[u8]) -> Result<(), BadSnapshot> {
+    pub fn pass(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotFileError> {
         while !bytes.is_empty() {
-            let len = if self.left > 0 { self.payload(bytes)? } else { self.heading(bytes)? };
+            let len = if self.left > 0 { self.payload(bytes)? } else { self.header_bytes(bytes)? };
             self.passed += len as u64;
             bytes = &bytes[len..];
         }
         Ok(())
     }
 
-    fn payload(&mut self, bytes: &[u8]) -> Result<usize, BadSnapshot> {
+    fn payload(&mut self, bytes: &[u8]) -> Result<usize, SnapshotFileError> {
         let part = &bytes[..self.left.min(bytes.len())];
         self.hash.update(part);
         self.crc = crc32c_append(self.crc, part);
@@ -312,17 +312,17 @@ impl Checker {
     }
 
     /// Verifies the chunk's checksum if its whole payload has been processed.
-    fn end_chunk(&mut self) -> Result<(), BadSnapshot> {
+    fn end_chunk(&mut self) -> Result<(), SnapshotFileError> {
         if self.left == 0 {
-            if self.crc != self.sum {
-                return Err(BadSnapshot::Chunk(self.chunks));
+            if self.crc != self.expected_crc {
+                return Err(SnapshotFileError::Chunk(self.chunks));
             }
             self.chunks += 1;
         }
         Ok(())
     }
 
-    fn heading(&mut self, bytes: &[u8]) -> Result<usize, BadSnapshot> {
+    fn header_bytes(&mut self, bytes: &[u8]) -> Result<usize, SnapshotFileError> {
         let start = self.passed - self.head.len() as u64;
         let end = self.pointer.bytes - END_BYTES as u64;
         let whole = if start == 0 || start == end { END_BYTES } else { CHUNK_HEADER_BYTES };
@@ -331,7 +331,7 @@ impl Checker {
         if self.head.len() == whole {
             let head = std::mem::take(&mut self.head);
             match start {
-                0 if decode_header(&head, self.cluster)? != self.pointer.position => return Err(BadSnapshot::Other),
+                0 if decode_header(&head, self.cluster)? != self.pointer.position => return Err(SnapshotFileError::Other),
                 0 => self.hash.update(&head),
                 _ if start == end => self.end(&head)?,
                 _ => self.begin_chunk(&head, end.checked_sub(start + whole as u64))?,
@@ -341,37 +341,37 @@ impl Checker {
     }
 
     /// Starts a chunk. `room` is the maximum payload length, or `None` if even the chunk header overlaps the trailer.
-    fn begin_chunk(&mut self, head: &[u8], room: Option<u64>) -> Result<(), BadSnapshot> {
-        self.left = chunk_len(head, self.chunks, room.ok_or(BadSnapshot::Chunk(self.chunks))?)?;
+    fn begin_chunk(&mut self, head: &[u8], room: Option<u64>) -> Result<(), SnapshotFileError> {
+        self.left = chunk_len(head, self.chunks, room.ok_or(SnapshotFileError::Chunk(self.chunks))?)?;
         self.hash.update(head);
-        (self.crc, self.sum) = (crc32c(&head[..12]), u32::from_le_bytes(get(head, 12)));
+        (self.crc, self.expected_crc) = (crc32c(&head[..12]), u32::from_le_bytes(get(head, 12)));
         self.end_chunk()
     }
 
-    fn end(&self, trailer: &[u8]) -> Result<(), BadSnapshot> {
+    fn end(&self, trailer: &[u8]) -> Result<(), SnapshotFileError> {
         let digest = self.hash.digest128();
         check_trailer(trailer, self.chunks, self.payload_bytes, digest)?;
-        if digest == self.pointer.digest { Ok(()) } else { Err(BadSnapshot::Other) }
+        if digest == self.pointer.digest { Ok(()) } else { Err(SnapshotFileError::Other) }
     }
 }
 
-fn decode_header(header: &[u8], cluster: u128) -> Result<Position, BadSnapshot> {
+fn decode_header(header: &[u8], cluster: u128) -> Result<LogPosition, SnapshotFileError> {
     let intact = u32::from_le_bytes(get(header, 0)) == HEADER_MAGIC && u32::from_le_bytes(get(header, 60)) == crc32c(&header[..60]);
     if !intact {
-        return Err(BadSnapshot::Header);
+        return Err(SnapshotFileError::Header);
     }
     match u32::from_le_bytes(get(header, 4)) {
-        FORMAT if u128::from_le_bytes(get(header, 8)) != cluster => Err(BadSnapshot::Header),
-        FORMAT => Ok(Position { zxid: Zxid(u64::from_le_bytes(get(header, 24))), chain: u128::from_le_bytes(get(header, 32)) }),
-        newer => Err(BadSnapshot::Format(newer)),
+        FORMAT if u128::from_le_bytes(get(header, 8)) != cluster => Err(SnapshotFileError::Header),
+        FORMAT => Ok(LogPosition { zxid: Zxid(u64::from_le_bytes(get(header, 24))), chain: u128::from_le_bytes(get(header, 32)) }),
+        newer => Err(SnapshotFileError::Format(newer)),
     }
 }
 
 /// Reads the chunk at `offset`, including its header, into `chunk` and verifies its checksum.
-fn read_chunk<D: Disk>(disk: &D, file: &D::File, index: u32, offset: u64, end: u64, chunk: &mut Vec<u8>) -> Result<(), BadSnapshot> {
+fn read_chunk<D: Disk>(disk: &D, file: &D::File, index: u32, offset: u64, end: u64, chunk: &mut Vec<u8>) -> Result<(), SnapshotFileError> {
     let payload_at = offset + CHUNK_HEADER_BYTES as u64;
     if payload_at > end {
-        return Err(BadSnapshot::Chunk(index));
+        return Err(SnapshotFileError::Chunk(index));
     }
     chunk.resize(CHUNK_HEADER_BYTES, 0);
     disk.read_at(file, offset, chunk)?;
@@ -379,22 +379,22 @@ fn read_chunk<D: Disk>(disk: &D, file: &D::File, index: u32, offset: u64, end: u
     chunk.resize(CHUNK_HEADER_BYTES + len, 0);
     disk.read_at(file, payload_at, &mut chunk[CHUNK_HEADER_BYTES..])?;
     let crc = crc32c_append(crc32c(&chunk[..12]), &chunk[CHUNK_HEADER_BYTES..]);
-    if crc == u32::from_le_bytes(get(chunk, 12)) { Ok(()) } else { Err(BadSnapshot::Chunk(index)) }
+    if crc == u32::from_le_bytes(get(chunk, 12)) { Ok(()) } else { Err(SnapshotFileError::Chunk(index)) }
 }
 
-fn chunk_len(header: &[u8], index: u32, left: u64) -> Result<usize, BadSnapshot> {
+fn chunk_len(header: &[u8], index: u32, left: u64) -> Result<usize, SnapshotFileError> {
     let len = u32::from_le_bytes(get(header, 8)) as usize;
     let sane = u32::from_le_bytes(get(header, 0)) == CHUNK_MAGIC && u32::from_le_bytes(get(header, 4)) == index;
-    if sane && len <= CHUNK_BYTES_MAX && len as u64 <= left { Ok(len) } else { Err(BadSnapshot::Chunk(index)) }
+    if sane && len <= CHUNK_BYTES_MAX && len as u64 <= left { Ok(len) } else { Err(SnapshotFileError::Chunk(index)) }
 }
 
-fn check_trailer(trailer: &[u8], chunks: u32, payload_bytes: u64, digest: u128) -> Result<(), BadSnapshot> {
+fn check_trailer(trailer: &[u8], chunks: u32, payload_bytes: u64, digest: u128) -> Result<(), SnapshotFileError> {
     let matches = u32::from_le_bytes(get(trailer, 0)) == TRAILER_MAGIC
         && u32::from_le_bytes(get(trailer, 60)) == crc32c(&trailer[..60])
         && u64::from_le_bytes(get(trailer, 8)) == u64::from(chunks)
         && u64::from_le_bytes(get(trailer, 16)) == payload_bytes
         && u128::from_le_bytes(get(trailer, 24)) == digest;
-    if matches { Ok(()) } else { Err(BadSnapshot::Trailer) }
+    if matches { Ok(()) } else { Err(SnapshotFileError::Trailer) }
 }
 
 #[cfg(test)]
@@ -403,7 +403,7 @@ mod tests {
     use crate::testing::disk::SimDisk;
 
     fn write(disk: &SimDisk, chunks: &[&[u8]]) -> SnapshotPointer {
-        let mut file = SnapshotFile::create(disk, 5, Position { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
+        let mut file = SnapshotFile::create(disk, 5, LogPosition { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
         for chunk in chunks {
             file.push(chunk).unwrap();
         }
@@ -444,7 +444,7 @@ mod tests {
     #[test]
     fn a_piece_that_cannot_be_read_back_fails_at_once() {
         let disk = SimDisk::new(1);
-        let mut file = SnapshotFile::create(&disk, 5, Position { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
+        let mut file = SnapshotFile::create(&disk, 5, LogPosition { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
         disk.strike_read((WRITE_BYTES / READ_BACK_BYTES) as u64);
         assert_eq!(file.push(&vec![3; WRITE_BYTES]), Err(Errno::EIO));
     }

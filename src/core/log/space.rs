@@ -4,15 +4,15 @@
 //! obsolete is on stable storage: a superblock, or the header of the segment that follows a truncation.
 
 use super::disk::Errno;
-use super::feed::ReaderMap;
-use super::follow::Since;
-use super::recovery::Recovered;
-use super::scan::Segment;
+use super::feed::LogReaderMap;
+use super::follow::LogGrowth;
+use super::recovery::RecoveredLog;
+use super::scan::LogSegment;
 use super::segment::{SLOTS_MAX, SegmentHeader};
 use super::snapshot::SnapshotPointer;
-use super::superblock::{Promise, SEEN_MAX, Seen, Superblock};
-use super::{Effect, Failure, Job};
-use falconer_wire::batch::{Header, Position};
+use super::superblock::{AckWatermark, EpochPromise, SEEN_MAX, Superblock};
+use super::{DiskFailure, JournalEffect, LogJob};
+use falconer_wire::batch::{BatchHeader, LogPosition};
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeSet, VecDeque};
 use xxhash_rust::xxh3::xxh3_64;
@@ -68,42 +68,42 @@ impl Default for LogConfig {
 
 /// The changes that a completed superblock write has made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Switched {
-    pub promised: Option<Promise>,
+pub(super) struct SuperblockChanges {
+    pub promised: Option<EpochPromise>,
     pub installed: Option<SnapshotPointer>,
 }
 
-pub(super) struct Space {
+pub(super) struct LogSpace {
     config: LogConfig,
     seed: u128,
     /// The superblock on stable storage.
     superblock: Superblock,
     /// Segments of the log, oldest first. The last is the one being written.
-    segments: VecDeque<Segment>,
+    segments: VecDeque<LogSegment>,
     /// True if the last segment was truncated. It accepts no more frames, and the truncated ones stay in the file.
     sealed: bool,
     /// Slots of truncated segments. Recovery would still use them until the next segment header is durable, so they must not be reused.
-    cut: Vec<u32>,
+    truncated: Vec<u32>,
     /// Sequence number for the next segment if `segments` is empty.
     sequence: u64,
     blank: BTreeSet<u32>,
     generation: u64,
-    job: Option<Job>,
+    job: Option<LogJob>,
     /// Bytes zero-filled so far in the next slot's file, which the superblock does not count yet.
     prepared: u64,
     /// Superblock updates that were requested but are not yet durable.
-    promise: Option<Promise>,
+    promise: Option<EpochPromise>,
     install: Option<SnapshotPointer>,
-    seen: Option<[Seen; SEEN_MAX]>,
+    seen: Option<[AckWatermark; SEEN_MAX]>,
     /// Lagging peers still need the batches after this zxid.
     retained: Option<Zxid>,
     /// A complete local snapshot that the superblock does not reference yet.
-    incoming: Option<SnapshotPointer>,
+    unreferenced_snapshot: Option<SnapshotPointer>,
     snapshots: VecDeque<Zxid>,
     remove: VecDeque<Zxid>,
-    since: Since,
+    since: LogGrowth,
     /// Log growth before the snapshot in progress, restored if that snapshot is cancelled.
-    before_cut: Option<Since>,
+    before_snapshot: Option<LogGrowth>,
     /// True if a snapshot is due immediately: recovery could not use the newest one, or the last attempt found the disk full.
     overdue: bool,
     segment_refused: bool,
@@ -111,16 +111,16 @@ pub(super) struct Space {
     retry_at_ms: u64,
 }
 
-impl Space {
-    pub fn new(recovered: &Recovered, config: LogConfig, seed: u128) -> Space {
+impl LogSpace {
+    pub fn new(recovered: &RecoveredLog, config: LogConfig, seed: u128) -> LogSpace {
         assert!(config.snapshots_retained > 0, "at least one snapshot must be retained");
-        Space {
+        LogSpace {
             config,
             seed,
             superblock: recovered.superblock,
             segments: recovered.segments.iter().cloned().collect(),
             sealed: false,
-            cut: Vec::new(),
+            truncated: Vec::new(),
             sequence: 1,
             blank: recovered.blank.iter().copied().collect(),
             generation: recovered.generation,
@@ -130,11 +130,11 @@ impl Space {
             install: None,
             seen: None,
             retained: None,
-            incoming: None,
+            unreferenced_snapshot: None,
             snapshots: recovered.snapshots.iter().copied().collect(),
             remove: recovered.garbage.iter().copied().collect(),
             since: recovered.since,
-            before_cut: None,
+            before_snapshot: None,
             overdue: recovered.fell_back.is_some(),
             segment_refused: false,
             snapshot_refused: false,
@@ -156,7 +156,7 @@ impl Space {
     }
 
     /// Returns the position at which the oldest segment starts.
-    pub fn base(&self) -> Option<Position> {
+    pub fn base(&self) -> Option<LogPosition> {
         self.segments.front().map(|segment| segment.header.base)
     }
 
@@ -174,17 +174,17 @@ impl Space {
 
     /// Returns the number of usable slots: the blank ones, plus up to `READY_SLOTS` segments that lie entirely before the snapshot.
     pub fn available(&self) -> usize {
-        self.before(self.floor())
+        self.slots_before(self.floor())
     }
 
     /// Counts the blank slots, plus up to `READY_SLOTS` segments that hold nothing after `zxid`.
-    fn before(&self, zxid: Zxid) -> usize {
+    fn slots_before(&self, zxid: Zxid) -> usize {
         let superfluous = self.segments.iter().skip(1).take(READY_SLOTS).take_while(|next| next.header.base.zxid <= zxid);
         self.blank.len() + superfluous.count()
     }
 
     /// Allocates the next segment. It prefers a blank slot to the oldest obsolete segment, to retain as much history as possible.
-    pub fn take(&mut self, base: Position) -> SegmentHeader {
+    pub fn take(&mut self, base: LogPosition) -> SegmentHeader {
         assert!(self.available() > 0, "the journal is not ready");
         let slot = self.blank.pop_first().unwrap_or_else(|| self.segments.pop_front().expect("available").header.slot);
         self.generation += 1;
@@ -202,38 +202,38 @@ impl Space {
             previous: last.map_or(0, |last| last.generation),
             slot,
         };
-        self.segments.push_back(Segment::new(header));
+        self.segments.push_back(LogSegment::new(header));
         self.sealed = false;
         header
     }
 
     /// Records that the newest segment's header is durable, which frees the slots of truncated segments.
     pub fn begun(&mut self) {
-        self.blank.extend(self.cut.drain(..));
+        self.blank.extend(self.truncated.drain(..));
     }
 
     /// Truncates the log so that it ends at `to`.
-    pub fn truncate(&mut self, to: Position) {
+    pub fn truncate(&mut self, to: LogPosition) {
         assert!(to.zxid >= self.floor(), "cannot truncate the log before the snapshot");
         assert!(
-            self.incoming.is_none_or(|pointer| pointer.position.zxid <= to.zxid),
+            self.unreferenced_snapshot.is_none_or(|pointer| pointer.position.zxid <= to.zxid),
             "cannot truncate the log before a completed snapshot"
         );
         while let Some(last) = self.segments.pop_back_if(|last| last.header.base.zxid >= to.zxid) {
             assert!(last.header.base.zxid > to.zxid || last.header.base == to, "the truncation point is not in this log");
-            self.cut.push(last.header.slot);
+            self.truncated.push(last.header.slot);
             self.sequence = last.header.sequence;
         }
         self.sealed = true;
     }
 
     /// Records that the frame at `offset` of the current segment follows the batch `after`.
-    pub fn note(&mut self, after: Position, offset: u64) {
+    pub fn note(&mut self, after: LogPosition, offset: u64) {
         self.segments.back_mut().expect("a segment is being written").note(after, offset);
     }
 
-    pub fn reader_map(&self, durable: Position) -> ReaderMap {
-        ReaderMap { segments: self.segments.iter().cloned().collect(), segment_bytes: self.segment_bytes(), durable }
+    pub fn reader_map(&self, durable: LogPosition) -> LogReaderMap {
+        LogReaderMap { segments: self.segments.iter().cloned().collect(), segment_bytes: self.segment_bytes(), durable }
     }
 
     /// See `Journal::retain`.
@@ -242,15 +242,15 @@ impl Space {
     }
 
     /// Counts an appended batch towards the next snapshot.
-    pub fn count(&mut self, batch: &Header, frame_bytes: u64) {
+    pub fn count(&mut self, batch: &BatchHeader, frame_bytes: u64) {
         self.since.add(batch, frame_bytes);
     }
 
     /// Returns whether a snapshot is due. None starts while removals are pending, because one might target the new file's name.
     pub fn wants_snapshot(&self, now_ms: u64) -> bool {
         let refused = self.snapshot_refused && now_ms < self.retry_at_ms;
-        let removing = !self.remove.is_empty() || matches!(self.job, Some(Job::RemoveSnapshot { .. }));
-        if self.before_cut.is_some() || self.install.is_some() || refused || removing || self.since.txns == 0 {
+        let removing = !self.remove.is_empty() || matches!(self.job, Some(LogJob::RemoveSnapshot { .. }));
+        if self.before_snapshot.is_some() || self.install.is_some() || refused || removing || self.since.txns == 0 {
             return false;
         }
         let last_bytes = self.superblock.snapshot.map_or(0, |s| s.bytes);
@@ -264,23 +264,23 @@ impl Space {
     }
 
     pub fn snapshot_started(&mut self) {
-        assert!(self.before_cut.is_none(), "a snapshot is already in progress");
-        self.before_cut = Some(std::mem::take(&mut self.since));
+        assert!(self.before_snapshot.is_none(), "a snapshot is already in progress");
+        self.before_snapshot = Some(std::mem::take(&mut self.since));
     }
 
     /// Records that the local snapshot is complete, synced and verified.
     pub fn snapshot_written(&mut self, pointer: SnapshotPointer) {
-        assert!(self.before_cut.is_some() && self.incoming.is_none(), "no snapshot is being written");
+        assert!(self.before_snapshot.is_some() && self.unreferenced_snapshot.is_none(), "no snapshot is being written");
         self.snapshot_refused = false;
         match self.install {
-            None if pointer.position.zxid > self.floor() => self.incoming = Some(pointer),
-            _ => self.overtaken(pointer),
+            None if pointer.position.zxid > self.floor() => self.unreferenced_snapshot = Some(pointer),
+            _ => self.discard_superseded(pointer),
         }
     }
 
     /// Discards a local snapshot that a peer's snapshot has superseded.
-    fn overtaken(&mut self, pointer: SnapshotPointer) {
-        self.before_cut = None;
+    fn discard_superseded(&mut self, pointer: SnapshotPointer) {
+        self.before_snapshot = None;
         let names = [self.install, self.superblock.snapshot].map(|named| named.map(|p| p.position.zxid));
         if !names.contains(&Some(pointer.position.zxid)) {
             self.remove.push_back(pointer.position.zxid);
@@ -290,8 +290,8 @@ impl Space {
     /// See `Journal::receivable`.
     pub fn receivable(&self, pointer: &SnapshotPointer) -> bool {
         let zxid = pointer.position.zxid;
-        let named_like_ours = self.incoming.is_some_and(|own| own.position.zxid == zxid);
-        zxid > self.floor() && !named_like_ours && !self.remove.contains(&zxid) && self.job != Some(Job::RemoveSnapshot { zxid })
+        let named_like_ours = self.unreferenced_snapshot.is_some_and(|own| own.position.zxid == zxid);
+        zxid > self.floor() && !named_like_ours && !self.remove.contains(&zxid) && self.job != Some(LogJob::RemoveSnapshot { zxid })
     }
 
     /// See `Journal::install`.
@@ -302,11 +302,11 @@ impl Space {
     }
 
     /// See `Journal::promise`. Returns true if the promise is already durable.
-    pub fn promise(&mut self, promise: Promise, log_is_empty: bool) -> bool {
+    pub fn promise(&mut self, promise: EpochPromise, log_is_empty: bool) -> bool {
         let last = self.promise.unwrap_or(self.superblock.promise());
         assert!(promise.epoch >= last.epoch, "the promised epoch must not decrease");
         assert!(promise.cluster == last.cluster || log_is_empty, "cannot change the cluster id of a non-empty log");
-        if self.promise.is_none() && !matches!(self.job, Some(Job::WriteSuperblock(_))) && promise == last {
+        if self.promise.is_none() && !matches!(self.job, Some(LogJob::WriteSuperblock(_))) && promise == last {
             return true;
         }
         self.promise = Some(promise);
@@ -314,14 +314,14 @@ impl Space {
     }
 
     /// See `Journal::remember`.
-    pub fn remember(&mut self, disks: &[Seen]) {
+    pub fn remember(&mut self, disks: &[AckWatermark]) {
         let seen = self.seen.insert(Default::default());
         seen.iter_mut().zip(disks).for_each(|(seen, disk)| *seen = *disk);
     }
 
     /// Returns whether the watermarks are durable and no superblock write is in flight.
     pub fn is_written_down(&self) -> bool {
-        self.seen.is_none() && !matches!(self.job, Some(Job::WriteSuperblock(_)))
+        self.seen.is_none() && !matches!(self.job, Some(LogJob::WriteSuperblock(_)))
     }
 
     /// Returns whether the log is about to be replaced, which blocks appends.
@@ -331,12 +331,15 @@ impl Space {
 
     /// Returns whether no snapshot exists or is in progress.
     pub fn without_snapshot(&self) -> bool {
-        self.superblock.snapshot.is_none() && self.incoming.is_none() && self.install.is_none() && self.before_cut.is_none()
+        self.superblock.snapshot.is_none()
+            && self.unreferenced_snapshot.is_none()
+            && self.install.is_none()
+            && self.before_snapshot.is_none()
     }
 
     /// Cancels the snapshot in progress. The log growth before it counts towards the next one again.
     pub fn snapshot_cancelled(&mut self) {
-        let before = self.before_cut.take().expect("a snapshot is in progress");
+        let before = self.before_snapshot.take().expect("a snapshot is in progress");
         self.since.payload_bytes += before.payload_bytes;
         self.since.frame_bytes += before.frame_bytes;
         self.since.txns += before.txns;
@@ -362,15 +365,15 @@ impl Space {
     }
 
     /// Starts the next job if one is due and none is running.
-    pub fn pump(&mut self, durable_zxid: Zxid, now_ms: u64, out: &mut Vec<Effect>) {
+    pub fn pump(&mut self, durable_zxid: Zxid, now_ms: u64, out: &mut Vec<JournalEffect>) {
         if self.job.is_none() {
             self.job = self.next_job(durable_zxid, now_ms);
-            out.extend(self.job.clone().map(Effect::Background));
+            out.extend(self.job.clone().map(JournalEffect::Background));
         }
     }
 
-    fn next_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<Job> {
-        let arrived = self.incoming.filter(|pointer| pointer.position.zxid <= durable_zxid && self.install.is_none());
+    fn next_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<LogJob> {
+        let arrived = self.unreferenced_snapshot.filter(|pointer| pointer.position.zxid <= durable_zxid && self.install.is_none());
         let prepared = self.prepared == self.segment_bytes();
         if prepared || arrived.is_some() || self.install.is_some() || self.promise.is_some() || self.seen.is_some() {
             let slots = self.superblock.slots + u32::from(prepared);
@@ -383,14 +386,14 @@ impl Space {
                 log_floor = if falconer_wire::mutant!(SnapshotKeepsOldLog) { log_floor } else { self.generation };
             }
             let seen = self.seen.take().unwrap_or(self.superblock.seen);
-            return Some(Job::WriteSuperblock(Box::new(Superblock { slots, snapshot, log_floor, seen, ..next })));
+            return Some(LogJob::WriteSuperblock(Box::new(Superblock { slots, snapshot, log_floor, seen, ..next })));
         }
         if let Some(zxid) = self.remove.pop_front() {
-            return Some(Job::RemoveSnapshot { zxid });
+            return Some(LogJob::RemoveSnapshot { zxid });
         }
         let slot = self.superblock.slots;
         // Truncated slots become free only once a new segment starts, which itself needs one free slot.
-        let few_before = |zxid| self.before(zxid) == 0 || self.before(zxid) + self.cut.len() < READY_SLOTS;
+        let few_before = |zxid| self.slots_before(zxid) == 0 || self.slots_before(zxid) + self.truncated.len() < READY_SLOTS;
         let kept = self.retained.map_or(self.floor(), |after| after.min(self.floor()));
         let for_peers = slot < self.config.slots_for_peers && few_before(kept);
         let for_fallback = slot < self.config.slots_for_fallback && few_before(self.fallback());
@@ -398,31 +401,31 @@ impl Space {
         let may = slot < SLOTS_MAX && !(self.segment_refused && now_ms < self.retry_at_ms);
         (few && may).then(|| {
             let (bytes, from) = (self.segment_bytes(), self.prepared);
-            Job::PrepareSegment { slot, bytes, from, to: bytes.min(from + self.config.prepare_bytes) }
+            LogJob::PrepareSegment { slot, bytes, from, to: bytes.min(from + self.config.prepare_bytes) }
         })
     }
 
     /// Handles the result of the running job. An error is fatal.
-    pub fn job_done(&mut self, result: Result<(), Errno>, now_ms: u64) -> Result<Switched, Failure> {
+    pub fn job_done(&mut self, result: Result<(), Errno>, now_ms: u64) -> Result<SuperblockChanges, DiskFailure> {
         let job = self.job.take().expect("a job is running");
         match (&job, result) {
-            (Job::PrepareSegment { to, .. }, Ok(())) => {
+            (LogJob::PrepareSegment { to, .. }, Ok(())) => {
                 self.segment_refused = false;
                 self.prepared = *to;
             }
-            (Job::PrepareSegment { .. }, Err(errno)) if errno.is_full() => {
+            (LogJob::PrepareSegment { .. }, Err(errno)) if errno.is_full() => {
                 self.segment_refused = true;
                 self.prepared = 0;
                 self.retry_at_ms = now_ms + self.config.retry_ms;
             }
-            (Job::WriteSuperblock(written), Ok(())) => return Ok(self.switch(**written)),
-            (Job::RemoveSnapshot { .. }, Ok(())) => {}
-            (_, Err(errno)) => return Err(Failure { file: job.file_name(), offset: 0, errno }),
+            (LogJob::WriteSuperblock(written), Ok(())) => return Ok(self.on_superblock_written(**written)),
+            (LogJob::RemoveSnapshot { .. }, Ok(())) => {}
+            (_, Err(errno)) => return Err(DiskFailure { file: job.file_name(), offset: 0, errno }),
         }
-        Ok(Switched::default())
+        Ok(SuperblockChanges::default())
     }
 
-    fn switch(&mut self, written: Superblock) -> Switched {
+    fn on_superblock_written(&mut self, written: Superblock) -> SuperblockChanges {
         assert_eq!(written.sequence, self.superblock.sequence + 1);
         let before = std::mem::replace(&mut self.superblock, written);
         if written.slots > before.slots {
@@ -434,23 +437,23 @@ impl Space {
         }
         let installed = self.install.take_if(|pointer| written.log_floor > before.log_floor && written.snapshot == Some(*pointer));
         if let Some(pointer) = installed {
-            self.since = Since::default();
-            if let Some(own) = self.incoming.take() {
-                self.overtaken(own);
+            self.since = LogGrowth::default();
+            if let Some(own) = self.unreferenced_snapshot.take() {
+                self.discard_superseded(own);
             }
-            self.named(pointer, 1);
+            self.on_snapshot_referenced(pointer, 1);
         } else if let Some(pointer) = written.snapshot.filter(|new| Some(*new) != before.snapshot) {
-            assert_eq!(self.incoming.take(), Some(pointer));
-            self.before_cut = None;
-            self.named(pointer, self.config.snapshots_retained);
+            assert_eq!(self.unreferenced_snapshot.take(), Some(pointer));
+            self.before_snapshot = None;
+            self.on_snapshot_referenced(pointer, self.config.snapshots_retained);
         }
         let asked = self.promise.take_if(|promise| *promise == written.promise());
         let promised = asked.or(Some(written.promise()).filter(|promise| *promise != before.promise()));
-        Switched { promised, installed }
+        SuperblockChanges { promised, installed }
     }
 
     /// Records that the superblock references a new snapshot, and keeps only the newest `count`.
-    fn named(&mut self, pointer: SnapshotPointer, count: usize) {
+    fn on_snapshot_referenced(&mut self, pointer: SnapshotPointer, count: usize) {
         self.overdue = false;
         self.snapshots.retain(|zxid| *zxid != pointer.position.zxid);
         self.snapshots.push_back(pointer.position.zxid);

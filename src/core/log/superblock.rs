@@ -18,7 +18,7 @@
 use super::disk::{Disk, Errno};
 use super::snapshot::SnapshotPointer;
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
@@ -35,7 +35,7 @@ const MAGIC: u64 = u64::from_le_bytes(*b"FALCONER");
 
 /// A server's durable promise to a leader. It survives any crash once it has been reported as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Promise {
+pub struct EpochPromise {
     /// The server follows no leader of a lower epoch. Never decreases.
     pub epoch: u32,
     /// The server that this epoch was promised to.
@@ -50,7 +50,7 @@ pub struct Promise {
 
 /// An acknowledgement watermark: a disk has acknowledged everything up to `zxid`, which is committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Seen {
+pub struct AckWatermark {
     /// The server that owns the disk, or 0 for an unused entry.
     pub server: u16,
     pub incarnation: u128,
@@ -77,9 +77,9 @@ pub struct Superblock {
     pub promised_epoch: u32,
     /// The server that the epoch was promised to.
     pub promised_to: u64,
-    /// See [`Promise::member`].
+    /// See [`EpochPromise::member`].
     pub member: bool,
-    /// See [`Promise::version`].
+    /// See [`EpochPromise::version`].
     pub version: u16,
     /// True if the directory replaced a corrupt one. The ensemble then has a history, even if this directory is empty.
     pub after_damage: bool,
@@ -96,12 +96,12 @@ pub struct Superblock {
     /// The newest snapshot that is complete, verified and not ahead of the log.
     pub snapshot: Option<SnapshotPointer>,
     /// Acknowledgement watermarks of the ensemble's disks. They may be a few seconds old.
-    pub seen: [Seen; SEEN_MAX],
+    pub seen: [AckWatermark; SEEN_MAX],
 }
 
 /// The reason why the superblock cannot be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum BadSuperblock {
+pub enum SuperblockError {
     #[error("no copy of the superblock is intact")]
     Lost,
     #[error("superblock copies with sequence number {0} conflict")]
@@ -158,23 +158,23 @@ impl Superblock {
         out[16..32].copy_from_slice(&sum.to_le_bytes());
     }
 
-    fn decode(block: &[u8]) -> Result<Option<Superblock>, BadSuperblock> {
+    fn decode(block: &[u8]) -> Result<Option<Superblock>, SuperblockError> {
         let intact = u64::from_le_bytes(get(block, 0)) == MAGIC && u128::from_le_bytes(get(block, 16)) == checksum(block);
         if !intact {
             return Ok(None);
         }
         let written = u32::from_le_bytes(get(block, 8));
         let known = u16::try_from(written).ok().filter(|known| (version::OLDEST..=version::NEWEST).contains(known));
-        let version = known.ok_or(BadSuperblock::Version(written))?;
+        let version = known.ok_or(SuperblockError::Version(written))?;
         let snapshot = (u32::from_le_bytes(get(block, 116)) != 0).then(|| SnapshotPointer {
-            position: Position { zxid: Zxid(u64::from_le_bytes(get(block, 120))), chain: u128::from_le_bytes(get(block, 128)) },
+            position: LogPosition { zxid: Zxid(u64::from_le_bytes(get(block, 120))), chain: u128::from_le_bytes(get(block, 128)) },
             bytes: u64::from_le_bytes(get(block, 144)),
             digest: u128::from_le_bytes(get(block, 152)),
         });
         let seen = |index| {
             let at = SEEN_AT + index * SEEN_BYTES;
             let (incarnation, zxid) = (u128::from_le_bytes(get(block, at + 2)), Zxid(u64::from_le_bytes(get(block, at + 18))));
-            Seen { server: u16::from_le_bytes(get(block, at)), incarnation, zxid }
+            AckWatermark { server: u16::from_le_bytes(get(block, at)), incarnation, zxid }
         };
         Ok(Some(Superblock {
             sequence: u64::from_le_bytes(get(block, 48)),
@@ -209,20 +209,20 @@ impl Superblock {
     }
 
     /// Returns the recorded promise.
-    pub fn promise(&self) -> Promise {
+    pub fn promise(&self) -> EpochPromise {
         let Superblock { promised_epoch: epoch, promised_to: to, cluster, member, version, .. } = *self;
-        Promise { epoch, to, cluster, member, version }
+        EpochPromise { epoch, to, cluster, member, version }
     }
 
     /// Returns a copy with a different promise.
-    pub fn promising(self, promise: Promise) -> Superblock {
-        let Promise { epoch, to, cluster, member, version } = promise;
+    pub fn promising(self, promise: EpochPromise) -> Superblock {
+        let EpochPromise { epoch, to, cluster, member, version } = promise;
         Superblock { promised_epoch: epoch, promised_to: to, cluster, member, version, ..self }
     }
 
     /// Reads both files. Returns the current superblock and the index in [`FILES`] of the first file that holds it, or `None` if neither
     /// file exists.
-    pub fn read<D: Disk>(disk: &D) -> Result<Option<(Superblock, usize)>, BadSuperblock> {
+    pub fn read<D: Disk>(disk: &D) -> Result<Option<(Superblock, usize)>, SuperblockError> {
         let (mut copies, mut there) = (Vec::with_capacity(FILES.len() * COPIES), false);
         for (index, name) in FILES.iter().enumerate() {
             let Some(file) = disk.open(name)? else { continue };
@@ -240,12 +240,12 @@ impl Superblock {
             return Ok(None);
         }
         let best = copies.iter().copied().reduce(|best, next| if next.0.sequence > best.0.sequence { next } else { best });
-        let (best, index) = best.ok_or(BadSuperblock::Lost)?;
+        let (best, index) = best.ok_or(SuperblockError::Lost)?;
         for (copy, _) in &copies {
             let forked = copy.sequence == best.sequence && *copy != best;
             let orphaned = copy.sequence.checked_add(1) == Some(best.sequence) && copy.checksum() != best.parent;
             if forked || orphaned {
-                return Err(BadSuperblock::Fork(copy.sequence));
+                return Err(SuperblockError::Fork(copy.sequence));
             }
         }
         Ok(Some((best, index)))
@@ -286,7 +286,7 @@ impl Superblock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::disk::{Fault, SimDisk};
+    use crate::testing::disk::{DiskFault, SimDisk};
 
     fn first() -> Superblock {
         Superblock {
@@ -305,12 +305,16 @@ mod tests {
             boot: 5,
             segment_bytes: 6,
             slots: 7,
-            snapshot: Some(SnapshotPointer { position: Position { zxid: Zxid(8), chain: 9 }, bytes: 10, digest: 11 }),
-            seen: std::array::from_fn(|n| Seen { server: 14 * u16::from(n == 0), incarnation: 15 * u128::from(n == 0), zxid: Zxid::ZERO }),
+            snapshot: Some(SnapshotPointer { position: LogPosition { zxid: Zxid(8), chain: 9 }, bytes: 10, digest: 11 }),
+            seen: std::array::from_fn(|n| AckWatermark {
+                server: 14 * u16::from(n == 0),
+                incarnation: 15 * u128::from(n == 0),
+                zxid: Zxid::ZERO,
+            }),
         }
     }
 
-    /// Checks the layout documented in `docs/data-files.md`.
+    /// Checks the layout documented in `docs/internals/data-files.md`.
     #[test]
     fn every_field_has_its_place() {
         let mut block = [0xff; BLOCK_BYTES];
@@ -340,7 +344,7 @@ mod tests {
         expected[16..32].copy_from_slice(&sum);
         assert_eq!(block, expected);
         assert_eq!(Superblock::decode(&block), Ok(Some(first())));
-        let promise = Promise { epoch: 5, to: 6, cluster: 7, member: false, version: 1 };
+        let promise = EpochPromise { epoch: 5, to: 6, cluster: 7, member: false, version: 1 };
         assert_eq!(first().promising(promise).promise(), promise);
     }
 
@@ -348,7 +352,7 @@ mod tests {
     fn what_a_later_release_has_written_is_refused() {
         let disk = SimDisk::new(1);
         Superblock { version: version::NEWEST + 1, ..first() }.write(&disk, 1).unwrap();
-        assert_eq!(Superblock::read(&disk), Err(BadSuperblock::Version(u32::from(version::NEWEST) + 1)));
+        assert_eq!(Superblock::read(&disk), Err(SuperblockError::Version(u32::from(version::NEWEST) + 1)));
         Superblock { version: version::OLDEST, ..first() }.write(&disk, 1).unwrap();
         assert!(Superblock::read(&disk).is_ok());
     }
@@ -371,7 +375,7 @@ mod tests {
         (0..7).for_each(|copy| flip(&disk, copy, 100));
         assert_eq!(Superblock::read(&disk), Ok(Some((second, 1))));
         flip(&disk, 7, 500);
-        assert_eq!(Superblock::read(&disk), Err(BadSuperblock::Lost));
+        assert_eq!(Superblock::read(&disk), Err(SuperblockError::Lost));
     }
 
     #[test]
@@ -404,7 +408,7 @@ mod tests {
             let disk = SimDisk::new(1);
             first().write(&disk, 1).unwrap();
             let second = Superblock { boot: 6, ..first().successor() };
-            disk.strike(disk.ops() + at, Fault::PowerCut);
+            disk.strike(disk.ops() + at, DiskFault::PowerCut);
             assert!(second.write(&disk, 0).is_err());
             disk.power_on_worst();
             let (found, _) = Superblock::read(&disk).unwrap().unwrap();
@@ -419,7 +423,7 @@ mod tests {
             first().write(&disk, 1).unwrap();
             (0..8).filter(|copy| *copy != good).for_each(|copy| flip(&disk, copy, 100));
             let (found, spare) = Superblock::read(&disk).unwrap().unwrap();
-            disk.strike(disk.ops() + 2, Fault::PowerCut);
+            disk.strike(disk.ops() + 2, DiskFault::PowerCut);
             assert!(found.successor().write(&disk, spare).is_err());
             disk.power_on_worst();
             assert_eq!(Superblock::read(&disk).unwrap().unwrap().0, first());
@@ -434,10 +438,10 @@ mod tests {
         let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
         Superblock { server: 99, ..first() }.encode(&mut block);
         disk.write_at(&file, 0, &block).unwrap();
-        assert_eq!(Superblock::read(&disk), Err(BadSuperblock::Fork(1)));
+        assert_eq!(Superblock::read(&disk), Err(SuperblockError::Fork(1)));
         Superblock { parent: 99, ..first().successor() }.encode(&mut block);
         disk.write_at(&file, 0, &block).unwrap();
-        assert_eq!(Superblock::read(&disk), Err(BadSuperblock::Fork(1)));
+        assert_eq!(Superblock::read(&disk), Err(SuperblockError::Fork(1)));
     }
 
     #[test]

@@ -11,9 +11,9 @@
 //! The listener sends its proof only after verifying the dialler's, so connecting yields no material for guessing the secret. With a
 //! secret or certificates, the handshake runs inside TLS and is bound to that session. It never reads past its last message.
 
-use super::refusal::Refusal;
-use super::seal::{Seal, SessionKeys};
-use super::secret::Secret;
+use super::refusal::HandshakeRefusal;
+use super::seal::{FrameMac, SessionKeys};
+use super::secret::PeerSecretKey;
 use falconer_auth::tls::BadCertificate;
 
 const HELLO: &[u8; 4] = b"FLNK";
@@ -30,7 +30,7 @@ const HAS_SECRET: u16 = 2;
 
 /// A server's description of itself in its Hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Introduction {
+pub struct PeerHello {
     pub server: u16,
     pub cluster: u128,
     /// True if it holds data. Otherwise `cluster` is not compared.
@@ -43,13 +43,13 @@ pub struct Introduction {
 }
 
 /// The result of a successful handshake.
-pub struct Established {
-    pub peer: Introduction,
+pub struct HandshakeOutcome {
+    pub peer: PeerHello,
     pub keys: SessionKeys,
 }
 
 /// Properties of the TLS session that carries a handshake.
-pub struct Within {
+pub struct TlsBinding {
     /// The channel binding, known only to the two ends.
     pub binding: [u8; 32],
     /// The ids that the peer's certificate is valid for.
@@ -59,25 +59,25 @@ pub struct Within {
 /// First bytes of a TLS handshake record and of an alert record.
 const TLS_RECORDS: [[u8; 2]; 2] = [[0x16, 3], [0x15, 3]];
 
-enum Role {
+enum HandshakeRole {
     Dials { peer: u16 },
     Listens { known: Vec<u16>, takes_new: bool },
 }
 
 /// The state machine for one side of a handshake.
-pub struct Handshake {
-    role: Role,
-    me: Introduction,
-    secret: Secret,
+pub struct PeerHandshake {
+    role: HandshakeRole,
+    me: PeerHello,
+    secret: PeerSecretKey,
     nonce: [u8; 32],
-    within: Option<Within>,
+    within: Option<TlsBinding>,
     /// The Hello messages exchanged so far.
     mine: [u8; HELLO_BYTES],
-    theirs: Option<(Introduction, [u8; HELLO_BYTES])>,
+    theirs: Option<(PeerHello, [u8; HELLO_BYTES])>,
     input: Vec<u8>,
 }
 
-fn hello(me: &Introduction, to: u16, secret: &Secret, nonce: &[u8; 32]) -> [u8; HELLO_BYTES] {
+fn hello(me: &PeerHello, to: u16, secret: &PeerSecretKey, nonce: &[u8; 32]) -> [u8; HELLO_BYTES] {
     let flags = if me.has_history { HAS_HISTORY } else { 0 } | if secret.is_shared() { HAS_SECRET } else { 0 };
     let mut bytes = [0; HELLO_BYTES];
     bytes[0..4].copy_from_slice(HELLO);
@@ -98,28 +98,28 @@ fn u128_at(bytes: &[u8], at: usize) -> u128 {
     u128::from_le_bytes(bytes[at..at + 16].try_into().expect("sixteen bytes"))
 }
 
-impl Handshake {
+impl PeerHandshake {
     /// Starts a handshake with `peer` and appends the first message to `out`. `nonce` must be random.
-    pub fn dial(me: Introduction, peer: u16, secret: Secret, nonce: [u8; 32], out: &mut Vec<u8>) -> Handshake {
+    pub fn dial(me: PeerHello, peer: u16, secret: PeerSecretKey, nonce: [u8; 32], out: &mut Vec<u8>) -> PeerHandshake {
         let mine = hello(&me, peer, &secret, &nonce);
         out.extend_from_slice(&mine);
-        Handshake { role: Role::Dials { peer }, me, secret, nonce, within: None, mine, theirs: None, input: Vec::new() }
+        PeerHandshake { role: HandshakeRole::Dials { peer }, me, secret, nonce, within: None, mine, theirs: None, input: Vec::new() }
     }
 
     /// Starts the handshake of an accepted connection. Only the ids in `known` are accepted.
-    pub fn listen(me: Introduction, known: Vec<u16>, secret: Secret, nonce: [u8; 32]) -> Handshake {
+    pub fn listen(me: PeerHello, known: Vec<u16>, secret: PeerSecretKey, nonce: [u8; 32]) -> PeerHandshake {
         let mine = [0; HELLO_BYTES];
-        let role = Role::Listens { known, takes_new: false };
-        Handshake { role, me, secret, nonce, within: None, mine, theirs: None, input: Vec::new() }
+        let role = HandshakeRole::Listens { known, takes_new: false };
+        PeerHandshake { role, me, secret, nonce, within: None, mine, theirs: None, input: Vec::new() }
     }
 
-    /// Like [`Handshake::listen`], but also accepts unknown ids. The caller must ensure that the credentials imply admission.
-    pub fn listen_to_new(me: Introduction, known: Vec<u16>, secret: Secret, nonce: [u8; 32]) -> Handshake {
-        Handshake { role: Role::Listens { known, takes_new: true }, ..Handshake::listen(me, Vec::new(), secret, nonce) }
+    /// Like [`PeerHandshake::listen`], but also accepts unknown ids. The caller must ensure that the credentials imply admission.
+    pub fn listen_to_new(me: PeerHello, known: Vec<u16>, secret: PeerSecretKey, nonce: [u8; 32]) -> PeerHandshake {
+        PeerHandshake { role: HandshakeRole::Listens { known, takes_new: true }, ..PeerHandshake::listen(me, Vec::new(), secret, nonce) }
     }
 
-    /// Binds the handshake to a TLS session. Must be called before [`Handshake::receive`].
-    pub fn within(&mut self, session: Within) {
+    /// Binds the handshake to a TLS session. Must be called before [`PeerHandshake::receive`].
+    pub fn within(&mut self, session: TlsBinding) {
         self.within = Some(session);
     }
 
@@ -142,8 +142,8 @@ impl Handshake {
         self.theirs.as_ref().map(|(theirs, _)| theirs.server)
     }
 
-    /// Consumes at most [`Handshake::wanted`] bytes and appends any response, including a refusal, to `out`.
-    pub fn receive(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Option<Established>, Refusal> {
+    /// Consumes at most [`PeerHandshake::wanted`] bytes and appends any response, including a refusal, to `out`.
+    pub fn receive(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Option<HandshakeOutcome>, HandshakeRefusal> {
         assert!(bytes.len() <= self.wanted(), "the caller reads at most `wanted` bytes");
         self.input.extend_from_slice(bytes);
         let result = self.step(out);
@@ -157,12 +157,12 @@ impl Handshake {
         result
     }
 
-    fn step(&mut self, out: &mut Vec<u8>) -> Result<Option<Established>, Refusal> {
+    fn step(&mut self, out: &mut Vec<u8>) -> Result<Option<HandshakeOutcome>, HandshakeRefusal> {
         let expected = if self.theirs.is_none() { HELLO } else { PROOF };
         let seen = self.input.len().min(4);
         if self.input[..seen] != expected[..seen] && self.input[..seen] != REFUSAL[..seen] {
             let is_tls = self.within.is_none() && TLS_RECORDS.iter().any(|start| self.input.starts_with(start));
-            return Err(if is_tls { Refusal::Encrypted } else { Refusal::Stranger });
+            return Err(if is_tls { HandshakeRefusal::Encrypted } else { HandshakeRefusal::Stranger });
         }
         if self.wanted() > 0 {
             return Ok(None);
@@ -171,68 +171,68 @@ impl Handshake {
         match input.first_chunk::<4>() {
             Some(HELLO) => self.hello(input.as_slice().try_into().expect("a whole Hello"), out).map(|()| None),
             Some(PROOF) => self.proof(input[4..].as_chunks().0.try_into().expect("a whole Proof"), out).map(Some),
-            _ => Err(Refusal::told(u16_at(&input, 4))),
+            _ => Err(HandshakeRefusal::from_code(u16_at(&input, 4))),
         }
     }
 
-    fn hello(&mut self, bytes: &[u8; HELLO_BYTES], out: &mut Vec<u8>) -> Result<(), Refusal> {
+    fn hello(&mut self, bytes: &[u8; HELLO_BYTES], out: &mut Vec<u8>) -> Result<(), HandshakeRefusal> {
         let (reads, uses, flags, to) = (u16_at(bytes, 4), u16_at(bytes, 6), u16_at(bytes, 8), u16_at(bytes, 12));
         if reads < self.me.uses {
-            return Err(Refusal::TooOld { reads, uses: self.me.uses });
+            return Err(HandshakeRefusal::TooOld { reads, uses: self.me.uses });
         }
         if uses > self.me.reads {
-            return Err(Refusal::TooNew { uses, reads: self.me.reads });
+            return Err(HandshakeRefusal::TooNew { uses, reads: self.me.reads });
         }
         let server = u16_at(bytes, 10);
         let (cluster, has_history, incarnation) = (u128_at(bytes, 16), flags & HAS_HISTORY != 0, u128_at(bytes, 32));
-        let theirs = Introduction { server, cluster, has_history, incarnation, uses, reads };
+        let theirs = PeerHello { server, cluster, has_history, incarnation, uses, reads };
         self.theirs = Some((theirs, *bytes));
         // First, so that every later refusal concerns a peer with a trusted server certificate.
-        if let Some(Within { vouched: Err(bad), .. }) = &self.within {
-            return Err(Refusal::Certificate(*bad));
+        if let Some(TlsBinding { vouched: Err(bad), .. }) = &self.within {
+            return Err(HandshakeRefusal::Certificate(*bad));
         }
-        self.check_names(server, to)?;
+        self.check_ids(server, to)?;
         self.check_certificate_name(server)?;
         match (self.secret.is_shared(), flags & HAS_SECRET != 0) {
-            (true, false) => return Err(Refusal::SecretMissing),
-            (false, true) => return Err(Refusal::SecretUnexpected),
+            (true, false) => return Err(HandshakeRefusal::SecretMissing),
+            (false, true) => return Err(HandshakeRefusal::SecretUnexpected),
             _ => {}
         }
         match self.role {
-            Role::Listens { .. } => {
+            HandshakeRole::Listens { .. } => {
                 self.mine = hello(&self.me, server, &self.secret, &self.nonce);
                 out.extend_from_slice(&self.mine);
             }
-            Role::Dials { .. } => self.prove(out),
+            HandshakeRole::Dials { .. } => self.prove(out),
         }
         Ok(())
     }
 
     /// Checks both ids and the direction of the connection.
-    fn check_names(&self, from: u16, to: u16) -> Result<(), Refusal> {
+    fn check_ids(&self, from: u16, to: u16) -> Result<(), HandshakeRefusal> {
         let me = self.me.server;
         match &self.role {
-            Role::Dials { peer } if from != *peer => Err(Refusal::NotDialled { wanted: *peer, found: from }),
-            _ if to != me => Err(Refusal::NotMe(to)),
-            _ if from == me => Err(Refusal::Mine(from)),
+            HandshakeRole::Dials { peer } if from != *peer => Err(HandshakeRefusal::NotDialled { wanted: *peer, found: from }),
+            _ if to != me => Err(HandshakeRefusal::NotMe(to)),
+            _ if from == me => Err(HandshakeRefusal::Mine(from)),
             // An unknown server may dial in either direction, because no member dials it.
-            _ if self.is_new(from) => Ok(()),
-            Role::Listens { known, .. } if !known.contains(&from) => Err(Refusal::Unknown(from)),
-            Role::Listens { .. } if from < me => Err(Refusal::Direction(from)),
+            _ if self.is_accepted_unknown(from) => Ok(()),
+            HandshakeRole::Listens { known, .. } if !known.contains(&from) => Err(HandshakeRefusal::Unknown(from)),
+            HandshakeRole::Listens { .. } if from < me => Err(HandshakeRefusal::Direction(from)),
             _ => Ok(()),
         }
     }
 
     /// Returns true if `from` is unknown and unknown ids are accepted.
-    fn is_new(&self, from: u16) -> bool {
-        matches!(&self.role, Role::Listens { known, takes_new: true } if !known.contains(&from))
+    fn is_accepted_unknown(&self, from: u16) -> bool {
+        matches!(&self.role, HandshakeRole::Listens { known, takes_new: true } if !known.contains(&from))
     }
 
-    fn check_certificate_name(&self, from: u16) -> Result<(), Refusal> {
+    fn check_certificate_name(&self, from: u16) -> Result<(), HandshakeRefusal> {
         match self.within.as_ref().map(|session| &session.vouched) {
             // An unknown server has no address to compare with. The link is verified again when the membership lists it.
-            Some(Ok(_)) if self.is_new(from) => Ok(()),
-            Some(Ok(servers)) if !servers.contains(&from) => Err(Refusal::Certificate(BadCertificate::Name)),
+            Some(Ok(_)) if self.is_accepted_unknown(from) => Ok(()),
+            Some(Ok(servers)) if !servers.contains(&from) => Err(HandshakeRefusal::Certificate(BadCertificate::Name)),
             _ => Ok(()),
         }
     }
@@ -241,8 +241,8 @@ impl Handshake {
     fn transcript(&self) -> [u8; 32] {
         let theirs = &self.theirs.as_ref().expect("both Hello messages were exchanged").1;
         let (first, second) = match self.role {
-            Role::Dials { .. } => (&self.mine, theirs),
-            Role::Listens { .. } => (theirs, &self.mine),
+            HandshakeRole::Dials { .. } => (&self.mine, theirs),
+            HandshakeRole::Listens { .. } => (theirs, &self.mine),
         };
         let binding = self.within.as_ref().map_or(&[][..], |session| &session.binding);
         *blake3::Hasher::new().update(first).update(second).update(binding).finalize().as_bytes()
@@ -250,7 +250,7 @@ impl Handshake {
 
     /// Returns the labels of this side and of the peer in proofs.
     fn sides(&self) -> (&'static str, &'static str) {
-        if matches!(self.role, Role::Dials { .. }) { ("dials", "listens") } else { ("listens", "dials") }
+        if matches!(self.role, HandshakeRole::Dials { .. }) { ("dials", "listens") } else { ("listens", "dials") }
     }
 
     fn prove(&self, out: &mut Vec<u8>) {
@@ -258,26 +258,26 @@ impl Handshake {
         self.secret.prove(self.sides().0, &self.transcript()).iter().for_each(|mac| out.extend_from_slice(mac.as_bytes()));
     }
 
-    fn proof(&mut self, macs: &[[u8; 32]; 2], out: &mut Vec<u8>) -> Result<Established, Refusal> {
+    fn proof(&mut self, macs: &[[u8; 32]; 2], out: &mut Vec<u8>) -> Result<HandshakeOutcome, HandshakeRefusal> {
         let transcript = self.transcript();
-        self.secret = self.secret.in_common(self.sides().1, &transcript, macs).ok_or(Refusal::SecretWrong)?;
+        self.secret = self.secret.matching_secret(self.sides().1, &transcript, macs).ok_or(HandshakeRefusal::SecretWrong)?;
         let (peer, _) = self.theirs.expect("a Proof comes after a Hello");
         // Compared only after the proof, which authenticates the cluster id.
         if peer.has_history && self.me.has_history && peer.cluster != self.me.cluster {
-            return Err(Refusal::Cluster { ours: self.me.cluster, theirs: peer.cluster });
+            return Err(HandshakeRefusal::Cluster { ours: self.me.cluster, theirs: peer.cluster });
         }
-        if matches!(self.role, Role::Listens { .. }) {
+        if matches!(self.role, HandshakeRole::Listens { .. }) {
             self.prove(out);
         }
         if self.within.is_some() {
-            return Ok(Established { peer, keys: SessionKeys { send: Seal::within_tls(), receive: Seal::within_tls() } });
+            return Ok(HandshakeOutcome { peer, keys: SessionKeys { send: FrameMac::within_tls(), receive: FrameMac::within_tls() } });
         }
-        let towards_listener = Seal::new(self.secret.session_key("falconer peer link 1: from who dialled", &transcript));
-        let towards_dialler = Seal::new(self.secret.session_key("falconer peer link 1: to who dialled", &transcript));
+        let towards_listener = FrameMac::new(self.secret.session_key("falconer peer link 1: from who dialled", &transcript));
+        let towards_dialler = FrameMac::new(self.secret.session_key("falconer peer link 1: to who dialled", &transcript));
         let keys = match self.role {
-            Role::Dials { .. } => SessionKeys { send: towards_listener, receive: towards_dialler },
-            Role::Listens { .. } => SessionKeys { send: towards_dialler, receive: towards_listener },
+            HandshakeRole::Dials { .. } => SessionKeys { send: towards_listener, receive: towards_dialler },
+            HandshakeRole::Listens { .. } => SessionKeys { send: towards_dialler, receive: towards_listener },
         };
-        Ok(Established { peer, keys })
+        Ok(HandshakeOutcome { peer, keys })
     }
 }

@@ -1,5 +1,5 @@
 //! The peer link protocol without I/O: the handshake that authenticates two servers, the MAC on each frame, and the receive buffers.
-//! docs/peers.md describes the wire format and the threat model.
+//! docs/internals/peer-protocol.md describes the wire format and the threat model.
 //!
 //! ```text
 //! connection ── Handshake ──> Seal for each direction
@@ -17,8 +17,8 @@ mod secret;
 #[cfg(test)]
 mod tests;
 
-pub use handshake::{Established, HANDSHAKE_BYTES_MAX, Handshake, Introduction, Within};
-pub use receive::{BadFrame, Frame, Receiver, Room};
-pub use refusal::{Refusal, Told};
-pub use seal::{MAC_BYTES, PING, Seal, SessionKeys, frame_around};
-pub use secret::Secret;
+pub use handshake::{HANDSHAKE_BYTES_MAX, HandshakeOutcome, PeerHandshake, PeerHello, TlsBinding};
+pub use receive::{FrameReceiver, PeerFrame, PeerFrameError, ReceiveBuffers};
+pub use refusal::{HandshakeRefusal, RemoteRefusal};
+pub use seal::{FrameMac, MAC_BYTES, PING, SessionKeys, frame_around};
+pub use secret::PeerSecretKey;

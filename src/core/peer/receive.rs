@@ -4,7 +4,7 @@
 //! copied: at most [`PEER_READ_AHEAD_BYTES`], and a few bytes each in a stream of batches. Frame lengths are checked before allocating,
 //! and nothing is accepted after an invalid frame.
 
-use super::seal::{MAC_BYTES, Seal};
+use super::seal::{FrameMac, MAC_BYTES};
 use falconer_wire::limits::{PEER_FRAME_BYTES_MAX, PEER_READ_AHEAD_BYTES, PEER_RECORDS_BYTES};
 use falconer_wire::raw_batch::RawBatch;
 use std::collections::VecDeque;
@@ -16,14 +16,14 @@ const AHEAD_OF_BATCH_BYTES: usize = MAC_BYTES + LENGTHS_BYTES + 24 + MAC_BYTES;
 
 /// A received message with a verified MAC: its kind and fields, and its batch if it has one.
 #[derive(PartialEq, Eq, Debug)]
-pub struct Frame {
+pub struct PeerFrame {
     pub fields: Vec<u8>,
     pub batch: Option<RawBatch>,
 }
 
 /// An invalid frame, which ends the link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum BadFrame {
+pub enum PeerFrameError {
     #[error("frame of {0} bytes exceeds the maximum size")]
     Length(usize),
     #[error("frame lengths are inconsistent")]
@@ -33,7 +33,7 @@ pub enum BadFrame {
 }
 
 /// An incomplete frame with its own buffers, because it has a batch or exceeds the link buffer.
-struct Partial {
+struct PartialFrame {
     lengths: [u8; LENGTHS_BYTES],
     fields: Vec<u8>,
     batch: Option<RawBatch>,
@@ -41,7 +41,7 @@ struct Partial {
     filled: usize,
 }
 
-impl Partial {
+impl PartialFrame {
     fn batch_bytes(&self) -> usize {
         self.batch.as_ref().map_or(0, |batch| batch.bytes().len())
     }
@@ -71,8 +71,8 @@ impl Partial {
 }
 
 /// Buffers for the next read on a link. Owns its memory, because a kernel operation may hold it while in flight.
-pub struct Room {
-    partial: Option<Partial>,
+pub struct ReceiveBuffers {
+    partial: Option<PartialFrame>,
     link: Vec<u8>,
     /// `link[start..end]` holds received bytes, and the next read may fill `link[end..until]`.
     start: usize,
@@ -80,7 +80,7 @@ pub struct Room {
     until: usize,
 }
 
-impl Room {
+impl ReceiveBuffers {
     /// Returns the buffers to fill, in order. At least one is not empty.
     pub fn parts_mut(&mut self) -> [&mut [u8]; 3] {
         let link = &mut self.link[self.end..self.until];
@@ -94,42 +94,42 @@ impl Room {
     }
 }
 
-impl Room {
+impl ReceiveBuffers {
     /// Wraps a single buffer for bytes that are not frames, such as TLS records.
-    pub fn plain(mut memory: Vec<u8>) -> Room {
+    pub fn plain(mut memory: Vec<u8>) -> ReceiveBuffers {
         memory.resize(PEER_RECORDS_BYTES, 0);
-        Room { partial: None, start: 0, end: 0, until: memory.len(), link: memory }
+        ReceiveBuffers { partial: None, start: 0, end: 0, until: memory.len(), link: memory }
     }
 
-    /// Returns the buffer passed to [`Room::plain`].
+    /// Returns the buffer passed to [`ReceiveBuffers::plain`].
     pub fn into_plain(self) -> Vec<u8> {
         self.link
     }
 }
 
-impl std::fmt::Debug for Room {
+impl std::fmt::Debug for ReceiveBuffers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Room({} bytes buffered)", self.end - self.start)
     }
 }
 
 /// Splits the bytes received on a link into verified frames.
-pub struct Receiver {
-    seal: Seal,
+pub struct FrameReceiver {
+    seal: FrameMac,
     /// `None` while a read is in flight.
-    room: Option<Room>,
-    frames: VecDeque<Frame>,
-    failed: Option<BadFrame>,
+    room: Option<ReceiveBuffers>,
+    frames: VecDeque<PeerFrame>,
+    failed: Option<PeerFrameError>,
 }
 
-impl Receiver {
-    pub fn new(seal: Seal) -> Receiver {
-        let room = Room { partial: None, link: vec![0; PEER_READ_AHEAD_BYTES], start: 0, end: 0, until: 0 };
-        Receiver { seal, room: Some(room), frames: VecDeque::new(), failed: None }
+impl FrameReceiver {
+    pub fn new(seal: FrameMac) -> FrameReceiver {
+        let room = ReceiveBuffers { partial: None, link: vec![0; PEER_READ_AHEAD_BYTES], start: 0, end: 0, until: 0 };
+        FrameReceiver { seal, room: Some(room), frames: VecDeque::new(), failed: None }
     }
 
-    /// Takes the buffers for the next read. Return them with [`Receiver::filled`].
-    pub fn room(&mut self) -> Room {
+    /// Takes the buffers for the next read. Return them with [`FrameReceiver::filled`].
+    pub fn room(&mut self) -> ReceiveBuffers {
         let mut room = self.room.take().expect("one receive at a time");
         room.link.copy_within(room.start..room.end, 0);
         room.end -= room.start;
@@ -142,7 +142,7 @@ impl Receiver {
     }
 
     /// Takes the buffers back after a read of `bytes` bytes and parses the complete frames.
-    pub fn filled(&mut self, mut room: Room, mut bytes: usize) -> Result<(), BadFrame> {
+    pub fn filled(&mut self, mut room: ReceiveBuffers, mut bytes: usize) -> Result<(), PeerFrameError> {
         if let Some(partial) = &mut room.partial {
             let into_partial = bytes.min(partial.missing());
             partial.filled += into_partial;
@@ -160,7 +160,7 @@ impl Receiver {
     }
 
     /// Copies and parses bytes from the caller's buffer, such as plaintext decrypted by TLS.
-    pub fn take(&mut self, mut bytes: &[u8]) -> Result<(), BadFrame> {
+    pub fn take(&mut self, mut bytes: &[u8]) -> Result<(), PeerFrameError> {
         while !bytes.is_empty() {
             let mut room = self.room();
             let mut taken = 0;
@@ -176,11 +176,11 @@ impl Receiver {
     }
 
     /// Returns the next message. Pings are dropped.
-    pub fn next_frame(&mut self) -> Option<Frame> {
+    pub fn next_frame(&mut self) -> Option<PeerFrame> {
         self.frames.pop_front()
     }
 
-    fn read(&mut self, room: &mut Room) -> Result<(), BadFrame> {
+    fn read(&mut self, room: &mut ReceiveBuffers) -> Result<(), PeerFrameError> {
         loop {
             let more = match room.partial.take() {
                 Some(partial) => self.read_partial(room, partial)?,
@@ -193,31 +193,31 @@ impl Receiver {
     }
 
     /// Completes a frame that has its own buffers, if its MAC has arrived.
-    fn read_partial(&mut self, room: &mut Room, partial: Partial) -> Result<bool, BadFrame> {
+    fn read_partial(&mut self, room: &mut ReceiveBuffers, partial: PartialFrame) -> Result<bool, PeerFrameError> {
         let there = &room.link[room.start..room.end];
         let Some(mac) = there.first_chunk::<MAC_BYTES>().filter(|_| partial.missing() == 0) else {
             room.partial = Some(partial);
             return Ok(false);
         };
-        let Partial { lengths, fields, batch, .. } = partial;
+        let PartialFrame { lengths, fields, batch, .. } = partial;
         let batch_bytes = batch.as_ref().map_or(&[][..], RawBatch::bytes);
         if !self.seal.verify(&[&lengths, &fields, batch_bytes], mac) {
-            return Err(BadFrame::Seal);
+            return Err(PeerFrameError::Seal);
         }
         room.start += MAC_BYTES;
-        self.frames.push_back(Frame { fields, batch });
+        self.frames.push_back(PeerFrame { fields, batch });
         Ok(true)
     }
 
     /// Parses a frame that lies entirely in the link buffer, or allocates the buffers for one that cannot.
-    fn read_small(&mut self, room: &mut Room) -> Result<bool, BadFrame> {
+    fn read_small(&mut self, room: &mut ReceiveBuffers) -> Result<bool, PeerFrameError> {
         let there = &room.link[room.start..room.end];
         let Some((lengths, rest)) = there.split_first_chunk::<LENGTHS_BYTES>() else { return Ok(false) };
         let (batch, len) = check_lengths(lengths)?;
         if batch > 0 || LENGTHS_BYTES + len + MAC_BYTES > PEER_READ_AHEAD_BYTES {
             let batch = (batch > 0).then(|| RawBatch::with_room(batch));
             let fields = vec![0; len - batch.as_ref().map_or(0, |batch| batch.bytes().len())];
-            let mut partial = Partial { lengths: *lengths, fields, batch, filled: 0 };
+            let mut partial = PartialFrame { lengths: *lengths, fields, batch, filled: 0 };
             let moved = partial.take(rest);
             room.start += LENGTHS_BYTES + moved;
             room.partial = Some(partial);
@@ -226,10 +226,10 @@ impl Receiver {
         let Some((fields, rest)) = rest.split_at_checked(len) else { return Ok(false) };
         let Some(mac) = rest.first_chunk::<MAC_BYTES>() else { return Ok(false) };
         if !self.seal.verify(&[lengths, fields], mac) {
-            return Err(BadFrame::Seal);
+            return Err(PeerFrameError::Seal);
         }
         if len > 0 {
-            self.frames.push_back(Frame { fields: fields.to_vec(), batch: None });
+            self.frames.push_back(PeerFrame { fields: fields.to_vec(), batch: None });
         }
         room.start += LENGTHS_BYTES + len + MAC_BYTES;
         Ok(true)
@@ -237,10 +237,10 @@ impl Receiver {
 }
 
 /// Returns the lengths of the batch and of the whole message. A batch is always preceded by a message kind.
-fn check_lengths(lengths: &[u8; LENGTHS_BYTES]) -> Result<(usize, usize), BadFrame> {
+fn check_lengths(lengths: &[u8; LENGTHS_BYTES]) -> Result<(usize, usize), PeerFrameError> {
     let [batch, len] = [0, 4].map(|at| u32::from_le_bytes(lengths[at..at + 4].try_into().expect("four bytes")) as usize);
     if len > PEER_FRAME_BYTES_MAX {
-        return Err(BadFrame::Length(len));
+        return Err(PeerFrameError::Length(len));
     }
-    if batch > 0 && batch >= len { Err(BadFrame::Shape) } else { Ok((batch, len)) }
+    if batch > 0 && batch >= len { Err(PeerFrameError::Shape) } else { Ok((batch, len)) }
 }

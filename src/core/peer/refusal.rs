@@ -5,7 +5,7 @@ use falconer_auth::tls::BadCertificate;
 
 /// The reason why a handshake failed. In the messages, "it" is the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum HandshakeRefusal {
     #[error("it does not speak the peer protocol; check that this is the peer port of a Falconer server")]
     Stranger,
     #[error(
@@ -43,12 +43,12 @@ pub enum Refusal {
     )]
     Cluster { ours: u128, theirs: u128 },
     #[error("it rejected this server: {0}")]
-    ByPeer(Told),
+    ByPeer(RemoteRefusal),
 }
 
 /// The reason that the peer gave for rejecting this server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Told {
+pub enum RemoteRefusal {
     #[error("the releases are incompatible, and its log says which is too old; install the same release as on the other servers")]
     Version,
     #[error("this server is not in its membership; set reconfigEnabled on all servers and run `falconer members add` or reconfig")]
@@ -69,33 +69,36 @@ pub enum Told {
     Other(u16),
 }
 
-impl Refusal {
+impl HandshakeRefusal {
     /// Returns the code to send, or `None` if the other end is not the expected server or has already refused.
     pub(super) fn code(self) -> Option<u16> {
         Some(match self {
-            Refusal::Stranger | Refusal::Encrypted | Refusal::ByPeer(_) | Refusal::NotDialled { .. } => return None,
-            Refusal::TooOld { .. } | Refusal::TooNew { .. } => 1,
-            Refusal::Unknown(_) => 2,
-            Refusal::NotMe(_) => 3,
-            Refusal::Mine(_) => 4,
-            Refusal::SecretMissing | Refusal::SecretUnexpected | Refusal::SecretWrong => 5,
-            Refusal::Cluster { .. } => 6,
-            Refusal::Direction(_) => 7,
-            Refusal::Certificate(_) => 8,
+            HandshakeRefusal::Stranger
+            | HandshakeRefusal::Encrypted
+            | HandshakeRefusal::ByPeer(_)
+            | HandshakeRefusal::NotDialled { .. } => return None,
+            HandshakeRefusal::TooOld { .. } | HandshakeRefusal::TooNew { .. } => 1,
+            HandshakeRefusal::Unknown(_) => 2,
+            HandshakeRefusal::NotMe(_) => 3,
+            HandshakeRefusal::Mine(_) => 4,
+            HandshakeRefusal::SecretMissing | HandshakeRefusal::SecretUnexpected | HandshakeRefusal::SecretWrong => 5,
+            HandshakeRefusal::Cluster { .. } => 6,
+            HandshakeRefusal::Direction(_) => 7,
+            HandshakeRefusal::Certificate(_) => 8,
         })
     }
 
-    pub(super) fn told(code: u16) -> Refusal {
-        Refusal::ByPeer(match code {
-            1 => Told::Version,
-            2 => Told::Unknown,
-            3 => Told::NotMe,
-            4 => Told::Mine,
-            5 => Told::Secret,
-            6 => Told::Cluster,
-            7 => Told::Direction,
-            8 => Told::Certificate,
-            other => Told::Other(other),
+    pub(super) fn from_code(code: u16) -> HandshakeRefusal {
+        HandshakeRefusal::ByPeer(match code {
+            1 => RemoteRefusal::Version,
+            2 => RemoteRefusal::Unknown,
+            3 => RemoteRefusal::NotMe,
+            4 => RemoteRefusal::Mine,
+            5 => RemoteRefusal::Secret,
+            6 => RemoteRefusal::Cluster,
+            7 => RemoteRefusal::Direction,
+            8 => RemoteRefusal::Certificate,
+            other => RemoteRefusal::Other(other),
         })
     }
 }

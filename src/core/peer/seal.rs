@@ -12,7 +12,7 @@ pub const MAC_BYTES: usize = 32;
 pub const PING: &[u8] = &[0; 4];
 
 /// Computes or verifies the MACs of one direction. Each frame must be passed exactly once, in order.
-pub struct Seal {
+pub struct FrameMac {
     /// `None` inside TLS.
     key: Option<[u8; 32]>,
     counter: u64,
@@ -20,17 +20,17 @@ pub struct Seal {
 
 /// The MAC state of both directions at one end of a connection.
 pub struct SessionKeys {
-    pub send: Seal,
-    pub receive: Seal,
+    pub send: FrameMac,
+    pub receive: FrameMac,
 }
 
-impl Seal {
-    pub(super) fn new(key: [u8; 32]) -> Seal {
-        Seal { key: Some(key), counter: 0 }
+impl FrameMac {
+    pub(super) fn new(key: [u8; 32]) -> FrameMac {
+        FrameMac { key: Some(key), counter: 0 }
     }
 
-    pub(super) fn within_tls() -> Seal {
-        Seal { key: None, counter: 0 }
+    pub(super) fn within_tls() -> FrameMac {
+        FrameMac { key: None, counter: 0 }
     }
 
     fn next(&mut self, parts: &[&[u8]]) -> blake3::Hash {
@@ -56,7 +56,7 @@ impl Seal {
 }
 
 /// Returns the prefix and the MAC that frame a message. `head` is the message's length and fields, which `batch` follows.
-pub fn frame_around(seal: &mut Seal, head: &[u8], batch: &[u8]) -> ([u8; 4], [u8; MAC_BYTES]) {
+pub fn frame_around(seal: &mut FrameMac, head: &[u8], batch: &[u8]) -> ([u8; 4], [u8; MAC_BYTES]) {
     let before = (batch.len() as u32).to_le_bytes();
     let mac = seal.seal(&[&before, head, batch]);
     (before, mac)

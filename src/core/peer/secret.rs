@@ -3,25 +3,25 @@
 
 /// The key with which a server proves that it knows the peer secret. Does not implement `Debug`, so that it cannot be logged.
 #[derive(Clone)]
-pub struct Secret {
+pub struct PeerSecretKey {
     key: [u8; 32],
     old: Option<[u8; 32]>,
     shared: bool,
 }
 
-impl Secret {
+impl PeerSecretKey {
     /// Derives the keys. `old` is the previous secret during a rotation.
-    pub fn new(text: &[u8], old: Option<&[u8]>) -> Secret {
+    pub fn new(text: &[u8], old: Option<&[u8]>) -> PeerSecretKey {
         let key = |text| blake3::derive_key("falconer peer link 1: the shared secret", text);
-        Secret { key: key(text), old: old.map(key), shared: true }
+        PeerSecretKey { key: key(text), old: old.map(key), shared: true }
     }
 
     /// Returns a publicly known key for servers on one machine. It detects accidents but not attacks.
-    pub fn none() -> Secret {
-        Secret { key: blake3::derive_key("falconer peer link 1: no secret", &[]), old: None, shared: false }
+    pub fn none() -> PeerSecretKey {
+        PeerSecretKey { key: blake3::derive_key("falconer peer link 1: no secret", &[]), old: None, shared: false }
     }
 
-    /// Returns false for [`Secret::none`].
+    /// Returns false for [`PeerSecretKey::none`].
     pub fn is_shared(&self) -> bool {
         self.shared
     }
@@ -33,8 +33,8 @@ impl Secret {
     }
 
     /// Returns the local secret that produced one of the peer's `proofs`, if any.
-    pub(super) fn in_common(&self, role: &str, transcript: &[u8; 32], proofs: &[[u8; 32]; 2]) -> Option<Secret> {
-        let mut own = [Some(self.key), self.old].into_iter().flatten().map(|key| Secret { key, old: None, shared: self.shared });
+    pub(super) fn matching_secret(&self, role: &str, transcript: &[u8; 32], proofs: &[[u8; 32]; 2]) -> Option<PeerSecretKey> {
+        let mut own = [Some(self.key), self.old].into_iter().flatten().map(|key| PeerSecretKey { key, old: None, shared: self.shared });
         own.find(|secret| proofs.iter().any(|proof| secret.prove(role, transcript)[0] == *proof))
     }
 
@@ -52,21 +52,21 @@ mod tests {
 
     #[test]
     fn every_byte_of_a_secret_counts_and_none_is_not_an_empty_one() {
-        let proof = |secret: Secret| secret.prove("a", &[0; 32]);
-        let new = |text: &[u8]| Secret::new(text, None);
+        let proof = |secret: PeerSecretKey| secret.prove("a", &[0; 32]);
+        let new = |text: &[u8]| PeerSecretKey::new(text, None);
         assert_eq!(proof(new(b"one")), proof(new(b"one")));
         assert_ne!(proof(new(b"one")), proof(new(b"one ")));
-        assert_ne!(proof(new(b"")), proof(Secret::none()));
-        assert_ne!(Secret::none().prove("a", &[0; 32]), Secret::none().prove("b", &[0; 32]));
-        assert!(new(b"one").is_shared() && !Secret::none().is_shared());
+        assert_ne!(proof(new(b"")), proof(PeerSecretKey::none()));
+        assert_ne!(PeerSecretKey::none().prove("a", &[0; 32]), PeerSecretKey::none().prove("b", &[0; 32]));
+        assert!(new(b"one").is_shared() && !PeerSecretKey::none().is_shared());
     }
 
     #[test]
     fn of_two_secrets_one_is_enough() {
-        let (old, both, new) = (Secret::new(b"1", None), Secret::new(b"2", Some(b"1")), Secret::new(b"2", None));
-        let meet = |one: &Secret, other: &Secret| {
+        let (old, both, new) = (PeerSecretKey::new(b"1", None), PeerSecretKey::new(b"2", Some(b"1")), PeerSecretKey::new(b"2", None));
+        let meet = |one: &PeerSecretKey, other: &PeerSecretKey| {
             let proofs = one.prove("a", &[0; 32]).map(|proof| *proof.as_bytes());
-            other.in_common("a", &[0; 32], &proofs).map(|common| common.key)
+            other.matching_secret("a", &[0; 32], &proofs).map(|common| common.key)
         };
         for (one, other, common) in
             [(&old, &both, &old), (&both, &old, &old), (&both, &new, &new), (&new, &both, &new), (&both, &both, &new)]

@@ -8,24 +8,24 @@ use proptest::prelude::*;
 
 const CLUSTER: u128 = 0xfeed;
 
-fn us(server: u16) -> Introduction {
-    Introduction { server, cluster: CLUSTER, has_history: true, incarnation: 100 + u128::from(server), uses: 1, reads: 2 }
+fn us(server: u16) -> PeerHello {
+    PeerHello { server, cluster: CLUSTER, has_history: true, incarnation: 100 + u128::from(server), uses: 1, reads: 2 }
 }
 
-fn secret() -> Secret {
-    Secret::new(b"a secret of some length", None)
+fn secret() -> PeerSecretKey {
+    PeerSecretKey::new(b"a secret of some length", None)
 }
 
 /// One side of a handshake and its outcome.
 struct Side {
-    handshake: Handshake,
-    outcome: Option<Result<Established, Refusal>>,
+    handshake: PeerHandshake,
+    outcome: Option<Result<HandshakeOutcome, HandshakeRefusal>>,
     /// Number of bytes consumed.
     read: usize,
 }
 
 impl Side {
-    fn new(handshake: Handshake) -> Side {
+    fn new(handshake: PeerHandshake) -> Side {
         Side { handshake, outcome: None, read: 0 }
     }
 
@@ -42,7 +42,7 @@ impl Side {
 }
 
 /// Runs a handshake, letting `meddle` modify each message in transit. Returns the dialler and the listener.
-fn talk(dials: Handshake, first: Vec<u8>, listens: Handshake, meddle: &mut dyn FnMut(usize, &mut Vec<u8>)) -> [Side; 2] {
+fn talk(dials: PeerHandshake, first: Vec<u8>, listens: PeerHandshake, meddle: &mut dyn FnMut(usize, &mut Vec<u8>)) -> [Side; 2] {
     let mut sides = [Side::new(listens), Side::new(dials)];
     let mut message = first;
     for step in 0..6 {
@@ -53,62 +53,68 @@ fn talk(dials: Handshake, first: Vec<u8>, listens: Handshake, meddle: &mut dyn F
     [dials, listens]
 }
 
-fn dial(me: Introduction, peer: u16, secret: Secret) -> (Handshake, Vec<u8>) {
+fn dial(me: PeerHello, peer: u16, secret: PeerSecretKey) -> (PeerHandshake, Vec<u8>) {
     let mut first = Vec::new();
-    let dials = Handshake::dial(me, peer, secret, [7; 32], &mut first);
+    let dials = PeerHandshake::dial(me, peer, secret, [7; 32], &mut first);
     (dials, first)
 }
 
-fn shake(me: Introduction, peer: u16, mine: Secret, other: Introduction, theirs: Secret) -> [Option<Result<Introduction, Refusal>>; 2] {
+fn shake(
+    me: PeerHello,
+    peer: u16,
+    mine: PeerSecretKey,
+    other: PeerHello,
+    theirs: PeerSecretKey,
+) -> [Option<Result<PeerHello, HandshakeRefusal>>; 2] {
     let (dials, first) = dial(me, peer, mine);
-    let listens = Handshake::listen(other, vec![1, 2, 3], theirs, [8; 32]);
+    let listens = PeerHandshake::listen(other, vec![1, 2, 3], theirs, [8; 32]);
     talk(dials, first, listens, &mut |_, _| {}).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
 }
 
 /// Returns the session keys of the dialler and of the listener.
 fn session() -> (SessionKeys, SessionKeys) {
     let (dials, first) = dial(us(2), 1, secret());
-    let [dials, listens] = talk(dials, first, Handshake::listen(us(1), vec![2], secret(), [8; 32]), &mut |_, _| {});
+    let [dials, listens] = talk(dials, first, PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]), &mut |_, _| {});
     (dials.outcome.unwrap().ok().unwrap().keys, listens.outcome.unwrap().ok().unwrap().keys)
 }
 
 #[test]
 fn two_servers_get_to_know_each_other() {
-    for secret in [secret(), Secret::none()] {
+    for secret in [secret(), PeerSecretKey::none()] {
         assert_eq!(shake(us(2), 1, secret.clone(), us(1), secret), [Some(Ok(us(1))), Some(Ok(us(2)))]);
     }
-    let fresh = Introduction { has_history: false, cluster: 5, ..us(2) };
+    let fresh = PeerHello { has_history: false, cluster: 5, ..us(2) };
     assert_eq!(shake(fresh, 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(fresh))], "the cluster id is ignored without data");
 }
 
 /// Adjacent releases connect until the ensemble switches to a version that only the newer one reads.
 #[test]
 fn an_older_release_is_let_in_until_the_ensemble_has_gone_over() {
-    let older = |server| Introduction { reads: 1, ..us(server) };
-    let gone_over = |server| Introduction { uses: 2, ..us(server) };
+    let older = |server| PeerHello { reads: 1, ..us(server) };
+    let gone_over = |server| PeerHello { uses: 2, ..us(server) };
     assert_eq!(shake(older(2), 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(older(2)))]);
     assert_eq!(shake(gone_over(2), 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(gone_over(2)))], "it has not heard of it yet");
-    let told = Some(Err(Refusal::ByPeer(Told::Version)));
-    let too_old = Some(Err(Refusal::TooOld { reads: 1, uses: 2 }));
+    let told = Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Version)));
+    let too_old = Some(Err(HandshakeRefusal::TooOld { reads: 1, uses: 2 }));
     assert_eq!(shake(older(2), 1, secret(), gone_over(1), secret()), [told, too_old]);
-    let too_new = Some(Err(Refusal::TooNew { uses: 2, reads: 1 }));
+    let too_new = Some(Err(HandshakeRefusal::TooNew { uses: 2, reads: 1 }));
     assert_eq!(shake(gone_over(2), 1, secret(), older(1), secret()), [told, too_new]);
 }
 
 #[test]
 fn every_refusal_is_told_apart_and_told_to_the_other_side() {
-    let by_peer = |told| Some(Err(Refusal::ByPeer(told)));
-    let stray = Introduction { cluster: 5, ..us(2) };
-    let wrong = Secret::new(b"another secret of some length", None);
+    let by_peer = |told| Some(Err(HandshakeRefusal::ByPeer(told)));
+    let stray = PeerHello { cluster: 5, ..us(2) };
+    let wrong = PeerSecretKey::new(b"another secret of some length", None);
     let cases = [
-        (shake(us(9), 1, secret(), us(1), secret()), Refusal::Unknown(9), Told::Unknown),
-        (shake(us(1), 1, secret(), us(1), secret()), Refusal::Mine(1), Told::Mine),
-        (shake(us(3), 1, secret(), us(2), secret()), Refusal::NotMe(1), Told::NotMe),
-        (shake(us(1), 2, secret(), us(2), secret()), Refusal::Direction(1), Told::Direction),
-        (shake(us(2), 1, wrong, us(1), secret()), Refusal::SecretWrong, Told::Secret),
-        (shake(us(2), 1, Secret::none(), us(1), secret()), Refusal::SecretMissing, Told::Secret),
-        (shake(us(2), 1, secret(), us(1), Secret::none()), Refusal::SecretUnexpected, Told::Secret),
-        (shake(stray, 1, secret(), us(1), secret()), Refusal::Cluster { ours: CLUSTER, theirs: 5 }, Told::Cluster),
+        (shake(us(9), 1, secret(), us(1), secret()), HandshakeRefusal::Unknown(9), RemoteRefusal::Unknown),
+        (shake(us(1), 1, secret(), us(1), secret()), HandshakeRefusal::Mine(1), RemoteRefusal::Mine),
+        (shake(us(3), 1, secret(), us(2), secret()), HandshakeRefusal::NotMe(1), RemoteRefusal::NotMe),
+        (shake(us(1), 2, secret(), us(2), secret()), HandshakeRefusal::Direction(1), RemoteRefusal::Direction),
+        (shake(us(2), 1, wrong, us(1), secret()), HandshakeRefusal::SecretWrong, RemoteRefusal::Secret),
+        (shake(us(2), 1, PeerSecretKey::none(), us(1), secret()), HandshakeRefusal::SecretMissing, RemoteRefusal::Secret),
+        (shake(us(2), 1, secret(), us(1), PeerSecretKey::none()), HandshakeRefusal::SecretUnexpected, RemoteRefusal::Secret),
+        (shake(stray, 1, secret(), us(1), secret()), HandshakeRefusal::Cluster { ours: CLUSTER, theirs: 5 }, RemoteRefusal::Cluster),
     ];
     for (outcomes, refusal, told) in cases {
         assert_eq!(outcomes, [by_peer(told), Some(Err(refusal))], "{refusal}");
@@ -120,7 +126,7 @@ fn who_dials_refuses_too() {
     // A listener that claims a different id, and one that uses a newer version.
     let answer = |change: &dyn Fn(&mut Vec<u8>)| {
         let (dials, first) = dial(us(3), 1, secret());
-        let listens = Handshake::listen(us(1), vec![3], secret(), [8; 32]);
+        let listens = PeerHandshake::listen(us(1), vec![3], secret(), [8; 32]);
         let meddle = &mut |step: usize, bytes: &mut Vec<u8>| {
             if step == 1 {
                 change(bytes)
@@ -129,23 +135,26 @@ fn who_dials_refuses_too() {
         talk(dials, first, listens, meddle).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
     };
     let other = answer(&|bytes| bytes[10] = 2);
-    assert_eq!(other, [Some(Err(Refusal::NotDialled { wanted: 1, found: 2 })), None]);
+    assert_eq!(other, [Some(Err(HandshakeRefusal::NotDialled { wanted: 1, found: 2 })), None]);
     let later = answer(&|bytes| bytes[4..8].copy_from_slice(&[9, 0, 8, 0]));
-    assert_eq!(later, [Some(Err(Refusal::TooNew { uses: 8, reads: 2 })), Some(Err(Refusal::ByPeer(Told::Version)))]);
-    assert_eq!(answer(&|bytes| *bytes = b"HTTP/1.1 400 Bad Request".to_vec())[0], Some(Err(Refusal::Stranger)));
-    assert_eq!(answer(&|bytes| *bytes = b"FREF\x63\0\0\0".to_vec())[0], Some(Err(Refusal::ByPeer(Told::Other(99)))));
+    assert_eq!(
+        later,
+        [Some(Err(HandshakeRefusal::TooNew { uses: 8, reads: 2 })), Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Version)))]
+    );
+    assert_eq!(answer(&|bytes| *bytes = b"HTTP/1.1 400 Bad Request".to_vec())[0], Some(Err(HandshakeRefusal::Stranger)));
+    assert_eq!(answer(&|bytes| *bytes = b"FREF\x63\0\0\0".to_vec())[0], Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Other(99)))));
 }
 
 #[test]
 fn little_is_read_of_a_stranger() {
     for garbage in [&b"GET / HTTP/1.1\r\n"[..], &[0; 500], &[0xff; 500], b"FPRF................................."] {
-        let mut side = Side::new(Handshake::listen(us(1), vec![2], secret(), [8; 32]));
+        let mut side = Side::new(PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]));
         assert!(side.hear(&mut garbage.to_vec(), 100).is_empty(), "no response to another protocol");
-        assert!(matches!(side.outcome, Some(Err(Refusal::Stranger))));
+        assert!(matches!(side.outcome, Some(Err(HandshakeRefusal::Stranger))));
         assert!(side.read <= HANDSHAKE_BYTES_MAX);
     }
     let (dials, first) = dial(us(2), 1, secret());
-    let [dials, listens] = talk(dials, first, Handshake::listen(us(1), vec![2], secret(), [8; 32]), &mut |_, _| {});
+    let [dials, listens] = talk(dials, first, PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]), &mut |_, _| {});
     assert!(dials.read <= HANDSHAKE_BYTES_MAX && listens.read == HANDSHAKE_BYTES_MAX);
 }
 
@@ -153,17 +162,17 @@ fn little_is_read_of_a_stranger() {
 fn what_was_said_on_one_connection_is_of_no_use_on_another() {
     let mut heard = Vec::new();
     let (dials, first) = dial(us(2), 1, secret());
-    let listens = Handshake::listen(us(1), vec![2], secret(), [8; 32]);
+    let listens = PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]);
     talk(dials, first, listens, &mut |step, bytes| {
         if step % 2 == 0 {
             heard.push(bytes.clone())
         }
     });
-    let mut replay = Side::new(Handshake::listen(us(1), vec![2], secret(), [9; 32]));
+    let mut replay = Side::new(PeerHandshake::listen(us(1), vec![2], secret(), [9; 32]));
     for mut message in heard {
         replay.hear(&mut message, 80);
     }
-    assert!(matches!(replay.outcome, Some(Err(Refusal::SecretWrong))));
+    assert!(matches!(replay.outcome, Some(Err(HandshakeRefusal::SecretWrong))));
 }
 
 #[test]
@@ -171,10 +180,10 @@ fn a_mirror_knows_no_secret() {
     // The listener responds with a forged Hello and reflects the dialler's proof.
     let mut dials = Side::new(dial(us(2), 1, secret()).0);
     let mut mirror = Vec::new();
-    Handshake::dial(us(1), 2, secret(), [7; 32], &mut mirror);
+    PeerHandshake::dial(us(1), 2, secret(), [7; 32], &mut mirror);
     let mut proof = dials.hear(&mut mirror, 80);
     dials.hear(&mut proof, 80);
-    assert!(matches!(dials.outcome, Some(Err(Refusal::SecretWrong))));
+    assert!(matches!(dials.outcome, Some(Err(HandshakeRefusal::SecretWrong))));
 }
 
 #[test]
@@ -182,7 +191,7 @@ fn no_bit_of_a_handshake_can_be_changed() {
     for (step, bytes) in [(0, 80), (1, 80), (2, 36), (3, 36)] {
         for bit in 0..bytes * 8 {
             let (dials, first) = dial(us(2), 1, secret());
-            let listens = Handshake::listen(us(1), vec![2], secret(), [8; 32]);
+            let listens = PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]);
             let sides = talk(dials, first, listens, &mut |at, message| {
                 if at == step {
                     message[bit / 8] ^= 1 << (bit % 8);
@@ -202,20 +211,20 @@ fn no_bit_of_a_handshake_can_be_changed() {
 #[test]
 fn within_tls_a_certificate_and_the_session_count_too() {
     let meet = |bindings: [u8; 2], vouched: Result<Vec<u16>, BadCertificate>| {
-        let ((mut dials, first), mut listens) = (dial(us(2), 1, secret()), Handshake::listen(us(1), vec![2, 3], secret(), [8; 32]));
-        dials.within(Within { binding: [bindings[0]; 32], vouched: Ok(vec![1]) });
-        listens.within(Within { binding: [bindings[1]; 32], vouched });
+        let ((mut dials, first), mut listens) = (dial(us(2), 1, secret()), PeerHandshake::listen(us(1), vec![2, 3], secret(), [8; 32]));
+        dials.within(TlsBinding { binding: [bindings[0]; 32], vouched: Ok(vec![1]) });
+        listens.within(TlsBinding { binding: [bindings[1]; 32], vouched });
         talk(dials, first, listens, &mut |_, _| {}).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
     };
     assert_eq!(meet([5, 5], Ok(vec![2, 3])), [Some(Ok(us(1))), Some(Ok(us(2)))]);
-    let by_peer = |told| Some(Err(Refusal::ByPeer(told)));
-    assert_eq!(meet([5, 6], Ok(vec![2])), [by_peer(Told::Secret), Some(Err(Refusal::SecretWrong))], "a relayed proof");
+    let by_peer = |told| Some(Err(HandshakeRefusal::ByPeer(told)));
+    assert_eq!(meet([5, 6], Ok(vec![2])), [by_peer(RemoteRefusal::Secret), Some(Err(HandshakeRefusal::SecretWrong))], "a relayed proof");
     for (vouched, bad) in [(Ok(vec![3]), BadCertificate::Name), (Err(BadCertificate::Expired), BadCertificate::Expired)] {
-        assert_eq!(meet([5, 5], vouched), [by_peer(Told::Certificate), Some(Err(Refusal::Certificate(bad)))]);
+        assert_eq!(meet([5, 5], vouched), [by_peer(RemoteRefusal::Certificate), Some(Err(HandshakeRefusal::Certificate(bad)))]);
     }
-    let mut plain = Side::new(Handshake::listen(us(1), vec![2], Secret::none(), [8; 32]));
+    let mut plain = Side::new(PeerHandshake::listen(us(1), vec![2], PeerSecretKey::none(), [8; 32]));
     plain.hear(&mut vec![0x16, 3, 1, 2, 0, 1, 0, 1], 100);
-    assert!(matches!(plain.outcome, Some(Err(Refusal::Encrypted))));
+    assert!(matches!(plain.outcome, Some(Err(HandshakeRefusal::Encrypted))));
 }
 
 // ---- frames
@@ -234,19 +243,19 @@ impl Sent {
         Sent { head, batch: batch.to_vec() }
     }
 
-    fn sealed(&self, seal: &mut Seal) -> Vec<u8> {
+    fn sealed(&self, seal: &mut FrameMac) -> Vec<u8> {
         let (before, mac) = frame_around(seal, &self.head, &self.batch);
         [&before, &self.head[..], &self.batch, &mac].concat()
     }
 
-    fn frame(&self) -> Frame {
+    fn frame(&self) -> PeerFrame {
         let batch = (!self.batch.is_empty()).then(|| RawBatch::copy_of(&self.batch));
-        Frame { fields: self.head[4..].to_vec(), batch }
+        PeerFrame { fields: self.head[4..].to_vec(), batch }
     }
 }
 
 /// Feeds all bytes to the receiver, cycling through the chunk sizes in `pieces`. Returns the frames and the error, if any.
-fn deliver(receiver: &mut Receiver, mut bytes: &[u8], pieces: &[usize]) -> (Vec<Frame>, Option<BadFrame>) {
+fn deliver(receiver: &mut FrameReceiver, mut bytes: &[u8], pieces: &[usize]) -> (Vec<PeerFrame>, Option<PeerFrameError>) {
     let (mut frames, mut bad) = (Vec::new(), None);
     for piece in pieces.iter().copied().cycle() {
         let mut room = receiver.room();
@@ -285,7 +294,7 @@ proptest! {
     ) {
         let (mut from, to) = session();
         let bytes: Vec<u8> = messages.iter().flat_map(|message| message.sealed(&mut from.send)).collect();
-        let (frames, bad) = deliver(&mut Receiver::new(to.receive), &bytes, &pieces);
+        let (frames, bad) = deliver(&mut FrameReceiver::new(to.receive), &bytes, &pieces);
         prop_assert!(bad.is_none());
         prop_assert!(frames == messages.iter().map(Sent::frame).collect::<Vec<_>>());
     }
@@ -300,7 +309,7 @@ proptest! {
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
         // A modified length can make the receiver wait for more bytes, which a live link would deliver.
-        let (frames, _) = deliver(&mut Receiver::new(to.receive), &bytes, &[piece]);
+        let (frames, _) = deliver(&mut FrameReceiver::new(to.receive), &bytes, &[piece]);
         let mut ends = sealed.iter().scan(0, |end, frame| { *end += frame.len(); Some(*end) });
         let whole = ends.position(|end| at < end).unwrap();
         prop_assert!(frames.len() <= whole);
@@ -315,23 +324,23 @@ fn nothing_can_be_repeated_left_out_swapped_or_sent_back() {
         let (mut from, to) = session();
         let sealed: Vec<Vec<u8>> = messages.iter().map(|message| message.sealed(&mut from.send)).collect();
         let bytes: Vec<u8> = order.iter().flat_map(|index| sealed[*index].clone()).collect();
-        let (frames, bad) = deliver(&mut Receiver::new(to.receive), &bytes, &[usize::MAX]);
+        let (frames, bad) = deliver(&mut FrameReceiver::new(to.receive), &bytes, &[usize::MAX]);
         (bad, frames.len())
     };
     assert_eq!(read(&[0, 1, 2]), (None, 3));
     for (order, good) in [(&[0, 0][..], 1), (&[0, 2], 1), (&[1, 0, 2], 0), (&[0, 1, 1], 2), (&[2], 0), (&[0, 1, 0], 2)] {
         let (bad, frames) = read(order);
-        assert_eq!((bad, frames), (Some(BadFrame::Seal), good), "{order:?}");
+        assert_eq!((bad, frames), (Some(PeerFrameError::Seal), good), "{order:?}");
     }
     let (mut from, _) = session();
     let back = messages[0].sealed(&mut from.send);
-    assert_eq!(deliver(&mut Receiver::new(from.receive), &back, &[99]).1, Some(BadFrame::Seal));
+    assert_eq!(deliver(&mut FrameReceiver::new(from.receive), &back, &[99]).1, Some(PeerFrameError::Seal));
 }
 
 #[test]
 fn after_a_bad_frame_nothing_is_read_any_more() {
     let (mut from, to) = session();
-    let mut receiver = Receiver::new(to.receive);
+    let mut receiver = FrameReceiver::new(to.receive);
     assert!(deliver(&mut receiver, &[1; 100], &[100]).1.is_some());
     let good = Sent::new(b"good", b"").sealed(&mut from.send);
     let (frames, bad) = deliver(&mut receiver, &good, &[100]);
@@ -341,12 +350,12 @@ fn after_a_bad_frame_nothing_is_read_any_more() {
 #[test]
 fn pings_say_nothing_and_count() {
     let (mut from, to) = session();
-    let ping = |seal: &mut Seal| {
+    let ping = |seal: &mut FrameMac| {
         let (before, mac) = frame_around(seal, PING, &[]);
         [&before, PING, &mac].concat()
     };
     let bytes = [ping(&mut from.send), Sent::new(b"a", b"").sealed(&mut from.send), ping(&mut from.send)].concat();
-    let mut receiver = Receiver::new(to.receive);
+    let mut receiver = FrameReceiver::new(to.receive);
     assert_eq!(deliver(&mut receiver, &bytes, &[3]), (vec![Sent::new(b"a", b"").frame()], None));
     let bytes = ping(&mut from.send);
     assert!(deliver(&mut receiver, &[&bytes[..], &bytes].concat(), &[1000]).1.is_some(), "a ping cannot be repeated either");
@@ -356,13 +365,13 @@ fn pings_say_nothing_and_count() {
 fn lengths_that_no_message_has_are_refused_before_there_is_room_for_them() {
     let lengths = |batch: u32, len: u32| {
         let bytes = [batch.to_le_bytes(), len.to_le_bytes()].concat();
-        deliver(&mut Receiver::new(session().1.receive), &bytes, &[100]).1
+        deliver(&mut FrameReceiver::new(session().1.receive), &bytes, &[100]).1
     };
     let max = PEER_FRAME_BYTES_MAX as u32;
-    assert_eq!(lengths(0, max + 1), Some(BadFrame::Length(PEER_FRAME_BYTES_MAX + 1)));
-    assert_eq!(lengths(u32::MAX, u32::MAX), Some(BadFrame::Length(u32::MAX as usize)));
-    assert_eq!(lengths(10, 10), Some(BadFrame::Shape));
-    assert_eq!(lengths(1, 0), Some(BadFrame::Shape));
+    assert_eq!(lengths(0, max + 1), Some(PeerFrameError::Length(PEER_FRAME_BYTES_MAX + 1)));
+    assert_eq!(lengths(u32::MAX, u32::MAX), Some(PeerFrameError::Length(u32::MAX as usize)));
+    assert_eq!(lengths(10, 10), Some(PeerFrameError::Shape));
+    assert_eq!(lengths(1, 0), Some(PeerFrameError::Shape));
     assert_eq!(lengths(max - 1, max), None);
 }
 
@@ -371,7 +380,7 @@ fn batches_in_a_stream_go_where_the_log_will_write_them_from() {
     let (mut from, to) = session();
     let messages: Vec<Sent> = (0..10).map(|i| Sent::new(&[i; 21], &[i; 200_000])).collect();
     let bytes: Vec<u8> = messages.iter().flat_map(|message| message.sealed(&mut from.send)).collect();
-    let mut receiver = Receiver::new(to.receive);
+    let mut receiver = FrameReceiver::new(to.receive);
     let (mut at, mut moved) = (0, 0);
     while at < bytes.len() {
         let mut room = receiver.room();
@@ -384,7 +393,7 @@ fn batches_in_a_stream_go_where_the_log_will_write_them_from() {
         moved += link;
         receiver.filled(room, fields + batch + link).unwrap();
     }
-    let frames: Vec<Frame> = std::iter::from_fn(|| receiver.next_frame()).collect();
+    let frames: Vec<PeerFrame> = std::iter::from_fn(|| receiver.next_frame()).collect();
     assert!(frames == messages.iter().map(Sent::frame).collect::<Vec<_>>());
     assert!(moved <= PEER_READ_AHEAD_BYTES + 10 * 150, "{moved} of {} bytes were moved", bytes.len());
 }

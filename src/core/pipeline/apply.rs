@@ -1,44 +1,44 @@
-//! Applies committed batches to the `State`, strictly in order.
+//! Applies committed batches to the `TreeState`, strictly in order.
 //!
-//! Most are applied inline. A batch that changes very many nodes would stall reads on the pipeline's core, so the `State` is lent to a
+//! Most are applied inline. A batch that changes very many nodes would stall reads on the pipeline's core, so the `TreeState` is lent to a
 //! background thread for it. Until it returns, the pipeline pauses while the shard on its core keeps running. The same applies while a
 //! leader validates such a transaction.
 
-use super::work::{Done, Task};
-use super::{Effect, Pipeline, PipelineConfig, Tiding};
+use super::work::{BackgroundTask, TaskResult};
+use super::{Pipeline, PipelineConfig, PipelineEffect, ShardMessage};
 use crate::cost::nodes_of_steps;
-use crate::handoff::committed::{BatchTimes, Committed};
-use crate::sequencer::{Check, Checked};
-use crate::tree::State;
+use crate::handoff::committed::{BatchTimes, CommittedBatch};
+use crate::sequencer::{ValidationJob, ValidationResult};
+use crate::tree::TreeState;
 use falconer_wire::batch::Batch;
 use std::sync::Arc;
 
-/// A batch that changes very many nodes, and the `State` to apply it to.
-pub struct LargeStep {
-    state: Box<State>,
+/// A batch that changes very many nodes, and the `TreeState` to apply it to.
+pub struct LargeBatch {
+    state: Box<TreeState>,
     batch: Arc<Batch>,
     times: Option<BatchTimes>,
     config: PipelineConfig,
 }
 
-impl LargeStep {
-    /// Applies the batch. Returns the new `State` and the results.
-    pub fn apply(mut self) -> (Box<State>, Committed) {
-        let committed = Committed::new(&mut self.state, self.batch, self.config.boot, self.config.server);
+impl LargeBatch {
+    /// Applies the batch. Returns the new `TreeState` and the results.
+    pub fn apply(mut self) -> (Box<TreeState>, CommittedBatch) {
+        let committed = CommittedBatch::new(&mut self.state, self.batch, self.config.boot, self.config.server);
         (self.state, committed.timed(self.times))
     }
 }
 
-/// A large request, and the `State` to validate it against.
-pub struct LongCheck {
-    state: Box<State>,
-    check: Check,
+/// A large request, and the `TreeState` to validate it against.
+pub struct ValidationTask {
+    state: Box<TreeState>,
+    check: ValidationJob,
 }
 
-impl LongCheck {
-    pub fn run(self) -> Done {
+impl ValidationTask {
+    pub fn run(self) -> TaskResult {
         let checked = self.check.run(&self.state);
-        Done::Checked(Box::new((self.state, checked)))
+        TaskResult::Checked(Box::new((self.state, checked)))
     }
 }
 
@@ -50,13 +50,14 @@ impl Pipeline {
         }
         let Some(check) = self.node.next_check() else { return };
         if self.config.large_step_nodes.is_some() {
-            self.effects.push_back(Effect::Work(Task::Check(Box::new(LongCheck { state: self.tree.lend(), check }))));
+            self.effects
+                .push_back(PipelineEffect::Work(BackgroundTask::Check(Box::new(ValidationTask { state: self.tree.lend(), check }))));
         } else {
             self.node.checked(check.run(self.tree.state()));
         }
     }
 
-    pub(super) fn checked(&mut self, state: Box<State>, checked: Checked) {
+    pub(super) fn on_validated(&mut self, state: Box<TreeState>, checked: ValidationResult) {
         self.tree.take_back(state, None);
         self.node.checked(checked);
         self.publish_unapplied();
@@ -70,39 +71,42 @@ impl Pipeline {
             self.begin_replacement(batch);
         } else if self.config.large_step_nodes.is_some_and(|nodes| nodes_of_steps(self.tree.state(), &batch) >= nodes) {
             self.unapplied.push_back(batch.clone());
-            let step = LargeStep { state: self.tree.lend(), batch, times, config: self.config };
-            self.effects.push_back(Effect::Work(Task::Apply(step)));
+            let step = LargeBatch { state: self.tree.lend(), batch, times, config: self.config };
+            self.effects.push_back(PipelineEffect::Work(BackgroundTask::Apply(step)));
         } else {
             let committed = self.tree.apply(batch, self.config.boot, self.config.server);
-            self.tidings.push_back(Tiding::Batch(Arc::new(committed.timed(times))));
+            self.shard_messages.push_back(ShardMessage::Batch(Arc::new(committed.timed(times))));
         }
     }
 
     /// Returns the committed batches not yet delivered to the shards, in order.
     pub fn untold(&self) -> impl Iterator<Item = &Arc<Batch>> {
-        let applied = self.tidings.iter().filter_map(|tiding| if let Tiding::Batch(committed) = tiding { committed.batch() } else { None });
+        let applied = self
+            .shard_messages
+            .iter()
+            .filter_map(|tiding| if let ShardMessage::Batch(committed) = tiding { committed.batch() } else { None });
         applied.chain(&self.unapplied)
     }
 
-    /// Returns whether a background thread has the `State`. If so, iterations do nothing until [`Pipeline::done`] brings it back.
+    /// Returns whether a background thread has the `TreeState`. If so, iterations do nothing until [`Pipeline::done`] brings it back.
     pub fn is_busy(&self) -> bool {
         self.tree.is_lent()
     }
 
     /// Handles a large batch that a background thread has applied.
-    pub(super) fn applied(&mut self, state: Box<State>, committed: Committed) {
+    pub(super) fn on_applied(&mut self, state: Box<TreeState>, committed: CommittedBatch) {
         self.tree.take_back(state, Some(&committed));
         if self.installing.is_some() {
             // A newer snapshot from a peer has arrived in the meantime.
             return self.swap_when_ready();
         }
         self.unapplied.pop_front();
-        self.go_on_behind(committed);
+        self.publish_and_continue(committed);
     }
 
     /// Publishes a batch that was applied in the background, then the batches queued behind it.
-    pub(super) fn go_on_behind(&mut self, committed: Committed) {
-        self.tidings.push_back(Tiding::Batch(Arc::new(committed)));
+    pub(super) fn publish_and_continue(&mut self, committed: CommittedBatch) {
+        self.shard_messages.push_back(ShardMessage::Batch(Arc::new(committed)));
         self.publish_unapplied();
     }
 

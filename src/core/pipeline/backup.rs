@@ -3,11 +3,11 @@
 //! The pipeline captures a view and a log position once; a thread that may block does all the reading. Uncommitted data is never included.
 
 use crate::log::disk::Disk;
-use crate::log::feed::{self, FeedError, ReaderMap};
-use crate::log::snapshot::Encoder;
-use crate::tree::View;
-use crate::tree::snapshot::Walk;
-use falconer_wire::batch::Position;
+use crate::log::feed::{self, LogReadError, LogReaderMap};
+use crate::log::snapshot::SnapshotFileEncoder;
+use crate::tree::TreeView;
+use crate::tree::snapshot::SnapshotEncoder;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::FEED_BYTES;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// The server's tree and log at one point in time.
 pub struct BackupSource {
-    pub view: Arc<View>,
+    pub view: Arc<TreeView>,
     /// The end of the last batch included in `view`.
-    pub position: Position,
+    pub position: LogPosition,
     pub cluster: u128,
-    pub log: ReaderMap,
+    pub log: LogReaderMap,
     /// Where the log begins.
-    pub log_base: Position,
+    pub log_base: LogPosition,
     /// The zxid of the current snapshot on disk.
     pub snapshot_zxid: Option<Zxid>,
 }
@@ -31,8 +31,8 @@ pub struct BackupSource {
 impl BackupSource {
     /// Streams a snapshot file in chunks until `take` returns false. Releases the view as early as possible.
     pub fn snapshot(self, mut take: impl FnMut(Vec<u8>) -> bool) {
-        let (mut walk, mut chunk, mut out) = (Walk::new(self.view), Vec::with_capacity(2 * CHUNK_BYTES), Vec::new());
-        let mut encoder = Encoder::new(self.cluster, self.position, &mut out);
+        let (mut walk, mut chunk, mut out) = (SnapshotEncoder::new(self.view), Vec::with_capacity(2 * CHUNK_BYTES), Vec::new());
+        let mut encoder = SnapshotFileEncoder::new(self.cluster, self.position, &mut out);
         let mut more = true;
         while more {
             chunk.clear();
@@ -48,9 +48,9 @@ impl BackupSource {
     }
 
     /// Streams the batches after `after`, concatenated in wire format, until `take` returns false.
-    pub fn batches<D: Disk>(&self, disk: &D, mut after: Position, mut take: impl FnMut(Vec<u8>) -> bool) -> Result<(), FeedError> {
+    pub fn batches<D: Disk>(&self, disk: &D, mut after: LogPosition, mut take: impl FnMut(Vec<u8>) -> bool) -> Result<(), LogReadError> {
         if after.zxid == self.position.zxid && after != self.position {
-            return Err(FeedError::Gone);
+            return Err(LogReadError::Gone);
         }
         while after.zxid < self.position.zxid {
             let mut out = Vec::new();

@@ -7,19 +7,19 @@
 //! Nothing is published between the switch and the last swap, so no client sees two histories. The snapshot is loaded on a background
 //! thread, because the pipeline must keep sending heartbeats.
 
-use super::work::Task;
-use super::{Effect, Now, Order, Pipeline, Tiding, Tree};
+use super::work::BackgroundTask;
+use super::{AppliedTree, ClockReading, CoreControl, Pipeline, PipelineEffect, ShardMessage};
 use crate::log::snapshot::SnapshotPointer;
-use crate::tree::State;
+use crate::tree::TreeState;
 
 /// Progress of a snapshot installation.
-pub(super) struct Installing {
+pub(super) struct SnapshotInstall {
     pointer: SnapshotPointer,
     /// Number of cores that have closed their clients, and number that have switched to the new view.
     evicted: usize,
     swapped: usize,
     /// Set once the snapshot is loaded.
-    state: Option<Box<State>>,
+    state: Option<Box<TreeState>>,
 }
 
 impl Pipeline {
@@ -27,18 +27,18 @@ impl Pipeline {
     pub(super) fn begin_install(&mut self, pointer: SnapshotPointer) {
         assert!(self.installing.is_none(), "the sequencer fetches one snapshot at a time");
         // The snapshot already includes these batches.
-        self.tidings.retain(|tiding| !matches!(tiding, Tiding::Batch(_)));
+        self.shard_messages.retain(|tiding| !matches!(tiding, ShardMessage::Batch(_)));
         if !self.unapplied.is_empty() {
             falconer_wire::mark!("a peer's snapshot comes before another tree is made");
             self.unapplied.clear();
         }
-        self.installing = Some(Installing { pointer, evicted: 0, swapped: 0, state: None });
-        self.effects.push_back(Effect::TellAll(Order::Evict));
+        self.installing = Some(SnapshotInstall { pointer, evicted: 0, swapped: 0, state: None });
+        self.effects.push_back(PipelineEffect::TellAll(CoreControl::Evict));
         let (cluster, hash_seed) = (self.journal.superblock().cluster, self.config.hash_seed);
-        self.effects.push_back(Effect::Work(Task::Load { pointer, cluster, hash_seed }));
+        self.effects.push_back(PipelineEffect::Work(BackgroundTask::Load { pointer, cluster, hash_seed }));
     }
 
-    fn installing(&mut self) -> &mut Installing {
+    fn installing(&mut self) -> &mut SnapshotInstall {
         self.installing.as_mut().expect("a snapshot is being installed")
     }
 
@@ -48,7 +48,7 @@ impl Pipeline {
         self.swap_when_ready();
     }
 
-    pub(super) fn loaded(&mut self, state: Box<State>) {
+    pub(super) fn on_loaded(&mut self, state: Box<TreeState>) {
         self.installing().state = Some(state);
         self.swap_when_ready();
     }
@@ -56,17 +56,17 @@ impl Pipeline {
     /// Swaps the tree once no client reads the old one and the new one is loaded.
     pub(super) fn swap_when_ready(&mut self) {
         let (cores, is_busy) = (self.config.cores, self.is_busy());
-        let Installing { pointer, evicted, state, .. } = self.installing();
+        let SnapshotInstall { pointer, evicted, state, .. } = self.installing();
         if *evicted < cores || is_busy {
             return;
         }
         let (position, Some(state)) = (pointer.position, state.take()) else { return };
-        self.tree = Tree::new(*state, position);
-        self.effects.push_back(Effect::TellAll(Order::Swap(self.tree.view().clone())));
+        self.tree = AppliedTree::new(*state, position);
+        self.effects.push_back(PipelineEffect::TellAll(CoreControl::Swap(self.tree.view().clone())));
     }
 
     /// Reports that a core has switched to the new view.
-    pub fn swapped(&mut self, now: Now) {
+    pub fn swapped(&mut self, now: ClockReading) {
         let cores = self.config.cores;
         let installing = self.installing();
         installing.swapped += 1;
@@ -75,7 +75,7 @@ impl Pipeline {
             self.installing = None;
             tracing::info!(zxid = %pointer.position.zxid, "loaded the leader's snapshot");
             self.node.installed(pointer, now.ms);
-            self.settle(now);
+            self.drain_effects(now);
         }
     }
 }

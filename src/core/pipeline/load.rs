@@ -1,48 +1,54 @@
-//! Loads a `State` from the data directory: a snapshot, then the log after it. Modifies no file; the caller decides how much to replay.
+//! Loads a `TreeState` from the data directory: a snapshot, then the log after it. Modifies no file; the caller decides how much to replay.
 
 use crate::log::disk::Disk;
-use crate::log::recovery::{Recovered, RecoveryError};
+use crate::log::recovery::{RecoveredLog, RecoveryError};
 use crate::log::snapshot::{self, SnapshotPointer};
-use crate::tree::snapshot::{BadSnapshot, Loader};
-use crate::tree::{Applied, State, Want};
+use crate::tree::snapshot::{SnapshotLoadError, SnapshotLoader};
+use crate::tree::{ApplyOptions, ApplyOutput, TreeState};
 use falconer_wire::batch::Batch;
 use falconer_wire::zxid::Zxid;
 
-/// An error while loading a `State`.
+/// An error while loading a `TreeState`.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
     #[error("the snapshot is corrupt: {0}")]
-    File(#[from] snapshot::BadSnapshot),
+    File(#[from] snapshot::SnapshotFileError),
     #[error("the snapshot does not match the one that was stored")]
     Other,
     #[error("the snapshot has valid checksums but malformed records: {0}")]
-    Records(#[from] BadSnapshot),
+    Records(#[from] SnapshotLoadError),
 }
 
-/// Loads the `State` up to zxid `until`. `seed`: see [`State::with_seed`]. `report` is called with the bytes read so far.
-pub fn load_state<D: Disk>(disk: &D, recovered: &Recovered, until: Zxid, seed: u64, report: impl Fn(u64)) -> Result<State, LoadError> {
+/// Loads the `TreeState` up to zxid `until`. `seed`: see [`TreeState::with_seed`]. `report` is called with the bytes read so far.
+pub fn load_state<D: Disk>(
+    disk: &D,
+    recovered: &RecoveredLog,
+    until: Zxid,
+    seed: u64,
+    report: impl Fn(u64),
+) -> Result<TreeState, LoadError> {
     let mut state = if recovered.snapshot.is_some() {
-        let mut loader = Loader::with_seed(true, seed);
+        let mut loader = SnapshotLoader::with_seed(true, seed);
         recovered.load_snapshot(disk, |chunk| loader.push(chunk), |bytes, _total| report(bytes))?;
         loader.finish()?
     } else {
-        State::with_seed(true, seed)
+        TreeState::with_seed(true, seed)
     };
     recovered.replay(disk, until, |batch| replay(&mut state, batch), |bytes, _total| report(bytes))?;
     Ok(state)
 }
 
-/// Loads the `State` from a snapshot of this ensemble. `progress` is called as bytes are read.
+/// Loads the `TreeState` from a snapshot of this ensemble. `progress` is called as bytes are read.
 pub fn load_snapshot<D: Disk>(
     disk: &D,
     pointer: &SnapshotPointer,
     cluster: u128,
     seed: u64,
     progress: impl FnMut(u64),
-) -> Result<State, LoadError> {
-    let mut loader = Loader::with_seed(true, seed);
+) -> Result<TreeState, LoadError> {
+    let mut loader = SnapshotLoader::with_seed(true, seed);
     let read = snapshot::read(disk, &pointer.file_name(), cluster, |chunk| loader.push(chunk), progress)?;
     if read != *pointer {
         return Err(LoadError::Other);
@@ -51,10 +57,10 @@ pub fn load_snapshot<D: Disk>(
 }
 
 /// Applies the next batch of the log without producing responses or watch events.
-pub fn replay(state: &mut State, batch: &Batch) {
-    let (mut applied, mut ahead) = (Applied::default(), State::ahead(batch.txns()));
+pub fn replay(state: &mut TreeState, batch: &Batch) {
+    let (mut applied, mut ahead) = (ApplyOutput::default(), TreeState::ahead(batch.txns()));
     for txn in batch.txns() {
         ahead.step(state);
-        state.apply(txn, &mut applied, Want { results: false, paths: false });
+        state.apply(txn, &mut applied, ApplyOptions { results: false, paths: false });
     }
 }

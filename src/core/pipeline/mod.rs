@@ -6,7 +6,7 @@
 //!   ── background completions ── peer events ── requests ── next log write ── messages, snapshots
 //! ```
 //! No clocks, files, sockets or threads are used here: time is an argument, disks are behind [`crate::log::disk::Disk`], and everything
-//! else is an [`Effect`].
+//! else is an [`PipelineEffect`].
 
 mod apply;
 mod backup;
@@ -24,22 +24,22 @@ pub use backup::BackupSource;
 pub use load::{LoadError, load_snapshot, load_state, replay};
 pub use pipeline::{Pipeline, PipelineConfig};
 pub use stopping::ANSWERS_MS;
-pub use timeline::Timeline;
-pub use tree::Tree;
+pub use timeline::BatchTimeline;
+pub use tree::AppliedTree;
 
-use crate::handoff::committed::Committed;
-use crate::handoff::message::Down;
-use crate::log::{Failure, Frame, OpId};
-use crate::peer::Frame as PeerFrame;
-use crate::tree::View;
-use crate::zab::message::Outgoing;
+use crate::handoff::committed::CommittedBatch;
+use crate::handoff::message::FromSequencer;
+use crate::log::{DiskFailure, LogWriteBuffer, LogWriteId};
+use crate::peer::PeerFrame;
+use crate::tree::TreeView;
+use crate::zab::message::EncodedPeerMessage;
 use falconer_wire::members::Members;
 use std::sync::Arc;
-use work::Task;
+use work::BackgroundTask;
 
 /// The monotonic and wall clocks, read once per loop iteration.
 #[derive(Clone, Copy, Debug)]
-pub struct Now {
+pub struct ClockReading {
     /// Monotonic time since the process started.
     pub ms: u64,
     /// `ms` in microseconds.
@@ -49,52 +49,52 @@ pub struct Now {
 }
 
 /// An action that the host performs for the pipeline, in the order emitted.
-pub enum Effect {
+pub enum PipelineEffect {
     /// Write the frame to the slot's file, durably (O_DSYNC), then call [`Pipeline::written`]. A short write is an error.
-    Write { op: OpId, slot: u32, offset: u64, frame: Frame },
+    Write { op: LogWriteId, slot: u32, offset: u64, frame: LogWriteBuffer },
     /// Send a message on the link to `peer`.
-    Send { peer: u16, message: Outgoing },
+    Send { peer: u16, message: EncodedPeerMessage },
     /// The new membership. Keep links to these servers.
     Members(Members),
     /// Close the link to `peer`. A new one may be established at once.
     Disconnect { peer: u16, why: &'static str },
     /// Run the task in its lane, after earlier tasks, then call [`Pipeline::done`].
-    Work(Task),
+    Work(BackgroundTask),
     /// Send the control message to every core, after earlier ones.
-    TellAll(Order),
+    TellAll(CoreControl),
     /// The disk has lost acknowledged data: quarantine its files and restart without them.
     SetAside,
     /// The log has been repaired: restart from it.
     StartAgain,
     /// Exit the process: the server must send nothing more that depends on this disk.
-    Fatal(Failure),
+    Fatal(DiskFailure),
 }
 
 /// A message from the pipeline to the shards. All form one sequence, so a response emitted before a batch is delivered before it.
 #[derive(Clone)]
-pub enum Tiding {
+pub enum ShardMessage {
     Answer {
         shard: u16,
-        message: Down,
+        message: FromSequencer,
     },
     /// For every core.
-    Batch(Arc<Committed>),
+    Batch(Arc<CommittedBatch>),
 }
 
 /// An infrequent control message to all cores.
 #[derive(Clone)]
-pub enum Order {
+pub enum CoreControl {
     /// The tree is about to be replaced: close all client connections, then call [`Pipeline::evicted`].
     Evict,
     /// Switch to this view, then call [`Pipeline::swapped`].
-    Swap(Arc<View>),
+    Swap(Arc<TreeView>),
     /// The server is stopping: accept nothing new, complete the requests in flight and close, then call [`Pipeline::answered`].
     Leave,
 }
 
 /// An event on a link to another server.
 #[derive(Debug)]
-pub enum PeerNews {
+pub enum PeerEvent {
     /// A new link, on which nothing has been sent or received. The peer supports protocol versions up to `version`.
     Up {
         peer: u16,
@@ -111,18 +111,18 @@ pub enum PeerNews {
     },
 }
 
-impl PeerNews {
+impl PeerEvent {
     pub fn peer(&self) -> u16 {
         match self {
-            PeerNews::Up { peer, .. } | PeerNews::Down { peer, .. } | PeerNews::Message { peer, .. } => *peer,
+            PeerEvent::Up { peer, .. } | PeerEvent::Down { peer, .. } | PeerEvent::Message { peer, .. } => *peer,
         }
     }
 }
 
 /// The pipeline's inputs for a loop iteration.
-pub trait Arrivals {
+pub trait PipelineInputs {
     /// Returns the next peer event. The events of each link are in order.
-    fn next_news(&mut self) -> Option<PeerNews>;
+    fn next_news(&mut self) -> Option<PeerEvent>;
     /// Closes a link at once and discards its remaining events.
     fn refuse(&mut self, peer: u16, why: &'static str);
     /// Passes up to `max` of the next records of a shard's ring to `see` without consuming them. May skip records.

@@ -4,16 +4,16 @@
 //! [`Pipeline::done`] and similar methods for messages from other threads, and [`Pipeline::turn`] once its shard has applied what was
 //! published. After each call the host executes the effects and delivers the shard messages.
 
-use super::install::Installing;
-use super::stopping::Stage;
-use super::work::{Cut, Done, Task};
-use super::{Arrivals, BackupSource, Effect, Now, PeerNews, Tiding, Timeline, Tree};
-use crate::handoff::message::Up;
+use super::install::SnapshotInstall;
+use super::stopping::ShutdownStage;
+use super::work::{BackgroundTask, SnapshotSource, TaskResult};
+use super::{AppliedTree, BackupSource, BatchTimeline, ClockReading, PeerEvent, PipelineEffect, PipelineInputs, ShardMessage};
+use crate::handoff::message::ToSequencer;
 use crate::log::disk::Errno;
 use crate::log::snapshot::SnapshotPointer;
-use crate::log::{self, Journal, OpId};
-use crate::sequencer::{Node, NodeEffect};
-use crate::zab::{self, Standing};
+use crate::log::{self, Journal, LogWriteId};
+use crate::sequencer::{Sequencer, SequencerEffect};
+use crate::zab::{self, RoleStatus};
 use falconer_wire::batch::Batch;
 use falconer_wire::request::leading_path;
 use falconer_wire::zxid::Zxid;
@@ -22,9 +22,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum requests taken from one shard per loop iteration. Preparing one takes about a microsecond.
-const REQUESTS_PER_TURN: usize = 256;
+const REQUESTS_PER_ITERATION: usize = 256;
 /// Compaction interval when idle. At this rate a million nodes are freed in about three seconds.
-const TIDY_EVERY_MS: u64 = 3;
+const IDLE_COMPACTION_MS: u64 = 3;
 
 /// Configuration of the pipeline.
 #[derive(Clone, Copy, Debug)]
@@ -46,63 +46,63 @@ pub struct PipelineConfig {
 }
 
 /// A local snapshot being written.
-struct Writing {
+struct SnapshotInProgress {
     /// Cleared to cancel the snapshot.
-    still: Arc<AtomicBool>,
+    keep_going: Arc<AtomicBool>,
     since_ms: u64,
 }
 
 /// Drives the sequencer, the journal and the tree of one server.
 pub struct Pipeline {
     pub(super) config: PipelineConfig,
-    pub(super) tree: Tree,
-    pub(super) node: Node,
+    pub(super) tree: AppliedTree,
+    pub(super) node: Sequencer,
     pub(super) journal: Journal,
     /// Journal effects not yet handled.
-    wanted: Vec<log::Effect>,
-    pub(super) effects: VecDeque<Effect>,
-    pub(super) tidings: VecDeque<Tiding>,
-    writing: Option<Writing>,
+    journal_effects: Vec<log::JournalEffect>,
+    pub(super) effects: VecDeque<PipelineEffect>,
+    pub(super) shard_messages: VecDeque<ShardMessage>,
+    writing: Option<SnapshotInProgress>,
     /// Set while a peer's snapshot is being installed.
-    pub(super) installing: Option<Installing>,
+    pub(super) installing: Option<SnapshotInstall>,
     /// Committed batches waiting for a background thread, which is validating a request or applying the first of them.
     pub(super) unapplied: VecDeque<Arc<Batch>>,
-    timeline: Timeline,
+    timeline: BatchTimeline,
     next_tick_ms: u64,
     /// The applied zxid at the last tick.
-    tidied_at: Zxid,
+    compacted_at: Zxid,
     /// Every core has its view of the tree.
     begun: bool,
-    pub(super) stage: Stage,
+    pub(super) stage: ShutdownStage,
 }
 
 impl Pipeline {
-    pub fn new(config: PipelineConfig, tree: Tree, mut node: Node, journal: Journal) -> Pipeline {
+    pub fn new(config: PipelineConfig, tree: AppliedTree, mut node: Sequencer, journal: Journal) -> Pipeline {
         node.restore_admissions(tree.state());
         Pipeline {
             config,
             tree,
             node,
             journal,
-            wanted: Vec::new(),
+            journal_effects: Vec::new(),
             effects: VecDeque::new(),
-            tidings: VecDeque::new(),
+            shard_messages: VecDeque::new(),
             writing: None,
             installing: None,
             unapplied: VecDeque::new(),
-            timeline: Timeline::default(),
+            timeline: BatchTimeline::default(),
             next_tick_ms: 0,
-            tidied_at: Zxid::ZERO,
+            compacted_at: Zxid::ZERO,
             begun: false,
-            stage: Stage::Running,
+            stage: ShutdownStage::Running,
         }
     }
 
-    pub fn tree(&self) -> &Tree {
+    pub fn tree(&self) -> &AppliedTree {
         &self.tree
     }
 
-    pub fn node(&self) -> &Node {
+    pub fn node(&self) -> &Sequencer {
         &self.node
     }
 
@@ -110,13 +110,13 @@ impl Pipeline {
         &self.journal
     }
 
-    pub fn timeline(&self) -> &Timeline {
+    pub fn timeline(&self) -> &BatchTimeline {
         &self.timeline
     }
 
     /// Returns whether this server is the leader.
     fn leads(&self) -> bool {
-        matches!(self.node.standing(), Standing::Leading { .. })
+        matches!(self.node.standing(), RoleStatus::Leading { .. })
     }
 
     /// Returns the source for a backup, or `None` while a peer's snapshot is being installed.
@@ -134,61 +134,61 @@ impl Pipeline {
 
     // ---- outputs
 
-    pub fn next_effect(&mut self) -> Option<Effect> {
+    pub fn next_effect(&mut self) -> Option<PipelineEffect> {
         self.effects.pop_front()
     }
 
     /// Returns the next message for the shards. Call [`Pipeline::told`] after delivering it; until then it blocks all later messages.
-    pub fn tiding(&self) -> Option<&Tiding> {
-        self.tidings.front()
+    pub fn tiding(&self) -> Option<&ShardMessage> {
+        self.shard_messages.front()
     }
 
     pub fn told(&mut self) {
-        self.tidings.pop_front();
+        self.shard_messages.pop_front();
     }
 
     // ---- loop iteration
 
     /// Starts the pipeline and allows log writes. Call once every core has its view of the tree.
-    pub fn begin(&mut self, now: Now) {
+    pub fn begin(&mut self, now: ClockReading) {
         self.begun = true;
-        self.journal.tick(now.ms, &mut self.wanted);
-        self.settle(now);
+        self.journal.tick(now.ms, &mut self.journal_effects);
+        self.drain_effects(now);
     }
 
     /// Reports the completion of a log write.
-    pub fn written(&mut self, op: OpId, result: Result<(), Errno>, now: Now) {
+    pub fn written(&mut self, op: LogWriteId, result: Result<(), Errno>, now: ClockReading) {
         self.timeline.write_ended(now.us);
-        self.journal.written(op, result, now.ms, &mut self.wanted);
-        self.settle(now);
+        self.journal.written(op, result, now.ms, &mut self.journal_effects);
+        self.drain_effects(now);
     }
 
     /// Runs one loop iteration: orders the new requests and starts the next log write.
-    pub fn turn(&mut self, arrivals: &mut impl Arrivals, now: Now) {
+    pub fn turn(&mut self, arrivals: &mut impl PipelineInputs, now: ClockReading) {
         if self.is_busy() {
             return;
         }
         self.node.applied(self.tree.state(), now.ms, now.wall_ms);
-        self.take_news(arrivals, now);
-        self.go_on_stopping(now);
-        if self.stage != Stage::Leaving {
+        self.take_peer_events(arrivals, now);
+        self.advance_shutdown(now);
+        if self.stage != ShutdownStage::Leaving {
             self.take_requests(arrivals, now);
         }
         self.tick(now);
-        self.settle(now);
+        self.drain_effects(now);
         self.check_long_request();
         self.append(now);
         self.node.flush(now.ms);
-        self.settle(now);
-        self.keep_log(now);
+        self.drain_effects(now);
+        self.maintain_log(now);
     }
 
-    fn take_news(&mut self, arrivals: &mut impl Arrivals, now: Now) {
+    fn take_peer_events(&mut self, arrivals: &mut impl PipelineInputs, now: ClockReading) {
         while let Some(news) = arrivals.next_news() {
             match news {
-                PeerNews::Up { peer, version } => self.node.peer_up(peer, version, now.ms),
-                PeerNews::Down { peer, .. } => self.node.peer_down(peer, now.ms),
-                PeerNews::Message { peer, frame } => {
+                PeerEvent::Up { peer, version } => self.node.peer_up(peer, version, now.ms),
+                PeerEvent::Down { peer, .. } => self.node.peer_down(peer, now.ms),
+                PeerEvent::Message { peer, frame } => {
                     let taken = self.node.peer_frame(peer, &frame.fields, frame.batch, self.tree.state(), now.ms, now.wall_ms);
                     if taken.is_none() {
                         arrivals.refuse(peer, "received a malformed message");
@@ -200,11 +200,11 @@ impl Pipeline {
 
     /// Returns whether requests are accepted in this iteration. They are not while earlier messages wait for space in the shards' rings.
     pub fn admits(&self) -> bool {
-        self.stage != Stage::Leaving && self.tidings.is_empty() && self.node.admits()
+        self.stage != ShutdownStage::Leaving && self.shard_messages.is_empty() && self.node.admits()
     }
 
-    fn take_requests(&mut self, arrivals: &mut impl Arrivals, now: Now) {
-        if !self.tidings.is_empty() {
+    fn take_requests(&mut self, arrivals: &mut impl PipelineInputs, now: ClockReading) {
+        if !self.shard_messages.is_empty() {
             return;
         }
         let Pipeline { node, tree, config, .. } = self;
@@ -213,16 +213,16 @@ impl Pipeline {
                 return;
             }
             if let Some(mut prefetch) = tree.state().prefetch().filter(|_| node.proposes()) {
-                arrivals.peek(shard, REQUESTS_PER_TURN, |record| {
-                    if let Up::Submit(submit) = Up::decode(record)
+                arrivals.peek(shard, REQUESTS_PER_ITERATION, |record| {
+                    if let ToSequencer::Submit(submit) = ToSequencer::decode(record)
                         && let Some(path) = leading_path(submit.opcode, submit.body)
                     {
                         prefetch.add(path);
                     }
                 });
             }
-            arrivals.requests(shard, REQUESTS_PER_TURN, |record| {
-                node.up(shard as u16, Up::decode(record), tree.state(), now.ms, now.wall_ms);
+            arrivals.requests(shard, REQUESTS_PER_ITERATION, |record| {
+                node.up(shard as u16, ToSequencer::decode(record), tree.state(), now.ms, now.wall_ms);
                 node.admits()
             });
         }
@@ -232,26 +232,26 @@ impl Pipeline {
         self.next_tick_ms.min(self.node.pause_end_ms())
     }
 
-    fn tick(&mut self, now: Now) {
+    fn tick(&mut self, now: ClockReading) {
         // A standalone server has no replication deadlines; only the regular tick applies.
         let due = now.ms >= self.tick_due_ms() || self.node.has_more() || !self.config.alone && now.ms >= self.node.deadline_ms();
-        let stopped = self.stage == Stage::Leaving && self.config.alone;
+        let stopped = self.stage == ShutdownStage::Leaving && self.config.alone;
         if due && self.begun && !stopped {
             self.next_tick_ms = now.ms + self.config.tick_ms;
             self.node.tick(self.tree.state(), now.ms, now.wall_ms);
-            if self.installing.is_none() && self.tidings.is_empty() {
-                self.tidy(now);
+            if self.installing.is_none() && self.shard_messages.is_empty() {
+                self.compact(now);
             }
         }
     }
 
     /// Compacts the tree. Under load each batch does part of that work; when idle, the next tick is brought forward.
-    fn tidy(&mut self, now: Now) {
-        let is_idle = std::mem::replace(&mut self.tidied_at, self.tree.position().zxid) == self.tidied_at;
-        if let Some(committed) = self.tree.tidy() {
-            self.tidings.push_back(Tiding::Batch(Arc::new(committed)));
+    fn compact(&mut self, now: ClockReading) {
+        let is_idle = std::mem::replace(&mut self.compacted_at, self.tree.position().zxid) == self.compacted_at;
+        if let Some(committed) = self.tree.compact() {
+            self.shard_messages.push_back(ShardMessage::Batch(Arc::new(committed)));
             if is_idle {
-                self.next_tick_ms = self.next_tick_ms.min(now.ms + TIDY_EVERY_MS);
+                self.next_tick_ms = self.next_tick_ms.min(now.ms + IDLE_COMPACTION_MS);
             }
         } else if is_idle {
             self.tree.state_mut().drop_spares();
@@ -260,25 +260,25 @@ impl Pipeline {
     }
 
     /// Passes the next batches to the journal while it is ready for them.
-    fn append(&mut self, now: Now) {
+    fn append(&mut self, now: ClockReading) {
         while self.journal.ready()
             && let Some(batch) = self.node.next_batch()
         {
             assert!(self.installing.is_none(), "no batch of the old log remains while a snapshot is installed");
-            let Pipeline { journal, node, wanted, .. } = self;
+            let Pipeline { journal, node, journal_effects: wanted, .. } = self;
             for batch in journal.append(batch, |bytes| node.next_batch_within(bytes), wanted) {
                 self.timeline.ordered(&batch, self.leads(), now.us);
                 self.node.log_took(batch, now.ms);
             }
-            self.settle(now);
+            self.drain_effects(now);
         }
     }
 
     /// Writes the durability marker, updates log retention and starts a snapshot if one is due.
-    fn keep_log(&mut self, now: Now) {
+    fn maintain_log(&mut self, now: ClockReading) {
         if self.journal.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now.ms) {
-            self.journal.tick(now.ms, &mut self.wanted);
-            self.settle(now);
+            self.journal.tick(now.ms, &mut self.journal_effects);
+            self.drain_effects(now);
         }
         self.node.set_space_low(self.journal.space_low());
         if self.installing.is_some() {
@@ -291,106 +291,110 @@ impl Pipeline {
         let from_zxid = self.journal.durable().zxid.min(self.node.committed());
         let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
         let has_come = self.tree.position().zxid >= from_zxid && from_zxid > floor;
-        if self.stage == Stage::Running && has_come && self.node.serves() && self.journal.wants_snapshot() {
+        if self.stage == ShutdownStage::Running && has_come && self.node.serves() && self.journal.wants_snapshot() {
             self.begin_snapshot(now);
         }
     }
 
-    fn begin_snapshot(&mut self, now: Now) {
+    fn begin_snapshot(&mut self, now: ClockReading) {
         self.journal.snapshot_started();
         let still = Arc::new(AtomicBool::new(true));
-        self.writing = Some(Writing { still: still.clone(), since_ms: now.ms });
+        self.writing = Some(SnapshotInProgress { keep_going: still.clone(), since_ms: now.ms });
         let (view, position, cluster) = (self.tree.view().clone(), self.tree.position(), self.journal.superblock().cluster);
-        self.effects.push_back(Effect::Work(Task::Snapshot(Cut { view, position, cluster, still })));
+        self.effects.push_back(PipelineEffect::Work(BackgroundTask::Snapshot(SnapshotSource { view, position, cluster, still })));
     }
 
     // ---- between the sequencer and the journal
 
     /// Routes effects between the sequencer and the journal until both are idle, and queues the remaining ones for the host.
-    pub(super) fn settle(&mut self, now: Now) {
+    pub(super) fn drain_effects(&mut self, now: ClockReading) {
         loop {
             while let Some(effect) = self.node.next_effect() {
-                self.see_to_node(effect, now);
+                self.on_sequencer_effect(effect, now);
             }
-            if self.wanted.is_empty() {
+            if self.journal_effects.is_empty() {
                 return;
             }
-            let mut wanted = std::mem::take(&mut self.wanted);
-            wanted.drain(..).for_each(|effect| self.see_to_journal(effect, now));
-            if self.wanted.is_empty() {
-                self.wanted = wanted;
+            let mut wanted = std::mem::take(&mut self.journal_effects);
+            wanted.drain(..).for_each(|effect| self.on_journal_effect(effect, now));
+            if self.journal_effects.is_empty() {
+                self.journal_effects = wanted;
             }
         }
     }
 
-    fn see_to_journal(&mut self, effect: log::Effect, now: Now) {
+    fn on_journal_effect(&mut self, effect: log::JournalEffect, now: ClockReading) {
         match effect {
-            log::Effect::Write { op, slot, offset, frame } => {
+            log::JournalEffect::Write { op, slot, offset, frame } => {
                 self.timeline.write_begins(now.us);
-                self.effects.push_back(Effect::Write { op, slot, offset, frame });
+                self.effects.push_back(PipelineEffect::Write { op, slot, offset, frame });
             }
-            log::Effect::Durable(position) => {
+            log::JournalEffect::Durable(position) => {
                 self.timeline.durable(position.zxid, now.us);
                 self.node.durable(position, now.ms);
             }
-            log::Effect::Background(job) => self.effects.push_back(Effect::Work(Task::Job(job))),
-            log::Effect::Promised(promise) => self.node.promised(promise, now.ms),
-            log::Effect::Installed(pointer) => self.begin_install(pointer),
-            log::Effect::Fatal(failure) => self.effects.push_back(Effect::Fatal(failure)),
+            log::JournalEffect::Background(job) => self.effects.push_back(PipelineEffect::Work(BackgroundTask::Job(job))),
+            log::JournalEffect::Promised(promise) => self.node.promised(promise, now.ms),
+            log::JournalEffect::Installed(pointer) => self.begin_install(pointer),
+            log::JournalEffect::Fatal(failure) => self.effects.push_back(PipelineEffect::Fatal(failure)),
         }
     }
 
-    fn see_to_node(&mut self, effect: NodeEffect, now: Now) {
+    fn on_sequencer_effect(&mut self, effect: SequencerEffect, now: ClockReading) {
         match effect {
-            NodeEffect::Publish(batch) => {
+            SequencerEffect::Publish(batch) => {
                 assert!(self.installing.is_none(), "nothing is published while a snapshot is installed");
                 let times = self.timeline.committed(&batch, self.leads(), now.us);
                 self.publish(batch, times);
             }
-            NodeEffect::Down { shard, message } => self.tidings.push_back(Tiding::Answer { shard, message }),
-            NodeEffect::Members(members) => self.effects.push_back(Effect::Members(members)),
-            NodeEffect::Replication(effect) => self.see_to_replication(effect, now),
+            SequencerEffect::Down { shard, message } => self.shard_messages.push_back(ShardMessage::Answer { shard, message }),
+            SequencerEffect::Members(members) => self.effects.push_back(PipelineEffect::Members(members)),
+            SequencerEffect::Replication(effect) => self.on_replication_effect(effect, now),
         }
     }
 
-    fn see_to_replication(&mut self, effect: zab::Effect, now: Now) {
+    fn on_replication_effect(&mut self, effect: zab::ZabEffect, now: ClockReading) {
         let cluster = self.journal.superblock().cluster;
         let effect = match effect {
-            zab::Effect::Send { peer, message } => Effect::Send { peer, message },
-            zab::Effect::Disconnect { peer, why } => Effect::Disconnect { peer, why },
-            zab::Effect::SetAside => Effect::SetAside,
-            zab::Effect::Remember(disks) => return self.journal.remember(&disks, &mut self.wanted),
-            zab::Effect::Find { peer, missing } => Effect::Work(Task::Find { log: self.journal.reader_map(), peer, missing }),
-            zab::Effect::Fill { hole, batches } => Effect::Work(Task::Fill { hole, batches }),
-            zab::Effect::Promise(promise) => return self.journal.promise(promise, &mut self.wanted),
-            zab::Effect::Truncate(to) => return self.journal.truncate(to, &mut self.wanted),
-            zab::Effect::Feed { after, token } => Effect::Work(Task::Feed { log: self.journal.reader_map(), after, token }),
-            zab::Effect::ReadSnapshot { peer, pointer, offset } => {
+            zab::ZabEffect::Send { peer, message } => PipelineEffect::Send { peer, message },
+            zab::ZabEffect::Disconnect { peer, why } => PipelineEffect::Disconnect { peer, why },
+            zab::ZabEffect::SetAside => PipelineEffect::SetAside,
+            zab::ZabEffect::Remember(disks) => return self.journal.remember(&disks, &mut self.journal_effects),
+            zab::ZabEffect::Find { peer, missing } => {
+                PipelineEffect::Work(BackgroundTask::Find { log: self.journal.reader_map(), peer, missing })
+            }
+            zab::ZabEffect::Fill { hole, batches } => PipelineEffect::Work(BackgroundTask::Fill { hole, batches }),
+            zab::ZabEffect::Promise(promise) => return self.journal.promise(promise, &mut self.journal_effects),
+            zab::ZabEffect::Truncate(to) => return self.journal.truncate(to, &mut self.journal_effects),
+            zab::ZabEffect::Feed { after, token } => {
+                PipelineEffect::Work(BackgroundTask::Feed { log: self.journal.reader_map(), after, token })
+            }
+            zab::ZabEffect::ReadSnapshot { peer, pointer, offset } => {
                 if offset == 0 {
                     self.timeline.snapshot_sent();
                 }
-                Effect::Work(Task::ReadPiece { peer, pointer, cluster, offset })
+                PipelineEffect::Work(BackgroundTask::ReadPiece { peer, pointer, cluster, offset })
             }
-            zab::Effect::WriteSnapshot { pointer, offset, bytes, last } => {
-                if !self.makes_way_for(&pointer) {
+            zab::ZabEffect::WriteSnapshot { pointer, offset, bytes, last } => {
+                if !self.prepare_to_receive(&pointer) {
                     return self.node.snapshot_wrote(pointer, None, now.ms);
                 }
                 if offset == 0 {
                     tracing::info!(zxid = %pointer.position.zxid, size_mib = pointer.bytes >> 20, "fetching the leader's snapshot");
                 }
-                Effect::Work(Task::StorePiece { pointer, cluster, offset, bytes, last })
+                PipelineEffect::Work(BackgroundTask::StorePiece { pointer, cluster, offset, bytes, last })
             }
-            zab::Effect::Commit(_) | zab::Effect::Change(_) => unreachable!("the sequencer handles commits and role changes"),
+            zab::ZabEffect::Commit(_) | zab::ZabEffect::Change(_) => unreachable!("the sequencer handles commits and role changes"),
         };
         self.effects.push_back(effect);
     }
 
     /// Returns whether a chunk of the leader's snapshot can be stored. A local snapshot in progress is obsolete and could have the same
     /// file name, so it is cancelled and must finish first.
-    fn makes_way_for(&mut self, pointer: &SnapshotPointer) -> bool {
+    fn prepare_to_receive(&mut self, pointer: &SnapshotPointer) -> bool {
         if let Some(writing) = &self.writing {
             falconer_wire::mark!("a snapshot of our own gives way to the leader's");
-            writing.still.store(false, Ordering::Relaxed);
+            writing.keep_going.store(false, Ordering::Relaxed);
         }
         self.writing.is_none() && self.journal.receivable(pointer)
     }
@@ -398,32 +402,36 @@ impl Pipeline {
     // ---- background completions
 
     /// Reports the completion of a background task.
-    pub fn done(&mut self, done: Done, now: Now) {
+    pub fn done(&mut self, done: TaskResult, now: ClockReading) {
         match done {
-            Done::Job(result) => self.journal.background_done(result, now.ms, &mut self.wanted),
-            Done::SnapshotWritten(result) => {
+            TaskResult::Job(result) => self.journal.background_done(result, now.ms, &mut self.journal_effects),
+            TaskResult::SnapshotWritten(result) => {
                 if let Some(writing) = self.writing.take() {
                     self.timeline.snapshot(now.ms - writing.since_ms);
                 }
-                self.journal.snapshot_written(result, now.ms, &mut self.wanted);
+                self.journal.snapshot_written(result, now.ms, &mut self.journal_effects);
             }
-            Done::SnapshotCancelled => {
+            TaskResult::SnapshotCancelled => {
                 self.writing = None;
                 self.journal.snapshot_cancelled();
             }
-            Done::SnapshotReceived(pointer) if self.journal.receivable(&pointer) => self.journal.install(pointer, &mut self.wanted),
-            Done::SnapshotReceived(pointer) => self.node.snapshot_wrote(pointer, None, now.ms),
-            Done::PieceStored { pointer, end } => self.node.snapshot_wrote(pointer, end, now.ms),
-            Done::PieceRead { peer, pointer, offset, bytes } => self.node.snapshot_read(peer, pointer, offset, bytes.as_deref(), now.ms),
-            Done::Loaded(state) => self.loaded(state),
-            Done::Applied((state, committed)) => self.applied(state, committed),
-            Done::Checked(done) => self.checked(done.0, done.1),
-            Done::Replaced(made) => self.replaced(made),
-            Done::Fed { token, batches } => self.node.fed(token, batches, now.ms),
-            Done::Found { peer, missing, batch } => self.node.found(peer, missing, batch, now.ms),
-            Done::Filled => self.effects.push_back(Effect::StartAgain),
+            TaskResult::SnapshotReceived(pointer) if self.journal.receivable(&pointer) => {
+                self.journal.install(pointer, &mut self.journal_effects)
+            }
+            TaskResult::SnapshotReceived(pointer) => self.node.snapshot_wrote(pointer, None, now.ms),
+            TaskResult::PieceStored { pointer, end } => self.node.snapshot_wrote(pointer, end, now.ms),
+            TaskResult::PieceRead { peer, pointer, offset, bytes } => {
+                self.node.snapshot_read(peer, pointer, offset, bytes.as_deref(), now.ms)
+            }
+            TaskResult::Loaded(state) => self.on_loaded(state),
+            TaskResult::Applied((state, committed)) => self.on_applied(state, committed),
+            TaskResult::Checked(done) => self.on_validated(done.0, done.1),
+            TaskResult::Replaced(made) => self.on_replaced(made),
+            TaskResult::Fed { token, batches } => self.node.fed(token, batches, now.ms),
+            TaskResult::Found { peer, missing, batch } => self.node.found(peer, missing, batch, now.ms),
+            TaskResult::Filled => self.effects.push_back(PipelineEffect::StartAgain),
         }
-        self.settle(now);
+        self.drain_effects(now);
     }
 
     /// Reuses the buffer of a batch that all shards have applied and nothing else references.
@@ -435,7 +443,7 @@ impl Pipeline {
 
     /// Returns when the next iteration is due if no event arrives. A deadline that has already passed is waiting for a completion, and is
     /// checked again after `patience_ms`.
-    pub fn deadline_ms(&self, now: Now, patience_ms: u64) -> u64 {
+    pub fn deadline_ms(&self, now: ClockReading, patience_ms: u64) -> u64 {
         if self.is_busy() {
             return now.ms + patience_ms;
         }

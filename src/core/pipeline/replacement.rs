@@ -1,27 +1,27 @@
 //! Applies a committed transaction that replaces the whole tree ([`crate::tree::replacement`]).
 //!
-//! A background thread builds the new `State`. Meanwhile clients read the old tree and later batches wait. One batch both closes the old
+//! A background thread builds the new `TreeState`. Meanwhile clients read the old tree and later batches wait. One batch both closes the old
 //! tree's clients and switches the view, so none of them sees the new tree.
 
 use super::Pipeline;
-use super::work::Task;
-use crate::tree::snapshot::BadSnapshot;
-use crate::tree::{State, View};
+use super::work::BackgroundTask;
+use crate::tree::snapshot::SnapshotLoadError;
+use crate::tree::{TreeState, TreeView};
 use falconer_wire::batch::Batch;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
 
 /// The inputs for building the replacement tree.
-pub struct Replacement {
-    view: Arc<View>,
+pub struct TreeReplacement {
+    view: Arc<TreeView>,
     session: i64,
     zxid: Zxid,
     time_ms: i64,
 }
 
-impl Replacement {
-    /// Builds the new `State`, which takes as long as loading a snapshot.
-    pub fn make(self) -> Result<Box<State>, BadSnapshot> {
+impl TreeReplacement {
+    /// Builds the new `TreeState`, which takes as long as loading a snapshot.
+    pub fn make(self) -> Result<Box<TreeState>, SnapshotLoadError> {
         self.view.replacement(self.session, self.zxid, self.time_ms).map(Box::new)
     }
 }
@@ -32,12 +32,12 @@ impl Pipeline {
         let txn = batch.txns().next().expect("a replacement batch has a transaction");
         let (session, zxid, time_ms) = (txn.session.to_native(), txn.zxid.to_native(), txn.time_ms.to_native());
         let view = self.tree.view().clone();
-        self.effects.push_back(super::Effect::Work(Task::Replace(Replacement { view, session, zxid, time_ms })));
+        self.effects.push_back(super::PipelineEffect::Work(BackgroundTask::Replace(TreeReplacement { view, session, zxid, time_ms })));
         self.unapplied.push_back(batch);
     }
 
     /// Handles the result of building the new tree.
-    pub(super) fn replaced(&mut self, made: Result<Box<State>, BadSnapshot>) {
+    pub(super) fn on_replaced(&mut self, made: Result<Box<TreeState>, SnapshotLoadError>) {
         // Empty if a newer snapshot from a peer has arrived in the meantime.
         let Some(batch) = self.unapplied.pop_front() else { return };
         match &made {
@@ -52,6 +52,6 @@ impl Pipeline {
         if !self.unapplied.is_empty() {
             falconer_wire::mark!("committed batches have waited for another tree");
         }
-        self.go_on_behind(committed);
+        self.publish_and_continue(committed);
     }
 }

@@ -1,26 +1,26 @@
 //! A single-threaded standalone server for tests, fuzz targets and benchmarks. It runs the production pipeline and shards, with clients
 //! represented as byte strings. Log writes complete when the caller says so and are not stored. Run the steps one at a time, or all of them
-//! with [`Server::settle`]:
+//! with [`SoloServer::settle`]:
 //!
 //! ```text
 //! receive ── prepare ── publish ── apply ── act
 //! ```
 
-use super::work::{Done, Task};
-use super::{Arrivals, Effect, Now, PeerNews, Pipeline, PipelineConfig, Tiding, Tree};
+use super::work::{BackgroundTask, TaskResult};
+use super::{AppliedTree, ClockReading, PeerEvent, Pipeline, PipelineConfig, PipelineEffect, PipelineInputs, ShardMessage};
 use crate::conn_id::ConnId;
-use crate::handoff::committed::Committed;
+use crate::handoff::committed::CommittedBatch;
 use crate::handoff::message::next_record;
-use crate::log::recovery::Recovered;
+use crate::log::recovery::RecoveredLog;
 use crate::log::snapshot::SnapshotPointer;
-use crate::log::{Journal, LogConfig, OpId};
-use crate::sequencer::{Node, NodeConfig};
-use crate::shard::{Action, Census, Replica, ReplicaConfig};
-use crate::tree::State;
-use crate::zab::Start;
+use crate::log::{Journal, LogConfig, LogWriteId};
+use crate::sequencer::{Sequencer, SequencerConfig};
+use crate::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig};
+use crate::tree::TreeState;
+use crate::zab::ZabStartState;
 use crate::zab::positions::Positions;
-use crate::zk_learners::{Learners, LearnersConfig};
-use falconer_wire::batch::{Batch, Position};
+use crate::zk_learners::{ZkLearners, ZkLearnersConfig};
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::LARGE_STEP_NODES;
 use falconer_wire::record::{ConnectRequest, ConnectResponse};
 use falconer_wire::request::Request;
@@ -30,57 +30,57 @@ use std::sync::Arc;
 /// Wall-clock time at startup.
 const WALL_MS: i64 = 1_000_000;
 
-/// Configuration of a [`Server`].
-pub struct Config {
+/// Configuration of a [`SoloServer`].
+pub struct SoloConfig {
     pub cluster: u128,
     /// The configuration of every shard; `shard` is overwritten for each.
-    pub replica: ReplicaConfig,
-    pub node: NodeConfig,
+    pub replica: ShardConfig,
+    pub node: SequencerConfig,
     /// The initial state.
-    pub state: State,
-    /// Whether to keep all committed batches for [`Server::batches`].
+    pub state: TreeState,
+    /// Whether to keep all committed batches for [`SoloServer::batches`].
     pub keeps_batches: bool,
 }
 
 /// A client connection.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Client {
+pub struct SoloClient {
     pub shard: usize,
     pub conn: ConnId,
 }
 
 /// Records that a shard has submitted and the pipeline has not consumed.
 #[derive(Default)]
-struct Submitted {
+struct SoloSubmitQueue {
     records: Vec<u8>,
     taken: usize,
 }
 
 /// A pipeline and its shards, driven step by step.
-pub struct Server {
+pub struct SoloServer {
     pub pipeline: Pipeline,
-    pub shards: Vec<Replica>,
-    /// Serves ZooKeeper learners on the last core, if enabled by [`Server::expect_learners`].
-    pub learners: Option<Learners>,
-    pub now: Now,
-    submitted: Vec<Submitted>,
+    pub shards: Vec<Shard>,
+    /// Serves ZooKeeper learners on the last core, if enabled by [`SoloServer::expect_learners`].
+    pub learners: Option<ZkLearners>,
+    pub now: ClockReading,
+    submitted: Vec<SoloSubmitQueue>,
     /// The log write in flight.
-    write: Option<OpId>,
+    write: Option<LogWriteId>,
     /// Batches that each shard has yet to apply.
-    published: Vec<VecDeque<Arc<Committed>>>,
+    published: Vec<VecDeque<Arc<CommittedBatch>>>,
     batches: Option<Vec<Arc<Batch>>>,
-    received: HashMap<Client, Vec<u8>>,
-    paused: HashSet<Client>,
-    closed: HashSet<Client>,
+    received: HashMap<SoloClient, Vec<u8>>,
+    paused: HashSet<SoloClient>,
+    closed: HashSet<SoloClient>,
     /// Clients that do not read.
-    deaf: HashSet<Client>,
+    not_reading: HashSet<SoloClient>,
     /// Kerberos tokens for the caller to verify, in order.
-    pub tokens: VecDeque<(Client, Vec<u8>)>,
+    pub tokens: VecDeque<(SoloClient, Vec<u8>)>,
     /// Background tasks queued while background work is suspended.
-    stalled: Option<Vec<Task>>,
+    stalled: Option<Vec<BackgroundTask>>,
 }
 
-impl Submitted {
+impl SoloSubmitQueue {
     fn add(&mut self, records: &mut Vec<u8>) {
         if self.is_empty() {
             self.records.clear();
@@ -97,8 +97,8 @@ impl Submitted {
 }
 
 /// There are no other servers.
-impl Arrivals for &mut [Submitted] {
-    fn next_news(&mut self) -> Option<PeerNews> {
+impl PipelineInputs for &mut [SoloSubmitQueue] {
+    fn next_news(&mut self) -> Option<PeerEvent> {
         None
     }
 
@@ -107,12 +107,12 @@ impl Arrivals for &mut [Submitted] {
     }
 
     fn peek(&self, shard: usize, max: usize, mut see: impl FnMut(&[u8])) {
-        let Submitted { records, taken } = &self[shard];
+        let SoloSubmitQueue { records, taken } = &self[shard];
         std::iter::successors(next_record(&records[*taken..]), |(_, rest)| next_record(rest)).take(max).for_each(|(record, _)| see(record));
     }
 
     fn requests(&mut self, shard: usize, max: usize, mut take: impl FnMut(&[u8]) -> bool) {
-        let Submitted { records, taken } = &mut self[shard];
+        let SoloSubmitQueue { records, taken } = &mut self[shard];
         for _ in 0..max {
             let Some((record, rest)) = next_record(&records[*taken..]) else { return };
             *taken = records.len() - rest.len();
@@ -124,56 +124,61 @@ impl Arrivals for &mut [Submitted] {
 }
 
 /// Runs a task against a disk that accepts every write and stores nothing.
-fn forget(task: Task) -> Done {
+fn run_without_disk(task: BackgroundTask) -> TaskResult {
     match task {
-        Task::Job(_) => Done::Job(Ok(())),
-        Task::Snapshot(cut) => Done::SnapshotWritten(Ok(SnapshotPointer { position: cut.position, bytes: 0, digest: 0 })),
-        Task::Check(check) => check.run(),
-        Task::Apply(step) => Done::Applied(step.apply()),
-        Task::Replace(replacement) => Done::Replaced(replacement.make()),
+        BackgroundTask::Job(_) => TaskResult::Job(Ok(())),
+        BackgroundTask::Snapshot(cut) => TaskResult::SnapshotWritten(Ok(SnapshotPointer { position: cut.position, bytes: 0, digest: 0 })),
+        BackgroundTask::Check(check) => check.run(),
+        BackgroundTask::Apply(step) => TaskResult::Applied(step.apply()),
+        BackgroundTask::Replace(replacement) => TaskResult::Replaced(replacement.make()),
         _ => unreachable!("a standalone server has no peers"),
     }
 }
 
-impl Server {
-    pub fn start(config: Config) -> Server {
-        let Config { cluster, replica, node, mut state, keeps_batches } = config;
+impl SoloServer {
+    pub fn start(config: SoloConfig) -> SoloServer {
+        let SoloConfig { cluster, replica, node, mut state, keeps_batches } = config;
         let view = state.publish();
         let shards: Vec<_> =
-            (0..node.shards).map(|k| Replica::new(ReplicaConfig { shard: k as u16, ..replica.clone() }, view.clone())).collect();
-        let tail = Position { zxid: state.applied(), chain: 0 };
-        let found = Recovered::nothing(cluster, replica.server, tail);
-        let start = Start { promise: found.promise(), positions: Positions::new([tail]), committed: tail.zxid, ..Start::fresh(cluster) };
+            (0..node.shards).map(|k| Shard::new(ShardConfig { shard: k as u16, ..replica.clone() }, view.clone())).collect();
+        let tail = LogPosition { zxid: state.applied(), chain: 0 };
+        let found = RecoveredLog::nothing(cluster, replica.server, tail);
+        let start = ZabStartState {
+            promise: found.promise(),
+            positions: Positions::new([tail]),
+            committed: tail.zxid,
+            ..ZabStartState::fresh(cluster)
+        };
         let (cores, large_step_nodes) = (shards.len(), Some(LARGE_STEP_NODES));
         let pipeline =
             PipelineConfig { boot: node.boot, server: replica.server, cores, alone: true, tick_ms: 1, hash_seed: 0, large_step_nodes };
         let journal = Journal::new(&found, LogConfig::default(), 0);
-        let mut server = Server {
-            pipeline: Pipeline::new(pipeline, Tree::new(state, tail), Node::new(node, start, 0), journal),
-            submitted: shards.iter().map(|_| Submitted::default()).collect(),
+        let mut server = SoloServer {
+            pipeline: Pipeline::new(pipeline, AppliedTree::new(state, tail), Sequencer::new(node, start, 0), journal),
+            submitted: shards.iter().map(|_| SoloSubmitQueue::default()).collect(),
             published: vec![VecDeque::new(); cores],
             shards,
             learners: None,
-            now: Now { ms: 0, us: 0, wall_ms: WALL_MS },
+            now: ClockReading { ms: 0, us: 0, wall_ms: WALL_MS },
             write: None,
             batches: keeps_batches.then(Vec::new),
             received: HashMap::new(),
             paused: HashSet::new(),
             closed: HashSet::new(),
-            deaf: HashSet::new(),
+            not_reading: HashSet::new(),
             tokens: VecDeque::new(),
             stalled: None,
         };
         server.pipeline.begin(server.now);
-        server.carry_out();
+        server.execute_effects();
         server.settle();
         server
     }
 
     /// Accepts ZooKeeper learners on the last core, which must have no clients.
-    pub fn expect_learners(&mut self, config: LearnersConfig) {
+    pub fn expect_learners(&mut self, config: ZkLearnersConfig) {
         let last = self.shards.last().expect("a server has at least one shard");
-        self.learners = Some(Learners::new(config, last.state().clone()));
+        self.learners = Some(ZkLearners::new(config, last.state().clone()));
     }
 
     /// Returns all committed batches if `keeps_batches` is set.
@@ -184,14 +189,14 @@ impl Server {
     // ---- clients
 
     /// Opens a connection. A session created on it gets `entropy` as its password.
-    pub fn accept(&mut self, shard: usize, entropy: [u8; 16]) -> Client {
+    pub fn accept(&mut self, shard: usize, entropy: [u8; 16]) -> SoloClient {
         let peer = "127.0.0.1:5000".parse().expect("an address");
-        let conn = self.shards[shard].accept(peer, Census::default(), entropy).expect("no limit is reached");
-        Client { shard, conn }
+        let conn = self.shards[shard].accept(peer, ConnectionCounts::default(), entropy).expect("no limit is reached");
+        SoloClient { shard, conn }
     }
 
     /// Creates a session (if `session` is 0) or resumes one. Returns its id, or 0 if the handshake is rejected.
-    pub fn shake_hands(&mut self, client: Client, session: i64, password: &[u8; 16], timeout_ms: i32) -> i64 {
+    pub fn shake_hands(&mut self, client: SoloClient, session: i64, password: &[u8; 16], timeout_ms: i32) -> i64 {
         let mut frame = Vec::new();
         ConnectRequest { protocol_version: 0, last_zxid_seen: 0, timeout_ms, session, password, read_only: Some(false) }.encode(&mut frame);
         self.receive(client, &frame);
@@ -201,42 +206,42 @@ impl Server {
     }
 
     /// Delivers bytes from a client. They are dropped if the connection is paused or closed.
-    pub fn receive(&mut self, client: Client, bytes: &[u8]) {
+    pub fn receive(&mut self, client: SoloClient, bytes: &[u8]) {
         if !self.paused.contains(&client) && !self.is_closed(client) {
             self.shards[client.shard].receive(client.conn, bytes);
         }
     }
 
-    pub fn send(&mut self, client: Client, xid: i32, request: &Request<'_>) {
+    pub fn send(&mut self, client: SoloClient, xid: i32, request: &Request<'_>) {
         let mut frame = Vec::new();
         request.encode_frame(xid, &mut frame);
         self.receive(client, &frame);
     }
 
     /// Takes the bytes sent to the client since the last call.
-    pub fn take_received(&mut self, client: Client) -> Vec<u8> {
+    pub fn take_received(&mut self, client: SoloClient) -> Vec<u8> {
         self.received.remove(&client).unwrap_or_default()
     }
 
     /// Sets whether the client reads its output.
-    pub fn listen(&mut self, client: Client, listens: bool) {
+    pub fn listen(&mut self, client: SoloClient, listens: bool) {
         if !listens {
-            self.deaf.insert(client);
-        } else if self.deaf.remove(&client) && !self.is_closed(client) {
+            self.not_reading.insert(client);
+        } else if self.not_reading.remove(&client) && !self.is_closed(client) {
             let bytes = self.shards[client.shard].take_output(client.conn);
             self.shards[client.shard].sent(client.conn, bytes);
         }
     }
 
     /// Closes the client's end of the connection.
-    pub fn hang_up(&mut self, client: Client) {
+    pub fn hang_up(&mut self, client: SoloClient) {
         if self.closed.insert(client) {
             self.shards[client.shard].closed(client.conn);
         }
-        self.deaf.remove(&client);
+        self.not_reading.remove(&client);
     }
 
-    pub fn is_closed(&self, client: Client) -> bool {
+    pub fn is_closed(&self, client: SoloClient) -> bool {
         self.closed.contains(&client)
     }
 
@@ -253,12 +258,12 @@ impl Server {
         self.turn();
     }
 
-    /// Runs a pipeline iteration, and another whenever the `State` returns from a background task.
+    /// Runs a pipeline iteration, and another whenever the `TreeState` returns from a background task.
     fn turn(&mut self) {
         loop {
             self.pipeline.turn(&mut &mut self.submitted[..], self.now);
             let was_busy = self.pipeline.is_busy();
-            self.carry_out();
+            self.execute_effects();
             if !was_busy || self.pipeline.is_busy() {
                 return;
             }
@@ -270,14 +275,14 @@ impl Server {
         let had_write = self.write.is_some();
         while let Some(op) = self.write.take() {
             self.pipeline.written(op, Ok(()), self.now);
-            self.carry_out();
+            self.execute_effects();
             self.turn();
         }
         had_write
     }
 
     /// Returns the batches that the shard has yet to apply.
-    pub fn published(&self, shard: usize) -> impl Iterator<Item = &Arc<Committed>> {
+    pub fn published(&self, shard: usize) -> impl Iterator<Item = &Arc<CommittedBatch>> {
         self.published[shard].iter()
     }
 
@@ -303,7 +308,7 @@ impl Server {
         for shard in 0..self.shards.len() {
             while let Some(action) = self.shards[shard].next_action() {
                 acted = true;
-                self.see_to(shard, action);
+                self.perform_action(shard, action);
             }
             acted |= self.shards[shard].has_arrears();
             self.shards[shard].resume();
@@ -325,7 +330,7 @@ impl Server {
             self.prepare();
             let moved = self.commit() | self.act();
             let asks_more = self.learners.as_mut().is_some_and(|learners| !learners.submits().is_empty());
-            let takes_more = !self.pipeline.is_busy() && !self.submitted.iter().all(Submitted::is_empty);
+            let takes_more = !self.pipeline.is_busy() && !self.submitted.iter().all(SoloSubmitQueue::is_empty);
             if !moved && !asks_more && !takes_more && self.pipeline.node().serves() {
                 return;
             }
@@ -333,16 +338,16 @@ impl Server {
     }
 
     /// Suspends background work while `meanwhile` runs, then runs until idle.
-    pub fn without_background(&mut self, meanwhile: impl FnOnce(&mut Server)) {
+    pub fn without_background(&mut self, meanwhile: impl FnOnce(&mut SoloServer)) {
         self.stalled = Some(Vec::new());
         meanwhile(self);
-        self.stalled.take().into_iter().flatten().for_each(|task| self.pipeline.done(forget(task), self.now));
+        self.stalled.take().into_iter().flatten().for_each(|task| self.pipeline.done(run_without_disk(task), self.now));
         self.settle();
     }
 
     /// Advances the clock and ticks the shards. The pipeline sees the new time in its next iteration.
     pub fn pass(&mut self, ms: u64) {
-        self.now = Now { ms: self.now.ms + ms, us: self.now.us + ms * 1000, wall_ms: self.now.wall_ms + ms as i64 };
+        self.now = ClockReading { ms: self.now.ms + ms, us: self.now.us + ms * 1000, wall_ms: self.now.wall_ms + ms as i64 };
         for shard in &mut self.shards {
             shard.begin_turn(self.now.us);
             shard.tick();
@@ -359,49 +364,49 @@ impl Server {
         self.settle();
     }
 
-    fn see_to(&mut self, shard: usize, action: Action) {
-        let client = |conn| Client { shard, conn };
+    fn perform_action(&mut self, shard: usize, action: ShardAction) {
+        let client = |conn| SoloClient { shard, conn };
         match action {
-            Action::Flush(conn) if self.deaf.contains(&client(conn)) => {}
-            Action::Flush(conn) => {
+            ShardAction::Flush(conn) if self.not_reading.contains(&client(conn)) => {}
+            ShardAction::Flush(conn) => {
                 let bytes = self.shards[shard].take_output(conn);
                 self.received.entry(client(conn)).or_default().extend_from_slice(&bytes);
                 self.shards[shard].sent(conn, bytes);
             }
-            Action::Close(conn) => {
+            ShardAction::Close(conn) => {
                 let bytes = self.shards[shard].take_last_output(conn);
                 self.received.entry(client(conn)).or_default().extend_from_slice(&bytes);
                 self.hang_up(client(conn));
             }
-            Action::Kerberos(conn) => self.tokens.push_back((client(conn), self.shards[shard].kerberos_token(conn))),
-            Action::FourLetter(conn, ..) => self.shards[shard].four_letter_answer(conn, "imok".into()),
-            Action::Pause(conn) => {
+            ShardAction::Kerberos(conn) => self.tokens.push_back((client(conn), self.shards[shard].kerberos_token(conn))),
+            ShardAction::FourLetter(conn, ..) => self.shards[shard].four_letter_answer(conn, "imok".into()),
+            ShardAction::Pause(conn) => {
                 self.paused.insert(client(conn));
             }
-            Action::Resume(conn) => {
+            ShardAction::Resume(conn) => {
                 self.paused.remove(&client(conn));
             }
         }
     }
 
     /// Executes the pipeline's effects and delivers its shard messages.
-    fn carry_out(&mut self) {
+    fn execute_effects(&mut self) {
         while let Some(effect) = self.pipeline.next_effect() {
             match effect {
-                Effect::Write { op, .. } => self.write = Some(op),
-                Effect::Work(task) if let Some(stalled) = &mut self.stalled => stalled.push(task),
-                Effect::Work(task) => self.pipeline.done(forget(task), self.now),
-                Effect::Members(_) => {}
+                PipelineEffect::Write { op, .. } => self.write = Some(op),
+                PipelineEffect::Work(task) if let Some(stalled) = &mut self.stalled => stalled.push(task),
+                PipelineEffect::Work(task) => self.pipeline.done(run_without_disk(task), self.now),
+                PipelineEffect::Members(_) => {}
                 _ => unreachable!("a standalone server has no peers, and this disk never fails"),
             }
         }
         while let Some(tiding) = self.pipeline.tiding() {
             match tiding {
-                Tiding::Answer { shard, message } => match &mut self.learners {
+                ShardMessage::Answer { shard, message } => match &mut self.learners {
                     Some(learners) if usize::from(*shard) + 1 == self.shards.len() => learners.down(*message),
                     _ => self.shards[usize::from(*shard)].down(*message),
                 },
-                Tiding::Batch(committed) => {
+                ShardMessage::Batch(committed) => {
                     self.published.iter_mut().for_each(|waiting| waiting.push_back(committed.clone()));
                     self.batches.iter_mut().for_each(|batches| batches.extend(committed.batch().cloned()));
                 }

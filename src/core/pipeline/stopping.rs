@@ -9,16 +9,16 @@
 //! ```
 //! Both waits have a timeout, because requests may never complete without a leader.
 
-use super::{Effect, Now, Order, Pipeline};
-use crate::zab::Standing;
+use super::{ClockReading, CoreControl, Pipeline, PipelineEffect};
+use crate::zab::RoleStatus;
 
 /// Maximum time after the stop for completing client requests. Long enough for an election and the requests queued behind it.
 pub const ANSWERS_MS: u64 = 2000;
 /// The part of that time allowed for a leadership transfer. It is short because the other servers may be stopping too.
-const HAND_OVER_MS: u64 = 100;
+const LEADER_TRANSFER_MS: u64 = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Stage {
+pub(super) enum ShutdownStage {
     Running,
     HandingOver { stopped_ms: u64 },
     Answering { stopped_ms: u64, cores_left: usize },
@@ -26,34 +26,36 @@ pub(super) enum Stage {
 }
 
 impl Pipeline {
-    /// Begins shutdown. The cores will receive [`Order::Leave`].
-    pub fn stop(&mut self, now: Now) {
+    /// Begins shutdown. The cores will receive [`CoreControl::Leave`].
+    pub fn stop(&mut self, now: ClockReading) {
         if self.node.make_way() {
-            self.stage = Stage::HandingOver { stopped_ms: now.ms };
+            self.stage = ShutdownStage::HandingOver { stopped_ms: now.ms };
         } else {
             self.dismiss_clients(now.ms);
         }
     }
 
     fn dismiss_clients(&mut self, stopped_ms: u64) {
-        self.stage = Stage::Answering { stopped_ms, cores_left: self.config.cores };
-        self.effects.push_back(Effect::TellAll(Order::Leave));
+        self.stage = ShutdownStage::Answering { stopped_ms, cores_left: self.config.cores };
+        self.effects.push_back(PipelineEffect::TellAll(CoreControl::Leave));
     }
 
     /// Reports that a core has completed all requests and closed its connections.
-    pub fn answered(&mut self, now: Now) {
-        if let Stage::Answering { cores_left, .. } = &mut self.stage {
+    pub fn answered(&mut self, now: ClockReading) {
+        if let ShutdownStage::Answering { cores_left, .. } = &mut self.stage {
             *cores_left -= 1;
         }
-        self.go_on_stopping(now);
+        self.advance_shutdown(now);
     }
 
-    pub(super) fn go_on_stopping(&mut self, now: Now) {
-        let follows = || matches!(self.node.standing(), Standing::Following { serving: true, .. });
+    pub(super) fn advance_shutdown(&mut self, now: ClockReading) {
+        let follows = || matches!(self.node.standing(), RoleStatus::Following { serving: true, .. });
         match self.stage {
-            Stage::HandingOver { stopped_ms } if follows() || now.ms >= stopped_ms + HAND_OVER_MS => self.dismiss_clients(stopped_ms),
-            Stage::Answering { stopped_ms, cores_left } if cores_left == 0 || now.ms >= stopped_ms + ANSWERS_MS => {
-                self.stage = Stage::Leaving;
+            ShutdownStage::HandingOver { stopped_ms } if follows() || now.ms >= stopped_ms + LEADER_TRANSFER_MS => {
+                self.dismiss_clients(stopped_ms)
+            }
+            ShutdownStage::Answering { stopped_ms, cores_left } if cores_left == 0 || now.ms >= stopped_ms + ANSWERS_MS => {
+                self.stage = ShutdownStage::Leaving;
                 self.node.leave();
             }
             _ => {}
@@ -65,6 +67,11 @@ impl Pipeline {
     pub fn is_settled(&self) -> bool {
         let written = self.journal.ready() && self.journal.durable() == self.journal.appended() && self.journal.is_written_down();
         let quiet = self.journal.deadline_ms().is_none() || self.journal.space_low();
-        self.stage == Stage::Leaving && written && quiet && self.node.has_left() && self.tidings.is_empty() && !self.is_busy()
+        self.stage == ShutdownStage::Leaving
+            && written
+            && quiet
+            && self.node.has_left()
+            && self.shard_messages.is_empty()
+            && !self.is_busy()
     }
 }

@@ -3,16 +3,16 @@
 mod limits;
 mod quota;
 
-use crate::pipeline::solo::{Client, Config, Server};
+use crate::pipeline::solo::{SoloClient, SoloConfig, SoloServer};
 use crate::prepare::PrepareConfig;
-use crate::sequencer::{LocalConfig, MembersConfig, NodeConfig, ReapConfig};
-use crate::shard::{Action, Census, Replica, ReplicaConfig};
-use crate::tree::State;
+use crate::sequencer::{LocalSessionConfig, MembersConfig, ReapConfig, SequencerConfig};
+use crate::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig};
+use crate::tree::TreeState;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::jute::Reader;
+use falconer_wire::jute::JuteReader;
 use falconer_wire::record::{ConnectRequest, ConnectResponse, Stat};
-use falconer_wire::request::{Create, MultiOps, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, MultiOps, OPEN_ACL, Request};
 use falconer_wire::response::ReplyHeader;
 
 mod agreement;
@@ -35,79 +35,80 @@ mod shares;
 mod traps;
 
 /// A decoded frame: header and record.
-type Frame = (ReplyHeader, Vec<u8>);
+type DecodedReply = (ReplyHeader, Vec<u8>);
 
 /// Settings that a test can override.
-struct Setup {
-    replica: ReplicaConfig,
+struct ScenarioSetup {
+    replica: ShardConfig,
     prepare: PrepareConfig,
     members: MembersConfig,
-    local: LocalConfig,
+    local: LocalSessionConfig,
     reap: ReapConfig,
     /// The initial state.
-    state: fn() -> State,
+    state: fn() -> TreeState,
     /// Transactions per epoch.
     counter_max: u32,
     tree_bytes_max: usize,
 }
 
-impl Default for Setup {
-    fn default() -> Setup {
+impl Default for ScenarioSetup {
+    fn default() -> ScenarioSetup {
         let word_argument = |word, _: &[u8]| (word == *b"ruok").then_some(0);
-        Setup {
-            replica: ReplicaConfig { connections_per_address_max: 3, word_argument, ..ReplicaConfig::default() },
+        ScenarioSetup {
+            replica: ShardConfig { connections_per_address_max: 3, word_argument, ..ShardConfig::default() },
             prepare: PrepareConfig { extended_types_enabled: true, enforce_quota: true, ..PrepareConfig::default() },
             members: MembersConfig::default(),
-            local: LocalConfig::default(),
+            local: LocalSessionConfig::default(),
             reap: ReapConfig { interval_ms: 1000, ..ReapConfig::default() },
-            state: || State::new(false),
+            state: || TreeState::new(false),
             counter_max: u32::MAX / 2,
             tree_bytes_max: usize::MAX,
         }
     }
 }
 
-impl Server {
-    fn new() -> Server {
-        Server::with(Setup::default())
+impl SoloServer {
+    fn new() -> SoloServer {
+        SoloServer::with(ScenarioSetup::default())
     }
 
-    fn with(setup: Setup) -> Server {
-        let Setup { mut replica, mut prepare, members, local, reap, state, counter_max, tree_bytes_max } = setup;
+    fn with(setup: ScenarioSetup) -> SoloServer {
+        let ScenarioSetup { mut replica, mut prepare, members, local, reap, state, counter_max, tree_bytes_max } = setup;
         replica.auth.digest_enabled = true;
         prepare.auth = replica.auth.clone();
         prepare.lists_members = members.configured.is_some();
-        let node = NodeConfig { prepare, members, local, reap, counter_max, tree_bytes_max, ..NodeConfig::alone(replica.server, 2) };
-        Server::start(Config { cluster: 1, replica, node, state: state(), keeps_batches: true })
+        let node =
+            SequencerConfig { prepare, members, local, reap, counter_max, tree_bytes_max, ..SequencerConfig::alone(replica.server, 2) };
+        SoloServer::start(SoloConfig { cluster: 1, replica, node, state: state(), keeps_batches: true })
     }
 
-    fn open(&mut self, shard: usize) -> Client {
+    fn open(&mut self, shard: usize) -> SoloClient {
         self.accept(shard, [shard as u8 + 1; 16])
     }
 
-    fn connect(&mut self, shard: usize, session: i64, password: [u8; 16]) -> (Client, i64) {
+    fn connect(&mut self, shard: usize, session: i64, password: [u8; 16]) -> (SoloClient, i64) {
         let client = self.open(shard);
         let session = self.shake_hands(client, session, &password, 5000);
         (client, session)
     }
 
-    fn session(&mut self, shard: usize) -> Client {
+    fn session(&mut self, shard: usize) -> SoloClient {
         self.connect(shard, 0, [0; 16]).0
     }
 
-    fn frames(&mut self, client: Client) -> Vec<Frame> {
+    fn frames(&mut self, client: SoloClient) -> Vec<DecodedReply> {
         let bytes = self.take_received(client);
         let (mut rest, mut frames) = (&bytes[..], Vec::new());
         while let Some((len, tail)) = rest.split_first_chunk::<4>() {
             let (frame, tail) = tail.split_at(u32::from_be_bytes(*len) as usize);
-            let mut reader = Reader::new(frame);
+            let mut reader = JuteReader::new(frame);
             frames.push((ReplyHeader::decode(&mut reader).unwrap(), reader.rest().to_vec()));
             rest = tail;
         }
         frames
     }
 
-    fn call(&mut self, client: Client, request: &Request<'_>) -> Frame {
+    fn call(&mut self, client: SoloClient, request: &Request<'_>) -> DecodedReply {
         self.send(client, 1, request);
         self.settle();
         let mut frames = self.frames(client);
@@ -116,7 +117,7 @@ impl Server {
     }
 
     /// Advances time until the request has completed and the pause after it is over.
-    fn large_step(&mut self, client: Client, request: &Request<'_>) -> Frame {
+    fn large_step(&mut self, client: SoloClient, request: &Request<'_>) -> DecodedReply {
         self.send(client, 1, request);
         let reply = (0..100).find_map(|_| {
             self.settle();
@@ -127,7 +128,7 @@ impl Server {
         reply.expect("the request completes")
     }
 
-    fn err(&mut self, client: Client, request: &Request<'_>) -> Code {
+    fn err(&mut self, client: SoloClient, request: &Request<'_>) -> Code {
         self.call(client, request).0.err
     }
 }
@@ -137,7 +138,7 @@ fn create(path: &str) -> Request<'_> {
 }
 
 fn create_as(path: &str, mode: CreateMode) -> Request<'_> {
-    Request::Create(Create { path: path.into(), data: Some(b"d"), acl: OPEN_ACL, mode })
+    Request::Create(CreateRequest { path: path.into(), data: Some(b"d"), acl: OPEN_ACL, mode })
 }
 
 fn get(path: &str, watch: bool) -> Request<'_> {
@@ -154,18 +155,18 @@ fn delete(path: &str) -> Request<'_> {
 
 #[test]
 fn a_write_is_seen_by_every_shard_once_it_is_answered() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     let (header, body) = server.call(one, &create("/a"));
-    assert_eq!((header.err, Reader::new(&body).utf8()), (Code::OK, Ok("/a")));
+    assert_eq!((header.err, JuteReader::new(&body).utf8()), (Code::OK, Ok("/a")));
     let (header, body) = server.call(two, &get("/a", false));
-    assert_eq!((header.err, Reader::new(&body).buffer()), (Code::OK, Ok(Some(&b"d"[..]))));
+    assert_eq!((header.err, JuteReader::new(&body).buffer()), (Code::OK, Ok(Some(&b"d"[..]))));
     assert_eq!(server.err(two, &create("/a")), Code::NODE_EXISTS);
 }
 
 #[test]
 fn reads_wait_for_the_sessions_own_writes_and_nobody_elses() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
     for (xid, request) in [(10, create("/a")), (11, get("/a", false)), (12, set("/a", 0)), (13, Request::Ping), (14, get("/a", false))] {
         server.send(one, xid, &request);
@@ -178,26 +179,26 @@ fn reads_wait_for_the_sessions_own_writes_and_nobody_elses() {
     let frames = server.frames(one);
     assert_eq!(frames.iter().map(|f| (f.0.xid, f.0.err)).collect::<Vec<_>>(), [10, 11, 12, -2, 14].map(|xid| (xid, Code::OK)));
     assert!(frames.windows(2).all(|w| w[0].0.zxid <= w[1].0.zxid), "zxids never go back");
-    assert_eq!(Reader::new(&frames[4].1).buffer(), Ok(Some(&b"new"[..])));
+    assert_eq!(JuteReader::new(&frames[4].1).buffer(), Ok(Some(&b"new"[..])));
 }
 
 #[test]
 fn sequential_names_and_stats_count_creations() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create("/q"));
     server.call(one, &create("/q/x"));
     let (_, body) = server.call(one, &create_as("/q/n-", CreateMode::PersistentSequential));
-    assert_eq!(Reader::new(&body).utf8(), Ok("/q/n-0000000001"));
+    assert_eq!(JuteReader::new(&body).utf8(), Ok("/q/n-0000000001"));
     server.call(one, &delete("/q/x"));
     let (_, body) = server.call(one, &Request::Exists { path: "/q".into(), watch: false });
-    let stat = Stat::decode(&mut Reader::new(&body)).unwrap();
+    let stat = Stat::decode(&mut JuteReader::new(&body)).unwrap();
     assert_eq!((stat.cversion, stat.num_children, stat.data_length), (3, 1, 1));
 }
 
 #[test]
 fn refusals_come_in_zookeepers_order() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create_as("/e", CreateMode::Ephemeral));
     for (request, expected) in [
@@ -223,7 +224,7 @@ fn refusals_come_in_zookeepers_order() {
 
 #[test]
 fn events_come_before_the_reply_that_shows_the_change() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     assert_eq!(server.err(two, &Request::Exists { path: "/w".into(), watch: true }), Code::NO_NODE);
     server.send(one, 5, &create("/w"));
@@ -233,13 +234,13 @@ fn events_come_before_the_reply_that_shows_the_change() {
     server.send(two, 7, &set("/w", -1));
     server.settle();
     let frames = server.frames(two);
-    let kinds: Vec<(i32, i32)> = frames.iter().map(|f| (f.0.xid, Reader::new(&f.1).i32().unwrap())).collect();
+    let kinds: Vec<(i32, i32)> = frames.iter().map(|f| (f.0.xid, JuteReader::new(&f.1).i32().unwrap())).collect();
     assert_eq!((kinds[0], kinds[1].0, kinds[2], kinds[3].0), ((-1, 1), 6, (-1, 3), 7));
 }
 
 #[test]
 fn a_multi_is_all_or_nothing() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let raw = MultiOps::encode_ops(&[
         create("/m"),
@@ -251,7 +252,7 @@ fn a_multi_is_all_or_nothing() {
     assert_eq!(server.err(one, &get("/m/s-0000000001", false)), Code::OK);
     let raw = MultiOps::encode_ops(&[create("/n"), set("/m", 9), delete("/m/s-0000000001")]);
     let (header, body) = server.call(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
-    let mut reader = Reader::new(&body);
+    let mut reader = JuteReader::new(&body);
     let codes: Vec<Code> = (0..3).map(|_| (reader.i32(), reader.bool(), reader.i32(), Code(reader.i32().unwrap())).3).collect();
     assert_eq!((header.err, codes), (Code::OK, vec![Code::OK, Code::BAD_VERSION, Code::RUNTIME_INCONSISTENCY]));
     assert_eq!(server.err(one, &create("/n")), Code::OK);
@@ -259,7 +260,7 @@ fn a_multi_is_all_or_nothing() {
 
 #[test]
 fn silence_ends_a_session_and_its_ephemerals() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     server.call(one, &create_as("/mine", CreateMode::Ephemeral));
     server.call(two, &get("/mine", true));
@@ -277,7 +278,7 @@ fn silence_ends_a_session_and_its_ephemerals() {
 
 #[test]
 fn a_session_moves_and_its_old_connection_closes() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, session) = server.connect(0, 0, [0; 16]);
     server.call(one, &create_as("/mine", CreateMode::Ephemeral));
     let (stranger, refused) = server.connect(1, session, [9; 16]);
@@ -295,7 +296,7 @@ fn a_session_moves_and_its_old_connection_closes() {
 
 #[test]
 fn a_deleted_parent_is_seen_through_a_closing_session() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
     server.call(two, &create("/p"));
     server.call(one, &create_as("/p/e", CreateMode::Ephemeral));
@@ -307,9 +308,9 @@ fn a_deleted_parent_is_seen_through_a_closing_session() {
 
 #[test]
 fn containers_and_ttl_nodes_go_when_they_are_due() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
-    let record = |path: &'static str, mode| Create { path: path.into(), data: None, acl: OPEN_ACL, mode };
+    let record = |path: &'static str, mode| CreateRequest { path: path.into(), data: None, acl: OPEN_ACL, mode };
     server.call(one, &Request::CreateContainer(record("/c", CreateMode::Container)));
     server.call(one, &Request::CreateTtl(record("/t", CreateMode::Ttl), 1500));
     server.call(one, &create("/c/x"));
@@ -324,7 +325,7 @@ fn containers_and_ttl_nodes_go_when_they_are_due() {
 
 #[test]
 fn bad_input_hurts_only_its_sender() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (good, bad) = (server.session(0), server.session(0));
     let short = [0, 0, 0, 10, 0, 0, 0, 9, 0, 0, 0, 1, 0, 0];
     server.shards[0].receive(bad.conn, &short);
@@ -342,7 +343,7 @@ fn bad_input_hurts_only_its_sender() {
 
 #[test]
 fn a_four_letter_word_is_answered_and_closed() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let client = server.open(1);
     server.shards[1].receive(client.conn, b"ruok\n");
     server.settle();

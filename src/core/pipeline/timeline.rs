@@ -11,14 +11,14 @@ const BATCHES_MAX: usize = 8192;
 
 /// Tracks batches from ordering to commit.
 #[derive(Default)]
-pub struct Timeline {
+pub struct BatchTimeline {
     /// Start time of the log write in flight.
     writing_us: Option<u64>,
     log: Log,
-    under_way: VecDeque<BatchTimes>,
+    in_flight: VecDeque<BatchTimes>,
 }
 
-impl Timeline {
+impl BatchTimeline {
     pub fn write_begins(&mut self, now_us: u64) {
         self.writing_us = Some(now_us);
     }
@@ -38,13 +38,13 @@ impl Timeline {
     }
 
     fn begin(&mut self, zxid: Zxid, now_us: u64) {
-        if self.under_way.len() < BATCHES_MAX {
-            self.under_way.push_back(BatchTimes { zxid, ordered_us: now_us, ..BatchTimes::default() });
+        if self.in_flight.len() < BATCHES_MAX {
+            self.in_flight.push_back(BatchTimes { zxid, ordered_us: now_us, ..BatchTimes::default() });
         }
     }
 
     pub fn durable(&mut self, zxid: Zxid, now_us: u64) {
-        let fresh = self.under_way.iter_mut().rev().skip_while(|batch| batch.zxid > zxid).take_while(|batch| batch.durable_us == 0);
+        let fresh = self.in_flight.iter_mut().rev().skip_while(|batch| batch.zxid > zxid).take_while(|batch| batch.durable_us == 0);
         fresh.for_each(|batch| batch.durable_us = now_us);
     }
 
@@ -56,7 +56,7 @@ impl Timeline {
 
     fn end(&mut self, zxid: Zxid, now_us: u64) -> Option<BatchTimes> {
         let mut last = None;
-        while let Some(mut batch) = self.under_way.pop_front_if(|batch| batch.zxid <= zxid) {
+        while let Some(mut batch) = self.in_flight.pop_front_if(|batch| batch.zxid <= zxid) {
             batch.committed_us = now_us;
             // A quorum of other servers may have been faster than the local disk.
             if batch.durable_us > 0 {
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn each_batch_has_its_times() {
-        let mut timeline = Timeline::default();
+        let mut timeline = BatchTimeline::default();
         timeline.write_begins(10);
         [(1, 10), (5, 11), (9, 30)].into_iter().for_each(|(zxid, now_us)| timeline.begin(Zxid(zxid), now_us));
         timeline.write_ended(50);

@@ -1,9 +1,9 @@
-//! The server's single `State`. It is only ever exposed at a batch boundary.
+//! The server's single `TreeState`. It is only ever exposed at a batch boundary.
 
-use crate::handoff::committed::Committed;
-use crate::tree::snapshot::BadSnapshot;
-use crate::tree::{State, View};
-use falconer_wire::batch::{Batch, Position};
+use crate::handoff::committed::CommittedBatch;
+use crate::tree::snapshot::SnapshotLoadError;
+use crate::tree::{TreeState, TreeView};
+use falconer_wire::batch::{Batch, LogPosition};
 use std::sync::Arc;
 
 /// Parts of the tree compacted with each batch: about 10 us.
@@ -11,38 +11,38 @@ const PARTS_PER_BATCH: usize = 2;
 /// Parts compacted at each tick: less than a millisecond.
 const PARTS_PER_TICK: usize = 64;
 
-/// The `State`, its published view and its log position.
-pub struct Tree {
+/// The `TreeState`, its published view and its log position.
+pub struct AppliedTree {
     /// `None` while lent to a background thread.
-    state: Option<Box<State>>,
-    /// [`State::memory_bytes`] at the time the state was lent.
+    state: Option<Box<TreeState>>,
+    /// [`TreeState::memory_bytes`] at the time the state was lent.
     lent_bytes: usize,
     /// The view that the shards use once they have applied the last batch.
-    view: Arc<View>,
-    position: Position,
+    view: Arc<TreeView>,
+    position: LogPosition,
 }
 
-impl Tree {
-    pub fn new(mut state: State, position: Position) -> Tree {
+impl AppliedTree {
+    pub fn new(mut state: TreeState, position: LogPosition) -> AppliedTree {
         assert_eq!(state.applied(), position.zxid, "the state is at the given log position");
-        Tree { view: state.publish(), state: Some(Box::new(state)), lent_bytes: 0, position }
+        AppliedTree { view: state.publish(), state: Some(Box::new(state)), lent_bytes: 0, position }
     }
 
-    pub fn state(&self) -> &State {
+    pub fn state(&self) -> &TreeState {
         self.state.as_ref().expect("the state is not read while it is lent")
     }
 
-    pub(super) fn state_mut(&mut self) -> &mut State {
+    pub(super) fn state_mut(&mut self) -> &mut TreeState {
         self.state.as_mut().expect("the state is not modified while it is lent")
     }
 
-    /// See [`State::memory_bytes`].
+    /// See [`TreeState::memory_bytes`].
     pub fn memory_bytes(&self) -> usize {
         self.state.as_ref().map_or(self.lent_bytes, |state| state.memory_bytes())
     }
 
     /// Lends the state to a thread that validates a request or applies a batch. The view and position are unchanged.
-    pub(super) fn lend(&mut self) -> Box<State> {
+    pub(super) fn lend(&mut self) -> Box<TreeState> {
         self.lent_bytes = self.memory_bytes();
         self.state.take().expect("the state is not already lent")
     }
@@ -52,7 +52,7 @@ impl Tree {
     }
 
     /// Takes the lent state back. `committed`: the batch applied to it in the meantime, if any.
-    pub(super) fn take_back(&mut self, state: Box<State>, committed: Option<&Committed>) {
+    pub(super) fn take_back(&mut self, state: Box<TreeState>, committed: Option<&CommittedBatch>) {
         self.state = Some(state);
         if let Some(committed) = committed {
             (self.position, self.view) =
@@ -60,40 +60,40 @@ impl Tree {
         }
     }
 
-    pub fn view(&self) -> &Arc<View> {
+    pub fn view(&self) -> &Arc<TreeView> {
         &self.view
     }
 
-    pub fn position(&self) -> Position {
+    pub fn position(&self) -> LogPosition {
         self.position
     }
 
     /// Applies a batch. `boot` and `server` identify the origins of this run.
-    pub(super) fn apply(&mut self, batch: Arc<Batch>, boot: u32, server: u16) -> Committed {
+    pub(super) fn apply(&mut self, batch: Arc<Batch>, boot: u32, server: u16) -> CommittedBatch {
         self.position = batch.position();
         self.state_mut().tidy(PARTS_PER_BATCH);
-        let committed = Committed::new(self.state_mut(), batch, boot, server);
+        let committed = CommittedBatch::new(self.state_mut(), batch, boot, server);
         self.view = committed.view().clone();
         committed
     }
 
-    /// Applies a replacement batch, given the new `State` or the error from building it.
-    pub(super) fn replace(&mut self, made: Result<State, BadSnapshot>, batch: Arc<Batch>) -> Committed {
+    /// Applies a replacement batch, given the new `TreeState` or the error from building it.
+    pub(super) fn replace(&mut self, made: Result<TreeState, SnapshotLoadError>, batch: Arc<Batch>) -> CommittedBatch {
         let before = self.view.clone();
         self.position = batch.position();
         let result = self.state_mut().take_on(made, batch.position().zxid);
         assert_eq!(self.state().applied(), self.position.zxid, "the new state was built for this batch");
-        let committed = Committed::replaced(self.state_mut(), before, batch, result);
+        let committed = CommittedBatch::replaced(self.state_mut(), before, batch, result);
         self.view = committed.view().clone();
         committed
     }
 
     /// Continues compaction while nothing is being committed. Returns `None` if there is nothing to do.
-    pub(super) fn tidy(&mut self) -> Option<Committed> {
+    pub(super) fn compact(&mut self) -> Option<CommittedBatch> {
         if !self.state_mut().tidy(PARTS_PER_TICK) && !self.state().has_garbage() {
             return None;
         }
         self.view = self.state_mut().publish();
-        Some(Committed::nothing(self.view.clone()))
+        Some(CommittedBatch::nothing(self.view.clone()))
     }
 }

@@ -1,24 +1,24 @@
 //! Blocking work for background threads: journal jobs, writing and loading snapshots, and reading old batches and snapshot chunks for
 //! peers.
 //!
-//! A [`Worker`] runs the tasks of one [`Lane`] in order and reports each result as a [`Done`]. The pipeline decides what to run. Evidence
+//! A [`LaneWorker`] runs the tasks of one [`TaskLane`] in order and reports each result as a [`TaskResult`]. The pipeline decides what to run. Evidence
 //! of an unreliable disk is fatal.
 
-use super::apply::{LargeStep, LongCheck};
+use super::apply::{LargeBatch, ValidationTask};
 use super::load::{LoadError, load_snapshot};
-use super::replacement::Replacement;
-use crate::handoff::committed::Committed;
+use super::replacement::TreeReplacement;
+use crate::handoff::committed::CommittedBatch;
 use crate::log::disk::{Disk, Errno};
-use crate::log::feed::{self, FeedError, ReaderMap};
+use crate::log::feed::{self, LogReadError, LogReaderMap};
 use crate::log::incoming::IncomingSnapshot;
-use crate::log::mend::{self, Hole, Missing};
+use crate::log::mend::{self, CorruptRange, MissingBatch};
 use crate::log::outgoing::OutgoingSnapshots;
-use crate::log::snapshot::{BadSnapshot, SnapshotFile, SnapshotPointer};
-use crate::log::{Failure, Job};
-use crate::sequencer::Checked;
-use crate::tree::snapshot::{BadSnapshot as BadTree, Walk};
-use crate::tree::{State, View};
-use falconer_wire::batch::{Batch, Position};
+use crate::log::snapshot::{SnapshotFile, SnapshotFileError, SnapshotPointer};
+use crate::log::{DiskFailure, LogJob};
+use crate::sequencer::ValidationResult;
+use crate::tree::snapshot::{SnapshotEncoder, SnapshotLoadError as BadTree};
+use crate::tree::{TreeState, TreeView};
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::{FEED_BYTES, SNAPSHOT_CHUNK_BYTES};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,10 +27,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// A unit of background work.
-pub enum Task {
-    Job(Job),
+pub enum BackgroundTask {
+    Job(LogJob),
     /// Write a local snapshot.
-    Snapshot(Cut),
+    Snapshot(SnapshotSource),
     /// Store the next chunk of a peer's snapshot, and verify the file after the last one.
     StorePiece {
         pointer: SnapshotPointer,
@@ -39,20 +39,20 @@ pub enum Task {
         bytes: Vec<u8>,
         last: bool,
     },
-    /// Load the `State` from an installed snapshot. `hash_seed`: see [`State::with_seed`].
+    /// Load the `TreeState` from an installed snapshot. `hash_seed`: see [`TreeState::with_seed`].
     Load {
         pointer: SnapshotPointer,
         cluster: u128,
         hash_seed: u64,
     },
-    Check(Box<LongCheck>),
-    Apply(LargeStep),
+    Check(Box<ValidationTask>),
+    Apply(LargeBatch),
     /// Build a replacement tree from the data staged in the current one.
-    Replace(Replacement),
+    Replace(TreeReplacement),
     /// Read the batches after this position, for a lagging peer.
     Feed {
-        log: ReaderMap,
-        after: Position,
+        log: LogReaderMap,
+        after: LogPosition,
         token: u64,
     },
     /// Read a chunk of the local snapshot, for a peer that is too far behind to use the log.
@@ -64,28 +64,28 @@ pub enum Task {
     },
     /// Search for a batch that a peer needs for a repair, skipping any corruption in the local log.
     Find {
-        log: ReaderMap,
+        log: LogReaderMap,
         peer: u16,
-        missing: Missing,
+        missing: MissingBatch,
     },
     /// Write repaired batches over a corrupt range.
     Fill {
-        hole: Hole,
+        hole: CorruptRange,
         batches: Vec<Batch>,
     },
 }
 
 /// The input of a local snapshot.
-pub struct Cut {
-    pub view: Arc<View>,
-    pub position: Position,
+pub struct SnapshotSource {
+    pub view: Arc<TreeView>,
+    pub position: LogPosition,
     pub cluster: u128,
     /// Cleared to cancel the snapshot.
     pub still: Arc<AtomicBool>,
 }
 
 /// The result of a task.
-pub enum Done {
+pub enum TaskResult {
     Job(Result<(), Errno>),
     /// Writing a local snapshot has finished or failed.
     SnapshotWritten(Result<SnapshotPointer, Errno>),
@@ -98,10 +98,10 @@ pub enum Done {
     },
     /// A peer's snapshot is complete and verified.
     SnapshotReceived(SnapshotPointer),
-    Loaded(Box<State>),
-    Checked(Box<(Box<State>, Checked)>),
-    Applied((Box<State>, Committed)),
-    Replaced(Result<Box<State>, BadTree>),
+    Loaded(Box<TreeState>),
+    Checked(Box<(Box<TreeState>, ValidationResult)>),
+    Applied((Box<TreeState>, CommittedBatch)),
+    Replaced(Result<Box<TreeState>, BadTree>),
     /// `None`: the log does not contain this position, so the peer needs a snapshot.
     Fed {
         token: u64,
@@ -116,7 +116,7 @@ pub enum Done {
     },
     Found {
         peer: u16,
-        missing: Missing,
+        missing: MissingBatch,
         batch: Option<Batch>,
     },
     /// The log is repaired, and the server can start from it.
@@ -126,53 +126,53 @@ pub enum Done {
 /// A queue of tasks that run in order, independently of other lanes. A promise thus waits only for short journal jobs, and a peer never
 /// waits for a local snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Lane {
+pub enum TaskLane {
     Journal,
     Snapshots,
     Peers,
     Tree,
 }
 
-impl Lane {
-    pub const ALL: [Lane; 4] = [Lane::Journal, Lane::Snapshots, Lane::Peers, Lane::Tree];
+impl TaskLane {
+    pub const ALL: [TaskLane; 4] = [TaskLane::Journal, TaskLane::Snapshots, TaskLane::Peers, TaskLane::Tree];
 
     pub fn name(self) -> &'static str {
         match self {
-            Lane::Journal => "journal",
-            Lane::Snapshots => "snapshots",
-            Lane::Peers => "feed",
-            Lane::Tree => "tree",
+            TaskLane::Journal => "journal",
+            TaskLane::Snapshots => "snapshots",
+            TaskLane::Peers => "feed",
+            TaskLane::Tree => "tree",
         }
     }
 }
 
-impl Task {
-    pub fn lane(&self) -> Lane {
+impl BackgroundTask {
+    pub fn lane(&self) -> TaskLane {
         match self {
-            Task::Job(_) | Task::Fill { .. } => Lane::Journal,
-            Task::Feed { .. } | Task::ReadPiece { .. } | Task::Find { .. } => Lane::Peers,
-            Task::Check(_) | Task::Apply(_) => Lane::Tree,
-            _ => Lane::Snapshots,
+            BackgroundTask::Job(_) | BackgroundTask::Fill { .. } => TaskLane::Journal,
+            BackgroundTask::Feed { .. } | BackgroundTask::ReadPiece { .. } | BackgroundTask::Find { .. } => TaskLane::Peers,
+            BackgroundTask::Check(_) | BackgroundTask::Apply(_) => TaskLane::Tree,
+            _ => TaskLane::Snapshots,
         }
     }
 }
 
 /// A fatal disk error: the server must send nothing more that depends on this disk.
 #[derive(Debug, thiserror::Error)]
-pub enum Unreliable {
+pub enum FatalDiskError {
     #[error(transparent)]
-    Write(#[from] Failure),
+    Write(#[from] DiskFailure),
     #[error(transparent)]
-    Log(#[from] FeedError),
+    Log(#[from] LogReadError),
     #[error("cannot read snapshot {path} at byte {offset} for server {peer}: {bad}")]
-    Snapshot { path: String, bad: BadSnapshot, offset: u64, peer: u16 },
+    Snapshot { path: String, bad: SnapshotFileError, offset: u64, peer: u16 },
     /// Loading failed although the snapshot was verified after it was received.
     #[error("cannot load the leader's snapshot {path}, which was just verified: {error}")]
     Load { path: String, error: LoadError },
 }
 
 /// Runs the tasks of one lane.
-pub struct Worker<D: Disk + Clone> {
+pub struct LaneWorker<D: Disk + Clone> {
     disk: D,
     incoming: Option<IncomingSnapshot<D>>,
     outgoing: OutgoingSnapshots,
@@ -180,44 +180,48 @@ pub struct Worker<D: Disk + Clone> {
     pub piece_bytes: usize,
 }
 
-impl<D: Disk + Clone> Worker<D> {
-    pub fn new(disk: D) -> Worker<D> {
-        Worker { disk, incoming: None, outgoing: OutgoingSnapshots::default(), piece_bytes: SNAPSHOT_CHUNK_BYTES }
+impl<D: Disk + Clone> LaneWorker<D> {
+    pub fn new(disk: D) -> LaneWorker<D> {
+        LaneWorker { disk, incoming: None, outgoing: OutgoingSnapshots::default(), piece_bytes: SNAPSHOT_CHUNK_BYTES }
     }
 
     /// Runs the task and returns its result for the pipeline.
-    pub fn run(&mut self, task: Task) -> Result<Done, Unreliable> {
+    pub fn run(&mut self, task: BackgroundTask) -> Result<TaskResult, FatalDiskError> {
         Ok(match task {
-            Task::Job(job) => Done::Job(job.run(&self.disk)),
-            Task::Snapshot(cut) => self.write(cut),
-            Task::StorePiece { pointer, cluster, offset, bytes, last } => self.store(pointer, cluster, offset, &bytes, last)?,
-            Task::Load { pointer, cluster, hash_seed } => {
+            BackgroundTask::Job(job) => TaskResult::Job(job.run(&self.disk)),
+            BackgroundTask::Snapshot(cut) => self.write(cut),
+            BackgroundTask::StorePiece { pointer, cluster, offset, bytes, last } => self.store(pointer, cluster, offset, &bytes, last)?,
+            BackgroundTask::Load { pointer, cluster, hash_seed } => {
                 let loaded = load_snapshot(&self.disk, &pointer, cluster, hash_seed, |_| ());
-                Done::Loaded(Box::new(loaded.map_err(|error| Unreliable::Load { path: self.disk.path(&pointer.file_name()), error })?))
+                TaskResult::Loaded(Box::new(
+                    loaded.map_err(|error| FatalDiskError::Load { path: self.disk.path(&pointer.file_name()), error })?,
+                ))
             }
-            Task::Check(check) => check.run(),
-            Task::Apply(step) => Done::Applied(step.apply()),
-            Task::Replace(replacement) => Done::Replaced(replacement.make()),
-            Task::Feed { log, after, token } => Done::Fed { token, batches: self.feed(&log, after)? },
-            Task::ReadPiece { peer, pointer, cluster, offset } => {
-                Done::PieceRead { peer, pointer, offset, bytes: self.read(peer, &pointer, cluster, offset)? }
+            BackgroundTask::Check(check) => check.run(),
+            BackgroundTask::Apply(step) => TaskResult::Applied(step.apply()),
+            BackgroundTask::Replace(replacement) => TaskResult::Replaced(replacement.make()),
+            BackgroundTask::Feed { log, after, token } => TaskResult::Fed { token, batches: self.feed(&log, after)? },
+            BackgroundTask::ReadPiece { peer, pointer, cluster, offset } => {
+                TaskResult::PieceRead { peer, pointer, offset, bytes: self.read(peer, &pointer, cluster, offset)? }
             }
-            Task::Find { log, peer, missing } => Done::Found { peer, missing, batch: mend::find(&self.disk, &log, missing)? },
-            Task::Fill { hole, batches } => {
+            BackgroundTask::Find { log, peer, missing } => {
+                TaskResult::Found { peer, missing, batch: mend::find(&self.disk, &log, missing)? }
+            }
+            BackgroundTask::Fill { hole, batches } => {
                 mend::fill(&self.disk, &hole, batches).map_err(|errno| hole.failure(errno))?;
-                Done::Filled
+                TaskResult::Filled
             }
         })
     }
 
     // ---- local snapshots
 
-    fn write(&self, cut: Cut) -> Done {
+    fn write(&self, cut: SnapshotSource) -> TaskResult {
         let mut file = match SnapshotFile::create(self.disk.clone(), cut.cluster, cut.position) {
             Ok(file) => file,
-            Err(errno) => return Done::SnapshotWritten(Err(errno)),
+            Err(errno) => return TaskResult::SnapshotWritten(Err(errno)),
         };
-        let (mut walk, mut chunk, mut more) = (Walk::new(cut.view), Vec::with_capacity(CHUNK_BYTES * 2), true);
+        let (mut walk, mut chunk, mut more) = (SnapshotEncoder::new(cut.view), Vec::with_capacity(CHUNK_BYTES * 2), true);
         while more {
             chunk.clear();
             more = walk.write(CHUNK_BYTES, &mut chunk);
@@ -226,21 +230,28 @@ impl<D: Disk + Clone> Worker<D> {
             if !wanted || pushed.is_err() {
                 // If removal fails too, the next startup removes the file, since the superblock does not name it.
                 let _ = file.abandon();
-                return pushed.map_or_else(|errno| Done::SnapshotWritten(Err(errno)), |()| Done::SnapshotCancelled);
+                return pushed.map_or_else(|errno| TaskResult::SnapshotWritten(Err(errno)), |()| TaskResult::SnapshotCancelled);
             }
         }
         // Let the tree free the memory that only this view retains.
         drop(walk);
-        Done::SnapshotWritten(file.finish())
+        TaskResult::SnapshotWritten(file.finish())
     }
 
     // ---- a peer's snapshot
 
-    fn store(&mut self, pointer: SnapshotPointer, cluster: u128, offset: u64, bytes: &[u8], last: bool) -> Result<Done, Unreliable> {
+    fn store(
+        &mut self,
+        pointer: SnapshotPointer,
+        cluster: u128,
+        offset: u64,
+        bytes: &[u8],
+        last: bool,
+    ) -> Result<TaskResult, FatalDiskError> {
         let bad = match self.add(pointer, cluster, offset, bytes) {
-            Ok(end) if !last => return Ok(Done::PieceStored { pointer, end: Some(end) }),
+            Ok(end) if !last => return Ok(TaskResult::PieceStored { pointer, end: Some(end) }),
             Ok(end) => match self.incoming.take().expect("a chunk was just stored").finish() {
-                Ok(pointer) => return Ok(Done::SnapshotReceived(pointer)),
+                Ok(pointer) => return Ok(TaskResult::SnapshotReceived(pointer)),
                 Err(bad) => {
                     tracing::warn!(bytes = end, error = %bad, "the leader's snapshot failed verification; fetching it again");
                     bad
@@ -249,47 +260,47 @@ impl<D: Disk + Clone> Worker<D> {
             Err(bad) => bad,
         };
         // A full disk is retried later; any other I/O error is fatal.
-        if let BadSnapshot::Io(errno) = bad
+        if let SnapshotFileError::Io(errno) = bad
             && !errno.is_full()
         {
-            return Err(Failure { file: pointer.file_name(), offset: 0, errno }.into());
+            return Err(DiskFailure { file: pointer.file_name(), offset: 0, errno }.into());
         }
         if let Some(file) = self.incoming.take() {
             // If removal fails, the next startup removes the file.
             let _ = file.abandon();
         }
-        Ok(Done::PieceStored { pointer, end: None })
+        Ok(TaskResult::PieceStored { pointer, end: None })
     }
 
     /// Stores a chunk and returns the offset of the next one.
-    fn add(&mut self, pointer: SnapshotPointer, cluster: u128, offset: u64, bytes: &[u8]) -> Result<u64, BadSnapshot> {
+    fn add(&mut self, pointer: SnapshotPointer, cluster: u128, offset: u64, bytes: &[u8]) -> Result<u64, SnapshotFileError> {
         if offset == 0 {
             self.incoming = Some(IncomingSnapshot::create(self.disk.clone(), cluster, pointer)?);
         }
-        let file = self.incoming.as_mut().filter(|file| file.pointer() == pointer).ok_or(BadSnapshot::Misplaced(0))?;
+        let file = self.incoming.as_mut().filter(|file| file.pointer() == pointer).ok_or(SnapshotFileError::Misplaced(0))?;
         file.write(offset, bytes)?;
         Ok(file.received())
     }
 
     // ---- for peers
 
-    fn feed(&self, log: &ReaderMap, after: Position) -> Result<Option<Vec<Batch>>, FeedError> {
+    fn feed(&self, log: &LogReaderMap, after: LogPosition) -> Result<Option<Vec<Batch>>, LogReadError> {
         match feed::read(&self.disk, log, after, FEED_BYTES) {
             Ok(batches) => Ok(Some(batches)),
-            Err(FeedError::Gone) => Ok(None),
+            Err(LogReadError::Gone) => Ok(None),
             Err(bad) => Err(bad),
         }
     }
 
-    fn read(&mut self, peer: u16, pointer: &SnapshotPointer, cluster: u128, offset: u64) -> Result<Option<Vec<u8>>, Unreliable> {
+    fn read(&mut self, peer: u16, pointer: &SnapshotPointer, cluster: u128, offset: u64) -> Result<Option<Vec<u8>>, FatalDiskError> {
         let mut bytes = vec![0; self.piece_bytes];
         match self.outgoing.read(&self.disk, cluster, peer, pointer, offset, &mut bytes) {
             Ok(len) => {
                 bytes.truncate(len);
                 Ok(Some(bytes))
             }
-            Err(BadSnapshot::Missing) => Ok(None),
-            Err(bad) => Err(Unreliable::Snapshot { path: self.disk.path(&pointer.file_name()), bad, offset, peer }),
+            Err(SnapshotFileError::Missing) => Ok(None),
+            Err(bad) => Err(FatalDiskError::Snapshot { path: self.disk.path(&pointer.file_name()), bad, offset, peer }),
         }
     }
 }

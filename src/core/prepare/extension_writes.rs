@@ -3,50 +3,54 @@
 //! A recursive removal needs exactly the permissions that the individual deletes would need.
 
 use super::overlay::AclView;
-use super::quota::Freed;
-use super::{Asker, Planned, Prepare, parent_of};
+use super::quota::FreedQuota;
+use super::{PlannedChange, Preparer, RequestContext, parent_of};
 use crate::acl::perm;
 use crate::extension::stat_matches;
 use crate::tree::{NodeRef, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::extension::Extension;
+use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::limits::REMOVE_NODES_MAX;
 use falconer_wire::record::Stat;
-use falconer_wire::request::{Create, opcode};
+use falconer_wire::request::{CreateRequest, opcode};
 use std::borrow::Cow;
 
-impl Prepare {
+impl Preparer {
     /// Validates one extension and records its changes in the overlay.
-    pub(crate) fn extension<'r>(&mut self, asker: &Asker<'r>, extension: &Extension<'r>) -> Result<Planned<'r>, Code> {
+    pub(crate) fn extension<'r>(
+        &mut self,
+        asker: &RequestContext<'r>,
+        extension: &ExtensionRequest<'r>,
+    ) -> Result<PlannedChange<'r>, Code> {
         match extension {
-            Extension::CheckNotExists { path, version } => self.check_not_exists(asker, path, *version),
-            Extension::CheckStat { path, version, stat } => self.check_stat(asker, path, *version, stat),
-            Extension::CreateIfNotExists(create) => self.create_if_not_exists(asker, create),
-            Extension::TryRemove { path, version } => match self.delete(asker, path, *version) {
-                Err(Code::NO_NODE | Code::BAD_VERSION | Code::NOT_EMPTY) => Ok(Planned::DeleteSkipped),
+            ExtensionRequest::CheckNotExists { path, version } => self.check_not_exists(asker, path, *version),
+            ExtensionRequest::CheckStat { path, version, stat } => self.check_stat(asker, path, *version, stat),
+            ExtensionRequest::CreateIfNotExists(create) => self.create_if_not_exists(asker, create),
+            ExtensionRequest::TryRemove { path, version } => match self.delete(asker, path, *version) {
+                Err(Code::NO_NODE | Code::BAD_VERSION | Code::NOT_EMPTY) => Ok(PlannedChange::DeleteSkipped),
                 other => other,
             },
-            Extension::RemoveRecursive { path, nodes_max } => self.remove_recursive(asker, path, *nodes_max),
+            ExtensionRequest::RemoveRecursive { path, nodes_max } => self.remove_recursive(asker, path, *nodes_max),
             other => unreachable!("{other:?} is not a change"),
         }
     }
 
-    fn check_not_exists<'r>(&self, asker: &Asker<'r>, path: &str, version: i32) -> Result<Planned<'r>, Code> {
+    fn check_not_exists<'r>(&self, asker: &RequestContext<'r>, path: &str, version: i32) -> Result<PlannedChange<'r>, Code> {
         match self.existing(asker, path, perm::READ) {
             Ok(node) if version == -1 || version == node.version => Err(Code::NODE_EXISTS),
-            Ok(_) | Err(Code::NO_NODE) => Ok(Planned::Check),
+            Ok(_) | Err(Code::NO_NODE) => Ok(PlannedChange::Check),
             Err(refused) => Err(refused),
         }
     }
 
-    fn check_stat<'r>(&self, asker: &Asker<'r>, path: &str, version: i32, wanted: &Stat) -> Result<Planned<'r>, Code> {
+    fn check_stat<'r>(&self, asker: &RequestContext<'r>, path: &str, version: i32, wanted: &Stat) -> Result<PlannedChange<'r>, Code> {
         let node = self.existing(asker, path, perm::READ)?;
         let held = (version == -1 || version == node.version) && stat_matches(&node.stat(), wanted);
-        if held { Ok(Planned::Check) } else { Err(Code::BAD_VERSION) }
+        if held { Ok(PlannedChange::Check) } else { Err(Code::BAD_VERSION) }
     }
 
-    fn create_if_not_exists<'r>(&mut self, asker: &Asker<'r>, create: &Create<'r>) -> Result<Planned<'r>, Code> {
+    fn create_if_not_exists<'r>(&mut self, asker: &RequestContext<'r>, create: &CreateRequest<'r>) -> Result<PlannedChange<'r>, Code> {
         // Only persistent or ephemeral: existence is undefined for a sequential node.
         if !matches!(create.mode, CreateMode::Persistent | CreateMode::Ephemeral) {
             return Err(Code::BAD_ARGUMENTS);
@@ -55,27 +59,27 @@ impl Prepare {
         let parent = self.view(asker, parent_path).ok_or(Code::NO_NODE)?;
         self.require(asker, &parent, perm::CREATE)?;
         if self.view(asker, &create.path).is_some() {
-            return Ok(Planned::CreateSkipped { path: create.path.clone() });
+            return Ok(PlannedChange::CreateSkipped { path: create.path.clone() });
         }
         self.create(asker, opcode::CREATE, create, -1)
     }
 
     /// Returns NOTEMPTY if the subtree exceeds the request's or the server's limit. Clients then delete the nodes one by one.
-    fn remove_recursive<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, nodes_max: u32) -> Result<Planned<'r>, Code> {
+    fn remove_recursive<'r>(&mut self, asker: &RequestContext<'r>, path: &Cow<'r, str>, nodes_max: u32) -> Result<PlannedChange<'r>, Code> {
         let node = self.deletable(asker, path)?;
         let nodes_max = (nodes_max as usize).clamp(1, self.weight_left());
         if node.num_children == 0 {
             self.remove(asker, path);
-            return Ok(Planned::DeleteTree { path: path.clone(), weight: 1 });
+            return Ok(PlannedChange::DeleteTree { path: path.clone(), weight: 1 });
         }
         let known = asker.state.find(path);
         let weight = match known {
-            Some(top) if !self.bounded(asker) && !self.overlay.may_touch(path) => self.removable(asker, top, nodes_max)?,
+            Some(top) if !self.enforces_quotas(asker) && !self.overlay.may_touch(path) => self.removable(asker, top, nodes_max)?,
             _ => self.remove_each(asker, path, nodes_max)?,
         };
         self.leave_parent(asker, path);
         self.overlay.remove_subtree(path, asker.zxid, known.map_or(0, |node| node.descendants() as usize + 1));
-        Ok(Planned::DeleteTree { path: path.clone(), weight })
+        Ok(PlannedChange::DeleteTree { path: path.clone(), weight })
     }
 
     /// Returns the remaining weight that removals in this request may have: see [`paths::weight`].
@@ -84,7 +88,7 @@ impl Prepare {
     }
 
     /// Validates the removal of a subtree without proposed changes and returns its weight. Only nodes with children are checked.
-    fn removable(&self, asker: &Asker<'_>, top: NodeRef<'_>, nodes_max: usize) -> Result<usize, Code> {
+    fn removable(&self, asker: &RequestContext<'_>, top: NodeRef<'_>, nodes_max: usize) -> Result<usize, Code> {
         if top.descendants() as usize >= nodes_max || top.weight_below() >= self.weight_left() {
             return Err(Code::NOT_EMPTY);
         }
@@ -99,7 +103,7 @@ impl Prepare {
     }
 
     /// Like `removable`, for a subtree with proposed changes or quotas. A far too large subtree is rejected without a traversal.
-    fn remove_each(&mut self, asker: &Asker<'_>, top: &str, nodes_max: usize) -> Result<usize, Code> {
+    fn remove_each(&mut self, asker: &RequestContext<'_>, top: &str, nodes_max: usize) -> Result<usize, Code> {
         let (known, known_weight) = asker.state.find(top).map_or((0, 0), |node| (node.descendants() as usize, node.weight_below()));
         // Allow for nodes whose deletion may already be proposed.
         if known >= nodes_max + 2 * self.overlay.len() {
@@ -110,13 +114,13 @@ impl Prepare {
         let new = proposed.iter().filter(|path| paths::weight(path) > 1 && asker.state.find(path).is_none());
         let surplus = known_weight.saturating_sub(known) + new.map(|path| paths::weight(path) as usize - 1).sum::<usize>();
         let nodes_max = nodes_max.min(self.weight_left().saturating_sub(surplus));
-        let (mut nodes, mut allowed, mut freed) = (1, Ok(()), Freed::default());
+        let (mut nodes, mut allowed, mut freed) = (1, Ok(()), FreedQuota::default());
         let mut goes = |path: &str, children: u32, acl: &AclView, data_bytes: usize| {
             nodes += children as usize;
             if children > 0 && allowed.is_ok() {
                 allowed = self.require_of(asker, acl, perm::DELETE);
             }
-            if self.bounded(asker) {
+            if self.enforces_quotas(asker) {
                 freed.add(asker.state, path, || data_bytes);
             }
             nodes <= nodes_max
@@ -140,8 +144,8 @@ impl Prepare {
 
     /// Visits the nodes of the `State` at or below `top` that have no proposed change. Leaves are skipped unless quotas are enforced.
     /// `visit` returns whether to descend.
-    fn for_each_unchanged(&self, asker: &Asker<'_>, top: &str, mut visit: impl FnMut(&str, NodeRef<'_>) -> bool) {
-        let with_leaves = self.bounded(asker);
+    fn for_each_unchanged(&self, asker: &RequestContext<'_>, top: &str, mut visit: impl FnMut(&str, NodeRef<'_>) -> bool) {
+        let with_leaves = self.enforces_quotas(asker);
         // Returns whether the node may have remaining descendants to visit.
         let mut look_at = |path: &str, node: NodeRef<'_>| {
             let proposed = self.overlay.get(path);

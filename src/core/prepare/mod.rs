@@ -1,6 +1,6 @@
 //! Validates writes and turns them into changes.
 //!
-//! Performs the checks of ZooKeeper's PrepRequestProcessor in the same order, against the `State` plus the overlay of proposed changes.
+//! Performs the checks of ZooKeeper's PrepRequestProcessor in the same order, against the `TreeState` plus the overlay of proposed changes.
 //! There is one function per kind of write. The result goes into the batch unchanged; nothing is applied here.
 
 pub(crate) mod extension_writes;
@@ -8,12 +8,12 @@ pub mod overlay;
 pub mod quota;
 pub(crate) mod removals;
 
-use crate::acl::identities::{Identities, Verdicts};
+use crate::acl::identities::{AclResultCache, Identities};
 use crate::acl::root_acl;
-use crate::acl::{self, AuthConfig, BadAcl, perm};
+use crate::acl::{self, AclError, AuthConfig, perm};
 use crate::cost;
-use crate::tree::owner::{Owner, TTL_MS_MAX};
-use crate::tree::{AclId, State, path as paths};
+use crate::tree::owner::{NodeOwner, TTL_MS_MAX};
+use crate::tree::{AclId, TreeState, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, REMOVE_NODES_MAX, TXN_BYTES_MAX};
@@ -21,7 +21,7 @@ use falconer_wire::request::{self as wire, AclList, Request, opcode};
 use falconer_wire::txn::{AclRef, Change, Op};
 use falconer_wire::zxid::Zxid;
 use overlay::{AclView, NodeView, Overlay};
-use quota::{Freed, Growth, Quotas};
+use quota::{FreedQuota, QuotaDelta, QuotaEnforcer};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -49,25 +49,25 @@ const MULTI_BYTES_MAX: usize = TXN_BYTES_MAX - (64 << 10);
 const WARN_EVERY_MS: i64 = 1000;
 
 /// The context of a write: its client, zxid and time, and the state to validate it against.
-pub struct Asker<'a> {
-    pub state: &'a State,
+pub struct RequestContext<'a> {
+    pub state: &'a TreeState,
     pub session: i64,
     pub ids: &'a Identities,
     pub zxid: Zxid,
     pub time_ms: i64,
     /// The session is local and cannot be upgraded, so it cannot own ephemeral nodes.
     pub owns_nothing: bool,
-    verdicts: Verdicts,
+    acl_cache: AclResultCache,
 }
 
-impl<'a> Asker<'a> {
-    pub fn new(state: &'a State, session: i64, ids: &'a Identities, zxid: Zxid, time_ms: i64) -> Asker<'a> {
-        Asker { state, session, ids, zxid, time_ms, owns_nothing: false, verdicts: Verdicts::default() }
+impl<'a> RequestContext<'a> {
+    pub fn new(state: &'a TreeState, session: i64, ids: &'a Identities, zxid: Zxid, time_ms: i64) -> RequestContext<'a> {
+        RequestContext { state, session, ids, zxid, time_ms, owns_nothing: false, acl_cache: AclResultCache::default() }
     }
 }
 
 /// A validated change that is not yet in a batch.
-pub enum Planned<'r> {
+pub enum PlannedChange<'r> {
     Create {
         path: Cow<'r, str>,
         data: Option<&'r [u8]>,
@@ -104,30 +104,32 @@ pub enum Planned<'r> {
 /// `None` is the open ACL.
 type StoredAcl<'r> = Option<Vec<AclRef<'r>>>;
 
-impl Planned<'_> {
+impl PlannedChange<'_> {
     /// Returns an upper bound on the change's size in a transaction.
     fn bytes_max(&self) -> usize {
         const FIXED: usize = 128;
         let of_acl = |acl: &StoredAcl<'_>| acl.as_ref().map_or(0, |list| acl::stored_bytes(list));
         FIXED
             + match self {
-                Planned::Create { path, data, acl, .. } => path.len() + data.map_or(0, <[u8]>::len) + of_acl(acl),
-                Planned::Delete { path, .. } | Planned::DeleteTree { path, .. } | Planned::CreateSkipped { path } => path.len(),
-                Planned::SetData { path, data, .. } => path.len() + data.map_or(0, <[u8]>::len),
-                Planned::SetAcl { path, acl, .. } => path.len() + of_acl(acl),
-                Planned::Check | Planned::DeleteSkipped => 0,
+                PlannedChange::Create { path, data, acl, .. } => path.len() + data.map_or(0, <[u8]>::len) + of_acl(acl),
+                PlannedChange::Delete { path, .. } | PlannedChange::DeleteTree { path, .. } | PlannedChange::CreateSkipped { path } => {
+                    path.len()
+                }
+                PlannedChange::SetData { path, data, .. } => path.len() + data.map_or(0, <[u8]>::len),
+                PlannedChange::SetAcl { path, acl, .. } => path.len() + of_acl(acl),
+                PlannedChange::Check | PlannedChange::DeleteSkipped => 0,
             }
     }
 
     /// Returns the [`paths::weight`] of a recursive removal: applying it costs as much as that many deletes.
     fn weight_removed(&self) -> usize {
-        if let Planned::DeleteTree { weight, .. } = self { *weight } else { 0 }
+        if let PlannedChange::DeleteTree { weight, .. } = self { *weight } else { 0 }
     }
 
     /// Returns the change in its transaction form.
     pub fn change(&self) -> Change<'_> {
         match self {
-            Planned::Create { path, data, acl, owner, parent_creates, with_stat } => Change::Create {
+            PlannedChange::Create { path, data, acl, owner, parent_creates, with_stat } => Change::Create {
                 path,
                 path_hash: paths::hash(path),
                 data: *data,
@@ -136,44 +138,44 @@ impl Planned<'_> {
                 parent_creates: *parent_creates,
                 with_stat: *with_stat,
             },
-            Planned::Delete { path } => Change::Delete { path, path_hash: paths::hash(path) },
-            Planned::SetData { path, data, version } => {
+            PlannedChange::Delete { path } => Change::Delete { path, path_hash: paths::hash(path) },
+            PlannedChange::SetData { path, data, version } => {
                 Change::SetData { path, path_hash: paths::hash(path), data: *data, version: *version }
             }
-            Planned::SetAcl { path, acl, aversion } => {
+            PlannedChange::SetAcl { path, acl, aversion } => {
                 Change::SetAcl { path, path_hash: paths::hash(path), acl: acl.clone(), aversion: *aversion }
             }
-            Planned::Check => Change::Check,
-            Planned::DeleteTree { path, .. } => Change::DeleteTree { path, path_hash: paths::hash(path) },
-            Planned::CreateSkipped { path } => Change::CreateSkipped { path },
-            Planned::DeleteSkipped => Change::DeleteSkipped,
+            PlannedChange::Check => Change::Check,
+            PlannedChange::DeleteTree { path, .. } => Change::DeleteTree { path, path_hash: paths::hash(path) },
+            PlannedChange::CreateSkipped { path } => Change::CreateSkipped { path },
+            PlannedChange::DeleteSkipped => Change::DeleteSkipped,
         }
     }
 }
 
 /// The outcome of validating a write.
-pub enum Decision<'r> {
-    Change(Result<Planned<'r>, Code>),
+pub enum PrepareOutcome<'r> {
+    Change(Result<PlannedChange<'r>, Code>),
     /// Err carries one code per operation.
-    Multi(Result<Vec<Planned<'r>>, Vec<Code>>),
+    Multi(Result<Vec<PlannedChange<'r>>, Vec<Code>>),
 }
 
-impl Decision<'_> {
+impl PrepareOutcome<'_> {
     /// Returns the outcome in its transaction form.
     pub fn op(&self) -> Op<'_> {
         match self {
-            Decision::Change(Ok(planned)) => Op::Change(planned.change()),
-            Decision::Change(Err(code)) => Op::Error { code: *code },
-            Decision::Multi(Ok(planned)) => Op::Multi(planned.iter().map(Planned::change).collect()),
-            Decision::Multi(Err(codes)) => Op::MultiError { codes: codes.clone() },
+            PrepareOutcome::Change(Ok(planned)) => Op::Change(planned.change()),
+            PrepareOutcome::Change(Err(code)) => Op::Error { code: *code },
+            PrepareOutcome::Multi(Ok(planned)) => Op::Multi(planned.iter().map(PlannedChange::change).collect()),
+            PrepareOutcome::Multi(Err(codes)) => Op::MultiError { codes: codes.clone() },
         }
     }
 
     /// See [`cost::nodes_of_steps`].
     pub fn nodes(&self) -> u64 {
         match self {
-            Decision::Change(planned) => planned.as_ref().map_or(0, Planned::weight_removed) as u64,
-            Decision::Multi(planned) => planned.iter().flatten().map(|change| change.weight_removed().max(1) as u64).sum(),
+            PrepareOutcome::Change(planned) => planned.as_ref().map_or(0, PlannedChange::weight_removed) as u64,
+            PrepareOutcome::Multi(planned) => planned.iter().flatten().map(|change| change.weight_removed().max(1) as u64).sum(),
         }
     }
 }
@@ -199,22 +201,22 @@ pub(crate) fn parent_of(path: &str) -> Result<&str, Code> {
 
 /// Validates writes, and tracks the changes that are proposed but not yet applied.
 #[derive(Default)]
-pub struct Prepare {
+pub struct Preparer {
     pub config: PrepareConfig,
     pub overlay: Overlay,
-    pub quotas: Quotas,
+    pub quotas: QuotaEnforcer,
     /// Weight removed so far by recursive removals in the current multi.
     pub(crate) weight_removed: usize,
     /// The earliest time of the next warning.
     pub(crate) next_warning_ms: i64,
 }
 
-impl Prepare {
-    pub fn new(config: PrepareConfig) -> Prepare {
-        Prepare { overlay: Overlay::new(config.hash_key), config, ..Prepare::default() }
+impl Preparer {
+    pub fn new(config: PrepareConfig) -> Preparer {
+        Preparer { overlay: Overlay::new(config.hash_key), config, ..Preparer::default() }
     }
 
-    pub(crate) fn view(&self, asker: &Asker<'_>, path: &str) -> Option<NodeView> {
+    pub(crate) fn view(&self, asker: &RequestContext<'_>, path: &str) -> Option<NodeView> {
         if let Some(proposed) = self.overlay.get(path) {
             return proposed.cloned();
         }
@@ -236,25 +238,25 @@ impl Prepare {
     }
 
     /// Returns NOAUTH unless the client has one of the permissions on the node.
-    pub(crate) fn require(&self, asker: &Asker<'_>, node: &NodeView, need: i32) -> Result<(), Code> {
+    pub(crate) fn require(&self, asker: &RequestContext<'_>, node: &NodeView, need: i32) -> Result<(), Code> {
         self.require_of(asker, &node.acl, need)
     }
 
-    pub(crate) fn require_of(&self, asker: &Asker<'_>, acl: &AclView, need: i32) -> Result<(), Code> {
+    pub(crate) fn require_of(&self, asker: &RequestContext<'_>, acl: &AclView, need: i32) -> Result<(), Code> {
         if matches!(acl, AclView::Interned(AclId::OPEN)) {
             return Ok(());
         }
-        let allowed = asker.verdicts.permits(&self.config.auth, acl.list(asker.state), need, asker.ids);
+        let allowed = asker.acl_cache.permits(&self.config.auth, acl.list(asker.state), need, asker.ids);
         if allowed { Ok(()) } else { Err(Code::NO_AUTH) }
     }
 
     /// Whether the client is an operator according to the root ACL as proposed so far.
-    pub(crate) fn is_owner(&self, asker: &Asker<'_>) -> bool {
+    pub(crate) fn is_owner(&self, asker: &RequestContext<'_>) -> bool {
         let root = self.view(asker, paths::ROOT).expect("it is always there");
         acl::is_owner(root.acl.list(asker.state), asker.ids)
     }
 
-    fn fix_acl<'r>(&mut self, asker: &Asker<'r>, list: &AclList<'r>) -> Result<StoredAcl<'r>, Code> {
+    fn fix_acl<'r>(&mut self, asker: &RequestContext<'r>, list: &AclList<'r>) -> Result<StoredAcl<'r>, Code> {
         if list.is_open() {
             return Ok(None);
         }
@@ -263,7 +265,7 @@ impl Prepare {
             return Err(if at == 0 || before.is_ok() { Code::MARSHALLING_ERROR } else { Code::INVALID_ACL });
         }
         let fixed = acl::fix_acl(&self.config.auth, list.iter(), asker.ids).map_err(|bad| {
-            if bad == BadAcl::TooLong {
+            if bad == AclError::TooLong {
                 self.warn(asker, "write rejected: ACL exceeds acl_entries_max or acl_bytes_max");
             }
             Code::INVALID_ACL
@@ -278,34 +280,34 @@ impl Prepare {
     }
 
     /// Logs a warning, at most once per second over all messages.
-    pub(crate) fn warn(&mut self, asker: &Asker<'_>, what: &str) {
+    pub(crate) fn warn(&mut self, asker: &RequestContext<'_>, what: &str) {
         if asker.time_ms >= self.next_warning_ms {
             self.next_warning_ms = asker.time_ms + WARN_EVERY_MS;
             tracing::warn!(session = %format_args!("0x{:x}", asker.session), "{what}");
         }
     }
 
-    /// Drops the proposals up to `zxid`, which the `State` has applied.
+    /// Drops the proposals up to `zxid`, which the `TreeState` has applied.
     pub fn applied(&mut self, zxid: Zxid) {
         self.overlay.applied(zxid);
         self.quotas.applied(zxid);
     }
 
     /// Moves the proposals into the returned value, leaving only the settings and statistics.
-    pub fn take(&mut self) -> Prepare {
-        std::mem::replace(self, Prepare { quotas: self.quotas.figures_alone(), ..Prepare::new(self.config.clone()) })
+    pub fn take(&mut self) -> Preparer {
+        std::mem::replace(self, Preparer { quotas: self.quotas.figures_alone(), ..Preparer::new(self.config.clone()) })
     }
 
     /// Validates a single change or a multi, and records its effects in the overlay.
-    pub fn decide<'r>(&mut self, asker: &Asker<'r>, request: &Request<'r>) -> Decision<'r> {
+    pub fn decide<'r>(&mut self, asker: &RequestContext<'r>, request: &Request<'r>) -> PrepareOutcome<'r> {
         match request {
-            Request::Multi(ops) => Decision::Multi(self.multi(asker, ops)),
-            other => Decision::Change(self.change(asker, other)),
+            Request::Multi(ops) => PrepareOutcome::Multi(self.multi(asker, ops)),
+            other => PrepareOutcome::Change(self.change(asker, other)),
         }
     }
 
     /// Validates one change and records it in the overlay.
-    pub fn change<'r>(&mut self, asker: &Asker<'r>, request: &Request<'r>) -> Result<Planned<'r>, Code> {
+    pub fn change<'r>(&mut self, asker: &RequestContext<'r>, request: &Request<'r>) -> Result<PlannedChange<'r>, Code> {
         match request {
             Request::Create(create) => self.create(asker, opcode::CREATE, create, -1),
             Request::Create2(create) => self.create(asker, opcode::CREATE2, create, -1),
@@ -320,10 +322,16 @@ impl Prepare {
         }
     }
 
-    pub(crate) fn create<'r>(&mut self, asker: &Asker<'r>, op: i32, create: &wire::Create<'r>, ttl_ms: i64) -> Result<Planned<'r>, Code> {
+    pub(crate) fn create<'r>(
+        &mut self,
+        asker: &RequestContext<'r>,
+        op: i32,
+        create: &wire::CreateRequest<'r>,
+        ttl_ms: i64,
+    ) -> Result<PlannedChange<'r>, Code> {
         check_mode(op, create.mode, ttl_ms, self.config.extended_types_enabled)?;
         let owner = owner_of(op, create.mode, asker.session, ttl_ms);
-        if asker.owns_nothing && matches!(owner, Owner::Session(_)) {
+        if asker.owns_nothing && matches!(owner, NodeOwner::Session(_)) {
             return Err(Code::EPHEMERAL_ON_LOCAL_SESSION);
         }
         let requested = &create.path;
@@ -345,12 +353,12 @@ impl Prepare {
         if is_ephemeral(parent.owner) {
             return Err(Code::NO_CHILDREN_FOR_EPHEMERALS);
         }
-        if create.mode.is_ephemeral() && self.owns_enough(asker, &path) {
+        if create.mode.is_ephemeral() && self.exceeds_ephemeral_limit(asker, &path) {
             self.warn(asker, "create rejected: the session has reached the limit on ephemeral nodes");
             return Err(Code::SYSTEM_ERROR);
         }
         let data_bytes = create.data.map_or(0, <[u8]>::len);
-        let growth = Growth { nodes: 1, bytes: data_bytes as i64 };
+        let growth = QuotaDelta { nodes: 1, bytes: data_bytes as i64 };
         self.check_quota(asker, &path, growth)?;
         self.grow(asker, &path, growth);
         let owner = owner.raw();
@@ -377,27 +385,27 @@ impl Prepare {
         };
         self.overlay.set(&path, asker.zxid, Some(node));
         let with_stat = op != opcode::CREATE;
-        Ok(Planned::Create { path, data: create.data, acl, owner, parent_creates, with_stat })
+        Ok(PlannedChange::Create { path, data: create.data, acl, owner, parent_creates, with_stat })
     }
 
     /// Returns whether this node would take the session over its ephemeral weight limit. Proposed nodes are assumed to weigh the same.
-    fn owns_enough(&self, asker: &Asker<'_>, path: &str) -> bool {
+    fn exceeds_ephemeral_limit(&self, asker: &RequestContext<'_>, path: &str) -> bool {
         let coming = (1 + self.overlay.changes_owned_by(asker.session)) * paths::weight(path) as usize;
         cost::weight_owned(asker.state, asker.session) as usize + coming > EPHEMERALS_PER_SESSION_MAX
     }
 
-    pub(crate) fn delete<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, version: i32) -> Result<Planned<'r>, Code> {
+    pub(crate) fn delete<'r>(&mut self, asker: &RequestContext<'r>, path: &Cow<'r, str>, version: i32) -> Result<PlannedChange<'r>, Code> {
         let node = self.deletable(asker, path)?;
         check_version(node.version, version)?;
         if node.num_children > 0 {
             return Err(Code::NOT_EMPTY);
         }
         self.remove(asker, path);
-        Ok(Planned::Delete { path: path.clone() })
+        Ok(PlannedChange::Delete { path: path.clone() })
     }
 
     /// Returns the node if its path and its parent's ACL allow the client to delete it.
-    pub(crate) fn deletable(&self, asker: &Asker<'_>, path: &str) -> Result<NodeView, Code> {
+    pub(crate) fn deletable(&self, asker: &RequestContext<'_>, path: &str) -> Result<NodeView, Code> {
         let parent_path = parent_of(path)?;
         if paths::is_special(path) {
             return Err(Code::BAD_ARGUMENTS);
@@ -408,18 +416,18 @@ impl Prepare {
     }
 
     /// Records the deletion of a node and updates its parent.
-    pub(crate) fn remove(&mut self, asker: &Asker<'_>, path: &str) {
+    pub(crate) fn remove(&mut self, asker: &RequestContext<'_>, path: &str) {
         self.shrink(asker, path);
         self.leave_parent(asker, path);
         self.overlay.set(path, asker.zxid, None);
     }
 
     /// Decrements the child count of the node's parent.
-    pub(crate) fn leave_parent(&mut self, asker: &Asker<'_>, path: &str) {
+    pub(crate) fn leave_parent(&mut self, asker: &RequestContext<'_>, path: &str) {
         self.lose_children(asker, parent_of(path).expect("a node's path has a parent"), 1);
     }
 
-    fn lose_children(&mut self, asker: &Asker<'_>, path: &str, children: u32) {
+    fn lose_children(&mut self, asker: &RequestContext<'_>, path: &str, children: u32) {
         let mut parent = self.view(asker, path).expect("a node's parent exists");
         parent.num_children -= children;
         parent.pzxid = parent.pzxid.max(asker.zxid);
@@ -427,45 +435,57 @@ impl Prepare {
     }
 
     /// Releases the node's quota usage.
-    fn shrink(&mut self, asker: &Asker<'_>, path: &str) {
-        if self.bounded(asker) {
+    fn shrink(&mut self, asker: &RequestContext<'_>, path: &str) {
+        if self.enforces_quotas(asker) {
             let bytes = self.view(asker, path).map_or(0, |node| node.data_bytes as i64);
-            self.grow(asker, path, Growth { nodes: -1, bytes: -bytes });
+            self.grow(asker, path, QuotaDelta { nodes: -1, bytes: -bytes });
         }
     }
 
-    fn set_data<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, data: Option<&'r [u8]>, version: i32) -> Result<Planned<'r>, Code> {
+    fn set_data<'r>(
+        &mut self,
+        asker: &RequestContext<'r>,
+        path: &Cow<'r, str>,
+        data: Option<&'r [u8]>,
+        version: i32,
+    ) -> Result<PlannedChange<'r>, Code> {
         let mut node = self.existing(asker, path, perm::WRITE)?;
         if self.config.lists_members && path == paths::CONFIG {
             return Err(Code::BAD_ARGUMENTS);
         }
         let data_bytes = data.map_or(0, <[u8]>::len);
-        let growth = Growth { nodes: 0, bytes: data_bytes as i64 - node.data_bytes as i64 };
+        let growth = QuotaDelta { nodes: 0, bytes: data_bytes as i64 - node.data_bytes as i64 };
         self.check_quota(asker, path, growth)?;
         node.version = check_version(node.version, version)?;
         self.grow(asker, path, growth);
         (node.mzxid, node.mtime_ms, node.data_bytes) = (asker.zxid, asker.time_ms, data_bytes);
         let version = node.version;
         self.overlay.set(path, asker.zxid, Some(node));
-        Ok(Planned::SetData { path: path.clone(), data, version })
+        Ok(PlannedChange::SetData { path: path.clone(), data, version })
     }
 
     /// Returns whether any quota is enforced, which is rarely the case.
-    pub(crate) fn bounded(&self, asker: &Asker<'_>) -> bool {
+    pub(crate) fn enforces_quotas(&self, asker: &RequestContext<'_>) -> bool {
         self.config.enforce_quota && asker.state.has_quotas()
     }
 
-    fn check_quota(&mut self, asker: &Asker<'_>, path: &str, growth: Growth) -> Result<(), Code> {
-        if self.bounded(asker) { self.quotas.check(asker, path, growth) } else { Ok(()) }
+    fn check_quota(&mut self, asker: &RequestContext<'_>, path: &str, growth: QuotaDelta) -> Result<(), Code> {
+        if self.enforces_quotas(asker) { self.quotas.check(asker, path, growth) } else { Ok(()) }
     }
 
-    fn grow(&mut self, asker: &Asker<'_>, path: &str, growth: Growth) {
-        if self.bounded(asker) {
+    fn grow(&mut self, asker: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
+        if self.enforces_quotas(asker) {
             self.quotas.proposed(asker, path, growth);
         }
     }
 
-    fn set_acl<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, acl: &AclList<'r>, version: i32) -> Result<Planned<'r>, Code> {
+    fn set_acl<'r>(
+        &mut self,
+        asker: &RequestContext<'r>,
+        path: &Cow<'r, str>,
+        acl: &AclList<'r>,
+        version: i32,
+    ) -> Result<PlannedChange<'r>, Code> {
         if !paths::validate(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
@@ -482,16 +502,16 @@ impl Prepare {
         node.acl = proposed_acl(&acl);
         let aversion = node.aversion;
         self.overlay.set(path, asker.zxid, Some(node));
-        Ok(Planned::SetAcl { path: path.clone(), acl, aversion })
+        Ok(PlannedChange::SetAcl { path: path.clone(), acl, aversion })
     }
 
-    fn check<'r>(&mut self, asker: &Asker<'r>, path: &Cow<'r, str>, version: i32) -> Result<Planned<'r>, Code> {
+    fn check<'r>(&mut self, asker: &RequestContext<'r>, path: &Cow<'r, str>, version: i32) -> Result<PlannedChange<'r>, Code> {
         let node = self.existing(asker, path, perm::READ)?;
         check_version(node.version, version)?;
-        Ok(Planned::Check)
+        Ok(PlannedChange::Check)
     }
 
-    pub(crate) fn existing(&self, asker: &Asker<'_>, path: &str, need: i32) -> Result<NodeView, Code> {
+    pub(crate) fn existing(&self, asker: &RequestContext<'_>, path: &str, need: i32) -> Result<NodeView, Code> {
         // An existing node has a valid path, so only a missing one needs validating.
         let missing = || if paths::validate(path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };
         let node = self.view(asker, path).ok_or_else(missing)?;
@@ -500,7 +520,7 @@ impl Prepare {
     }
 
     /// Validates a multi: either all its changes are recorded, or none.
-    fn multi<'r>(&mut self, asker: &Asker<'r>, ops: &wire::MultiOps<'r>) -> Result<Vec<Planned<'r>>, Vec<Code>> {
+    fn multi<'r>(&mut self, asker: &RequestContext<'r>, ops: &wire::MultiOps<'r>) -> Result<Vec<PlannedChange<'r>>, Vec<Code>> {
         self.overlay.begin();
         self.quotas.begin();
         let mut planned = Vec::with_capacity(ops.count);
@@ -540,17 +560,17 @@ impl Prepare {
     }
 
     /// Records the deletion of the session's ephemeral nodes, both applied and proposed.
-    pub fn close_session(&mut self, asker: &Asker<'_>) {
+    pub fn close_session(&mut self, asker: &RequestContext<'_>) {
         let proposed = self.overlay.owned_by(asker.session);
         // Each parent with the number of children it loses. Siblings are usually adjacent.
-        let (mut families, mut freed) = (Vec::<(String, u32)>::new(), Freed::default());
+        let (mut families, mut freed) = (Vec::<(String, u32)>::new(), FreedQuota::default());
         let mut goes = |path: &str| {
             let parent = paths::parent(path).expect("the root is not ephemeral");
             match families.last_mut() {
                 Some((last, children)) if last == parent => *children += 1,
                 _ => families.push((parent.to_owned(), 1)),
             }
-            if self.bounded(asker) {
+            if self.enforces_quotas(asker) {
                 freed.add(asker.state, path, || self.view(asker, path).map_or(0, |node| node.data_bytes));
             }
         };
@@ -570,18 +590,18 @@ impl Prepare {
     }
 
     /// Plans the deletion of an unused container or expired TTL node. Returns `None` if a proposed change keeps it alive.
-    pub fn reap<'r>(&mut self, asker: &Asker<'r>, path: &'r str) -> Option<Planned<'r>> {
+    pub fn reap<'r>(&mut self, asker: &RequestContext<'r>, path: &'r str) -> Option<PlannedChange<'r>> {
         let node = self.view(asker, path)?;
-        let due = match Owner::of(node.owner) {
-            Owner::None | Owner::Session(_) => false,
-            Owner::Container => true,
-            Owner::Ttl(ttl_ms) => node.mtime_ms.saturating_add(ttl_ms) < asker.time_ms,
+        let due = match NodeOwner::of(node.owner) {
+            NodeOwner::None | NodeOwner::Session(_) => false,
+            NodeOwner::Container => true,
+            NodeOwner::Ttl(ttl_ms) => node.mtime_ms.saturating_add(ttl_ms) < asker.time_ms,
         };
         if !due || node.num_children > 0 {
             return None;
         }
         self.remove(asker, path);
-        Some(Planned::Delete { path: Cow::Borrowed(path) })
+        Some(PlannedChange::Delete { path: Cow::Borrowed(path) })
     }
 }
 
@@ -605,7 +625,7 @@ fn proposed_acl(acl: &StoredAcl<'_>) -> AclView {
 
 /// Returns whether an owner value is a session rather than a container or TTL marker.
 fn is_ephemeral(owner: i64) -> bool {
-    matches!(Owner::of(owner), Owner::Session(_))
+    matches!(NodeOwner::of(owner), NodeOwner::Session(_))
 }
 
 /// Validates a create mode against its opcode: TTL nodes need createTTL and the feature enabled, and their TTL must be in range.
@@ -620,11 +640,11 @@ fn check_mode(op: i32, mode: CreateMode, ttl_ms: i64, ttl_enabled: bool) -> Resu
 }
 
 /// Returns the new node's owner. Only the createContainer opcode creates containers, and it does so regardless of the mode.
-fn owner_of(op: i32, mode: CreateMode, session: i64, ttl_ms: i64) -> Owner {
+fn owner_of(op: i32, mode: CreateMode, session: i64, ttl_ms: i64) -> NodeOwner {
     match mode {
-        _ if op == opcode::CREATE_CONTAINER => Owner::Container,
-        CreateMode::Ephemeral | CreateMode::EphemeralSequential => Owner::Session(session),
-        CreateMode::Ttl | CreateMode::TtlSequential => Owner::Ttl(ttl_ms),
-        _ => Owner::None,
+        _ if op == opcode::CREATE_CONTAINER => NodeOwner::Container,
+        CreateMode::Ephemeral | CreateMode::EphemeralSequential => NodeOwner::Session(session),
+        CreateMode::Ttl | CreateMode::TtlSequential => NodeOwner::Ttl(ttl_ms),
+        _ => NodeOwner::None,
     }
 }

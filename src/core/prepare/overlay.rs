@@ -1,10 +1,10 @@
-//! The overlay of proposed but unapplied changes, which `prepare` consults before the `State`. An entry stays until the `State` has applied
+//! The overlay of proposed but unapplied changes, which `prepare` consults before the `TreeState`. An entry stays until the `TreeState` has applied
 //! its transaction.
 
-use super::removals::Removals;
+use super::removals::BulkRemovals;
 use crate::id_map::IdMap;
-use crate::tree::owner::Owner;
-use crate::tree::{AclId, State};
+use crate::tree::owner::NodeOwner;
+use crate::tree::{AclId, TreeState};
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::zxid::Zxid;
 use hashbrown::HashTable;
@@ -16,14 +16,14 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The ACL of a node, which may not be applied yet.
 #[derive(Clone, Debug)]
 pub enum AclView {
-    /// An entry of the `State`'s ACL table.
+    /// An entry of the `TreeState`'s ACL table.
     Interned(AclId),
     /// Proposed with the node or by a setACL.
     Proposed(Arc<[Acl]>),
 }
 
 impl AclView {
-    pub fn list<'a>(&'a self, state: &'a State) -> &'a [Acl] {
+    pub fn list<'a>(&'a self, state: &'a TreeState) -> &'a [Acl] {
         match self {
             AclView::Interned(id) => state.acl(*id),
             AclView::Proposed(list) => list,
@@ -64,7 +64,7 @@ impl NodeView {
             version: self.version,
             cversion: (self.creates as i32).wrapping_mul(2).wrapping_sub(self.num_children as i32),
             aversion: self.aversion,
-            ephemeral_owner: if let Owner::Session(id) = Owner::of(self.owner) { id } else { 0 },
+            ephemeral_owner: if let NodeOwner::Session(id) = NodeOwner::of(self.owner) { id } else { 0 },
             data_length: self.data_bytes as i32,
             num_children: self.num_children as i32,
             pzxid: self.pzxid.into(),
@@ -73,7 +73,7 @@ impl NodeView {
 }
 
 /// The state of one node after one transaction.
-struct Step {
+struct OverlayEntry {
     zxid: Zxid,
     hash: u64,
     /// Set only in the newest entry of a path.
@@ -84,30 +84,30 @@ struct Step {
     node: Option<NodeView>,
 }
 
-impl Step {
+impl OverlayEntry {
     /// Returns the session that owns the node, if it is ephemeral.
     fn session(&self) -> Option<i64> {
-        if let Owner::Session(session) = Owner::of(self.node.as_ref()?.owner) { Some(session) } else { None }
+        if let NodeOwner::Session(session) = NodeOwner::of(self.node.as_ref()?.owner) { Some(session) } else { None }
     }
 }
 
 /// Entries in zxid order, numbered consecutively since creation. They are added and removed only at the ends, which stay in cache.
 #[derive(Default)]
-struct Steps {
-    queue: VecDeque<Step>,
+struct OverlayQueue {
+    queue: VecDeque<OverlayEntry>,
     first: u64,
 }
 
-impl Steps {
+impl OverlayQueue {
     fn next_number(&self) -> u64 {
         self.first + self.queue.len() as u64
     }
 
-    fn get(&self, number: u64) -> &Step {
+    fn get(&self, number: u64) -> &OverlayEntry {
         &self.queue[(number - self.first) as usize]
     }
 
-    fn get_mut(&mut self, number: u64) -> &mut Step {
+    fn get_mut(&mut self, number: u64) -> &mut OverlayEntry {
         &mut self.queue[(number - self.first) as usize]
     }
 
@@ -118,20 +118,20 @@ impl Steps {
 }
 
 /// Capacity above this many entries is freed when the overlay becomes empty.
-const STEPS_KEPT: usize = 4096;
+const RETAINED_CAPACITY: usize = 4096;
 
 /// Proposed changes by path.
 #[derive(Default)]
 pub struct Overlay {
     /// Secret seed for path hashes, because clients can find any number of collisions of [`crate::tree::path::hash`].
     key: u64,
-    steps: Steps,
+    steps: OverlayQueue,
     /// The number of each path's newest entry.
     newest: HashTable<u64>,
     /// Per session, the numbers of the entries for its ephemeral nodes.
     owned: IdMap<i64, VecDeque<u64>>,
     /// Subtrees and sessions that are removed as a whole.
-    removals: Removals,
+    removals: BulkRemovals,
     /// All paths in order. Built on the first subtree query and kept until the overlay is empty.
     sorted: Option<BTreeSet<Box<str>>>,
     /// While a multi is being prepared, the number of its first entry.
@@ -157,7 +157,7 @@ impl Overlay {
         }
     }
 
-    /// Returns whether a node of the `State` that has no overlay entry is deleted by the proposed close of its `owner` session.
+    /// Returns whether a node of the `TreeState` that has no overlay entry is deleted by the proposed close of its `owner` session.
     pub fn goes_with_session(&self, owner: i64) -> bool {
         self.removals.take(owner)
     }
@@ -176,14 +176,14 @@ impl Overlay {
             sorted.as_mut().map(|sorted| sorted.insert(path.into()));
             path.into()
         });
-        let step = Step { zxid, hash, path: Some(path), before, node };
+        let step = OverlayEntry { zxid, hash, path: Some(path), before, node };
         if let Some(session) = step.session() {
             self.owned.entry(session).or_default().push_back(number);
         }
         steps.queue.push_back(step);
     }
 
-    /// Records that `zxid` deletes `top` and its descendants. `nodes`: an upper bound on their number in the `State`.
+    /// Records that `zxid` deletes `top` and its descendants. `nodes`: an upper bound on their number in the `TreeState`.
     pub fn remove_subtree(&mut self, top: &str, zxid: Zxid, nodes: usize) {
         for proposed in self.subtree(top) {
             self.set(&proposed, zxid, None);
@@ -192,7 +192,7 @@ impl Overlay {
         self.removals.remove_below(top, zxid, nodes);
     }
 
-    /// Records that `zxid` deletes the session's ephemeral nodes in the `State`.
+    /// Records that `zxid` deletes the session's ephemeral nodes in the `TreeState`.
     pub fn end_session(&mut self, session: i64, zxid: Zxid) {
         self.removals.end_session(session, zxid);
     }
@@ -225,7 +225,7 @@ impl Overlay {
         }
     }
 
-    /// Drops the entries up to `zxid`, which the `State` has applied.
+    /// Drops the entries up to `zxid`, which the `TreeState` has applied.
     pub fn applied(&mut self, zxid: Zxid) {
         while let Some(step) = self.steps.queue.pop_front_if(|step| step.zxid <= zxid) {
             self.forget_owned(&step, VecDeque::pop_front);
@@ -235,14 +235,14 @@ impl Overlay {
         self.removals.applied(zxid);
         if self.is_empty() {
             self.sorted = None;
-            if self.steps.queue.capacity() > STEPS_KEPT {
+            if self.steps.queue.capacity() > RETAINED_CAPACITY {
                 (self.steps.queue, self.newest) = Default::default();
             }
         }
     }
 
     /// Removes the path from the indexes if the dropped entry was its newest.
-    fn forget_path(&mut self, step: &Step, number: u64) {
+    fn forget_path(&mut self, step: &OverlayEntry, number: u64) {
         if let Some(path) = &step.path {
             self.newest.find_entry(step.hash, |newest| *newest == number).expect("an entry that holds its path is indexed").remove();
             self.sorted.as_mut().map(|sorted| sorted.remove(path));
@@ -250,7 +250,7 @@ impl Overlay {
     }
 
     /// Removes a dropped entry from its session's list. `pop` selects the end at which it is.
-    fn forget_owned(&mut self, step: &Step, pop: fn(&mut VecDeque<u64>) -> Option<u64>) {
+    fn forget_owned(&mut self, step: &OverlayEntry, pop: fn(&mut VecDeque<u64>) -> Option<u64>) {
         let Some(session) = step.session() else { return };
         let numbers = self.owned.get_mut(&session).expect("every entry of a session is indexed");
         pop(numbers);
@@ -259,7 +259,7 @@ impl Overlay {
         }
     }
 
-    /// Returns an upper bound on the number of paths with an entry plus the nodes of the `State` in removed subtrees.
+    /// Returns an upper bound on the number of paths with an entry plus the nodes of the `TreeState` in removed subtrees.
     pub fn len(&self) -> usize {
         self.newest.len() + self.removals.nodes()
     }
@@ -274,7 +274,7 @@ impl Overlay {
         sorted.get(root).into_iter().chain(below).map(|path| &**path)
     }
 
-    /// Returns whether the subtree at `root` may differ from the `State`. A bulk removal is covered, since it also changes the parent.
+    /// Returns whether the subtree at `root` may differ from the `TreeState`. A bulk removal is covered, since it also changes the parent.
     pub fn may_touch(&mut self, root: &str) -> bool {
         !self.is_empty() && self.within(root).next().is_some()
     }
@@ -358,9 +358,9 @@ mod tests {
     #[test]
     fn the_room_of_a_long_multi_is_given_back() {
         let mut overlay = Overlay::default();
-        (0..3 * STEPS_KEPT).map(|n| format!("/{n}")).for_each(|path| overlay.set(&path, Zxid(1), node(1)));
+        (0..3 * RETAINED_CAPACITY).map(|n| format!("/{n}")).for_each(|path| overlay.set(&path, Zxid(1), node(1)));
         overlay.applied(Zxid(1));
-        assert!(overlay.steps.queue.capacity().max(overlay.newest.capacity()) <= STEPS_KEPT);
+        assert!(overlay.steps.queue.capacity().max(overlay.newest.capacity()) <= RETAINED_CAPACITY);
         overlay.set("/a", Zxid(2), node(3));
         assert_eq!(version(&overlay, "/a"), Some(Some(3)));
     }

@@ -1,10 +1,10 @@
 //! Quota enforcement.
 //!
 //! A write's growth is checked against the innermost quota, on top of both applied and proposed usage, so that writes in flight cannot
-//! overshoot a hard limit. A limit takes effect when its node is applied. The `State` maintains the stats nodes.
+//! overshoot a hard limit. A limit takes effect when its node is applied. The `TreeState` maintains the stats nodes.
 
-use super::Asker;
-use crate::tree::State;
+use super::RequestContext;
+use crate::tree::TreeState;
 use falconer_wire::code::Code;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,27 +14,27 @@ const WARN_EVERY_MS: i64 = 1000;
 
 /// A change in node count and data bytes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Growth {
+pub struct QuotaDelta {
     pub nodes: i64,
     pub bytes: i64,
 }
 
-impl Growth {
-    fn add(&mut self, other: Growth) {
+impl QuotaDelta {
+    fn add(&mut self, other: QuotaDelta) {
         (self.nodes, self.bytes) = (self.nodes + other.nodes, self.bytes + other.bytes);
     }
 
-    fn minus(self) -> Growth {
-        Growth { nodes: -self.nodes, bytes: -self.bytes }
+    fn minus(self) -> QuotaDelta {
+        QuotaDelta { nodes: -self.nodes, bytes: -self.bytes }
     }
 }
 
 /// Tracks the proposed but unapplied growth of subtrees with a quota, and checks writes against it.
 #[derive(Default)]
-pub struct Quotas {
-    sums: BTreeMap<Box<str>, Growth>,
+pub struct QuotaEnforcer {
+    sums: BTreeMap<Box<str>, QuotaDelta>,
     /// In zxid order.
-    order: VecDeque<(Zxid, Box<str>, Growth)>,
+    order: VecDeque<(Zxid, Box<str>, QuotaDelta)>,
     /// Length of `order` when the current multi began.
     mark: usize,
     next_warning_ms: i64,
@@ -44,26 +44,26 @@ pub struct Quotas {
 
 /// The usage freed by a bulk deletion, by quota root.
 #[derive(Default)]
-pub struct Freed<'s>(BTreeMap<&'s str, Growth>);
+pub struct FreedQuota<'s>(BTreeMap<&'s str, QuotaDelta>);
 
-impl<'s> Freed<'s> {
+impl<'s> FreedQuota<'s> {
     /// Adds the deletion of the node at `path`.
-    pub fn add(&mut self, state: &'s State, path: &str, data_bytes: impl FnOnce() -> usize) {
+    pub fn add(&mut self, state: &'s TreeState, path: &str, data_bytes: impl FnOnce() -> usize) {
         if let Some(top) = state.quota_top(path) {
-            self.0.entry(top).or_default().add(Growth { nodes: -1, bytes: -(data_bytes() as i64) });
+            self.0.entry(top).or_default().add(QuotaDelta { nodes: -1, bytes: -(data_bytes() as i64) });
         }
     }
 }
 
-impl Quotas {
+impl QuotaEnforcer {
     /// Returns a copy with the statistics but no proposals.
-    pub fn figures_alone(&self) -> Quotas {
-        Quotas { refused: self.refused.clone(), ..Quotas::default() }
+    pub fn figures_alone(&self) -> QuotaEnforcer {
+        QuotaEnforcer { refused: self.refused.clone(), ..QuotaEnforcer::default() }
     }
 
     /// Returns QUOTAEXCEEDED if `growth` at `path` exceeds a hard limit; exceeding a soft limit is only logged. As in ZooKeeper, a hard
     /// limit overrides the soft one, and a data change that leaves the subtree over its limit is rejected even if it shrinks the node.
-    pub fn check(&mut self, asker: &Asker<'_>, path: &str, growth: Growth) -> Result<(), Code> {
+    pub fn check(&mut self, asker: &RequestContext<'_>, path: &str, growth: QuotaDelta) -> Result<(), Code> {
         let Some(quota) = asker.state.quota(path) else { return Ok(()) };
         let proposed = self.sums.get(quota.top).copied().unwrap_or_default();
         let (limits, used) = (quota.limits, quota.used);
@@ -97,11 +97,11 @@ impl Quotas {
 
     /// Discards all proposals.
     pub fn reset(&mut self) {
-        *self = Quotas { refused: std::mem::take(&mut self.refused), ..Quotas::default() };
+        *self = QuotaEnforcer { refused: std::mem::take(&mut self.refused), ..QuotaEnforcer::default() };
     }
 
     /// Records a proposed change at `path`.
-    pub fn proposed(&mut self, asker: &Asker<'_>, path: &str, growth: Growth) {
+    pub fn proposed(&mut self, asker: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
         if let Some(quota) = asker.state.quota(path) {
             self.sums.entry(quota.top.into()).or_default().add(growth);
             self.order.push_back((asker.zxid, quota.top.into(), growth));
@@ -109,7 +109,7 @@ impl Quotas {
     }
 
     /// Records a proposed bulk deletion.
-    pub fn free(&mut self, asker: &Asker<'_>, freed: Freed<'_>) {
+    pub fn free(&mut self, asker: &RequestContext<'_>, freed: FreedQuota<'_>) {
         freed.0.into_iter().for_each(|(top, growth)| self.proposed(asker, top, growth));
     }
 
@@ -122,21 +122,21 @@ impl Quotas {
     pub fn take_back(&mut self) {
         while self.order.len() > self.mark {
             let (_, top, growth) = self.order.pop_back().expect("longer than the mark");
-            self.settle(top, growth);
+            self.subtract_pending(top, growth);
         }
     }
 
-    /// Drops the proposals up to `zxid`, which the `State` now counts.
+    /// Drops the proposals up to `zxid`, which the `TreeState` now counts.
     pub fn applied(&mut self, zxid: Zxid) {
         while let Some((_, top, growth)) = self.order.pop_front_if(|(at, ..)| *at <= zxid) {
-            self.settle(top, growth);
+            self.subtract_pending(top, growth);
         }
     }
 
-    fn settle(&mut self, top: Box<str>, growth: Growth) {
+    fn subtract_pending(&mut self, top: Box<str>, growth: QuotaDelta) {
         let sum = self.sums.entry(top.clone()).or_default();
         sum.add(growth.minus());
-        if *sum == Growth::default() {
+        if *sum == QuotaDelta::default() {
             self.sums.remove(&top);
         }
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
 #[derive(Clone, Copy)]
-struct Removal {
+struct SubtreeRemoval {
     zxid: Zxid,
     /// Upper bound on the subtree's nodes in the `State`.
     nodes: usize,
@@ -17,16 +17,16 @@ struct Removal {
 
 /// The proposed subtree and session removals.
 #[derive(Default)]
-pub struct Removals {
+pub struct BulkRemovals {
     /// Keyed by root path with a trailing slash. Entries never nest.
-    subtrees: BTreeMap<Box<str>, Removal>,
+    subtrees: BTreeMap<Box<str>, SubtreeRemoval>,
     nodes: usize,
     sessions: IdMap<i64, Zxid>,
     /// While a multi is being prepared, the previous values of the keys it changed.
-    undo: Option<Vec<(Box<str>, Option<Removal>)>>,
+    undo: Option<Vec<(Box<str>, Option<SubtreeRemoval>)>>,
 }
 
-impl Removals {
+impl BulkRemovals {
     /// Records the removal of everything below `top`. `nodes`: its size in the `State`.
     pub fn remove_below(&mut self, top: &str, zxid: Zxid, nodes: usize) {
         if self.cover(top) {
@@ -36,10 +36,10 @@ impl Removals {
         let within = self.subtrees.range::<str, _>((Included(&*below), Unbounded)).take_while(|(other, _)| other.starts_with(&below));
         let within: Vec<Box<str>> = within.map(|(other, _)| other.clone()).collect();
         within.into_iter().for_each(|other| self.set(other, None));
-        self.set(below.into(), Some(Removal { zxid, nodes }));
+        self.set(below.into(), Some(SubtreeRemoval { zxid, nodes }));
     }
 
-    fn set(&mut self, top: Box<str>, removal: Option<Removal>) {
+    fn set(&mut self, top: Box<str>, removal: Option<SubtreeRemoval>) {
         let old = match removal {
             Some(removal) => self.subtrees.insert(top.clone(), removal),
             None => self.subtrees.remove(&top),
@@ -106,11 +106,11 @@ mod tests {
 
     #[test]
     fn what_is_below_is_covered_and_nothing_beside() {
-        let mut removals = Removals::default();
+        let mut removals = BulkRemovals::default();
         removals.remove_below("/a/b", Zxid(5), 10);
         removals.remove_below("/a/b-", Zxid(6), 1);
         let covered =
-            |removals: &Removals| ["/a/b/c", "/a/b/c/d", "/a/b-/c", "/a/b", "/a/b0", "/a/c", "/a"].map(|path| removals.cover(path));
+            |removals: &BulkRemovals| ["/a/b/c", "/a/b/c/d", "/a/b-/c", "/a/b", "/a/b0", "/a/c", "/a"].map(|path| removals.cover(path));
         assert_eq!(covered(&removals), [true, true, true, false, false, false, false]);
         removals.begin();
         removals.remove_below("/a", Zxid(7), 20);

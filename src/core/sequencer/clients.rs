@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 /// Client identities by session, within a shared memory budget.
 #[derive(Default)]
-pub(super) struct Clients {
-    by_session: IdMap<i64, Client>,
+pub(super) struct ClientIdentities {
+    by_session: IdMap<i64, ClientIdentity>,
     /// The same sessions ordered by encoded size. When the budget is exceeded, the largest are evicted first.
     by_bytes: BTreeSet<(usize, i64)>,
     bytes: usize,
@@ -23,34 +23,34 @@ pub(super) struct Clients {
     /// must not be executed either.
     dropped: IdMap<i64, Origin>,
     /// Incremented whenever the leader is lost.
-    leader: u32,
+    leader_generation: u32,
 }
 
-struct Client {
+struct ClientIdentity {
     /// The origin of any request of the owning connection.
-    asker: Origin,
+    origin: Origin,
     ids: Arc<Identities>,
     /// The leader generation to which the identities were last sent.
-    told: Option<u32>,
+    sent_to: Option<u32>,
     /// Wall-clock time at which the identity was last written to the log.
     logged_ms: Option<i64>,
 }
 
 /// Interval after which a client's identity is logged again, because old log segments are eventually deleted.
-const LOGGED_AGAIN_MS: i64 = 3_600_000;
+const IDENTITY_RELOG_MS: i64 = 3_600_000;
 
-impl Client {
+impl ClientIdentity {
     fn is(&self, asker: &Origin) -> bool {
-        self.asker.is_connection_of(asker) || falconer_wire::mutant!(TrustsAnotherConnection)
+        self.origin.is_connection_of(asker) || falconer_wire::mutant!(TrustsAnotherConnection)
     }
 }
 
-impl Clients {
+impl ClientIdentities {
     /// Records the identities of the connection that owns `session`.
     pub fn tell(&mut self, session: i64, asker: &Origin, ids: Identities) {
         self.remove(session);
         let bytes = ids.encoded().len();
-        self.by_session.insert(session, Client { asker: *asker, ids: Arc::new(ids), told: None, logged_ms: None });
+        self.by_session.insert(session, ClientIdentity { origin: *asker, ids: Arc::new(ids), sent_to: None, logged_ms: None });
         self.by_bytes.insert((bytes, session));
         self.bytes += bytes;
         while self.bytes > IDENTITIES_ALL_BYTES_MAX
@@ -80,13 +80,13 @@ impl Clients {
     /// Returns the client's identities if the current leader has not received them yet, and marks them as sent.
     pub fn news_for_leader(&mut self, session: i64, asker: &Origin) -> Option<Arc<Identities>> {
         let client = self.by_session.get_mut(&session).filter(|client| client.is(asker))?;
-        (client.told.replace(self.leader) != Some(self.leader)).then(|| client.ids.clone())
+        (client.sent_to.replace(self.leader_generation) != Some(self.leader_generation)).then(|| client.ids.clone())
     }
 
     /// Returns whether the client's identity is due to be logged, and if so marks it as logged.
     pub fn is_news_for_history(&mut self, session: i64, now_ms: i64) -> bool {
         let Some(client) = self.by_session.get_mut(&session) else { return false };
-        let is_news = client.logged_ms.is_none_or(|logged_ms| now_ms.saturating_sub(logged_ms) >= LOGGED_AGAIN_MS);
+        let is_news = client.logged_ms.is_none_or(|logged_ms| now_ms.saturating_sub(logged_ms) >= IDENTITY_RELOG_MS);
         if is_news {
             client.logged_ms = Some(now_ms);
         }
@@ -95,21 +95,21 @@ impl Clients {
 
     /// Starts a new leader generation, so that all identities are sent again.
     pub fn meet_another_leader(&mut self) {
-        self.leader += 1;
+        self.leader_generation += 1;
     }
 
     /// Drops the clients of all other servers, which keep track of their own.
     pub fn keep_only(&mut self, server: u16) {
         self.dropped.clear();
-        self.keep(|client| client.asker.server == server);
+        self.keep(|client| client.origin.server == server);
     }
 
     /// Drops the clients of a disconnected server, which resends their identities to the next leader.
     pub fn forget_server(&mut self, server: u16) {
-        self.keep(|client| client.asker.server != server);
+        self.keep(|client| client.origin.server != server);
     }
 
-    fn keep(&mut self, keeps: impl Fn(&Client) -> bool) {
+    fn keep(&mut self, keeps: impl Fn(&ClientIdentity) -> bool) {
         let gone = self.by_session.iter().filter(|(_, client)| !keeps(client));
         let gone: Vec<i64> = gone.map(|(session, _)| *session).collect();
         gone.into_iter().for_each(|session| self.forget(session));
@@ -117,19 +117,19 @@ impl Clients {
 
     /// Drops all clients. Called when all sessions have ended.
     pub fn forget_all(&mut self) {
-        *self = Clients { leader: self.leader, ..Clients::default() };
+        *self = ClientIdentities { leader_generation: self.leader_generation, ..ClientIdentities::default() };
     }
 
     /// Drops a session that `server` reports as ended, provided its client was connected to that server.
     pub fn forget_of(&mut self, server: u16, session: i64) {
-        if self.by_session.get(&session).is_some_and(|client| client.asker.server == server) {
+        if self.by_session.get(&session).is_some_and(|client| client.origin.server == server) {
             self.forget(session);
         }
     }
 
     /// Returns whether the current leader has received the identities of the session's client.
     pub fn is_told(&self, session: i64) -> bool {
-        self.by_session.get(&session).is_some_and(|client| client.told == Some(self.leader))
+        self.by_session.get(&session).is_some_and(|client| client.sent_to == Some(self.leader_generation))
     }
 
     /// Drops a session that has ended or moved.
@@ -139,7 +139,7 @@ impl Clients {
     }
 
     fn remove(&mut self, session: i64) {
-        if let Some(Client { ids, .. }) = self.by_session.remove(&session) {
+        if let Some(ClientIdentity { ids, .. }) = self.by_session.remove(&session) {
             let bytes = ids.encoded().len();
             self.by_bytes.remove(&(bytes, session));
             self.bytes -= bytes;
@@ -150,12 +150,12 @@ impl Clients {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_wire::record::Id;
+    use falconer_wire::record::AuthId;
 
     #[test]
     fn the_longest_are_forgotten_first() {
-        let (asker, ids) = (Origin::default(), |bytes| Identities::new(vec![Id { scheme: "digest".into(), id: "i".repeat(bytes) }]));
-        let mut clients = Clients::default();
+        let (asker, ids) = (Origin::default(), |bytes| Identities::new(vec![AuthId { scheme: "digest".into(), id: "i".repeat(bytes) }]));
+        let mut clients = ClientIdentities::default();
         (1..9).for_each(|session| clients.tell(-session, &asker, ids(100)));
         let most = (IDENTITIES_ALL_BYTES_MAX / 60_000) as i64;
         (0..=most).for_each(|session| clients.tell(session, &asker, ids(60_000)));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The location of a session's connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Holder {
+pub enum SessionHolder {
     /// A shard of this server.
     Shard(u16),
     /// Another server.
@@ -17,17 +17,17 @@ pub enum Holder {
     Nobody,
 }
 
-struct Timer {
+struct SessionTimer {
     timeout_ms: u64,
     deadline_ms: u64,
     /// Its key in `queue`: at most `deadline_ms`, and updated lazily.
     queued_ms: u64,
-    holder: Holder,
+    holder: SessionHolder,
 }
 
 /// The deadlines of a set of sessions. The leader keeps those of all global sessions.
-pub struct Deadlines {
-    timers: IdMap<i64, Timer>,
+pub struct SessionDeadlines {
+    timers: IdMap<i64, SessionTimer>,
     queue: BTreeSet<(u64, i64)>,
     /// Per shard, the session time up to which it has drained its sockets.
     reported_ms: Vec<u64>,
@@ -39,10 +39,10 @@ pub struct Deadlines {
     gap_ms: u64,
 }
 
-impl Deadlines {
+impl SessionDeadlines {
     /// `gap_ms`: an event loop pause longer than this does not count toward timeouts. ZooKeeper's tickTime is a good value.
-    pub fn new(shards: usize, gap_ms: u64) -> Deadlines {
-        Deadlines {
+    pub fn new(shards: usize, gap_ms: u64) -> SessionDeadlines {
+        SessionDeadlines {
             timers: IdMap::default(),
             queue: BTreeSet::new(),
             reported_ms: vec![0; shards],
@@ -64,38 +64,38 @@ impl Deadlines {
     }
 
     /// Starts or restarts a session's timeout.
-    pub fn start(&mut self, session: i64, timeout_ms: i32, holder: Holder, ours_ms: u64) {
+    pub fn start(&mut self, session: i64, timeout_ms: i32, holder: SessionHolder, ours_ms: u64) {
         self.remove(session);
         let timeout_ms = timeout_ms.max(0) as u64;
         let deadline_ms = ours_ms + timeout_ms;
-        self.timers.insert(session, Timer { timeout_ms, deadline_ms, queued_ms: deadline_ms, holder });
+        self.timers.insert(session, SessionTimer { timeout_ms, deadline_ms, queued_ms: deadline_ms, holder });
         self.queue.insert((deadline_ms, session));
     }
 
     /// Extends the deadline of an active session. Unknown sessions have closed in the meantime and are ignored.
-    pub fn touch(&mut self, session: i64, holder: Holder, ours_ms: u64) {
+    pub fn touch(&mut self, session: i64, holder: SessionHolder, ours_ms: u64) {
         if let Some(timer) = self.timers.get_mut(&session).filter(|t| t.holder == holder) {
             timer.deadline_ms = timer.deadline_ms.max(ours_ms + timer.timeout_ms);
         }
     }
 
     /// Records that `holder` had drained all its sockets at the real time `at_ms`.
-    pub fn report(&mut self, holder: Holder, at_ms: u64) {
+    pub fn report(&mut self, holder: SessionHolder, at_ms: u64) {
         let at_ms = at_ms.saturating_sub(self.paused_ms);
         let reported = match holder {
-            Holder::Shard(shard) => &mut self.reported_ms[usize::from(shard)],
-            Holder::Server(server) => self.servers_reported_ms.entry(server).or_default(),
-            Holder::Nobody => return,
+            SessionHolder::Shard(shard) => &mut self.reported_ms[usize::from(shard)],
+            SessionHolder::Server(server) => self.servers_reported_ms.entry(server).or_default(),
+            SessionHolder::Nobody => return,
         };
         *reported = (*reported).max(at_ms);
     }
 
     /// Returns the time up to which `holder` has read all client input. A disconnected server cannot delay expiry.
-    fn drained_ms(&self, holder: Holder, ours_ms: u64, is_linked: &impl Fn(u16) -> bool) -> u64 {
+    fn drained_ms(&self, holder: SessionHolder, ours_ms: u64, is_linked: &impl Fn(u16) -> bool) -> u64 {
         match holder {
-            Holder::Shard(shard) => self.reported_ms[usize::from(shard)],
-            Holder::Server(server) if is_linked(server) => self.servers_reported_ms.get(&server).copied().unwrap_or(0),
-            Holder::Server(_) | Holder::Nobody => ours_ms,
+            SessionHolder::Shard(shard) => self.reported_ms[usize::from(shard)],
+            SessionHolder::Server(server) if is_linked(server) => self.servers_reported_ms.get(&server).copied().unwrap_or(0),
+            SessionHolder::Server(_) | SessionHolder::Nobody => ours_ms,
         }
     }
 
@@ -140,76 +140,76 @@ impl Deadlines {
 mod tests {
     use super::*;
 
-    fn due(deadlines: &mut Deadlines, ours_ms: u64) -> Vec<i64> {
+    fn due(deadlines: &mut SessionDeadlines, ours_ms: u64) -> Vec<i64> {
         std::iter::from_fn(|| deadlines.due(ours_ms, |_| true).inspect(|&s| deadlines.remove(s))).collect()
     }
 
     #[test]
     fn silence_expires_and_a_touch_does_not() {
-        let mut d = Deadlines::new(1, 1000);
+        let mut d = SessionDeadlines::new(1, 1000);
         d.turn(0);
-        d.start(1, 100, Holder::Shard(0), 0);
-        d.start(2, 100, Holder::Shard(0), 0);
-        d.touch(2, Holder::Shard(0), 50);
-        d.report(Holder::Shard(0), 120);
+        d.start(1, 100, SessionHolder::Shard(0), 0);
+        d.start(2, 100, SessionHolder::Shard(0), 0);
+        d.touch(2, SessionHolder::Shard(0), 50);
+        d.report(SessionHolder::Shard(0), 120);
         assert!(due(&mut d, 99).is_empty());
         assert_eq!(due(&mut d, 120), [1]);
-        d.report(Holder::Shard(0), 151);
+        d.report(SessionHolder::Shard(0), 151);
         assert_eq!(due(&mut d, 151), [2]);
         assert!(d.timers.is_empty());
     }
 
     #[test]
     fn a_shard_that_has_not_drained_its_sockets_expires_nobody() {
-        let mut d = Deadlines::new(2, 1000);
+        let mut d = SessionDeadlines::new(2, 1000);
         d.turn(0);
-        d.start(1, 100, Holder::Shard(0), 0);
-        d.start(2, 100, Holder::Shard(1), 0);
-        d.start(3, 100, Holder::Nobody, 0);
-        d.report(Holder::Shard(0), 100);
-        d.report(Holder::Shard(1), 99);
+        d.start(1, 100, SessionHolder::Shard(0), 0);
+        d.start(2, 100, SessionHolder::Shard(1), 0);
+        d.start(3, 100, SessionHolder::Nobody, 0);
+        d.report(SessionHolder::Shard(0), 100);
+        d.report(SessionHolder::Shard(1), 99);
         assert_eq!(due(&mut d, 200), [1, 3]);
-        d.report(Holder::Shard(1), 100);
+        d.report(SessionHolder::Shard(1), 100);
         assert_eq!(due(&mut d, 200), [2]);
     }
 
     #[test]
     fn a_gap_in_the_loop_counts_against_nobody() {
-        let mut d = Deadlines::new(1, 1000);
+        let mut d = SessionDeadlines::new(1, 1000);
         let ours = d.turn(0);
-        d.start(1, 100, Holder::Shard(0), ours);
+        d.start(1, 100, SessionHolder::Shard(0), ours);
         let ours = d.turn(5_000);
-        d.report(Holder::Shard(0), 5_000);
+        d.report(SessionHolder::Shard(0), 5_000);
         assert!(due(&mut d, ours).is_empty());
         let ours = d.turn(5_100);
-        d.report(Holder::Shard(0), 5_100);
+        d.report(SessionHolder::Shard(0), 5_100);
         assert_eq!(due(&mut d, ours), [1]);
     }
 
     #[test]
     fn another_shards_touch_does_not_keep_a_moved_session() {
-        let mut d = Deadlines::new(2, 1000);
+        let mut d = SessionDeadlines::new(2, 1000);
         d.turn(0);
-        d.start(1, 100, Holder::Shard(0), 0);
-        d.start(1, 100, Holder::Shard(1), 10);
-        d.touch(1, Holder::Shard(0), 100);
-        d.report(Holder::Shard(1), 200);
+        d.start(1, 100, SessionHolder::Shard(0), 0);
+        d.start(1, 100, SessionHolder::Shard(1), 10);
+        d.touch(1, SessionHolder::Shard(0), 100);
+        d.report(SessionHolder::Shard(1), 200);
         assert_eq!(due(&mut d, 110), [1]);
         assert!(d.timers.is_empty());
     }
 
     #[test]
     fn another_server_speaks_for_its_sessions_while_it_is_linked() {
-        let mut d = Deadlines::new(1, 1000);
+        let mut d = SessionDeadlines::new(1, 1000);
         d.turn(0);
-        d.start(1, 100, Holder::Server(2), 0);
+        d.start(1, 100, SessionHolder::Server(2), 0);
         assert_eq!(d.due(150, |_| true), None, "the server has not reported yet");
-        d.report(Holder::Server(2), 99);
+        d.report(SessionHolder::Server(2), 99);
         assert_eq!(d.due(150, |_| true), None);
         assert_eq!(d.due(150, |_| false), Some(1), "its link is down");
-        d.touch(1, Holder::Server(2), 150);
+        d.touch(1, SessionHolder::Server(2), 150);
         assert_eq!(d.due(240, |_| false), None);
-        d.report(Holder::Server(2), 250);
+        d.report(SessionHolder::Server(2), 250);
         assert_eq!(d.due(250, |_| true), Some(1));
     }
 }

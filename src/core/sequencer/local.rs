@@ -5,8 +5,8 @@
 //! request. Once an upgrade may be in flight, only the leader can move the session to another connection.
 
 use super::*;
-use crate::handoff::message::{Local, Terms, op};
-use crate::tree::owner::Owner;
+use crate::handoff::message::{LocalSessionInfo, SessionParams, op};
+use crate::tree::owner::NodeOwner;
 use crate::zookeeper;
 use falconer_auth::digest::same_secret;
 use falconer_wire::code::Code;
@@ -15,7 +15,7 @@ use falconer_wire::txn::ArchivedOp;
 
 /// Settings for local sessions, which are disabled by default.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct LocalConfig {
+pub struct LocalSessionConfig {
     pub enabled: bool,
     /// Whether creating an ephemeral node upgrades a local session to a global one. If false, the request is rejected.
     pub upgrading: bool,
@@ -23,29 +23,29 @@ pub struct LocalConfig {
     pub sessions_max: usize,
 }
 
-struct Session {
-    terms: Terms,
+struct LocalSession {
+    params: SessionParams,
     owner: Origin,
     /// A request that upgrades the session has been submitted.
-    in_doubt: bool,
+    upgrade_pending: bool,
 }
 
 /// The local sessions of this server.
 pub(super) struct LocalSessions {
-    by_id: IdMap<i64, Session>,
-    deadlines: Deadlines,
+    by_id: IdMap<i64, LocalSession>,
+    deadlines: SessionDeadlines,
     /// Number of session ids issued since the server started.
-    begun: u32,
+    ids_issued: u32,
     /// The last committed zxid that has been scanned for upgrades.
     as_of: Zxid,
 }
 
 /// Marks local session ids, in the byte below the server id. No transaction generates such an id before epoch 0xff0000.
-const MARK: i64 = 0xff << 48;
+const LOCAL_SESSION_TAG: i64 = 0xff << 48;
 
 impl LocalSessions {
     pub fn new(shards: usize, gap_ms: u64) -> LocalSessions {
-        LocalSessions { by_id: IdMap::default(), deadlines: Deadlines::new(shards, gap_ms), begun: 0, as_of: Zxid::ZERO }
+        LocalSessions { by_id: IdMap::default(), deadlines: SessionDeadlines::new(shards, gap_ms), ids_issued: 0, as_of: Zxid::ZERO }
     }
 
     pub fn len(&self) -> usize {
@@ -58,10 +58,10 @@ impl LocalSessions {
     }
 
     fn next_id(&mut self, server: u16, boot: u32, is_taken: impl Fn(i64) -> bool) -> i64 {
-        let run = i64::from(server & 0x7f) << 56 | MARK | i64::from(boot & 0xffff) << 32;
+        let run = i64::from(server & 0x7f) << 56 | LOCAL_SESSION_TAG | i64::from(boot & 0xffff) << 32;
         loop {
-            self.begun = self.begun.wrapping_add(1);
-            let id = run | i64::from(self.begun);
+            self.ids_issued = self.ids_issued.wrapping_add(1);
+            let id = run | i64::from(self.ids_issued);
             if !is_taken(id) && !self.by_id.contains_key(&id) {
                 return id;
             }
@@ -69,13 +69,13 @@ impl LocalSessions {
     }
 
     /// Makes `owner` the session's connection and restarts its timeout.
-    fn own(&mut self, id: i64, terms: Terms, owner: Origin, now_ms: u64) {
+    fn own(&mut self, id: i64, terms: SessionParams, owner: Origin, now_ms: u64) {
         let ours_ms = self.deadlines.turn(now_ms);
-        self.deadlines.start(id, terms.timeout_ms, Holder::Shard(owner.shard), ours_ms);
-        self.by_id.insert(id, Session { terms, owner, in_doubt: false });
+        self.deadlines.start(id, terms.timeout_ms, SessionHolder::Shard(owner.shard), ours_ms);
+        self.by_id.insert(id, LocalSession { params: terms, owner, upgrade_pending: false });
     }
 
-    fn remove(&mut self, id: i64) -> Option<Session> {
+    fn remove(&mut self, id: i64) -> Option<LocalSession> {
         self.deadlines.remove(id);
         self.by_id.remove(&id)
     }
@@ -85,24 +85,24 @@ impl LocalSessions {
     }
 
     /// Returns the session if it can move without the leader: it is known here, the password matches and no upgrade is pending.
-    fn may_move(&self, id: i64, password: &[u8; 16]) -> Option<&Session> {
-        self.by_id.get(&id).filter(|session| !session.in_doubt && same_secret(&session.terms.password, password))
+    fn may_move(&self, id: i64, password: &[u8; 16]) -> Option<&LocalSession> {
+        self.by_id.get(&id).filter(|session| !session.upgrade_pending && same_secret(&session.params.password, password))
     }
 
     /// Records activity of the client. Returns false if the leader must be notified as well.
     pub fn touch(&mut self, id: i64, shard: u16, now_ms: u64) -> bool {
         let Some(session) = self.by_id.get(&id) else { return false };
         let ours_ms = self.deadlines.turn(now_ms);
-        self.deadlines.touch(id, Holder::Shard(shard), ours_ms);
-        !session.in_doubt
+        self.deadlines.touch(id, SessionHolder::Shard(shard), ours_ms);
+        !session.upgrade_pending
     }
 
     pub fn report(&mut self, shard: u16, at_ms: u64) {
-        self.deadlines.report(Holder::Shard(shard), at_ms);
+        self.deadlines.report(SessionHolder::Shard(shard), at_ms);
     }
 
     /// Removes and returns the local sessions that a committed batch upgrades.
-    pub fn pass(&mut self, batch: &Batch) -> Vec<(i64, Moved)> {
+    pub fn pass(&mut self, batch: &Batch) -> Vec<(i64, PendingSessionOwner)> {
         self.as_of = batch.position().zxid;
         if self.by_id.is_empty() || mutant!(UpgradeGoesUnnoticed) {
             return Vec::new();
@@ -110,115 +110,116 @@ impl LocalSessions {
         let begun = batch.txns().filter(|txn| matches!(txn.op, ArchivedOp::CreateSession { .. }));
         let upgraded = begun.filter_map(|txn| {
             let (id, at) = (txn.session.to_native(), txn.zxid.to_native());
-            self.remove(id).map(|session| (id, Moved { at, owner: session.owner, password: session.terms.password }))
+            self.remove(id).map(|session| (id, PendingSessionOwner { at, owner: session.owner, password: session.params.password }))
         });
         upgraded.collect()
     }
 
     /// Returns the session details that the leader needs for this request. `upgrades`: whether upgrading is enabled.
-    fn vouch(&mut self, origin: &Origin, submit: &Submit<'_>, upgrades: bool) -> Option<Local> {
+    fn session_details(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, upgrades: bool) -> Option<LocalSessionInfo> {
         let session = self.by_id.get_mut(&submit.session)?;
         if submit.opcode != op::ATTACH_SESSION && !session.owner.is_connection_of(origin) {
             return None;
         }
         let makes_ephemeral = || Request::decode(submit.opcode, submit.body).is_ok_and(|request| request.makes_ephemeral());
-        session.in_doubt |= upgrades && makes_ephemeral();
-        Some(Local { terms: session.terms, as_of: self.as_of })
+        session.upgrade_pending |= upgrades && makes_ephemeral();
+        Some(LocalSessionInfo { terms: session.params, as_of: self.as_of })
     }
 }
 
-impl Node {
+impl Sequencer {
     /// Attaches the local session's details to a request for the leader. With local sessions disabled the request is unchanged; it may
     /// already carry a local session of a ZooKeeper learner.
-    pub(super) fn vouched<'s>(&mut self, origin: &Origin, submit: &Submit<'s>) -> Submit<'s> {
+    pub(super) fn with_local_session<'s>(&mut self, origin: &Origin, submit: &SubmitRequest<'s>) -> SubmitRequest<'s> {
         if !self.config.local.enabled {
             return *submit;
         }
         let upgrades = self.config.local.upgrading;
-        Submit { local: self.local.vouch(origin, submit, upgrades), ..*submit }
+        SubmitRequest { local: self.local.session_details(origin, submit, upgrades), ..*submit }
     }
 
     /// Creates, moves or closes a local session. Returns false if the request must go to the leader.
-    pub(super) fn settle_locally(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, now_ms: u64) -> bool {
+    pub(super) fn handle_locally(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64) -> bool {
         let what = match submit.opcode {
-            op::CREATE_SESSION => self.begin_locally(origin, submit, state, now_ms),
+            op::CREATE_SESSION => self.create_local_session(origin, submit, state, now_ms),
             op::ATTACH_SESSION => {
-                let terms = Terms::decode(submit.body).expect("the shard encodes valid session parameters");
+                let terms = SessionParams::decode(submit.body).expect("the shard encodes valid session parameters");
                 match self.local.may_move(submit.session, &terms.password).map(|session| session.owner) {
                     Some(before) => {
-                        let message = Down::Left { session: submit.session, ended: false, asker: None };
-                        self.effects.push_back(NodeEffect::Down { shard: before.shard, message });
+                        let message = FromSequencer::Left { session: submit.session, ended: false, asker: None };
+                        self.effects.push_back(SequencerEffect::Down { shard: before.shard, message });
                         self.local.own(submit.session, terms, *origin, now_ms);
-                        Answer::Attached { session: submit.session, terms }
+                        SequencerResponse::Attached { session: submit.session, terms }
                     }
                     // A read-only client, and there is no leader to look its session up.
-                    None if self.shut => Answer::Drop,
+                    None if self.closed_to_clients => SequencerResponse::Drop,
                     None => return false,
                 }
             }
-            // Earlier requests of the connection have completed: see `Replica::write`.
+            // Earlier requests of the connection have completed: see `Shard::write`.
             opcode::CLOSE_SESSION if self.local.is_owned_by(submit.session, origin) => {
-                self.end_locally(submit.session, Some(origin));
-                Answer::Closed
+                self.end_local_session(submit.session, Some(origin));
+                SequencerResponse::Closed
             }
             _ => return false,
         };
-        let message = Down::Answer { conn: submit.conn, sequence: submit.sequence, after: Zxid::ZERO, what };
-        self.effects.push_back(NodeEffect::Down { shard: origin.shard, message });
+        let message = FromSequencer::Answer { conn: submit.conn, sequence: submit.sequence, after: Zxid::ZERO, what };
+        self.effects.push_back(SequencerEffect::Down { shard: origin.shard, message });
         true
     }
 
-    fn begin_locally(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, now_ms: u64) -> Answer {
+    fn create_local_session(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64) -> SequencerResponse {
         let most = self.config.local.sessions_max;
         if most > 0 && state.session_count() + self.local.len() >= most {
-            return Answer::Refused { code: Code::QUOTA_EXCEEDED };
+            return SequencerResponse::Refused { code: Code::QUOTA_EXCEEDED };
         }
-        let mut terms = Terms::decode(submit.body).expect("the shard encodes valid session parameters");
+        let mut terms = SessionParams::decode(submit.body).expect("the shard encodes valid session parameters");
         let session = self.local.next_id(self.server(), self.config.boot, |id| state.session(id).is_some());
         if self.config.zookeeper_passwords {
             terms.password = zookeeper::password(session);
         }
         self.local.own(session, terms, *origin, now_ms);
-        Answer::Attached { session, terms }
+        SequencerResponse::Attached { session, terms }
     }
 
     /// Ends a local session. `asker`: the connection that requested this, if any.
-    fn end_locally(&mut self, session: i64, asker: Option<&Origin>) {
+    fn end_local_session(&mut self, session: i64, asker: Option<&Origin>) {
         self.local.remove(session);
         if self.clients.is_told(session)
-            && let Standing::Following { serving: true, .. } = self.zab.standing()
+            && let RoleStatus::Following { serving: true, .. } = self.zab.standing()
         {
             let no_conn = ConnId(u64::MAX);
-            let submit = Submit { conn: no_conn, sequence: 0, route: 0, opcode: op::FORGET, session, local: None, ids: None, body: &[] };
+            let submit =
+                SubmitRequest { conn: no_conn, sequence: 0, route: 0, opcode: op::FORGET, session, local: None, ids: None, body: &[] };
             self.zab.forward(self.config.boot, 0, &submit.record());
         }
         self.clients.forget(session);
         for shard in 0..self.config.shards as u16 {
             let asker = asker.filter(|origin| origin.shard == shard).map(|origin| ConnId(origin.conn));
-            self.effects.push_back(NodeEffect::Down { shard, message: Down::Left { session, ended: true, asker } });
+            self.effects.push_back(SequencerEffect::Down { shard, message: FromSequencer::Left { session, ended: true, asker } });
         }
     }
 
     /// Ends all local sessions, because the tree was replaced or it is unknown whether they were upgraded.
     pub(super) fn end_local_sessions(&mut self) {
         let all: Vec<i64> = self.local.by_id.keys().copied().collect();
-        all.into_iter().for_each(|session| self.end_locally(session, None));
+        all.into_iter().for_each(|session| self.end_local_session(session, None));
     }
 
     /// Expires local sessions. None expires while the server is closed to clients, since they cannot reach it.
     pub(super) fn expire_locally(&mut self, now_ms: u64) {
-        if self.shut || self.local.by_id.is_empty() {
+        if self.closed_to_clients || self.local.by_id.is_empty() {
             return;
         }
         let ours_ms = self.local.deadlines.turn(now_ms);
         while let Some(session) = self.local.deadlines.due(ours_ms, |_| false) {
             self.expired += 1;
-            self.end_locally(session, None);
+            self.end_local_session(session, None);
         }
     }
 
     /// Proposes the upgrade of a local session to a global one, owned by `owner`.
-    pub(super) fn upgrade(&mut self, owner: &Origin, session: i64, terms: Terms, now_ms: u64, wall_ms: i64) {
+    pub(super) fn upgrade(&mut self, owner: &Origin, session: i64, terms: SessionParams, now_ms: u64, wall_ms: i64) {
         falconer_wire::mark!("a local session becomes everybody's");
         let zxid = self.next_zxid();
         if owner.server != self.server() {
@@ -228,15 +229,15 @@ impl Node {
     }
 
     /// Returns whether the request's server claims a local session that has not been upgraded in the meantime.
-    pub(super) fn is_local(&self, submit: &Submit<'_>) -> bool {
+    pub(super) fn is_local(&self, submit: &SubmitRequest<'_>) -> bool {
         // A ZooKeeper learner can send any value as a session id.
-        let may_be_session = matches!(Owner::of(submit.session), Owner::Session(_));
+        let may_be_session = matches!(NodeOwner::of(submit.session), NodeOwner::Session(_));
         submit.local.is_some() && may_be_session && !self.upgraded.contains_key(&submit.session)
     }
 
     /// Drops the upgrade records that `server` has seen, as shown by the request's `as_of`.
-    pub(super) fn forget_upgraded(&mut self, server: u16, submit: &Submit<'_>) {
-        if let Some(Local { as_of, .. }) = submit.local {
+    pub(super) fn forget_upgraded(&mut self, server: u16, submit: &SubmitRequest<'_>) {
+        if let Some(LocalSessionInfo { as_of, .. }) = submit.local {
             // A deferred request of the session is older and still needs the record.
             self.upgraded.retain(|session, (from, at)| *from != server || *at > as_of || self.parked.has_aside(*session));
         }

@@ -6,22 +6,22 @@
 use super::*;
 use crate::acl::perm;
 use crate::handoff::message::op;
-use crate::prepare::Asker;
+use crate::prepare::RequestContext;
 use crate::tree::path::CONFIG;
-use crate::zab::HandOver;
-use crate::zab::electorate::List;
+use crate::zab::TransferOutcome;
+use crate::zab::electorate::VersionedMembership;
 use falconer_wire::code::Code;
-use falconer_wire::extension::Extension;
+use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::extension::opcode::LEAD;
-use falconer_wire::members::{BadMembers, Members};
-use falconer_wire::request::{Reconfig, Request};
+use falconer_wire::members::{Members, MembershipError};
+use falconer_wire::request::{ReconfigRequest, Request};
 use falconer_wire::zxid::Zxid;
 
 /// A proposed membership change. Nothing else is proposed until it commits.
-pub(super) struct Changing {
+pub(super) struct PendingReconfig {
     zxid: Zxid,
     /// Session and origin of the request.
-    asker: Option<(i64, Origin)>,
+    requester: Option<(i64, Origin)>,
 }
 
 /// The ensemble's membership, and whether reconfig is enabled.
@@ -43,7 +43,7 @@ impl MembersConfig {
     }
 }
 
-impl Node {
+impl Sequencer {
     /// Returns the last membership record appended since the start, committed or not.
     #[doc(hidden)]
     pub fn logged_members(&self) -> Option<&Members> {
@@ -55,12 +55,12 @@ impl Node {
     #[doc(hidden)]
     pub fn requested_members(&self) -> Option<&Members> {
         let (requested_in, members) = self.requested.as_ref()?;
-        matches!(self.zab.standing(), Standing::Leading { epoch, .. } if epoch == *requested_in).then_some(members)
+        matches!(self.zab.standing(), RoleStatus::Leading { epoch, .. } if epoch == *requested_in).then_some(members)
     }
 
     /// Proposes this leader's configured membership if the ensemble has none logged yet.
-    pub(super) fn write_list_down(&mut self, state: &State, wall_ms: i64) {
-        self.list_due = false;
+    pub(super) fn propose_initial_members(&mut self, state: &TreeState, wall_ms: i64) {
+        self.members_check_due = false;
         if state.members().is_none()
             && let Some(members) = self.config.members.configured.clone()
         {
@@ -70,7 +70,7 @@ impl Node {
     }
 
     /// Validates a reconfig request and returns the resulting membership.
-    pub(super) fn reconfigured(&mut self, asker: &Asker<'_>, wanted: &Reconfig<'_>) -> Result<Members, Code> {
+    pub(super) fn validate_reconfig(&mut self, asker: &RequestContext<'_>, wanted: &ReconfigRequest<'_>) -> Result<Members, Code> {
         if !self.config.members.may_change {
             return Err(Code::RECONFIG_DISABLED);
         }
@@ -87,7 +87,7 @@ impl Node {
             None => current.changed(wanted.joining.as_deref(), wanted.leaving.as_deref()),
         };
         let members = members.and_then(|members| match members.servers().iter().find(|server| !server.has_valid_hosts()) {
-            Some(server) if !mutant!(ProposesMalformedHost) => Err(BadMembers::Server(server.to_string())),
+            Some(server) if !mutant!(ProposesMalformedHost) => Err(MembershipError::Server(server.to_string())),
             _ => Ok(members),
         });
         let members = members.map_err(|bad| {
@@ -109,37 +109,37 @@ impl Node {
 
     /// Handles a request to transfer leadership, which needs the same permission as reconfig. A leader that steps down does not respond.
     /// Instead the next leader is asked whether it is the requested one ([`op::LEADS`]).
-    pub(super) fn lead(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, wall_ms: i64) {
-        let Some(ids) = self.asker(submit.session, origin) else { return };
-        let Ok(Request::Extension(Extension::Lead { server })) = Request::decode(LEAD, submit.body) else {
+    pub(super) fn on_transfer_leadership(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, wall_ms: i64) {
+        let Some(ids) = self.identities_or_drop(submit.session, origin) else { return };
+        let Ok(Request::Extension(ExtensionRequest::Lead { server })) = Request::decode(LEAD, submit.body) else {
             unreachable!("request was validated on arrival")
         };
         let zxid = self.next_zxid();
-        let may = self.prepare.existing(&Asker::new(state, submit.session, &ids, zxid, wall_ms), CONFIG, perm::WRITE);
+        let may = self.prepare.existing(&RequestContext::new(state, submit.session, &ids, zxid, wall_ms), CONFIG, perm::WRITE);
         if may.is_err() {
-            return self.answer(origin, Answer::Refused { code: Code::NO_AUTH });
+            return self.respond(origin, SequencerResponse::Refused { code: Code::NO_AUTH });
         }
         let server = u16::try_from(server).unwrap_or(0);
         if server == self.server() || mutant!(NamesLeaderTooEarly) {
-            return self.answer_after_barrier(origin);
+            return self.respond_after_barrier(origin);
         }
         if submit.opcode == op::LEADS {
             falconer_wire::mark!("a wish for a leader ends, since another one was elected");
-            return self.answer(origin, Answer::Refused { code: Code::RECONFIG_IN_PROGRESS });
+            return self.respond(origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS });
         }
         match self.zab.hand_over(server) {
-            HandOver::Begun => self.making_way = Some(*origin),
-            HandOver::Unable => self.answer(origin, Answer::Refused { code: Code::NEW_CONFIG_NO_QUORUM }),
-            HandOver::TooSoon => self.answer(origin, Answer::Refused { code: Code::RECONFIG_IN_PROGRESS }),
+            TransferOutcome::Begun => self.transfer_origin = Some(*origin),
+            TransferOutcome::Unable => self.respond(origin, SequencerResponse::Refused { code: Code::NEW_CONFIG_NO_QUORUM }),
+            TransferOutcome::TooSoon => self.respond(origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS }),
         }
     }
 
     /// Fails the transfer request if its target did not catch up in time. This server stays leader and accepts a new request.
-    pub(super) fn go_on_leading(&mut self) {
+    pub(super) fn resolve_aborted_transfer(&mut self) {
         if !self.zab.is_yielding()
-            && let Some(origin) = self.making_way.take()
+            && let Some(origin) = self.transfer_origin.take()
         {
-            self.answer(&origin, Answer::Refused { code: Code::RECONFIG_IN_PROGRESS });
+            self.respond(&origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS });
         }
     }
 
@@ -151,23 +151,23 @@ impl Node {
         self.close_open_batch();
         self.propose(zxid, wall_ms, 0, &Origin::default(), Op::Members { text: &text });
         self.close_open_batch();
-        self.changing = Some(Changing { zxid, asker });
+        self.pending_reconfig = Some(PendingReconfig { zxid, requester: asker });
     }
 
     /// Adopts a possibly uncommitted membership change from the log, which a new leader must complete.
-    pub(super) fn take_change_on(&mut self) {
-        if self.changing.is_none() && self.zab.changes_members() {
-            self.changing = Some(Changing { zxid: self.zab.members_version(), asker: None });
+    pub(super) fn adopt_pending_reconfig(&mut self) {
+        if self.pending_reconfig.is_none() && self.zab.changes_members() {
+            self.pending_reconfig = Some(PendingReconfig { zxid: self.zab.members_version(), requester: None });
         }
     }
 
     /// Proposes `MembersSettled` once the pending membership is applied. It tells servers that know the change only from their logs that
     /// they no longer need the removed servers, and it completes the client's request.
-    pub(super) fn settle_members(&mut self, applied: Zxid, wall_ms: i64) {
-        if self.zab.wants_renewal() || !matches!(self.zab.standing(), Standing::Leading { .. }) {
+    pub(super) fn complete_reconfig(&mut self, applied: Zxid, wall_ms: i64) {
+        if self.zab.wants_renewal() || !matches!(self.zab.standing(), RoleStatus::Leading { .. }) {
             return;
         }
-        if let Some(Changing { asker, .. }) = self.changing.take_if(|changing| changing.zxid <= applied) {
+        if let Some(PendingReconfig { requester: asker, .. }) = self.pending_reconfig.take_if(|changing| changing.zxid <= applied) {
             let (session, origin) = asker.unwrap_or_default();
             let zxid = self.next_zxid();
             self.propose(zxid, wall_ms, session, &origin, Op::MembersSettled);
@@ -175,9 +175,9 @@ impl Node {
     }
 
     /// Adopts the membership of a state loaded from a snapshot.
-    pub(super) fn take_list_of(&mut self, state: &State) {
+    pub(super) fn adopt_members_of(&mut self, state: &TreeState) {
         let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else { return };
-        self.zab.take_list(List { since: Zxid(members.version), ensemble: Ensemble::from(&members) });
-        self.effects.push_back(NodeEffect::Members(members));
+        self.zab.take_list(VersionedMembership { since: Zxid(members.version), ensemble: Ensemble::from(&members) });
+        self.effects.push_back(SequencerEffect::Members(members));
     }
 }

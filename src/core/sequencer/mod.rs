@@ -17,25 +17,25 @@ mod replication;
 mod requests;
 mod waiting;
 
-pub use check::{Check, Checked};
-pub use local::LocalConfig;
+pub use check::{ValidationJob, ValidationResult};
+pub use local::LocalSessionConfig;
 pub use members::MembersConfig;
 
 use crate::conn_id::ConnId;
-use crate::handoff::message::{Answer, Down, Submit, Up};
+use crate::handoff::message::{FromSequencer, SequencerResponse, SubmitRequest, ToSequencer};
 use crate::id_map::IdMap;
-use crate::log::Promise;
-use crate::log::mend::Missing;
+use crate::log::EpochPromise;
+use crate::log::mend::MissingBatch;
 use crate::log::snapshot::SnapshotPointer;
-use crate::prepare::{Prepare, PrepareConfig};
-use crate::tree::State;
+use crate::prepare::{PrepareConfig, Preparer};
+use crate::tree::TreeState;
 use crate::zab::quorum::Ensemble;
-use crate::zab::{self, LearnerFigures, Standing, Start, Zab, ZabConfig};
-use check::Checking;
-use clients::Clients;
-use deadlines::{Deadlines, Holder};
+use crate::zab::{self, LearnerStats, RoleStatus, Zab, ZabConfig, ZabStartState};
+use check::CheckState;
+use clients::ClientIdentities;
+use deadlines::{SessionDeadlines, SessionHolder};
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{Batch, BatchBuilder, Full, Position};
+use falconer_wire::batch::{Batch, BatchBuilder, BatchFull, LogPosition};
 use falconer_wire::limits::{
     BATCH_BYTES_POOLED, EXPIRED_NODES_PER_TURN, FORWARDED_BYTES_MAX, LARGE_STEP_NODES, PARKED_BYTES_MAX, PROPOSED_BYTES_MAX,
 };
@@ -44,18 +44,18 @@ use falconer_wire::mutant;
 use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
 use local::LocalSessions;
-use members::Changing;
-use pace::Pace;
-use replication::{Pending, Promised, Touches};
+use members::PendingReconfig;
+use pace::LargeTxnPacing;
+use replication::{BarrierResponse, SessionActivity, TentativeResponse};
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use waiting::{Forwarded, Parked, Undecided};
+use waiting::{ForwardedRequests, ParkedRequests, UndecidedRequests};
 
 /// Configuration of the sequencer.
 #[derive(Clone, Debug)]
-pub struct NodeConfig {
-    /// Identifies this run of the server (see `Recovered::run`). Part of every origin.
+pub struct SequencerConfig {
+    /// Identifies this run of the server (see `RecoveredLog::run`). Part of every origin.
     pub boot: u32,
     pub shards: usize,
     /// An event loop pause longer than this does not count toward session timeouts.
@@ -64,7 +64,7 @@ pub struct NodeConfig {
     pub leaderless_ms: u64,
     /// The zxid counter value at which the leader starts a new epoch.
     pub counter_max: u32,
-    pub waiting: WaitingConfig,
+    pub waiting: SequencerQueueLimits,
     /// Memory limit of the tree. Above it, writes that could grow the tree are rejected.
     pub tree_bytes_max: usize,
     /// Number of changed nodes from which a transaction counts as large: see `pace`.
@@ -72,7 +72,7 @@ pub struct NodeConfig {
     /// Derive session passwords as ZooKeeper does, instead of using the connection's random bytes.
     pub zookeeper_passwords: bool,
     pub members: MembersConfig,
-    pub local: LocalConfig,
+    pub local: LocalSessionConfig,
     pub prepare: PrepareConfig,
     pub reap: ReapConfig,
     pub zab: ZabConfig,
@@ -81,21 +81,21 @@ pub struct NodeConfig {
 /// Leaves headroom for requests in flight when an epoch's counter runs out.
 const COUNTER_MAX: u32 = u32::MAX - (1 << 20);
 
-impl NodeConfig {
+impl SequencerConfig {
     /// Returns the configuration of a standalone server in its first run.
-    pub fn alone(server: u16, shards: usize) -> NodeConfig {
-        NodeConfig {
+    pub fn alone(server: u16, shards: usize) -> SequencerConfig {
+        SequencerConfig {
             boot: 1,
             shards,
             tick_ms: 1000,
             leaderless_ms: 4000,
             counter_max: COUNTER_MAX,
-            waiting: WaitingConfig::default(),
+            waiting: SequencerQueueLimits::default(),
             tree_bytes_max: usize::MAX,
             large_step_nodes: LARGE_STEP_NODES,
             zookeeper_passwords: false,
             members: MembersConfig::default(),
-            local: LocalConfig::default(),
+            local: LocalSessionConfig::default(),
             prepare: PrepareConfig::default(),
             reap: ReapConfig::default(),
             zab: ZabConfig::new(server, Ensemble::alone(server)),
@@ -105,7 +105,7 @@ impl NodeConfig {
 
 /// Queue limits in bytes. When one is reached, the sequencer stops reading from the shards' rings.
 #[derive(Clone, Copy, Debug)]
-pub struct WaitingConfig {
+pub struct SequencerQueueLimits {
     /// Proposed by this leader and not committed.
     pub proposed_bytes_max: usize,
     /// Requests forwarded to the leader and not completed.
@@ -114,9 +114,9 @@ pub struct WaitingConfig {
     pub parked_bytes_max: usize,
 }
 
-impl Default for WaitingConfig {
-    fn default() -> WaitingConfig {
-        WaitingConfig {
+impl Default for SequencerQueueLimits {
+    fn default() -> SequencerQueueLimits {
+        SequencerQueueLimits {
             proposed_bytes_max: PROPOSED_BYTES_MAX,
             forwarded_bytes_max: FORWARDED_BYTES_MAX,
             parked_bytes_max: PARKED_BYTES_MAX,
@@ -126,7 +126,7 @@ impl Default for WaitingConfig {
 
 /// Current sizes of the sequencer's queues, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Waits {
+pub struct SequencerQueueStats {
     pub proposed_bytes: usize,
     pub forwarded_bytes: usize,
     /// Size of the largest forwarded request.
@@ -153,55 +153,55 @@ impl Default for ReapConfig {
 }
 
 /// An action that the sequencer asks its caller to perform.
-pub enum NodeEffect {
+pub enum SequencerEffect {
     /// A committed batch for all shards to apply. Responses that precede it have already been emitted.
     Publish(Arc<Batch>),
     Down {
         shard: u16,
-        message: Down,
+        message: FromSequencer,
     },
     /// The new membership. The host keeps connections to these servers.
     Members(Members),
     /// A log or network effect of the replication layer. Never a commit or a role change, which the sequencer handles itself.
-    Replication(zab::Effect),
+    Replication(zab::ZabEffect),
 }
 
-/// Replication statistics: see [`Node::figures`].
+/// Replication statistics: see [`Sequencer::figures`].
 #[derive(Clone, Debug, Default)]
-pub struct NodeFigures {
+pub struct SequencerStats {
     pub epoch: u32,
     /// Responses waiting for a quorum to confirm that this server is still the leader.
     pub barriers_waiting: usize,
     /// On a leader, the servers that follow it.
-    pub learners: Vec<LearnerFigures>,
+    pub learners: Vec<LearnerStats>,
 }
 
 /// A session that transaction `at` creates or moves to another connection.
-struct Moved {
+struct PendingSessionOwner {
     at: Zxid,
     owner: Origin,
-    /// The client of an upgraded local session knows the password before the local `State` has the session.
+    /// The client of an upgraded local session knows the password before the local `TreeState` has the session.
     password: [u8; 16],
 }
 
 /// Orders, forwards and publishes writes.
-pub struct Node {
-    config: NodeConfig,
+pub struct Sequencer {
+    config: SequencerConfig,
     zab: Zab,
-    prepare: Prepare,
-    deadlines: Deadlines,
+    prepare: Preparer,
+    deadlines: SessionDeadlines,
     builder: BatchBuilder,
     /// Closed batches waiting for the log.
     closed: VecDeque<Batch>,
     /// Batches sent to followers before the local log could accept them, in log order.
     ahead: VecDeque<Arc<Batch>>,
-    forwarded: Forwarded,
-    undecided: Undecided,
-    promised: VecDeque<Promised>,
+    forwarded: ForwardedRequests,
+    undecided: UndecidedRequests,
+    promised: VecDeque<TentativeResponse>,
     /// Committed batches held back until the responses that precede them arrive.
     held: VecDeque<Arc<Batch>>,
     /// The most recent leader.
-    followed: u16,
+    last_leader: u16,
     spares: Vec<AlignedBuf>,
     /// Last zxid and size of each batch that is closed but not yet published.
     proposed: VecDeque<(Zxid, usize)>,
@@ -213,38 +213,38 @@ pub struct Node {
     /// The tree exceeds its memory limit.
     tree_is_full: bool,
     /// `deadlines` has been initialized for this leadership.
-    clocks_run: bool,
+    deadlines_started: bool,
     /// The leader generation. Incremented when the requests in flight are abandoned.
-    route: u32,
-    parked: Parked,
-    pending: VecDeque<Pending>,
-    touches: Touches,
+    leader_generation: u32,
+    parked: ParkedRequests,
+    pending: VecDeque<BarrierResponse>,
+    touches: SessionActivity,
     leaderless_since_ms: Option<u64>,
     /// Client connections are closed because this server cannot serve requests.
-    shut: bool,
+    closed_to_clients: bool,
     /// Sessions closed (`closing`), or created or moved (`moved`), by a transaction not yet applied locally.
     closing: IdMap<i64, Zxid>,
-    moved: IdMap<i64, Moved>,
+    moved: IdMap<i64, PendingSessionOwner>,
     /// Caches the last session lookup (session, applied zxid, owner), because a session's requests arrive in bursts.
     last_owner: Cell<Option<((i64, Zxid), Origin)>>,
     local: LocalSessions,
     /// Upgraded local sessions of other servers: the server, and the zxid of the upgrade, which it may not have seen yet.
     upgraded: IdMap<i64, (u16, Zxid)>,
-    clients: Clients,
-    changing: Option<Changing>,
-    /// See [`Node::requested_members`]; with the epoch of the request.
+    clients: ClientIdentities,
+    pending_reconfig: Option<PendingReconfig>,
+    /// See [`Sequencer::requested_members`]; with the epoch of the request.
     requested: Option<(u32, falconer_wire::members::Members)>,
     /// The zxid of a proposed restore, which replaces the whole tree.
     replacing: Option<Zxid>,
-    checking: Option<Checking>,
-    pace: Pace,
+    checking: Option<CheckState>,
+    pace: LargeTxnPacing,
     /// A session expiry is waiting until the next large transaction is allowed.
     expiry_waits: bool,
     /// The origin of the leadership transfer request in progress.
-    making_way: Option<Origin>,
+    transfer_origin: Option<Origin>,
     /// This leader has not yet checked whether the ensemble has a logged membership.
-    list_due: bool,
-    /// The next `State` comes from another server's snapshot.
+    members_check_due: bool,
+    /// The next `TreeState` comes from another server's snapshot.
     has_new_state: bool,
     /// More sessions are due to expire than this loop iteration could handle.
     expires_more: bool,
@@ -253,25 +253,25 @@ pub struct Node {
     next_reap_ms: u64,
     /// Number of sessions that this server has expired.
     expired: u64,
-    effects: VecDeque<NodeEffect>,
+    effects: VecDeque<SequencerEffect>,
 }
 
-impl Node {
+impl Sequencer {
     /// Creates a sequencer from the state recovered from stable storage.
-    pub fn new(config: NodeConfig, start: Start, now_ms: u64) -> Node {
+    pub fn new(config: SequencerConfig, start: ZabStartState, now_ms: u64) -> Sequencer {
         let zab = Zab::new(config.zab.clone(), start, now_ms);
         let tail = zab.appended();
-        Node {
-            prepare: Prepare::new(config.prepare.clone()),
-            deadlines: Deadlines::new(config.shards, config.tick_ms),
+        Sequencer {
+            prepare: Preparer::new(config.prepare.clone()),
+            deadlines: SessionDeadlines::new(config.shards, config.tick_ms),
             builder: BatchBuilder::default(),
             closed: VecDeque::new(),
             ahead: VecDeque::new(),
-            forwarded: Forwarded::default(),
-            undecided: Undecided::default(),
+            forwarded: ForwardedRequests::default(),
+            undecided: UndecidedRequests::default(),
             promised: VecDeque::new(),
             held: VecDeque::new(),
-            followed: 0,
+            last_leader: 0,
             spares: Vec::new(),
             proposed: VecDeque::new(),
             proposed_bytes: 0,
@@ -279,34 +279,34 @@ impl Node {
             chain: tail.chain,
             leading: None,
             tree_is_full: false,
-            clocks_run: false,
-            route: 0,
-            parked: Parked::default(),
+            deadlines_started: false,
+            leader_generation: 0,
+            parked: ParkedRequests::default(),
             pending: VecDeque::new(),
-            touches: Touches::new(config.shards),
+            touches: SessionActivity::new(config.shards),
             leaderless_since_ms: Some(now_ms),
             // An ensemble member stays closed to clients until it has a leader.
-            shut: !zab.is_alone() || config.members.configured.is_some(),
+            closed_to_clients: !zab.is_alone() || config.members.configured.is_some(),
             closing: IdMap::default(),
             moved: IdMap::default(),
             last_owner: Cell::new(None),
             local: LocalSessions::new(config.shards, config.tick_ms),
             upgraded: IdMap::default(),
-            clients: Clients::default(),
-            changing: None,
+            clients: ClientIdentities::default(),
+            pending_reconfig: None,
             requested: None,
             replacing: None,
             checking: None,
-            pace: Pace::Free,
+            pace: LargeTxnPacing::Free,
             expiry_waits: false,
-            making_way: None,
-            list_due: false,
+            transfer_origin: None,
+            members_check_due: false,
             has_new_state: false,
             expires_more: false,
             leaving: false,
             next_reap_ms: now_ms + config.reap.interval_ms,
             expired: 0,
-            effects: config.members.known.clone().map(NodeEffect::Members).into_iter().collect(),
+            effects: config.members.known.clone().map(SequencerEffect::Members).into_iter().collect(),
             zab,
             config,
         }
@@ -321,15 +321,15 @@ impl Node {
     /// Returns whether requests can be processed, as the leader or by forwarding to one.
     pub fn serves(&self) -> bool {
         match self.zab.standing() {
-            Standing::Leading { .. } => matches!(self.leading, Some((_, true))),
-            Standing::Following { serving, .. } => serving,
-            Standing::Looking => false,
+            RoleStatus::Leading { .. } => matches!(self.leading, Some((_, true))),
+            RoleStatus::Following { serving, .. } => serving,
+            RoleStatus::Looking => false,
         }
     }
 
     /// Returns whether client connections are accepted.
     pub fn takes_clients(&self) -> bool {
-        self.serves() && !self.shut
+        self.serves() && !self.closed_to_clients
     }
 
     /// Returns whether startup is complete: the server accepts clients, and the ensemble can rely on it if another server fails.
@@ -348,7 +348,7 @@ impl Node {
         self.zab.is_voter()
     }
 
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> RoleStatus {
         self.zab.standing()
     }
 
@@ -363,12 +363,12 @@ impl Node {
     }
 
     /// Returns the next batch that the repair needs.
-    pub fn missing(&self) -> Option<Missing> {
+    pub fn missing(&self) -> Option<MissingBatch> {
         self.zab.missing()
     }
 
     /// Returns whether the local log has a batch that ends at `position`, with the same history.
-    pub fn has(&self, position: Position) -> bool {
+    pub fn has(&self, position: LogPosition) -> bool {
         self.zab.has(position)
     }
 
@@ -382,12 +382,12 @@ impl Node {
     }
 
     /// Returns whether every proposal is logged and committed.
-    fn is_settled(&self) -> bool {
-        let idle = !self.holds_proposals() && self.ahead.is_empty() && self.changing.is_none();
+    fn is_drained(&self) -> bool {
+        let idle = !self.holds_proposals() && self.ahead.is_empty() && self.pending_reconfig.is_none();
         idle && self.zab.appended().zxid == self.zab.committed()
     }
 
-    /// After [`Node::leave`], returns whether the other servers no longer wait for this one.
+    /// After [`Sequencer::leave`], returns whether the other servers no longer wait for this one.
     pub fn has_left(&self) -> bool {
         self.zab.has_left()
     }
@@ -398,8 +398,8 @@ impl Node {
     }
 
     /// Returns replication statistics.
-    pub fn figures(&self) -> NodeFigures {
-        NodeFigures { epoch: self.zab.epoch(), barriers_waiting: self.pending.len(), learners: self.zab.learners() }
+    pub fn figures(&self) -> SequencerStats {
+        SequencerStats { epoch: self.zab.epoch(), barriers_waiting: self.pending.len(), learners: self.zab.learners() }
     }
 
     /// Returns the number of local sessions.
@@ -419,17 +419,17 @@ impl Node {
 
     /// Returns false if the caller must stop reading the shards' rings until the disk or the leader catches up, or a leader is elected.
     pub fn admits(&self) -> bool {
-        self.has_room() && self.forwards_more() && self.parked.bytes() < self.config.waiting.parked_bytes_max
+        self.has_proposal_capacity() && self.has_forward_capacity() && self.parked.bytes() < self.config.waiting.parked_bytes_max
     }
 
     /// Returns whether this leader may propose more.
-    fn has_room(&self) -> bool {
+    fn has_proposal_capacity(&self) -> bool {
         self.proposed_bytes < self.config.waiting.proposed_bytes_max
     }
 
     /// Returns the current queue sizes.
-    pub fn waits(&self) -> Waits {
-        Waits {
+    pub fn waits(&self) -> SequencerQueueStats {
+        SequencerQueueStats {
             proposed_bytes: self.proposed_bytes,
             forwarded_bytes: self.forwarded.bytes(),
             longest_bytes: self.forwarded.longest_bytes(),
@@ -443,7 +443,7 @@ impl Node {
         self.config.zab.disk_stall_ms
     }
 
-    /// Returns the latest time at which the replication layer needs [`Node::tick`].
+    /// Returns the latest time at which the replication layer needs [`Sequencer::tick`].
     pub fn deadline_ms(&self) -> u64 {
         self.zab.deadline_ms()
     }
@@ -474,13 +474,13 @@ impl Node {
     }
 
     /// Reports how far `state` has been applied. Call before `up` in every loop iteration.
-    pub fn applied(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
+    pub fn applied(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
         let zxid = state.applied();
         self.prepare.applied(zxid);
         self.pause_if_applied(zxid, now_ms);
-        self.settle_replacement(state, now_ms);
+        self.complete_replacement(state, now_ms);
         if std::mem::take(&mut self.has_new_state) {
-            self.take_list_of(state);
+            self.adopt_members_of(state);
         }
         if !self.closing.is_empty() {
             self.closing.retain(|_, at| *at > zxid);
@@ -495,23 +495,23 @@ impl Node {
             self.leading = Some((epoch, true));
             self.resume(self.server());
             // A leader that only renewed its epoch has tracked the sessions throughout.
-            if !std::mem::replace(&mut self.clocks_run, true) {
-                self.restart_clocks(state, now_ms);
+            if !std::mem::replace(&mut self.deadlines_started, true) {
+                self.restart_deadlines(state, now_ms);
             }
-            self.list_due = true;
+            self.members_check_due = true;
         }
         if matches!(self.leading, Some((_, true))) {
-            self.settle_members(zxid, wall_ms);
-            if self.list_due && self.proposes() {
-                self.write_list_down(state, wall_ms);
+            self.complete_reconfig(zxid, wall_ms);
+            if self.members_check_due && self.proposes() {
+                self.propose_initial_members(state, wall_ms);
             }
         }
-        self.go_on_leading();
-        self.look_at_memory(state);
+        self.resolve_aborted_transfer();
+        self.check_memory_limit(state);
         self.unpark(state, now_ms, wall_ms);
     }
 
-    fn look_at_memory(&mut self, state: &State) {
+    fn check_memory_limit(&mut self, state: &TreeState) {
         let (bytes, max) = (state.memory_bytes(), self.config.tree_bytes_max);
         match std::mem::replace(&mut self.tree_is_full, bytes > max) {
             false if bytes > max => {
@@ -523,33 +523,33 @@ impl Node {
     }
 
     /// Gives every session its full timeout, as a new leader must.
-    fn restart_clocks(&mut self, state: &State, now_ms: u64) {
-        self.deadlines = Deadlines::new(self.config.shards, self.config.tick_ms);
+    fn restart_deadlines(&mut self, state: &TreeState, now_ms: u64) {
+        self.deadlines = SessionDeadlines::new(self.config.shards, self.config.tick_ms);
         let ours_ms = self.deadlines.turn(now_ms);
         for (id, session) in state.sessions() {
             let owner = session.owner;
             let holder = match owner {
-                _ if owner.server != self.server() => Holder::Server(owner.server),
-                _ if owner.boot == self.config.boot && usize::from(owner.shard) < self.config.shards => Holder::Shard(owner.shard),
-                _ => Holder::Nobody,
+                _ if owner.server != self.server() => SessionHolder::Server(owner.server),
+                _ if owner.boot == self.config.boot && usize::from(owner.shard) < self.config.shards => SessionHolder::Shard(owner.shard),
+                _ => SessionHolder::Nobody,
             };
             self.deadlines.start(id, session.timeout_ms, holder, ours_ms);
         }
     }
 
     /// Handles one record from a shard's ring.
-    pub fn up(&mut self, shard: u16, up: Up<'_>, state: &State, now_ms: u64, wall_ms: i64) {
+    pub fn up(&mut self, shard: u16, up: ToSequencer<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
         match up {
-            Up::Submit(submit) if submit.route != self.route => {}
-            Up::Submit(submit) => self.request(shard, &submit, state, now_ms, wall_ms),
-            Up::Touch { session } if self.local.touch(session, shard, now_ms) => {}
-            Up::Touch { session } if self.leading.is_some() => {
+            ToSequencer::Submit(submit) if submit.route != self.leader_generation => {}
+            ToSequencer::Submit(submit) => self.on_request(shard, &submit, state, now_ms, wall_ms),
+            ToSequencer::Touch { session } if self.local.touch(session, shard, now_ms) => {}
+            ToSequencer::Touch { session } if self.leading.is_some() => {
                 let ours_ms = self.deadlines.turn(now_ms);
-                self.deadlines.touch(session, Holder::Shard(shard), ours_ms);
+                self.deadlines.touch(session, SessionHolder::Shard(shard), ours_ms);
             }
-            Up::Touch { session } => self.touches.heard(session),
-            Up::Report { at_ms } => {
-                self.deadlines.report(Holder::Shard(shard), at_ms);
+            ToSequencer::Touch { session } => self.touches.heard(session),
+            ToSequencer::Report { at_ms } => {
+                self.deadlines.report(SessionHolder::Shard(shard), at_ms);
                 self.local.report(shard, at_ms);
                 self.touches.drained(shard, at_ms);
             }
@@ -557,14 +557,14 @@ impl Node {
     }
 
     /// Advances time: expires sessions and deletes unused container and TTL nodes.
-    pub fn tick(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
+    pub fn tick(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
         self.zab.tick(now_ms);
-        self.collect(now_ms);
-        self.shut_if_useless(now_ms);
+        self.drain_zab_effects(now_ms);
+        self.close_to_clients_if_stalled(now_ms);
         self.expire_locally(now_ms);
         (self.expires_more, self.expiry_waits) = (false, false);
         if now_ms >= self.pause_end_ms() {
-            self.allow_large_step();
+            self.allow_large_txn();
         }
         if !self.proposes() {
             return;
@@ -580,12 +580,12 @@ impl Node {
     }
 
     /// Expires due sessions until their nodes add up to `EXPIRED_NODES_PER_TURN`. The rest wait for the next loop iteration.
-    fn expire(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
+    fn expire(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
         let ours_ms = self.deadlines.turn(now_ms);
         let mut nodes = 0;
         while let Some(session) = self.deadlines.due(ours_ms, |server| self.zab.is_followed_by(server)) {
             let weight = crate::cost::weight_owned(state, session);
-            if self.ends_large_session() || self.pace != Pace::Free && weight >= self.config.large_step_nodes {
+            if self.ends_large_session() || self.pace != LargeTxnPacing::Free && weight >= self.config.large_step_nodes {
                 self.expiry_waits = true;
                 return;
             }
@@ -600,7 +600,7 @@ impl Node {
         }
     }
 
-    /// Returns whether [`Node::tick`] left work for the next loop iteration.
+    /// Returns whether [`Sequencer::tick`] left work for the next loop iteration.
     pub fn has_more(&self) -> bool {
         self.expires_more
     }
@@ -610,14 +610,14 @@ impl Node {
     /// Returns whether transactions may be proposed.
     pub fn proposes(&self) -> bool {
         // The replication layer does not report a leader as leading while it renews its epoch.
-        let leads = matches!(self.zab.standing(), Standing::Leading { .. }) || mutant!(ProposesWhileRenewing);
+        let leads = matches!(self.zab.standing(), RoleStatus::Leading { .. }) || mutant!(ProposesWhileRenewing);
         leads
             && matches!(self.leading, Some((_, applied)) if applied || mutant!(ProposesBeforeApplied))
             && !self.zab.wants_renewal()
             && !self.zab.is_yielding()
             // The leadership transfer request gets its response first.
-            && self.making_way.is_none()
-            && (self.changing.is_none() || mutant!(TwoChangesAtOnce))
+            && self.transfer_origin.is_none()
+            && (self.pending_reconfig.is_none() || mutant!(TwoChangesAtOnce))
             && (self.replacing.is_none() || mutant!(JudgesByReplacedTree))
             && !self.ends_large_session()
             && self.checking.is_none()
@@ -634,7 +634,7 @@ impl Node {
         self.chain = tail.chain;
         self.last_proposed = Zxid::begin(epoch);
         self.drop_proposals();
-        self.take_change_on();
+        self.adopt_pending_reconfig();
         let op = Op::NewEpoch { leader: self.server() };
         let txn = Txn { zxid: self.last_proposed, time_ms: 0, session: 0, origin: Origin::default(), op };
         self.builder.push(&txn).expect("an empty batch takes any small transaction");
@@ -649,7 +649,7 @@ impl Node {
         self.proposed_bytes = 0;
         self.closing.clear();
         self.checking = None;
-        self.allow_large_step();
+        self.allow_large_txn();
         self.moved.clear();
         self.prepare.reset();
     }
@@ -665,7 +665,7 @@ impl Node {
 
     fn propose(&mut self, zxid: Zxid, time_ms: i64, session: i64, origin: &Origin, op: Op<'_>) {
         let txn = Txn { zxid, time_ms, session, origin: *origin, op };
-        if self.builder.push(&txn) == Err(Full) {
+        if self.builder.push(&txn) == Err(BatchFull) {
             self.close_open_batch();
             self.builder.push(&txn).expect("the limits guarantee that one transaction fits an empty batch");
         }
@@ -714,7 +714,7 @@ impl Node {
     pub fn log_took(&mut self, batch: Arc<Batch>, now_ms: u64) {
         if batch.position().zxid > self.zab.appended().zxid {
             self.zab.log_took(batch);
-            self.collect(now_ms);
+            self.drain_zab_effects(now_ms);
         }
     }
 
@@ -731,7 +731,7 @@ impl Node {
             falconer_wire::mark!("a batch is sent ahead of the leader's own log");
             self.ahead.push_back(batch.clone());
             self.zab.log_took(batch);
-            self.collect(now_ms);
+            self.drain_zab_effects(now_ms);
         }
     }
 
@@ -747,19 +747,19 @@ impl Node {
     }
 
     /// Reports that the local log is durable up to `position`.
-    pub fn durable(&mut self, position: Position, now_ms: u64) {
+    pub fn durable(&mut self, position: LogPosition, now_ms: u64) {
         self.zab.durable(position, now_ms);
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
     }
 
     /// Reports that a promise is durable.
-    pub fn promised(&mut self, promise: Promise, now_ms: u64) {
+    pub fn promised(&mut self, promise: EpochPromise, now_ms: u64) {
         self.zab.promised_durably(promise, now_ms);
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
     }
 
     /// Reports the log's base and current snapshot, which change when the journal switches snapshots or drops segments.
-    pub fn log_kept(&mut self, base: Position, snapshot: Option<SnapshotPointer>) {
+    pub fn log_kept(&mut self, base: LogPosition, snapshot: Option<SnapshotPointer>) {
         self.zab.log_kept(base, snapshot);
     }
 
@@ -776,7 +776,7 @@ impl Node {
         self.spares.clear();
     }
 
-    pub fn next_effect(&mut self) -> Option<NodeEffect> {
+    pub fn next_effect(&mut self) -> Option<SequencerEffect> {
         self.effects.pop_front()
     }
 }

@@ -9,11 +9,11 @@ use crate::cost;
 use falconer_wire::request::Request;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pace {
+pub(super) enum LargeTxnPacing {
     /// A large transaction may be proposed. No request is deferred.
     Free,
     /// A large transaction is proposed but not applied. If it `ends_session`, it is not in the overlay, so nothing is proposed after it.
-    Step {
+    InFlight {
         zxid: Zxid,
         nodes: u64,
         ends_session: bool,
@@ -23,44 +23,44 @@ pub(super) enum Pace {
     },
 }
 
-impl Node {
+impl Sequencer {
     /// Notes that the next transaction changes `nodes` nodes. Returns whether it is large.
-    pub(super) fn begin_step(&mut self, zxid: Zxid, nodes: u64, ends_session: bool) -> bool {
+    pub(super) fn begin_if_large(&mut self, zxid: Zxid, nodes: u64, ends_session: bool) -> bool {
         let is_large = nodes >= self.config.large_step_nodes;
         if is_large {
             // Earlier writes need not wait for it.
             self.close_open_batch();
-            self.pace = Pace::Step { zxid, nodes, ends_session };
+            self.pace = LargeTxnPacing::InFlight { zxid, nodes, ends_session };
         }
         is_large
     }
 
     /// Starts the pause once the large transaction is applied. The pause lasts about as long as applying it took.
     pub(super) fn pause_if_applied(&mut self, applied: Zxid, now_ms: u64) {
-        if let Pace::Step { zxid, nodes, .. } = self.pace
+        if let LargeTxnPacing::InFlight { zxid, nodes, .. } = self.pace
             && zxid <= applied
         {
-            self.pace = Pace::Pause { until_ms: now_ms + (nodes * cost::NODE).div_ceil(1_000_000) };
+            self.pace = LargeTxnPacing::Pause { until_ms: now_ms + (nodes * cost::NODE).div_ceil(1_000_000) };
         }
     }
 
-    /// Returns when [`Node::tick`] must end the pause after a large transaction, or `u64::MAX` if there is no pause.
+    /// Returns when [`Sequencer::tick`] must end the pause after a large transaction, or `u64::MAX` if there is no pause.
     pub fn pause_end_ms(&self) -> u64 {
-        if let Pace::Pause { until_ms } = self.pace { until_ms } else { u64::MAX }
+        if let LargeTxnPacing::Pause { until_ms } = self.pace { until_ms } else { u64::MAX }
     }
 
-    pub(super) fn allow_large_step(&mut self) {
-        self.pace = Pace::Free;
+    pub(super) fn allow_large_txn(&mut self) {
+        self.pace = LargeTxnPacing::Free;
         self.parked.recall();
     }
 
     pub(super) fn ends_large_session(&self) -> bool {
-        matches!(self.pace, Pace::Step { ends_session: true, .. })
+        matches!(self.pace, LargeTxnPacing::InFlight { ends_session: true, .. })
     }
 
     /// Defers the request if pacing requires it; otherwise returns it.
-    pub(super) fn keep_pace(&mut self, mut request: ParkedRequest, state: &State) -> Option<ParkedRequest> {
-        if self.pace == Pace::Free {
+    pub(super) fn defer_if_paced(&mut self, mut request: ParkedRequest, state: &TreeState) -> Option<ParkedRequest> {
+        if self.pace == LargeTxnPacing::Free {
             return Some(request);
         }
         request.is_large = request.is_large || nodes_asked(&request.submit(), state) >= self.config.large_step_nodes;
@@ -71,14 +71,14 @@ impl Node {
         falconer_wire::mark!("a request is set aside behind a large step");
         self.parked.set_aside(request);
         // Deferred requests must leave queue capacity for those that overtake them.
-        let WaitingConfig { forwarded_bytes_max, parked_bytes_max, .. } = self.config.waiting;
+        let SequencerQueueLimits { forwarded_bytes_max, parked_bytes_max, .. } = self.config.waiting;
         if self.parked.aside_bytes() > forwarded_bytes_max.min(parked_bytes_max) / 2 && !self.expiry_waits {
-            self.allow_large_step();
+            self.allow_large_txn();
         }
         None
     }
 }
 
-fn nodes_asked(submit: &Submit<'_>, state: &State) -> u64 {
+fn nodes_asked(submit: &SubmitRequest<'_>, state: &TreeState) -> u64 {
     Request::decode(submit.opcode, submit.body).map_or(0, |request| cost::nodes_asked(state, submit.session, &request))
 }

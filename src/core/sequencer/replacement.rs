@@ -4,16 +4,16 @@
 //! caller all permissions by name.
 
 use super::*;
-use crate::prepare::Asker;
+use crate::prepare::RequestContext;
 use falconer_wire::code::Code;
 use falconer_wire::version;
 
-impl Node {
-    pub(super) fn replace(&mut self, origin: &Origin, session: i64, state: &State, wall_ms: i64) {
-        let Some(ids) = self.asker(session, origin) else { return };
-        self.identify(session, &ids, wall_ms);
+impl Sequencer {
+    pub(super) fn replace(&mut self, origin: &Origin, session: i64, state: &TreeState, wall_ms: i64) {
+        let Some(ids) = self.identities_or_drop(session, origin) else { return };
+        self.log_identity(session, &ids, wall_ms);
         let zxid = self.next_zxid();
-        if !self.prepare.is_owner(&Asker::new(state, session, &ids, zxid, wall_ms)) {
+        if !self.prepare.is_owner(&RequestContext::new(state, session, &ids, zxid, wall_ms)) {
             return self.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::NO_AUTH });
         }
         if self.zab.version() < version::IDENTITIES_AND_TREES {
@@ -32,9 +32,9 @@ impl Node {
     }
 
     /// Resumes proposing once this leader's tree replacement has been applied.
-    pub(super) fn settle_replacement(&mut self, state: &State, now_ms: u64) {
+    pub(super) fn complete_replacement(&mut self, state: &TreeState, now_ms: u64) {
         if self.replacing.take_if(|zxid| *zxid <= state.applied()).is_some() {
-            self.restart_clocks(state, now_ms);
+            self.restart_deadlines(state, now_ms);
         }
     }
 }

@@ -5,9 +5,9 @@ use super::waiting::ParkedRequest;
 use super::*;
 use crate::handoff::message::op;
 use crate::zab::electorate::members_in;
-use crate::zab::message::{AnswerCode, BadMessage, Message};
-use crate::zab::witness::Seen;
-use crate::zab::{Change, Effect};
+use crate::zab::message::{ForwardResponseCode, PeerDecodeError, PeerMessage};
+use crate::zab::witness::AckWatermark;
+use crate::zab::{RoleChange, ZabEffect};
 use falconer_wire::code::Code;
 use falconer_wire::extension::opcode::LEAD;
 use falconer_wire::mutant;
@@ -18,25 +18,25 @@ use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeSet, HashSet};
 
 /// A response that is held until a quorum has confirmed heartbeat `round`.
-pub(super) struct Pending {
+pub(super) struct BarrierResponse {
     round: u64,
     origin: Origin,
     after: Zxid,
-    what: Answer,
+    what: SequencerResponse,
 }
 
 /// The leader's response to a request of this server. It is valid once everything up to `after` is committed. If the leader is lost first,
 /// the request's outcome is as unknown as that of the requests before it.
-pub(super) struct Promised {
+pub(super) struct TentativeResponse {
     shard: u16,
     conn: u64,
     sequence: u32,
     after: Zxid,
-    what: Answer,
+    what: SequencerResponse,
 }
 
 /// A follower's record of active sessions, and of when each shard last drained its sockets.
-pub(super) struct Touches {
+pub(super) struct SessionActivity {
     sessions: BTreeSet<i64>,
     /// Per shard, on the local clock.
     drained_ms: Vec<u64>,
@@ -45,9 +45,9 @@ pub(super) struct Touches {
     reported: u64,
 }
 
-impl Touches {
-    pub fn new(shards: usize) -> Touches {
-        Touches { sessions: BTreeSet::new(), drained_ms: vec![0; shards], heard: None, reported: 0 }
+impl SessionActivity {
+    pub fn new(shards: usize) -> SessionActivity {
+        SessionActivity { sessions: BTreeSet::new(), drained_ms: vec![0; shards], heard: None, reported: 0 }
     }
 
     pub fn heard(&mut self, session: i64) {
@@ -81,20 +81,20 @@ impl Touches {
     }
 }
 
-impl Node {
+impl Sequencer {
     // ---- other servers
 
     /// Reports a new connection to `peer`, which supports protocol versions up to `version`.
     pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
         self.zab.peer_up(peer, version, now_ms);
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
     }
 
     pub fn peer_down(&mut self, peer: u16, now_ms: u64) {
         self.parked.forget(peer);
         self.clients.forget_server(peer);
         self.zab.peer_down(peer, now_ms);
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
     }
 
     /// Handles one frame from `peer`, without its length prefix. A batch in the frame arrives in a separate buffer. Returns `None` if the
@@ -104,18 +104,25 @@ impl Node {
         peer: u16,
         fields: &[u8],
         batch: Option<RawBatch>,
-        state: &State,
+        state: &TreeState,
         now_ms: u64,
         wall_ms: i64,
     ) -> Option<()> {
         let message = match batch {
-            Some(batch) => Message::with_batch(fields, batch),
-            None => Message::decode(fields),
+            Some(batch) => PeerMessage::with_batch(fields, batch),
+            None => PeerMessage::decode(fields),
         };
         self.receive(peer, message, state, now_ms, wall_ms)
     }
 
-    fn receive(&mut self, peer: u16, message: Result<Message<'_>, BadMessage>, state: &State, now_ms: u64, wall_ms: i64) -> Option<()> {
+    fn receive(
+        &mut self,
+        peer: u16,
+        message: Result<PeerMessage<'_>, PeerDecodeError>,
+        state: &TreeState,
+        now_ms: u64,
+        wall_ms: i64,
+    ) -> Option<()> {
         let message = match message {
             Ok(message) => message,
             Err(bad) => return self.bad_peer(peer, &bad),
@@ -123,7 +130,7 @@ impl Node {
         if let Some(message) = self.zab.receive(peer, message, now_ms) {
             self.peer_message(peer, &message, state, now_ms, wall_ms)?;
         }
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
         Some(())
     }
 
@@ -132,10 +139,10 @@ impl Node {
         None
     }
 
-    fn peer_message(&mut self, peer: u16, message: &Message<'_>, state: &State, now_ms: u64, wall_ms: i64) -> Option<()> {
+    fn peer_message(&mut self, peer: u16, message: &PeerMessage<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) -> Option<()> {
         match message {
-            Message::Forward { boot, shard, submit: record, .. } => {
-                let Some(submit) = Submit::from_peer(record) else { return self.bad_peer(peer, &"invalid forwarded request") };
+            PeerMessage::Forward { boot, shard, submit: record, .. } => {
+                let Some(submit) = SubmitRequest::from_peer(record) else { return self.bad_peer(peer, &"invalid forwarded request") };
                 if self.orders_at_once() {
                     let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot: *boot, server: peer, shard: *shard };
                     self.submit(&origin, &submit, state, now_ms, wall_ms);
@@ -144,28 +151,28 @@ impl Node {
                 } else {
                     // A follower limits what it forwards, so the excess comes from several attempts to follow.
                     let why = "too many forwarded requests are queued";
-                    self.effects.push_back(NodeEffect::Replication(Effect::Disconnect { peer, why }));
+                    self.effects.push_back(SequencerEffect::Replication(ZabEffect::Disconnect { peer, why }));
                 }
             }
-            Message::Answer { boot, shard, conn, sequence, after, code, .. } => {
+            PeerMessage::Answer { boot, shard, conn, sequence, after, code, .. } => {
                 // Ignore responses to requests that are from an earlier run, unknown or already completed.
                 if *boot != self.config.boot || !self.forwarded.has(*shard, *conn, *sequence) {
                     return Some(());
                 }
                 let what = match code {
-                    AnswerCode::Refused(code) => Answer::Refused { code: *code },
-                    AnswerCode::Drop => Answer::Drop,
-                    AnswerCode::Synced => Answer::Synced,
+                    ForwardResponseCode::Refused(code) => SequencerResponse::Refused { code: *code },
+                    ForwardResponseCode::Drop => SequencerResponse::Drop,
+                    ForwardResponseCode::Synced => SequencerResponse::Synced,
                 };
-                self.promised.push_back(Promised { shard: *shard, conn: *conn, sequence: *sequence, after: *after, what });
-                self.keep_promises(self.zab.committed());
+                self.promised.push_back(TentativeResponse { shard: *shard, conn: *conn, sequence: *sequence, after: *after, what });
+                self.release_tentative(self.zab.committed());
                 self.release_held();
             }
-            Message::Touch { round, sessions, .. } => {
+            PeerMessage::Touch { round, sessions, .. } => {
                 let ours_ms = self.deadlines.turn(now_ms);
-                sessions.iter().for_each(|session| self.deadlines.touch(*session, Holder::Server(peer), ours_ms));
+                sessions.iter().for_each(|session| self.deadlines.touch(*session, SessionHolder::Server(peer), ours_ms));
                 if let Some(sent_ms) = self.zab.round_sent_ms(*round) {
-                    self.deadlines.report(Holder::Server(peer), sent_ms);
+                    self.deadlines.report(SessionHolder::Server(peer), sent_ms);
                 }
             }
             _ => return self.bad_peer(peer, &"unexpected message type"),
@@ -174,14 +181,14 @@ impl Node {
     }
 
     /// Orders or forwards parked requests for as long as that is possible.
-    pub(super) fn unpark(&mut self, state: &State, now_ms: u64, wall_ms: i64) {
+    pub(super) fn unpark(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
         while !self.parked.is_empty() {
-            let forwards = matches!(self.zab.standing(), Standing::Following { serving: true, .. });
-            let orders = self.proposes() && self.has_room();
-            if !self.forwards_more() || !forwards && !orders {
+            let forwards = matches!(self.zab.standing(), RoleStatus::Following { serving: true, .. });
+            let orders = self.proposes() && self.has_proposal_capacity();
+            if !self.has_forward_capacity() || !forwards && !orders {
                 return;
             }
-            let Some(request) = self.parked.pop().and_then(|request| self.keep_pace(request, state)) else { continue };
+            let Some(request) = self.parked.pop().and_then(|request| self.defer_if_paced(request, state)) else { continue };
             let (&ParkedRequest { server, boot, shard, .. }, submit) = (&request, request.submit());
             match (forwards, server == self.server()) {
                 (true, true) => self.forward(shard, &submit, state),
@@ -193,62 +200,67 @@ impl Node {
                 }
             }
         }
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
     }
 
     // ---- responses
 
     /// Queues a response that has no transaction, in request order.
-    pub(super) fn answer(&mut self, origin: &Origin, what: Answer) {
-        self.pending.push_back(Pending { round: 0, origin: *origin, after: self.last_proposed, what });
-        self.release_answers(None);
+    pub(super) fn respond(&mut self, origin: &Origin, what: SequencerResponse) {
+        self.pending.push_back(BarrierResponse { round: 0, origin: *origin, after: self.last_proposed, what });
+        self.release_responses(None);
     }
 
     /// Queues the response to a `sync` until a quorum confirms that this server was still the leader after the request arrived (a read
     /// index). A later read then sees every acknowledged write. ZooKeeper responds at once, even from a deposed leader.
-    pub(super) fn answer_after_barrier(&mut self, origin: &Origin) {
+    pub(super) fn respond_after_barrier(&mut self, origin: &Origin) {
         let round = if mutant!(SyncWithoutQuorum) { 0 } else { self.zab.barrier() };
-        self.pending.push_back(Pending { round, origin: *origin, after: self.last_proposed, what: Answer::Synced });
+        self.pending.push_back(BarrierResponse { round, origin: *origin, after: self.last_proposed, what: SequencerResponse::Synced });
     }
 
     /// Releases the responses whose barrier is confirmed, and all that precede transaction `before`, whose commit also proves the barrier.
-    fn release_answers(&mut self, before: Option<Zxid>) {
+    fn release_responses(&mut self, before: Option<Zxid>) {
         let confirmed = if self.pending.is_empty() { 0 } else { self.zab.confirmed() };
-        while let Some(Pending { origin, after, what, .. }) =
+        while let Some(BarrierResponse { origin, after, what, .. }) =
             self.pending.pop_front_if(|p| p.round <= confirmed || before.is_some_and(|zxid| p.after < zxid))
         {
             let Origin { conn, sequence, server, shard, .. } = origin;
             if server == self.server() {
                 if self.may_be_deposed() && !mutant!(AnswersUncommitted) {
-                    self.promised.push_back(Promised { shard, conn, sequence, after, what });
+                    self.promised.push_back(TentativeResponse { shard, conn, sequence, after, what });
                 } else {
                     self.forwarded.done(shard, conn, sequence);
-                    self.effects.push_back(NodeEffect::Down { shard, message: Down::Answer { conn: ConnId(conn), sequence, after, what } });
+                    self.effects.push_back(SequencerEffect::Down {
+                        shard,
+                        message: FromSequencer::Answer { conn: ConnId(conn), sequence, after, what },
+                    });
                 }
                 continue;
             }
             let code = match what {
-                Answer::Refused { code } => AnswerCode::Refused(code),
-                Answer::Drop => AnswerCode::Drop,
-                Answer::Synced => AnswerCode::Synced,
-                Answer::Attached { .. } | Answer::Closed => unreachable!("responses about local sessions never go through the leader"),
+                SequencerResponse::Refused { code } => ForwardResponseCode::Refused(code),
+                SequencerResponse::Drop => ForwardResponseCode::Drop,
+                SequencerResponse::Synced => ForwardResponseCode::Synced,
+                SequencerResponse::Attached { .. } | SequencerResponse::Closed => {
+                    unreachable!("responses about local sessions never go through the leader")
+                }
             };
             if let Some(message) = self.zab.answer(&origin, after, code) {
-                self.effects.push_back(NodeEffect::Replication(Effect::Send { peer: server, message }));
+                self.effects.push_back(SequencerEffect::Replication(ZabEffect::Send { peer: server, message }));
             }
         }
         // During a commit, `pass` releases them up to the batch's zxid.
         if before.is_none() {
-            self.keep_promises(self.zab.committed());
+            self.release_tentative(self.zab.committed());
         }
     }
 
     // ---- replication effects
 
     /// Reports the result of searching the log for a batch that `peer` needs for a repair.
-    pub fn found(&mut self, peer: u16, missing: Missing, batch: Option<Batch>, now_ms: u64) {
+    pub fn found(&mut self, peer: u16, missing: MissingBatch, batch: Option<Batch>, now_ms: u64) {
         self.zab.found(peer, missing, batch.map(Arc::new));
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
     }
 
     /// Sends commits, heartbeats, acknowledgements and activity reports. Call at the end of each loop iteration.
@@ -256,32 +268,32 @@ impl Node {
         if self.zab.wants_renewal() && !self.holds_proposals() {
             self.zab.renew(now_ms);
         }
-        let leads = matches!(self.zab.standing(), Standing::Leading { .. });
-        if self.leaving && !self.zab.has_left() && (!leads || self.is_settled()) {
+        let leads = matches!(self.zab.standing(), RoleStatus::Leading { .. });
+        if self.leaving && !self.zab.has_left() && (!leads || self.is_drained()) {
             self.zab.leave(now_ms);
         }
-        if self.zab.is_yielding() && self.is_settled() {
+        if self.zab.is_yielding() && self.is_drained() {
             self.zab.yield_to_others(now_ms);
         }
-        if let Standing::Following { serving: true, .. } = self.zab.standing()
+        if let RoleStatus::Following { serving: true, .. } = self.zab.standing()
             && let Some((round, sessions)) = self.touches.report(self.zab.heard_round(), now_ms)
         {
             self.zab.touch(round, sessions);
         }
         self.send_ahead(now_ms);
         self.zab.flush(now_ms);
-        self.collect(now_ms);
-        self.release_answers(None);
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
+        self.release_responses(None);
+        self.drain_zab_effects(now_ms);
     }
 
     /// Handles the replication layer's commits and role changes, and passes its other effects on.
-    pub(super) fn collect(&mut self, now_ms: u64) {
+    pub(super) fn drain_zab_effects(&mut self, now_ms: u64) {
         while let Some(effect) = self.zab.next_effect() {
             match effect {
-                Effect::Commit(batch) => self.commit(batch),
-                Effect::Change(change) => self.change(change, now_ms),
-                effect => self.effects.push_back(NodeEffect::Replication(effect)),
+                ZabEffect::Commit(batch) => self.commit(batch),
+                ZabEffect::Change(change) => self.on_role_change(change, now_ms),
+                effect => self.effects.push_back(SequencerEffect::Replication(effect)),
             }
         }
     }
@@ -289,8 +301,8 @@ impl Node {
     /// Publishes a committed batch, or holds it until the responses that precede it arrive. A relayed observer gets commits from its relay
     /// but responses from the leader, so either can overtake the other.
     fn commit(&mut self, batch: Arc<Batch>) {
-        if self.held.is_empty() && !self.awaits_answers(&batch) {
-            return self.pass(batch);
+        if self.held.is_empty() && !self.awaits_responses(&batch) {
+            return self.publish(batch);
         }
         falconer_wire::mark!("a batch waits for answers that come another way");
         self.held.push_back(batch);
@@ -298,7 +310,7 @@ impl Node {
 
     /// Returns whether the batch contains a request of this server whose predecessor has no response yet. A connection's responses arrive
     /// in order, so only the immediate predecessor is checked.
-    fn awaits_answers(&self, batch: &Batch) -> bool {
+    fn awaits_responses(&self, batch: &Batch) -> bool {
         if !self.config.zab.relays || self.leading.is_some() || self.forwarded.is_empty() || mutant!(AnswersAreOvertaken) {
             return false;
         }
@@ -308,7 +320,7 @@ impl Node {
             let (shard, conn) = (origin.shard.to_native(), origin.conn.to_native());
             let number = origin.sequence.to_native() & !Origin::BEHIND_READS;
             let before = number.checked_sub(1).unwrap_or(Origin::NUMBERS - 1);
-            let is_open = |sequence| self.forwarded.has(shard, conn, sequence) && !self.is_promised(shard, conn, sequence);
+            let is_open = |sequence| self.forwarded.has(shard, conn, sequence) && !self.has_tentative_response(shard, conn, sequence);
             let waits = is_ours && !here.contains(&(shard, conn, before)) && (is_open(before) || is_open(before | Origin::BEHIND_READS));
             if is_ours {
                 here.insert((shard, conn, number));
@@ -318,46 +330,51 @@ impl Node {
     }
 
     /// Returns whether the response has arrived and only waits for a commit.
-    fn is_promised(&self, shard: u16, conn: u64, sequence: u32) -> bool {
+    fn has_tentative_response(&self, shard: u16, conn: u64, sequence: u32) -> bool {
         self.promised.iter().any(|answer| (answer.shard, answer.conn, answer.sequence) == (shard, conn, sequence))
     }
 
     /// Publishes the held batches that no longer wait for a response.
     fn release_held(&mut self) {
-        while self.held.front().is_some_and(|batch| !self.awaits_answers(batch))
+        while self.held.front().is_some_and(|batch| !self.awaits_responses(batch))
             && let Some(batch) = self.held.pop_front()
         {
-            self.pass(batch);
+            self.publish(batch);
         }
     }
 
-    fn pass(&mut self, batch: Arc<Batch>) {
+    fn publish(&mut self, batch: Arc<Batch>) {
         let zxid = batch.position().zxid;
-        self.release_answers(Some(if mutant!(SyncAnsweredLate) { batch.header().first_zxid } else { zxid }));
+        self.release_responses(Some(if mutant!(SyncAnsweredLate) { batch.header().first_zxid } else { zxid }));
         while let Some((_, bytes)) = self.proposed.pop_front_if(|(proposed, _)| *proposed <= zxid) {
             self.proposed_bytes -= bytes;
         }
-        self.keep_promises(zxid);
+        self.release_tentative(zxid);
         let upgraded = self.local.pass(&batch);
         if self.leading.is_none() {
-            // Their clients continue before the local `State` has the sessions. A leader recorded them when it proposed the upgrade.
+            // Their clients continue before the local `TreeState` has the sessions. A leader recorded them when it proposed the upgrade.
             self.moved.extend(upgraded);
         }
-        self.count_answered(&batch);
+        self.complete_forwarded(&batch);
         self.forget_clients(&batch);
-        self.look_for_undecided(&batch);
+        self.resolve_undecided(&batch);
         if let Some(members) = members_in(&batch) {
             tracing::info!(members = %members.in_one_line(), "ensemble membership committed");
-            self.effects.push_back(NodeEffect::Members(members));
+            self.effects.push_back(SequencerEffect::Members(members));
         }
-        self.effects.push_back(NodeEffect::Publish(batch));
+        self.effects.push_back(SequencerEffect::Publish(batch));
     }
 
     /// Releases the leader's responses that depend only on committed transactions.
-    fn keep_promises(&mut self, committed: Zxid) {
-        while let Some(Promised { shard, conn, sequence, after, what }) = self.promised.pop_front_if(|answer| answer.after <= committed) {
+    fn release_tentative(&mut self, committed: Zxid) {
+        while let Some(TentativeResponse { shard, conn, sequence, after, what }) =
+            self.promised.pop_front_if(|answer| answer.after <= committed)
+        {
             if self.forwarded.done(shard, conn, sequence) {
-                self.effects.push_back(NodeEffect::Down { shard, message: Down::Answer { conn: ConnId(conn), sequence, after, what } });
+                self.effects.push_back(SequencerEffect::Down {
+                    shard,
+                    message: FromSequencer::Answer { conn: ConnId(conn), sequence, after, what },
+                });
             }
         }
     }
@@ -381,12 +398,12 @@ impl Node {
     }
 
     /// Hands replication the admissions that were replayed into `state` at startup.
-    pub(crate) fn restore_admissions(&mut self, state: &State) {
-        self.zab.restore_admissions(state.admissions().map(|(server, incarnation, zxid)| Seen { server, incarnation, zxid }));
+    pub(crate) fn restore_admissions(&mut self, state: &TreeState) {
+        self.zab.restore_admissions(state.admissions().map(|(server, incarnation, zxid)| AckWatermark { server, incarnation, zxid }));
     }
 
     /// Removes the requests that the batch commits from `forwarded`.
-    fn count_answered(&mut self, batch: &Batch) {
+    fn complete_forwarded(&mut self, batch: &Batch) {
         if self.forwarded.is_empty() {
             return;
         }
@@ -397,24 +414,24 @@ impl Node {
         }
     }
 
-    fn change(&mut self, change: Change, now_ms: u64) {
+    fn on_role_change(&mut self, change: RoleChange, now_ms: u64) {
         match change {
-            Change::Lead { epoch } => {
+            RoleChange::Lead { epoch } => {
                 self.begin_epoch(epoch);
-                self.found_leader();
+                self.on_leader_found();
             }
-            Change::Follow { leader, .. } => {
+            RoleChange::Follow { leader, .. } => {
                 self.touches.restart();
-                self.found_leader();
+                self.on_leader_found();
                 self.resume(leader);
             }
-            Change::Lost => self.lost(now_ms),
+            RoleChange::Lost => self.on_leader_lost(now_ms),
         }
     }
 
     /// Handles the loss of the leader, whether this server or another. Client connections stay open: the next leader's history decides the
     /// outcome of the requests in flight.
-    fn lost(&mut self, now_ms: u64) {
+    fn on_leader_lost(&mut self, now_ms: u64) {
         let me = self.server();
         if self.leading.take().is_some() {
             if !self.forwarded.is_empty() {
@@ -424,9 +441,9 @@ impl Node {
             self.drop_ahead();
             self.clients.keep_only(me);
             self.upgraded.clear();
-            self.clocks_run = false;
+            self.deadlines_started = false;
         }
-        (self.changing, self.replacing, self.making_way) = (None, None, None);
+        (self.pending_reconfig, self.replacing, self.transfer_origin) = (None, None, None);
         self.clients.meet_another_leader();
         self.pending.clear();
         self.promised.clear();
@@ -440,33 +457,33 @@ impl Node {
     }
 
     /// Abandons the requests in flight because their outcome cannot be determined. Their connections close.
-    fn give_up(&mut self) {
+    fn abandon_in_flight(&mut self) {
         falconer_wire::mark!("clients are sent away, since nobody knows what became of their requests");
         self.undecided.clear();
         self.parked.keep_only(self.server());
         self.parked.forget(self.server());
-        self.route = self.route.wrapping_add(1);
-        self.tell_route();
+        self.leader_generation = self.leader_generation.wrapping_add(1);
+        self.send_leader_generation();
     }
 
     /// Called once this server has the history of `leader`. Requests missing from it were never executed and are resubmitted before all
     /// others. If the same remote server leads again, it may still have them queued, so they are abandoned instead.
     pub(super) fn resume(&mut self, leader: u16) {
         if !self.undecided.is_empty() {
-            if self.followed == leader && leader != self.server() && !mutant!(AskedAgainTooSoon) {
+            if self.last_leader == leader && leader != self.server() && !mutant!(AskedAgainTooSoon) {
                 falconer_wire::mark!("requests under way are given up, since the same server leads again");
-                self.give_up();
+                self.abandon_in_flight();
             } else {
                 falconer_wire::mark!("requests under way go to the next leader");
                 let requests = self.undecided.take(self.server(), self.config.boot, self.zab.version());
                 self.parked.push_front(requests);
             }
         }
-        self.followed = leader;
+        self.last_leader = leader;
     }
 
     /// Resolves undecided requests that appear in the batch, and reconstructs the lost responses that preceded them.
-    fn look_for_undecided(&mut self, batch: &Batch) {
+    fn resolve_undecided(&mut self, batch: &Batch) {
         if self.undecided.is_empty() || mutant!(RequestsHappenTwice) {
             return;
         }
@@ -477,75 +494,78 @@ impl Node {
             }
             let (shard, conn, after) = (origin.shard.to_native(), origin.conn.to_native(), txn.zxid.to_native().previous());
             for (sequence, record) in self.undecided.found(shard, conn, origin.sequence.to_native()) {
-                let Up::Submit(submit) = Up::decode(&record) else { unreachable!("only submits are forwarded") };
+                let ToSequencer::Submit(submit) = ToSequencer::decode(&record) else { unreachable!("only submits are forwarded") };
                 let what = match submit.opcode {
                     // The later transaction proves that the leader was still leading.
-                    opcode::SYNC | op::BARRIER => Answer::Synced,
-                    LEAD | op::LEADS => Answer::Refused { code: Code::RECONFIG_IN_PROGRESS },
+                    opcode::SYNC | op::BARRIER => SequencerResponse::Synced,
+                    LEAD | op::LEADS => SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS },
                     // A write without a transaction was rejected.
-                    _ => Answer::Refused { code: Code::SYSTEM_ERROR },
+                    _ => SequencerResponse::Refused { code: Code::SYSTEM_ERROR },
                 };
-                self.effects.push_back(NodeEffect::Down { shard, message: Down::Answer { conn: ConnId(conn), sequence, after, what } });
+                self.effects.push_back(SequencerEffect::Down {
+                    shard,
+                    message: FromSequencer::Answer { conn: ConnId(conn), sequence, after, what },
+                });
             }
         }
     }
 
-    fn found_leader(&mut self) {
+    fn on_leader_found(&mut self) {
         self.leaderless_since_ms = None;
-        if std::mem::take(&mut self.shut) {
-            self.tell_route();
+        if std::mem::take(&mut self.closed_to_clients) {
+            self.send_leader_generation();
         }
     }
 
-    fn tell_route(&mut self) {
-        let message = Down::Route { number: self.route, open: !self.shut };
+    fn send_leader_generation(&mut self) {
+        let message = FromSequencer::Route { number: self.leader_generation, open: !self.closed_to_clients };
         for shard in 0..self.config.shards {
-            self.effects.push_back(NodeEffect::Down { shard: shard as u16, message });
+            self.effects.push_back(SequencerEffect::Down { shard: shard as u16, message });
         }
     }
 
     /// Closes the server to clients if for `leaderless_ms` it has had no leader, or its log has accepted nothing from the leader. Their
     /// writes cannot complete here, so they should connect to another server.
-    pub(super) fn shut_if_useless(&mut self, now_ms: u64) {
+    pub(super) fn close_to_clients_if_stalled(&mut self, now_ms: u64) {
         let leaderless_ms = self.leaderless_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
         let stalls_ms = self.zab.log_stalls_ms();
         if self.leaderless_since_ms.is_none() && stalls_ms == 0 {
-            return self.found_leader();
+            return self.on_leader_found();
         }
-        if leaderless_ms.max(stalls_ms) >= self.config.leaderless_ms && !self.shut {
+        if leaderless_ms.max(stalls_ms) >= self.config.leaderless_ms && !self.closed_to_clients {
             if self.leaderless_since_ms.is_none() {
                 falconer_wire::mark!("a follower whose log stands still sends its clients away");
                 tracing::warn!(stalled_ms = stalls_ms, "log writes are stalled; disconnecting clients");
             }
-            self.shut = true;
-            self.route = self.route.wrapping_add(1);
+            self.closed_to_clients = true;
+            self.leader_generation = self.leader_generation.wrapping_add(1);
             self.parked.clear();
             self.undecided.clear();
-            self.tell_route();
+            self.send_leader_generation();
         }
     }
 
     // ---- completions of background work
 
-    /// Completes [`Effect::Feed`]. `None`: the log no longer reaches back that far.
+    /// Completes [`ZabEffect::Feed`]. `None`: the log no longer reaches back that far.
     pub fn fed(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
         self.zab.fed(token, batches, now_ms);
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
     }
 
-    /// Completes [`Effect::ReadSnapshot`]. `None`: the file no longer exists.
+    /// Completes [`ZabEffect::ReadSnapshot`]. `None`: the file no longer exists.
     pub fn snapshot_read(&mut self, peer: u16, pointer: SnapshotPointer, offset: u64, bytes: Option<&[u8]>, now_ms: u64) {
         self.zab.snapshot_read(peer, pointer, offset, bytes);
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
     }
 
-    /// Completes [`Effect::WriteSnapshot`]. `end`: the offset of the next chunk, or `None` if storing failed.
+    /// Completes [`ZabEffect::WriteSnapshot`]. `end`: the offset of the next chunk, or `None` if storing failed.
     pub fn snapshot_wrote(&mut self, pointer: SnapshotPointer, end: Option<u64>, now_ms: u64) {
         match end {
             Some(end) => self.zab.snapshot_wrote(pointer, end),
             None => self.zab.snapshot_failed(),
         }
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
     }
 
     /// Reports that the snapshot is installed and every shard has switched to its state.
@@ -553,11 +573,11 @@ impl Node {
         self.forwarded.clear();
         self.held.clear();
         // Clients were disconnected. Their latest requests must not be executed without the earlier ones.
-        self.give_up();
+        self.abandon_in_flight();
         // The skipped transactions may have upgraded and closed any local session.
         self.end_local_sessions();
         self.zab.installed(pointer, now_ms);
         self.has_new_state = true;
-        self.collect(now_ms);
+        self.drain_zab_effects(now_ms);
     }
 }

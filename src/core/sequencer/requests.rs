@@ -7,8 +7,8 @@ use super::waiting::ParkedRequest;
 use super::*;
 use crate::acl::identities::Identities;
 use crate::cost;
-use crate::handoff::message::{Local, Terms, op};
-use crate::prepare::Asker;
+use crate::handoff::message::{LocalSessionInfo, SessionParams, op};
+use crate::prepare::RequestContext;
 use crate::tree::path;
 use crate::zookeeper;
 use falconer_auth::digest::same_secret;
@@ -18,47 +18,47 @@ use falconer_wire::request::{Request, opcode};
 use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 
-impl Node {
+impl Sequencer {
     /// Handles a request from a local shard.
-    pub(super) fn request(&mut self, shard: u16, submit: &Submit<'_>, state: &State, now_ms: u64, wall_ms: i64) {
-        if self.config.local.enabled && self.settle_locally(&self.origin(shard, submit), submit, state, now_ms) {
+    pub(super) fn on_request(&mut self, shard: u16, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
+        if self.config.local.enabled && self.handle_locally(&self.origin(shard, submit), submit, state, now_ms) {
             return;
         }
-        if self.orders_at_once() && self.forwards_more() {
+        if self.orders_at_once() && self.has_forward_capacity() {
             return self.order_own(shard, submit, state, now_ms, wall_ms);
         }
-        if let Standing::Following { serving: true, .. } = self.zab.standing()
+        if let RoleStatus::Following { serving: true, .. } = self.zab.standing()
             && self.parked.is_empty()
         {
             self.forward(shard, submit, state);
-            return self.collect(now_ms);
+            return self.drain_zab_effects(now_ms);
         }
         self.park(ParkedRequest::new(self.server(), self.config.boot, shard, submit.record()), state, now_ms, wall_ms);
     }
 
     /// Returns whether this leader can order any request immediately.
     pub(super) fn orders_at_once(&self) -> bool {
-        self.proposes() && self.parked.is_empty() && self.has_room() && self.pace == Pace::Free
+        self.proposes() && self.parked.is_empty() && self.has_proposal_capacity() && self.pace == LargeTxnPacing::Free
     }
 
     /// Queues the request. While pacing, it may overtake deferred requests at once.
-    pub(super) fn park(&mut self, request: ParkedRequest, state: &State, now_ms: u64, wall_ms: i64) {
+    pub(super) fn park(&mut self, request: ParkedRequest, state: &TreeState, now_ms: u64, wall_ms: i64) {
         self.parked.push(request);
-        if self.pace != Pace::Free {
+        if self.pace != LargeTxnPacing::Free {
             self.unpark(state, now_ms, wall_ms);
         }
     }
 
     /// Returns the origin of a request from a local shard.
-    fn origin(&self, shard: u16, submit: &Submit<'_>) -> Origin {
+    fn origin(&self, shard: u16, submit: &SubmitRequest<'_>) -> Origin {
         Origin { conn: submit.conn.0, sequence: submit.sequence, boot: self.config.boot, server: self.server(), shard }
     }
 
     /// Orders a local request as the leader. Except on a standalone server it is tracked like a forwarded one, because this server may be
     /// deposed before it commits.
-    pub(super) fn order_own(&mut self, shard: u16, submit: &Submit<'_>, state: &State, now_ms: u64, wall_ms: i64) {
+    pub(super) fn order_own(&mut self, shard: u16, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
         let origin = self.origin(shard, submit);
-        let submit = &self.vouched(&origin, submit);
+        let submit = &self.with_local_session(&origin, submit);
         if self.may_be_deposed() {
             let ids = if submit.ids.is_none() { self.clients.identities(submit.session, &origin) } else { None };
             self.forwarded.sent(shard, submit.conn.0, submit.sequence, submit.record(), ids);
@@ -72,44 +72,44 @@ impl Node {
     }
 
     /// Returns whether another request fits within the forwarding limit.
-    pub(super) fn forwards_more(&self) -> bool {
+    pub(super) fn has_forward_capacity(&self) -> bool {
         self.forwarded.bytes() < self.config.waiting.forwarded_bytes_max || mutant!(ForwardsWithoutEnd)
     }
 
     /// Forwards a local request, with the client's identities if this leader has not received them yet.
-    pub(super) fn forward(&mut self, shard: u16, submit: &Submit<'_>, state: &State) {
+    pub(super) fn forward(&mut self, shard: u16, submit: &SubmitRequest<'_>, state: &TreeState) {
         let origin = self.origin(shard, submit);
-        let submit = &self.vouched(&origin, submit);
+        let submit = &self.with_local_session(&origin, submit);
         if let Some(ids) = submit.ids {
-            self.learn(&origin, submit, ids, state);
+            self.record_identities(&origin, submit, ids, state);
         }
         let ids = self.clients.news_for_leader(submit.session, &origin);
-        let record = Submit { ids: ids.as_ref().map(|ids| ids.encoded()), ..*submit }.record();
+        let record = SubmitRequest { ids: ids.as_ref().map(|ids| ids.encoded()), ..*submit }.record();
         self.zab.forward(self.config.boot, shard, &record);
         let client_ids = self.clients.identities(submit.session, &origin);
         self.forwarded.sent(shard, submit.conn.0, submit.sequence, record, client_ids);
     }
 
     /// Orders a request as the leader.
-    pub(super) fn submit(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, now_ms: u64, wall_ms: i64) {
+    pub(super) fn submit(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
         self.forget_upgraded(origin.server, submit);
         if let Some(ids) = submit.ids {
-            self.learn(origin, submit, ids, state);
+            self.record_identities(origin, submit, ids, state);
         }
         let grows = grows(submit.opcode);
         // Sessions can be created while the tree is full, because a client needs one to delete nodes.
         if grows && (self.zab.lacks_room() || self.tree_is_full && submit.opcode != op::CREATE_SESSION) {
-            return self.answer(origin, Answer::Refused { code: Code::SYSTEM_ERROR });
+            return self.respond(origin, SequencerResponse::Refused { code: Code::SYSTEM_ERROR });
         }
         match submit.opcode {
             op::CREATE_SESSION => self.create_session(origin, submit.body, state, now_ms, wall_ms),
             op::ATTACH_SESSION => self.attach_session(origin, submit, state, now_ms, wall_ms),
             op::FORGET => self.clients.forget_of(origin.server, submit.session),
             _ if !self.owns(origin, submit, state) || self.clients.is_dropped(submit.session, origin) => {
-                self.answer(origin, Answer::Drop);
+                self.respond(origin, SequencerResponse::Drop);
             }
-            opcode::SYNC | op::BARRIER => self.answer_after_barrier(origin),
-            LEAD | op::LEADS => self.lead(origin, submit, state, wall_ms),
+            opcode::SYNC | op::BARRIER => self.respond_after_barrier(origin),
+            LEAD | op::LEADS => self.on_transfer_leadership(origin, submit, state, wall_ms),
             REPLACE => self.replace(origin, submit.session, state, wall_ms),
             opcode::CLOSE_SESSION => {
                 self.deadlines.remove(submit.session);
@@ -121,28 +121,28 @@ impl Node {
 
     /// Records the client's identities for this and later requests. Ignores a connection that has lost its session, whose requests can
     /// arrive after those of the new owner.
-    fn learn(&mut self, origin: &Origin, submit: &Submit<'_>, ids: &[u8], state: &State) {
+    fn record_identities(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, ids: &[u8], state: &TreeState) {
         if !self.closing.contains_key(&submit.session) && (self.owns(origin, submit, state) || mutant!(TrustsAnotherConnection)) {
             self.clients.tell(submit.session, origin, Identities::decode(ids).expect("identities were validated on arrival"));
         }
     }
 
     /// Returns the identities of the request's client. If they were evicted, closes the connection; the next one resends them.
-    pub(super) fn asker(&mut self, session: i64, origin: &Origin) -> Option<Arc<Identities>> {
+    pub(super) fn identities_or_drop(&mut self, session: i64, origin: &Origin) -> Option<Arc<Identities>> {
         let ids = self.clients.identities(session, origin);
         if ids.is_none() {
             self.clients.drop_connection(session, origin);
-            self.answer(origin, Answer::Drop);
+            self.respond(origin, SequencerResponse::Drop);
         }
         ids
     }
 
-    fn holder(&self, origin: &Origin) -> Holder {
-        if origin.server == self.server() { Holder::Shard(origin.shard) } else { Holder::Server(origin.server) }
+    fn holder(&self, origin: &Origin) -> SessionHolder {
+        if origin.server == self.server() { SessionHolder::Shard(origin.shard) } else { SessionHolder::Server(origin.server) }
     }
 
     /// Returns the connection that owns a global session, including proposed changes.
-    fn owner(&self, session: i64, state: &State) -> Option<Origin> {
+    fn owner(&self, session: i64, state: &TreeState) -> Option<Origin> {
         if let Some(moved) = self.moved.get(&session) {
             return Some(moved.owner);
         }
@@ -152,12 +152,12 @@ impl Node {
     }
 
     /// Returns whether the session exists, globally or on the request's server, and this connection owns it.
-    fn owns(&self, origin: &Origin, submit: &Submit<'_>, state: &State) -> bool {
+    fn owns(&self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState) -> bool {
         self.owner(submit.session, state).map_or_else(|| self.is_local(submit), |owner| owner.is_connection_of(origin))
     }
 
-    fn create_session(&mut self, origin: &Origin, body: &[u8], state: &State, now_ms: u64, wall_ms: i64) {
-        let mut terms = Terms::decode(body).expect("request was validated on arrival");
+    fn create_session(&mut self, origin: &Origin, body: &[u8], state: &TreeState, now_ms: u64, wall_ms: i64) {
+        let mut terms = SessionParams::decode(body).expect("request was validated on arrival");
         let zxid = self.next_zxid();
         let session = session_id(origin.server, zxid, |id| state.session(id).is_some());
         if self.config.zookeeper_passwords {
@@ -166,17 +166,17 @@ impl Node {
         self.begin_session(zxid, origin, session, terms, now_ms, wall_ms);
     }
 
-    pub(super) fn begin_session(&mut self, zxid: Zxid, owner: &Origin, session: i64, terms: Terms, now_ms: u64, wall_ms: i64) {
-        let Terms { timeout_ms, password } = terms;
+    pub(super) fn begin_session(&mut self, zxid: Zxid, owner: &Origin, session: i64, terms: SessionParams, now_ms: u64, wall_ms: i64) {
+        let SessionParams { timeout_ms, password } = terms;
         let ours_ms = self.deadlines.turn(now_ms);
         self.deadlines.start(session, timeout_ms, self.holder(owner), ours_ms);
         // The session can expire before its creation is applied.
-        self.moved.insert(session, Moved { at: zxid, owner: *owner, password });
+        self.moved.insert(session, PendingSessionOwner { at: zxid, owner: *owner, password });
         self.propose(zxid, wall_ms, session, owner, Op::CreateSession { timeout_ms, password });
     }
 
-    fn attach_session(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, now_ms: u64, wall_ms: i64) {
-        let terms = Terms::decode(submit.body).expect("request was validated on arrival");
+    fn attach_session(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
+        let terms = SessionParams::decode(submit.body).expect("request was validated on arrival");
         let is_known = self.owner(submit.session, state).is_some();
         let proposed = self.moved.get(&submit.session).map(|moved| moved.password);
         let password = proposed.or(state.session(submit.session).map(|s| s.password)).or(submit.local.map(|local| local.terms.password));
@@ -190,53 +190,54 @@ impl Node {
         }
         let (ours_ms, timeout_ms) = (self.deadlines.turn(now_ms), terms.timeout_ms);
         self.deadlines.start(submit.session, timeout_ms, self.holder(origin), ours_ms);
-        self.moved.insert(submit.session, Moved { at: zxid, owner: *origin, password: terms.password });
+        self.moved.insert(submit.session, PendingSessionOwner { at: zxid, owner: *origin, password: terms.password });
         self.propose(zxid, wall_ms, submit.session, origin, Op::AttachSession { timeout_ms });
     }
 
-    pub(super) fn close_session(&mut self, session: i64, origin: Origin, state: &State, wall_ms: i64) {
+    pub(super) fn close_session(&mut self, session: i64, origin: Origin, state: &TreeState, wall_ms: i64) {
         let zxid = self.next_zxid();
         if self.closing.contains_key(&session) || state.session(session).is_none() && !self.moved.contains_key(&session) {
             return self.propose(zxid, wall_ms, session, &origin, Op::Error { code: Code::SESSION_EXPIRED });
         }
         self.clients.forget(session);
         // A large close skips the overlay: later writes wait for it anyway, and walking its nodes here would also stall reads.
-        if !self.begin_step(zxid, cost::weight_owned(state, session), true) {
-            self.prepare.close_session(&Asker::new(state, session, &Identities::default(), zxid, wall_ms));
+        if !self.begin_if_large(zxid, cost::weight_owned(state, session), true) {
+            self.prepare.close_session(&RequestContext::new(state, session, &Identities::default(), zxid, wall_ms));
         }
         self.closing.insert(session, zxid);
         self.propose(zxid, wall_ms, session, &origin, Op::CloseSession);
     }
 
-    fn write(&mut self, origin: &Origin, submit: &Submit<'_>, state: &State, now_ms: u64, wall_ms: i64) {
+    fn write(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
         if self.closing.contains_key(&submit.session) {
             let zxid = self.next_zxid();
             return self.propose(zxid, wall_ms, submit.session, origin, Op::Error { code: Code::SESSION_EXPIRED });
         }
-        let Some(ids) = self.asker(submit.session, origin) else { return };
-        self.identify(submit.session, &ids, wall_ms);
+        let Some(ids) = self.identities_or_drop(submit.session, origin) else { return };
+        self.log_identity(submit.session, &ids, wall_ms);
         let request = Request::decode(submit.opcode, submit.body).expect("request was validated on arrival");
         let local = submit.local.filter(|_| self.owner(submit.session, state).is_none());
         let upgrading = self.config.local.upgrading;
-        if let Some(Local { terms, .. }) = local
+        if let Some(LocalSessionInfo { terms, .. }) = local
             && upgrading
             && request.makes_ephemeral()
         {
             self.upgrade(&Origin { sequence: Origin::NO_REQUEST, ..*origin }, submit.session, terms, now_ms, wall_ms);
         }
         let zxid = self.next_zxid();
-        let mut asker = Asker::new(state, submit.session, &ids, zxid, wall_ms);
+        let mut asker = RequestContext::new(state, submit.session, &ids, zxid, wall_ms);
         asker.owns_nothing = local.is_some() && !upgrading;
         if let Request::Reconfig(wanted) = &request {
-            return match self.reconfigured(&asker, wanted) {
+            return match self.validate_reconfig(&asker, wanted) {
                 Ok(members) => self.propose_members(zxid, wall_ms, members, Some((submit.session, *origin))),
                 Err(code) => self.propose(zxid, wall_ms, submit.session, origin, Op::Error { code }),
             };
         }
-        let &Submit { session, opcode, body, .. } = submit;
+        let &SubmitRequest { session, opcode, body, .. } = submit;
         if cost::nodes_asked(state, session, &request) >= self.config.large_step_nodes {
             let (origin, ids, owns_nothing, body) = (*origin, ids.clone(), asker.owns_nothing, body.to_vec());
-            self.checking = Some(Checking::Waits(LongRequest { zxid, time_ms: wall_ms, session, origin, ids, owns_nothing, opcode, body }));
+            self.checking =
+                Some(CheckState::Queued(LongRequest { zxid, time_ms: wall_ms, session, origin, ids, owns_nothing, opcode, body }));
             return;
         }
         let decision = self.prepare.decide(&asker, &request);
@@ -244,7 +245,7 @@ impl Node {
     }
 
     /// Logs the client's address and user when due, so that the history shows the author of each write.
-    pub(super) fn identify(&mut self, session: i64, ids: &Identities, wall_ms: i64) {
+    pub(super) fn log_identity(&mut self, session: i64, ids: &Identities, wall_ms: i64) {
         if self.zab.version() >= version::IDENTITIES_AND_TREES && self.clients.is_news_for_history(session, wall_ms) {
             let (zxid, address) = (self.next_zxid(), ids.address().map_or(String::new(), |address| address.to_canonical().to_string()));
             self.propose(zxid, wall_ms, session, &Origin::default(), Op::Identify { address: &address, user: &ids.name() });
@@ -252,7 +253,7 @@ impl Node {
     }
 
     /// Deletes due container and TTL nodes. Age and emptiness are rechecked against proposed transactions.
-    pub(super) fn reap(&mut self, state: &State, wall_ms: i64) {
+    pub(super) fn reap(&mut self, state: &TreeState, wall_ms: i64) {
         let ReapConfig { interval_ms, per_minute_max, never_used_ms } = self.config.reap;
         let most = (per_minute_max as u64 * interval_ms / 60_000).max(1) as usize;
         let unused_before_ms = if never_used_ms > 0 { wall_ms - never_used_ms } else { i64::MIN };
@@ -261,7 +262,7 @@ impl Node {
         for path in candidates.map(|node| node.path()) {
             let zxid = self.next_zxid();
             let no_ids = Identities::default();
-            if let Some(planned) = self.prepare.reap(&Asker::new(state, 0, &no_ids, zxid, wall_ms), &path) {
+            if let Some(planned) = self.prepare.reap(&RequestContext::new(state, 0, &no_ids, zxid, wall_ms), &path) {
                 self.propose(zxid, wall_ms, 0, &Origin::default(), Op::Change(planned.change()));
             }
             weight += path::weight(&path) as usize;

@@ -3,7 +3,7 @@
 //! The queues only report their sizes; the sequencer enforces the limits.
 
 use crate::acl::identities::Identities;
-use crate::handoff::message::{Submit, Up, op};
+use crate::handoff::message::{SubmitRequest, ToSequencer, op};
 use crate::id_map::IdMap;
 use falconer_wire::extension::opcode::LEAD;
 use falconer_wire::version::RELAYS;
@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 /// Requests in arrival order that wait for a leader, or for this leader to start or to have capacity.
 #[derive(Default)]
-pub(super) struct Parked {
+pub(super) struct ParkedRequests {
     requests: VecDeque<ParkedRequest>,
-    aside: Aside,
-    /// Total of `requests` and `aside`.
+    deferred: DeferredRequests,
+    /// Total of `requests` and `deferred`.
     bytes: usize,
     by_server: BTreeMap<u16, usize>,
 }
@@ -35,21 +35,21 @@ impl ParkedRequest {
         ParkedRequest { server, boot, shard, record, is_large: false }
     }
 
-    pub fn submit(&self) -> Submit<'_> {
-        let Up::Submit(submit) = Up::decode(&self.record) else { unreachable!("only submits are parked") };
+    pub fn submit(&self) -> SubmitRequest<'_> {
+        let ToSequencer::Submit(submit) = ToSequencer::decode(&self.record) else { unreachable!("only submits are parked") };
         submit
     }
 }
 
 /// Deferred requests, which others may overtake: see `pace`.
 #[derive(Default)]
-struct Aside {
+struct DeferredRequests {
     requests: Vec<ParkedRequest>,
     sessions: BTreeSet<i64>,
     bytes: usize,
 }
 
-impl Parked {
+impl ParkedRequests {
     fn count(&mut self, request: &ParkedRequest) {
         self.bytes += request.record.len();
         *self.by_server.entry(request.server).or_default() += request.record.len();
@@ -60,25 +60,25 @@ impl Parked {
         self.requests.push_back(request);
     }
 
-    /// Defers the request that was popped last until [`Parked::recall`].
+    /// Defers the request that was popped last until [`ParkedRequests::recall`].
     pub fn set_aside(&mut self, request: ParkedRequest) {
         self.count(&request);
-        self.aside.bytes += request.record.len();
-        self.aside.sessions.insert(request.submit().session);
-        self.aside.requests.push(request);
+        self.deferred.bytes += request.record.len();
+        self.deferred.sessions.insert(request.submit().session);
+        self.deferred.requests.push(request);
     }
 
     /// Moves the deferred requests back to the front of the queue.
     pub fn recall(&mut self) {
-        std::mem::take(&mut self.aside).requests.into_iter().rev().for_each(|request| self.requests.push_front(request));
+        std::mem::take(&mut self.deferred).requests.into_iter().rev().for_each(|request| self.requests.push_front(request));
     }
 
     pub fn has_aside(&self, session: i64) -> bool {
-        self.aside.sessions.contains(&session)
+        self.deferred.sessions.contains(&session)
     }
 
     pub fn aside_bytes(&self) -> usize {
-        self.aside.bytes
+        self.deferred.bytes
     }
 
     pub fn pop(&mut self) -> Option<ParkedRequest> {
@@ -97,7 +97,7 @@ impl Parked {
     }
 
     pub fn clear(&mut self) {
-        *self = Parked::default();
+        *self = ParkedRequests::default();
     }
 
     /// Drops the requests of all other servers, which resubmit their own.
@@ -133,42 +133,42 @@ impl Parked {
 }
 
 /// A local request that has been sent to a leader.
-struct Sent {
+struct ForwardedRequest {
     /// Position in sending order.
     number: u64,
     sequence: u32,
     record: Vec<u8>,
     /// The client's identities when the request was sent.
-    who: Option<Arc<Identities>>,
+    ids: Option<Arc<Identities>>,
 }
 
-impl Sent {
+impl ForwardedRequest {
     /// Re-encodes the request for a new leader with its original identities, since the client may have added more. A leadership transfer
     /// becomes a query whether the new leader is the target, if the ensemble's protocol `version` supports that.
-    fn told_again(self, version: u16) -> Vec<u8> {
-        let Up::Submit(submit) = Up::decode(&self.record) else { unreachable!("only submits are forwarded") };
+    fn encode_for_resubmit(self, version: u16) -> Vec<u8> {
+        let ToSequencer::Submit(submit) = ToSequencer::decode(&self.record) else { unreachable!("only submits are forwarded") };
         let opcode = if submit.opcode == LEAD && version >= RELAYS { op::LEADS } else { submit.opcode };
-        if self.who.is_none() && opcode == submit.opcode {
+        if self.ids.is_none() && opcode == submit.opcode {
             return self.record;
         }
-        let ids = self.who.as_ref().map(|who| who.encoded()).or(submit.ids);
-        Submit { opcode, ids, ..submit }.record()
+        let ids = self.ids.as_ref().map(|who| who.encoded()).or(submit.ids);
+        SubmitRequest { opcode, ids, ..submit }.record()
     }
 }
 
 /// Local requests sent to the leader, which may be this server, for which no transaction or response has arrived.
 #[derive(Default)]
-pub(super) struct Forwarded {
-    requests: IdMap<(u16, u64, u32), Sent>,
+pub(super) struct ForwardedRequests {
+    requests: IdMap<(u16, u64, u32), ForwardedRequest>,
     next_number: u64,
     bytes: usize,
 }
 
-impl Forwarded {
+impl ForwardedRequests {
     /// Records a request, keyed by shard, connection and sequence number.
     pub fn sent(&mut self, shard: u16, conn: u64, sequence: u32, record: Vec<u8>, who: Option<Arc<Identities>>) {
         self.bytes += record.len();
-        self.requests.insert((shard, conn, sequence), Sent { number: self.next_number, sequence, record, who });
+        self.requests.insert((shard, conn, sequence), ForwardedRequest { number: self.next_number, sequence, record, ids: who });
         self.next_number += 1;
     }
 
@@ -205,14 +205,14 @@ impl Forwarded {
 /// Requests that were in flight when the leader was lost. Each is either in the next leader's history or was never executed. A leader
 /// preserves each connection's order, so finding one request also resolves those before it.
 #[derive(Default)]
-pub(super) struct Undecided {
+pub(super) struct UndecidedRequests {
     /// By shard and connection, oldest first.
-    by_conn: IdMap<(u16, u64), VecDeque<Sent>>,
+    by_conn: IdMap<(u16, u64), VecDeque<ForwardedRequest>>,
 }
 
-impl Undecided {
+impl UndecidedRequests {
     /// Takes over all forwarded requests after the leader is lost.
-    pub fn add(&mut self, forwarded: &mut Forwarded) {
+    pub fn add(&mut self, forwarded: &mut ForwardedRequests) {
         let mut requests: Vec<_> = forwarded.requests.drain().collect();
         forwarded.bytes = 0;
         requests.sort_unstable_by_key(|(_, sent)| sent.number);
@@ -244,9 +244,9 @@ impl Undecided {
     /// Takes the remaining requests, in their original order. Call once the new leader's history is known not to contain them.
     pub fn take(&mut self, server: u16, boot: u32, version: u16) -> Vec<ParkedRequest> {
         let requests = self.by_conn.drain().flat_map(|((shard, _), requests)| requests.into_iter().map(move |sent| (shard, sent)));
-        let mut requests: Vec<(u16, Sent)> = requests.collect();
+        let mut requests: Vec<(u16, ForwardedRequest)> = requests.collect();
         requests.sort_unstable_by_key(|(_, sent)| sent.number);
-        requests.into_iter().map(|(shard, sent)| ParkedRequest::new(server, boot, shard, sent.told_again(version))).collect()
+        requests.into_iter().map(|(shard, sent)| ParkedRequest::new(server, boot, shard, sent.encode_for_resubmit(version))).collect()
     }
 }
 
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn what_is_done_no_longer_counts() {
-        let mut forwarded = Forwarded::default();
+        let mut forwarded = ForwardedRequests::default();
         forwarded.sent(0, 7, 1, vec![0; 100], None);
         forwarded.sent(1, 7, 1, vec![0; 50], None);
         forwarded.done(0, 7, 1);
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn parked_requests_keep_their_order_and_go_with_their_server() {
-        let mut parked = Parked::default();
+        let mut parked = ParkedRequests::default();
         [(1, "one"), (2, "three"), (1, "two")]
             .iter()
             .for_each(|(server, record)| parked.push(ParkedRequest::new(*server, 1, 0, record.as_bytes().to_vec())));
@@ -283,9 +283,10 @@ mod tests {
 
     #[test]
     fn what_a_leader_took_with_it_is_found_or_sent_again_in_order() {
-        let (mut forwarded, mut undecided) = (Forwarded::default(), Undecided::default());
+        let (mut forwarded, mut undecided) = (ForwardedRequests::default(), UndecidedRequests::default());
         let record = |conn, sequence, opcode| {
-            let submit = Submit { conn: ConnId(conn), sequence, route: 0, opcode, session: 1, local: None, ids: None, body: &[0, 0, 0, 3] };
+            let submit =
+                SubmitRequest { conn: ConnId(conn), sequence, route: 0, opcode, session: 1, local: None, ids: None, body: &[0, 0, 0, 3] };
             submit.record()
         };
         for (conn, sequence) in [(7, 1), (8, 1), (7, 2), (7, 3), (8, 2)] {

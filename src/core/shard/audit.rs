@@ -6,53 +6,53 @@
 //! ```
 //! Lines never contain node data, passwords, password hashes, or control characters that could forge a line.
 
-use super::conn::Conn;
+use super::conn::ClientConn;
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
-use crate::handoff::message::Submit;
+use crate::handoff::message::SubmitRequest;
 use crate::id_map::IdMap;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::extension::Extension;
-use falconer_wire::jute::Reader;
+use falconer_wire::extension::ExtensionRequest;
+use falconer_wire::jute::JuteReader;
 use falconer_wire::operation::Operation;
-use falconer_wire::record::Id;
+use falconer_wire::record::AuthId;
 use falconer_wire::request::{AclList, MultiOps, Request};
 use falconer_wire::txn::{ArchivedChange, ArchivedOp};
 use std::fmt::Write;
 
 /// A request without a response after this long is assumed to be lost with its leader.
-const UNANSWERED_MS: u64 = 60_000;
+const REQUEST_LOST_MS: u64 = 60_000;
 /// Interval between scans for lost requests.
-const LOOK_EVERY_MS: u64 = 10_000;
+const SCAN_INTERVAL_MS: u64 = 10_000;
 
 /// One change within a request.
-struct Part {
+struct AuditedChange {
     operation: &'static str,
     path: String,
     /// The `znode_type` or `acl` field, with a leading tab.
-    more: String,
+    extra_fields: String,
 }
 
-struct Asked {
+struct AuditedRequest {
     at_ms: u64,
-    who: String,
-    parts: Vec<Part>,
+    client_fields: String,
+    parts: Vec<AuditedChange>,
     is_multi: bool,
 }
 
 /// Produces the audit log lines of one shard.
-pub struct Audit {
+pub struct ShardAuditLog {
     /// Requests in flight, by connection and sequence number.
-    asked: IdMap<(ConnId, u32), Asked>,
-    next_look_ms: u64,
+    in_flight: IdMap<(ConnId, u32), AuditedRequest>,
+    next_scan_ms: u64,
     lines: String,
     /// The user that the server runs as.
     server_user: String,
 }
 
-impl Audit {
-    pub fn new(server_user: String) -> Audit {
-        Audit { asked: IdMap::default(), next_look_ms: 0, lines: String::new(), server_user }
+impl ShardAuditLog {
+    pub fn new(server_user: String) -> ShardAuditLog {
+        ShardAuditLog { in_flight: IdMap::default(), next_scan_ms: 0, lines: String::new(), server_user }
     }
 
     /// Takes the newline-terminated lines produced since the last call.
@@ -61,11 +61,11 @@ impl Audit {
     }
 
     /// Records a request that is submitted to the pipeline.
-    pub fn asks(&mut self, conn: &Conn, submit: &Submit<'_>, now_ms: u64) {
-        if now_ms >= self.next_look_ms {
-            self.next_look_ms = now_ms + LOOK_EVERY_MS;
-            let given_up: Vec<Asked> =
-                self.asked.extract_if(|_, asked| asked.at_ms + UNANSWERED_MS < now_ms).map(|(_, asked)| asked).collect();
+    pub fn asks(&mut self, conn: &ClientConn, submit: &SubmitRequest<'_>, now_ms: u64) {
+        if now_ms >= self.next_scan_ms {
+            self.next_scan_ms = now_ms + SCAN_INTERVAL_MS;
+            let given_up: Vec<AuditedRequest> =
+                self.in_flight.extract_if(|_, asked| asked.at_ms + REQUEST_LOST_MS < now_ms).map(|(_, asked)| asked).collect();
             given_up.iter().for_each(|asked| self.report(asked, None, "invoked"));
         }
         let Ok(request) = Request::decode(submit.opcode, submit.body) else { return };
@@ -74,13 +74,16 @@ impl Audit {
             other => (part(other).into_iter().collect(), false),
         };
         if !parts.is_empty() {
-            self.asked.insert((submit.conn, submit.sequence), Asked { at_ms: now_ms, who: who(conn), parts, is_multi });
+            self.in_flight.insert(
+                (submit.conn, submit.sequence),
+                AuditedRequest { at_ms: now_ms, client_fields: client_fields(conn), parts, is_multi },
+            );
         }
     }
 
     /// Logs the outcome of a request whose transaction has been applied.
     pub fn settled(&mut self, conn: ConnId, sequence: u32, op: &ArchivedOp<'_>) {
-        let Some(asked) = self.asked.remove(&(conn, sequence)) else { return };
+        let Some(asked) = self.in_flight.remove(&(conn, sequence)) else { return };
         match op {
             ArchivedOp::Change(change) => self.report(&asked, Some(std::slice::from_ref(change)), "success"),
             ArchivedOp::Multi(changes) => self.report(&asked, Some(changes), "success"),
@@ -91,33 +94,33 @@ impl Audit {
 
     /// Logs a request that was rejected without a transaction.
     pub fn refused(&mut self, conn: ConnId, sequence: u32) {
-        if let Some(asked) = self.asked.remove(&(conn, sequence)) {
+        if let Some(asked) = self.in_flight.remove(&(conn, sequence)) {
             self.report(&asked, None, "failure");
         }
     }
 
-    fn report(&mut self, asked: &Asked, changes: Option<&[ArchivedChange<'_>]>, result: &str) {
+    fn report(&mut self, asked: &AuditedRequest, changes: Option<&[ArchivedChange<'_>]>, result: &str) {
         if asked.is_multi && changes.is_none() {
-            return self.line(&format!("{}\toperation=multiOperation", asked.who), None, "", result);
+            return self.line(&format!("{}\toperation=multiOperation", asked.client_fields), None, "", result);
         }
-        for (index, Part { operation, path, more }) in asked.parts.iter().enumerate() {
+        for (index, AuditedChange { operation, path, extra_fields: more }) in asked.parts.iter().enumerate() {
             // A sequential node has the name that it was given.
             let path = match changes.and_then(|changes| changes.get(index)) {
                 Some(ArchivedChange::Create { path, .. }) => path,
                 Some(ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped) => continue,
                 _ => path.as_str(),
             };
-            self.line(&format!("{}\toperation={operation}", asked.who), Some(path), more, result);
+            self.line(&format!("{}\toperation={operation}", asked.client_fields), Some(path), more, result);
         }
     }
 
     /// Logs a denied operation that is not a write.
-    pub fn refuses(&mut self, conn: &Conn, operation: &str, path: Option<&str>) {
-        self.line(&format!("{}\toperation={operation}", who(conn)), path, "", "failure");
+    pub fn refuses(&mut self, conn: &ClientConn, operation: &str, path: Option<&str>) {
+        self.line(&format!("{}\toperation={operation}", client_fields(conn)), path, "", "failure");
     }
 
     /// Logs a denied read.
-    pub fn refuses_read(&mut self, conn: &Conn, op: i32, body: &[u8]) {
+    pub fn refuses_read(&mut self, conn: &ClientConn, op: i32, body: &[u8]) {
         let operation = match Operation::of(op) {
             Operation::GetData => "getData",
             Operation::GetAcl => "getAcl",
@@ -125,7 +128,7 @@ impl Audit {
             Operation::Exists => "exists",
             _ => "read",
         };
-        self.refuses(conn, operation, Reader::new(body).string().ok().flatten().as_deref());
+        self.refuses(conn, operation, JuteReader::new(body).string().ok().flatten().as_deref());
     }
 
     /// Logs the deletion of an ephemeral node whose session has ended.
@@ -140,13 +143,13 @@ impl Audit {
     }
 }
 
-fn who(conn: &Conn) -> String {
+fn client_fields(conn: &ClientConn) -> String {
     format!("session=0x{:x}\tuser={}\tip={}", conn.session, users(&conn.ids), conn.peer.ip().to_canonical())
 }
 
 /// Lists all identities. A `digest` identity is reduced to its user name.
 fn users(ids: &Identities) -> String {
-    let names = ids.list().iter().map(|Id { scheme, id }| if scheme == "digest" { id.split(':').next().unwrap_or("") } else { id });
+    let names = ids.list().iter().map(|AuthId { scheme, id }| if scheme == "digest" { id.split(':').next().unwrap_or("") } else { id });
     clean(&names.filter(|name| !name.is_empty()).collect::<Vec<_>>().join(","))
 }
 
@@ -156,28 +159,31 @@ fn clean(text: &str) -> String {
 }
 
 /// Returns one entry per operation, so that indexes match the changes of the transaction.
-fn parts_of(ops: &MultiOps<'_>) -> Vec<Part> {
-    ops.iter().map(|op| part(&op).unwrap_or(Part { operation: "check", path: String::new(), more: String::new() })).collect()
+fn parts_of(ops: &MultiOps<'_>) -> Vec<AuditedChange> {
+    ops.iter()
+        .map(|op| part(&op).unwrap_or(AuditedChange { operation: "check", path: String::new(), extra_fields: String::new() }))
+        .collect()
 }
 
-fn part(request: &Request<'_>) -> Option<Part> {
+fn part(request: &Request<'_>) -> Option<AuditedChange> {
     let (operation, path, more) = match request {
         Request::Create(create) | Request::Create2(create) | Request::CreateContainer(create) | Request::CreateTtl(create, _) => {
             ("create", &*create.path, format!("\tznode_type={}", kind(create.mode)))
         }
-        Request::Extension(Extension::CreateIfNotExists(create)) => {
+        Request::Extension(ExtensionRequest::CreateIfNotExists(create)) => {
             ("create", &*create.path, format!("\tznode_type={}", kind(create.mode)))
         }
-        Request::Delete { path, .. } | Request::Extension(Extension::RemoveRecursive { path, .. } | Extension::TryRemove { path, .. }) => {
+        Request::Delete { path, .. }
+        | Request::Extension(ExtensionRequest::RemoveRecursive { path, .. } | ExtensionRequest::TryRemove { path, .. }) => {
             ("delete", &**path, String::new())
         }
         Request::SetData { path, .. } => ("setData", &**path, String::new()),
         Request::SetAcl { path, acl, .. } => ("setAcl", &**path, format!("\tacl={}", list(acl))),
         Request::Reconfig(_) => ("reconfig", "", String::new()),
-        Request::Extension(Extension::Replace) => ("restore", "", String::new()),
+        Request::Extension(ExtensionRequest::Replace) => ("restore", "", String::new()),
         _ => return None,
     };
-    Some(Part { operation, path: path.to_owned(), more })
+    Some(AuditedChange { operation, path: path.to_owned(), extra_fields: more })
 }
 
 /// Returns ZooKeeper's name for the create mode.

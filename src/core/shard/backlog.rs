@@ -9,20 +9,20 @@ use std::collections::VecDeque;
 pub const PIECE_BYTES: usize = 256 << 10;
 
 /// Bytes to send, or `None` for a placeholder.
-pub type Part = Option<Vec<u8>>;
+pub type OutputPart = Option<Vec<u8>>;
 
 /// The queued output of one connection.
 #[derive(Default)]
-pub struct Backlog {
-    parts: VecDeque<Part>,
+pub struct OutputBacklog {
+    parts: VecDeque<OutputPart>,
     /// Bytes already taken from the first part.
     taken_bytes: usize,
     /// Total size of all parts. A part counts in full until it is completely taken, because its memory is held that long.
     bytes: usize,
-    awaited: usize,
+    placeholders: usize,
 }
 
-impl Backlog {
+impl OutputBacklog {
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }
@@ -33,26 +33,26 @@ impl Backlog {
 
     /// Returns whether any placeholder is unfilled.
     pub fn awaits(&self) -> bool {
-        self.awaited > 0
+        self.placeholders > 0
     }
 
-    /// Returns whether [`Backlog::take`] would return data.
+    /// Returns whether [`OutputBacklog::take`] would return data.
     pub fn is_ready(&self) -> bool {
         matches!(self.parts.front(), Some(Some(_)))
     }
 
-    pub fn push(&mut self, part: Part) {
+    pub fn push(&mut self, part: OutputPart) {
         match &part {
             Some(bytes) if bytes.is_empty() => return,
             Some(bytes) => self.bytes += bytes.len(),
-            None => self.awaited += 1,
+            None => self.placeholders += 1,
         }
         self.parts.push_back(part);
     }
 
     /// Fills the first placeholder.
     pub fn fill(&mut self, reply: Vec<u8>) {
-        (self.awaited, self.bytes) = (self.awaited - 1, self.bytes + reply.len());
+        (self.placeholders, self.bytes) = (self.placeholders - 1, self.bytes + reply.len());
         *self.parts.iter_mut().find(|part| part.is_none()).expect("the backlog has a placeholder") = Some(reply);
     }
 
@@ -61,7 +61,7 @@ impl Backlog {
         while self.awaits() {
             match self.parts.pop_back().expect("the backlog has a placeholder") {
                 Some(bytes) => self.bytes -= bytes.len(),
-                None => self.awaited -= 1,
+                None => self.placeholders -= 1,
             }
         }
     }
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn pieces_come_in_order_and_end_at_what_is_missing() {
-        let (mut backlog, part) = (Backlog::default(), |byte| Some(vec![byte]));
+        let (mut backlog, part) = (OutputBacklog::default(), |byte| Some(vec![byte]));
         [part(1), None, part(3), None, part(5)].into_iter().for_each(|part| backlog.push(part));
         assert_eq!((backlog.take(), backlog.take(), backlog.is_ready()), (vec![1], vec![], false));
         backlog.fill(vec![2; PIECE_BYTES + 1]);

@@ -5,7 +5,7 @@ use falconer_wire::limits;
 
 /// The limits of one shard. Values are in bytes unless the name says otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Bounds {
+pub struct ShardLimits {
     /// Size of one request of an open session. A larger one is rejected and its connection closed.
     pub frame_bytes_max: usize,
     /// The same limit for setWatches and setWatches2, if it is higher.
@@ -38,7 +38,7 @@ pub struct Bounds {
     pub sessions_per_address_max: usize,
 }
 
-impl Bounds {
+impl ShardLimits {
     /// Returns the output limit of one connection, given the total `queued_bytes` of all.
     pub fn output_bytes(&self, queued_bytes: u64) -> usize {
         if queued_bytes > self.queued_bytes_max as u64 {
@@ -49,9 +49,9 @@ impl Bounds {
     }
 }
 
-impl Default for Bounds {
-    fn default() -> Bounds {
-        Bounds {
+impl Default for ShardLimits {
+    fn default() -> ShardLimits {
+        ShardLimits {
             frame_bytes_max: limits::FRAME_BYTES_MAX,
             set_watches_bytes_max: limits::SET_WATCHES_BYTES_MAX,
             requests_per_connection_max: limits::PENDING_REQUESTS_MAX,

@@ -2,14 +2,14 @@
 //!
 //! Batches are applied in order and none is skipped. A transaction's watch events are sent before its response.
 
-use super::conn::{Conn, Pending, Phase, Submitted};
+use super::conn::{ClientConn, ConnPhase, QueuedRequest, SubmittedRequest};
 use super::sampler::shortened;
-use super::{Deferred, Replica};
+use super::{DeferredResponse, Shard};
 use crate::conn_id::ConnId;
-use crate::handoff::committed::{BatchTimes, Committed, Step};
+use crate::handoff::committed::{BatchTimes, CommittedBatch, TxnOutcome};
 use crate::handoff::message::op::BARRIER;
-use crate::handoff::message::{Answer, Down, Terms};
-use crate::tree::{OpResult, Session, View, path};
+use crate::handoff::message::{FromSequencer, SequencerResponse, SessionParams};
+use crate::tree::{OpResult, SessionRecord, TreeView, path};
 use falconer_wire::code::Code;
 use falconer_wire::jute;
 use falconer_wire::operation::Operation;
@@ -18,21 +18,21 @@ use falconer_wire::response;
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedOrigin, ArchivedTxn, Origin};
 use std::sync::Arc;
 
-impl Replica {
+impl Shard {
     /// Applies a committed batch: sends each transaction's watch events and then its response, and finally advances the view of the tree.
     /// Responses emitted before the batch must already have been passed to `down`, because some belong between its transactions.
-    pub fn apply(&mut self, committed: &Arc<Committed>) {
+    pub fn apply(&mut self, committed: &Arc<CommittedBatch>) {
         for (index, (txn, step)) in committed.steps().enumerate() {
             if let Some(view) = step.before {
-                self.move_on(view);
+                self.advance_view(view);
             }
             let asker = self.is_own(&txn.origin).then(|| ConnId(txn.origin.conn.to_native()));
             let own = asker.is_some() && txn.origin.sequence != Origin::NO_REQUEST;
             self.applied = txn.zxid.to_native();
             match &txn.op {
-                ArchivedOp::CloseSession => self.leave_session(txn.session.to_native(), true, asker),
+                ArchivedOp::CloseSession => self.detach_session(txn.session.to_native(), true, asker),
                 ArchivedOp::AttachSession { .. } | ArchivedOp::CreateSession { .. } => {
-                    self.leave_session(txn.session.to_native(), false, asker);
+                    self.detach_session(txn.session.to_native(), false, asker);
                 }
                 _ => {}
             }
@@ -53,29 +53,29 @@ impl Replica {
                 });
             }
             if matches!(txn.op, ArchivedOp::Replace) && step.results[0] == OpResult::Checked {
-                self.begin_anew();
+                self.reset_sessions();
             }
-            self.shares.changes += step.changes.len() as u64;
+            self.scheduler.changes += step.changes.len() as u64;
             self.release_deferred();
         }
         if let Some(times) = committed.times() {
             self.meter.passed(times, self.now_us);
         }
-        self.move_on(committed.view());
+        self.advance_view(committed.view());
         if self.parked.iter().any(|(zxid, _)| *zxid <= self.applied) {
             self.unpark();
         }
     }
 
     /// Switches reads to `view` and resumes the connections that received a response, whose next requests must see those writes.
-    fn move_on(&mut self, view: &Arc<View>) {
+    fn advance_view(&mut self, view: &Arc<TreeView>) {
         self.state = view.clone();
-        self.go_on();
+        self.resume_completed();
     }
 
-    fn go_on(&mut self) {
-        while !self.may_go_on.is_empty() {
-            for id in std::mem::take(&mut self.may_go_on) {
+    fn resume_completed(&mut self) {
+        while !self.resumable.is_empty() {
+            for id in std::mem::take(&mut self.resumable) {
                 self.with_conn(id, |replica, conn| replica.run(conn));
             }
             for message in std::mem::take(&mut self.behind_reads) {
@@ -89,9 +89,9 @@ impl Replica {
     }
 
     /// Closes the connection of a session that has ended or moved, unless that connection made the request.
-    fn leave_session(&mut self, session: i64, ended: bool, asker: Option<ConnId>) {
+    fn detach_session(&mut self, session: i64, ended: bool, asker: Option<ConnId>) {
         if ended {
-            self.founders.remove(session);
+            self.sessions_per_address.remove(session);
         }
         let Some(&id) = self.sessions.get(&session).filter(|id| asker != Some(**id)) else { return };
         self.with_conn(id, |replica, conn| {
@@ -102,36 +102,36 @@ impl Replica {
     }
 
     /// Responds to the request whose transaction was just applied, and schedules the connection to resume.
-    fn complete(&mut self, conn: &mut Conn, txn: &ArchivedTxn<'_>, step: Step<'_>, times: Option<&BatchTimes>) {
+    fn complete(&mut self, conn: &mut ClientConn, txn: &ArchivedTxn<'_>, step: TxnOutcome<'_>, times: Option<&BatchTimes>) {
         let Some(submitted) = self.take_submitted(conn, txn.origin.sequence.to_native()) else { return };
-        let Submitted { xid, opcode: op, at_us, price, .. } = submitted;
-        self.compare_with_price(&submitted, step.changes.len());
+        let SubmittedRequest { xid, opcode: op, at_us, price, .. } = submitted;
+        self.check_charged_cost(&submitted, step.changes.len());
         if let Some(times) = times {
             self.meter.written(times.ordered_us.saturating_sub(at_us));
         }
         let zxid = txn.zxid.to_native();
-        self.lend_output(conn);
+        self.attach_output_buffer(conn);
         let out = &mut conn.output;
         match &txn.op {
-            _ if step.has_skipped => return self.astray(conn),
-            ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. } if conn.phase == Phase::Attaching => {
-                self.figures.sessions_resumed += u64::from(conn.session != 0);
+            _ if step.has_skipped => return self.on_out_of_order_response(conn),
+            ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. } if conn.phase == ConnPhase::Attaching => {
+                self.stats.sessions_resumed += u64::from(conn.session != 0);
                 match step.session {
-                    Some(&Session { timeout_ms, password, .. }) => {
-                        self.attached(conn, txn.session.to_native(), Terms { timeout_ms, password });
+                    Some(&SessionRecord { timeout_ms, password, .. }) => {
+                        self.attached(conn, txn.session.to_native(), SessionParams { timeout_ms, password });
                     }
                     None => self.refuse_session(conn),
                 }
             }
-            ArchivedOp::Error { .. } if conn.phase == Phase::Attaching => self.refuse_session(conn),
+            ArchivedOp::Error { .. } if conn.phase == ConnPhase::Attaching => self.refuse_session(conn),
             ArchivedOp::Error { code } => {
                 response::reply(out, xid, zxid, code.to_native());
-                self.figures.writes_refused.count(code.to_native());
+                self.stats.writes_refused.count(code.to_native());
             }
             ArchivedOp::MultiError { codes } => {
                 let codes = codes.iter().map(|c| c.to_native());
                 response::multi_refused(out, xid, zxid, codes.clone());
-                codes.for_each(|code| self.figures.writes_refused.count(code));
+                codes.for_each(|code| self.stats.writes_refused.count(code));
             }
             ArchivedOp::Multi(changes) => {
                 let mark = response::begin_reply(out, xid, zxid, Code::OK);
@@ -156,11 +156,11 @@ impl Replica {
             }
             ArchivedOp::Replace if let OpResult::Error(code) = step.results[0] => {
                 response::reply(out, xid, zxid, code);
-                self.figures.writes_refused.count(code);
+                self.stats.writes_refused.count(code);
             }
             ArchivedOp::CloseSession | ArchivedOp::Replace => {
                 response::reply(out, xid, zxid, Code::OK);
-                self.answered(conn, xid, op, at_us);
+                self.record_response(conn, xid, op, at_us);
                 return self.close(conn);
             }
             ArchivedOp::CreateSession { .. }
@@ -168,51 +168,51 @@ impl Replica {
             | ArchivedOp::NewEpoch { .. }
             | ArchivedOp::Admit { .. }
             | ArchivedOp::Identify { .. }
-            | ArchivedOp::Members { .. } => return self.astray(conn),
+            | ArchivedOp::Members { .. } => return self.on_out_of_order_response(conn),
         }
-        self.answered(conn, xid, op, at_us);
+        self.record_response(conn, xid, op, at_us);
         if self.sampler.is_slow(self.now_us.saturating_sub(at_us)) {
             self.keep_slow(conn, Operation::of(op), shortened(subject(txn)), at_us, price, times.copied());
         }
-        self.may_go_on.push(conn.id);
+        self.resumable.push(conn.id);
     }
 
     /// Pops the connection's oldest pending request if it has sequence number `wanted`. A closing connection has none.
-    fn take_submitted(&mut self, conn: &mut Conn, wanted: u32) -> Option<Submitted> {
-        if conn.phase == Phase::Closing {
+    fn take_submitted(&mut self, conn: &mut ClientConn, wanted: u32) -> Option<SubmittedRequest> {
+        if conn.phase == ConnPhase::Closing {
             return None;
         }
-        let Some(Pending::Submitted(submitted)) =
-            conn.pending.front().filter(|p| matches!(p, Pending::Submitted(s) if s.sequence == wanted))
+        let Some(QueuedRequest::Submitted(submitted)) =
+            conn.pending.front().filter(|p| matches!(p, QueuedRequest::Submitted(s) if s.sequence == wanted))
         else {
-            self.astray(conn);
+            self.on_out_of_order_response(conn);
             return None;
         };
         let submitted = *submitted;
         conn.pending.pop_front();
-        self.figures.outstanding -= 1;
+        self.stats.outstanding -= 1;
         self.done(conn, submitted.price);
         Some(submitted)
     }
 
     /// Closes the connection after an out-of-order response, so that the client cannot match it to the wrong request. A remote leader is
     /// not trusted to keep the order; on a standalone server this is a bug.
-    fn astray(&mut self, conn: &mut Conn) {
+    fn on_out_of_order_response(&mut self, conn: &mut ClientConn) {
         assert!(!self.config.alone, "out-of-order response on connection {:?}", conn.id);
         tracing::error!(address = %conn.peer, "closing connection: out-of-order response from the leader");
-        self.figures.answers_astray += 1;
+        self.stats.answers_astray += 1;
         self.close(conn);
     }
 
     /// Handles a message from the sequencer that is not a transaction.
-    pub fn down(&mut self, message: Down) {
+    pub fn down(&mut self, message: FromSequencer) {
         match message {
-            Down::Route { number, open } => self.reroute(number, open),
-            Down::Left { session, ended, asker } => self.leave_session(session, ended, asker),
-            Down::Answer { conn, sequence, after, what } => {
-                self.deferred.push_back(Deferred { conn, sequence, after, what });
+            FromSequencer::Route { number, open } => self.on_leader_generation(number, open),
+            FromSequencer::Left { session, ended, asker } => self.detach_session(session, ended, asker),
+            FromSequencer::Answer { conn, sequence, after, what } => {
+                self.deferred.push_back(DeferredResponse { conn, sequence, after, what });
                 self.release_deferred();
-                self.go_on();
+                self.resume_completed();
             }
         }
     }
@@ -225,50 +225,50 @@ impl Replica {
     }
 
     /// Delivers a due response, unless earlier reads are waiting for the view to advance.
-    fn release(&mut self, message: Deferred) {
+    fn release(&mut self, message: DeferredResponse) {
         if self.conn_mut(message.conn).is_some_and(|conn| conn.reads_next()) {
             return self.behind_reads.push_back(message);
         }
-        self.with_conn(message.conn, |replica, conn| replica.behind_events(conn, |replica, conn| replica.answer_down(conn, &message)));
+        self.with_conn(message.conn, |replica, conn| replica.behind_events(conn, |replica, conn| replica.send_deferred(conn, &message)));
     }
 
-    fn answer_down(&mut self, conn: &mut Conn, message: &Deferred) {
+    fn send_deferred(&mut self, conn: &mut ClientConn, message: &DeferredResponse) {
         let Some(submitted) = self.take_submitted(conn, message.sequence) else { return };
-        let Submitted { xid, opcode: op, at_us, echo_bytes, .. } = submitted;
+        let SubmittedRequest { xid, opcode: op, at_us, echo_bytes, .. } = submitted;
         let echo = conn.take_held(echo_bytes);
         let zxid = self.applied;
         match message.what {
-            Answer::Synced if op == BARRIER => return self.may_go_on.push(conn.id),
-            Answer::Drop => return self.close(conn),
-            Answer::Attached { session, terms } => {
-                self.figures.sessions_resumed += u64::from(conn.session != 0);
+            SequencerResponse::Synced if op == BARRIER => return self.resumable.push(conn.id),
+            SequencerResponse::Drop => return self.close(conn),
+            SequencerResponse::Attached { session, terms } => {
+                self.stats.sessions_resumed += u64::from(conn.session != 0);
                 self.attached(conn, session, terms);
             }
-            Answer::Closed => {
+            SequencerResponse::Closed => {
                 response::reply(&mut conn.output, xid, zxid, Code::OK);
-                self.answered(conn, xid, op, at_us);
+                self.record_response(conn, xid, op, at_us);
                 return self.close(conn);
             }
-            Answer::Refused { code: Code::QUOTA_EXCEEDED } if conn.phase == Phase::Attaching => {
+            SequencerResponse::Refused { code: Code::QUOTA_EXCEEDED } if conn.phase == ConnPhase::Attaching => {
                 let all = self.config.bounds.sessions_max;
                 return self.refuse_another_session(conn, &all.to_string());
             }
-            Answer::Refused { .. } if conn.phase == Phase::Attaching => return self.close(conn),
-            Answer::Refused { code } => {
+            SequencerResponse::Refused { .. } if conn.phase == ConnPhase::Attaching => return self.close(conn),
+            SequencerResponse::Refused { code } => {
                 if let Some(audit) = &mut self.audit {
                     audit.refused(conn.id, message.sequence);
                 }
                 response::reply(&mut conn.output, xid, zxid, code);
-                self.figures.writes_refused.count(code);
+                self.stats.writes_refused.count(code);
             }
-            Answer::Synced => {
+            SequencerResponse::Synced => {
                 let mark = response::begin_reply(&mut conn.output, xid, zxid, Code::OK);
                 conn.output.extend_from_slice(&echo);
                 response::end_frame(&mut conn.output, mark);
             }
         }
-        self.answered(conn, xid, op, at_us);
-        self.may_go_on.push(conn.id);
+        self.record_response(conn, xid, op, at_us);
+        self.resumable.push(conn.id);
     }
 }
 

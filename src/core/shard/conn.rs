@@ -2,16 +2,16 @@
 //!
 //! Its memory is bounded: the shard checks `may_execute` before every frame, and the event loop stops receiving when asked to pause.
 
-use super::backlog::{Backlog, PIECE_BYTES, Part};
-use super::bounds::Bounds;
-use super::input::Input;
+use super::backlog::{OutputBacklog, OutputPart, PIECE_BYTES};
+use super::bounds::ShardLimits;
+use super::input::InputBuffer;
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
-use crate::timing::Answers;
-use falconer_auth::sasl::Challenge;
+use crate::timing::ResponseStats;
+use falconer_auth::sasl::DigestChallenge;
 use falconer_wire::limits::{HANDSHAKE_BYTES_MAX, INPUT_SLACK_BYTES};
-use falconer_wire::record::{ConnectRequest, Id};
-use falconer_wire::request::{WatchCursor, opcode};
+use falconer_wire::record::{AuthId, ConnectRequest};
+use falconer_wire::request::{SetWatchesCursor, opcode};
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
@@ -20,13 +20,13 @@ use std::rc::Rc;
 
 /// The lifecycle phase of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Phase {
+pub enum ConnPhase {
     /// Only a four-letter command or a ConnectRequest is accepted.
     Handshake,
     /// The client has seen a zxid that is not applied here yet. Its request waits for that zxid, at most until `until_ms`.
     Parked {
         until_ms: u64,
-        request: Connect,
+        request: ConnectParams,
     },
     /// The session's transaction is in flight.
     Attaching,
@@ -39,7 +39,7 @@ pub enum Phase {
 
 /// The fields of a ConnectRequest, kept while a handshake is parked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Connect {
+pub struct ConnectParams {
     pub last_zxid_seen: Zxid,
     pub timeout_ms: i32,
     pub session: i64,
@@ -48,13 +48,13 @@ pub struct Connect {
     pub read_only_field: bool,
 }
 
-impl Connect {
-    pub fn of(request: &ConnectRequest<'_>) -> Connect {
+impl ConnectParams {
+    pub fn of(request: &ConnectRequest<'_>) -> ConnectParams {
         let mut password = [0; 16];
         if request.password.len() == 16 {
             password.copy_from_slice(request.password);
         }
-        Connect {
+        ConnectParams {
             last_zxid_seen: request.last_zxid_seen.into(),
             timeout_ms: request.timeout_ms,
             session: request.session,
@@ -65,23 +65,23 @@ impl Connect {
 }
 
 /// A request that could not be completed when it was read.
-pub enum Pending {
+pub enum QueuedRequest {
     /// Submitted to the pipeline; completes when its transaction is applied.
-    Submitted(Submitted),
+    Submitted(SubmittedRequest),
     /// Served locally once all earlier requests have completed. Its frame is the next `bytes` of the held bytes.
     Held { bytes: usize, reply_bytes: usize, ids: Rc<Identities>, at_us: u64 },
 }
 
 /// The state of a SASL exchange in progress.
-pub enum Login {
+pub enum SaslState {
     /// A challenge was sent and awaits its response.
-    Challenged(Challenge),
+    Challenged(DigestChallenge),
     /// A Kerberos token exchange is in progress.
-    Kerberos(Token),
+    Kerberos(KerberosTokenState),
 }
 
 /// The state of a Kerberos token exchange.
-pub enum Token {
+pub enum KerberosTokenState {
     /// The host is to verify the client's token; `bytes` is `None` once it has taken it. The response uses `xid`. No other request is
     /// executed meanwhile, because its result may depend on the client's identity.
     Asked { xid: i32, bytes: Option<Vec<u8>> },
@@ -91,7 +91,7 @@ pub enum Token {
 
 /// A submitted request that awaits its response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Submitted {
+pub struct SubmittedRequest {
     pub sequence: u32,
     pub xid: i32,
     pub opcode: i32,
@@ -106,9 +106,9 @@ pub struct Submitted {
 
 /// Statistics of one connection, for `cons`. The `last_*` fields are meaningless before the first response.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct ConnFigures {
+pub struct ConnStats {
     pub received: u64,
-    pub answers: Answers,
+    pub answers: ResponseStats,
     pub last_opcode: i32,
     pub last_xid: i32,
     pub last_zxid: Zxid,
@@ -118,11 +118,11 @@ pub struct ConnFigures {
 
 /// Returns the length of a four-letter command's argument, judging by the bytes received so far, or `None` if the four bytes are not a
 /// command.
-pub type WordArgument = fn([u8; 4], &[u8]) -> Option<usize>;
+pub type FourLetterArgLen = fn([u8; 4], &[u8]) -> Option<usize>;
 
 /// The result of parsing the start of the input.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Frame<'a> {
+pub enum InputFrame<'a> {
     /// A complete frame, without its length prefix.
     Whole(&'a [u8]),
     /// More bytes are needed.
@@ -134,10 +134,10 @@ pub enum Frame<'a> {
 }
 
 /// One client connection.
-pub struct Conn {
+pub struct ClientConn {
     pub id: ConnId,
     pub peer: SocketAddr,
-    pub phase: Phase,
+    pub phase: ConnPhase,
     pub session: i64,
     pub timeout_ms: i32,
     pub read_only_field: bool,
@@ -146,13 +146,13 @@ pub struct Conn {
     pub entropy: [u8; 16],
     pub established_ms: u64,
     pub ids: Rc<Identities>,
-    pub login: Option<Box<Login>>,
+    pub login: Option<Box<SaslState>>,
     /// The leader generation in which `ids` were last sent. They are sent once per generation.
     pub ids_told: Option<u32>,
-    pub pending: VecDeque<Pending>,
+    pub pending: VecDeque<QueuedRequest>,
     pub next_sequence: u32,
     /// Sent before `output`.
-    pub backlog: Backlog,
+    pub backlog: OutputBacklog,
     pub output: Vec<u8>,
     /// Bytes of watch events in `backlog` and `output`. Limited separately, because pausing the connection does not stop events.
     pub event_bytes: usize,
@@ -181,23 +181,23 @@ pub struct Conn {
     /// The client is a ClickHouse Keeper client.
     pub of_keeper: bool,
     /// Progress of the setWatches at the start of the input.
-    pub watches_set: Option<WatchCursor>,
+    pub watches_set: Option<SetWatchesCursor>,
     pub touched: bool,
     /// The loop iteration of the last read barrier.
     pub barrier_turn: u64,
-    pub figures: ConnFigures,
-    pub input: Input,
+    pub figures: ConnStats,
+    pub input: InputBuffer,
     held: VecDeque<u8>,
     held_reply_bytes: usize,
 }
 
-impl Conn {
-    pub fn new(id: ConnId, peer: SocketAddr, entropy: [u8; 16], now_ms: u64) -> Conn {
-        let ids = vec![Id { scheme: "ip".into(), id: peer.ip().to_canonical().to_string() }];
-        Conn {
+impl ClientConn {
+    pub fn new(id: ConnId, peer: SocketAddr, entropy: [u8; 16], now_ms: u64) -> ClientConn {
+        let ids = vec![AuthId { scheme: "ip".into(), id: peer.ip().to_canonical().to_string() }];
+        ClientConn {
             id,
             peer,
-            phase: Phase::Handshake,
+            phase: ConnPhase::Handshake,
             session: 0,
             timeout_ms: 0,
             read_only_field: false,
@@ -209,7 +209,7 @@ impl Conn {
             ids_told: None,
             pending: VecDeque::new(),
             next_sequence: 0,
-            backlog: Backlog::default(),
+            backlog: OutputBacklog::default(),
             output: Vec::new(),
             event_bytes: 0,
             withheld_bytes: 0,
@@ -229,45 +229,45 @@ impl Conn {
             watches_set: None,
             touched: false,
             barrier_turn: u64::MAX,
-            figures: ConnFigures::default(),
-            input: Input::default(),
+            figures: ConnStats::default(),
+            input: InputBuffer::default(),
             held: VecDeque::new(),
             held_reply_bytes: 0,
         }
     }
 
-    /// Parses the frame at the start of `bytes`. `word_argument`: see [`WordArgument`].
-    pub fn frame<'a>(&self, bytes: &'a [u8], bounds: &Bounds, word_argument: WordArgument) -> Frame<'a> {
-        let Some((first, rest)) = bytes.split_first_chunk::<4>() else { return Frame::Partial };
-        if self.phase == Phase::Handshake
+    /// Parses the frame at the start of `bytes`. `word_argument`: see [`FourLetterArgLen`].
+    pub fn frame<'a>(&self, bytes: &'a [u8], bounds: &ShardLimits, word_argument: FourLetterArgLen) -> InputFrame<'a> {
+        let Some((first, rest)) = bytes.split_first_chunk::<4>() else { return InputFrame::Partial };
+        if self.phase == ConnPhase::Handshake
             && let Some(len) = word_argument(*first, rest)
         {
-            return rest.get(..len).map_or(Frame::Partial, |argument| Frame::FourLetter(*first, argument));
+            return rest.get(..len).map_or(InputFrame::Partial, |argument| InputFrame::FourLetter(*first, argument));
         }
         let len = i32::from_be_bytes(*first);
         let header = |at: usize| bytes.get(at..at + 4).map(|b| i32::from_be_bytes(b.try_into().expect("four bytes")));
         let max = match (self.phase, header(8)) {
-            (Phase::Handshake, _) => HANDSHAKE_BYTES_MAX,
+            (ConnPhase::Handshake, _) => HANDSHAKE_BYTES_MAX,
             (_, Some(opcode::SET_WATCHES | opcode::SET_WATCHES2)) => bounds.set_watches_bytes_max.max(bounds.frame_bytes_max),
             _ => bounds.frame_bytes_max,
         };
         if len < 0 || len as usize > max {
             // Wait for the opcode: a long setWatches is legal.
             let may_be_watches = (0..=bounds.set_watches_bytes_max as i32).contains(&len);
-            if may_be_watches && self.phase == Phase::Open && header(8).is_none() {
-                return Frame::Partial;
+            if may_be_watches && self.phase == ConnPhase::Open && header(8).is_none() {
+                return InputFrame::Partial;
             }
-            return Frame::TooLong { len, xid: header(4).filter(|_| self.phase == Phase::Open) };
+            return InputFrame::TooLong { len, xid: header(4).filter(|_| self.phase == ConnPhase::Open) };
         }
-        bytes.get(4..4 + len as usize).map_or(Frame::Partial, Frame::Whole)
+        bytes.get(4..4 + len as usize).map_or(InputFrame::Partial, InputFrame::Whole)
     }
 
     /// Returns whether another request may be executed: the FIFO is within its limits and the output is below `output_bytes`.
     ///
     /// The responses to held requests already count as output. They cannot wait for the client to read, because they must not observe the
     /// writes queued after them.
-    pub fn may_execute(&self, bounds: &Bounds, output_bytes: usize) -> bool {
-        !self.is_being_looked_at()
+    pub fn may_execute(&self, bounds: &ShardLimits, output_bytes: usize) -> bool {
+        !self.is_verifying_token()
             && !self.backlog.awaits()
             && self.pending.len() < bounds.requests_per_connection_max
             && self.held.len() < bounds.held_bytes_max
@@ -275,8 +275,8 @@ impl Conn {
     }
 
     /// Returns whether a Kerberos token is being verified, so that the client's identity is not yet known.
-    fn is_being_looked_at(&self) -> bool {
-        matches!(self.login.as_deref(), Some(Login::Kerberos(Token::Asked { .. })))
+    fn is_verifying_token(&self) -> bool {
+        matches!(self.login.as_deref(), Some(SaslState::Kerberos(KerberosTokenState::Asked { .. })))
     }
 
     /// Returns the bytes of input that are incomplete or not yet executed.
@@ -307,7 +307,7 @@ impl Conn {
         self.ordered_work = 0;
         self.held = VecDeque::new();
         self.held_reply_bytes = 0;
-        self.input = Input::default();
+        self.input = InputBuffer::default();
         if self.backlog.awaits() {
             self.backlog.cut();
             self.output = Vec::new();
@@ -319,7 +319,7 @@ impl Conn {
     }
 
     /// Appends a part after all existing output, without copying it.
-    pub fn append(&mut self, part: Part) {
+    pub fn append(&mut self, part: OutputPart) {
         self.backlog.push(Some(std::mem::take(&mut self.output)));
         self.backlog.push(part);
     }
@@ -335,12 +335,12 @@ impl Conn {
 
     /// Returns whether the oldest pending request is a held one.
     pub fn reads_next(&self) -> bool {
-        matches!(self.pending.front(), Some(Pending::Held { .. }))
+        matches!(self.pending.front(), Some(QueuedRequest::Held { .. }))
     }
 
     /// Returns whether the oldest pending request is closeSession.
     pub fn ends_next(&self) -> bool {
-        matches!(self.pending.front(), Some(Pending::Submitted(Submitted { opcode: opcode::CLOSE_SESSION, .. })))
+        matches!(self.pending.front(), Some(QueuedRequest::Submitted(SubmittedRequest { opcode: opcode::CLOSE_SESSION, .. })))
     }
 
     /// Returns whether there is output to send now and no flush is queued or in flight.
@@ -377,22 +377,22 @@ impl Conn {
     pub fn hold(&mut self, frame: &[u8], reply_bytes: usize, at_us: u64) {
         self.held.extend(frame);
         self.held_reply_bytes += reply_bytes;
-        self.pending.push_back(Pending::Held { bytes: frame.len(), reply_bytes, ids: self.ids.clone(), at_us });
+        self.pending.push_back(QueuedRequest::Held { bytes: frame.len(), reply_bytes, ids: self.ids.clone(), at_us });
     }
 
     /// Pops the oldest pending request if it is a held one. Returns its frame, identities and arrival time.
     pub fn next_held(&mut self) -> Option<(Vec<u8>, Rc<Identities>, u64)> {
-        let head = self.pending.pop_front_if(|p| matches!(p, Pending::Held { .. }))?;
-        let Pending::Held { bytes, reply_bytes, ids, at_us } = head else { unreachable!("only a held request is popped") };
+        let head = self.pending.pop_front_if(|p| matches!(p, QueuedRequest::Held { .. }))?;
+        let QueuedRequest::Held { bytes, reply_bytes, ids, at_us } = head else { unreachable!("only a held request is popped") };
         self.held_reply_bytes -= reply_bytes;
         Some((self.take_held(bytes), ids, at_us))
     }
 
     /// Records a submitted request. Its response will contain `echo`.
-    pub fn submitted(&mut self, submitted: Submitted, echo: &[u8]) {
+    pub fn submitted(&mut self, submitted: SubmittedRequest, echo: &[u8]) {
         debug_assert_eq!(submitted.echo_bytes, echo.len());
         self.held.extend(echo);
-        self.pending.push_back(Pending::Submitted(submitted));
+        self.pending.push_back(QueuedRequest::Submitted(submitted));
     }
 
     /// Takes the held bytes of the request that was just popped from the FIFO.
@@ -419,23 +419,23 @@ mod tests {
     use super::*;
     use falconer_wire::limits::OUTPUT_BYTES_MAX;
 
-    fn conn(phase: Phase) -> Conn {
-        let mut conn = Conn::new(ConnId::new(0, 1), "127.0.0.1:9".parse().unwrap(), [0; 16], 0);
+    fn conn(phase: ConnPhase) -> ClientConn {
+        let mut conn = ClientConn::new(ConnId::new(0, 1), "127.0.0.1:9".parse().unwrap(), [0; 16], 0);
         conn.phase = phase;
         conn
     }
 
-    fn frame(conn: &Conn, bytes: &[u8]) -> String {
-        let argument: WordArgument = |word, _| [(*b"ruok", 0), (*b"stmk", 8)].iter().find(|known| known.0 == word).map(|known| known.1);
-        match conn.frame(bytes, &Bounds::default(), argument) {
-            Frame::Whole(b) => format!("whole {}", b.len()),
+    fn frame(conn: &ClientConn, bytes: &[u8]) -> String {
+        let argument: FourLetterArgLen = |word, _| [(*b"ruok", 0), (*b"stmk", 8)].iter().find(|known| known.0 == word).map(|known| known.1);
+        match conn.frame(bytes, &ShardLimits::default(), argument) {
+            InputFrame::Whole(b) => format!("whole {}", b.len()),
             other => format!("{other:?}"),
         }
     }
 
     #[test]
     fn frames_are_cut_by_length() {
-        let open = conn(Phase::Open);
+        let open = conn(ConnPhase::Open);
         assert_eq!(frame(&open, &[0, 0, 0]), "Partial");
         assert_eq!(frame(&open, &[0, 0, 0, 2, 9]), "Partial");
         assert_eq!(frame(&open, &[0, 0, 0, 2, 9, 9, 9]), "whole 2");
@@ -449,7 +449,7 @@ mod tests {
 
     #[test]
     fn before_the_handshake_little_is_believed() {
-        let new = conn(Phase::Handshake);
+        let new = conn(ConnPhase::Handshake);
         assert_eq!(frame(&new, b"ruok\n"), "FourLetter([114, 117, 111, 107], [])");
         assert_eq!(frame(&new, b"stmk\0\0\0\0\0\0\x01"), "Partial");
         assert_eq!(frame(&new, b"stmk\0\0\0\0\0\0\x01\x02"), "FourLetter([115, 116, 109, 107], [0, 0, 0, 0, 0, 0, 1, 2])");
@@ -459,8 +459,8 @@ mod tests {
 
     #[test]
     fn receiving_stops_and_goes_on_at_the_bounds() {
-        let mut conn = conn(Phase::Open);
-        let may = |conn: &Conn| conn.may_execute(&Bounds::default(), OUTPUT_BYTES_MAX);
+        let mut conn = conn(ConnPhase::Open);
+        let may = |conn: &ClientConn| conn.may_execute(&ShardLimits::default(), OUTPUT_BYTES_MAX);
         conn.input.add(&vec![0; INPUT_SLACK_BYTES]);
         assert_eq!(conn.pause_change(may(&conn)), None);
         conn.in_flight = OUTPUT_BYTES_MAX;

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Minimum amount borrowed at a time: a few hundred small writes.
-const LOAN_MIN: u64 = 500_000;
+const BORROW_MIN: u64 = 500_000;
 
 /// Pipeline time shared by the shards of a server. The atomics protect no memory; they only decide which shard waits.
 #[derive(Default, Debug)]
@@ -19,7 +19,7 @@ pub struct CreditPool {
     /// A shard that has to wait takes a ticket.
     next_ticket: AtomicU64,
     served_ticket: AtomicU64,
-    dear_until_us: AtomicU64,
+    reserved_until_us: AtomicU64,
 }
 
 impl CreditPool {
@@ -31,30 +31,30 @@ impl CreditPool {
 
 /// One shard's account.
 #[derive(Default)]
-pub(super) struct Credit {
+pub(super) struct CreditAccount {
     pool: Arc<CreditPool>,
     /// Credit not yet returned: `unspent`, `under_way` and that of completed writes.
     borrowed: u64,
     unspent: u64,
-    under_way: u64,
+    in_flight: u64,
     ticket: Option<u64>,
     /// Start of the time slot reserved for a waiting expensive write.
-    dear_from_us: Option<u64>,
+    slot_start_us: Option<u64>,
 }
 
-impl Credit {
-    pub fn new(pool: Arc<CreditPool>) -> Credit {
-        Credit { pool, ..Credit::default() }
+impl CreditAccount {
+    pub fn new(pool: Arc<CreditPool>) -> CreditAccount {
+        CreditAccount { pool, ..CreditAccount::default() }
     }
 
     /// Returns whether a write of this cost may be submitted now. If not, the shard joins the queue.
     pub fn covers(&mut self, price: u64, now_us: u64) -> bool {
         if price >= ORDERED_WORK_MAX {
-            return self.has_turn(price, now_us);
+            return self.has_slot(price, now_us);
         }
         if self.unspent < price && self.ticket.is_none() {
             self.settle();
-            if !self.borrow(self.pool.next_ticket.load(Relaxed), price.max(LOAN_MIN)) {
+            if !self.borrow(self.pool.next_ticket.load(Relaxed), price.max(BORROW_MIN)) {
                 self.ticket = Some(self.pool.next_ticket.fetch_add(1, Relaxed));
             }
         }
@@ -62,9 +62,9 @@ impl Credit {
     }
 
     /// Reserves a slot twice as long as the write's cost, so that the pipeline is free of expensive writes half of the time.
-    fn has_turn(&mut self, price: u64, now_us: u64) -> bool {
-        let reserve = || self.pool.dear_until_us.update(Relaxed, Relaxed, |until_us| until_us.max(now_us) + 2 * price / 1000);
-        *self.dear_from_us.get_or_insert_with(reserve) <= now_us
+    fn has_slot(&mut self, price: u64, now_us: u64) -> bool {
+        let reserve = || self.pool.reserved_until_us.update(Relaxed, Relaxed, |until_us| until_us.max(now_us) + 2 * price / 1000);
+        *self.slot_start_us.get_or_insert_with(reserve) <= now_us
     }
 
     fn borrow(&mut self, ticket: u64, work: u64) -> bool {
@@ -78,15 +78,15 @@ impl Credit {
     /// Spends the credit for a write that `covers` allowed.
     pub fn spend(&mut self, price: u64) {
         if price >= ORDERED_WORK_MAX {
-            self.dear_from_us = None;
+            self.slot_start_us = None;
         } else {
-            (self.unspent, self.under_way) = (self.unspent - price, self.under_way + price);
+            (self.unspent, self.in_flight) = (self.unspent - price, self.in_flight + price);
         }
     }
 
     /// Records the completion of any write. Writes complete roughly in order, so it hardly matters which of them used credit.
     pub fn done(&mut self, price: u64) {
-        self.under_way = self.under_way.saturating_sub(price);
+        self.in_flight = self.in_flight.saturating_sub(price);
     }
 
     /// Borrows enough for any waiting write, if this shard is first in the queue and the pool has capacity.
@@ -101,9 +101,9 @@ impl Credit {
 
     /// Returns all credit that is not in flight to the pool.
     pub fn settle(&mut self) {
-        if self.borrowed > self.under_way {
-            self.pool.lent.fetch_sub(self.borrowed - self.under_way, Relaxed);
-            (self.borrowed, self.unspent) = (self.under_way, 0);
+        if self.borrowed > self.in_flight {
+            self.pool.lent.fetch_sub(self.borrowed - self.in_flight, Relaxed);
+            (self.borrowed, self.unspent) = (self.in_flight, 0);
         }
     }
 
@@ -114,7 +114,7 @@ impl Credit {
     }
 
     pub fn under_way(&self) -> u64 {
-        self.under_way
+        self.in_flight
     }
 }
 
@@ -124,7 +124,7 @@ mod tests {
 
     const PRICE: u64 = ORDERED_WORK_MAX - 1;
 
-    fn turn(shard: &mut Credit) -> bool {
+    fn turn(shard: &mut CreditAccount) -> bool {
         shard.claim();
         let writes = shard.covers(PRICE, 0);
         if writes {
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn shards_that_never_rest_get_equal_parts_of_one_budget() {
         let pool = Arc::<CreditPool>::default();
-        let (mut shards, mut written) = ([(); 16].map(|()| Credit::new(pool.clone())), [0; 16]);
+        let (mut shards, mut written) = ([(); 16].map(|()| CreditAccount::new(pool.clone())), [0; 16]);
         let mut under_way = std::collections::VecDeque::new();
         for _ in 0..1600 {
             under_way.extend((0..16).filter(|k| turn(&mut shards[*k])));
@@ -154,6 +154,6 @@ mod tests {
             shards[k].claim();
             shards[k].settle();
         }
-        assert!(!shards.iter().any(Credit::is_in_line) && pool.lent.load(Relaxed) == 0);
+        assert!(!shards.iter().any(CreditAccount::is_in_line) && pool.lent.load(Relaxed) == 0);
     }
 }

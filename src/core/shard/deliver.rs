@@ -3,18 +3,18 @@
 //! Events that exceed a loop iteration's budget go to the event backlog (`watch::arrears`), and a connection receives its backlog before
 //! any later output. An event that a connection may not see is dropped, and still consumes its one-shot watch (T10).
 
-use super::conn::{Conn, Phase};
-use super::notices::Limit;
-use super::shares::{OVERDUE_MAX, Wait};
-use super::unmatched::{Changes, EVENTS_PER_CHANGE, Unmatched};
-use super::{Replica, ReplicaConfig, ShardFigures};
-use crate::acl::identities::Verdicts;
+use super::conn::{ClientConn, ConnPhase};
+use super::notices::ClientLimit;
+use super::shares::{OVERDUE_MAX, WaitReason};
+use super::unmatched::{ChangeRange, EVENTS_PER_CHANGE, UnmatchedChanges};
+use super::{Shard, ShardConfig, ShardStats};
+use crate::acl::identities::AclResultCache;
 use crate::acl::perm;
 use crate::conn_id::ConnId;
 use crate::cost;
-use crate::handoff::committed::Committed;
+use crate::handoff::committed::CommittedBatch;
 use crate::tree::{ChangeKind, path};
-use crate::watch::{Event, Search};
+use crate::watch::{PendingWatchEvent, WatchSearch};
 use falconer_wire::limits::{ARREARS_BYTES_MAX, SMALL_SHARE, TURN_WORK_MAX, URGENT_EVENT_WORK_MAX};
 use falconer_wire::record::{Acl, event};
 use falconer_wire::response;
@@ -28,21 +28,21 @@ const FEW_PATHS: usize = 8;
 
 /// A shard's watch delivery state.
 #[derive(Default)]
-pub(super) struct Delivery {
+pub(super) struct WatchDelivery {
     /// Work spent in this loop iteration on finding and notifying watchers.
     pub work: u64,
     /// Responses waiting for backlogged events, each with the number of the last event that precedes it.
     pub withheld: BTreeMap<ConnId, VecDeque<(u64, Vec<u8>)>>,
-    pub unmatched: VecDeque<Unmatched>,
+    pub unmatched: VecDeque<UnmatchedChanges>,
     /// Reusable buffers.
     frame: Vec<u8>,
     fired: Vec<u64>,
 }
 
-impl Replica {
+impl Shard {
     /// Notifies the watchers of `changes` and returns the approximate number of events. If `first_event` is set, the events are numbered
     /// from it and go to the backlog.
-    pub(super) fn announce_changes(&mut self, committed: &Committed, changes: Changes, first_event: Option<u64>) -> usize {
+    pub(super) fn notify_changes(&mut self, committed: &CommittedBatch, changes: ChangeRange, first_event: Option<u64>) -> usize {
         // `settled`: a parent whose watches this transaction has already consumed.
         let (mut told, mut settled) = (0, None);
         for (nth, change) in (0..).zip(&committed.step(changes.step).changes[changes.range]) {
@@ -54,11 +54,11 @@ impl Replica {
                 ChangeKind::Deleted => event::NODE_DELETED,
                 ChangeKind::DataChanged => event::NODE_DATA_CHANGED,
             };
-            told += self.announce(kind, changed, &change.acl, changes.zxid, number(0));
+            told += self.notify_watchers(kind, changed, &change.acl, changes.zxid, number(0));
             if kind != event::NODE_DATA_CHANGED
                 && let Some(parent) = path::parent(changed).filter(|parent| settled != Some(*parent))
             {
-                let watchers = self.announce(event::NODE_CHILDREN_CHANGED, parent, &change.parent_acl, changes.zxid, number(1));
+                let watchers = self.notify_watchers(event::NODE_CHILDREN_CHANGED, parent, &change.parent_acl, changes.zxid, number(1));
                 (told, settled) = (told + watchers, (watchers == 0).then_some(parent));
             }
         }
@@ -67,8 +67,9 @@ impl Replica {
 
     /// Delivers one event if this iteration's budget covers all its watchers; otherwise adds it to the backlog. Returns the approximate
     /// number of recipients, which is 0 only if none has a persistent watch.
-    fn announce(&mut self, kind: i32, path: &str, acl: &Option<Arc<[Acl]>>, zxid: Zxid, number: Option<u64>) -> usize {
-        let search = if number.is_some() || self.delivery.work > self.config.event_work_max { Search::Bounded } else { Search::Complete };
+    fn notify_watchers(&mut self, kind: i32, path: &str, acl: &Option<Arc<[Acl]>>, zxid: Zxid, number: Option<u64>) -> usize {
+        let search =
+            if number.is_some() || self.delivery.work > self.config.event_work_max { WatchSearch::Bounded } else { WatchSearch::Complete };
         let audience = self.watches.audience(kind, path, search);
         self.delivery.work += audience.lookups * cost::LOOKUP;
         if audience.all == 0 {
@@ -77,7 +78,7 @@ impl Replica {
         let mut frame = std::mem::take(&mut self.delivery.frame);
         frame.clear();
         response::watch_event(&mut frame, zxid, kind, path);
-        let event = Event { kind, frame: &frame, path_bytes: path.len() as u32, acl: acl.as_ref() };
+        let event = PendingWatchEvent { kind, frame: &frame, path_bytes: path.len() as u32, acl: acl.as_ref() };
         let price = cost::EVENT + path.len() as u64 + acl.as_ref().map_or(0, |acl| acl.len() as u64 * cost::ACL_ENTRY);
         self.delivery.work += audience.all as u64 * price;
         let mut fired = std::mem::take(&mut self.delivery.fired);
@@ -91,7 +92,7 @@ impl Replica {
         };
         for id in fired.drain(..) {
             self.with_conn(ConnId(id), |replica, conn| {
-                hear(conn, event, &Verdicts::default(), &replica.config, &mut replica.figures);
+                send_event(conn, event, &AclResultCache::default(), &replica.config, &mut replica.stats);
                 replica.bound_events(conn);
             });
         }
@@ -106,13 +107,13 @@ impl Replica {
 
     /// Delivers backlogged events to idle connections until the iteration's budget is spent. While the backlog exceeds its memory limit,
     /// connections with more than a few events are closed.
-    pub(super) fn deliver_arrears(&mut self) {
-        self.match_changes(self.changes_per_turn().max(1));
-        while self.delivery.unmatched.is_empty() && self.watches.arrears_bytes() > 0 && self.shares.turn_work < TURN_WORK_MAX {
+    pub(super) fn deliver_backlog(&mut self) {
+        self.match_changes(self.changes_per_iteration().max(1));
+        while self.delivery.unmatched.is_empty() && self.watches.arrears_bytes() > 0 && self.scheduler.turn_work < TURN_WORK_MAX {
             let (behind, work) = self.watches.next_behind();
-            self.shares.turn_work += work;
+            self.scheduler.turn_work += work;
             let Some(id) = behind else { continue };
-            if self.conn(id).is_none_or(|conn| conn.phase != Phase::Open) {
+            if self.conn(id).is_none_or(|conn| conn.phase != ConnPhase::Open) {
                 self.watches.skip(id);
             } else if self.watches.arrears_bytes() > ARREARS_BYTES_MAX {
                 self.with_conn(id, |replica, conn| replica.catch_up_or_close(conn, SMALL_SHARE));
@@ -124,62 +125,62 @@ impl Replica {
 
     /// Tries to deliver the connection's backlog and returns whether that succeeded. If not, the connection is queued.
     #[inline]
-    pub(super) fn catches_up(&mut self, conn: &mut Conn) -> bool {
-        !self.has_arrears() || conn.phase != Phase::Open || self.catch_up_or_wait(conn)
+    pub(super) fn try_catch_up(&mut self, conn: &mut ClientConn) -> bool {
+        !self.has_arrears() || conn.phase != ConnPhase::Open || self.catch_up_or_wait(conn)
     }
 
-    fn catch_up_or_wait(&mut self, conn: &mut Conn) -> bool {
+    fn catch_up_or_wait(&mut self, conn: &mut ClientConn) -> bool {
         let has_all = if self.awaits_matching(conn) {
             false
-        } else if self.shares.turn_work < TURN_WORK_MAX {
+        } else if self.scheduler.turn_work < TURN_WORK_MAX {
             self.catch_up(conn, self.config.event_work_max)
         } else {
             let search = self.watches.search_work(conn.id);
             (search == 0 || self.has_time(conn, search)) && self.catch_up(conn, FEW_EVENTS_WORK)
         };
         if !has_all {
-            self.wait(conn, Wait::Turn);
+            self.wait(conn, WaitReason::Iteration);
         }
         has_all
     }
 
     /// Delivers the connection's backlog or closes it. Used before a response that cannot be delayed.
-    pub(super) fn catch_up_urgently(&mut self, conn: &mut Conn) {
-        if self.catches_up(conn) {
+    pub(super) fn catch_up_urgently(&mut self, conn: &mut ClientConn) {
+        if self.try_catch_up(conn) {
             return;
         }
         self.match_changes(usize::MAX);
-        let work_left = URGENT_EVENT_WORK_MAX.saturating_sub(self.shares.turn_work);
+        let work_left = URGENT_EVENT_WORK_MAX.saturating_sub(self.scheduler.turn_work);
         if work_left > 0 || self.watches.owes_on_fewer(conn.id, FEW_PATHS) {
             self.catch_up_or_close(conn, work_left + FEW_EVENTS_WORK);
         } else {
-            self.close_behind(conn);
+            self.close_lagging_watcher(conn);
         }
     }
 
-    fn catch_up_or_close(&mut self, conn: &mut Conn, work_max: u64) {
+    fn catch_up_or_close(&mut self, conn: &mut ClientConn, work_max: u64) {
         if !self.catch_up(conn, work_max) {
-            self.close_behind(conn);
+            self.close_lagging_watcher(conn);
         }
     }
 
-    fn close_behind(&mut self, conn: &mut Conn) {
-        self.figures.watchers_closed += 1;
-        self.notice(Limit::Events, conn.peer, || "closing connection: watch events cannot be delivered fast enough".into());
+    fn close_lagging_watcher(&mut self, conn: &mut ClientConn) {
+        self.stats.watchers_closed += 1;
+        self.log_limit(ClientLimit::Events, conn.peer, || "closing connection: watch events cannot be delivered fast enough".into());
         self.close(conn);
     }
 
     /// Writes backlogged events to the output, interleaved with withheld responses. Returns true if nothing is left to deliver.
-    fn catch_up(&mut self, conn: &mut Conn, work_max: u64) -> bool {
-        let Replica { watches, delivery, config, figures, .. } = self;
-        let (mut replies, verdicts) = (delivery.withheld.remove(&conn.id).unwrap_or_default(), Verdicts::default());
+    fn catch_up(&mut self, conn: &mut ClientConn, work_max: u64) -> bool {
+        let Shard { watches, delivery, config, stats: figures, .. } = self;
+        let (mut replies, verdicts) = (delivery.withheld.remove(&conn.id).unwrap_or_default(), AclResultCache::default());
         let search = watches.search_work(conn.id);
         let work = watches.catch_up(conn.id, work_max, |number, event| {
             while let Some((_, reply)) = replies.pop_front_if(|(after, _)| *after < number) {
                 conn.release(&reply);
             }
             let compared = verdicts.compared();
-            hear(conn, event, &verdicts, config, figures);
+            send_event(conn, event, &verdicts, config, figures);
             event.frame.len() as u64 + (verdicts.compared() - compared) as u64 * cost::ACL_ENTRY
         });
         let has_all = watches.search_work(conn.id) == 0;
@@ -190,43 +191,51 @@ impl Replica {
         }
         self.charge(conn, search + work);
         self.bound_events(conn);
-        has_all || conn.phase == Phase::Closing
+        has_all || conn.phase == ConnPhase::Closing
     }
 
     /// Runs `answer` and orders its output after all earlier watch events.
-    pub(super) fn behind_events(&mut self, conn: &mut Conn, answer: impl FnOnce(&mut Replica, &mut Conn)) {
+    pub(super) fn behind_events(&mut self, conn: &mut ClientConn, answer: impl FnOnce(&mut Shard, &mut ClientConn)) {
         if self.has_arrears() && conn.ends_next() {
             self.catch_up_urgently(conn);
         }
-        let (has_all, before) = (self.catches_up(conn), conn.output.len());
+        let (has_all, before) = (self.try_catch_up(conn), conn.output.len());
         answer(self, conn);
         if has_all || conn.output.len() <= before || falconer_wire::mutant!(RepliesOvertakeEvents) {
             return;
         }
         let reply = conn.output.split_off(before);
-        if conn.phase != Phase::Closing {
+        if conn.phase != ConnPhase::Closing {
             conn.withheld_bytes += reply.len();
             self.delivery.withheld.entry(conn.id).or_default().push_back((self.watches.last_kept(), reply));
         }
     }
 
     /// Closes a connection with too many unread events. Backpressure cannot help: events occur even if its requests are not read.
-    fn bound_events(&mut self, conn: &mut Conn) {
-        let all = self.figures.queued_bytes + conn.queued() as u64;
+    fn bound_events(&mut self, conn: &mut ClientConn) {
+        let all = self.stats.queued_bytes + conn.queued() as u64;
         let squeezed = all > self.config.bounds.queued_bytes_max as u64;
         let most = if squeezed { SMALL_SHARE as usize } else { self.config.bounds.event_bytes_max };
         let bytes = conn.event_bytes;
-        if bytes > most && conn.phase == Phase::Open {
-            self.figures.watchers_closed += 1;
-            self.notice(Limit::Events, conn.peer, || format!("closing connection: {bytes} bytes of unread watch events, limit is {most}"));
+        if bytes > most && conn.phase == ConnPhase::Open {
+            self.stats.watchers_closed += 1;
+            self.log_limit(ClientLimit::Events, conn.peer, || {
+                format!("closing connection: {bytes} bytes of unread watch events, limit is {most}")
+            });
             self.close(conn);
         }
     }
 }
 
 /// Appends the event to the connection's output if the ACL allows it.
-fn hear(conn: &mut Conn, event: Event<'_>, verdicts: &Verdicts, config: &ReplicaConfig, figures: &mut ShardFigures) {
-    if conn.phase == Phase::Open && event.acl.is_none_or(|acl| verdicts.permits(&config.auth, acl, perm::READ, &conn.ids)) {
+fn send_event(
+    conn: &mut ClientConn,
+    event: PendingWatchEvent<'_>,
+    verdicts: &AclResultCache,
+    config: &ShardConfig,
+    figures: &mut ShardStats,
+) {
+    if conn.phase == ConnPhase::Open && event.acl.is_none_or(|acl| verdicts.permits(&config.auth, acl, perm::READ, &conn.ids)) {
         conn.add_event(event.frame);
         figures.watch_bytes += event.frame.len() as u64;
         // Event types are numbered from 1.

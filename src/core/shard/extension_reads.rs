@@ -1,47 +1,47 @@
 //! The extensions that a shard serves from its view: filtered lists, lists with Stats and data, paged child lists, and checks outside a
 //! multi. A child's Stat, data and type are revealed only to clients that may read the child.
 
-use super::reads::{Answer, Reads};
+use super::reads::{ReadContext, ReadResult};
 use crate::cost;
 use crate::extension::stat_matches;
 use crate::tree::NodeRef;
-use crate::tree::owner::Owner;
+use crate::tree::owner::NodeOwner;
 use crate::watch::WatchKind;
 use falconer_wire::code::Code;
-use falconer_wire::extension::{Extension, Filter, Page};
+use falconer_wire::extension::{ChildFilter, ChildrenPageRequest, ExtensionRequest};
 use falconer_wire::jute;
 use falconer_wire::limits::{GATHERED_BYTES_MAX, PAGE_BYTES_MAX};
 use falconer_wire::request::opcode;
 
 /// The fields that a list includes for each child besides its name.
 #[derive(Clone, Copy)]
-struct Columns {
+struct ListColumns {
     stats: bool,
     data: bool,
 }
 
-impl Reads<'_> {
+impl ReadContext<'_> {
     /// Appends the response record of an extension. `watch`: whether to set the watch that the request asks for.
-    pub(crate) fn extension(&mut self, extension: &Extension<'_>, watch: bool, out: &mut Vec<u8>) -> Answer {
+    pub(crate) fn extension(&mut self, extension: &ExtensionRequest<'_>, watch: bool, out: &mut Vec<u8>) -> ReadResult {
         let path = match extension {
-            Extension::FilteredList { path, filter: Filter::All, .. } => {
+            ExtensionRequest::FilteredList { path, filter: ChildFilter::All, .. } => {
                 self.get_children(path, false, true, out)?;
                 path
             }
-            Extension::FilteredList { path, filter, .. } => {
+            ExtensionRequest::FilteredList { path, filter, .. } => {
                 self.list(path, *filter, None, out)?;
                 path
             }
-            Extension::ListWithStatsAndData { path, filter, stats, data, .. } => {
-                self.list(path, *filter, Some(Columns { stats: *stats, data: *data }), out)?;
+            ExtensionRequest::ListWithStatsAndData { path, filter, stats, data, .. } => {
+                self.list(path, *filter, Some(ListColumns { stats: *stats, data: *data }), out)?;
                 path
             }
-            Extension::ChildrenPage(page) => {
+            ExtensionRequest::ChildrenPage(page) => {
                 self.page(page, out)?;
                 &page.path
             }
-            Extension::CheckNotExists { path, version } => return self.check_not_exists(path, *version),
-            Extension::CheckStat { path, version, stat } => {
+            ExtensionRequest::CheckNotExists { path, version } => return self.check_not_exists(path, *version),
+            ExtensionRequest::CheckStat { path, version, stat } => {
                 let is = self.readable(path)?.stat();
                 let held = (*version == -1 || *version == is.version) && stat_matches(&is, stat);
                 return if held { Ok(()) } else { Err(Code::BAD_VERSION) };
@@ -54,7 +54,7 @@ impl Reads<'_> {
         Ok(())
     }
 
-    fn check_not_exists(&self, path: &str, version: i32) -> Answer {
+    fn check_not_exists(&self, path: &str, version: i32) -> ReadResult {
         match self.readable(path) {
             Ok(node) if version == -1 || version == node.version() => Err(Code::NODE_EXISTS),
             Ok(_) | Err(Code::NO_NODE) => Ok(()),
@@ -63,10 +63,10 @@ impl Reads<'_> {
     }
 
     /// Lists the children that pass the filter. If the list reveals more than names, one unreadable child fails the request.
-    fn list(&self, path: &str, filter: Filter, columns: Option<Columns>, out: &mut Vec<u8>) -> Answer {
+    fn list(&self, path: &str, filter: ChildFilter, columns: Option<ListColumns>, out: &mut Vec<u8>) -> ReadResult {
         let node = self.readable(path)?;
-        let Columns { stats, data } = columns.unwrap_or(Columns { stats: false, data: false });
-        let tells_more = filter != Filter::All || stats || data;
+        let ListColumns { stats, data } = columns.unwrap_or(ListColumns { stats: false, data: false });
+        let tells_more = filter != ChildFilter::All || stats || data;
         let mut shown: Vec<NodeRef<'_>> = Vec::new();
         let mut bytes = 0;
         self.spend(u64::from(node.num_children()) * cost::CHILD);
@@ -101,7 +101,7 @@ impl Reads<'_> {
     }
 
     /// Lists one page of children. The cost depends on the page size, not on the number of children.
-    fn page(&self, page: &Page<'_>, out: &mut Vec<u8>) -> Answer {
+    fn page(&self, page: &ChildrenPageRequest<'_>, out: &mut Vec<u8>) -> ReadResult {
         let (Ok(names_max), Ok(bytes_max)) = (usize::try_from(page.names_max), usize::try_from(page.bytes_max)) else {
             return Err(Code::BAD_ARGUMENTS);
         };
@@ -128,19 +128,19 @@ impl Reads<'_> {
     }
 }
 
-fn passes(filter: Filter, child: &NodeRef<'_>) -> bool {
-    let ephemeral = || matches!(Owner::of(child.owner()), Owner::Session(_));
+fn passes(filter: ChildFilter, child: &NodeRef<'_>) -> bool {
+    let ephemeral = || matches!(NodeOwner::of(child.owner()), NodeOwner::Session(_));
     match filter {
-        Filter::All => true,
-        Filter::Persistent => !ephemeral(),
-        Filter::Ephemeral => ephemeral(),
+        ChildFilter::All => true,
+        ChildFilter::Persistent => !ephemeral(),
+        ChildFilter::Ephemeral => ephemeral(),
     }
 }
 
 /// Returns the result type within a multiRead. Keeper reports a filtered list as getChildren2, which has the same record.
-pub(crate) fn kind_in_multi_read(extension: &Extension<'_>) -> i32 {
+pub(crate) fn kind_in_multi_read(extension: &ExtensionRequest<'_>) -> i32 {
     match extension {
-        Extension::FilteredList { .. } => opcode::GET_CHILDREN2,
+        ExtensionRequest::FilteredList { .. } => opcode::GET_CHILDREN2,
         other => other.opcode(),
     }
 }

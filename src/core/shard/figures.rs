@@ -1,22 +1,22 @@
 //! Shard statistics and request sampling. Only the counts of outstanding requests, connections and buffered bytes affect behaviour.
 
-use super::conn::{Conn, ConnFigures};
-use super::meter::{COUNTS, Meter};
-use super::sampler::{Sample, SlowRequest, path_of, shortened};
-use super::{Replica, split_header};
+use super::conn::{ClientConn, ConnStats};
+use super::meter::{COUNTS, LatencyMeter};
+use super::sampler::{RequestSample, SlowRequest, path_of, shortened};
+use super::{Shard, split_header};
 use crate::acl::identities::Identities;
 use crate::cost::REQUEST;
 use crate::handoff::committed::BatchTimes;
-use crate::timing::{Answers, Sizes};
+use crate::timing::{ResponseStats, SizeStats};
 use falconer_wire::code::Code;
 use falconer_wire::operation::Operation;
 
 /// Statistics of one shard, for the admin interfaces.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct ShardFigures {
+pub struct ShardStats {
     pub connections: u64,
     pub received: u64,
-    pub answers: Answers,
+    pub answers: ResponseStats,
     /// Watch events and responses to four-letter commands.
     pub sent_besides: u64,
     pub outstanding: u64,
@@ -32,7 +32,7 @@ pub struct ShardFigures {
     pub watch_bytes: u64,
     /// Total bytes sent, and the last, minimum and maximum size of one send.
     pub response_bytes: u64,
-    pub response_sizes: Sizes,
+    pub response_sizes: SizeStats,
     /// Sessions resumed from another connection.
     pub sessions_resumed: u64,
     /// Watch events by type: created, deleted, data changed, children changed.
@@ -56,14 +56,14 @@ pub struct ShardFigures {
     pub sessions_refused: u64,
     /// Requests rejected by a watch limit.
     pub watches_refused: u64,
-    pub writes_refused: WritesRefused,
+    pub writes_refused: RejectedWriteCounts,
     /// Connections closed because of an out-of-order response from the leader.
     pub answers_astray: u64,
 }
 
 /// Failed writes of this shard's clients, for the error codes that limits can cause.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct WritesRefused {
+pub struct RejectedWriteCounts {
     /// Includes writes rejected on a full disk, and sequential creates after the counter has run out.
     pub system_error: u64,
     /// Includes multis above the maximum transaction size.
@@ -73,14 +73,14 @@ pub struct WritesRefused {
     pub quota_exceeded: u64,
 }
 
-impl ShardFigures {
+impl ShardStats {
     /// Returns the number of frames and four-letter command responses sent.
     pub fn sent(&self) -> u64 {
         self.answers.count() + self.sent_besides
     }
 }
 
-impl WritesRefused {
+impl RejectedWriteCounts {
     pub(super) fn count(&mut self, refused: Code) {
         match refused {
             Code::SYSTEM_ERROR => self.system_error += 1,
@@ -92,48 +92,48 @@ impl WritesRefused {
     }
 }
 
-impl Replica {
-    pub fn figures(&self) -> ShardFigures {
-        self.figures
+impl Shard {
+    pub fn figures(&self) -> ShardStats {
+        self.stats
     }
 
     /// Resets latencies and counters (`srst`).
     pub fn reset_figures(&mut self) {
-        let ShardFigures { connections, outstanding, unparsed_bytes, queued_bytes, held_bytes, .. } = self.figures;
-        self.figures = ShardFigures { connections, outstanding, unparsed_bytes, queued_bytes, held_bytes, ..Default::default() };
+        let ShardStats { connections, outstanding, unparsed_bytes, queued_bytes, held_bytes, .. } = self.stats;
+        self.stats = ShardStats { connections, outstanding, unparsed_bytes, queued_bytes, held_bytes, ..Default::default() };
     }
 
     /// Resets the statistics of every connection (`crst`).
     pub fn reset_conn_figures(&mut self) {
-        self.conns.iter_mut().flatten().for_each(|conn| conn.figures = ConnFigures::default());
+        self.conns.iter_mut().flatten().for_each(|conn| conn.figures = ConnStats::default());
     }
 
     /// Returns the response latencies since startup.
-    pub fn meter(&self) -> &Meter {
+    pub fn meter(&self) -> &LatencyMeter {
         &self.meter
     }
 
     /// Takes the request samples, slowest writes and most expensive reads recorded since the last call.
-    pub fn take_samples(&mut self) -> (Vec<Sample>, Vec<SlowRequest>) {
+    pub fn take_samples(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
         self.sampler.drain()
     }
 
     /// Offers a completed read or submitted write to the sampler. `at_us`: its arrival time. `work`: its cost, excluding that of receiving
     /// it.
     #[inline]
-    pub(super) fn sample(&mut self, conn: &Conn, ids: &Identities, frame: &[u8], reply_bytes: usize, work: u64, at_us: u64) {
+    pub(super) fn sample(&mut self, conn: &ClientConn, ids: &Identities, frame: &[u8], reply_bytes: usize, work: u64, at_us: u64) {
         let work = REQUEST + frame.len() as u64 + work;
         if COUNTS && !self.sampler.passes(work) {
-            self.look_at(conn, ids, frame, reply_bytes, work, at_us);
+            self.record_sample(conn, ids, frame, reply_bytes, work, at_us);
         }
     }
 
     #[cold]
-    fn look_at(&mut self, conn: &Conn, ids: &Identities, frame: &[u8], reply_bytes: usize, work: u64, at_us: u64) {
+    fn record_sample(&mut self, conn: &ClientConn, ids: &Identities, frame: &[u8], reply_bytes: usize, work: u64, at_us: u64) {
         let Some((_, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
         let operation = Operation::of(op);
         if let Some(weight) = self.sampler.weigh(work) {
-            self.sampler.take(Sample {
+            self.sampler.take(RequestSample {
                 weight,
                 address: conn.peer.ip(),
                 session: conn.session,
@@ -150,7 +150,15 @@ impl Replica {
     }
 
     /// Records a request completed in this loop iteration as one of the slowest.
-    pub(super) fn keep_slow(&mut self, conn: &Conn, operation: Operation, path: String, at_us: u64, work: u64, batch: Option<BatchTimes>) {
+    pub(super) fn keep_slow(
+        &mut self,
+        conn: &ClientConn,
+        operation: Operation,
+        path: String,
+        at_us: u64,
+        work: u64,
+        batch: Option<BatchTimes>,
+    ) {
         self.sampler.keep(SlowRequest {
             came_us: at_us,
             batch,
@@ -167,14 +175,14 @@ impl Replica {
     /// Counts received requests and bytes.
     pub(super) fn received(&mut self, requests: u64, bytes: usize) {
         if COUNTS {
-            self.figures.received += requests;
-            self.figures.bytes_received += bytes as u64;
+            self.stats.received += requests;
+            self.stats.bytes_received += bytes as u64;
         }
     }
 
     /// Records the response to a request that arrived at `at_us`.
     #[inline(always)]
-    pub(super) fn answered(&mut self, conn: &mut Conn, xid: i32, op: i32, at_us: u64) {
+    pub(super) fn record_response(&mut self, conn: &mut ClientConn, xid: i32, op: i32, at_us: u64) {
         if !COUNTS {
             return;
         }
@@ -184,18 +192,18 @@ impl Replica {
         // Nearly every read completes in the loop iteration in which it arrived.
         if at_us == self.now_us {
             figures.answers.prompt();
-            self.figures.answers.prompt();
+            self.stats.answers.prompt();
             self.meter.prompt(op);
         } else {
-            self.answered_late(figures, op, self.now_us.saturating_sub(at_us));
+            self.record_late_response(figures, op, self.now_us.saturating_sub(at_us));
         }
     }
 
     #[inline(never)]
-    fn answered_late(&mut self, figures: &mut ConnFigures, op: i32, latency_us: u64) {
+    fn record_late_response(&mut self, figures: &mut ConnStats, op: i32, latency_us: u64) {
         figures.last_latency_ms = latency_us / 1000;
         figures.answers.late(latency_us / 1000);
-        self.figures.answers.late(latency_us / 1000);
+        self.stats.answers.late(latency_us / 1000);
         self.meter.late(op, latency_us);
     }
 }

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-const EVERY_MS: u64 = 1000;
+const LOGIN_DELAY_MS: u64 = 1000;
 
 /// The time, on the server's clock, until which each address must wait.
 #[derive(Default)]
-pub struct Guesses(BTreeMap<IpAddr, u64>);
+pub struct LoginThrottle(BTreeMap<IpAddr, u64>);
 
-impl Guesses {
+impl LoginThrottle {
     /// Returns when the address may try again, or `None` if it may now.
     pub fn wait_until_ms(&self, address: IpAddr, now_ms: u64) -> Option<u64> {
         self.0.get(&address.to_canonical()).copied().filter(|until_ms| *until_ms > now_ms)
@@ -17,7 +17,7 @@ impl Guesses {
 
     /// Records a failed login.
     pub fn wrong(&mut self, address: IpAddr, now_ms: u64) {
-        self.0.insert(address.to_canonical(), now_ms + EVERY_MS);
+        self.0.insert(address.to_canonical(), now_ms + LOGIN_DELAY_MS);
     }
 
     /// Removes expired entries.

@@ -7,15 +7,15 @@ const LONG_BYTES: usize = 2 << 20;
 
 /// Buffered input of one connection.
 #[derive(Default)]
-pub struct Input {
+pub struct InputBuffer {
     bytes: Vec<u8>,
     /// Number of consumed bytes: always less than half of `bytes`.
-    done: usize,
+    consumed: usize,
 }
 
-impl Input {
+impl InputBuffer {
     pub fn waiting(&self) -> &[u8] {
-        &self.bytes[self.done..]
+        &self.bytes[self.consumed..]
     }
 
     pub fn is_empty(&self) -> bool {
@@ -31,12 +31,12 @@ impl Input {
 
     /// Consumes the next `used` bytes. Frees the buffer when it becomes empty.
     pub fn advance(&mut self, used: usize) {
-        self.done += used;
-        if self.done == self.bytes.len() {
-            *self = Input::default();
-        } else if 2 * self.done >= self.bytes.len() {
-            self.bytes.drain(..self.done);
-            self.done = 0;
+        self.consumed += used;
+        if self.consumed == self.bytes.len() {
+            *self = InputBuffer::default();
+        } else if 2 * self.consumed >= self.bytes.len() {
+            self.bytes.drain(..self.consumed);
+            self.consumed = 0;
         }
     }
 }
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn bytes_come_out_in_order_and_are_seldom_moved() {
-        let mut input = Input::default();
+        let mut input = InputBuffer::default();
         let all: Vec<u8> = (0..60_000u32).map(|n| n as u8).collect();
         all.chunks(1000).for_each(|piece| input.add(piece));
         let (mut taken, mut moves) = (Vec::new(), 0);
@@ -55,7 +55,7 @@ mod tests {
             let piece = &input.waiting()[..60];
             taken.extend_from_slice(piece);
             input.advance(60);
-            moves += usize::from(input.done == 0);
+            moves += usize::from(input.consumed == 0);
         }
         assert!(taken == all && moves < 12 && input.bytes.capacity() == 0, "{moves}");
     }

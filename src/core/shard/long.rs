@@ -4,15 +4,15 @@
 //! position in the output, so the client sees no difference. A shard runs one at a time, in arrival order, and starts none while unread
 //! responses are at their memory limit.
 
-use super::answer::Outcome;
-use super::conn::{Conn, Phase};
-use super::reads::{Listed, Reads};
-use super::{Replica, ReplicaConfig, split_header};
-use crate::acl::identities::{Identities, Verdicts};
+use super::answer::ReadOutcome;
+use super::conn::{ClientConn, ConnPhase};
+use super::reads::{ChildListCache, ReadContext};
+use super::{Shard, ShardConfig, split_header};
+use crate::acl::identities::{AclResultCache, Identities};
 use crate::conn_id::ConnId;
-use crate::tree::View;
+use crate::tree::TreeView;
 use crate::watch::Watches;
-use falconer_wire::record::Id;
+use falconer_wire::record::AuthId;
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -20,34 +20,34 @@ use std::sync::Arc;
 
 /// All inputs of a long read, ready to run on any thread.
 pub struct LongRead {
-    config: Arc<ReplicaConfig>,
-    view: Arc<View>,
+    config: Arc<ShardConfig>,
+    view: Arc<TreeView>,
     frame: Arc<[u8]>,
-    ids: Vec<Id>,
+    ids: Vec<AuthId>,
     session: i64,
     of_keeper: bool,
 }
 
-/// The result of a [`LongRead`], to be passed to [`Replica::long_reply`].
+/// The result of a [`LongRead`], to be passed to [`Shard::long_reply`].
 pub struct LongReply {
     bytes: Vec<u8>,
-    outcome: Outcome,
+    outcome: ReadOutcome,
 }
 
 impl LongRead {
     pub fn answer(self) -> LongReply {
         let Some((xid, op, body)) = split_header(&self.frame) else { unreachable!("header was already parsed") };
-        let mut reads = Reads {
+        let mut reads = ReadContext {
             state: &self.view,
             // A throwaway table: the shard has already set the real watch.
             watches: &mut Watches::new([0; 16]),
-            listed: &mut Listed::default(),
+            listed: &mut ChildListCache::default(),
             bounds: &self.config.bounds,
             auth: &self.config.auth,
             conn: ConnId(0),
             session: self.session,
             ids: &Identities::new(self.ids),
-            verdicts: Verdicts::default(),
+            verdicts: AclResultCache::default(),
             spent: Cell::new(0),
             work_max: u64::MAX,
             of_keeper: self.of_keeper,
@@ -57,11 +57,11 @@ impl LongRead {
         reads.answer(xid, op, body, &mut bytes);
         // An error may have replaced megabytes of partial response.
         bytes.shrink_to_fit();
-        LongReply { outcome: Outcome::of(&bytes, reads.work(bytes.len())), bytes }
+        LongReply { outcome: ReadOutcome::of(&bytes, reads.work(bytes.len())), bytes }
     }
 }
 
-struct Asked {
+struct LongReadRequest {
     conn: ConnId,
     frame: Arc<[u8]>,
     ids: Rc<Identities>,
@@ -71,14 +71,14 @@ struct Asked {
 /// The long reads of one shard.
 #[derive(Default)]
 pub(super) struct LongReads {
-    waiting: VecDeque<(Asked, Arc<View>)>,
-    under_way: Option<Asked>,
+    waiting: VecDeque<(LongReadRequest, Arc<TreeView>)>,
+    in_flight: Option<LongReadRequest>,
 }
 
 impl LongReads {
     /// Returns the connections that wait for a long read.
-    pub(super) fn askers(&self) -> impl Iterator<Item = ConnId> {
-        self.waiting.iter().map(|(asked, _)| asked).chain(&self.under_way).map(|asked| asked.conn)
+    pub(super) fn waiting_conns(&self) -> impl Iterator<Item = ConnId> {
+        self.waiting.iter().map(|(asked, _)| asked).chain(&self.in_flight).map(|asked| asked.conn)
     }
 
     /// Drops the queued reads of a closed connection.
@@ -87,30 +87,30 @@ impl LongReads {
     }
 }
 
-impl Replica {
+impl Shard {
     /// Queues a long read. The connection executes nothing more until its response is ready.
-    pub(super) fn answer_elsewhere(&mut self, conn: &mut Conn, frame: &[u8], ids: Rc<Identities>, at_us: u64) {
+    pub(super) fn queue_long_read(&mut self, conn: &mut ClientConn, frame: &[u8], ids: Rc<Identities>, at_us: u64) {
         self.charge(conn, self.config.read_work_max);
         conn.append(None);
-        self.long_reads.waiting.push_back((Asked { conn: conn.id, frame: frame.into(), ids, at_us }, self.state.clone()));
+        self.long_reads.waiting.push_back((LongReadRequest { conn: conn.id, frame: frame.into(), ids, at_us }, self.state.clone()));
     }
 
-    /// Takes the next long read to run. Call at the end of every loop iteration and pass the result to [`Replica::long_reply`].
+    /// Takes the next long read to run. Call at the end of every loop iteration and pass the result to [`Shard::long_reply`].
     pub fn next_long_read(&mut self) -> Option<LongRead> {
-        if self.long_reads.under_way.is_some() || self.figures.queued_bytes >= self.config.bounds.queued_bytes_max as u64 {
+        if self.long_reads.in_flight.is_some() || self.stats.queued_bytes >= self.config.bounds.queued_bytes_max as u64 {
             return None;
         }
         let (asked, view) = self.long_reads.waiting.pop_front()?;
-        let Conn { session, of_keeper, .. } = *self.conn_mut(asked.conn).expect("reads of closed connections are dropped");
+        let ClientConn { session, of_keeper, .. } = *self.conn_mut(asked.conn).expect("reads of closed connections are dropped");
         let (config, frame, ids) = (self.config.clone(), asked.frame.clone(), asked.ids.list().to_vec());
-        self.long_reads.under_way = Some(asked);
+        self.long_reads.in_flight = Some(asked);
         Some(LongRead { config, view, frame, ids, session, of_keeper })
     }
 
     pub fn long_reply(&mut self, reply: LongReply) {
-        let Asked { conn, frame, ids, at_us } = self.long_reads.under_way.take().expect("a long read is in flight");
+        let LongReadRequest { conn, frame, ids, at_us } = self.long_reads.in_flight.take().expect("a long read is in flight");
         self.with_conn(conn, |replica, conn| {
-            if conn.phase != Phase::Closing && !replica.close_if_outgrown(conn) {
+            if conn.phase != ConnPhase::Closing && !replica.close_if_output_exceeded(conn) {
                 conn.backlog.fill(reply.bytes);
                 replica.account(conn, &frame, &ids, at_us, reply.outcome);
                 replica.run(conn);
@@ -119,7 +119,7 @@ impl Replica {
     }
 
     /// Returns whether any held read of the connection could be long. A read's work is at most 16 times its response size.
-    pub(super) fn may_read_long(&self, conn: &Conn) -> bool {
+    pub(super) fn may_read_long(&self, conn: &ClientConn) -> bool {
         conn.held_reply_bytes() as u64 * 16 > self.config.read_work_max
     }
 }

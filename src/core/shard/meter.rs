@@ -4,7 +4,7 @@
 //! ends. Stages shared by the writes of one batch are recorded once.
 
 use crate::handoff::committed::BatchTimes;
-use crate::timing::{Stage, Times};
+use crate::timing::{LatencyHistogram, WriteStage};
 use falconer_wire::operation::Operation;
 
 /// Whether requests are counted, timed and sampled. False only in the build that measures this overhead.
@@ -12,19 +12,19 @@ pub const COUNTS: bool = !cfg!(feature = "uncounted");
 
 /// The latency histograms of one shard.
 #[derive(Clone, Default, Debug)]
-pub struct Meter {
-    times: [Times; Operation::ALL.len()],
+pub struct LatencyMeter {
+    times: [LatencyHistogram; Operation::ALL.len()],
     /// Immediate responses in this loop iteration by operation, and a bit set of the operations that have any.
     prompt: [u32; Operation::ALL.len()],
     prompt_operations: u32,
     /// Write latencies, indexed by stage.
-    stages: [Times; Stage::ALL.len()],
+    stages: [LatencyHistogram; WriteStage::ALL.len()],
     /// Writes completed in the batch being applied, and in all batches of this loop iteration.
     in_batch: u32,
     in_turn: u32,
 }
 
-impl Meter {
+impl LatencyMeter {
     /// Counts a response in the loop iteration in which its request arrived.
     #[inline]
     pub fn prompt(&mut self, op: i32) {
@@ -41,7 +41,7 @@ impl Meter {
     /// Records a completed write that waited `queue_us` to enter a batch.
     pub fn written(&mut self, queue_us: u64) {
         if COUNTS {
-            self.stages[Stage::Queue as usize].record(queue_us);
+            self.stages[WriteStage::Queue as usize].record(queue_us);
             self.in_batch += 1;
         }
     }
@@ -54,7 +54,7 @@ impl Meter {
         let count = std::mem::take(&mut self.in_batch);
         let (log_us, quorum_us) = batch.log_and_quorum_us();
         let apply_us = now_us.saturating_sub(batch.committed_us);
-        for (stage, us) in [(Stage::Log, log_us), (Stage::Quorum, quorum_us), (Stage::Apply, apply_us)] {
+        for (stage, us) in [(WriteStage::Log, log_us), (WriteStage::Quorum, quorum_us), (WriteStage::Apply, apply_us)] {
             self.stages[stage as usize].record_n(us, u64::from(count));
         }
         self.in_turn += count;
@@ -64,7 +64,7 @@ impl Meter {
     #[inline]
     pub fn sent(&mut self, turn_us: u64) {
         if self.in_turn > 0 {
-            self.stages[Stage::Send as usize].record_n(turn_us, u64::from(std::mem::take(&mut self.in_turn)));
+            self.stages[WriteStage::Send as usize].record_n(turn_us, u64::from(std::mem::take(&mut self.in_turn)));
         }
         while self.prompt_operations != 0 {
             let operation = self.prompt_operations.trailing_zeros() as usize;
@@ -73,18 +73,18 @@ impl Meter {
         }
     }
 
-    /// Returns whether [`Meter::sent`] has anything to record.
+    /// Returns whether [`LatencyMeter::sent`] has anything to record.
     pub fn has_news(&self) -> bool {
         self.prompt_operations != 0 || self.in_turn > 0
     }
 
     /// Returns the latencies, indexed by operation.
-    pub fn times(&self) -> &[Times; Operation::ALL.len()] {
+    pub fn times(&self) -> &[LatencyHistogram; Operation::ALL.len()] {
         &self.times
     }
 
     /// Returns the write latencies, indexed by stage.
-    pub fn stages(&self) -> &[Times; Stage::ALL.len()] {
+    pub fn stages(&self) -> &[LatencyHistogram; WriteStage::ALL.len()] {
         &self.stages
     }
 }
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn reads_take_as_long_as_their_turn() {
-        let mut meter = Meter::default();
+        let mut meter = LatencyMeter::default();
         meter.prompt(opcode::EXISTS);
         meter.late(opcode::CREATE, 60);
         assert!(meter.has_news());
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn writes_of_a_batch_have_all_but_the_queue_in_common() {
-        let mut meter = Meter::default();
+        let mut meter = LatencyMeter::default();
         let batch = BatchTimes { zxid: Zxid(1), ordered_us: 100, durable_us: 130, committed_us: 180 };
         [5, 7].into_iter().for_each(|queue_us| meter.written(queue_us));
         meter.passed(&batch, 181);
@@ -117,7 +117,7 @@ mod tests {
         meter.passed(&batch, 300);
         assert!(meter.has_news());
         meter.sent(20);
-        assert_eq!(Stage::ALL.map(|stage| meter.stages()[stage as usize].sum_us()), [12, 60, 100, 2, 40]);
+        assert_eq!(WriteStage::ALL.map(|stage| meter.stages()[stage as usize].sum_us()), [12, 60, 100, 2, 40]);
         assert!(meter.stages().iter().all(|times| times.count() == 2) && !meter.has_news());
     }
 }

@@ -1,7 +1,7 @@
 //! Rate-limited logging of clients that hit a limit: at most one line per limit and second, with the number of suppressed lines. `figures`
 //! counts every occurrence.
 
-use super::Replica;
+use super::Shard;
 use std::net::SocketAddr;
 
 /// Minimum interval between two lines for the same limit.
@@ -9,7 +9,7 @@ const EVERY_MS: u64 = 1000;
 
 /// The limit that a client hit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Limit {
+pub(super) enum ClientLimit {
     Connections,
     Handshake,
     Frame,
@@ -20,20 +20,20 @@ pub(super) enum Limit {
     Rate,
     Sessions,
     Watches,
-    Guesses,
+    LoginFailures,
     Identities,
     Tls,
 }
 
-const LIMITS: usize = Limit::Tls as usize + 1;
+const LIMITS: usize = ClientLimit::Tls as usize + 1;
 
 /// Per limit: the earliest time of the next line, and the number of lines suppressed.
 #[derive(Default)]
-pub(super) struct Notices([(u64, u64); LIMITS]);
+pub(super) struct LimitLogThrottle([(u64, u64); LIMITS]);
 
-impl Notices {
+impl LimitLogThrottle {
     /// If a line is due, returns the number of lines suppressed since the last one.
-    fn due(&mut self, limit: Limit, now_ms: u64) -> Option<u64> {
+    fn due(&mut self, limit: ClientLimit, now_ms: u64) -> Option<u64> {
         let (next_ms, silent) = &mut self.0[limit as usize];
         if now_ms < *next_ms {
             *silent += 1;
@@ -54,14 +54,14 @@ pub(super) fn other_protocol(first: [u8; 4]) -> Option<&'static str> {
     }
 }
 
-impl Replica {
+impl Shard {
     /// Logs that the client at `peer` hit a limit, unless that limit was logged within the last second.
-    pub(super) fn notice(&mut self, limit: Limit, peer: SocketAddr, what: impl FnOnce() -> String) {
+    pub(super) fn log_limit(&mut self, limit: ClientLimit, peer: SocketAddr, what: impl FnOnce() -> String) {
         let Some(silent) = self.notices.due(limit, self.now_ms) else { return };
         let suppressed = (silent > 0).then_some(silent);
         match limit {
             // Ordinary backpressure: the client waits, and nothing is lost.
-            Limit::Pause | Limit::Rate => tracing::info!(address = %peer, suppressed, "{}", what()),
+            ClientLimit::Pause | ClientLimit::Rate => tracing::info!(address = %peer, suppressed, "{}", what()),
             _ => tracing::warn!(address = %peer, suppressed, "{}", what()),
         }
     }
@@ -79,11 +79,11 @@ mod tests {
 
     #[test]
     fn one_line_per_limit_and_second() {
-        let mut notices = Notices::default();
-        assert_eq!(notices.due(Limit::Frame, 0), Some(0));
-        assert_eq!(notices.due(Limit::Frame, 999), None);
-        assert_eq!(notices.due(Limit::Identities, 999), Some(0));
-        assert_eq!(notices.due(Limit::Frame, 999), None);
-        assert_eq!((notices.due(Limit::Frame, 1000), notices.due(Limit::Frame, 2500)), (Some(2), Some(0)));
+        let mut notices = LimitLogThrottle::default();
+        assert_eq!(notices.due(ClientLimit::Frame, 0), Some(0));
+        assert_eq!(notices.due(ClientLimit::Frame, 999), None);
+        assert_eq!(notices.due(ClientLimit::Identities, 999), Some(0));
+        assert_eq!(notices.due(ClientLimit::Frame, 999), None);
+        assert_eq!((notices.due(ClientLimit::Frame, 1000), notices.due(ClientLimit::Frame, 2500)), (Some(2), Some(0)));
     }
 }

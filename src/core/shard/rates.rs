@@ -8,7 +8,7 @@ use crate::acl;
 use crate::acl::identities::Identities;
 use crate::handoff::message::goes_up;
 use crate::tree::path::is_within;
-use falconer_wire::jute::Reader;
+use falconer_wire::jute::JuteReader;
 use falconer_wire::request::{Request, opcode};
 use std::fmt;
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ const BURST_NS: u64 = 100_000_000;
 
 /// The requests that a rule applies to.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Whose {
+pub enum RateScope {
     /// An address, or a network as in `10.0.0.0/8`.
     Address(String),
     /// A scheme and an id, as in an ACL.
@@ -28,30 +28,30 @@ pub enum Whose {
     Path(String),
 }
 
-impl fmt::Display for Whose {
+impl fmt::Display for RateScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Whose::Address(network) => write!(f, "address {network}"),
-            Whose::Identity(scheme, id) => {
+            RateScope::Address(network) => write!(f, "address {network}"),
+            RateScope::Identity(scheme, id) => {
                 write!(f, "identity {scheme}:{}", if scheme == "digest" { acl::redacted(id) } else { id.clone() })
             }
-            Whose::Path(path) => write!(f, "path {path}"),
+            RateScope::Path(path) => write!(f, "path {path}"),
         }
     }
 }
 
 /// One rule as configured. A rate of 0 is unlimited.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Rate {
-    pub whose: Whose,
+pub struct RateLimit {
+    pub whose: RateScope,
     pub requests_per_s: u64,
     pub writes_per_s: u64,
     /// Request bytes.
     pub bytes_per_s: u64,
 }
 
-struct Rule {
-    rate: Rate,
+struct RateLimitState {
+    rate: RateLimit,
     /// The times until which the request, write and byte rates are used up.
     used_up_ns: [AtomicU64; 3],
     waits: AtomicU64,
@@ -59,11 +59,13 @@ struct Rule {
 
 /// All rules of a server.
 #[derive(Default)]
-pub struct Rates(Vec<Rule>);
+pub struct RateLimiter(Vec<RateLimitState>);
 
-impl Rates {
-    pub fn new(rates: Vec<Rate>) -> Rates {
-        Rates(rates.into_iter().map(|rate| Rule { rate, used_up_ns: Default::default(), waits: AtomicU64::new(0) }).collect())
+impl RateLimiter {
+    pub fn new(rates: Vec<RateLimit>) -> RateLimiter {
+        RateLimiter(
+            rates.into_iter().map(|rate| RateLimitState { rate, used_up_ns: Default::default(), waits: AtomicU64::new(0) }).collect(),
+        )
     }
 
     pub fn is_empty(&self) -> bool {
@@ -71,14 +73,14 @@ impl Rates {
     }
 
     /// Charges a request to every matching rule, or returns the time in ms until which it must wait and the rule responsible.
-    pub fn take(&self, ids: &Identities, frame: &[u8], now_ms: u64) -> Result<(), (u64, &Rate)> {
+    pub fn take(&self, ids: &Identities, frame: &[u8], now_ms: u64) -> Result<(), (u64, &RateLimit)> {
         let Some(op) = frame.get(4..8).map(|op| i32::from_be_bytes(op.try_into().expect("four bytes"))) else { return Ok(()) };
         if matches!(op, opcode::PING | opcode::CLOSE_SESSION | opcode::AUTH | opcode::SASL) {
             return Ok(());
         }
         let now_ns = now_ms * 1_000_000;
         let amounts = [1, u64::from(goes_up(op) && op != opcode::SYNC), frame.len() as u64];
-        let about = |rule: &&Rule| rule.is_about(ids, op, &frame[8..]);
+        let about = |rule: &&RateLimitState| rule.applies_to(ids, op, &frame[8..]);
         for rule in self.0.iter().filter(about) {
             let used_up_ns = rule.costs(&amounts).map(|(used_up, _)| used_up.load(Relaxed)).max().unwrap_or(0);
             if used_up_ns > now_ns + BURST_NS {
@@ -95,12 +97,12 @@ impl Rates {
     }
 
     /// Returns how often each rule has delayed a request.
-    pub fn waits(&self) -> impl Iterator<Item = (&Rate, u64)> {
+    pub fn waits(&self) -> impl Iterator<Item = (&RateLimit, u64)> {
         self.0.iter().map(|rule| (&rule.rate, rule.waits.load(Relaxed)))
     }
 }
 
-impl Rule {
+impl RateLimitState {
     /// Returns the request's cost in ns for each limited rate.
     fn costs<'r>(&'r self, amounts: &'r [u64; 3]) -> impl Iterator<Item = (&'r AtomicU64, u64)> {
         let rates = [self.rate.requests_per_s, self.rate.writes_per_s, self.rate.bytes_per_s];
@@ -108,11 +110,11 @@ impl Rule {
         used.map(move |at| (&self.used_up_ns[at], amounts[at].saturating_mul(1_000_000_000) / rates[at]))
     }
 
-    fn is_about(&self, ids: &Identities, op: i32, body: &[u8]) -> bool {
+    fn applies_to(&self, ids: &Identities, op: i32, body: &[u8]) -> bool {
         match &self.rate.whose {
-            Whose::Address(network) => ids.address().is_some_and(|address: IpAddr| acl::ip_matches(address, network)),
-            Whose::Identity(scheme, id) => ids.contain(scheme, id),
-            Whose::Path(top) => names(op, body, top),
+            RateScope::Address(network) => ids.address().is_some_and(|address: IpAddr| acl::ip_matches(address, network)),
+            RateScope::Identity(scheme, id) => ids.contain(scheme, id),
+            RateScope::Path(top) => names(op, body, top),
         }
     }
 }
@@ -120,7 +122,7 @@ impl Rule {
 /// Returns whether a request names `top` or a node below it.
 fn names(op: i32, body: &[u8], top: &str) -> bool {
     if !matches!(op, opcode::MULTI | opcode::MULTI_READ) {
-        return Reader::new(body).utf8().is_ok_and(|path| is_within(path, top));
+        return JuteReader::new(body).utf8().is_ok_and(|path| is_within(path, top));
     }
     match Request::decode(op, body) {
         Ok(Request::Multi(ops) | Request::MultiRead(ops)) => ops.iter().any(|op| op.path().is_some_and(|path| is_within(path, top))),
@@ -131,7 +133,7 @@ fn names(op: i32, body: &[u8], top: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_wire::record::Id;
+    use falconer_wire::record::AuthId;
 
     fn frame(request: &Request<'_>) -> Vec<u8> {
         let mut frame = Vec::new();
@@ -140,12 +142,12 @@ mod tests {
     }
 
     fn somebody() -> Identities {
-        let id = |scheme: &str, id: &str| Id { scheme: scheme.into(), id: id.into() };
+        let id = |scheme: &str, id: &str| AuthId { scheme: scheme.into(), id: id.into() };
         Identities::new(vec![id("ip", "10.1.2.3"), id("digest", "bob:x")])
     }
 
     /// Returns how many such requests are admitted in one burst.
-    fn taken(rates: &Rates, request: &Request<'_>, now_ms: u64) -> usize {
+    fn taken(rates: &RateLimiter, request: &Request<'_>, now_ms: u64) -> usize {
         (0..1000).take_while(|_| rates.take(&somebody(), &frame(request), now_ms).is_ok()).count()
     }
 
@@ -153,16 +155,16 @@ mod tests {
     fn a_rate_holds_over_time_for_those_whom_it_is_about() {
         let read = Request::GetData { path: "/app/x".into(), watch: false };
         let write = Request::Delete { path: "/app/x".into(), version: -1 };
-        let rate = |whose| Rate { whose, requests_per_s: 0, writes_per_s: 100, bytes_per_s: 0 };
+        let rate = |whose| RateLimit { whose, requests_per_s: 0, writes_per_s: 100, bytes_per_s: 0 };
         for (whose, applies) in [
-            (Whose::Address("10.0.0.0/8".into()), true),
-            (Whose::Address("11.0.0.0/8".into()), false),
-            (Whose::Identity("digest".into(), "bob:x".into()), true),
-            (Whose::Identity("digest".into(), "eve:x".into()), false),
-            (Whose::Path("/app".into()), true),
-            (Whose::Path("/ap".into()), false),
+            (RateScope::Address("10.0.0.0/8".into()), true),
+            (RateScope::Address("11.0.0.0/8".into()), false),
+            (RateScope::Identity("digest".into(), "bob:x".into()), true),
+            (RateScope::Identity("digest".into(), "eve:x".into()), false),
+            (RateScope::Path("/app".into()), true),
+            (RateScope::Path("/ap".into()), false),
         ] {
-            let rates = Rates::new(vec![rate(whose)]);
+            let rates = RateLimiter::new(vec![rate(whose)]);
             assert_eq!(taken(&rates, &read, 0), 1000);
             assert_eq!(taken(&rates, &write, 0), if applies { 11 } else { 1000 });
             assert_eq!(taken(&rates, &write, 1000), if applies { 11 } else { 1000 }, "unused allowance does not accumulate");
@@ -172,7 +174,8 @@ mod tests {
 
     #[test]
     fn who_waits_is_told_until_when() {
-        let rates = Rates::new(vec![Rate { whose: Whose::Path("/".into()), requests_per_s: 10, writes_per_s: 0, bytes_per_s: 0 }]);
+        let rates =
+            RateLimiter::new(vec![RateLimit { whose: RateScope::Path("/".into()), requests_per_s: 10, writes_per_s: 0, bytes_per_s: 0 }]);
         let request = frame(&Request::Sync { path: "/a".into() });
         assert!(rates.take(&somebody(), &request, 0).is_ok() && rates.take(&somebody(), &request, 0).is_ok());
         let until_ms = rates.take(&somebody(), &request, 0).unwrap_err().0;

@@ -1,40 +1,40 @@
 //! Builds the responses that a shard produces itself: reads from its view, watch registrations, and errors that depend only on the request
 //! (malformed, unknown opcode). Follows ZooKeeper's FinalRequestProcessor, with one function per opcode.
 
-use super::bounds::Bounds;
+use super::bounds::ShardLimits;
 use super::extension_reads::kind_in_multi_read;
-use crate::acl::identities::{Identities, Verdicts};
+use crate::acl::identities::{AclResultCache, Identities};
 use crate::acl::root_acl;
 use crate::acl::{self, AuthConfig, perm};
 use crate::conn_id::ConnId;
 use crate::cost;
 use crate::extension;
-use crate::tree::{AclId, NodeRef, View, path};
+use crate::tree::{AclId, NodeRef, TreeView, path};
 use crate::watch::{WatchKind, WatcherType, Watches, watch_bytes};
 use falconer_wire::code::Code;
 use falconer_wire::jute;
 use falconer_wire::limits::{GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, SMALL_SHARE};
 use falconer_wire::record::{Acl, Stat, event, xid as xids};
-use falconer_wire::request::{DecodeError, Request, WatchList, opcode};
+use falconer_wire::request::{Request, RequestDecodeError, WatchList, opcode};
 use falconer_wire::response;
 use falconer_wire::zxid::Zxid;
 use std::cell::Cell;
 
 /// The context for serving a read.
-pub struct Reads<'a> {
-    pub state: &'a View,
+pub struct ReadContext<'a> {
+    pub state: &'a TreeView,
     pub watches: &'a mut Watches,
-    pub listed: &'a mut Listed,
+    pub listed: &'a mut ChildListCache,
     pub auth: &'a AuthConfig,
     /// A request that would exceed these watch limits is rejected with SYSTEMERROR.
-    pub bounds: &'a Bounds,
+    pub bounds: &'a ShardLimits,
     pub conn: ConnId,
     pub session: i64,
     pub ids: &'a Identities,
-    pub verdicts: Verdicts,
+    pub verdicts: AclResultCache,
     /// Work done, excluding the response bytes and long ACLs: see `work`.
     pub spent: Cell<u64>,
-    /// Lists and multiReads that cost more are abandoned: see [`After::TooLong`].
+    /// Lists and multiReads that cost more are abandoned: see [`AfterRead::TooLong`].
     pub work_max: u64,
     /// The client has read Keeper's feature nodes, which marks it as a ClickHouse Keeper client.
     pub of_keeper: bool,
@@ -44,71 +44,71 @@ pub struct Reads<'a> {
 
 /// Caches the last long child list, because all watchers of a changed node request the same list.
 #[derive(Default)]
-pub struct Listed {
+pub struct ChildListCache {
     path: String,
     /// The zxid of the last change to the children, which identifies the list.
     pzxid: i64,
     names: Vec<u8>,
 }
 
-impl Listed {
+impl ChildListCache {
     fn is(&self, path: &str, pzxid: i64) -> bool {
         !self.names.is_empty() && self.pzxid == pzxid && self.path == path
     }
 }
 
 /// Sizes worth caching. A shorter list is as fast to encode as to look up; a longer one would hold too much memory.
-const LISTED_BYTES: std::ops::Range<usize> = 1 << 10..1 << 20;
+const CACHED_LIST_BYTES: std::ops::Range<usize> = 1 << 10..1 << 20;
 
 /// The state of the connection after a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum After {
+pub enum AfterRead {
     Open,
     Close,
     /// Still open. The request was rejected by a watch limit.
-    TooManyWatches(TooMany),
+    TooManyWatches(WatchLimit),
     /// Still open, with no response yet, because the read costs more than `work_max`. The requested watch is set.
     TooLong,
 }
 
 /// An exceeded watch limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TooMany {
+pub struct WatchLimit {
     pub most: usize,
     pub what: &'static str,
 }
 
-pub(crate) type Answer = Result<(), Code>;
+pub(crate) type ReadResult = Result<(), Code>;
 
-/// Internal code that propagates [`After::TooLong`] up the call stack. It is never sent to a client.
+/// Internal code that propagates [`AfterRead::TooLong`] up the call stack. It is never sent to a client.
 const TOO_LONG: Code = Code::RUNTIME_INCONSISTENCY;
 
-impl Reads<'_> {
+impl ReadContext<'_> {
     /// Serves a request and appends its response to `out`, after any watch events that must precede it.
-    pub fn answer(&mut self, xid: i32, op: i32, body: &[u8], out: &mut Vec<u8>) -> After {
+    pub fn answer(&mut self, xid: i32, op: i32, body: &[u8], out: &mut Vec<u8>) -> AfterRead {
         let zxid = self.state.applied();
         let decode = if self.of_keeper { Request::decode_of_keeper } else { Request::decode };
         let request = match decode(op, body) {
             Ok(request) => request,
-            Err(DecodeError::Unimplemented) => {
+            Err(RequestDecodeError::Unimplemented) => {
                 // As in ZooKeeper, the response carries the placeholder for "no zxid".
                 response::reply(out, xid, Zxid::MAX, Code::UNIMPLEMENTED);
-                return After::Close;
+                return AfterRead::Close;
             }
-            Err(DecodeError::Malformed) => {
+            Err(RequestDecodeError::Malformed) => {
                 let mark = response::begin_reply(out, xid, zxid, Code::MARSHALLING_ERROR);
                 // ZooKeeper detects writes inside a multiRead only after it has begun the response.
                 if op == opcode::MULTI_READ && Request::decode(opcode::MULTI, body).is_ok() {
                     response::multi_end(out);
                 }
                 response::end_frame(out, mark);
-                return After::Open;
+                return AfterRead::Open;
             }
         };
         let xid = if op == opcode::PING { xids::PING } else { xid };
         if let Some(most) = self.too_many_watches(&request) {
             response::reply(out, xid, zxid, Code::SYSTEM_ERROR);
-            return After::TooManyWatches(most);
+            return AfterRead::TooManyWatches(most);
         }
         if let Request::SetWatches(set) | Request::SetWatches2(set) = &request {
             set.iter().for_each(|(list, path)| self.set_watch(list, &path, set.relative_zxid, out));
@@ -121,14 +121,14 @@ impl Reads<'_> {
                 if let (Some(path), (1, _)) = (request.path(), registers(&request)) {
                     self.watches.add(path, self.conn, WatchKind::Child);
                 }
-                return After::TooLong;
+                return AfterRead::TooLong;
             }
             Err(refused) => {
                 out.truncate(mark);
                 response::reply(out, xid, zxid, refused);
             }
         }
-        After::Open
+        AfterRead::Open
     }
 
     /// Returns the cost of the read, given the size of its response.
@@ -141,7 +141,7 @@ impl Reads<'_> {
     }
 
     /// Checks whether a read that has accumulated `bytes` may continue.
-    pub(crate) fn may_gather(&self, bytes: usize) -> Answer {
+    pub(crate) fn may_gather(&self, bytes: usize) -> ReadResult {
         match self.work(bytes) > self.work_max {
             true => Err(TOO_LONG),
             false if bytes > GATHERED_BYTES_MAX => Err(Code::BAD_ARGUMENTS),
@@ -151,14 +151,14 @@ impl Reads<'_> {
 
     /// Returns the limit that the request's watches could exceed; watches that already exist are counted again. When the shard's total is
     /// exceeded, each connection may still have a few.
-    pub fn too_many_watches(&self, request: &Request<'_>) -> Option<TooMany> {
+    pub fn too_many_watches(&self, request: &Request<'_>) -> Option<WatchLimit> {
         let (count, bytes) = registers(request);
         if count == 0 {
             return None;
         }
         let bounds = self.bounds;
         let (all_bytes, own_bytes) = (self.watches.bytes(), self.watches.bytes_of(self.conn));
-        let beyond = |have: usize, wanted: usize, most: usize, what| (have + wanted > most).then_some(TooMany { most, what });
+        let beyond = |have: usize, wanted: usize, most: usize, what| (have + wanted > most).then_some(WatchLimit { most, what });
         beyond(self.watches.watched_by(self.conn), count, bounds.watches_per_connection_max, "watches per connection")
             .or_else(|| beyond(own_bytes, bytes, bounds.watch_bytes_per_connection_max, "bytes of watches per connection"))
             .or_else(|| {
@@ -169,7 +169,7 @@ impl Reads<'_> {
             })
     }
 
-    fn body(&mut self, request: &Request<'_>, out: &mut Vec<u8>) -> Answer {
+    fn body(&mut self, request: &Request<'_>, out: &mut Vec<u8>) -> ReadResult {
         match request {
             Request::Ping | Request::SetWatches(_) | Request::SetWatches2(_) => Ok(()),
             Request::Exists { path, watch } => self.exists(path, *watch, out),
@@ -207,13 +207,13 @@ impl Reads<'_> {
         if self.may_read(node) { Ok(node) } else { Err(Code::NO_AUTH) }
     }
 
-    fn exists(&mut self, path: &str, watch: bool, out: &mut Vec<u8>) -> Answer {
+    fn exists(&mut self, path: &str, watch: bool, out: &mut Vec<u8>) -> ReadResult {
         if path.contains('\0') {
             return Err(Code::BAD_ARGUMENTS);
         }
         let found = match (self.readable(path), extension::virtual_node(path)) {
             (Err(Code::NO_NODE), Some(data)) => Ok(extension::virtual_stat(data)),
-            (found, _) => found.map(|node| self.shown(path, node).1),
+            (found, _) => found.map(|node| self.visible_data(path, node).1),
         };
         if watch && found != Err(Code::NO_AUTH) {
             self.watches.add(path, self.conn, WatchKind::Data);
@@ -222,12 +222,12 @@ impl Reads<'_> {
         Ok(())
     }
 
-    fn get_data(&mut self, path: &str, watch: bool, out: &mut Vec<u8>) -> Answer {
+    fn get_data(&mut self, path: &str, watch: bool, out: &mut Vec<u8>) -> ReadResult {
         let virtual_node = extension::virtual_node(path);
         self.of_keeper |= virtual_node.is_some();
         let (data, stat) = match (self.readable(path), virtual_node) {
             (Err(Code::NO_NODE), Some(data)) => (Some(data), extension::virtual_stat(data)),
-            (found, _) => found.map(|node| self.shown(path, node))?,
+            (found, _) => found.map(|node| self.visible_data(path, node))?,
         };
         jute::write_buffer(out, data);
         stat.encode(out);
@@ -239,7 +239,7 @@ impl Reads<'_> {
 
     /// Returns a node's data and Stat as clients see them. Until the ensemble has a logged membership, each server reports its configured
     /// one.
-    fn shown<'n>(&'n self, path: &str, node: NodeRef<'n>) -> (Option<&'n [u8]>, Stat) {
+    fn visible_data<'n>(&'n self, path: &str, node: NodeRef<'n>) -> (Option<&'n [u8]>, Stat) {
         if path != path::CONFIG || self.membership.is_empty() || self.state.members().is_some() {
             return (node.data(), node.stat());
         }
@@ -247,7 +247,7 @@ impl Reads<'_> {
         (Some(self.membership.as_bytes()), stat)
     }
 
-    pub(crate) fn get_children(&mut self, path: &str, watch: bool, with_stat: bool, out: &mut Vec<u8>) -> Answer {
+    pub(crate) fn get_children(&mut self, path: &str, watch: bool, with_stat: bool, out: &mut Vec<u8>) -> ReadResult {
         let node = self.readable(path)?;
         let (mark, stat) = (out.len(), node.stat());
         if self.listed.is(path, stat.pzxid) {
@@ -259,8 +259,8 @@ impl Reads<'_> {
                 jute::write_string(out, name);
                 self.may_gather(out.len() - mark)?;
             }
-            if LISTED_BYTES.contains(&(out.len() - mark)) {
-                *self.listed = Listed { path: path.into(), pzxid: stat.pzxid, names: out[mark..].to_vec() };
+            if CACHED_LIST_BYTES.contains(&(out.len() - mark)) {
+                *self.listed = ChildListCache { path: path.into(), pzxid: stat.pzxid, names: out[mark..].to_vec() };
             }
         }
         if with_stat {
@@ -272,7 +272,7 @@ impl Reads<'_> {
         Ok(())
     }
 
-    fn get_acl(&self, path: &str, out: &mut Vec<u8>) -> Answer {
+    fn get_acl(&self, path: &str, out: &mut Vec<u8>) -> ReadResult {
         let node = self.find(path).ok_or(Code::NO_NODE)?;
         let acl = self.state.acl(node.acl_id());
         if !self.permits(acl, perm::READ | perm::ADMIN) {
@@ -296,7 +296,7 @@ impl Reads<'_> {
 
     /// Serves a multiRead. Every operation gets its own result, and watch flags are ignored as in ZooKeeper. A result that would make the
     /// response too long becomes an error. Work that is discarded or not visible in the response has the same limit.
-    fn multi_read<'r>(&mut self, ops: impl Iterator<Item = Request<'r>>, out: &mut Vec<u8>) -> Answer {
+    fn multi_read<'r>(&mut self, ops: impl Iterator<Item = Request<'r>>, out: &mut Vec<u8>) -> ReadResult {
         let (mark, mut dropped_bytes) = (out.len(), 0);
         for (done, op) in (0..).zip(ops) {
             let start = out.len();
@@ -337,7 +337,7 @@ impl Reads<'_> {
         Ok(())
     }
 
-    fn get_ephemerals(&self, prefix: &str, out: &mut Vec<u8>) -> Answer {
+    fn get_ephemerals(&self, prefix: &str, out: &mut Vec<u8>) -> ReadResult {
         let mark = out.len();
         jute::write_i32(out, 0);
         let mut count = 0i32;
@@ -354,7 +354,7 @@ impl Reads<'_> {
         Ok(())
     }
 
-    fn get_all_children_number(&self, path: &str, out: &mut Vec<u8>) -> Answer {
+    fn get_all_children_number(&self, path: &str, out: &mut Vec<u8>) -> ReadResult {
         let node = self.readable(path)?;
         // ZooKeeper's table holds the root as "" and as "/". It counts neither for "/" (T47), and "/" for "".
         let number = match path {
@@ -366,7 +366,7 @@ impl Reads<'_> {
         Ok(())
     }
 
-    fn who_am_i(&self, out: &mut Vec<u8>) -> Answer {
+    fn who_am_i(&self, out: &mut Vec<u8>) -> ReadResult {
         self.spend(self.ids.list().len() as u64 * cost::NAME);
         jute::write_i32(out, self.ids.list().len() as i32);
         for id in self.ids.list() {
@@ -377,7 +377,7 @@ impl Reads<'_> {
         Ok(())
     }
 
-    fn add_watch(&mut self, path: &str, mode: i32, out: &mut Vec<u8>) -> Answer {
+    fn add_watch(&mut self, path: &str, mode: i32, out: &mut Vec<u8>) -> ReadResult {
         let kind = match mode {
             0 => WatchKind::Persistent,
             1 => WatchKind::PersistentRecursive,
@@ -389,12 +389,12 @@ impl Reads<'_> {
         Ok(())
     }
 
-    fn check_watches(&self, path: &str, kind: i32) -> Answer {
+    fn check_watches(&self, path: &str, kind: i32) -> ReadResult {
         let kind = WatcherType::from_wire(kind).ok_or(Code::MARSHALLING_ERROR)?;
         if self.watches.check(path, self.conn, kind) { Ok(()) } else { Err(Code::NO_WATCHER) }
     }
 
-    fn remove_watches(&mut self, path: &str, kind: i32) -> Answer {
+    fn remove_watches(&mut self, path: &str, kind: i32) -> ReadResult {
         let kind = WatcherType::from_wire(kind).ok_or(Code::MARSHALLING_ERROR)?;
         self.spend(cost::WATCH);
         if self.watches.remove(path, self.conn, kind) { Ok(()) } else { Err(Code::NO_WATCHER) }
@@ -448,26 +448,26 @@ pub(crate) fn registers(request: &Request<'_>) -> (usize, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::State;
-    use falconer_wire::jute::Reader;
+    use crate::tree::TreeState;
+    use falconer_wire::jute::JuteReader;
     use falconer_wire::response::ReplyHeader;
 
     #[test]
     fn a_full_shard_takes_no_more_watches() {
         let (state, mut watches, auth, ids) =
-            (State::new(false), Watches::new([0; 16]), AuthConfig::default(), Identities::new(Vec::new()));
-        let bounds = Bounds { watches_per_connection_max: 0, ..Bounds::default() };
+            (TreeState::new(false), Watches::new([0; 16]), AuthConfig::default(), Identities::new(Vec::new()));
+        let bounds = ShardLimits { watches_per_connection_max: 0, ..ShardLimits::default() };
         let (watches, conn) = (&mut watches, ConnId::new(0, 0));
-        let mut reads = Reads {
+        let mut reads = ReadContext {
             state: &state,
             watches,
-            listed: &mut Listed::default(),
+            listed: &mut ChildListCache::default(),
             auth: &auth,
             bounds: &bounds,
             conn,
             session: 1,
             ids: &ids,
-            verdicts: Verdicts::default(),
+            verdicts: AclResultCache::default(),
             spent: Cell::new(0),
             work_max: u64::MAX,
             of_keeper: false,
@@ -477,8 +477,8 @@ mod tests {
             let (mut body, mut out) = (Vec::new(), Vec::new());
             request.encode(&mut body);
             let after = reads.answer(1, request.opcode(), &body, &mut out);
-            assert_ne!(after, After::Close);
-            (ReplyHeader::decode(&mut Reader::new(&out[4..])).unwrap().err, matches!(after, After::TooManyWatches(_)))
+            assert_ne!(after, AfterRead::Close);
+            (ReplyHeader::decode(&mut JuteReader::new(&out[4..])).unwrap().err, matches!(after, AfterRead::TooManyWatches(_)))
         };
         assert_eq!(err(Request::GetData { path: "/".into(), watch: true }), (Code::SYSTEM_ERROR, true));
         assert_eq!(err(Request::AddWatch { path: "/".into(), mode: 0 }), (Code::SYSTEM_ERROR, true));

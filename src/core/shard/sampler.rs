@@ -10,8 +10,8 @@ use falconer_wire::operation::Operation;
 use std::net::IpAddr;
 
 /// Target number of samples per collection, and the number above which the sampling rate drops at once.
-const WANTED: usize = 512;
-const FULL: usize = 4 * WANTED;
+const TARGET_SAMPLES: usize = 512;
+const FULL: usize = 4 * TARGET_SAMPLES;
 /// Bounds of the sampling interval. The minimum is the cost of the cheapest request.
 const EVERY_MIN: u64 = REQUEST;
 const EVERY_MAX: u64 = 1 << 24;
@@ -20,7 +20,7 @@ const PATH_BYTES_MAX: usize = 128;
 
 /// A sampled request, which represents `weight` similar ones.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Sample {
+pub struct RequestSample {
     pub weight: f64,
     pub address: IpAddr,
     pub session: i64,
@@ -63,13 +63,13 @@ impl SlowRequest {
 
 /// The highest-ranked requests of one kind.
 #[derive(Debug, Default)]
-struct Slowest {
+struct SlowestRequests {
     requests: Vec<SlowRequest>,
     /// The lowest rank kept, once the list is full.
     floor: u64,
 }
 
-impl Slowest {
+impl SlowestRequests {
     fn add(&mut self, request: SlowRequest) {
         self.requests.push(request);
         if self.requests.len() > SLOWEST {
@@ -82,31 +82,41 @@ impl Slowest {
 
 /// The request sampler of one shard.
 #[derive(Debug)]
-pub struct Sampler {
+pub struct RequestSampler {
     /// The sampling interval, in work. A more expensive request is always sampled, with weight 1.
-    every: u64,
+    interval: u64,
     /// Work until the next sample.
     left: i64,
     random: u32,
-    samples: Vec<Sample>,
+    samples: Vec<RequestSample>,
     /// Number of samples at which the interval doubles.
     full: usize,
-    reads: Slowest,
-    writes: Slowest,
+    reads: SlowestRequests,
+    writes: SlowestRequests,
     /// A request below this cost is neither sampled for its cost alone nor an expensive read.
     cheap: u64,
     /// Some kept requests completed in the current loop iteration.
     is_open: bool,
 }
 
-impl Default for Sampler {
-    fn default() -> Sampler {
-        let (reads, writes) = (Slowest::default(), Slowest::default());
-        Sampler { every: EVERY_MIN, left: 0, random: 1, samples: Vec::new(), full: FULL, reads, writes, cheap: EVERY_MIN, is_open: false }
+impl Default for RequestSampler {
+    fn default() -> RequestSampler {
+        let (reads, writes) = (SlowestRequests::default(), SlowestRequests::default());
+        RequestSampler {
+            interval: EVERY_MIN,
+            left: 0,
+            random: 1,
+            samples: Vec::new(),
+            full: FULL,
+            reads,
+            writes,
+            cheap: EVERY_MIN,
+            is_open: false,
+        }
     }
 }
 
-impl Sampler {
+impl RequestSampler {
     /// Returns whether a request of this cost can be skipped. Call exactly once per request.
     #[inline]
     pub fn passes(&mut self, work: u64) -> bool {
@@ -116,42 +126,42 @@ impl Sampler {
 
     /// For a request that was not skipped, returns its weight if it is to be sampled.
     pub fn weigh(&mut self, work: u64) -> Option<f64> {
-        if work >= self.every {
+        if work >= self.interval {
             self.left += work as i64;
             return Some(1.0);
         }
-        (self.left <= 0).then(|| self.go_on(work))
+        (self.left <= 0).then(|| self.schedule_next_sample(work))
     }
 
-    fn go_on(&mut self, work: u64) -> f64 {
+    fn schedule_next_sample(&mut self, work: u64) -> f64 {
         // Randomize between 0.5 and 1.5 intervals, to avoid aliasing with periodic request patterns.
         self.random = self.random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        self.left += (self.every / 2 + u64::from(self.random >> 8) % self.every) as i64;
-        self.every as f64 / work as f64
+        self.left += (self.interval / 2 + u64::from(self.random >> 8) % self.interval) as i64;
+        self.interval as f64 / work as f64
     }
 
-    /// Stores the sample for which [`Sampler::weigh`] returned a weight.
-    pub fn take(&mut self, sample: Sample) {
+    /// Stores the sample for which [`RequestSampler::weigh`] returned a weight.
+    pub fn take(&mut self, sample: RequestSample) {
         self.samples.push(sample);
         if self.samples.len() >= self.full {
-            self.every = (2 * self.every).min(EVERY_MAX);
-            self.full += WANTED;
-            self.compare();
+            self.interval = (2 * self.interval).min(EVERY_MAX);
+            self.full += TARGET_SAMPLES;
+            self.update_threshold();
         }
     }
 
     /// Returns whether a read of this cost is among the most expensive so far.
     pub fn is_dear(&self, work: u64) -> bool {
-        work >= self.dear()
+        work >= self.expensive_threshold()
     }
 
-    fn dear(&self) -> u64 {
+    fn expensive_threshold(&self) -> u64 {
         (self.reads.floor + 1) * 1000
     }
 
     /// Recomputes `cheap` after either of its bounds has changed.
-    fn compare(&mut self) {
-        self.cheap = self.every.min(self.dear());
+    fn update_threshold(&mut self) {
+        self.cheap = self.interval.min(self.expensive_threshold());
     }
 
     /// Returns whether a write with this latency is among the slowest so far.
@@ -164,10 +174,10 @@ impl Sampler {
     pub fn keep(&mut self, request: SlowRequest) {
         self.is_open = true;
         if request.operation.is_write() { &mut self.writes } else { &mut self.reads }.add(request);
-        self.compare();
+        self.update_threshold();
     }
 
-    /// Returns whether [`Sampler::sent`] has anything to record.
+    /// Returns whether [`RequestSampler::sent`] has anything to record.
     pub fn is_open(&self) -> bool {
         self.is_open
     }
@@ -181,21 +191,21 @@ impl Sampler {
     }
 
     /// Takes everything recorded since the last call, except slow requests of the current iteration.
-    pub fn drain(&mut self) -> (Vec<Sample>, Vec<SlowRequest>) {
-        self.every = (self.distance(self.distance(f64::MAX)) as u64).clamp(EVERY_MIN, EVERY_MAX);
+    pub fn drain(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
+        self.interval = (self.target_interval(self.target_interval(f64::MAX)) as u64).clamp(EVERY_MIN, EVERY_MAX);
         self.full = FULL;
-        self.left = self.left.min(self.every as i64);
+        self.left = self.left.min(self.interval as i64);
         let kept = [&mut self.reads, &mut self.writes].map(|slowest| std::mem::take(slowest).requests);
         let (done, open): (Vec<_>, Vec<_>) = kept.into_iter().flatten().partition(|request| request.left_us > 0);
         open.into_iter().for_each(|request| self.keep(request));
-        self.compare();
+        self.update_threshold();
         (std::mem::take(&mut self.samples), done)
     }
 
     /// Returns the interval that would have produced the target number of samples, with each request's cost capped at `most` so that a few
     /// expensive requests do not hide the others.
-    fn distance(&self, most: f64) -> f64 {
-        self.samples.iter().map(|sample| sample.weight * (sample.work as f64).min(most)).sum::<f64>() / WANTED as f64
+    fn target_interval(&self, most: f64) -> f64 {
+        self.samples.iter().map(|sample| sample.weight * (sample.work as f64).min(most)).sum::<f64>() / TARGET_SAMPLES as f64
     }
 }
 
@@ -223,20 +233,29 @@ mod tests {
 
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-    fn ask(sampler: &mut Sampler, requests: u32, work: u64) {
+    fn ask(sampler: &mut RequestSampler, requests: u32, work: u64) {
         for _ in 0..requests {
             if !sampler.passes(work)
                 && let Some(weight) = sampler.weigh(work)
             {
                 let (address, identity, path) = (HERE, String::new(), String::new());
-                sampler.take(Sample { weight, address, session: 7, identity, operation: Operation::GetData, path, bytes: 100, work });
+                sampler.take(RequestSample {
+                    weight,
+                    address,
+                    session: 7,
+                    identity,
+                    operation: Operation::GetData,
+                    path,
+                    bytes: 100,
+                    work,
+                });
             }
         }
     }
 
     #[test]
     fn samples_stand_for_all_and_stay_few() {
-        let mut sampler = Sampler::default();
+        let mut sampler = RequestSampler::default();
         ask(&mut sampler, 100, 400);
         let (few, _) = sampler.drain();
         assert!(few.len() == 100 && few.iter().all(|sample| sample.weight == 1.0), "sampling is exact under light load");
@@ -250,7 +269,7 @@ mod tests {
             assert!(dear.len() == 2 && dear.iter().all(|sample| sample.weight == 1.0), "{dear:?}");
             let all: f64 = cheap.iter().map(|sample| sample.weight).sum();
             assert!((150_000.0..250_000.0).contains(&all), "{all}");
-            assert!(round == 0 || (WANTED / 2..WANTED * 2).contains(&cheap.len()), "{}", cheap.len());
+            assert!(round == 0 || (TARGET_SAMPLES / 2..TARGET_SAMPLES * 2).contains(&cheap.len()), "{}", cheap.len());
         }
     }
 
@@ -273,7 +292,7 @@ mod tests {
 
     #[test]
     fn the_slowest_writes_and_the_dearest_reads_are_kept_until_their_turn_ends() {
-        let mut sampler = Sampler::default();
+        let mut sampler = RequestSampler::default();
         for us in (1..=100).map(|us| us * 37 % 101) {
             if sampler.is_slow(1000 * us) {
                 sampler.keep(slow(Operation::Create, 50 + 1000 * us, 0));

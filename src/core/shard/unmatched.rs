@@ -3,12 +3,12 @@
 //! The view advances regardless. The events are numbered at once and added to the backlog in later iterations, so a watch set in the
 //! meantime receives none of them. A connection that they may affect does not continue until they are matched.
 
-use super::Replica;
-use super::conn::Conn;
+use super::Shard;
+use super::conn::ClientConn;
 use crate::cost;
-use crate::handoff::committed::Committed;
+use crate::handoff::committed::CommittedBatch;
 use crate::tree::path;
-use crate::watch::Interest;
+use crate::watch::WatchScope;
 use falconer_wire::zxid::Zxid;
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,40 +16,40 @@ use std::sync::Arc;
 /// One event for the node and one for its parent.
 pub(super) const EVENTS_PER_CHANGE: u64 = 2;
 /// A connection with more watch data than this (a few hundred watches) waits without its watches being checked.
-const LOOKED_AT_BYTES_MAX: usize = 32 << 10;
+const CHECKED_WATCH_BYTES_MAX: usize = 32 << 10;
 
 /// A range of the changes of one transaction.
-pub(super) struct Changes {
+pub(super) struct ChangeRange {
     pub zxid: Zxid,
     /// Index of the transaction in its batch.
     pub step: usize,
     pub range: Range<usize>,
 }
 
-pub(super) struct Unmatched {
-    committed: Arc<Committed>,
-    changes: Changes,
+pub(super) struct UnmatchedChanges {
+    committed: Arc<CommittedBatch>,
+    changes: ChangeRange,
     first_event: u64,
 }
 
-impl Replica {
+impl Shard {
     /// Fires the watches for transaction `step`, now or later. Returns the approximate number of events fired now.
-    pub(super) fn fire(&mut self, committed: &Arc<Committed>, step: usize) -> usize {
+    pub(super) fn fire(&mut self, committed: &Arc<CommittedBatch>, step: usize) -> usize {
         let (zxid, count) = (self.applied, committed.step(step).changes.len());
         // Match twice as many as are added, so that the queue shrinks under any write load.
         self.match_changes(2 * count);
         // Enough for an ordinary multi, whose events raise the cost of its client's next write.
-        let most = if self.delivery.unmatched.is_empty() { 1 + 5 * self.changes_per_turn() } else { 0 };
-        let told = self.announce_changes(committed, Changes { zxid, step, range: 0..count.min(most) }, None);
+        let most = if self.delivery.unmatched.is_empty() { 1 + 5 * self.changes_per_iteration() } else { 0 };
+        let told = self.notify_changes(committed, ChangeRange { zxid, step, range: 0..count.min(most) }, None);
         if count > most {
             let first_event = self.watches.number_events((count - most) as u64 * EVENTS_PER_CHANGE);
-            let changes = Changes { zxid, step, range: most..count };
-            self.delivery.unmatched.push_back(Unmatched { committed: committed.clone(), changes, first_event });
+            let changes = ChangeRange { zxid, step, range: most..count };
+            self.delivery.unmatched.push_back(UnmatchedChanges { committed: committed.clone(), changes, first_event });
         }
         told
     }
 
-    pub(super) fn changes_per_turn(&self) -> usize {
+    pub(super) fn changes_per_iteration(&self) -> usize {
         (self.config.event_work_max / cost::WATCH) as usize
     }
 
@@ -59,7 +59,7 @@ impl Replica {
             && let Some(mut next) = self.delivery.unmatched.pop_front()
         {
             let (from, count) = (next.changes.range.start, next.changes.range.len().min(most));
-            self.announce_changes(&next.committed, Changes { range: from..from + count, ..next.changes }, Some(next.first_event));
+            self.notify_changes(&next.committed, ChangeRange { range: from..from + count, ..next.changes }, Some(next.first_event));
             most -= count;
             next.changes.range.start += count;
             next.first_event += count as u64 * EVENTS_PER_CHANGE;
@@ -71,25 +71,25 @@ impl Replica {
 
     /// Returns whether the connection must wait until all changes are matched. It need not if the tree shows that nothing it watches has
     /// changed.
-    pub(super) fn awaits_matching(&mut self, conn: &mut Conn) -> bool {
+    pub(super) fn awaits_matching(&mut self, conn: &mut ClientConn) -> bool {
         if self.delivery.unmatched.is_empty() || !self.watches.is_behind(conn.id) {
             return false;
         }
         let price = self.watches.watched_by(conn.id) as u64 * cost::CHILD;
-        if self.watches.bytes_of(conn.id) > LOOKED_AT_BYTES_MAX || !self.has_time(conn, price) {
+        if self.watches.bytes_of(conn.id) > CHECKED_WATCH_BYTES_MAX || !self.has_time(conn, price) {
             return true;
         }
         self.charge(conn, price);
         !self.watches.owes_on_fewer(conn.id, 1) || self.watches.interests(conn.id).any(|(path, interest)| self.may_concern(path, interest))
     }
 
-    fn may_concern(&self, path: &str, interest: Interest) -> bool {
+    fn may_concern(&self, path: &str, interest: WatchScope) -> bool {
         let (Some(first), Some(last)) = (self.delivery.unmatched.front(), self.delivery.unmatched.back()) else { return false };
         let (since, view) = (first.changes.zxid, last.committed.view());
         match (interest, view.find(path)) {
-            (Interest::Subtree, _) => true,
-            (Interest::Node, Some(node)) => node.mzxid() >= since,
-            (Interest::NodeAndChildren, Some(node)) => node.mzxid().max(node.pzxid()) >= since,
+            (WatchScope::Subtree, _) => true,
+            (WatchScope::Node, Some(node)) => node.mzxid() >= since,
+            (WatchScope::NodeAndChildren, Some(node)) => node.mzxid().max(node.pzxid()) >= since,
             (_, None) => path::parent(path).and_then(|parent| view.find(parent)).is_none_or(|parent| parent.pzxid() >= since),
         }
     }

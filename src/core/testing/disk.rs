@@ -2,7 +2,7 @@
 //! top. A power cut keeps any subset of the volatile operations, torn at 512 bytes, with garbage in sectors that were being written. Faults
 //! hit the n-th operation. Deterministic for a given seed.
 
-use super::random::Dice;
+use super::random::SimRng;
 use crate::log::disk::{Disk, Errno};
 use falconer_wire::limits::BLOCK_BYTES;
 use std::cell::RefCell;
@@ -13,7 +13,7 @@ const SECTOR: usize = 512;
 
 /// A fault injected into one disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fault {
+pub enum DiskFault {
     /// The power goes during the operation: it may have happened in part, and nothing works until [`SimDisk::power_on`].
     PowerCut,
     /// The process dies during the operation, which happens. Nothing works until [`SimDisk::restart`]; the next process
@@ -30,7 +30,7 @@ pub enum Fault {
 pub const POWER_OFF: Errno = Errno(5);
 
 #[derive(Clone)]
-enum Volatile {
+enum VolatileOp {
     Write { offset: u64, bytes: Vec<u8> },
     Length(u64),
 }
@@ -40,16 +40,16 @@ struct Inode {
     durable: Vec<u8>,
     /// The contents visible to reads.
     current: Vec<u8>,
-    volatile: Vec<Volatile>,
+    volatile: Vec<VolatileOp>,
     /// By block: the operation that wrote it last.
     written: Vec<u64>,
 }
 
 impl Inode {
-    fn apply(bytes: &mut Vec<u8>, op: &Volatile) {
+    fn apply(bytes: &mut Vec<u8>, op: &VolatileOp) {
         match op {
-            Volatile::Length(len) => bytes.resize(*len as usize, 0),
-            Volatile::Write { offset, bytes: new } => {
+            VolatileOp::Length(len) => bytes.resize(*len as usize, 0),
+            VolatileOp::Write { offset, bytes: new } => {
                 let (start, end) = (*offset as usize, *offset as usize + new.len());
                 if bytes.len() < end {
                     bytes.resize(end, 0);
@@ -65,7 +65,7 @@ impl Inode {
         self.written[blocks].fill(op);
     }
 
-    fn push(&mut self, op: Volatile) {
+    fn push(&mut self, op: VolatileOp) {
         Inode::apply(&mut self.current, &op);
         self.volatile.push(op);
     }
@@ -78,30 +78,30 @@ enum NameOp {
 }
 
 #[derive(Clone)]
-struct Inner {
+struct SimDiskState {
     inodes: Vec<Inode>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
     volatile_names: Vec<NameOp>,
     ops: u64,
-    fault: Option<(u64, Fault)>,
+    fault: Option<(u64, DiskFault)>,
     off: bool,
     full: bool,
     /// Reads until one fails.
     read_fails_in: Option<u64>,
-    dice: Dice,
+    dice: SimRng,
 }
 
 /// One server's disk. Handles are numbers, so that a test may keep them across a power cut only by mistake.
-pub struct SimDisk(RefCell<Inner>);
+pub struct SimDisk(RefCell<SimDiskState>);
 
 /// An open file of a [`SimDisk`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SimFile(usize);
 
-impl Inner {
+impl SimDiskState {
     /// Counts a mutating operation and returns the fault that hits it, if any.
-    fn strike(&mut self, allocates: bool) -> Result<Option<Fault>, Errno> {
+    fn strike(&mut self, allocates: bool) -> Result<Option<DiskFault>, Errno> {
         if self.off {
             return Err(POWER_OFF);
         }
@@ -109,9 +109,9 @@ impl Inner {
         if let Some((at, fault)) = self.fault
             && at == self.ops
         {
-            self.off = matches!(fault, Fault::PowerCut | Fault::Kill);
-            self.full |= fault == Fault::Full;
-            if fault != Fault::Full {
+            self.off = matches!(fault, DiskFault::PowerCut | DiskFault::Kill);
+            self.full |= fault == DiskFault::Full;
+            if fault != DiskFault::Full {
                 return Ok(Some(fault));
             }
         }
@@ -132,7 +132,7 @@ impl Inner {
         let mut names = std::mem::take(&mut self.durable_names);
         for op in ops {
             if self.dice.roll().is_multiple_of(2) {
-                Inner::apply_name(&mut names, &op);
+                SimDiskState::apply_name(&mut names, &op);
             }
         }
         self.names = names.clone();
@@ -146,8 +146,8 @@ impl Inner {
         for op in volatile {
             match (self.dice.roll() % 3, &op) {
                 (0, _) => {}
-                (1, _) | (_, Volatile::Length(_)) => Inode::apply(&mut bytes, &op),
-                (_, Volatile::Write { offset, bytes: new }) => self.tear(&mut bytes, *offset, new),
+                (1, _) | (_, VolatileOp::Length(_)) => Inode::apply(&mut bytes, &op),
+                (_, VolatileOp::Write { offset, bytes: new }) => self.tear(&mut bytes, *offset, new),
             }
         }
         self.inodes[inode].current = bytes.clone();
@@ -164,7 +164,7 @@ impl Inner {
                 _ => None,
             };
             if let Some(kept) = kept {
-                Inode::apply(bytes, &Volatile::Write { offset: at as u64, bytes: kept });
+                Inode::apply(bytes, &VolatileOp::Write { offset: at as u64, bytes: kept });
             }
             at += sector.len();
         }
@@ -178,14 +178,14 @@ impl Inner {
     }
 
     fn push_name(&mut self, op: NameOp) {
-        Inner::apply_name(&mut self.names, &op);
+        SimDiskState::apply_name(&mut self.names, &op);
         self.volatile_names.push(op);
     }
 }
 
 impl SimDisk {
     pub fn new(seed: u64) -> SimDisk {
-        SimDisk(RefCell::new(Inner {
+        SimDisk(RefCell::new(SimDiskState {
             inodes: Vec::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
@@ -195,7 +195,7 @@ impl SimDisk {
             off: false,
             full: false,
             read_fails_in: None,
-            dice: Dice::new(seed),
+            dice: SimRng::new(seed),
         }))
     }
 
@@ -210,7 +210,7 @@ impl SimDisk {
     }
 
     /// `fault` strikes the operation that makes [`SimDisk::ops`] equal `at`. One fault at a time.
-    pub fn strike(&self, at: u64, fault: Fault) {
+    pub fn strike(&self, at: u64, fault: DiskFault) {
         self.0.borrow_mut().fault = Some((at, fault));
     }
 
@@ -224,7 +224,7 @@ impl SimDisk {
         self.0.borrow_mut().read_fails_in.take().is_some()
     }
 
-    /// Recovers from [`Fault::Kill`].
+    /// Recovers from [`DiskFault::Kill`].
     pub fn restart(&self) {
         let mut inner = self.0.borrow_mut();
         inner.fault = None;
@@ -244,7 +244,7 @@ impl SimDisk {
         for inode in 0..inner.inodes.len() {
             let mut ops = std::mem::take(&mut inner.inodes[inode].volatile);
             for op in &mut ops {
-                if let Volatile::Write { bytes, .. } = op {
+                if let VolatileOp::Write { bytes, .. } = op {
                     bytes.fill_with(|| inner.dice.roll() as u8);
                 }
                 Inode::apply(&mut inner.inodes[inode].durable, op);
@@ -258,7 +258,7 @@ impl SimDisk {
         self.0.borrow_mut().full = full;
     }
 
-    /// Recovers from [`Fault::Full`].
+    /// Recovers from [`DiskFault::Full`].
     pub fn free_space(&self) {
         let mut inner = self.0.borrow_mut();
         inner.full = false;
@@ -332,7 +332,7 @@ impl Disk for SimDisk {
     fn create(&self, name: &str) -> Result<SimFile, Errno> {
         let mut inner = self.0.borrow_mut();
         let fault = inner.strike(true)?;
-        if !matches!(fault, Some(Fault::Error(_))) {
+        if !matches!(fault, Some(DiskFault::Error(_))) {
             inner.inodes.push(Inode::default());
             let inode = inner.inodes.len() - 1;
             if inner.names.contains_key(name) {
@@ -353,8 +353,8 @@ impl Disk for SimDisk {
     fn allocate(&self, file: &SimFile, bytes: u64) -> Result<(), Errno> {
         let mut inner = self.0.borrow_mut();
         let fault = inner.strike(true)?;
-        if !matches!(fault, Some(Fault::Error(_))) {
-            inner.inodes[file.0].push(Volatile::Length(bytes));
+        if !matches!(fault, Some(DiskFault::Error(_))) {
+            inner.inodes[file.0].push(VolatileOp::Length(bytes));
         }
         outcome(fault)
     }
@@ -375,12 +375,12 @@ impl Disk for SimDisk {
         let grows = offset + buf.len() as u64 > inner.inodes[file.0].current.len() as u64;
         let fault = inner.strike(grows)?;
         let done = match fault {
-            Some(Fault::Error(_)) => inner.dice.roll() as usize % (buf.len() + 1),
+            Some(DiskFault::Error(_)) => inner.dice.roll() as usize % (buf.len() + 1),
             _ => buf.len(),
         };
         let ops = inner.ops;
         inner.inodes[file.0].stamp(offset, done, ops);
-        inner.inodes[file.0].push(Volatile::Write { offset, bytes: buf[..done].to_vec() });
+        inner.inodes[file.0].push(VolatileOp::Write { offset, bytes: buf[..done].to_vec() });
         outcome(fault)
     }
 
@@ -389,13 +389,13 @@ impl Disk for SimDisk {
         let fault = inner.strike(false)?;
         let inode = &mut inner.inodes[file.0];
         match fault {
-            None | Some(Fault::Full | Fault::Kill) => {
+            None | Some(DiskFault::Full | DiskFault::Kill) => {
                 for op in inode.volatile.drain(..) {
                     Inode::apply(&mut inode.durable, &op);
                 }
             }
-            Some(Fault::Error(_)) => inode.volatile.clear(),
-            Some(Fault::PowerCut) => {}
+            Some(DiskFault::Error(_)) => inode.volatile.clear(),
+            Some(DiskFault::PowerCut) => {}
         }
         outcome(fault)
     }
@@ -422,7 +422,7 @@ impl Disk for SimDisk {
     fn remove(&self, name: &str) -> Result<(), Errno> {
         let mut inner = self.0.borrow_mut();
         let fault = inner.strike(false)?;
-        if inner.names.contains_key(name) && !matches!(fault, Some(Fault::Error(_))) {
+        if inner.names.contains_key(name) && !matches!(fault, Some(DiskFault::Error(_))) {
             inner.push_name(NameOp::Unlink(name.to_string()));
         }
         outcome(fault)
@@ -437,11 +437,11 @@ impl Disk for SimDisk {
     }
 }
 
-fn outcome(fault: Option<Fault>) -> Result<(), Errno> {
+fn outcome(fault: Option<DiskFault>) -> Result<(), Errno> {
     match fault {
-        None | Some(Fault::Full) => Ok(()),
-        Some(Fault::PowerCut | Fault::Kill) => Err(POWER_OFF),
-        Some(Fault::Error(errno)) => Err(errno),
+        None | Some(DiskFault::Full) => Ok(()),
+        Some(DiskFault::PowerCut | DiskFault::Kill) => Err(POWER_OFF),
+        Some(DiskFault::Error(errno)) => Err(errno),
     }
 }
 
@@ -488,7 +488,7 @@ mod tests {
         let file = disk.create("a").unwrap();
         disk.sync_names().unwrap();
         disk.write_at(&file, 0, &[1; 512]).unwrap();
-        disk.strike(disk.ops() + 1, Fault::Error(Errno::EIO));
+        disk.strike(disk.ops() + 1, DiskFault::Error(Errno::EIO));
         assert_eq!(disk.sync(&file), Err(Errno::EIO));
         assert_eq!(disk.sync(&file), Ok(()));
         assert_eq!(disk.contents("a"), [1; 512]);
@@ -499,7 +499,7 @@ mod tests {
     #[test]
     fn nothing_works_without_power() {
         let disk = SimDisk::new(1);
-        disk.strike(1, Fault::PowerCut);
+        disk.strike(1, DiskFault::PowerCut);
         assert!(disk.create("a").is_err());
         assert_eq!(disk.list(), Err(POWER_OFF));
         disk.power_on(1);

@@ -3,13 +3,13 @@
 
 use super::power;
 use crate::log::disk::{Disk, Errno};
-use crate::log::recovery::{Format, Recovered, RecoveryError};
+use crate::log::recovery::{FormatOptions, RecoveredLog, RecoveryError};
 use crate::log::segment::file_name;
 use crate::log::snapshot::SnapshotFile;
-use crate::log::{Effect, Failure, Job, Journal, LogConfig};
-use crate::testing::random::Dice;
+use crate::log::{DiskFailure, Journal, JournalEffect, LogConfig, LogJob};
+use crate::testing::random::SimRng;
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{Batch, BatchBuilder, Position};
+use falconer_wire::batch::{Batch, BatchBuilder, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::txn::{Change, Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
@@ -18,8 +18,15 @@ use std::iter::successors;
 pub const CLUSTER: u128 = 0xc1;
 pub const SEGMENT_BYTES: u64 = 16 * BLOCK_BYTES as u64;
 
-pub const FORMAT: Format =
-    Format { cluster: CLUSTER, server: 1, incarnation: 77, segment_bytes: SEGMENT_BYTES, member: true, after_damage: false, founds: false };
+pub const FORMAT: FormatOptions = FormatOptions {
+    cluster: CLUSTER,
+    server: 1,
+    incarnation: 77,
+    segment_bytes: SEGMENT_BYTES,
+    member: true,
+    after_damage: false,
+    founds: false,
+};
 
 pub const CONFIG: LogConfig = LogConfig {
     slots: 3,
@@ -36,29 +43,29 @@ pub const CONFIG: LogConfig = LogConfig {
 
 /// The position and bytes of every batch appended so far.
 #[derive(Clone, Default)]
-pub struct Model {
-    pub history: Vec<(Position, Vec<u8>)>,
+pub struct LogModel {
+    pub history: Vec<(LogPosition, Vec<u8>)>,
     /// Number of batches reported as durable.
     pub acked: usize,
     pub formatted: bool,
 }
 
-impl Model {
-    pub fn tail(&self) -> Position {
-        self.history.last().map_or(Position::default(), |b| b.0)
+impl LogModel {
+    pub fn tail(&self) -> LogPosition {
+        self.history.last().map_or(LogPosition::default(), |b| b.0)
     }
 
     /// Returns the number of batches up to and including `position`.
-    pub fn count_to(&self, position: Position) -> usize {
-        if position == Position::default() {
+    pub fn count_to(&self, position: LogPosition) -> usize {
+        if position == LogPosition::default() {
             return 0;
         }
         1 + self.history.iter().position(|b| b.0 == position).expect("a position of the history")
     }
 
     /// Loads the history and asserts that it has every acknowledged batch and only appended ones. Returns the number of batches.
-    pub fn check<D: Disk>(&self, disk: &D, found: &Recovered) -> usize {
-        let start = found.snapshot.map_or(Position::default(), |s| s.position);
+    pub fn check<D: Disk>(&self, disk: &D, found: &RecoveredLog) -> usize {
+        let start = found.snapshot.map_or(LogPosition::default(), |s| s.position);
         let mut chunks = Vec::new();
         found.load_snapshot(disk, |chunk| chunks.extend_from_slice(chunk), |_, _| ()).unwrap();
         assert_eq!(chunks, if found.snapshot.is_some() { snapshot_of(start) } else { Vec::new() });
@@ -76,7 +83,7 @@ impl Model {
     }
 
     /// Checks the recovered history and drops the unacknowledged batches that did not survive.
-    pub fn restart<D: Disk>(&mut self, disk: &D, found: &Recovered) {
+    pub fn restart<D: Disk>(&mut self, disk: &D, found: &RecoveredLog) {
         let count = self.check(disk, found);
         self.history.truncate(count);
         self.acked = count;
@@ -84,23 +91,23 @@ impl Model {
 }
 
 /// Returns stand-in snapshot contents that identify the position.
-pub fn snapshot_of(position: Position) -> Vec<u8> {
+pub fn snapshot_of(position: LogPosition) -> Vec<u8> {
     let mut bytes = position.chain.to_le_bytes().to_vec();
     bytes.resize(100 + (position.zxid.0 % 3000) as usize, position.zxid.0 as u8);
     bytes
 }
 
-pub fn batch_of(after: Position, first_zxid: Zxid, sizes: &[usize]) -> Batch {
+pub fn batch_of(after: LogPosition, first_zxid: Zxid, sizes: &[usize]) -> Batch {
     batch_with(after, first_zxid, sizes, Zxid::ZERO)
 }
 
 /// Builds a batch with the commit watermark `committed`.
-pub fn batch_with(after: Position, first_zxid: Zxid, sizes: &[usize], committed: Zxid) -> Batch {
+pub fn batch_with(after: LogPosition, first_zxid: Zxid, sizes: &[usize], committed: Zxid) -> Batch {
     batch_in(CLUSTER, after, first_zxid, sizes, committed)
 }
 
 /// Builds a batch for the given cluster.
-pub fn batch_in(cluster: u128, after: Position, first_zxid: Zxid, sizes: &[usize], committed: Zxid) -> Batch {
+pub fn batch_in(cluster: u128, after: LogPosition, first_zxid: Zxid, sizes: &[usize], committed: Zxid) -> Batch {
     let mut builder = BatchBuilder::default();
     for (zxid, size) in successors(Some(first_zxid), |zxid| Some(zxid.next())).zip(sizes) {
         let data = vec![zxid.0 as u8; *size];
@@ -112,32 +119,32 @@ pub fn batch_in(cluster: u128, after: Position, first_zxid: Zxid, sizes: &[usize
 }
 
 /// Opens the directory as a server does, formatting it first if necessary.
-pub fn start<D: Disk>(disk: &D, model: &mut Model) -> Result<Recovered, RecoveryError> {
+pub fn start<D: Disk>(disk: &D, model: &mut LogModel) -> Result<RecoveredLog, RecoveryError> {
     power::open(disk, &FORMAT, &mut model.formatted)
 }
 
 /// A running server.
-pub struct Server<'d, D: Disk> {
+pub struct LogTestServer<'d, D: Disk> {
     pub disk: &'d D,
     pub journal: Journal,
     pub now_ms: u64,
-    jobs: Vec<Job>,
-    dice: Dice,
-    snapshot: Option<Position>,
+    jobs: Vec<LogJob>,
+    rng: SimRng,
+    snapshot: Option<LogPosition>,
 }
 
-impl<'d, D: Disk> Server<'d, D> {
-    pub fn new(disk: &'d D, found: &Recovered, seed: u64) -> Server<'d, D> {
+impl<'d, D: Disk> LogTestServer<'d, D> {
+    pub fn new(disk: &'d D, found: &RecoveredLog, seed: u64) -> LogTestServer<'d, D> {
         let journal = Journal::new(found, CONFIG, u128::from(seed));
-        Server { disk, journal, now_ms: 1000, jobs: Vec::new(), dice: Dice::new(seed), snapshot: None }
+        LogTestServer { disk, journal, now_ms: 1000, jobs: Vec::new(), rng: SimRng::new(seed), snapshot: None }
     }
 
     /// Starts a server and runs `steps` random steps. Returns an error if the process would exit.
-    pub fn run(disk: &'d D, model: &mut Model, seed: u64, steps: u32) -> Result<Server<'d, D>, Failure> {
-        let failed = |error: RecoveryError| Failure { file: format!("start: {error}"), offset: 0, errno: Errno::EIO };
+    pub fn run(disk: &'d D, model: &mut LogModel, seed: u64, steps: u32) -> Result<LogTestServer<'d, D>, DiskFailure> {
+        let failed = |error: RecoveryError| DiskFailure { file: format!("start: {error}"), offset: 0, errno: Errno::EIO };
         let found = start(disk, model).map_err(failed)?;
         model.restart(disk, &found);
-        let mut server = Server::new(disk, &found, seed);
+        let mut server = LogTestServer::new(disk, &found, seed);
         server.new_epoch(model)?;
         for _ in 0..steps {
             server.step(model)?;
@@ -146,13 +153,13 @@ impl<'d, D: Disk> Server<'d, D> {
     }
 
     /// Appends the first record of a new epoch, as every startup does.
-    fn new_epoch(&mut self, model: &mut Model) -> Result<(), Failure> {
+    fn new_epoch(&mut self, model: &mut LogModel) -> Result<(), DiskFailure> {
         let zxid = Zxid::begin(model.tail().zxid.epoch() + 1);
         self.append(model, batch_of(model.tail(), zxid, &[0]))
     }
 
-    fn step(&mut self, model: &mut Model) -> Result<(), Failure> {
-        match self.dice.below(16) {
+    fn step(&mut self, model: &mut LogModel) -> Result<(), DiskFailure> {
+        match self.rng.below(16) {
             0..=8 => self.append_random(model),
             9 | 10 => self.tick(model, 10),
             11..=14 => self.background(model),
@@ -160,23 +167,23 @@ impl<'d, D: Disk> Server<'d, D> {
         }
     }
 
-    pub fn append_random(&mut self, model: &mut Model) -> Result<(), Failure> {
-        let sizes: Vec<usize> = match self.dice.below(8) {
-            0 => vec![20_000 + self.dice.below(30_000)],
-            1 | 2 => vec![10; 1 + self.dice.below(20)],
-            _ => vec![self.dice.below(6000)],
+    pub fn append_random(&mut self, model: &mut LogModel) -> Result<(), DiskFailure> {
+        let sizes: Vec<usize> = match self.rng.below(8) {
+            0 => vec![20_000 + self.rng.below(30_000)],
+            1 | 2 => vec![10; 1 + self.rng.below(20)],
+            _ => vec![self.rng.below(6000)],
         };
         let zxid = model.tail().zxid.next();
         self.append(model, batch_of(model.tail(), zxid, &sizes))
     }
 
     /// Appends if the journal is ready.
-    pub fn append(&mut self, model: &mut Model, batch: Batch) -> Result<(), Failure> {
+    pub fn append(&mut self, model: &mut LogModel, batch: Batch) -> Result<(), DiskFailure> {
         if !self.journal.ready() {
             return Ok(());
         }
         model.history.push((batch.position(), batch.bytes().to_vec()));
-        let (mut effects, mut more) = (Vec::new(), self.dice.below(12).saturating_sub(7));
+        let (mut effects, mut more) = (Vec::new(), self.rng.below(12).saturating_sub(7));
         let next = |bytes: u64| {
             more = more.checked_sub(1)?;
             let batch = batch_of(model.tail(), model.tail().zxid.next(), &[more * 2000]);
@@ -189,7 +196,7 @@ impl<'d, D: Disk> Server<'d, D> {
         self.execute(model, effects)
     }
 
-    pub fn tick(&mut self, model: &mut Model, passed_ms: u64) -> Result<(), Failure> {
+    pub fn tick(&mut self, model: &mut LogModel, passed_ms: u64) -> Result<(), DiskFailure> {
         self.now_ms += passed_ms;
         let mut effects = Vec::new();
         self.journal.tick(self.now_ms, &mut effects);
@@ -197,7 +204,7 @@ impl<'d, D: Disk> Server<'d, D> {
     }
 
     /// Runs the pending job, if any.
-    pub fn background(&mut self, model: &mut Model) -> Result<(), Failure> {
+    pub fn background(&mut self, model: &mut LogModel) -> Result<(), DiskFailure> {
         let Some(job) = self.jobs.pop() else { return Ok(()) };
         let result = job.run(self.disk);
         let mut effects = Vec::new();
@@ -206,7 +213,7 @@ impl<'d, D: Disk> Server<'d, D> {
     }
 
     /// Starts a snapshot if one is due, and writes it on the next call, after the log has advanced.
-    pub fn snapshot(&mut self, model: &mut Model) -> Result<(), Failure> {
+    pub fn snapshot(&mut self, model: &mut LogModel) -> Result<(), DiskFailure> {
         let Some(position) = self.snapshot.take() else {
             if self.journal.wants_snapshot() {
                 self.journal.snapshot_started();
@@ -220,21 +227,21 @@ impl<'d, D: Disk> Server<'d, D> {
         self.execute(model, effects)
     }
 
-    fn execute(&mut self, model: &mut Model, mut effects: Vec<Effect>) -> Result<(), Failure> {
+    fn execute(&mut self, model: &mut LogModel, mut effects: Vec<JournalEffect>) -> Result<(), DiskFailure> {
         while !effects.is_empty() {
             for effect in std::mem::take(&mut effects) {
                 match effect {
-                    Effect::Write { op, slot, offset, frame } => {
+                    JournalEffect::Write { op, slot, offset, frame } => {
                         let result = write(self.disk, slot, offset, frame.bytes());
                         self.journal.written(op, result, self.now_ms, &mut effects);
                     }
-                    Effect::Durable(position) => model.acked = model.count_to(position),
-                    Effect::Background(job) => {
+                    JournalEffect::Durable(position) => model.acked = model.count_to(position),
+                    JournalEffect::Background(job) => {
                         assert!(self.jobs.is_empty(), "one job at a time");
                         self.jobs.push(job);
                     }
-                    Effect::Promised(_) | Effect::Installed(_) => {}
-                    Effect::Fatal(failure) => return Err(failure),
+                    JournalEffect::Promised(_) | JournalEffect::Installed(_) => {}
+                    JournalEffect::Fatal(failure) => return Err(failure),
                 }
             }
         }
@@ -249,7 +256,7 @@ pub fn write<D: Disk>(disk: &D, slot: u32, offset: u64, bytes: &[u8]) -> Result<
     disk.sync(&file)
 }
 
-pub fn write_snapshot<D: Disk>(disk: &D, position: Position) -> Result<crate::log::snapshot::SnapshotPointer, Errno> {
+pub fn write_snapshot<D: Disk>(disk: &D, position: LogPosition) -> Result<crate::log::snapshot::SnapshotPointer, Errno> {
     let mut file = SnapshotFile::create(disk, CLUSTER, position)?;
     let state = snapshot_of(position);
     let (first, rest) = state.split_at(50);

@@ -2,12 +2,12 @@
 //! recovery.
 
 use crate::log::disk::Disk;
-use crate::log::recovery::{self, Format, Recovered, RecoveryError};
-use crate::testing::disk::{Fault, SimDisk};
-use crate::testing::random::Dice;
+use crate::log::recovery::{self, FormatOptions, RecoveredLog, RecoveryError};
+use crate::testing::disk::{DiskFault, SimDisk};
+use crate::testing::random::SimRng;
 
 /// Opens the directory, formatting it first if necessary. `formatted` tracks whether formatting is known to have completed.
-pub fn open<D: Disk>(disk: &D, format: &Format, formatted: &mut bool) -> Result<Recovered, RecoveryError> {
+pub fn open<D: Disk>(disk: &D, format: &FormatOptions, formatted: &mut bool) -> Result<RecoveredLog, RecoveryError> {
     match recovery::open(disk) {
         Err(RecoveryError::Unformatted { .. }) => {
             assert!(!*formatted, "a formatted directory stays formatted");
@@ -22,7 +22,7 @@ pub fn open<D: Disk>(disk: &D, format: &Format, formatted: &mut bool) -> Result<
     }
 }
 
-fn back(disk: &SimDisk, dice: &mut Dice) {
+fn restore_power(disk: &SimDisk, dice: &mut SimRng) {
     match dice.below(4) {
         0 => disk.power_on_worst(),
         _ => disk.power_on(dice.roll()),
@@ -30,11 +30,11 @@ fn back(disk: &SimDisk, dice: &mut Dice) {
 }
 
 /// Restores power. Then, repeatedly and with probability one half, cuts it again early in the next startup.
-pub fn on(disk: &SimDisk, dice: &mut Dice, mut restart: impl FnMut(&SimDisk)) {
-    back(disk, dice);
+pub fn on(disk: &SimDisk, dice: &mut SimRng, mut restart: impl FnMut(&SimDisk)) {
+    restore_power(disk, dice);
     while dice.below(2) == 0 {
-        disk.strike(disk.ops() + 1 + dice.below(8) as u64, Fault::PowerCut);
+        disk.strike(disk.ops() + 1 + dice.below(8) as u64, DiskFault::PowerCut);
         restart(disk);
-        back(disk, dice);
+        restore_power(disk, dice);
     }
 }

@@ -2,11 +2,11 @@
 
 /// A deterministic random number generator.
 #[derive(Clone, Debug)]
-pub struct Dice(u64);
+pub struct SimRng(u64);
 
-impl Dice {
-    pub fn new(seed: u64) -> Dice {
-        Dice(seed)
+impl SimRng {
+    pub fn new(seed: u64) -> SimRng {
+        SimRng(seed)
     }
 
     /// Mixes `seed` into the state.

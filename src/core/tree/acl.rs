@@ -3,7 +3,7 @@
 //! An unreferenced ACL stays readable at least until the next transaction, because watch events for a deleted node are filtered by its ACL.
 //! Permissions are checked where requests are prepared and served, not here.
 
-use super::index::Index;
+use super::index::SlotIndex;
 use super::slab::Slab;
 use falconer_wire::record::Acl;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ impl AclId {
 pub const PERMS_ALL: i32 = 31;
 
 /// One borrowed entry: permissions, scheme, id.
-pub(super) type Entry<'a> = (i32, &'a str, &'a str);
+pub(super) type AclEntryRef<'a> = (i32, &'a str, &'a str);
 
 /// Number of ACLs per part of [`AclLists`]. A part is the unit of copy-on-write.
-const PART: usize = 64;
-type Part = [Option<Listed>; PART];
+const ACLS_PER_PART: usize = 64;
+type AclPart = [Option<InternedAcl>; ACLS_PER_PART];
 
 #[derive(Clone)]
-struct Listed {
+struct InternedAcl {
     list: Arc<[Acl]>,
     /// Content hash for the digest. It is the same on every server, so clients can construct collisions.
     hash: u64,
@@ -41,13 +41,13 @@ struct Listed {
 #[derive(Clone, Default)]
 pub(super) struct AclLists {
     /// `None` for a part without ACLs. Ids may be sparse.
-    parts: Arc<Vec<Option<Arc<Part>>>>,
+    parts: Arc<Vec<Option<Arc<AclPart>>>>,
 }
 
 impl AclLists {
-    fn listed(&self, id: u32) -> &Listed {
-        let part = self.parts.get(id as usize / PART).and_then(Option::as_ref);
-        part.and_then(|part| part[id as usize % PART].as_ref()).expect("a referenced ACL exists")
+    fn listed(&self, id: u32) -> &InternedAcl {
+        let part = self.parts.get(id as usize / ACLS_PER_PART).and_then(Option::as_ref);
+        part.and_then(|part| part[id as usize % ACLS_PER_PART].as_ref()).expect("a referenced ACL exists")
     }
 
     pub(super) fn get(&self, id: AclId) -> &[Acl] {
@@ -63,13 +63,13 @@ impl AclLists {
         self.listed(id.0).hash
     }
 
-    fn set(&mut self, id: u32, list: Option<Listed>) {
-        let (parts, part) = (Arc::make_mut(&mut self.parts), id as usize / PART);
+    fn set(&mut self, id: u32, list: Option<InternedAcl>) {
+        let (parts, part) = (Arc::make_mut(&mut self.parts), id as usize / ACLS_PER_PART);
         if parts.len() <= part {
             parts.resize(part + 1, None);
         }
-        let part = parts[part].get_or_insert_with(|| Arc::new([const { None }; PART]));
-        Arc::make_mut(part)[id as usize % PART] = list;
+        let part = parts[part].get_or_insert_with(|| Arc::new([const { None }; ACLS_PER_PART]));
+        Arc::make_mut(part)[id as usize % ACLS_PER_PART] = list;
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) struct AclTable {
     /// Number of nodes that refer to each ACL.
     refs: Slab<u32>,
     /// ACL ids by keyed content hash.
-    by_content: Index,
+    by_content: SlotIndex,
     key: u64,
     /// ACLs whose reference count reached zero. They may have been referenced again since.
     unused: Vec<u32>,
@@ -99,16 +99,16 @@ fn world(perms: i32) -> Acl {
     Acl { perms, scheme: "world".into(), id: "anyone".into() }
 }
 
-fn entry(acl: &Acl) -> Entry<'_> {
+fn entry(acl: &Acl) -> AclEntryRef<'_> {
     (acl.perms, &acl.scheme, &acl.id)
 }
 
-fn is_list<'a>(list: &[Acl], entries: impl Iterator<Item = Entry<'a>>) -> bool {
+fn is_list<'a>(list: &[Acl], entries: impl Iterator<Item = AclEntryRef<'a>>) -> bool {
     let mut rest = list.iter();
     entries.into_iter().all(|wanted| rest.next().is_some_and(|acl| entry(acl) == wanted)) && rest.next().is_none()
 }
 
-fn content_hash<'a>(entries: impl Iterator<Item = Entry<'a>>, key: u64) -> u64 {
+fn content_hash<'a>(entries: impl Iterator<Item = AclEntryRef<'a>>, key: u64) -> u64 {
     let mut hash = Xxh3::with_seed(key);
     for (perms, scheme, id) in entries {
         hash.update(&perms.to_le_bytes());
@@ -123,14 +123,14 @@ fn content_hash<'a>(entries: impl Iterator<Item = Entry<'a>>, key: u64) -> u64 {
 impl AclTable {
     /// Creates a table that holds only the open ACL. `key` must be random and secret.
     pub(super) fn new(lists: &mut AclLists, key: u64) -> AclTable {
-        let mut table = AclTable { refs: Slab::new(), by_content: Index::new(), key, unused: Vec::new(), bytes: 0, allowance_bytes: 0 };
+        let mut table = AclTable { refs: Slab::new(), by_content: SlotIndex::new(), key, unused: Vec::new(), bytes: 0, allowance_bytes: 0 };
         let open = table.intern(lists, [(PERMS_ALL, "world", "anyone")].into_iter());
         assert_eq!(open, AclId::OPEN);
         table
     }
 
     /// Returns the id of this ACL, interning it if necessary, and adds a reference.
-    pub(super) fn intern<'a>(&mut self, lists: &mut AclLists, entries: impl Iterator<Item = Entry<'a>> + Clone) -> AclId {
+    pub(super) fn intern<'a>(&mut self, lists: &mut AclLists, entries: impl Iterator<Item = AclEntryRef<'a>> + Clone) -> AclId {
         let keyed_hash = content_hash(entries.clone(), self.key) as u32;
         let same = |id| lists.listed(id).keyed_hash == keyed_hash && is_list(lists.get(AclId(id)), entries.clone());
         let id = match self.by_content.find(keyed_hash, same) {
@@ -149,7 +149,7 @@ impl AclTable {
         let (hash, bytes) = (content_hash(list.iter().map(entry), 0), list_bytes(&list));
         self.bytes += bytes;
         self.allowance_bytes += bytes as isize;
-        lists.set(id, Some(Listed { list, hash, keyed_hash }));
+        lists.set(id, Some(InternedAcl { list, hash, keyed_hash }));
         self.by_content.insert(keyed_hash, id, |id| lists.listed(id).keyed_hash);
     }
 
@@ -204,7 +204,7 @@ impl AclTable {
                 continue;
             }
             self.refs.remove(id);
-            let Listed { list, keyed_hash, .. } = lists.listed(id);
+            let InternedAcl { list, keyed_hash, .. } = lists.listed(id);
             let freed = list_bytes(list);
             self.bytes -= freed;
             self.allowance_bytes -= freed as isize;

@@ -5,18 +5,18 @@
 //! A change that is inconsistent with the state, such as an update of a missing node, can only come from a faulty leader. Every server
 //! skips it in the same way, including on log replay. Aborting instead would take the whole ensemble down permanently.
 
-use super::ahead::{Ahead, path_of};
-use super::heap::{Handle, Heap};
-use super::nodes::Extra;
-use super::nodes::{Birth, Head, Spot};
-use super::owner::Owner;
-use super::path::Hashed;
-use super::reap::Due;
+use super::ahead::{ChangePrefetcher, path_of};
+use super::heap::{Heap, HeapHandle};
+use super::nodes::NodeExtra;
+use super::nodes::{NodeHeader, NodeInit, NodeLocation};
+use super::owner::NodeOwner;
+use super::path::HashedPath;
+use super::reap::ReapKey;
 use super::removal::Removal;
-use super::session::{Session, native};
-use super::view::LISTED;
-use super::view::Root;
-use super::{AclId, NodeRef, State, View, digest, path};
+use super::session::{SessionRecord, native};
+use super::view::MEMBERSHIP_VERSION;
+use super::view::TreeRoot;
+use super::{AclId, NodeRef, TreeState, TreeView, digest, path};
 use falconer_wire::code::Code;
 use falconer_wire::record::Stat;
 use falconer_wire::txn::{ArchivedAclRef, ArchivedChange, ArchivedOp, ArchivedTxn};
@@ -28,27 +28,27 @@ use std::borrow::Cow;
 /// Bytes of unreferenced ACLs freed before each transaction.
 const ACL_BYTES_PER_TXN: usize = 4 << 10;
 
-/// Selects the outputs that [`State::apply`] collects.
+/// Selects the outputs that [`TreeState::apply`] collects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Want {
-    /// Fill [`Applied::results`], because a shard may have to respond.
+pub struct ApplyOptions {
+    /// Fill [`ApplyOutput::results`], because a shard may have to respond.
     pub results: bool,
-    /// Fill [`Applied::changes`], because there are watches.
+    /// Fill [`ApplyOutput::changes`], because there are watches.
     pub paths: bool,
 }
 
 /// The effects of one transaction, in order.
 #[derive(Default)]
-pub struct Applied<'t> {
+pub struct ApplyOutput<'t> {
     /// One result per change, or per code of a rejected multi. Empty for session and epoch transactions.
     pub results: Vec<OpResult>,
-    pub changes: Vec<Changed<'t>>,
+    pub changes: Vec<NodeChange<'t>>,
     /// True if the transaction or one of its changes was skipped as inconsistent.
     pub has_skipped: bool,
 }
 
 /// Result of applying a change. An error says why it is inconsistent with the state, which is left unchanged.
-pub(super) type Fit<T> = Result<T, &'static str>;
+pub(super) type ApplyResult<T> = Result<T, &'static str>;
 
 /// The result of one change, as of immediately after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,7 +79,7 @@ pub enum ChangeKind {
 
 /// A change that may fire watches. Its ACL ids stay valid until the next transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Changed<'t> {
+pub struct NodeChange<'t> {
     pub kind: ChangeKind,
     pub path: Cow<'t, str>,
     /// ACL of the node, even if it was deleted.
@@ -88,7 +88,7 @@ pub struct Changed<'t> {
     pub parent_acl: AclId,
 }
 
-type AclList<'t> = ArchivedOption<ArchivedVec<ArchivedAclRef<'t>>>;
+type ArchivedAclOption<'t> = ArchivedOption<ArchivedVec<ArchivedAclRef<'t>>>;
 
 /// Cached parent of the last created node, valid until another stat changes. Siblings are usually created consecutively.
 #[derive(Default)]
@@ -107,24 +107,24 @@ impl LastParent {
 }
 
 /// Context for applying one transaction.
-pub(super) struct Step<'s, 'o, 't> {
-    pub state: &'s mut State,
-    pub out: &'o mut Applied<'t>,
-    pub want: Want,
+pub(super) struct TxnApplier<'s, 'o, 't> {
+    pub state: &'s mut TreeState,
+    pub out: &'o mut ApplyOutput<'t>,
+    pub want: ApplyOptions,
     pub zxid: Zxid,
     time_ms: i64,
 }
 
-impl State {
+impl TreeState {
     /// Applies `txn`, the next transaction of the history. Clears `applied`, then fills it as `want` specifies.
-    pub fn apply<'t>(&mut self, txn: &'t ArchivedTxn<'t>, applied: &mut Applied<'t>, want: Want) {
+    pub fn apply<'t>(&mut self, txn: &'t ArchivedTxn<'t>, applied: &mut ApplyOutput<'t>, want: ApplyOptions) {
         let zxid = txn.zxid.to_native();
         assert!(zxid > self.applied(), "transaction {zxid} does not follow the last applied zxid {}", self.applied());
         applied.results.clear();
         applied.changes.clear();
         applied.has_skipped = false;
         self.acls.free_unused(&mut self.view.acls, ACL_BYTES_PER_TXN);
-        let mut step = Step { state: self, out: applied, want, zxid, time_ms: txn.time_ms.to_native() };
+        let mut step = TxnApplier { state: self, out: applied, want, zxid, time_ms: txn.time_ms.to_native() };
         if let Err(why) = step.txn(txn) {
             step.skip(why);
         }
@@ -132,9 +132,9 @@ impl State {
     }
 
     /// Adopts a state from another history as the state after `zxid`. Closes all its sessions and copies the membership from `before`.
-    pub(super) fn go_on_after(&mut self, before: &View, zxid: Zxid, time_ms: i64) {
-        let sessions: Vec<(i64, Session)> = self.sessions().collect();
-        let mut step = Step { state: self, out: &mut Applied::default(), want: Want::default(), zxid, time_ms };
+    pub(super) fn adopt_after(&mut self, before: &TreeView, zxid: Zxid, time_ms: i64) {
+        let sessions: Vec<(i64, SessionRecord)> = self.sessions().collect();
+        let mut step = TxnApplier { state: self, out: &mut ApplyOutput::default(), want: ApplyOptions::default(), zxid, time_ms };
         sessions.into_iter().for_each(|(id, session)| step.close_session(id, session));
         let list = before.find(path::CONFIG).expect("the config node cannot be deleted");
         step.set_data(Cow::Borrowed(path::CONFIG), list.data(), list.version()).expect("the config node always exists");
@@ -142,16 +142,16 @@ impl State {
     }
 
     /// Borrows the heap and the root, which are modified together.
-    pub(super) fn parts(&mut self) -> (&mut Heap, &mut Root) {
+    pub(super) fn parts(&mut self) -> (&mut Heap, &mut TreeRoot) {
         (&mut self.heap, &mut self.view.root)
     }
 
-    pub(super) fn spot(&self, path: &str) -> Option<Spot> {
+    pub(super) fn locate_existing(&self, path: &str) -> Option<NodeLocation> {
         self.view.root.nodes.find(self.heap.mem(), path)
     }
 
     /// Removes the node's stat from the digest and the reap index. Call before changing the stat.
-    pub(super) fn before(&mut self, node: Handle, path: Hashed<'_>) {
+    pub(super) fn before_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
         self.last_parent.path.clear();
         let (sum, due) = self.derived(node, path);
         self.digest_with(|all| all.wrapping_sub(sum));
@@ -160,8 +160,8 @@ impl State {
         }
     }
 
-    /// Reverses [`State::before`] after the stat has changed. Returns the stat's contribution to the digest.
-    pub(super) fn after(&mut self, node: Handle, path: Hashed<'_>) -> u128 {
+    /// Reverses [`TreeState::before`] after the stat has changed. Returns the stat's contribution to the digest.
+    pub(super) fn after_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) -> u128 {
         let (sum, due) = self.derived(node, path);
         self.digest_with(|all| all.wrapping_add(sum));
         if let Some((number, due)) = due {
@@ -172,7 +172,7 @@ impl State {
 
     /// Returns the stat's contribution to the digest (0 if the digest is disabled) and the node's entry in the reap index.
     #[inline]
-    fn derived(&self, node: Handle, path: Hashed<'_>) -> (u128, Option<(u32, Due)>) {
+    fn derived(&self, node: HeapHandle, path: HashedPath<'_>) -> (u128, Option<(u32, ReapKey)>) {
         let node = self.node(node);
         let extra = node.extra();
         (self.digest().map_or(0, |_| node.stat_item(path, extra.as_ref())), extra.and_then(|extra| due(&node, &extra)))
@@ -183,7 +183,7 @@ impl State {
     }
 
     /// Adds the node's data to the digest. Call after setting the data.
-    pub(super) fn digest_data(&mut self, spot: Spot, path: Hashed<'_>) {
+    pub(super) fn digest_data(&mut self, spot: NodeLocation, path: HashedPath<'_>) {
         if self.digest().is_some() {
             let node = self.node(spot.handle);
             let item = node.data_item(path);
@@ -195,7 +195,7 @@ impl State {
     }
 
     /// Removes the node's data from the digest. Call before replacing or deleting the data.
-    pub(super) fn undigest_data(&mut self, spot: Spot, path: Hashed<'_>) {
+    pub(super) fn undigest_data(&mut self, spot: NodeLocation, path: HashedPath<'_>) {
         if self.digest().is_some() {
             let is_long = self.node(spot.handle).data_bytes() >= digest::LONG_DATA_BYTES;
             let known = if is_long { self.long_data.remove(&(spot.key, path.hash)) } else { None };
@@ -206,16 +206,16 @@ impl State {
 }
 
 /// Returns the node's entry in the reap index. A node with children has none.
-fn due(node: &NodeRef<'_>, extra: &Extra) -> Option<(u32, Due)> {
+fn due(node: &NodeRef<'_>, extra: &NodeExtra) -> Option<(u32, ReapKey)> {
     if extra.count > 0 || extra.owner == 0 {
         return None;
     }
-    let due = Due::of(Owner::of(extra.owner), extra.creates, node.ctime_ms(), node.mtime_ms())?;
+    let due = ReapKey::of(NodeOwner::of(extra.owner), extra.creates, node.ctime_ms(), node.mtime_ms())?;
     Some((node.node().number(), due))
 }
 
-impl<'t> Step<'_, '_, 't> {
-    fn txn(&mut self, txn: &'t ArchivedTxn<'t>) -> Fit<()> {
+impl<'t> TxnApplier<'_, '_, 't> {
+    fn txn(&mut self, txn: &'t ArchivedTxn<'t>) -> ApplyResult<()> {
         let id = txn.session.to_native();
         match &txn.op {
             ArchivedOp::Change(change) => self.change(change)?,
@@ -223,17 +223,19 @@ impl<'t> Step<'_, '_, 't> {
             ArchivedOp::Error { code } => self.result(|_| OpResult::Error(code.to_native())),
             ArchivedOp::MultiError { codes } => codes.iter().for_each(|code| self.result(|_| OpResult::Error(code.to_native()))),
             ArchivedOp::CreateSession { timeout_ms, password } => {
-                if !matches!(Owner::of(id), Owner::Session(_)) || self.state.session(id).is_some() {
+                if !matches!(NodeOwner::of(id), NodeOwner::Session(_)) || self.state.session(id).is_some() {
                     return Err("session id is invalid or already in use");
                 }
-                self.put_session(id, &Session::new(timeout_ms.to_native(), *password, native(&txn.origin)));
+                self.put_session(id, &SessionRecord::new(timeout_ms.to_native(), *password, native(&txn.origin)));
             }
             ArchivedOp::AttachSession { timeout_ms } => {
                 let before = self.session(id)?;
-                self.put_session(id, &Session { timeout_ms: timeout_ms.to_native(), owner: native(&txn.origin), ..before });
+                self.put_session(id, &SessionRecord { timeout_ms: timeout_ms.to_native(), owner: native(&txn.origin), ..before });
             }
             ArchivedOp::CloseSession => self.close_session(id, self.session(id)?),
-            ArchivedOp::Members { text } => drop(self.set_data(Cow::Owned(path::CONFIG.into()), Some(text.as_bytes()), LISTED)?),
+            ArchivedOp::Members { text } => {
+                self.set_data(Cow::Owned(path::CONFIG.into()), Some(text.as_bytes()), MEMBERSHIP_VERSION)?;
+            }
             ArchivedOp::Replace => {
                 let made = self.state.view.replacement(id, self.zxid, self.time_ms);
                 let result = self.state.take_on(made, self.zxid);
@@ -246,7 +248,7 @@ impl<'t> Step<'_, '_, 't> {
     }
 
     fn multi(&mut self, changes: &'t [ArchivedChange<'t>]) {
-        let mut ahead = Ahead::new(changes.iter().map(path_of));
+        let mut ahead = ChangePrefetcher::new(changes.iter().map(path_of));
         for change in changes {
             ahead.step(self.state);
             if let Err(why) = self.change(change) {
@@ -266,7 +268,7 @@ impl<'t> Step<'_, '_, 't> {
         }
     }
 
-    fn change(&mut self, change: &'t ArchivedChange<'t>) -> Fit<()> {
+    fn change(&mut self, change: &'t ArchivedChange<'t>) -> ApplyResult<()> {
         match change {
             ArchivedChange::Create { path, data, acl, owner, parent_creates, with_stat, .. } => {
                 let spot = self.create(path, data.as_ref().map(|d| &**d), acl, owner.to_native(), parent_creates.to_native())?;
@@ -277,7 +279,7 @@ impl<'t> Step<'_, '_, 't> {
                 self.result(|_| OpResult::Deleted);
             }
             ArchivedChange::SetData { path, data, version, .. } => {
-                if *version == LISTED && &**path == path::CONFIG {
+                if *version == MEMBERSHIP_VERSION && &**path == path::CONFIG {
                     return Err("setData uses the version reserved for the membership");
                 }
                 let spot = self.set_data(Cow::Borrowed(path), data.as_ref().map(|d| &**d), version.to_native())?;
@@ -298,61 +300,68 @@ impl<'t> Step<'_, '_, 't> {
         Ok(())
     }
 
-    fn result(&mut self, result: impl FnOnce(&State) -> OpResult) {
+    fn result(&mut self, result: impl FnOnce(&TreeState) -> OpResult) {
         if self.want.results {
             self.out.results.push(result(self.state));
         }
     }
 
     #[expect(clippy::ptr_arg, reason = "a clone of the Cow keeps borrowing from the transaction")]
-    fn notice(&mut self, kind: ChangeKind, path: &Cow<'t, str>, spot: Spot) {
+    fn record_change(&mut self, kind: ChangeKind, path: &Cow<'t, str>, spot: NodeLocation) {
         if self.want.paths {
             let node = self.state.node(spot.handle);
             let parent_acl = self.state.numbered(node.node().parent()).acl_id();
-            self.out.changes.push(Changed { kind, path: path.clone(), acl: node.acl_id(), parent_acl });
+            self.out.changes.push(NodeChange { kind, path: path.clone(), acl: node.acl_id(), parent_acl });
         }
     }
 
-    pub(super) fn find(&self, path: &str) -> Fit<Spot> {
-        self.state.spot(path).ok_or("node does not exist")
+    pub(super) fn find(&self, path: &str) -> ApplyResult<NodeLocation> {
+        self.state.locate_existing(path).ok_or("node does not exist")
     }
 
-    fn intern(&mut self, acl: &AclList<'t>) -> AclId {
-        let State { acls, view, .. } = &mut *self.state;
+    fn intern(&mut self, acl: &ArchivedAclOption<'t>) -> AclId {
+        let TreeState { acls, view, .. } = &mut *self.state;
         match acl.as_ref() {
             None => acls.add_ref(AclId::OPEN),
             Some(list) => acls.intern(&mut view.acls, list.iter().map(|a| (a.perms.to_native() as i32, &*a.scheme, &*a.id))),
         }
     }
 
-    fn create(&mut self, path: &'t str, data: Option<&[u8]>, acl: &AclList<'t>, owner: i64, parent_creates: u32) -> Fit<Spot> {
+    fn create(
+        &mut self,
+        path: &'t str,
+        data: Option<&[u8]>,
+        acl: &ArchivedAclOption<'t>,
+        owner: i64,
+        parent_creates: u32,
+    ) -> ApplyResult<NodeLocation> {
         let parent_path = path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")).ok_or("invalid path")?;
-        let (hashed, above) = (Hashed::of(path), Hashed::of(parent_path));
+        let (hashed, above) = (HashedPath::of(path), HashedPath::of(parent_path));
         let parent_number = self.parent_number(parent_path)?;
-        let mut spot = self.vacant_spot(path, parent_number, parent_creates)?;
-        let session = if let Owner::Session(id) = Owner::of(owner) { Some(self.session(id)?) } else { None };
+        let mut spot = self.vacant_location(path, parent_number, parent_creates)?;
+        let session = if let NodeOwner::Session(id) = NodeOwner::of(owner) { Some(self.session(id)?) } else { None };
         self.before_child(parent_number, above);
         let data_bytes = data.map_or(0, <[u8]>::len);
-        let head = Head::of(self.zxid, self.time_ms, self.intern(acl).0, parent_number);
+        let head = NodeHeader::of(self.zxid, self.time_ms, self.intern(acl).0, parent_number);
         let (heap, root) = self.state.parts();
-        root.nodes.create(heap, &mut spot, &Birth { head, owner, path, data });
+        root.nodes.create(heap, &mut spot, &NodeInit { head, owner, path, data });
         root.data_bytes += (path.len() + data_bytes) as u64;
         let parent = root.nodes.numbered(heap.mem(), parent_number);
-        self.state.last_parent.item = self.state.after(parent, above);
-        self.state.after(spot.handle, hashed);
+        self.state.last_parent.item = self.state.after_stat_change(parent, above);
+        self.state.after_stat_change(spot.handle, hashed);
         self.state.digest_data(spot, hashed);
         if let Some(session) = session {
-            self.own(spot, path, owner, session);
+            self.add_ephemeral(spot, path, owner, session);
         }
         self.state.quotas.node_created(path);
-        self.notice(ChangeKind::Created, &Cow::Borrowed(path), spot);
+        self.record_change(ChangeKind::Created, &Cow::Borrowed(path), spot);
         self.state.recount(spot, path);
         self.state.count_in_quota(path, 1, data_bytes as i64);
-        self.found_again(spot, path)
+        self.locate_after_quota_update(spot, path)
     }
 
     /// Returns the number of the node at `path`, assigning one if necessary. Clients cannot observe the assignment.
-    fn parent_number(&mut self, path: &str) -> Fit<u32> {
+    fn parent_number(&mut self, path: &str) -> ApplyResult<u32> {
         if self.state.last_parent.is(path) {
             return Ok(self.state.last_parent.number);
         }
@@ -362,82 +371,82 @@ impl<'t> Step<'_, '_, 't> {
     }
 
     /// Returns the location for a new node. `creates` is the parent's number of child creations, including this one.
-    fn vacant_spot(&self, path: &str, parent: u32, creates: u32) -> Fit<Spot> {
+    fn vacant_location(&self, path: &str, parent: u32, creates: u32) -> ApplyResult<NodeLocation> {
         let (nodes, mem) = (self.state.view.root.nodes, self.state.heap.mem());
         let (spot, parent) = (nodes.locate(mem, path), nodes.extra(mem, parent).expect("the parent has a number"));
-        match Owner::of(parent.owner) {
+        match NodeOwner::of(parent.owner) {
             _ if !spot.handle.is_none() => Err("node already exists"),
-            Owner::Session(_) => Err("parent is ephemeral"),
+            NodeOwner::Session(_) => Err("parent is ephemeral"),
             _ if creates != parent.creates.wrapping_add(1) => Err("parent's child creation count does not match"),
             _ => Ok(spot),
         }
     }
 
-    /// Like [`State::before`], for a node that is about to gain a child.
-    fn before_child(&mut self, number: u32, parent: Hashed<'_>) {
+    /// Like [`TreeState::before`], for a node that is about to gain a child.
+    fn before_child(&mut self, number: u32, parent: HashedPath<'_>) {
         let state = &mut *self.state;
         if state.last_parent.is(parent.path) {
             // It has children, so it is not in the reap index.
             let item = state.last_parent.item;
             return state.digest_with(|all| all.wrapping_sub(item));
         }
-        state.before(state.view.root.nodes.numbered(state.heap.mem(), number), parent);
+        state.before_stat_change(state.view.root.nodes.numbered(state.heap.mem(), number), parent);
         state.last_parent.path.push_str(parent.path);
         state.last_parent.number = number;
     }
 
     /// Returns the node's location after a quota update, which moves the node if it is itself a quota stats node.
-    fn found_again(&self, spot: Spot, path: &str) -> Fit<Spot> {
+    fn locate_after_quota_update(&self, spot: NodeLocation, path: &str) -> ApplyResult<NodeLocation> {
         if super::quota::is_stats(path) { self.find(path) } else { Ok(spot) }
     }
 
     /// Adds the node to its session's ephemeral nodes.
-    fn own(&mut self, spot: Spot, path: &str, id: i64, session: Session) {
+    fn add_ephemeral(&mut self, spot: NodeLocation, path: &str, id: i64, session: SessionRecord) {
         let number = self.state.node(spot.handle).node().number();
         let (heap, root) = self.state.parts();
         root.ephemeral_count += 1;
         root.sessions.own(heap, id, session, number, path);
     }
 
-    fn set_data(&mut self, shown: Cow<'t, str>, data: Option<&[u8]>, version: i32) -> Fit<Spot> {
+    fn set_data(&mut self, shown: Cow<'t, str>, data: Option<&[u8]>, version: i32) -> ApplyResult<NodeLocation> {
         let path = &*shown;
-        let (hashed, mut spot) = (Hashed::of(path), self.find(path)?);
-        self.state.before(spot.handle, hashed);
+        let (hashed, mut spot) = (HashedPath::of(path), self.find(path)?);
+        self.state.before_stat_change(spot.handle, hashed);
         self.state.undigest_data(spot, hashed);
         let node = self.state.node(spot.handle).node();
         let (old_bytes, new_bytes) = (u64::from(node.data_bytes()), data.map_or(0, <[u8]>::len) as u64);
-        let fields = Head { mzxid: self.zxid, mtime_ms: self.time_ms, version, ..node.fields() };
+        let fields = NodeHeader { mzxid: self.zxid, mtime_ms: self.time_ms, version, ..node.fields() };
         let (heap, root) = self.state.parts();
         root.nodes.rewrite(heap, &mut spot, &fields, Some(data));
         root.data_bytes = root.data_bytes - old_bytes + new_bytes;
         self.state.digest_data(spot, hashed);
-        self.state.after(spot.handle, hashed);
-        self.notice(ChangeKind::DataChanged, &shown, spot);
+        self.state.after_stat_change(spot.handle, hashed);
+        self.record_change(ChangeKind::DataChanged, &shown, spot);
         self.state.count_in_quota(path, 0, new_bytes as i64 - old_bytes as i64);
-        self.found_again(spot, path)
+        self.locate_after_quota_update(spot, path)
     }
 
-    fn set_acl(&mut self, path: &'t str, acl: &AclList<'t>, aversion: i32) -> Fit<Spot> {
-        let (hashed, mut spot) = (Hashed::of(path), self.find(path)?);
+    fn set_acl(&mut self, path: &'t str, acl: &ArchivedAclOption<'t>, aversion: i32) -> ApplyResult<NodeLocation> {
+        let (hashed, mut spot) = (HashedPath::of(path), self.find(path)?);
         let acl = self.intern(acl);
-        self.state.before(spot.handle, hashed);
+        self.state.before_stat_change(spot.handle, hashed);
         let (heap, root) = self.state.parts();
         let number = root.nodes.number(heap, &mut spot);
         root.nodes.change_extra(heap, number, |extra| extra.aversion = aversion);
         let fields = self.state.node(spot.handle).node().fields();
         let (heap, root) = self.state.parts();
-        root.nodes.rewrite(heap, &mut spot, &Head { acl: acl.0, ..fields }, None);
-        self.state.after(spot.handle, hashed);
+        root.nodes.rewrite(heap, &mut spot, &NodeHeader { acl: acl.0, ..fields }, None);
+        self.state.after_stat_change(spot.handle, hashed);
         self.state.acls.drop_ref(AclId(fields.acl));
         Ok(spot)
     }
 
-    fn session(&self, id: i64) -> Fit<Session> {
+    fn session(&self, id: i64) -> ApplyResult<SessionRecord> {
         self.state.session(id).ok_or("session does not exist")
     }
 
     /// Adds or replaces a session.
-    fn put_session(&mut self, id: i64, session: &Session) {
+    fn put_session(&mut self, id: i64, session: &SessionRecord) {
         let before = self.state.session(id).map_or(0, |before| digest::session_item(id, &before));
         self.state.digest_with(|all| all.wrapping_sub(before).wrapping_add(digest::session_item(id, session)));
         let (heap, root) = self.state.parts();
@@ -445,7 +454,7 @@ impl<'t> Step<'_, '_, 't> {
     }
 
     /// Removes the session and deletes its ephemeral nodes.
-    fn close_session(&mut self, id: i64, mut session: Session) {
+    fn close_session(&mut self, id: i64, mut session: SessionRecord) {
         self.state.digest_with(|all| all.wrapping_sub(digest::session_item(id, &session)));
         if !falconer_wire::mutant!(EphemeralsStay) {
             Removal::new(self).ephemerals(id, session.ephemeral_count());
@@ -462,9 +471,9 @@ mod tests {
     use super::*;
 
     /// Applies `op` and returns whether anything was skipped.
-    fn apply(state: &mut State, op: OwnedOp) -> bool {
-        let (batch, mut applied) = (batch_of(state.applied().max(Zxid::begin(1)).next(), &op), Applied::default());
-        batch.txns().for_each(|txn| state.apply(txn, &mut applied, Want::default()));
+    fn apply(state: &mut TreeState, op: OwnedOp) -> bool {
+        let (batch, mut applied) = (batch_of(state.applied().max(Zxid::begin(1)).next(), &op), ApplyOutput::default());
+        batch.txns().for_each(|txn| state.apply(txn, &mut applied, ApplyOptions::default()));
         assert_eq!(state.digest(), Some(state.compute_digest()));
         applied.has_skipped
     }
@@ -475,13 +484,14 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_changes_nothing() {
-        let mut state = State::new(true);
+        let mut state = TreeState::new(true);
         assert!(!apply(&mut state, OwnedOp::CreateSession(7)));
         assert!(!apply(&mut state, OwnedOp::Multi(vec![create("/a", 0, 1), create("/a/e", 7, 1)])));
         let delete = |path: &str| OwnedChange::Delete { path: path.into() };
         let set = |path: &str, version| OwnedChange::SetData { path: path.into(), data: None, version };
         let creates = [("/a/e", 0, 2), ("/b/c", 0, 1), ("/a/e/f", 0, 1), ("/a/f", 8, 2), ("/a/f", 0, 3), ("/a/", 0, 2), ("//f", 0, 2)];
-        let others = [delete("/a"), delete("/b"), delete("/"), delete("/zookeeper/quota"), set("/b", 1), set(path::CONFIG, LISTED)];
+        let others =
+            [delete("/a"), delete("/b"), delete("/"), delete("/zookeeper/quota"), set("/b", 1), set(path::CONFIG, MEMBERSHIP_VERSION)];
         let changes = creates.map(|(path, owner, creates)| create(path, owner, creates)).into_iter().chain(others);
         let sessions = [OwnedOp::CreateSession(7), OwnedOp::CreateSession(0), OwnedOp::Close(8)];
         let digest = state.digest();
@@ -494,7 +504,7 @@ mod tests {
 
     #[test]
     fn a_parent_may_change_or_go_between_two_of_its_children() {
-        let mut state = State::new(true);
+        let mut state = TreeState::new(true);
         let set = OwnedChange::SetData { path: "/a".into(), data: None, version: 1 };
         let gone = ["/a/1", "/a/2", "/a/3", "/a"].map(|path| OwnedChange::Delete { path: path.into() });
         let first = [create("/a", 0, 1), create("/a/1", 0, 1), create("/a/2", 0, 2), set, create("/a/3", 0, 3)];

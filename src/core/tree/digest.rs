@@ -3,8 +3,8 @@
 //! The items are each node's stat with its ACL, each node's data (except quota usage), and each session. Internal node numbers and ACL ids
 //! are excluded, so servers with different memory layouts agree. The digest detects bugs and memory corruption. It is not cryptographic.
 
-use super::nodes::{Extra, Head};
-use super::session::Session;
+use super::nodes::{NodeExtra, NodeHeader};
+use super::session::SessionRecord;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 /// The hash of data at least this long is cached, so that a small request that deletes gigabytes does not have to read them.
@@ -16,14 +16,14 @@ const DATA: u8 = 3;
 const SESSION: u8 = 4;
 
 /// A buffer of fixed-size little-endian fields to hash.
-struct Fields<const N: usize> {
+struct DigestFields<const N: usize> {
     bytes: [u8; N],
     len: usize,
 }
 
-impl<const N: usize> Fields<N> {
-    fn new(tag: u8) -> Fields<N> {
-        let mut fields = Fields { bytes: [0; N], len: 0 };
+impl<const N: usize> DigestFields<N> {
+    fn new(tag: u8) -> DigestFields<N> {
+        let mut fields = DigestFields { bytes: [0; N], len: 0 };
         fields.put(&[tag]);
         fields
     }
@@ -40,10 +40,10 @@ impl<const N: usize> Fields<N> {
 }
 
 /// Hashes the node's stat, owner and ACL. `acl` is the ACL's content hash.
-pub(super) fn stat_item(path_hash: u64, node: &Head, extra: Option<&Extra>, acl: u64) -> u128 {
+pub(super) fn stat_item(path_hash: u64, node: &NodeHeader, extra: Option<&NodeExtra>, acl: u64) -> u128 {
     let (pzxid, owner, aversion, creates, count) =
         extra.map_or((node.czxid, 0, 0, 0, 0), |e| (e.pzxid, e.owner, e.aversion, e.creates, e.count));
-    let mut fields = Fields::<73>::new(STAT);
+    let mut fields = DigestFields::<73>::new(STAT);
     for field in [node.czxid.0, node.mzxid.0, pzxid.0, acl] {
         fields.put(&field.to_le_bytes());
     }
@@ -61,8 +61,8 @@ pub(super) fn data_item(path_hash: u64, data: Option<&[u8]>) -> u128 {
     xxh3_128_with_seed(data.unwrap_or_default(), path_hash ^ u64::from(tag) << 56)
 }
 
-pub(super) fn session_item(id: i64, session: &Session) -> u128 {
-    let (owner, mut fields) = (session.owner, Fields::<49>::new(SESSION));
+pub(super) fn session_item(id: i64, session: &SessionRecord) -> u128 {
+    let (owner, mut fields) = (session.owner, DigestFields::<49>::new(SESSION));
     fields.put(&id.to_le_bytes());
     fields.put(&session.timeout_ms.to_le_bytes());
     fields.put(&session.password);

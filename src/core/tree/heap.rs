@@ -1,7 +1,7 @@
 //! A versioned heap with one writer and any number of lock-free readers. Objects are arrays of 64-bit words, addressed by handles.
 //!
 //! An object belongs to the version being built and is mutable until that version is published. An object that a later version retires is
-//! freed once every [`Reader`] that can reach it has been dropped.
+//! freed once every [`HeapReader`] that can reach it has been dropped.
 //!
 //! ```text
 //! object   header: creating version << 10 | words with the header (0: large)   payload
@@ -14,7 +14,7 @@
 //! 3. A retired object is unreachable from the version being built. The tree must guarantee this. A stale handle finds an empty payload or
 //!    a different object.
 
-use super::versions::{Held, Versions};
+use super::versions::{VersionRef, VersionTracker};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::collections::VecDeque;
 use std::marker::PhantomData;
@@ -42,9 +42,9 @@ const FREED_PER_VERSION: usize = 1024;
 /// Amount of garbage that may stay unfreed while there are no writes.
 const GARBAGE_WORDS: usize = 8 * CHUNK_WORDS;
 /// Minimum amount freed since the last compaction check before another is made.
-const MOVED_FOR_WORDS: usize = 64 * CHUNK_WORDS;
+const COMPACT_AFTER_FREED_WORDS: usize = 64 * CHUNK_WORDS;
 /// Compaction walks the whole tree, so it also requires that sparse chunks waste at least one part in this many of resident memory.
-const MOVED_FOR_ONE_IN: usize = 32;
+const COMPACT_WASTE_DIVISOR: usize = 32;
 /// Words per cache line.
 const LINE_WORDS: usize = 8;
 /// Longer objects are left to the hardware prefetcher.
@@ -52,18 +52,18 @@ const PREFETCHED_WORDS_MAX: usize = 256;
 /// Prefetch distance, in objects, while freeing.
 const FREED_AHEAD: usize = 12;
 /// End of a chunk's free list.
-const NOWHERE: u16 = u16::MAX;
+const NO_SLOT: u16 = u16::MAX;
 
 /// Word offset of an object's header. Its 36 bits address 512 GiB, not counting the payloads of large objects.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Handle(u64);
+pub(super) struct HeapHandle(u64);
 
-impl Handle {
+impl HeapHandle {
     pub(super) const BITS: u32 = 36;
-    pub(super) const NONE: Handle = Handle(0);
+    pub(super) const NONE: HeapHandle = HeapHandle(0);
 
-    pub(super) fn of(bits: u64) -> Handle {
-        Handle(bits)
+    pub(super) fn of(bits: u64) -> HeapHandle {
+        HeapHandle(bits)
     }
 
     pub(super) fn bits(self) -> u64 {
@@ -76,11 +76,11 @@ impl Handle {
 }
 
 /// The address range of one heap. Pages are allocated on first use.
-struct Region {
+struct HeapRegion {
     base: *mut u64,
     words: usize,
     /// Large objects that outlived their heap.
-    orphans: Mutex<Vec<Large>>,
+    orphans: Mutex<Vec<LargeObject>>,
 }
 
 /// Poisons free slots in AddressSanitizer builds, so that accessing one aborts the process.
@@ -109,25 +109,25 @@ mod shadow {
     pub fn show(_at: *const u64, _words: usize) {}
 }
 
-struct Large {
+struct LargeObject {
     at: *mut u64,
     words: usize,
 }
 
 // SAFETY: the value owns the allocation and only its owner frees it. Writes follow the three rules of this module.
-unsafe impl Send for Large {}
+unsafe impl Send for LargeObject {}
 // SAFETY: the value owns the mapping and only its owner unmaps it.
-unsafe impl Send for Region {}
-// SAFETY: only the single `Heap` writes through `base`, and only to objects that no `Reader` can reach.
-unsafe impl Sync for Region {}
+unsafe impl Send for HeapRegion {}
+// SAFETY: only the single `Heap` writes through `base`, and only to objects that no `HeapReader` can reach.
+unsafe impl Sync for HeapRegion {}
 
-impl Region {
+impl HeapRegion {
     /// Reserves address space of twice the physical memory, to allow for fragmentation. Unused addresses cost nothing.
-    fn reserve() -> Region {
+    fn reserve() -> HeapRegion {
         // SAFETY: `sysconf` only returns numbers.
         let (pages, page_bytes) = unsafe { (libc::sysconf(libc::_SC_PHYS_PAGES), libc::sysconf(libc::_SC_PAGESIZE)) };
         let machine_words = (pages.max(0) as usize).saturating_mul(page_bytes.max(0) as usize) / 8;
-        let words = (machine_words * 2).clamp(1 << 27, 1 << Handle::BITS);
+        let words = (machine_words * 2).clamp(1 << 27, 1 << HeapHandle::BITS);
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
         // SAFETY: creates a new mapping at an address of the kernel's choice. No existing memory is affected.
         let base = unsafe { libc::mmap(std::ptr::null_mut(), words * 8, libc::PROT_NONE, flags, -1, 0) };
@@ -137,7 +137,7 @@ impl Region {
             words >> 17,
             std::io::Error::last_os_error()
         );
-        Region { base: base.cast(), words, orphans: Mutex::default() }
+        HeapRegion { base: base.cast(), words, orphans: Mutex::default() }
     }
 
     /// Makes the chunks from `first` on accessible.
@@ -152,7 +152,7 @@ impl Region {
     }
 }
 
-impl Drop for Region {
+impl Drop for HeapRegion {
     fn drop(&mut self) {
         for large in self.orphans.get_mut().expect("no panic under this lock").drain(..) {
             large.free();
@@ -162,39 +162,39 @@ impl Drop for Region {
     }
 }
 
-impl Large {
+impl LargeObject {
     fn layout(words: usize) -> Layout {
         Layout::array::<u64>(words).expect("objects are far smaller than memory")
     }
 
-    fn new(words: usize) -> Large {
+    fn new(words: usize) -> LargeObject {
         // SAFETY: the layout is not empty: `alloc_large` has checked that.
-        let at = unsafe { alloc(Large::layout(words)) }.cast::<u64>();
+        let at = unsafe { alloc(LargeObject::layout(words)) }.cast::<u64>();
         if at.is_null() {
-            handle_alloc_error(Large::layout(words));
+            handle_alloc_error(LargeObject::layout(words));
         }
         // SAFETY: the allocation is `words` long. It must be initialized before a slice of it is created.
         unsafe { at.write_bytes(0, words) };
-        Large { at, words }
+        LargeObject { at, words }
     }
 
     fn free(self) {
         // SAFETY: allocated by `new` with this layout, and owned by `self`.
-        unsafe { dealloc(self.at.cast(), Large::layout(self.words)) };
+        unsafe { dealloc(self.at.cast(), LargeObject::layout(self.words)) };
     }
 }
 
 /// Read access to the heap for the lifetime of a borrow.
 #[derive(Clone, Copy)]
-pub(super) struct Mem<'a> {
+pub(super) struct HeapRef<'a> {
     base: *const u64,
     life: PhantomData<&'a [u64]>,
 }
 
-impl<'a> Mem<'a> {
+impl<'a> HeapRef<'a> {
     /// Returns the object's payload.
     #[inline]
-    pub(super) fn words(self, handle: Handle) -> &'a [u64] {
+    pub(super) fn words(self, handle: HeapHandle) -> &'a [u64] {
         // SAFETY: the handle comes from this heap, so it points to a header that gives the payload's length. The object is not written
         // during this borrow: it belongs either to a published version that is held, or to the version being built, whose `Heap` is
         // borrowed.
@@ -209,20 +209,20 @@ impl<'a> Mem<'a> {
 
     /// Returns the version that created the object.
     #[inline]
-    fn born(self, handle: Handle) -> u64 {
+    fn created_in(self, handle: HeapHandle) -> u64 {
         // SAFETY: the handle points to a header, which is not written during the object's lifetime.
         unsafe { *self.base.add(handle.0 as usize) >> LEN_BITS }
     }
 
     /// Prefetches the object's first `lines` cache lines.
     #[inline]
-    pub(super) fn prefetch(self, handle: Handle, lines: usize) {
+    pub(super) fn prefetch(self, handle: HeapHandle, lines: usize) {
         (0..lines).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
     }
 
     /// Prefetches the cache lines after the first `lines`. Reads the header, so it waits for the first line.
     #[inline]
-    pub(super) fn prefetch_rest(self, handle: Handle, lines: usize) {
+    pub(super) fn prefetch_rest(self, handle: HeapHandle, lines: usize) {
         let words = self.words(handle).len();
         if words <= PREFETCHED_WORDS_MAX {
             (lines..=words / LINE_WORDS).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
@@ -232,7 +232,7 @@ impl<'a> Mem<'a> {
 
     /// Prefetches one word of the object. The header is word 0.
     #[inline]
-    pub(super) fn prefetch_word(self, handle: Handle, word: usize) {
+    pub(super) fn prefetch_word(self, handle: HeapHandle, word: usize) {
         #[cfg(target_arch = "x86_64")]
         // SAFETY: a prefetch is a hint and never faults.
         unsafe {
@@ -260,34 +260,34 @@ pub(super) fn bytes_mut(words: &mut [u64]) -> &mut [u8] {
 
 /// Read access to one version from any thread. The version's objects live at least as long as the reader.
 #[derive(Clone)]
-pub(super) struct Reader {
+pub(super) struct HeapReader {
     base: *const u64,
     /// Keeps the version's objects and the mapping alive.
-    _version: Held<Arc<Region>>,
+    _version: VersionRef<Arc<HeapRegion>>,
 }
 
-// SAFETY: the objects that a published version reaches are immutable, and `_version` keeps the `Region` alive.
-unsafe impl Send for Reader {}
+// SAFETY: the objects that a published version reaches are immutable, and `_version` keeps the `HeapRegion` alive.
+unsafe impl Send for HeapReader {}
 // SAFETY: as above.
-unsafe impl Sync for Reader {}
+unsafe impl Sync for HeapReader {}
 
-impl Reader {
+impl HeapReader {
     #[inline]
-    pub(super) fn mem(&self) -> Mem<'_> {
-        Mem { base: self.base, life: PhantomData }
+    pub(super) fn mem(&self) -> HeapRef<'_> {
+        HeapRef { base: self.base, life: PhantomData }
     }
 }
 
 /// Metadata of a chunk. Its free slots form an intrusive linked list.
 #[derive(Clone, Copy)]
-struct Chunk {
+struct HeapChunk {
     /// Words per slot, or 0 for an unassigned chunk.
     stride: u16,
     used: u16,
     /// Offset of the first slot that has never been used.
     fresh: u16,
     free: u16,
-    /// True if the chunk is in [`Heap::room`].
+    /// True if the chunk is in [`Heap::available`].
     listed: bool,
     /// True while the chunk is being compacted. It accepts no new objects.
     closed: bool,
@@ -296,18 +296,18 @@ struct Chunk {
 
 /// The single writer of a heap.
 pub(super) struct Heap {
-    region: Arc<Region>,
-    chunks: Vec<Chunk>,
+    region: Arc<HeapRegion>,
+    chunks: Vec<HeapChunk>,
     /// Chunks with free slots, indexed by stride. Index 0 holds the chunks for large objects.
-    room: Vec<Vec<u32>>,
-    /// Empty chunks: `spare` ones still have memory, `bare` ones have released it.
+    available: Vec<Vec<u32>>,
+    /// Empty chunks: `spare` ones still have memory, `released` ones have released it.
     spare: VecDeque<u32>,
-    bare: Vec<u32>,
+    released: Vec<u32>,
     /// The version being built.
     building: u64,
-    versions: Versions<Arc<Region>, Handle>,
+    versions: VersionTracker<Arc<HeapRegion>, HeapHandle>,
     /// Unreachable objects that are about to be freed. Empty except during `publish`.
-    doomed: Vec<Handle>,
+    unreachable: Vec<HeapHandle>,
     used_words: usize,
     /// Payload words of objects that are retired but not yet freed.
     garbage_words: usize,
@@ -329,16 +329,16 @@ fn stride(words: usize) -> usize {
 impl Heap {
     pub(super) fn new() -> Heap {
         // Handle 0 is the null handle, so chunk 0 is never used.
-        let none = Chunk { stride: 0, used: 1, fresh: 0, free: NOWHERE, listed: false, closed: false, large: false };
+        let none = HeapChunk { stride: 0, used: 1, fresh: 0, free: NO_SLOT, listed: false, closed: false, large: false };
         Heap {
-            region: Arc::new(Region::reserve()),
+            region: Arc::new(HeapRegion::reserve()),
             chunks: vec![none],
-            room: vec![Vec::new(); SMALL_WORDS + 1],
+            available: vec![Vec::new(); SMALL_WORDS + 1],
             spare: VecDeque::new(),
-            bare: Vec::new(),
+            released: Vec::new(),
             building: 1,
-            versions: Versions::new(),
-            doomed: Vec::new(),
+            versions: VersionTracker::new(),
+            unreachable: Vec::new(),
             used_words: 0,
             garbage_words: 0,
             freed_words: 0,
@@ -346,14 +346,14 @@ impl Heap {
     }
 
     #[inline]
-    pub(super) fn mem(&self) -> Mem<'_> {
-        Mem { base: self.region.base, life: PhantomData }
+    pub(super) fn mem(&self) -> HeapRef<'_> {
+        HeapRef { base: self.region.base, life: PhantomData }
     }
 
     /// Returns a reader that also sees the version being built. It must not be used while objects are written, so the owner of the heap
     /// must keep it private and lend the two only together.
-    pub(super) fn own_reader(&self) -> Reader {
-        Reader { base: self.region.base, _version: Held::new(self.region.clone()) }
+    pub(super) fn own_reader(&self) -> HeapReader {
+        HeapReader { base: self.region.base, _version: VersionRef::new(self.region.clone()) }
     }
 
     /// Returns the size of all objects, including those that only older versions reach.
@@ -368,10 +368,10 @@ impl Heap {
 
     /// Returns the size of all chunks that are backed by memory.
     pub(super) fn resident_bytes(&self) -> usize {
-        (self.chunks.len() - self.bare.len()) * CHUNK_WORDS * 8
+        (self.chunks.len() - self.released.len()) * CHUNK_WORDS * 8
     }
 
-    fn at(&self, handle: Handle) -> *mut u64 {
+    fn at(&self, handle: HeapHandle) -> *mut u64 {
         debug_assert!(handle.0 as usize >> CHUNK_BITS < self.chunks.len());
         // SAFETY: handles come from this heap and lie within its mapping.
         unsafe { self.region.base.add(handle.0 as usize) }
@@ -379,18 +379,18 @@ impl Heap {
 
     /// Returns the payload of an object that belongs to the version being built. Panics for any other object.
     #[inline]
-    pub(super) fn words_mut(&mut self, handle: Handle) -> &mut [u64] {
+    pub(super) fn words_mut(&mut self, handle: HeapHandle) -> &mut [u64] {
         assert!(self.is_new(handle), "a published object is immutable");
-        // SAFETY: as in `Mem::words`. The access is exclusive because no published version reaches the object and the `Heap` is mutably
+        // SAFETY: as in `HeapRef::words`. The access is exclusive because no published version reaches the object and the `Heap` is mutably
         // borrowed.
         unsafe {
-            let words = Mem { base: self.region.base, life: PhantomData }.words(handle);
+            let words = HeapRef { base: self.region.base, life: PhantomData }.words(handle);
             std::slice::from_raw_parts_mut(words.as_ptr().cast_mut(), words.len())
         }
     }
 
     /// Borrows two distinct objects, one for reading and one for writing.
-    pub(super) fn pair(&mut self, from: Handle, to: Handle) -> (&[u64], &mut [u64]) {
+    pub(super) fn pair(&mut self, from: HeapHandle, to: HeapHandle) -> (&[u64], &mut [u64]) {
         assert_ne!(from, to, "the objects must be distinct");
         let from: *const [u64] = self.mem().words(from);
         // SAFETY: distinct objects do not overlap, and both borrows are tied to that of the `Heap`.
@@ -398,7 +398,7 @@ impl Heap {
     }
 
     /// Allocates an object of at least `words` with arbitrary contents.
-    pub(super) fn alloc(&mut self, words: usize) -> Handle {
+    pub(super) fn alloc(&mut self, words: usize) -> HeapHandle {
         if words >= SMALL_WORDS {
             return self.alloc_large(words);
         }
@@ -410,17 +410,17 @@ impl Heap {
     }
 
     /// Like [`Heap::alloc`], but zeroes the payload.
-    pub(super) fn alloc_zeroed(&mut self, words: usize) -> Handle {
+    pub(super) fn alloc_zeroed(&mut self, words: usize) -> HeapHandle {
         let handle = self.alloc(words);
         self.words_mut(handle).fill(0);
         handle
     }
 
     /// Like [`Heap::alloc_zeroed`], but uses a separate allocation, which compaction never [moves](Heap::is_closed).
-    pub(super) fn alloc_large(&mut self, words: usize) -> Handle {
+    pub(super) fn alloc_large(&mut self, words: usize) -> HeapHandle {
         assert!(words > 0, "an allocation must not be empty");
         let handle = self.take(LARGE_WORDS, true);
-        let large = Large::new(words);
+        let large = LargeObject::new(words);
         self.used_words += words;
         let at = self.at(handle);
         // SAFETY: the slot is three words long and unreachable from any version.
@@ -432,31 +432,31 @@ impl Heap {
         handle
     }
 
-    fn take(&mut self, stride: usize, large: bool) -> Handle {
+    fn take(&mut self, stride: usize, large: bool) -> HeapHandle {
         let list = if large { 0 } else { stride };
         self.used_words += stride;
         loop {
-            let Some(&at) = self.room[list].last() else {
+            let Some(&at) = self.available[list].last() else {
                 self.add_chunk(stride, large);
                 continue;
             };
             let start = (at as usize) << CHUNK_BITS;
             let chunk = &mut self.chunks[at as usize];
             if chunk.stride as usize == stride && chunk.large == large && !chunk.closed {
-                if chunk.free != NOWHERE {
-                    let handle = Handle((start + chunk.free as usize) as u64);
+                if chunk.free != NO_SLOT {
+                    let handle = HeapHandle((start + chunk.free as usize) as u64);
                     shadow::show(self.region.base.wrapping_add(handle.0 as usize), stride);
                     // SAFETY: the slot is free, so its second word is the offset of the next free slot.
                     chunk.free = unsafe { *self.region.base.add(handle.0 as usize + 1) } as u16;
                     chunk.used += 1;
-                    if chunk.free != NOWHERE {
-                        let next = Handle((start + chunk.free as usize) as u64);
+                    if chunk.free != NO_SLOT {
+                        let next = HeapHandle((start + chunk.free as usize) as u64);
                         self.mem().prefetch(next, (stride / LINE_WORDS + 1).min(5));
                     }
                     return handle;
                 }
                 if chunk.fresh as usize + stride <= CHUNK_WORDS {
-                    let handle = Handle((start + chunk.fresh as usize) as u64);
+                    let handle = HeapHandle((start + chunk.fresh as usize) as u64);
                     chunk.fresh += stride as u16;
                     chunk.used += 1;
                     return handle;
@@ -464,15 +464,15 @@ impl Heap {
                 chunk.listed = false;
             }
             // The chunk is full, closed, or was reassigned to another size class.
-            self.room[list].pop();
+            self.available[list].pop();
         }
     }
 
     #[cold]
     fn add_chunk(&mut self, stride: usize, large: bool) {
-        let chunk = Chunk { stride: stride as u16, used: 0, fresh: 0, free: NOWHERE, listed: true, closed: false, large };
+        let chunk = HeapChunk { stride: stride as u16, used: 0, fresh: 0, free: NO_SLOT, listed: true, closed: false, large };
         let has_memory = !self.spare.is_empty();
-        let at = self.spare.pop_back().or_else(|| self.bare.pop()).unwrap_or(self.chunks.len() as u32);
+        let at = self.spare.pop_back().or_else(|| self.released.pop()).unwrap_or(self.chunks.len() as u32);
         if at as usize == self.chunks.len() {
             if self.chunks.len() == 1 || self.chunks.len().is_multiple_of(STEP_CHUNKS) {
                 self.region.open(self.chunks.len() / STEP_CHUNKS * STEP_CHUNKS);
@@ -480,55 +480,55 @@ impl Heap {
             self.chunks.push(chunk);
         } else {
             self.chunks[at as usize] = chunk;
-            shadow::show(self.at(Handle(u64::from(at) << CHUNK_BITS)), CHUNK_WORDS);
+            shadow::show(self.at(HeapHandle(u64::from(at) << CHUNK_BITS)), CHUNK_WORDS);
         }
         // A large tree will fill the chunk, and one system call is cheaper than a fault per page.
         if !has_memory && at as usize >= STEP_CHUNKS {
             self.advise(at, libc::MADV_POPULATE_WRITE);
         }
-        self.room[if large { 0 } else { stride }].push(at);
+        self.available[if large { 0 } else { stride }].push(at);
     }
 
     /// Returns whether the object belongs to the version being built and is therefore mutable.
     #[inline]
-    pub(super) fn is_new(&self, handle: Handle) -> bool {
-        self.mem().born(handle) == self.building
+    pub(super) fn is_new(&self, handle: HeapHandle) -> bool {
+        self.mem().created_in(handle) == self.building
     }
 
     /// Copy-on-write: returns a mutable object with the same contents and a capacity of at least `words`. If that requires a copy, the
     /// original is retired.
     #[inline]
-    pub(super) fn own(&mut self, handle: Handle, words: usize) -> Handle {
+    pub(super) fn make_mut(&mut self, handle: HeapHandle, words: usize) -> HeapHandle {
         if self.is_new(handle) && (words == 0 || self.mem().words(handle).len() >= words) { handle } else { self.copy(handle, words) }
     }
 
-    /// Kept out of line so that [`Heap::own`] is small enough to inline.
+    /// Kept out of line so that [`Heap::make_mut`] is small enough to inline.
     #[inline(never)]
-    fn copy(&mut self, handle: Handle, words: usize) -> Handle {
+    fn copy(&mut self, handle: HeapHandle, words: usize) -> HeapHandle {
         let len = self.mem().words(handle).len();
         let new = self.alloc(words.max(len));
         let (from, to) = self.pair(handle, new);
         to[..len].copy_from_slice(from);
-        self.give_up(handle);
+        self.retire(handle);
         new
     }
 
     /// Retires an object that the version being built no longer reaches.
-    pub(super) fn give_up(&mut self, handle: Handle) {
+    pub(super) fn retire(&mut self, handle: HeapHandle) {
         if self.is_new(handle) {
             return self.free(handle);
         }
         self.garbage_words += self.mem().words(handle).len();
-        self.versions.give_up(handle);
+        self.versions.retire(handle);
     }
 
-    fn free(&mut self, handle: Handle) {
+    fn free(&mut self, handle: HeapHandle) {
         let at = handle.0 as usize >> CHUNK_BITS;
         let (place, chunk) = (self.at(handle), &mut self.chunks[at]);
         let stride = chunk.stride as usize;
         if chunk.large {
             // SAFETY: the slot of a large object holds the address and length that `alloc_large` stored.
-            let large = unsafe { Large { at: *place.add(1) as *mut u64, words: *place.add(2) as usize } };
+            let large = unsafe { LargeObject { at: *place.add(1) as *mut u64, words: *place.add(2) as usize } };
             self.used_words -= large.words;
             large.free();
         }
@@ -547,22 +547,22 @@ impl Heap {
         shadow::hide(place, stride);
         let list = if chunk.large { 0 } else { stride };
         // Keep the chunk that is allocated from next even if empty, or alternating creates and deletes would rebuild it each time.
-        if chunk.used == 0 && (chunk.closed || self.room[list].last() != Some(&(at as u32))) {
-            return self.put_aside(at as u32);
+        if chunk.used == 0 && (chunk.closed || self.available[list].last() != Some(&(at as u32))) {
+            return self.recycle_chunk(at as u32);
         }
         if !chunk.listed && !chunk.closed {
             chunk.listed = true;
             // An empty chunk kept for that reason is no longer needed.
             let is_kept = |last: &mut u32| self.chunks[*last as usize].used == 0 && self.chunks[*last as usize].stride as usize == stride;
-            if let Some(kept) = self.room[list].pop_if(is_kept) {
-                self.put_aside(kept);
+            if let Some(kept) = self.available[list].pop_if(is_kept) {
+                self.recycle_chunk(kept);
             }
-            self.room[list].push(at as u32);
+            self.available[list].push(at as u32);
         }
     }
 
     /// Makes an empty chunk available to any size class.
-    fn put_aside(&mut self, at: u32) {
+    fn recycle_chunk(&mut self, at: u32) {
         let chunk = &mut self.chunks[at as usize];
         (chunk.stride, chunk.listed, chunk.closed) = (0, false, false);
         self.spare.push_back(at);
@@ -573,7 +573,7 @@ impl Heap {
         for _ in 0..self.spare.len().saturating_sub(kept).min(RELEASED_PER_VERSION) {
             let at = self.spare.pop_front().expect("the loop is bounded by the length");
             self.advise(at, libc::MADV_DONTNEED);
-            self.bare.push(at);
+            self.released.push(at);
         }
     }
 
@@ -581,19 +581,19 @@ impl Heap {
     fn advise(&self, at: u32, advice: i32) {
         assert_eq!(self.chunks[at as usize].used, 0, "madvise may discard the contents of the chunk");
         // SAFETY: the range is a chunk of this heap that holds no objects.
-        unsafe { libc::madvise(self.at(Handle(u64::from(at) << CHUNK_BITS)).cast(), CHUNK_WORDS * 8, advice) };
+        unsafe { libc::madvise(self.at(HeapHandle(u64::from(at) << CHUNK_BITS)).cast(), CHUNK_WORDS * 8, advice) };
     }
 
     /// Publishes the version being built and starts the next. The returned reader may be used on any thread.
-    pub(super) fn publish(&mut self) -> Reader {
-        let given_up = self.versions.given_up();
-        let reader = Reader { base: self.region.base, _version: self.versions.publish(self.building, self.region.clone()) };
+    pub(super) fn publish(&mut self) -> HeapReader {
+        let given_up = self.versions.retired_count();
+        let reader = HeapReader { base: self.region.base, _version: self.versions.publish(self.building, self.region.clone()) };
         self.building += 1;
-        let mem = Mem { base: self.region.base, life: PhantomData };
-        self.versions.reclaim(given_up + FREED_PER_VERSION, |handle| mem.born(*handle), &mut self.doomed);
-        while let Some(handle) = self.doomed.pop() {
-            if let Some(ahead) = self.doomed.len().checked_sub(FREED_AHEAD) {
-                self.mem().prefetch(self.doomed[ahead], 1);
+        let mem = HeapRef { base: self.region.base, life: PhantomData };
+        self.versions.reclaim(given_up + FREED_PER_VERSION, |handle| mem.created_in(*handle), &mut self.unreachable);
+        while let Some(handle) = self.unreachable.pop() {
+            if let Some(ahead) = self.unreachable.len().checked_sub(FREED_AHEAD) {
+                self.mem().prefetch(self.unreachable[ahead], 1);
             }
             self.garbage_words -= self.mem().words(handle).len();
             self.free(handle);
@@ -608,7 +608,7 @@ impl Heap {
     /// Closes sparse chunks if they waste enough memory. If it returns true, the caller must move their objects ([`Heap::is_closed`]). Call
     /// immediately after publishing a version.
     pub(super) fn close_sparse_chunks(&mut self) -> bool {
-        if self.freed_words < MOVED_FOR_WORDS.max(self.resident_bytes() / 8 / 4) {
+        if self.freed_words < COMPACT_AFTER_FREED_WORDS.max(self.resident_bytes() / 8 / 4) {
             return false;
         }
         self.freed_words = 0;
@@ -616,11 +616,11 @@ impl Heap {
         let is_sparse = |at: &usize| {
             let chunk = &self.chunks[*at];
             // One chunk of each size class stays open to receive the moved objects.
-            let takes = self.room[chunk.stride as usize].last() == Some(&(*at as u32));
+            let takes = self.available[chunk.stride as usize].last() == Some(&(*at as u32));
             chunk.used > 0 && free_words(*at) > CHUNK_WORDS / 3 && !takes && !chunk.large
         };
         let sparse: Vec<usize> = (1..self.chunks.len()).filter(is_sparse).collect();
-        if sparse.iter().map(|at| free_words(*at) * 8).sum::<usize>() < self.resident_bytes() / MOVED_FOR_ONE_IN {
+        if sparse.iter().map(|at| free_words(*at) * 8).sum::<usize>() < self.resident_bytes() / COMPACT_WASTE_DIVISOR {
             return false;
         }
         sparse.into_iter().for_each(|at| self.chunks[at].closed = true);
@@ -629,7 +629,7 @@ impl Heap {
 
     /// Returns whether the object is in a chunk that is being compacted. Copying it into the version being built moves it.
     #[inline]
-    pub(super) fn is_closed(&self, handle: Handle) -> bool {
+    pub(super) fn is_closed(&self, handle: HeapHandle) -> bool {
         self.chunks[handle.0 as usize >> CHUNK_BITS].closed
     }
 }
@@ -640,12 +640,12 @@ impl Drop for Heap {
         let mut orphans = self.region.orphans.lock().expect("no panic under this lock");
         for (at, chunk) in self.chunks.iter().enumerate().filter(|(_, chunk)| chunk.large && chunk.used > 0) {
             for offset in (0..chunk.fresh as usize).step_by(LARGE_WORDS) {
-                let place = self.at(Handle((at << CHUNK_BITS | offset) as u64));
+                let place = self.at(HeapHandle((at << CHUNK_BITS | offset) as u64));
                 shadow::show(place, LARGE_WORDS);
                 // SAFETY: the slot has been used, so it holds a large object unless its header marks it as free.
                 unsafe {
                     if *place != EMPTY {
-                        orphans.push(Large { at: *place.add(1) as *mut u64, words: *place.add(2) as usize });
+                        orphans.push(LargeObject { at: *place.add(1) as *mut u64, words: *place.add(2) as usize });
                     }
                 }
             }
@@ -669,7 +669,7 @@ mod tests {
     fn loom_versions_keep_what_is_read() {
         loom::model(|| {
             let place = loom::sync::Arc::new(Place(UnsafeCell::new(())));
-            let (mut versions, mut doomed) = (Versions::<(), u64>::new(), Vec::new());
+            let (mut versions, mut doomed) = (VersionTracker::<(), u64>::new(), Vec::new());
             let readers = [1, 2].map(|number| {
                 let (held, place) = (versions.publish(number, ()), place.clone());
                 loom::thread::spawn(move || {

@@ -10,17 +10,17 @@ const PART_ENTRIES_MAX: usize = 1792;
 /// Beyond 2^20 tables (1.8 billion entries), tables grow instead of splitting.
 const DIRECTORY_BITS_MAX: u32 = 20;
 
-struct Part {
+struct SlotIndexPart {
     /// Number of leading hash bits that all entries share.
     bits: u32,
     table: HashTable<u32>,
 }
 
 /// An index of slots by 32-bit hash. The leading bits of the hash select the table.
-pub(crate) struct Index {
+pub(crate) struct SlotIndex {
     directory: Vec<u32>,
     bits: u32,
-    parts: Vec<Part>,
+    parts: Vec<SlotIndexPart>,
 }
 
 /// Spreads a 32-bit hash so that the table's tag (top bits) differs from its bucket (low bits).
@@ -28,9 +28,9 @@ fn spread(hash: u32) -> u64 {
     u64::from(hash).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
-impl Index {
-    pub(crate) fn new() -> Index {
-        Index { directory: vec![0], bits: 0, parts: vec![Part { bits: 0, table: HashTable::new() }] }
+impl SlotIndex {
+    pub(crate) fn new() -> SlotIndex {
+        SlotIndex { directory: vec![0], bits: 0, parts: vec![SlotIndexPart { bits: 0, table: HashTable::new() }] }
     }
 
     fn part(&self, hash: u32) -> usize {
@@ -83,8 +83,8 @@ impl Index {
             let side = if hash >> (32 - bits) & 1 == 0 { &mut low } else { &mut high };
             side.push((spread(hash), slot));
         }
-        self.parts[at] = Part { bits, table: table_of(&low) };
-        self.parts.push(Part { bits, table: table_of(&high) });
+        self.parts[at] = SlotIndexPart { bits, table: table_of(&low) };
+        self.parts.push(SlotIndexPart { bits, table: table_of(&high) });
         // Point the upper half of the old table's directory entries at the new table.
         let span = 1 << (self.bits - bits);
         let prefix = (u64::from(hash) >> (32 - bits) | 1) as usize;
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn slots_are_found_through_all_splits() {
         let hash_of = |slot: u32| xxhash_rust::xxh3::xxh3_64(&slot.to_le_bytes()) as u32;
-        let mut index = Index::new();
+        let mut index = SlotIndex::new();
         for slot in 0..100_000 {
             index.insert(hash_of(slot), slot, hash_of);
         }
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn equal_hashes_do_not_split_for_ever() {
-        let mut index = Index::new();
+        let mut index = SlotIndex::new();
         for slot in 0..3000 {
             index.insert(7, slot, |_| 7);
         }

@@ -1,7 +1,7 @@
 //! The replicated state as of one zxid: znodes, ACLs, sessions, and the index of nodes to reap.
 //!
-//! [`State::apply`] advances the state. A [`View`] is an immutable published version that any thread can read. The state is a function of
-//! the history, so servers that applied the same transactions give the same responses. [`View::digest`] verifies this.
+//! [`TreeState::apply`] advances the state. A [`TreeView`] is an immutable published version that any thread can read. The state is a function of
+//! the history, so servers that applied the same transactions give the same responses. [`TreeView::digest`] verifies this.
 //!
 //! ```text
 //! View ── Root ── Nodes ── Trie: keyed hash of the path -> block: stat, name, data
@@ -42,73 +42,73 @@ mod versions;
 mod view;
 
 pub use acl::{AclId, PERMS_ALL};
-pub use apply::{Applied, ChangeKind, Changed, OpResult, Want};
-pub use quota::{Quota, Track};
-pub use search::Found;
-pub use session::Session;
+pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
+pub use quota::{Quota, QuotaValues};
+pub use search::SearchResult;
+pub use session::SessionRecord;
 pub use trie::TOGETHER as PREFETCHED_TOGETHER;
-pub use view::{NodeRef, View};
+pub use view::{NodeRef, TreeView};
 
 use acl::{AclLists, AclTable};
 use falconer_wire::zxid::Zxid;
 use heap::Heap;
-use nodes::{Birth, Head, Nodes};
+use nodes::{NodeHeader, NodeInit, NodeStore};
 use quota::Quotas;
 use reap::ReapIndex;
-use session::Sessions;
+use session::SessionStore;
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
-use view::Root;
+use view::TreeRoot;
 
-/// The mutable state that transactions are applied to. It is read through its [`View`].
-pub struct State {
+/// The mutable state that transactions are applied to. It is read through its [`TreeView`].
+pub struct TreeState {
     heap: Heap,
     /// The version being built.
-    view: View,
+    view: TreeView,
     acls: AclTable,
     reap: ReapIndex,
     quotas: Quotas,
     /// Cached hashes of long data ([`digest::LONG_DATA_BYTES`]), keyed by the secret and the public hash of the path.
     long_data: BTreeMap<(u64, u64), u128>,
     /// Position of the compaction in progress, if any.
-    tidying: Option<tidy::Next>,
+    compaction: Option<tidy::CompactionCursor>,
     last_parent: apply::LastParent,
     /// By server id: the disk that was admitted last, and the zxid of its first admission. Snapshots do not include this.
     admissions: BTreeMap<u16, (u128, Zxid)>,
 }
 
-impl Deref for State {
-    type Target = View;
+impl Deref for TreeState {
+    type Target = TreeView;
 
-    fn deref(&self) -> &View {
+    fn deref(&self) -> &TreeView {
         &self.view
     }
 }
 
-impl State {
+impl TreeState {
     /// Returns the state before the first transaction: `/`, `/zookeeper`, `/zookeeper/quota` and `/zookeeper/config`, with empty data and
     /// zero stats as in ZooKeeper. `/zookeeper/config` is read-only and has aversion -1.
-    pub fn new(with_digest: bool) -> State {
-        State::with_seed(with_digest, 0)
+    pub fn new(with_digest: bool) -> TreeState {
+        TreeState::with_seed(with_digest, 0)
     }
 
-    /// Like [`State::new`], with a secret random `seed` that prevents clients from choosing colliding paths. The seed does not affect any
+    /// Like [`TreeState::new`], with a secret random `seed` that prevents clients from choosing colliding paths. The seed does not affect any
     /// result.
-    pub fn with_seed(with_digest: bool, seed: u64) -> State {
-        let mut state = State::empty(with_digest, seed);
+    pub fn with_seed(with_digest: bool, seed: u64) -> TreeState {
+        let mut state = TreeState::empty(with_digest, seed);
         let read_only = state.acls.intern_read_only(&mut state.view.acls);
         let open = state.acls.add_ref(AclId::OPEN);
         let (heap, root) = state.parts();
-        let node = Nodes::store(heap, &Head::of(Zxid::ZERO, 0, open.0, nodes::ROOT), "", Some(b""));
-        let mut top = root.nodes.spot(node, path::ROOT);
+        let node = NodeStore::store(heap, &NodeHeader::of(Zxid::ZERO, 0, open.0, nodes::ROOT), "", Some(b""));
+        let mut top = root.nodes.location_of(node, path::ROOT);
         root.nodes.index(heap, top);
         assert_eq!(root.nodes.number(heap, &mut top), nodes::ROOT);
         root.data_bytes = path::ROOT.len() as u64;
         let mut parent = nodes::ROOT;
         for path in ["/zookeeper", "/zookeeper/quota", "/zookeeper/config"] {
             let acl = if path == "/zookeeper/config" { read_only } else { state.acls.add_ref(AclId::OPEN) };
-            let birth = Birth { head: Head::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, path, data: Some(b"") };
+            let birth = NodeInit { head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, path, data: Some(b"") };
             let (heap, root) = state.parts();
             let mut spot = root.nodes.locate(heap.mem(), path);
             root.nodes.create(heap, &mut spot, &birth);
@@ -131,21 +131,21 @@ impl State {
         state
     }
 
-    fn empty(with_digest: bool, seed: u64) -> State {
+    fn empty(with_digest: bool, seed: u64) -> TreeState {
         let (mut heap, mut acls) = (Heap::new(), AclLists::default());
         let table = AclTable::new(&mut acls, seed);
-        let root = Root {
-            nodes: Nodes::new(&mut heap, seed),
-            sessions: Sessions::default(),
+        let root = TreeRoot {
+            nodes: NodeStore::new(&mut heap, seed),
+            sessions: SessionStore::default(),
             digest: with_digest.then_some(0),
             applied: Zxid::ZERO,
             ephemeral_count: 0,
             data_bytes: 0,
             skipped: 0,
         };
-        let view = View { reader: heap.own_reader(), acls, root };
+        let view = TreeView { reader: heap.own_reader(), acls, root };
         let (reap, quotas, long_data, last_parent) = Default::default();
-        State { heap, view, acls: table, reap, quotas, long_data, tidying: None, last_parent, admissions: BTreeMap::new() }
+        TreeState { heap, view, acls: table, reap, quotas, long_data, compaction: None, last_parent, admissions: BTreeMap::new() }
     }
 
     /// The latest admission of each server since the snapshot that this state was loaded from: server id, disk id and zxid.
@@ -160,8 +160,8 @@ impl State {
     }
 
     /// Publishes the current state as an immutable view for any thread. This is cheap, but later changes copy the blocks they modify.
-    pub fn publish(&mut self) -> Arc<View> {
-        Arc::new(View { reader: self.heap.publish(), acls: self.view.acls.clone(), root: self.view.root })
+    pub fn publish(&mut self) -> Arc<TreeView> {
+        Arc::new(TreeView { reader: self.heap.publish(), acls: self.view.acls.clone(), root: self.view.root })
     }
 
     /// Returns the memory used by nodes, sessions, ACLs and quotas, including nodes that only older views reach.

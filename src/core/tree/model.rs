@@ -9,19 +9,19 @@ use falconer_wire::limits::BATCH_BYTES_POOLED;
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::txn::{AclRef, Change, Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
-use owner::Owner;
+use owner::NodeOwner;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A random client request. The numbers select among existing nodes, sessions and ACLs.
 #[derive(Clone, Debug)]
-pub(super) enum Wish {
+pub(super) enum ModelRequest {
     Create { parent: usize, name: u16, data: Option<Vec<u8>>, acl: usize, owner: usize },
     Delete { node: usize },
     DeleteTree { node: usize },
     SetData { node: usize, data: Option<Vec<u8>> },
     SetAcl { node: usize, acl: usize },
-    Multi(Vec<Wish>),
+    Multi(Vec<ModelRequest>),
     CreateSession,
     Attach { session: usize },
     Close { session: usize },
@@ -29,7 +29,7 @@ pub(super) enum Wish {
 }
 
 /// A change notification for watches.
-type Notice = (ChangeKind, String);
+type ChangeNotice = (ChangeKind, String);
 
 /// A change that owns its strings.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ pub(super) struct ModelNode {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Model {
+pub(super) struct TreeModel {
     pub(super) nodes: BTreeMap<String, ModelNode>,
     pub(super) sessions: BTreeMap<i64, (i32, Origin)>,
     pub(super) zxid: Zxid,
@@ -89,9 +89,9 @@ pub(super) fn time_ms(zxid: Zxid) -> i64 {
     1_700_000_000_000 + i64::from(zxid.counter()) * 10
 }
 
-impl Model {
-    pub(super) fn new() -> Model {
-        let mut model = Model { next_session: 0x100, zxid: Zxid::begin(1), ..Model::default() };
+impl TreeModel {
+    pub(super) fn new() -> TreeModel {
+        let mut model = TreeModel { next_session: 0x100, zxid: Zxid::begin(1), ..TreeModel::default() };
         for (path, acl, aversion, children) in
             [("/", 0, 0, 1), ("/zookeeper", 0, 0, 2), ("/zookeeper/quota", 0, 0, 0), ("/zookeeper/config", 1, -1, 0)]
         {
@@ -117,7 +117,7 @@ impl Model {
         node.stat.num_children = count as i32;
         node.stat.cversion = (node.creates * 2) as i32 - count as i32;
         node.stat.data_length = node.data.as_ref().map_or(0, Vec::len) as i32;
-        node.stat.ephemeral_owner = if let Owner::Session(id) = Owner::of(node.owner) { id } else { 0 };
+        node.stat.ephemeral_owner = if let NodeOwner::Session(id) = NodeOwner::of(node.owner) { id } else { 0 };
     }
 
     /// Returns the paths of a subtree in deletion order.
@@ -128,21 +128,21 @@ impl Model {
     }
 
     /// Prepares and applies one change. Returns `None` if the request is invalid.
-    fn change(&mut self, wish: &Wish) -> Option<(OwnedChange, OpResult, Vec<Notice>)> {
+    fn change(&mut self, wish: &ModelRequest) -> Option<(OwnedChange, OpResult, Vec<ChangeNotice>)> {
         let (zxid, now) = (self.zxid.next(), time_ms(self.zxid.next()));
         match wish {
-            Wish::Create { parent, name, data, acl, owner } => {
+            ModelRequest::Create { parent, name, data, acl, owner } => {
                 let parent_path = self.pick_path(*parent);
                 let long = if *name == 0 { "x".repeat(1500) } else { String::new() };
                 let path = format!("{}/n{name}{long}", if parent_path == "/" { "" } else { &parent_path });
                 let owner = match owner % 8 {
                     0 | 1 => self.pick_session(owner / 8).unwrap_or(0),
-                    2 => Owner::Container.raw(),
-                    3 => Owner::Ttl(1 + *owner as i64 % 200).raw(),
+                    2 => NodeOwner::Container.raw(),
+                    3 => NodeOwner::Ttl(1 + *owner as i64 % 200).raw(),
                     _ => 0,
                 };
                 let parent = &self.nodes[&parent_path];
-                if matches!(Owner::of(parent.owner), Owner::Session(_)) || self.nodes.contains_key(&path) {
+                if matches!(NodeOwner::of(parent.owner), NodeOwner::Session(_)) || self.nodes.contains_key(&path) {
                     return None;
                 }
                 let zxid = zxid.into();
@@ -157,7 +157,7 @@ impl Model {
                 let change = OwnedChange::Create { path: path.clone(), data: data.clone(), acl: *acl, owner, parent_creates };
                 Some((change, OpResult::Created { stat }, vec![(ChangeKind::Created, path)]))
             }
-            Wish::Delete { node } => {
+            ModelRequest::Delete { node } => {
                 let path = self.pick_path(*node);
                 let special = path == "/" || path == "/zookeeper" || path == "/zookeeper/config" || path == "/zookeeper/quota";
                 if special || self.nodes[&path].stat.num_children > 0 {
@@ -166,7 +166,7 @@ impl Model {
                 self.delete(&path);
                 Some((OwnedChange::Delete { path: path.clone() }, OpResult::Deleted, vec![(ChangeKind::Deleted, path)]))
             }
-            Wish::DeleteTree { node } => {
+            ModelRequest::DeleteTree { node } => {
                 let path = self.pick_path(*node);
                 if path == "/" || path.starts_with("/zookeeper") {
                     return None;
@@ -176,7 +176,7 @@ impl Model {
                 let changes = doomed.into_iter().map(|path| (ChangeKind::Deleted, path)).collect();
                 Some((OwnedChange::DeleteTree { path }, OpResult::Deleted, changes))
             }
-            Wish::SetData { node, data } => {
+            ModelRequest::SetData { node, data } => {
                 let path = self.pick_path(*node);
                 let node = self.nodes.get_mut(&path).unwrap();
                 node.data = data.clone();
@@ -188,7 +188,7 @@ impl Model {
                 let change = OwnedChange::SetData { path: path.clone(), data: data.clone(), version };
                 Some((change, OpResult::DataSet { stat }, vec![(ChangeKind::DataChanged, path)]))
             }
-            Wish::SetAcl { node, acl } => {
+            ModelRequest::SetAcl { node, acl } => {
                 let path = self.pick_path(*node);
                 let node = self.nodes.get_mut(&path).unwrap();
                 node.acl = acls(*acl);
@@ -208,31 +208,31 @@ impl Model {
     }
 
     /// Prepares and applies a request. Returns the transaction and the results and notifications that applying it should produce.
-    pub(super) fn prepare(&mut self, wish: &Wish) -> Option<(OwnedOp, Vec<OpResult>, Vec<Notice>)> {
+    pub(super) fn prepare(&mut self, wish: &ModelRequest) -> Option<(OwnedOp, Vec<OpResult>, Vec<ChangeNotice>)> {
         let answer = match wish {
-            Wish::Multi(wishes) => {
+            ModelRequest::Multi(wishes) => {
                 let done: Vec<_> = wishes.iter().filter_map(|w| self.change(w)).collect();
                 let changes = done.iter().flat_map(|d| d.2.clone()).collect();
                 (OwnedOp::Multi(done.iter().map(|d| d.0.clone()).collect()), done.iter().map(|d| d.1).collect(), changes)
             }
-            Wish::CreateSession => {
+            ModelRequest::CreateSession => {
                 self.next_session += 1;
                 self.sessions.insert(self.next_session, (4000, origin(self.zxid.next())));
                 (OwnedOp::CreateSession(self.next_session), vec![], vec![])
             }
-            Wish::Attach { session } => {
+            ModelRequest::Attach { session } => {
                 let id = self.pick_session(*session)?;
                 self.sessions.insert(id, (5000, origin(self.zxid.next())));
                 (OwnedOp::Attach(id), vec![], vec![])
             }
-            Wish::Close { session } => {
+            ModelRequest::Close { session } => {
                 let id = self.pick_session(*session)?;
                 self.sessions.remove(&id);
                 let paths = self.ephemerals(id);
                 paths.iter().for_each(|p| self.delete(p));
                 (OwnedOp::Close(id), vec![], paths.into_iter().map(|p| (ChangeKind::Deleted, p)).collect())
             }
-            Wish::Refused => (OwnedOp::Error, vec![OpResult::Error(Code::NO_NODE)], vec![]),
+            ModelRequest::Refused => (OwnedOp::Error, vec![OpResult::Error(Code::NO_NODE)], vec![]),
             one => {
                 let (change, result, changed) = self.change(one)?;
                 (OwnedOp::One(change), vec![result], changed)
@@ -247,13 +247,13 @@ impl Model {
     }
 
     /// Panics unless everything readable in `state` matches the model.
-    pub(super) fn assert_equals(&self, state: &State) {
-        self.assert_shows(state);
+    pub(super) fn assert_equals(&self, state: &TreeState) {
+        self.assert_view_equals(state);
         self.assert_due(state);
     }
 
-    /// Like [`Model::assert_equals`], for the contents of a published view.
-    pub(super) fn assert_shows(&self, state: &View) {
+    /// Like [`TreeModel::assert_equals`], for the contents of a published view.
+    pub(super) fn assert_view_equals(&self, state: &TreeView) {
         let weight = |path: &str| super::path::weight(path) as usize;
         assert_eq!((state.node_count(), state.session_count()), (self.nodes.len(), self.sessions.len()));
         for (path, node) in &self.nodes {
@@ -275,19 +275,20 @@ impl Model {
             assert_eq!(session.ephemeral_weight(), self.ephemerals(*id).iter().map(|path| weight(path)).sum::<usize>());
         }
         let bytes: usize = self.nodes.iter().map(|(p, n)| p.len() + n.data.as_ref().map_or(0, Vec::len)).sum();
-        let ephemerals = self.nodes.values().filter(|n| matches!(Owner::of(n.owner), Owner::Session(_))).count();
+        let ephemerals = self.nodes.values().filter(|n| matches!(NodeOwner::of(n.owner), NodeOwner::Session(_))).count();
         assert_eq!((state.data_bytes(), state.ephemeral_count()), (bytes as u64, ephemerals));
     }
 
-    fn assert_due(&self, state: &State) {
-        let empty =
-            |owner: fn(Owner) -> bool| self.nodes.iter().filter(move |(_, n)| n.stat.num_children == 0 && owner(Owner::of(n.owner)));
-        let containers: Vec<&String> = empty(|o| o == Owner::Container).filter(|(_, n)| n.creates > 0).map(|(p, _)| p).collect();
+    fn assert_due(&self, state: &TreeState) {
+        let empty = |owner: fn(NodeOwner) -> bool| {
+            self.nodes.iter().filter(move |(_, n)| n.stat.num_children == 0 && owner(NodeOwner::of(n.owner)))
+        };
+        let containers: Vec<&String> = empty(|o| o == NodeOwner::Container).filter(|(_, n)| n.creates > 0).map(|(p, _)| p).collect();
         assert_eq!(sorted(state.idle_containers()), containers.into_iter().cloned().collect::<Vec<_>>());
         let now = time_ms(self.zxid);
-        let unused = empty(|o| o == Owner::Container).filter(|(_, n)| n.creates == 0 && n.stat.ctime < now - 50);
+        let unused = empty(|o| o == NodeOwner::Container).filter(|(_, n)| n.creates == 0 && n.stat.ctime < now - 50);
         assert_eq!(sorted(state.unused_containers(now - 50)), unused.map(|(p, _)| p.clone()).collect::<Vec<_>>());
-        let expired = empty(|o| matches!(o, Owner::Ttl(_))).filter(|(_, n)| n.stat.mtime + (n.owner & owner::TTL_MS_MAX) < now);
+        let expired = empty(|o| matches!(o, NodeOwner::Ttl(_))).filter(|(_, n)| n.stat.mtime + (n.owner & owner::TTL_MS_MAX) < now);
         assert_eq!(sorted(state.expired_ttl(now)), expired.map(|(p, _)| p.clone()).collect::<Vec<_>>());
     }
 }
@@ -361,14 +362,14 @@ pub(super) fn batch_of(zxid: Zxid, op: &OwnedOp) -> Batch {
 }
 
 /// Applies one transaction and checks its results and notifications.
-pub(super) fn apply_and_compare(state: &mut State, zxid: Zxid, op: &OwnedOp, results: &[OpResult], changes: &[Notice]) {
+pub(super) fn apply_and_compare(state: &mut TreeState, zxid: Zxid, op: &OwnedOp, results: &[OpResult], changes: &[ChangeNotice]) {
     let batch = batch_of(zxid, op);
-    let mut applied = Applied::default();
+    let mut applied = ApplyOutput::default();
     for txn in batch.txns() {
-        state.apply(txn, &mut applied, Want { results: true, paths: true });
+        state.apply(txn, &mut applied, ApplyOptions { results: true, paths: true });
     }
     assert_eq!(applied.results, results);
-    let seen: Vec<Notice> = applied.changes.iter().map(|c| (c.kind, c.path.to_string())).collect();
+    let seen: Vec<ChangeNotice> = applied.changes.iter().map(|c| (c.kind, c.path.to_string())).collect();
     assert_eq!(seen, changes);
     for change in &applied.changes {
         assert!(!state.acl(change.acl).is_empty() && !state.acl(change.parent_acl).is_empty());
@@ -380,26 +381,26 @@ fn data() -> impl Strategy<Value = Option<Vec<u8>>> {
     prop::option::weighted(0.9, (len, any::<u8>()).prop_map(|(len, byte)| vec![byte; len]))
 }
 
-fn one_change() -> impl Strategy<Value = Wish> {
+fn one_change() -> impl Strategy<Value = ModelRequest> {
     let any = 0..1000usize;
     prop_oneof![
         6 => (any.clone(), 0..40u16, data(), 0..8usize, any.clone())
-            .prop_map(|(parent, name, data, acl, owner)| Wish::Create { parent, name, data, acl, owner }),
-        3 => any.clone().prop_map(|node| Wish::Delete { node }),
-        1 => any.clone().prop_map(|node| Wish::DeleteTree { node }),
-        3 => (any.clone(), data()).prop_map(|(node, data)| Wish::SetData { node, data }),
-        1 => (any, 0..8usize).prop_map(|(node, acl)| Wish::SetAcl { node, acl }),
+            .prop_map(|(parent, name, data, acl, owner)| ModelRequest::Create { parent, name, data, acl, owner }),
+        3 => any.clone().prop_map(|node| ModelRequest::Delete { node }),
+        1 => any.clone().prop_map(|node| ModelRequest::DeleteTree { node }),
+        3 => (any.clone(), data()).prop_map(|(node, data)| ModelRequest::SetData { node, data }),
+        1 => (any, 0..8usize).prop_map(|(node, acl)| ModelRequest::SetAcl { node, acl }),
     ]
 }
 
-pub(super) fn wish() -> impl Strategy<Value = Wish> {
+pub(super) fn model_request() -> impl Strategy<Value = ModelRequest> {
     prop_oneof![
         12 => one_change(),
-        2 => prop::collection::vec(one_change(), 0..6).prop_map(Wish::Multi),
-        1 => Just(Wish::CreateSession),
-        1 => (0..50usize).prop_map(|session| Wish::Attach { session }),
-        1 => (0..50usize).prop_map(|session| Wish::Close { session }),
-        1 => Just(Wish::Refused),
+        2 => prop::collection::vec(one_change(), 0..6).prop_map(ModelRequest::Multi),
+        1 => Just(ModelRequest::CreateSession),
+        1 => (0..50usize).prop_map(|session| ModelRequest::Attach { session }),
+        1 => (0..50usize).prop_map(|session| ModelRequest::Close { session }),
+        1 => Just(ModelRequest::Refused),
     ]
 }
 
@@ -407,8 +408,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn the_state_agrees_with_the_model(wishes in prop::collection::vec(wish(), 1..150)) {
-        let (mut model, mut state) = (Model::new(), State::new(true));
+    fn the_state_agrees_with_the_model(wishes in prop::collection::vec(model_request(), 1..150)) {
+        let (mut model, mut state) = (TreeModel::new(), TreeState::new(true));
         model.assert_equals(&state);
         for (i, wish) in wishes.iter().enumerate() {
             if let Some((op, results, changes)) = model.prepare(wish) {
@@ -428,8 +429,8 @@ proptest! {
 
     /// Holds views for widely varying times, one until the end, while memory is freed and reused.
     #[test]
-    fn old_views_stay_as_they_were(wishes in prop::collection::vec(wish(), 1..400), every in 1..20usize) {
-        let (mut model, mut state) = (Model::new(), State::new(true));
+    fn old_views_stay_as_they_were(wishes in prop::collection::vec(model_request(), 1..400), every in 1..20usize) {
+        let (mut model, mut state) = (TreeModel::new(), TreeState::new(true));
         let (first, mut held) = ((model.clone(), state.publish()), VecDeque::new());
         for (i, wish) in wishes.iter().enumerate() {
             apply_all(&mut model, &mut state, std::slice::from_ref(wish));
@@ -438,19 +439,24 @@ proptest! {
             }
             if held.len() > 5 {
                 let (then, view) = held.remove(i % 5).unwrap();
-                then.assert_shows(&view);
+                then.assert_view_equals(&view);
                 prop_assert_eq!(view.digest(), Some(view.compute_digest()));
             }
         }
         drop(state);
-        held.into_iter().chain([first]).for_each(|(then, view)| then.assert_shows(&view));
+        held.into_iter().chain([first]).for_each(|(then, view)| then.assert_view_equals(&view));
     }
 }
 
 /// Writes a snapshot in chunks of `budget` * 256 bytes while applying `wishes`. Returns the chunks and the model at the snapshot's zxid.
-fn snapshot_meanwhile(model: &mut Model, state: &mut State, wishes: &[Wish], budget: usize) -> (Vec<Vec<u8>>, Model) {
+fn snapshot_during_writes(
+    model: &mut TreeModel,
+    state: &mut TreeState,
+    wishes: &[ModelRequest],
+    budget: usize,
+) -> (Vec<Vec<u8>>, TreeModel) {
     let (cut, mut chunks) = (model.clone(), Vec::new());
-    let mut walk = snapshot::Walk::new(state.publish());
+    let mut walk = snapshot::SnapshotEncoder::new(state.publish());
     let mut wishes = wishes.iter();
     loop {
         let mut chunk = Vec::new();
@@ -467,15 +473,15 @@ fn snapshot_meanwhile(model: &mut Model, state: &mut State, wishes: &[Wish], bud
     }
 }
 
-fn load(chunks: &[Vec<u8>], with_digest: bool) -> Result<State, snapshot::BadSnapshot> {
-    let mut loader = snapshot::Loader::new(with_digest);
+fn load(chunks: &[Vec<u8>], with_digest: bool) -> Result<TreeState, snapshot::SnapshotLoadError> {
+    let mut loader = snapshot::SnapshotLoader::new(with_digest);
     for chunk in chunks {
         loader.push(chunk);
     }
     loader.finish()
 }
 
-fn apply_all(model: &mut Model, state: &mut State, wishes: &[Wish]) {
+fn apply_all(model: &mut TreeModel, state: &mut TreeState, wishes: &[ModelRequest]) {
     for wish in wishes {
         if let Some((op, results, changes)) = model.prepare(wish) {
             apply_and_compare(state, model.zxid, &op, &results, &changes);
@@ -488,22 +494,22 @@ proptest! {
 
     #[test]
     fn a_snapshot_is_the_state_at_its_cut(
-        before in prop::collection::vec(wish(), 1..100),
-        meanwhile in prop::collection::vec(wish(), 0..80),
-        after in prop::collection::vec(wish(), 0..40),
+        before in prop::collection::vec(model_request(), 1..100),
+        meanwhile in prop::collection::vec(model_request(), 0..80),
+        after in prop::collection::vec(model_request(), 0..40),
         budget in 1..20usize,
     ) {
-        let (mut model, mut state) = (Model::new(), State::new(true));
+        let (mut model, mut state) = (TreeModel::new(), TreeState::new(true));
         apply_all(&mut model, &mut state, &before);
         let (digest, applied) = (state.digest(), state.applied());
-        let (chunks, mut cut) = snapshot_meanwhile(&mut model, &mut state, &meanwhile, budget);
+        let (chunks, mut cut) = snapshot_during_writes(&mut model, &mut state, &meanwhile, budget);
         model.assert_equals(&state);
         let mut loaded = load(&chunks, true).unwrap();
         prop_assert_eq!((loaded.digest(), loaded.applied()), (digest, applied));
         prop_assert_eq!(loaded.compute_digest(), digest.unwrap());
         cut.assert_equals(&loaded);
         // The loaded state must continue exactly like one that was never reloaded, including its ACL ids.
-        let (mut twin, mut twin_model) = (State::new(true), Model::new());
+        let (mut twin, mut twin_model) = (TreeState::new(true), TreeModel::new());
         apply_all(&mut twin_model, &mut twin, &before);
         apply_all(&mut twin_model, &mut twin, &after);
         apply_all(&mut cut, &mut loaded, &after);
@@ -516,13 +522,13 @@ proptest! {
 
     #[test]
     fn damaged_snapshots_are_refused_without_a_panic(
-        before in prop::collection::vec(wish(), 1..60),
+        before in prop::collection::vec(model_request(), 1..60),
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         cut in any::<prop::sample::Index>(),
     ) {
-        let (mut model, mut state) = (Model::new(), State::new(true));
+        let (mut model, mut state) = (TreeModel::new(), TreeState::new(true));
         apply_all(&mut model, &mut state, &before);
-        let (chunks, _) = snapshot_meanwhile(&mut model, &mut state, &[], 1000);
+        let (chunks, _) = snapshot_during_writes(&mut model, &mut state, &[], 1000);
         let whole = chunks.concat();
         prop_assert!(load(&[whole[..cut.index(whole.len())].to_vec()], true).is_err());
         let mut bytes = whole.clone();

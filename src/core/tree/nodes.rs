@@ -10,10 +10,10 @@
 //! ```
 //! This module knows nothing of transactions. An operation that would break the tree's structure panics.
 
-use super::heap::{Handle, Heap, Mem, bytes, bytes_mut};
-use super::ordered::{Iter, Ordered};
+use super::heap::{Heap, HeapHandle, HeapRef, bytes, bytes_mut};
+use super::ordered::{BTreeIter, HeapBTree};
 use super::path;
-use super::table::{RECORD_WORDS, Table};
+use super::table::{RECORD_WORDS, RecordTable};
 use super::trie::{NODE_LINES, TOGETHER, Trie};
 use falconer_wire::text;
 use falconer_wire::zxid::Zxid;
@@ -35,13 +35,13 @@ const ACLS_MAX: u32 = 1 << 31;
 
 /// A znode's block in the heap.
 #[derive(Clone, Copy)]
-pub(super) struct Node<'a> {
+pub(super) struct NodeBlock<'a> {
     words: &'a [u64],
 }
 
 /// The header fields of a node's block.
 #[derive(Clone, Copy)]
-pub(super) struct Head {
+pub(super) struct NodeHeader {
     pub(super) czxid: Zxid,
     pub(super) mzxid: Zxid,
     pub(super) ctime_ms: i64,
@@ -54,9 +54,9 @@ pub(super) struct Head {
     pub(super) number: u32,
 }
 
-impl Head {
-    pub(super) fn of(czxid: Zxid, ctime_ms: i64, acl: u32, parent: u32) -> Head {
-        Head { czxid, mzxid: czxid, ctime_ms, mtime_ms: ctime_ms, version: 0, acl, parent, number: NONE }
+impl NodeHeader {
+    pub(super) fn of(czxid: Zxid, ctime_ms: i64, acl: u32, parent: u32) -> NodeHeader {
+        NodeHeader { czxid, mzxid: czxid, ctime_ms, mtime_ms: ctime_ms, version: 0, acl, parent, number: NONE }
     }
 
     fn is_changed(&self) -> bool {
@@ -87,10 +87,10 @@ impl Head {
     }
 }
 
-impl<'a> Node<'a> {
+impl<'a> NodeBlock<'a> {
     #[inline]
-    pub(super) fn at(mem: Mem<'a>, handle: Handle) -> Node<'a> {
-        Node { words: mem.words(handle) }
+    pub(super) fn at(mem: HeapRef<'a>, handle: HeapHandle) -> NodeBlock<'a> {
+        NodeBlock { words: mem.words(handle) }
     }
 
     fn is_changed(self) -> bool {
@@ -98,14 +98,14 @@ impl<'a> Node<'a> {
     }
 
     #[inline]
-    pub(super) fn fields(self) -> Head {
+    pub(super) fn fields(self) -> NodeHeader {
         let [czxid, ctime_ms, _, sizes] = *self.words.first_chunk().expect("every block has a header");
-        let fields = Head { number: self.number(), ..Head::of(Zxid(czxid), ctime_ms as i64, self.acl(), self.parent()) };
+        let fields = NodeHeader { number: self.number(), ..NodeHeader::of(Zxid(czxid), ctime_ms as i64, self.acl(), self.parent()) };
         if sizes & CHANGED == 0 {
             return fields;
         }
         let [.., mzxid, mtime_ms, version] = *self.words.first_chunk::<CHANGED_WORDS>().expect("a modified node has the long header");
-        Head { mzxid: Zxid(mzxid), mtime_ms: mtime_ms as i64, version: version as i32, ..fields }
+        NodeHeader { mzxid: Zxid(mzxid), mtime_ms: mtime_ms as i64, version: version as i32, ..fields }
     }
 
     pub(super) fn parent(self) -> u32 {
@@ -169,28 +169,28 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
 
 /// Totals over a set of nodes. Only `weight` may wrap.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Sums {
+pub(super) struct SubtreeTotals {
     pub(super) nodes: u32,
     /// See [`path::weight`].
     pub(super) weight: u32,
     pub(super) data_bytes: u64,
 }
 
-impl Sums {
-    pub(super) fn of_node(path: &str, data_bytes: usize) -> Sums {
-        Sums { nodes: 1, weight: path::weight(path), data_bytes: data_bytes as u64 }
+impl SubtreeTotals {
+    pub(super) fn of_node(path: &str, data_bytes: usize) -> SubtreeTotals {
+        SubtreeTotals { nodes: 1, weight: path::weight(path), data_bytes: data_bytes as u64 }
     }
 
-    pub(super) fn plus(self, other: Sums) -> Sums {
-        Sums {
+    pub(super) fn plus(self, other: SubtreeTotals) -> SubtreeTotals {
+        SubtreeTotals {
             nodes: self.nodes.strict_add(other.nodes),
             weight: self.weight.wrapping_add(other.weight),
             data_bytes: self.data_bytes.strict_add(other.data_bytes),
         }
     }
 
-    fn minus(self, other: Sums) -> Sums {
-        Sums {
+    fn minus(self, other: SubtreeTotals) -> SubtreeTotals {
+        SubtreeTotals {
             nodes: self.nodes.strict_sub(other.nodes),
             weight: self.weight.wrapping_sub(other.weight),
             data_bytes: self.data_bytes.strict_sub(other.data_bytes),
@@ -200,7 +200,7 @@ impl Sums {
 
 /// The table record of a numbered node: the fields that most nodes do not need.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Extra {
+pub(super) struct NodeExtra {
     pub(super) pzxid: Zxid,
     /// ZooKeeper's encoding, see [`super::owner`].
     pub(super) owner: i64,
@@ -210,25 +210,25 @@ pub(super) struct Extra {
     /// Current number of children.
     pub(super) count: u32,
     /// Totals over all descendants.
-    pub(super) below: Sums,
+    pub(super) below: SubtreeTotals,
     /// Names of the children.
-    pub(super) children: Ordered<false>,
+    pub(super) children: HeapBTree<false>,
     /// The node's block and its parent's number.
-    pub(super) node: Handle,
+    pub(super) node: HeapHandle,
     pub(super) parent: u32,
 }
 
-impl Extra {
-    fn read(words: &[u64]) -> Extra {
-        Extra {
+impl NodeExtra {
+    fn read(words: &[u64]) -> NodeExtra {
+        NodeExtra {
             pzxid: Zxid(words[0]),
             owner: words[1] as i64,
             creates: words[2] as u32,
             aversion: (words[2] >> 32) as i32,
             count: words[3] as u32,
-            below: Sums { nodes: (words[3] >> 32) as u32, weight: (words[6] >> 32) as u32, data_bytes: words[7] },
-            children: Ordered { top: Handle::of(words[4]) },
-            node: Handle::of(words[5]),
+            below: SubtreeTotals { nodes: (words[3] >> 32) as u32, weight: (words[6] >> 32) as u32, data_bytes: words[7] },
+            children: HeapBTree { top: HeapHandle::of(words[4]) },
+            node: HeapHandle::of(words[5]),
             parent: words[6] as u32,
         }
     }
@@ -248,8 +248,8 @@ impl Extra {
 }
 
 /// The initial contents of a node.
-pub(super) struct Birth<'a> {
-    pub(super) head: Head,
+pub(super) struct NodeInit<'a> {
+    pub(super) head: NodeHeader,
     pub(super) owner: i64,
     pub(super) path: &'a str,
     pub(super) data: Option<&'a [u8]>,
@@ -257,24 +257,24 @@ pub(super) struct Birth<'a> {
 
 /// A node's current block and the keyed hash of its path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Spot {
-    pub(super) handle: Handle,
+pub(super) struct NodeLocation {
+    pub(super) handle: HeapHandle,
     pub(super) key: u64,
 }
 
 /// The root of the node storage. A copy taken when a version is published is a snapshot of that version.
 #[derive(Clone, Copy)]
-pub(super) struct Nodes {
+pub(super) struct NodeStore {
     index: Trie,
-    extras: Table,
+    extras: RecordTable,
     len: u64,
     /// Secret hash key that prevents clients from choosing colliding paths.
     seed: u64,
 }
 
-impl Nodes {
-    pub(super) fn new(heap: &mut Heap, seed: u64) -> Nodes {
-        Nodes { index: Trie::new(heap), extras: Table::new(heap), len: 0, seed }
+impl NodeStore {
+    pub(super) fn new(heap: &mut Heap, seed: u64) -> NodeStore {
+        NodeStore { index: Trie::new(heap), extras: RecordTable::new(heap), len: 0, seed }
     }
 
     pub(super) fn seed(&self) -> u64 {
@@ -292,25 +292,25 @@ impl Nodes {
     }
 
     /// Prefetches the nodes for up to [`TOGETHER`] keys.
-    pub(super) fn prefetch(self, mem: Mem<'_>, keys: &[u64]) {
+    pub(super) fn prefetch(self, mem: HeapRef<'_>, keys: &[u64]) {
         self.index.prefetch(mem, keys);
     }
 
     /// Like `prefetch`, but also prefetches the nodes' records and ancestors.
-    pub(super) fn prefetch_families(self, mem: Mem<'_>, keys: &[u64]) {
+    pub(super) fn prefetch_with_ancestors(self, mem: HeapRef<'_>, keys: &[u64]) {
         self.prefetch(mem, keys);
-        let nodes = keys.iter().filter_map(|key| self.index.find(mem, *key, |_| true)).map(|handle| Node::at(mem, handle));
-        self.prefetch_lineages(mem, nodes.map(|node| if node.number() == NONE { node.parent() } else { node.number() }).collect());
+        let nodes = keys.iter().filter_map(|key| self.index.find(mem, *key, |_| true)).map(|handle| NodeBlock::at(mem, handle));
+        self.prefetch_ancestors(mem, nodes.map(|node| if node.number() == NONE { node.parent() } else { node.number() }).collect());
     }
 
     /// Prefetches the records, blocks and first child names of up to [`TOGETHER`] numbered nodes and of their ancestors, until the
     /// ancestors converge.
-    pub(super) fn prefetch_lineages(self, mem: Mem<'_>, mut numbers: SmallVec<[u32; TOGETHER]>) {
+    pub(super) fn prefetch_ancestors(self, mem: HeapRef<'_>, mut numbers: SmallVec<[u32; TOGETHER]>) {
         numbers.dedup();
         while numbers.len() > 1 {
             self.extras.prefetch(mem, &numbers);
             for number in &mut numbers {
-                let extra = Extra::read(self.extras.get(mem, *number));
+                let extra = NodeExtra::read(self.extras.get(mem, *number));
                 mem.prefetch(extra.node, 2);
                 if extra.count > 0 {
                     mem.prefetch(extra.children.top, 1);
@@ -327,27 +327,32 @@ impl Nodes {
     }
 
     #[inline]
-    pub(super) fn extra(self, mem: Mem<'_>, number: u32) -> Option<Extra> {
-        (number != NONE).then(|| Extra::read(self.extras.get(mem, number)))
+    pub(super) fn extra(self, mem: HeapRef<'_>, number: u32) -> Option<NodeExtra> {
+        (number != NONE).then(|| NodeExtra::read(self.extras.get(mem, number)))
     }
 
     /// Changes the record of a node that has a number.
     #[inline]
-    pub(super) fn change_extra(&mut self, heap: &mut Heap, number: u32, change: impl FnOnce(&mut Extra)) {
+    pub(super) fn change_extra(&mut self, heap: &mut Heap, number: u32, change: impl FnOnce(&mut NodeExtra)) {
         let words = self.extras.get_mut(heap, number);
-        let mut extra = Extra::read(words);
+        let mut extra = NodeExtra::read(words);
         change(&mut extra);
         words.copy_from_slice(&extra.words());
     }
 
     #[inline]
-    pub(super) fn find(self, mem: Mem<'_>, path: &str) -> Option<Spot> {
+    pub(super) fn find(self, mem: HeapRef<'_>, path: &str) -> Option<NodeLocation> {
         Some(self.locate(mem, path)).filter(|spot| !spot.handle.is_none())
     }
 
     /// Returns the names and locations of the children of the node at `path`, in name order. Children are scattered in memory, so they are
     /// prefetched in groups.
-    pub(super) fn spots<'a>(self, mem: Mem<'a>, parent: u32, mut path: String) -> impl Iterator<Item = (&'a str, Spot)> + use<'a> {
+    pub(super) fn child_locations<'a>(
+        self,
+        mem: HeapRef<'a>,
+        parent: u32,
+        mut path: String,
+    ) -> impl Iterator<Item = (&'a str, NodeLocation)> + use<'a> {
         if path.len() > 1 {
             path.push('/');
         }
@@ -367,34 +372,37 @@ impl Nodes {
     }
 
     /// Returns the location of a child that is known to exist. `key` is the keyed hash of its path.
-    pub(super) fn child(self, mem: Mem<'_>, parent: u32, name: &str, key: u64) -> Spot {
-        let is_it = |node: Node<'_>| node.parent() == parent && node.name_bytes() == name.as_bytes();
-        Spot { handle: self.index.find(mem, key, |handle| is_it(Node::at(mem, handle))).expect("a listed child is indexed"), key }
+    pub(super) fn child(self, mem: HeapRef<'_>, parent: u32, name: &str, key: u64) -> NodeLocation {
+        let is_it = |node: NodeBlock<'_>| node.parent() == parent && node.name_bytes() == name.as_bytes();
+        NodeLocation {
+            handle: self.index.find(mem, key, |handle| is_it(NodeBlock::at(mem, handle))).expect("a listed child is indexed"),
+            key,
+        }
     }
 
     /// Returns the block of the node with this number.
     #[inline]
-    pub(super) fn numbered(self, mem: Mem<'_>, number: u32) -> Handle {
-        Extra::read(self.extras.get(mem, number)).node
+    pub(super) fn numbered(self, mem: HeapRef<'_>, number: u32) -> HeapHandle {
+        NodeExtra::read(self.extras.get(mem, number)).node
     }
 
     /// Returns the location for `path`. Its handle is null if the node does not exist.
     #[inline]
-    pub(super) fn locate(self, mem: Mem<'_>, path: &str) -> Spot {
+    pub(super) fn locate(self, mem: HeapRef<'_>, path: &str) -> NodeLocation {
         let key = self.key(path);
         let found = self.index.find(mem, key, |handle| self.is_at(mem, handle, path));
-        Spot { handle: found.unwrap_or(Handle::NONE), key }
+        NodeLocation { handle: found.unwrap_or(HeapHandle::NONE), key }
     }
 
     #[inline(always)]
-    fn parent_node<'a>(self, mem: Mem<'a>, node: Node<'a>) -> Node<'a> {
-        Node::at(mem, self.numbered(mem, node.parent()))
+    fn parent_node<'a>(self, mem: HeapRef<'a>, node: NodeBlock<'a>) -> NodeBlock<'a> {
+        NodeBlock::at(mem, self.numbered(mem, node.parent()))
     }
 
     /// Returns whether the node has this path, comparing components from last to first. The root has an empty name and is its own parent.
     #[inline]
-    fn is_at(self, mem: Mem<'_>, handle: Handle, path: &str) -> bool {
-        let (mut node, mut rest) = (Node::at(mem, handle), path.as_bytes());
+    fn is_at(self, mem: HeapRef<'_>, handle: HeapHandle, path: &str) -> bool {
+        let (mut node, mut rest) = (NodeBlock::at(mem, handle), path.as_bytes());
         loop {
             let name = node.name_bytes();
             let Some(slash) = rest.len().checked_sub(name.len() + 1) else { return false };
@@ -409,7 +417,7 @@ impl Nodes {
     }
 
     /// Appends the full path to `out`.
-    pub(super) fn push_path<'a>(self, mem: Mem<'a>, mut node: Node<'a>, out: &mut String) {
+    pub(super) fn push_path<'a>(self, mem: HeapRef<'a>, mut node: NodeBlock<'a>, out: &mut String) {
         if node.number() == ROOT {
             return out.push('/');
         }
@@ -426,7 +434,7 @@ impl Nodes {
     }
 
     /// Stores a node's block without linking it to a parent or adding it to the index.
-    pub(super) fn store(heap: &mut Heap, fields: &Head, name: &str, data: Option<&[u8]>) -> Handle {
+    pub(super) fn store(heap: &mut Heap, fields: &NodeHeader, name: &str, data: Option<&[u8]>) -> HeapHandle {
         let data_bytes = data.map_or(0, <[u8]>::len);
         assert!(data_bytes < NULL as usize, "data is far below 4 GiB");
         let name_start = if name.len() < 255 { 1 } else { 5 };
@@ -443,8 +451,8 @@ impl Nodes {
     }
 
     /// Sets the parent of a stored node, in its block and its record. Returns the node's number, assigning one first if it `needs` one.
-    pub(super) fn adopt(&mut self, heap: &mut Heap, node: Handle, parent: u32, needs: bool) -> u32 {
-        let mut fields = Head { parent, ..Node::at(heap.mem(), node).fields() };
+    pub(super) fn adopt(&mut self, heap: &mut Heap, node: HeapHandle, parent: u32, needs: bool) -> u32 {
+        let mut fields = NodeHeader { parent, ..NodeBlock::at(heap.mem(), node).fields() };
         if needs && fields.number == NONE {
             fields.number = self.add_extra(heap, node, &fields);
         }
@@ -456,42 +464,48 @@ impl Nodes {
     }
 
     /// Returns the location of a stored node that has this path.
-    pub(super) fn spot(&self, handle: Handle, path: &str) -> Spot {
-        Spot { handle, key: self.key(path) }
+    pub(super) fn location_of(&self, handle: HeapHandle, path: &str) -> NodeLocation {
+        NodeLocation { handle, key: self.key(path) }
     }
 
     /// Adds a stored node to the index.
-    pub(super) fn index(&mut self, heap: &mut Heap, spot: Spot) {
+    pub(super) fn index(&mut self, heap: &mut Heap, spot: NodeLocation) {
         self.index.insert(heap, spot.key, spot.handle);
         self.len += 1;
     }
 
     /// Creates a node at a vacant location from `locate` and adds it to its parent, which must have a number.
-    pub(super) fn create(&mut self, heap: &mut Heap, spot: &mut Spot, birth: &Birth<'_>) {
-        let Birth { head, owner, path, data } = birth;
+    pub(super) fn create(&mut self, heap: &mut Heap, spot: &mut NodeLocation, birth: &NodeInit<'_>) {
+        let NodeInit { head, owner, path, data } = birth;
         let (name, parent, mut number) = (path::name(path), head.parent, NONE);
         if *owner != 0 {
-            number = self.add_extra(heap, Handle::NONE, head);
+            number = self.add_extra(heap, HeapHandle::NONE, head);
         }
-        let handle = Nodes::store(heap, &Head { number, ..*head }, name, *data);
+        let handle = NodeStore::store(heap, &NodeHeader { number, ..*head }, name, *data);
         if *owner != 0 {
             self.change_extra(heap, number, |extra| (extra.owner, extra.node) = (*owner, handle));
         }
         spot.handle = handle;
         self.index(heap, *spot);
-        let mut children = Extra::read(self.extras.get(heap.mem(), parent)).children;
+        let mut children = NodeExtra::read(self.extras.get(heap.mem(), parent)).children;
         children.insert(heap, name.as_bytes(), 0);
-        let new = Sums::of_node(path, data.map_or(0, <[u8]>::len));
-        let recount = |below: Sums| below.plus(new);
-        self.change_family(heap, parent, recount, |extra| {
+        let new = SubtreeTotals::of_node(path, data.map_or(0, <[u8]>::len));
+        let recount = |below: SubtreeTotals| below.plus(new);
+        self.update_ancestors(heap, parent, recount, |extra| {
             (extra.children, extra.count, extra.pzxid) = (children, extra.count + 1, head.czxid);
             extra.creates = extra.creates.wrapping_add(1);
         });
     }
 
     /// Applies `change` to the parent's record, and `recount` to the descendant totals of the parent and all its ancestors.
-    fn change_family(&mut self, heap: &mut Heap, parent: u32, recount: impl Fn(Sums) -> Sums, change: impl FnOnce(&mut Extra)) {
-        let grow = |extra: &mut Extra| {
+    fn update_ancestors(
+        &mut self,
+        heap: &mut Heap,
+        parent: u32,
+        recount: impl Fn(SubtreeTotals) -> SubtreeTotals,
+        change: impl FnOnce(&mut NodeExtra),
+    ) {
+        let grow = |extra: &mut NodeExtra| {
             extra.below = recount(extra.below);
             extra.parent
         };
@@ -507,24 +521,24 @@ impl Nodes {
     }
 
     /// Returns the node's number, assigning one if necessary.
-    pub(super) fn number(&mut self, heap: &mut Heap, spot: &mut Spot) -> u32 {
-        let fields = Node::at(heap.mem(), spot.handle).fields();
+    pub(super) fn number(&mut self, heap: &mut Heap, spot: &mut NodeLocation) -> u32 {
+        let fields = NodeBlock::at(heap.mem(), spot.handle).fields();
         if fields.number != NONE {
             return fields.number;
         }
         let number = self.add_extra(heap, spot.handle, &fields);
-        self.rewrite(heap, spot, &Head { number, ..fields }, None);
+        self.rewrite(heap, spot, &NodeHeader { number, ..fields }, None);
         number
     }
 
     /// Adds a record for a node and returns its number. The caller must store the number in the node's block.
-    pub(super) fn add_extra(&mut self, heap: &mut Heap, node: Handle, fields: &Head) -> u32 {
-        self.extras.insert(heap, Extra { pzxid: fields.czxid, node, parent: fields.parent, ..Extra::default() }.words())
+    pub(super) fn add_extra(&mut self, heap: &mut Heap, node: HeapHandle, fields: &NodeHeader) -> u32 {
+        self.extras.insert(heap, NodeExtra { pzxid: fields.czxid, node, parent: fields.parent, ..NodeExtra::default() }.words())
     }
 
     /// Replaces the node's block. If `data` is `None`, the existing data is kept.
-    pub(super) fn rewrite(&mut self, heap: &mut Heap, spot: &mut Spot, fields: &Head, data: Option<Option<&[u8]>>) {
-        let (old, now) = (spot.handle, Node::at(heap.mem(), spot.handle));
+    pub(super) fn rewrite(&mut self, heap: &mut Heap, spot: &mut NodeLocation, fields: &NodeHeader, data: Option<Option<&[u8]>>) {
+        let (old, now) = (spot.handle, NodeBlock::at(heap.mem(), spot.handle));
         let (room, name_end) = (now.words.len(), now.name_range().end);
         let data_bytes = data.map_or(now.data_bytes() as usize, |data| data.map_or(0, <[u8]>::len));
         let grown_bytes = data_bytes as i64 - i64::from(now.data_bytes());
@@ -532,7 +546,7 @@ impl Nodes {
         // Keep the block size stable under small changes of the data, so that later rewrites can reuse the freed slot.
         let handle = heap.alloc(if words <= room && words > room / 2 { room } else { words });
         let (from, to) = heap.pair(old, handle);
-        let from = Node { words: from };
+        let from = NodeBlock { words: from };
         let data = data.unwrap_or(from.data());
         let rest = fields.write(to, data);
         rest[..name_end].copy_from_slice(&from.rest()[..name_end]);
@@ -542,39 +556,39 @@ impl Nodes {
             self.change_extra(heap, fields.number, |extra| extra.node = handle);
         }
         if grown_bytes != 0 && fields.number != ROOT {
-            let recount = |below: Sums| Sums { data_bytes: below.data_bytes.strict_add_signed(grown_bytes), ..below };
-            self.change_family(heap, fields.parent, recount, |_| ());
+            let recount = |below: SubtreeTotals| SubtreeTotals { data_bytes: below.data_bytes.strict_add_signed(grown_bytes), ..below };
+            self.update_ancestors(heap, fields.parent, recount, |_| ());
         }
-        heap.give_up(old);
+        heap.retire(old);
         spot.handle = handle;
     }
 
     /// Compacts the part of the tree that starts at `at`. Returns the numbers of its nodes and the start of the next part, or `None` after
     /// the last. Adds the length of the names and paths read to `read_bytes`.
-    pub(super) fn renew_part(&mut self, heap: &mut Heap, at: u64, read_bytes: &mut usize) -> (SmallVec<[u32; 32]>, Option<u64>) {
-        self.index.renew(heap, at);
+    pub(super) fn compact_part(&mut self, heap: &mut Heap, at: u64, read_bytes: &mut usize) -> (SmallVec<[u32; 32]>, Option<u64>) {
+        self.index.compact_path(heap, at);
         let (nodes, next) = self.index.nodes_around(heap.mem(), at);
-        let nodes: SmallVec<[Handle; 32]> = nodes.collect();
-        (nodes.into_iter().map(|node| self.renew(heap, node, read_bytes)).collect(), next)
+        let nodes: SmallVec<[HeapHandle; 32]> = nodes.collect();
+        (nodes.into_iter().map(|node| self.compact_node(heap, node, read_bytes)).collect(), next)
     }
 
     /// Moves the node's block, its record and its entry in the parent's child list out of closed chunks. Returns its number.
-    fn renew(&mut self, heap: &mut Heap, handle: Handle, read_bytes: &mut usize) -> u32 {
-        let node = Node::at(heap.mem(), handle);
+    fn compact_node(&mut self, heap: &mut Heap, handle: HeapHandle, read_bytes: &mut usize) -> u32 {
+        let node = NodeBlock::at(heap.mem(), handle);
         let (fields, name) = (node.fields(), SmallVec::<[u8; 64]>::from_slice(node.name_bytes()));
         *read_bytes += name.len();
         if heap.is_closed(handle) {
             let mut path = String::new();
             self.push_path(heap.mem(), node, &mut path);
             *read_bytes += path.len();
-            self.rewrite(heap, &mut Spot { handle, key: self.key(&path) }, &fields, None);
+            self.rewrite(heap, &mut NodeLocation { handle, key: self.key(&path) }, &fields, None);
         }
-        if fields.number != NONE && self.extras.passes(heap.mem(), fields.number, |block| heap.is_closed(block)) {
+        if fields.number != NONE && self.extras.any_block_on_path(heap.mem(), fields.number, |block| heap.is_closed(block)) {
             self.extras.get_mut(heap, fields.number);
         }
-        let mut siblings = Extra::read(self.extras.get(heap.mem(), fields.parent)).children;
-        if fields.number != ROOT && siblings.passes(heap.mem(), &name, |block| heap.is_closed(block)) {
-            siblings.own(heap, &name);
+        let mut siblings = NodeExtra::read(self.extras.get(heap.mem(), fields.parent)).children;
+        if fields.number != ROOT && siblings.any_block_on_path(heap.mem(), &name, |block| heap.is_closed(block)) {
+            siblings.make_path_mut(heap, &name);
             self.change_extra(heap, fields.parent, |extra| extra.children = siblings);
         }
         fields.number
@@ -582,52 +596,52 @@ impl Nodes {
 
     /// Unlinks children from their parent; this is fastest in name order. `gone` totals the children and their descendants, and `zxid` is
     /// that of the deletion.
-    pub(super) fn leave<'n>(
+    pub(super) fn unlink_children<'n>(
         &mut self,
         heap: &mut Heap,
         parent: u32,
         names: impl ExactSizeIterator<Item = &'n str>,
-        gone: Sums,
+        gone: SubtreeTotals,
         zxid: Zxid,
     ) {
-        let Extra { mut children, count, .. } = Extra::read(self.extras.get(heap.mem(), parent));
+        let NodeExtra { mut children, count, .. } = NodeExtra::read(self.extras.get(heap.mem(), parent));
         let count = count - names.len() as u32;
         if count == 0 {
             children.clear(heap);
         } else {
             children.remove(heap, names);
         }
-        let recount = |below: Sums| below.minus(gone);
-        self.change_family(heap, parent, recount, |extra| {
+        let recount = |below: SubtreeTotals| below.minus(gone);
+        self.update_ancestors(heap, parent, recount, |extra| {
             (extra.children, extra.count, extra.pzxid) = (children, count, extra.pzxid.max(zxid));
         });
     }
 
     /// Removes a node whose descendants have all been removed. The caller then unlinks it from its parent or removes the parent too.
-    pub(super) fn remove(&mut self, heap: &mut Heap, spot: Spot) {
-        let number = Node::at(heap.mem(), spot.handle).number();
-        if let Some(Extra { mut children, .. }) = self.extra(heap.mem(), number) {
+    pub(super) fn remove(&mut self, heap: &mut Heap, spot: NodeLocation) {
+        let number = NodeBlock::at(heap.mem(), spot.handle).number();
+        if let Some(NodeExtra { mut children, .. }) = self.extra(heap.mem(), number) {
             children.clear(heap);
             self.extras.remove(heap, number);
         }
         self.index.remove(heap, spot.key, spot.handle);
-        heap.give_up(spot.handle);
+        heap.retire(spot.handle);
         self.len -= 1;
     }
 
     /// Returns the child names in order, starting after `after` if it is given.
-    pub(super) fn children<'a>(self, mem: Mem<'a>, number: u32, after: Option<&str>) -> Option<Iter<'a, false>> {
+    pub(super) fn children<'a>(self, mem: HeapRef<'a>, number: u32, after: Option<&str>) -> Option<BTreeIter<'a, false>> {
         let children = self.extra(mem, number)?.children;
         Some(after.map_or_else(|| children.iter(mem), |name| children.iter_after(mem, name.as_bytes())))
     }
 
     /// Returns the nodes of the small part of the tree at `at`, and the start of the next part or `None` after the last. Start with 0.
-    pub(super) fn part(self, mem: Mem<'_>, at: u64) -> (impl Iterator<Item = Node<'_>> + use<'_>, Option<u64>) {
+    pub(super) fn part(self, mem: HeapRef<'_>, at: u64) -> (impl Iterator<Item = NodeBlock<'_>> + use<'_>, Option<u64>) {
         let (nodes, next) = self.index.nodes_around(mem, at);
         // Callers iterate over all parts, so prefetch the next one.
         if let Some(next) = next {
             self.index.nodes_around(mem, next).0.for_each(|handle| mem.prefetch(handle, NODE_LINES));
         }
-        (nodes.map(move |handle| Node::at(mem, handle)), next)
+        (nodes.map(move |handle| NodeBlock::at(mem, handle)), next)
     }
 }

@@ -12,7 +12,7 @@
 //! inner block is never compared: every key less than the second belongs to the first child. Underfull blocks are not merged; empty blocks
 //! are removed.
 
-use super::heap::{Handle, Heap, Mem, bytes, bytes_mut};
+use super::heap::{Heap, HeapHandle, HeapRef, bytes, bytes_mut};
 use smallvec::SmallVec;
 
 /// A block splits when its entries would exceed this size.
@@ -27,23 +27,23 @@ const OFFSET_BITS: u32 = 28;
 
 /// An ordered set, or a map if `VALUED`. It is stored as one word, the handle of its root block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Ordered<const VALUED: bool> {
-    pub(super) top: Handle,
+pub(super) struct HeapBTree<const VALUED: bool> {
+    pub(super) top: HeapHandle,
 }
 
 /// A decoded entry and the offset of the next one.
 #[derive(Clone, Copy)]
-struct Entry<'a> {
+struct BTreeEntry<'a> {
     key: &'a [u8],
     /// The object that holds a long key, or the null handle.
-    object: Handle,
+    object: HeapHandle,
     value: u64,
     next: usize,
 }
 
 #[derive(Clone, Copy)]
-struct Block<'a> {
-    mem: Mem<'a>,
+struct BTreeBlock<'a> {
+    mem: HeapRef<'a>,
     entries: &'a [u8],
     last: usize,
     level: u8,
@@ -65,16 +65,16 @@ fn entry_bytes(key: &[u8], valued: bool) -> usize {
     (if key.len() < LONG as usize { 1 + key.len() } else { LONG_BYTES }) + if valued { 8 } else { 0 }
 }
 
-fn store_if_long(heap: &mut Heap, key: &[u8]) -> Handle {
+fn store_if_long(heap: &mut Heap, key: &[u8]) -> HeapHandle {
     if key.len() < LONG as usize {
-        return Handle::NONE;
+        return HeapHandle::NONE;
     }
     let object = heap.alloc_large(key.len().div_ceil(8));
     bytes_mut(heap.words_mut(object))[..key.len()].copy_from_slice(key);
     object
 }
 
-fn put(out: &mut [u8], key: &[u8], object: Handle, value: Option<u64>) {
+fn put(out: &mut [u8], key: &[u8], object: HeapHandle, value: Option<u64>) {
     let end = entry_bytes(key, false);
     if object.is_none() {
         out[0] = key.len() as u8;
@@ -98,31 +98,31 @@ fn is_less(one: &[u8], other: &[u8]) -> bool {
     }
 }
 
-impl<'a> Block<'a> {
+impl<'a> BTreeBlock<'a> {
     #[inline]
-    fn read<const VALUED: bool>(mem: Mem<'a>, handle: Handle) -> Block<'a> {
+    fn read<const VALUED: bool>(mem: HeapRef<'a>, handle: HeapHandle) -> BTreeBlock<'a> {
         let words = mem.words(handle);
         let mask = (1 << OFFSET_BITS) - 1;
         let (level, len) = ((words[0] >> (2 * OFFSET_BITS)) as u8, (words[0] & mask) as usize);
         let last = (words[0] >> OFFSET_BITS & mask) as usize;
-        Block { mem, entries: &bytes(&words[1..])[..len], last, level, valued: VALUED || level > 0 }
+        BTreeBlock { mem, entries: &bytes(&words[1..])[..len], last, level, valued: VALUED || level > 0 }
     }
 
     #[inline(always)]
-    fn entry(&self, at: usize) -> Entry<'a> {
+    fn entry(&self, at: usize) -> BTreeEntry<'a> {
         let rest = &self.entries[at..];
         let word = |at: usize| u64::from_le_bytes(rest[at..at + 8].try_into().expect("eight bytes"));
         let (key, object, end) = match rest[0] {
             LONG => {
-                let (len, object) = (word(1) as u32, Handle::of(word(5)));
+                let (len, object) = (word(1) as u32, HeapHandle::of(word(5)));
                 (&bytes(self.mem.words(object))[..len as usize], object, LONG_BYTES)
             }
-            len => (&rest[1..1 + len as usize], Handle::NONE, 1 + len as usize),
+            len => (&rest[1..1 + len as usize], HeapHandle::NONE, 1 + len as usize),
         };
         if self.valued {
-            Entry { key, object, value: word(end), next: at + end + 8 }
+            BTreeEntry { key, object, value: word(end), next: at + end + 8 }
         } else {
-            Entry { key, object, value: 0, next: at + end }
+            BTreeEntry { key, object, value: 0, next: at + end }
         }
     }
 
@@ -133,7 +133,7 @@ impl<'a> Block<'a> {
     }
 
     /// Returns the separator key between this block and the next. For leaves it is the shortest possible.
-    fn border(&self, next: &Block<'a>) -> &'a [u8] {
+    fn separator(&self, next: &BTreeBlock<'a>) -> &'a [u8] {
         let (last, first) = (self.entry(self.last).key, next.entry(0).key);
         if self.level > 0 { first } else { &first[..=last.iter().zip(first).take_while(|(a, b)| a == b).count()] }
     }
@@ -170,7 +170,7 @@ impl<'a> Block<'a> {
     }
 
     /// Returns the split offset of a full block: the middle, or the end if keys are being appended in ascending order.
-    fn cut(&self, new: usize, ascending: bool) -> usize {
+    fn split_offset(&self, new: usize, ascending: bool) -> usize {
         if new == self.entries.len() && ascending {
             return new;
         }
@@ -187,74 +187,74 @@ impl<'a> Block<'a> {
 }
 
 /// The separator key and the new right sibling, if a block was split.
-type Right = Option<(SmallVec<[u8; 64]>, Handle)>;
+type BTreeSplit = Option<(SmallVec<[u8; 64]>, HeapHandle)>;
 
 /// An entry being inserted.
 #[derive(Clone, Copy)]
-struct New<'k> {
+struct BTreeInsert<'k> {
     key: &'k [u8],
     value: Option<u64>,
     /// True if the path so far follows the right edge of the tree.
     rightmost: bool,
 }
 
-impl<const VALUED: bool> Ordered<VALUED> {
+impl<const VALUED: bool> HeapBTree<VALUED> {
     /// Returns the value of `key`. All values in a set are 0.
-    pub(super) fn get(self, mem: Mem<'_>, key: &[u8]) -> Option<u64> {
+    pub(super) fn get(self, mem: HeapRef<'_>, key: &[u8]) -> Option<u64> {
         let mut handle = self.top;
         while !handle.is_none() {
-            let block = Block::read::<VALUED>(mem, handle);
+            let block = BTreeBlock::read::<VALUED>(mem, handle);
             if block.level == 0 {
                 let at = block.seek(key);
                 let found = (at < block.entries.len()).then(|| block.entry(at));
                 return found.filter(|entry| entry.key == key).map(|entry| entry.value);
             }
-            handle = Handle::of(block.entry(block.below(key)).value);
+            handle = HeapHandle::of(block.entry(block.below(key)).value);
         }
         None
     }
 
     /// Adds `key`, which must not be present.
     pub(super) fn insert(&mut self, heap: &mut Heap, key: &[u8], value: u64) {
-        let new = New { key, value: VALUED.then_some(value), rightmost: true };
+        let new = BTreeInsert { key, value: VALUED.then_some(value), rightmost: true };
         if self.top.is_none() {
             self.top = make(heap, 0, &[], 0);
         }
         let (top, right) = insert::<VALUED>(heap, self.top, new);
         self.top = top;
         if let Some((border, right)) = right {
-            let level = Block::read::<VALUED>(heap.mem(), top).level + 1;
+            let level = BTreeBlock::read::<VALUED>(heap.mem(), top).level + 1;
             let upper = make(heap, level, &[], 0);
-            let upper = place::<VALUED>(heap, upper, 0, New { key: b"", value: Some(top.bits()), rightmost: true });
-            let len = Block::read::<VALUED>(heap.mem(), upper).entries.len();
-            self.top = place::<VALUED>(heap, upper, len, New { key: &border, value: Some(right.bits()), rightmost: true });
+            let upper = place::<VALUED>(heap, upper, 0, BTreeInsert { key: b"", value: Some(top.bits()), rightmost: true });
+            let len = BTreeBlock::read::<VALUED>(heap.mem(), upper).entries.len();
+            self.top = place::<VALUED>(heap, upper, len, BTreeInsert { key: &border, value: Some(right.bits()), rightmost: true });
         }
     }
 
     /// Returns whether `is` accepts any block on the path to `key`.
-    pub(super) fn passes(self, mem: Mem<'_>, key: &[u8], is: impl Fn(Handle) -> bool) -> bool {
+    pub(super) fn any_block_on_path(self, mem: HeapRef<'_>, key: &[u8], is: impl Fn(HeapHandle) -> bool) -> bool {
         let mut handle = self.top;
         while !handle.is_none() && !is(handle) {
-            let block = Block::read::<VALUED>(mem, handle);
+            let block = BTreeBlock::read::<VALUED>(mem, handle);
             if block.level == 0 {
                 return false;
             }
-            handle = Handle::of(block.entry(block.below(key)).value);
+            handle = HeapHandle::of(block.entry(block.below(key)).value);
         }
         !handle.is_none()
     }
 
     /// Makes the blocks on the path to `key` mutable and returns the leaf.
-    pub(super) fn own(&mut self, heap: &mut Heap, key: &[u8]) -> Handle {
-        self.top = heap.own(self.top, 0);
+    pub(super) fn make_path_mut(&mut self, heap: &mut Heap, key: &[u8]) -> HeapHandle {
+        self.top = heap.make_mut(self.top, 0);
         let mut handle = self.top;
         loop {
-            let block = Block::read::<VALUED>(heap.mem(), handle);
+            let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
             if block.level == 0 {
                 return handle;
             }
-            let Entry { value: old, next, .. } = block.entry(block.below(key));
-            let child = heap.own(Handle::of(old), 0);
+            let BTreeEntry { value: old, next, .. } = block.entry(block.below(key));
+            let child = heap.make_mut(HeapHandle::of(old), 0);
             if child.bits() != old {
                 set_value(heap, handle, next, child.bits());
             }
@@ -264,8 +264,8 @@ impl<const VALUED: bool> Ordered<VALUED> {
 
     /// Replaces the value of `key`, which must be present.
     pub(super) fn set(&mut self, heap: &mut Heap, key: &[u8], value: u64) {
-        let handle = self.own(heap, key);
-        let block = Block::read::<VALUED>(heap.mem(), handle);
+        let handle = self.make_path_mut(heap, key);
+        let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
         let at = block.seek(key);
         assert!(VALUED && at < block.entries.len() && block.entry(at).key == key, "cannot set the value of a missing key");
         let next = block.entry(at).next;
@@ -279,41 +279,41 @@ impl<const VALUED: bool> Ordered<VALUED> {
             self.top = remove::<VALUED>(heap, self.top, key.as_ref(), &mut |next| keys.next_if(|key| key.as_ref() == next).is_some());
         }
         while !self.top.is_none() {
-            let block = Block::read::<VALUED>(heap.mem(), self.top);
+            let block = BTreeBlock::read::<VALUED>(heap.mem(), self.top);
             if block.level == 0 || block.last > 0 {
                 break;
             }
-            let only = Handle::of(block.entry(0).value);
-            give_up::<VALUED>(heap, self.top);
+            let only = HeapHandle::of(block.entry(0).value);
+            retire_block::<VALUED>(heap, self.top);
             self.top = only;
         }
     }
 
     /// Retires every block of the map.
     pub(super) fn clear(&mut self, heap: &mut Heap) {
-        let mut left: SmallVec<[Handle; 4]> = Some(self.top).filter(|top| !top.is_none()).into_iter().collect();
+        let mut left: SmallVec<[HeapHandle; 4]> = Some(self.top).filter(|top| !top.is_none()).into_iter().collect();
         while let Some(handle) = left.pop() {
-            let block = Block::read::<VALUED>(heap.mem(), handle);
+            let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
             if block.level > 0 {
-                left.extend(block.starts().map(|at| Handle::of(block.entry(at).value)));
+                left.extend(block.starts().map(|at| HeapHandle::of(block.entry(at).value)));
             }
-            give_up::<VALUED>(heap, handle);
+            retire_block::<VALUED>(heap, handle);
         }
-        self.top = Handle::NONE;
+        self.top = HeapHandle::NONE;
     }
 
     /// Returns all entries in order.
-    pub(super) fn iter(self, mem: Mem<'_>) -> Iter<'_, VALUED> {
-        let mut iter = Iter { mem, way: SmallVec::new() };
+    pub(super) fn iter(self, mem: HeapRef<'_>) -> BTreeIter<'_, VALUED> {
+        let mut iter = BTreeIter { mem, stack: SmallVec::new() };
         iter.descend(self.top, |_| 0);
         iter
     }
 
     /// Returns the entries whose keys are greater than `key`, in order.
-    pub(super) fn iter_after<'a>(self, mem: Mem<'a>, key: &[u8]) -> Iter<'a, VALUED> {
-        let mut iter = Iter { mem, way: SmallVec::new() };
+    pub(super) fn iter_after<'a>(self, mem: HeapRef<'a>, key: &[u8]) -> BTreeIter<'a, VALUED> {
+        let mut iter = BTreeIter { mem, stack: SmallVec::new() };
         iter.descend(self.top, |block| if block.level > 0 { block.below(key) } else { block.seek(key) });
-        if let Some((block, at)) = iter.way.last_mut()
+        if let Some((block, at)) = iter.stack.last_mut()
             && *at < block.entries.len()
             && block.entry(*at).key == key
         {
@@ -323,37 +323,37 @@ impl<const VALUED: bool> Ordered<VALUED> {
     }
 }
 
-/// Iterator returned by [`Ordered::iter`].
-pub(super) struct Iter<'a, const VALUED: bool> {
-    mem: Mem<'a>,
+/// Iterator returned by [`HeapBTree::iter`].
+pub(super) struct BTreeIter<'a, const VALUED: bool> {
+    mem: HeapRef<'a>,
     /// The blocks from the root down, each with the offset of its next entry.
-    way: SmallVec<[(Block<'a>, usize); 4]>,
+    stack: SmallVec<[(BTreeBlock<'a>, usize); 4]>,
 }
 
-impl<'a, const VALUED: bool> Iter<'a, VALUED> {
-    fn descend(&mut self, mut handle: Handle, start: impl Fn(&Block<'a>) -> usize) {
+impl<'a, const VALUED: bool> BTreeIter<'a, VALUED> {
+    fn descend(&mut self, mut handle: HeapHandle, start: impl Fn(&BTreeBlock<'a>) -> usize) {
         while !handle.is_none() {
-            let block = Block::read::<VALUED>(self.mem, handle);
+            let block = BTreeBlock::read::<VALUED>(self.mem, handle);
             let at = start(&block);
             if block.level == 0 {
-                self.way.push((block, at));
+                self.stack.push((block, at));
                 return;
             }
             let entry = block.entry(at);
-            self.way.push((block, entry.next));
-            handle = Handle::of(entry.value);
+            self.stack.push((block, entry.next));
+            handle = HeapHandle::of(entry.value);
         }
     }
 }
 
-impl<'a, const VALUED: bool> Iterator for Iter<'a, VALUED> {
+impl<'a, const VALUED: bool> Iterator for BTreeIter<'a, VALUED> {
     type Item = (&'a [u8], u64);
 
     fn next(&mut self) -> Option<(&'a [u8], u64)> {
         loop {
-            let (block, at) = self.way.last_mut()?;
+            let (block, at) = self.stack.last_mut()?;
             if *at == block.entries.len() {
-                self.way.pop();
+                self.stack.pop();
                 continue;
             }
             let entry = block.entry(*at);
@@ -361,13 +361,13 @@ impl<'a, const VALUED: bool> Iterator for Iter<'a, VALUED> {
             if block.level == 0 {
                 return Some((entry.key, entry.value));
             }
-            self.descend(Handle::of(entry.value), |_| 0);
+            self.descend(HeapHandle::of(entry.value), |_| 0);
         }
     }
 }
 
 /// Allocates a block that holds these entries.
-fn make(heap: &mut Heap, level: u8, entries: &[u8], last: usize) -> Handle {
+fn make(heap: &mut Heap, level: u8, entries: &[u8], last: usize) -> HeapHandle {
     let handle = heap.alloc(block_words(entries.len()));
     let words = heap.words_mut(handle);
     words[0] = head(level, last, entries.len());
@@ -376,19 +376,19 @@ fn make(heap: &mut Heap, level: u8, entries: &[u8], last: usize) -> Handle {
 }
 
 /// Retires a block and its long keys.
-fn give_up<const VALUED: bool>(heap: &mut Heap, handle: Handle) {
-    let block = Block::read::<VALUED>(heap.mem(), handle);
-    let keys: Vec<Handle> = block.starts().map(|at| block.entry(at).object).filter(|key| !key.is_none()).collect();
-    keys.into_iter().chain([handle]).for_each(|object| heap.give_up(object));
+fn retire_block<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle) {
+    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
+    let keys: Vec<HeapHandle> = block.starts().map(|at| block.entry(at).object).filter(|key| !key.is_none()).collect();
+    keys.into_iter().chain([handle]).for_each(|object| heap.retire(object));
 }
 
 /// Replaces the value that ends at offset `end`.
-fn set_value(heap: &mut Heap, block: Handle, end: usize, value: u64) {
+fn set_value(heap: &mut Heap, block: HeapHandle, end: usize, value: u64) {
     bytes_mut(&mut heap.words_mut(block)[1..])[end - 8..end].copy_from_slice(&value.to_le_bytes());
 }
 
-fn insert<const VALUED: bool>(heap: &mut Heap, handle: Handle, new: New<'_>) -> (Handle, Right) {
-    let block = Block::read::<VALUED>(heap.mem(), handle);
+fn insert<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, new: BTreeInsert<'_>) -> (HeapHandle, BTreeSplit) {
+    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
     if block.level == 0 {
         let at = block.seek(new.key);
         return add::<VALUED>(heap, handle, at, new);
@@ -396,30 +396,30 @@ fn insert<const VALUED: bool>(heap: &mut Heap, handle: Handle, new: New<'_>) -> 
     let at = block.below(new.key);
     let (entry, rightmost) = (block.entry(at), new.rightmost && at == block.last);
     let (next, old) = (entry.next, entry.value);
-    let (child, right) = insert::<VALUED>(heap, Handle::of(old), New { rightmost, ..new });
-    let handle = if child.bits() == old { handle } else { heap.own(handle, 0) };
+    let (child, right) = insert::<VALUED>(heap, HeapHandle::of(old), BTreeInsert { rightmost, ..new });
+    let handle = if child.bits() == old { handle } else { heap.make_mut(handle, 0) };
     if child.bits() != old {
         set_value(heap, handle, next, child.bits());
     }
     match right {
         None => (handle, None),
-        Some((border, right)) => add::<VALUED>(heap, handle, next, New { key: &border, value: Some(right.bits()), rightmost }),
+        Some((border, right)) => add::<VALUED>(heap, handle, next, BTreeInsert { key: &border, value: Some(right.bits()), rightmost }),
     }
 }
 
 /// Inserts an entry at offset `at`, splitting the block if it is full.
-fn add<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: New<'_>) -> (Handle, Right) {
-    let block = Block::read::<VALUED>(heap.mem(), handle);
+fn add<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, at: usize, new: BTreeInsert<'_>) -> (HeapHandle, BTreeSplit) {
+    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
     let len = block.entries.len();
     if len + entry_bytes(new.key, new.value.is_some()) <= BLOCK_BYTES || block.starts().nth(SPLIT_ENTRIES_MIN - 1).is_none() {
         return (place::<VALUED>(heap, handle, at, new), None);
     }
-    let cut = block.cut(at, new.rightmost);
+    let cut = block.split_offset(at, new.rightmost);
     let (level, left_last, right_last) = (block.level, block.last_of(0..cut), block.last_of(cut..len));
     let upper: SmallVec<[u8; 256]> = SmallVec::from_slice(&block.entries[cut..]);
     let (mut left, mut right) = (handle, make(heap, level, &upper, right_last));
     if cut < len {
-        left = heap.own(handle, 0);
+        left = heap.make_mut(handle, 0);
         heap.words_mut(left)[0] = head(level, left_last, cut);
     }
     if at <= cut && cut < len {
@@ -427,17 +427,18 @@ fn add<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: New<
     } else {
         right = place::<VALUED>(heap, right, at - cut, new);
     }
-    let border = SmallVec::from_slice(Block::read::<VALUED>(heap.mem(), left).border(&Block::read::<VALUED>(heap.mem(), right)));
+    let border =
+        SmallVec::from_slice(BTreeBlock::read::<VALUED>(heap.mem(), left).separator(&BTreeBlock::read::<VALUED>(heap.mem(), right)));
     (left, Some((border, right)))
 }
 
 /// Inserts an entry at offset `at` without splitting.
-fn place<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: New<'_>) -> Handle {
-    let block = Block::read::<VALUED>(heap.mem(), handle);
+fn place<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, at: usize, new: BTreeInsert<'_>) -> HeapHandle {
+    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
     let (len, size) = (block.entries.len(), entry_bytes(new.key, new.value.is_some()));
     let last = if at == len { at } else { block.last + size };
     let head = head(block.level, last, len + size);
-    let (handle, object) = (heap.own(handle, block_words(len + size)), store_if_long(heap, new.key));
+    let (handle, object) = (heap.make_mut(handle, block_words(len + size)), store_if_long(heap, new.key));
     let words = heap.words_mut(handle);
     words[0] = head;
     let entries = bytes_mut(&mut words[1..]);
@@ -448,36 +449,36 @@ fn place<const VALUED: bool>(heap: &mut Heap, handle: Handle, at: usize, new: Ne
 
 /// Removes `key` from the subtree at `handle`, and the short keys that follow it in its leaf while `goes_too` accepts them. Returns the
 /// subtree's new root, or the null handle if it is empty.
-fn remove<const VALUED: bool>(heap: &mut Heap, handle: Handle, key: &[u8], goes_too: &mut dyn FnMut(&[u8]) -> bool) -> Handle {
-    let block = Block::read::<VALUED>(heap.mem(), handle);
+fn remove<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, key: &[u8], goes_too: &mut dyn FnMut(&[u8]) -> bool) -> HeapHandle {
+    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
     let at = if block.level > 0 { block.below(key) } else { block.seek(key) };
     assert!(at < block.entries.len() && (block.level > 0 || block.entry(at).key == key), "cannot remove a missing key");
-    let Entry { value: old, mut next, object, .. } = block.entry(at);
+    let BTreeEntry { value: old, mut next, object, .. } = block.entry(at);
     while block.level == 0 && block.entries.get(next).is_some_and(|len| *len != LONG) && goes_too(block.entry(next).key) {
         next = block.entry(next).next;
     }
     if block.level > 0 {
-        let child = remove::<VALUED>(heap, Handle::of(old), key, goes_too);
+        let child = remove::<VALUED>(heap, HeapHandle::of(old), key, goes_too);
         if !child.is_none() {
-            let handle = if child.bits() == old { handle } else { heap.own(handle, 0) };
+            let handle = if child.bits() == old { handle } else { heap.make_mut(handle, 0) };
             if child.bits() != old {
                 set_value(heap, handle, next, child.bits());
             }
             return handle;
         }
     }
-    let block = Block::read::<VALUED>(heap.mem(), handle);
+    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
     let len = block.entries.len();
     if next - at == len {
-        give_up::<VALUED>(heap, handle);
-        return Handle::NONE;
+        retire_block::<VALUED>(heap, handle);
+        return HeapHandle::NONE;
     }
     let last = if next == len { block.last_of(0..at) } else { block.last - (next - at) };
     let (level, kept) = (block.level, len - (next - at));
     if !object.is_none() {
-        heap.give_up(object);
+        heap.retire(object);
     }
-    let handle = heap.own(handle, 0);
+    let handle = heap.make_mut(handle, 0);
     let words = heap.words_mut(handle);
     words[0] = head(level, last, kept);
     bytes_mut(&mut words[1..]).copy_within(next..len, at);
@@ -485,7 +486,7 @@ fn remove<const VALUED: bool>(heap: &mut Heap, handle: Handle, key: &[u8], goes_
         return handle;
     }
     let entries: SmallVec<[u8; 256]> = SmallVec::from_slice(&bytes(&words[1..])[..kept]);
-    heap.give_up(handle);
+    heap.retire(handle);
     make(heap, level, &entries, last)
 }
 
@@ -503,14 +504,14 @@ mod tests {
         }
     }
 
-    fn agree(map: Ordered<true>, heap: &Heap, model: &BTreeMap<Vec<u8>, u64>) {
+    fn agree(map: HeapBTree<true>, heap: &Heap, model: &BTreeMap<Vec<u8>, u64>) {
         assert!(map.iter(heap.mem()).eq(model.iter().map(|(key, value)| (&key[..], *value))));
     }
 
     proptest! {
         #[test]
         fn it_is_a_map_and_old_versions_of_it_stay(steps in prop::collection::vec((any::<bool>(), 0..400u32), 1..1500)) {
-            let (mut heap, mut map, mut model) = (Heap::new(), Ordered::<true>::default(), BTreeMap::<Vec<u8>, u64>::new());
+            let (mut heap, mut map, mut model) = (Heap::new(), HeapBTree::<true>::default(), BTreeMap::<Vec<u8>, u64>::new());
             let mut old = Vec::new();
             for (nth, (adds, pick)) in steps.into_iter().enumerate() {
                 let (key, value) = (key(pick), nth as u64);
@@ -550,11 +551,11 @@ mod tests {
     fn height_and_memory_are_in_proportion_for_keys_of_any_length() {
         const KEYS: usize = 2000;
         for (bytes, stride) in [60, 120, 254, 255, 5000].into_iter().flat_map(|bytes| [1, KEYS - 1, 777].map(|stride| (bytes, stride))) {
-            let (mut heap, mut names) = (Heap::new(), Ordered::<false>::default());
+            let (mut heap, mut names) = (Heap::new(), HeapBTree::<false>::default());
             let keys = (0..KEYS).map(|i| format!("{:0bytes$}", i * stride % KEYS));
             for key in keys.clone() {
                 names.insert(&mut heap, key.as_bytes(), 0);
-                assert!(Block::read::<false>(heap.mem(), names.top).level <= 5, "keys of {bytes} bytes");
+                assert!(BTreeBlock::read::<false>(heap.mem(), names.top).level <= 5, "keys of {bytes} bytes");
             }
             assert!(heap.used_bytes() < 3 * KEYS * bytes, "{} bytes for keys of {bytes}", heap.used_bytes());
             names.remove(&mut heap, keys);
@@ -564,7 +565,7 @@ mod tests {
 
     #[test]
     fn ascending_keys_fill_their_blocks() {
-        let (mut heap, mut names) = (Heap::new(), Ordered::<false>::default());
+        let (mut heap, mut names) = (Heap::new(), HeapBTree::<false>::default());
         for i in 0..100_000 {
             names.insert(&mut heap, format!("n-{i:010}").as_bytes(), 0);
         }

@@ -8,7 +8,7 @@ const TTL_MARK: i64 = 0xff00_0000_0000_0000_u64 as i64;
 
 /// The decoded owner field, which determines a node's lifetime.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Owner {
+pub enum NodeOwner {
     /// A persistent node.
     None,
     /// An ephemeral node of this session.
@@ -19,24 +19,24 @@ pub enum Owner {
     Ttl(i64),
 }
 
-impl Owner {
+impl NodeOwner {
     /// Decodes the raw field. An extended type with an unknown feature number is treated as a session, as in ZooKeeper.
-    pub fn of(raw: i64) -> Owner {
+    pub fn of(raw: i64) -> NodeOwner {
         match raw {
-            0 => Owner::None,
-            CONTAINER => Owner::Container,
-            _ if raw & !TTL_MS_MAX == TTL_MARK => Owner::Ttl(raw & TTL_MS_MAX),
-            _ => Owner::Session(raw),
+            0 => NodeOwner::None,
+            CONTAINER => NodeOwner::Container,
+            _ if raw & !TTL_MS_MAX == TTL_MARK => NodeOwner::Ttl(raw & TTL_MS_MAX),
+            _ => NodeOwner::Session(raw),
         }
     }
 
     /// Encodes the raw field. A TTL must be between 1 and [`TTL_MS_MAX`].
     pub fn raw(self) -> i64 {
         match self {
-            Owner::None => 0,
-            Owner::Session(id) => id,
-            Owner::Container => CONTAINER,
-            Owner::Ttl(ttl_ms) => TTL_MARK | ttl_ms,
+            NodeOwner::None => 0,
+            NodeOwner::Session(id) => id,
+            NodeOwner::Container => CONTAINER,
+            NodeOwner::Ttl(ttl_ms) => TTL_MARK | ttl_ms,
         }
     }
 }
@@ -48,15 +48,15 @@ mod tests {
     #[test]
     fn owners_read_back() {
         for owner in [
-            Owner::None,
-            Owner::Session(0x0100_0000_0000_0001),
-            Owner::Session(-5),
-            Owner::Container,
-            Owner::Ttl(1),
-            Owner::Ttl(TTL_MS_MAX),
+            NodeOwner::None,
+            NodeOwner::Session(0x0100_0000_0000_0001),
+            NodeOwner::Session(-5),
+            NodeOwner::Container,
+            NodeOwner::Ttl(1),
+            NodeOwner::Ttl(TTL_MS_MAX),
         ] {
-            assert_eq!(Owner::of(owner.raw()), owner);
+            assert_eq!(NodeOwner::of(owner.raw()), owner);
         }
-        assert_eq!(Owner::Ttl(1000).raw() as u64, 0xff00_0000_0000_03e8);
+        assert_eq!(NodeOwner::Ttl(1000).raw() as u64, 0xff00_0000_0000_03e8);
     }
 }

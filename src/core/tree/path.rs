@@ -24,14 +24,14 @@ pub fn hash(path: &str) -> u64 {
 
 /// A path with its precomputed hash.
 #[derive(Clone, Copy)]
-pub(super) struct Hashed<'p> {
+pub(super) struct HashedPath<'p> {
     pub(super) path: &'p str,
     pub(super) hash: u64,
 }
 
-impl<'p> Hashed<'p> {
-    pub(super) fn of(path: &'p str) -> Hashed<'p> {
-        Hashed { path, hash: hash(path) }
+impl<'p> HashedPath<'p> {
+    pub(super) fn of(path: &'p str) -> HashedPath<'p> {
+        HashedPath { path, hash: hash(path) }
     }
 }
 

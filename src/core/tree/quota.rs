@@ -6,14 +6,14 @@
 //! The stats node's data is updated in place: version and zxid stay the same, no watch fires, and the digest excludes it. Usage is stored
 //! nowhere else, so snapshots carry it and all servers agree on it.
 
-use super::State;
-use super::nodes::Spot;
+use super::TreeState;
+use super::nodes::NodeLocation;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 /// Parent of all limits and stats nodes.
-const HOME: &str = "/zookeeper/quota";
+const QUOTA_ROOT: &str = "/zookeeper/quota";
 const LIMITS: &str = "/zookeeper_limits";
 const STATS: &str = "/zookeeper_stats";
 /// Maximum length of a limits or stats text, which is parsed on every counted write. ZooKeeper's tools write at most half as much.
@@ -21,7 +21,7 @@ const TEXT_BYTES_MAX: usize = 256;
 
 /// Returns the subtree that the quota node `path` applies to, if `path` ends in `name` (which includes its slash). `None` for `/`.
 fn subtree<'a>(path: &'a str, name: &str) -> Option<&'a str> {
-    let below = path.strip_prefix(HOME)?.strip_suffix(name)?;
+    let below = path.strip_prefix(QUOTA_ROOT)?.strip_suffix(name)?;
     below.starts_with('/').then_some(below)
 }
 
@@ -32,23 +32,23 @@ pub(super) fn is_stats(path: &str) -> bool {
 
 /// The contents of a limits or stats node: node count and data bytes. An absent value is -1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Track {
+pub struct QuotaValues {
     pub count: i64,
     pub bytes: i64,
     pub count_hard: i64,
     pub bytes_hard: i64,
 }
 
-impl Track {
-    const NONE: Track = Track { count: -1, bytes: -1, count_hard: -1, bytes_hard: -1 };
+impl QuotaValues {
+    const NONE: QuotaValues = QuotaValues { count: -1, bytes: -1, count_hard: -1, bytes_hard: -1 };
 
     /// Parses `count=1,bytes=2`, optionally followed by ZooKeeper's `=;byteHardLimit=3;countHardLimit=4`. Unknown names are ignored.
     /// Returns `None` if a number is invalid or the text is too long.
-    pub fn parse(text: &[u8]) -> Option<Track> {
+    pub fn parse(text: &[u8]) -> Option<QuotaValues> {
         if text.len() > TEXT_BYTES_MAX {
             return None;
         }
-        let mut track = Track::NONE;
+        let mut track = QuotaValues::NONE;
         for pair in std::str::from_utf8(text).ok()?.split([',', ';']).filter(|pair| !pair.is_empty()) {
             let mut parts = pair.split('=');
             let (name, value) = (parts.next()?, parts.next().unwrap_or(""));
@@ -66,7 +66,7 @@ impl Track {
 }
 
 /// Formats the usage as it is stored in a stats node.
-impl fmt::Display for Track {
+impl fmt::Display for QuotaValues {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "count={},bytes={}", self.count, self.bytes)
     }
@@ -77,20 +77,20 @@ impl fmt::Display for Track {
 pub struct Quota<'a> {
     /// Root of the limited subtree.
     pub top: &'a str,
-    pub limits: Track,
+    pub limits: QuotaValues,
     /// Usage of the subtree as of the last applied transaction.
-    pub used: Track,
+    pub used: QuotaValues,
 }
 
 /// Paths of a quota's limits and stats nodes.
-struct Root {
+struct QuotaNodes {
     limits: Box<str>,
     stats: Arc<str>,
 }
 
 /// Usage changes that have not been written to a stats node yet.
 #[derive(Default)]
-pub(super) struct Uncounted {
+pub(super) struct PendingQuotaUsage {
     stats: Option<Arc<str>>,
     nodes: i64,
     bytes: i64,
@@ -99,7 +99,7 @@ pub(super) struct Uncounted {
 /// All quotas, indexed by the root of their subtree.
 #[derive(Default)]
 pub(super) struct Quotas {
-    by_top: BTreeMap<Box<str>, Root>,
+    by_top: BTreeMap<Box<str>, QuotaNodes>,
     /// Number of quota roots per path length. Only prefixes of these lengths, few in practice, are looked up.
     lengths: BTreeMap<usize, usize>,
     /// Estimated memory used by all quotas.
@@ -119,8 +119,8 @@ impl Quotas {
     /// Registers a quota if the node that was created or loaded from a snapshot is a limits node.
     pub(super) fn node_created(&mut self, limits: &str) {
         let Some(top) = subtree(limits, LIMITS) else { return };
-        let stats = format!("{HOME}{top}{STATS}");
-        let root = Root { limits: limits.into(), stats: stats.into() };
+        let stats = format!("{QUOTA_ROOT}{top}{STATS}");
+        let root = QuotaNodes { limits: limits.into(), stats: stats.into() };
         self.by_top.insert(top.into(), root);
         self.bytes += root_bytes(limits);
         *self.lengths.entry(top.len()).or_default() += 1;
@@ -140,7 +140,7 @@ impl Quotas {
     }
 
     /// Returns the innermost quota that covers `path`.
-    fn over(&self, path: &str) -> Option<(&str, &Root)> {
+    fn covering(&self, path: &str) -> Option<(&str, &QuotaNodes)> {
         if self.is_empty() {
             return None;
         }
@@ -150,18 +150,18 @@ impl Quotas {
     }
 }
 
-impl State {
+impl TreeState {
     /// Returns the innermost quota that covers `path`, which need not exist. `None` if there is none or its nodes cannot be parsed.
     pub fn quota(&self, path: &str) -> Option<Quota<'_>> {
-        let (top, root) = self.quotas.over(path)?;
-        let limits = Track::parse(self.find(&root.limits)?.data()?)?;
-        let used = Track::parse(self.find(&root.stats)?.data()?)?;
+        let (top, root) = self.quotas.covering(path)?;
+        let limits = QuotaValues::parse(self.find(&root.limits)?.data()?)?;
+        let used = QuotaValues::parse(self.find(&root.stats)?.data()?)?;
         Some(Quota { top, limits, used })
     }
 
     /// Returns the root of the innermost quota that covers `path`.
     pub fn quota_top(&self, path: &str) -> Option<&str> {
-        self.quotas.over(path).map(|(top, _)| top)
+        self.quotas.covering(path).map(|(top, _)| top)
     }
 
     /// Returns whether any quota is set.
@@ -171,14 +171,14 @@ impl State {
 
     /// Adds a change in node count and data bytes at `path` to the usage of the innermost quota.
     pub(super) fn count_in_quota(&mut self, path: &str, nodes: i64, bytes: i64) {
-        if let Some((_, root)) = self.quotas.over(path) {
-            self.count_now(&mut Uncounted { stats: Some(root.stats.clone()), nodes, bytes });
+        if let Some((_, root)) = self.quotas.covering(path) {
+            self.count_now(&mut PendingQuotaUsage { stats: Some(root.stats.clone()), nodes, bytes });
         }
     }
 
     /// Like `count_in_quota`, but accumulates consecutive changes under the same quota in `uncounted`.
-    pub(super) fn count_later(&mut self, uncounted: &mut Uncounted, path: &str, nodes: i64, bytes: i64) {
-        let Some((_, root)) = self.quotas.over(path) else { return };
+    pub(super) fn count_later(&mut self, uncounted: &mut PendingQuotaUsage, path: &str, nodes: i64, bytes: i64) {
+        let Some((_, root)) = self.quotas.covering(path) else { return };
         if !uncounted.stats.as_ref().is_some_and(|stats| Arc::ptr_eq(stats, &root.stats)) {
             let stats = root.stats.clone();
             self.count_now(uncounted);
@@ -188,10 +188,10 @@ impl State {
     }
 
     /// Writes the accumulated changes to the stats node, which moves its block.
-    pub(super) fn count_now(&mut self, uncounted: &mut Uncounted) {
-        let Uncounted { stats, nodes, bytes } = std::mem::take(uncounted);
-        let Some(spot) = stats.and_then(|stats| self.spot(&stats)) else { return };
-        let Some(mut sums) = self.node(spot.handle).data().and_then(Track::parse) else { return };
+    pub(super) fn count_now(&mut self, uncounted: &mut PendingQuotaUsage) {
+        let PendingQuotaUsage { stats, nodes, bytes } = std::mem::take(uncounted);
+        let Some(spot) = stats.and_then(|stats| self.locate_existing(&stats)) else { return };
+        let Some(mut sums) = self.node(spot.handle).data().and_then(QuotaValues::parse) else { return };
         // Clients can write any number to a stats node, so the sums may wrap.
         sums.count = sums.count.wrapping_add(nodes);
         sums.bytes = sums.bytes.wrapping_add(bytes);
@@ -199,13 +199,13 @@ impl State {
     }
 
     /// Initializes a newly created stats node with the usage of its subtree. Does nothing for other nodes.
-    pub(super) fn recount(&mut self, spot: Spot, stats: &str) {
+    pub(super) fn recount(&mut self, spot: NodeLocation, stats: &str) {
         let Some(top) = subtree(stats, STATS) else { return };
         let (count, bytes) = self.find(top).map_or((0, 0), |node| (1 + i64::from(node.descendants()), node.subtree_bytes() as i64));
-        self.set_stats(spot, &Track { count, bytes, ..Track::NONE });
+        self.set_stats(spot, &QuotaValues { count, bytes, ..QuotaValues::NONE });
     }
 
-    fn set_stats(&mut self, mut spot: Spot, sums: &Track) {
+    fn set_stats(&mut self, mut spot: NodeLocation, sums: &QuotaValues) {
         let (text, node) = (sums.to_string(), self.node(spot.handle).node());
         let (fields, old_bytes) = (node.fields(), u64::from(node.data_bytes()));
         let (heap, root) = self.parts();

@@ -1,6 +1,6 @@
 //! Tests that compare quota accounting with a naive model, across transactions and snapshots.
 
-use super::snapshot::{Loader, Walk};
+use super::snapshot::{SnapshotEncoder, SnapshotLoader};
 use super::*;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::BatchBuilder;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// A random change. Paths come from a small set so that every case occurs often.
 #[derive(Clone, Debug)]
-enum Wish {
+enum QuotaTestChange {
     Create(String, usize),
     Delete(String),
     SetData(String, usize),
@@ -20,7 +20,7 @@ enum Wish {
 
 /// A direct implementation of ZooKeeper's rules that tracks each node's data length and each quota's usage.
 #[derive(Clone, Default)]
-struct Naive {
+struct QuotaModel {
     nodes: BTreeMap<String, usize>,
     creates: BTreeMap<String, u32>,
     versions: BTreeMap<String, i32>,
@@ -38,10 +38,10 @@ fn stats(top: &str) -> String {
     format!("/zookeeper/quota{top}/zookeeper_stats")
 }
 
-impl Naive {
-    fn new() -> Naive {
+impl QuotaModel {
+    fn new() -> QuotaModel {
         let nodes = ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"].map(|path| (path.to_string(), 0));
-        Naive { nodes: nodes.into(), zxid: Zxid::begin(1), ..Naive::default() }
+        QuotaModel { nodes: nodes.into(), zxid: Zxid::begin(1), ..QuotaModel::default() }
     }
 
     fn count(&mut self, path: &str, nodes: i64, bytes: i64) {
@@ -53,11 +53,11 @@ impl Naive {
     }
 
     /// Applies a change to both the model and `state`. Invalid changes are ignored.
-    fn carry_out(&mut self, wish: &Wish, state: &mut State) {
+    fn apply_change(&mut self, wish: &QuotaTestChange, state: &mut TreeState) {
         let parent = |path: &str| path::parent(path).unwrap().to_string();
         let data = [b'x'; 100];
         let change = match wish {
-            Wish::Create(path, len) if !self.nodes.contains_key(path) && self.nodes.contains_key(&parent(path)) => {
+            QuotaTestChange::Create(path, len) if !self.nodes.contains_key(path) && self.nodes.contains_key(&parent(path)) => {
                 let creates = self.creates.entry(parent(path)).or_default();
                 *creates += 1;
                 let parent_creates = *creates;
@@ -71,7 +71,7 @@ impl Naive {
                 let data = Some(&data[..*len]);
                 Change::Create { path, path_hash: path::hash(path), data, acl: None, owner: 0, parent_creates, with_stat: true }
             }
-            Wish::Delete(path)
+            QuotaTestChange::Delete(path)
                 if self.nodes.contains_key(path) && !self.nodes.keys().any(|other| other != path && path::is_within(other, path)) =>
             {
                 let len = self.nodes.remove(path).unwrap();
@@ -83,7 +83,7 @@ impl Naive {
                 self.count(path, -1, -(len as i64));
                 Change::Delete { path, path_hash: path::hash(path) }
             }
-            Wish::SetData(path, len) if self.nodes.contains_key(path) => {
+            QuotaTestChange::SetData(path, len) if self.nodes.contains_key(path) => {
                 let old = self.nodes.insert(path.clone(), *len).unwrap();
                 self.count(path, 0, *len as i64 - old as i64);
                 let version = self.versions.entry(path.clone()).or_default();
@@ -96,7 +96,7 @@ impl Naive {
         apply(state, self.zxid, Op::Change(change));
     }
 
-    fn assert_equals(&self, state: &State) {
+    fn assert_equals(&self, state: &TreeState) {
         for top in TOPS {
             let text = self.sums.get(top).map(|(count, bytes)| format!("count={count},bytes={bytes}").into_bytes());
             assert_eq!(state.find(&stats(top)).and_then(|node| node.data().map(<[u8]>::to_vec)), text, "{top}");
@@ -112,12 +112,12 @@ impl Naive {
     }
 }
 
-fn apply(state: &mut State, zxid: Zxid, op: Op<'_>) {
+fn apply(state: &mut TreeState, zxid: Zxid, op: Op<'_>) {
     let mut builder = BatchBuilder::default();
     builder.push(&Txn { zxid, time_ms: 0, session: 1, origin: Origin::default(), op }).unwrap();
     let batch = builder.close(9, Zxid::ZERO, 7, AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
-    let mut applied = Applied::default();
-    batch.txns().for_each(|txn| state.apply(txn, &mut applied, Want { results: true, paths: true }));
+    let mut applied = ApplyOutput::default();
+    batch.txns().for_each(|txn| state.apply(txn, &mut applied, ApplyOptions { results: true, paths: true }));
     // Updating a stats node produces no watch notification.
     assert!(applied.changes.len() <= 1);
 }
@@ -133,11 +133,11 @@ fn path_of(pick: usize) -> String {
     }
 }
 
-fn wish() -> impl Strategy<Value = Wish> {
+fn random_change() -> impl Strategy<Value = QuotaTestChange> {
     prop_oneof![
-        5 => (0..16usize, 0..100usize).prop_map(|(pick, len)| Wish::Create(path_of(pick), len)),
-        1 => (0..16usize).prop_map(|pick| Wish::Delete(path_of(pick))),
-        2 => (0..7usize, 0..100usize).prop_map(|(pick, len)| Wish::SetData(path_of(pick), len)),
+        5 => (0..16usize, 0..100usize).prop_map(|(pick, len)| QuotaTestChange::Create(path_of(pick), len)),
+        1 => (0..16usize).prop_map(|pick| QuotaTestChange::Delete(path_of(pick))),
+        2 => (0..7usize, 0..100usize).prop_map(|(pick, len)| QuotaTestChange::SetData(path_of(pick), len)),
     ]
 }
 
@@ -146,29 +146,29 @@ proptest! {
 
     #[test]
     fn sums_agree_with_a_naive_count_across_a_snapshot(
-        before in prop::collection::vec(wish(), 1..120),
-        meanwhile in prop::collection::vec(wish(), 0..60),
+        before in prop::collection::vec(random_change(), 1..120),
+        meanwhile in prop::collection::vec(random_change(), 0..60),
         budget in 1..6usize,
     ) {
-        let (mut naive, mut state) = (Naive::new(), State::new(true));
+        let (mut naive, mut state) = (QuotaModel::new(), TreeState::new(true));
         for wish in &before {
-            naive.carry_out(wish, &mut state);
+            naive.apply_change(wish, &mut state);
             naive.assert_equals(&state);
         }
-        let (mut cut, digest, mut loader) = (naive.clone(), state.digest(), Loader::new(true));
-        let mut walk = Walk::new(state.publish());
+        let (mut cut, digest, mut loader) = (naive.clone(), state.digest(), SnapshotLoader::new(true));
+        let mut walk = SnapshotEncoder::new(state.publish());
         let (mut rest, mut more) = (meanwhile.iter(), true);
         while more {
             let mut chunk = Vec::new();
             more = walk.write(budget * 256, &mut chunk);
             loader.push(&chunk);
-            rest.by_ref().take(3).for_each(|wish| naive.carry_out(wish, &mut state));
+            rest.by_ref().take(3).for_each(|wish| naive.apply_change(wish, &mut state));
         }
         let mut loaded = loader.finish().unwrap();
         prop_assert_eq!(loaded.digest(), digest);
         cut.assert_equals(&loaded);
-        rest.for_each(|wish| naive.carry_out(wish, &mut state));
-        meanwhile.iter().for_each(|wish| cut.carry_out(wish, &mut loaded));
+        rest.for_each(|wish| naive.apply_change(wish, &mut state));
+        meanwhile.iter().for_each(|wish| cut.apply_change(wish, &mut loaded));
         cut.assert_equals(&loaded);
         naive.assert_equals(&state);
         prop_assert_eq!(loaded.digest(), state.digest());
@@ -177,7 +177,7 @@ proptest! {
 
 #[test]
 fn texts_are_read_as_zookeeper_writes_them() {
-    let track = |count, bytes, count_hard, bytes_hard| Some(Track { count, bytes, count_hard, bytes_hard });
+    let track = |count, bytes, count_hard, bytes_hard| Some(QuotaValues { count, bytes, count_hard, bytes_hard });
     for (text, read) in [
         ("count=5,bytes=100", track(5, 100, -1, -1)),
         ("count=5,bytes=100=;byteHardLimit=7;countHardLimit=8", track(5, 100, 8, 7)),
@@ -187,24 +187,24 @@ fn texts_are_read_as_zookeeper_writes_them() {
         ("count=many", None),
         ("xyz", track(-1, -1, -1, -1)),
     ] {
-        assert_eq!(Track::parse(text.as_bytes()), read, "{text}");
+        assert_eq!(QuotaValues::parse(text.as_bytes()), read, "{text}");
     }
-    assert_eq!(Track::parse(b"\xff"), None);
-    assert_eq!(Track::parse(&b"count=1,".repeat(33)), None);
+    assert_eq!(QuotaValues::parse(b"\xff"), None);
+    assert_eq!(QuotaValues::parse(&b"count=1,".repeat(33)), None);
 }
 
 #[test]
 fn only_the_innermost_quota_counts() {
-    let (mut naive, mut state) = (Naive::new(), State::new(true));
+    let (mut naive, mut state) = (QuotaModel::new(), TreeState::new(true));
     for path in ["/a", "/a/b", "/ab", "/zookeeper/quota/a", "/zookeeper/quota/a/b", "/zookeeper/quota/zookeeper_limits"] {
-        naive.carry_out(&Wish::Create(path.into(), 1), &mut state);
+        naive.apply_change(&QuotaTestChange::Create(path.into(), 1), &mut state);
     }
     assert!(!state.has_quotas() && state.quota("/a").is_none());
     for top in ["/a", "/a/b"] {
-        naive.carry_out(&Wish::Create(stats(top), 0), &mut state);
-        naive.carry_out(&Wish::Create(limits(top), 0), &mut state);
+        naive.apply_change(&QuotaTestChange::Create(stats(top), 0), &mut state);
+        naive.apply_change(&QuotaTestChange::Create(limits(top), 0), &mut state);
     }
-    naive.carry_out(&Wish::Create("/a/b/x".into(), 9), &mut state);
+    naive.apply_change(&QuotaTestChange::Create("/a/b/x".into(), 9), &mut state);
     let used = |path| state.quota(path).map(|quota| (quota.top, quota.used.count, quota.used.bytes));
     assert_eq!((used("/a"), used("/a/y")), (Some(("/a", 2, 2)), Some(("/a", 2, 2))));
     assert_eq!((used("/a/b"), used("/a/b/x/y")), (Some(("/a/b", 2, 10)), Some(("/a/b", 2, 10))));

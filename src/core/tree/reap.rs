@@ -2,12 +2,12 @@
 //!
 //! It holds only childless nodes, so finding the due ones never visits the others. Prepare checks age and emptiness again before deleting.
 
-use super::owner::Owner;
+use super::owner::NodeOwner;
 use std::collections::BTreeSet;
 
 /// The key of a childless node in the index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Due {
+pub(super) enum ReapKey {
     /// A container that has had children.
     Now,
     /// A container that never had children, with its ctime in milliseconds.
@@ -16,14 +16,14 @@ pub(super) enum Due {
     At(i64),
 }
 
-impl Due {
+impl ReapKey {
     /// Returns `None` for a node that the server never reaps.
-    pub(super) fn of(owner: Owner, creates: u32, ctime_ms: i64, mtime_ms: i64) -> Option<Due> {
+    pub(super) fn of(owner: NodeOwner, creates: u32, ctime_ms: i64, mtime_ms: i64) -> Option<ReapKey> {
         match owner {
-            Owner::None | Owner::Session(_) => None,
-            Owner::Container if creates > 0 => Some(Due::Now),
-            Owner::Container => Some(Due::Unused(ctime_ms)),
-            Owner::Ttl(ttl_ms) => Some(Due::At(mtime_ms.saturating_add(ttl_ms))),
+            NodeOwner::None | NodeOwner::Session(_) => None,
+            NodeOwner::Container if creates > 0 => Some(ReapKey::Now),
+            NodeOwner::Container => Some(ReapKey::Unused(ctime_ms)),
+            NodeOwner::Ttl(ttl_ms) => Some(ReapKey::At(mtime_ms.saturating_add(ttl_ms))),
         }
     }
 }
@@ -36,20 +36,20 @@ pub(super) struct ReapIndex {
 }
 
 impl ReapIndex {
-    pub(super) fn insert(&mut self, number: u32, due: Due) {
+    pub(super) fn insert(&mut self, number: u32, due: ReapKey) {
         let new = match due {
-            Due::Now => self.containers.insert(number),
-            Due::Unused(ctime_ms) => self.unused.insert((ctime_ms, number)),
-            Due::At(deadline_ms) => self.ttl.insert((deadline_ms, number)),
+            ReapKey::Now => self.containers.insert(number),
+            ReapKey::Unused(ctime_ms) => self.unused.insert((ctime_ms, number)),
+            ReapKey::At(deadline_ms) => self.ttl.insert((deadline_ms, number)),
         };
         assert!(new, "node {number} is already in the reap index");
     }
 
-    pub(super) fn remove(&mut self, number: u32, due: Due) {
+    pub(super) fn remove(&mut self, number: u32, due: ReapKey) {
         let there = match due {
-            Due::Now => self.containers.remove(&number),
-            Due::Unused(ctime_ms) => self.unused.remove(&(ctime_ms, number)),
-            Due::At(deadline_ms) => self.ttl.remove(&(deadline_ms, number)),
+            ReapKey::Now => self.containers.remove(&number),
+            ReapKey::Unused(ctime_ms) => self.unused.remove(&(ctime_ms, number)),
+            ReapKey::At(deadline_ms) => self.ttl.remove(&(deadline_ms, number)),
         };
         assert!(there, "node {number} is not in the reap index");
     }

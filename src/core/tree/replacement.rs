@@ -7,18 +7,18 @@
 //! The membership is kept. All sessions are closed, both the current ones and those in the snapshot. Zxids above the current one, which
 //! come from another ensemble, are clamped to it. An invalid snapshot changes nothing on any server.
 
-use super::snapshot::{BadSnapshot, Loader};
-use super::{OpResult, State, View, path};
+use super::snapshot::{SnapshotLoadError, SnapshotLoader};
+use super::{OpResult, TreeState, TreeView, path};
 use falconer_wire::code::Code;
 use falconer_wire::zxid::Zxid;
 
 /// Parent of the staged snapshot parts.
 pub const PARTS: &str = "/zookeeper/restore";
 
-impl View {
+impl TreeView {
     /// Builds the state after transaction `zxid`, in which `session` requested the replacement. Takes as long as loading a snapshot.
-    pub fn replacement(&self, session: i64, zxid: Zxid, time_ms: i64) -> Result<State, BadSnapshot> {
-        let mut loader = Loader::with_seed(self.digest().is_some(), self.root.nodes.seed()).until(zxid);
+    pub fn replacement(&self, session: i64, zxid: Zxid, time_ms: i64) -> Result<TreeState, SnapshotLoadError> {
+        let mut loader = SnapshotLoader::with_seed(self.digest().is_some(), self.root.nodes.seed()).until(zxid);
         let mut records = Vec::new();
         for part in self.ephemerals(session).iter().filter(|part| path::parent(part) == Some(PARTS)) {
             records.extend_from_slice(self.find(part).and_then(|node| node.data()).unwrap_or_default());
@@ -29,17 +29,17 @@ impl View {
         // Any remaining bytes are a truncated record, which the loader reports.
         loader.push(&records);
         let mut state = loader.finish()?;
-        state.go_on_after(self, zxid, time_ms);
+        state.adopt_after(self, zxid, time_ms);
         Ok(state)
     }
 }
 
-impl State {
+impl TreeState {
     /// Installs the replacement built for transaction `zxid`. If the snapshot was invalid, only the applied zxid advances.
-    pub fn take_on(&mut self, made: Result<State, BadSnapshot>, zxid: Zxid) -> OpResult {
+    pub fn take_on(&mut self, made: Result<TreeState, SnapshotLoadError>, zxid: Zxid) -> OpResult {
         match made {
             Ok(state) => {
-                *self = State { admissions: std::mem::take(&mut self.admissions), ..state };
+                *self = TreeState { admissions: std::mem::take(&mut self.admissions), ..state };
                 OpResult::Checked
             }
             Err(_) => {

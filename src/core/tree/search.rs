@@ -2,23 +2,23 @@
 //!
 //! A scan takes seconds for millions of nodes, so it must not run on a thread that serves clients.
 
-use super::{NodeRef, View};
+use super::{NodeRef, TreeView};
 use regex::{RegexBuilder, escape};
 use std::collections::BTreeSet;
 
 /// The result of a search.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Found {
+pub struct SearchResult {
     /// The first matching paths, sorted.
     pub paths: Vec<String>,
     /// Total number of matches.
     pub total: u64,
 }
 
-impl View {
+impl TreeView {
     /// Finds the descendants of `path` whose names contain `text`, ignoring case. A node is visible only if `may_list` accepts its parent.
-    pub fn search(&self, path: &str, text: &str, most: usize, may_list: impl Fn(NodeRef<'_>) -> bool) -> Found {
-        let Ok(wanted) = RegexBuilder::new(&escape(text)).case_insensitive(true).build() else { return Found::default() };
+    pub fn search(&self, path: &str, text: &str, most: usize, may_list: impl Fn(NodeRef<'_>) -> bool) -> SearchResult {
+        let Ok(wanted) = RegexBuilder::new(&escape(text)).case_insensitive(true).build() else { return SearchResult::default() };
         let above = if path == "/" { "/".to_owned() } else { format!("{path}/") };
         let (mut paths, mut total, mut next) = (BTreeSet::new(), 0, Some(0));
         while let Some(at) = next {
@@ -35,7 +35,7 @@ impl View {
             }
             next = beyond;
         }
-        Found { paths: paths.into_iter().collect(), total }
+        SearchResult { paths: paths.into_iter().collect(), total }
     }
 }
 
@@ -61,18 +61,18 @@ impl NodeRef<'_> {
 #[cfg(test)]
 mod tests {
     use super::super::model::{OwnedChange, OwnedOp, batch_of};
-    use super::super::{Applied, State, Want};
+    use super::super::{ApplyOptions, ApplyOutput, TreeState};
     use falconer_wire::zxid::Zxid;
 
     #[test]
     fn names_and_bytes_below() {
-        let mut state = State::new(false);
+        let mut state = TreeState::new(false);
         // Each path comes with its parent's number of child creations.
         let nodes = [("/a", 1), ("/a/Lock-1", 1), ("/a/lock-2", 2), ("/a/lock-2/locked", 1), ("/b", 2), ("/b/lock-3", 1), ("/lock-", 3)];
         for (at, (path, parent_creates)) in nodes.into_iter().enumerate() {
             let create = OwnedChange::Create { path: path.into(), data: Some(vec![0; at]), acl: 0, owner: 0, parent_creates };
             let batch = batch_of(Zxid::new(1, at as u32 + 1), &OwnedOp::One(create));
-            batch.txns().for_each(|txn| state.apply(txn, &mut Applied::default(), Want::default()));
+            batch.txns().for_each(|txn| state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default()));
         }
         let search = |path, text, most| {
             let found = state.search(path, text, most, |parent| parent.name() != "b");

@@ -2,8 +2,8 @@
 //!
 //! Deadlines are not part of this state. The sequencer decides when a session expires.
 
-use super::heap::{Handle, Heap, Mem};
-use super::ordered::Ordered;
+use super::heap::{Heap, HeapHandle, HeapRef};
+use super::ordered::HeapBTree;
 use super::path;
 use falconer_wire::txn::{ArchivedOrigin, Origin};
 
@@ -11,7 +11,7 @@ const WORDS: usize = 8;
 
 /// One session.
 #[derive(Clone, Copy, Debug)]
-pub struct Session {
+pub struct SessionRecord {
     /// The negotiated timeout.
     pub timeout_ms: i32,
     /// Random bytes that a client must present to resume the session.
@@ -19,14 +19,14 @@ pub struct Session {
     /// The connection that created the session or attached to it last.
     pub owner: Origin,
     /// Numbers of its ephemeral nodes.
-    pub(super) nodes: Ordered<false>,
+    pub(super) nodes: HeapBTree<false>,
     pub(super) node_count: u32,
     pub(super) weight: u32,
 }
 
-impl Session {
-    pub fn new(timeout_ms: i32, password: [u8; 16], owner: Origin) -> Session {
-        Session { timeout_ms, password, owner, nodes: Ordered::default(), node_count: 0, weight: 0 }
+impl SessionRecord {
+    pub fn new(timeout_ms: i32, password: [u8; 16], owner: Origin) -> SessionRecord {
+        SessionRecord { timeout_ms, password, owner, nodes: HeapBTree::default(), node_count: 0, weight: 0 }
     }
 
     /// Returns the number of ephemeral nodes that the session owns.
@@ -39,18 +39,18 @@ impl Session {
         self.weight as usize
     }
 
-    fn read(words: &[u64]) -> Session {
+    fn read(words: &[u64]) -> SessionRecord {
         let (low, high) = (words[1].to_le_bytes(), words[2].to_le_bytes());
         let mut password = [0; 16];
         password[..8].copy_from_slice(&low);
         password[8..].copy_from_slice(&high);
         let (sequence, boot) = (words[4] as u32, (words[4] >> 32) as u32);
         let owner = Origin { conn: words[3], sequence, boot, server: words[5] as u16, shard: (words[5] >> 16) as u16 };
-        Session {
+        SessionRecord {
             timeout_ms: words[0] as i32,
             password,
             owner,
-            nodes: Ordered { top: Handle::of(words[6]) },
+            nodes: HeapBTree { top: HeapHandle::of(words[6]) },
             node_count: words[7] as u32,
             weight: (words[7] >> 32) as u32,
         }
@@ -74,8 +74,8 @@ impl Session {
 
 /// All sessions by id. A copy taken when a version is published is a snapshot of that version.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Sessions {
-    by_id: Ordered<true>,
+pub(super) struct SessionStore {
+    by_id: HeapBTree<true>,
     pub(super) len: usize,
 }
 
@@ -84,28 +84,28 @@ fn key(id: i64) -> [u8; 8] {
     (id as u64 ^ 1 << 63).to_be_bytes()
 }
 
-impl Sessions {
-    pub(super) fn get(self, mem: Mem<'_>, id: i64) -> Option<Session> {
-        self.by_id.get(mem, &key(id)).map(|word| Session::read(mem.words(Handle::of(word))))
+impl SessionStore {
+    pub(super) fn get(self, mem: HeapRef<'_>, id: i64) -> Option<SessionRecord> {
+        self.by_id.get(mem, &key(id)).map(|word| SessionRecord::read(mem.words(HeapHandle::of(word))))
     }
 
     /// Returns the sessions with ids greater than `after`, in id order.
-    pub(super) fn iter(self, mem: Mem<'_>, after: Option<i64>) -> impl Iterator<Item = (i64, Session)> + use<'_> {
+    pub(super) fn iter(self, mem: HeapRef<'_>, after: Option<i64>) -> impl Iterator<Item = (i64, SessionRecord)> + use<'_> {
         let entries = after.map_or_else(|| self.by_id.iter(mem), |id| self.by_id.iter_after(mem, &key(id)));
         entries.map(move |(key, word)| {
             let id = u64::from_be_bytes(key.try_into().expect("eight bytes")) ^ 1 << 63;
-            (id as i64, Session::read(mem.words(Handle::of(word))))
+            (id as i64, SessionRecord::read(mem.words(HeapHandle::of(word))))
         })
     }
 
     /// Adds a session or replaces it.
-    pub(super) fn put(&mut self, heap: &mut Heap, id: i64, session: &Session) {
+    pub(super) fn put(&mut self, heap: &mut Heap, id: i64, session: &SessionRecord) {
         let record = heap.alloc(WORDS);
         heap.words_mut(record)[..WORDS].copy_from_slice(&session.words());
         match self.by_id.get(heap.mem(), &key(id)) {
             Some(old) => {
                 self.by_id.set(heap, &key(id), record.bits());
-                heap.give_up(Handle::of(old));
+                heap.retire(HeapHandle::of(old));
             }
             None => {
                 self.by_id.insert(heap, &key(id), record.bits());
@@ -115,39 +115,39 @@ impl Sessions {
     }
 
     /// Removes a session. Its set of node numbers is not freed; the caller must clear it.
-    pub(super) fn remove(&mut self, heap: &mut Heap, id: i64) -> Option<Session> {
-        let record = Handle::of(self.by_id.get(heap.mem(), &key(id))?);
-        let session = Session::read(heap.mem().words(record));
+    pub(super) fn remove(&mut self, heap: &mut Heap, id: i64) -> Option<SessionRecord> {
+        let record = HeapHandle::of(self.by_id.get(heap.mem(), &key(id))?);
+        let session = SessionRecord::read(heap.mem().words(record));
         self.by_id.remove(heap, [key(id)]);
-        heap.give_up(record);
+        heap.retire(record);
         self.len -= 1;
         Some(session)
     }
 
     /// Moves the first session after `after` out of closed chunks and returns its id.
-    pub(super) fn renew_next(&mut self, heap: &mut Heap, after: Option<i64>) -> Option<i64> {
+    pub(super) fn compact_next(&mut self, heap: &mut Heap, after: Option<i64>) -> Option<i64> {
         let (id, session) = self.iter(heap.mem(), after).next()?;
-        if self.by_id.passes(heap.mem(), &key(id), |block| heap.is_closed(block)) {
-            self.by_id.own(heap, &key(id));
+        if self.by_id.any_block_on_path(heap.mem(), &key(id), |block| heap.is_closed(block)) {
+            self.by_id.make_path_mut(heap, &key(id));
         }
         let record = self.by_id.get(heap.mem(), &key(id)).expect("the iterator returned this session");
-        if heap.is_closed(Handle::of(record)) {
+        if heap.is_closed(HeapHandle::of(record)) {
             self.put(heap, id, &session);
         }
         Some(id)
     }
 
     /// Moves the blocks on the path to `number` in the session's node set out of closed chunks.
-    pub(super) fn renew_nodes(&mut self, heap: &mut Heap, id: i64, number: u32) {
+    pub(super) fn compact_nodes(&mut self, heap: &mut Heap, id: i64, number: u32) {
         let Some(mut session) = self.get(heap.mem(), id) else { return };
-        if session.nodes.passes(heap.mem(), &number.to_be_bytes(), |block| heap.is_closed(block)) {
-            session.nodes.own(heap, &number.to_be_bytes());
+        if session.nodes.any_block_on_path(heap.mem(), &number.to_be_bytes(), |block| heap.is_closed(block)) {
+            session.nodes.make_path_mut(heap, &number.to_be_bytes());
             self.put(heap, id, &session);
         }
     }
 
     /// Adds the node with this number to the session's ephemeral nodes.
-    pub(super) fn own(&mut self, heap: &mut Heap, id: i64, mut session: Session, number: u32, path: &str) {
+    pub(super) fn own(&mut self, heap: &mut Heap, id: i64, mut session: SessionRecord, number: u32, path: &str) {
         session.nodes.insert(heap, &number.to_be_bytes(), 0);
         session.node_count += 1;
         session.weight = session.weight.wrapping_add(path::weight(path));
@@ -155,7 +155,7 @@ impl Sessions {
     }
 
     /// Removes deleted nodes from their sessions.
-    pub(super) fn disown(&mut self, heap: &mut Heap, nodes: &mut [Owned]) {
+    pub(super) fn disown(&mut self, heap: &mut Heap, nodes: &mut [OwnedEphemeral]) {
         nodes.sort_unstable_by_key(|node| (node.session, node.number));
         for nodes in nodes.chunk_by(|one, next| one.session == next.session) {
             let Some(mut session) = self.get(heap.mem(), nodes[0].session) else { continue };
@@ -168,7 +168,7 @@ impl Sessions {
 }
 
 /// An ephemeral node as its session tracks it.
-pub(super) struct Owned {
+pub(super) struct OwnedEphemeral {
     pub session: i64,
     pub number: u32,
     pub weight: u32,

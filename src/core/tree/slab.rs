@@ -12,12 +12,12 @@ pub(crate) const SLOTS_MAX: u32 = u32::MAX / CHUNK_ENTRIES as u32 * CHUNK_ENTRIE
 
 /// Bitmap of the occupied entries of a chunk.
 #[derive(Default)]
-struct Taken {
+struct SlabOccupancy {
     words: [u64; CHUNK_WORDS],
     count: u16,
 }
 
-impl Taken {
+impl SlabOccupancy {
     fn has(&self, at: usize) -> bool {
         self.words[at / 64] >> (at % 64) & 1 == 1
     }
@@ -45,20 +45,20 @@ impl Taken {
     }
 }
 
-struct Chunk<T> {
-    taken: Taken,
+struct SlabChunk<T> {
+    taken: SlabOccupancy,
     entries: [T; CHUNK_ENTRIES],
 }
 
 /// Bitmap of the chunks that are not full, including unallocated ones.
 #[derive(Default)]
-struct Room {
+struct NonFullChunks {
     words: Vec<u64>,
     /// All words before this index are zero, so searches start here.
     from: usize,
 }
 
-impl Room {
+impl NonFullChunks {
     fn insert(&mut self, chunk: usize) {
         if self.words.len() <= chunk / 64 {
             self.words.resize(chunk / 64 + 1, 0);
@@ -80,13 +80,13 @@ impl Room {
 
 /// Entries of one type. A free entry is `T::default()`.
 pub(crate) struct Slab<T> {
-    chunks: Vec<Option<Box<Chunk<T>>>>,
-    room: Room,
+    chunks: Vec<Option<Box<SlabChunk<T>>>>,
+    non_full: NonFullChunks,
 }
 
 impl<T: Default> Slab<T> {
     pub(crate) fn new() -> Slab<T> {
-        Slab { chunks: Vec::new(), room: Room::default() }
+        Slab { chunks: Vec::new(), non_full: NonFullChunks::default() }
     }
 
     /// Returns the number of occupied slots.
@@ -95,7 +95,7 @@ impl<T: Default> Slab<T> {
         self.chunks.iter().flatten().map(|chunk| usize::from(chunk.taken.count)).sum()
     }
 
-    fn chunk(&self, slot: u32) -> Option<&Chunk<T>> {
+    fn chunk(&self, slot: u32) -> Option<&SlabChunk<T>> {
         self.chunks.get(split(slot).0).and_then(Option::as_deref)
     }
 
@@ -119,7 +119,7 @@ impl<T: Default> Slab<T> {
 
     /// Stores `entry` in the lowest free slot.
     pub(crate) fn insert(&mut self, entry: T) -> u32 {
-        let chunk = match self.room.lowest() {
+        let chunk = match self.non_full.lowest() {
             Some(chunk) => chunk,
             None => self.add_chunk(),
         };
@@ -135,11 +135,11 @@ impl<T: Default> Slab<T> {
         while self.chunks.len() <= at_chunk {
             self.add_chunk();
         }
-        let chunk = self.chunks[at_chunk].get_or_insert_with(Chunk::empty);
+        let chunk = self.chunks[at_chunk].get_or_insert_with(SlabChunk::empty);
         chunk.taken.set(at);
         chunk.entries[at] = entry;
         if chunk.taken.is_full() {
-            self.room.remove(at_chunk);
+            self.non_full.remove(at_chunk);
         }
     }
 
@@ -150,9 +150,9 @@ impl<T: Default> Slab<T> {
         chunk.taken.clear(at);
         let entry = std::mem::take(&mut chunk.entries[at]);
         let empty = chunk.taken.count == 0;
-        self.room.insert(at_chunk);
+        self.non_full.insert(at_chunk);
         // Keep the chunk that is filled next, or alternating inserts and removals would allocate each time.
-        if empty && self.room.lowest() != Some(at_chunk) {
+        if empty && self.non_full.lowest() != Some(at_chunk) {
             self.chunks[at_chunk] = None;
         }
         entry
@@ -162,14 +162,14 @@ impl<T: Default> Slab<T> {
         let chunk = self.chunks.len();
         assert!(chunk < SLOTS_MAX as usize / CHUNK_ENTRIES, "more than 4 billion entries");
         self.chunks.push(None);
-        self.room.insert(chunk);
+        self.non_full.insert(chunk);
         chunk
     }
 }
 
-impl<T: Default> Chunk<T> {
-    fn empty() -> Box<Chunk<T>> {
-        Box::new(Chunk { taken: Taken::default(), entries: std::array::from_fn(|_| T::default()) })
+impl<T: Default> SlabChunk<T> {
+    fn empty() -> Box<SlabChunk<T>> {
+        Box::new(SlabChunk { taken: SlabOccupancy::default(), entries: std::array::from_fn(|_| T::default()) })
     }
 }
 

@@ -11,17 +11,17 @@
 //! end      nodes u64   sessions u64   has digest u8   digest u128
 //! ```
 //! The head comes first and the end last. An ACL precedes the first node that refers to it. Nodes come in any order. The enclosing file
-//! provides the checksums. [`Walk`] writes snapshots and [`Loader`] reads them.
+//! provides the checksums. [`SnapshotEncoder`] writes snapshots and [`SnapshotLoader`] reads them.
 //!
 //! Unlike ZooKeeper's, a snapshot is never fuzzy: it is the state at one zxid, whatever is applied while it is written.
 
 mod load;
 mod walk;
 
-pub use load::{BadSnapshot, Loader};
-pub use walk::Walk;
+pub use load::{SnapshotLoadError, SnapshotLoader};
+pub use walk::SnapshotEncoder;
 
-use super::session::Session;
+use super::session::SessionRecord;
 use super::{AclId, NodeRef};
 use falconer_wire::record::Acl;
 use falconer_wire::txn::Origin;
@@ -140,7 +140,7 @@ fn encode_node(out: &mut Vec<u8>, slot: u32, node: &NodeRef<'_>) {
     record.encode(out);
 }
 
-pub fn encode_session(out: &mut Vec<u8>, id: i64, session: &Session) {
+pub fn encode_session(out: &mut Vec<u8>, id: i64, session: &SessionRecord) {
     let Origin { conn, sequence, boot, server, shard } = session.owner;
     record(out, SESSION, |out| {
         put_u64(out, id as u64);

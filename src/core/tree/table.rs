@@ -1,7 +1,7 @@
 //! A copy-on-write radix tree in the heap that maps numbers to opaque fixed-size records. It assigns the numbers and reuses freed ones
 //! first.
 
-use super::heap::{Handle, Heap, Mem};
+use super::heap::{Heap, HeapHandle, HeapRef};
 use super::trie::TOGETHER;
 
 /// Words of one record.
@@ -15,8 +15,8 @@ const INNER_WORDS: usize = 1 << WAY_BITS;
 
 /// The root of the table. A copy taken when a version is published is a snapshot of that version.
 #[derive(Clone, Copy)]
-pub(super) struct Table {
-    root: Handle,
+pub(super) struct RecordTable {
+    root: HeapHandle,
     /// Number of inner levels above the leaves.
     height: u32,
     /// Lowest number that has never been assigned.
@@ -25,28 +25,28 @@ pub(super) struct Table {
     free: u32,
 }
 
-impl Table {
-    pub(super) fn new(heap: &mut Heap) -> Table {
-        Table { root: heap.alloc_zeroed(LEAF_WORDS), height: 0, next: 0, free: u32::MAX }
+impl RecordTable {
+    pub(super) fn new(heap: &mut Heap) -> RecordTable {
+        RecordTable { root: heap.alloc_zeroed(LEAF_WORDS), height: 0, next: 0, free: u32::MAX }
     }
 
     #[inline]
-    pub(super) fn get(self, mem: Mem<'_>, number: u32) -> &[u64] {
+    pub(super) fn get(self, mem: HeapRef<'_>, number: u32) -> &[u64] {
         let (mut at, mut shift) = (self.root, LEAF_BITS + self.height * WAY_BITS);
         while shift > LEAF_BITS {
             shift -= WAY_BITS;
-            at = Handle::of(mem.words(at)[way(number, shift)]);
+            at = HeapHandle::of(mem.words(at)[child_index(number, shift)]);
         }
         &mem.words(at)[leaf_range(number)]
     }
 
     /// Prefetches the leaves of up to [`TOGETHER`] records. All paths descend in lockstep, so their cache misses overlap.
-    pub(super) fn prefetch(self, mem: Mem<'_>, numbers: &[u32]) {
+    pub(super) fn prefetch(self, mem: HeapRef<'_>, numbers: &[u32]) {
         let (mut blocks, mut shift) = ([self.root; TOGETHER], LEAF_BITS + self.height * WAY_BITS);
         while shift > LEAF_BITS {
             shift -= WAY_BITS;
             for (block, number) in blocks.iter_mut().zip(numbers) {
-                *block = Handle::of(mem.words(*block)[way(*number, shift)]);
+                *block = HeapHandle::of(mem.words(*block)[child_index(*number, shift)]);
                 if shift == LEAF_BITS {
                     mem.prefetch(*block, LEAF_LINES);
                 }
@@ -55,31 +55,31 @@ impl Table {
     }
 
     /// Returns whether `is` accepts any block on the path to the record.
-    pub(super) fn passes(self, mem: Mem<'_>, number: u32, is: impl Fn(Handle) -> bool) -> bool {
+    pub(super) fn any_block_on_path(self, mem: HeapRef<'_>, number: u32, is: impl Fn(HeapHandle) -> bool) -> bool {
         let (mut at, mut shift) = (self.root, LEAF_BITS + self.height * WAY_BITS);
         while !is(at) {
             if shift == LEAF_BITS {
                 return false;
             }
             shift -= WAY_BITS;
-            at = Handle::of(mem.words(at)[way(number, shift)]);
+            at = HeapHandle::of(mem.words(at)[child_index(number, shift)]);
         }
         true
     }
 
     /// Returns the record for writing, copying the published blocks on its path.
     pub(super) fn get_mut<'h>(&mut self, heap: &'h mut Heap, number: u32) -> &'h mut [u64] {
-        self.root = heap.own(self.root, 0);
+        self.root = heap.make_mut(self.root, 0);
         let (mut at, mut shift) = (self.root, LEAF_BITS + self.height * WAY_BITS);
         while shift > LEAF_BITS {
             shift -= WAY_BITS;
-            let old = Handle::of(heap.mem().words(at)[way(number, shift)]);
+            let old = HeapHandle::of(heap.mem().words(at)[child_index(number, shift)]);
             let child = match old.is_none() {
                 true => heap.alloc_zeroed(if shift == LEAF_BITS { LEAF_WORDS } else { INNER_WORDS }),
-                false => heap.own(old, 0),
+                false => heap.make_mut(old, 0),
             };
             if child != old {
-                heap.words_mut(at)[way(number, shift)] = child.bits();
+                heap.words_mut(at)[child_index(number, shift)] = child.bits();
             }
             at = child;
         }
@@ -118,7 +118,7 @@ impl Table {
     }
 }
 
-fn way(number: u32, shift: u32) -> usize {
+fn child_index(number: u32, shift: u32) -> usize {
     number as usize >> shift & (INNER_WORDS - 1)
 }
 
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn records_keep_their_numbers_and_numbers_are_used_again() {
         let mut heap = Heap::new();
-        let mut table = Table::new(&mut heap);
+        let mut table = RecordTable::new(&mut heap);
         for i in 0..10_000 {
             assert_eq!(table.insert(&mut heap, [u64::from(i); RECORD_WORDS]), i);
         }

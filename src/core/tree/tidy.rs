@@ -3,8 +3,8 @@
 //! Live objects are copied out of sparse chunks. One pass visits the whole tree in small parts, interleaved with other work. Only memory
 //! locations change: readers see the same contents, and older versions keep their own copies.
 
-use super::State;
-use super::owner::Owner;
+use super::TreeState;
+use super::owner::NodeOwner;
 
 /// Budget of name and path bytes per part. With longer paths, a call processes fewer parts.
 const PART_BYTES: usize = 8 << 10;
@@ -13,29 +13,31 @@ const ACL_BYTES_PER_PART: usize = 64 << 10;
 
 /// The position at which a compaction pass resumes.
 #[derive(Clone, Copy)]
-pub(super) enum Next {
+pub(super) enum CompactionCursor {
     /// The part of the tree that starts at this position.
     Nodes(u64),
     /// The sessions after this id.
     Sessions(Option<i64>),
 }
 
-impl State {
+impl TreeState {
     /// Compacts up to `parts` parts of about 30 nodes at most. Returns false if there was nothing to do. The memory is released once a new
     /// version is published and the older ones are no longer read.
     pub fn tidy(&mut self, parts: usize) -> bool {
-        if self.tidying.is_none() && self.heap.close_sparse_chunks() {
-            self.tidying = Some(Next::Nodes(0));
+        if self.compaction.is_none() && self.heap.close_sparse_chunks() {
+            self.compaction = Some(CompactionCursor::Nodes(0));
         }
-        let goes_on = self.acls.free_unused(&mut self.view.acls, parts * ACL_BYTES_PER_PART) || self.tidying.is_some();
+        let goes_on = self.acls.free_unused(&mut self.view.acls, parts * ACL_BYTES_PER_PART) || self.compaction.is_some();
         let mut read_bytes = 0;
         for _ in 0..parts {
-            let Some(next) = self.tidying.filter(|_| read_bytes < parts * PART_BYTES) else { break };
-            self.tidying = match next {
-                Next::Nodes(at) => Some(self.tidy_nodes(at, &mut read_bytes).map_or(Next::Sessions(None), Next::Nodes)),
-                Next::Sessions(after) => {
+            let Some(next) = self.compaction.filter(|_| read_bytes < parts * PART_BYTES) else { break };
+            self.compaction = match next {
+                CompactionCursor::Nodes(at) => {
+                    Some(self.compact_nodes(at, &mut read_bytes).map_or(CompactionCursor::Sessions(None), CompactionCursor::Nodes))
+                }
+                CompactionCursor::Sessions(after) => {
                     let (heap, root) = self.parts();
-                    root.sessions.renew_next(heap, after).map(|id| Next::Sessions(Some(id)))
+                    root.sessions.compact_next(heap, after).map(|id| CompactionCursor::Sessions(Some(id)))
                 }
             };
         }
@@ -47,13 +49,13 @@ impl State {
         self.heap.release_spare(0);
     }
 
-    fn tidy_nodes(&mut self, at: u64, read_bytes: &mut usize) -> Option<u64> {
+    fn compact_nodes(&mut self, at: u64, read_bytes: &mut usize) -> Option<u64> {
         let (heap, root) = self.parts();
-        let (nodes, next) = root.nodes.renew_part(heap, at, read_bytes);
+        let (nodes, next) = root.nodes.compact_part(heap, at, read_bytes);
         for number in nodes {
             let owner = root.nodes.extra(heap.mem(), number).map_or(0, |extra| extra.owner);
-            if let Owner::Session(id) = Owner::of(owner) {
-                root.sessions.renew_nodes(heap, id, number);
+            if let NodeOwner::Session(id) = NodeOwner::of(owner) {
+                root.sessions.compact_nodes(heap, id, number);
             }
         }
         next
@@ -63,12 +65,12 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::super::model::{OwnedChange, OwnedOp, batch_of};
-    use super::super::{Applied, State, Want};
+    use super::super::{ApplyOptions, ApplyOutput, TreeState};
     use falconer_wire::zxid::Zxid;
 
-    fn apply(state: &mut State, op: &OwnedOp) {
+    fn apply(state: &mut TreeState, op: &OwnedOp) {
         let batch = batch_of(state.applied().max(Zxid::begin(1)).next(), op);
-        batch.txns().for_each(|txn| state.apply(txn, &mut Applied::default(), Want::default()));
+        batch.txns().for_each(|txn| state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default()));
     }
 
     fn path(i: u32) -> String {
@@ -80,7 +82,7 @@ mod tests {
         let mut heap = super::super::heap::Heap::new();
         let objects: Vec<_> = (0..10_000).map(|_| heap.alloc(400)).collect();
         let full_bytes = heap.resident_bytes();
-        objects.into_iter().for_each(|object| heap.give_up(object));
+        objects.into_iter().for_each(|object| heap.retire(object));
         heap.publish();
         assert!(heap.resident_bytes() > full_bytes / 10 * 9, "chunks are released gradually");
         while heap.has_garbage() {
@@ -95,7 +97,7 @@ mod tests {
     #[test]
     fn memory_of_deleted_nodes_comes_back_and_nothing_else_changes() {
         const COUNT: u32 = 60_000;
-        let mut state = State::new(true);
+        let mut state = TreeState::new(true);
         apply(&mut state, &OwnedOp::CreateSession(0x77));
         let create =
             |path, len, owner, parent_creates| OwnedChange::Create { path, data: Some(vec![7; len]), acl: 0, owner, parent_creates };

@@ -15,22 +15,22 @@ const HELD_LOOKED_AT: usize = 8;
 const GONE_PER_VERSION: usize = 4;
 
 /// A reader's reference to a version, which keeps `V` alive.
-pub(super) type Held<V> = Arc<V>;
+pub(super) type VersionRef<V> = Arc<V>;
 
-struct Published<V, T> {
+struct PublishedVersion<V, T> {
     number: u64,
-    version: Held<V>,
+    version: VersionRef<V>,
     /// Objects that this version reaches and the next one does not.
-    given_up: Pile<T>,
+    retired: BlockStack<T>,
 }
 
 /// A stack stored in blocks, so that growth never copies. A version held for a snapshot can accumulate millions of objects.
-struct Pile<T> {
+struct BlockStack<T> {
     full: Vec<Vec<T>>,
     top: Vec<T>,
 }
 
-impl<T> Pile<T> {
+impl<T> BlockStack<T> {
     const BLOCK: usize = 4096;
 
     fn len(&self) -> usize {
@@ -54,31 +54,35 @@ impl<T> Pile<T> {
 }
 
 /// The published versions that have not been reclaimed, oldest first.
-pub(super) struct Versions<V, T> {
-    published: VecDeque<Published<V, T>>,
+pub(super) struct VersionTracker<V, T> {
+    published: VecDeque<PublishedVersion<V, T>>,
 }
 
-impl<V, T> Versions<V, T> {
-    pub(super) fn new() -> Versions<V, T> {
-        Versions { published: VecDeque::new() }
+impl<V, T> VersionTracker<V, T> {
+    pub(super) fn new() -> VersionTracker<V, T> {
+        VersionTracker { published: VecDeque::new() }
     }
 
     /// Adds a version and returns the reference for its readers. Numbers must ascend.
-    pub(super) fn publish(&mut self, number: u64, version: V) -> Held<V> {
+    pub(super) fn publish(&mut self, number: u64, version: V) -> VersionRef<V> {
         debug_assert!(self.published.back().is_none_or(|last| last.number < number), "versions are published in order");
         let version = Arc::new(version);
-        self.published.push_back(Published { number, version: version.clone(), given_up: Pile { full: Vec::new(), top: Vec::new() } });
+        self.published.push_back(PublishedVersion {
+            number,
+            version: version.clone(),
+            retired: BlockStack { full: Vec::new(), top: Vec::new() },
+        });
         version
     }
 
     /// Retires an object. The newest published version is the last that reaches it.
-    pub(super) fn give_up(&mut self, what: T) {
-        self.published.back_mut().expect("a retired object belongs to a published version").given_up.push(what);
+    pub(super) fn retire(&mut self, what: T) {
+        self.published.back_mut().expect("a retired object belongs to a published version").retired.push(what);
     }
 
     /// Returns the number of retired objects that the newest version is the last to reach.
-    pub(super) fn given_up(&self) -> usize {
-        self.published.back().map_or(0, |last| last.given_up.len())
+    pub(super) fn retired_count(&self) -> usize {
+        self.published.back().map_or(0, |last| last.retired.len())
     }
 
     /// Reclaims versions that are no longer held. Objects that only such a version reached go to `doomed`; the others pass to the preceding
@@ -93,15 +97,15 @@ impl<V, T> Versions<V, T> {
             }
             let mut older = self.published.range_mut(..=at).rev();
             let (gone, before) = (older.next().expect("the range includes `at`"), older.next());
-            let part = gone.given_up.take(most);
+            let part = gone.retired.take(most);
             most -= part.len();
             match before {
                 None => doomed.extend(part),
                 Some(before) => {
-                    part.for_each(|what| if born(&what) <= before.number { before.given_up.push(what) } else { doomed.push(what) });
+                    part.for_each(|what| if born(&what) <= before.number { before.retired.push(what) } else { doomed.push(what) });
                 }
             }
-            if gone.given_up.len() == 0 {
+            if gone.retired.len() == 0 {
                 self.published.remove(at);
                 gone_count += 1;
             }
@@ -115,12 +119,12 @@ mod tests {
 
     #[test]
     fn things_go_with_the_last_version_that_reaches_them() {
-        let (mut versions, mut doomed) = (Versions::<(), (u64, char)>::new(), Vec::new());
+        let (mut versions, mut doomed) = (VersionTracker::<(), (u64, char)>::new(), Vec::new());
         let first = versions.publish(1, ());
-        versions.give_up((1, 'a'));
+        versions.retire((1, 'a'));
         let second = versions.publish(2, ());
-        versions.give_up((1, 'b'));
-        versions.give_up((2, 'c'));
+        versions.retire((1, 'b'));
+        versions.retire((2, 'c'));
         let _third = versions.publish(3, ());
         drop(second);
         versions.reclaim(9, |what| what.0, &mut doomed);
@@ -132,9 +136,9 @@ mod tests {
 
     #[test]
     fn what_a_version_has_gathered_goes_a_part_at_a_time() {
-        let (mut versions, mut doomed) = (Versions::<(), u64>::new(), Vec::new());
+        let (mut versions, mut doomed) = (VersionTracker::<(), u64>::new(), Vec::new());
         versions.publish(1, ());
-        (0..9000).for_each(|what| versions.give_up(what));
+        (0..9000).for_each(|what| versions.retire(what));
         versions.publish(2, ());
         for count in [5000, 9000] {
             versions.reclaim(5000, |_| 1, &mut doomed);

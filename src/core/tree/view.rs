@@ -1,12 +1,12 @@
-//! Read-only access to the tree as of one zxid: nodes, sessions, ACLs and counts. A published [`View`] is immutable and can be read on any
+//! Read-only access to the tree as of one zxid: nodes, sessions, ACLs and counts. A published [`TreeView`] is immutable and can be read on any
 //! thread.
 
 use super::acl::AclLists;
-use super::heap::{Handle, Reader};
-use super::nodes::{Extra, NONE, Node, Nodes};
-use super::owner::Owner;
-use super::path::Hashed;
-use super::session::{Session, Sessions};
+use super::heap::{HeapHandle, HeapReader};
+use super::nodes::{NONE, NodeBlock, NodeExtra, NodeStore};
+use super::owner::NodeOwner;
+use super::path::HashedPath;
+use super::session::{SessionRecord, SessionStore};
 use super::trie::TOGETHER;
 use super::{AclId, digest, path, quota};
 use falconer_wire::record::{Acl, Stat};
@@ -15,13 +15,13 @@ use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
 
 /// The version of `/zookeeper/config` when it holds the membership. No client write can set this version.
-pub(super) const LISTED: i32 = -1;
+pub(super) const MEMBERSHIP_VERSION: i32 = -1;
 
 /// The roots and counters of one version. All its nodes and sessions are reachable from here.
 #[derive(Clone, Copy)]
-pub(super) struct Root {
-    pub(super) nodes: Nodes,
-    pub(super) sessions: Sessions,
+pub(super) struct TreeRoot {
+    pub(super) nodes: NodeStore,
+    pub(super) sessions: SessionStore,
     /// `None` if the digest is disabled. Maintaining it costs a few hashes per change.
     pub(super) digest: Option<u128>,
     pub(super) applied: Zxid,
@@ -31,21 +31,21 @@ pub(super) struct Root {
     pub(super) skipped: u64,
 }
 
-/// A read-only version of the tree as of [`View::applied`].
-pub struct View {
-    pub(super) reader: Reader,
+/// A read-only version of the tree as of [`TreeView::applied`].
+pub struct TreeView {
+    pub(super) reader: HeapReader,
     pub(super) acls: AclLists,
-    pub(super) root: Root,
+    pub(super) root: TreeRoot,
 }
 
 /// One znode.
 #[derive(Clone, Copy)]
 pub struct NodeRef<'a> {
-    view: &'a View,
-    node: Node<'a>,
+    view: &'a TreeView,
+    node: NodeBlock<'a>,
 }
 
-impl View {
+impl TreeView {
     /// The zxid of the last transaction applied, 0 before the first.
     pub fn applied(&self) -> Zxid {
         self.root.applied
@@ -59,12 +59,12 @@ impl View {
     /// Returns the membership in ZooKeeper's format. `None` for a standalone server, or if the membership comes only from the
     /// configuration.
     pub fn members(&self) -> Option<&str> {
-        let node = self.find(path::CONFIG).filter(|node| node.version() == LISTED)?;
+        let node = self.find(path::CONFIG).filter(|node| node.version() == MEMBERSHIP_VERSION)?;
         std::str::from_utf8(node.data()?).ok()
     }
 
-    pub(super) fn node(&self, handle: Handle) -> NodeRef<'_> {
-        NodeRef { view: self, node: Node::at(self.reader.mem(), handle) }
+    pub(super) fn node(&self, handle: HeapHandle) -> NodeRef<'_> {
+        NodeRef { view: self, node: NodeBlock::at(self.reader.mem(), handle) }
     }
 
     /// The node with this number, which must be in use.
@@ -79,16 +79,16 @@ impl View {
         (nodes.map(|node| NodeRef { view: self, node }), next)
     }
 
-    pub fn session(&self, id: i64) -> Option<Session> {
+    pub fn session(&self, id: i64) -> Option<SessionRecord> {
         self.root.sessions.get(self.reader.mem(), id)
     }
 
     /// Returns all sessions in id order.
-    pub fn sessions(&self) -> impl Iterator<Item = (i64, Session)> {
+    pub fn sessions(&self) -> impl Iterator<Item = (i64, SessionRecord)> {
         self.sessions_after(None)
     }
 
-    pub(super) fn sessions_after(&self, after: Option<i64>) -> impl Iterator<Item = (i64, Session)> {
+    pub(super) fn sessions_after(&self, after: Option<i64>) -> impl Iterator<Item = (i64, SessionRecord)> {
         self.root.sessions.iter(self.reader.mem(), after)
     }
 
@@ -114,7 +114,7 @@ impl View {
     pub(super) fn for_each_owned(&self, session: i64, mut visit: impl FnMut(&str, u32)) {
         let Some(session) = self.session(session) else { return };
         let numbers: Vec<u32> = session.nodes.iter(self.reader.mem()).map(|(key, _)| number(key)).collect();
-        let prefetch = |some: &&[u32]| self.root.nodes.prefetch_lineages(self.reader.mem(), (*some).into());
+        let prefetch = |some: &&[u32]| self.root.nodes.prefetch_ancestors(self.reader.mem(), (*some).into());
         let (mut path, mut parent, mut name_at) = (String::new(), NONE, 0);
         for node in numbers.chunks(TOGETHER).inspect(prefetch).flatten().map(|number| self.numbered(*number)) {
             if std::mem::replace(&mut parent, node.node.parent()) == parent {
@@ -129,7 +129,7 @@ impl View {
         }
     }
 
-    /// Like [`View::acl`], but returns an owned reference. Returns `None` for [`AclId::OPEN`].
+    /// Like [`TreeView::acl`], but returns an owned reference. Returns `None` for [`AclId::OPEN`].
     #[inline]
     pub fn closed_acl(&self, id: AclId) -> Option<Arc<[Acl]>> {
         (id != AclId::OPEN).then(|| self.acls.share(id))
@@ -172,7 +172,7 @@ impl View {
             for node in nodes {
                 path.clear();
                 node.push_path(&mut path);
-                let path = Hashed::of(&path);
+                let path = HashedPath::of(&path);
                 sum = sum.wrapping_add(node.stat_item(path, node.extra().as_ref())).wrapping_add(node.data_item(path));
             }
             next = beyond;
@@ -187,7 +187,7 @@ pub(super) fn number(key: &[u8]) -> u32 {
 }
 
 impl<'a> NodeRef<'a> {
-    pub(super) fn node(&self) -> Node<'a> {
+    pub(super) fn node(&self) -> NodeBlock<'a> {
         self.node
     }
 
@@ -197,7 +197,7 @@ impl<'a> NodeRef<'a> {
     }
 
     #[inline(always)]
-    pub(super) fn extra(&self) -> Option<Extra> {
+    pub(super) fn extra(&self) -> Option<NodeExtra> {
         self.view.root.nodes.extra(self.view.reader.mem(), self.node.number())
     }
 
@@ -208,7 +208,7 @@ impl<'a> NodeRef<'a> {
 
     /// Returns the stat as clients see it: cversion counts child creations and deletions, and only an ephemeral node has an owner.
     pub fn stat(&self) -> Stat {
-        let (node, extra) = (self.node.fields(), self.extra().unwrap_or_else(|| Extra { pzxid: self.czxid(), ..Extra::default() }));
+        let (node, extra) = (self.node.fields(), self.extra().unwrap_or_else(|| NodeExtra { pzxid: self.czxid(), ..NodeExtra::default() }));
         let children = extra.count as i32;
         Stat {
             czxid: node.czxid.into(),
@@ -218,7 +218,7 @@ impl<'a> NodeRef<'a> {
             version: node.version,
             cversion: (extra.creates as i32).wrapping_mul(2).wrapping_sub(children),
             aversion: extra.aversion,
-            ephemeral_owner: if let Owner::Session(id) = Owner::of(extra.owner) { id } else { 0 },
+            ephemeral_owner: if let NodeOwner::Session(id) = NodeOwner::of(extra.owner) { id } else { 0 },
             data_length: self.node.data_bytes() as i32,
             num_children: children,
             pzxid: extra.pzxid.into(),
@@ -262,7 +262,7 @@ impl<'a> NodeRef<'a> {
         self.data_bytes() as u64 + self.extra().map_or(0, |e| e.below.data_bytes)
     }
 
-    /// Returns the raw owner field, which [`Owner::of`] decodes.
+    /// Returns the raw owner field, which [`NodeOwner::of`] decodes.
     pub fn owner(&self) -> i64 {
         self.extra().map_or(0, |e| e.owner)
     }
@@ -312,7 +312,7 @@ impl<'a> NodeRef<'a> {
     /// The children, ordered by their names.
     pub fn child_nodes(&self) -> impl Iterator<Item = NodeRef<'a>> + use<'a> {
         let (view, path) = (self.view, if self.num_children() > 0 { self.path() } else { String::new() });
-        view.root.nodes.spots(view.reader.mem(), self.node.number(), path).map(|(_, spot)| view.node(spot.handle))
+        view.root.nodes.child_locations(view.reader.mem(), self.node.number(), path).map(|(_, spot)| view.node(spot.handle))
     }
 
     /// The last component of the path, empty for the root.
@@ -332,12 +332,12 @@ impl<'a> NodeRef<'a> {
     }
 
     /// Returns the stat's contribution to the digest. `extra` must be this node's record.
-    pub(super) fn stat_item(&self, path: Hashed<'_>, extra: Option<&Extra>) -> u128 {
+    pub(super) fn stat_item(&self, path: HashedPath<'_>, extra: Option<&NodeExtra>) -> u128 {
         digest::stat_item(path.hash, &self.node.fields(), extra, self.view.acls.hash(self.acl_id()))
     }
 
     /// Returns the data's contribution to the digest. It is 0 for quota stats nodes, which the server updates in place.
-    pub(super) fn data_item(&self, path: Hashed<'_>) -> u128 {
+    pub(super) fn data_item(&self, path: HashedPath<'_>) -> u128 {
         if quota::is_stats(path.path) { 0 } else { digest::data_item(path.hash, self.data()) }
     }
 }
@@ -345,7 +345,7 @@ impl<'a> NodeRef<'a> {
 #[cfg(test)]
 mod tests {
     use super::super::model::{OwnedChange, OwnedOp, batch_of};
-    use super::super::{Applied, State, View, Want};
+    use super::super::{ApplyOptions, ApplyOutput, TreeState, TreeView};
     use falconer_wire::zxid::Zxid;
     use std::sync::Mutex;
     use std::sync::atomic::{AtomicBool, Ordering};
@@ -358,7 +358,7 @@ mod tests {
     }
 
     /// Builds a version that writes its own number to a fixed set of nodes, and creates or deletes other nodes, some of them large.
-    fn next(state: &mut State, version: u32) {
+    fn next(state: &mut TreeState, version: u32) {
         let mut creates = state.find("/d").map_or(0, |node| node.creates());
         let mut changes: Vec<OwnedChange> = (0..SAME)
             .map(|i| {
@@ -379,13 +379,13 @@ mod tests {
         apply(state, changes);
     }
 
-    fn apply(state: &mut State, changes: Vec<OwnedChange>) {
+    fn apply(state: &mut TreeState, changes: Vec<OwnedChange>) {
         let batch = batch_of(state.applied().max(Zxid::begin(1)).next(), &OwnedOp::Multi(changes));
-        let mut applied = Applied::default();
-        batch.txns().for_each(|txn| state.apply(txn, &mut applied, Want::default()));
+        let mut applied = ApplyOutput::default();
+        batch.txns().for_each(|txn| state.apply(txn, &mut applied, ApplyOptions::default()));
     }
 
-    fn assert_whole(view: &View) {
+    fn assert_whole(view: &TreeView) {
         let data = |i: u32| view.find(&format!("/d/same-{i}")).and_then(|node| node.data()).expect("the node is never deleted");
         assert!((1..SAME).all(|i| data(i) == data(0)), "all nodes are from the same version");
         let node = view.find("/d").expect("the node is never deleted");
@@ -399,7 +399,7 @@ mod tests {
     /// Relies on debug builds overwriting freed memory.
     #[test]
     fn threads_see_whole_versions_while_memory_is_freed_and_used_again() {
-        let mut state = State::new(false);
+        let mut state = TreeState::new(false);
         apply(&mut state, vec![create("/d".into(), vec![], 1)]);
         apply(&mut state, (0..SAME).map(|i| create(format!("/d/same-{i}"), vec![0; 4], i + 1)).collect());
         let (newest, done) = (Mutex::new(state.publish()), AtomicBool::new(false));
@@ -433,12 +433,12 @@ mod tests {
     #[cfg(not(asan))]
     #[test]
     fn a_version_that_nobody_holds_does_not_stay_whole() {
-        let mut state = State::new(false);
+        let mut state = TreeState::new(false);
         apply(&mut state, vec![create("/d".into(), vec![], 1)]);
         apply(&mut state, (0..SAME).map(|i| create(format!("/d/same-{i}"), vec![0; 4], i + 1)).collect());
         let held = state.publish();
-        let not_held = View { reader: state.heap.own_reader(), acls: held.acls.clone(), root: held.root };
-        let look = |view: &View| std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| assert_whole(view)));
+        let not_held = TreeView { reader: state.heap.own_reader(), acls: held.acls.clone(), root: held.root };
+        let look = |view: &TreeView| std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| assert_whole(view)));
         (1..10).for_each(|version| {
             next(&mut state, version);
             state.publish();

@@ -18,13 +18,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Work, in nanoseconds, of visiting one watched path or one backlogged event.
-const STEP: u64 = 50;
+const STEP_WORK: u64 = 50;
 /// Maximum number of paths to merge. Each loop iteration restarts the merge, and setting up more paths would exceed its budget.
 const MERGED_PATHS_MAX: usize = 4096;
 
 /// A watch event as delivered to watchers.
 #[derive(Clone, Copy)]
-pub struct Event<'a> {
+pub struct PendingWatchEvent<'a> {
     /// One of [`falconer_wire::record::event`].
     pub kind: i32,
     /// The encoded notification, which ends with the path.
@@ -34,7 +34,7 @@ pub struct Event<'a> {
     pub acl: Option<&'a Arc<[Acl]>>,
 }
 
-impl<'a> Event<'a> {
+impl<'a> PendingWatchEvent<'a> {
     fn path(self) -> &'a [u8] {
         &self.frame[self.frame.len() - self.path_bytes as usize..]
     }
@@ -45,58 +45,63 @@ const BLOCK_EVENTS: u64 = u64::BITS as u64;
 /// Capacity for the frames of one block, unless a single frame is larger.
 const BLOCK_BYTES: usize = 4096;
 
-struct Stored {
+struct StoredWatchEvent {
     kind: i32,
     frame: Range<u32>,
     path_bytes: u32,
     acl: Option<Arc<[Acl]>>,
 }
 
-struct Block {
+struct EventBlock {
     /// Bitmap of the slots that hold an event.
     places: u64,
-    events: Vec<Stored>,
+    events: Vec<StoredWatchEvent>,
     frames: Vec<u8>,
-    /// Number of [`Kept`] entries that refer to this block.
+    /// Number of [`EventBlockRef`] entries that refer to this block.
     users: usize,
 }
 
-impl Block {
+impl EventBlock {
     /// Creates a block sized for events as large as `event`.
-    fn for_events_like(event: Event<'_>) -> Block {
+    fn for_events_like(event: PendingWatchEvent<'_>) -> EventBlock {
         let events = (BLOCK_BYTES / event.frame.len().max(1)).clamp(1, BLOCK_EVENTS as usize);
-        Block { places: 0, events: Vec::with_capacity(events), frames: Vec::with_capacity(events * event.frame.len()), users: 0 }
+        EventBlock { places: 0, events: Vec::with_capacity(events), frames: Vec::with_capacity(events * event.frame.len()), users: 0 }
     }
 
-    fn has_room(&self, event: Event<'_>) -> bool {
+    fn has_capacity(&self, event: PendingWatchEvent<'_>) -> bool {
         self.events.len() < self.events.capacity() && self.frames.len() + event.frame.len() <= self.frames.capacity()
     }
 
-    fn push(&mut self, Event { kind, frame, path_bytes, acl }: Event<'_>) {
+    fn push(&mut self, PendingWatchEvent { kind, frame, path_bytes, acl }: PendingWatchEvent<'_>) {
         let start = self.frames.len() as u32;
         self.frames.extend_from_slice(frame);
-        self.events.push(Stored { kind, frame: start..self.frames.len() as u32, path_bytes, acl: acl.cloned() });
+        self.events.push(StoredWatchEvent { kind, frame: start..self.frames.len() as u32, path_bytes, acl: acl.cloned() });
     }
 
-    fn event(&self, place: u64) -> Event<'_> {
-        let Stored { kind, frame, path_bytes, acl } = &self.events[(self.places & ((1 << place) - 1)).count_ones() as usize];
-        Event { kind: *kind, frame: &self.frames[frame.start as usize..frame.end as usize], path_bytes: *path_bytes, acl: acl.as_ref() }
+    fn event(&self, place: u64) -> PendingWatchEvent<'_> {
+        let StoredWatchEvent { kind, frame, path_bytes, acl } = &self.events[(self.places & ((1 << place) - 1)).count_ones() as usize];
+        PendingWatchEvent {
+            kind: *kind,
+            frame: &self.frames[frame.start as usize..frame.end as usize],
+            path_bytes: *path_bytes,
+            acl: acl.as_ref(),
+        }
     }
 
     fn bytes(&self) -> usize {
-        size_of::<Block>() + self.events.capacity() * size_of::<Stored>() + self.frames.capacity()
+        size_of::<EventBlock>() + self.events.capacity() * size_of::<StoredWatchEvent>() + self.frames.capacity()
     }
 }
 
 /// The events of one block that apply to watchers of one path in any of `modes`.
-struct Kept {
+struct EventBlockRef {
     modes: u8,
     block: u64,
     /// Bitmap of the events' slots in the block.
     places: u64,
 }
 
-impl Kept {
+impl EventBlockRef {
     fn last(&self) -> u64 {
         self.block + u64::from(self.places.ilog2())
     }
@@ -110,17 +115,17 @@ impl Kept {
 
 /// Backlog of one watched path. Its watchers catch up in rounds; the end of a round drops the events present at its start.
 #[derive(Default)]
-struct Owed {
-    events: VecDeque<Kept>,
+struct PathBacklog {
+    events: VecDeque<EventBlockRef>,
     round_until: Option<u64>,
     next_conn: u64,
 }
 
 /// The event backlog of one shard.
 #[derive(Default)]
-pub(super) struct Arrears {
-    blocks: BTreeMap<u64, Block>,
-    paths: BTreeMap<u32, Owed>,
+pub(super) struct EventBacklog {
+    blocks: BTreeMap<u64, EventBlock>,
+    paths: BTreeMap<u32, PathBacklog>,
     /// Round-robin cursor over paths, so that a path with one watcher does not wait for a path with many.
     next_path: u32,
     /// Last event number assigned.
@@ -128,11 +133,11 @@ pub(super) struct Arrears {
     bytes: usize,
 }
 
-impl Arrears {
+impl EventBacklog {
     /// Stores an event. `paths` lists the affected watched paths, each with the modes that fire.
-    pub fn keep(&mut self, number: u64, event: Event<'_>, paths: &[(u32, u8)]) {
-        if !self.blocks.last_key_value().is_some_and(|(first, block)| number - first < BLOCK_EVENTS && block.has_room(event)) {
-            let block = Block::for_events_like(event);
+    pub fn keep(&mut self, number: u64, event: PendingWatchEvent<'_>, paths: &[(u32, u8)]) {
+        if !self.blocks.last_key_value().is_some_and(|(first, block)| number - first < BLOCK_EVENTS && block.has_capacity(event)) {
+            let block = EventBlock::for_events_like(event);
             self.bytes += block.bytes();
             self.blocks.insert(number, block);
         }
@@ -145,16 +150,16 @@ impl Arrears {
             if let Some(kept) = events.back_mut().filter(|kept| (kept.block, kept.modes) == (first, modes)) {
                 kept.places |= place;
             } else {
-                events.push_back(Kept { modes, block: first, places: place });
-                (block.users, self.bytes) = (block.users + 1, self.bytes + size_of::<Kept>());
+                events.push_back(EventBlockRef { modes, block: first, places: place });
+                (block.users, self.bytes) = (block.users + 1, self.bytes + size_of::<EventBlockRef>());
             }
         }
     }
 
     /// Returns the first event after `number`, with its own number.
-    fn after(&self, number: u64) -> Option<(u64, Event<'_>)> {
+    fn after(&self, number: u64) -> Option<(u64, PendingWatchEvent<'_>)> {
         self.blocks.range(number.saturating_sub(BLOCK_EVENTS)..).find_map(|(&first, block)| {
-            let all = Kept { modes: 0, block: first, places: block.places };
+            let all = EventBlockRef { modes: 0, block: first, places: block.places };
             (all.last() > number).then(|| all.after(number)).map(|next| (next, block.event(next - first)))
         })
     }
@@ -166,7 +171,7 @@ impl Arrears {
         for kept in owed.events.drain(..count) {
             let Entry::Occupied(mut block) = self.blocks.entry(kept.block) else { unreachable!("a referenced block is never removed") };
             block.get_mut().users -= 1;
-            self.bytes -= size_of::<Kept>() + if block.get().users == 0 { block.remove().bytes() } else { 0 };
+            self.bytes -= size_of::<EventBlockRef>() + if block.get().users == 0 { block.remove().bytes() } else { 0 };
         }
         (owed.round_until, owed.next_conn) = (None, 0);
         if owed.events.is_empty() {
@@ -179,89 +184,89 @@ impl Arrears {
 impl Watches {
     /// Returns the memory used by the backlog, or 0 if it is empty.
     pub fn arrears_bytes(&self) -> usize {
-        self.arrears.bytes
+        self.backlog.bytes
     }
 
     /// Returns the last event number assigned. Numbers ascend from 1.
     pub fn last_kept(&self) -> u64 {
-        self.arrears.last
+        self.backlog.last
     }
 
     /// Reserves `count` event numbers and returns the first. Some may stay unused. No affected connection may catch up until the events
     /// that use them are in the backlog.
     pub fn number_events(&mut self, count: u64) -> u64 {
-        self.arrears.last += count;
-        self.arrears.last + 1 - count
+        self.backlog.last += count;
+        self.backlog.last + 1 - count
     }
 
     /// Returns whether the connection has watches and event numbers were assigned since it last caught up.
     pub fn is_behind(&self, conn: ConnId) -> bool {
-        self.conns.get(&conn.0).is_some_and(|watching| watching.heard < self.arrears.last)
+        self.conns.get(&conn.0).is_some_and(|watching| watching.caught_up_to < self.backlog.last)
     }
 
     /// Returns the work of finding the connection's pending events, or 0 if it has caught up.
     pub fn search_work(&self, conn: ConnId) -> u64 {
-        let behind = self.conns.get(&conn.0).filter(|watching| watching.heard < self.arrears.last);
-        behind.map_or(0, |watching| watching.paths.len().min(self.arrears.paths.len()).min(MERGED_PATHS_MAX) as u64 * STEP)
+        let behind = self.conns.get(&conn.0).filter(|watching| watching.caught_up_to < self.backlog.last);
+        behind.map_or(0, |watching| watching.paths.len().min(self.backlog.paths.len()).min(MERGED_PATHS_MAX) as u64 * STEP_WORK)
     }
 
     /// Advances the round-robin by one step. Returns the next connection to catch up, if the step found one, and the work done.
     pub fn next_behind(&mut self) -> (Option<ConnId>, u64) {
-        let Arrears { paths, next_path, last, .. } = &mut self.arrears;
-        let Some((&at, owed)) = paths.range_mut(std::mem::take(next_path)..).next() else { return (None, STEP) };
+        let EventBacklog { paths, next_path, last, .. } = &mut self.backlog;
+        let Some((&at, owed)) = paths.range_mut(std::mem::take(next_path)..).next() else { return (None, STEP_WORK) };
         *next_path = at + 1;
         let (until, mut steps) = (*owed.round_until.get_or_insert(*last), 4);
         match self.paths.get(at).watchers.first_from(owed.next_conn) {
-            Some(conn) if self.conns[&conn].heard < until => return (Some(ConnId(conn)), steps * STEP),
+            Some(conn) if self.conns[&conn].caught_up_to < until => return (Some(ConnId(conn)), steps * STEP_WORK),
             Some(conn) => owed.next_conn = conn + 1,
-            None => steps += self.arrears.forget(at, until),
+            None => steps += self.backlog.forget(at, until),
         }
-        (None, steps * STEP)
+        (None, steps * STEP_WORK)
     }
 
     /// Marks the connection as caught up without delivering its pending events.
     pub fn skip(&mut self, conn: ConnId) {
-        self.set_heard(conn.0, self.arrears.last);
+        self.set_caught_up_to(conn.0, self.backlog.last);
     }
 
-    fn set_heard(&mut self, conn: u64, number: u64) {
-        self.conns.entry(conn).and_modify(|watching| watching.heard = number);
+    fn set_caught_up_to(&mut self, conn: u64, number: u64) {
+        self.conns.entry(conn).and_modify(|watching| watching.caught_up_to = number);
     }
 
     /// Passes the connection's pending events and their numbers to `hear`, in order, until the work exceeds `work_max`. `hear` returns the
     /// work that it did. Returns the total work, excluding [`Watches::search_work`].
-    pub fn catch_up(&mut self, conn: ConnId, work_max: u64, hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
-        let paths = self.watched_by(conn).min(self.arrears.paths.len());
+    pub fn catch_up(&mut self, conn: ConnId, work_max: u64, hear: impl FnMut(u64, PendingWatchEvent<'_>) -> u64) -> u64 {
+        let paths = self.watched_by(conn).min(self.backlog.paths.len());
         if paths > MERGED_PATHS_MAX { self.scan(conn, work_max, hear) } else { self.merge(conn, work_max, hear) }
     }
 
     /// Catches up by scanning the whole backlog.
-    pub(super) fn scan(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
-        let (mut work, mut heard) = (0, self.conns.get(&conn).map_or(self.arrears.last, |watching| watching.heard));
+    pub(super) fn scan(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, PendingWatchEvent<'_>) -> u64) -> u64 {
+        let (mut work, mut heard) = (0, self.conns.get(&conn).map_or(self.backlog.last, |watching| watching.caught_up_to));
         while work <= work_max {
-            let Some((number, event)) = self.arrears.after(heard) else {
-                heard = self.arrears.last;
+            let Some((number, event)) = self.backlog.after(heard) else {
+                heard = self.backlog.last;
                 break;
             };
             let modes = modes_fired_by(event.kind);
             let own =
                 self.find(std::str::from_utf8(event.path()).expect("paths are UTF-8")).filter(|at| self.modes(*at, conn) & modes != 0);
             let (above, lookups) = if modes & RECURSIVE != 0 { self.watches_above(event.path(), conn) } else { (false, 0) };
-            (heard, work) = (number, work + (3 + lookups) * STEP + u64::from(event.path_bytes));
+            (heard, work) = (number, work + (3 + lookups) * STEP_WORK + u64::from(event.path_bytes));
             if own.is_some() || above {
                 work += hear(number, event);
             }
             if let Some(at) = own {
                 self.set(at, conn, self.modes(at, conn) & !(modes & ONE_SHOT));
-                work += 20 * STEP;
+                work += 20 * STEP_WORK;
             }
         }
-        self.set_heard(conn, heard);
+        self.set_caught_up_to(conn, heard);
         work
     }
 
     /// Catches up by merging the events of the connection's paths.
-    fn merge(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, Event<'_>) -> u64) -> u64 {
+    fn merge(&mut self, ConnId(conn): ConnId, work_max: u64, mut hear: impl FnMut(u64, PendingWatchEvent<'_>) -> u64) -> u64 {
         let mut sources = self.sources(conn, usize::MAX);
         let mut merged: BinaryHeap<_> = sources.iter().enumerate().filter_map(|(index, source)| source.key(index)).collect();
         let (mut work, mut seen, mut told, mut used_up) = (0, 0, 0, Vec::new());
@@ -271,12 +276,12 @@ impl Watches {
         {
             let source = &mut sources[index];
             let kept = &source.events[source.next];
-            let event = || self.arrears.blocks[&kept.block].event(number - kept.block);
+            let event = || self.backlog.blocks[&kept.block].event(number - kept.block);
             let fired = source.modes & kept.modes;
             let mut hears = fired != 0 && told != number;
             if hears && fired == ANCHOR {
                 let (found, lookups) = self.watches_above(event().path(), conn);
-                (hears, work) = (found, work + lookups * STEP + u64::from(event().path_bytes));
+                (hears, work) = (found, work + lookups * STEP_WORK + u64::from(event().path_bytes));
             }
             if hears {
                 (told, work) = (number, work + hear(number, event()));
@@ -284,14 +289,14 @@ impl Watches {
             if fired & ONE_SHOT != 0 {
                 source.modes &= !(fired & ONE_SHOT);
                 used_up.push((source.at, source.modes));
-                work += 20 * STEP;
+                work += 20 * STEP_WORK;
             }
-            (source.next, source.heard) = (source.next + usize::from(number == kept.last()), number);
-            (seen, work) = (number, work + STEP);
+            (source.next, source.caught_up_to) = (source.next + usize::from(number == kept.last()), number);
+            (seen, work) = (number, work + STEP_WORK);
             merged.extend(source.key(index));
         }
-        work += sources.len() as u64 * 4 * STEP;
-        self.set_heard(conn, if merged.is_empty() { self.arrears.last } else { seen });
+        work += sources.len() as u64 * 4 * STEP_WORK;
+        self.set_caught_up_to(conn, if merged.is_empty() { self.backlog.last } else { seen });
         used_up.into_iter().for_each(|(at, modes)| self.set(at, conn, modes));
         work
     }
@@ -302,13 +307,13 @@ impl Watches {
     }
 
     /// Returns up to `most` of the connection's paths that have backlogged events. Iterates over the smaller of the two sets.
-    fn sources(&self, conn: u64, most: usize) -> Vec<Source<'_>> {
-        let Some(watching) = self.conns.get(&conn).filter(|watching| watching.heard < self.arrears.last) else { return Vec::new() };
-        let owed = &self.arrears.paths;
+    fn sources(&self, conn: u64, most: usize) -> Vec<EventMergeSource<'_>> {
+        let Some(watching) = self.conns.get(&conn).filter(|watching| watching.caught_up_to < self.backlog.last) else { return Vec::new() };
+        let owed = &self.backlog.paths;
         let source = |&at: &u32| {
             let events = &owed.get(&at)?.events;
-            let next = events.partition_point(|kept| kept.last() <= watching.heard);
-            Some(Source { at, modes: self.modes(at, conn), events, next, heard: watching.heard })
+            let next = events.partition_point(|kept| kept.last() <= watching.caught_up_to);
+            Some(EventMergeSource { at, modes: self.modes(at, conn), events, next, caught_up_to: watching.caught_up_to })
         };
         if watching.paths.len() < owed.len() {
             watching.paths.iter().filter_map(source).take(most).collect()
@@ -319,17 +324,17 @@ impl Watches {
 }
 
 /// One input of the merge: a connection's modes on a path and its position in that path's events.
-struct Source<'a> {
+struct EventMergeSource<'a> {
     at: u32,
     modes: u8,
-    events: &'a VecDeque<Kept>,
+    events: &'a VecDeque<EventBlockRef>,
     next: usize,
-    heard: u64,
+    caught_up_to: u64,
 }
 
-impl Source<'_> {
+impl EventMergeSource<'_> {
     /// Returns the merge heap key of this source, which is at `index`, or `None` if it is exhausted.
     fn key(&self, index: usize) -> Option<Reverse<(u64, usize)>> {
-        self.events.get(self.next).filter(|_| self.modes != 0).map(|kept| Reverse((kept.after(self.heard), index)))
+        self.events.get(self.next).filter(|_| self.modes != 0).map(|kept| Reverse((kept.after(self.caught_up_to), index)))
     }
 }

@@ -13,12 +13,12 @@ mod arrears;
 mod model;
 mod recursive;
 
-use arrears::Arrears;
-pub use arrears::Event;
+use arrears::EventBacklog;
+pub use arrears::PendingWatchEvent;
 use recursive::LastSearch;
 
 use crate::conn_id::ConnId;
-use crate::tree::index::Index;
+use crate::tree::index::SlotIndex;
 use crate::tree::slab::Slab;
 use falconer_wire::record::event;
 use smallvec::SmallVec;
@@ -74,7 +74,7 @@ impl WatcherType {
 
 /// The watches that an event may fire. Valid until any watch changes.
 #[derive(Clone, Default)]
-pub struct Audience {
+pub struct WatchAudience {
     /// Watched paths, each with the modes that fire.
     paths: SmallVec<[(u32, u8); 6]>,
     /// Number of watchers of these paths in any mode, and the number of those with a persistent watch.
@@ -84,8 +84,8 @@ pub struct Audience {
     pub lookups: u64,
 }
 
-impl Audience {
-    fn add(&mut self, at: u32, watched: &Watched, modes: u8) {
+impl WatchAudience {
+    fn add(&mut self, at: u32, watched: &WatchedPath, modes: u8) {
         if watched.persistent > 0 || modes & ONE_SHOT != 0 {
             self.paths.push((at, modes));
             self.all += watched.watchers.len();
@@ -96,7 +96,7 @@ impl Audience {
 
 /// The part of the tree that a connection's watches on one path cover.
 #[derive(Clone, Copy)]
-pub enum Interest {
+pub enum WatchScope {
     Node,
     NodeAndChildren,
     Subtree,
@@ -104,7 +104,7 @@ pub enum Interest {
 
 /// Depth of the search for recursive watches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Search {
+pub enum WatchSearch {
     Complete,
     /// Searches only a few levels. Valid only for events that go to the backlog.
     Bounded,
@@ -205,7 +205,7 @@ impl Watchers {
 }
 
 #[derive(Clone, Default)]
-struct Watched {
+struct WatchedPath {
     path: Box<str>,
     hash: u64,
     /// Number of connections that watch this path in the data table.
@@ -216,14 +216,14 @@ struct Watched {
 }
 
 #[derive(Default)]
-struct Watching {
+struct ConnectionWatches {
     paths: BTreeSet<u32>,
     /// Number of paths that the connection watches in the data table.
     data: u32,
     /// Memory used, as estimated by [`watch_bytes`].
     bytes: usize,
     /// The connection has caught up on backlogged events up to this number.
-    heard: u64,
+    caught_up_to: u64,
 }
 
 /// Estimates the memory used by one watch, assuming that no other connection watches the path.
@@ -242,7 +242,7 @@ pub struct DataWatches {
 
 /// A cursor over all watches that stays valid when watches change. The default is the start.
 #[derive(Clone, Copy, Default)]
-pub struct WatchPlace {
+pub struct WatchTableCursor {
     conn: u64,
     at: u32,
 }
@@ -251,9 +251,9 @@ pub struct WatchPlace {
 pub struct Watches {
     /// Hasher seeded with the secret key. Each path is hashed with a clone of it.
     keyed: DefaultHasher,
-    paths: Slab<Watched>,
-    index: Index,
-    conns: BTreeMap<u64, Watching>,
+    paths: Slab<WatchedPath>,
+    index: SlotIndex,
+    conns: BTreeMap<u64, ConnectionWatches>,
     data: DataWatches,
     child_watches: usize,
     bytes: usize,
@@ -262,7 +262,7 @@ pub struct Watches {
     /// Number of recursive watches per connection and anchor.
     anchored: BTreeMap<(u64, u32), u32>,
     last_search: LastSearch,
-    arrears: Arrears,
+    backlog: EventBacklog,
 }
 
 impl Watches {
@@ -273,7 +273,7 @@ impl Watches {
         Watches {
             keyed,
             paths: Slab::new(),
-            index: Index::new(),
+            index: SlotIndex::new(),
             conns: BTreeMap::new(),
             data: DataWatches::default(),
             child_watches: 0,
@@ -281,7 +281,7 @@ impl Watches {
             recursive: BTreeMap::new(),
             anchored: BTreeMap::new(),
             last_search: LastSearch::default(),
-            arrears: Arrears::default(),
+            backlog: EventBacklog::default(),
         }
     }
 
@@ -330,15 +330,15 @@ impl Watches {
     }
 
     /// Finds the watches that an event of `kind` (see [`event`]) on `path` may fire. The cost is independent of the number of watchers.
-    pub fn audience(&mut self, kind: i32, path: &str, search: Search) -> Audience {
+    pub fn audience(&mut self, kind: i32, path: &str, search: WatchSearch) -> WatchAudience {
         let modes = modes_fired_by(kind);
         if modes == CHILD_TABLE && self.child_watches == 0 {
-            return Audience::default();
+            return WatchAudience::default();
         }
         let mut audience = match search {
-            _ if modes & RECURSIVE == 0 || self.recursive.is_empty() => Audience::default(),
-            Search::Complete => self.audience_above(path),
-            Search::Bounded => self.bounded_audience_above(path),
+            _ if modes & RECURSIVE == 0 || self.recursive.is_empty() => WatchAudience::default(),
+            WatchSearch::Complete => self.audience_above(path),
+            WatchSearch::Bounded => self.bounded_audience_above(path),
         };
         if let Some(at) = self.find(path) {
             audience.add(at, self.paths.get(at), modes);
@@ -347,7 +347,7 @@ impl Watches {
     }
 
     /// Fills `fired`, which must be empty, with the connections to notify, sorted and without duplicates. Consumes one-shot watches.
-    pub fn fire(&mut self, audience: &Audience, fired: &mut Vec<u64>) {
+    pub fn fire(&mut self, audience: &WatchAudience, fired: &mut Vec<u64>) {
         debug_assert!(fired.is_empty() && self.arrears_bytes() == 0);
         for &(at, modes) in &audience.paths {
             let from = fired.len();
@@ -364,8 +364,8 @@ impl Watches {
 
     /// Adds an event with a non-empty audience to the backlog, as an alternative to [`Watches::fire`]. Each connection receives it through
     /// [`Watches::catch_up`]. Events must be added in the order of their numbers; see [`Watches::number_events`].
-    pub fn keep(&mut self, audience: &Audience, number: u64, event: Event<'_>) {
-        self.arrears.keep(number, event, &audience.paths);
+    pub fn keep(&mut self, audience: &WatchAudience, number: u64, event: PendingWatchEvent<'_>) {
+        self.backlog.keep(number, event, &audience.paths);
     }
 
     fn modes(&self, at: u32, conn: u64) -> u8 {
@@ -391,7 +391,7 @@ impl Watches {
         if let Some(at) = self.find_hashed(path, hash) {
             return at;
         }
-        let at = self.paths.insert(Watched { path: path.into(), hash, ..Watched::default() });
+        let at = self.paths.insert(WatchedPath { path: path.into(), hash, ..WatchedPath::default() });
         self.index.insert(hash as u32, at, |at| self.paths.get(at).hash as u32);
         at
     }
@@ -415,12 +415,13 @@ impl Watches {
         if self.paths.get(at).watchers.is_empty() {
             let watched = self.paths.remove(at);
             self.index.remove(watched.hash as u32, at);
-            self.arrears.forget(at, u64::MAX);
+            self.backlog.forget(at, u64::MAX);
         }
     }
 
     fn count(&mut self, at: u32, conn: u64, old: u8, new: u8) {
-        let watching = self.conns.entry(conn).or_insert_with(|| Watching { heard: self.arrears.last, ..Watching::default() });
+        let watching =
+            self.conns.entry(conn).or_insert_with(|| ConnectionWatches { caught_up_to: self.backlog.last, ..ConnectionWatches::default() });
         let watched = self.paths.get_mut(at);
         watched.persistent = watched.persistent + u32::from(new & !ONE_SHOT != 0) - u32::from(old & !ONE_SHOT != 0);
         match (old & DATA_TABLE != 0, new & DATA_TABLE != 0) {
@@ -481,11 +482,11 @@ impl Watches {
     }
 
     /// Returns the paths that the connection watches, including anchors, each with its scope.
-    pub fn interests(&self, ConnId(conn): ConnId) -> impl Iterator<Item = (&str, Interest)> {
+    pub fn interests(&self, ConnId(conn): ConnId) -> impl Iterator<Item = (&str, WatchScope)> {
         let interest = move |at| match self.modes(at, conn) {
-            DATA => Interest::Node,
-            modes if modes & (RECURSIVE | ANCHOR) == 0 => Interest::NodeAndChildren,
-            _ => Interest::Subtree,
+            DATA => WatchScope::Node,
+            modes if modes & (RECURSIVE | ANCHOR) == 0 => WatchScope::NodeAndChildren,
+            _ => WatchScope::Subtree,
         };
         self.conns.get(&conn).into_iter().flat_map(|watching| &watching.paths).map(move |&at| (&*self.paths.get(at).path, interest(at)))
     }
@@ -515,11 +516,11 @@ impl Watches {
 
     /// Visits data watches in connection order, for `wchc` and `wchp`. Stops after about `bytes` of watches (see [`watch_bytes`]) and
     /// returns the cursor to resume from, or `None` at the end.
-    pub fn for_each_data(&self, from: WatchPlace, mut bytes: usize, mut visit: impl FnMut(ConnId, &str)) -> Option<WatchPlace> {
+    pub fn for_each_data(&self, from: WatchTableCursor, mut bytes: usize, mut visit: impl FnMut(ConnId, &str)) -> Option<WatchTableCursor> {
         for (&conn, watching) in self.conns.range(from.conn..) {
             for &at in watching.paths.range(if conn == from.conn { from.at } else { 0 }..) {
                 if bytes == 0 {
-                    return Some(WatchPlace { conn, at });
+                    return Some(WatchTableCursor { conn, at });
                 }
                 let watched = self.paths.get(at);
                 bytes = bytes.saturating_sub(watch_bytes(watched.path.len()));

@@ -5,7 +5,7 @@ use crate::tree::path;
 use proptest::prelude::*;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Mode {
+enum ModelWatchMode {
     Standard,
     Persistent,
     Recursive,
@@ -16,27 +16,27 @@ type Fired = (u64, i32);
 
 /// Maps each path to its connections and their modes.
 #[derive(Default)]
-struct Table(BTreeMap<String, BTreeMap<u64, BTreeSet<Mode>>>);
+struct ModelWatchTable(BTreeMap<String, BTreeMap<u64, BTreeSet<ModelWatchMode>>>);
 
-impl Table {
-    fn add(&mut self, path: &str, conn: u64, mode: Mode) {
+impl ModelWatchTable {
+    fn add(&mut self, path: &str, conn: u64, mode: ModelWatchMode) {
         self.0.entry(path.into()).or_default().entry(conn).or_default().insert(mode);
     }
 
-    fn remove(&mut self, path: &str, conn: u64, mode: Option<Mode>) -> bool {
+    fn remove(&mut self, path: &str, conn: u64, mode: Option<ModelWatchMode>) -> bool {
         let Some(modes) = self.0.get_mut(path).and_then(|w| w.get_mut(&conn)) else { return false };
         let before = modes.len();
         modes.retain(|m| mode.is_some_and(|mode| *m != mode));
         let removed = modes.len() < before;
-        self.tidy();
+        self.remove_empty();
         removed
     }
 
-    fn has(&self, path: &str, conn: u64, mode: Option<Mode>) -> bool {
+    fn has(&self, path: &str, conn: u64, mode: Option<ModelWatchMode>) -> bool {
         self.0.get(path).and_then(|w| w.get(&conn)).is_some_and(|modes| mode.is_none_or(|m| modes.contains(&m)))
     }
 
-    fn tidy(&mut self) {
+    fn remove_empty(&mut self) {
         self.0.values_mut().for_each(|conns| conns.retain(|_, modes| !modes.is_empty()));
         self.0.retain(|_, conns| !conns.is_empty());
     }
@@ -45,14 +45,16 @@ impl Table {
         let mut told = BTreeSet::new();
         for (conn, modes) in self.0.get_mut(path).into_iter().flatten() {
             told.insert(*conn);
-            modes.remove(&Mode::Standard);
+            modes.remove(&ModelWatchMode::Standard);
         }
         let mut above = path;
         while let Some(parent) = path::parent(above) {
             above = parent;
-            told.extend(self.0.get(above).into_iter().flatten().filter(|(_, modes)| modes.contains(&Mode::Recursive)).map(|(c, _)| *c));
+            told.extend(
+                self.0.get(above).into_iter().flatten().filter(|(_, modes)| modes.contains(&ModelWatchMode::Recursive)).map(|(c, _)| *c),
+            );
         }
-        self.tidy();
+        self.remove_empty();
         told
     }
 
@@ -62,49 +64,51 @@ impl Table {
 }
 
 #[derive(Default)]
-struct Model {
-    data: Table,
-    child: Table,
+struct WatchModel {
+    data: ModelWatchTable,
+    child: ModelWatchTable,
 }
 
-impl Model {
+impl WatchModel {
     fn add(&mut self, path: &str, conn: u64, kind: WatchKind) {
         match kind {
-            WatchKind::Data => self.data.add(path, conn, Mode::Standard),
-            WatchKind::Child => self.child.add(path, conn, Mode::Standard),
+            WatchKind::Data => self.data.add(path, conn, ModelWatchMode::Standard),
+            WatchKind::Child => self.child.add(path, conn, ModelWatchMode::Standard),
             WatchKind::Persistent => {
-                self.data.add(path, conn, Mode::Persistent);
-                self.child.add(path, conn, Mode::Persistent);
+                self.data.add(path, conn, ModelWatchMode::Persistent);
+                self.child.add(path, conn, ModelWatchMode::Persistent);
             }
-            WatchKind::PersistentRecursive => self.data.add(path, conn, Mode::Recursive),
+            WatchKind::PersistentRecursive => self.data.add(path, conn, ModelWatchMode::Recursive),
         }
     }
 
     fn remove(&mut self, path: &str, conn: u64, kind: WatcherType) -> bool {
         let (data, child) = (&mut self.data, &mut self.child);
         match kind {
-            WatcherType::Children => child.remove(path, conn, Some(Mode::Standard)),
-            WatcherType::Data => data.remove(path, conn, Some(Mode::Standard)),
+            WatcherType::Children => child.remove(path, conn, Some(ModelWatchMode::Standard)),
+            WatcherType::Data => data.remove(path, conn, Some(ModelWatchMode::Standard)),
             WatcherType::Any => data.remove(path, conn, None) | child.remove(path, conn, None),
-            WatcherType::Persistent => data.remove(path, conn, Some(Mode::Persistent)) | child.remove(path, conn, Some(Mode::Persistent)),
-            WatcherType::PersistentRecursive => data.remove(path, conn, Some(Mode::Recursive)),
+            WatcherType::Persistent => {
+                data.remove(path, conn, Some(ModelWatchMode::Persistent)) | child.remove(path, conn, Some(ModelWatchMode::Persistent))
+            }
+            WatcherType::PersistentRecursive => data.remove(path, conn, Some(ModelWatchMode::Recursive)),
         }
     }
 
     fn check(&self, path: &str, conn: u64, kind: WatcherType) -> bool {
         match kind {
-            WatcherType::Children => self.child.has(path, conn, Some(Mode::Standard)),
-            WatcherType::Data => self.data.has(path, conn, Some(Mode::Standard)),
+            WatcherType::Children => self.child.has(path, conn, Some(ModelWatchMode::Standard)),
+            WatcherType::Data => self.data.has(path, conn, Some(ModelWatchMode::Standard)),
             WatcherType::Any => self.data.has(path, conn, None) || self.child.has(path, conn, None),
-            WatcherType::Persistent => self.data.has(path, conn, Some(Mode::Persistent)),
-            WatcherType::PersistentRecursive => self.data.has(path, conn, Some(Mode::Recursive)),
+            WatcherType::Persistent => self.data.has(path, conn, Some(ModelWatchMode::Persistent)),
+            WatcherType::PersistentRecursive => self.data.has(path, conn, Some(ModelWatchMode::Recursive)),
         }
     }
 
     fn drop_conn(&mut self, conn: u64) {
         for table in [&mut self.data, &mut self.child] {
             table.0.values_mut().for_each(|conns| drop(conns.remove(&conn)));
-            table.tidy();
+            table.remove_empty();
         }
     }
 
@@ -125,7 +129,7 @@ impl Model {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum WatchTestStep {
     Add(usize, u64, usize),
     Remove(usize, u64, usize),
     Change(usize, usize),
@@ -153,12 +157,12 @@ const PATHS: [&str; 15] = [
 const CHANGES: [i32; 3] = [event::NODE_CREATED, event::NODE_DELETED, event::NODE_DATA_CHANGED];
 const KINDS: [WatchKind; 4] = [WatchKind::Data, WatchKind::Child, WatchKind::Persistent, WatchKind::PersistentRecursive];
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = WatchTestStep> {
     prop_oneof![
-        8 => (0..PATHS.len(), 1..6u64, 0..4usize).prop_map(|(p, c, k)| Step::Add(p, c, k)),
-        2 => (0..PATHS.len(), 1..6u64, 1..6usize).prop_map(|(p, c, k)| Step::Remove(p, c, k)),
-        8 => (0..PATHS.len() - 2, 0..3usize).prop_map(|(p, change)| Step::Change(p, change)),
-        1 => (1..6u64).prop_map(Step::DropConn),
+        8 => (0..PATHS.len(), 1..6u64, 0..4usize).prop_map(|(p, c, k)| WatchTestStep::Add(p, c, k)),
+        2 => (0..PATHS.len(), 1..6u64, 1..6usize).prop_map(|(p, c, k)| WatchTestStep::Remove(p, c, k)),
+        8 => (0..PATHS.len() - 2, 0..3usize).prop_map(|(p, change)| WatchTestStep::Change(p, change)),
+        1 => (1..6u64).prop_map(WatchTestStep::DropConn),
     ]
 }
 
@@ -170,25 +174,25 @@ fn events(path: &str, change: usize) -> impl Iterator<Item = (i32, &str)> {
 
 fn fire(watches: &mut Watches, path: &str, change: usize) -> Vec<Fired> {
     let hearers = |(kind, path)| {
-        let (audience, mut fired) = (watches.audience(kind, path, Search::Complete), Vec::new());
+        let (audience, mut fired) = (watches.audience(kind, path, WatchSearch::Complete), Vec::new());
         watches.fire(&audience, &mut fired);
         fired.into_iter().map(move |conn| (conn, kind))
     };
     events(path, change).flat_map(hearers).collect()
 }
 
-fn take(step: Step, watches: &mut Watches, model: &mut Model) {
+fn take(step: WatchTestStep, watches: &mut Watches, model: &mut WatchModel) {
     match step {
-        Step::Add(path, conn, kind) => {
+        WatchTestStep::Add(path, conn, kind) => {
             watches.add(PATHS[path], ConnId(conn), KINDS[kind]);
             model.add(PATHS[path], conn, KINDS[kind]);
         }
-        Step::Remove(path, conn, kind) => {
+        WatchTestStep::Remove(path, conn, kind) => {
             let kind = WatcherType::from_wire(kind as i32).unwrap();
             assert_eq!(watches.remove(PATHS[path], ConnId(conn), kind), model.remove(PATHS[path], conn, kind));
         }
-        Step::Change(path, change) => assert_eq!(fire(watches, PATHS[path], change), model.fire(PATHS[path], change)),
-        Step::DropConn(conn) => {
+        WatchTestStep::Change(path, change) => assert_eq!(fire(watches, PATHS[path], change), model.fire(PATHS[path], change)),
+        WatchTestStep::DropConn(conn) => {
             watches.drop_conn(ConnId(conn), usize::MAX);
             model.drop_conn(conn);
         }
@@ -197,13 +201,13 @@ fn take(step: Step, watches: &mut Watches, model: &mut Model) {
 
 /// Expected events per connection: the event type and the number of the step that caused it.
 #[derive(Default)]
-struct Due([std::collections::VecDeque<(i32, u8)>; 6]);
+struct ExpectedEvents([std::collections::VecDeque<(i32, u8)>; 6]);
 
-impl Due {
+impl ExpectedEvents {
     fn catch_up(&mut self, watches: &mut Watches, conn: ConnId, work_max: u64) {
         let due = &mut self.0[conn.0 as usize];
         let scans = (due.len() as u64 + conn.0).is_multiple_of(3);
-        let hear = |_, event: Event<'_>| {
+        let hear = |_, event: PendingWatchEvent<'_>| {
             assert_eq!(due.pop_front(), Some((event.kind, event.frame[0])));
             0
         };
@@ -218,21 +222,21 @@ impl Due {
     }
 }
 
-fn compare(watches: &Watches, model: &Model) {
+fn compare(watches: &Watches, model: &WatchModel) {
     let (data, child) = (&model.data.0, &model.child.0);
-    let conns = |tables: &[&BTreeMap<String, BTreeMap<u64, BTreeSet<Mode>>>]| -> BTreeSet<u64> {
+    let conns = |tables: &[&BTreeMap<String, BTreeMap<u64, BTreeSet<ModelWatchMode>>>]| -> BTreeSet<u64> {
         tables.iter().flat_map(|t| t.values()).flat_map(|w| w.keys().copied()).collect()
     };
     let counts = DataWatches { conns: conns(&[data]).len(), paths: data.len(), watches: model.data.size() };
     assert_eq!(watches.data_watches(), counts);
     assert_eq!(watches.watch_count(), counts.watches + model.child.size());
-    let recursive = data.iter().filter(|(_, conns)| conns.values().any(|modes| modes.contains(&Mode::Recursive)));
+    let recursive = data.iter().filter(|(_, conns)| conns.values().any(|modes| modes.contains(&ModelWatchMode::Recursive)));
     let anchors = recursive.filter_map(|(path, _)| recursive::anchor(path));
     assert_eq!(watches.paths.len(), data.keys().chain(child.keys()).map(String::as_str).chain(anchors).collect::<BTreeSet<_>>().len());
     assert_eq!(watches.conns.len(), conns(&[data, child]).len());
     assert_eq!(watches.is_empty(), data.is_empty() && child.is_empty());
     let mut listed = BTreeSet::new();
-    let mut next = Some(super::WatchPlace::default());
+    let mut next = Some(super::WatchTableCursor::default());
     while let Some(from) = next {
         next = watches.for_each_data(from, 250, |conn, path| assert!(listed.insert((path.to_owned(), conn.0))));
     }
@@ -249,7 +253,7 @@ proptest! {
 
     #[test]
     fn watches_agree_with_the_model(steps in prop::collection::vec(step(), 1..120)) {
-        let (mut watches, mut model) = (Watches::new([0; 16]), Model::default());
+        let (mut watches, mut model) = (Watches::new([0; 16]), WatchModel::default());
         for step in steps {
             take(step, &mut watches, &mut model);
             compare(&watches, &model);
@@ -258,21 +262,21 @@ proptest! {
 
     #[test]
     fn kept_events_are_those_that_would_have_fired(steps in prop::collection::vec((step(), 0..8), 1..120)) {
-        let (mut watches, mut model, mut due) = (Watches::new([0; 16]), Model::default(), Due::default());
+        let (mut watches, mut model, mut due) = (Watches::new([0; 16]), WatchModel::default(), ExpectedEvents::default());
         for (number, (step, turns)) in (0..).zip(steps) {
             match step {
-                Step::Change(path, change) => {
+                WatchTestStep::Change(path, change) => {
                     model.fire(PATHS[path], change).into_iter().for_each(|(conn, kind)| due.0[conn as usize].push_back((kind, number)));
                     for (kind, path) in events(PATHS[path], change) {
-                        let audience = watches.audience(kind, path, Search::Bounded);
+                        let audience = watches.audience(kind, path, WatchSearch::Bounded);
                         let frame = [&[number], path.as_bytes()].concat();
                         if audience.all > 0 {
                             let first = watches.number_events(1 + u64::from(number % 5) * 7);
-                            watches.keep(&audience, first, Event { kind, frame: &frame, path_bytes: path.len() as u32, acl: None });
+                            watches.keep(&audience, first, PendingWatchEvent { kind, frame: &frame, path_bytes: path.len() as u32, acl: None });
                         }
                     }
                 }
-                Step::Add(_, conn, _) | Step::Remove(_, conn, _) | Step::DropConn(conn) => {
+                WatchTestStep::Add(_, conn, _) | WatchTestStep::Remove(_, conn, _) | WatchTestStep::DropConn(conn) => {
                     due.catch_up(&mut watches, ConnId(conn), u64::MAX);
                     take(step, &mut watches, &mut model);
                 }
@@ -292,11 +296,15 @@ fn a_bounded_search_leaves_deep_watches_to_their_connections() {
     let mut watches = Watches::new([0; 16]);
     (1..=500).for_each(|level| watches.add(&"/d".repeat(level), ConnId(level as u64), WatchKind::PersistentRecursive));
     let path = "/d".repeat(300) + "/x";
-    assert_eq!(watches.audience(event::NODE_CREATED, &path, Search::Complete).lookups, 300);
-    let audience = watches.audience(event::NODE_CREATED, &path, Search::Bounded);
+    assert_eq!(watches.audience(event::NODE_CREATED, &path, WatchSearch::Complete).lookups, 300);
+    let audience = watches.audience(event::NODE_CREATED, &path, WatchSearch::Bounded);
     assert_eq!((audience.lookups, audience.paths.len()), (2, 3));
     let number = watches.number_events(1);
-    watches.keep(&audience, number, Event { kind: event::NODE_CREATED, frame: path.as_bytes(), path_bytes: path.len() as u32, acl: None });
+    watches.keep(
+        &audience,
+        number,
+        PendingWatchEvent { kind: event::NODE_CREATED, frame: path.as_bytes(), path_bytes: path.len() as u32, acl: None },
+    );
     let mut heard = Vec::new();
     for conn in 1..=500 {
         watches.catch_up(ConnId(conn), u64::MAX, |_, _| {

@@ -4,7 +4,7 @@
 //! bounded search avoids this. A recursive watch deeper than [`ANCHOR_LEVEL`] is also recorded at its ancestor on that level, its *anchor*,
 //! where the search stops. Connections with that anchor finish the search when they catch up, on their own work budget.
 
-use super::{ANCHOR, Audience, RECURSIVE, Watches};
+use super::{ANCHOR, RECURSIVE, WatchAudience, Watches};
 use crate::tree::path::{ROOT, levels};
 use std::hash::Hasher;
 
@@ -29,7 +29,7 @@ pub(super) fn anchor(path: &str) -> Option<&str> {
 pub(super) struct LastSearch {
     level: Option<usize>,
     prefix: String,
-    audience: Audience,
+    audience: WatchAudience,
 }
 
 impl LastSearch {
@@ -55,8 +55,8 @@ impl Watches {
     }
 
     /// Finds the recursive watches on the node's ancestors.
-    pub(super) fn audience_above(&self, path: &str) -> Audience {
-        let mut audience = Audience::default();
+    pub(super) fn audience_above(&self, path: &str) -> WatchAudience {
+        let mut audience = WatchAudience::default();
         for found in self.ancestors(path.as_bytes()) {
             audience.lookups += 1;
             found.into_iter().for_each(|at| audience.add(at, self.paths.get(at), RECURSIVE));
@@ -65,10 +65,10 @@ impl Watches {
     }
 
     /// Like `audience_above`, but stops at the node's anchor if that takes fewer lookups.
-    pub(super) fn bounded_audience_above(&mut self, path: &str) -> Audience {
+    pub(super) fn bounded_audience_above(&mut self, path: &str) -> WatchAudience {
         let (own_level, last) = (level(path), &self.last_search);
         if last.level == Some(own_level) && path.starts_with(&last.prefix) {
-            return Audience { lookups: 0, ..last.audience.clone() };
+            return WatchAudience { lookups: 0, ..last.audience.clone() };
         }
         let levels = || self.recursive.range(..own_level).map(|(level, _)| *level);
         let anchor = levels().nth(ANCHOR_LEVEL + 1).and_then(|_| anchor(path));

@@ -5,7 +5,7 @@
 //! does not bootstrap once one of them has reported a history.
 
 use super::Zab;
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ impl Zab {
     }
 
     /// Notes where the log of `peer` ends. The election itself checks the voters.
-    pub(super) fn note_history(&mut self, peer: u16, last: Position) {
+    pub(super) fn note_history(&mut self, peer: u16, last: LogPosition) {
         if last.zxid > Zxid::ZERO && !self.electorate.is_voter(peer) {
             self.bootstrap.peers_with_history.insert(peer);
         } else {
@@ -44,7 +44,7 @@ impl Zab {
     }
 
     /// Explains to an operator why this empty server does not bootstrap, if a peer's history is the reason.
-    pub(super) fn bootstrap_obstacle(&self) -> Option<String> {
+    pub(super) fn no_bootstrap_reason(&self) -> Option<String> {
         let peers: Vec<String> = self.bootstrap.peers_with_history.iter().map(u16::to_string).collect();
         (self.is_empty() && !peers.is_empty()).then(|| {
             format!(

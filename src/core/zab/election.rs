@@ -1,10 +1,10 @@
 //! Leader election. A pre-vote round promises nothing, so an isolated server cannot disrupt a live leader; then one durable promise per
 //! epoch decides. Among equal logs the highest id goes first. A server campaigns only when its log and promise are durable.
 
-use super::message::{Message, Term};
-use super::{Change, Effect, Role, Zab};
-use crate::log::Promise;
-use falconer_wire::batch::Position;
+use super::message::{EpochKind, PeerMessage};
+use super::{RoleChange, Zab, ZabEffect, ZabRole};
+use crate::log::EpochPromise;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 const EPOCHS_MISSED_MAX: u64 = 1 << 20;
 
 /// Bounds the epochs that peers may claim, so that a faulty peer cannot exhaust them. The bound grows with time.
-pub(super) struct Pace {
+pub(super) struct EpochLimit {
     /// The epoch promised at startup.
     pub from: u32,
     pub since_ms: u64,
 }
 
-impl Pace {
+impl EpochLimit {
     /// Whether `epoch` is reachable by now, at one election per heartbeat.
     pub fn allows(&self, epoch: u32, now_ms: u64, heartbeat_ms: u64) -> bool {
         let held = now_ms.saturating_sub(self.since_ms) / heartbeat_ms.max(1);
@@ -29,18 +29,18 @@ impl Pace {
 
 /// How far a non-voter's promise may be ahead of the leader's epoch. A candidate that was removed from the voters can follow again only
 /// after the leader moves to a later epoch. The limit keeps non-voters from exhausting epochs.
-const STOOD_IN_VAIN_MAX: u32 = 16;
+const NON_VOTER_EPOCH_LEAD_MAX: u32 = 16;
 
 /// Candidates campaign a fifth of a heartbeat apart, which is long enough for the previous one to collect its votes.
-const TURNS_PER_HEARTBEAT: u64 = 5;
+const CAMPAIGN_SLOTS_PER_HEARTBEAT: u64 = 5;
 
 /// The contents of a `NewEpoch` message.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Call {
+pub(super) struct EpochCall {
     pub epoch: u32,
-    pub term: Term,
+    pub term: EpochKind,
     pub cluster: u128,
-    pub last: Position,
+    pub last: LogPosition,
     /// The sender's membership version.
     pub members: Zxid,
     /// The protocol version of the epoch.
@@ -49,59 +49,59 @@ pub(super) struct Call {
 
 /// A peer's response to our pre-vote.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reply {
+pub(super) struct PreVoteResponse {
     pub granted: bool,
     pub member: bool,
     pub founds: bool,
     pub cluster: u128,
     pub promised: u32,
-    pub last: Position,
+    pub last: LogPosition,
 }
 
 /// A granted AckEpoch.
 #[derive(Clone, Debug)]
-pub(super) struct Vote {
+pub(super) struct EpochVote {
     pub attempt: u64,
     pub member: bool,
     /// The voter's disk id.
     pub incarnation: u128,
-    pub table: Vec<Position>,
+    pub table: Vec<LogPosition>,
 }
 
-pub(super) struct Looking {
+pub(super) struct LookingState {
     /// Time of the next pre-vote round; `u64::MAX` for never.
     pub fire_ms: u64,
     asked_ms: Option<u64>,
     round: u64,
-    replies: BTreeMap<u16, Reply>,
+    replies: BTreeMap<u16, PreVoteResponse>,
     /// Responses from the previous round, for status reports: the current round may be incomplete.
-    answered: BTreeMap<u16, Reply>,
+    answered: BTreeMap<u16, PreVoteResponse>,
 }
 
-impl Looking {
-    pub fn new(fire_ms: u64) -> Looking {
-        Looking { fire_ms, asked_ms: None, round: 0, replies: BTreeMap::new(), answered: BTreeMap::new() }
+impl LookingState {
+    pub fn new(fire_ms: u64) -> LookingState {
+        LookingState { fire_ms, asked_ms: None, round: 0, replies: BTreeMap::new(), answered: BTreeMap::new() }
     }
 
     /// Returns a state that never starts a pre-vote.
-    pub fn retired() -> Looking {
-        Looking::new(u64::MAX)
+    pub fn retired() -> LookingState {
+        LookingState::new(u64::MAX)
     }
 }
 
 /// A granted pre-vote. For one heartbeat, only a candidate with a longer log or a higher priority gets another.
-pub(super) struct Loan {
+pub(super) struct PreVoteLease {
     to: (Zxid, u16),
     until_ms: u64,
 }
 
-pub(super) struct Candidate {
+pub(super) struct CandidateState {
     pub epoch: u32,
-    term: Term,
+    term: EpochKind,
     /// Set if this server has led since that epoch and is only renewing its epoch.
     pub renews: Option<u32>,
     /// Votes received so far. Each is durable on its voter.
-    granted: BTreeMap<u16, Vote>,
+    granted: BTreeMap<u16, EpochVote>,
     called: bool,
     /// Time at which to resend the vote request to voters that have not responded.
     pub next_ms: u64,
@@ -120,20 +120,20 @@ impl Zab {
     }
 
     /// Whether this server may bootstrap an ensemble with only a majority present.
-    fn may_found(&self) -> bool {
+    fn may_bootstrap_by_majority(&self) -> bool {
         (self.founds || mutant!(FoundsUnasked)) && self.is_empty() && !self.knows_of_history()
     }
 
     /// Explains to an operator why there is no leader, if this server knows.
     pub fn obstacle(&self) -> Option<String> {
-        if let Role::Mending(mending) = &self.role {
+        if let ZabRole::Mending(mending) = &self.role {
             return Some(mending.to_string());
         }
-        let Role::Looking(Looking { replies, answered, .. }) = &self.role else { return None };
-        if let Some(obstacle) = self.bootstrap_obstacle() {
+        let ZabRole::Looking(LookingState { replies, answered, .. }) = &self.role else { return None };
+        if let Some(obstacle) = self.no_bootstrap_reason() {
             return Some(obstacle);
         }
-        let replies: BTreeMap<u16, &Reply> = answered.iter().chain(replies).map(|(server, reply)| (*server, reply)).collect();
+        let replies: BTreeMap<u16, &PreVoteResponse> = answered.iter().chain(replies).map(|(server, reply)| (*server, reply)).collect();
         let silent = (0..=u16::from(u8::MAX)).filter(|server| self.electorate.is_voter(*server) && !replies.contains_key(server));
         let silent = silent.map(|server| server.to_string()).collect::<Vec<_>>().join(", ");
         if !self.electorate.is_quorum(|server| replies.contains_key(&server)) {
@@ -154,21 +154,21 @@ impl Zab {
     }
 
     /// Whether this server may bootstrap with `peer`: neither has a history, and only the configured membership applies.
-    fn may_begin(&self, peer: u16, last: Position) -> bool {
+    fn may_bootstrap_with(&self, peer: u16, last: LogPosition) -> bool {
         self.is_empty() && last.zxid == Zxid::ZERO && self.electorate.is_voter(peer)
     }
 
     /// Starts a pre-vote round when one is due. If a disk write is pending, the round starts when it completes.
     pub(super) fn looking_tick(&mut self) {
-        let Role::Looking(looking) = &self.role else { return };
-        if self.now_ms >= looking.fire_ms && self.may_ask() {
-            self.ask();
+        let ZabRole::Looking(looking) = &self.role else { return };
+        if self.now_ms >= looking.fire_ms && self.may_pre_vote() {
+            self.start_pre_vote();
         }
     }
 
     /// Whether the log and the promise are durable, and so may be reported to peers.
-    pub(super) fn may_ask(&self) -> bool {
-        self.promising.is_none() && (self.settled() || mutant!(ClaimsWhatIsInMemory))
+    pub(super) fn may_pre_vote(&self) -> bool {
+        self.promising.is_none() && (self.is_disk_idle() || mutant!(ClaimsWhatIsInMemory))
     }
 
     /// Whether `peer` may lead: it is a voter, or it has a newer membership than ours, in which it may have become one.
@@ -177,104 +177,104 @@ impl Zab {
     }
 
     /// Returns the membership version to send with a pre-vote, or 0 if this server is not asking for votes.
-    fn list_to_show(&self) -> Zxid {
+    fn advertised_membership(&self) -> Zxid {
         if self.is_voter() { self.electorate.version() } else { Zxid::ZERO }
     }
 
     /// Returns the delay before campaigning after the leader is lost. The connected voter with the highest id starts at once and the others
     /// follow at short intervals, which avoids split votes and waiting for a server that is down.
-    pub(super) fn turn_ms(&self) -> u64 {
-        let lost = if let Role::Follower(follower) = &self.role { follower.leader } else { 0 };
+    pub(super) fn campaign_delay_ms(&self) -> u64 {
+        let lost = if let ZabRole::Follower(follower) = &self.role { follower.leader } else { 0 };
         let before_us = |peer: &&u16| **peer > self.me() && **peer != lost && self.electorate.is_voter(**peer);
-        self.up.iter().filter(before_us).count() as u64 * self.config.heartbeat_ms / TURNS_PER_HEARTBEAT
+        self.up.iter().filter(before_us).count() as u64 * self.config.heartbeat_ms / CAMPAIGN_SLOTS_PER_HEARTBEAT
     }
 
     /// Handles our leader stepping down in favour of `heir`; 0 means any server.
-    pub(super) fn succeed(&mut self, heir: u16) {
+    pub(super) fn on_step_down(&mut self, heir: u16) {
         self.ended = self.ended.max(self.epoch());
-        self.look(true);
+        self.become_looking(true);
         let (now_ms, beat_ms, me) = (self.now_ms, self.config.heartbeat_ms, self.me());
         if heir > 0
             && !self.full
-            && let Role::Looking(looking) = &mut self.role
+            && let ZabRole::Looking(looking) = &mut self.role
         {
             looking.fire_ms = if heir == me { now_ms } else { now_ms + beat_ms };
         }
     }
 
     /// Handles a voter's report that the leader of epoch `ended` stepped down. Its own `StepDown` may still be in flight.
-    pub(super) fn hear_of_end(&mut self, peer: u16, ended: u32) {
-        if matches!(&self.role, Role::Follower(follower) if follower.epoch <= ended) && self.electorate.is_voter(peer) {
-            self.succeed(peer);
+    pub(super) fn on_epoch_ended(&mut self, peer: u16, ended: u32) {
+        if matches!(&self.role, ZabRole::Follower(follower) if follower.epoch <= ended) && self.electorate.is_voter(peer) {
+            self.on_step_down(peer);
         }
     }
 
     /// Starts a pre-vote round. Observers send one too: it gets no response, but tells a leader that they no longer follow.
-    fn ask(&mut self) {
+    fn start_pre_vote(&mut self) {
         let half_ms = self.config.election_timeout_ms / 2;
-        let wait_ms = half_ms + self.roll(half_ms);
+        let wait_ms = half_ms + self.random_below(half_ms);
         let last = if mutant!(ClaimsWhatIsInMemory) { self.appended() } else { self.durable };
-        let Promise { epoch: promised, cluster, .. } = self.promise;
+        let EpochPromise { epoch: promised, cluster, .. } = self.promise;
         let member = self.promise.member || mutant!(ReplacedDiskVotes);
-        let founds = self.may_found();
-        let (now_ms, me, round_seed) = (self.now_ms, self.me(), self.roll(u64::MAX));
-        let Role::Looking(looking) = &mut self.role else { return };
+        let founds = self.may_bootstrap_by_majority();
+        let (now_ms, me, round_seed) = (self.now_ms, self.me(), self.random_below(u64::MAX));
+        let ZabRole::Looking(looking) = &mut self.role else { return };
         looking.fire_ms = now_ms + wait_ms;
         looking.asked_ms = Some(now_ms);
         looking.round = round_seed;
         looking.answered = std::mem::take(&mut looking.replies);
-        looking.replies.insert(me, Reply { granted: true, member, founds, cluster, promised, last });
-        let members = self.list_to_show();
+        looking.replies.insert(me, PreVoteResponse { granted: true, member, founds, cluster, promised, last });
+        let members = self.advertised_membership();
         let ended = self.ended;
-        self.broadcast(&Message::PreVote { round: round_seed, last, members, ended }, |_| true);
+        self.broadcast(&PeerMessage::PreVote { round: round_seed, last, members, ended }, |_| true);
         if self.is_voter() {
-            self.weigh_replies();
+            self.tally_pre_votes();
         }
     }
 
     /// Includes `peer` in the current round, because it has just connected or has lost its leader.
-    pub(super) fn ask_too(&mut self, peer: u16) {
-        let (settled, last, now_ms) = (self.settled(), self.durable, self.now_ms);
-        let Role::Looking(looking) = &mut self.role else { return };
+    pub(super) fn send_pre_vote(&mut self, peer: u16) {
+        let (settled, last, now_ms) = (self.is_disk_idle(), self.durable, self.now_ms);
+        let ZabRole::Looking(looking) = &mut self.role else { return };
         if looking.asked_ms.is_some() && settled {
             // Two servers that ask each other at the same time must not both grant.
             looking.asked_ms = Some(now_ms);
-            let (round, members, ended) = (looking.round, self.list_to_show(), self.ended);
-            self.send(peer, &Message::PreVote { round, last, members, ended });
+            let (round, members, ended) = (looking.round, self.advertised_membership(), self.ended);
+            self.send(peer, &PeerMessage::PreVote { round, last, members, ended });
         }
     }
 
     /// Handles a pre-vote request.
-    pub(super) fn pre_vote(&mut self, peer: u16, round: u64, last: Position, members: Zxid) {
+    pub(super) fn on_pre_vote(&mut self, peer: u16, round: u64, last: LogPosition, members: Zxid) {
         self.forget_learner(peer);
-        if matches!(self.role, Role::Leader(_)) {
+        if matches!(self.role, ZabRole::Leader(_)) {
             return self.invite(peer);
         }
-        let granted = self.would_vote(peer, last, members) && !self.has_lost(peer, last.zxid) && self.yields_to(peer, last);
+        let granted = self.would_vote(peer, last, members) && !self.is_below_watermark(peer, last.zxid) && self.yields_to(peer, last);
         if !granted && last.zxid < self.durable.zxid {
-            self.ask_instead(peer);
+            self.pre_vote_instead(peer);
         }
         if !granted && (last.zxid, peer) < (self.durable.zxid, self.me()) {
             // The peer may have rejected our pre-vote while it still had a leader.
-            self.ask_too(peer);
+            self.send_pre_vote(peer);
         }
         let (member, promised, durable) = (self.promise.member || mutant!(ReplacedDiskVotes), self.promise.epoch, self.durable);
-        let (cluster, founds) = (self.promise.cluster, self.may_found());
-        self.send(peer, &Message::PreVoteReply { round, granted, member, founds, cluster, promised, last: durable });
+        let (cluster, founds) = (self.promise.cluster, self.may_bootstrap_by_majority());
+        self.send(peer, &PeerMessage::PreVoteReply { round, granted, member, founds, cluster, promised, last: durable });
     }
 
     /// Whether the leader has been silent long enough to believe a peer that reports a full election timeout.
     fn suspects_leader(&self) -> bool {
         let suspicious_ms = self.config.election_timeout_ms * 2 / 3;
-        matches!(&self.role, Role::Follower(f) if self.now_ms >= f.heard_ms + suspicious_ms)
+        matches!(&self.role, ZabRole::Follower(f) if self.now_ms >= f.heard_ms + suspicious_ms)
     }
 
     /// Whether this server would vote for `peer`: the peer's log is not shorter, and no leader is alive.
-    fn would_vote(&self, peer: u16, last: Position, members: Zxid) -> bool {
+    fn would_vote(&self, peer: u16, last: LogPosition, members: Zxid) -> bool {
         let live = match &self.role {
-            Role::Follower(f) => f.leader != peer && !self.suspects_leader(),
-            Role::Leader(_) => true,
-            Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => false,
+            ZabRole::Follower(f) => f.leader != peer && !self.suspects_leader(),
+            ZabRole::Leader(_) => true,
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Mending(_) => false,
         };
         let fork = last.zxid == self.durable.zxid && last.chain != self.durable.chain;
         if fork {
@@ -293,33 +293,35 @@ impl Zab {
 
     /// Whether `peer`, whose log is not shorter than ours, has priority. Between concurrent candidates with equal logs the higher id wins
     /// unless its disk is full. A third server grants only the first request.
-    fn yields_to(&mut self, peer: u16, last: Position) -> bool {
+    fn yields_to(&mut self, peer: u16, last: LogPosition) -> bool {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
         let until_ms = now_ms + beat_ms;
         let goes_first = last.zxid == self.durable.zxid && peer < self.me() && !self.full;
         match &self.role {
-            Role::Looking(looking) if goes_first && looking.asked_ms.is_some_and(|asked_ms| now_ms < asked_ms + beat_ms) => return false,
-            Role::Candidate(_) => return false,
+            ZabRole::Looking(looking) if goes_first && looking.asked_ms.is_some_and(|asked_ms| now_ms < asked_ms + beat_ms) => {
+                return false;
+            }
+            ZabRole::Candidate(_) => return false,
             _ => {}
         }
         let asker = (last.zxid, peer);
         if self.loan.as_ref().is_some_and(|loan| now_ms < loan.until_ms && asker < loan.to) {
             return false;
         }
-        self.loan = Some(Loan { to: asker, until_ms });
-        if let Role::Looking(looking) = &mut self.role {
+        self.loan = Some(PreVoteLease { to: asker, until_ms });
+        if let ZabRole::Looking(looking) = &mut self.role {
             looking.fire_ms = looking.fire_ms.max(until_ms);
         }
         true
     }
 
     /// Handles a pre-vote from a peer with a shorter log: if the leader seems lost here too, this server campaigns instead.
-    fn ask_instead(&mut self, peer: u16) {
+    fn pre_vote_instead(&mut self, peer: u16) {
         if self.suspects_leader() && self.electorate.is_voter(peer) {
-            self.look(true);
+            self.become_looking(true);
         }
         let now_ms = self.now_ms;
-        if let Role::Looking(looking) = &mut self.role
+        if let ZabRole::Looking(looking) = &mut self.role
             && looking.asked_ms.is_none()
             && looking.fire_ms != u64::MAX
             && !self.full
@@ -328,18 +330,18 @@ impl Zab {
         }
     }
 
-    pub(super) fn pre_vote_reply(&mut self, peer: u16, round: u64, reply: Reply) {
-        let Role::Looking(looking) = &mut self.role else { return };
+    pub(super) fn pre_vote_reply(&mut self, peer: u16, round: u64, reply: PreVoteResponse) {
+        let ZabRole::Looking(looking) = &mut self.role else { return };
         let electorate = &self.electorate;
         if looking.round == round && looking.round != 0 && electorate.is_voter(self.config.server) && electorate.is_voter(peer) {
             looking.replies.insert(peer, reply);
-            self.weigh_replies();
+            self.tally_pre_votes();
         }
     }
 
     /// Campaigns once enough pre-votes are granted.
-    fn weigh_replies(&mut self) {
-        let Role::Looking(looking) = &self.role else { return };
+    fn tally_pre_votes(&mut self) {
+        let ZabRole::Looking(looking) = &self.role else { return };
         let electorate = &self.electorate;
         let replies = &looking.replies;
         // Two interrupted bootstraps can leave members of two clusters, which do not vote for each other.
@@ -349,59 +351,59 @@ impl Zab {
         let founds = |server| replies.get(&server).is_some_and(|r| r.granted && r.founds);
         // A bootstrap must be unanimous, so that no server is excluded permanently.
         let term = if self.promise.member && !self.is_empty() && electorate.is_quorum(member) {
-            Term::Vote
+            EpochKind::Vote
         } else if self.is_empty() && !self.knows_of_history() && self.has_waited_to_bootstrap() && electorate.is_unanimous(nobody_has_any) {
-            Term::Bootstrap
-        } else if self.may_found() && replies.values().all(|r| r.last.zxid == Zxid::ZERO) && electorate.is_quorum(founds) {
-            Term::Found
+            EpochKind::Bootstrap
+        } else if self.may_bootstrap_by_majority() && replies.values().all(|r| r.last.zxid == Zxid::ZERO) && electorate.is_quorum(founds) {
+            EpochKind::Found
         } else {
             return;
         };
         let last_promise = replies.values().max_by_key(|r| (r.member, r.promised)).expect("the replies include this server's own");
         // An interrupted bootstrap may have left its first record on a server, so keep the same cluster id.
-        let cluster = if term == Term::Found { last_promise.cluster } else { ours };
+        let cluster = if term == EpochKind::Found { last_promise.cluster } else { ours };
         let highest = replies.values().map(|r| r.promised).max().unwrap_or(0).max(self.promise.epoch);
         if self.promising.is_none() {
-            self.stand(highest + 1, term, None, cluster);
+            self.campaign(highest + 1, term, None, cluster);
         }
     }
 
     /// Becomes a candidate and votes for itself. Vote requests are sent once that promise is durable.
-    pub(super) fn stand(&mut self, epoch: u32, term: Term, renews: Option<u32>, cluster: u128) {
+    pub(super) fn campaign(&mut self, epoch: u32, term: EpochKind, renews: Option<u32>, cluster: u128) {
         falconer_wire::mark!("stands for election");
         let until_ms = self.now_ms + 2 * self.config.election_timeout_ms;
         let next_ms = self.now_ms + self.config.heartbeat_ms;
-        self.role = Role::Candidate(Candidate { epoch, term, renews, granted: BTreeMap::new(), called: false, next_ms, until_ms });
+        self.role = ZabRole::Candidate(CandidateState { epoch, term, renews, granted: BTreeMap::new(), called: false, next_ms, until_ms });
         if term.is_first() {
-            self.forget_disks();
+            self.clear_watermarks();
         }
         let member = self.promise.member || term.is_first();
         let version = self.next_version();
-        self.start_promise(Promise { epoch, to: u64::from(self.me()), cluster, member, version });
+        self.start_promise(EpochPromise { epoch, to: u64::from(self.me()), cluster, member, version });
     }
 
     pub(super) fn candidate_tick(&mut self) {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
-        let Role::Candidate(candidate) = &mut self.role else { return };
+        let ZabRole::Candidate(candidate) = &mut self.role else { return };
         if now_ms >= candidate.until_ms {
-            return self.look(false);
+            return self.become_looking(false);
         }
         if now_ms >= candidate.next_ms {
             candidate.next_ms = now_ms + beat_ms;
-            self.call_all();
+            self.send_vote_requests();
         }
     }
 
     /// Requests votes. Called once our own promise and the log that we report are durable.
-    pub(super) fn call_all(&mut self) {
-        let (promised, settled) = (self.promise.epoch, self.settled());
+    pub(super) fn send_vote_requests(&mut self) {
+        let (promised, settled) = (self.promise.epoch, self.is_disk_idle());
         let (me, incarnation, table) = (self.me(), self.incarnation, self.positions.epochs());
-        let Role::Candidate(candidate) = &mut self.role else { return };
+        let ZabRole::Candidate(candidate) = &mut self.role else { return };
         if promised != candidate.epoch || !settled {
             return;
         }
         candidate.called = true;
-        candidate.granted.insert(me, Vote { attempt: 0, member: true, incarnation, table });
+        candidate.granted.insert(me, EpochVote { attempt: 0, member: true, incarnation, table });
         for peer in self.up.iter().copied().collect::<Vec<_>>() {
             self.call(peer);
         }
@@ -409,22 +411,22 @@ impl Zab {
     }
 
     pub(super) fn call(&mut self, peer: u16) {
-        let Role::Candidate(candidate) = &self.role else { return };
+        let ZabRole::Candidate(candidate) = &self.role else { return };
         if candidate.called && !candidate.granted.contains_key(&peer) && self.electorate.is_voter(peer) {
             let (epoch, term) = (candidate.epoch, candidate.term);
             let (cluster, last, members) = (self.promise.cluster, self.durable, self.electorate.version());
             let version = self.version();
-            self.send(peer, &Message::NewEpoch { epoch, term, cluster, last, members, version });
+            self.send(peer, &PeerMessage::NewEpoch { epoch, term, cluster, last, members, version });
         }
     }
 
     /// Handles a candidate's vote request or a leader's invitation.
-    pub(super) fn new_epoch(&mut self, peer: u16, call: Call) {
-        let Call { epoch, term, cluster, last, members, version } = call;
+    pub(super) fn on_new_epoch(&mut self, peer: u16, call: EpochCall) {
+        let EpochCall { epoch, term, cluster, last, members, version } = call;
         if version > self.config.version {
-            return self.hang_up(peer, "epoch uses an unsupported protocol version");
+            return self.disconnect(peer, "epoch uses an unsupported protocol version");
         }
-        if matches!(&self.role, Role::Follower(f) if f.epoch == epoch && f.leader == peer) {
+        if matches!(&self.role, ZabRole::Follower(f) if f.epoch == epoch && f.leader == peer) {
             return; // already in progress
         }
         if self.promising.is_some() || !self.may_lead(peer, members) {
@@ -435,61 +437,61 @@ impl Zab {
         let stranger = cluster != self.promise.cluster;
         let votes = || (again || free) && self.would_vote(peer, last, members);
         let granted = match term {
-            Term::Established => epoch >= self.promise.epoch && (!stranger || self.is_empty()),
-            Term::Bootstrap => self.may_begin(peer, last) && votes(),
-            Term::Found => self.may_found() && self.may_begin(peer, last) && votes(),
-            Term::Vote => !stranger && (self.promise.member || mutant!(ReplacedDiskVotes)) && votes(),
+            EpochKind::Established => epoch >= self.promise.epoch && (!stranger || self.is_empty()),
+            EpochKind::Bootstrap => self.may_bootstrap_with(peer, last) && votes(),
+            EpochKind::Found => self.may_bootstrap_by_majority() && self.may_bootstrap_with(peer, last) && votes(),
+            EpochKind::Vote => !stranger && (self.promise.member || mutant!(ReplacedDiskVotes)) && votes(),
         };
         if !granted {
-            let Promise { member, epoch: promised, .. } = self.promise;
+            let EpochPromise { member, epoch: promised, .. } = self.promise;
             let (incarnation, table) = (self.incarnation, self.positions.epochs());
-            return self.send(peer, &Message::AckEpoch { epoch, attempt: 0, granted: false, member, incarnation, promised, table });
+            return self.send(peer, &PeerMessage::AckEpoch { epoch, attempt: 0, granted: false, member, incarnation, promised, table });
         }
         if stranger || term.is_first() {
-            self.forget_disks();
+            self.clear_watermarks();
         }
-        self.follow(peer, epoch, term);
+        self.become_follower(peer, epoch, term);
         let member = self.promise.member || term.is_first();
         let version = version.max(self.promise.version);
-        let promise = Promise { epoch, to: u64::from(peer), cluster, member, version };
+        let promise = EpochPromise { epoch, to: u64::from(peer), cluster, member, version };
         if promise != self.promise {
             self.start_promise(promise);
         }
         if promise == self.promise || mutant!(ActsOnUnwrittenPromise) {
-            self.ack_epoch();
+            self.send_ack_epoch();
         }
         self.reconsider_source();
     }
 
     /// Handles a granted vote.
-    pub(super) fn epoch_granted(&mut self, peer: u16, epoch: u32, vote: Vote) {
+    pub(super) fn on_vote_granted(&mut self, peer: u16, epoch: u32, vote: EpochVote) {
         if self.is_from_stale_disk(peer, &vote) {
             return;
         }
         match &mut self.role {
-            Role::Candidate(candidate) if candidate.epoch == epoch && candidate.called => {
+            ZabRole::Candidate(candidate) if candidate.epoch == epoch && candidate.called => {
                 candidate.granted.insert(peer, vote);
                 self.count_votes();
             }
-            Role::Leader(leader) if leader.epoch == epoch => self.start_sync(peer, &vote),
-            Role::Follower(_) => self.feed_observer(peer, epoch, &vote),
+            ZabRole::Leader(leader) if leader.epoch == epoch => self.start_sync(peer, &vote),
+            ZabRole::Follower(_) => self.on_relay_request(peer, epoch, &vote),
             _ => {}
         }
     }
 
     fn count_votes(&mut self) {
-        let Role::Candidate(candidate) = &self.role else { return };
+        let ZabRole::Candidate(candidate) = &self.role else { return };
         let electorate = &self.electorate;
         let voted = |server| candidate.granted.get(&server).is_some_and(|vote| vote.member);
         let enough = match candidate.term {
-            Term::Bootstrap => electorate.is_unanimous(voted),
-            Term::Vote | Term::Found | Term::Established => electorate.is_quorum(voted) || mutant!(LeadsWithoutQuorum),
+            EpochKind::Bootstrap => electorate.is_unanimous(voted),
+            EpochKind::Vote | EpochKind::Found | EpochKind::Established => electorate.is_quorum(voted) || mutant!(LeadsWithoutQuorum),
         };
         if enough {
-            if candidate.term == Term::Found {
+            if candidate.term == EpochKind::Found {
                 falconer_wire::mark!("a majority begins the history of an ensemble");
             }
-            let Role::Candidate(candidate) = std::mem::replace(&mut self.role, Role::Looking(Looking::new(0))) else { return };
+            let ZabRole::Candidate(candidate) = std::mem::replace(&mut self.role, ZabRole::Looking(LookingState::new(0))) else { return };
             self.lead(candidate.epoch, candidate.renews);
             for (peer, vote) in candidate.granted {
                 self.start_sync(peer, &vote);
@@ -498,11 +500,11 @@ impl Zab {
     }
 
     /// Handles a rejected vote, which may reveal a later epoch.
-    pub(super) fn epoch_refused(&mut self, peer: u16, epoch: u32, promised: u32) {
-        let is_believed = self.electorate.is_voter(peer) || promised <= epoch.saturating_add(STOOD_IN_VAIN_MAX);
+    pub(super) fn on_vote_rejected(&mut self, peer: u16, epoch: u32, promised: u32) {
+        let is_believed = self.electorate.is_voter(peer) || promised <= epoch.saturating_add(NON_VOTER_EPOCH_LEAD_MAX);
         match &mut self.role {
-            Role::Candidate(candidate) if candidate.epoch == epoch && promised >= epoch => self.look(false),
-            Role::Leader(leader) if leader.epoch == epoch && promised > epoch && is_believed => {
+            ZabRole::Candidate(candidate) if candidate.epoch == epoch && promised >= epoch => self.become_looking(false),
+            ZabRole::Leader(leader) if leader.epoch == epoch && promised > epoch && is_believed => {
                 leader.renew_to = leader.renew_to.max(Some(promised + 1));
             }
             _ => {}
@@ -511,7 +513,7 @@ impl Zab {
 
     /// Requests an epoch renewal because the zxid counter is nearly exhausted.
     pub fn renew_soon(&mut self) {
-        if let Role::Leader(leader) = &mut self.role {
+        if let ZabRole::Leader(leader) = &mut self.role {
             leader.renew_to = leader.renew_to.max(Some(leader.epoch + 1));
         }
     }
@@ -519,23 +521,23 @@ impl Zab {
     /// Whether the leader must move to a new epoch. The caller stops proposing and calls [`Zab::renew`] once all proposals are durable.
     /// Clients are not affected.
     pub fn wants_renewal(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.renew_to.is_some())
+        matches!(&self.role, ZabRole::Leader(leader) if leader.renew_to.is_some())
     }
 
     pub fn renew(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        let Role::Leader(leader) = &self.role else { return };
-        if let Some(epoch) = leader.renew_to.filter(|_| self.settled() && self.promising.is_none()) {
+        let ZabRole::Leader(leader) = &self.role else { return };
+        if let Some(epoch) = leader.renew_to.filter(|_| self.is_disk_idle() && self.promising.is_none()) {
             falconer_wire::mark!("a leader renews its epoch");
             let first = leader.first;
-            self.stand(epoch.max(self.promise.epoch + 1), Term::Vote, Some(first), self.promise.cluster);
+            self.campaign(epoch.max(self.promise.epoch + 1), EpochKind::Vote, Some(first), self.promise.cluster);
         }
     }
 
     fn lead(&mut self, epoch: u32, renews: Option<u32>) {
         assert_eq!((self.promise.epoch, self.promise.to), (epoch, u64::from(self.me())), "a leader's own promise is durable");
         assert!(epoch > self.appended().zxid.epoch(), "an epoch is never used twice");
-        self.role = Role::Leader(Box::new(super::leader::Leader::new(epoch, renews.unwrap_or(epoch), self.now_ms)));
-        self.effects.push_back(Effect::Change(Change::Lead { epoch }));
+        self.role = ZabRole::Leader(Box::new(super::leader::LeaderState::new(epoch, renews.unwrap_or(epoch), self.now_ms)));
+        self.effects.push_back(ZabEffect::Change(RoleChange::Lead { epoch }));
     }
 }

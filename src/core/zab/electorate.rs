@@ -10,16 +10,16 @@ use falconer_wire::zxid::Zxid;
 
 /// A membership and the zxid of its record; 0 for the static configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct List {
+pub struct VersionedMembership {
     pub since: Zxid,
     pub ensemble: Ensemble,
 }
 
 /// The committed membership and the proposed one, if any.
-pub(super) struct Electorate {
-    settled: List,
+pub(super) struct VoterConfig {
+    settled: VersionedMembership,
     /// Appended but not known to be committed.
-    proposed: Option<List>,
+    proposed: Option<VersionedMembership>,
     /// The last membership record appended, with its addresses. `None` after it is truncated or a snapshot replaces the log.
     pub logged: Option<Members>,
 }
@@ -42,7 +42,7 @@ fn text_in(batch: &Batch) -> Option<&str> {
 }
 
 /// Whether `batch` is a membership record with an invalid membership.
-pub(super) fn is_bad(batch: &Batch) -> bool {
+pub(super) fn has_invalid_membership(batch: &Batch) -> bool {
     text_in(batch).is_some_and(|text| Members::parse(text).is_err())
 }
 
@@ -51,9 +51,9 @@ pub fn members_in(batch: &Batch) -> Option<Members> {
     text_in(batch).map(|text| Members::parse(text).expect("membership is validated before it is appended"))
 }
 
-impl Electorate {
-    pub fn new(settled: List) -> Electorate {
-        Electorate { settled, proposed: None, logged: None }
+impl VoterConfig {
+    pub fn new(settled: VersionedMembership) -> VoterConfig {
+        VoterConfig { settled, proposed: None, logged: None }
     }
 
     /// Handles an appended batch, including the commit zxid in its header.
@@ -61,7 +61,7 @@ impl Electorate {
         self.settle(batch.header().committed);
         if let Some(members) = members_in(batch) {
             falconer_wire::mark!("the list of servers changes");
-            self.proposed = Some(List { since: batch.position().zxid, ensemble: Ensemble::from(&members) });
+            self.proposed = Some(VersionedMembership { since: batch.position().zxid, ensemble: Ensemble::from(&members) });
             self.logged = Some(members);
         }
     }
@@ -81,7 +81,7 @@ impl Electorate {
     }
 
     /// Adopts the membership of a snapshot that replaced the log.
-    pub fn replace(&mut self, list: List) {
+    pub fn replace(&mut self, list: VersionedMembership) {
         self.settled = list;
         self.proposed = None;
         self.logged = None;
@@ -145,13 +145,13 @@ impl Electorate {
 mod tests {
     use super::*;
 
-    fn list(since: u64, voters: std::ops::RangeInclusive<u16>) -> List {
-        List { since: Zxid(since), ensemble: Ensemble::majority(voters, []) }
+    fn list(since: u64, voters: std::ops::RangeInclusive<u16>) -> VersionedMembership {
+        VersionedMembership { since: Zxid(since), ensemble: Ensemble::majority(voters, []) }
     }
 
     #[test]
     fn while_a_change_is_under_way_both_lists_count() {
-        let mut electorate = Electorate::new(list(0, 1..=3));
+        let mut electorate = VoterConfig::new(list(0, 1..=3));
         electorate.proposed = Some(list(7, 3..=5));
         assert!(!electorate.is_quorum(|s| s <= 3) && !electorate.is_quorum(|s| s >= 3) && electorate.is_quorum(|s| s >= 2));
         assert_eq!(electorate.reached(|s| u64::from(s) * 10), 20, "two of 1, 2 and 3 have 20");
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn what_is_cut_counts_no_more() {
-        let mut electorate = Electorate::new(list(3, 1..=3));
+        let mut electorate = VoterConfig::new(list(3, 1..=3));
         electorate.proposed = Some(list(7, 4..=4));
         electorate.forget_after(Zxid(7));
         assert!(electorate.changes());

@@ -2,19 +2,19 @@
 //! and by followers that relay to observers (`relay`). A slow learner never delays the others: once it exceeds its window, it is served
 //! from the log on disk.
 
-use super::election::Vote;
-use super::message::{Message, Outgoing, Sync};
-use super::pace::Pace;
-use super::plan::{Plan, plan};
-use super::{Effect, Role, Zab};
+use super::election::EpochVote;
+use super::message::{EncodedPeerMessage, PeerMessage, SyncMode};
+use super::pace::CatchUpProgress;
+use super::plan::{SyncPlan, plan};
+use super::{Zab, ZabEffect, ZabRole};
 use crate::log::snapshot::SnapshotPointer;
-use falconer_wire::batch::{Batch, Position};
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-pub(super) enum Stage {
+pub(super) enum LearnerStage {
     /// Receives every batch after `cursor`.
     Live,
     /// Fetches this snapshot.
@@ -33,9 +33,9 @@ pub(super) struct Learner {
     pub admission_proposed: bool,
     /// The learner's id for this sync attempt.
     attempt: u64,
-    pub stage: Stage,
+    pub stage: LearnerStage,
     /// The last batch sent.
-    cursor: Position,
+    cursor: LogPosition,
     /// The last batch of our history that is durable on the learner.
     pub acked: Zxid,
     /// Sent and not acknowledged: zxid and bytes.
@@ -44,7 +44,7 @@ pub(super) struct Learner {
     /// Token of the log read in flight for this learner.
     feeding: Option<u64>,
     /// Whether the learner keeps up, so that losing another server would not stall commits.
-    pace: Pace,
+    pace: CatchUpProgress,
     /// A snapshot chunk is being read. The learner requests one chunk at a time.
     reading: bool,
     pub round: u64,
@@ -58,19 +58,21 @@ pub(super) struct Learner {
 }
 
 /// The learners and the fields sent with every batch.
-pub(super) struct Feeding<'a> {
+pub(super) struct ReplicationState<'a> {
     pub epoch: u32,
     pub round: u64,
     pub learners: &'a mut BTreeMap<u16, Learner>,
 }
 
-impl Role {
+impl ZabRole {
     /// Returns the replication state of a leader or a relaying follower.
-    pub fn feeding(&mut self) -> Option<Feeding<'_>> {
+    pub fn feeding(&mut self) -> Option<ReplicationState<'_>> {
         match self {
-            Role::Leader(leader) => Some(Feeding { epoch: leader.epoch, round: leader.round, learners: &mut leader.learners }),
-            Role::Follower(follower) => Some(Feeding { epoch: follower.epoch, round: follower.round, learners: &mut follower.behind }),
-            Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => None,
+            ZabRole::Leader(leader) => Some(ReplicationState { epoch: leader.epoch, round: leader.round, learners: &mut leader.learners }),
+            ZabRole::Follower(follower) => {
+                Some(ReplicationState { epoch: follower.epoch, round: follower.round, learners: &mut follower.behind })
+            }
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Mending(_) => None,
         }
     }
 }
@@ -84,50 +86,50 @@ impl Zab {
     /// those fetching a snapshot.
     pub(super) fn drop_stuck_learners(&mut self) {
         let (now_ms, join_ms, ack_ms) = (self.now_ms, self.config.join_stall_ms, self.config.ack_stall_ms);
-        let Some(Feeding { epoch, learners, .. }) = self.role.feeding() else { return };
+        let Some(ReplicationState { epoch, learners, .. }) = self.role.feeding() else { return };
         let first = Zxid::begin(epoch);
         for (peer, learner) in learners {
             let stall_ms = if learner.acked >= first { ack_ms } else { join_ms };
-            if learner.in_flight.is_empty() || learner.full || matches!(learner.stage, Stage::Snapshot(_)) {
+            if learner.in_flight.is_empty() || learner.full || matches!(learner.stage, LearnerStage::Snapshot(_)) {
                 learner.progress_ms = now_ms;
             } else if now_ms >= learner.progress_ms + stall_ms {
                 falconer_wire::mark!("a follower that confirms nothing starts over");
                 learner.progress_ms = now_ms;
-                self.effects.push_back(Effect::Disconnect { peer: *peer, why: "peer stopped acknowledging batches" });
+                self.effects.push_back(ZabEffect::Disconnect { peer: *peer, why: "peer stopped acknowledging batches" });
             }
         }
     }
 
     /// Starts syncing a learner that has promised our epoch and reported its log.
-    pub(super) fn start_sync(&mut self, peer: u16, vote: &Vote) {
-        let Vote { attempt, table, .. } = vote;
+    pub(super) fn start_sync(&mut self, peer: u16, vote: &EpochVote) {
+        let EpochVote { attempt, table, .. } = vote;
         if peer == self.me() {
             return;
         }
         let last = *table.last().expect("decoding rejects an empty epoch table");
-        let Some(Feeding { epoch, .. }) = self.role.feeding() else { return };
+        let Some(ReplicationState { epoch, .. }) = self.role.feeding() else { return };
         // The observer's previous source in this epoch was ahead of us. We will catch up.
-        let is_ahead = last.zxid > self.appended().zxid && last.zxid.epoch() == epoch && !matches!(self.role, Role::Leader(_));
-        let plan = if is_ahead && !mutant!(CutsWhoIsAhead) { Plan::Diff } else { plan(&self.positions, table) };
+        let is_ahead = last.zxid > self.appended().zxid && last.zxid.epoch() == epoch && !matches!(self.role, ZabRole::Leader(_));
+        let plan = if is_ahead && !mutant!(CutsWhoIsAhead) { SyncPlan::Diff } else { plan(&self.positions, table) };
         let (sync, cursor) = match plan {
-            Plan::Diff => (Sync::Diff, last),
-            Plan::Trunc(to) => (Sync::Trunc(to), to),
-            Plan::Snap => (Sync::Diff, Position::default()),
+            SyncPlan::Diff => (SyncMode::Diff, last),
+            SyncPlan::Trunc(to) => (SyncMode::Trunc(to), to),
+            SyncPlan::Snap => (SyncMode::Diff, LogPosition::default()),
         };
-        let learner = Learner::new(vote, Stage::Live, cursor, self.committed, self.now_ms);
-        self.want_beat();
+        let learner = Learner::new(vote, LearnerStage::Live, cursor, self.committed, self.now_ms);
+        self.request_heartbeat();
         let Some(feeding) = self.role.feeding() else { return };
         feeding.learners.insert(peer, learner);
         match plan {
-            Plan::Diff => falconer_wire::mark!("sync by diff"),
-            Plan::Trunc(_) => falconer_wire::mark!("sync by truncation"),
-            Plan::Snap => return self.start_snapshot(peer),
+            SyncPlan::Diff => falconer_wire::mark!("sync by diff"),
+            SyncPlan::Trunc(_) => falconer_wire::mark!("sync by truncation"),
+            SyncPlan::Snap => return self.start_snapshot(peer),
         }
-        self.send(peer, &Message::SyncStart { epoch, attempt: *attempt, sync });
+        self.send(peer, &PeerMessage::SyncStart { epoch, attempt: *attempt, sync });
         if !vote.member {
             self.send_watermarks(peer);
         }
-        self.pump(peer);
+        self.replicate_to(peer);
     }
 
     pub(super) fn need_snapshot(&mut self, peer: u16, epoch: u32) {
@@ -142,43 +144,43 @@ impl Zab {
             // Our log is complete, so the difference comes from a foreign history. An operator must resolve it.
             tracing::error!(peer, "peer has a foreign history; it needs a new, empty data directory");
             self.forget_learner(peer);
-            return self.hang_up(peer, "peer has a foreign history");
+            return self.disconnect(peer, "peer has a foreign history");
         };
         falconer_wire::mark!("sync by snapshot");
-        let Some(Feeding { epoch, learners, .. }) = self.role.feeding() else { return };
+        let Some(ReplicationState { epoch, learners, .. }) = self.role.feeding() else { return };
         let Some(learner) = learners.get_mut(&peer) else { return };
-        learner.stage = Stage::Snapshot(pointer);
+        learner.stage = LearnerStage::Snapshot(pointer);
         (learner.feeding, learner.reading) = (None, false);
         // The snapshot may cover the admission record, which the learner would then never receive.
         learner.admission_proposed = false;
         learner.in_flight.clear();
         learner.in_flight_bytes = 0;
         let attempt = learner.attempt;
-        self.send(peer, &Message::SyncStart { epoch, attempt, sync: Sync::Snap(pointer) });
+        self.send(peer, &PeerMessage::SyncStart { epoch, attempt, sync: SyncMode::Snap(pointer) });
         self.send_watermarks(peer);
     }
 
     pub(super) fn snapshot_wanted(&mut self, peer: u16, epoch: u32, zxid: Zxid, offset: u64) {
         let Some(learner) = self.learner(peer, epoch) else { return };
         match learner.stage {
-            Stage::Snapshot(pointer) if pointer.position.zxid == zxid && offset < pointer.bytes => {
+            LearnerStage::Snapshot(pointer) if pointer.position.zxid == zxid && offset < pointer.bytes => {
                 if !std::mem::replace(&mut learner.reading, true) {
-                    self.effects.push_back(Effect::ReadSnapshot { peer, pointer, offset });
+                    self.effects.push_back(ZabEffect::ReadSnapshot { peer, pointer, offset });
                 }
             }
             _ => self.start_snapshot(peer),
         }
     }
 
-    /// Completes [`Effect::ReadSnapshot`]. `bytes` is `None` if the file is gone.
+    /// Completes [`ZabEffect::ReadSnapshot`]. `bytes` is `None` if the file is gone.
     pub fn snapshot_read(&mut self, peer: u16, pointer: SnapshotPointer, offset: u64, bytes: Option<&[u8]>) {
-        let Some(Feeding { epoch, learners, .. }) = self.role.feeding() else { return };
-        let fetches = |l: &&mut Learner| matches!(l.stage, Stage::Snapshot(p) if p == pointer);
+        let Some(ReplicationState { epoch, learners, .. }) = self.role.feeding() else { return };
+        let fetches = |l: &&mut Learner| matches!(l.stage, LearnerStage::Snapshot(p) if p == pointer);
         let Some(learner) = learners.get_mut(&peer).filter(fetches) else { return };
         learner.reading = false;
         match bytes {
-            Some(bytes) => self.send(peer, &Message::SnapshotChunk { epoch, zxid: pointer.position.zxid, offset, bytes }),
-            None if self.snapshot == Some(pointer) => self.hang_up(peer, "cannot read the local snapshot"),
+            Some(bytes) => self.send(peer, &PeerMessage::SnapshotChunk { epoch, zxid: pointer.position.zxid, offset, bytes }),
+            None if self.snapshot == Some(pointer) => self.disconnect(peer, "cannot read the local snapshot"),
             None => self.start_snapshot(peer),
         }
     }
@@ -188,28 +190,28 @@ impl Zab {
     pub(super) fn pump_all(&mut self) {
         let Some(feeding) = self.role.feeding() else { return };
         for peer in feeding.learners.keys().copied().collect::<Vec<_>>() {
-            self.pump(peer);
+            self.replicate_to(peer);
         }
     }
 
     /// Sends the batches that the learner may receive, as far as its window allows.
-    pub(super) fn pump(&mut self, peer: u16) {
+    pub(super) fn replicate_to(&mut self, peer: u16) {
         let (limit, committed, window_bytes) = (self.send_limit(peer), self.committed, self.config.peer_window_bytes);
-        let Some(Feeding { epoch, round, learners }) = self.role.feeding() else { return };
-        let Some(learner) = learners.get_mut(&peer).filter(|l| matches!(l.stage, Stage::Live)) else { return };
+        let Some(ReplicationState { epoch, round, learners }) = self.role.feeding() else { return };
+        let Some(learner) = learners.get_mut(&peer).filter(|l| matches!(l.stage, LearnerStage::Live)) else { return };
         while learner.cursor.zxid < limit && learner.in_flight_bytes < window_bytes && learner.feeding.is_none() {
             let next = self.recent.partition_point(|b| b.position().zxid <= learner.cursor.zxid);
             match self.recent.get(next).filter(|b| mutant!(SendsWithHole) || b.header().prev_chain == learner.cursor.chain) {
                 Some(batch) if batch.position().zxid > limit => return,
                 Some(batch) => {
                     let message = learner.send(epoch, committed, round, batch.clone());
-                    self.effects.push_back(Effect::Send { peer, message });
+                    self.effects.push_back(ZabEffect::Send { peer, message });
                 }
                 None => {
                     falconer_wire::mark!("a follower is fed from the log");
                     self.next_token += 1;
                     learner.feeding = Some(self.next_token);
-                    self.effects.push_back(Effect::Feed { after: learner.cursor, token: self.next_token });
+                    self.effects.push_back(ZabEffect::Feed { after: learner.cursor, token: self.next_token });
                 }
             }
         }
@@ -217,32 +219,32 @@ impl Zab {
 
     /// Returns the last zxid that `peer` may receive. Observers receive only committed batches.
     fn send_limit(&self, peer: u16) -> Zxid {
-        let votes = self.electorate.is_voter(peer) && matches!(self.role, Role::Leader(_));
+        let votes = self.electorate.is_voter(peer) && matches!(self.role, ZabRole::Leader(_));
         if votes || mutant!(ObserversGetUncommitted) { self.appended().zxid } else { self.committed.min(self.appended().zxid) }
     }
 
     /// Sends the commit zxid to learners that have not received it with a batch, or to all of them if `beat` is set.
-    pub(super) fn tell_learners(&mut self, beat: bool) {
+    pub(super) fn send_commits(&mut self, beat: bool) {
         let committed = self.committed;
-        let Some(Feeding { epoch, round, learners }) = self.role.feeding() else { return };
+        let Some(ReplicationState { epoch, round, learners }) = self.role.feeding() else { return };
         let mut concerned = BTreeSet::new();
         for (peer, learner) in learners.iter_mut().filter(|(_, l)| !l.is_fed_elsewhere() && (beat || l.told < committed)) {
             learner.told = committed;
             concerned.insert(*peer);
         }
         if !concerned.is_empty() {
-            self.broadcast(&Message::Append { epoch, committed, round, batch: None }, |peer| concerned.contains(&peer));
+            self.broadcast(&PeerMessage::Append { epoch, committed, round, batch: None }, |peer| concerned.contains(&peer));
         }
     }
 
-    /// Completes [`Effect::Feed`]. `batches` is `None` if the log no longer reaches back that far.
+    /// Completes [`ZabEffect::Feed`]. `batches` is `None` if the log no longer reaches back that far.
     pub fn fed(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
         self.now_ms = now_ms;
-        let Some(Feeding { learners, .. }) = self.role.feeding() else { return };
+        let Some(ReplicationState { learners, .. }) = self.role.feeding() else { return };
         let Some(peer) = learners.iter().find(|(_, l)| l.feeding == Some(token)).map(|(peer, _)| *peer) else { return };
         let limit = self.send_limit(peer);
         let committed = self.committed;
-        let Some(Feeding { epoch, round, learners }) = self.role.feeding() else { return };
+        let Some(ReplicationState { epoch, round, learners }) = self.role.feeding() else { return };
         let Some(learner) = learners.get_mut(&peer) else { return };
         learner.feeding = None;
         let Some(batches) = batches.filter(|b| !b.is_empty()) else { return self.start_snapshot(peer) };
@@ -252,42 +254,42 @@ impl Zab {
                 break;
             }
             let message = learner.send(epoch, committed, round, Arc::new(batch));
-            self.effects.push_back(Effect::Send { peer, message });
+            self.effects.push_back(ZabEffect::Send { peer, message });
         }
-        self.pump(peer);
+        self.replicate_to(peer);
     }
 
     /// Handles a learner's acknowledgement.
-    pub(super) fn ack(&mut self, peer: u16, epoch: u32, upto: Position, round: u64, full: bool) {
+    pub(super) fn on_ack(&mut self, peer: u16, epoch: u32, upto: LogPosition, round: u64, full: bool) {
         let (now_ms, known, base, committed) = (self.now_ms, self.positions.has(upto), self.positions.base(), self.committed);
-        let (appended, leads) = (self.appended().zxid, matches!(self.role, Role::Leader(_)));
+        let (appended, leads) = (self.appended().zxid, matches!(self.role, ZabRole::Leader(_)));
         let timeout_ms = self.config.election_timeout_ms;
         let Some(feeding) = self.role.feeding().filter(|feeding| feeding.epoch == epoch) else { return };
         // Only the leader can check the round: a relay may be behind the observer's previous source.
         if leads && round > feeding.round {
-            return self.hang_up(peer, "acknowledgement of a heartbeat that was not sent");
+            return self.disconnect(peer, "acknowledgement of a heartbeat that was not sent");
         }
         let Some(learner) = feeding.learners.get_mut(&peer) else { return };
         learner.heard_ms = now_ms;
         learner.round = learner.round.max(round);
         learner.full = full;
         if upto.zxid == Zxid::ZERO {
-            return self.pump(peer); // it has none of our batches yet
+            return self.replicate_to(peer); // it has none of our batches yet
         }
         match learner.stage {
-            Stage::Snapshot(pointer) if pointer.position == upto => {
-                learner.stage = Stage::Live;
+            LearnerStage::Snapshot(pointer) if pointer.position == upto => {
+                learner.stage = LearnerStage::Live;
                 learner.cursor = upto;
             }
-            Stage::Snapshot(_) => return,
-            Stage::Live if !known && upto.zxid > base.zxid && (leads || upto.zxid <= appended) => {
+            LearnerStage::Snapshot(_) => return,
+            LearnerStage::Live if !known && upto.zxid > base.zxid && (leads || upto.zxid <= appended) => {
                 tracing::error!(peer, zxid = %upto.zxid, "peer acknowledged a zxid of a foreign history");
                 self.forget_learner(peer);
-                return self.hang_up(peer, "acknowledgement of a batch that was not sent");
+                return self.disconnect(peer, "acknowledgement of a batch that was not sent");
             }
-            Stage::Live => {}
-            Stage::Elsewhere(_) if !known => return,
-            Stage::Elsewhere(_) => learner.told = appended,
+            LearnerStage::Live => {}
+            LearnerStage::Elsewhere(_) if !known => return,
+            LearnerStage::Elsewhere(_) => learner.told = appended,
         }
         if upto.zxid > learner.acked {
             learner.progress_ms = now_ms;
@@ -295,13 +297,13 @@ impl Zab {
         learner.acknowledge(upto.zxid);
         learner.pace.acknowledged(upto.zxid, committed, now_ms, timeout_ms);
         self.advance_commit();
-        self.pump(peer);
+        self.replicate_to(peer);
     }
 }
 
 /// Statistics of one learner of this leader or relay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LearnerFigures {
+pub struct LearnerStats {
     pub server: u16,
     /// Whether the server is a voter. A voter that lost its disk does not count towards quorums until it is readmitted.
     pub is_voter: bool,
@@ -318,16 +320,16 @@ pub struct LearnerFigures {
 
 impl Zab {
     /// Returns the learners of a leader, or the observers of a relay.
-    pub fn learners(&self) -> Vec<LearnerFigures> {
+    pub fn learners(&self) -> Vec<LearnerStats> {
         let (epoch, learners) = match &self.role {
-            Role::Leader(leader) => (leader.epoch, &leader.learners),
-            Role::Follower(follower) => (follower.epoch, &follower.behind),
-            Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => return Vec::new(),
+            ZabRole::Leader(leader) => (leader.epoch, &leader.learners),
+            ZabRole::Follower(follower) => (follower.epoch, &follower.behind),
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Mending(_) => return Vec::new(),
         };
         let (first, last) = (Zxid::begin(epoch), self.appended().zxid);
         let figures = |(server, learner): (&u16, &Learner)| {
-            let (last, fed_by) = if let Stage::Elsewhere(fed_by) = learner.stage { (learner.told, fed_by) } else { (last, 0) };
-            LearnerFigures {
+            let (last, fed_by) = if let LearnerStage::Elsewhere(fed_by) = learner.stage { (learner.told, fed_by) } else { (last, 0) };
+            LearnerStats {
                 server: *server,
                 is_voter: self.electorate.is_voter(*server),
                 counts: learner.counts,
@@ -344,7 +346,7 @@ impl Zab {
 }
 
 impl Learner {
-    fn new(vote: &Vote, stage: Stage, cursor: Position, committed: Zxid, now_ms: u64) -> Learner {
+    fn new(vote: &EpochVote, stage: LearnerStage, cursor: LogPosition, committed: Zxid, now_ms: u64) -> Learner {
         Learner {
             counts: vote.member,
             incarnation: vote.incarnation,
@@ -356,7 +358,7 @@ impl Learner {
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             feeding: None,
-            pace: Pace::new(committed, now_ms),
+            pace: CatchUpProgress::new(committed, now_ms),
             reading: false,
             round: 0,
             heard_ms: now_ms,
@@ -367,29 +369,29 @@ impl Learner {
     }
 
     /// Creates the state of an observer that replicates from relay `by`.
-    pub fn fed_elsewhere(vote: &Vote, by: u16, committed: Zxid, now_ms: u64) -> Learner {
-        Learner::new(vote, Stage::Elsewhere(by), Position::default(), committed, now_ms)
+    pub fn fed_elsewhere(vote: &EpochVote, by: u16, committed: Zxid, now_ms: u64) -> Learner {
+        Learner::new(vote, LearnerStage::Elsewhere(by), LogPosition::default(), committed, now_ms)
     }
 
     pub fn is_fed_elsewhere(&self) -> bool {
-        matches!(self.stage, Stage::Elsewhere(_))
+        matches!(self.stage, LearnerStage::Elsewhere(_))
     }
 
     /// Whether the learner receives live batches rather than a snapshot.
     pub fn is_in_step(&self) -> bool {
-        !matches!(self.stage, Stage::Snapshot(_))
+        !matches!(self.stage, LearnerStage::Snapshot(_))
     }
 
     /// Whether the learner is synced, counts towards quorums and has disk space.
     pub fn could_lead(&self) -> bool {
-        self.counts && !self.full && matches!(self.stage, Stage::Live)
+        self.counts && !self.full && matches!(self.stage, LearnerStage::Live)
     }
 
     /// Records `batch` as sent and returns its message.
-    fn send(&mut self, epoch: u32, committed: Zxid, round: u64, batch: Arc<Batch>) -> Outgoing {
+    fn send(&mut self, epoch: u32, committed: Zxid, round: u64, batch: Arc<Batch>) -> EncodedPeerMessage {
         self.cursor = batch.position();
         self.told = committed;
-        let message = Outgoing::append(epoch, committed, round, batch);
+        let message = EncodedPeerMessage::append(epoch, committed, round, batch);
         self.in_flight.push_back((self.cursor.zxid, message.bytes()));
         self.in_flight_bytes += message.bytes();
         message

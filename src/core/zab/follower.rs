@@ -3,11 +3,11 @@
 //! ones.
 
 use super::feeding::Learner;
-use super::message::{Message, Sync, Term};
-use super::relay::Relay;
-use super::{Change, Effect, Role, Zab, electorate};
+use super::message::{EpochKind, PeerMessage, SyncMode};
+use super::relay::RelayState;
+use super::{RoleChange, Zab, ZabEffect, ZabRole, electorate};
 use crate::log::snapshot::SnapshotPointer;
-use falconer_wire::batch::{Batch, Position};
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::mutant;
 use falconer_wire::raw_batch::RawBatch;
@@ -15,7 +15,7 @@ use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Stage {
+pub(super) enum FollowerStage {
     /// Waiting for the promise and earlier appends to become durable.
     Promising,
     /// The source has been sent our log positions.
@@ -26,14 +26,14 @@ pub(super) enum Stage {
     Active,
 }
 
-pub(super) struct Follower {
+pub(super) struct FollowerState {
     pub epoch: u32,
     pub leader: u16,
     /// The server that replicates to us: the leader or, for an observer, a relay. 0 if not chosen yet.
     pub source: u16,
     /// Identifies this sync attempt. Messages for an earlier attempt refer to an older log.
     pub attempt: u64,
-    pub stage: Stage,
+    pub stage: FollowerStage,
     /// The leader's commit zxid, which may be ahead of our log.
     pub told: Zxid,
     pub round: u64,
@@ -46,26 +46,26 @@ pub(super) struct Follower {
     pub serving: bool,
     /// Observers that this server relays to.
     pub behind: BTreeMap<u16, Learner>,
-    pub relay: Relay,
+    pub relay: RelayState,
 }
 
 impl Zab {
     /// Becomes a follower of `leader`. An epoch renewal does not disconnect clients. A vote goes to the candidate even if we later use a
     /// relay, because its membership may list us as a voter.
-    pub(super) fn follow(&mut self, leader: u16, epoch: u32, term: Term) {
-        if !self.follows(leader) && !matches!(self.role, Role::Looking(_)) {
-            self.look(true);
+    pub(super) fn become_follower(&mut self, leader: u16, epoch: u32, term: EpochKind) {
+        if !self.follows(leader) && !matches!(self.role, ZabRole::Looking(_)) {
+            self.become_looking(true);
         }
         self.queue.clear();
         let heard_ms = self.now_ms + self.config.election_timeout_ms;
-        let attempt = self.roll(u64::MAX);
-        let source = if term == Term::Established && self.is_fed_by_others() { 0 } else { leader };
-        self.role = Role::Follower(Follower {
+        let attempt = self.random_below(u64::MAX);
+        let source = if term == EpochKind::Established && self.may_use_relay() { 0 } else { leader };
+        self.role = ZabRole::Follower(FollowerState {
             epoch,
             leader,
             source,
             attempt,
-            stage: Stage::Promising,
+            stage: FollowerStage::Promising,
             told: Zxid::ZERO,
             round: 0,
             heard_ms,
@@ -73,73 +73,74 @@ impl Zab {
             ack_due: false,
             serving: false,
             behind: BTreeMap::new(),
-            relay: Relay::new(heard_ms),
+            relay: RelayState::new(heard_ms),
         });
     }
 
     /// Reports our log to the source once the log and the promise are durable.
-    pub(super) fn ack_epoch(&mut self) {
-        let settled = (self.settled() || mutant!(AcksEpochWhileWriting)) && (self.promising.is_none() || mutant!(ActsOnUnwrittenPromise));
+    pub(super) fn send_ack_epoch(&mut self) {
+        let settled =
+            (self.is_disk_idle() || mutant!(AcksEpochWhileWriting)) && (self.promising.is_none() || mutant!(ActsOnUnwrittenPromise));
         let promised = self.promise.epoch;
-        let Role::Follower(follower) = &mut self.role else { return };
+        let ZabRole::Follower(follower) = &mut self.role else { return };
         let settled = settled && follower.source > 0;
-        if follower.stage != Stage::Promising || !settled || promised != follower.epoch && !mutant!(ActsOnUnwrittenPromise) {
+        if follower.stage != FollowerStage::Promising || !settled || promised != follower.epoch && !mutant!(ActsOnUnwrittenPromise) {
             return;
         }
-        follower.stage = Stage::Joined;
+        follower.stage = FollowerStage::Joined;
         follower.progress_ms = self.now_ms;
         let (leader, source, epoch, attempt) = (follower.leader, follower.source, follower.epoch, follower.attempt);
         let (member, incarnation) = (self.promise.member || mutant!(ReplacedDiskVotes), self.incarnation);
         let table = self.positions.epochs();
-        self.send(source, &Message::AckEpoch { epoch, attempt, granted: true, member, incarnation, promised, table });
+        self.send(source, &PeerMessage::AckEpoch { epoch, attempt, granted: true, member, incarnation, promised, table });
         if source != leader {
-            self.send(leader, &Message::FedBy { epoch, source, member, incarnation });
+            self.send(leader, &PeerMessage::FedBy { epoch, source, member, incarnation });
         }
     }
 
     /// Notifies the leader that this server counts towards quorums again.
-    pub(super) fn say_that_we_count(&mut self) {
-        let Role::Follower(Follower { stage, leader, epoch, .. }) = self.role else { return };
-        if stage != Stage::Promising {
-            self.send(leader, &Message::Counts { epoch });
+    pub(super) fn send_admitted(&mut self) {
+        let ZabRole::Follower(FollowerState { stage, leader, epoch, .. }) = self.role else { return };
+        if stage != FollowerStage::Promising {
+            self.send(leader, &PeerMessage::Counts { epoch });
         }
     }
 
     pub(super) fn follower_tick(&mut self) {
         let silent_ms = self.config.election_timeout_ms;
         match &self.role {
-            Role::Follower(f) if self.now_ms < f.heard_ms + silent_ms => {}
-            Role::Follower(f) if f.source != f.leader => self.shun_source(),
+            ZabRole::Follower(f) if self.now_ms < f.heard_ms + silent_ms => {}
+            ZabRole::Follower(f) if f.source != f.leader => self.avoid_current_relay(),
             _ => {
                 falconer_wire::mark!("a follower gives its leader up for silence");
-                return self.look(true);
+                return self.become_looking(true);
             }
         }
         self.reconsider_source();
-        self.start_over_if_stuck();
+        self.reconnect_if_stalled();
     }
 
     /// Reconnects if the source is alive but catching up has stalled. Waiting for our own disk is not a stall.
-    fn start_over_if_stuck(&mut self) {
+    fn reconnect_if_stalled(&mut self) {
         let (now_ms, stall_ms, storing) = (self.now_ms, self.config.join_stall_ms, self.storing);
-        let Role::Follower(follower) = &mut self.role else { return };
-        let caught_up = follower.serving && follower.stage == Stage::Active;
-        if caught_up || storing || follower.stage == Stage::Promising {
+        let ZabRole::Follower(follower) = &mut self.role else { return };
+        let caught_up = follower.serving && follower.stage == FollowerStage::Active;
+        if caught_up || storing || follower.stage == FollowerStage::Promising {
             follower.progress_ms = now_ms;
         } else if now_ms >= follower.progress_ms + stall_ms {
             falconer_wire::mark!("a follower that gets nowhere starts over");
             follower.progress_ms = now_ms;
-            self.effects.push_back(Effect::Disconnect { peer: follower.source, why: "sync with the peer stalled" });
+            self.effects.push_back(ZabEffect::Disconnect { peer: follower.source, why: "sync with the peer stalled" });
         }
     }
 
     /// Returns the follower state if `peer` is our source in `epoch` and the current stage accepts its messages.
-    fn following(&mut self, peer: u16, epoch: u32) -> Option<&mut Follower> {
-        let Role::Follower(follower) = &mut self.role else { return None };
-        (follower.source == peer && follower.epoch == epoch && follower.stage != Stage::Promising).then_some(follower)
+    fn following(&mut self, peer: u16, epoch: u32) -> Option<&mut FollowerState> {
+        let ZabRole::Follower(follower) = &mut self.role else { return None };
+        (follower.source == peer && follower.epoch == epoch && follower.stage != FollowerStage::Promising).then_some(follower)
     }
 
-    pub(super) fn sync_start(&mut self, peer: u16, epoch: u32, attempt: u64, sync: Sync) {
+    pub(super) fn sync_start(&mut self, peer: u16, epoch: u32, attempt: u64, sync: SyncMode) {
         let now_ms = self.now_ms;
         let Some(follower) = self.following(peer, epoch) else { return };
         follower.heard_ms = now_ms;
@@ -148,38 +149,38 @@ impl Zab {
         }
         follower.progress_ms = now_ms;
         match (sync, follower.stage) {
-            (Sync::Diff, Stage::Joined) => follower.stage = Stage::Active,
-            (Sync::Trunc(to), Stage::Joined) => self.cut(peer, epoch, to),
-            (Sync::Snap(pointer), _) if pointer.position.zxid.epoch() <= epoch => self.fetch(peer, epoch, pointer),
-            _ => self.hang_up(peer, "unexpected sync instruction"),
+            (SyncMode::Diff, FollowerStage::Joined) => follower.stage = FollowerStage::Active,
+            (SyncMode::Trunc(to), FollowerStage::Joined) => self.cut(peer, epoch, to),
+            (SyncMode::Snap(pointer), _) if pointer.position.zxid.epoch() <= epoch => self.fetch(peer, epoch, pointer),
+            _ => self.disconnect(peer, "unexpected sync instruction"),
         }
     }
 
-    fn cut(&mut self, peer: u16, epoch: u32, to: Position) {
+    fn cut(&mut self, peer: u16, epoch: u32, to: LogPosition) {
         if mutant!(KeepsDivergedTail) {
-            self.following(peer, epoch).expect("checked by the caller").stage = Stage::Active;
+            self.following(peer, epoch).expect("checked by the caller").stage = FollowerStage::Active;
             return;
         }
         if !self.positions.has(to) {
-            return self.send(peer, &Message::NeedSnapshot { epoch });
+            return self.send(peer, &PeerMessage::NeedSnapshot { epoch });
         }
         if to.zxid < self.committed {
             tracing::error!(peer, zxid = %self.committed, "leader lacks a committed zxid; one of the two disks has lost data");
-            return self.hang_up(peer, "peer asked to truncate committed transactions");
+            return self.disconnect(peer, "peer asked to truncate committed transactions");
         }
-        assert!(self.settled(), "nothing is appended before the logs agree");
+        assert!(self.is_disk_idle(), "nothing is appended before the logs agree");
         self.forget_after(to);
         self.durable = to;
-        self.effects.push_back(Effect::Truncate(to));
+        self.effects.push_back(ZabEffect::Truncate(to));
         if let Some(follower) = self.following(peer, epoch) {
-            follower.stage = Stage::Active;
+            follower.stage = FollowerStage::Active;
         }
     }
 
     fn fetch(&mut self, peer: u16, epoch: u32, pointer: SnapshotPointer) {
         if pointer.position.zxid < self.committed {
             // Wait for the leader's next snapshot, which will be newer.
-            return self.hang_up(peer, "peer's snapshot is older than the local commit zxid");
+            return self.disconnect(peer, "peer's snapshot is older than the local commit zxid");
         }
         if !mutant!(AppendsToReplacedLog) {
             // Queued batches continue the log that the snapshot replaces.
@@ -191,8 +192,8 @@ impl Zab {
         };
         self.incoming = Some((pointer, offset));
         let Some(follower) = self.following(peer, epoch) else { return };
-        follower.stage = Stage::Snapshot(pointer);
-        self.send(peer, &Message::SnapshotWanted { epoch, zxid: pointer.position.zxid, offset });
+        follower.stage = FollowerStage::Snapshot(pointer);
+        self.send(peer, &PeerMessage::SnapshotWanted { epoch, zxid: pointer.position.zxid, offset });
     }
 
     pub(super) fn snapshot_chunk(&mut self, peer: u16, epoch: u32, zxid: Zxid, offset: u64, bytes: &[u8]) {
@@ -200,32 +201,32 @@ impl Zab {
         let (incoming, storing) = (self.incoming, self.storing);
         let Some(follower) = self.following(peer, epoch) else { return };
         follower.heard_ms = now_ms;
-        let Stage::Snapshot(pointer) = follower.stage else { return };
+        let FollowerStage::Snapshot(pointer) = follower.stage else { return };
         if pointer.position.zxid != zxid || incoming != Some((pointer, offset)) || storing || bytes.len() > SNAPSHOT_CHUNK_BYTES {
             return;
         }
         let end = offset + bytes.len() as u64;
         if end > pointer.bytes {
-            return self.hang_up(peer, "snapshot is longer than announced");
+            return self.disconnect(peer, "snapshot is longer than announced");
         }
         self.storing = true;
-        self.effects.push_back(Effect::WriteSnapshot { pointer, offset, bytes: bytes.to_vec(), last: end == pointer.bytes });
+        self.effects.push_back(ZabEffect::WriteSnapshot { pointer, offset, bytes: bytes.to_vec(), last: end == pointer.bytes });
     }
 
     /// Reports that a snapshot chunk was written. `end` is the offset of the next chunk.
     pub fn snapshot_wrote(&mut self, pointer: SnapshotPointer, end: u64) {
         self.storing = false;
-        self.ack_epoch();
+        self.send_ack_epoch();
         if self.incoming.is_none_or(|(known, _)| known != pointer) {
             return;
         }
         self.incoming = Some((pointer, end));
         if end < pointer.bytes
-            && let Role::Follower(follower) = &self.role
-            && follower.stage == Stage::Snapshot(pointer)
+            && let ZabRole::Follower(follower) = &self.role
+            && follower.stage == FollowerStage::Snapshot(pointer)
         {
             let (source, epoch) = (follower.source, follower.epoch);
-            self.send(source, &Message::SnapshotWanted { epoch, zxid: pointer.position.zxid, offset: end });
+            self.send(source, &PeerMessage::SnapshotWanted { epoch, zxid: pointer.position.zxid, offset: end });
         }
     }
 
@@ -233,9 +234,9 @@ impl Zab {
     pub fn snapshot_failed(&mut self) {
         self.incoming = None;
         self.storing = false;
-        self.ack_epoch();
-        if let Role::Follower(follower) = &self.role {
-            self.effects.push_back(Effect::Disconnect { peer: follower.source, why: "cannot store the peer's snapshot" });
+        self.send_ack_epoch();
+        if let ZabRole::Follower(follower) = &self.role {
+            self.effects.push_back(ZabEffect::Disconnect { peer: follower.source, why: "cannot store the peer's snapshot" });
         }
     }
 
@@ -256,19 +257,19 @@ impl Zab {
         self.recent.clear();
         self.unconfirmed.clear();
         self.unconfirmed_bytes = 0;
-        if let Role::Follower(follower) = &mut self.role
-            && follower.stage == Stage::Snapshot(pointer)
+        if let ZabRole::Follower(follower) = &mut self.role
+            && follower.stage == FollowerStage::Snapshot(pointer)
         {
-            follower.stage = Stage::Active;
+            follower.stage = FollowerStage::Active;
             follower.ack_due = true;
         }
         self.advance_follower();
-        self.ack_epoch();
-        self.count_if_admitted();
+        self.send_ack_epoch();
+        self.persist_admission();
     }
 
     /// Handles a batch, a commit or a heartbeat.
-    pub(super) fn append(&mut self, peer: u16, epoch: u32, committed: Zxid, round: u64, batch: Option<RawBatch>) {
+    pub(super) fn on_append(&mut self, peer: u16, epoch: u32, committed: Zxid, round: u64, batch: Option<RawBatch>) {
         let now_ms = self.now_ms;
         let Some(follower) = self.following(peer, epoch) else { return };
         follower.heard_ms = now_ms;
@@ -277,13 +278,13 @@ impl Zab {
             follower.round = round;
             follower.ack_due = true;
         }
-        let active = follower.stage == Stage::Active;
+        let active = follower.stage == FollowerStage::Active;
         if let Some(batch) = batch {
             // A batch that arrives before the logs agree belongs to an earlier sync attempt.
             if active {
                 follower.progress_ms = now_ms;
-                if let Err(why) = self.take(batch) {
-                    return self.hang_up(peer, why);
+                if let Err(why) = self.enqueue_batch(batch) {
+                    return self.disconnect(peer, why);
                 }
             }
         }
@@ -291,7 +292,7 @@ impl Zab {
     }
 
     /// Queues a batch that continues the log.
-    fn take(&mut self, batch: RawBatch) -> Result<(), &'static str> {
+    fn enqueue_batch(&mut self, batch: RawBatch) -> Result<(), &'static str> {
         let batch = batch.check().map_err(|_| "malformed batch")?;
         let last = self.queue.back().map_or(self.appended(), Batch::position);
         let header = batch.header();
@@ -303,7 +304,7 @@ impl Zab {
         if batch.mixes_what_stands_alone() {
             return Err("batch mixes a standalone transaction with others");
         }
-        if electorate::is_bad(&batch) {
+        if electorate::has_invalid_membership(&batch) {
             return Err("batch contains an invalid membership");
         }
         if self.queue.is_empty() {
@@ -316,8 +317,8 @@ impl Zab {
     /// Advances the commit zxid to the leader's, as far as our log reaches.
     pub(super) fn advance_follower(&mut self) {
         let appended = self.appended().zxid;
-        let Role::Follower(follower) = &mut self.role else { return };
-        if follower.stage != Stage::Active && !mutant!(TakesCommitForDivergedLog) {
+        let ZabRole::Follower(follower) = &mut self.role else { return };
+        if follower.stage != FollowerStage::Active && !mutant!(TakesCommitForDivergedLog) {
             return;
         }
         let told = if mutant!(AppliesUncommitted) { appended } else { follower.told };
@@ -328,30 +329,30 @@ impl Zab {
         follower.serving |= begins_serving;
         self.publish();
         self.pump_all();
-        self.drop_settled();
+        self.drop_durable_batches();
         if begins_serving {
-            self.effects.push_back(Effect::Change(Change::Follow { epoch, leader }));
+            self.effects.push_back(ZabEffect::Change(RoleChange::Follow { epoch, leader }));
         }
     }
 
     pub(super) fn flush_follower(&mut self) {
-        self.pass_on();
+        self.flush_relay();
         let (durable, appended) = (self.durable, self.appended());
-        let Role::Follower(follower) = &mut self.role else { return };
-        if !std::mem::take(&mut follower.ack_due) || follower.stage == Stage::Promising {
+        let ZabRole::Follower(follower) = &mut self.role else { return };
+        if !std::mem::take(&mut follower.ack_due) || follower.stage == FollowerStage::Promising {
             return;
         }
         let durable = if mutant!(AcksUnconfirmed) { appended } else { durable };
-        let upto = if follower.stage == Stage::Active { durable } else { Position::default() };
+        let upto = if follower.stage == FollowerStage::Active { durable } else { LogPosition::default() };
         let (source, epoch, round) = (follower.source, follower.epoch, follower.round);
-        self.send(source, &Message::Ack { epoch, upto, round, full: self.full });
+        self.send(source, &PeerMessage::Ack { epoch, upto, round, full: self.full });
     }
 
     /// Returns the last heartbeat round to report to the leader, or 0.
     pub fn heard_round(&self) -> u64 {
         match &self.role {
-            Role::Follower(follower) if follower.source == follower.leader => follower.round,
-            Role::Follower(follower) => follower.relay.reported_round,
+            ZabRole::Follower(follower) if follower.source == follower.leader => follower.round,
+            ZabRole::Follower(follower) => follower.relay.reported_round,
             _ => 0,
         }
     }

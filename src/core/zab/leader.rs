@@ -3,12 +3,12 @@
 
 mod room;
 
-pub use room::HandOver;
+pub use room::TransferOutcome;
 
 use super::feeding::Learner;
-use super::message::{Message, Term};
-use super::witness::Seen;
-use super::{Role, Zab};
+use super::message::{EpochKind, PeerMessage};
+use super::witness::AckWatermark;
+use super::{Zab, ZabRole};
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// Number of heartbeat send times kept for session touches and barriers.
 const ROUNDS_KEPT: usize = 64;
 
-pub(super) struct Leader {
+pub(super) struct LeaderState {
     pub epoch: u32,
     /// The first of the consecutive epochs that this server has led. Requests forwarded since then are valid.
     pub first: u32,
@@ -33,14 +33,14 @@ pub(super) struct Leader {
     /// The requested successor; 0 for any server.
     successor: u16,
     /// The watermarks last sent to followers.
-    pub disks_shown: Vec<Seen>,
+    pub disks_shown: Vec<AckWatermark>,
     /// Time of the election or of the last failed leadership transfer.
     kept_since_ms: u64,
 }
 
-impl Leader {
-    pub fn new(epoch: u32, first: u32, now_ms: u64) -> Leader {
-        Leader {
+impl LeaderState {
+    pub fn new(epoch: u32, first: u32, now_ms: u64) -> LeaderState {
+        LeaderState {
             epoch,
             first,
             established: false,
@@ -59,12 +59,12 @@ impl Leader {
 }
 
 impl Zab {
-    fn leader(&mut self) -> Option<&mut Leader> {
-        if let Role::Leader(leader) = &mut self.role { Some(leader) } else { None }
+    fn leader(&mut self) -> Option<&mut LeaderState> {
+        if let ZabRole::Leader(leader) = &mut self.role { Some(leader) } else { None }
     }
 
     /// Schedules a heartbeat for the end of this loop iteration, if this server leads.
-    pub(super) fn want_beat(&mut self) {
+    pub(super) fn request_heartbeat(&mut self) {
         if let Some(leader) = self.leader() {
             leader.beat_wanted = true;
         }
@@ -74,23 +74,23 @@ impl Zab {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
         if self.disk_lags() {
             falconer_wire::mark!("a leader hands over because its disk lags");
-            return self.look(false);
+            return self.become_looking(false);
         }
         if !self.hears_quorum() {
-            return self.look(false);
+            return self.become_looking(false);
         }
         self.renew_for_version();
-        self.consider_yielding();
+        self.consider_leadership_transfer();
         let Some(leader) = self.leader().filter(|l| now_ms >= l.next_beat_ms) else { return };
         leader.next_beat_ms = now_ms + beat_ms;
         leader.beat_wanted = true;
         self.drop_stuck_learners();
-        self.call_voters_home();
+        self.recall_promoted_observers();
         self.invite_all();
     }
 
     fn hears_quorum(&self) -> bool {
-        let Role::Leader(leader) = &self.role else { return true };
+        let ZabRole::Leader(leader) = &self.role else { return true };
         let (me, silent_ms) = (self.me(), self.config.election_timeout_ms);
         let bears_ms = |l: &Learner| if l.is_fed_elsewhere() { silent_ms + 2 * self.report_ms() } else { silent_ms };
         let hears = |s: u16| leader.learners.get(&s).is_some_and(|l| l.counts && self.now_ms < l.heard_ms + bears_ms(l));
@@ -106,20 +106,20 @@ impl Zab {
 
     /// Returns how long the leader's oldest write has been waiting to become durable.
     pub fn lag_ms(&self) -> u64 {
-        let leads = matches!(self.role, Role::Leader(_)) && !self.electorate.is_alone();
+        let leads = matches!(self.role, ZabRole::Leader(_)) && !self.electorate.is_alone();
         self.unconfirmed.front().filter(|_| leads).map_or(0, |(_, since_ms, _)| self.now_ms.saturating_sub(*since_ms))
     }
 
     /// Invites a server that is not following yet.
     pub(super) fn invite(&mut self, peer: u16) {
-        let Role::Leader(leader) = &self.role else { return };
+        let ZabRole::Leader(leader) = &self.role else { return };
         // Observers that can use a relay wait until relays are available.
         let waits = self.config.relays && !leader.established && !self.electorate.is_voter(peer);
         if !leader.learners.contains_key(&peer) && !waits {
-            let term = if leader.established { Term::Established } else { Term::Vote };
+            let term = if leader.established { EpochKind::Established } else { EpochKind::Vote };
             let (epoch, cluster, last, members) = (leader.epoch, self.promise.cluster, self.durable, self.electorate.version());
             let version = self.version();
-            self.send(peer, &Message::NewEpoch { epoch, term, cluster, last, members, version });
+            self.send(peer, &PeerMessage::NewEpoch { epoch, term, cluster, last, members, version });
         }
     }
 
@@ -135,7 +135,7 @@ impl Zab {
     pub(super) fn advance_commit(&mut self) {
         let durable = if mutant!(LeaderCountsUnconfirmed) { self.appended().zxid } else { self.durable.zxid };
         let me = self.me();
-        let Role::Leader(leader) = &mut self.role else { return };
+        let ZabRole::Leader(leader) = &mut self.role else { return };
         let counted = |server: u16| {
             if server == me { durable } else { leader.learners.get(&server).filter(|l| l.counts).map_or(Zxid::ZERO, |l| l.acked) }
         };
@@ -148,7 +148,7 @@ impl Zab {
             leader.beat_wanted |= begins;
             self.publish();
             self.pump_observers();
-            self.drop_settled();
+            self.drop_durable_batches();
             if begins && self.config.relays {
                 self.invite_all();
             }
@@ -166,24 +166,24 @@ impl Zab {
     }
 
     fn pump_observers(&mut self) {
-        let Role::Leader(leader) = &self.role else { return };
+        let ZabRole::Leader(leader) = &self.role else { return };
         let observers: Vec<u16> = leader.learners.keys().copied().filter(|p| !self.electorate.is_voter(*p)).collect();
-        observers.into_iter().for_each(|peer| self.pump(peer));
+        observers.into_iter().for_each(|peer| self.replicate_to(peer));
     }
 
     /// Ends a loop iteration: sends new commits, and a heartbeat if one is due or a barrier needs it.
     pub fn flush(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         match &self.role {
-            Role::Leader(_) => self.flush_leader(),
-            Role::Follower(_) => self.flush_follower(),
-            Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => {}
+            ZabRole::Leader(_) => self.flush_leader(),
+            ZabRole::Follower(_) => self.flush_follower(),
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Mending(_) => {}
         }
     }
 
     fn flush_leader(&mut self) {
         let (now_ms, apart_ms) = (self.now_ms, self.config.heartbeat_ms / 2);
-        let Role::Leader(leader) = &mut self.role else { return };
+        let ZabRole::Leader(leader) = &mut self.role else { return };
         let beat = std::mem::take(&mut leader.beat_wanted);
         if beat {
             leader.round += 1;
@@ -195,9 +195,9 @@ impl Zab {
                 leader.rounds.pop_front();
             }
         }
-        self.tell_learners(beat);
+        self.send_commits(beat);
         if beat {
-            self.show_disks();
+            self.broadcast_watermarks();
         }
     }
 
@@ -213,7 +213,7 @@ impl Zab {
 
     /// Returns the highest heartbeat round acknowledged by a quorum.
     pub fn confirmed(&self) -> u64 {
-        let Role::Leader(leader) = &self.role else { return 0 };
+        let ZabRole::Leader(leader) = &self.role else { return 0 };
         let me = self.me();
         let counted = |server: u16| {
             if server == me { leader.round } else { leader.learners.get(&server).filter(|l| l.counts).map_or(0, |l| l.round) }
@@ -223,12 +223,12 @@ impl Zab {
 
     /// Returns the send time of heartbeat `round` or one shortly before it; `None` if it is too old or was never sent.
     pub fn round_sent_ms(&self, round: u64) -> Option<u64> {
-        let Role::Leader(leader) = &self.role else { return None };
+        let ZabRole::Leader(leader) = &self.role else { return None };
         leader.rounds.iter().rfind(|(r, _)| *r <= round).map(|(_, sent_ms)| *sent_ms)
     }
 
     /// Whether `peer` is our learner. Its sessions may be alive although their touches have not arrived yet.
     pub fn is_followed_by(&self, peer: u16) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.learners.contains_key(&peer))
+        matches!(&self.role, ZabRole::Leader(leader) if leader.learners.contains_key(&peer))
     }
 }

@@ -6,11 +6,11 @@
 //! its vote has that record, so the old disk's promises cannot form a second quorum. A server never readmits itself, and an empty disk
 //! never bootstraps where a history is known to exist.
 
-use super::electorate::List;
+use super::electorate::VersionedMembership;
 use super::feeding::Learner;
 use super::quorum::Ensemble;
-use super::{Role, Zab};
-use crate::log::Promise;
+use super::{Zab, ZabRole};
+use crate::log::EpochPromise;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 
@@ -40,7 +40,7 @@ impl Zab {
     /// Returns the server id and disk id of a caught-up learner that needs an `Admit` record, once per sync attempt. Observers are admitted
     /// too, so that they count as soon as they are promoted.
     pub fn next_admission(&mut self) -> Option<(u16, u128)> {
-        let Role::Leader(leader) = &mut self.role else { return None };
+        let ZabRole::Leader(leader) = &mut self.role else { return None };
         let first = Zxid::begin(leader.epoch);
         let (server, learner) = leader.learners.iter_mut().find(|(_, learner)| {
             let has_all = learner.is_in_step() && learner.acked >= first;
@@ -52,8 +52,8 @@ impl Zab {
     }
 
     /// Handles a follower's notice that it has persisted its admission.
-    pub(super) fn counts(&mut self, peer: u16, epoch: u32) {
-        if let Role::Leader(leader) = &mut self.role
+    pub(super) fn on_peer_admitted(&mut self, peer: u16, epoch: u32) {
+        if let ZabRole::Leader(leader) = &mut self.role
             && leader.epoch == epoch
             && let Some(learner) = leader.learners.get_mut(&peer)
         {
@@ -64,7 +64,7 @@ impl Zab {
 
     /// Whether a quorum of `ensemble` is admitted and caught up. Otherwise proposing it would stall writes.
     pub fn could_commit(&self, ensemble: &Ensemble) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
+        let ZabRole::Leader(leader) = &self.role else { return false };
         let first = Zxid::begin(leader.epoch);
         let could = |l: &Learner| l.counts && l.is_in_step() && l.acked >= first;
         // Our own disk may be the slow one.
@@ -84,7 +84,7 @@ impl Zab {
     }
 
     /// Adopts the membership from the leader's snapshot.
-    pub fn take_list(&mut self, list: List) {
+    pub fn take_list(&mut self, list: VersionedMembership) {
         self.electorate.replace(list);
     }
 
@@ -98,16 +98,16 @@ impl Zab {
     /// Notes that a committed record has admitted this server's disk.
     pub fn admitted(&mut self) {
         self.admitted_at.get_or_insert(self.committed);
-        self.count_if_admitted();
+        self.persist_admission();
     }
 
     /// Persists that this disk is a member, once the record that admits it is durable here and no other promise is in flight.
     /// A member's log therefore never ends before its admission, which is how peers tell it from a retired disk.
-    pub(super) fn count_if_admitted(&mut self) {
+    pub(super) fn persist_admission(&mut self) {
         if self.admitted_at.is_some_and(|zxid| self.durable.zxid >= zxid) && !self.promise.member && self.promising.is_none() {
             tracing::info!("caught up and readmitted to the quorum");
             falconer_wire::mark!("a server with a new disk counts again");
-            self.start_promise(Promise { member: true, ..self.promise });
+            self.start_promise(EpochPromise { member: true, ..self.promise });
         }
     }
 }

@@ -4,9 +4,9 @@
 //! The lost batches may have been acknowledged as part of a quorum. Repair is therefore abandoned only if no peer can supply them and the
 //! others have a leader, which holds everything committed. The server then rejoins as if with a new disk.
 
-use super::message::{Message, Outgoing, Term};
-use super::{Effect, Role, Zab};
-use crate::log::mend::{Hole, Missing};
+use super::message::{EncodedPeerMessage, EpochKind, PeerMessage};
+use super::{Zab, ZabEffect, ZabRole};
+use crate::log::mend::{CorruptRange, MissingBatch};
 use falconer_wire::batch::Batch;
 use falconer_wire::raw_batch::RawBatch;
 use std::collections::BTreeSet;
@@ -14,11 +14,11 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Election timeouts to wait for a repair response before asking the next peer.
-const PATIENCE_TIMEOUTS: u64 = 10;
+const REPAIR_RESPONSE_TIMEOUTS: u64 = 10;
 
 /// State of a log repair.
-pub(super) struct Mending {
-    hole: Hole,
+pub(super) struct LogRepair {
+    hole: CorruptRange,
     /// Batches received so far, last first.
     batches: Vec<Batch>,
     bytes: u64,
@@ -34,20 +34,20 @@ pub(super) struct Mending {
     led_ms: Option<u64>,
 }
 
-impl Mending {
-    pub fn new(hole: Hole, now_ms: u64) -> Mending {
+impl LogRepair {
+    pub fn new(hole: CorruptRange, now_ms: u64) -> LogRepair {
         let (without, refused) = (BTreeSet::new(), BTreeSet::new());
-        Mending { hole, batches: Vec::new(), bytes: 0, asked: 0, waits: false, next_ms: now_ms, without, refused, led_ms: None }
+        LogRepair { hole, batches: Vec::new(), bytes: 0, asked: 0, waits: false, next_ms: now_ms, without, refused, led_ms: None }
     }
 
     /// Returns the last batch still missing, if any.
-    fn missing(&self) -> Option<Missing> {
-        let missing = self.batches.last().map_or(self.hole.last, |batch| Missing::before(batch.header()));
+    fn missing(&self) -> Option<MissingBatch> {
+        let missing = self.batches.last().map_or(self.hole.last, |batch| MissingBatch::before(batch.header()));
         (missing.chain != self.hole.after.chain).then_some(missing)
     }
 }
 
-impl fmt::Display for Mending {
+impl fmt::Display for LogRepair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}. ", self.hole)?;
         if self.refused.is_empty() {
@@ -60,48 +60,48 @@ impl fmt::Display for Mending {
 
 impl Zab {
     /// Returns the next batch needed to repair the log.
-    pub fn missing(&self) -> Option<Missing> {
-        if let Role::Mending(mending) = &self.role { mending.missing() } else { None }
+    pub fn missing(&self) -> Option<MissingBatch> {
+        if let ZabRole::Mending(mending) = &self.role { mending.missing() } else { None }
     }
 
     /// Whether the log is being repaired.
     pub fn is_mending(&self) -> bool {
-        matches!(self.role, Role::Mending(_))
+        matches!(self.role, ZabRole::Mending(_))
     }
 
     pub(super) fn mending_tick(&mut self) {
-        if let Role::Mending(mending) = &mut self.role
+        if let ZabRole::Mending(mending) = &mut self.role
             && self.now_ms >= mending.next_ms
         {
             mending.waits = false;
-            self.ask_for_missing();
+            self.send_repair_request();
         }
     }
 
     /// Sends a repair request to the next peer, unless one is in flight.
-    pub(super) fn ask_for_missing(&mut self) {
+    pub(super) fn send_repair_request(&mut self) {
         let (now_ms, timeout_ms) = (self.now_ms, self.config.election_timeout_ms);
-        let Role::Mending(mending) = &mut self.role else { return };
+        let ZabRole::Mending(mending) = &mut self.role else { return };
         if mending.next_ms == u64::MAX || mending.waits && self.up.contains(&mending.asked) {
             return;
         }
-        let Some(missing) = mending.missing() else { return self.fill() };
+        let Some(missing) = mending.missing() else { return self.finish_repair() };
         let (asked, without) = (mending.asked, &mending.without);
         let mut others = self.up.iter().copied().filter(|peer| !without.contains(peer));
         let next = others.clone().find(|peer| *peer > asked).or_else(|| others.next());
         mending.waits = next.is_some();
-        mending.next_ms = now_ms + timeout_ms * if mending.waits { PATIENCE_TIMEOUTS } else { 1 };
+        mending.next_ms = now_ms + timeout_ms * if mending.waits { REPAIR_RESPONSE_TIMEOUTS } else { 1 };
         match next {
             Some(peer) => {
                 mending.asked = peer;
-                self.send(peer, &Message::Lacks(missing));
+                self.send(peer, &PeerMessage::Lacks(missing));
             }
             None if mending.without.is_empty() => {}
             None if mending.led_ms.is_some_and(|led_ms| now_ms < led_ms + timeout_ms) => {
                 falconer_wire::mark!("what nobody lends is given up, since there is a leader");
                 tracing::error!(error = %mending.hole, "cannot repair log: no peer has the corrupt range");
                 mending.next_ms = u64::MAX;
-                self.effects.push_back(Effect::SetAside);
+                self.effects.push_back(ZabEffect::SetAside);
             }
             // A peer may have repaired its own log by the next round.
             None => mending.refused = std::mem::take(&mut mending.without),
@@ -109,28 +109,28 @@ impl Zab {
     }
 
     /// Writes the fetched batches back to the log.
-    fn fill(&mut self) {
-        let Role::Mending(mending) = &mut self.role else { return };
+    fn finish_repair(&mut self) {
+        let ZabRole::Mending(mending) = &mut self.role else { return };
         mending.next_ms = u64::MAX;
         let mut batches = std::mem::take(&mut mending.batches);
         batches.reverse();
         tracing::info!(error = %mending.hole, "fetched the corrupt log range from peers");
-        self.effects.push_back(Effect::Fill { hole: mending.hole.clone(), batches });
+        self.effects.push_back(ZabEffect::Fill { hole: mending.hole.clone(), batches });
     }
 
     /// Notes whether the peers have a leader. Messages are otherwise ignored during repair.
-    pub(super) fn hear_of_leader(&mut self, peer: u16, message: &Message<'_>) {
-        if let Message::NewEpoch { term: Term::Established, members, .. } = message
+    pub(super) fn on_message_during_repair(&mut self, peer: u16, message: &PeerMessage<'_>) {
+        if let PeerMessage::NewEpoch { term: EpochKind::Established, members, .. } = message
             && self.may_lead(peer, *members)
-            && let Role::Mending(mending) = &mut self.role
+            && let ZabRole::Mending(mending) = &mut self.role
         {
             mending.led_ms = Some(self.now_ms);
         }
     }
 
     /// Handles a repair response.
-    pub(super) fn borrow(&mut self, peer: u16, missing: Missing, batch: Option<RawBatch>) {
-        let Role::Mending(mending) = &mut self.role else { return };
+    pub(super) fn on_repair_response(&mut self, peer: u16, missing: MissingBatch, batch: Option<RawBatch>) {
+        let ZabRole::Mending(mending) = &mut self.role else { return };
         if mending.missing() != Some(missing) || mending.next_ms == u64::MAX {
             return;
         }
@@ -141,33 +141,33 @@ impl Zab {
             Some(Ok(batch)) if batch.header().chain == missing.chain => {
                 mending.bytes += batch.frame().len() as u64;
                 if mending.bytes > mending.hole.bytes() {
-                    return self.hang_up(peer, "repair response exceeds the corrupt range");
+                    return self.disconnect(peer, "repair response exceeds the corrupt range");
                 }
                 mending.batches.push(batch);
                 mending.without.clear();
                 // The same peer probably has the previous batch too.
                 mending.asked = peer.saturating_sub(1);
             }
-            Some(_) => return self.hang_up(peer, "repair response does not match the request"),
+            Some(_) => return self.disconnect(peer, "repair response does not match the request"),
         }
         mending.waits = false;
-        self.ask_for_missing();
+        self.send_repair_request();
     }
 
     // ---- serving repair requests
 
     /// Handles a repair request. At most one per peer is in flight.
-    pub(super) fn look_for(&mut self, peer: u16, missing: Missing) {
+    pub(super) fn on_repair_request(&mut self, peer: u16, missing: MissingBatch) {
         if self.finding_for.insert(peer) {
-            self.effects.push_back(Effect::Find { peer, missing });
+            self.effects.push_back(ZabEffect::Find { peer, missing });
         }
     }
 
-    /// Completes [`Effect::Find`].
-    pub fn found(&mut self, peer: u16, missing: Missing, batch: Option<Arc<Batch>>) {
+    /// Completes [`ZabEffect::Find`].
+    pub fn found(&mut self, peer: u16, missing: MissingBatch, batch: Option<Arc<Batch>>) {
         self.finding_for.remove(&peer);
         if self.up.contains(&peer) {
-            self.effects.push_back(Effect::Send { peer, message: Outgoing::lends(missing, batch) });
+            self.effects.push_back(ZabEffect::Send { peer, message: EncodedPeerMessage::lends(missing, batch) });
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Peer messages and their encoding: a length (u32), a kind (u8) and fixed little-endian fields. Batches are sent in their log format.
 //! Synchronisation and broadcast share one ordered stream. Decoding treats all input as untrusted.
 
-use super::witness::Seen;
-use crate::log::mend::Missing;
+use super::witness::AckWatermark;
+use crate::log::mend::MissingBatch;
 use crate::log::snapshot::SnapshotPointer;
-use falconer_wire::batch::{Batch, Position};
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::code::Code;
 use falconer_wire::limits::{PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
 use falconer_wire::raw_batch::RawBatch;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// The purpose of a `NewEpoch` message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Term {
+pub enum EpochKind {
     /// A normal election: one vote per epoch, from servers whose log is not longer.
     Vote,
     /// The first epoch of an ensemble without any history. Must be unanimous.
@@ -25,28 +25,28 @@ pub enum Term {
     Established,
 }
 
-impl Term {
+impl EpochKind {
     /// Whether the epoch bootstraps the ensemble.
     pub fn is_first(self) -> bool {
-        matches!(self, Term::Bootstrap | Term::Found)
+        matches!(self, EpochKind::Bootstrap | EpochKind::Found)
     }
 }
 
 /// How a follower's log is synchronised with the leader's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sync {
+pub enum SyncMode {
     Diff,
-    Trunc(Position),
+    Trunc(LogPosition),
     Snap(SnapshotPointer),
 }
 
 /// One message between two servers. `epoch` is always the epoch of the leader (or candidate) that it belongs to.
 #[derive(PartialEq, Eq, Debug)]
-pub enum Message<'a> {
+pub enum PeerMessage<'a> {
     /// Asks whether the receiver would vote for the sender. Promises nothing.
     PreVote {
         round: u64,
-        last: Position,
+        last: LogPosition,
         /// The sender's membership version; 0 if it wants no vote or has only its static configuration.
         members: Zxid,
         /// The last epoch whose leader notified the sender that it stepped down.
@@ -61,14 +61,14 @@ pub enum Message<'a> {
         founds: bool,
         cluster: u128,
         promised: u32,
-        last: Position,
+        last: LogPosition,
     },
     /// The sender leads, or campaigns for, `epoch`.
     NewEpoch {
         epoch: u32,
-        term: Term,
+        term: EpochKind,
         cluster: u128,
-        last: Position,
+        last: LogPosition,
         /// The sender's membership version.
         members: Zxid,
         /// The epoch's protocol version. Encoded in the bits above the term, which are zero in releases without versions.
@@ -84,13 +84,13 @@ pub enum Message<'a> {
         /// The sender's disk id.
         incarnation: u128,
         promised: u32,
-        table: Vec<Position>,
+        table: Vec<LogPosition>,
     },
     /// Tells the follower what to do before the first `Append`. Valid for one sync attempt only.
     SyncStart {
         epoch: u32,
         attempt: u64,
-        sync: Sync,
+        sync: SyncMode,
     },
     /// The follower could not carry out `SyncStart` and needs a snapshot.
     NeedSnapshot {
@@ -118,7 +118,7 @@ pub enum Message<'a> {
     /// The log is durable up to `upto`. `round` is the last heartbeat seen; `full` reports a full disk.
     Ack {
         epoch: u32,
-        upto: Position,
+        upto: LogPosition,
         round: u64,
         full: bool,
     },
@@ -143,7 +143,7 @@ pub enum Message<'a> {
         conn: u64,
         sequence: u32,
         after: Zxid,
-        code: AnswerCode,
+        code: ForwardResponseCode,
     },
     /// The leader steps down. `heir` has the whole log and campaigns first; 0 for any server.
     StepDown {
@@ -155,7 +155,7 @@ pub enum Message<'a> {
     },
     /// Acknowledgement watermarks of disks.
     Seen {
-        disks: Vec<Seen>,
+        disks: Vec<AckWatermark>,
     },
     /// The sender starts or stops relaying this epoch. From the leader: the observer is being promoted and must replicate directly.
     Feeds {
@@ -170,14 +170,14 @@ pub enum Message<'a> {
         incarnation: u128,
     },
     /// Repair request for a batch that is corrupt in the sender's log.
-    Lacks(Missing),
+    Lacks(MissingBatch),
     /// Repair response. Has no batch if the sender lacks it or cannot read it.
-    Lends(Missing, Option<RawBatch>),
+    Lends(MissingBatch, Option<RawBatch>),
 }
 
 /// The outcome carried by an `Answer`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AnswerCode {
+pub enum ForwardResponseCode {
     Refused(Code),
     Drop,
     Synced,
@@ -186,27 +186,27 @@ pub enum AnswerCode {
 /// An encoded message: a head with the length and fields, and optionally a batch that stays in the buffer shared with the log and the
 /// shards. Cheap to clone.
 #[derive(Clone)]
-pub struct Outgoing {
+pub struct EncodedPeerMessage {
     pub head: Arc<Vec<u8>>,
     pub batch: Option<Arc<Batch>>,
 }
 
-impl Outgoing {
-    pub fn new(message: &Message<'_>) -> Outgoing {
+impl EncodedPeerMessage {
+    pub fn new(message: &PeerMessage<'_>) -> EncodedPeerMessage {
         let mut head = Vec::new();
         message.encode(&mut head);
-        Outgoing { head: Arc::new(head), batch: None }
+        EncodedPeerMessage { head: Arc::new(head), batch: None }
     }
 
     /// Encodes an `Append` with `batch`.
-    pub fn append(epoch: u32, committed: Zxid, round: u64, batch: Arc<Batch>) -> Outgoing {
-        let mut outgoing = Outgoing::new(&Message::Append { epoch, committed, round, batch: None });
-        outgoing.bring(batch);
+    pub fn append(epoch: u32, committed: Zxid, round: u64, batch: Arc<Batch>) -> EncodedPeerMessage {
+        let mut outgoing = EncodedPeerMessage::new(&PeerMessage::Append { epoch, committed, round, batch: None });
+        outgoing.attach_batch(batch);
         outgoing
     }
 
     /// Attaches `batch` after the fields.
-    fn bring(&mut self, batch: Arc<Batch>) {
+    fn attach_batch(&mut self, batch: Arc<Batch>) {
         let head = Arc::get_mut(&mut self.head).expect("the head is not shared yet");
         let len = (head.len() - 4 + batch.bytes().len()) as u32;
         head[..4].copy_from_slice(&len.to_le_bytes());
@@ -214,10 +214,10 @@ impl Outgoing {
     }
 
     /// Encodes a repair response.
-    pub fn lends(missing: Missing, batch: Option<Arc<Batch>>) -> Outgoing {
-        let mut outgoing = Outgoing::new(&Message::Lends(missing, None));
+    pub fn lends(missing: MissingBatch, batch: Option<Arc<Batch>>) -> EncodedPeerMessage {
+        let mut outgoing = EncodedPeerMessage::new(&PeerMessage::Lends(missing, None));
         if let Some(batch) = batch {
-            outgoing.bring(batch);
+            outgoing.attach_batch(batch);
         }
         outgoing
     }
@@ -240,7 +240,7 @@ impl Outgoing {
 
 /// A decoding error. The connection is closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum BadMessage {
+pub enum PeerDecodeError {
     #[error("invalid frame length {0}")]
     Length(usize),
     #[error("unknown message kind {0}")]
@@ -275,18 +275,18 @@ const TERM_BITS: u32 = 2;
 const _: () = assert!(version::NEWEST - version::OLDEST < 1 << (8 - TERM_BITS));
 
 /// Returns the length of the first frame in `bytes`, including its prefix; `None` if more bytes are needed.
-pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, BadMessage> {
+pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, PeerDecodeError> {
     let Some((len, rest)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
     let len = u32::from_le_bytes(*len) as usize;
     if len == 0 || len > PEER_FRAME_BYTES_MAX {
-        return Err(BadMessage::Length(len));
+        return Err(PeerDecodeError::Length(len));
     }
     Ok((rest.len() >= len).then_some(4 + len))
 }
 
-struct Writer<'o>(&'o mut Vec<u8>);
+struct PeerMessageWriter<'o>(&'o mut Vec<u8>);
 
-impl Writer<'_> {
+impl PeerMessageWriter<'_> {
     fn u8(&mut self, v: u8) {
         self.0.push(v);
     }
@@ -308,54 +308,54 @@ impl Writer<'_> {
     fn zxid(&mut self, v: Zxid) {
         self.u64(v.0);
     }
-    fn position(&mut self, p: Position) {
+    fn position(&mut self, p: LogPosition) {
         self.zxid(p.zxid);
         self.u128(p.chain);
     }
-    fn missing(&mut self, m: Missing) {
+    fn missing(&mut self, m: MissingBatch) {
         self.zxid(m.before);
         self.u128(m.chain);
     }
 }
 
-struct Reader<'a>(&'a [u8]);
+struct PeerMessageReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], BadMessage> {
-        let (head, rest) = self.0.split_first_chunk::<N>().ok_or(BadMessage::Shape)?;
+impl<'a> PeerMessageReader<'a> {
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], PeerDecodeError> {
+        let (head, rest) = self.0.split_first_chunk::<N>().ok_or(PeerDecodeError::Shape)?;
         self.0 = rest;
         Ok(*head)
     }
-    fn u8(&mut self) -> Result<u8, BadMessage> {
+    fn u8(&mut self) -> Result<u8, PeerDecodeError> {
         Ok(self.take::<1>()?[0])
     }
-    fn flag(&mut self) -> Result<bool, BadMessage> {
+    fn flag(&mut self) -> Result<bool, PeerDecodeError> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(BadMessage::Shape),
+            _ => Err(PeerDecodeError::Shape),
         }
     }
-    fn u16(&mut self) -> Result<u16, BadMessage> {
+    fn u16(&mut self) -> Result<u16, PeerDecodeError> {
         Ok(u16::from_le_bytes(self.take()?))
     }
-    fn u32(&mut self) -> Result<u32, BadMessage> {
+    fn u32(&mut self) -> Result<u32, PeerDecodeError> {
         Ok(u32::from_le_bytes(self.take()?))
     }
-    fn u64(&mut self) -> Result<u64, BadMessage> {
+    fn u64(&mut self) -> Result<u64, PeerDecodeError> {
         Ok(u64::from_le_bytes(self.take()?))
     }
-    fn u128(&mut self) -> Result<u128, BadMessage> {
+    fn u128(&mut self) -> Result<u128, PeerDecodeError> {
         Ok(u128::from_le_bytes(self.take()?))
     }
-    fn zxid(&mut self) -> Result<Zxid, BadMessage> {
+    fn zxid(&mut self) -> Result<Zxid, PeerDecodeError> {
         self.u64().map(Zxid)
     }
-    fn position(&mut self) -> Result<Position, BadMessage> {
-        Ok(Position { zxid: self.zxid()?, chain: self.u128()? })
+    fn position(&mut self) -> Result<LogPosition, PeerDecodeError> {
+        Ok(LogPosition { zxid: self.zxid()?, chain: self.u128()? })
     }
-    fn missing(&mut self) -> Result<Missing, BadMessage> {
-        Ok(Missing { before: self.zxid()?, chain: self.u128()? })
+    fn missing(&mut self) -> Result<MissingBatch, PeerDecodeError> {
+        Ok(MissingBatch { before: self.zxid()?, chain: self.u128()? })
     }
     fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
@@ -366,32 +366,32 @@ impl<'a> Reader<'a> {
         (!batch.is_empty()).then(|| RawBatch::copy_of(batch))
     }
     /// Reads an item count and checks that so many items of `size` bytes follow.
-    fn count(&mut self, size: usize) -> Result<usize, BadMessage> {
+    fn count(&mut self, size: usize) -> Result<usize, PeerDecodeError> {
         let count = self.u32()? as usize;
-        if count.checked_mul(size).is_some_and(|bytes| bytes <= self.0.len()) { Ok(count) } else { Err(BadMessage::Shape) }
+        if count.checked_mul(size).is_some_and(|bytes| bytes <= self.0.len()) { Ok(count) } else { Err(PeerDecodeError::Shape) }
     }
 }
 
-impl<'a> Message<'a> {
+impl<'a> PeerMessage<'a> {
     /// Appends the frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&[0; 4]);
-        self.encode_fields(&mut Writer(out));
+        self.encode_fields(&mut PeerMessageWriter(out));
         let len = (out.len() - start - 4) as u32;
         out[start..start + 4].copy_from_slice(&len.to_le_bytes());
     }
 
-    fn encode_fields(&self, w: &mut Writer<'_>) {
+    fn encode_fields(&self, w: &mut PeerMessageWriter<'_>) {
         match self {
-            Message::PreVote { round, last, members, ended } => {
+            PeerMessage::PreVote { round, last, members, ended } => {
                 w.u8(PRE_VOTE);
                 w.u64(*round);
                 w.position(*last);
                 w.zxid(*members);
                 w.u32(*ended);
             }
-            Message::PreVoteReply { round, granted, member, founds, cluster, promised, last } => {
+            PeerMessage::PreVoteReply { round, granted, member, founds, cluster, promised, last } => {
                 w.u8(PRE_VOTE_REPLY);
                 w.u64(*round);
                 w.flag(*granted);
@@ -401,21 +401,21 @@ impl<'a> Message<'a> {
                 w.u32(*promised);
                 w.position(*last);
             }
-            Message::NewEpoch { epoch, term, cluster, last, members, version } => {
+            PeerMessage::NewEpoch { epoch, term, cluster, last, members, version } => {
                 w.u8(NEW_EPOCH);
                 w.u32(*epoch);
                 let term = match term {
-                    Term::Vote => 0,
-                    Term::Bootstrap => 1,
-                    Term::Established => 2,
-                    Term::Found => 3,
+                    EpochKind::Vote => 0,
+                    EpochKind::Bootstrap => 1,
+                    EpochKind::Established => 2,
+                    EpochKind::Found => 3,
                 };
                 w.u8(((version - version::OLDEST) as u8) << TERM_BITS | term);
                 w.u128(*cluster);
                 w.position(*last);
                 w.zxid(*members);
             }
-            Message::AckEpoch { epoch, attempt, granted, member, incarnation, promised, table } => {
+            PeerMessage::AckEpoch { epoch, attempt, granted, member, incarnation, promised, table } => {
                 w.u8(ACK_EPOCH);
                 w.u32(*epoch);
                 w.u64(*attempt);
@@ -426,58 +426,58 @@ impl<'a> Message<'a> {
                 w.u32(table.len() as u32);
                 table.iter().for_each(|p| w.position(*p));
             }
-            Message::SyncStart { epoch, attempt, sync } => {
+            PeerMessage::SyncStart { epoch, attempt, sync } => {
                 w.u8(SYNC_START);
                 w.u32(*epoch);
                 w.u64(*attempt);
                 encode_sync(w, sync);
             }
-            Message::NeedSnapshot { epoch } => {
+            PeerMessage::NeedSnapshot { epoch } => {
                 w.u8(NEED_SNAPSHOT);
                 w.u32(*epoch);
             }
-            Message::SnapshotWanted { epoch, zxid, offset } => {
+            PeerMessage::SnapshotWanted { epoch, zxid, offset } => {
                 w.u8(SNAPSHOT_WANTED);
                 w.u32(*epoch);
                 w.zxid(*zxid);
                 w.u64(*offset);
             }
-            Message::SnapshotChunk { epoch, zxid, offset, bytes } => {
+            PeerMessage::SnapshotChunk { epoch, zxid, offset, bytes } => {
                 w.u8(SNAPSHOT_CHUNK);
                 w.u32(*epoch);
                 w.zxid(*zxid);
                 w.u64(*offset);
                 w.0.extend_from_slice(bytes);
             }
-            Message::Append { epoch, committed, round, batch } => {
+            PeerMessage::Append { epoch, committed, round, batch } => {
                 w.u8(APPEND);
                 w.u32(*epoch);
                 w.zxid(*committed);
                 w.u64(*round);
                 w.0.extend_from_slice(batch.as_ref().map_or(&[], RawBatch::bytes));
             }
-            Message::Ack { epoch, upto, round, full } => {
+            PeerMessage::Ack { epoch, upto, round, full } => {
                 w.u8(ACK);
                 w.u32(*epoch);
                 w.position(*upto);
                 w.u64(*round);
                 w.flag(*full);
             }
-            Message::Touch { epoch, round, sessions } => {
+            PeerMessage::Touch { epoch, round, sessions } => {
                 w.u8(TOUCH);
                 w.u32(*epoch);
                 w.u64(*round);
                 w.u32(sessions.len() as u32);
                 sessions.iter().for_each(|id| w.u64(*id as u64));
             }
-            Message::Forward { epoch, boot, shard, submit } => {
+            PeerMessage::Forward { epoch, boot, shard, submit } => {
                 w.u8(FORWARD);
                 w.u32(*epoch);
                 w.u32(*boot);
                 w.u16(*shard);
                 w.0.extend_from_slice(submit);
             }
-            Message::Answer { epoch, boot, shard, conn, sequence, after, code } => {
+            PeerMessage::Answer { epoch, boot, shard, conn, sequence, after, code } => {
                 w.u8(ANSWER);
                 w.u32(*epoch);
                 w.u32(*boot);
@@ -486,47 +486,47 @@ impl<'a> Message<'a> {
                 w.u32(*sequence);
                 w.zxid(*after);
                 let (kind, value) = match code {
-                    AnswerCode::Refused(code) => (0, code.0),
-                    AnswerCode::Drop => (1, 0),
-                    AnswerCode::Synced => (2, 0),
+                    ForwardResponseCode::Refused(code) => (0, code.0),
+                    ForwardResponseCode::Drop => (1, 0),
+                    ForwardResponseCode::Synced => (2, 0),
                 };
                 w.u8(kind);
                 w.u32(value as u32);
             }
-            Message::StepDown { heir } => {
+            PeerMessage::StepDown { heir } => {
                 w.u8(STEP_DOWN);
                 w.u16(*heir);
             }
-            Message::Counts { epoch } => {
+            PeerMessage::Counts { epoch } => {
                 w.u8(COUNTS);
                 w.u32(*epoch);
             }
-            Message::Seen { disks } => {
+            PeerMessage::Seen { disks } => {
                 w.u8(SEEN);
                 w.u32(disks.len() as u32);
-                for Seen { server, incarnation, zxid } in disks {
+                for AckWatermark { server, incarnation, zxid } in disks {
                     w.u16(*server);
                     w.u128(*incarnation);
                     w.zxid(*zxid);
                 }
             }
-            Message::Feeds { epoch, on } => {
+            PeerMessage::Feeds { epoch, on } => {
                 w.u8(FEEDS);
                 w.u32(*epoch);
                 w.flag(*on);
             }
-            Message::FedBy { epoch, source, member, incarnation } => {
+            PeerMessage::FedBy { epoch, source, member, incarnation } => {
                 w.u8(FED_BY);
                 w.u32(*epoch);
                 w.u16(*source);
                 w.flag(*member);
                 w.u128(*incarnation);
             }
-            Message::Lacks(missing) => {
+            PeerMessage::Lacks(missing) => {
                 w.u8(LACKS);
                 w.missing(*missing);
             }
-            Message::Lends(missing, batch) => {
+            PeerMessage::Lends(missing, batch) => {
                 w.u8(LENDS);
                 w.missing(*missing);
                 w.0.extend_from_slice(batch.as_ref().map_or(&[], RawBatch::bytes));
@@ -537,38 +537,40 @@ impl<'a> Message<'a> {
     /// Returns the highest epoch that the message claims; 0 for messages that must refer to a known epoch.
     pub fn epoch_claimed(&self) -> u32 {
         match self {
-            Message::PreVoteReply { promised, .. } => *promised,
-            Message::NewEpoch { epoch, .. } => *epoch,
-            Message::AckEpoch { epoch, promised, .. } => *promised.max(epoch),
+            PeerMessage::PreVoteReply { promised, .. } => *promised,
+            PeerMessage::NewEpoch { epoch, .. } => *epoch,
+            PeerMessage::AckEpoch { epoch, promised, .. } => *promised.max(epoch),
             _ => 0,
         }
     }
 
     /// Reads one frame, without its length.
-    pub fn decode(frame: &'a [u8]) -> Result<Message<'a>, BadMessage> {
-        let mut r = Reader(frame);
+    pub fn decode(frame: &'a [u8]) -> Result<PeerMessage<'a>, PeerDecodeError> {
+        let mut r = PeerMessageReader(frame);
         let message = decode_fields(&mut r)?;
-        if r.0.is_empty() { Ok(message) } else { Err(BadMessage::Shape) }
+        if r.0.is_empty() { Ok(message) } else { Err(PeerDecodeError::Shape) }
     }
 
     /// Reads one frame, without its length, whose batch was received into a buffer of its own.
-    pub fn with_batch(fields: &'a [u8], batch: RawBatch) -> Result<Message<'a>, BadMessage> {
-        match Message::decode(fields)? {
-            Message::Append { epoch, committed, round, batch: None } => Ok(Message::Append { epoch, committed, round, batch: Some(batch) }),
-            Message::Lends(missing, None) => Ok(Message::Lends(missing, Some(batch))),
-            _ => Err(BadMessage::Shape),
+    pub fn with_batch(fields: &'a [u8], batch: RawBatch) -> Result<PeerMessage<'a>, PeerDecodeError> {
+        match PeerMessage::decode(fields)? {
+            PeerMessage::Append { epoch, committed, round, batch: None } => {
+                Ok(PeerMessage::Append { epoch, committed, round, batch: Some(batch) })
+            }
+            PeerMessage::Lends(missing, None) => Ok(PeerMessage::Lends(missing, Some(batch))),
+            _ => Err(PeerDecodeError::Shape),
         }
     }
 }
 
-fn encode_sync(w: &mut Writer<'_>, sync: &Sync) {
+fn encode_sync(w: &mut PeerMessageWriter<'_>, sync: &SyncMode) {
     match sync {
-        Sync::Diff => w.u8(0),
-        Sync::Trunc(to) => {
+        SyncMode::Diff => w.u8(0),
+        SyncMode::Trunc(to) => {
             w.u8(1);
             w.position(*to);
         }
-        Sync::Snap(pointer) => {
+        SyncMode::Snap(pointer) => {
             w.u8(2);
             w.position(pointer.position);
             w.u64(pointer.bytes);
@@ -577,19 +579,19 @@ fn encode_sync(w: &mut Writer<'_>, sync: &Sync) {
     }
 }
 
-fn decode_sync(r: &mut Reader<'_>) -> Result<Sync, BadMessage> {
+fn decode_sync(r: &mut PeerMessageReader<'_>) -> Result<SyncMode, PeerDecodeError> {
     Ok(match r.u8()? {
-        0 => Sync::Diff,
-        1 => Sync::Trunc(r.position()?),
-        2 => Sync::Snap(SnapshotPointer { position: r.position()?, bytes: r.u64()?, digest: r.u128()? }),
-        _ => return Err(BadMessage::Shape),
+        0 => SyncMode::Diff,
+        1 => SyncMode::Trunc(r.position()?),
+        2 => SyncMode::Snap(SnapshotPointer { position: r.position()?, bytes: r.u64()?, digest: r.u128()? }),
+        _ => return Err(PeerDecodeError::Shape),
     })
 }
 
-fn decode_fields<'a>(r: &mut Reader<'a>) -> Result<Message<'a>, BadMessage> {
+fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, PeerDecodeError> {
     Ok(match r.u8()? {
-        PRE_VOTE => Message::PreVote { round: r.u64()?, last: r.position()?, members: r.zxid()?, ended: r.u32()? },
-        PRE_VOTE_REPLY => Message::PreVoteReply {
+        PRE_VOTE => PeerMessage::PreVote { round: r.u64()?, last: r.position()?, members: r.zxid()?, ended: r.u32()? },
+        PRE_VOTE_REPLY => PeerMessage::PreVoteReply {
             round: r.u64()?,
             granted: r.flag()?,
             member: r.flag()?,
@@ -600,9 +602,9 @@ fn decode_fields<'a>(r: &mut Reader<'a>) -> Result<Message<'a>, BadMessage> {
         },
         NEW_EPOCH => {
             let (epoch, (term, version), cluster) = (r.u32()?, decode_term(r)?, r.u128()?);
-            Message::NewEpoch { epoch, term, cluster, last: r.position()?, members: r.zxid()?, version }
+            PeerMessage::NewEpoch { epoch, term, cluster, last: r.position()?, members: r.zxid()?, version }
         }
-        ACK_EPOCH => Message::AckEpoch {
+        ACK_EPOCH => PeerMessage::AckEpoch {
             epoch: r.u32()?,
             attempt: r.u64()?,
             granted: r.flag()?,
@@ -611,68 +613,68 @@ fn decode_fields<'a>(r: &mut Reader<'a>) -> Result<Message<'a>, BadMessage> {
             promised: r.u32()?,
             table: decode_table(r)?,
         },
-        SYNC_START => Message::SyncStart { epoch: r.u32()?, attempt: r.u64()?, sync: decode_sync(r)? },
-        NEED_SNAPSHOT => Message::NeedSnapshot { epoch: r.u32()? },
-        SNAPSHOT_WANTED => Message::SnapshotWanted { epoch: r.u32()?, zxid: r.zxid()?, offset: r.u64()? },
+        SYNC_START => PeerMessage::SyncStart { epoch: r.u32()?, attempt: r.u64()?, sync: decode_sync(r)? },
+        NEED_SNAPSHOT => PeerMessage::NeedSnapshot { epoch: r.u32()? },
+        SNAPSHOT_WANTED => PeerMessage::SnapshotWanted { epoch: r.u32()?, zxid: r.zxid()?, offset: r.u64()? },
         SNAPSHOT_CHUNK => decode_chunk(r)?,
-        APPEND => Message::Append { epoch: r.u32()?, committed: r.zxid()?, round: r.u64()?, batch: r.batch() },
-        ACK => Message::Ack { epoch: r.u32()?, upto: r.position()?, round: r.u64()?, full: r.flag()? },
+        APPEND => PeerMessage::Append { epoch: r.u32()?, committed: r.zxid()?, round: r.u64()?, batch: r.batch() },
+        ACK => PeerMessage::Ack { epoch: r.u32()?, upto: r.position()?, round: r.u64()?, full: r.flag()? },
         TOUCH => {
             let (epoch, round, count) = (r.u32()?, r.u64()?, r.count(8)?);
-            let sessions = (0..count).map(|_| Ok(r.u64()? as i64)).collect::<Result<_, BadMessage>>()?;
-            Message::Touch { epoch, round, sessions }
+            let sessions = (0..count).map(|_| Ok(r.u64()? as i64)).collect::<Result<_, PeerDecodeError>>()?;
+            PeerMessage::Touch { epoch, round, sessions }
         }
-        FORWARD => Message::Forward { epoch: r.u32()?, boot: r.u32()?, shard: r.u16()?, submit: r.rest() },
+        FORWARD => PeerMessage::Forward { epoch: r.u32()?, boot: r.u32()?, shard: r.u16()?, submit: r.rest() },
         ANSWER => {
             let (epoch, boot, shard, conn) = (r.u32()?, r.u32()?, r.u16()?, r.u64()?);
             let (sequence, after) = (r.u32()?, r.zxid()?);
             let code = match (r.u8()?, r.u32()? as i32) {
-                (0, code) => AnswerCode::Refused(Code(code)),
-                (1, 0) => AnswerCode::Drop,
-                (2, 0) => AnswerCode::Synced,
-                _ => return Err(BadMessage::Shape),
+                (0, code) => ForwardResponseCode::Refused(Code(code)),
+                (1, 0) => ForwardResponseCode::Drop,
+                (2, 0) => ForwardResponseCode::Synced,
+                _ => return Err(PeerDecodeError::Shape),
             };
-            Message::Answer { epoch, boot, shard, conn, sequence, after, code }
+            PeerMessage::Answer { epoch, boot, shard, conn, sequence, after, code }
         }
-        STEP_DOWN => Message::StepDown { heir: r.u16()? },
-        COUNTS => Message::Counts { epoch: r.u32()? },
+        STEP_DOWN => PeerMessage::StepDown { heir: r.u16()? },
+        COUNTS => PeerMessage::Counts { epoch: r.u32()? },
         SEEN => {
             let count = r.count(26)?;
-            let disk = |_| Ok(Seen { server: r.u16()?, incarnation: r.u128()?, zxid: r.zxid()? });
-            Message::Seen { disks: (0..count).map(disk).collect::<Result<_, BadMessage>>()? }
+            let disk = |_| Ok(AckWatermark { server: r.u16()?, incarnation: r.u128()?, zxid: r.zxid()? });
+            PeerMessage::Seen { disks: (0..count).map(disk).collect::<Result<_, PeerDecodeError>>()? }
         }
-        FEEDS => Message::Feeds { epoch: r.u32()?, on: r.flag()? },
-        FED_BY => Message::FedBy { epoch: r.u32()?, source: r.u16()?, member: r.flag()?, incarnation: r.u128()? },
-        LACKS => Message::Lacks(r.missing()?),
-        LENDS => Message::Lends(r.missing()?, r.batch()),
-        kind => return Err(BadMessage::Kind(kind)),
+        FEEDS => PeerMessage::Feeds { epoch: r.u32()?, on: r.flag()? },
+        FED_BY => PeerMessage::FedBy { epoch: r.u32()?, source: r.u16()?, member: r.flag()?, incarnation: r.u128()? },
+        LACKS => PeerMessage::Lacks(r.missing()?),
+        LENDS => PeerMessage::Lends(r.missing()?, r.batch()),
+        kind => return Err(PeerDecodeError::Kind(kind)),
     })
 }
 
 /// Decodes the term and the protocol version.
-fn decode_term(r: &mut Reader<'_>) -> Result<(Term, u16), BadMessage> {
+fn decode_term(r: &mut PeerMessageReader<'_>) -> Result<(EpochKind, u16), PeerDecodeError> {
     let byte = r.u8()?;
     let term = match byte & ((1 << TERM_BITS) - 1) {
-        0 => Term::Vote,
-        1 => Term::Bootstrap,
-        2 => Term::Established,
-        _ => Term::Found,
+        0 => EpochKind::Vote,
+        1 => EpochKind::Bootstrap,
+        2 => EpochKind::Established,
+        _ => EpochKind::Found,
     };
     Ok((term, version::OLDEST + u16::from(byte >> TERM_BITS)))
 }
 
 /// Decodes an epoch table, which must be non-empty and ordered.
-fn decode_table(r: &mut Reader<'_>) -> Result<Vec<Position>, BadMessage> {
+fn decode_table(r: &mut PeerMessageReader<'_>) -> Result<Vec<LogPosition>, PeerDecodeError> {
     let count = r.count(24)?;
     let table = (0..count).map(|_| r.position()).collect::<Result<Vec<_>, _>>()?;
     let rises = table.windows(2).all(|pair| pair[0].zxid.epoch() < pair[1].zxid.epoch());
-    if rises && !table.is_empty() { Ok(table) } else { Err(BadMessage::Shape) }
+    if rises && !table.is_empty() { Ok(table) } else { Err(PeerDecodeError::Shape) }
 }
 
-fn decode_chunk<'a>(r: &mut Reader<'a>) -> Result<Message<'a>, BadMessage> {
+fn decode_chunk<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, PeerDecodeError> {
     let (epoch, zxid, offset, bytes) = (r.u32()?, r.zxid()?, r.u64()?, r.rest());
     if bytes.is_empty() || bytes.len() > SNAPSHOT_CHUNK_BYTES {
-        return Err(BadMessage::Shape);
+        return Err(PeerDecodeError::Shape);
     }
-    Ok(Message::SnapshotChunk { epoch, zxid, offset, bytes })
+    Ok(PeerMessage::SnapshotChunk { epoch, zxid, offset, bytes })
 }

@@ -2,11 +2,11 @@
 //! message.
 
 use super::message::*;
-use super::witness::Seen;
-use crate::log::mend::Missing;
+use super::witness::AckWatermark;
+use crate::log::mend::MissingBatch;
 use crate::log::snapshot::SnapshotPointer;
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{BatchBuilder, Position};
+use falconer_wire::batch::{BatchBuilder, LogPosition};
 use falconer_wire::code::Code;
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::raw_batch::RawBatch;
@@ -15,36 +15,39 @@ use falconer_wire::zxid::Zxid;
 use proptest::prelude::*;
 use std::sync::Arc;
 
-fn samples() -> Vec<Message<'static>> {
-    let p = |n: u32| Position { zxid: Zxid::new(n, 7), chain: u128::from(n) << 90 | 5 };
+fn samples() -> Vec<PeerMessage<'static>> {
+    let p = |n: u32| LogPosition { zxid: Zxid::new(n, 7), chain: u128::from(n) << 90 | 5 };
     let pointer = SnapshotPointer { position: p(3), bytes: 1 << 40, digest: 77 };
-    let refused = AnswerCode::Refused(Code::SYSTEM_ERROR);
+    let refused = ForwardResponseCode::Refused(Code::SYSTEM_ERROR);
     vec![
-        Message::PreVote { round: 9, last: p(1), members: Zxid::begin(256), ended: 4 },
-        Message::PreVoteReply { round: 9, granted: true, member: false, founds: true, cluster: 3, promised: 4, last: p(2) },
-        Message::NewEpoch { epoch: 5, term: Term::Bootstrap, cluster: 1 << 100, last: p(1), members: Zxid(7), version: 1 },
-        Message::NewEpoch { epoch: 5, term: Term::Vote, cluster: 1 << 100, last: p(1), members: Zxid(7), version: 2 },
-        Message::AckEpoch { epoch: 5, attempt: 6, granted: true, member: true, incarnation: 7, promised: 5, table: vec![p(1), p(2)] },
-        Message::SyncStart { epoch: 5, attempt: 6, sync: Sync::Diff },
-        Message::SyncStart { epoch: 5, attempt: 6, sync: Sync::Trunc(p(1)) },
-        Message::SyncStart { epoch: 5, attempt: 6, sync: Sync::Snap(pointer) },
-        Message::NeedSnapshot { epoch: 5 },
-        Message::SnapshotWanted { epoch: 5, zxid: Zxid(8), offset: 9 },
-        Message::SnapshotChunk { epoch: 5, zxid: Zxid(8), offset: 9, bytes: b"some" },
-        Message::Append { epoch: 5, committed: Zxid(3), round: 4, batch: None },
-        Message::Append { epoch: 5, committed: Zxid(3), round: 4, batch: Some(RawBatch::copy_of(b"not a batch")) },
-        Message::Ack { epoch: 5, upto: p(4), round: 4, full: true },
-        Message::Touch { epoch: 5, round: 4, sessions: vec![-1, 1 << 57] },
-        Message::Forward { epoch: 5, boot: 2, shard: 1, submit: b"raw" },
-        Message::Answer { epoch: 5, boot: 9, shard: 1, conn: 2, sequence: 3, after: Zxid(4), code: refused },
-        Message::StepDown { heir: 3 },
-        Message::Counts { epoch: 5 },
-        Message::Seen {
-            disks: vec![Seen { server: 3, incarnation: 1 << 90, zxid: Zxid(8) }, Seen { server: 4, incarnation: 1, zxid: Zxid(9) }],
+        PeerMessage::PreVote { round: 9, last: p(1), members: Zxid::begin(256), ended: 4 },
+        PeerMessage::PreVoteReply { round: 9, granted: true, member: false, founds: true, cluster: 3, promised: 4, last: p(2) },
+        PeerMessage::NewEpoch { epoch: 5, term: EpochKind::Bootstrap, cluster: 1 << 100, last: p(1), members: Zxid(7), version: 1 },
+        PeerMessage::NewEpoch { epoch: 5, term: EpochKind::Vote, cluster: 1 << 100, last: p(1), members: Zxid(7), version: 2 },
+        PeerMessage::AckEpoch { epoch: 5, attempt: 6, granted: true, member: true, incarnation: 7, promised: 5, table: vec![p(1), p(2)] },
+        PeerMessage::SyncStart { epoch: 5, attempt: 6, sync: SyncMode::Diff },
+        PeerMessage::SyncStart { epoch: 5, attempt: 6, sync: SyncMode::Trunc(p(1)) },
+        PeerMessage::SyncStart { epoch: 5, attempt: 6, sync: SyncMode::Snap(pointer) },
+        PeerMessage::NeedSnapshot { epoch: 5 },
+        PeerMessage::SnapshotWanted { epoch: 5, zxid: Zxid(8), offset: 9 },
+        PeerMessage::SnapshotChunk { epoch: 5, zxid: Zxid(8), offset: 9, bytes: b"some" },
+        PeerMessage::Append { epoch: 5, committed: Zxid(3), round: 4, batch: None },
+        PeerMessage::Append { epoch: 5, committed: Zxid(3), round: 4, batch: Some(RawBatch::copy_of(b"not a batch")) },
+        PeerMessage::Ack { epoch: 5, upto: p(4), round: 4, full: true },
+        PeerMessage::Touch { epoch: 5, round: 4, sessions: vec![-1, 1 << 57] },
+        PeerMessage::Forward { epoch: 5, boot: 2, shard: 1, submit: b"raw" },
+        PeerMessage::Answer { epoch: 5, boot: 9, shard: 1, conn: 2, sequence: 3, after: Zxid(4), code: refused },
+        PeerMessage::StepDown { heir: 3 },
+        PeerMessage::Counts { epoch: 5 },
+        PeerMessage::Seen {
+            disks: vec![
+                AckWatermark { server: 3, incarnation: 1 << 90, zxid: Zxid(8) },
+                AckWatermark { server: 4, incarnation: 1, zxid: Zxid(9) },
+            ],
         },
-        Message::Lacks(Missing { before: Zxid(8), chain: 1 << 90 }),
-        Message::Lends(Missing { before: Zxid(8), chain: 1 << 90 }, None),
-        Message::Lends(Missing { before: Zxid(8), chain: 1 << 90 }, Some(RawBatch::copy_of(b"not a batch"))),
+        PeerMessage::Lacks(MissingBatch { before: Zxid(8), chain: 1 << 90 }),
+        PeerMessage::Lends(MissingBatch { before: Zxid(8), chain: 1 << 90 }, None),
+        PeerMessage::Lends(MissingBatch { before: Zxid(8), chain: 1 << 90 }, Some(RawBatch::copy_of(b"not a batch"))),
     ]
 }
 
@@ -54,7 +57,7 @@ fn messages_read_back() {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         assert_eq!(frame_len(&bytes), Ok(Some(bytes.len())));
-        assert_eq!(Message::decode(&bytes[4..]), Ok(message));
+        assert_eq!(PeerMessage::decode(&bytes[4..]), Ok(message));
     }
 }
 
@@ -63,37 +66,39 @@ fn short_and_long_frames_are_refused() {
     for message in samples() {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
-        let open_ended =
-            matches!(message, Message::SnapshotChunk { .. } | Message::Append { .. } | Message::Forward { .. } | Message::Lends(..));
+        let open_ended = matches!(
+            message,
+            PeerMessage::SnapshotChunk { .. } | PeerMessage::Append { .. } | PeerMessage::Forward { .. } | PeerMessage::Lends(..)
+        );
         for len in 4..bytes.len() - if open_ended { 11 } else { 0 } {
-            assert!(Message::decode(&bytes[4..len]).is_err(), "{message:?} cut to {len}");
+            assert!(PeerMessage::decode(&bytes[4..len]).is_err(), "{message:?} cut to {len}");
             assert_eq!(frame_len(&bytes[..len]), Ok(None));
         }
         bytes.push(0);
-        assert!(open_ended || Message::decode(&bytes[4..]).is_err(), "{message:?} and a byte");
+        assert!(open_ended || PeerMessage::decode(&bytes[4..]).is_err(), "{message:?} and a byte");
     }
 }
 
 #[test]
 fn counts_and_lengths_that_lie_are_refused() {
-    assert_eq!(frame_len(&u32::MAX.to_le_bytes()), Err(BadMessage::Length(u32::MAX as usize)));
-    assert_eq!(frame_len(&[0; 4]), Err(BadMessage::Length(0)));
+    assert_eq!(frame_len(&u32::MAX.to_le_bytes()), Err(PeerDecodeError::Length(u32::MAX as usize)));
+    assert_eq!(frame_len(&[0; 4]), Err(PeerDecodeError::Length(0)));
     let mut touch = vec![11];
     touch.extend_from_slice(&[0; 12]);
     touch.extend_from_slice(&u32::MAX.to_le_bytes());
-    assert_eq!(Message::decode(&touch), Err(BadMessage::Shape));
-    assert_eq!(Message::decode(&[99]), Err(BadMessage::Kind(99)));
+    assert_eq!(PeerMessage::decode(&touch), Err(PeerDecodeError::Shape));
+    assert_eq!(PeerMessage::decode(&[99]), Err(PeerDecodeError::Kind(99)));
 }
 
 #[test]
 fn a_batch_may_come_in_a_buffer_of_its_own() {
     let mut bytes = Vec::new();
-    Message::Append { epoch: 5, committed: Zxid(3), round: 4, batch: None }.encode(&mut bytes);
-    let whole = Message::Append { epoch: 5, committed: Zxid(3), round: 4, batch: Some(RawBatch::copy_of(b"not a batch")) };
-    assert_eq!(Message::with_batch(&bytes[4..], RawBatch::copy_of(b"not a batch")), Ok(whole));
+    PeerMessage::Append { epoch: 5, committed: Zxid(3), round: 4, batch: None }.encode(&mut bytes);
+    let whole = PeerMessage::Append { epoch: 5, committed: Zxid(3), round: 4, batch: Some(RawBatch::copy_of(b"not a batch")) };
+    assert_eq!(PeerMessage::with_batch(&bytes[4..], RawBatch::copy_of(b"not a batch")), Ok(whole));
     bytes.extend_from_slice(b"twice");
-    assert_eq!(Message::with_batch(&bytes[4..], RawBatch::copy_of(b"not a batch")), Err(BadMessage::Shape));
-    assert_eq!(Message::with_batch(&[14], RawBatch::copy_of(b"not a batch")), Err(BadMessage::Shape));
+    assert_eq!(PeerMessage::with_batch(&bytes[4..], RawBatch::copy_of(b"not a batch")), Err(PeerDecodeError::Shape));
+    assert_eq!(PeerMessage::with_batch(&[14], RawBatch::copy_of(b"not a batch")), Err(PeerDecodeError::Shape));
 }
 
 #[test]
@@ -102,9 +107,9 @@ fn an_append_is_the_same_bytes_with_its_batch_beside_it() {
     let txn = Txn { zxid: Zxid::begin(5), time_ms: 0, session: 0, origin: Origin::default(), op: Op::NewEpoch { leader: 1 } };
     builder.push(&txn).unwrap();
     let batch = Arc::new(builder.close(7, Zxid::ZERO, 0, AlignedBuf::with_capacity(4096)));
-    let outgoing = Outgoing::append(5, Zxid(3), 4, batch.clone());
+    let outgoing = EncodedPeerMessage::append(5, Zxid(3), 4, batch.clone());
     let mut bytes = Vec::new();
-    Message::Append { epoch: 5, committed: Zxid(3), round: 4, batch: Some(RawBatch::copy_of(batch.bytes())) }.encode(&mut bytes);
+    PeerMessage::Append { epoch: 5, committed: Zxid(3), round: 4, batch: Some(RawBatch::copy_of(batch.bytes())) }.encode(&mut bytes);
     assert!(outgoing.to_frame() == bytes && outgoing.bytes() == bytes.len());
     assert_eq!(frame_len(&bytes), Ok(Some(bytes.len())));
 }
@@ -114,7 +119,7 @@ const KINDS: std::ops::RangeInclusive<u8> = 1..=18;
 
 /// Random field values for a message of any kind.
 #[derive(Clone, Debug)]
-struct Draw {
+struct MessageFields {
     kind: u8,
     choice: u8,
     flags: [bool; 2],
@@ -125,23 +130,23 @@ struct Draw {
     table: Vec<(u8, u32, u128)>,
 }
 
-fn draw() -> impl Strategy<Value = Draw> {
+fn draw() -> impl Strategy<Value = MessageFields> {
     let table = prop::collection::vec((1..u8::MAX, any::<u32>(), any::<u128>()), 1..6);
     // Favour small numbers: zeros and ones expose shifted fields.
     let number = || prop_oneof![any::<u64>(), 0..3u64];
     let numbers = [number(), number(), number(), number()];
     let bytes = prop::collection::vec(any::<u8>(), 1..60);
     (KINDS, 0..12u8, any::<[bool; 2]>(), numbers, any::<[u128; 2]>(), bytes, table)
-        .prop_map(|(kind, choice, flags, numbers, wide, bytes, table)| Draw { kind, choice, flags, numbers, wide, bytes, table })
+        .prop_map(|(kind, choice, flags, numbers, wide, bytes, table)| MessageFields { kind, choice, flags, numbers, wide, bytes, table })
 }
 
-impl Draw {
-    fn message(&self) -> Message<'_> {
-        let Draw { flags: [granted, member], numbers: [a, b, c, d], wide: [chain, cluster], ref bytes, .. } = *self;
-        let (epoch, zxid, position) = (a as u32, Zxid(b), Position { zxid: Zxid(b), chain });
+impl MessageFields {
+    fn message(&self) -> PeerMessage<'_> {
+        let MessageFields { flags: [granted, member], numbers: [a, b, c, d], wide: [chain, cluster], ref bytes, .. } = *self;
+        let (epoch, zxid, position) = (a as u32, Zxid(b), LogPosition { zxid: Zxid(b), chain });
         match self.kind {
-            1 => Message::PreVote { round: a, last: position, members: zxid, ended: c as u32 },
-            2 => Message::PreVoteReply {
+            1 => PeerMessage::PreVote { round: a, last: position, members: zxid, ended: c as u32 },
+            2 => PeerMessage::PreVoteReply {
                 round: a,
                 granted,
                 member,
@@ -151,43 +156,49 @@ impl Draw {
                 last: position,
             },
             3 => {
-                let term = [Term::Vote, Term::Bootstrap, Term::Established, Term::Found][usize::from(self.choice % 4)];
-                Message::NewEpoch { epoch, term, cluster, last: position, members: zxid, version: 1 + c as u16 % 64 }
+                let term = [EpochKind::Vote, EpochKind::Bootstrap, EpochKind::Established, EpochKind::Found][usize::from(self.choice % 4)];
+                PeerMessage::NewEpoch { epoch, term, cluster, last: position, members: zxid, version: 1 + c as u16 % 64 }
             }
-            4 => Message::AckEpoch { epoch, attempt: c, granted, member, incarnation: 7 << 70, promised: d as u32, table: self.table() },
+            4 => {
+                PeerMessage::AckEpoch { epoch, attempt: c, granted, member, incarnation: 7 << 70, promised: d as u32, table: self.table() }
+            }
             5 => {
                 let pointer = SnapshotPointer { position, bytes: c, digest: cluster };
-                let sync = [Sync::Diff, Sync::Trunc(position), Sync::Snap(pointer)][usize::from(self.choice % 3)];
-                Message::SyncStart { epoch, attempt: d, sync }
+                let sync = [SyncMode::Diff, SyncMode::Trunc(position), SyncMode::Snap(pointer)][usize::from(self.choice % 3)];
+                PeerMessage::SyncStart { epoch, attempt: d, sync }
             }
-            6 => Message::NeedSnapshot { epoch },
-            7 => Message::SnapshotWanted { epoch, zxid, offset: c },
-            8 => Message::SnapshotChunk { epoch, zxid, offset: c, bytes },
-            9 => Message::Append { epoch, committed: zxid, round: c, batch: granted.then(|| RawBatch::copy_of(bytes)) },
-            10 => Message::Ack { epoch, upto: position, round: c, full: granted },
-            11 => Message::Touch { epoch, round: c, sessions: bytes.iter().map(|byte| i64::from(*byte) - (d as i64 >> 1)).collect() },
-            12 => Message::Forward { epoch, boot: b as u32, shard: c as u16, submit: bytes },
+            6 => PeerMessage::NeedSnapshot { epoch },
+            7 => PeerMessage::SnapshotWanted { epoch, zxid, offset: c },
+            8 => PeerMessage::SnapshotChunk { epoch, zxid, offset: c, bytes },
+            9 => PeerMessage::Append { epoch, committed: zxid, round: c, batch: granted.then(|| RawBatch::copy_of(bytes)) },
+            10 => PeerMessage::Ack { epoch, upto: position, round: c, full: granted },
+            11 => PeerMessage::Touch { epoch, round: c, sessions: bytes.iter().map(|byte| i64::from(*byte) - (d as i64 >> 1)).collect() },
+            12 => PeerMessage::Forward { epoch, boot: b as u32, shard: c as u16, submit: bytes },
             13 => {
-                let code = [AnswerCode::Refused(Code(d as i32)), AnswerCode::Drop, AnswerCode::Synced][usize::from(self.choice % 3)];
+                let code = [ForwardResponseCode::Refused(Code(d as i32)), ForwardResponseCode::Drop, ForwardResponseCode::Synced]
+                    [usize::from(self.choice % 3)];
                 let (conn, after) = (chain as u64, Zxid(cluster as u64));
-                Message::Answer { epoch, boot: b as u32, shard: c as u16, conn, sequence: d as u32, after, code }
+                PeerMessage::Answer { epoch, boot: b as u32, shard: c as u16, conn, sequence: d as u32, after, code }
             }
-            14 => Message::StepDown { heir: a as u16 },
-            15 => Message::Counts { epoch },
-            16 => Message::Seen {
-                disks: bytes.iter().map(|byte| Seen { server: c as u16, incarnation: chain, zxid: Zxid(b ^ u64::from(*byte)) }).collect(),
+            14 => PeerMessage::StepDown { heir: a as u16 },
+            15 => PeerMessage::Counts { epoch },
+            16 => PeerMessage::Seen {
+                disks: bytes
+                    .iter()
+                    .map(|byte| AckWatermark { server: c as u16, incarnation: chain, zxid: Zxid(b ^ u64::from(*byte)) })
+                    .collect(),
             },
-            17 => Message::Lacks(Missing { before: zxid, chain }),
-            18 => Message::Lends(Missing { before: zxid, chain }, granted.then(|| RawBatch::copy_of(bytes))),
+            17 => PeerMessage::Lacks(MissingBatch { before: zxid, chain }),
+            18 => PeerMessage::Lends(MissingBatch { before: zxid, chain }, granted.then(|| RawBatch::copy_of(bytes))),
             other => unreachable!("kind {other}"),
         }
     }
 
-    fn table(&self) -> Vec<Position> {
+    fn table(&self) -> Vec<LogPosition> {
         let mut epoch = 0;
         let entry = |&(gap, counter, chain): &(u8, u32, u128)| {
             epoch += u32::from(gap);
-            Position { zxid: Zxid::new(epoch, counter), chain }
+            LogPosition { zxid: Zxid::new(epoch, counter), chain }
         };
         self.table.iter().map(entry).collect()
     }
@@ -201,7 +212,7 @@ impl Draw {
 
 /// A corruption of bytes in transit.
 #[derive(Clone, Debug)]
-enum Mishap {
+enum WireCorruption {
     Flip(usize, u8),
     Cut(usize),
     Insert(usize, u8),
@@ -209,35 +220,35 @@ enum Mishap {
     Swap(usize, usize),
 }
 
-fn mishap() -> impl Strategy<Value = Mishap> {
+fn mishap() -> impl Strategy<Value = WireCorruption> {
     prop_oneof![
-        (any::<usize>(), 0..8u8).prop_map(|(at, bit)| Mishap::Flip(at, bit)),
-        any::<usize>().prop_map(Mishap::Cut),
-        (any::<usize>(), any::<u8>()).prop_map(|(at, byte)| Mishap::Insert(at, byte)),
-        any::<usize>().prop_map(Mishap::Remove),
-        (any::<usize>(), any::<usize>()).prop_map(|(a, b)| Mishap::Swap(a, b)),
+        (any::<usize>(), 0..8u8).prop_map(|(at, bit)| WireCorruption::Flip(at, bit)),
+        any::<usize>().prop_map(WireCorruption::Cut),
+        (any::<usize>(), any::<u8>()).prop_map(|(at, byte)| WireCorruption::Insert(at, byte)),
+        any::<usize>().prop_map(WireCorruption::Remove),
+        (any::<usize>(), any::<usize>()).prop_map(|(a, b)| WireCorruption::Swap(a, b)),
     ]
 }
 
-impl Mishap {
+impl WireCorruption {
     fn befalls(&self, bytes: &mut Vec<u8>) {
         let len = bytes.len();
         if len == 0 {
             return;
         }
         match *self {
-            Mishap::Flip(at, bit) => bytes[at % len] ^= 1 << bit,
-            Mishap::Cut(at) => bytes.truncate(at % len),
-            Mishap::Insert(at, byte) => bytes.insert(at % (len + 1), byte),
-            Mishap::Remove(at) => drop(bytes.remove(at % len)),
-            Mishap::Swap(a, b) => bytes.swap(a % len, b % len),
+            WireCorruption::Flip(at, bit) => bytes[at % len] ^= 1 << bit,
+            WireCorruption::Cut(at) => bytes.truncate(at % len),
+            WireCorruption::Insert(at, byte) => bytes.insert(at % (len + 1), byte),
+            WireCorruption::Remove(at) => drop(bytes.remove(at % len)),
+            WireCorruption::Swap(a, b) => bytes.swap(a % len, b % len),
         }
     }
 }
 
 /// Asserts that `fields` is rejected or is the canonical encoding of the decoded message.
 fn refused_or_canonical(fields: &[u8]) {
-    if let Ok(message) = Message::decode(fields) {
+    if let Ok(message) = PeerMessage::decode(fields) {
         let mut again = Vec::new();
         message.encode(&mut again);
         assert_eq!(&again[4..], fields, "{message:?}");
@@ -251,7 +262,7 @@ proptest! {
     fn whatever_is_said_is_heard(draw in draw()) {
         let frame = draw.frame();
         prop_assert_eq!(frame_len(&frame), Ok(Some(frame.len())));
-        prop_assert_eq!(Message::decode(&frame[4..]), Ok(draw.message()));
+        prop_assert_eq!(PeerMessage::decode(&frame[4..]), Ok(draw.message()));
         prop_assert_eq!(frame[4], draw.kind);
     }
 
@@ -288,10 +299,10 @@ proptest! {
 fn a_chunk_is_neither_empty_nor_longer_than_agreed() {
     let chunk = |bytes: &[u8]| {
         let mut frame = Vec::new();
-        Message::SnapshotChunk { epoch: 1, zxid: Zxid(2), offset: 3, bytes }.encode(&mut frame);
-        Message::decode(&frame[4..]).map(|_| ())
+        PeerMessage::SnapshotChunk { epoch: 1, zxid: Zxid(2), offset: 3, bytes }.encode(&mut frame);
+        PeerMessage::decode(&frame[4..]).map(|_| ())
     };
     assert_eq!(chunk(&vec![1; SNAPSHOT_CHUNK_BYTES]), Ok(()));
-    assert_eq!(chunk(&vec![1; SNAPSHOT_CHUNK_BYTES + 1]), Err(BadMessage::Shape));
-    assert_eq!(chunk(&[]), Err(BadMessage::Shape));
+    assert_eq!(chunk(&vec![1; SNAPSHOT_CHUNK_BYTES + 1]), Err(PeerDecodeError::Shape));
+    assert_eq!(chunk(&[]), Err(PeerDecodeError::Shape));
 }

@@ -1,6 +1,6 @@
 //! The replication state machine: elects the leader, replicates the log and decides what is committed. It keeps the phases and guarantees
 //! of ZAB, with simplifications: the epoch is a log record, election and discovery are one exchange, and synchronisation and broadcast are
-//! one stream. docs/zab.md describes the messages, the durable state and the invariants.
+//! one stream. docs/internals/replication.md describes the messages, the durable state and the invariants.
 //!
 //! ```text
 //! Looking ── pre-votes ──> Candidate ── a quorum has promised ──> Leader: Establish ── (e,0) committed ──> Broadcast
@@ -8,7 +8,7 @@
 //!    └── silence, reset ── Follower: promise -> ack -> truncate or snapshot -> appends, acks
 //! ```
 //! A single server takes the same path, without messages. Time, disk and network events are inputs; every output
-//! is an [`Effect`]. Positions reported to peers are always durable.
+//! is an [`ZabEffect`]. Positions reported to peers are always durable.
 //! Batches are opaque, except for membership ([`electorate`]) and admission records.
 
 mod bootstrap;
@@ -33,30 +33,30 @@ mod message_tests;
 #[cfg(test)]
 mod tests;
 
-use crate::log::mend::{Hole, Missing};
+use crate::log::mend::{CorruptRange, MissingBatch};
 use crate::log::snapshot::SnapshotPointer;
-use crate::log::{Promise, Seen};
+use crate::log::{AckWatermark, EpochPromise};
 use bootstrap::BootstrapGuard;
-use election::{Candidate, Loan, Looking, Pace};
-use electorate::{Electorate, List};
-use falconer_wire::batch::{Batch, Position};
+use election::{CandidateState, EpochLimit, LookingState, PreVoteLease};
+use electorate::{VersionedMembership, VoterConfig};
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::{DISK_LAG_BYTES_MAX, PEER_WINDOW_BYTES};
 use falconer_wire::mutant;
 use falconer_wire::txn::Origin;
 use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
-pub use feeding::LearnerFigures;
-use follower::Follower;
-pub use leader::HandOver;
-use leader::Leader;
-use mending::Mending;
-use message::{AnswerCode, Message, Outgoing};
+pub use feeding::LearnerStats;
+use follower::FollowerState;
+use leader::LeaderState;
+pub use leader::TransferOutcome;
+use mending::LogRepair;
+use message::{EncodedPeerMessage, ForwardResponseCode, PeerMessage};
 use positions::Positions;
 use quorum::Ensemble;
-use relay::{Feeders, RELAY_SEATS};
+use relay::{RELAY_SEATS, RelayOffers};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use witness::Witness;
+use witness::AckWatermarks;
 
 /// Configuration of the replication state machine.
 #[derive(Clone, Debug)]
@@ -118,8 +118,8 @@ impl ZabConfig {
 }
 
 /// The durable state recovered at startup.
-pub struct Start {
-    pub promise: Promise,
+pub struct ZabStartState {
+    pub promise: EpochPromise,
     /// Every batch end of the log, the base first.
     pub positions: Positions,
     /// The last zxid known to be committed. The tree is loaded up to it.
@@ -135,36 +135,36 @@ pub struct Start {
     /// An operator has declared the ensemble new, so a majority may bootstrap it.
     pub founds: bool,
     /// A corrupt range that must be repaired before the server reports its log.
-    pub hole: Option<Hole>,
+    pub hole: Option<CorruptRange>,
     /// The persisted acknowledgement watermarks.
-    pub seen: Vec<Seen>,
+    pub seen: Vec<AckWatermark>,
 }
 
-impl Start {
+impl ZabStartState {
     /// A member without any history.
-    pub fn fresh(cluster: u128) -> Start {
-        let promise = Promise { epoch: 0, to: 0, cluster, member: true, version: version::OLDEST };
-        let positions = Positions::new([Position::default()]);
+    pub fn fresh(cluster: u128) -> ZabStartState {
+        let promise = EpochPromise { epoch: 0, to: 0, cluster, member: true, version: version::OLDEST };
+        let positions = Positions::new([LogPosition::default()]);
         let (pending, incarnation) = (Vec::new(), cluster);
         let (after_damage, founds, hole, seen) = (false, false, None, Vec::new());
-        Start { promise, positions, committed: Zxid::ZERO, pending, snapshot: None, incarnation, after_damage, founds, hole, seen }
+        ZabStartState { promise, positions, committed: Zxid::ZERO, pending, snapshot: None, incarnation, after_damage, founds, hole, seen }
     }
 }
 
 /// An action that the driver performs for the state machine.
-pub enum Effect {
+pub enum ZabEffect {
     /// Send the message, preserving order.
-    Send { peer: u16, message: Outgoing },
+    Send { peer: u16, message: EncodedPeerMessage },
     /// Close the connection after a protocol error or a stall. A new connection starts from scratch.
     Disconnect { peer: u16, why: &'static str },
     /// Make the promise durable, then call [`Zab::promised_durably`].
-    Promise(Promise),
+    Promise(EpochPromise),
     /// Truncate the log. Takes effect before the next append.
-    Truncate(Position),
+    Truncate(LogPosition),
     /// The batch is committed and shards may apply it. Emitted in order, once per batch.
     Commit(Arc<Batch>),
     /// Read batches after a position from the log, then call [`Zab::fed`] with the token.
-    Feed { after: Position, token: u64 },
+    Feed { after: LogPosition, token: u64 },
     /// Read a snapshot chunk for a peer, then call [`Zab::snapshot_read`].
     ReadSnapshot { peer: u16, pointer: SnapshotPointer, offset: u64 },
     /// Store a chunk of the incoming snapshot, then call [`Zab::snapshot_wrote`]. After the last chunk, verify and install the snapshot,
@@ -173,18 +173,18 @@ pub enum Effect {
     /// The disk has lost acknowledged writes: quarantine its files and restart with an empty data directory.
     SetAside,
     /// Persist these watermarks in the superblock.
-    Remember(Vec<Seen>),
+    Remember(Vec<AckWatermark>),
     /// Read the batch that `peer` needs for repair, then call [`Zab::found`].
-    Find { peer: u16, missing: Missing },
+    Find { peer: u16, missing: MissingBatch },
     /// Write these batches over the corrupt range, then restart.
-    Fill { hole: Hole, batches: Vec<Batch> },
+    Fill { hole: CorruptRange, batches: Vec<Batch> },
     /// See [`Change`].
-    Change(Change),
+    Change(RoleChange),
 }
 
 /// A role change of this server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum RoleChange {
     /// Propose (epoch,0) next, then transactions once it is committed.
     Lead { epoch: u32 },
     /// The log is synced up to the leader's (epoch,0), so requests may be forwarded.
@@ -193,17 +193,17 @@ pub enum Change {
     Lost,
 }
 
-enum Role {
-    Looking(Looking),
-    Candidate(Candidate),
-    Leader(Box<Leader>),
-    Follower(Follower),
-    Mending(Box<Mending>),
+enum ZabRole {
+    Looking(LookingState),
+    Candidate(CandidateState),
+    Leader(Box<LeaderState>),
+    Follower(FollowerState),
+    Mending(Box<LogRepair>),
 }
 
 /// The current role, as reported to operators and the sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum RoleStatus {
     Looking,
     /// Follows; `serving`: the leader's history up to its (e,0) is committed here.
     Following {
@@ -220,12 +220,12 @@ pub enum Standing {
 /// The replication state machine of one server.
 pub struct Zab {
     config: ZabConfig,
-    electorate: Electorate,
-    role: Role,
+    electorate: VoterConfig,
+    role: ZabRole,
     /// The durable promise.
-    promise: Promise,
+    promise: EpochPromise,
     /// The promise being written.
-    promising: Option<Promise>,
+    promising: Option<EpochPromise>,
     incarnation: u128,
     after_damage: bool,
     founds: bool,
@@ -238,7 +238,7 @@ pub struct Zab {
     /// The newest protocol version that each peer supports.
     reads: BTreeMap<u16, u16>,
     positions: Positions,
-    durable: Position,
+    durable: LogPosition,
     committed: Zxid,
     /// The last batch handed out as committed.
     published: Zxid,
@@ -254,8 +254,8 @@ pub struct Zab {
     storing: bool,
     /// The local disk is full.
     full: bool,
-    loan: Option<Loan>,
-    witness: Witness,
+    loan: Option<PreVoteLease>,
+    witness: AckWatermarks,
     /// Peers whose repair request is being served.
     finding_for: BTreeSet<u16>,
     /// The last epoch whose leader announced that it stepped down.
@@ -265,24 +265,24 @@ pub struct Zab {
     unconfirmed_bytes: usize,
     dice: u64,
     /// Bounds the epochs that peers may claim.
-    pace: Pace,
-    feeders: Feeders,
+    pace: EpochLimit,
+    feeders: RelayOffers,
     /// The next log read token. Unique across epochs, so that stale reads are ignored.
     next_token: u64,
     now_ms: u64,
-    effects: VecDeque<Effect>,
+    effects: VecDeque<ZabEffect>,
 }
 
 impl Zab {
-    pub fn new(config: ZabConfig, start: Start, now_ms: u64) -> Zab {
+    pub fn new(config: ZabConfig, start: ZabStartState, now_ms: u64) -> Zab {
         let last = start.positions.last();
         assert!(last.zxid.epoch() <= start.promise.epoch, "a history never goes beyond the promise");
         let role = match start.hole {
-            Some(hole) => Role::Mending(Box::new(Mending::new(hole, now_ms))),
-            None => Role::Looking(Looking::new(now_ms)),
+            Some(hole) => ZabRole::Mending(Box::new(LogRepair::new(hole, now_ms))),
+            None => ZabRole::Looking(LookingState::new(now_ms)),
         };
-        let mut electorate = Electorate::new(List { since: config.ensemble_since, ensemble: config.ensemble.clone() });
-        let mut witness = Witness::new(&start.seen, now_ms + config.remember_every_ms);
+        let mut electorate = VoterConfig::new(VersionedMembership { since: config.ensemble_since, ensemble: config.ensemble.clone() });
+        let mut witness = AckWatermarks::new(&start.seen, now_ms + config.remember_every_ms);
         for batch in &start.pending {
             electorate.took(batch);
             witness.on_append(batch);
@@ -318,8 +318,8 @@ impl Zab {
             unconfirmed: VecDeque::new(),
             unconfirmed_bytes: 0,
             dice: config.seed,
-            feeders: Feeders::default(),
-            pace: Pace { from: start.promise.epoch, since_ms: now_ms },
+            feeders: RelayOffers::default(),
+            pace: EpochLimit { from: start.promise.epoch, since_ms: now_ms },
             next_token: 0,
             now_ms,
             effects: VecDeque::new(),
@@ -345,20 +345,20 @@ impl Zab {
     }
 
     /// The last batch given to the log.
-    pub fn appended(&self) -> Position {
+    pub fn appended(&self) -> LogPosition {
         self.positions.last()
     }
 
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> RoleStatus {
         match &self.role {
-            Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => Standing::Looking,
-            Role::Leader(leader) => Standing::Leading { epoch: leader.epoch, established: leader.established },
-            Role::Follower(follower) => Standing::Following { leader: follower.leader, serving: follower.serving },
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Mending(_) => RoleStatus::Looking,
+            ZabRole::Leader(leader) => RoleStatus::Leading { epoch: leader.epoch, established: leader.established },
+            ZabRole::Follower(follower) => RoleStatus::Following { leader: follower.leader, serving: follower.serving },
         }
     }
 
     /// Whether the log has this batch end, with this history before it.
-    pub fn has(&self, position: Position) -> bool {
+    pub fn has(&self, position: LogPosition) -> bool {
         self.positions.has(position)
     }
 
@@ -374,27 +374,27 @@ impl Zab {
     /// Returns the current leader's epoch, or else the last promised one.
     pub fn epoch(&self) -> u32 {
         match &self.role {
-            Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => self.promise.epoch,
-            Role::Leader(leader) => leader.epoch,
-            Role::Follower(follower) => follower.epoch,
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Mending(_) => self.promise.epoch,
+            ZabRole::Leader(leader) => leader.epoch,
+            ZabRole::Follower(follower) => follower.epoch,
         }
     }
 
-    pub fn next_effect(&mut self) -> Option<Effect> {
+    pub fn next_effect(&mut self) -> Option<ZabEffect> {
         self.effects.pop_front()
     }
 
     /// Returns the time by which [`Zab::tick`] must be called.
     pub fn deadline_ms(&self) -> u64 {
         match &self.role {
-            Role::Looking(looking) if self.may_ask() => looking.fire_ms,
+            ZabRole::Looking(looking) if self.may_pre_vote() => looking.fire_ms,
             // The pre-vote waits for the pending disk write.
-            Role::Looking(looking) => looking.fire_ms.max(self.now_ms + self.config.heartbeat_ms),
-            Role::Candidate(candidate) => candidate.next_ms.min(candidate.until_ms),
-            Role::Leader(leader) => leader.next_beat_ms,
-            Role::Follower(follower) if follower.source == 0 => follower.relay.wait_until_ms,
-            Role::Follower(follower) => follower.heard_ms + self.config.election_timeout_ms,
-            Role::Mending(mending) => mending.next_ms,
+            ZabRole::Looking(looking) => looking.fire_ms.max(self.now_ms + self.config.heartbeat_ms),
+            ZabRole::Candidate(candidate) => candidate.next_ms.min(candidate.until_ms),
+            ZabRole::Leader(leader) => leader.next_beat_ms,
+            ZabRole::Follower(follower) if follower.source == 0 => follower.relay.wait_until_ms,
+            ZabRole::Follower(follower) => follower.heard_ms + self.config.election_timeout_ms,
+            ZabRole::Mending(mending) => mending.next_ms,
         }
     }
 
@@ -403,13 +403,13 @@ impl Zab {
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.start_bootstrap_delay();
-        self.remember_in_time();
+        self.persist_watermarks_if_due();
         match &self.role {
-            Role::Looking(_) => self.looking_tick(),
-            Role::Candidate(_) => self.candidate_tick(),
-            Role::Leader(_) => self.leader_tick(),
-            Role::Follower(_) => self.follower_tick(),
-            Role::Mending(_) => self.mending_tick(),
+            ZabRole::Looking(_) => self.looking_tick(),
+            ZabRole::Candidate(_) => self.candidate_tick(),
+            ZabRole::Leader(_) => self.leader_tick(),
+            ZabRole::Follower(_) => self.follower_tick(),
+            ZabRole::Mending(_) => self.mending_tick(),
         }
     }
 
@@ -421,13 +421,13 @@ impl Zab {
         }
         self.up.insert(peer);
         self.reads.insert(peer, version);
-        self.part_with_older();
+        self.disconnect_outdated_peers();
         match &self.role {
-            Role::Leader(_) => self.invite(peer),
-            Role::Candidate(_) => self.call(peer),
-            Role::Looking(_) => self.ask_too(peer),
-            Role::Mending(_) => self.ask_for_missing(),
-            Role::Follower(_) => self.offer_to(peer),
+            ZabRole::Leader(_) => self.invite(peer),
+            ZabRole::Candidate(_) => self.call(peer),
+            ZabRole::Looking(_) => self.send_pre_vote(peer),
+            ZabRole::Mending(_) => self.send_repair_request(),
+            ZabRole::Follower(_) => self.send_relay_offer(peer),
         }
     }
 
@@ -439,62 +439,64 @@ impl Zab {
         self.forget_learner(peer);
         self.feeders.forget(peer);
         match &self.role {
-            Role::Follower(follower) if follower.leader == peer => self.look(true),
-            Role::Follower(_) => self.reconsider_source(),
-            Role::Mending(_) => self.ask_for_missing(),
+            ZabRole::Follower(follower) if follower.leader == peer => self.become_looking(true),
+            ZabRole::Follower(_) => self.reconsider_source(),
+            ZabRole::Mending(_) => self.send_repair_request(),
             _ => {}
         }
     }
 
     /// Handles a message from `peer`. Returns it if it is for the sequencer: a valid forwarded request, or a response or session touch of
     /// the right epoch.
-    pub fn receive<'a>(&mut self, peer: u16, message: Message<'a>, now_ms: u64) -> Option<Message<'a>> {
+    pub fn receive<'a>(&mut self, peer: u16, message: PeerMessage<'a>, now_ms: u64) -> Option<PeerMessage<'a>> {
         self.now_ms = now_ms;
         if self.has_left {
             return None;
         }
         if !self.pace.allows(message.epoch_claimed(), now_ms, self.config.heartbeat_ms) {
-            self.hang_up(peer, "peer claims an implausibly high epoch");
+            self.disconnect(peer, "peer claims an implausibly high epoch");
             return None;
         }
-        if let Message::PreVote { last, .. } | Message::PreVoteReply { last, .. } | Message::NewEpoch { last, .. } = message {
+        if let PeerMessage::PreVote { last, .. } | PeerMessage::PreVoteReply { last, .. } | PeerMessage::NewEpoch { last, .. } = message {
             self.note_history(peer, last);
         }
         match message {
-            Message::Lacks(missing) => self.look_for(peer, missing),
-            Message::Lends(missing, batch) => self.borrow(peer, missing, batch),
+            PeerMessage::Lacks(missing) => self.on_repair_request(peer, missing),
+            PeerMessage::Lends(missing, batch) => self.on_repair_response(peer, missing, batch),
             // A server under repair behaves as if it were down.
-            message if matches!(self.role, Role::Mending(_)) && !mutant!(DamagedLogVotes) => self.hear_of_leader(peer, &message),
-            Message::PreVote { round, last, members, ended } => {
-                self.hear_of_end(peer, ended);
-                self.pre_vote(peer, round, last, members);
+            message if matches!(self.role, ZabRole::Mending(_)) && !mutant!(DamagedLogVotes) => {
+                self.on_message_during_repair(peer, &message)
             }
-            Message::PreVoteReply { round, granted, member, founds, cluster, promised, last } => {
-                let reply = election::Reply { granted, member, founds, cluster, promised, last };
+            PeerMessage::PreVote { round, last, members, ended } => {
+                self.on_epoch_ended(peer, ended);
+                self.on_pre_vote(peer, round, last, members);
+            }
+            PeerMessage::PreVoteReply { round, granted, member, founds, cluster, promised, last } => {
+                let reply = election::PreVoteResponse { granted, member, founds, cluster, promised, last };
                 self.pre_vote_reply(peer, round, reply);
             }
-            Message::NewEpoch { epoch, term, cluster, last, members, version } => {
-                self.new_epoch(peer, election::Call { epoch, term, cluster, last, members, version });
+            PeerMessage::NewEpoch { epoch, term, cluster, last, members, version } => {
+                self.on_new_epoch(peer, election::EpochCall { epoch, term, cluster, last, members, version });
             }
-            Message::AckEpoch { epoch, attempt, granted: true, member, incarnation, table, .. } => {
-                self.epoch_granted(peer, epoch, election::Vote { attempt, member, incarnation, table });
+            PeerMessage::AckEpoch { epoch, attempt, granted: true, member, incarnation, table, .. } => {
+                self.on_vote_granted(peer, epoch, election::EpochVote { attempt, member, incarnation, table });
             }
-            Message::AckEpoch { epoch, granted: false, promised, .. } => self.epoch_refused(peer, epoch, promised),
-            Message::SyncStart { epoch, attempt, sync } => self.sync_start(peer, epoch, attempt, sync),
-            Message::NeedSnapshot { epoch } => self.need_snapshot(peer, epoch),
-            Message::SnapshotWanted { epoch, zxid, offset } => self.snapshot_wanted(peer, epoch, zxid, offset),
-            Message::SnapshotChunk { epoch, zxid, offset, bytes } => self.snapshot_chunk(peer, epoch, zxid, offset, bytes),
-            Message::Append { epoch, committed, round, batch } => self.append(peer, epoch, committed, round, batch),
-            Message::Ack { epoch, upto, round, full } => self.ack(peer, epoch, upto, round, full),
-            Message::Counts { epoch } => self.counts(peer, epoch),
-            Message::Feeds { epoch, on } => self.hear_of_feeder(peer, epoch, on),
-            Message::FedBy { epoch, source, member, incarnation } => self.fed_by(peer, epoch, source, member, incarnation),
-            Message::Seen { disks } => self.hear_of_disks(peer, &disks),
-            Message::StepDown { heir } if self.follows(peer) => self.succeed(heir),
-            Message::StepDown { .. } => {}
-            Message::Touch { epoch, .. } => return self.leads(epoch).then_some(message),
-            Message::Forward { epoch, .. } => return self.has_led_since(epoch).then_some(message),
-            Message::Answer { .. } => return self.follows(peer).then_some(message),
+            PeerMessage::AckEpoch { epoch, granted: false, promised, .. } => self.on_vote_rejected(peer, epoch, promised),
+            PeerMessage::SyncStart { epoch, attempt, sync } => self.sync_start(peer, epoch, attempt, sync),
+            PeerMessage::NeedSnapshot { epoch } => self.need_snapshot(peer, epoch),
+            PeerMessage::SnapshotWanted { epoch, zxid, offset } => self.snapshot_wanted(peer, epoch, zxid, offset),
+            PeerMessage::SnapshotChunk { epoch, zxid, offset, bytes } => self.snapshot_chunk(peer, epoch, zxid, offset, bytes),
+            PeerMessage::Append { epoch, committed, round, batch } => self.on_append(peer, epoch, committed, round, batch),
+            PeerMessage::Ack { epoch, upto, round, full } => self.on_ack(peer, epoch, upto, round, full),
+            PeerMessage::Counts { epoch } => self.on_peer_admitted(peer, epoch),
+            PeerMessage::Feeds { epoch, on } => self.on_relay_offer(peer, epoch, on),
+            PeerMessage::FedBy { epoch, source, member, incarnation } => self.on_observer_relayed(peer, epoch, source, member, incarnation),
+            PeerMessage::Seen { disks } => self.on_watermarks(peer, &disks),
+            PeerMessage::StepDown { heir } if self.follows(peer) => self.on_step_down(heir),
+            PeerMessage::StepDown { .. } => {}
+            PeerMessage::Touch { epoch, .. } => return self.leads(epoch).then_some(message),
+            PeerMessage::Forward { epoch, .. } => return self.has_led_since(epoch).then_some(message),
+            PeerMessage::Answer { .. } => return self.follows(peer).then_some(message),
         }
         None
     }
@@ -520,7 +522,7 @@ impl Zab {
     /// Reports whether the local disk is full.
     pub fn set_full(&mut self, full: bool) {
         if std::mem::replace(&mut self.full, full) != full
-            && let Role::Follower(follower) = &mut self.role
+            && let ZabRole::Follower(follower) = &mut self.role
         {
             follower.ack_due = true;
         }
@@ -537,8 +539,8 @@ impl Zab {
         self.unconfirmed_bytes += bytes;
         self.recent.push_back(batch);
         match &self.role {
-            Role::Leader(_) => self.pump_all(),
-            Role::Follower(_) => self.advance_follower(),
+            ZabRole::Leader(_) => self.pump_all(),
+            ZabRole::Follower(_) => self.advance_follower(),
             _ => {}
         }
     }
@@ -548,11 +550,11 @@ impl Zab {
         let to = self.positions.before(first_zxid);
         assert!(to.zxid >= self.committed && to.zxid >= self.durable.zxid, "what is committed or durable is not forgotten");
         self.forget_after(to);
-        self.ack_epoch();
+        self.send_ack_epoch();
     }
 
     /// Discards the in-memory state of batches after `to`.
-    fn forget_after(&mut self, to: Position) {
+    fn forget_after(&mut self, to: LogPosition) {
         self.positions.truncate(to);
         self.electorate.forget_after(to.zxid);
         self.witness.on_truncate(to.zxid);
@@ -563,7 +565,7 @@ impl Zab {
     }
 
     /// Reports that the log is durable up to `position`.
-    pub fn durable(&mut self, position: Position, now_ms: u64) {
+    pub fn durable(&mut self, position: LogPosition, now_ms: u64) {
         self.now_ms = now_ms;
         assert!(self.positions.has(position), "the log confirms what it was given");
         self.durable = position;
@@ -571,21 +573,21 @@ impl Zab {
             self.unconfirmed_bytes -= bytes;
         }
         match &mut self.role {
-            Role::Leader(_) => self.advance_commit(),
-            Role::Follower(follower) => {
+            ZabRole::Leader(_) => self.advance_commit(),
+            ZabRole::Follower(follower) => {
                 follower.ack_due = true;
-                self.ack_epoch();
+                self.send_ack_epoch();
             }
-            Role::Candidate(_) => self.call_all(),
-            Role::Looking(_) => self.looking_tick(),
-            Role::Mending(_) => {}
+            ZabRole::Candidate(_) => self.send_vote_requests(),
+            ZabRole::Looking(_) => self.looking_tick(),
+            ZabRole::Mending(_) => {}
         }
-        self.drop_settled();
-        self.count_if_admitted();
+        self.drop_durable_batches();
+        self.persist_admission();
     }
 
-    /// Completes [`Effect::Promise`].
-    pub fn promised_durably(&mut self, promise: Promise, now_ms: u64) {
+    /// Completes [`ZabEffect::Promise`].
+    pub fn promised_durably(&mut self, promise: EpochPromise, now_ms: u64) {
         self.now_ms = now_ms;
         assert_eq!(self.promising, Some(promise), "one promise at a time");
         self.promising = None;
@@ -593,22 +595,22 @@ impl Zab {
         let goes_over = promise.version > self.promise.version;
         self.promise = promise;
         if goes_over {
-            self.part_with_older();
+            self.disconnect_outdated_peers();
         }
         if counts_now {
-            self.say_that_we_count();
+            self.send_admitted();
         }
         match &self.role {
-            Role::Candidate(candidate) if candidate.epoch == promise.epoch => self.call_all(),
-            Role::Follower(_) => self.ack_epoch(),
-            Role::Looking(_) => self.looking_tick(),
+            ZabRole::Candidate(candidate) if candidate.epoch == promise.epoch => self.send_vote_requests(),
+            ZabRole::Follower(_) => self.send_ack_epoch(),
+            ZabRole::Looking(_) => self.looking_tick(),
             _ => {}
         }
-        self.count_if_admitted();
+        self.persist_admission();
     }
 
     /// Reports a new local snapshot or the removal of old log segments.
-    pub fn log_kept(&mut self, base: Position, snapshot: Option<SnapshotPointer>) {
+    pub fn log_kept(&mut self, base: LogPosition, snapshot: Option<SnapshotPointer>) {
         if (base, snapshot) == (self.positions.base(), self.snapshot) {
             return;
         }
@@ -623,57 +625,57 @@ impl Zab {
     }
 
     /// Whether no disk write is in flight.
-    fn settled(&self) -> bool {
+    fn is_disk_idle(&self) -> bool {
         self.durable == self.appended() && self.queue.is_empty() && !self.storing
     }
 
     fn leads(&self, epoch: u32) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.epoch == epoch)
+        matches!(&self.role, ZabRole::Leader(leader) if leader.epoch == epoch)
     }
 
     /// Whether this server has led without interruption since `epoch`, including renewals. If so, a request forwarded in that epoch cannot
     /// have been overtaken by a later one.
     fn has_led_since(&self, epoch: u32) -> bool {
         match &self.role {
-            Role::Leader(leader) if mutant!(ForgetsForwardedOnRenewal) => leader.epoch == epoch,
-            Role::Leader(leader) => (leader.first..=leader.epoch).contains(&epoch),
-            Role::Candidate(Candidate { renews: Some(first), epoch: next, .. }) => (*first..*next).contains(&epoch),
-            Role::Looking(_) | Role::Follower(_) | Role::Candidate(_) | Role::Mending(_) => false,
+            ZabRole::Leader(leader) if mutant!(ForgetsForwardedOnRenewal) => leader.epoch == epoch,
+            ZabRole::Leader(leader) => (leader.first..=leader.epoch).contains(&epoch),
+            ZabRole::Candidate(CandidateState { renews: Some(first), epoch: next, .. }) => (*first..*next).contains(&epoch),
+            ZabRole::Looking(_) | ZabRole::Follower(_) | ZabRole::Candidate(_) | ZabRole::Mending(_) => false,
         }
     }
 
     fn follows(&self, peer: u16) -> bool {
-        matches!(&self.role, Role::Follower(follower) if follower.leader == peer)
+        matches!(&self.role, ZabRole::Follower(follower) if follower.leader == peer)
     }
 
-    fn send(&mut self, peer: u16, message: &Message<'_>) {
+    fn send(&mut self, peer: u16, message: &PeerMessage<'_>) {
         if self.up.contains(&peer) {
-            self.effects.push_back(Effect::Send { peer, message: Outgoing::new(message) });
+            self.effects.push_back(ZabEffect::Send { peer, message: EncodedPeerMessage::new(message) });
         }
     }
 
     /// Sends `message` to the connected servers that satisfy `to`.
-    fn broadcast(&mut self, message: &Message<'_>, to: impl Fn(u16) -> bool) {
-        let message = Outgoing::new(message);
+    fn broadcast(&mut self, message: &PeerMessage<'_>, to: impl Fn(u16) -> bool) {
+        let message = EncodedPeerMessage::new(message);
         for peer in self.up.iter().copied().filter(|peer| to(*peer)) {
-            self.effects.push_back(Effect::Send { peer, message: message.clone() });
+            self.effects.push_back(ZabEffect::Send { peer, message: message.clone() });
         }
     }
 
     /// Disconnects `peer` after a protocol error.
-    fn hang_up(&mut self, peer: u16, why: &'static str) {
-        self.shun(peer);
-        self.effects.push_back(Effect::Disconnect { peer, why });
+    fn disconnect(&mut self, peer: u16, why: &'static str) {
+        self.avoid_relay(peer);
+        self.effects.push_back(ZabEffect::Disconnect { peer, why });
     }
 
-    fn start_promise(&mut self, promise: Promise) {
+    fn start_promise(&mut self, promise: EpochPromise) {
         assert!(self.promising.is_none() && promise.epoch >= self.promise.epoch);
         self.promising = Some(promise);
-        self.effects.push_back(Effect::Promise(promise));
+        self.effects.push_back(ZabEffect::Promise(promise));
     }
 
     /// Returns a pseudo-random number in `0..n`.
-    fn roll(&mut self, n: u64) -> u64 {
+    fn random_below(&mut self, n: u64) -> u64 {
         self.dice = self.dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.dice ^ (self.dice >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         (mixed ^ (mixed >> 31)) % n.max(1)
@@ -688,41 +690,41 @@ impl Zab {
                 break;
             }
             self.published = batch.position().zxid;
-            self.effects.push_back(Effect::Commit(batch.clone()));
+            self.effects.push_back(ZabEffect::Commit(batch.clone()));
         }
     }
 
     /// Drops durable, published batches from memory. Call after sending to observers, which would otherwise need a log read.
-    fn drop_settled(&mut self) {
+    fn drop_durable_batches(&mut self) {
         let upto = self.durable.zxid.min(self.published);
         while self.recent.pop_front_if(|batch| batch.position().zxid <= upto).is_some() {}
     }
 
     /// Enters the looking state. `at_once` means that peers have lost the leader too, so servers campaign in priority order without a
     /// timeout. A server with a full disk lets the others go first.
-    fn look(&mut self, at_once: bool) {
-        let (timeout_ms, heir) = (self.config.election_timeout_ms, self.heir());
+    fn become_looking(&mut self, at_once: bool) {
+        let (timeout_ms, heir) = (self.config.election_timeout_ms, self.best_successor());
         let yields_ms = if self.full { timeout_ms } else { 0 };
         let turn_ms = match at_once {
             true if heir > 0 => self.config.heartbeat_ms,
-            true => self.turn_ms(),
-            false => self.roll(timeout_ms),
+            true => self.campaign_delay_ms(),
+            false => self.random_below(timeout_ms),
         };
-        let looking = Role::Looking(Looking::new(self.now_ms + yields_ms + turn_ms));
-        self.withdraw();
+        let looking = ZabRole::Looking(LookingState::new(self.now_ms + yields_ms + turn_ms));
+        self.withdraw_relay_offer();
         let old = std::mem::replace(&mut self.role, looking);
         self.queue.clear();
-        if let Role::Leader(leader) = &old {
+        if let ZabRole::Leader(leader) = &old {
             self.ended = leader.epoch;
         }
         match old {
             // Include followers that have not seen the last renewal yet.
-            Role::Leader(_) | Role::Candidate(Candidate { renews: Some(_), .. }) => {
-                self.broadcast(&Message::StepDown { heir }, |_| true);
-                self.effects.push_back(Effect::Change(Change::Lost));
+            ZabRole::Leader(_) | ZabRole::Candidate(CandidateState { renews: Some(_), .. }) => {
+                self.broadcast(&PeerMessage::StepDown { heir }, |_| true);
+                self.effects.push_back(ZabEffect::Change(RoleChange::Lost));
             }
-            Role::Follower(_) => self.effects.push_back(Effect::Change(Change::Lost)),
-            Role::Looking(_) | Role::Candidate(_) | Role::Mending(_) => {}
+            ZabRole::Follower(_) => self.effects.push_back(ZabEffect::Change(RoleChange::Lost)),
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Mending(_) => {}
         }
     }
 
@@ -734,8 +736,8 @@ impl Zab {
         self.now_ms = now_ms;
         self.remember_disks();
         if !self.is_alone() {
-            self.look(true);
-            self.role = Role::Looking(Looking::retired());
+            self.become_looking(true);
+            self.role = ZabRole::Looking(LookingState::retired());
         }
         self.has_left = true;
     }
@@ -747,29 +749,29 @@ impl Zab {
 
     /// Forwards a request to the leader.
     pub fn forward(&mut self, boot: u32, shard: u16, submit: &[u8]) {
-        let Role::Follower(follower) = &self.role else { unreachable!("only a follower forwards") };
+        let ZabRole::Follower(follower) = &self.role else { unreachable!("only a follower forwards") };
         let (leader, epoch) = (follower.leader, follower.epoch);
-        self.send(leader, &Message::Forward { epoch, boot, shard, submit });
+        self.send(leader, &PeerMessage::Forward { epoch, boot, shard, submit });
     }
 
     /// Builds the response to a forwarded request, also during an epoch renewal, because followers do not retry. Send it before any queued
     /// effects, which may announce a commit that must follow it.
-    pub fn answer(&self, origin: &Origin, after: Zxid, code: AnswerCode) -> Option<Outgoing> {
+    pub fn answer(&self, origin: &Origin, after: Zxid, code: ForwardResponseCode) -> Option<EncodedPeerMessage> {
         let epoch = match &self.role {
-            Role::Leader(leader) => leader.epoch,
-            Role::Candidate(Candidate { renews: Some(_), epoch, .. }) => *epoch,
-            Role::Looking(_) | Role::Follower(_) | Role::Candidate(_) | Role::Mending(_) => return None,
+            ZabRole::Leader(leader) => leader.epoch,
+            ZabRole::Candidate(CandidateState { renews: Some(_), epoch, .. }) => *epoch,
+            ZabRole::Looking(_) | ZabRole::Follower(_) | ZabRole::Candidate(_) | ZabRole::Mending(_) => return None,
         };
         let Origin { conn, sequence, boot, server, shard } = *origin;
-        let message = Message::Answer { epoch, boot, shard, conn, sequence, after, code };
-        self.up.contains(&server).then(|| Outgoing::new(&message))
+        let message = PeerMessage::Answer { epoch, boot, shard, conn, sequence, after, code };
+        self.up.contains(&server).then(|| EncodedPeerMessage::new(&message))
     }
 
     /// Reports active sessions to the leader, and that all sockets were drained after heartbeat `round`.
     pub fn touch(&mut self, round: u64, sessions: Vec<i64>) {
-        if let Role::Follower(follower) = &self.role {
+        if let ZabRole::Follower(follower) = &self.role {
             let (leader, epoch) = (follower.leader, follower.epoch);
-            self.send(leader, &Message::Touch { epoch, round, sessions });
+            self.send(leader, &PeerMessage::Touch { epoch, round, sessions });
         }
     }
 }

@@ -4,7 +4,7 @@
 use falconer_wire::zxid::Zxid;
 
 /// Catch-up progress of one learner.
-pub(super) struct Pace {
+pub(super) struct CatchUpProgress {
     /// The commit zxid that the learner must reach next.
     goal: Zxid,
     since_ms: u64,
@@ -12,9 +12,9 @@ pub(super) struct Pace {
     was_in_time: bool,
 }
 
-impl Pace {
-    pub fn new(committed: Zxid, now_ms: u64) -> Pace {
-        Pace { goal: committed, since_ms: now_ms, was_in_time: false }
+impl CatchUpProgress {
+    pub fn new(committed: Zxid, now_ms: u64) -> CatchUpProgress {
+        CatchUpProgress { goal: committed, since_ms: now_ms, was_in_time: false }
     }
 
     pub fn keeps_up(&self, now_ms: u64, timeout_ms: u64) -> bool {
@@ -36,7 +36,7 @@ mod tests {
 
     /// Returns when a learner that acknowledges `rate` transactions per ms, `lag_ms` late, keeps up with one commit per ms.
     fn keeps_up_at(behind: u32, rate: u32, lag_ms: u32) -> Option<u32> {
-        let mut pace = Pace::new(Zxid::new(1, behind), 0);
+        let mut pace = CatchUpProgress::new(Zxid::new(1, behind), 0);
         (lag_ms..20_000).find(|ms| {
             let (committed, acked) = (behind + ms, (rate * (ms - lag_ms)).min(behind + ms - lag_ms));
             pace.acknowledged(Zxid::new(1, acked), Zxid::new(1, committed), u64::from(*ms), 300);
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn who_falls_behind_does_not_keep_up_any_more() {
-        let mut pace = Pace::new(Zxid::ZERO, 0);
+        let mut pace = CatchUpProgress::new(Zxid::ZERO, 0);
         pace.acknowledged(Zxid::new(1, 5), Zxid::new(1, 9), 50, 300);
         assert!(pace.keeps_up(60, 300));
         pace.acknowledged(Zxid::new(1, 6), Zxid::new(1, 900), 100, 300);

@@ -2,36 +2,36 @@
 //! distinguishes histories with equal zxids. If truncating and appending cannot work, the follower gets a snapshot.
 
 use super::positions::Positions;
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::mutant;
 
 /// How the leader syncs a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Plan {
+pub enum SyncPlan {
     /// The follower's log is a prefix of ours: send the batches after it.
     Diff,
     /// The follower first truncates to this position.
-    Trunc(Position),
+    Trunc(LogPosition),
     Snap,
 }
 
 /// `table`: the last batch end of each epoch in the follower's log, oldest first; the last entry is its end, the first may
 /// be what its log begins after.
-pub fn plan(leader: &Positions, table: &[Position]) -> Plan {
-    let Some(last) = table.last() else { return Plan::Snap };
+pub fn plan(leader: &Positions, table: &[LogPosition]) -> SyncPlan {
+    let Some(last) = table.last() else { return SyncPlan::Snap };
     for theirs in table.iter().rev() {
         // An epoch that is absent from our log is discarded entirely.
         let Some(ours) = leader.last_of(theirs.zxid.epoch()) else { continue };
         let common = if theirs.zxid <= ours.zxid { *theirs } else { ours };
         if common.zxid < leader.base().zxid || !leader.has(common) {
-            return Plan::Snap;
+            return SyncPlan::Snap;
         }
         if mutant!(SyncsByZxidAlone) && leader.base().zxid <= last.zxid && last.zxid <= leader.last().zxid {
-            return Plan::Diff;
+            return SyncPlan::Diff;
         }
-        return if common == *last { Plan::Diff } else { Plan::Trunc(common) };
+        return if common == *last { SyncPlan::Diff } else { SyncPlan::Trunc(common) };
     }
-    Plan::Snap
+    SyncPlan::Snap
 }
 
 #[cfg(test)]
@@ -39,8 +39,8 @@ mod tests {
     use super::*;
     use falconer_wire::zxid::Zxid;
 
-    fn p(epoch: u32, counter: u32) -> Position {
-        Position { zxid: Zxid::new(epoch, counter), chain: u128::from(epoch * 1000 + counter) }
+    fn p(epoch: u32, counter: u32) -> LogPosition {
+        LogPosition { zxid: Zxid::new(epoch, counter), chain: u128::from(epoch * 1000 + counter) }
     }
 
     fn leader() -> Positions {
@@ -49,32 +49,32 @@ mod tests {
 
     #[test]
     fn a_prefix_gets_the_rest() {
-        assert_eq!(plan(&leader(), &[p(1, 9), p(3, 5)]), Plan::Diff);
-        assert_eq!(plan(&leader(), &[p(1, 4)]), Plan::Diff);
-        assert_eq!(plan(&leader(), &[p(1, 9), p(3, 7), p(7, 0)]), Plan::Diff);
+        assert_eq!(plan(&leader(), &[p(1, 9), p(3, 5)]), SyncPlan::Diff);
+        assert_eq!(plan(&leader(), &[p(1, 4)]), SyncPlan::Diff);
+        assert_eq!(plan(&leader(), &[p(1, 9), p(3, 7), p(7, 0)]), SyncPlan::Diff);
     }
 
     #[test]
     fn what_no_one_else_has_is_cut() {
-        assert_eq!(plan(&leader(), &[p(1, 9), p(3, 9)]), Plan::Trunc(p(3, 7)));
-        assert_eq!(plan(&leader(), &[p(1, 12)]), Plan::Trunc(p(1, 9)));
-        assert_eq!(plan(&leader(), &[p(1, 9), p(2, 3)]), Plan::Trunc(p(1, 9)));
-        assert_eq!(plan(&leader(), &[p(1, 9), p(3, 5), p(4, 0)]), Plan::Trunc(p(3, 5)));
+        assert_eq!(plan(&leader(), &[p(1, 9), p(3, 9)]), SyncPlan::Trunc(p(3, 7)));
+        assert_eq!(plan(&leader(), &[p(1, 12)]), SyncPlan::Trunc(p(1, 9)));
+        assert_eq!(plan(&leader(), &[p(1, 9), p(2, 3)]), SyncPlan::Trunc(p(1, 9)));
+        assert_eq!(plan(&leader(), &[p(1, 9), p(3, 5), p(4, 0)]), SyncPlan::Trunc(p(3, 5)));
     }
 
     #[test]
     fn what_our_log_does_not_reach_gets_a_snapshot() {
-        assert_eq!(plan(&leader(), &[p(1, 2)]), Plan::Snap);
-        assert_eq!(plan(&leader(), &[Position::default()]), Plan::Snap);
-        assert_eq!(plan(&leader(), &[p(2, 5)]), Plan::Snap);
-        let other_history = Position { chain: 5, ..p(3, 5) };
-        assert_eq!(plan(&leader(), &[p(1, 9), other_history]), Plan::Snap);
+        assert_eq!(plan(&leader(), &[p(1, 2)]), SyncPlan::Snap);
+        assert_eq!(plan(&leader(), &[LogPosition::default()]), SyncPlan::Snap);
+        assert_eq!(plan(&leader(), &[p(2, 5)]), SyncPlan::Snap);
+        let other_history = LogPosition { chain: 5, ..p(3, 5) };
+        assert_eq!(plan(&leader(), &[p(1, 9), other_history]), SyncPlan::Snap);
     }
 
     #[test]
     fn an_empty_log_follows_from_the_start() {
-        let from_zero = Positions::new([Position::default(), p(1, 0)]);
-        assert_eq!(plan(&from_zero, &[Position::default()]), Plan::Diff);
-        assert_eq!(plan(&from_zero, &[Position::default(), p(2, 0)]), Plan::Trunc(Position::default()));
+        let from_zero = Positions::new([LogPosition::default(), p(1, 0)]);
+        assert_eq!(plan(&from_zero, &[LogPosition::default()]), SyncPlan::Diff);
+        assert_eq!(plan(&from_zero, &[LogPosition::default(), p(2, 0)]), SyncPlan::Trunc(LogPosition::default()));
     }
 }

@@ -1,63 +1,63 @@
 //! In-memory index of the log's batch ends, used to compare logs. Costs 24 bytes per batch and is trimmed with the log.
 
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 
 /// Batch ends, oldest first. The first is the base, the position just before the log starts.
 #[derive(Clone, Debug)]
 pub struct Positions {
-    ends: VecDeque<Position>,
+    ends: VecDeque<LogPosition>,
 }
 
 impl Positions {
     /// `ends` must be non-empty and strictly increasing.
-    pub fn new(ends: impl IntoIterator<Item = Position>) -> Positions {
-        let ends: VecDeque<Position> = ends.into_iter().collect();
+    pub fn new(ends: impl IntoIterator<Item = LogPosition>) -> Positions {
+        let ends: VecDeque<LogPosition> = ends.into_iter().collect();
         assert!(!ends.is_empty(), "a log has a base");
         assert!(ends.iter().zip(ends.iter().skip(1)).all(|(a, b)| a.zxid < b.zxid), "batch ends rise");
         Positions { ends }
     }
 
-    pub fn base(&self) -> Position {
+    pub fn base(&self) -> LogPosition {
         self.ends[0]
     }
 
-    pub fn last(&self) -> Position {
+    pub fn last(&self) -> LogPosition {
         self.ends[self.ends.len() - 1]
     }
 
-    pub fn push(&mut self, end: Position) {
+    pub fn push(&mut self, end: LogPosition) {
         assert!(end.zxid > self.last().zxid, "batch ends rise");
         self.ends.push_back(end);
     }
 
     /// The batch end at exactly this zxid.
-    pub fn at(&self, zxid: Zxid) -> Option<Position> {
+    pub fn at(&self, zxid: Zxid) -> Option<LogPosition> {
         let i = self.ends.partition_point(|p| p.zxid < zxid);
         self.ends.get(i).copied().filter(|p| p.zxid == zxid)
     }
 
     /// The last batch end before this zxid.
-    pub fn before(&self, zxid: Zxid) -> Position {
+    pub fn before(&self, zxid: Zxid) -> LogPosition {
         let i = self.ends.partition_point(|p| p.zxid < zxid);
         self.ends[i.checked_sub(1).expect("the base comes before every batch")]
     }
 
     /// Whether the log has this batch end, with this history before it.
-    pub fn has(&self, position: Position) -> bool {
+    pub fn has(&self, position: LogPosition) -> bool {
         self.at(position.zxid) == Some(position)
     }
 
     /// The last batch end of `epoch`, or of the base if that is in it.
-    pub fn last_of(&self, epoch: u32) -> Option<Position> {
+    pub fn last_of(&self, epoch: u32) -> Option<LogPosition> {
         let i = self.ends.partition_point(|p| p.zxid.epoch() <= epoch);
         let last = *self.ends.get(i.checked_sub(1)?)?;
         (last.zxid.epoch() == epoch).then_some(last)
     }
 
     /// The last batch end of every epoch, oldest first.
-    pub fn epochs(&self) -> Vec<Position> {
+    pub fn epochs(&self) -> Vec<LogPosition> {
         let mut table = Vec::new();
         let mut i = 0;
         while i < self.ends.len() {
@@ -69,21 +69,21 @@ impl Positions {
     }
 
     /// Removes the entries after `to`, which must be present.
-    pub fn truncate(&mut self, to: Position) {
+    pub fn truncate(&mut self, to: LogPosition) {
         assert!(self.has(to), "a log is cut at a batch end that it has");
         let keep = self.ends.partition_point(|p| p.zxid <= to.zxid);
         self.ends.truncate(keep);
     }
 
     /// Removes entries before `base`, always keeping the last one.
-    pub fn trim(&mut self, base: Position) {
+    pub fn trim(&mut self, base: LogPosition) {
         while self.ends.len() > 1 && self.ends[0].zxid < base.zxid {
             self.ends.pop_front();
         }
     }
 
     /// Resets the index after a snapshot is installed.
-    pub fn restart(&mut self, base: Position) {
+    pub fn restart(&mut self, base: LogPosition) {
         self.ends.clear();
         self.ends.push_back(base);
     }
@@ -93,8 +93,8 @@ impl Positions {
 mod tests {
     use super::*;
 
-    fn p(epoch: u32, counter: u32) -> Position {
-        Position { zxid: Zxid::new(epoch, counter), chain: u128::from(epoch * 1000 + counter) }
+    fn p(epoch: u32, counter: u32) -> LogPosition {
+        LogPosition { zxid: Zxid::new(epoch, counter), chain: u128::from(epoch * 1000 + counter) }
     }
 
     #[test]
@@ -102,7 +102,7 @@ mod tests {
         let mut log = Positions::new([p(1, 4), p(1, 9), p(3, 0), p(3, 5), p(7, 0)]);
         assert_eq!(log.epochs(), [p(1, 9), p(3, 5), p(7, 0)]);
         assert_eq!((log.last_of(1), log.last_of(2), log.last_of(3), log.last_of(9)), (Some(p(1, 9)), None, Some(p(3, 5)), None));
-        assert!(log.has(p(3, 0)) && !log.has(p(3, 1)) && !log.has(Position { chain: 1, ..p(3, 0) }));
+        assert!(log.has(p(3, 0)) && !log.has(p(3, 1)) && !log.has(LogPosition { chain: 1, ..p(3, 0) }));
         log.truncate(p(3, 0));
         assert_eq!(log.last(), p(3, 0));
         log.trim(p(1, 9));

@@ -6,11 +6,11 @@
 //! A relay sends a heartbeat only when it receives one, so a relay without a leader goes silent and loses its observers. Relays never form
 //! a cycle: see [`source_of`].
 
-use super::election::Vote;
+use super::election::EpochVote;
 use super::feeding::Learner;
-use super::follower::Stage;
-use super::message::Message;
-use super::{Role, Zab};
+use super::follower::FollowerStage;
+use super::message::PeerMessage;
+use super::{Zab, ZabRole};
 use falconer_wire::version;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,14 +25,14 @@ const RECOVERY_TIMEOUTS: u64 = 10;
 
 /// The peers known to offer relaying.
 #[derive(Default)]
-pub(super) struct Feeders {
+pub(super) struct RelayOffers {
     /// The epoch of each peer's offer.
     offers: BTreeMap<u16, u32>,
     /// Relays to avoid after an error or a timeout, and until when.
     shunned: BTreeMap<u16, u64>,
 }
 
-impl Feeders {
+impl RelayOffers {
     /// Drops the offer of a disconnected peer.
     pub fn forget(&mut self, peer: u16) {
         self.offers.remove(&peer);
@@ -44,7 +44,7 @@ impl Feeders {
 }
 
 /// A follower's state as a relay or as the client of one.
-pub(super) struct Relay {
+pub(super) struct RelayState {
     /// Time until which an observer waits for a relay before using the leader.
     pub wait_until_ms: u64,
     next_choice_ms: u64,
@@ -59,9 +59,9 @@ pub(super) struct Relay {
     next_report_ms: u64,
 }
 
-impl Relay {
-    pub fn new(wait_until_ms: u64) -> Relay {
-        Relay {
+impl RelayState {
+    pub fn new(wait_until_ms: u64) -> RelayState {
+        RelayState {
             wait_until_ms,
             next_choice_ms: 0,
             feeds: false,
@@ -93,14 +93,14 @@ impl Zab {
     // ---- an observer
 
     /// Whether this server may replicate from a relay.
-    pub(super) fn is_fed_by_others(&self) -> bool {
+    pub(super) fn may_use_relay(&self) -> bool {
         self.config.relays && !self.is_voter()
     }
 
     /// Returns the preferred relay, or the leader if there is none.
     fn best_source(&self, leader: u16, epoch: u32) -> u16 {
         let feeds = |peer: u16| self.feeders.feeds(peer, epoch, self.now_ms);
-        if !self.is_fed_by_others() || feeds(leader) {
+        if !self.may_use_relay() || feeds(leader) {
             return leader;
         }
         let feeding = self.up.iter().copied().filter(|peer| feeds(*peer));
@@ -111,29 +111,29 @@ impl Zab {
     /// Switches to the preferred source if it has changed; immediately if the current one has stopped relaying.
     pub(super) fn reconsider_source(&mut self) {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
-        let Role::Follower(follower) = &self.role else { return };
+        let ZabRole::Follower(follower) = &self.role else { return };
         let (leader, source, epoch) = (follower.leader, follower.source, follower.epoch);
         let is_good = source == leader || self.feeders.feeds(source, epoch, now_ms);
-        if is_good && (now_ms < follower.relay.next_choice_ms || follower.stage != Stage::Active) {
+        if is_good && (now_ms < follower.relay.next_choice_ms || follower.stage != FollowerStage::Active) {
             return;
         }
         let best = self.best_source(leader, epoch);
-        let waits = source == 0 && best == leader && now_ms < follower.relay.wait_until_ms && self.is_fed_by_others();
-        let Role::Follower(follower) = &mut self.role else { return };
+        let waits = source == 0 && best == leader && now_ms < follower.relay.wait_until_ms && self.may_use_relay();
+        let ZabRole::Follower(follower) = &mut self.role else { return };
         follower.relay.next_choice_ms = now_ms + beat_ms;
         if best != source && !waits {
-            self.turn_to(best);
+            self.switch_source(best);
         }
     }
 
     /// Switches replication to `source` without affecting clients.
-    fn turn_to(&mut self, source: u16) {
-        let (now_ms, attempt) = (self.now_ms, self.roll(u64::MAX));
+    fn switch_source(&mut self, source: u16) {
+        let (now_ms, attempt) = (self.now_ms, self.random_below(u64::MAX));
         // The new source resends batches that were not appended yet.
         self.queue.clear();
-        let Role::Follower(follower) = &mut self.role else { return };
+        let ZabRole::Follower(follower) = &mut self.role else { return };
         let (leader, epoch, before) = (follower.leader, follower.epoch, follower.source);
-        (follower.source, follower.attempt, follower.stage) = (source, attempt, Stage::Promising);
+        (follower.source, follower.attempt, follower.stage) = (source, attempt, FollowerStage::Promising);
         (follower.heard_ms, follower.progress_ms) = (follower.heard_ms.max(now_ms), now_ms);
         if source != leader {
             falconer_wire::mark!("an observer takes its batches from another server than the leader");
@@ -141,27 +141,27 @@ impl Zab {
         if before != 0 && before != leader {
             falconer_wire::mark!("an observer leaves the server that has fed it");
             let (member, incarnation) = (self.promise.member, self.incarnation);
-            self.send(before, &Message::FedBy { epoch, source, member, incarnation });
+            self.send(before, &PeerMessage::FedBy { epoch, source, member, incarnation });
         }
-        self.ack_epoch();
+        self.send_ack_epoch();
     }
 
     /// Avoids `peer` as a relay for a while.
-    pub(super) fn shun(&mut self, peer: u16) {
+    pub(super) fn avoid_relay(&mut self, peer: u16) {
         if self.feeders.offers.contains_key(&peer) {
             self.feeders.shunned.insert(peer, self.now_ms + self.config.join_stall_ms);
         }
     }
 
     /// Avoids our silent relay. If the leader is down too, its own timeout follows.
-    pub(super) fn shun_source(&mut self) {
-        let Role::Follower(follower) = &self.role else { return };
+    pub(super) fn avoid_current_relay(&mut self) {
+        let ZabRole::Follower(follower) = &self.role else { return };
         falconer_wire::mark!("an observer gives up a silent server that has fed it");
-        self.shun(follower.source);
+        self.avoid_relay(follower.source);
     }
 
     /// Handles a peer's announcement that it starts or stops relaying.
-    pub(super) fn hear_of_feeder(&mut self, peer: u16, epoch: u32, on: bool) {
+    pub(super) fn on_relay_offer(&mut self, peer: u16, epoch: u32, on: bool) {
         if on {
             self.feeders.offers.insert(peer, epoch);
         } else if self.feeders.offers.get(&peer) == Some(&epoch) {
@@ -178,23 +178,23 @@ impl Zab {
     // ---- a relay
 
     /// Handles an observer's request to replicate from this server.
-    pub(super) fn feed_observer(&mut self, peer: u16, epoch: u32, vote: &Vote) {
+    pub(super) fn on_relay_request(&mut self, peer: u16, epoch: u32, vote: &EpochVote) {
         match &self.role {
-            Role::Follower(follower) if follower.epoch == epoch && follower.relay.feeds => self.start_sync(peer, vote),
-            _ if self.config.relays => self.send(peer, &Message::Feeds { epoch, on: false }),
+            ZabRole::Follower(follower) if follower.epoch == epoch && follower.relay.feeds => self.start_sync(peer, vote),
+            _ if self.config.relays => self.send(peer, &PeerMessage::Feeds { epoch, on: false }),
             _ => {}
         }
     }
 
     /// Ends a follower's loop iteration: relays commits and heartbeats, and reports to the leader if this server uses a relay.
-    pub(super) fn pass_on(&mut self) {
+    pub(super) fn flush_relay(&mut self) {
         if !self.config.relays {
             return;
         }
-        self.consider_feeding();
-        let Role::Follower(follower) = &mut self.role else { return };
+        self.update_relay_offer();
+        let ZabRole::Follower(follower) = &mut self.role else { return };
         let beat = std::mem::replace(&mut follower.relay.passed_round, follower.round) != follower.round;
-        self.tell_learners(beat);
+        self.send_commits(beat);
         if beat {
             self.drop_stuck_learners();
         }
@@ -203,27 +203,27 @@ impl Zab {
 
     fn report(&mut self) {
         let (now_ms, next_ms, upto, full) = (self.now_ms, self.now_ms + self.report_ms(), self.durable, self.full);
-        let Role::Follower(follower) = &mut self.role else { return };
-        if follower.source != follower.leader && follower.stage == Stage::Active && now_ms >= follower.relay.next_report_ms {
+        let ZabRole::Follower(follower) = &mut self.role else { return };
+        if follower.source != follower.leader && follower.stage == FollowerStage::Active && now_ms >= follower.relay.next_report_ms {
             (follower.relay.next_report_ms, follower.relay.reported_round) = (next_ms, follower.round);
             let (leader, epoch, round) = (follower.leader, follower.epoch, follower.round);
-            self.send(leader, &Message::Ack { epoch, upto, round, full });
+            self.send(leader, &PeerMessage::Ack { epoch, upto, round, full });
         }
     }
 
     /// Starts or stops relaying, depending on whether this server keeps up with the leader.
-    fn consider_feeding(&mut self) {
+    fn update_relay_offer(&mut self) {
         let (now_ms, committed, timeout_ms) = (self.now_ms, self.committed, self.config.election_timeout_ms);
         let is_understood = self.version() >= version::RELAYS;
-        let Role::Follower(follower) = &mut self.role else { return };
+        let ZabRole::Follower(follower) = &mut self.role else { return };
         let relay = &mut follower.relay;
         relay.behind_since_ms = if follower.told > committed { relay.behind_since_ms.or(Some(now_ms)) } else { None };
         let lags = relay.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + timeout_ms);
-        let could = is_understood && follower.serving && !matches!(follower.stage, Stage::Snapshot(_)) && !lags;
+        let could = is_understood && follower.serving && !matches!(follower.stage, FollowerStage::Snapshot(_)) && !lags;
         if relay.feeds && !could {
             falconer_wire::mark!("a server that has fallen behind feeds no observers");
             relay.feeds_from_ms = now_ms + RECOVERY_TIMEOUTS * timeout_ms;
-            self.withdraw();
+            self.withdraw_relay_offer();
         } else if !relay.feeds && could && now_ms >= relay.feeds_from_ms {
             relay.feeds = true;
             let epoch = follower.epoch;
@@ -232,8 +232,8 @@ impl Zab {
     }
 
     /// Stops relaying, so that observers pick another source.
-    pub(super) fn withdraw(&mut self) {
-        let Role::Follower(follower) = &mut self.role else { return };
+    pub(super) fn withdraw_relay_offer(&mut self) {
+        let ZabRole::Follower(follower) = &mut self.role else { return };
         if std::mem::take(&mut follower.relay.feeds) {
             follower.behind.clear();
             let epoch = follower.epoch;
@@ -243,28 +243,28 @@ impl Zab {
 
     fn tell_observers(&mut self, epoch: u32, on: bool) {
         let observers: BTreeSet<u16> = self.up.iter().copied().filter(|peer| !self.electorate.is_voter(*peer)).collect();
-        self.broadcast(&Message::Feeds { epoch, on }, |peer| observers.contains(&peer));
+        self.broadcast(&PeerMessage::Feeds { epoch, on }, |peer| observers.contains(&peer));
     }
 
     /// Repeats the relay offer on a new connection.
-    pub(super) fn offer_to(&mut self, peer: u16) {
-        if let Role::Follower(follower) = &self.role
+    pub(super) fn send_relay_offer(&mut self, peer: u16) {
+        if let ZabRole::Follower(follower) = &self.role
             && follower.relay.feeds
         {
             let epoch = follower.epoch;
-            self.send(peer, &Message::Feeds { epoch, on: true });
+            self.send(peer, &PeerMessage::Feeds { epoch, on: true });
         }
     }
 
     // ---- the leader
 
     /// Handles an observer's notice that it replicates from `source`. It may have replicated from us before.
-    pub(super) fn fed_by(&mut self, peer: u16, epoch: u32, source: u16, member: bool, incarnation: u128) {
+    pub(super) fn on_observer_relayed(&mut self, peer: u16, epoch: u32, source: u16, member: bool, incarnation: u128) {
         let (me, now_ms) = (self.me(), self.now_ms);
         let Some(feeding) = self.role.feeding().filter(|feeding| feeding.epoch == epoch && source != me) else { return };
         feeding.learners.remove(&peer);
-        if matches!(self.role, Role::Leader(_)) {
-            let vote = Vote { attempt: 0, member, incarnation, table: Vec::new() };
+        if matches!(self.role, ZabRole::Leader(_)) {
+            let vote = EpochVote { attempt: 0, member, incarnation, table: Vec::new() };
             let learner = Learner::fed_elsewhere(&vote, source, self.committed, now_ms);
             let Some(feeding) = self.role.feeding() else { return };
             feeding.learners.insert(peer, learner);
@@ -272,13 +272,13 @@ impl Zab {
     }
 
     /// Makes observers that are being promoted replicate directly: voters need uncommitted batches, which only the leader sends.
-    pub(super) fn call_voters_home(&mut self) {
-        let Role::Leader(leader) = &self.role else { return };
+    pub(super) fn recall_promoted_observers(&mut self) {
+        let ZabRole::Leader(leader) = &self.role else { return };
         let epoch = leader.epoch;
         let away = leader.learners.iter().filter(|(peer, learner)| learner.is_fed_elsewhere() && self.electorate.is_voter(**peer));
         for peer in away.map(|(peer, _)| *peer).collect::<Vec<_>>() {
             falconer_wire::mark!("an observer that is about to vote is called home");
-            self.send(peer, &Message::Feeds { epoch, on: true });
+            self.send(peer, &PeerMessage::Feeds { epoch, on: true });
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Step-by-step replication tests. The harness delivers messages immediately and in order, and the test controls time and disks. These
 //! tests document intended behaviour; the simulator explores the rest.
 
-use super::message::Term;
+use super::message::EpochKind;
 use super::*;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::BatchBuilder;
@@ -13,20 +13,20 @@ use std::collections::BTreeMap;
 
 mod relays;
 
-struct Server {
+struct ZabTestServer {
     zab: Zab,
     /// Appended but not durable yet.
     writing: VecDeque<Arc<Batch>>,
     published: Vec<Zxid>,
-    changes: Vec<Change>,
-    truncated: Vec<Position>,
+    changes: Vec<RoleChange>,
+    truncated: Vec<LogPosition>,
     /// The contents of the log.
     log: Vec<Arc<Batch>>,
     fed: usize,
 }
 
-struct Net {
-    servers: BTreeMap<u16, Server>,
+struct ZabTestNet {
+    servers: BTreeMap<u16, ZabTestServer>,
     now_ms: u64,
     /// Servers whose writes never become durable.
     stuck: BTreeSet<u16>,
@@ -36,27 +36,28 @@ struct Net {
     cut: BTreeSet<u16>,
 }
 
-fn start(positions: &[Position], epoch: u32) -> Start {
-    let fresh = Start::fresh(7);
-    let promise = Promise { epoch, ..fresh.promise };
-    Start { promise, positions: Positions::new(positions.iter().copied()), ..fresh }
+fn start(positions: &[LogPosition], epoch: u32) -> ZabStartState {
+    let fresh = ZabStartState::fresh(7);
+    let promise = EpochPromise { epoch, ..fresh.promise };
+    ZabStartState { promise, positions: Positions::new(positions.iter().copied()), ..fresh }
 }
 
-impl Net {
-    fn new(voters: u16, observers: u16, starts: impl Fn(u16) -> Start) -> Net {
-        Net::with(voters, observers, starts, |config| config)
+impl ZabTestNet {
+    fn new(voters: u16, observers: u16, starts: impl Fn(u16) -> ZabStartState) -> ZabTestNet {
+        ZabTestNet::with(voters, observers, starts, |config| config)
     }
 
-    fn with(voters: u16, observers: u16, starts: impl Fn(u16) -> Start, configured: impl Fn(ZabConfig) -> ZabConfig) -> Net {
+    fn with(voters: u16, observers: u16, starts: impl Fn(u16) -> ZabStartState, configured: impl Fn(ZabConfig) -> ZabConfig) -> ZabTestNet {
         let ensemble = Ensemble::majority(1..=voters, voters + 1..=voters + observers);
         let server = |id: u16| {
             let zab = Zab::new(configured(ZabConfig::new(id, ensemble.clone())), starts(id), 0);
             let (writing, published, changes) = (VecDeque::new(), Vec::new(), Vec::new());
-            let server = Server { zab, writing, published, changes, truncated: Vec::new(), log: Vec::new(), fed: 0 };
+            let server = ZabTestServer { zab, writing, published, changes, truncated: Vec::new(), log: Vec::new(), fed: 0 };
             (id, server)
         };
         let servers = (1..=voters + observers).map(server).collect();
-        let mut net = Net { servers, now_ms: 0, stuck: BTreeSet::new(), stalled: BTreeSet::new(), given_up: None, cut: BTreeSet::new() };
+        let mut net =
+            ZabTestNet { servers, now_ms: 0, stuck: BTreeSet::new(), stalled: BTreeSet::new(), given_up: None, cut: BTreeSet::new() };
         let ids: Vec<u16> = net.servers.keys().copied().collect();
         for a in &ids {
             ids.iter().filter(|b| a != *b).for_each(|b| net.servers.get_mut(a).unwrap().zab.peer_up(*b, version::NEWEST, 0));
@@ -110,43 +111,43 @@ impl Net {
         }
     }
 
-    fn effect(&mut self, id: u16, effect: Effect) {
+    fn effect(&mut self, id: u16, effect: ZabEffect) {
         let now_ms = self.now_ms;
         let cut = self.cut.contains(&id);
         let server = self.servers.get_mut(&id).unwrap();
         match effect {
-            Effect::Send { peer, message } if !cut && !self.cut.contains(&peer) => {
+            ZabEffect::Send { peer, message } if !cut && !self.cut.contains(&peer) => {
                 let frame = message.to_frame();
-                let message = Message::decode(&frame[4..]).unwrap();
+                let message = PeerMessage::decode(&frame[4..]).unwrap();
                 self.zab(peer).receive(id, message, now_ms);
             }
-            Effect::Send { .. } => {}
-            Effect::Promise(promise) => {
+            ZabEffect::Send { .. } => {}
+            ZabEffect::Promise(promise) => {
                 server.zab.promised_durably(promise, now_ms);
             }
-            Effect::Truncate(to) => server.truncated.push(to),
-            Effect::Commit(batch) => server.published.push(batch.position().zxid),
-            Effect::Feed { after, token } => {
+            ZabEffect::Truncate(to) => server.truncated.push(to),
+            ZabEffect::Commit(batch) => server.published.push(batch.position().zxid),
+            ZabEffect::Feed { after, token } => {
                 server.fed += 1;
                 let log: Vec<Batch> = server.log.iter().filter(|b| b.position().zxid > after.zxid).map(|b| copy(b)).collect();
                 server.zab.fed(token, Some(log), now_ms);
             }
-            Effect::Change(Change::Lead { epoch }) => {
-                server.changes.push(Change::Lead { epoch });
+            ZabEffect::Change(RoleChange::Lead { epoch }) => {
+                server.changes.push(RoleChange::Lead { epoch });
                 self.propose(id, Zxid::begin(epoch));
             }
-            Effect::Change(change) => server.changes.push(change),
-            Effect::Disconnect { peer, why } => {
+            ZabEffect::Change(change) => server.changes.push(change),
+            ZabEffect::Disconnect { peer, why } => {
                 self.given_up.as_mut().unwrap_or_else(|| panic!("server {id} disconnects: {why}")).push((id, peer));
                 for (one, other) in [(id, peer), (peer, id)] {
                     self.zab(one).peer_down(other, now_ms);
                     self.zab(one).peer_up(other, version::NEWEST, now_ms);
                 }
             }
-            Effect::ReadSnapshot { .. } | Effect::WriteSnapshot { .. } => panic!("there are no snapshots here"),
-            Effect::SetAside => panic!("the disk of server {id} has lost something"),
-            Effect::Remember(_) => {}
-            Effect::Find { .. } | Effect::Fill { .. } => panic!("no log is damaged"),
+            ZabEffect::ReadSnapshot { .. } | ZabEffect::WriteSnapshot { .. } => panic!("there are no snapshots here"),
+            ZabEffect::SetAside => panic!("the disk of server {id} has lost something"),
+            ZabEffect::Remember(_) => {}
+            ZabEffect::Find { .. } | ZabEffect::Fill { .. } => panic!("no log is damaged"),
         }
     }
 
@@ -171,8 +172,8 @@ impl Net {
     }
 
     fn leader(&self) -> Option<(u16, u32)> {
-        let leads = |(id, s): (&u16, &Server)| match s.zab.standing() {
-            Standing::Leading { epoch, established: true } => Some((*id, epoch)),
+        let leads = |(id, s): (&u16, &ZabTestServer)| match s.zab.standing() {
+            RoleStatus::Leading { epoch, established: true } => Some((*id, epoch)),
             _ => None,
         };
         self.servers.iter().find_map(leads)
@@ -196,7 +197,7 @@ fn batch_of(zxid: Zxid, chain: u128, committed: Zxid, op: Op<'_>) -> Batch {
 
 #[test]
 fn what_a_quorum_has_on_its_media_is_committed() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
     let first = Zxid::begin(epoch);
@@ -213,7 +214,7 @@ fn what_a_quorum_has_on_its_media_is_committed() {
 
 #[test]
 fn a_change_of_voters_takes_a_quorum_of_both_lists() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
     let first = Zxid::begin(epoch);
@@ -234,8 +235,8 @@ fn a_change_of_voters_takes_a_quorum_of_both_lists() {
 }
 
 /// Runs three servers for `after_ms`. Returns the network, the leader, its epoch and the followers.
-fn led(after_ms: u64) -> (Net, u16, u32, Vec<u16>) {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+fn led(after_ms: u64) -> (ZabTestNet, u16, u32, Vec<u16>) {
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(after_ms);
     let (leader, epoch) = net.leader().unwrap();
     (net, leader, epoch, (1..=3).filter(|id| *id != leader).collect())
@@ -248,13 +249,13 @@ fn a_leader_that_is_voted_out_hands_over_and_follows() {
     net.wait(1000);
     let (new, epoch) = net.leader().unwrap();
     assert!(others.contains(&new) && !net.zab(old).is_voter());
-    assert_eq!(net.zab(old).standing(), Standing::Following { leader: new, serving: true });
+    assert_eq!(net.zab(old).standing(), RoleStatus::Following { leader: new, serving: true });
     assert_eq!(net.zab(old).epoch(), epoch);
 }
 
 #[test]
 fn a_server_that_knows_older_voters_follows_and_elects_the_new_ones() {
-    let mut net = Net::new(3, 1, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
     let away = (1..=3).find(|id| *id != leader).unwrap();
@@ -272,11 +273,11 @@ fn a_server_that_knows_older_voters_follows_and_elects_the_new_ones() {
 
 #[test]
 fn the_longer_log_leads_and_the_other_is_cut() {
-    let zero = Position::default();
+    let zero = LogPosition::default();
     let first = batch(Zxid::begin(1), 0, Zxid::ZERO);
     let second = batch(Zxid::new(1, 1), first.position().chain, Zxid::ZERO);
     let garbage = batch(Zxid::begin(2), first.position().chain, Zxid::ZERO).position();
-    let mut net = Net::new(3, 0, |id| match id {
+    let mut net = ZabTestNet::new(3, 0, |id| match id {
         1 => start(&[zero, first.position(), second.position()], 2),
         2 => start(&[zero, first.position()], 2),
         _ => start(&[zero, first.position(), garbage], 2),
@@ -296,23 +297,23 @@ fn the_longer_log_leads_and_the_other_is_cut() {
 
 #[test]
 fn a_leader_without_a_quorum_gives_up_and_its_successor_takes_the_next_epoch() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (old, _) = net.leader().unwrap();
     net.cut = BTreeSet::from([old]);
     net.wait(2000);
     let (new, epoch) = net.leader().unwrap();
     assert!(new != old && epoch > 1);
-    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Lost));
+    assert_eq!(net.servers[&old].changes.last(), Some(&RoleChange::Lost));
     net.cut.clear();
     net.wait(1000);
     assert_eq!(net.leader(), Some((new, epoch)), "a returning server does not disrupt the leader");
-    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Follow { epoch, leader: new }));
+    assert_eq!(net.servers[&old].changes.last(), Some(&RoleChange::Follow { epoch, leader: new }));
 }
 
 #[test]
 fn a_leader_that_leaves_is_succeeded_before_it_is_missed() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (old, epoch) = net.leader().unwrap();
     let now_ms = net.now_ms;
@@ -322,7 +323,7 @@ fn a_leader_that_leaves_is_succeeded_before_it_is_missed() {
     assert!(new != old && later > epoch);
     net.wait(1000);
     assert_eq!(net.leader(), Some((new, later)));
-    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Lost), "a stopping server does not follow");
+    assert_eq!(net.servers[&old].changes.last(), Some(&RoleChange::Lost), "a stopping server does not follow");
     let learners = net.zab(new).learners();
     assert!(learners.len() == 1 && learners[0].synced && learners[0].counts && learners[0].behind_txns == 0);
 }
@@ -330,16 +331,16 @@ fn a_leader_that_leaves_is_succeeded_before_it_is_missed() {
 /// A follower does not retry forwarded requests during a renewal, because it has not lost its leader.
 #[test]
 fn a_leader_answers_while_it_renews_its_epoch() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
     let now_ms = net.now_ms;
     let zab = net.zab(leader);
     zab.renew_soon();
     zab.renew(now_ms);
-    assert_eq!(zab.standing(), Standing::Looking);
+    assert_eq!(zab.standing(), RoleStatus::Looking);
     let asker = Origin { server: leader % 3 + 1, ..Origin::default() };
-    assert!(zab.answer(&asker, Zxid::begin(epoch), AnswerCode::Synced).is_some());
+    assert!(zab.answer(&asker, Zxid::begin(epoch), ForwardResponseCode::Synced).is_some());
     net.wait(500);
     assert_eq!(net.leader(), Some((leader, epoch + 1)));
 }
@@ -347,13 +348,13 @@ fn a_leader_answers_while_it_renews_its_epoch() {
 /// Includes a candidate removed from the voters: it has promised a later epoch and could otherwise never follow.
 #[test]
 fn a_leader_catches_up_with_whoever_has_promised_more() {
-    let mut net = Net::new(3, 1, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
     let now_ms = net.now_ms;
     let mut refuse = |promised| {
-        let table = vec![Position::default()];
-        let refusal = Message::AckEpoch { epoch, attempt: 0, granted: false, member: true, incarnation: 1, promised, table };
+        let table = vec![LogPosition::default()];
+        let refusal = PeerMessage::AckEpoch { epoch, attempt: 0, granted: false, member: true, incarnation: 1, promised, table };
         net.zab(leader).receive(4, refusal, now_ms);
         net.zab(leader).wants_renewal()
     };
@@ -368,11 +369,11 @@ fn a_leader_catches_up_with_whoever_has_promised_more() {
 #[test]
 fn a_majority_founds_an_ensemble_that_is_said_to_be_new() {
     let new = |founds| {
-        let fresh = Start::fresh(7);
-        Start { promise: Promise { member: false, ..fresh.promise }, founds, ..fresh }
+        let fresh = ZabStartState::fresh(7);
+        ZabStartState { promise: EpochPromise { member: false, ..fresh.promise }, founds, ..fresh }
     };
     for said_to in 0..=3 {
-        let mut net = Net::new(3, 0, |id| new(id <= said_to));
+        let mut net = ZabTestNet::new(3, 0, |id| new(id <= said_to));
         net.cut = BTreeSet::from([3]);
         net.wait(2000);
         assert_eq!(net.leader().is_some(), said_to >= 2, "{said_to} of the three know");
@@ -384,29 +385,29 @@ fn a_majority_founds_an_ensemble_that_is_said_to_be_new() {
 
 #[test]
 fn an_operator_says_who_leads() {
-    let mut net = Net::new(5, 1, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(5, 1, |_| ZabStartState::fresh(7));
     net.wait(500);
     for server in [2, 4, 1] {
         let (old, epoch) = net.leader().unwrap();
-        assert_eq!([6, 9].map(|who| net.zab(old).hand_over(who)), [HandOver::Unable; 2], "an observer and a stranger");
-        assert_eq!(net.zab(old).hand_over(server), HandOver::Begun);
+        assert_eq!([6, 9].map(|who| net.zab(old).hand_over(who)), [TransferOutcome::Unable; 2], "an observer and a stranger");
+        assert_eq!(net.zab(old).hand_over(server), TransferOutcome::Begun);
         assert!(net.zab(old).is_yielding());
         net.wait(20);
         assert_eq!(net.leader(), Some((server, epoch + 1)));
-        assert_eq!(net.zab(server).hand_over(old), HandOver::TooSoon);
+        assert_eq!(net.zab(server).hand_over(old), TransferOutcome::TooSoon);
         net.wait(500);
     }
 }
 
 #[test]
 fn a_leader_goes_on_if_its_successor_does_not_catch_up() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (old, epoch) = net.leader().unwrap();
     let heir = if old == 1 { 2 } else { 1 };
     net.stuck.insert(heir);
     net.propose(old, Zxid::new(epoch, 1));
-    assert_eq!(net.zab(old).hand_over(heir), HandOver::Begun);
+    assert_eq!(net.zab(old).hand_over(heir), TransferOutcome::Begun);
     net.wait(200);
     assert!(net.zab(old).is_yielding());
     net.wait(200);
@@ -416,13 +417,13 @@ fn a_leader_goes_on_if_its_successor_does_not_catch_up() {
 #[test]
 fn a_leader_that_falls_silent_is_succeeded_soon_after_it_is_missed() {
     for phase in 0..20 {
-        let mut net = Net::new(if phase % 2 == 0 { 3 } else { 5 }, 0, |_| Start::fresh(7));
+        let mut net = ZabTestNet::new(if phase % 2 == 0 { 3 } else { 5 }, 0, |_| ZabStartState::fresh(7));
         net.wait(1000 + 10 * phase);
         let (old, epoch) = net.leader().unwrap();
         net.cut = BTreeSet::from([old]);
         let ZabConfig { election_timeout_ms, heartbeat_ms, .. } = ZabConfig::new(1, Ensemble::alone(1));
         net.wait(election_timeout_ms + 2 * heartbeat_ms);
-        let successor = net.servers.iter().find(|(id, s)| **id != old && matches!(s.zab.standing(), Standing::Leading { .. }));
+        let successor = net.servers.iter().find(|(id, s)| **id != old && matches!(s.zab.standing(), RoleStatus::Leading { .. }));
         let (_, successor) = successor.expect("the election takes only one timeout");
         assert_eq!(successor.zab.epoch(), epoch + 1, "at the first attempt");
     }
@@ -431,8 +432,8 @@ fn a_leader_that_falls_silent_is_succeeded_soon_after_it_is_missed() {
 /// A voter and an observer are one release behind. The newer version is used only after both are upgraded.
 #[test]
 fn a_newer_version_is_used_once_everybody_reads_it() {
-    let mut net = Net::new(3, 1, |_| Start::fresh(7));
-    let meet = |net: &mut Net, server: u16, reads: u16| {
+    let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
+    let meet = |net: &mut ZabTestNet, server: u16, reads: u16| {
         let now_ms = net.now_ms;
         for other in (1..=4).filter(|other| *other != server) {
             for (one, peer, version) in [(other, server, reads), (server, other, 2)] {
@@ -441,7 +442,7 @@ fn a_newer_version_is_used_once_everybody_reads_it() {
             }
         }
     };
-    let versions = |net: &Net| net.servers.values().map(|server| server.zab.version()).collect::<Vec<_>>();
+    let versions = |net: &ZabTestNet| net.servers.values().map(|server| server.zab.version()).collect::<Vec<_>>();
     for behind in [4, 1] {
         net.zab(behind).config.version = 1;
         meet(&mut net, behind, 1);
@@ -459,11 +460,11 @@ fn a_newer_version_is_used_once_everybody_reads_it() {
     net.given_up = Some(Vec::new());
     let now_ms = net.now_ms;
     net.zab(2).peer_up(4, 1, now_ms);
-    assert!(matches!(net.zab(2).next_effect(), Some(Effect::Disconnect { peer: 4, .. })), "an older release came too late");
+    assert!(matches!(net.zab(2).next_effect(), Some(ZabEffect::Disconnect { peer: 4, .. })), "an older release came too late");
 }
 
 /// Makes `server` notice that the leader is down.
-fn miss(net: &mut Net, server: u16, leader: u16) {
+fn miss(net: &mut ZabTestNet, server: u16, leader: u16) {
     let now_ms = net.now_ms;
     net.zab(server).peer_down(leader, now_ms);
     net.settle();
@@ -480,7 +481,7 @@ fn a_dead_leader_is_succeeded_within_two_heartbeats_whoever_notices_first() {
         net.wait(10 * (phase / 4));
         miss(&mut net, others[1], old);
         net.wait(100);
-        let leads = |id: &u16| matches!(net.servers[id].zab.standing(), Standing::Leading { epoch: later, .. } if later == epoch + 1);
+        let leads = |id: &u16| matches!(net.servers[id].zab.standing(), RoleStatus::Leading { epoch: later, .. } if later == epoch + 1);
         assert!(others.iter().any(leads), "phase {phase}: {others:?}");
     }
 }
@@ -496,7 +497,7 @@ fn survivors_that_meet_late_do_not_stand_against_each_other() {
     let now_ms = net.now_ms;
     [(a, b), (b, a)].into_iter().for_each(|(one, other)| net.zab(one).peer_up(other, version::NEWEST, now_ms));
     net.settle();
-    assert_eq!(net.zab(b).standing(), Standing::Leading { epoch: epoch + 1, established: true });
+    assert_eq!(net.zab(b).standing(), RoleStatus::Leading { epoch: epoch + 1, established: true });
 }
 
 #[test]
@@ -508,7 +509,7 @@ fn who_waits_for_its_disk_asks_for_votes_as_soon_as_that_has_answered() {
     net.cut = BTreeSet::from([old]);
     others.iter().for_each(|id| miss(&mut net, *id, old));
     net.wait(60);
-    let leads = |net: &Net| others.iter().any(|id| matches!(net.servers[id].zab.standing(), Standing::Leading { .. }));
+    let leads = |net: &ZabTestNet| others.iter().any(|id| matches!(net.servers[id].zab.standing(), RoleStatus::Leading { .. }));
     assert!(!leads(&net), "a server reports only durable state");
     net.stuck.clear();
     net.settle();
@@ -517,10 +518,10 @@ fn who_waits_for_its_disk_asks_for_votes_as_soon_as_that_has_answered() {
 
 #[test]
 fn who_comes_in_the_middle_of_a_round_is_asked_too() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     let asked = |zab: &mut Zab| match zab.next_effect() {
-        Some(Effect::Send { peer, message }) => match Message::decode(&message.head[4..]).unwrap() {
-            Message::PreVote { round, .. } => Some((peer, round)),
+        Some(ZabEffect::Send { peer, message }) => match PeerMessage::decode(&message.head[4..]).unwrap() {
+            PeerMessage::PreVote { round, .. } => Some((peer, round)),
             _ => None,
         },
         _ => None,
@@ -536,29 +537,29 @@ fn who_comes_in_the_middle_of_a_round_is_asked_too() {
 
 #[test]
 fn who_misses_the_leader_is_believed_by_who_has_not_heard_it_for_a_while() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(1000);
     let (leader, _) = net.leader().unwrap();
     let (one, two) = (1 + leader % 3, 1 + (leader + 1) % 3);
     let last = net.zab(one).appended();
     let heard_ms = net.now_ms;
     let mut ask = |at_ms| {
-        net.zab(two).receive(one, Message::PreVote { round: at_ms, last, members: Zxid::ZERO, ended: 0 }, at_ms);
-        let Some(Effect::Send { message, .. }) = net.zab(two).next_effect() else { panic!("a question is answered") };
-        matches!(Message::decode(&message.head[4..]).unwrap(), Message::PreVoteReply { granted: true, .. })
+        net.zab(two).receive(one, PeerMessage::PreVote { round: at_ms, last, members: Zxid::ZERO, ended: 0 }, at_ms);
+        let Some(ZabEffect::Send { message, .. }) = net.zab(two).next_effect() else { panic!("a question is answered") };
+        matches!(PeerMessage::decode(&message.head[4..]).unwrap(), PeerMessage::PreVoteReply { granted: true, .. })
     };
     assert!(!ask(heard_ms + 140), "a few heartbeats may be late");
     assert!(ask(heard_ms + 200));
-    let behind = Position::default();
-    net.zab(two).receive(one, Message::PreVote { round: 1, last: behind, members: Zxid::ZERO, ended: 0 }, heard_ms + 210);
-    assert_eq!(net.zab(two).standing(), Standing::Looking, "the requester's log is shorter, so this server campaigns");
+    let behind = LogPosition::default();
+    net.zab(two).receive(one, PeerMessage::PreVote { round: 1, last: behind, members: Zxid::ZERO, ended: 0 }, heard_ms + 210);
+    assert_eq!(net.zab(two).standing(), RoleStatus::Looking, "the requester's log is shorter, so this server campaigns");
     assert!(net.zab(two).deadline_ms() <= heard_ms + 210);
 }
 
 #[test]
 fn a_follower_that_confirms_nothing_starts_over() {
     for full in [false, true] {
-        let mut net = Net::new(3, 0, |_| Start::fresh(7));
+        let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
         net.wait(1000);
         let (leader, epoch) = net.leader().unwrap();
         let follower = 1 + leader % 3;
@@ -580,22 +581,28 @@ fn a_follower_that_confirms_nothing_starts_over() {
 
 #[test]
 fn a_follower_whose_leader_sends_nothing_starts_over() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
-    let call =
-        Message::NewEpoch { epoch: 5, term: Term::Established, cluster: 7, last: Position::default(), members: Zxid::ZERO, version: 1 };
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
+    let call = PeerMessage::NewEpoch {
+        epoch: 5,
+        term: EpochKind::Established,
+        cluster: 7,
+        last: LogPosition::default(),
+        members: Zxid::ZERO,
+        version: 1,
+    };
     net.zab(1).receive(2, call, 0);
-    let Some(Effect::Promise(promise)) = net.zab(1).next_effect() else { panic!("a promise comes first") };
+    let Some(ZabEffect::Promise(promise)) = net.zab(1).next_effect() else { panic!("a promise comes first") };
     net.zab(1).promised_durably(promise, 0);
-    assert!(matches!(net.zab(1).next_effect(), Some(Effect::Send { peer: 2, .. })), "it says what it has");
+    assert!(matches!(net.zab(1).next_effect(), Some(ZabEffect::Send { peer: 2, .. })), "it says what it has");
     let zab = net.zab(1);
     let mut heard = |at_ms| {
-        zab.receive(2, Message::Append { epoch: 5, committed: Zxid::ZERO, round: at_ms, batch: None }, at_ms);
+        zab.receive(2, PeerMessage::Append { epoch: 5, committed: Zxid::ZERO, round: at_ms, batch: None }, at_ms);
         zab.tick(at_ms);
         zab.next_effect()
     };
     let stall_ms = ZabConfig::new(1, Ensemble::alone(1)).join_stall_ms;
     assert!((0..stall_ms).step_by(50).all(|at_ms| heard(at_ms).is_none()), "the leader is there");
-    assert!(matches!(heard(stall_ms), Some(Effect::Disconnect { peer: 2, .. })));
+    assert!(matches!(heard(stall_ms), Some(ZabEffect::Disconnect { peer: 2, .. })));
     assert!(heard(stall_ms + 50).is_none(), "once is enough");
 }
 
@@ -604,7 +611,7 @@ const KEPT_MS: u64 = 2000;
 
 #[test]
 fn a_leader_without_room_is_succeeded_by_one_that_has_some() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(KEPT_MS);
     let (old, epoch) = net.leader().unwrap();
     net.zab(old).set_full(true);
@@ -612,7 +619,7 @@ fn a_leader_without_room_is_succeeded_by_one_that_has_some() {
     net.wait(500);
     let (new, later) = net.leader().unwrap();
     assert!(new != old && later == epoch + 1);
-    assert_eq!(net.servers[&old].changes.last(), Some(&Change::Follow { epoch: later, leader: new }));
+    assert_eq!(net.servers[&old].changes.last(), Some(&RoleChange::Follow { epoch: later, leader: new }));
     net.wait(3 * KEPT_MS);
     assert_eq!(net.leader(), Some((new, later)), "it stays");
     assert!(!net.zab(new).lacks_room());
@@ -620,7 +627,7 @@ fn a_leader_without_room_is_succeeded_by_one_that_has_some() {
 
 #[test]
 fn leadership_is_not_passed_around_among_full_disks() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(KEPT_MS);
     let (old, epoch) = net.leader().unwrap();
     let (one, two) = (1 + old % 3, 1 + (old + 1) % 3);
@@ -646,7 +653,7 @@ fn leadership_is_not_passed_around_among_full_disks() {
 
 #[test]
 fn what_grows_is_refused_when_it_would_rest_on_full_disks() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, _) = net.leader().unwrap();
     let (one, two) = (1 + leader % 3, 1 + (leader + 1) % 3);
@@ -661,7 +668,7 @@ fn what_grows_is_refused_when_it_would_rest_on_full_disks() {
 
 #[test]
 fn a_log_that_takes_nothing_is_noticed() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
     let follower = 1 + leader % 3;
@@ -678,18 +685,24 @@ fn a_log_that_takes_nothing_is_noticed() {
 
 #[test]
 fn a_vote_is_given_once_and_survives() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
-    let call =
-        |epoch| Message::NewEpoch { epoch, term: Term::Vote, cluster: 7, last: Position::default(), members: Zxid::ZERO, version: 1 };
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
+    let call = |epoch| PeerMessage::NewEpoch {
+        epoch,
+        term: EpochKind::Vote,
+        cluster: 7,
+        last: LogPosition::default(),
+        members: Zxid::ZERO,
+        version: 1,
+    };
     let now_ms = 0;
     net.zab(1).receive(2, call(5), now_ms);
-    let Some(Effect::Promise(promise)) = net.zab(1).next_effect() else { panic!("a promise comes first") };
+    let Some(ZabEffect::Promise(promise)) = net.zab(1).next_effect() else { panic!("a promise comes first") };
     assert_eq!((promise.epoch, promise.to), (5, 2));
     assert!(net.zab(1).next_effect().is_none(), "nothing is said before it is durable");
     net.zab(1).promised_durably(promise, now_ms);
     let granted = |effect| match effect {
-        Some(Effect::Send { message, peer }) => match Message::decode(&message.head[4..]).unwrap() {
-            Message::AckEpoch { granted, .. } => Some((peer, granted)),
+        Some(ZabEffect::Send { message, peer }) => match PeerMessage::decode(&message.head[4..]).unwrap() {
+            PeerMessage::AckEpoch { granted, .. } => Some((peer, granted)),
             _ => None,
         },
         _ => None,
@@ -701,11 +714,11 @@ fn a_vote_is_given_once_and_survives() {
 
 #[test]
 fn a_replaced_disk_follows_and_does_not_count() {
-    let history = [Position::default(), batch(Zxid::begin(1), 0, Zxid::ZERO).position()];
-    let mut net = Net::new(3, 0, |id| {
+    let history = [LogPosition::default(), batch(Zxid::begin(1), 0, Zxid::ZERO).position()];
+    let mut net = ZabTestNet::new(3, 0, |id| {
         if id == 1 {
-            let fresh = Start::fresh(99);
-            return Start { promise: Promise { member: false, ..fresh.promise }, ..fresh };
+            let fresh = ZabStartState::fresh(99);
+            return ZabStartState { promise: EpochPromise { member: false, ..fresh.promise }, ..fresh };
         }
         start(&history, 1)
     });
@@ -726,11 +739,11 @@ fn a_replaced_disk_follows_and_does_not_count() {
 
 #[test]
 fn a_replaced_disk_counts_again_when_it_has_been_named() {
-    let history = [Position::default(), batch(Zxid::begin(1), 0, Zxid::ZERO).position()];
-    let mut net = Net::new(3, 0, |id| {
+    let history = [LogPosition::default(), batch(Zxid::begin(1), 0, Zxid::ZERO).position()];
+    let mut net = ZabTestNet::new(3, 0, |id| {
         if id == 1 {
-            let fresh = Start::fresh(99);
-            return Start { promise: Promise { member: false, ..fresh.promise }, incarnation: 5, ..fresh };
+            let fresh = ZabStartState::fresh(99);
+            return ZabStartState { promise: EpochPromise { member: false, ..fresh.promise }, incarnation: 5, ..fresh };
         }
         start(&history, 1)
     });
@@ -739,7 +752,7 @@ fn a_replaced_disk_counts_again_when_it_has_been_named() {
     let (leader, epoch) = net.leader().unwrap();
     assert_eq!(net.zab(leader).next_admission(), Some((1, 5)));
     assert_eq!(net.zab(leader).next_admission(), None, "once is enough");
-    let counts = |net: &mut Net| net.zab(leader).learners().iter().find(|l| l.server == 1).unwrap().counts;
+    let counts = |net: &mut ZabTestNet| net.zab(leader).learners().iter().find(|l| l.server == 1).unwrap().counts;
     net.wait(100);
     assert!(!counts(&mut net), "it was only proposed");
     assert!(net.zab(1).awaits_admission());
@@ -756,17 +769,17 @@ fn a_replaced_disk_counts_again_when_it_has_been_named() {
 #[test]
 fn who_has_set_damaged_data_aside_begins_no_new_history() {
     let after_damage = |member| {
-        let fresh = Start::fresh(7);
-        Start { promise: Promise { member, ..fresh.promise }, after_damage: !member, ..fresh }
+        let fresh = ZabStartState::fresh(7);
+        ZabStartState { promise: EpochPromise { member, ..fresh.promise }, after_damage: !member, ..fresh }
     };
-    let mut net = Net::new(3, 0, |id| after_damage(id != 1));
+    let mut net = ZabTestNet::new(3, 0, |id| after_damage(id != 1));
     net.wait(2000);
     assert_eq!(net.leader(), None, "all logs are empty, but one server knows that a history exists");
 }
 
 #[test]
 fn observers_see_only_what_is_committed() {
-    let mut net = Net::new(3, 1, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
     net.wait(1000);
     let (leader, epoch) = net.leader().unwrap();
     net.stuck = (1..=3).filter(|id| *id != leader).collect();
@@ -781,13 +794,13 @@ fn observers_see_only_what_is_committed() {
 
 #[test]
 fn a_batch_that_does_not_continue_the_log_is_refused() {
-    let mut net = Net::new(3, 0, |_| Start::fresh(7));
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
     let (follower, first) = (1 + leader % 3, Zxid::begin(epoch));
     let stray = batch(first.next(), 12345, Zxid::ZERO);
-    let append = Message::Append { epoch, committed: Zxid::ZERO, round: 1, batch: Some(RawBatch::copy_of(stray.bytes())) };
+    let append = PeerMessage::Append { epoch, committed: Zxid::ZERO, round: 1, batch: Some(RawBatch::copy_of(stray.bytes())) };
     net.zab(follower).receive(leader, append, 500);
-    assert!(matches!(net.zab(follower).next_effect(), Some(Effect::Disconnect { .. })));
+    assert!(matches!(net.zab(follower).next_effect(), Some(ZabEffect::Disconnect { .. })));
     assert_eq!(net.zab(follower).appended().zxid, first);
 }

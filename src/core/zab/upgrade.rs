@@ -2,7 +2,7 @@
 //! including observers, and all connected peers support. The leader renews its epoch when a newer version becomes possible. The version is
 //! persisted with the epoch promise and never decreases, so no log holds records that its server cannot read after a restart.
 
-use super::{Role, Zab};
+use super::{Zab, ZabRole};
 use falconer_wire::mutant;
 
 impl Zab {
@@ -21,17 +21,17 @@ impl Zab {
 
     /// Renews the leader's epoch once every server supports a newer version.
     pub(super) fn renew_for_version(&mut self) {
-        if matches!(&self.role, Role::Leader(leader) if leader.established) && self.next_version() > self.version() {
+        if matches!(&self.role, ZabRole::Leader(leader) if leader.established) && self.next_version() > self.version() {
             falconer_wire::mark!("an ensemble goes over to a newer version");
             self.renew_soon();
         }
     }
 
     /// Disconnects peers that do not support the version that the ensemble has moved to since their handshake.
-    pub(super) fn part_with_older(&mut self) {
+    pub(super) fn disconnect_outdated_peers(&mut self) {
         let older = |(peer, reads): (&u16, &u16)| (*reads < self.promise.version).then_some(*peer);
         for peer in self.reads.iter().filter_map(older).collect::<Vec<_>>() {
-            self.hang_up(peer, "peer does not support the ensemble's protocol version");
+            self.disconnect(peer, "peer does not support the ensemble's protocol version");
         }
     }
 }

@@ -11,39 +11,39 @@
 //!   log, from the superblock, or from the leader that sent it a snapshot. The record is committed by a quorum without the admitted
 //!   server, so every quorum that includes the retired disk also includes a server that rejects it.
 
-use super::election::Vote;
-use super::follower::Stage;
-use super::message::Message;
-use super::{Effect, Role, Standing, Zab};
+use super::election::EpochVote;
+use super::follower::FollowerStage;
+use super::message::PeerMessage;
+use super::{RoleStatus, Zab, ZabEffect, ZabRole};
 use falconer_wire::batch::Batch;
 use falconer_wire::mutant;
 use falconer_wire::txn::ArchivedOp;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-pub use crate::log::Seen;
+pub use crate::log::AckWatermark;
 
 /// The watermark of each server id. Watermarks only rise.
-pub(super) struct Witness {
-    disks: BTreeMap<u16, Seen>,
+pub(super) struct AckWatermarks {
+    disks: BTreeMap<u16, AckWatermark>,
     /// `Admit` records in the log that are not known to be committed, in log order.
-    proposed: VecDeque<Seen>,
+    proposed: VecDeque<AckWatermark>,
     /// `disks` differs from the superblock.
     is_dirty: bool,
     /// When to persist `disks` next.
     next_ms: u64,
 }
 
-impl Witness {
+impl AckWatermarks {
     /// Starts from the watermarks in the superblock.
-    pub fn new(persisted: &[Seen], next_ms: u64) -> Witness {
+    pub fn new(persisted: &[AckWatermark], next_ms: u64) -> AckWatermarks {
         let known = persisted.iter().filter(|seen| seen.server > 0 && !mutant!(ForgetsWhatItSaw));
-        Witness { disks: known.map(|seen| (seen.server, *seen)).collect(), proposed: VecDeque::new(), is_dirty: false, next_ms }
+        AckWatermarks { disks: known.map(|seen| (seen.server, *seen)).collect(), proposed: VecDeque::new(), is_dirty: false, next_ms }
     }
 
     /// Raises a watermark. The higher zxid also decides which of two disks is current: a disk is admitted after everything that its
     /// predecessor acknowledged.
-    fn raise(&mut self, seen: Seen) {
+    fn raise(&mut self, seen: AckWatermark) {
         let known = self.disks.entry(seen.server).or_default();
         if known.zxid < seen.zxid {
             *known = seen;
@@ -52,23 +52,23 @@ impl Witness {
     }
 
     /// Applies a committed `Admit` record. A repeated admission changes nothing: the disk may be a member by the first one.
-    fn admit(&mut self, admission: Seen) {
+    fn admit(&mut self, admission: AckWatermark) {
         if !self.is_current(&admission) && !mutant!(RetiredDiskVotes) {
             self.raise(admission);
         }
     }
 
-    fn is_current(&self, disk: &Seen) -> bool {
+    fn is_current(&self, disk: &AckWatermark) -> bool {
         self.disks.get(&disk.server).is_some_and(|known| known.incarnation == disk.incarnation)
     }
 
     /// The watermark of `server`, if a log that ends at `last` is below it.
-    fn missed(&self, server: u16, last: Zxid) -> Option<Seen> {
+    fn missed(&self, server: u16, last: Zxid) -> Option<AckWatermark> {
         self.disks.get(&server).copied().filter(|seen| last < seen.zxid && !mutant!(LostAcksVote))
     }
 
     /// The latest admission for `server` that may or may not be committed.
-    fn last_proposed(&self, server: u16) -> Option<&Seen> {
+    fn last_proposed(&self, server: u16) -> Option<&AckWatermark> {
         self.proposed.iter().rfind(|admission| admission.server == server)
     }
 
@@ -77,7 +77,7 @@ impl Witness {
         for txn in batch.txns() {
             if let ArchivedOp::Admit { server, incarnation } = &txn.op {
                 let (server, incarnation) = (server.to_native(), u128::from_le_bytes(*incarnation));
-                self.proposed.push_back(Seen { server, incarnation, zxid: txn.zxid.to_native() });
+                self.proposed.push_back(AckWatermark { server, incarnation, zxid: txn.zxid.to_native() });
             }
         }
     }
@@ -92,7 +92,7 @@ impl Zab {
     // ---- persistence
 
     /// Persists the watermarks if that is due.
-    pub(super) fn remember_in_time(&mut self) {
+    pub(super) fn persist_watermarks_if_due(&mut self) {
         if self.now_ms >= self.witness.next_ms {
             self.remember_disks();
         }
@@ -104,16 +104,16 @@ impl Zab {
             return;
         }
         self.witness.next_ms = self.now_ms + self.config.remember_every_ms;
-        let mut disks: Vec<Seen> = self.witness.disks.values().copied().collect();
+        let mut disks: Vec<AckWatermark> = self.witness.disks.values().copied().collect();
         // The superblock has room for `SEEN_MAX` entries, so voters go first.
         disks.sort_by_key(|seen| !self.electorate.is_voter(seen.server));
-        self.effects.push_back(Effect::Remember(disks));
+        self.effects.push_back(ZabEffect::Remember(disks));
     }
 
     /// Drops all watermarks, because this empty server is about to take part in a different history.
-    pub(super) fn forget_disks(&mut self) {
+    pub(super) fn clear_watermarks(&mut self) {
         if !std::mem::take(&mut self.witness.disks).is_empty() {
-            self.effects.push_back(Effect::Remember(Vec::new()));
+            self.effects.push_back(ZabEffect::Remember(Vec::new()));
         }
     }
 
@@ -126,7 +126,7 @@ impl Zab {
     // ---- admissions
 
     /// Takes the admissions that recovery replayed from the log. A crash may have kept them out of the superblock.
-    pub(crate) fn restore_admissions(&mut self, admissions: impl Iterator<Item = Seen>) {
+    pub(crate) fn restore_admissions(&mut self, admissions: impl Iterator<Item = AckWatermark>) {
         admissions.for_each(|admission| self.witness.admit(admission));
         if self.witness.is_dirty {
             self.witness.next_ms = self.now_ms;
@@ -146,55 +146,55 @@ impl Zab {
         }
     }
 
-    fn on_own_admission(&mut self, admission: Seen) {
+    fn on_own_admission(&mut self, admission: AckWatermark) {
         if admission.incarnation == self.incarnation {
             self.admitted();
         } else if self.promise.member && self.witness.last_proposed(self.me()).is_none() && !mutant!(RetiredDiskVotes) {
             tracing::error!(zxid = %admission.zxid, "data directory is retired: another one was admitted for this server id");
-            self.effects.push_back(Effect::SetAside);
+            self.effects.push_back(ZabEffect::SetAside);
         }
     }
 
     // ---- spreading watermarks
 
     /// Tells the followers, with a heartbeat, how far each voter has acknowledged the committed history.
-    pub(super) fn show_disks(&mut self) {
-        let Role::Leader(leader) = &mut self.role else { return };
+    pub(super) fn broadcast_watermarks(&mut self) {
+        let ZabRole::Leader(leader) = &mut self.role else { return };
         let (committed, me) = (self.committed, self.config.server);
-        let own = Seen { server: me, incarnation: self.incarnation, zxid: self.durable.zxid.min(committed) };
+        let own = AckWatermark { server: me, incarnation: self.incarnation, zxid: self.durable.zxid.min(committed) };
         let others = leader.learners.iter().filter(|(server, learner)| learner.counts && self.electorate.is_voter(**server));
-        let others = others.map(|(server, l)| Seen { server: *server, incarnation: l.incarnation, zxid: l.acked.min(committed) });
-        let disks: Vec<Seen> = std::iter::once(own).chain(others).filter(|seen| seen.zxid > Zxid::ZERO).collect();
+        let others = others.map(|(server, l)| AckWatermark { server: *server, incarnation: l.incarnation, zxid: l.acked.min(committed) });
+        let disks: Vec<AckWatermark> = std::iter::once(own).chain(others).filter(|seen| seen.zxid > Zxid::ZERO).collect();
         if disks == leader.disks_shown {
             return;
         }
         leader.disks_shown.clone_from(&disks);
         let relayed: BTreeSet<u16> = leader.learners.iter().filter(|(_, l)| l.is_fed_elsewhere()).map(|(server, _)| *server).collect();
         disks.iter().for_each(|seen| self.witness.raise(*seen));
-        self.broadcast(&Message::Seen { disks }, |peer| !relayed.contains(&peer));
+        self.broadcast(&PeerMessage::Seen { disks }, |peer| !relayed.contains(&peer));
     }
 
     /// Sends all watermarks to a follower that cannot rely on the log for them: it gets a snapshot, or has a new disk.
     pub(super) fn send_watermarks(&mut self, peer: u16) {
-        if matches!(self.role, Role::Leader(_)) && !self.witness.disks.is_empty() {
-            self.send(peer, &Message::Seen { disks: self.witness.disks.values().copied().collect() });
+        if matches!(self.role, ZabRole::Leader(_)) && !self.witness.disks.is_empty() {
+            self.send(peer, &PeerMessage::Seen { disks: self.witness.disks.values().copied().collect() });
         }
     }
 
     /// Handles watermarks from the leader, or a voter's notice that this disk is below its own.
-    pub(super) fn hear_of_disks(&mut self, peer: u16, disks: &[Seen]) {
+    pub(super) fn on_watermarks(&mut self, peer: u16, disks: &[AckWatermark]) {
         let is_leader = self.follows(peer);
         if !is_leader && !self.electorate.is_voter(peer) {
             return;
         }
         // A server that serves was checked when it joined, and its own fsync may lag behind the watermark.
-        let serves = matches!(self.standing(), Standing::Leading { .. } | Standing::Following { serving: true, .. });
+        let serves = matches!(self.standing(), RoleStatus::Leading { .. } | RoleStatus::Following { serving: true, .. });
         if !serves && disks.iter().any(|seen| self.quarantine_if_behind(seen)) || !is_leader {
             return;
         }
         let names_new_disk = !disks.iter().all(|seen| self.witness.is_current(seen));
         disks.iter().for_each(|seen| self.witness.raise(*seen));
-        if names_new_disk && matches!(&self.role, Role::Follower(follower) if matches!(follower.stage, Stage::Snapshot(_))) {
+        if names_new_disk && matches!(&self.role, ZabRole::Follower(follower) if matches!(follower.stage, FollowerStage::Snapshot(_))) {
             self.remember_disks();
         }
     }
@@ -211,7 +211,7 @@ impl Zab {
     }
 
     /// Quarantines the data files, and returns true, if `seen` names this disk and the log ends below it.
-    fn quarantine_if_behind(&mut self, seen: &Seen) -> bool {
+    fn quarantine_if_behind(&mut self, seen: &AckWatermark) -> bool {
         let is_ours = (seen.server, seen.incarnation) == (self.me(), self.incarnation);
         let is_behind = is_ours && self.promise.member && self.durable.zxid < seen.zxid;
         if is_behind {
@@ -220,24 +220,24 @@ impl Zab {
                 expected = %seen.zxid,
                 "data directory lacks acknowledged writes: it is an old copy, or a disk that was replaced"
             );
-            self.effects.push_back(Effect::SetAside);
+            self.effects.push_back(ZabEffect::SetAside);
         }
         is_behind
     }
 
     /// Whether a candidate whose log ends at `last` is below its watermark, and so must not lead. Notifies the candidate, which
     /// knows whether the watermark is that of its disk.
-    pub(super) fn has_lost(&mut self, peer: u16, last: Zxid) -> bool {
+    pub(super) fn is_below_watermark(&mut self, peer: u16, last: Zxid) -> bool {
         let missed = self.witness.missed(peer, last);
         if let Some(seen) = missed {
-            self.send(peer, &Message::Seen { disks: vec![seen] });
+            self.send(peer, &PeerMessage::Seen { disks: vec![seen] });
         }
         missed.is_some()
     }
 
     /// Whether `vote` comes from a rolled-back or retired disk. Tells such a disk to quarantine itself, unless the record that
     /// retires it may not be committed.
-    pub(super) fn is_from_stale_disk(&mut self, peer: u16, vote: &Vote) -> bool {
+    pub(super) fn is_from_stale_disk(&mut self, peer: u16, vote: &EpochVote) -> bool {
         if !vote.member {
             return false;
         }
@@ -246,10 +246,10 @@ impl Zab {
         if let Some(seen) = missed {
             let cause = if seen.incarnation == vote.incarnation { "rolled back" } else { "retired" };
             tracing::error!(peer, zxid = %last, expected = %seen.zxid, cause, "rejecting a peer whose disk lacks acknowledged writes");
-            self.send(peer, &Message::Seen { disks: vec![Seen { incarnation: vote.incarnation, ..seen }] });
+            self.send(peer, &PeerMessage::Seen { disks: vec![AckWatermark { incarnation: vote.incarnation, ..seen }] });
             return true;
         }
-        let replaces = |admission: &Seen| admission.incarnation != vote.incarnation && last < admission.zxid;
+        let replaces = |admission: &AckWatermark| admission.incarnation != vote.incarnation && last < admission.zxid;
         self.witness.last_proposed(peer).is_some_and(replaces) && !mutant!(RetiredDiskVotes)
     }
 }
@@ -258,13 +258,13 @@ impl Zab {
 mod tests {
     use super::*;
 
-    fn seen(incarnation: u128, zxid: u64) -> Seen {
-        Seen { server: 1, incarnation, zxid: Zxid(zxid) }
+    fn seen(incarnation: u128, zxid: u64) -> AckWatermark {
+        AckWatermark { server: 1, incarnation, zxid: Zxid(zxid) }
     }
 
     #[test]
     fn a_watermark_only_rises() {
-        let mut witness = Witness::new(&[Seen::default()], 0);
+        let mut witness = AckWatermarks::new(&[AckWatermark::default()], 0);
         [seen(7, 5), seen(7, 9), seen(7, 6), seen(6, 2)].into_iter().for_each(|seen| witness.raise(seen));
         assert_eq!([8, 9].map(|last| witness.missed(1, Zxid(last))), [Some(seen(7, 9)), None]);
         assert_eq!(witness.missed(2, Zxid::ZERO), None);
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn only_the_first_admission_of_a_disk_raises_the_watermark() {
-        let mut witness = Witness::new(&[seen(7, 9)], 0);
+        let mut witness = AckWatermarks::new(&[seen(7, 9)], 0);
         [seen(8, 12), seen(8, 15), seen(7, 3)].into_iter().for_each(|admission| witness.admit(admission));
         assert_eq!([11, 12].map(|last| witness.missed(1, Zxid(last))), [Some(seen(8, 12)), None]);
     }

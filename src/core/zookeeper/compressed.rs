@@ -27,12 +27,12 @@ impl Compression {
         match self {
             Compression::None => Box::new(source),
             Compression::Gzip => Box::new(GzDecoder::new(source)),
-            Compression::Snappy => Box::new(Snappy { source, begun: false, block: Vec::new(), at: 0 }),
+            Compression::Snappy => Box::new(SnappyReader { source, begun: false, block: Vec::new(), at: 0 }),
         }
     }
 }
 
-struct Snappy<R> {
+struct SnappyReader<R> {
     source: R,
     begun: bool,
     block: Vec<u8>,
@@ -43,7 +43,7 @@ fn bad(what: &'static str) -> Error {
     Error::new(ErrorKind::InvalidData, what)
 }
 
-impl<R: Read> Snappy<R> {
+impl<R: Read> SnappyReader<R> {
     /// Decompresses the next block. Leaves `block` empty at the end of the stream.
     fn next_block(&mut self) -> Result<()> {
         if !self.begun {
@@ -74,7 +74,7 @@ impl<R: Read> Snappy<R> {
     }
 }
 
-impl<R: Read> Read for Snappy<R> {
+impl<R: Read> Read for SnappyReader<R> {
     fn read(&mut self, out: &mut [u8]) -> Result<usize> {
         if self.at == self.block.len() {
             self.next_block()?;

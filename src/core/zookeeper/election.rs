@@ -9,8 +9,8 @@
 //! ```
 //! Of the connections between two servers, only the one opened by the server with the higher id is used.
 
-use super::Damage;
-use super::input::Input;
+use super::ZkReadError;
+use super::input::ZkInput;
 use falconer_wire::jute;
 use falconer_wire::zxid::Zxid;
 use std::io::Read;
@@ -28,21 +28,21 @@ const LEADING: i32 = 2;
 
 /// The Falconer leader and its epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Leader {
+pub struct ReportedLeader {
     pub server: u16,
     pub epoch: u32,
 }
 
 /// The first message on an election connection, which identifies the sender.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Greeting {
+pub struct ElectionGreeting {
     pub server: i64,
     /// The sender's election address, as `host:port`.
     pub address: String,
 }
 
-impl Greeting {
-    pub fn read<R: Read>(input: &mut Input<R>) -> Result<Greeting, Damage> {
+impl ElectionGreeting {
+    pub fn read<R: Read>(input: &mut ZkInput<R>) -> Result<ElectionGreeting, ZkReadError> {
         let first = input.i64()?;
         let server =
             if first < 0 { input.i64()? } else { return Err(input.damage("unsupported election handshake from before ZooKeeper 3.4.6")) };
@@ -50,7 +50,7 @@ impl Greeting {
         let text = String::from_utf8(text).map_err(|_| input.damage("address is not valid UTF-8"))?;
         // A server with several addresses lists them all.
         let address = text.split('|').next().unwrap_or_default().to_owned();
-        Ok(Greeting { server, address })
+        Ok(ElectionGreeting { server, address })
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -67,7 +67,7 @@ impl Greeting {
     }
 }
 
-fn read_text<R: Read>(input: &mut Input<R>) -> Result<Vec<u8>, Damage> {
+fn read_text<R: Read>(input: &mut ZkInput<R>) -> Result<Vec<u8>, ZkReadError> {
     let (len, mut text) = (input.i32()?, Vec::new());
     match usize::try_from(len) {
         Ok(len) if len <= TEXT_BYTES_MAX => input.bytes(len, &mut text)?,
@@ -77,13 +77,13 @@ fn read_text<R: Read>(input: &mut Input<R>) -> Result<Vec<u8>, Damage> {
 }
 
 /// Reads a notification and returns whether its sender is looking for a leader.
-pub fn read_notification<R: Read>(input: &mut Input<R>) -> Result<bool, Damage> {
+pub fn read_notification<R: Read>(input: &mut ZkInput<R>) -> Result<bool, ZkReadError> {
     let frame = read_text(input)?;
-    jute::Reader::new(&frame).i32().map(|state| state == LOOKING).map_err(|_| input.damage("notification has no state"))
+    jute::JuteReader::new(&frame).i32().map(|state| state == LOOKING).map_err(|_| input.damage("notification has no state"))
 }
 
 /// Encodes the notification in which server `own` reports `leader`.
-pub fn notification(own: u16, leader: Leader) -> Vec<u8> {
+pub fn notification(own: u16, leader: ReportedLeader) -> Vec<u8> {
     let mut frame = Vec::new();
     jute::write_i32(&mut frame, if leader.server == own { LEADING } else { FOLLOWING });
     jute::write_i64(&mut frame, leader.server.into());
@@ -103,19 +103,19 @@ mod tests {
 
     #[test]
     fn greetings_and_notifications_read_back() {
-        let greeting = Greeting { server: 5, address: "127.0.0.1:3888".into() };
+        let greeting = ElectionGreeting { server: 5, address: "127.0.0.1:3888".into() };
         let bytes = greeting.encode();
         assert_eq!(bytes[..8], [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0]);
-        assert_eq!(Greeting::read(&mut Input::new(&bytes[..])), Ok(greeting.clone()));
+        assert_eq!(ElectionGreeting::read(&mut ZkInput::new(&bytes[..])), Ok(greeting.clone()));
         assert!(greeting.awaits_call(6) && !greeting.awaits_call(4));
-        let several = Greeting { address: "10.0.0.1:3888|10.0.0.2:3888".into(), ..greeting };
-        assert_eq!(Greeting::read(&mut Input::new(&several.encode()[..])).unwrap().address, "10.0.0.1:3888");
+        let several = ElectionGreeting { address: "10.0.0.1:3888|10.0.0.2:3888".into(), ..greeting };
+        assert_eq!(ElectionGreeting::read(&mut ZkInput::new(&several.encode()[..])).unwrap().address, "10.0.0.1:3888");
         for (own, state) in [(2, LEADING), (3, FOLLOWING)] {
-            let told = notification(own, Leader { server: 2, epoch: 7 });
+            let told = notification(own, ReportedLeader { server: 2, epoch: 7 });
             assert_eq!((told.len(), told[4..8].to_vec()), (44, state.to_be_bytes().to_vec()));
-            assert_eq!(read_notification(&mut Input::new(&told[..])), Ok(false));
+            assert_eq!(read_notification(&mut ZkInput::new(&told[..])), Ok(false));
         }
-        assert_eq!(read_notification(&mut Input::new(&[0, 0, 0, 4, 0, 0, 0, 0][..])), Ok(true));
-        assert!(read_notification(&mut Input::new(&[0x7f, 0, 0, 0, 0][..])).is_err());
+        assert_eq!(read_notification(&mut ZkInput::new(&[0, 0, 0, 4, 0, 0, 0, 0][..])), Ok(true));
+        assert!(read_notification(&mut ZkInput::new(&[0x7f, 0, 0, 0, 0][..])).is_err());
     }
 }

@@ -5,7 +5,7 @@
 
 use super::txn::kind;
 use crate::tree::PERMS_ALL;
-use crate::tree::owner::Owner;
+use crate::tree::owner::NodeOwner;
 use falconer_wire::code::Code;
 use falconer_wire::jute;
 use falconer_wire::txn::{ArchivedAclRef, ArchivedChange, ArchivedOp, ArchivedTxn};
@@ -16,7 +16,7 @@ use rkyv::vec::ArchivedVec;
 const CXID: std::ops::Range<usize> = 8..12;
 
 /// The type and record of one ZooKeeper transaction or multi operation.
-struct Item {
+struct ZkTxnRecord {
     kind: i32,
     record: Vec<u8>,
 }
@@ -25,25 +25,29 @@ struct Item {
 pub fn entry<'d>(txn: &ArchivedTxn<'_>, deleted: impl IntoIterator<Item = &'d str>) -> Option<Vec<u8>> {
     let mut deleted = deleted.into_iter();
     let item = match &txn.op {
-        ArchivedOp::Change(ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped) => Item::nothing(),
-        ArchivedOp::Change(change @ ArchivedChange::DeleteTree { .. }) => Item::multi(&Item::of(change, &mut deleted)),
-        ArchivedOp::Change(change) => Item::of(change, &mut deleted).pop()?,
-        ArchivedOp::Multi(changes) => {
-            let items: Vec<Item> = changes.iter().flat_map(|change| Item::of(change, &mut deleted)).collect();
-            Item::multi(&items)
+        ArchivedOp::Change(ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped) => {
+            ZkTxnRecord::no_op()
         }
-        ArchivedOp::Error { code } => Item::error(code.to_native()),
+        ArchivedOp::Change(change @ ArchivedChange::DeleteTree { .. }) => ZkTxnRecord::multi(&ZkTxnRecord::of(change, &mut deleted)),
+        ArchivedOp::Change(change) => ZkTxnRecord::of(change, &mut deleted).pop()?,
+        ArchivedOp::Multi(changes) => {
+            let items: Vec<ZkTxnRecord> = changes.iter().flat_map(|change| ZkTxnRecord::of(change, &mut deleted)).collect();
+            ZkTxnRecord::multi(&items)
+        }
+        ArchivedOp::Error { code } => ZkTxnRecord::error(code.to_native()),
         ArchivedOp::MultiError { codes } => {
-            let items: Vec<Item> = codes.iter().map(|code| Item::error(code.to_native())).collect();
-            Item::multi(&items)
+            let items: Vec<ZkTxnRecord> = codes.iter().map(|code| ZkTxnRecord::error(code.to_native())).collect();
+            ZkTxnRecord::multi(&items)
         }
         // A client that resumes a session may have negotiated a different timeout.
         ArchivedOp::CreateSession { timeout_ms, .. } | ArchivedOp::AttachSession { timeout_ms } => {
-            Item { kind: kind::CREATE_SESSION, record: timeout_ms.to_native().to_be_bytes().into() }
+            ZkTxnRecord { kind: kind::CREATE_SESSION, record: timeout_ms.to_native().to_be_bytes().into() }
         }
-        ArchivedOp::CloseSession => Item::close_session(&mut deleted),
+        ArchivedOp::CloseSession => ZkTxnRecord::close_session(&mut deleted),
         // ZooKeeper servers keep their own membership.
-        ArchivedOp::Members { .. } | ArchivedOp::MembersSettled | ArchivedOp::Admit { .. } | ArchivedOp::Identify { .. } => Item::nothing(),
+        ArchivedOp::Members { .. } | ArchivedOp::MembersSettled | ArchivedOp::Admit { .. } | ArchivedOp::Identify { .. } => {
+            ZkTxnRecord::no_op()
+        }
         ArchivedOp::NewEpoch { .. } | ArchivedOp::Replace => return None,
     };
     let mut out = Vec::with_capacity(32 + item.record.len());
@@ -73,74 +77,74 @@ pub fn refusal(entry: &[u8], session: i64, cxid: i32, code: Code) -> Vec<u8> {
     refusal
 }
 
-impl Item {
-    fn error(code: Code) -> Item {
-        Item { kind: kind::ERROR, record: code.0.to_be_bytes().into() }
+impl ZkTxnRecord {
+    fn error(code: Code) -> ZkTxnRecord {
+        ZkTxnRecord { kind: kind::ERROR, record: code.0.to_be_bytes().into() }
     }
 
-    fn nothing() -> Item {
-        Item::error(Code::OK)
+    fn no_op() -> ZkTxnRecord {
+        ZkTxnRecord::error(Code::OK)
     }
 
-    fn multi(items: &[Item]) -> Item {
+    fn multi(items: &[ZkTxnRecord]) -> ZkTxnRecord {
         let mut record = Vec::new();
         jute::write_i32(&mut record, items.len() as i32);
         for item in items {
             jute::write_i32(&mut record, item.kind);
             jute::write_buffer(&mut record, Some(&item.record));
         }
-        Item { kind: kind::MULTI, record }
+        ZkTxnRecord { kind: kind::MULTI, record }
     }
 
-    fn close_session<'d>(deleted: &mut impl Iterator<Item = &'d str>) -> Item {
+    fn close_session<'d>(deleted: &mut impl Iterator<Item = &'d str>) -> ZkTxnRecord {
         let (mut record, mut count) = (vec![0; 4], 0i32);
         for path in deleted {
             jute::write_string(&mut record, path);
             count += 1;
         }
         record[..4].copy_from_slice(&count.to_be_bytes());
-        Item { kind: kind::CLOSE_SESSION, record }
+        ZkTxnRecord { kind: kind::CLOSE_SESSION, record }
     }
 
-    fn delete(path: &str) -> Item {
+    fn delete(path: &str) -> ZkTxnRecord {
         let mut record = Vec::new();
         jute::write_string(&mut record, path);
-        Item { kind: kind::DELETE, record }
+        ZkTxnRecord { kind: kind::DELETE, record }
     }
 
     /// Encodes a change as operations of a multi, consuming the paths that it deleted from `deleted`.
-    fn of<'d>(change: &ArchivedChange<'_>, deleted: &mut impl Iterator<Item = &'d str>) -> Vec<Item> {
+    fn of<'d>(change: &ArchivedChange<'_>, deleted: &mut impl Iterator<Item = &'d str>) -> Vec<ZkTxnRecord> {
         let mut record = Vec::new();
         let kind = match change {
             ArchivedChange::Create { path, data, acl, owner, parent_creates, with_stat, .. } => {
                 jute::write_string(&mut record, path);
                 jute::write_buffer(&mut record, data.as_ref().map(|data| &**data));
                 write_acl(acl, &mut record);
-                let (owner, parent_creates) = (Owner::of(owner.to_native()), parent_creates.to_native() as i32);
+                let (owner, parent_creates) = (NodeOwner::of(owner.to_native()), parent_creates.to_native() as i32);
                 match owner {
-                    Owner::None | Owner::Session(_) => jute::write_bool(&mut record, owner != Owner::None),
-                    Owner::Container | Owner::Ttl(_) => {}
+                    NodeOwner::None | NodeOwner::Session(_) => jute::write_bool(&mut record, owner != NodeOwner::None),
+                    NodeOwner::Container | NodeOwner::Ttl(_) => {}
                 }
                 jute::write_i32(&mut record, parent_creates);
                 match owner {
-                    Owner::Ttl(ttl_ms) => {
+                    NodeOwner::Ttl(ttl_ms) => {
                         jute::write_i64(&mut record, ttl_ms);
                         kind::CREATE_TTL
                     }
-                    Owner::Container => kind::CREATE_CONTAINER,
+                    NodeOwner::Container => kind::CREATE_CONTAINER,
                     _ if *with_stat => kind::CREATE2,
                     _ => kind::CREATE,
                 }
             }
             ArchivedChange::Delete { path, .. } => {
                 deleted.next();
-                return vec![Item::delete(path)];
+                return vec![ZkTxnRecord::delete(path)];
             }
             ArchivedChange::DeleteTree { path, .. } => {
                 let mut items = Vec::new();
                 // Children are deleted before their parents, so the subtree's root comes last.
                 for below in deleted {
-                    items.push(Item::delete(below));
+                    items.push(ZkTxnRecord::delete(below));
                     if *below == **path {
                         break;
                     }
@@ -166,7 +170,7 @@ impl Item {
                 kind::CHECK
             }
         };
-        vec![Item { kind, record }]
+        vec![ZkTxnRecord { kind, record }]
     }
 }
 

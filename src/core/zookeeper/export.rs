@@ -1,11 +1,11 @@
-//! Exports a `View` as a ZooKeeper snapshot, for a file or for sending to a follower. `snapshot` documents the format.
+//! Exports a `TreeView` as a ZooKeeper snapshot, for a file or for sending to a follower. `snapshot` documents the format.
 //!
 //! Every ZooKeeper since 3.4 can load the result, and it is never fuzzy. The tree digest is omitted, because servers without digests could
 //! not read it and the others compute their own.
 
-use super::records::Contents;
+use super::records::TreeSummary;
 use super::{FILE_VERSION, password, snapshot};
-use crate::tree::{AclId, NodeRef, View, path};
+use crate::tree::{AclId, NodeRef, TreeView, path};
 use falconer_wire::jute;
 use falconer_wire::zxid::Zxid;
 use simd_adler32::Adler32;
@@ -13,20 +13,20 @@ use std::collections::BTreeSet;
 use std::io::{Result, Write};
 
 /// Buffered bytes above which the output is flushed.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Returns the file name of the snapshot at `zxid`.
 pub fn snapshot_name(zxid: Zxid) -> String {
     format!("snapshot.{zxid:x}")
 }
 
-struct Sealed<W> {
+struct ChecksummedWriter<W> {
     into: W,
     sum: Adler32,
     pending: Vec<u8>,
 }
 
-impl<W: Write> Sealed<W> {
+impl<W: Write> ChecksummedWriter<W> {
     fn flush(&mut self) -> Result<()> {
         self.sum.write(&self.pending);
         self.into.write_all(&self.pending)?;
@@ -36,8 +36,8 @@ impl<W: Write> Sealed<W> {
 }
 
 /// Writes a snapshot file and returns a summary of its contents.
-pub fn write_snapshot(view: &View, into: impl Write) -> Result<Contents> {
-    let mut file = Sealed { into, sum: Adler32::new(), pending: Vec::new() };
+pub fn write_snapshot(view: &TreeView, into: impl Write) -> Result<TreeSummary> {
+    let mut file = ChecksummedWriter { into, sum: Adler32::new(), pending: Vec::new() };
     file.pending.extend(snapshot::MAGIC.to_be_bytes());
     jute::write_i32(&mut file.pending, FILE_VERSION);
     jute::write_i64(&mut file.pending, -1);
@@ -50,16 +50,16 @@ pub fn write_snapshot(view: &View, into: impl Write) -> Result<Contents> {
 }
 
 /// Writes the tree as a leader streams it, the format that [`super::read_streamed`] reads.
-pub fn write_streamed(view: &View, into: impl Write) -> Result<()> {
-    let mut stream = Sealed { into, sum: Adler32::new(), pending: Vec::new() };
+pub fn write_streamed(view: &TreeView, into: impl Write) -> Result<()> {
+    let mut stream = ChecksummedWriter { into, sum: Adler32::new(), pending: Vec::new() };
     write_contents(view, &mut stream)?;
     jute::write_string(&mut stream.pending, snapshot::STREAM_END);
     stream.flush()
 }
 
 /// Writes the sessions, ACLs and nodes: everything between the header and the checksum.
-fn write_contents(view: &View, file: &mut Sealed<impl Write>) -> Result<Contents> {
-    let mut contents = Contents::default();
+fn write_contents(view: &TreeView, file: &mut ChecksummedWriter<impl Write>) -> Result<TreeSummary> {
+    let mut contents = TreeSummary::default();
     let out = &mut file.pending;
     jute::write_i32(out, view.session_count() as i32);
     for (id, session) in view.sessions() {
@@ -72,7 +72,7 @@ fn write_contents(view: &View, file: &mut Sealed<impl Write>) -> Result<Contents
     walk(view, |path, node| {
         write_node(path, &node, &mut file.pending);
         contents.count(node.owner(), node.data_bytes());
-        if file.pending.len() > PIECE_BYTES { file.flush() } else { Ok(()) }
+        if file.pending.len() > CHUNK_BYTES { file.flush() } else { Ok(()) }
     })?;
     jute::write_string(&mut file.pending, path::ROOT);
     file.flush()?;
@@ -80,7 +80,7 @@ fn write_contents(view: &View, file: &mut Sealed<impl Write>) -> Result<Contents
 }
 
 /// Visits every node, parents before their children.
-fn walk<'s>(view: &'s View, mut visit: impl FnMut(&str, NodeRef<'s>) -> Result<()>) -> Result<()> {
+fn walk<'s>(view: &'s TreeView, mut visit: impl FnMut(&str, NodeRef<'s>) -> Result<()>) -> Result<()> {
     let mut waiting: Vec<(String, NodeRef<'s>)> = view.find(path::ROOT).into_iter().map(|root| (String::new(), root)).collect();
     while let Some((path, node)) = waiting.pop() {
         visit(&path, node)?;
@@ -93,7 +93,7 @@ fn acl_number(id: AclId) -> i64 {
     if id == AclId::OPEN { -1 } else { i64::from(id.0) }
 }
 
-fn write_acls(view: &View, out: &mut Vec<u8>) {
+fn write_acls(view: &TreeView, out: &mut Vec<u8>) {
     let mut ids = BTreeSet::new();
     let Ok(()) = walk(view, |_, node| {
         ids.insert(node.acl_id());

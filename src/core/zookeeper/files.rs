@@ -25,15 +25,15 @@ pub struct LogName {
 
 /// The snapshots and logs of one server, oldest first.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Files {
+pub struct ZkDataFiles {
     pub snapshots: Vec<SnapshotName>,
     pub logs: Vec<LogName>,
 }
 
-impl Files {
+impl ZkDataFiles {
     /// Selects the snapshots and logs from a directory listing.
-    pub fn among(names: impl IntoIterator<Item = String>) -> Files {
-        let mut files = Files::default();
+    pub fn among(names: impl IntoIterator<Item = String>) -> ZkDataFiles {
+        let mut files = ZkDataFiles::default();
         for name in names {
             if let Some((zxid, compression)) = snapshot(&name) {
                 files.snapshots.push(SnapshotName { name, zxid, compression });
@@ -90,7 +90,7 @@ mod tests {
             "acceptedEpoch",
             "log.b",
         ];
-        let files = Files::among(names.map(String::from));
+        let files = ZkDataFiles::among(names.map(String::from));
         let snapshots: Vec<_> = files.snapshots.iter().map(|s| (s.zxid.0, s.compression)).collect();
         assert_eq!(snapshots, [(0, Compression::Gzip), (0xa, Compression::Snappy), (0x1_0000_0001, Compression::None)]);
         let after = |zxid| files.logs_after(Zxid(zxid)).iter().map(|log| log.first.0).collect::<Vec<_>>();

@@ -9,13 +9,13 @@
 //! A proposal is applied when its commit arrives. If ZooKeeper sends a tree digest, it must then match the local one. Nothing is written to
 //! disk, because the old ensemble holds all data until the switch. A leader of an earlier epoch is rejected.
 
-use super::history::{Checked, Doubt, Failure, History, Replay};
-use super::packet::{self, Packet};
-use super::snapshot::Snapshot;
-use super::tree::Tree;
-use super::txn::{Txn, zxid_of};
-use super::{Damage, Fault};
-use falconer_wire::jute::{self, Malformed, Reader};
+use super::history::{DigestStatus, ImportWarning, ZkHistory, ZkLoadError, ZkReplay};
+use super::packet::{self, ZkLeaderPacket};
+use super::snapshot::ZkSnapshot;
+use super::tree::ZkTree;
+use super::txn::{ZkTxn, zxid_of};
+use super::{ZkReadError, ZkReadErrorKind};
+use falconer_wire::jute::{self, JuteReader, Malformed};
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -29,9 +29,9 @@ const MARK_CXID: i32 = 0x4d41_524b;
 
 /// The reason why a link to the leader must be closed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Broken {
+pub enum ZkLinkError {
     #[error(transparent)]
-    Damage(#[from] Damage),
+    Damage(#[from] ZkReadError),
     #[error("the leader's epoch {epoch} is stale")]
     OldLeader { epoch: u32 },
     #[error("unexpected packet from the leader: {0}")]
@@ -41,25 +41,25 @@ pub enum Broken {
     #[error("the leader is missing committed transactions")]
     Fork,
     #[error("{0}")]
-    Differs(Doubt),
+    Differs(ImportWarning),
 }
 
-impl Broken {
+impl ZkLinkError {
     /// Returns whether the local tree has diverged from the ensemble's. That needs a new snapshot, not just a reconnect.
     pub fn needs_new_copy(&self) -> bool {
-        matches!(self, Broken::Fork | Broken::Differs(_))
+        matches!(self, ZkLinkError::Fork | ZkLinkError::Differs(_))
     }
 }
 
-impl From<Malformed> for Broken {
-    fn from(_: Malformed) -> Broken {
-        Broken::Damage(Damage { offset: 0, fault: Fault::Wrong("malformed transaction") })
+impl From<Malformed> for ZkLinkError {
+    fn from(_: Malformed) -> ZkLinkError {
+        ZkLinkError::Damage(ZkReadError { offset: 0, fault: ZkReadErrorKind::Wrong("malformed transaction") })
     }
 }
 
 /// The state of the link to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Phase {
+pub enum ZkLinkPhase {
     /// Not connected.
     Apart,
     Greeting,
@@ -70,14 +70,14 @@ pub enum Phase {
 /// A marker request that probes the old ensemble without changing it. It deletes a node for a nonexistent session and is rejected.
 /// ZooKeeper proposes every rejection as a transaction, and commits it if there is still a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Mark {
+pub enum TakeoverMarker {
     /// A marker whose commit proves that a quorum follows this leader.
     Proof,
     /// A marker whose proposal ends the history, provided the quorum was already lost when it was sent.
     Barrier,
 }
 
-impl Mark {
+impl TakeoverMarker {
     /// Encodes the request for the leader. `attempt` distinguishes the markers of different switch attempts.
     pub fn request(self, attempt: i64) -> Vec<u8> {
         let (mut record, mut out) = (Vec::new(), Vec::new());
@@ -88,52 +88,53 @@ impl Mark {
     }
 
     /// Returns the marker and its attempt if `entry` is a marker transaction.
-    fn of(entry: &[u8]) -> Result<Option<(Mark, i64)>, Malformed> {
+    fn of(entry: &[u8]) -> Result<Option<(TakeoverMarker, i64)>, Malformed> {
         const REFUSED: i32 = -1;
-        let mut reader = Reader::new(entry);
+        let mut reader = JuteReader::new(entry);
         let (session, cxid, _zxid, _time_ms, kind) = (reader.i64()?, reader.i32()?, reader.i64()?, reader.i64()?, reader.i32()?);
-        let mark = [Mark::Proof, Mark::Barrier].into_iter().find(|mark| cxid == MARK_CXID + *mark as i32 && kind == REFUSED);
+        let mark =
+            [TakeoverMarker::Proof, TakeoverMarker::Barrier].into_iter().find(|mark| cxid == MARK_CXID + *mark as i32 && kind == REFUSED);
         Ok(mark.map(|mark| (mark, session)))
     }
 }
 
 /// The end of the old ensemble's history, provided the quorum was already lost when the barrier was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Barrier {
+pub struct TakeoverBarrier {
     pub attempt: i64,
     pub zxid: Zxid,
 }
 
 /// A proposal that is waiting for its commit.
-struct Proposal {
+struct ZkProposal {
     entry: Vec<u8>,
     zxid: Zxid,
 }
 
 /// A copy of a ZooKeeper ensemble's state, and the protocol state that keeps it current.
-pub struct Follower {
-    replay: Replay,
-    proposals: VecDeque<Proposal>,
-    phase: Phase,
+pub struct ZkFollower {
+    replay: ZkReplay,
+    proposals: VecDeque<ZkProposal>,
+    phase: ZkLinkPhase,
     epoch: u32,
     /// True after NEWLEADER, from when each proposal is acknowledged individually.
     acknowledges: bool,
     /// The highest zxid that the leader has announced.
     proposed: Zxid,
     members: Vec<u8>,
-    /// The attempt whose [`Mark::Proof`] was committed on this link, if any.
+    /// The attempt whose [`TakeoverMarker::Proof`] was committed on this link, if any.
     proof: Option<i64>,
-    barrier: Option<Barrier>,
+    barrier: Option<TakeoverBarrier>,
     outgoing: Vec<u8>,
 }
 
-impl Default for Follower {
+impl Default for ZkFollower {
     /// Starts with the tree of a new ZooKeeper server.
-    fn default() -> Follower {
-        Follower {
-            replay: Replay::new(Snapshot { tree: Tree::fresh(), digest: None }, LEADER, Zxid::ZERO),
+    fn default() -> ZkFollower {
+        ZkFollower {
+            replay: ZkReplay::new(ZkSnapshot { tree: ZkTree::fresh(), digest: None }, LEADER, Zxid::ZERO),
             proposals: VecDeque::new(),
-            phase: Phase::Apart,
+            phase: ZkLinkPhase::Apart,
             epoch: 0,
             acknowledges: false,
             proposed: Zxid::ZERO,
@@ -145,10 +146,10 @@ impl Default for Follower {
     }
 }
 
-impl Follower {
+impl ZkFollower {
     // ---- state
 
-    pub fn phase(&self) -> Phase {
+    pub fn phase(&self) -> ZkLinkPhase {
         self.phase
     }
 
@@ -167,11 +168,11 @@ impl Follower {
         if committed.epoch() == proposed.epoch() { proposed.since(committed).unwrap_or(0) } else { proposed.counter().into() }
     }
 
-    pub fn checked(&self) -> Checked {
+    pub fn checked(&self) -> DigestStatus {
         self.replay.checked()
     }
 
-    pub fn tree(&self) -> &Tree {
+    pub fn tree(&self) -> &ZkTree {
         self.replay.tree()
     }
 
@@ -180,13 +181,13 @@ impl Follower {
         &self.members
     }
 
-    /// Returns the attempt whose [`Mark::Proof`] was committed on this link.
+    /// Returns the attempt whose [`TakeoverMarker::Proof`] was committed on this link.
     pub fn proof(&self) -> Option<i64> {
         self.proof
     }
 
     /// Returns the barrier, if one has arrived. All later proposals are ignored.
-    pub fn barrier(&self) -> Option<Barrier> {
+    pub fn barrier(&self) -> Option<TakeoverBarrier> {
         self.barrier
     }
 
@@ -197,13 +198,13 @@ impl Follower {
         self.hang_up();
         self.outgoing.clear();
         packet::follower_info(server, self.committed().epoch(), &mut self.outgoing);
-        self.phase = Phase::Greeting;
+        self.phase = ZkLinkPhase::Greeting;
     }
 
     /// Resets the link's state. Uncommitted proposals are dropped; the next leader resends those that were committed.
     pub fn hang_up(&mut self) {
         self.proposals.clear();
-        (self.phase, self.acknowledges, self.proof, self.barrier) = (Phase::Apart, false, None, None);
+        (self.phase, self.acknowledges, self.proof, self.barrier) = (ZkLinkPhase::Apart, false, None, None);
     }
 
     /// Ends the current attempt and invalidates its proof. If its barrier has arrived, closes the link so that the caller reconnects.
@@ -219,45 +220,47 @@ impl Follower {
         std::mem::take(&mut self.outgoing)
     }
 
-    /// Handles a packet from the leader. If it returns a zxid, a snapshot follows on the link; pass it to [`Follower::install`].
-    pub fn take(&mut self, packet: Packet) -> Result<Option<Zxid>, Broken> {
+    /// Handles a packet from the leader. If it returns a zxid, a snapshot follows on the link; pass it to [`ZkFollower::install`].
+    pub fn take(&mut self, packet: ZkLeaderPacket) -> Result<Option<Zxid>, ZkLinkError> {
         match (self.phase, packet) {
-            (Phase::Greeting, Packet::LeaderInfo { epoch }) => self.greet(epoch)?,
-            (Phase::Apart | Phase::Greeting, _) => return Err(Broken::Unexpected("expected LEADERINFO first")),
-            (Phase::CatchingUp, Packet::Diff) => {}
-            (Phase::CatchingUp, Packet::Trunc) => return Err(Broken::Fork),
-            (Phase::CatchingUp, Packet::Snap { zxid }) => return Ok(Some(zxid)),
-            (Phase::CatchingUp, Packet::NewLeader { zxid, members }) => {
+            (ZkLinkPhase::Greeting, ZkLeaderPacket::LeaderInfo { epoch }) => self.on_leader_info(epoch)?,
+            (ZkLinkPhase::Apart | ZkLinkPhase::Greeting, _) => return Err(ZkLinkError::Unexpected("expected LEADERINFO first")),
+            (ZkLinkPhase::CatchingUp, ZkLeaderPacket::Diff) => {}
+            (ZkLinkPhase::CatchingUp, ZkLeaderPacket::Trunc) => return Err(ZkLinkError::Fork),
+            (ZkLinkPhase::CatchingUp, ZkLeaderPacket::Snap { zxid }) => return Ok(Some(zxid)),
+            (ZkLinkPhase::CatchingUp, ZkLeaderPacket::NewLeader { zxid, members }) => {
                 (self.acknowledges, self.members) = (true, members);
                 packet::ack(zxid, &mut self.outgoing);
             }
-            (Phase::CatchingUp, Packet::UpToDate) => {
+            (ZkLinkPhase::CatchingUp, ZkLeaderPacket::UpToDate) => {
                 packet::ack(Zxid::begin(self.epoch), &mut self.outgoing);
-                self.phase = Phase::Following;
+                self.phase = ZkLinkPhase::Following;
             }
-            (_, Packet::Proposal { entry }) => self.propose(entry)?,
-            (_, Packet::Commit { zxid }) => self.commit(zxid)?,
-            (_, Packet::Ping { zxid }) => {
+            (_, ZkLeaderPacket::Proposal { entry }) => self.on_proposal(entry)?,
+            (_, ZkLeaderPacket::Commit { zxid }) => self.on_commit(zxid)?,
+            (_, ZkLeaderPacket::Ping { zxid }) => {
                 self.proposed = self.proposed.max(zxid);
                 packet::pong(zxid, &mut self.outgoing);
             }
-            (_, Packet::Other) => {}
-            (Phase::CatchingUp | Phase::Following, _) => return Err(Broken::Unexpected("synchronization packet out of order")),
+            (_, ZkLeaderPacket::Other) => {}
+            (ZkLinkPhase::CatchingUp | ZkLinkPhase::Following, _) => {
+                return Err(ZkLinkError::Unexpected("synchronization packet out of order"));
+            }
         }
         Ok(None)
     }
 
-    fn greet(&mut self, epoch: u32) -> Result<(), Broken> {
+    fn on_leader_info(&mut self, epoch: u32) -> Result<(), ZkLinkError> {
         if epoch < self.epoch {
-            return Err(Broken::OldLeader { epoch });
+            return Err(ZkLinkError::OldLeader { epoch });
         }
         self.epoch = epoch;
         packet::ack_epoch(self.committed(), &mut self.outgoing);
-        self.phase = Phase::CatchingUp;
+        self.phase = ZkLinkPhase::CatchingUp;
         Ok(())
     }
 
-    fn propose(&mut self, entry: Vec<u8>) -> Result<(), Broken> {
+    fn on_proposal(&mut self, entry: Vec<u8>) -> Result<(), ZkLinkError> {
         if self.barrier.is_some() {
             return Ok(());
         }
@@ -269,38 +272,38 @@ impl Follower {
         if zxid <= self.proposals.back().map_or(self.committed(), |last| last.zxid) {
             return Ok(());
         }
-        Txn::decode(&entry)?;
-        if let Some((Mark::Barrier, attempt)) = Mark::of(&entry)?
+        ZkTxn::decode(&entry)?;
+        if let Some((TakeoverMarker::Barrier, attempt)) = TakeoverMarker::of(&entry)?
             && self.proof == Some(attempt)
         {
-            self.barrier = Some(Barrier { attempt, zxid });
+            self.barrier = Some(TakeoverBarrier { attempt, zxid });
         }
-        self.proposals.push_back(Proposal { entry, zxid });
+        self.proposals.push_back(ZkProposal { entry, zxid });
         Ok(())
     }
 
-    fn commit(&mut self, zxid: Zxid) -> Result<(), Broken> {
+    fn on_commit(&mut self, zxid: Zxid) -> Result<(), ZkLinkError> {
         // The transaction is already in the snapshot, or the barrier has arrived.
         if zxid <= self.committed() || self.barrier.is_some() {
             return Ok(());
         }
-        let Some(proposal) = self.proposals.pop_front_if(|first| first.zxid == zxid) else { return Err(Broken::Order { zxid }) };
-        if self.phase == Phase::Following
-            && let Some((Mark::Proof, attempt)) = Mark::of(&proposal.entry)?
+        let Some(proposal) = self.proposals.pop_front_if(|first| first.zxid == zxid) else { return Err(ZkLinkError::Order { zxid }) };
+        if self.phase == ZkLinkPhase::Following
+            && let Some((TakeoverMarker::Proof, attempt)) = TakeoverMarker::of(&proposal.entry)?
         {
             self.proof = Some(attempt);
         }
         self.apply(&proposal)
     }
 
-    fn apply(&mut self, proposal: &Proposal) -> Result<(), Broken> {
+    fn apply(&mut self, proposal: &ZkProposal) -> Result<(), ZkLinkError> {
         self.replay.entry(LEADER, proposal.zxid, &proposal.entry)?;
-        self.replay.doubts().first().map_or(Ok(()), |doubt| Err(Broken::Differs(doubt.clone())))
+        self.replay.doubts().first().map_or(Ok(()), |doubt| Err(ZkLinkError::Differs(doubt.clone())))
     }
 
     /// Replaces the tree with the leader's snapshot, which contains everything up to `zxid` and possibly later changes.
-    pub fn install(&mut self, tree: Tree, zxid: Zxid) {
-        self.replay = Replay::new(Snapshot { tree, digest: None }, LEADER, zxid);
+    pub fn install(&mut self, tree: ZkTree, zxid: Zxid) {
+        self.replay = ZkReplay::new(ZkSnapshot { tree, digest: None }, LEADER, zxid);
         self.proposals.clear();
         self.proposed = self.proposed.max(zxid);
     }
@@ -308,8 +311,8 @@ impl Follower {
     // ---- takeover
 
     /// Returns the old ensemble's final state, with all proposals up to the barrier applied.
-    pub fn take_over(mut self) -> Result<History, TakeOver> {
-        let Barrier { zxid, .. } = self.barrier.ok_or(TakeOver::NoBarrier)?;
+    pub fn take_over(mut self) -> Result<ZkHistory, ZkTakeoverError> {
+        let TakeoverBarrier { zxid, .. } = self.barrier.ok_or(ZkTakeoverError::NoBarrier)?;
         while let Some(proposal) = self.proposals.pop_front_if(|first| first.zxid <= zxid) {
             self.apply(&proposal)?;
         }
@@ -319,11 +322,11 @@ impl Follower {
 
 /// The reason why a takeover is not possible.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum TakeOver {
+pub enum ZkTakeoverError {
     #[error("the old ensemble can still commit transactions")]
     NoBarrier,
     #[error(transparent)]
-    Broken(#[from] Broken),
+    Broken(#[from] ZkLinkError),
     #[error(transparent)]
-    Failure(#[from] Failure),
+    Failure(#[from] ZkLoadError),
 }

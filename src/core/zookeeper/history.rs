@@ -2,27 +2,27 @@
 //!
 //! The result is verified by the file checksums, by gapless zxids, and by the tree digest that ZooKeeper logs with each transaction since
 //! 3.6. Digests may differ while replay repairs a fuzzy snapshot, but after the first match all must match. Anything that cannot be
-//! verified is listed in [`History::doubts`] for the caller to judge.
+//! verified is listed in [`ZkHistory::doubts`] for the caller to judge.
 
-use super::files::Files;
-use super::snapshot::{self, Snapshot};
-use super::tree::{AclId, Tree};
-use super::txn::{Txn, zxid_of};
-use super::txn_log::TxnLog;
-use super::{Damage, Fault};
+use super::files::ZkDataFiles;
+use super::snapshot::{self, ZkSnapshot};
+use super::tree::{ZkAclId, ZkTree};
+use super::txn::{ZkTxn, zxid_of};
+use super::txn_log::ZkTxnLogReader;
+use super::{ZkReadError, ZkReadErrorKind};
 use crate::tree::path;
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read};
 
 /// A callback that opens a file by name.
-pub type Open<'o> = dyn FnMut(&str) -> io::Result<Box<dyn Read>> + 'o;
+pub type ZkFileOpener<'o> = dyn FnMut(&str) -> io::Result<Box<dyn Read>> + 'o;
 
 /// The reason why a state cannot be rebuilt.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Failure {
+pub enum ZkLoadError {
     #[error("{file}: {damage}")]
-    Damaged { file: String, damage: Damage },
+    Damaged { file: String, damage: ZkReadError },
     #[error("{snapshot} is a fuzzy snapshot that needs the log up to zxid {needed}, but the log ends at {last}")]
     Incomplete { snapshot: String, last: Zxid, needed: Zxid },
     #[error("{snapshot} and the log are inconsistent: {path} has no {what}")]
@@ -31,7 +31,7 @@ pub enum Failure {
 
 /// A warning that the rebuilt state may be incomplete or wrong, although the files are well-formed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Doubt {
+pub enum ImportWarning {
     #[error("no log reaches {snapshot}: any later writes would be missing")]
     NoLog { snapshot: String },
     #[error("{file}: zxid {next} follows {last}: transactions between them are missing")]
@@ -39,7 +39,7 @@ pub enum Doubt {
     #[error("{file}: the tree does not match ZooKeeper's digest at zxid {zxid}")]
     Digest { file: String, zxid: Zxid },
     #[error("{newest} is unusable ({damage}), and no digest verifies that {used} and the log produce the same state")]
-    Older { newest: String, damage: Damage, used: String },
+    Older { newest: String, damage: ZkReadError, used: String },
     #[error("there is no snapshot, and {file} does not begin in the first epoch: any earlier writes would be missing")]
     NoSnapshot { file: String },
     #[error("process {pid} has {file} open: any further writes would be missing")]
@@ -50,7 +50,7 @@ pub enum Doubt {
 
 /// The result of comparing the tree with ZooKeeper's digests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Checked {
+pub enum DigestStatus {
     /// A digest has matched. Any later mismatch is reported as a warning.
     Equal,
     /// No digest has matched yet, as expected while a fuzzy snapshot is being repaired.
@@ -60,8 +60,8 @@ pub enum Checked {
 }
 
 /// The state rebuilt from the files of one server.
-pub struct History {
-    pub tree: Tree,
+pub struct ZkHistory {
+    pub tree: ZkTree,
     /// The zxid of the last transaction.
     pub last: Zxid,
     /// Name of the snapshot that replay started from.
@@ -72,19 +72,19 @@ pub struct History {
     pub proven: bool,
     /// Number of ephemeral nodes deleted because their session no longer existed.
     pub orphans: usize,
-    pub doubts: Vec<Doubt>,
+    pub doubts: Vec<ImportWarning>,
 }
 
-fn damaged(file: &str) -> impl Fn(Damage) -> Failure + '_ {
-    move |damage| Failure::Damaged { file: file.to_string(), damage }
+fn damaged(file: &str) -> impl Fn(ZkReadError) -> ZkLoadError + '_ {
+    move |damage| ZkLoadError::Damaged { file: file.to_string(), damage }
 }
 
-fn open_file(open: &mut Open<'_>, name: &str) -> Result<Box<dyn Read>, Damage> {
-    open(name).map_err(|error| Damage { offset: 0, fault: Fault::Unreadable(error.to_string()) })
+fn open_file(open: &mut ZkFileOpener<'_>, name: &str) -> Result<Box<dyn Read>, ZkReadError> {
+    open(name).map_err(|error| ZkReadError { offset: 0, fault: ZkReadErrorKind::Unreadable(error.to_string()) })
 }
 
 /// Returns a server's last zxid without loading its state.
-pub fn last_zxid(files: &Files, open: &mut Open<'_>) -> Result<Zxid, Failure> {
+pub fn last_zxid(files: &ZkDataFiles, open: &mut ZkFileOpener<'_>) -> Result<Zxid, ZkLoadError> {
     let mut last = files.snapshots.last().map_or(Zxid::ZERO, |snapshot| snapshot.zxid);
     for file in files.logs.iter().rev() {
         let mut logged = None;
@@ -101,87 +101,91 @@ pub fn last_zxid(files: &Files, open: &mut Open<'_>) -> Result<Zxid, Failure> {
 }
 
 /// Calls `entry` with the zxid and bytes of each entry of a log.
-fn read_log(name: &str, open: &mut Open<'_>, mut entry: impl FnMut(Zxid, &[u8]) -> Result<(), Damage>) -> Result<(), Failure> {
+fn read_log(
+    name: &str,
+    open: &mut ZkFileOpener<'_>,
+    mut entry: impl FnMut(Zxid, &[u8]) -> Result<(), ZkReadError>,
+) -> Result<(), ZkLoadError> {
     let mut read = || {
-        let Some(mut log) = TxnLog::open(open_file(open, name)?)? else { return Ok(()) };
+        let Some(mut log) = ZkTxnLogReader::open(open_file(open, name)?)? else { return Ok(()) };
         loop {
             let begin = log.offset();
             let Some(bytes) = log.next_entry()? else { return Ok(()) };
-            let wrong = |what| Damage { offset: begin, fault: Fault::Wrong(what) };
+            let wrong = |what| ZkReadError { offset: begin, fault: ZkReadErrorKind::Wrong(what) };
             let zxid = zxid_of(bytes).map_err(|_| wrong("log entry has no zxid"))?;
-            entry(zxid, bytes).map_err(|damage| Damage { offset: begin, ..damage })?;
+            entry(zxid, bytes).map_err(|damage| ZkReadError { offset: begin, ..damage })?;
         }
     };
     read().map_err(damaged(name))
 }
 
 /// Rebuilds the state from a server's files.
-pub fn load(files: &Files, open: &mut Open<'_>) -> Result<History, Failure> {
+pub fn load(files: &ZkDataFiles, open: &mut ZkFileOpener<'_>) -> Result<ZkHistory, ZkLoadError> {
     let mut newest_is_bad = None;
     for file in files.snapshots.iter().rev() {
         let read = open_file(open, &file.name).and_then(|source| snapshot::read(file.compression.open(source)));
         match read {
             Ok(found) => {
-                return Replay::new(found, &file.name, file.zxid).read_logs(files, open)?.finish(newest_is_bad);
+                return ZkReplay::new(found, &file.name, file.zxid).read_logs(files, open)?.finish(newest_is_bad);
             }
             Err(damage) => newest_is_bad = newest_is_bad.or_else(|| Some((file.name.clone(), damage))),
         }
     }
     match newest_is_bad {
-        Some((file, damage)) => Err(Failure::Damaged { file, damage }),
-        None => from_nothing(files, open),
+        Some((file, damage)) => Err(ZkLoadError::Damaged { file, damage }),
+        None => load_without_snapshot(files, open),
     }
 }
 
 /// Replays the logs onto an empty tree. A ZooKeeper 3.4 server with few writes has no snapshot.
-fn from_nothing(files: &Files, open: &mut Open<'_>) -> Result<History, Failure> {
-    let tree = Tree::fresh();
+fn load_without_snapshot(files: &ZkDataFiles, open: &mut ZkFileOpener<'_>) -> Result<ZkHistory, ZkLoadError> {
+    let tree = ZkTree::fresh();
     let digest = Some((Zxid::ZERO, tree.digest()));
-    let replay = Replay::new(Snapshot { tree, digest }, "an empty tree", Zxid::ZERO);
+    let replay = ZkReplay::new(ZkSnapshot { tree, digest }, "an empty tree", Zxid::ZERO);
     let mut history = replay.read_logs(files, open)?.finish(None)?;
     // The first epoch is 0 for a standalone server and 1 for an ensemble.
     if let Some(log) = files.logs.first().filter(|log| log.first.epoch() > 1 && !history.proven) {
-        history.doubts.push(Doubt::NoSnapshot { file: log.name.clone() });
+        history.doubts.push(ImportWarning::NoSnapshot { file: log.name.clone() });
     }
     Ok(history)
 }
 
 /// Builds the state from a snapshot without logs, as exchanged by ZooKeeper's AdminServer.
-pub fn alone(snapshot: Snapshot) -> Result<History, Failure> {
+pub fn alone(snapshot: ZkSnapshot) -> Result<ZkHistory, ZkLoadError> {
     let zxid = snapshot.digest.map_or(Zxid::ZERO, |(zxid, _)| zxid);
-    Replay::new(snapshot, "the snapshot", zxid).finish(None)
+    ZkReplay::new(snapshot, "the snapshot", zxid).finish(None)
 }
 
 /// A snapshot and the transactions replayed onto it so far.
-pub struct Replay {
-    tree: Tree,
+pub struct ZkReplay {
+    tree: ZkTree,
     snapshot: String,
     /// The zxid in the snapshot's name.
     from: Zxid,
     /// The zxid from which the fuzzy snapshot is consistent, and the digest at that zxid.
-    whole: Option<(Zxid, u64)>,
+    consistent_at: Option<(Zxid, u64)>,
     last: Zxid,
     txns: u64,
     /// The highest zxid in any log.
     logged: Zxid,
-    checked: Checked,
+    checked: DigestStatus,
     /// True if the digest matched after the last transaction.
     proven: bool,
-    doubts: Vec<Doubt>,
+    doubts: Vec<ImportWarning>,
 }
 
-impl Replay {
+impl ZkReplay {
     /// Starts a replay. The snapshot contains everything up to `zxid` and possibly later changes.
-    pub fn new(snapshot: Snapshot, name: &str, zxid: Zxid) -> Replay {
-        let mut replay = Replay {
+    pub fn new(snapshot: ZkSnapshot, name: &str, zxid: Zxid) -> ZkReplay {
+        let mut replay = ZkReplay {
             tree: snapshot.tree,
             snapshot: name.to_string(),
             from: zxid,
-            whole: snapshot.digest,
+            consistent_at: snapshot.digest,
             last: zxid,
             txns: 0,
             logged: Zxid::ZERO,
-            checked: Checked::Never,
+            checked: DigestStatus::Never,
             proven: false,
             doubts: Vec::new(),
         };
@@ -189,7 +193,7 @@ impl Replay {
         replay
     }
 
-    pub fn tree(&self) -> &Tree {
+    pub fn tree(&self) -> &ZkTree {
         &self.tree
     }
 
@@ -198,17 +202,17 @@ impl Replay {
         self.last
     }
 
-    pub fn checked(&self) -> Checked {
+    pub fn checked(&self) -> DigestStatus {
         self.checked
     }
 
     /// Returns the warnings so far.
-    pub fn doubts(&self) -> &[Doubt] {
+    pub fn doubts(&self) -> &[ImportWarning] {
         &self.doubts
     }
 
     /// Applies the transactions of the log files.
-    fn read_logs(mut self, files: &Files, open: &mut Open<'_>) -> Result<Replay, Failure> {
+    fn read_logs(mut self, files: &ZkDataFiles, open: &mut ZkFileOpener<'_>) -> Result<ZkReplay, ZkLoadError> {
         for log in files.logs_after(self.from) {
             read_log(&log.name, open, |zxid, entry| self.entry(&log.name, zxid, entry))?;
         }
@@ -216,8 +220,8 @@ impl Replay {
     }
 
     /// Applies one transaction, unless it is at or before the snapshot's zxid.
-    pub fn entry(&mut self, file: &str, zxid: Zxid, entry: &[u8]) -> Result<(), Damage> {
-        let wrong = |what| Damage { offset: 0, fault: Fault::Wrong(what) };
+    pub fn entry(&mut self, file: &str, zxid: Zxid, entry: &[u8]) -> Result<(), ZkReadError> {
+        let wrong = |what| ZkReadError { offset: 0, fault: ZkReadErrorKind::Wrong(what) };
         self.logged = self.logged.max(zxid);
         if zxid <= self.from {
             return Ok(());
@@ -226,9 +230,9 @@ impl Replay {
             return Err(wrong("transaction is out of order"));
         }
         if !follows(self.last, zxid) {
-            self.doubts.push(Doubt::Gap { file: file.to_string(), last: self.last, next: zxid });
+            self.doubts.push(ImportWarning::Gap { file: file.to_string(), last: self.last, next: zxid });
         }
-        let txn = Txn::decode(entry).map_err(|_| wrong("malformed transaction"))?;
+        let txn = ZkTxn::decode(entry).map_err(|_| wrong("malformed transaction"))?;
         self.tree.apply(&txn);
         self.last = zxid;
         self.txns += 1;
@@ -240,55 +244,55 @@ impl Replay {
     /// changing the tree, so a snapshot can be one transaction ahead of its digest. The next transaction resolves that mismatch.
     fn compare(&mut self, file: &str, logged: Option<u64>) {
         let (zxid, found) = (self.last, self.tree.digest());
-        let sealed = self.whole.filter(|(whole, _)| *whole == zxid).map(|(_, digest)| digest);
-        let is_whole = self.checked == Checked::Equal || self.whole.is_some_and(|(whole, _)| whole < zxid);
+        let sealed = self.consistent_at.filter(|(whole, _)| *whole == zxid).map(|(_, digest)| digest);
+        let is_whole = self.checked == DigestStatus::Equal || self.consistent_at.is_some_and(|(whole, _)| whole < zxid);
         let mut digests = logged.into_iter().chain(sealed).peekable();
         self.proven = digests.peek().is_some() && digests.all(|digest| digest == found);
         let differs = !self.proven && logged.or(sealed).is_some();
         self.checked = match self.checked {
-            _ if self.proven => Checked::Equal,
-            Checked::Never if differs => Checked::NotYet,
+            _ if self.proven => DigestStatus::Equal,
+            DigestStatus::Never if differs => DigestStatus::NotYet,
             before => before,
         };
         if differs && is_whole {
-            self.doubt_digest(file);
+            self.warn_digest_mismatch(file);
         }
     }
 
-    fn doubt_digest(&mut self, file: &str) {
-        if !self.doubts.iter().any(|doubt| matches!(doubt, Doubt::Digest { .. })) {
-            self.doubts.push(Doubt::Digest { file: file.to_string(), zxid: self.last });
+    fn warn_digest_mismatch(&mut self, file: &str) {
+        if !self.doubts.iter().any(|doubt| matches!(doubt, ImportWarning::Digest { .. })) {
+            self.doubts.push(ImportWarning::Digest { file: file.to_string(), zxid: self.last });
         }
     }
 
     /// Checks that the replay is complete, then adds the config node, deletes orphaned ephemeral nodes and recounts quotas.
-    pub fn finish(mut self, newest_is_bad: Option<(String, Damage)>) -> Result<History, Failure> {
-        if let Some((needed, _)) = self.whole.filter(|(whole, _)| *whole > self.last) {
-            return Err(Failure::Incomplete { snapshot: self.snapshot, last: self.last, needed });
+    pub fn finish(mut self, newest_is_bad: Option<(String, ZkReadError)>) -> Result<ZkHistory, ZkLoadError> {
+        if let Some((needed, _)) = self.consistent_at.filter(|(whole, _)| *whole > self.last) {
+            return Err(ZkLoadError::Incomplete { snapshot: self.snapshot, last: self.last, needed });
         }
-        if !self.proven && self.whole.is_some_and(|(whole, _)| whole == self.last) {
-            self.doubt_digest(&self.snapshot.clone());
+        if !self.proven && self.consistent_at.is_some_and(|(whole, _)| whole == self.last) {
+            self.warn_digest_mismatch(&self.snapshot.clone());
         }
         if self.logged < self.from {
-            self.doubts.push(Doubt::NoLog { snapshot: self.snapshot.clone() });
+            self.doubts.push(ImportWarning::NoLog { snapshot: self.snapshot.clone() });
         }
         if let Some((newest, damage)) = newest_is_bad.filter(|_| !self.proven) {
-            self.doubts.push(Doubt::Older { newest, damage, used: self.snapshot.clone() });
+            self.doubts.push(ImportWarning::Older { newest, damage, used: self.snapshot.clone() });
         }
         self.tree.add_config_node();
         let orphans = self.tree.delete_orphans(self.last);
-        if let Some((path, what)) = self.misfit() {
-            return Err(Failure::Misfit { path: path.to_string(), what, snapshot: self.snapshot });
+        if let Some((path, what)) = self.find_inconsistent_node() {
+            return Err(ZkLoadError::Misfit { path: path.to_string(), what, snapshot: self.snapshot });
         }
         self.tree.recount_quotas();
-        let Replay { tree, last, snapshot, txns, proven, doubts, .. } = self;
-        Ok(History { tree, last, snapshot, txns, proven, orphans, doubts })
+        let ZkReplay { tree, last, snapshot, txns, proven, doubts, .. } = self;
+        Ok(ZkHistory { tree, last, snapshot, txns, proven, orphans, doubts })
     }
 
     /// Returns a node that still lacks its ACL or its parent after replay.
-    fn misfit(&self) -> Option<(&str, &'static str)> {
+    fn find_inconsistent_node(&self) -> Option<(&str, &'static str)> {
         self.tree.nodes().find_map(|(path, node)| {
-            if node.acl == AclId::MISSING {
+            if node.acl == ZkAclId::MISSING {
                 return Some((path, "ACL"));
             }
             let parent = path::parent(path)?;
@@ -302,7 +306,7 @@ fn follows(last: Zxid, next: Zxid) -> bool {
     next == last.next() || (next.epoch() > last.epoch() && next.counter() == 1)
 }
 
-impl History {
+impl ZkHistory {
     /// Returns the number of voters listed in `/zookeeper/config`, which exists since ZooKeeper 3.5.
     pub fn voters(&self) -> Option<usize> {
         let config = self.tree.node("/zookeeper/config")?.data.as_deref()?;

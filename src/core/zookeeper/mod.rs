@@ -11,7 +11,7 @@
 //!                                                vow: decides whether the old or the new ensemble may serve
 //! packet, election: the protocols for ZooKeeper servers that follow a Falconer leader
 //! ```
-//! Malformed input is reported as [`Damage`]. Well-formed input that cannot be verified is reported as a [`Doubt`].
+//! Malformed input is reported as [`ZkReadError`]. Well-formed input that cannot be verified is reported as a [`ImportWarning`].
 
 mod compressed;
 pub mod election;
@@ -39,20 +39,20 @@ mod tests_takeover;
 pub use compressed::Compression;
 pub use entry::{answer, entry, refusal};
 pub use export::{snapshot_name, write_snapshot, write_streamed};
-pub use files::{Files, VERSION_DIR};
-pub use follower::{Barrier, Broken, Follower, Mark, Phase, TakeOver};
-pub use history::{Checked, Doubt, Failure, History, Open, alone, last_zxid, load};
-pub use input::Input;
-pub use packet::Packet;
+pub use files::{VERSION_DIR, ZkDataFiles};
+pub use follower::{TakeoverBarrier, TakeoverMarker, ZkFollower, ZkLinkError, ZkLinkPhase, ZkTakeoverError};
+pub use history::{DigestStatus, ImportWarning, ZkFileOpener, ZkHistory, ZkLoadError, alone, last_zxid, load};
+pub use input::ZkInput;
+pub use packet::ZkLeaderPacket;
 pub use password::password;
-pub use records::{Contents, Records};
+pub use records::{TreeSummary, ZkTreeRecords};
 pub use snapshot::read as read_snapshot;
 pub use snapshot::read_streamed;
-pub use switch::{Step, Switch};
-pub use tree::{AclId as FileAcl, Node as FileNode, Tree};
-pub use txn::{Op as FileOp, Txn};
-pub use txn_log::TxnLog;
-pub use vow::{Right, Vow};
+pub use switch::{CutoverPlan, CutoverStep};
+pub use tree::{ZkAclId as FileAcl, ZkNode as FileNode, ZkTree};
+pub use txn::{ZkTxn, ZkTxnOp as FileOp};
+pub use txn_log::ZkTxnLogReader;
+pub use vow::{CutoverState, ServingEnsemble};
 
 /// The format version that follows the magic number in snapshots and logs.
 const FILE_VERSION: i32 = 2;
@@ -60,14 +60,14 @@ const FILE_VERSION: i32 = 2;
 /// A read error with its offset in the decompressed data.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{fault} (at byte {offset})")]
-pub struct Damage {
+pub struct ZkReadError {
     pub offset: u64,
-    pub fault: Fault,
+    pub fault: ZkReadErrorKind,
 }
 
-/// The cause of a [`Damage`].
+/// The cause of a [`ZkReadError`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Fault {
+pub enum ZkReadErrorKind {
     #[error("unexpected end of data")]
     Early,
     /// An I/O or decompression error.

@@ -6,8 +6,8 @@
 //! ```
 //! A packet type that is not valid in the direction being read is an error.
 
-use super::Damage;
-use super::input::Input;
+use super::ZkReadError;
+use super::input::ZkInput;
 use falconer_wire::jute;
 use falconer_wire::zxid::Zxid;
 use std::io::Read;
@@ -43,7 +43,7 @@ mod kind {
 
 /// A packet from a leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Packet {
+pub enum ZkLeaderPacket {
     /// The first packet, with the leader's epoch.
     LeaderInfo {
         epoch: u32,
@@ -79,7 +79,7 @@ pub enum Packet {
 }
 
 /// A packet as encoded on the wire.
-struct Raw {
+struct RawQuorumPacket {
     kind: i32,
     zxid: Zxid,
     data: Vec<u8>,
@@ -87,8 +87,8 @@ struct Raw {
     identities: Vec<u8>,
 }
 
-impl Raw {
-    fn read<R: Read>(input: &mut Input<R>) -> Result<Raw, Damage> {
+impl RawQuorumPacket {
+    fn read<R: Read>(input: &mut ZkInput<R>) -> Result<RawQuorumPacket, ZkReadError> {
         let (kind, zxid, mut data) = (input.i32()?, Zxid::from(input.i64()?), Vec::new());
         let len = input.i32()?.max(0) as usize;
         if len > DATA_BYTES_MAX {
@@ -103,24 +103,24 @@ impl Raw {
         for _ in 0..2 * count {
             jute::write_string(&mut identities, &input.text(&mut text)?);
         }
-        Ok(Raw { kind, zxid, data, identities })
+        Ok(RawQuorumPacket { kind, zxid, data, identities })
     }
 }
 
-impl Packet {
-    pub fn read<R: Read>(input: &mut Input<R>) -> Result<Packet, Damage> {
-        let Raw { kind, zxid, data, .. } = Raw::read(input)?;
+impl ZkLeaderPacket {
+    pub fn read<R: Read>(input: &mut ZkInput<R>) -> Result<ZkLeaderPacket, ZkReadError> {
+        let RawQuorumPacket { kind, zxid, data, .. } = RawQuorumPacket::read(input)?;
         Ok(match kind {
-            kind::LEADER_INFO => Packet::LeaderInfo { epoch: zxid.epoch() },
-            kind::DIFF => Packet::Diff,
-            kind::TRUNC => Packet::Trunc,
-            kind::SNAP => Packet::Snap { zxid },
-            kind::PROPOSAL => Packet::Proposal { entry: data },
-            kind::COMMIT | kind::COMMIT_AND_ACTIVATE => Packet::Commit { zxid },
-            kind::NEW_LEADER => Packet::NewLeader { zxid, members: data },
-            kind::UP_TO_DATE => Packet::UpToDate,
-            kind::PING => Packet::Ping { zxid },
-            kind::REVALIDATE | kind::SYNC => Packet::Other,
+            kind::LEADER_INFO => ZkLeaderPacket::LeaderInfo { epoch: zxid.epoch() },
+            kind::DIFF => ZkLeaderPacket::Diff,
+            kind::TRUNC => ZkLeaderPacket::Trunc,
+            kind::SNAP => ZkLeaderPacket::Snap { zxid },
+            kind::PROPOSAL => ZkLeaderPacket::Proposal { entry: data },
+            kind::COMMIT | kind::COMMIT_AND_ACTIVATE => ZkLeaderPacket::Commit { zxid },
+            kind::NEW_LEADER => ZkLeaderPacket::NewLeader { zxid, members: data },
+            kind::UP_TO_DATE => ZkLeaderPacket::UpToDate,
+            kind::PING => ZkLeaderPacket::Ping { zxid },
+            kind::REVALIDATE | kind::SYNC => ZkLeaderPacket::Other,
             _ => return Err(input.damage("unexpected packet type from a leader")),
         })
     }
@@ -172,7 +172,7 @@ pub fn request(session: i64, cxid: i32, opcode: i32, record: &[u8], out: &mut Ve
 
 /// A packet from a follower or observer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Said {
+pub enum ZkLearnerPacket {
     /// The first packet. `epoch` is the sender's last accepted epoch.
     Info { server: i64, observes: bool, epoch: u32 },
     /// Accepts the leader's epoch and reports the sender's last zxid.
@@ -187,34 +187,34 @@ pub enum Said {
     Revalidate { session: i64, timeout_ms: i32 },
 }
 
-impl Said {
-    pub fn read<R: Read>(input: &mut Input<R>) -> Result<Said, Damage> {
-        let raw = Raw::read(input)?;
-        Said::of(raw).ok().flatten().ok_or_else(|| input.damage("unexpected or malformed packet from a follower or observer"))
+impl ZkLearnerPacket {
+    pub fn read<R: Read>(input: &mut ZkInput<R>) -> Result<ZkLearnerPacket, ZkReadError> {
+        let raw = RawQuorumPacket::read(input)?;
+        ZkLearnerPacket::of(raw).ok().flatten().ok_or_else(|| input.damage("unexpected or malformed packet from a follower or observer"))
     }
 
-    fn of(raw: Raw) -> Result<Option<Said>, jute::Malformed> {
-        let Raw { kind, zxid, data, identities } = raw;
-        let mut reader = jute::Reader::new(&data);
+    fn of(raw: RawQuorumPacket) -> Result<Option<ZkLearnerPacket>, jute::Malformed> {
+        let RawQuorumPacket { kind, zxid, data, identities } = raw;
+        let mut reader = jute::JuteReader::new(&data);
         Ok(Some(match kind {
             kind::FOLLOWER_INFO | kind::OBSERVER_INFO => {
-                Said::Info { server: reader.i64()?, observes: kind == kind::OBSERVER_INFO, epoch: zxid.epoch() }
+                ZkLearnerPacket::Info { server: reader.i64()?, observes: kind == kind::OBSERVER_INFO, epoch: zxid.epoch() }
             }
-            kind::ACK_EPOCH => Said::AckEpoch { last: zxid },
-            kind::ACK => Said::Ack,
+            kind::ACK_EPOCH => ZkLearnerPacket::AckEpoch { last: zxid },
+            kind::ACK => ZkLearnerPacket::Ack,
             kind::PING => {
                 let mut sessions = Vec::new();
                 while !reader.rest().is_empty() {
                     sessions.push(reader.i64()?);
                     reader.i32()?;
                 }
-                Said::Pong { sessions }
+                ZkLearnerPacket::Pong { sessions }
             }
             kind::REQUEST => {
                 let (session, cxid, opcode) = (reader.i64()?, reader.i32()?, reader.i32()?);
-                Said::Request { session, cxid, opcode, identities, record: reader.rest().to_vec() }
+                ZkLearnerPacket::Request { session, cxid, opcode, identities, record: reader.rest().to_vec() }
             }
-            kind::REVALIDATE => Said::Revalidate { session: reader.i64()?, timeout_ms: reader.i32()? },
+            kind::REVALIDATE => ZkLearnerPacket::Revalidate { session: reader.i64()?, timeout_ms: reader.i32()? },
             _ => return Ok(None),
         }))
     }

@@ -4,23 +4,23 @@
 //! membership is dropped.
 
 use super::password;
-use super::tree::{AclId, Node, Tree};
-use crate::tree::owner::Owner;
+use super::tree::{ZkAclId, ZkNode, ZkTree};
+use crate::tree::owner::NodeOwner;
 use crate::tree::snapshot::{NodeRecord, encode_acl, encode_end, encode_head, encode_session};
-use crate::tree::{self, Session, path};
+use crate::tree::{self, SessionRecord, path};
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
 /// Approximate size of each chunk of records.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// The membership node. Its data is cleared, so that the importing server shows its own membership.
 const CONFIG: &str = "/zookeeper/config";
 
 /// Summary of a tree's contents, for reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Contents {
+pub struct TreeSummary {
     pub nodes: usize,
     pub data_bytes: usize,
     pub ephemerals: usize,
@@ -32,17 +32,17 @@ pub struct Contents {
 }
 
 /// The snapshot of `tree` at `zxid`.
-pub struct Records<'t> {
-    pub tree: &'t Tree,
+pub struct ZkTreeRecords<'t> {
+    pub tree: &'t ZkTree,
     pub zxid: Zxid,
 }
 
-impl Records<'_> {
+impl ZkTreeRecords<'_> {
     /// Passes all records to `take` in chunks and returns a summary. Stops at the first error.
-    pub fn write<E>(&self, mut take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<Contents, E> {
-        let (mut out, mut contents) = (Vec::new(), Contents::default());
+    pub fn write<E>(&self, mut take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<TreeSummary, E> {
+        let (mut out, mut contents) = (Vec::new(), TreeSummary::default());
         let mut slots: HashMap<&str, u32, BuildHasherDefault<DefaultHasher>> = HashMap::default();
-        let mut acls = BTreeMap::from([(AclId::OPEN, 0)]);
+        let mut acls = BTreeMap::from([(ZkAclId::OPEN, 0)]);
         encode_head(&mut out, self.zxid);
         for ((path, node), slot) in self.tree.nodes().zip(0..) {
             let next = acls.len() as u32;
@@ -54,13 +54,13 @@ impl Records<'_> {
             slots.insert(path, slot);
             record(path, node, slot, parent, acl).encode(&mut out);
             contents.count(node.stat.owner, node.data.as_ref().map_or(0, |data| data.len()));
-            if out.len() >= PIECE_BYTES {
+            if out.len() >= CHUNK_BYTES {
                 take(&out)?;
                 out.clear();
             }
         }
         for (id, timeout_ms) in self.tree.sessions() {
-            encode_session(&mut out, id, &Session::new(timeout_ms, password(id), Origin::default()));
+            encode_session(&mut out, id, &SessionRecord::new(timeout_ms, password(id), Origin::default()));
         }
         contents.sessions = self.tree.sessions().len();
         encode_end(&mut out, contents.nodes as u64, contents.sessions as u64, None);
@@ -69,20 +69,20 @@ impl Records<'_> {
     }
 }
 
-impl Contents {
+impl TreeSummary {
     pub(super) fn count(&mut self, owner: i64, data_bytes: usize) {
         self.nodes += 1;
         self.data_bytes += data_bytes;
-        match Owner::of(owner) {
-            Owner::None => {}
-            Owner::Session(_) => self.ephemerals += 1,
-            Owner::Container => self.containers += 1,
-            Owner::Ttl(_) => self.ttls += 1,
+        match NodeOwner::of(owner) {
+            NodeOwner::None => {}
+            NodeOwner::Session(_) => self.ephemerals += 1,
+            NodeOwner::Container => self.containers += 1,
+            NodeOwner::Ttl(_) => self.ttls += 1,
         }
     }
 }
 
-fn record<'n>(path: &'n str, node: &'n Node, slot: u32, parent: u32, acl: u32) -> NodeRecord<'n> {
+fn record<'n>(path: &'n str, node: &'n ZkNode, slot: u32, parent: u32, acl: u32) -> NodeRecord<'n> {
     let stat = &node.stat;
     let record = NodeRecord {
         slot,

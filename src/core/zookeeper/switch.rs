@@ -15,7 +15,7 @@
 
 /// A step of the switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum CutoverStep {
     /// Stop this old server and make sure that its process is not restarted.
     Stop(u16),
     /// Wait until [`super::Mark::Proof`] is committed.
@@ -32,46 +32,46 @@ pub enum Step {
 
 /// The steps of one switch attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Switch {
+pub struct CutoverPlan {
     /// Remaining steps, in reverse order.
-    left: Vec<Step>,
+    left: Vec<CutoverStep>,
     /// Servers that were told to stop, even if it is unknown whether they did.
     stopped: Vec<u16>,
 }
 
-impl Switch {
+impl CutoverPlan {
     /// Plans a switch. `followers` lists all other voters, at least one, in the order to stop them. `observers` are the non-voters.
-    pub fn new(leader: u16, followers: &[u16], observers: &[u16]) -> Switch {
+    pub fn new(leader: u16, followers: &[u16], observers: &[u16]) -> CutoverPlan {
         assert!(!followers.is_empty(), "a switch needs a follower: a lone leader commits every proposal");
         let voters = followers.len() + 1;
         let majority = voters / 2 + 1;
         let (thin, bare) = followers.split_at(voters - majority);
-        let stop = |servers: &[u16]| servers.iter().copied().map(Step::Stop).collect::<Vec<_>>();
+        let stop = |servers: &[u16]| servers.iter().copied().map(CutoverStep::Stop).collect::<Vec<_>>();
         let mut steps = stop(thin);
-        steps.push(Step::Prove);
+        steps.push(CutoverStep::Prove);
         steps.extend(stop(&bare[..1]));
-        steps.push(Step::Barrier);
-        steps.push(Step::Stop(leader));
+        steps.push(CutoverStep::Barrier);
+        steps.push(CutoverStep::Stop(leader));
         steps.extend(stop(&bare[1..]));
         steps.extend(stop(observers));
-        steps.extend([Step::Write, Step::Seal, Step::Open]);
+        steps.extend([CutoverStep::Write, CutoverStep::Seal, CutoverStep::Open]);
         steps.reverse();
-        Switch { left: steps, stopped: Vec::new() }
+        CutoverPlan { left: steps, stopped: Vec::new() }
     }
 
-    /// Returns the servers that were told to stop. They must be restarted if a step before [`Step::Open`] fails.
+    /// Returns the servers that were told to stop. They must be restarted if a step before [`CutoverStep::Open`] fails.
     pub fn stopped(&self) -> &[u16] {
         &self.stopped
     }
 }
 
 /// Yields the steps. Request the next one only after the previous one has succeeded.
-impl Iterator for Switch {
-    type Item = Step;
+impl Iterator for CutoverPlan {
+    type Item = CutoverStep;
 
-    fn next(&mut self) -> Option<Step> {
+    fn next(&mut self) -> Option<CutoverStep> {
         let step = self.left.pop()?;
-        if let Step::Stop(server) = step {
+        if let CutoverStep::Stop(server) = step {
             self.stopped.push(server);
         }
         Some(step)
@@ -88,24 +88,24 @@ mod tests {
             let majority = voters / 2 + 1;
             let followers: Vec<u16> = (2..=voters).collect();
             let (mut alive, mut steps) = (voters, Vec::new());
-            let mut switch = Switch::new(1, &followers, &[100]);
+            let mut switch = CutoverPlan::new(1, &followers, &[100]);
             while let Some(step) = switch.next() {
                 match step {
-                    Step::Stop(100) => assert!(steps.contains(&Step::Barrier)),
-                    Step::Stop(server) => {
-                        assert!(server != 1 || steps.contains(&Step::Barrier), "the leader is stopped before the barrier");
+                    CutoverStep::Stop(100) => assert!(steps.contains(&CutoverStep::Barrier)),
+                    CutoverStep::Stop(server) => {
+                        assert!(server != 1 || steps.contains(&CutoverStep::Barrier), "the leader is stopped before the barrier");
                         alive -= 1;
                     }
-                    Step::Prove => assert_eq!(alive, majority, "exactly a bare majority remains"),
-                    Step::Barrier => assert!(steps.contains(&Step::Prove) && alive == majority - 1),
-                    Step::Write => assert!(steps.contains(&Step::Barrier) && alive == 0),
-                    Step::Seal => assert_eq!(steps.last(), Some(&Step::Write)),
-                    Step::Open => assert_eq!(steps.last(), Some(&Step::Seal)),
+                    CutoverStep::Prove => assert_eq!(alive, majority, "exactly a bare majority remains"),
+                    CutoverStep::Barrier => assert!(steps.contains(&CutoverStep::Prove) && alive == majority - 1),
+                    CutoverStep::Write => assert!(steps.contains(&CutoverStep::Barrier) && alive == 0),
+                    CutoverStep::Seal => assert_eq!(steps.last(), Some(&CutoverStep::Write)),
+                    CutoverStep::Open => assert_eq!(steps.last(), Some(&CutoverStep::Seal)),
                 }
                 steps.push(step);
                 assert_eq!(switch.stopped().iter().filter(|server| **server != 100).count() as u16, voters - alive);
             }
-            assert_eq!(steps.last(), Some(&Step::Open));
+            assert_eq!(steps.last(), Some(&CutoverStep::Open));
         }
     }
 }

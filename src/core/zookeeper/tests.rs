@@ -1,15 +1,15 @@
 //! Tests with intact and corrupted files of a real ZooKeeper 3.9.3, captured by `tests/interop/capture_files.py`.
 
 use super::compressed::Compression;
-use super::history::Replay;
-use super::snapshot::Snapshot;
-use super::tree::{Node, Tree};
-use super::txn::{Txn, zxid_of};
-use super::txn_log::TxnLog;
-use super::{Doubt, Failure, Files, History, Records, load, snapshot, write_snapshot};
-use crate::tree::State;
-use crate::tree::owner::Owner;
-use crate::tree::snapshot::Loader;
+use super::history::ZkReplay;
+use super::snapshot::ZkSnapshot;
+use super::tree::{ZkNode, ZkTree};
+use super::txn::{ZkTxn, zxid_of};
+use super::txn_log::ZkTxnLogReader;
+use super::{ImportWarning, ZkDataFiles, ZkHistory, ZkLoadError, ZkTreeRecords, load, snapshot, write_snapshot};
+use crate::tree::TreeState;
+use crate::tree::owner::NodeOwner;
+use crate::tree::snapshot::SnapshotLoader;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,51 +17,51 @@ use std::io::{self, Cursor, Read};
 
 macro_rules! files {
     ($scenario:literal: $($name:literal)*) => {
-        Disk(BTreeMap::from([$(($name.to_string(), include_bytes!(concat!("../../../tests/golden/files/", $scenario, "/", $name)).to_vec())),*]))
+        ZkTestFiles(BTreeMap::from([$(($name.to_string(), include_bytes!(concat!("../../../tests/golden/files/", $scenario, "/", $name)).to_vec())),*]))
     };
 }
 
-fn one_log() -> Disk {
+fn one_log() -> ZkTestFiles {
     files!("log": "snapshot.0" "log.1")
 }
 
 /// Files whose newest snapshot is fuzzy: it contains some later transactions.
-fn fuzzy() -> Disk {
+fn fuzzy() -> ZkTestFiles {
     files!("fuzzy": "snapshot.0" "snapshot.fb" "snapshot.1cb" "log.1" "log.12f" "log.1fb")
 }
 
 /// The files of one server, in memory.
 #[derive(Clone)]
-struct Disk(BTreeMap<String, Vec<u8>>);
+struct ZkTestFiles(BTreeMap<String, Vec<u8>>);
 
-impl Disk {
-    fn load(&self) -> Result<History, Failure> {
-        load(&Files::among(self.0.keys().cloned()), &mut |name| self.open(name))
+impl ZkTestFiles {
+    fn load(&self) -> Result<ZkHistory, ZkLoadError> {
+        load(&ZkDataFiles::among(self.0.keys().cloned()), &mut |name| self.open(name))
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read>> {
         Ok(Box::new(Cursor::new(self.0[name].clone())))
     }
 
-    fn without(mut self, name: &str) -> Disk {
+    fn without(mut self, name: &str) -> ZkTestFiles {
         self.0.remove(name).unwrap();
         self
     }
 
     fn entries(&self, log: &str) -> Vec<Vec<u8>> {
-        let mut log = TxnLog::open(&self.0[log][..]).unwrap().unwrap();
+        let mut log = ZkTxnLogReader::open(&self.0[log][..]).unwrap().unwrap();
         std::iter::from_fn(|| log.next_entry().unwrap().map(<[u8]>::to_vec)).collect()
     }
 }
 
 /// Loads the history as a Falconer server would.
-fn state_of(history: &History) -> State {
+fn state_of(history: &ZkHistory) -> TreeState {
     state_of_tree(&history.tree, history.last)
 }
 
-fn state_of_tree(tree: &Tree, zxid: Zxid) -> State {
-    let mut loader = Loader::new(true);
-    let Ok(contents) = Records { tree, zxid }.write(|piece| {
+fn state_of_tree(tree: &ZkTree, zxid: Zxid) -> TreeState {
+    let mut loader = SnapshotLoader::new(true);
+    let Ok(contents) = ZkTreeRecords { tree, zxid }.write(|piece| {
         loader.push(piece);
         Ok::<_, Infallible>(())
     });
@@ -81,9 +81,9 @@ fn a_log_from_the_beginning() {
     assert_eq!((data("/all/null"), data("/all/empty"), data("/all/ä-漢")), (None, Some(vec![]), Some("ö".into())));
     assert_eq!(data("/all/bytes").unwrap(), b"version 2");
     assert!(state.find("/all/doomed").is_none() && state.find("/all/gone").is_none());
-    let owner = |path: &str| Owner::of(state.find(path).unwrap().owner());
-    assert_eq!((owner("/all/ttl"), owner("/all/container")), (Owner::Ttl(3_600_000), Owner::Container));
-    let Owner::Session(session) = owner("/all/here-1") else { panic!("an ephemeral node") };
+    let owner = |path: &str| NodeOwner::of(state.find(path).unwrap().owner());
+    assert_eq!((owner("/all/ttl"), owner("/all/container")), (NodeOwner::Ttl(3_600_000), NodeOwner::Container));
+    let NodeOwner::Session(session) = owner("/all/here-1") else { panic!("an ephemeral node") };
     assert_eq!(state.ephemerals(session), ["/all/here-1", "/all/queue/lock-0000000006"]);
     assert_eq!(state.session(session).unwrap().timeout_ms, 30_000);
     let queue = state.find("/all/queue").unwrap().stat();
@@ -105,7 +105,7 @@ fn snapshots_of_every_kind() {
     ];
     for (disk, proven) in scenarios.into_iter().zip([true, true, false, true]) {
         let history = disk.load().unwrap();
-        let newest = Files::among(disk.0.keys().cloned()).snapshots.pop().unwrap();
+        let newest = ZkDataFiles::among(disk.0.keys().cloned()).snapshots.pop().unwrap();
         assert_eq!((history.doubts.as_slice(), history.proven, &history.snapshot), (&[][..], proven, &newest.name));
         let all = state_of(&history);
         // Replaying all logs from the first snapshot must give the same state.
@@ -122,7 +122,7 @@ fn a_snapshot_is_not_whole_without_the_log() {
     let (whole, _) = snapshot::read(&fuzzy().0["snapshot.1cb"][..]).unwrap().digest.unwrap();
     assert!(whole > Zxid(0x1cb), "{whole}");
     let cut_off = fuzzy().without("log.12f").without("log.1fb").load().err();
-    assert_eq!(cut_off, Some(Failure::Incomplete { snapshot: "snapshot.1cb".into(), last: Zxid(0x1cb), needed: whole }));
+    assert_eq!(cut_off, Some(ZkLoadError::Incomplete { snapshot: "snapshot.1cb".into(), last: Zxid(0x1cb), needed: whole }));
 }
 
 /// Nodes are written one by one while transactions continue. Replay must repair the snapshot whenever each node was captured.
@@ -131,20 +131,20 @@ fn a_snapshot_may_be_of_many_moments() {
     let disk = one_log();
     let entries = disk.entries("log.1");
     let start = || snapshot::read(&disk.0["snapshot.0"][..]).unwrap().tree;
-    let replay = |tree: &mut Tree, entries: &[Vec<u8>]| entries.iter().for_each(|entry| tree.apply(&Txn::decode(entry).unwrap()));
+    let replay = |tree: &mut ZkTree, entries: &[Vec<u8>]| entries.iter().for_each(|entry| tree.apply(&ZkTxn::decode(entry).unwrap()));
     let (mut last, zxid) = (start(), Zxid(entries.len() as u64));
     replay(&mut last, &entries);
     for begin in (0..entries.len()).step_by(11) {
         for pace in [1, 3, 10] {
             let mut now = start();
             replay(&mut now, &entries[..begin]);
-            let (mut mixed, mut at) = (Tree::default(), begin);
+            let (mut mixed, mut at) = (ZkTree::default(), begin);
             now.sessions().for_each(|(id, timeout_ms)| mixed.add_session(id, timeout_ms));
             let mut next = Some("/".to_string());
             while let Some(path) = next {
-                if let Some(Node { data, acl, stat }) = now.node(&path) {
-                    let acl = if *acl == super::tree::AclId::OPEN { *acl } else { mixed.intern(now.acl(*acl)) };
-                    mixed.insert(&path, Node { data: data.clone(), acl, stat: *stat });
+                if let Some(ZkNode { data, acl, stat }) = now.node(&path) {
+                    let acl = if *acl == super::tree::ZkAclId::OPEN { *acl } else { mixed.intern(now.acl(*acl)) };
+                    mixed.insert(&path, ZkNode { data: data.clone(), acl, stat: *stat });
                 }
                 let until = (at + pace).min(entries.len());
                 replay(&mut now, &entries[at..until]);
@@ -166,15 +166,15 @@ fn a_snapshot_may_be_one_transaction_ahead_of_its_digest() {
     let mut noticed = 0;
     for sealed in 1..entries.len() {
         let mut tree = snapshot::read(&disk.0["snapshot.0"][..]).unwrap().tree;
-        entries[..sealed].iter().for_each(|entry| tree.apply(&Txn::decode(entry).unwrap()));
+        entries[..sealed].iter().for_each(|entry| tree.apply(&ZkTxn::decode(entry).unwrap()));
         let digest = tree.digest();
-        tree.apply(&Txn::decode(&entries[sealed]).unwrap());
+        tree.apply(&ZkTxn::decode(&entries[sealed]).unwrap());
         let differs = tree.digest() != digest;
         let zxid = Zxid(sealed as u64);
-        let mut replay = Replay::new(Snapshot { tree, digest: Some((zxid, digest)) }, "snapshot", zxid);
+        let mut replay = ZkReplay::new(ZkSnapshot { tree, digest: Some((zxid, digest)) }, "snapshot", zxid);
         if sealed % 2 == 0 {
             let doubts = replay.finish(None).unwrap().doubts;
-            assert_eq!(doubts.contains(&Doubt::Digest { file: "snapshot".into(), zxid }), differs, "{doubts:?}");
+            assert_eq!(doubts.contains(&ImportWarning::Digest { file: "snapshot".into(), zxid }), differs, "{doubts:?}");
             noticed += usize::from(differs);
             continue;
         }
@@ -225,17 +225,17 @@ fn no_changed_byte_goes_unnoticed() {
 
 #[test]
 fn what_is_missing_is_named() {
-    let doubts = |disk: Disk| disk.load().unwrap().doubts;
+    let doubts = |disk: ZkTestFiles| disk.load().unwrap().doubts;
     let disk = || files!("no-digest": "snapshot.0" "snapshot.2f" "snapshot.6b" "log.1" "log.31" "log.6d");
     let no_log = disk().without("log.1").without("log.31").without("log.6d");
-    assert_eq!(doubts(no_log), [Doubt::NoLog { snapshot: "snapshot.6b".into() }]);
+    assert_eq!(doubts(no_log), [ImportWarning::NoLog { snapshot: "snapshot.6b".into() }]);
     let gap = disk().without("snapshot.6b").without("snapshot.2f").without("log.31");
-    assert_eq!(doubts(gap), [Doubt::Gap { file: "log.6d".into(), last: Zxid(0x30), next: Zxid(0x6d) }]);
+    assert_eq!(doubts(gap), [ImportWarning::Gap { file: "log.6d".into(), last: Zxid(0x30), next: Zxid(0x6d) }]);
     let mut damaged = disk();
     damaged.0.get_mut("snapshot.6b").unwrap()[300] ^= 1;
-    assert!(matches!(&doubts(damaged)[..], [Doubt::Older { newest, .. }] if newest == "snapshot.6b"));
+    assert!(matches!(&doubts(damaged)[..], [ImportWarning::Older { newest, .. }] if newest == "snapshot.6b"));
     let no_snapshot = disk().without("snapshot.0").without("snapshot.2f").without("snapshot.6b").without("log.1");
-    assert_eq!(doubts(no_snapshot), [Doubt::Gap { file: "log.31".into(), last: Zxid(0), next: Zxid(0x31) }]);
+    assert_eq!(doubts(no_snapshot), [ImportWarning::Gap { file: "log.31".into(), last: Zxid(0), next: Zxid(0x31) }]);
 }
 
 #[test]
@@ -259,8 +259,8 @@ fn logs_of_a_later_epoch_need_a_snapshot() {
     log[digest].copy_from_slice(&[0; 12]);
     let sum = i64::from(simd_adler32::adler32(&&log[payload]));
     log[16..24].copy_from_slice(&sum.to_be_bytes());
-    let disk = Disk(BTreeMap::from([("log.200000001".to_string(), log)]));
-    assert_eq!(disk.load().unwrap().doubts, [Doubt::NoSnapshot { file: "log.200000001".into() }]);
+    let disk = ZkTestFiles(BTreeMap::from([("log.200000001".to_string(), log)]));
+    assert_eq!(disk.load().unwrap().doubts, [ImportWarning::NoSnapshot { file: "log.200000001".into() }]);
 }
 
 #[test]
@@ -278,7 +278,7 @@ fn compression_that_ends_early_is_noticed() {
 fn transactions_say_their_zxid() {
     let entries = one_log().entries("log.1");
     assert!(
-        entries.iter().zip((1..).map(Zxid)).all(|(entry, zxid)| zxid_of(entry) == Ok(zxid) && Txn::decode(entry).unwrap().zxid == zxid)
+        entries.iter().zip((1..).map(Zxid)).all(|(entry, zxid)| zxid_of(entry) == Ok(zxid) && ZkTxn::decode(entry).unwrap().zxid == zxid)
     );
 }
 

@@ -1,8 +1,8 @@
 //! Takeover tests against a model ensemble that commits, hangs and elects like ZooKeeper. New servers follow it during the switch and must
 //! end up with every write that it ever committed.
 
-use super::{Follower, Mark, Packet, Phase, Step, Switch};
-use crate::testing::random::Dice;
+use super::{CutoverPlan, CutoverStep, TakeoverMarker, ZkFollower, ZkLeaderPacket, ZkLinkPhase};
+use crate::testing::random::SimRng;
 use falconer_wire::jute;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeSet, VecDeque};
@@ -12,7 +12,7 @@ const ATTEMPT: i64 = 77;
 const NEW_SERVERS: usize = 3;
 
 /// A logged transaction.
-struct Entry {
+struct ModelZkTxn {
     zxid: Zxid,
     bytes: Vec<u8>,
     /// The number of the write, or `None` for a marker.
@@ -34,35 +34,35 @@ fn path(write: u32) -> String {
 }
 
 /// Builds the transaction that creates the node for a write.
-fn creation(zxid: Zxid, write: u32) -> Entry {
+fn creation(zxid: Zxid, write: u32) -> ModelZkTxn {
     let mut bytes = header(zxid, 1, 1, 1);
     jute::write_string(&mut bytes, &path(write));
     jute::write_buffer(&mut bytes, None);
     jute::write_i32(&mut bytes, -1);
     bytes.push(0);
     jute::write_i32(&mut bytes, -1);
-    Entry { zxid, bytes, write: Some(write) }
+    ModelZkTxn { zxid, bytes, write: Some(write) }
 }
 
 /// Builds the error transaction that a leader proposes for a marker request, with the request's session and cxid.
-fn refusal(zxid: Zxid, mark: Mark) -> Entry {
+fn refusal(zxid: Zxid, mark: TakeoverMarker) -> ModelZkTxn {
     let request = mark.request(ATTEMPT);
     let (session, cxid) =
         (i64::from_be_bytes(request[16..24].try_into().unwrap()), i32::from_be_bytes(request[24..28].try_into().unwrap()));
     let mut bytes = header(zxid, session, cxid, -1);
     jute::write_i32(&mut bytes, -112);
-    Entry { zxid, bytes, write: None }
+    ModelZkTxn { zxid, bytes, write: None }
 }
 
 #[derive(Default)]
-struct Old {
-    log: Vec<Rc<Entry>>,
+struct ModelZkServer {
+    log: Vec<Rc<ModelZkTxn>>,
     dead: bool,
     hangs: bool,
 }
 
 /// A leader's view of one follower. `sent` and `acknowledged` are lengths of the leader's log.
-struct Learner {
+struct ModelZkLearner {
     server: usize,
     sent: usize,
     acknowledged: usize,
@@ -71,43 +71,43 @@ struct Learner {
 }
 
 /// A server that believes that it is the leader.
-struct Leader {
+struct ModelZkLeader {
     server: usize,
     epoch: u32,
-    learners: Vec<Learner>,
+    learners: Vec<ModelZkLearner>,
     committed: usize,
 }
 
 #[derive(Default)]
-struct New {
-    follower: Follower,
+struct ModelNewServer {
+    follower: ZkFollower,
     /// The epoch of the connected leader.
     link: Option<u32>,
-    packets: VecDeque<Packet>,
+    packets: VecDeque<ZkLeaderPacket>,
     /// The writes that a server would have without waiting for the proof: those committed, or proposed on this link before the barrier.
     naive: BTreeSet<u32>,
     naive_end: bool,
 }
 
-struct World {
-    dice: Dice,
-    old: Vec<Old>,
+struct TakeoverWorld {
+    rng: SimRng,
+    old: Vec<ModelZkServer>,
     /// Oldest first.
-    leaders: Vec<Leader>,
+    leaders: Vec<ModelZkLeader>,
     epoch: u32,
-    new: Vec<New>,
+    new: Vec<ModelNewServer>,
     writes: u32,
     /// Writes that may have been acknowledged to clients.
     committed: BTreeSet<u32>,
 }
 
-impl World {
-    fn new(seed: u64) -> World {
-        let mut dice = Dice::new(seed);
+impl TakeoverWorld {
+    fn new(seed: u64) -> TakeoverWorld {
+        let mut dice = SimRng::new(seed);
         let voters = 2 + dice.below(4);
-        let old = (0..voters).map(|_| Old::default()).collect();
-        let new = (0..NEW_SERVERS).map(|_| New::default()).collect();
-        World { dice, old, leaders: Vec::new(), epoch: 0, new, writes: 0, committed: BTreeSet::new() }
+        let old = (0..voters).map(|_| ModelZkServer::default()).collect();
+        let new = (0..NEW_SERVERS).map(|_| ModelNewServer::default()).collect();
+        TakeoverWorld { rng: dice, old, leaders: Vec::new(), epoch: 0, new, writes: 0, committed: BTreeSet::new() }
     }
 
     fn majority(&self) -> usize {
@@ -116,10 +116,10 @@ impl World {
 
     /// Performs one random event.
     fn step(&mut self) {
-        match self.dice.below(24) {
+        match self.rng.below(24) {
             0 => self.elect(),
             1 => self.hang_or_wake(),
-            2 => self.give_up(),
+            2 => self.step_down(),
             3..6 => self.write(),
             6..10 => (0..4).for_each(|_| self.deliver()),
             10..14 => self.collect(),
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    fn run_until(&mut self, steps: usize, done: impl Fn(&World) -> bool) -> bool {
+    fn run_until(&mut self, steps: usize, done: impl Fn(&TakeoverWorld) -> bool) -> bool {
         (0..steps).any(|_| {
             self.step();
             done(self)
@@ -156,36 +156,36 @@ impl World {
             leader.learners.iter_mut().filter(|learner| taking_part.contains(&learner.server)).for_each(|learner| learner.listens = false);
         }
         self.leaders.retain(|leader| !taking_part.contains(&leader.server));
-        let learner = |server| Learner { server, sent: log.len(), acknowledged: log.len(), listens: true };
+        let learner = |server| ModelZkLearner { server, sent: log.len(), acknowledged: log.len(), listens: true };
         let learners = taking_part.iter().filter(|other| **other != server).map(|other| learner(*other)).collect();
         taking_part.iter().for_each(|server| self.old[*server].log = log.clone());
         self.committed.extend(log.iter().filter_map(|entry| entry.write));
         self.epoch += 1;
-        self.leaders.push(Leader { server, epoch: self.epoch, learners, committed: log.len() });
+        self.leaders.push(ModelZkLeader { server, epoch: self.epoch, learners, committed: log.len() });
     }
 
     fn hang_or_wake(&mut self) {
-        let server = self.dice.below(self.old.len());
-        self.old[server].hangs ^= self.old[server].hangs || self.dice.chance(30);
+        let server = self.rng.below(self.old.len());
+        self.old[server].hangs ^= self.old[server].hangs || self.rng.chance(30);
     }
 
     /// Lets a leader notice that it has lost its quorum and step down. It then follows a newer leader if there is one, never an older one.
-    fn give_up(&mut self) {
-        if !self.dice.chance(15) {
+    fn step_down(&mut self) {
+        if !self.rng.chance(15) {
             return;
         }
-        let place = self.dice.below(self.leaders.len().max(1));
+        let place = self.rng.below(self.leaders.len().max(1));
         let Some(leader) = self.leaders.get(place).filter(|leader| self.works(leader.server)) else { return };
         if leader.learners.iter().filter(|learner| learner.listens && !self.old[learner.server].dead).count() + 1 >= self.majority() {
             return;
         }
-        let Leader { server, epoch, .. } = self.leaders.remove(place);
+        let ModelZkLeader { server, epoch, .. } = self.leaders.remove(place);
         let old = &self.old;
-        let is_newer = |newest: &&mut Leader| newest.epoch > epoch && !old[newest.server].dead && !old[newest.server].hangs;
+        let is_newer = |newest: &&mut ModelZkLeader| newest.epoch > epoch && !old[newest.server].dead && !old[newest.server].hangs;
         let Some(newest) = self.leaders.last_mut().filter(is_newer) else { return };
         let log = self.old[newest.server].log.clone();
         newest.learners.retain(|learner| learner.server != server);
-        newest.learners.push(Learner { server, sent: log.len(), acknowledged: log.len(), listens: true });
+        newest.learners.push(ModelZkLearner { server, sent: log.len(), acknowledged: log.len(), listens: true });
         self.old[server].log = log;
     }
 
@@ -193,14 +193,14 @@ impl World {
         if self.leaders.is_empty() {
             return;
         }
-        let place = self.dice.below(self.leaders.len());
+        let place = self.rng.below(self.leaders.len());
         self.writes += 1;
         let write = self.writes;
         self.propose(place, |zxid| creation(zxid, write));
     }
 
-    fn propose(&mut self, place: usize, make: impl FnOnce(Zxid) -> Entry) {
-        let Leader { server, epoch, .. } = self.leaders[place];
+    fn propose(&mut self, place: usize, make: impl FnOnce(Zxid) -> ModelZkTxn) {
+        let ModelZkLeader { server, epoch, .. } = self.leaders[place];
         if !self.works(server) {
             return;
         }
@@ -208,20 +208,20 @@ impl World {
         let begin = Zxid::begin(epoch);
         let entry = Rc::new(make(log.last().map_or(begin, |last| last.zxid.max(begin)).next()));
         log.push(entry.clone());
-        self.tell(epoch, &Packet::Proposal { entry: entry.bytes.clone() });
+        self.send_to_new_servers(epoch, &ZkLeaderPacket::Proposal { entry: entry.bytes.clone() });
     }
 
     /// Sends a packet to the new servers that follow the leader of `epoch`.
-    fn tell(&mut self, epoch: u32, packet: &Packet) {
+    fn send_to_new_servers(&mut self, epoch: u32, packet: &ZkLeaderPacket) {
         self.new.iter_mut().filter(|new| new.link == Some(epoch)).for_each(|new| new.packets.push_back(packet.clone()));
     }
 
     /// Delivers the next proposal to a working follower. Delivery continues while the leader hangs, because it has already sent them.
     fn deliver(&mut self) {
         let Some(leader) = self.leaders.last_mut() else { return };
-        let Some(place) = (!leader.learners.is_empty()).then(|| self.dice.below(leader.learners.len())) else { return };
+        let Some(place) = (!leader.learners.is_empty()).then(|| self.rng.below(leader.learners.len())) else { return };
         let learner = &mut leader.learners[place];
-        let Old { dead, hangs, .. } = self.old[learner.server];
+        let ModelZkServer { dead, hangs, .. } = self.old[learner.server];
         if let Some(entry) = self.old[leader.server].log.get(learner.sent).cloned()
             && learner.listens
             && !dead
@@ -234,7 +234,7 @@ impl World {
 
     /// Lets a leader read acknowledgements, including those of servers that have since died or left, and commit what a quorum has.
     fn collect(&mut self) {
-        let Some(place) = (!self.leaders.is_empty()).then(|| self.dice.below(self.leaders.len())) else { return };
+        let Some(place) = (!self.leaders.is_empty()).then(|| self.rng.below(self.leaders.len())) else { return };
         if !self.works(self.leaders[place].server) {
             return;
         }
@@ -247,16 +247,16 @@ impl World {
         {
             leader.committed += 1;
             self.committed.extend(entry.write);
-            commits.push(Packet::Commit { zxid: entry.zxid });
+            commits.push(ZkLeaderPacket::Commit { zxid: entry.zxid });
         }
-        commits.iter().for_each(|commit| self.tell(epoch, commit));
+        commits.iter().for_each(|commit| self.send_to_new_servers(epoch, commit));
     }
 
     // ---- the new servers
 
     /// Lets one new server handle its next packet or look for a leader.
     fn follow(&mut self) {
-        let place = self.dice.below(NEW_SERVERS);
+        let place = self.rng.below(NEW_SERVERS);
         let new = &mut self.new[place];
         if new.follower.barrier().is_some() {
             return;
@@ -269,7 +269,7 @@ impl World {
                 }
             }
             None => {
-                let leads = |leader: &&Leader| Some(leader.epoch) == new.link && !self.old[leader.server].dead;
+                let leads = |leader: &&ModelZkLeader| Some(leader.epoch) == new.link && !self.old[leader.server].dead;
                 if !self.leaders.iter().any(|leader| leads(&leader)) {
                     new.link = None;
                 }
@@ -285,57 +285,58 @@ impl World {
         new.packets.clear();
         new.follower.dial(1000);
         new.naive = (1..=self.writes).filter(|write| new.follower.tree().node(&path(*write)).is_some()).collect();
-        let Some(leader) = (!leaders.is_empty()).then(|| self.dice.pick(leaders)) else { return };
+        let Some(leader) = (!leaders.is_empty()).then(|| self.rng.pick(leaders)) else { return };
         if self.old[leader.server].dead || self.old[leader.server].hangs {
             return;
         }
         new.link = Some(leader.epoch);
-        new.packets.extend([Packet::LeaderInfo { epoch: leader.epoch }, Packet::Diff]);
+        new.packets.extend([ZkLeaderPacket::LeaderInfo { epoch: leader.epoch }, ZkLeaderPacket::Diff]);
         let log = &self.old[leader.server].log;
-        let missing = |entry: &&Rc<Entry>| entry.zxid > new.follower.committed();
+        let missing = |entry: &&Rc<ModelZkTxn>| entry.zxid > new.follower.committed();
         for entry in log[..leader.committed].iter().filter(missing) {
-            new.packets.extend([Packet::Proposal { entry: entry.bytes.clone() }, Packet::Commit { zxid: entry.zxid }]);
+            new.packets.extend([ZkLeaderPacket::Proposal { entry: entry.bytes.clone() }, ZkLeaderPacket::Commit { zxid: entry.zxid }]);
         }
-        new.packets.extend([Packet::NewLeader { zxid: Zxid::begin(leader.epoch), members: Vec::new() }, Packet::UpToDate]);
-        new.packets.extend(log[leader.committed..].iter().filter(missing).map(|entry| Packet::Proposal { entry: entry.bytes.clone() }));
+        new.packets.extend([ZkLeaderPacket::NewLeader { zxid: Zxid::begin(leader.epoch), members: Vec::new() }, ZkLeaderPacket::UpToDate]);
+        new.packets
+            .extend(log[leader.committed..].iter().filter(missing).map(|entry| ZkLeaderPacket::Proposal { entry: entry.bytes.clone() }));
     }
 
-    fn request(&mut self, mark: Mark) {
+    fn request(&mut self, mark: TakeoverMarker) {
         let Some(epoch) = self.new[0].link else { return };
         if let Some(place) = self.leaders.iter().position(|leader| leader.epoch == epoch) {
             self.propose(place, |zxid| refusal(zxid, mark));
         }
     }
 
-    fn most(&self, are: impl Fn(&New) -> bool) -> bool {
+    fn most(&self, are: impl Fn(&ModelNewServer) -> bool) -> bool {
         self.new.iter().filter(|new| are(new)).count() > NEW_SERVERS / 2
     }
 
     /// Runs the switch and returns the committed writes that were lost, or `None` if it was aborted. `proves` enables the proof step.
     fn switch(&mut self, proves: bool) -> Option<Vec<u32>> {
-        let epoch = self.new[0].link.filter(|_| self.new[0].follower.phase() == Phase::Following)?;
+        let epoch = self.new[0].link.filter(|_| self.new[0].follower.phase() == ZkLinkPhase::Following)?;
         let leader = self.leaders.iter().find(|leader| leader.epoch == epoch)?.server;
         let followers: Vec<u16> = (0..self.old.len()).filter(|server| *server != leader).map(|server| server as u16).collect();
-        for step in Switch::new(leader as u16, &followers, &[]) {
-            let pause = self.dice.below(30);
+        for step in CutoverPlan::new(leader as u16, &followers, &[]) {
+            let pause = self.rng.below(30);
             self.run_until(pause, |_| false);
             match step {
-                Step::Stop(server) => self.old[usize::from(server)].dead = true,
-                Step::Prove => {
-                    self.request(Mark::Proof);
+                CutoverStep::Stop(server) => self.old[usize::from(server)].dead = true,
+                CutoverStep::Prove => {
+                    self.request(TakeoverMarker::Proof);
                     if !self.run_until(400, |world| world.most(|new| new.follower.proof() == Some(ATTEMPT))) && proves {
                         return None;
                     }
                 }
-                Step::Barrier => {
-                    self.request(Mark::Barrier);
-                    let ends = |new: &New| if proves { new.follower.barrier().is_some() } else { new.naive_end };
+                CutoverStep::Barrier => {
+                    self.request(TakeoverMarker::Barrier);
+                    let ends = |new: &ModelNewServer| if proves { new.follower.barrier().is_some() } else { new.naive_end };
                     if !self.run_until(400, |world| world.most(ends)) {
                         return None;
                     }
                 }
-                Step::Write => return Some(self.lost(proves)),
-                Step::Seal | Step::Open => {}
+                CutoverStep::Write => return Some(self.lost(proves)),
+                CutoverStep::Seal | CutoverStep::Open => {}
             }
         }
         None
@@ -356,16 +357,16 @@ impl World {
     }
 }
 
-impl New {
+impl ModelNewServer {
     /// Tracks how a server that skips the proof would handle a packet.
-    fn look(&mut self, packet: &Packet) {
-        let Packet::Proposal { entry } = packet else { return };
-        let barrier = refusal(Zxid::ZERO, Mark::Barrier);
+    fn look(&mut self, packet: &ZkLeaderPacket) {
+        let ZkLeaderPacket::Proposal { entry } = packet else { return };
+        let barrier = refusal(Zxid::ZERO, TakeoverMarker::Barrier);
         if entry[..12] == barrier.bytes[..12] {
             self.naive_end = true;
         }
         if !self.naive_end && entry.get(28..32) == Some(&[0, 0, 0, 1]) {
-            let name = jute::Reader::new(&entry[32..]).required().unwrap().into_owned();
+            let name = jute::JuteReader::new(&entry[32..]).required().unwrap().into_owned();
             self.naive.insert(name[2..].parse().unwrap());
         }
     }
@@ -373,7 +374,7 @@ impl New {
 
 /// Runs one scenario and returns the committed writes that were lost, or `None` if the switch was aborted.
 fn switch(seed: u64, proves: bool) -> Option<Vec<u32>> {
-    let mut world = World::new(seed);
+    let mut world = TakeoverWorld::new(seed);
     world.run_until(600, |_| false);
     world.switch(proves)
 }

@@ -4,8 +4,8 @@
 //! rules: a create of an existing node updates its ACL and the parent's counters, and a delete or update of a missing node is ignored. The
 //! digest verifies the result. Transactions are final results, so versions and permissions are not checked.
 
-use super::txn::{Op, Txn};
-use crate::tree::owner::Owner;
+use super::txn::{ZkTxn, ZkTxnOp};
+use crate::tree::owner::NodeOwner;
 use crate::tree::path;
 use falconer_wire::jute;
 use falconer_wire::record::Acl;
@@ -13,20 +13,20 @@ use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Identifies an ACL within one [`Tree`].
+/// Identifies an ACL within one [`ZkTree`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct AclId(u32);
+pub struct ZkAclId(u32);
 
-impl AclId {
+impl ZkAclId {
     /// `world:anyone` with all permissions.
-    pub const OPEN: AclId = AclId(0);
+    pub const OPEN: ZkAclId = ZkAclId(0);
     /// An ACL that the snapshot does not define, because the node is newer than the snapshot's ACL section. Replay repairs it.
-    pub const MISSING: AclId = AclId(u32::MAX);
+    pub const MISSING: ZkAclId = ZkAclId(u32::MAX);
 }
 
 /// The stat fields that ZooKeeper persists (`StatPersisted`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Persisted {
+pub struct ZkPersistedStat {
     pub czxid: Zxid,
     pub mzxid: Zxid,
     pub ctime_ms: i64,
@@ -35,19 +35,19 @@ pub struct Persisted {
     /// Number of children ever created. It differs from the cversion that clients see.
     pub creates: i32,
     pub aversion: i32,
-    /// See [`Owner`].
+    /// See [`NodeOwner`].
     pub owner: i64,
     pub pzxid: Zxid,
 }
 
-impl Persisted {
+impl ZkPersistedStat {
     pub const BYTES: usize = 60;
 
     /// Decodes the snapshot encoding.
-    pub fn decode(bytes: &[u8; Persisted::BYTES]) -> Persisted {
-        let mut reader = jute::Reader::new(bytes);
-        let mut read = || -> Result<Persisted, jute::Malformed> {
-            Ok(Persisted {
+    pub fn decode(bytes: &[u8; ZkPersistedStat::BYTES]) -> ZkPersistedStat {
+        let mut reader = jute::JuteReader::new(bytes);
+        let mut read = || -> Result<ZkPersistedStat, jute::Malformed> {
+            Ok(ZkPersistedStat {
                 czxid: reader.i64()?.into(),
                 mzxid: reader.i64()?.into(),
                 ctime_ms: reader.i64()?,
@@ -63,8 +63,8 @@ impl Persisted {
     }
 
     /// Encodes the fields in the order that the digest uses.
-    fn digest_bytes(&self) -> [u8; Persisted::BYTES] {
-        let mut bytes = [0; Persisted::BYTES];
+    fn digest_bytes(&self) -> [u8; ZkPersistedStat::BYTES] {
+        let mut bytes = [0; ZkPersistedStat::BYTES];
         let longs = [self.czxid.0, self.mzxid.0, self.pzxid.0, self.ctime_ms as u64, self.mtime_ms as u64];
         for (field, place) in longs.iter().zip(bytes.chunks_exact_mut(8)) {
             place.copy_from_slice(&field.to_be_bytes());
@@ -78,35 +78,35 @@ impl Persisted {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Node {
+pub struct ZkNode {
     /// `None` is null data, which clients distinguish from empty data.
     pub data: Option<Box<[u8]>>,
-    pub acl: AclId,
-    pub stat: Persisted,
+    pub acl: ZkAclId,
+    pub stat: ZkPersistedStat,
 }
 
 /// The sessions, ACLs and nodes of a ZooKeeper server.
 #[derive(Default)]
-pub struct Tree {
+pub struct ZkTree {
     /// Nodes by path, with the root as `/`. Parents sort before their children.
-    nodes: BTreeMap<Box<str>, Node>,
+    nodes: BTreeMap<Box<str>, ZkNode>,
     ephemerals: BTreeMap<i64, BTreeSet<Box<str>>>,
     /// Session timeouts in milliseconds.
     sessions: BTreeMap<i64, i32>,
     /// The ACL with id n is at index n - 1.
     acls: Vec<Vec<Acl>>,
-    acl_ids: BTreeMap<Vec<u8>, AclId>,
+    acl_ids: BTreeMap<Vec<u8>, ZkAclId>,
     digest: u64,
 }
 
-impl Tree {
+impl ZkTree {
     // ---- reading
 
-    pub fn nodes(&self) -> impl ExactSizeIterator<Item = (&str, &Node)> {
+    pub fn nodes(&self) -> impl ExactSizeIterator<Item = (&str, &ZkNode)> {
         self.nodes.iter().map(|(path, node)| (&**path, node))
     }
 
-    pub fn node(&self, path: &str) -> Option<&Node> {
+    pub fn node(&self, path: &str) -> Option<&ZkNode> {
         self.nodes.get(path)
     }
 
@@ -115,8 +115,8 @@ impl Tree {
         self.sessions.iter().map(|(id, timeout_ms)| (*id, *timeout_ms))
     }
 
-    /// Returns an ACL. `id` must not be [`AclId::OPEN`] or [`AclId::MISSING`].
-    pub fn acl(&self, id: AclId) -> &[Acl] {
+    /// Returns an ACL. `id` must not be [`ZkAclId::OPEN`] or [`ZkAclId::MISSING`].
+    pub fn acl(&self, id: ZkAclId) -> &[Acl] {
         &self.acls[id.0 as usize - 1]
     }
 
@@ -128,20 +128,20 @@ impl Tree {
     // ---- building
 
     /// Returns the tree of a new ZooKeeper server.
-    pub fn fresh() -> Tree {
-        let mut tree = Tree::default();
+    pub fn fresh() -> ZkTree {
+        let mut tree = ZkTree::default();
         for path in [path::ROOT, "/zookeeper", "/zookeeper/quota"] {
-            tree.insert(path, Node { data: Some(Box::default()), acl: AclId::OPEN, stat: Persisted::default() });
+            tree.insert(path, ZkNode { data: Some(Box::default()), acl: ZkAclId::OPEN, stat: ZkPersistedStat::default() });
         }
         tree.add_config_node();
         tree
     }
 
     /// Returns the id of this ACL. Equal ACLs share an id.
-    pub fn intern(&mut self, list: &[Acl]) -> AclId {
+    pub fn intern(&mut self, list: &[Acl]) -> ZkAclId {
         // ZooKeeper treats an empty ACL as granting all permissions to everyone.
         if list.is_empty() || matches!(list, [Acl { perms: 31, scheme, id }] if scheme == "world" && id == "anyone") {
-            return AclId::OPEN;
+            return ZkAclId::OPEN;
         }
         let mut bytes = Vec::new();
         for Acl { perms, scheme, id } in list {
@@ -149,7 +149,7 @@ impl Tree {
             jute::write_string(&mut bytes, scheme);
             jute::write_string(&mut bytes, id);
         }
-        let next = AclId(self.acls.len() as u32 + 1);
+        let next = ZkAclId(self.acls.len() as u32 + 1);
         *self.acl_ids.entry(bytes).or_insert_with(|| {
             self.acls.push(list.to_vec());
             next
@@ -161,12 +161,12 @@ impl Tree {
     }
 
     /// Inserts a node. Returns false if the path already exists.
-    pub fn insert(&mut self, path: &str, node: Node) -> bool {
+    pub fn insert(&mut self, path: &str, node: ZkNode) -> bool {
         if self.nodes.contains_key(path) {
             return false;
         }
         self.digest = self.digest.wrapping_add(item(path, &node));
-        if let Owner::Session(id) = Owner::of(node.stat.owner) {
+        if let NodeOwner::Session(id) = NodeOwner::of(node.stat.owner) {
             self.ephemerals.entry(id).or_default().insert(path.into());
         }
         self.nodes.insert(path.into(), node);
@@ -174,7 +174,7 @@ impl Tree {
     }
 
     /// Modifies a node. Returns false if it does not exist.
-    pub fn change(&mut self, path: &str, change: impl FnOnce(&mut Node)) -> bool {
+    pub fn change(&mut self, path: &str, change: impl FnOnce(&mut ZkNode)) -> bool {
         let Some(node) = self.nodes.get_mut(path) else { return false };
         let before = item(path, node);
         change(node);
@@ -189,7 +189,7 @@ impl Tree {
         }
         let Some(node) = self.nodes.remove(path) else { return };
         self.digest = self.digest.wrapping_sub(item(path, &node));
-        if let Owner::Session(id) = Owner::of(node.stat.owner)
+        if let NodeOwner::Session(id) = NodeOwner::of(node.stat.owner)
             && let Some(owned) = self.ephemerals.get_mut(&id)
         {
             owned.remove(path);
@@ -202,20 +202,20 @@ impl Tree {
     /// Adds `/zookeeper/config` if it is missing, as it is on old servers.
     pub fn add_config_node(&mut self) {
         let acl = self.intern(&[Acl { perms: 1, scheme: "world".into(), id: "anyone".into() }]);
-        self.insert("/zookeeper/config", Node { data: None, acl, stat: Persisted { aversion: -1, ..Persisted::default() } });
+        self.insert("/zookeeper/config", ZkNode { data: None, acl, stat: ZkPersistedStat { aversion: -1, ..ZkPersistedStat::default() } });
     }
 
     // ---- transactions
 
-    pub fn apply(&mut self, txn: &Txn<'_>) {
+    pub fn apply(&mut self, txn: &ZkTxn<'_>) {
         match &txn.op {
-            Op::CreateSession { timeout_ms } => self.add_session(txn.session, *timeout_ms),
-            Op::CloseSession { paths } => {
+            ZkTxnOp::CreateSession { timeout_ms } => self.add_session(txn.session, *timeout_ms),
+            ZkTxnOp::CloseSession { paths } => {
                 paths.iter().for_each(|path| self.delete(path, txn.zxid));
                 self.sessions.remove(&txn.session);
                 self.delete_ephemerals(txn.session, txn.zxid);
             }
-            Op::Multi(ops) => ops.iter().for_each(|op| self.operation(txn, op)),
+            ZkTxnOp::Multi(ops) => ops.iter().for_each(|op| self.operation(txn, op)),
             op => self.operation(txn, op),
         }
     }
@@ -233,40 +233,40 @@ impl Tree {
         gone.iter().map(|id| self.delete_ephemerals(*id, zxid)).sum()
     }
 
-    fn operation(&mut self, txn: &Txn<'_>, op: &Op<'_>) {
+    fn operation(&mut self, txn: &ZkTxn<'_>, op: &ZkTxnOp<'_>) {
         match op {
-            Op::Create { path, data, acl, owner, parent_creates } => {
+            ZkTxnOp::Create { path, data, acl, owner, parent_creates } => {
                 let (acl, zxid, time_ms) = (self.intern(acl), txn.zxid, txn.time_ms);
                 let there = path::parent(path).is_some_and(|parent| self.change(parent, |node| count_create(node, *parent_creates, zxid)));
                 // The node and its parent were deleted again before the snapshot reached them.
                 if !there {
                     return;
                 }
-                let stat = Persisted {
+                let stat = ZkPersistedStat {
                     czxid: zxid,
                     mzxid: zxid,
                     pzxid: zxid,
                     ctime_ms: time_ms,
                     mtime_ms: time_ms,
                     owner: *owner,
-                    ..Persisted::default()
+                    ..ZkPersistedStat::default()
                 };
                 if !self.change(path, |node| node.acl = acl) {
-                    self.insert(path, Node { data: data.map(Box::from), acl, stat });
+                    self.insert(path, ZkNode { data: data.map(Box::from), acl, stat });
                 }
             }
-            Op::Delete { path } => self.delete(path, txn.zxid),
-            Op::SetData { path, data, version } => {
+            ZkTxnOp::Delete { path } => self.delete(path, txn.zxid),
+            ZkTxnOp::SetData { path, data, version } => {
                 self.change(path, |node| {
                     node.data = data.map(Box::from);
                     (node.stat.mzxid, node.stat.mtime_ms, node.stat.version) = (txn.zxid, txn.time_ms, *version);
                 });
             }
-            Op::SetAcl { path, acl, aversion } => {
+            ZkTxnOp::SetAcl { path, acl, aversion } => {
                 let acl = self.intern(acl);
                 self.change(path, |node| (node.acl, node.stat.aversion) = (acl, *aversion));
             }
-            Op::Nothing | Op::CreateSession { .. } | Op::CloseSession { .. } | Op::Multi(_) => {}
+            ZkTxnOp::Nothing | ZkTxnOp::CreateSession { .. } | ZkTxnOp::CloseSession { .. } | ZkTxnOp::Multi(_) => {}
         }
     }
 
@@ -296,7 +296,7 @@ impl Tree {
 }
 
 /// Counts a child creation in the parent, unless the snapshot already reflects it.
-fn count_create(parent: &mut Node, creates: Option<i32>, zxid: Zxid) {
+fn count_create(parent: &mut ZkNode, creates: Option<i32>, zxid: Zxid) {
     let creates = creates.unwrap_or(parent.stat.creates.wrapping_add(1));
     if creates > parent.stat.creates {
         (parent.stat.creates, parent.stat.pzxid) = (creates, zxid);
@@ -304,7 +304,7 @@ fn count_create(parent: &mut Node, creates: Option<i32>, zxid: Zxid) {
 }
 
 /// Returns a node's contribution to the digest.
-fn item(path: &str, node: &Node) -> u64 {
+fn item(path: &str, node: &ZkNode) -> u64 {
     if path.starts_with("/zookeeper/") {
         return 0;
     }

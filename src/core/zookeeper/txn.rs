@@ -2,8 +2,8 @@
 //!
 //! A transaction is the final result of a request, so replay needs no checks. An unknown type is an error.
 
-use crate::tree::owner::{Owner, TTL_MS_MAX};
-use falconer_wire::jute::{Malformed, Reader};
+use crate::tree::owner::{NodeOwner, TTL_MS_MAX};
+use falconer_wire::jute::{JuteReader, Malformed};
 use falconer_wire::record::Acl;
 use falconer_wire::zxid::Zxid;
 use std::borrow::Cow;
@@ -31,12 +31,12 @@ pub(super) mod kind {
 
 /// The operation of a ZooKeeper transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Op<'a> {
+pub enum ZkTxnOp<'a> {
     Create {
         path: Cow<'a, str>,
         data: Option<&'a [u8]>,
         acl: Vec<Acl>,
-        /// See [`Owner`].
+        /// See [`NodeOwner`].
         owner: i64,
         /// The parent's number of child creations, including this one. `None` in logs from before 3.4, which imply an increment.
         parent_creates: Option<i32>,
@@ -61,34 +61,34 @@ pub enum Op<'a> {
     CloseSession {
         paths: Vec<Cow<'a, str>>,
     },
-    /// A successful multi. A failed one decodes as [`Op::Nothing`].
-    Multi(Vec<Op<'a>>),
+    /// A successful multi. A failed one decodes as [`ZkTxnOp::Nothing`].
+    Multi(Vec<ZkTxnOp<'a>>),
     /// A rejected request or a successful check.
     Nothing,
 }
 
 /// One entry of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Txn<'a> {
+pub struct ZkTxn<'a> {
     pub session: i64,
     pub zxid: Zxid,
     /// The leader's wall clock, in milliseconds since the Unix epoch.
     pub time_ms: i64,
-    pub op: Op<'a>,
+    pub op: ZkTxnOp<'a>,
     /// The tree digest after this transaction.
     pub digest: Option<u64>,
 }
 
 /// Returns the zxid of an entry without decoding the rest.
 pub fn zxid_of(entry: &[u8]) -> Result<Zxid, Malformed> {
-    let mut reader = Reader::new(entry);
+    let mut reader = JuteReader::new(entry);
     let (_session, _cxid) = (reader.i64()?, reader.i32()?);
     Ok(reader.i64()?.into())
 }
 
-impl<'a> Txn<'a> {
-    pub fn decode(entry: &'a [u8]) -> Result<Txn<'a>, Malformed> {
-        let mut reader = Reader::new(entry);
+impl<'a> ZkTxn<'a> {
+    pub fn decode(entry: &'a [u8]) -> Result<ZkTxn<'a>, Malformed> {
+        let mut reader = JuteReader::new(entry);
         let (session, _cxid, zxid, time_ms, kind) = (reader.i64()?, reader.i32()?, reader.i64()?, reader.i64()?, reader.i32()?);
         let op = match kind {
             kind::CLOSE_SESSION => close_session(&mut reader),
@@ -99,21 +99,21 @@ impl<'a> Txn<'a> {
             12 => (reader.i32()? == DIGEST_VERSION).then_some(reader.i64()? as u64),
             _ => return Err(Malformed),
         };
-        Ok(Txn { session, zxid: zxid.into(), time_ms, op, digest })
+        Ok(ZkTxn { session, zxid: zxid.into(), time_ms, op, digest })
     }
 }
 
-fn operation<'a>(kind: i32, session: i64, reader: &mut Reader<'a>) -> Result<Op<'a>, Malformed> {
+fn operation<'a>(kind: i32, session: i64, reader: &mut JuteReader<'a>) -> Result<ZkTxnOp<'a>, Malformed> {
     Ok(match kind {
         kind::CREATE | kind::CREATE2 => {
             let (path, data, acl) = node(reader)?;
             let owner = if reader.bool()? { session } else { 0 };
             let parent_creates = if reader.rest().is_empty() { None } else { counted(reader.i32()?) };
-            Op::Create { path, data, acl, owner, parent_creates }
+            ZkTxnOp::Create { path, data, acl, owner, parent_creates }
         }
         kind::CREATE_CONTAINER => {
             let (path, data, acl) = node(reader)?;
-            Op::Create { path, data, acl, owner: Owner::Container.raw(), parent_creates: counted(reader.i32()?) }
+            ZkTxnOp::Create { path, data, acl, owner: NodeOwner::Container.raw(), parent_creates: counted(reader.i32()?) }
         }
         kind::CREATE_TTL => {
             let (path, data, acl) = node(reader)?;
@@ -121,42 +121,42 @@ fn operation<'a>(kind: i32, session: i64, reader: &mut Reader<'a>) -> Result<Op<
             if !(1..=TTL_MS_MAX).contains(&ttl_ms) {
                 return Err(Malformed);
             }
-            Op::Create { path, data, acl, owner: Owner::Ttl(ttl_ms).raw(), parent_creates }
+            ZkTxnOp::Create { path, data, acl, owner: NodeOwner::Ttl(ttl_ms).raw(), parent_creates }
         }
-        kind::DELETE | kind::DELETE_CONTAINER => Op::Delete { path: reader.required()? },
-        kind::SET_DATA | kind::RECONFIG => Op::SetData { path: reader.required()?, data: reader.buffer()?, version: reader.i32()? },
-        kind::SET_ACL => Op::SetAcl { path: reader.required()?, acl: acl(reader)?, aversion: reader.i32()? },
-        kind::CREATE_SESSION => Op::CreateSession { timeout_ms: reader.i32()? },
+        kind::DELETE | kind::DELETE_CONTAINER => ZkTxnOp::Delete { path: reader.required()? },
+        kind::SET_DATA | kind::RECONFIG => ZkTxnOp::SetData { path: reader.required()?, data: reader.buffer()?, version: reader.i32()? },
+        kind::SET_ACL => ZkTxnOp::SetAcl { path: reader.required()?, acl: acl(reader)?, aversion: reader.i32()? },
+        kind::CREATE_SESSION => ZkTxnOp::CreateSession { timeout_ms: reader.i32()? },
         kind::CHECK => {
             let (_path, _version) = (reader.required()?, reader.i32()?);
-            Op::Nothing
+            ZkTxnOp::Nothing
         }
         kind::ERROR => {
             reader.i32()?;
-            Op::Nothing
+            ZkTxnOp::Nothing
         }
         kind::MULTI => multi(session, reader)?,
         _ => return Err(Malformed),
     })
 }
 
-fn multi<'a>(session: i64, reader: &mut Reader<'a>) -> Result<Op<'a>, Malformed> {
+fn multi<'a>(session: i64, reader: &mut JuteReader<'a>) -> Result<ZkTxnOp<'a>, Malformed> {
     let count = reader.vector(8)?.unwrap_or(0);
     let (mut ops, mut failed) = (Vec::new(), false);
     for _ in 0..count {
         let kind = reader.i32()?;
-        let mut record = Reader::new(reader.buffer()?.unwrap_or_default());
+        let mut record = JuteReader::new(reader.buffer()?.unwrap_or_default());
         failed |= kind == kind::ERROR;
         // In a failed multi, the operations before the failed one look successful.
         ops.push(operation(kind, session, &mut record)?);
     }
-    Ok(if failed { Op::Nothing } else { Op::Multi(ops) })
+    Ok(if failed { ZkTxnOp::Nothing } else { ZkTxnOp::Multi(ops) })
 }
 
 /// Path, data and ACL of a new node.
-type NewNode<'a> = (Cow<'a, str>, Option<&'a [u8]>, Vec<Acl>);
+type ZkCreateFields<'a> = (Cow<'a, str>, Option<&'a [u8]>, Vec<Acl>);
 
-fn node<'a>(reader: &mut Reader<'a>) -> Result<NewNode<'a>, Malformed> {
+fn node<'a>(reader: &mut JuteReader<'a>) -> Result<ZkCreateFields<'a>, Malformed> {
     Ok((reader.required()?, reader.buffer()?, acl(reader)?))
 }
 
@@ -165,7 +165,7 @@ fn counted(parent_creates: i32) -> Option<i32> {
 }
 
 /// Reads an ACL. Null reads as empty.
-pub fn acl(reader: &mut Reader<'_>) -> Result<Vec<Acl>, Malformed> {
+pub fn acl(reader: &mut JuteReader<'_>) -> Result<Vec<Acl>, Malformed> {
     let count = reader.vector(12)?.unwrap_or(0);
     let mut list = Vec::with_capacity(count);
     for _ in 0..count {
@@ -175,16 +175,16 @@ pub fn acl(reader: &mut Reader<'_>) -> Result<Vec<Acl>, Malformed> {
 }
 
 /// Reads a closeSession record. The list of paths is absent in old logs and on servers configured to omit it.
-fn close_session<'a>(reader: &mut Reader<'a>) -> Op<'a> {
+fn close_session<'a>(reader: &mut JuteReader<'a>) -> ZkTxnOp<'a> {
     let mut ahead = *reader;
     let listed = paths(&mut ahead).ok().filter(|_| matches!(ahead.rest().len(), 0 | 12));
     if listed.is_some() {
         *reader = ahead;
     }
-    Op::CloseSession { paths: listed.unwrap_or_default() }
+    ZkTxnOp::CloseSession { paths: listed.unwrap_or_default() }
 }
 
-fn paths<'a>(reader: &mut Reader<'a>) -> Result<Vec<Cow<'a, str>>, Malformed> {
+fn paths<'a>(reader: &mut JuteReader<'a>) -> Result<Vec<Cow<'a, str>>, Malformed> {
     let count = reader.vector(5)?.unwrap_or(0);
     let mut paths = Vec::with_capacity(count);
     for _ in 0..count {

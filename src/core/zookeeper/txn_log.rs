@@ -8,8 +8,8 @@
 //! A crash may leave a torn entry that ends in zeros. It was never acknowledged and ZooKeeper restarts with a new file, so it ends the log.
 //! Any other invalid entry is corruption, which ZooKeeper also refuses to start from.
 
-use super::input::Input;
-use super::{Damage, FILE_VERSION, Fault};
+use super::input::ZkInput;
+use super::{FILE_VERSION, ZkReadError, ZkReadErrorKind};
 use simd_adler32::adler32;
 use std::io::Read;
 
@@ -17,15 +17,15 @@ const MAGIC: i32 = i32::from_be_bytes(*b"ZKLG");
 const ENTRY_END: u8 = b'B';
 
 /// A reader of the entries of one log file.
-pub struct TxnLog<R> {
-    input: Input<R>,
+pub struct ZkTxnLogReader<R> {
+    input: ZkInput<R>,
     entry: Vec<u8>,
 }
 
-impl<R: Read> TxnLog<R> {
+impl<R: Read> ZkTxnLogReader<R> {
     /// Reads the file header. Returns `None` if a crash left the file empty.
-    pub fn open(source: R) -> Result<Option<TxnLog<R>>, Damage> {
-        let mut input = Input::new(source);
+    pub fn open(source: R) -> Result<Option<ZkTxnLogReader<R>>, ZkReadError> {
+        let mut input = ZkInput::new(source);
         match unless_ended(input.i32())? {
             Some(MAGIC) => {}
             None => return Ok(None),
@@ -36,7 +36,7 @@ impl<R: Read> TxnLog<R> {
             return Err(input.damage("unsupported transaction log version"));
         }
         input.i64()?;
-        Ok(Some(TxnLog { input, entry: Vec::new() }))
+        Ok(Some(ZkTxnLogReader { input, entry: Vec::new() }))
     }
 
     /// Returns the offset of the next entry.
@@ -45,9 +45,9 @@ impl<R: Read> TxnLog<R> {
     }
 
     /// Returns the payload of the next entry, or `None` at the end.
-    pub fn next_entry(&mut self) -> Result<Option<&[u8]>, Damage> {
+    pub fn next_entry(&mut self) -> Result<Option<&[u8]>, ZkReadError> {
         let begin = self.input.offset();
-        let damage = |what| Err(Damage { offset: begin, fault: Fault::Wrong(what) });
+        let damage = |what| Err(ZkReadError { offset: begin, fault: ZkReadErrorKind::Wrong(what) });
         let Some(sum) = unless_ended(self.input.i64())? else { return Ok(None) };
         let Some(len) = unless_ended(self.input.i32())? else { return Ok(None) };
         if len == 0 {
@@ -64,10 +64,10 @@ impl<R: Read> TxnLog<R> {
     }
 }
 
-fn unless_ended<T>(read: Result<T, Damage>) -> Result<Option<T>, Damage> {
+fn unless_ended<T>(read: Result<T, ZkReadError>) -> Result<Option<T>, ZkReadError> {
     match read {
         Ok(found) => Ok(Some(found)),
-        Err(Damage { fault: Fault::Early, .. }) => Ok(None),
+        Err(ZkReadError { fault: ZkReadErrorKind::Early, .. }) => Ok(None),
         Err(damage) => Err(damage),
     }
 }

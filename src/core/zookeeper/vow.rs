@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 /// The state of one new server in a switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Vow {
+pub enum CutoverState {
     /// Not part of any attempt. The server follows the old ensemble.
     #[default]
     Free,
@@ -29,45 +29,45 @@ pub enum Vow {
 
 /// The reason why a server rejects an attempt's request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refused {
+pub enum CutoverError {
     #[error("another switch is in progress or was interrupted")]
     Busy,
     #[error("this switch was aborted, or the server has restarted since it began")]
     Ended,
 }
 
-impl Vow {
+impl CutoverState {
     pub fn attempt(self) -> Option<i64> {
         match self {
-            Vow::Free => None,
-            Vow::Bound(attempt) | Vow::Sealed(attempt) => Some(attempt),
+            CutoverState::Free => None,
+            CutoverState::Bound(attempt) | CutoverState::Sealed(attempt) => Some(attempt),
         }
     }
 
-    pub fn begin(&mut self, attempt: i64) -> Result<(), Refused> {
-        if *self != Vow::Free {
-            return Err(Refused::Busy);
+    pub fn begin(&mut self, attempt: i64) -> Result<(), CutoverError> {
+        if *self != CutoverState::Free {
+            return Err(CutoverError::Busy);
         }
-        *self = Vow::Bound(attempt);
+        *self = CutoverState::Bound(attempt);
         Ok(())
     }
 
     /// Checks that this server is bound to or sealed by `attempt`.
-    pub fn serves(self, attempt: i64) -> Result<(), Refused> {
-        if self.attempt() == Some(attempt) { Ok(()) } else { Err(Refused::Ended) }
+    pub fn serves(self, attempt: i64) -> Result<(), CutoverError> {
+        if self.attempt() == Some(attempt) { Ok(()) } else { Err(CutoverError::Ended) }
     }
 
     /// Returns the state to adopt once the data directory has become valid.
-    pub fn sealed(self, attempt: i64) -> Result<Vow, Refused> {
-        self.serves(attempt).map(|()| Vow::Sealed(attempt))
+    pub fn sealed(self, attempt: i64) -> Result<CutoverState, CutoverError> {
+        self.serves(attempt).map(|()| CutoverState::Sealed(attempt))
     }
 
     /// Releases the server from `attempt` and returns whether it did. A sealed server is released only if `decided`, which means that the
     /// old ensemble is already allowed to serve.
     pub fn release(&mut self, attempt: i64, decided: bool) -> bool {
-        let ends = *self == Vow::Bound(attempt) || decided && *self == Vow::Sealed(attempt);
+        let ends = *self == CutoverState::Bound(attempt) || decided && *self == CutoverState::Sealed(attempt);
         if ends {
-            *self = Vow::Free;
+            *self = CutoverState::Free;
         }
         ends
     }
@@ -75,24 +75,24 @@ impl Vow {
 
 /// The ensemble that is allowed to serve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Right {
+pub enum ServingEnsemble {
     Old,
     New,
     /// Too few servers have responded, or an attempt is in progress.
     Unknown,
 }
 
-impl Right {
+impl ServingEnsemble {
     /// Decides from the states `vows` of the servers that responded, out of `voters` in total.
-    pub fn of(voters: usize, vows: &[Vow]) -> Right {
-        let sealed = vows.iter().filter(|vow| matches!(vow, Vow::Sealed(_))).count();
-        let free = vows.iter().filter(|vow| **vow == Vow::Free).count();
+    pub fn of(voters: usize, vows: &[CutoverState]) -> ServingEnsemble {
+        let sealed = vows.iter().filter(|vow| matches!(vow, CutoverState::Sealed(_))).count();
+        let free = vows.iter().filter(|vow| **vow == CutoverState::Free).count();
         if sealed > voters / 2 {
-            Right::New
+            ServingEnsemble::New
         } else if voters - free <= voters / 2 {
-            Right::Old
+            ServingEnsemble::Old
         } else {
-            Right::Unknown
+            ServingEnsemble::Unknown
         }
     }
 }
@@ -100,47 +100,47 @@ impl Right {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::random::Dice;
+    use crate::testing::random::SimRng;
 
     const ATTEMPT: i64 = 7;
 
     /// A coordinator that queries each server once, in random order, and loses some responses.
     #[derive(Default)]
-    struct Asking {
+    struct TestCoordinator {
         asked: Vec<usize>,
-        heard: Vec<Vow>,
+        heard: Vec<CutoverState>,
     }
 
     /// Races a sealing switch against two aborts and server restarts. Returns each coordinator's conclusion about who may serve.
-    fn race(dice: &mut Dice, voters: usize) -> [Right; 3] {
-        let mut servers = vec![Vow::Bound(ATTEMPT); voters];
-        let mut asking: [Asking; 3] = Default::default();
+    fn race(dice: &mut SimRng, voters: usize) -> [ServingEnsemble; 3] {
+        let mut servers = vec![CutoverState::Bound(ATTEMPT); voters];
+        let mut asking: [TestCoordinator; 3] = Default::default();
         while asking.iter().any(|one| one.asked.len() < voters) {
             let (who, server) = (dice.below(3), dice.below(voters));
-            if dice.chance(5) && matches!(servers[server], Vow::Bound(_)) {
-                servers[server] = Vow::Free;
+            if dice.chance(5) && matches!(servers[server], CutoverState::Bound(_)) {
+                servers[server] = CutoverState::Free;
             }
             if asking[who].asked.contains(&server) {
                 continue;
             }
             match who {
                 0 => servers[server] = servers[server].sealed(ATTEMPT).unwrap_or(servers[server]),
-                _ => drop(servers[server].release(ATTEMPT, Right::of(voters, &asking[who].heard) == Right::Old)),
+                _ => drop(servers[server].release(ATTEMPT, ServingEnsemble::of(voters, &asking[who].heard) == ServingEnsemble::Old)),
             }
             asking[who].asked.push(server);
             if !dice.chance(10) {
                 asking[who].heard.push(servers[server]);
             }
         }
-        asking.map(|one| Right::of(voters, &one.heard))
+        asking.map(|one| ServingEnsemble::of(voters, &one.heard))
     }
 
     #[test]
     fn never_both() {
         let (mut old, mut new) = (0, 0);
         for seed in 0..20_000 {
-            let rights = race(&mut Dice::new(seed), 1 + seed as usize % 5);
-            let (any_old, any_new) = (rights[1..].contains(&Right::Old), rights[0] == Right::New);
+            let rights = race(&mut SimRng::new(seed), 1 + seed as usize % 5);
+            let (any_old, any_new) = (rights[1..].contains(&ServingEnsemble::Old), rights[0] == ServingEnsemble::New);
             assert!(!(any_old && any_new), "seed {seed}: {rights:?}");
             (old, new) = (old + u32::from(any_old), new + u32::from(any_new));
         }
@@ -150,18 +150,18 @@ mod tests {
     #[test]
     fn always_one_of_them() {
         for (voters, sealed) in (1..=7).flat_map(|voters| (0..=voters).map(move |sealed| (voters, sealed))) {
-            let vows = [vec![Vow::Sealed(ATTEMPT); sealed], vec![Vow::Free; voters - sealed]].concat();
-            assert_ne!(Right::of(voters, &vows), Right::Unknown, "{sealed} of {voters} are sealed");
+            let vows = [vec![CutoverState::Sealed(ATTEMPT); sealed], vec![CutoverState::Free; voters - sealed]].concat();
+            assert_ne!(ServingEnsemble::of(voters, &vows), ServingEnsemble::Unknown, "{sealed} of {voters} are sealed");
         }
     }
 
     #[test]
     fn what_has_ended_never_comes_back() {
-        let mut vow = Vow::default();
-        assert_eq!((vow.begin(1), vow.begin(2)), (Ok(()), Err(Refused::Busy)));
+        let mut vow = CutoverState::default();
+        assert_eq!((vow.begin(1), vow.begin(2)), (Ok(()), Err(CutoverError::Busy)));
         assert!(!vow.release(2, false) && vow.release(1, false));
-        assert_eq!((vow.serves(1), vow.sealed(1)), (Err(Refused::Ended), Err(Refused::Ended)));
-        vow = Vow::Sealed(3);
+        assert_eq!((vow.serves(1), vow.sealed(1)), (Err(CutoverError::Ended), Err(CutoverError::Ended)));
+        vow = CutoverState::Sealed(3);
         assert!(!vow.release(3, false) && vow.release(3, true));
     }
 }

@@ -3,15 +3,15 @@
 //!
 //! The tree is read through the client protocol, so the caller's ACLs apply.
 
-use super::findings::{self, Seen};
-use super::history::Point;
+use super::findings::{self, SurveyedServer};
+use super::history::HistoryPoint;
 use super::membership::ListedServer;
-use super::web::Answer;
+use super::web::HttpResponse;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use falconer_wire::code::Code;
-use falconer_wire::extension::{Extension, Page};
-use falconer_wire::jute::Reader;
+use falconer_wire::extension::{ChildrenPageRequest, ExtensionRequest};
+use falconer_wire::jute::JuteReader;
 use falconer_wire::record::Stat;
 use falconer_wire::request::Request;
 use falconer_wire::response::{ReplyHeader, Response};
@@ -25,15 +25,15 @@ pub const WATCHERS_MAX: usize = 50;
 
 /// The clients that watch a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Watchers {
+pub struct NodeWatchers {
     pub total: usize,
     /// At most [`WATCHERS_MAX`] of them, ordered by session.
     pub clients: Vec<Watcher>,
 }
 
-impl Watchers {
+impl NodeWatchers {
     /// Adds the watchers of another shard or server.
-    pub fn merge(&mut self, other: Watchers) {
+    pub fn merge(&mut self, other: NodeWatchers) {
         self.total += other.total;
         self.clients.extend(other.clients);
         self.clients.sort_by(|a, b| a.session.cmp(&b.session));
@@ -51,7 +51,7 @@ pub struct Watcher {
 
 /// A read-only query on the tree.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Lookup {
+pub enum TreeLookup {
     Node {
         path: String,
     },
@@ -63,24 +63,24 @@ pub enum Lookup {
     },
 }
 
-impl Lookup {
+impl TreeLookup {
     pub fn path(&self) -> &str {
         match self {
-            Lookup::Node { path } | Lookup::Children { path, .. } => path,
+            TreeLookup::Node { path } | TreeLookup::Children { path, .. } => path,
         }
     }
 
     fn requests(&self) -> Vec<Request<'_>> {
         match self {
-            Lookup::Node { path } => vec![
+            TreeLookup::Node { path } => vec![
                 Request::GetData { path: path.into(), watch: false },
                 Request::GetAcl { path: path.into() },
                 Request::GetAllChildrenNumber { path: path.into() },
             ],
-            Lookup::Children { path, after, limit } => {
+            TreeLookup::Children { path, after, limit } => {
                 let names_max = (*limit).clamp(1, NAMES_MAX);
-                let page = Page { path: path.into(), after: after.into(), names_max, bytes_max: 0, watch: false };
-                vec![Request::Extension(Extension::ChildrenPage(page))]
+                let page = ChildrenPageRequest { path: path.into(), after: after.into(), names_max, bytes_max: 0, watch: false };
+                vec![Request::Extension(ExtensionRequest::ChildrenPage(page))]
             }
         }
     }
@@ -95,13 +95,13 @@ impl Lookup {
         self.requests().iter().map(frame).collect()
     }
 
-    /// Builds the HTTP response from the node's watchers and the responses to [`Lookup::frames`], in the same order.
-    pub fn answer(&self, replies: &[Vec<u8>], watchers: &Whole<Watchers>) -> Answer {
+    /// Builds the HTTP response from the node's watchers and the responses to [`TreeLookup::frames`], in the same order.
+    pub fn answer(&self, replies: &[Vec<u8>], watchers: &MergedResponse<NodeWatchers>) -> HttpResponse {
         let mut records = Vec::new();
         for (request, reply) in self.requests().iter().zip(replies) {
-            match record(request.opcode(), reply) {
+            match decode_response(request.opcode(), reply) {
                 Ok(record) => records.push(record),
-                Err(refused) => return self.refused(refused),
+                Err(refused) => return self.error_response(refused),
             }
         }
         match &records[..] {
@@ -109,19 +109,19 @@ impl Lookup {
                 let acl: Vec<Value> =
                     acl.iter().map(|entry| json!({ "perms": entry.perms, "scheme": entry.scheme, "id": entry.id })).collect();
                 let data = data.map(|data| BASE64_STANDARD.encode(data));
-                Answer::json(
-                    json!({ "path": self.path(), "data": data, "stat": shown(stat), "acl": acl, "nodes_below": below, "watchers": watchers })
+                HttpResponse::json(
+                    json!({ "path": self.path(), "data": data, "stat": stat_json(stat), "acl": acl, "nodes_below": below, "watchers": watchers })
                         .to_string(),
                 )
             }
             [Response::Page(names, more, _)] => {
-                Answer::json(json!({ "names": names.iter().collect::<Vec<_>>(), "more": more }).to_string())
+                HttpResponse::json(json!({ "names": names.iter().collect::<Vec<_>>(), "more": more }).to_string())
             }
             _ => unreachable!("response type does not match the request"),
         }
     }
 
-    fn refused(&self, refused: Code) -> Answer {
+    fn error_response(&self, refused: Code) -> HttpResponse {
         let path = self.path();
         let (status, why) = match refused {
             Code::NO_NODE => (404, format!("Node {path} does not exist.")),
@@ -129,13 +129,13 @@ impl Lookup {
             Code::BAD_ARGUMENTS => (400, format!("{path} is not a valid path.")),
             refused => (400, format!("{path}: {}", refused.name())),
         };
-        Answer::refusal(status, &why)
+        HttpResponse::refusal(status, &why)
     }
 }
 
 /// Decodes a length-prefixed response into its record, or the error code in its header.
-fn record(op: i32, reply: &[u8]) -> Result<Response<'_>, Code> {
-    let mut reader = Reader::new(reply.get(4..).unwrap_or_default());
+fn decode_response(op: i32, reply: &[u8]) -> Result<Response<'_>, Code> {
+    let mut reader = JuteReader::new(reply.get(4..).unwrap_or_default());
     let header = ReplyHeader::decode(&mut reader).map_err(|_| Code::MARSHALLING_ERROR)?;
     if header.err != Code::OK {
         return Err(header.err);
@@ -143,7 +143,7 @@ fn record(op: i32, reply: &[u8]) -> Result<Response<'_>, Code> {
     Response::decode(op, &mut reader).map_err(|_| Code::MARSHALLING_ERROR)
 }
 
-fn shown(stat: &Stat) -> Value {
+fn stat_json(stat: &Stat) -> Value {
     json!({
         "czxid": stat.czxid,
         "mzxid": stat.mzxid,
@@ -160,66 +160,66 @@ fn shown(stat: &Stat) -> Value {
 }
 
 /// Returns the status of every server and the findings, in the format of `falconer status --json`.
-pub fn ensemble(servers: &[Seen], listed: &[ListedServer]) -> String {
+pub fn ensemble(servers: &[SurveyedServer], listed: &[ListedServer]) -> String {
     let findings = findings::findings(servers, listed);
     json!({ "verdict": findings::verdict(servers, &findings), "findings": findings, "servers": servers }).to_string()
 }
 
 /// Each server's id with its response to one request, or the reason it did not respond.
-pub type Told<T> = Vec<(u16, Result<T, String>)>;
+pub type ServerResponses<T> = Vec<(u16, Result<T, String>)>;
 
 /// The merged responses of all servers, and the servers that did not respond.
 #[derive(Default, Serialize)]
-pub struct Whole<T> {
+pub struct MergedResponse<T> {
     #[serde(flatten)]
     answer: T,
-    silent: Vec<Silent>,
+    silent: Vec<UnresponsiveServer>,
 }
 
-impl<T: Default + Serialize> Whole<T> {
-    pub fn of(told: Told<T>, merge: fn(&mut T, T)) -> Whole<T> {
-        let mut whole = Whole::default();
+impl<T: Default + Serialize> MergedResponse<T> {
+    pub fn of(told: ServerResponses<T>, merge: fn(&mut T, T)) -> MergedResponse<T> {
+        let mut whole = MergedResponse::default();
         for (server, told) in told {
             match told {
                 Ok(part) => merge(&mut whole.answer, part),
-                Err(error) => whole.silent.push(Silent { server, error }),
+                Err(error) => whole.silent.push(UnresponsiveServer { server, error }),
             }
         }
         whole
     }
 
-    pub fn page(&self) -> Answer {
-        Answer::json(serde_json::to_string(self).expect("serializable value"))
+    pub fn page(&self) -> HttpResponse {
+        HttpResponse::json(serde_json::to_string(self).expect("serializable value"))
     }
 }
 
 /// A server that did not respond, and the reason.
 #[derive(Serialize)]
-struct Silent {
+struct UnresponsiveServer {
     server: u16,
     error: String,
 }
 
 /// Chart data, by server.
 #[derive(Default, Serialize)]
-pub struct Charts {
-    servers: Vec<Chart>,
+pub struct EnsembleHistory {
+    servers: Vec<ServerHistory>,
 }
 
 #[derive(Serialize)]
-struct Chart {
+struct ServerHistory {
     id: u16,
-    points: Vec<Point>,
+    points: Vec<HistoryPoint>,
 }
 
-impl Charts {
+impl EnsembleHistory {
     /// Returns one server's points later than `after_ms`; the caller already has the earlier ones.
-    pub fn of(id: u16, mut points: Vec<Point>, after_ms: i64) -> Charts {
+    pub fn of(id: u16, mut points: Vec<HistoryPoint>, after_ms: i64) -> EnsembleHistory {
         points.retain(|point| point.at_ms > after_ms);
-        Charts { servers: vec![Chart { id, points }] }
+        EnsembleHistory { servers: vec![ServerHistory { id, points }] }
     }
 
-    pub fn merge(&mut self, other: Charts) {
+    pub fn merge(&mut self, other: EnsembleHistory) {
         self.servers.extend(other.servers);
         self.servers.sort_by_key(|chart| chart.id);
     }
@@ -233,11 +233,11 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_node() {
-        let lookup = Lookup::Children { path: "/a".into(), after: String::new(), limit: 5 };
+        let lookup = TreeLookup::Children { path: "/a".into(), after: String::new(), limit: 5 };
         assert_eq!(lookup.frames().len(), 1);
         let mut reply = Vec::new();
         response::reply(&mut reply, 0, Zxid(1), Code::NO_NODE);
-        let answer = lookup.answer(&[reply], &Whole::default());
+        let answer = lookup.answer(&[reply], &MergedResponse::default());
         assert_eq!((answer.status, answer.body.as_str()), (404, "{\"error\":\"Node /a does not exist.\"}"));
     }
 }

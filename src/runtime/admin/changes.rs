@@ -1,13 +1,13 @@
 //! Tree writes over HTTP. Translates a method, path, query and body into a client request, and its result into an HTTP response. The caller
 //! checks authorization.
 
-use super::web::{Answer, parameter};
-use falconer_wire::acl_text::{self, Encoded};
+use super::web::{HttpResponse, parameter};
+use falconer_wire::acl_text::{self, EncodedAcl};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::extension::Extension;
-use falconer_wire::jute::Reader;
-use falconer_wire::request::{Create, OPEN_ACL, Request};
+use falconer_wire::extension::ExtensionRequest;
+use falconer_wire::jute::JuteReader;
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer_wire::response::Response;
 use serde_json::json;
 
@@ -18,24 +18,24 @@ const ANY_VERSION: i32 = -1;
 
 /// A write to one node, or a recursive delete.
 #[derive(Clone, Debug)]
-pub struct Change {
+pub struct TreeWrite {
     path: String,
-    what: What,
+    what: TreeWriteKind,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum TreeWriteKind {
     Create {
         data: Vec<u8>,
         mode: CreateMode,
-        acl: Option<Encoded>,
+        acl: Option<EncodedAcl>,
     },
     SetData {
         data: Vec<u8>,
         version: i32,
     },
     SetAcl {
-        acl: Encoded,
+        acl: EncodedAcl,
         version: i32,
     },
     Delete {
@@ -47,18 +47,20 @@ enum What {
     },
 }
 
-impl Change {
+impl TreeWrite {
     /// Parses an HTTP request. Returns `None` for an unknown route or method, and `Some(Err(_))` for invalid parameters.
-    pub fn of(method: &str, page: &str, query: &str, body: &[u8]) -> Option<Result<Change, String>> {
+    pub fn of(method: &str, page: &str, query: &str, body: &[u8]) -> Option<Result<TreeWrite, String>> {
         let what = match (method, page) {
-            ("POST", "/api/node") => creation(query, body),
-            ("PUT", "/api/node") => number(query, "version", ANY_VERSION).map(|version| What::SetData { data: body.to_vec(), version }),
-            ("DELETE", "/api/node") => deletion(query),
-            ("PUT", "/api/acl") => new_acl(query, body),
+            ("POST", "/api/node") => parse_create(query, body),
+            ("PUT", "/api/node") => {
+                number(query, "version", ANY_VERSION).map(|version| TreeWriteKind::SetData { data: body.to_vec(), version })
+            }
+            ("DELETE", "/api/node") => parse_delete(query),
+            ("PUT", "/api/acl") => parse_set_acl(query, body),
             _ => return None,
         };
         Some(what.and_then(|what| match parameter(query, "path") {
-            path if path.starts_with('/') => Ok(Change { path, what }),
+            path if path.starts_with('/') => Ok(TreeWrite { path, what }),
             _ => Err("the path parameter must be an absolute path, such as path=/app".into()),
         }))
     }
@@ -67,15 +69,15 @@ impl Change {
     pub fn request(&self) -> Request<'_> {
         let path = self.path.as_str().into();
         match &self.what {
-            What::Create { data, mode, acl } => {
-                let acl = acl.as_ref().map_or(OPEN_ACL, Encoded::list);
-                let create = Create { path, data: Some(data), acl, mode: *mode };
+            TreeWriteKind::Create { data, mode, acl } => {
+                let acl = acl.as_ref().map_or(OPEN_ACL, EncodedAcl::list);
+                let create = CreateRequest { path, data: Some(data), acl, mode: *mode };
                 if *mode == CreateMode::Container { Request::CreateContainer(create) } else { Request::Create2(create) }
             }
-            What::SetData { data, version } => Request::SetData { path, data: Some(data), version: *version },
-            What::SetAcl { acl, version } => Request::SetAcl { path, acl: acl.list(), version: *version },
-            What::Delete { version } => Request::Delete { path, version: *version },
-            What::DeleteAll { nodes_max } => Request::Extension(Extension::RemoveRecursive { path, nodes_max: *nodes_max }),
+            TreeWriteKind::SetData { data, version } => Request::SetData { path, data: Some(data), version: *version },
+            TreeWriteKind::SetAcl { acl, version } => Request::SetAcl { path, acl: acl.list(), version: *version },
+            TreeWriteKind::Delete { version } => Request::Delete { path, version: *version },
+            TreeWriteKind::DeleteAll { nodes_max } => Request::Extension(ExtensionRequest::RemoveRecursive { path, nodes_max: *nodes_max }),
         }
     }
 
@@ -83,34 +85,35 @@ impl Change {
     pub fn told(&self) -> String {
         let path = &self.path;
         match &self.what {
-            What::Create { .. } => format!("creates {path}"),
-            What::SetData { data, .. } => format!("sets {path} to {} bytes", data.len()),
-            What::SetAcl { acl, .. } => format!("sets the ACL of {path} to {}", acl_text::text(&acl.list()).join(",")),
-            What::Delete { .. } => format!("deletes {path}"),
-            What::DeleteAll { .. } => format!("deletes {path} recursively"),
+            TreeWriteKind::Create { .. } => format!("creates {path}"),
+            TreeWriteKind::SetData { data, .. } => format!("sets {path} to {} bytes", data.len()),
+            TreeWriteKind::SetAcl { acl, .. } => format!("sets the ACL of {path} to {}", acl_text::text(&acl.list()).join(",")),
+            TreeWriteKind::Delete { .. } => format!("deletes {path}"),
+            TreeWriteKind::DeleteAll { .. } => format!("deletes {path} recursively"),
         }
     }
 
     /// Builds the HTTP response from the server's response record or error code.
-    pub fn answer(&self, reply: Result<&[u8], Code>) -> Answer {
-        match reply.and_then(|body| Response::decode(self.request().opcode(), &mut Reader::new(body)).map_err(|_| Code::MARSHALLING_ERROR))
+    pub fn answer(&self, reply: Result<&[u8], Code>) -> HttpResponse {
+        match reply
+            .and_then(|body| Response::decode(self.request().opcode(), &mut JuteReader::new(body)).map_err(|_| Code::MARSHALLING_ERROR))
         {
-            Ok(Response::Created(path, _)) => Answer { status: 201, ..Answer::json(json!({ "path": path }).to_string()) },
-            Ok(_) => Answer::json(json!({ "path": self.path }).to_string()),
-            Err(refused) => self.refused(refused),
+            Ok(Response::Created(path, _)) => HttpResponse { status: 201, ..HttpResponse::json(json!({ "path": path }).to_string()) },
+            Ok(_) => HttpResponse::json(json!({ "path": self.path }).to_string()),
+            Err(refused) => self.error_response(refused),
         }
     }
 
-    fn refused(&self, refused: Code) -> Answer {
+    fn error_response(&self, refused: Code) -> HttpResponse {
         let path = &self.path;
         let parent = path.rsplit_once('/').map_or("/", |(parent, _)| if parent.is_empty() { "/" } else { parent });
         let (status, why) = match refused {
-            Code::NO_NODE if matches!(self.what, What::Create { .. }) => (404, format!("Parent node {parent} does not exist.")),
+            Code::NO_NODE if matches!(self.what, TreeWriteKind::Create { .. }) => (404, format!("Parent node {parent} does not exist.")),
             Code::NO_NODE => (404, format!("Node {path} does not exist.")),
             Code::NO_AUTH => (403, format!("The ACL of {path} or {parent} denies this operation.")),
             Code::BAD_VERSION => (409, format!("Version mismatch: {path} has been modified.")),
             Code::NODE_EXISTS => (409, format!("Node {path} already exists.")),
-            Code::NOT_EMPTY if matches!(self.what, What::DeleteAll { .. }) => {
+            Code::NOT_EMPTY if matches!(self.what, TreeWriteKind::DeleteAll { .. }) => {
                 (409, format!("The subtree of {path} has more nodes than nodes_max allows."))
             }
             Code::NOT_EMPTY => (409, format!("{path} has children.")),
@@ -120,12 +123,12 @@ impl Change {
             Code::NOT_READ_ONLY => (503, "This server is in read-only mode.".into()),
             refused => (400, format!("{path}: {}", refused.name())),
         };
-        Answer::refusal(status, &why)
+        HttpResponse::refusal(status, &why)
     }
 }
 
 /// Parses a create. Ephemeral nodes are not supported, because they would be deleted as soon as the request ends.
-fn creation(query: &str, body: &[u8]) -> Result<What, String> {
+fn parse_create(query: &str, body: &[u8]) -> Result<TreeWriteKind, String> {
     let mode = match parameter(query, "kind").as_str() {
         "" | "persistent" => CreateMode::Persistent,
         "sequential" => CreateMode::PersistentSequential,
@@ -136,20 +139,20 @@ fn creation(query: &str, body: &[u8]) -> Result<What, String> {
         "" => None,
         text => Some(acl_text::encoded(text)?),
     };
-    Ok(What::Create { data: body.to_vec(), mode, acl })
+    Ok(TreeWriteKind::Create { data: body.to_vec(), mode, acl })
 }
 
-fn deletion(query: &str) -> Result<What, String> {
+fn parse_delete(query: &str) -> Result<TreeWriteKind, String> {
     match parameter(query, "below").as_str() {
-        "" | "false" => number(query, "version", ANY_VERSION).map(|version| What::Delete { version }),
-        "true" => number(query, "nodes_max", NODES_MAX).map(|nodes_max| What::DeleteAll { nodes_max }),
+        "" | "false" => number(query, "version", ANY_VERSION).map(|version| TreeWriteKind::Delete { version }),
+        "true" => number(query, "nodes_max", NODES_MAX).map(|nodes_max| TreeWriteKind::DeleteAll { nodes_max }),
         other => Err(format!("invalid below={other}: expected true (delete recursively) or false")),
     }
 }
 
-fn new_acl(query: &str, body: &[u8]) -> Result<What, String> {
+fn parse_set_acl(query: &str, body: &[u8]) -> Result<TreeWriteKind, String> {
     let text = std::str::from_utf8(body).map_err(|_| "the body must be an ACL such as world:anyone:r,digest:ann:HASH:cdrwa")?;
-    Ok(What::SetAcl { acl: acl_text::encoded(text.trim())?, version: number(query, "version", ANY_VERSION)? })
+    Ok(TreeWriteKind::SetAcl { acl: acl_text::encoded(text.trim())?, version: number(query, "version", ANY_VERSION)? })
 }
 
 fn number<N: std::str::FromStr>(query: &str, name: &str, otherwise: N) -> Result<N, String> {
@@ -164,7 +167,7 @@ mod tests {
     use super::*;
 
     fn told(method: &str, page: &str, query: &str, body: &str) -> String {
-        match Change::of(method, page, query, body.as_bytes()) {
+        match TreeWrite::of(method, page, query, body.as_bytes()) {
             Some(Ok(change)) => format!("{} {:?}", change.request().opcode(), change.told()),
             Some(Err(why)) => why,
             None => "nothing".into(),
@@ -192,7 +195,7 @@ mod tests {
 
     #[test]
     fn refusals_say_what_is_in_the_way() {
-        let change = Change::of("POST", "/api/node", "path=/a/b", b"").unwrap().unwrap();
+        let change = TreeWrite::of("POST", "/api/node", "path=/a/b", b"").unwrap().unwrap();
         let answer = change.answer(Err(Code::NO_NODE));
         assert_eq!((answer.status, answer.body.as_str()), (404, r#"{"error":"Parent node /a does not exist."}"#));
         assert_eq!(change.answer(Err(Code::NODE_EXISTS)).status, 409);

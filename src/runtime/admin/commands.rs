@@ -2,24 +2,24 @@
 //!
 //! Each response is a pure function of [`ServerStats`]. The runtime applies a command's side effects before the response is built.
 
-use super::{ConnectionStats, EnsembleSettings, Mode, Replication, ServerStats, VERSION, membership, metrics};
-use falconer_core::timing::Sizes;
+use super::{ConnectionStats, EnsembleSettings, ReplicationStats, ServerMode, ServerStats, VERSION, membership, metrics};
+use falconer_core::timing::SizeStats;
 use falconer_wire::zxid::Zxid;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An AdminServer command.
-pub struct Command {
+pub struct AdminCommand {
     /// Name and aliases. Responses carry the first.
     names: &'static [&'static str],
     /// The four-letter command that collects the same stats and has the same side effects.
     pub word: [u8; 4],
-    fields: fn(&ServerStats) -> Fields,
+    fields: fn(&ServerStats) -> CommandResult,
 }
 
-/// The POST body that a command requires; see [`Command::wants`].
+/// The POST body that a command requires; see [`AdminCommand::wants`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wanted {
+pub enum RequiredBody {
     Snapshot,
     Percentage,
 }
@@ -27,15 +27,15 @@ pub enum Wanted {
 /// ZooKeeper's default threshold for slow fsync warnings.
 const SYNC_WARNING_US: u64 = 1_000_000;
 
-type Fields = Result<Value, &'static str>;
+type CommandResult = Result<Value, &'static str>;
 
-const fn command(names: &'static [&'static str], word: &[u8; 4], fields: fn(&ServerStats) -> Fields) -> Command {
-    Command { names, word: *word, fields }
+const fn command(names: &'static [&'static str], word: &[u8; 4], fields: fn(&ServerStats) -> CommandResult) -> AdminCommand {
+    AdminCommand { names, word: *word, fields }
 }
 
-static COMMANDS: [Command; 29] = [
+static COMMANDS: [AdminCommand; 29] = [
     command(&["configuration", "conf", "config"], b"conf", configuration),
-    command(&["connection_stat_reset", "crst"], b"crst", nothing),
+    command(&["connection_stat_reset", "crst"], b"crst", no_fields),
     command(&["connections", "cons"], b"cons", |stats| Ok(connections(stats, true))),
     command(&["dirs"], b"dirs", |stats| Ok(json!({ "datadir_size": stats.data_dir_bytes, "logdir_size": stats.log_dir_bytes }))),
     command(&["dump"], b"dump", dump),
@@ -43,22 +43,22 @@ static COMMANDS: [Command; 29] = [
     command(&["get_trace_mask", "gtmk"], b"gtmk", trace_mask),
     command(&["hash"], b"hash", hash),
     command(&["initial_configuration", "icfg"], b"conf", |stats| Ok(json!({ "initial_configuration": stats.settings.text }))),
-    command(&["is_read_only", "isro"], b"isro", |stats| Ok(json!({ "read_only": stats.mode == Mode::ReadOnly }))),
+    command(&["is_read_only", "isro"], b"isro", |stats| Ok(json!({ "read_only": stats.mode == ServerMode::ReadOnly }))),
     command(&["last_snapshot", "lsnp"], b"dirs", last_snapshot),
     command(&["leader", "lead"], b"srvr", leader),
     command(&["monitor", "mntr"], b"mntr", monitor),
     // There are no cumulative observer stats to reset.
-    command(&["observer_connection_stat_reset", "orst"], b"srvr", nothing),
+    command(&["observer_connection_stat_reset", "orst"], b"srvr", no_fields),
     command(&["observers", "obsr"], b"srvr", observers),
     command(&["restore", "rest"], b"ruok", |_| Err("restore requires a POST request with a snapshot as its body")),
-    command(&["ruok"], b"ruok", nothing),
+    command(&["ruok"], b"ruok", no_fields),
     command(&["server_stats", "srvr"], b"srvr", |stats| Ok(server(stats))),
     command(&["set_trace_mask", "stmk"], b"stmk", trace_mask),
     command(&["shed_connections", "shed"], b"ruok", |_| {
         Err("shed_connections requires a POST request with a body such as {\"percentage\": 25}")
     }),
     command(&["snapshot", "snap"], b"ruok", |_| unreachable!("snapshot is served as a download")),
-    command(&["stat_reset", "srst"], b"srst", nothing),
+    command(&["stat_reset", "srst"], b"srst", no_fields),
     command(&["stats", "stat"], b"stat", stats),
     command(&["system_properties", "sysp"], b"envi", |stats| Ok(environment(stats, false))),
     command(&["voting_view"], b"srvr", voting_view),
@@ -68,9 +68,9 @@ static COMMANDS: [Command; 29] = [
     command(&["zabstate"], b"srvr", zab_state),
 ];
 
-impl Command {
+impl AdminCommand {
     /// Finds a command by name or alias.
-    pub fn find(name: &str) -> Option<&'static Command> {
+    pub fn find(name: &str) -> Option<&'static AdminCommand> {
         COMMANDS.iter().find(|command| command.names.contains(&name))
     }
 
@@ -79,10 +79,10 @@ impl Command {
     }
 
     /// Returns the body that an administrator must POST to this command, if it takes one.
-    pub fn wants(&self) -> Option<Wanted> {
+    pub fn wants(&self) -> Option<RequiredBody> {
         match self.name() {
-            "restore" => Some(Wanted::Snapshot),
-            "shed_connections" => Some(Wanted::Percentage),
+            "restore" => Some(RequiredBody::Snapshot),
+            "shed_connections" => Some(RequiredBody::Percentage),
             _ => None,
         }
     }
@@ -140,11 +140,11 @@ pub fn index(base: &str) -> String {
 
 // ---- response fields of each command
 
-fn nothing(_: &ServerStats) -> Fields {
+fn no_fields(_: &ServerStats) -> CommandResult {
     Ok(json!({}))
 }
 
-fn configuration(stats: &ServerStats) -> Fields {
+fn configuration(stats: &ServerStats) -> CommandResult {
     let settings = &stats.settings;
     let mut fields = json!({
         "client_port": settings.client_port.map_or(-1, i32::from),
@@ -213,7 +213,7 @@ fn one_connection(connection: &ConnectionStats, all: bool) -> Value {
     fields
 }
 
-fn dump(stats: &ServerStats) -> Fields {
+fn dump(stats: &ServerStats) -> CommandResult {
     let mut expiries: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
     for (session, at_ms) in &stats.lists.session_expiries {
         expiries.entry(*at_ms).or_default().push(*session);
@@ -230,44 +230,44 @@ fn environment(stats: &ServerStats, all: bool) -> Value {
     shown.map(|(name, value)| (name.to_owned(), Value::from(value))).collect::<Map<_, _>>().into()
 }
 
-fn trace_mask(stats: &ServerStats) -> Fields {
+fn trace_mask(stats: &ServerStats) -> CommandResult {
     Ok(json!({ "tracemask": stats.trace_mask }))
 }
 
-fn hash(stats: &ServerStats) -> Fields {
+fn hash(stats: &ServerStats) -> CommandResult {
     // Version 0, because this is not ZooKeeper's digest algorithm (version 2).
     let one = |digest: u128| json!({ "zxid": stats.zxid, "digest": digest as i64, "digest_version": 0 });
     Ok(json!({ "digests": stats.lists.digest.map(one).into_iter().collect::<Vec<_>>() }))
 }
 
-fn last_snapshot(stats: &ServerStats) -> Fields {
+fn last_snapshot(stats: &ServerStats) -> CommandResult {
     let (zxid, at_s) = stats.last_snapshot.map_or(("-1".into(), -1), |snapshot| (format!("{:x}", snapshot.zxid), snapshot.at_ms / 1000));
     Ok(json!({ "zxid": zxid, "timestamp": at_s }))
 }
 
-const ALONE: &str = "server is not initialized";
+const STANDALONE_ERROR: &str = "server is not initialized";
 
 /// Returns the replication state, ensemble settings and membership, or `None` for a standalone server.
-fn member(stats: &ServerStats) -> Option<(&Replication, &EnsembleSettings, Vec<membership::ListedServer>)> {
+fn member(stats: &ServerStats) -> Option<(&ReplicationStats, &EnsembleSettings, Vec<membership::ListedServer>)> {
     let ensemble = stats.settings.ensemble.as_ref()?;
     Some((stats.replication.as_ref()?, ensemble, membership::servers(&ensemble.membership)))
 }
 
-fn leader(stats: &ServerStats) -> Fields {
-    let (replication, _, servers) = member(stats).ok_or(ALONE)?;
+fn leader(stats: &ServerStats) -> CommandResult {
+    let (replication, _, servers) = member(stats).ok_or(STANDALONE_ERROR)?;
     let leader = servers.iter().find(|server| Some(server.id) == replication.leader);
     let host = leader.and_then(|server| server.peer_address.rsplit_once(':')).map_or("", |(host, _)| host);
-    Ok(json!({ "is_leader": replication.mode == Mode::Leader, "leader_id": replication.leader, "leader_ip": host }))
+    Ok(json!({ "is_leader": replication.mode == ServerMode::Leader, "leader_id": replication.leader, "leader_ip": host }))
 }
 
-fn observers(stats: &ServerStats) -> Fields {
+fn observers(stats: &ServerStats) -> CommandResult {
     let learners = stats.replication.as_ref().map_or(&[][..], |replication| &replication.learners);
     let observers = learners.iter().filter(|learner| !learner.is_voter);
     let listed: Vec<Value> = observers.clone().map(|one| json!({ "server_id": one.server, "behind_txns": one.behind_txns })).collect();
     Ok(json!({ "synced_observers": observers.filter(|one| one.synced).count(), "observers": listed }))
 }
 
-fn voting_view(stats: &ServerStats) -> Fields {
+fn voting_view(stats: &ServerStats) -> CommandResult {
     let servers = member(stats).map_or(Vec::new(), |(_, _, servers)| servers);
     let voters = servers.into_iter().filter(|server| !server.is_observer).map(|server| {
         let shown = json!({
@@ -281,12 +281,12 @@ fn voting_view(stats: &ServerStats) -> Fields {
     Ok(json!({ "current_config": voters.collect::<Map<_, _>>() }))
 }
 
-fn zab_state(stats: &ServerStats) -> Fields {
-    let (replication, ensemble, servers) = member(stats).ok_or(ALONE)?;
-    let own = servers.into_iter().find(|server| server.id == stats.settings.server_id).ok_or(ALONE)?;
+fn zab_state(stats: &ServerStats) -> CommandResult {
+    let (replication, ensemble, servers) = member(stats).ok_or(STANDALONE_ERROR)?;
+    let own = servers.into_iter().find(|server| server.id == stats.settings.server_id).ok_or(STANDALONE_ERROR)?;
     Ok(json!({
         "myid": own.id,
-        "is_leader": replication.mode == Mode::Leader,
+        "is_leader": replication.mode == ServerMode::Leader,
         "quorum_address": addresses(&own.peer_address),
         "election_address": addresses(&own.election_address),
         "client_address": own.client_address.unwrap_or_default(),
@@ -316,7 +316,7 @@ fn addresses(address: &str) -> Value {
 }
 
 /// Returns the `mntr` metrics, with numeric values as JSON numbers.
-fn monitor(stats: &ServerStats) -> Fields {
+fn monitor(stats: &ServerStats) -> CommandResult {
     let number = |text: String| serde_json::from_str(&text).unwrap_or(Value::from(text));
     let mut fields: Map<String, Value> = metrics::plain(stats).into_iter().map(|(name, value)| (name, number(value))).collect();
     fields.insert("version".into(), VERSION.into());
@@ -328,7 +328,7 @@ fn monitor(stats: &ServerStats) -> Fields {
 }
 
 /// Formats buffer sizes; -1 means that none has been recorded.
-fn sizes(sizes: Sizes) -> Value {
+fn sizes(sizes: SizeStats) -> Value {
     let shown = |bytes: u64| if bytes == 0 { -1 } else { bytes as i64 };
     json!({ "last_buffer_size": shown(sizes.last), "min_buffer_size": shown(sizes.min), "max_buffer_size": shown(sizes.max) })
 }
@@ -338,7 +338,7 @@ fn server(stats: &ServerStats) -> Value {
     let [fast_syncs] = syncs.counts_up_to([SYNC_WARNING_US]);
     let mut fields = json!({
         "version": VERSION,
-        "read_only": stats.mode == Mode::ReadOnly,
+        "read_only": stats.mode == ServerMode::ReadOnly,
         "node_count": stats.node_count,
         "server_stats": {
             "server_state": stats.mode.name(),
@@ -360,24 +360,24 @@ fn server(stats: &ServerStats) -> Value {
         },
         "client_response": responses,
     });
-    if stats.mode == Mode::Leader {
+    if stats.mode == ServerMode::Leader {
         add(&mut fields, json!({ "proposal_stats": sizes(stats.totals.log.sizes) }));
     }
     fields
 }
 
-fn stats(stats: &ServerStats) -> Fields {
+fn stats(stats: &ServerStats) -> CommandResult {
     let mut fields = server(stats);
     add(&mut fields, connections(stats, false));
     Ok(fields)
 }
 
-fn watch_summary(stats: &ServerStats) -> Fields {
+fn watch_summary(stats: &ServerStats) -> CommandResult {
     let (connections, paths) = (stats.watching_connections, stats.watched_paths);
     Ok(json!({ "num_connections": connections, "num_paths": paths, "num_total_watches": stats.data_watches }))
 }
 
-fn watches_by_session(stats: &ServerStats) -> Fields {
+fn watches_by_session(stats: &ServerStats) -> CommandResult {
     let mut sessions: BTreeMap<i64, BTreeSet<&str>> = BTreeMap::new();
     for (session, path) in &stats.lists.watches {
         sessions.entry(*session).or_default().insert(path);
@@ -385,7 +385,7 @@ fn watches_by_session(stats: &ServerStats) -> Fields {
     Ok(json!({ "session_id_to_watched_paths": sessions }))
 }
 
-fn watches_by_path(stats: &ServerStats) -> Fields {
+fn watches_by_path(stats: &ServerStats) -> CommandResult {
     let mut paths: BTreeMap<&str, BTreeSet<i64>> = BTreeMap::new();
     for (session, path) in &stats.lists.watches {
         paths.entry(path).or_default().insert(*session);
@@ -395,15 +395,20 @@ fn watches_by_path(stats: &ServerStats) -> Fields {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Latency, SessionStats, Settings, Traffic};
+    use super::super::{Latency, ReportedSettings, SessionStats, TrafficStats};
     use super::*;
 
     /// A leader with one client, like the ZooKeeper server that produced the captured responses.
     fn leader() -> ServerStats {
         let ensemble =
             EnsembleSettings { membership: "server.1=127.0.0.1:24001:24002:participant;127.0.0.1:23999".into(), ..Default::default() };
-        let replication =
-            Replication { mode: Mode::Leader, state: "leading - broadcast", leader: Some(1), epoch: 1, ..Replication::default() };
+        let replication = ReplicationStats {
+            mode: ServerMode::Leader,
+            state: "leading - broadcast",
+            leader: Some(1),
+            epoch: 1,
+            ..ReplicationStats::default()
+        };
         let session = SessionStats {
             id: 5,
             last_op: "NA",
@@ -419,11 +424,11 @@ mod tests {
         let client = ConnectionStats { peer, is_secure: false, reading: true, queued: 0, received: 1, sent: 1, watches: 1, session };
         let mut stats = ServerStats {
             serving: true,
-            mode: Mode::Leader,
+            mode: ServerMode::Leader,
             replication: Some(replication),
             connections: vec![client.clone(), ConnectionStats { is_secure: true, ..client }],
-            traffic: Traffic { response_sizes: Sizes { last: 84, min: 22, max: 84 }, ..Traffic::default() },
-            settings: Settings { server_id: 1, ensemble: Some(ensemble), ..Settings::default() },
+            traffic: TrafficStats { response_sizes: SizeStats { last: 84, min: 22, max: 84 }, ..TrafficStats::default() },
+            settings: ReportedSettings { server_id: 1, ensemble: Some(ensemble), ..ReportedSettings::default() },
             ..ServerStats::default()
         };
         stats.lists.watches = vec![(5, "/a".into())];
@@ -451,7 +456,7 @@ mod tests {
         let captured: Map<String, Value> = serde_json::from_str(include_str!("../../../tests/golden/admin.json")).unwrap();
         let stats = leader();
         for (name, theirs) in &captured {
-            let ours: Value = serde_json::from_str(&Command::find(name).expect(name).answer(&stats)).unwrap();
+            let ours: Value = serde_json::from_str(&AdminCommand::find(name).expect(name).answer(&stats)).unwrap();
             let [mut wanted, mut there] = [BTreeSet::new(), BTreeSet::new()];
             fields(theirs, "", &mut wanted);
             fields(&ours, "", &mut there);

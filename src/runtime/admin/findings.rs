@@ -4,13 +4,13 @@
 
 use super::history::MINUTE_MS;
 use super::membership::ListedServer;
-use super::status::{Disk, LearnerStatus, ServerStatus};
-use super::{Certificate, Mode};
+use super::status::{DiskUsage, LearnerStatus, ServerStatus};
+use super::{CertificateStatus, ServerMode};
 use serde::Serialize;
 
 /// The result of querying one server for its status.
 #[derive(Clone, PartialEq, Debug, Serialize)]
-pub struct Seen {
+pub struct SurveyedServer {
     /// Server id, or 0 if unknown.
     pub id: u16,
     /// Client address.
@@ -22,7 +22,7 @@ pub struct Seen {
     pub error: Option<String>,
 }
 
-impl Seen {
+impl SurveyedServer {
     fn name(&self) -> String {
         if self.id == 0 { self.address.clone() } else { format!("server {} ({})", self.id, self.address) }
     }
@@ -49,23 +49,23 @@ pub struct Finding {
 const DISK_LOW_PERCENT: u64 = 10;
 const DISK_OUT_PERCENT: u64 = 3;
 /// Follower lag above which the follower is reported as lagging.
-const BEHIND_TXNS: u64 = 10_000;
+const LAG_WARNING_TXNS: u64 = 10_000;
 /// p99 fsync latency above which a disk is reported as slow.
 const SYNC_SLOW_US: u64 = 50_000;
 const MEMORY_LOW_PERCENT: u64 = 90;
 const FILES_LOW_PERCENT: u64 = 90;
-const CLOCKS_APART_MS: i64 = 2000;
+const CLOCK_SKEW_MAX_MS: i64 = 2000;
 /// Days before a certificate expires at which warnings start.
 const CERTIFICATE_DAYS: u64 = 14;
 
 /// Returns all findings, most severe first.
-pub fn findings(servers: &[Seen], listed: &[ListedServer]) -> Vec<Finding> {
-    let mut found = List(Vec::new());
+pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Finding> {
+    let mut found = FindingList(Vec::new());
     found.quorum(servers, listed);
     for seen in servers {
         match (&seen.status, &seen.error) {
             (Some(status), _) => found.server(&seen.name(), status),
-            (None, why) => found.silent(&seen.name(), why.as_deref().unwrap_or("no response"), servers.len() == 1),
+            (None, why) => found.unresponsive(&seen.name(), why.as_deref().unwrap_or("no response"), servers.len() == 1),
         }
     }
     found.learners(servers);
@@ -75,7 +75,7 @@ pub fn findings(servers: &[Seen], listed: &[ListedServer]) -> Vec<Finding> {
 }
 
 /// Summarizes the ensemble's health in one sentence.
-pub fn verdict(servers: &[Seen], findings: &[Finding]) -> String {
+pub fn verdict(servers: &[SurveyedServer], findings: &[Finding]) -> String {
     let serving = servers.iter().filter(|seen| seen.status.as_ref().is_some_and(|status| status.serving)).count();
     match (findings.first().map(|finding| finding.severity), servers.len()) {
         (Some(Severity::Broken), _) => findings[0].what.clone(),
@@ -93,7 +93,7 @@ pub fn verdict(servers: &[Seen], findings: &[Finding]) -> String {
 /// Returns a short description of a server's most important problem. `learner` is the leader's view of that server.
 ///
 /// These strings are the values of the `health` field in JSON output, so scripts may compare them.
-pub fn health(seen: &Seen, learner: Option<&LearnerStatus>) -> String {
+pub fn health(seen: &SurveyedServer, learner: Option<&LearnerStatus>) -> String {
     let Some(status) = &seen.status else { return seen.error.clone().unwrap_or_else(|| "no answer".into()) };
     let low = status.fullest_disk().is_some_and(|disk| disk.total_bytes > 0 && disk.free_percent() < DISK_LOW_PERCENT);
     if let Some(percent) = status.loaded_percent {
@@ -114,9 +114,9 @@ fn has_slow_disk(status: &ServerStatus) -> bool {
     status.recent.sync_p99_us > SYNC_SLOW_US && status.recent.writes_per_s >= 1.0 && status.uptime_ms >= MINUTE_MS
 }
 
-struct List(Vec<Finding>);
+struct FindingList(Vec<Finding>);
 
-impl List {
+impl FindingList {
     fn add(&mut self, severity: Severity, what: String, advice: impl Into<String>) {
         // Server names are lower case; capitalize one that starts the sentence.
         let what = what.strip_prefix("server ").map(|rest| format!("Server {rest}")).unwrap_or(what);
@@ -124,9 +124,9 @@ impl List {
     }
 
     /// Checks that there is exactly one leader.
-    fn quorum(&mut self, servers: &[Seen], listed: &[ListedServer]) {
-        let leads = |seen: &&Seen| seen.status.as_ref().is_some_and(|status| status.leads() && status.serving);
-        let leaders: Vec<String> = servers.iter().filter(leads).map(Seen::name).collect();
+    fn quorum(&mut self, servers: &[SurveyedServer], listed: &[ListedServer]) {
+        let leads = |seen: &&SurveyedServer| seen.status.as_ref().is_some_and(|status| status.leads() && status.serving);
+        let leaders: Vec<String> = servers.iter().filter(leads).map(SurveyedServer::name).collect();
         if leaders.len() > 1 {
             let what = format!("Found {} separate ensembles with different data, led by {}.", leaders.len(), leaders.join(" and "));
             let advice =
@@ -152,7 +152,7 @@ impl List {
     }
 
     /// Reports a server that did not respond. `alone` is true if it is the only known server.
-    fn silent(&mut self, name: &str, why: &str, alone: bool) {
+    fn unresponsive(&mut self, name: &str, why: &str, alone: bool) {
         let (severity, rest) = match alone {
             true => (Severity::Broken, ""),
             false => (Severity::Warning, " Until it is back, the ensemble tolerates one failure fewer."),
@@ -167,7 +167,7 @@ impl List {
                 format!("{name} is loading its data ({percent}%)."),
                 "It will serve clients when loading completes.",
             );
-        } else if !status.serving || status.mode == Mode::ReadOnly.name() {
+        } else if !status.serving || status.mode == ServerMode::ReadOnly.name() {
             let state = if status.state.is_empty() { "starting" } else { &status.state };
             let what = match status.serving {
                 true => format!("{name} is serving only read-only clients."),
@@ -191,17 +191,17 @@ impl List {
             self.certificate(name, certificate);
         }
         let memory = status.memory;
-        if share(memory.used_bytes, memory.total_bytes) >= MEMORY_LOW_PERCENT {
-            let what = format!("{name} uses {}% of its available memory.", share(memory.used_bytes, memory.total_bytes));
+        if percent_of(memory.used_bytes, memory.total_bytes) >= MEMORY_LOW_PERCENT {
+            let what = format!("{name} uses {}% of its available memory.", percent_of(memory.used_bytes, memory.total_bytes));
             self.add(Severity::Warning, what, "Add memory, or use the console's Top page to find the clients that grow the tree.");
         }
-        if share(status.open_files, status.open_files_max) >= FILES_LOW_PERCENT {
+        if percent_of(status.open_files, status.open_files_max) >= FILES_LOW_PERCENT {
             let what = format!("{name} has {} of {} files open: new connections will soon fail.", status.open_files, status.open_files_max);
             self.add(Severity::Warning, what, "Raise the limit (`ulimit -n`, LimitNOFILE), or find the clients that leak connections.");
         }
     }
 
-    fn certificate(&mut self, name: &str, Certificate { days_left, is_stale }: Certificate) {
+    fn certificate(&mut self, name: &str, CertificateStatus { days_left, is_stale }: CertificateStatus) {
         if is_stale {
             let advice = "It is still using the previous certificate. Check its log for the cause.";
             self.add(Severity::Warning, format!("{name} cannot load its new certificate."), advice);
@@ -216,7 +216,7 @@ impl List {
         self.add(severity, what, "Replace the certificate files; the server reloads them without a restart.");
     }
 
-    fn disk(&mut self, name: &str, disk: &Disk) {
+    fn disk(&mut self, name: &str, disk: &DiskUsage) {
         let percent = disk.free_percent();
         if disk.total_bytes == 0 || percent >= DISK_LOW_PERCENT {
             return;
@@ -227,10 +227,10 @@ impl List {
     }
 
     /// Checks the leader's view of its followers and observers.
-    fn learners(&mut self, servers: &[Seen]) {
+    fn learners(&mut self, servers: &[SurveyedServer]) {
         let leader = servers.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads());
         for learner in leader.iter().flat_map(|status| &status.learners) {
-            let name = servers.iter().find(|seen| seen.id == learner.id).map_or(format!("server {}", learner.id), Seen::name);
+            let name = servers.iter().find(|seen| seen.id == learner.id).map_or(format!("server {}", learner.id), SurveyedServer::name);
             if learner.is_voter && !learner.counts {
                 let what = format!("{name} is following but cannot vote: it has lost its data.");
                 self.add(Severity::Warning, what, "Until it is readmitted as a voter, the ensemble tolerates one failure fewer.");
@@ -238,14 +238,14 @@ impl List {
             if learner.is_voter && !learner.synced {
                 let what = format!("{name} is catching up: {} transactions behind.", learner.behind_txns);
                 self.add(Severity::Warning, what, "Do not stop another server until it has caught up: writes would stall.");
-            } else if learner.behind_txns > BEHIND_TXNS {
+            } else if learner.behind_txns > LAG_WARNING_TXNS {
                 let what = format!("{name} is {} transactions behind the leader.", learner.behind_txns);
                 self.add(Severity::Warning, what, "Check its disk and network latency.");
             }
         }
     }
 
-    fn differences(&mut self, servers: &[Seen]) {
+    fn differences(&mut self, servers: &[SurveyedServer]) {
         let answers: Vec<&ServerStatus> = servers.iter().filter_map(|seen| seen.status.as_ref()).collect();
         let Some(first) = answers.first() else { return };
         if let Some(other) = answers.iter().find(|status| status.version != first.version) {
@@ -254,7 +254,7 @@ impl List {
         }
         let clocks = || answers.iter().map(|status| status.now_ms).filter(|ms| *ms > 0);
         if let (Some(first), Some(last)) = (clocks().min(), clocks().max())
-            && last - first > CLOCKS_APART_MS
+            && last - first > CLOCK_SKEW_MAX_MS
         {
             let what = format!("Clock skew between servers is {} s.", (last - first) / 1000);
             self.add(Severity::Warning, what, "Run chrony or another time service: node timestamps and TTL expiry depend on the clock.");
@@ -263,28 +263,28 @@ impl List {
 }
 
 /// Returns `part` as a percentage of `whole`, or 0 if `whole` is 0.
-fn share(part: u64, whole: u64) -> u64 {
+fn percent_of(part: u64, whole: u64) -> u64 {
     (part as u128 * 100).checked_div(whole as u128).unwrap_or(0) as u64
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::status::{LearnerStatus, Memory, Recent};
+    use super::super::status::{LearnerStatus, MemoryUsage, RecentStats};
     use super::*;
 
-    fn server(id: u16, mode: &str) -> Seen {
-        let disk = Disk { used_bytes: 1, free_bytes: 50 << 30, total_bytes: 100 << 30 };
+    fn server(id: u16, mode: &str) -> SurveyedServer {
+        let disk = DiskUsage { used_bytes: 1, free_bytes: 50 << 30, total_bytes: 100 << 30 };
         let status = ServerStatus { id, mode: mode.into(), serving: true, disks: vec![disk], ..ServerStatus::default() };
-        Seen { id, address: format!("zk{id}:2181"), status: Some(status), error: None }
+        SurveyedServer { id, address: format!("zk{id}:2181"), status: Some(status), error: None }
     }
 
-    fn three() -> (Vec<Seen>, Vec<ListedServer>) {
+    fn three() -> (Vec<SurveyedServer>, Vec<ListedServer>) {
         let listed =
             super::super::membership::servers("server.1=a:1:2:participant\nserver.2=b:1:2:participant\nserver.3=c:1:2:participant");
         (vec![server(1, "follower"), server(2, "leader"), server(3, "follower")], listed)
     }
 
-    fn status(seen: &mut Seen) -> &mut ServerStatus {
+    fn status(seen: &mut SurveyedServer) -> &mut ServerStatus {
         seen.status.as_mut().unwrap()
     }
 
@@ -329,7 +329,7 @@ mod tests {
             found[0].advice.contains("reports below") && found.iter().any(|f| f.advice == "Reason: not heard from: 2, 3."),
             "{found:?}"
         );
-        (status(&mut servers[0]).serving, status(&mut servers[0]).mode) = (true, Mode::ReadOnly.name().into());
+        (status(&mut servers[0]).serving, status(&mut servers[0]).mode) = (true, ServerMode::ReadOnly.name().into());
         let found = findings(&servers, &listed);
         assert!(found.iter().any(|f| f.what.contains("read-only clients") && f.advice.contains("not heard from")), "{found:?}");
     }
@@ -368,12 +368,12 @@ mod tests {
         let learner = |id, counts, behind_txns| LearnerStatus { id, is_voter: true, counts, synced: true, behind_txns, fed_by: 0 };
         status(&mut servers[1]).learners = vec![learner(1, false, 0), learner(3, true, 20_000)];
         status(&mut servers[0]).disks[0].free_bytes = 1 << 30;
-        status(&mut servers[2]).recent = Recent { sync_p99_us: 120_000, writes_per_s: 10.0, ..Recent::default() };
+        status(&mut servers[2]).recent = RecentStats { sync_p99_us: 120_000, writes_per_s: 10.0, ..RecentStats::default() };
         status(&mut servers[2]).uptime_ms = 1000;
         assert!(!findings(&servers, &listed).iter().any(|found| found.what.contains("slow")), "a recently started server is not reported");
         status(&mut servers[2]).uptime_ms = MINUTE_MS;
-        status(&mut servers[2]).memory = Memory { used_bytes: 95, total_bytes: 100 };
-        status(&mut servers[0]).certificate = Some(Certificate { days_left: 9, is_stale: false });
+        status(&mut servers[2]).memory = MemoryUsage { used_bytes: 95, total_bytes: 100 };
+        status(&mut servers[0]).certificate = Some(CertificateStatus { days_left: 9, is_stale: false });
         (status(&mut servers[1]).open_files, status(&mut servers[1]).open_files_max) = (1000, 1024);
         let found = findings(&servers, &listed);
         let said: String = found.iter().map(|f| format!("{}\n", f.what)).collect();
@@ -389,7 +389,7 @@ mod tests {
             assert!(said.contains(part), "{part} in\n{said}");
         }
         assert_eq!((found.len(), found[0].severity), (7, Severity::Broken));
-        status(&mut servers[0]).certificate = Some(Certificate { days_left: 1, is_stale: false });
+        status(&mut servers[0]).certificate = Some(CertificateStatus { days_left: 1, is_stale: false });
         assert!(findings(&servers, &listed).iter().any(|f| f.what.ends_with("expires in 1 day.")));
     }
 }

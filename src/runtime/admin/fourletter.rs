@@ -3,14 +3,14 @@
 //! The output matches ZooKeeper's byte for byte, including the whitelist error, because scripts and dashboards parse it.
 
 use super::metrics::{self, java_double};
-use super::sessions::Sessions;
+use super::sessions::SessionList;
 use super::status::ServerStatus;
 use super::{ConnectionStats, ServerStats, SessionStats, VERSION, dump};
 use serde::Serialize;
 use std::fmt::{self, Write};
 
 /// All commands that can be whitelisted, in alphabetical order: ZooKeeper's and [`OWN`].
-const WORDS: [&[u8; 4]; 22] = [
+const COMMANDS: [&[u8; 4]; 22] = [
     b"conf", b"cons", b"crst", b"dirs", b"dump", b"envi", b"gtmk", b"hash", b"isro", b"mntr", b"ruok", b"srst", b"srvr", b"stat", b"stmk",
     b"wchc", b"wchp", b"wchs", b"whis", b"wnod", b"wses", b"wtop",
 ];
@@ -37,7 +37,7 @@ pub const WATCHERS: [u8; 4] = *b"wnod";
 pub const OWN: [[u8; 4]; 4] = [HISTORY, SESSIONS, TOP, WATCHERS];
 
 /// Commands allowed regardless of the whitelist. ZooKeeper's own scripts depend on `srvr`.
-const ALWAYS: [[u8; 4]; 2] = [*b"srvr", STATUS];
+const ALWAYS_ALLOWED: [[u8; 4]; 2] = [*b"srvr", STATUS];
 
 /// Returns the length of the argument that follows `word`. `rest` is the input received after it so far; the length can grow as more
 /// arrives. Returns `None` if `word` is not a command, in which case it is the length prefix of a handshake.
@@ -47,7 +47,7 @@ pub fn argument_bytes(word: [u8; 4], rest: &[u8]) -> Option<usize> {
         word if word == *b"stmk" => 8,
         _ => 0,
     };
-    (WORDS.contains(&&word) || word == STATUS).then_some(bytes)
+    (COMMANDS.contains(&&word) || word == STATUS).then_some(bytes)
 }
 
 /// Encodes the argument of [`WATCHERS`]. A path taken from a URL always fits the two-byte length.
@@ -88,20 +88,20 @@ impl Whitelist {
             if word == "*" {
                 return Some(Whitelist::All);
             }
-            bits |= 1 << WORDS.iter().position(|known| text(known) == word)?;
+            bits |= 1 << COMMANDS.iter().position(|known| text(known) == word)?;
         }
         Some(Whitelist::Some(bits))
     }
 
     /// Returns this whitelist with `word` added.
     pub fn with(self, word: [u8; 4]) -> Whitelist {
-        let bit = WORDS.iter().position(|known| **known == word).expect("known command");
+        let bit = COMMANDS.iter().position(|known| **known == word).expect("known command");
         if let Whitelist::Some(bits) = self { Whitelist::Some(bits | 1 << bit) } else { Whitelist::All }
     }
 
     /// Returns true if the command is enabled.
     pub fn allows(self, word: [u8; 4]) -> bool {
-        ALWAYS.contains(&word) || self.words().any(|known| *known == word)
+        ALWAYS_ALLOWED.contains(&word) || self.words().any(|known| *known == word)
     }
 
     fn words(self) -> impl Iterator<Item = &'static [u8; 4]> {
@@ -109,7 +109,7 @@ impl Whitelist {
             Whitelist::All => u32::MAX,
             Whitelist::Some(bits) => bits,
         };
-        WORDS.iter().enumerate().filter(move |(n, _)| bits >> n & 1 == 1).map(|(_, word)| *word)
+        COMMANDS.iter().enumerate().filter(move |(n, _)| bits >> n & 1 == 1).map(|(_, word)| *word)
     }
 }
 
@@ -132,7 +132,7 @@ pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String 
         b"ruok" => return "imok".into(),
         b"envi" => return environment(stats),
         b"whis" => return json(&stats.points),
-        b"wses" => return json(&Sessions::of(stats)),
+        b"wses" => return json(&SessionList::of(stats)),
         b"wtop" => return json(&stats.top),
         b"wnod" => return json(&stats.watchers),
         _ if word == STATUS => return json(&ServerStatus::of(stats, true)),
@@ -142,7 +142,7 @@ pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String 
         _ => {}
     }
     match &word {
-        b"isro" => if stats.mode == super::Mode::ReadOnly { "ro" } else { "rw" }.into(),
+        b"isro" => if stats.mode == super::ServerMode::ReadOnly { "ro" } else { "rw" }.into(),
         b"srvr" => format!("{}{}", version(stats), server(stats)),
         b"stat" => format!("{}{}{}", version(stats), clients(stats), server(stats)),
         b"cons" => connections(stats),
@@ -168,7 +168,7 @@ fn json(value: &impl Serialize) -> String {
 }
 
 fn version(stats: &ServerStats) -> String {
-    let read_only = if stats.mode == super::Mode::ReadOnly { "READ-ONLY mode; serving only read-only clients\n" } else { "" };
+    let read_only = if stats.mode == super::ServerMode::ReadOnly { "READ-ONLY mode; serving only read-only clients\n" } else { "" };
     format!("Zookeeper version: {VERSION}\n{read_only}")
 }
 
@@ -203,7 +203,7 @@ fn connections(stats: &ServerStats) -> String {
     for connection in &stats.connections {
         out += &brief(connection);
         if let Some(session) = &connection.session {
-            out += &particulars(session);
+            out += &session_details(session);
         }
         out += ")\n";
     }
@@ -227,7 +227,7 @@ pub(super) fn java_address(address: std::net::IpAddr) -> String {
     }
 }
 
-fn particulars(session: &SessionStats) -> String {
+fn session_details(session: &SessionStats) -> String {
     let SessionStats { id, last_op, established_ms, timeout_ms, last_cxid, last_zxid, last_response_ms, last_latency_ms, latency } =
         session;
     let mut out = format!(",sid={id:#x},lop={last_op},est={established_ms},to={timeout_ms}");
@@ -305,7 +305,7 @@ pub(super) fn environment(stats: &ServerStats) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::metrics::OWN_PREFIX;
-    use super::super::{Host, Latency, Mode, Settings, Traffic};
+    use super::super::{HostInfo, Latency, ReportedSettings, ServerMode, TrafficStats};
     use super::*;
     use falconer_wire::zxid::Zxid;
 
@@ -363,7 +363,7 @@ mod tests {
             session_count: 2,
             watch_count: 3,
             data_watches: 2,
-            traffic: Traffic { bytes_received: 370, connection_requests: 2, ..Traffic::default() },
+            traffic: TrafficStats { bytes_received: 370, connection_requests: 2, ..TrafficStats::default() },
             trace_mask: TRACE_MASK,
             watching_connections: 1,
             watched_paths: 2,
@@ -372,7 +372,7 @@ mod tests {
             open_files_max: 20_000,
             data_dir_bytes: 67_109_358,
             log_dir_bytes: 67_109_358,
-            settings: Settings {
+            settings: ReportedSettings {
                 client_port: Some(50917),
                 secure_client_port: None,
                 data_dir: "/golden/data/version-2".into(),
@@ -469,8 +469,8 @@ mod tests {
             ask("mntr", stats).lines().map(|line| line.split('\t').next().unwrap().to_owned()).collect()
         };
         let mut other = stats();
-        (other.mode, other.settings, other.host) = (Mode::Leader, Settings::default(), Host::default());
-        (other.traffic, other.latency, other.watch_count) = (Traffic::default(), Latency::default(), 0);
+        (other.mode, other.settings, other.host) = (ServerMode::Leader, ReportedSettings::default(), HostInfo::default());
+        (other.traffic, other.latency, other.watch_count) = (TrafficStats::default(), Latency::default(), 0);
         other.limits.watches_refused = 7;
         assert_eq!(keys(&stats()), keys(&other));
     }
@@ -506,7 +506,7 @@ mod tests {
         assert_eq!((ask("ruok", &stats).as_str(), ask("isro", &stats).as_str()), ("imok", "null"));
         assert_eq!(ask("mntr", &stats), "This ZooKeeper instance is not currently serving requests\n");
         stats.serving = true;
-        stats.mode = Mode::ReadOnly;
+        stats.mode = ServerMode::ReadOnly;
         assert_eq!(ask("isro", &stats), "ro");
         assert!(ask("srvr", &stats).contains("UTC\nREAD-ONLY mode; serving only read-only clients\nLatency"));
     }

@@ -3,14 +3,14 @@
 //! The caller supplies cumulative totals and the time at every tick; this module reads no clock.
 
 use super::ServerStats;
-use super::status::Recent;
+use super::status::RecentStats;
+use falconer_core::timing::LatencyHistogram;
 use falconer_core::timing::Log;
-use falconer_core::timing::Times;
 use falconer_wire::operation::Operation;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// Interval at which the caller should call [`History::tick`].
+/// Interval at which the caller should call [`StatsHistory::tick`].
 pub const TICK_MS: u64 = 2000;
 pub const MINUTE_MS: u64 = 60_000;
 const TEN_SECONDS_MS: u64 = 10_000;
@@ -18,18 +18,18 @@ const CHART_MS: u64 = 15 * MINUTE_MS;
 
 /// Cumulative stats since the server started.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Totals {
+pub struct LatencyTotals {
     /// Response latencies, indexed by operation. Empty unless requested.
-    pub operations: Vec<Times>,
+    pub operations: Vec<LatencyHistogram>,
     /// Write latencies, indexed by stage. Empty unless requested.
-    pub stages: Vec<Times>,
+    pub stages: Vec<LatencyHistogram>,
     pub log: Log,
 }
 
-impl Totals {
+impl LatencyTotals {
     /// Returns the merged latencies of all writes or of all reads. Pings are excluded.
-    pub fn answers(&self, writes: bool) -> Times {
-        let mut all = Times::default();
+    pub fn answers(&self, writes: bool) -> LatencyHistogram {
+        let mut all = LatencyHistogram::default();
         for (operation, times) in Operation::ALL.into_iter().zip(&self.operations) {
             if operation.is_write() == writes && operation != Operation::Ping {
                 all.merge(times);
@@ -41,16 +41,16 @@ impl Totals {
 
 /// Latencies recorded during one interval.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Window {
+pub struct LatencyWindow {
     pub span_ms: u64,
-    pub reads: Times,
-    pub writes: Times,
-    pub syncs: Times,
+    pub reads: LatencyHistogram,
+    pub writes: LatencyHistogram,
+    pub syncs: LatencyHistogram,
 }
 
-impl Window {
-    fn between(earlier: &Sample, now: &Sample) -> Window {
-        Window {
+impl LatencyWindow {
+    fn between(earlier: &HistorySample, now: &HistorySample) -> LatencyWindow {
+        LatencyWindow {
             span_ms: now.at_ms - earlier.at_ms,
             reads: now.reads.since(&earlier.reads),
             writes: now.writes.since(&earlier.writes),
@@ -58,9 +58,9 @@ impl Window {
         }
     }
 
-    pub fn recent(&self) -> Recent {
-        let per_s = |times: &Times| times.count() as f64 * 1000.0 / self.span_ms.max(1) as f64;
-        Recent {
+    pub fn recent(&self) -> RecentStats {
+        let per_s = |times: &LatencyHistogram| times.count() as f64 * 1000.0 / self.span_ms.max(1) as f64;
+        RecentStats {
             reads_per_s: per_s(&self.reads),
             writes_per_s: per_s(&self.writes),
             read_p99_us: self.reads.quantile_us(0.99),
@@ -73,33 +73,33 @@ impl Window {
 
 /// The last ten seconds and the last minute; shorter just after startup.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Windows {
-    pub ten_seconds: Window,
-    pub minute: Window,
+pub struct LatencyWindows {
+    pub ten_seconds: LatencyWindow,
+    pub minute: LatencyWindow,
 }
 
 /// The totals at one tick.
 #[derive(Clone, Default)]
-struct Sample {
+struct HistorySample {
     at_ms: u64,
-    reads: Times,
-    writes: Times,
-    syncs: Times,
+    reads: LatencyHistogram,
+    writes: LatencyHistogram,
+    syncs: LatencyHistogram,
 }
 
-impl Sample {
-    fn of(at_ms: u64, totals: &Totals) -> Sample {
-        Sample { at_ms, reads: totals.answers(false), writes: totals.answers(true), syncs: totals.log.syncs.clone() }
+impl HistorySample {
+    fn of(at_ms: u64, totals: &LatencyTotals) -> HistorySample {
+        HistorySample { at_ms, reads: totals.answers(false), writes: totals.answers(true), syncs: totals.log.syncs.clone() }
     }
 }
 
 /// One chart point, covering the interval since the previous point.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Point {
+pub struct HistoryPoint {
     /// Unix time in milliseconds.
     pub at_ms: i64,
     #[serde(flatten)]
-    pub recent: Recent,
+    pub recent: RecentStats,
     pub sessions: u64,
     pub connections: u64,
     pub outstanding: u64,
@@ -107,20 +107,20 @@ pub struct Point {
 
 /// Samples and chart points of one server.
 #[derive(Default)]
-pub struct History {
+pub struct StatsHistory {
     /// Oldest first, covering slightly more than a minute.
-    samples: VecDeque<Sample>,
-    points: VecDeque<Point>,
+    samples: VecDeque<HistorySample>,
+    points: VecDeque<HistoryPoint>,
 }
 
-impl History {
+impl StatsHistory {
     /// Records the current stats and drops expired entries.
     pub fn tick(&mut self, stats: &ServerStats) {
-        let now = Sample::of(stats.uptime_ms, &stats.totals);
+        let now = HistorySample::of(stats.uptime_ms, &stats.totals);
         if let Some(last) = self.samples.back() {
-            self.points.push_back(Point {
+            self.points.push_back(HistoryPoint {
                 at_ms: stats.now_ms,
-                recent: Window::between(last, &now).recent(),
+                recent: LatencyWindow::between(last, &now).recent(),
                 sessions: stats.session_count + stats.local_session_count,
                 connections: stats.connection_count,
                 outstanding: stats.outstanding,
@@ -136,18 +136,18 @@ impl History {
     }
 
     /// Returns the windows that end at `now_ms`.
-    pub fn windows(&self, now_ms: u64, totals: &Totals) -> Windows {
-        let now = Sample::of(now_ms, totals);
-        let start = Sample::default();
+    pub fn windows(&self, now_ms: u64, totals: &LatencyTotals) -> LatencyWindows {
+        let now = HistorySample::of(now_ms, totals);
+        let start = HistorySample::default();
         let window = |length_ms: u64| {
             let begin = self.samples.iter().rev().find(|sample| sample.at_ms + length_ms <= now_ms);
-            Window::between(begin.unwrap_or(&start), &now)
+            LatencyWindow::between(begin.unwrap_or(&start), &now)
         };
-        Windows { ten_seconds: window(TEN_SECONDS_MS), minute: window(MINUTE_MS) }
+        LatencyWindows { ten_seconds: window(TEN_SECONDS_MS), minute: window(MINUTE_MS) }
     }
 
     /// Returns the chart points, oldest first.
-    pub fn points(&self) -> &VecDeque<Point> {
+    pub fn points(&self) -> &VecDeque<HistoryPoint> {
         &self.points
     }
 }
@@ -158,16 +158,16 @@ mod tests {
 
     /// Stats of a server that has served `reads` reads of `us` microseconds each.
     fn stats(uptime_ms: u64, reads: u64, us: u64) -> ServerStats {
-        let mut operations = vec![Times::default(); Operation::ALL.len()];
+        let mut operations = vec![LatencyHistogram::default(); Operation::ALL.len()];
         operations[Operation::GetData as usize].record_n(us, reads);
         operations[Operation::Ping as usize].record_n(1, 1_000_000);
-        let totals = Totals { operations, ..Totals::default() };
+        let totals = LatencyTotals { operations, ..LatencyTotals::default() };
         ServerStats { uptime_ms, now_ms: uptime_ms as i64, totals, ..ServerStats::default() }
     }
 
     #[test]
     fn windows_forget_what_was_before_them() {
-        let mut history = History::default();
+        let mut history = StatsHistory::default();
         let empty = history.windows(500, &stats(500, 5, 9).totals);
         assert_eq!((empty.minute.span_ms, empty.minute.reads.count()), (500, 5), "the window covers the whole uptime");
         // 100 reads per second, 1 ms each.

@@ -2,9 +2,9 @@
 //!
 //! Metrics keep ZooKeeper's names; those that ZooKeeper lacks have the prefix [`OWN_PREFIX`].
 
-use super::history::Window;
-use super::{Certificate, Latency, Learner, LimitFigures, Mode, Replication, ServerStats, metric_help};
-use falconer_core::timing::{Stage, Times};
+use super::history::LatencyWindow;
+use super::{CertificateStatus, Latency, Learner, LimitCounters, ReplicationStats, ServerMode, ServerStats, metric_help};
+use falconer_core::timing::{LatencyHistogram, WriteStage};
 use falconer_wire::operation::Operation;
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -36,12 +36,12 @@ pub struct Metric {
     pub name: Cow<'static, str>,
     /// Label name and value. Formats without labels embed them in the metric name.
     pub label: Option<(&'static str, String)>,
-    pub value: Value,
+    pub value: MetricValue,
     is_ours: bool,
 }
 
 #[derive(Clone, Debug)]
-pub enum Value {
+pub enum MetricValue {
     /// A current value.
     Gauge(u64),
     Average(f64),
@@ -49,11 +49,11 @@ pub enum Value {
     Counter(u64),
     Summary(Latency),
     /// A summary in milliseconds with the median.
-    Median(Times),
+    Median(LatencyHistogram),
     /// A summary in milliseconds with p50, p95, p99 and p99.9, like ZooKeeper's advanced summaries.
-    Quantiles(Times),
+    Quantiles(LatencyHistogram),
     /// A histogram in seconds, following Prometheus conventions.
-    Histogram(Times),
+    Histogram(LatencyHistogram),
 }
 
 /// ZooKeeper's quantiles and their name prefixes in `mntr`.
@@ -63,12 +63,12 @@ const BOUNDS_US: [u64; 14] = [50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_00
 
 /// Returns all metrics. As in ZooKeeper, some exist only on a leader.
 pub fn all(stats: &ServerStats) -> Vec<Metric> {
-    let mut list = List(Vec::new());
+    let mut list = MetricList(Vec::new());
     list.of_zookeeper(stats);
     list.times(stats);
     list.limits(&stats.limits);
     stats.certificate.iter().for_each(|certificate| list.certificate(certificate));
-    stats.audit_lost.iter().for_each(|lost| list.add_own("audit_lines_lost", Value::Counter(*lost)));
+    stats.audit_lost.iter().for_each(|lost| list.add_own("audit_lines_lost", MetricValue::Counter(*lost)));
     list.window("10s", &stats.windows.ten_seconds);
     list.window("1m", &stats.windows.minute);
     if let Some(replication) = &stats.replication {
@@ -77,31 +77,31 @@ pub fn all(stats: &ServerStats) -> Vec<Metric> {
     list.0
 }
 
-struct List(Vec<Metric>);
+struct MetricList(Vec<Metric>);
 
-impl List {
-    fn add(&mut self, name: &'static str, value: Value) {
+impl MetricList {
+    fn add(&mut self, name: &'static str, value: MetricValue) {
         self.0.push(Metric { name: name.into(), label: None, value, is_ours: false });
     }
 
-    fn add_for(&mut self, name: &'static str, label: (&'static str, String), value: Value) {
+    fn add_for(&mut self, name: &'static str, label: (&'static str, String), value: MetricValue) {
         self.0.push(Metric { name: name.into(), label: Some(label), value, is_ours: false });
     }
 
-    fn add_own(&mut self, name: &'static str, value: Value) {
+    fn add_own(&mut self, name: &'static str, value: MetricValue) {
         self.0.push(Metric { name: name.into(), label: None, value, is_ours: true });
     }
 
     fn gauges<const N: usize>(&mut self, gauges: [(&'static str, u64); N]) {
-        gauges.into_iter().for_each(|(name, value)| self.add(name, Value::Gauge(value)));
+        gauges.into_iter().for_each(|(name, value)| self.add(name, MetricValue::Gauge(value)));
     }
 
     fn counters<const N: usize>(&mut self, counters: [(&'static str, u64); N]) {
-        counters.into_iter().for_each(|(name, value)| self.add(name, Value::Counter(value)));
+        counters.into_iter().for_each(|(name, value)| self.add(name, MetricValue::Counter(value)));
     }
 
     fn of_zookeeper(&mut self, stats: &ServerStats) {
-        self.add("avg_latency", Value::Average(stats.latency.average_ms()));
+        self.add("avg_latency", MetricValue::Average(stats.latency.average_ms()));
         self.gauges([
             ("max_latency", stats.latency.max_ms),
             ("min_latency", stats.latency.min_ms),
@@ -130,9 +130,9 @@ impl List {
             ("large_requests_rejected", stats.limits.large_requests_rejected),
             ("digest_mismatches_count", stats.skipped_changes),
         ]);
-        ALWAYS_ZERO.into_iter().for_each(|name| self.add(name, Value::Counter(0)));
+        ALWAYS_ZERO.into_iter().for_each(|name| self.add(name, MetricValue::Counter(0)));
         self.gauges([("local_sessions", stats.local_session_count), ("outstanding_tls_handshake", 0)]);
-        self.add("connection_drop_probability", Value::Average(0.0));
+        self.add("connection_drop_probability", MetricValue::Average(0.0));
         let (sizes, log) = (traffic.response_sizes, &stats.totals.log);
         self.gauges([
             ("last_client_response_size", sizes.last),
@@ -151,71 +151,71 @@ impl List {
         ]);
     }
 
-    fn certificate(&mut self, certificate: &Certificate) {
-        self.add_own("certificate_days_left", Value::Gauge(certificate.days_left));
-        self.add_own("certificate_stale", Value::Gauge(u64::from(certificate.is_stale)));
+    fn certificate(&mut self, certificate: &CertificateStatus) {
+        self.add_own("certificate_days_left", MetricValue::Gauge(certificate.days_left));
+        self.add_own("certificate_stale", MetricValue::Gauge(u64::from(certificate.is_stale)));
     }
 
     fn times(&mut self, stats: &ServerStats) {
         let log = &stats.totals.log;
-        self.add("readlatency", Value::Quantiles(stats.totals.answers(false)));
-        self.add("updatelatency", Value::Quantiles(stats.totals.answers(true)));
-        self.add("proposal_latency", Value::Quantiles(log.commits.clone()));
-        self.add("quorum_ack_latency", Value::Quantiles(log.commits.clone()));
-        self.add("fsynctime", Value::Median(log.syncs.clone()));
-        self.add("snapshottime", Value::Median(log.snapshots.clone()));
-        let mut loading = Times::default();
+        self.add("readlatency", MetricValue::Quantiles(stats.totals.answers(false)));
+        self.add("updatelatency", MetricValue::Quantiles(stats.totals.answers(true)));
+        self.add("proposal_latency", MetricValue::Quantiles(log.commits.clone()));
+        self.add("quorum_ack_latency", MetricValue::Quantiles(log.commits.clone()));
+        self.add("fsynctime", MetricValue::Median(log.syncs.clone()));
+        self.add("snapshottime", MetricValue::Median(log.snapshots.clone()));
+        let mut loading = LatencyHistogram::default();
         loading.record_n(stats.loaded_in_ms * 1000, u64::from(stats.loaded_in_ms > 0));
-        self.add("dbinittime", Value::Median(loading));
+        self.add("dbinittime", MetricValue::Median(loading));
         let names = ["node_created_watch_count", "node_deleted_watch_count", "node_changed_watch_count", "node_children_watch_count"];
         for (name, events) in names.into_iter().zip(stats.traffic.events) {
             let each = u64::from(events > 0);
-            self.add(name, Value::Summary(Latency { min_ms: each, max_ms: each, sum_ms: events, count: events }));
+            self.add(name, MetricValue::Summary(Latency { min_ms: each, max_ms: each, sum_ms: events, count: events }));
         }
         for (name, namespace) in &stats.namespaces {
-            let bytes = |sum_ms, count| Value::Summary(Latency { min_ms: 0, max_ms: 0, sum_ms, count });
+            let bytes = |sum_ms, count| MetricValue::Summary(Latency { min_ms: 0, max_ms: 0, sum_ms, count });
             self.add_for("read_per_namespace", ("key", name.clone()), bytes(namespace.read_bytes, namespace.reads));
             self.add_for("write_per_namespace", ("key", name.clone()), bytes(namespace.written_bytes, namespace.writes));
         }
         for (name, refused) in &stats.quota_refusals {
-            self.add_for("quota_exceeded_error_per_namespace", ("key", name.clone()), Value::Counter(*refused));
+            self.add_for("quota_exceeded_error_per_namespace", ("key", name.clone()), MetricValue::Counter(*refused));
         }
         for (operation, times) in Operation::ALL.into_iter().zip(&stats.totals.operations) {
             let label = Some(("operation", operation.name().to_owned()));
-            self.0.push(Metric { name: "request_seconds".into(), label, value: Value::Histogram(times.clone()), is_ours: true });
+            self.0.push(Metric { name: "request_seconds".into(), label, value: MetricValue::Histogram(times.clone()), is_ours: true });
         }
-        for (stage, times) in Stage::ALL.into_iter().zip(&stats.totals.stages) {
+        for (stage, times) in WriteStage::ALL.into_iter().zip(&stats.totals.stages) {
             let label = Some(("stage", stage.name().to_owned()));
-            self.0.push(Metric { name: "write_stage_seconds".into(), label, value: Value::Histogram(times.clone()), is_ours: true });
+            self.0.push(Metric { name: "write_stage_seconds".into(), label, value: MetricValue::Histogram(times.clone()), is_ours: true });
         }
-        self.add_own("log_write_seconds", Value::Histogram(log.syncs.clone()));
-        self.add_own("quorum_wait_seconds", Value::Histogram(log.quorums.clone()));
-        self.add_own("memory_bytes", Value::Gauge(stats.memory.used_bytes));
+        self.add_own("log_write_seconds", MetricValue::Histogram(log.syncs.clone()));
+        self.add_own("quorum_wait_seconds", MetricValue::Histogram(log.quorums.clone()));
+        self.add_own("memory_bytes", MetricValue::Gauge(stats.memory.used_bytes));
         for (part, bytes) in stats.memory_parts.named() {
             let label = Some(("part", part.to_owned()));
-            self.0.push(Metric { name: "memory_part_bytes".into(), label, value: Value::Gauge(bytes), is_ours: true });
+            self.0.push(Metric { name: "memory_part_bytes".into(), label, value: MetricValue::Gauge(bytes), is_ours: true });
         }
-        self.add_own("disk_free_bytes", Value::Gauge(stats.disks.iter().map(|disk| disk.free_bytes).min().unwrap_or(0)));
-        self.add_own("serving", Value::Gauge(u64::from(stats.serves_all())));
+        self.add_own("disk_free_bytes", MetricValue::Gauge(stats.disks.iter().map(|disk| disk.free_bytes).min().unwrap_or(0)));
+        self.add_own("serving", MetricValue::Gauge(u64::from(stats.serves_all())));
     }
 
     /// Adds recent rates and percentiles, for monitoring systems that cannot derive them from counters.
-    fn window(&mut self, name: &'static str, window: &Window) {
+    fn window(&mut self, name: &'static str, window: &LatencyWindow) {
         let recent = window.recent();
         let values = [
-            ("reads_per_second", Value::Average(recent.reads_per_s)),
-            ("writes_per_second", Value::Average(recent.writes_per_s)),
-            ("read_p99_us", Value::Gauge(recent.read_p99_us)),
-            ("write_p50_us", Value::Gauge(recent.write_p50_us)),
-            ("write_p99_us", Value::Gauge(recent.write_p99_us)),
-            ("log_write_p99_us", Value::Gauge(recent.sync_p99_us)),
+            ("reads_per_second", MetricValue::Average(recent.reads_per_s)),
+            ("writes_per_second", MetricValue::Average(recent.writes_per_s)),
+            ("read_p99_us", MetricValue::Gauge(recent.read_p99_us)),
+            ("write_p50_us", MetricValue::Gauge(recent.write_p50_us)),
+            ("write_p99_us", MetricValue::Gauge(recent.write_p99_us)),
+            ("log_write_p99_us", MetricValue::Gauge(recent.sync_p99_us)),
         ];
         for (metric, value) in values {
             self.0.push(Metric { name: metric.into(), label: Some(("window", name.into())), value, is_ours: true });
         }
     }
 
-    fn limits(&mut self, limits: &LimitFigures) {
+    fn limits(&mut self, limits: &LimitCounters) {
         // The flag is true for gauges and false for counters.
         let figures = [
             ("unparsed_bytes", limits.unparsed_bytes, true),
@@ -232,16 +232,16 @@ impl List {
             ("writes_refused_quota_exceeded", limits.writes_quota_exceeded, false),
         ];
         for (name, value, is_now) in figures {
-            self.add_own(name, if is_now { Value::Gauge(value) } else { Value::Counter(value) });
+            self.add_own(name, if is_now { MetricValue::Gauge(value) } else { MetricValue::Counter(value) });
         }
     }
 
-    fn replication(&mut self, stats: &ServerStats, replication: &Replication) {
+    fn replication(&mut self, stats: &ServerStats, replication: &ReplicationStats) {
         self.gauges([("quorum_size", stats.settings.ensemble.as_ref().map_or(0, |ensemble| ensemble.voters))]);
-        self.add("election_time", Value::Median(replication.elections.clone()));
-        self.add("follower_sync_time", Value::Median(replication.syncs.clone()));
+        self.add("election_time", MetricValue::Median(replication.elections.clone()));
+        self.add("follower_sync_time", MetricValue::Median(replication.syncs.clone()));
         self.counters([("looking_count", replication.lookings)]);
-        if replication.mode == Mode::Leader {
+        if replication.mode == ServerMode::Leader {
             let count = |is: fn(&Learner) -> bool| replication.learners.iter().filter(|learner| is(learner)).count() as u64;
             self.gauges([
                 ("learners", replication.learners.len() as u64),
@@ -259,11 +259,11 @@ impl List {
             let synced = replication.learners.iter().filter(|learner| learner.synced).count() as u64;
             self.gauges([("learners", replication.learners.len() as u64), ("synced_observers", synced)]);
         }
-        self.add_own("epoch", Value::Gauge(u64::from(replication.epoch)));
+        self.add_own("epoch", MetricValue::Gauge(u64::from(replication.epoch)));
         for learner in &replication.learners {
             let mut of_learner = |name: &'static str, value| {
                 let label = Some(("server", learner.server.to_string()));
-                self.0.push(Metric { name: name.into(), label, value: Value::Gauge(value), is_ours: true });
+                self.0.push(Metric { name: name.into(), label, value: MetricValue::Gauge(value), is_ours: true });
             };
             of_learner("behind_txns", learner.behind_txns);
             of_learner("in_flight_bytes", learner.in_flight_bytes);
@@ -285,16 +285,16 @@ pub fn plain(stats: &ServerStats) -> Vec<(String, String)> {
         });
         let mut line = |part: &str, value: String| lines.push((format!("{prefix}{part}{label}{}", metric.name), value));
         match metric.value {
-            Value::Gauge(value) | Value::Counter(value) => line("", value.to_string()),
-            Value::Average(value) => line("", java_double(value)),
-            Value::Summary(latency) => sums(&latency).into_iter().for_each(|(part, value)| line(part, value)),
-            Value::Median(times) => sums(&times.latency()).into_iter().for_each(|(part, value)| line(part, value)),
-            Value::Quantiles(times) => {
+            MetricValue::Gauge(value) | MetricValue::Counter(value) => line("", value.to_string()),
+            MetricValue::Average(value) => line("", java_double(value)),
+            MetricValue::Summary(latency) => sums(&latency).into_iter().for_each(|(part, value)| line(part, value)),
+            MetricValue::Median(times) => sums(&times.latency()).into_iter().for_each(|(part, value)| line(part, value)),
+            MetricValue::Quantiles(times) => {
                 sums(&times.latency()).into_iter().for_each(|(part, value)| line(part, value));
                 QUANTILES.iter().for_each(|(quantile, part)| line(part, (times.quantile_us(*quantile) / 1000).to_string()));
             }
             // Histograms would add hundreds of lines; the window metrics summarize them.
-            Value::Histogram(_) => {}
+            MetricValue::Histogram(_) => {}
         }
     }
     lines
@@ -330,10 +330,10 @@ pub fn prometheus(stats: &ServerStats) -> String {
         let name = format!("{}{}", if metric.is_ours { OWN_PREFIX } else { "" }, metric.name);
         if name != last {
             let kind = match metric.value {
-                Value::Gauge(_) | Value::Average(_) => "gauge",
-                Value::Counter(_) => "counter",
-                Value::Summary(_) | Value::Median(_) | Value::Quantiles(_) => "summary",
-                Value::Histogram(_) => "histogram",
+                MetricValue::Gauge(_) | MetricValue::Average(_) => "gauge",
+                MetricValue::Counter(_) => "counter",
+                MetricValue::Summary(_) | MetricValue::Median(_) | MetricValue::Quantiles(_) => "summary",
+                MetricValue::Histogram(_) => "histogram",
             };
             if let Some(help) = metric_help::help(&name) {
                 line(&mut out, format_args!("# HELP {name} {help}"));
@@ -355,14 +355,14 @@ fn samples(out: &mut String, name: &str, metric: &Metric) {
     };
     let own = labels(None);
     match &metric.value {
-        Value::Gauge(value) | Value::Counter(value) => line(out, format_args!("{name}{own} {value}")),
-        Value::Average(value) => line(out, format_args!("{name}{own} {value}")),
-        Value::Summary(latency) => {
+        MetricValue::Gauge(value) | MetricValue::Counter(value) => line(out, format_args!("{name}{own} {value}")),
+        MetricValue::Average(value) => line(out, format_args!("{name}{own} {value}")),
+        MetricValue::Summary(latency) => {
             line(out, format_args!("{name}_sum{own} {}", latency.sum_ms));
             line(out, format_args!("{name}_count{own} {}", latency.count));
         }
-        Value::Median(times) | Value::Quantiles(times) => {
-            let shown = if matches!(metric.value, Value::Median(_)) { &QUANTILES[..1] } else { &QUANTILES };
+        MetricValue::Median(times) | MetricValue::Quantiles(times) => {
+            let shown = if matches!(metric.value, MetricValue::Median(_)) { &QUANTILES[..1] } else { &QUANTILES };
             for (quantile, _) in shown {
                 let ms = times.quantile_us(*quantile) as f64 / 1000.0;
                 line(out, format_args!("{name}{} {ms}", labels(Some(format!("quantile=\"{quantile}\"")))));
@@ -370,7 +370,7 @@ fn samples(out: &mut String, name: &str, metric: &Metric) {
             line(out, format_args!("{name}_sum{own} {}", times.sum_us() as f64 / 1000.0));
             line(out, format_args!("{name}_count{own} {}", times.count()));
         }
-        Value::Histogram(times) => {
+        MetricValue::Histogram(times) => {
             for (bound_us, count) in BOUNDS_US.into_iter().zip(times.counts_up_to(BOUNDS_US)) {
                 let bound = bound_us as f64 / 1e6;
                 line(out, format_args!("{name}_bucket{} {count}", labels(Some(format!("le=\"{bound}\"")))));
@@ -393,7 +393,7 @@ fn escaped(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::history::Totals;
+    use super::super::history::LatencyTotals;
     use super::*;
 
     fn learner(server: u16, is_voter: bool, counts: bool, synced: bool) -> Learner {
@@ -401,10 +401,10 @@ mod tests {
     }
 
     fn leader() -> ServerStats {
-        let mut elections = Times::default();
+        let mut elections = LatencyHistogram::default();
         [100_000, 200_000].into_iter().for_each(|us| elections.record(us));
-        let replication = Replication {
-            mode: Mode::Leader,
+        let replication = ReplicationStats {
+            mode: ServerMode::Leader,
             state: "leading - broadcast",
             obstacle: String::new(),
             leader: Some(3),
@@ -413,7 +413,7 @@ mod tests {
             barriers_waiting: 3,
             elections,
             lookings: 3,
-            syncs: Times::default(),
+            syncs: LatencyHistogram::default(),
             learners: vec![
                 learner(1, true, true, true),
                 learner(2, true, true, false),
@@ -422,7 +422,7 @@ mod tests {
             ],
         };
         let namespaces = [("app".to_owned(), Default::default())].into();
-        let totals = Totals { operations: vec![Times::default(); Operation::ALL.len()], ..Totals::default() };
+        let totals = LatencyTotals { operations: vec![LatencyHistogram::default(); Operation::ALL.len()], ..LatencyTotals::default() };
         ServerStats { replication: Some(replication), namespaces, totals, ..ServerStats::default() }
     }
 
@@ -446,7 +446,7 @@ mod tests {
             assert!(lines.contains(&(name.into(), value.into())), "{name} {value} in {lines:?}");
         }
         let replication = stats.replication.as_mut().unwrap();
-        (replication.mode, replication.learners) = (Mode::Follower, Vec::new());
+        (replication.mode, replication.learners) = (ServerMode::Follower, Vec::new());
         let names: Vec<String> = plain(&stats).into_iter().map(|(name, _)| name).collect();
         assert!(names.contains(&"cnt_election_time".into()) && !names.iter().any(|name| name.contains("synced")), "{names:?}");
     }
@@ -474,10 +474,10 @@ mod tests {
     fn every_prometheus_metric_has_a_help_line() {
         // Enable every optional metric.
         let mut stats = leader();
-        stats.certificate = Some(Certificate { days_left: 30, is_stale: false });
+        stats.certificate = Some(CertificateStatus { days_left: 30, is_stale: false });
         stats.audit_lost = Some(0);
         stats.quota_refusals = [("app".to_owned(), 1)].into();
-        stats.totals.stages = vec![Times::default(); Stage::ALL.len()];
+        stats.totals.stages = vec![LatencyHistogram::default(); WriteStage::ALL.len()];
         let text = prometheus(&stats);
         let names = |prefix: &str| -> Vec<&str> { text.lines().filter_map(|line| line.strip_prefix(prefix)?.split(' ').next()).collect() };
         let exported = names("# TYPE ");

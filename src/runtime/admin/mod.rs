@@ -20,21 +20,21 @@ pub mod web;
 
 pub use falconer_core::timing::Latency;
 
-use api::Watchers;
-use falconer_core::timing::{Sizes, Times};
+use api::NodeWatchers;
+use falconer_core::timing::{LatencyHistogram, SizeStats};
 use falconer_wire::zxid::Zxid;
-use history::{Point, Totals, Windows};
+use history::{HistoryPoint, LatencyTotals, LatencyWindows};
 use serde::{Deserialize, Serialize};
-use status::{Disk, Memory};
+use status::{DiskUsage, MemoryUsage};
 use std::collections::BTreeMap;
-use top::{Namespace, Top};
+use top::{NamespaceTraffic, Top};
 
 /// The version reported to clients: the compatible ZooKeeper release, then Falconer's own version.
 pub const VERSION: &str = concat!("3.9.5-falconer-", env!("CARGO_PKG_VERSION"), ", built on ", env!("FALCONER_BUILD_DATE"));
 
 /// The server's role as reported to clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Mode {
+pub enum ServerMode {
     #[default]
     Standalone,
     Leader,
@@ -43,15 +43,15 @@ pub enum Mode {
     ReadOnly,
 }
 
-impl Mode {
+impl ServerMode {
     /// Returns ZooKeeper's name for the mode.
     pub fn name(self) -> &'static str {
         match self {
-            Mode::Standalone => "standalone",
-            Mode::Leader => "leader",
-            Mode::Follower => "follower",
-            Mode::Observer => "observer",
-            Mode::ReadOnly => "read-only",
+            ServerMode::Standalone => "standalone",
+            ServerMode::Leader => "leader",
+            ServerMode::Follower => "follower",
+            ServerMode::Observer => "observer",
+            ServerMode::ReadOnly => "read-only",
         }
     }
 }
@@ -59,17 +59,17 @@ impl Mode {
 /// A point-in-time view of a server's stats, summed over all shards.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ServerStats {
-    /// False during startup, and while the server has no leader and is not in [`Mode::ReadOnly`].
+    /// False during startup, and while the server has no leader and is not in [`ServerMode::ReadOnly`].
     pub serving: bool,
     /// Time from startup until all data was loaded.
     pub loaded_in_ms: u64,
     /// Loading progress during startup.
     pub loading: Option<Loading>,
-    pub mode: Mode,
+    pub mode: ServerMode,
     /// `None` for a standalone server.
-    pub replication: Option<Replication>,
+    pub replication: Option<ReplicationStats>,
     /// `None` without TLS.
-    pub certificate: Option<Certificate>,
+    pub certificate: Option<CertificateStatus>,
     /// Number of audit log lines dropped, or `None` if audit logging is off.
     pub audit_lost: Option<u64>,
     pub latency: Latency,
@@ -96,31 +96,31 @@ pub struct ServerStats {
     pub data_watches: u64,
     pub watching_connections: u64,
     pub watched_paths: u64,
-    pub traffic: Traffic,
-    pub limits: LimitFigures,
+    pub traffic: TrafficStats,
+    pub limits: LimitCounters,
     /// Number of times each rate limit delayed a client, in configuration order.
     pub rate_waits: Vec<u64>,
     /// The value that `gtmk` reports.
     pub trace_mask: i64,
     /// Filled in only for the commands that print them.
-    pub lists: Lists,
+    pub lists: StatsListings,
     pub uptime_ms: u64,
     /// Unix time in milliseconds.
     pub now_ms: i64,
     /// Request and log latencies, since startup and in recent windows.
-    pub totals: Totals,
-    pub windows: Windows,
+    pub totals: LatencyTotals,
+    pub windows: LatencyWindows,
     /// Sampled traffic by top-level path component.
-    pub namespaces: BTreeMap<String, Namespace>,
+    pub namespaces: BTreeMap<String, NamespaceTraffic>,
     /// Writes that the leader rejected for exceeding a quota, by top-level path component.
     pub quota_refusals: BTreeMap<String, u64>,
     /// Filled in for [`fourletter::HISTORY`] and [`fourletter::TOP`].
-    pub points: Vec<Point>,
+    pub points: Vec<HistoryPoint>,
     pub top: Option<Top>,
     /// Filled in for [`fourletter::WATCHERS`].
-    pub watchers: Watchers,
-    pub disks: Vec<Disk>,
-    pub memory: Memory,
+    pub watchers: NodeWatchers,
+    pub disks: Vec<DiskUsage>,
+    pub memory: MemoryUsage,
     pub memory_parts: MemoryParts,
     pub open_files: u64,
     pub open_files_max: u64,
@@ -128,9 +128,9 @@ pub struct ServerStats {
     pub data_dir_bytes: u64,
     pub log_dir_bytes: u64,
     pub last_snapshot: Option<LastSnapshot>,
-    pub settings: Settings,
+    pub settings: ReportedSettings,
     /// Host name and environment, for `envi`.
-    pub host: Host,
+    pub host: HostInfo,
     /// Random id, regenerated at every start.
     pub instance_id: u64,
     /// 0 until the server has joined an ensemble.
@@ -141,7 +141,7 @@ pub struct ServerStats {
 impl ServerStats {
     /// Returns true if the server serves all clients, not only read-only ones.
     pub fn serves_all(&self) -> bool {
-        self.serving && self.mode != Mode::ReadOnly
+        self.serving && self.mode != ServerMode::ReadOnly
     }
 
     /// Returns the reason the server should not receive clients, or `None` if it is ready.
@@ -152,10 +152,10 @@ impl ServerStats {
         if self.serves_all() {
             return None;
         }
-        let rest = if self.mode == Mode::ReadOnly { ", serving only read-only clients" } else { "" };
+        let rest = if self.mode == ServerMode::ReadOnly { ", serving only read-only clients" } else { "" };
         Some(match &self.replication {
-            Some(Replication { state, obstacle, .. }) if obstacle.is_empty() => format!("no leader: {state}{rest}"),
-            Some(Replication { state, obstacle, .. }) => format!("no leader: {state}{rest}. Reason: {obstacle}"),
+            Some(ReplicationStats { state, obstacle, .. }) if obstacle.is_empty() => format!("no leader: {state}{rest}"),
+            Some(ReplicationStats { state, obstacle, .. }) => format!("no leader: {state}{rest}. Reason: {obstacle}"),
             None => "starting".into(),
         })
     }
@@ -178,8 +178,8 @@ pub struct LastSnapshot {
 
 /// Replication state of an ensemble member.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Replication {
-    pub mode: Mode,
+pub struct ReplicationStats {
+    pub mode: ServerMode,
     /// Role and phase in ZooKeeper's terms, such as `leading - broadcast`.
     pub state: &'static str,
     /// The reason this server has no leader; empty if it has one.
@@ -192,11 +192,11 @@ pub struct Replication {
     /// Requests waiting for confirmation that this server is still the leader.
     pub barriers_waiting: u64,
     /// Time from losing a leader until serving under the next one.
-    pub elections: Times,
+    pub elections: LatencyHistogram,
     /// Number of times this server entered the looking state.
     pub lookings: u64,
     /// Time taken to synchronize with each leader.
-    pub syncs: Times,
+    pub syncs: LatencyHistogram,
     /// On a leader, its followers and observers. On another server, the observers that it replicates to.
     pub learners: Vec<Learner>,
 }
@@ -217,7 +217,7 @@ pub struct Learner {
 
 /// State of the TLS certificate presented to clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Certificate {
+pub struct CertificateStatus {
     /// Whole days until expiry; 0 on the last day and after expiry.
     pub days_left: u64,
     /// True if the certificate files have changed but could not be loaded.
@@ -226,7 +226,7 @@ pub struct Certificate {
 
 /// Client traffic since startup or the last `srst`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Traffic {
+pub struct TrafficStats {
     /// Total size of all frames, including length prefixes.
     pub bytes_received: u64,
     /// Session handshakes, successful or not.
@@ -243,7 +243,7 @@ pub struct Traffic {
     /// Total bytes sent to clients.
     pub response_bytes: u64,
     /// Sizes of individual sends to a client.
-    pub response_sizes: Sizes,
+    pub response_sizes: SizeStats,
     /// Sessions resumed on a new connection.
     pub sessions_resumed: u64,
     /// Numbers of watch events: node created, node deleted, data changed, children changed.
@@ -283,7 +283,7 @@ impl MemoryParts {
 
 /// Memory held for clients, and how often they hit a limit since startup or the last `srst`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct LimitFigures {
+pub struct LimitCounters {
     /// Current size of partially received requests.
     pub unparsed_bytes: u64,
     /// Current size of unread responses and queued requests.
@@ -310,7 +310,7 @@ pub struct LimitFigures {
 
 /// Large listings, collected only on request.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Lists {
+pub struct StatsListings {
     /// Session ids with their expiry times (Unix time in milliseconds).
     pub session_expiries: Vec<(i64, i64)>,
     /// Sessions that own ephemeral nodes, ordered by id, with the nodes' paths.
@@ -363,7 +363,7 @@ pub struct SessionStats {
 
 /// The settings that admin commands report.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Settings {
+pub struct ReportedSettings {
     pub client_port: Option<u16>,
     /// The TLS-only client port.
     pub secure_client_port: Option<u16>,
@@ -396,7 +396,7 @@ pub struct EnsembleSettings {
 
 /// The host and user that the server runs under.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Host {
+pub struct HostInfo {
     pub name: String,
     pub os_version: String,
     pub user: String,

@@ -11,16 +11,16 @@ const SESSIONS_MAX: usize = 2000;
 const PATHS_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Sessions {
+pub struct SessionList {
     /// Number of connected sessions, including those not listed.
     pub total: usize,
     /// Busiest first.
-    pub sessions: Vec<Connected>,
+    pub sessions: Vec<ConnectedSession>,
 }
 
 /// A session and its connection.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Connected {
+pub struct ConnectedSession {
     pub id: String,
     /// Id of the server it is connected to; 0 for a standalone server.
     pub server: u16,
@@ -35,31 +35,31 @@ pub struct Connected {
     pub latency_ms_max: u64,
 }
 
-impl Sessions {
+impl SessionList {
     /// Lists the sessions connected to this server.
-    pub fn of(stats: &ServerStats) -> Sessions {
+    pub fn of(stats: &ServerStats) -> SessionList {
         let owned: BTreeMap<i64, &Vec<String>> = stats.lists.ephemerals.iter().map(|(id, paths)| (*id, paths)).collect();
         let mut connected: Vec<_> = stats.connections.iter().filter_map(|one| Some((one, one.session.as_ref()?))).collect();
         let total = connected.len();
         connected.sort_unstable_by_key(|(connection, _)| Reverse(connection.received));
         let sessions = connected.into_iter().take(SESSIONS_MAX).map(|(connection, session)| {
             let paths = owned.get(&session.id).map_or(&[][..], |paths| paths);
-            Connected::of(stats, connection, session, paths)
+            ConnectedSession::of(stats, connection, session, paths)
         });
-        Sessions { total, sessions: sessions.collect() }
+        SessionList { total, sessions: sessions.collect() }
     }
 
     /// Adds another server's sessions.
-    pub fn merge(&mut self, other: Sessions) {
+    pub fn merge(&mut self, other: SessionList) {
         self.total += other.total;
         self.sessions.extend(other.sessions);
         self.sessions.sort_by_key(|session| Reverse(session.requests));
     }
 }
 
-impl Connected {
-    fn of(stats: &ServerStats, connection: &ConnectionStats, session: &SessionStats, paths: &[String]) -> Connected {
-        Connected {
+impl ConnectedSession {
+    fn of(stats: &ServerStats, connection: &ConnectionStats, session: &SessionStats, paths: &[String]) -> ConnectedSession {
+        ConnectedSession {
             id: format!("0x{:x}", session.id),
             server: stats.settings.server_id,
             address: connection.peer.to_string(),

@@ -2,7 +2,7 @@
 //!
 //! Any client may send `stts`, so the status holds only operational stats, addresses and the membership, and no node data.
 
-use super::{Certificate, Learner, MemoryParts, Mode, ServerStats, VERSION};
+use super::{CertificateStatus, Learner, MemoryParts, ServerMode, ServerStats, VERSION};
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -36,15 +36,15 @@ pub struct ServerStatus {
     pub watches: u64,
     /// Loading progress during startup.
     pub loaded_percent: Option<u8>,
-    pub disks: Vec<Disk>,
-    pub memory: Memory,
+    pub disks: Vec<DiskUsage>,
+    pub memory: MemoryUsage,
     pub memory_parts: MemoryParts,
     /// The certificate presented to clients; `None` without TLS.
-    pub certificate: Option<Certificate>,
+    pub certificate: Option<CertificateStatus>,
     pub open_files: u64,
     pub open_files_max: u64,
     /// Rates and latencies over the last minute.
-    pub recent: Recent,
+    pub recent: RecentStats,
     /// On a leader, its followers and observers. On another server, the observers that it replicates to.
     pub learners: Vec<LearnerStatus>,
     /// The text of `/zookeeper/config`; empty for a standalone server.
@@ -69,14 +69,14 @@ pub struct AdminListener {
 
 /// Usage of a file system that holds the data or log directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Disk {
+pub struct DiskUsage {
     /// Size of this server's files.
     pub used_bytes: u64,
     pub free_bytes: u64,
     pub total_bytes: u64,
 }
 
-impl Disk {
+impl DiskUsage {
     pub fn free_percent(&self) -> u64 {
         self.free_bytes * 100 / self.total_bytes.max(1)
     }
@@ -84,7 +84,7 @@ impl Disk {
 
 /// Memory used by the process, and its limit: the machine's memory or a lower container limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Memory {
+pub struct MemoryUsage {
     pub used_bytes: u64,
     pub total_bytes: u64,
 }
@@ -92,7 +92,7 @@ pub struct Memory {
 /// Rates and latencies over a recent window.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Recent {
+pub struct RecentStats {
     pub reads_per_s: f64,
     pub writes_per_s: f64,
     pub read_p99_us: u64,
@@ -176,7 +176,7 @@ impl ServerStatus {
     }
 
     pub fn leads(&self) -> bool {
-        self.mode == Mode::Leader.name()
+        self.mode == ServerMode::Leader.name()
     }
 
     /// Returns this server's view of learner `id`, or `None` if that server does not replicate from it.
@@ -185,7 +185,7 @@ impl ServerStatus {
     }
 
     /// Returns the disk with the lowest percentage of free space.
-    pub fn fullest_disk(&self) -> Option<&Disk> {
+    pub fn fullest_disk(&self) -> Option<&DiskUsage> {
         self.disks.iter().min_by_key(|disk| disk.free_percent())
     }
 }

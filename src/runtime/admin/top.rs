@@ -19,7 +19,7 @@ const NAMESPACES_MAX: usize = 100;
 
 /// An aggregate of one client's similar requests or watches.
 #[derive(Clone, Debug, Default)]
-pub struct Asked {
+pub struct LoadSample {
     pub address: String,
     pub session: i64,
     /// Empty for an unauthenticated client.
@@ -38,7 +38,7 @@ pub struct Asked {
 /// The load attributed to one address, identity, path prefix, operation or session.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Share {
+pub struct TopEntry {
     pub name: String,
     pub requests_per_s: f64,
     pub bytes_per_s: f64,
@@ -48,12 +48,12 @@ pub struct Share {
     pub watches: u64,
 }
 
-impl Share {
+impl TopEntry {
     /// Sort keys: requests, bytes, CPU and watches.
-    pub const MEASURES: [fn(&Share) -> f64; 4] =
+    pub const MEASURES: [fn(&TopEntry) -> f64; 4] =
         [|share| share.requests_per_s, |share| share.bytes_per_s, |share| share.cpu_percent, |share| share.watches as f64];
 
-    fn add(&mut self, other: &Share) {
+    fn add(&mut self, other: &TopEntry) {
         self.requests_per_s += other.requests_per_s;
         self.bytes_per_s += other.bytes_per_s;
         self.cpu_percent += other.cpu_percent;
@@ -61,8 +61,8 @@ impl Share {
     }
 
     /// Averages the rates over `ticks` ticks.
-    fn over(&self, ticks: f64) -> Share {
-        Share {
+    fn averaged_over(&self, ticks: f64) -> TopEntry {
+        TopEntry {
             requests_per_s: self.requests_per_s / ticks,
             bytes_per_s: self.bytes_per_s / ticks,
             cpu_percent: self.cpu_percent / ticks,
@@ -72,16 +72,16 @@ impl Share {
 }
 
 /// Load by address, identity, path prefix, operation and session.
-type Groups = [Vec<Share>; 5];
+type TopGroups = [Vec<TopEntry>; 5];
 
 /// Converts one tick's samples to rates in each group.
-fn grouped(all: impl Iterator<Item = Asked>) -> Groups {
-    let mut groups = Groups::default();
+fn grouped(all: impl Iterator<Item = LoadSample>) -> TopGroups {
+    let mut groups = TopGroups::default();
     for one in all {
         let (path, session) = (prefix(&one.path).to_owned(), format!("0x{:x}", one.session));
         let names = [one.address, one.identity, path, one.operation.to_owned(), session];
         for (group, name) in groups.iter_mut().zip(names).filter(|(_, name)| !name.is_empty()) {
-            group.push(Share {
+            group.push(TopEntry {
                 name,
                 requests_per_s: one.requests / TICK_S,
                 bytes_per_s: one.bytes / TICK_S,
@@ -94,17 +94,17 @@ fn grouped(all: impl Iterator<Item = Asked>) -> Groups {
 }
 
 /// Merges entries by name and keeps the top `most` by each measure, sorted by descending request rate.
-fn heaviest(shares: impl Iterator<Item = Share>, most: usize) -> Vec<Share> {
-    let mut all: HashMap<String, Share> = HashMap::new();
+fn heaviest(shares: impl Iterator<Item = TopEntry>, most: usize) -> Vec<TopEntry> {
+    let mut all: HashMap<String, TopEntry> = HashMap::new();
     for share in shares {
         match all.get_mut(&share.name) {
             Some(known) => known.add(&share),
             None => drop(all.insert(share.name.clone(), share)),
         }
     }
-    let mut all: Vec<(Share, bool)> = all.into_values().map(|share| (share, false)).collect();
+    let mut all: Vec<(TopEntry, bool)> = all.into_values().map(|share| (share, false)).collect();
     // Requests are sorted last, which determines the final order.
-    for measure in Share::MEASURES.into_iter().rev() {
+    for measure in TopEntry::MEASURES.into_iter().rev() {
         all.sort_unstable_by(|(a, _), (b, _)| measure(b).total_cmp(&measure(a)).then_with(|| a.name.cmp(&b.name)));
         all.iter_mut().take(most).filter(|(share, _)| measure(share) > 0.0).for_each(|(_, is_heavy)| *is_heavy = true);
     }
@@ -114,7 +114,7 @@ fn heaviest(shares: impl Iterator<Item = Share>, most: usize) -> Vec<Share> {
 /// A request's latency by [`falconer_core::timing::Stage`], in microseconds. A read's `queue` time is spent waiting for earlier writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Stages {
+pub struct StageLatencies {
     pub queue: u64,
     pub log: u64,
     pub quorum: u64,
@@ -136,18 +136,18 @@ pub struct Slow {
     pub is_write: bool,
     pub path: String,
     /// `None` if no breakdown was recorded.
-    pub stages: Option<Stages>,
+    pub stages: Option<StageLatencies>,
 }
 
 /// The heaviest entries of each group, and the slowest requests.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Top {
-    pub addresses: Vec<Share>,
-    pub identities: Vec<Share>,
-    pub prefixes: Vec<Share>,
-    pub operations: Vec<Share>,
-    pub sessions: Vec<Share>,
+    pub addresses: Vec<TopEntry>,
+    pub identities: Vec<TopEntry>,
+    pub prefixes: Vec<TopEntry>,
+    pub operations: Vec<TopEntry>,
+    pub sessions: Vec<TopEntry>,
     pub slowest: Vec<Slow>,
 }
 
@@ -175,19 +175,19 @@ fn slowest_of(all: impl Iterator<Item = Slow>) -> Vec<Slow> {
     slowest
 }
 
-fn merge(into: &mut Vec<Share>, from: Vec<Share>) {
+fn merge(into: &mut Vec<TopEntry>, from: Vec<TopEntry>) {
     *into = heaviest(into.drain(..).chain(from), usize::MAX);
 }
 
-struct Tick {
+struct TopTick {
     at_ms: u64,
-    groups: Groups,
+    groups: TopGroups,
     slowest: Vec<Slow>,
 }
 
 /// Traffic under one top-level path component since startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Namespace {
+pub struct NamespaceTraffic {
     pub read_bytes: u64,
     pub reads: u64,
     pub written_bytes: u64,
@@ -196,23 +196,23 @@ pub struct Namespace {
 
 /// Accumulates the last minute of samples, and per-namespace totals.
 #[derive(Default)]
-pub struct Heaviest {
-    ticks: VecDeque<Tick>,
-    namespaces: BTreeMap<String, Namespace>,
+pub struct TopTracker {
+    ticks: VecDeque<TopTick>,
+    namespaces: BTreeMap<String, NamespaceTraffic>,
 }
 
-impl Heaviest {
+impl TopTracker {
     /// Records the samples taken since the last tick.
-    pub fn tick(&mut self, at_ms: u64, asked: impl Iterator<Item = Asked>, slowest: Vec<Slow>) {
+    pub fn tick(&mut self, at_ms: u64, asked: impl Iterator<Item = LoadSample>, slowest: Vec<Slow>) {
         let groups = grouped(asked.inspect(|one| self.count_namespace(one)));
         let groups = groups.map(|group| heaviest(group.into_iter(), KEPT));
-        self.ticks.push_back(Tick { at_ms, groups, slowest });
+        self.ticks.push_back(TopTick { at_ms, groups, slowest });
         while self.ticks.front().is_some_and(|tick| tick.at_ms + MINUTE_MS <= at_ms) {
             self.ticks.pop_front();
         }
     }
 
-    fn count_namespace(&mut self, one: &Asked) {
+    fn count_namespace(&mut self, one: &LoadSample) {
         let Some(name) = one.path.strip_prefix('/').and_then(|rest| rest.split('/').next()).filter(|name| !name.is_empty()) else { return };
         let is_known = self.namespaces.len() < NAMESPACES_MAX || self.namespaces.contains_key(name);
         let namespace = self.namespaces.entry(if is_known { name } else { "other" }.to_owned()).or_default();
@@ -225,16 +225,16 @@ impl Heaviest {
         *count += one.requests.round() as u64;
     }
 
-    pub fn namespaces(&self) -> &BTreeMap<String, Namespace> {
+    pub fn namespaces(&self) -> &BTreeMap<String, NamespaceTraffic> {
         &self.namespaces
     }
 
     /// Returns the averages over the last minute, combined with the current `watches`.
-    pub fn top(&self, watches: impl Iterator<Item = Asked>) -> Top {
+    pub fn top(&self, watches: impl Iterator<Item = LoadSample>) -> Top {
         let ticks = self.ticks.len().max(1) as f64;
         let mut groups = grouped(watches);
         for (number, group) in groups.iter_mut().enumerate() {
-            let asked = self.ticks.iter().flat_map(|tick| &tick.groups[number]).map(|share| share.over(ticks));
+            let asked = self.ticks.iter().flat_map(|tick| &tick.groups[number]).map(|share| share.averaged_over(ticks));
             *group = heaviest(group.drain(..).chain(asked), SHOWN);
         }
         let [addresses, identities, prefixes, operations, sessions] = groups;
@@ -256,18 +256,18 @@ fn prefix(path: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn asked(path: &str, address: &str, requests: f64) -> Asked {
+    fn asked(path: &str, address: &str, requests: f64) -> LoadSample {
         let (address, path) = (address.into(), path.into());
-        Asked { address, session: 1, operation: "get_data", path, requests, bytes: requests * 10.0, ..Asked::default() }
+        LoadSample { address, session: 1, operation: "get_data", path, requests, bytes: requests * 10.0, ..LoadSample::default() }
     }
 
-    fn names(shares: &[Share], measure: usize) -> Vec<(&str, f64)> {
-        shares.iter().map(|share| (share.name.as_str(), Share::MEASURES[measure](share))).collect()
+    fn names(shares: &[TopEntry], measure: usize) -> Vec<(&str, f64)> {
+        shares.iter().map(|share| (share.name.as_str(), TopEntry::MEASURES[measure](share))).collect()
     }
 
     #[test]
     fn the_heaviest_come_first_and_old_ones_go() {
-        let mut heaviest = Heaviest::default();
+        let mut heaviest = TopTracker::default();
         heaviest.tick(
             2000,
             [asked("/a/b/c", "10.0.0.1", 5.0), asked("/a/b/d", "10.0.0.2", 7.0), asked("/x", "10.0.0.1", 4.0)].into_iter(),
@@ -283,17 +283,17 @@ mod tests {
         let top = heaviest.top(std::iter::empty());
         let slowest: Vec<u64> = top.slowest.iter().map(|slow| slow.us).collect();
         assert_eq!((top.addresses.len(), slowest.len(), slowest[0], slowest[10]), (0, 12, 30_000, 70));
-        assert_eq!(heaviest.namespaces()["a"], Namespace { read_bytes: 120, reads: 12, ..Namespace::default() });
+        assert_eq!(heaviest.namespaces()["a"], NamespaceTraffic { read_bytes: 120, reads: 12, ..NamespaceTraffic::default() });
     }
 
     #[test]
     fn who_is_heavy_by_one_measure_alone_is_among_them() {
-        let mut heaviest = Heaviest::default();
+        let mut heaviest = TopTracker::default();
         let busy = (0..50).map(|n| asked("/a", &format!("10.0.0.{n}"), 100.0));
         // Half a second of CPU time in a two-second tick.
-        let dear = Asked { cpu_ns: 5e8, ..asked("/big", "10.9.9.9", 1.0) };
+        let dear = LoadSample { cpu_ns: 5e8, ..asked("/big", "10.9.9.9", 1.0) };
         heaviest.tick(0, busy.chain([dear]), Vec::new());
-        let watches = Asked { address: "10.8.8.8".into(), path: "/w".into(), watches: 70, ..Asked::default() };
+        let watches = LoadSample { address: "10.8.8.8".into(), path: "/w".into(), watches: 70, ..LoadSample::default() };
         let mut top = heaviest.top([watches.clone(), watches].into_iter());
         assert!(
             names(&top.addresses, 2).contains(&("10.9.9.9", 25.0)) && names(&top.addresses, 3).contains(&("10.8.8.8", 140.0)),
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn many_names_do_not_pile_up() {
-        let mut heaviest = Heaviest::default();
+        let mut heaviest = TopTracker::default();
         let many = (0..10_000).map(|n| asked(&format!("/n{n}"), "10.0.0.1", f64::from(1 + n % 100)));
         heaviest.tick(0, many, Vec::new());
         assert_eq!(heaviest.ticks[0].groups[2].len(), KEPT);

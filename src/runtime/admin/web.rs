@@ -1,25 +1,25 @@
 //! Routes of the HTTP admin endpoint: the stats that each needs, and its response. The runtime handles sockets and the HTTP protocol.
 
-use super::api::{self, Lookup};
-use super::commands::{self, Command};
-use super::findings::Seen;
+use super::api::{self, TreeLookup};
+use super::commands::{self, AdminCommand};
+use super::findings::SurveyedServer;
 use super::fourletter::{HISTORY, SESSIONS, TOP};
 use super::membership::ListedServer;
 use super::{ServerStats, metrics};
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 
 /// The liveness check fails once a core's event loop has been stalled for this long.
-const HANGS_MS: u64 = 30_000;
+const STALL_TIMEOUT_MS: u64 = 30_000;
 /// Maximum number of paths in a search result.
-const FOUND_MAX: usize = 200;
+const SEARCH_RESULTS_MAX: usize = 200;
 
 /// A parsed route.
 pub enum Page {
     /// A static file of the console.
-    Console(&'static Asset),
+    Console(&'static ConsoleAsset),
     /// Ensemble status. Like `History`, `Sessions` and `Top`, it aggregates all servers.
     Ensemble,
     History {
@@ -28,7 +28,7 @@ pub enum Page {
     Sessions,
     Top,
     /// A lookup in the tree.
-    Tree(Lookup),
+    Tree(TreeLookup),
     /// A search for nodes by a substring of their name.
     Search {
         path: String,
@@ -56,30 +56,30 @@ pub enum Page {
     },
     Commands,
     Command {
-        command: &'static Command,
+        command: &'static AdminCommand,
         /// The mask passed to `set_trace_mask`.
         argument: i64,
     },
-    Download(Download),
+    Download(AdminDownload),
     /// An invalid command, reported as ZooKeeper does: the requested name and the error.
     Failed(String, String),
 }
 
 /// A streamed download. Requires administrator rights.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Download {
+pub enum AdminDownload {
     /// A snapshot of the current tree.
     Snapshot,
     /// The snapshot at which this server's log starts; empty if the log starts from an empty tree.
     Past,
     /// The committed batches that follow `after`.
-    Changes { after: Position },
+    Changes { after: LogPosition },
     /// The current tree in ZooKeeper's snapshot format.
     ZooKeeper,
 }
 
 /// A console file embedded in the binary.
-pub struct Asset {
+pub struct ConsoleAsset {
     path: &'static str,
     content_type: &'static str,
     body: &'static str,
@@ -87,11 +87,15 @@ pub struct Asset {
 
 macro_rules! asset {
     ($path:literal, $file:literal, $content_type:literal) => {
-        Asset { path: $path, content_type: concat!($content_type, "; charset=utf-8"), body: include_str!(concat!("../../console/", $file)) }
+        ConsoleAsset {
+            path: $path,
+            content_type: concat!($content_type, "; charset=utf-8"),
+            body: include_str!(concat!("../../console/", $file)),
+        }
     };
 }
 
-static CONSOLE: [Asset; 15] = [
+static CONSOLE: [ConsoleAsset; 15] = [
     asset!("/", "index.html", "text/html"),
     asset!("/console/falcon.svg", "falcon.svg", "image/svg+xml"),
     asset!("/console/style.css", "style.css", "text/css"),
@@ -111,28 +115,28 @@ static CONSOLE: [Asset; 15] = [
 
 /// An HTTP response.
 #[derive(PartialEq, Eq, Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     pub content_type: &'static str,
     pub body: String,
 }
 
-impl Answer {
-    pub fn text(status: u16, body: impl Into<String>) -> Answer {
-        Answer { status, content_type: "text/plain; charset=utf-8", body: body.into() }
+impl HttpResponse {
+    pub fn text(status: u16, body: impl Into<String>) -> HttpResponse {
+        HttpResponse { status, content_type: "text/plain; charset=utf-8", body: body.into() }
     }
 
-    fn html(body: String) -> Answer {
-        Answer { status: 200, content_type: "text/html; charset=utf-8", body }
+    fn html(body: String) -> HttpResponse {
+        HttpResponse { status: 200, content_type: "text/html; charset=utf-8", body }
     }
 
-    pub fn json(body: String) -> Answer {
-        Answer { status: 200, content_type: "application/json", body }
+    pub fn json(body: String) -> HttpResponse {
+        HttpResponse { status: 200, content_type: "application/json", body }
     }
 
     /// Returns a JSON error response.
-    pub fn refusal(status: u16, why: &str) -> Answer {
-        Answer { status, ..Answer::json(json!({ "error": why }).to_string()) }
+    pub fn refusal(status: u16, why: &str) -> HttpResponse {
+        HttpResponse { status, ..HttpResponse::json(json!({ "error": why }).to_string()) }
     }
 }
 
@@ -155,8 +159,8 @@ impl Page {
             "/api/history" => Page::History { after_ms: parameter(query, "after_ms").parse().unwrap_or(0) },
             "/api/sessions" => Page::Sessions,
             "/api/top" => Page::Top,
-            "/api/node" => Page::Tree(Lookup::Node { path: parameter(query, "path") }),
-            "/api/children" => Page::Tree(Lookup::Children {
+            "/api/node" => Page::Tree(TreeLookup::Node { path: parameter(query, "path") }),
+            "/api/children" => Page::Tree(TreeLookup::Children {
                 path: parameter(query, "path"),
                 after: parameter(query, "after"),
                 limit: parameter(query, "limit").parse().unwrap_or(i32::MAX),
@@ -164,15 +168,15 @@ impl Page {
             "/api/search" => Page::Search {
                 path: parameter(query, "path"),
                 text: parameter(query, "text"),
-                limit: parameter(query, "limit").parse().unwrap_or(usize::MAX).clamp(1, FOUND_MAX),
+                limit: parameter(query, "limit").parse().unwrap_or(usize::MAX).clamp(1, SEARCH_RESULTS_MAX),
             },
             "/api/size" => Page::Size { path: parameter(query, "path") },
             "/api/identity" => Page::Identity,
             "/api/openapi.json" => Page::OpenApi,
-            "/backup" => Page::Download(Download::Snapshot),
-            "/backup/past" => Page::Download(Download::Past),
+            "/backup" => Page::Download(AdminDownload::Snapshot),
+            "/backup/past" => Page::Download(AdminDownload::Past),
             "/backup/changes" => match position(&parameter(query, "after")) {
-                Some(after) => Page::Download(Download::Changes { after }),
+                Some(after) => Page::Download(AdminDownload::Changes { after }),
                 None => return None,
             },
             "/livez" => Page::Live,
@@ -185,9 +189,9 @@ impl Page {
     }
 
     fn command(name: &str, query: &str) -> Page {
-        let Some(command) = Command::find(name) else { return Page::Failed(name.into(), format!("Unknown command: {name}")) };
+        let Some(command) = AdminCommand::find(name) else { return Page::Failed(name.into(), format!("Unknown command: {name}")) };
         if command.is_download() {
-            return Page::Download(Download::ZooKeeper);
+            return Page::Download(AdminDownload::ZooKeeper);
         }
         let mut argument = 0;
         if command.word == *b"stmk" {
@@ -229,10 +233,10 @@ impl Page {
     /// core's last event loop iteration.
     ///
     /// Panics for routes that the runtime handles: ensemble-wide data, the tree, identity, the log filter and downloads.
-    pub fn answer(&self, stats: &ServerStats, silent_ms: u64, commands: &str) -> Answer {
+    pub fn answer(&self, stats: &ServerStats, silent_ms: u64, commands: &str) -> HttpResponse {
         match self {
-            Page::Console(asset) => Answer { status: 200, content_type: asset.content_type, body: asset.body.into() },
-            Page::OpenApi => Answer::json(include_str!("openapi.json").into()),
+            Page::Console(asset) => HttpResponse { status: 200, content_type: asset.content_type, body: asset.body.into() },
+            Page::OpenApi => HttpResponse::json(include_str!("openapi.json").into()),
             Page::Ensemble
             | Page::History { .. }
             | Page::Sessions
@@ -245,37 +249,37 @@ impl Page {
             | Page::Download(_) => {
                 unreachable!("the runtime handles this route")
             }
-            Page::Live if silent_ms >= HANGS_MS => {
-                Answer::text(503, format!("an event loop has been stalled for {} s\n", silent_ms / 1000))
+            Page::Live if silent_ms >= STALL_TIMEOUT_MS => {
+                HttpResponse::text(503, format!("an event loop has been stalled for {} s\n", silent_ms / 1000))
             }
-            Page::Live => Answer::text(200, "ok\n"),
-            Page::Status => Answer::json(json!(super::status::ServerStatus::of(stats, false)).to_string()),
+            Page::Live => HttpResponse::text(200, "ok\n"),
+            Page::Status => HttpResponse::json(json!(super::status::ServerStatus::of(stats, false)).to_string()),
             Page::Ready => match stats.why_not_ready() {
-                None => Answer::text(200, "ok\n"),
-                Some(why) => Answer::text(503, why + "\n"),
+                None => HttpResponse::text(200, "ok\n"),
+                Some(why) => HttpResponse::text(503, why + "\n"),
             },
             Page::Metrics => {
-                Answer { status: 200, content_type: "text/plain; version=0.0.4; charset=utf-8", body: metrics::prometheus(stats) }
+                HttpResponse { status: 200, content_type: "text/plain; version=0.0.4; charset=utf-8", body: metrics::prometheus(stats) }
             }
-            Page::Commands => Answer::html(commands::index(commands)),
+            Page::Commands => HttpResponse::html(commands::index(commands)),
             Page::Command { command, .. } => {
                 let status = if command.wants().is_some() { 405 } else { 200 };
-                Answer { status, ..Answer::json(command.answer(stats)) }
+                HttpResponse { status, ..HttpResponse::json(command.answer(stats)) }
             }
-            Page::Failed(name, why) => Answer::json(commands::failed(name, why)),
+            Page::Failed(name, why) => HttpResponse::json(commands::failed(name, why)),
         }
     }
 }
 
 /// Returns the status of every server and the findings.
-pub fn ensemble(servers: &[Seen], listed: &[ListedServer]) -> Answer {
-    Answer::json(api::ensemble(servers, listed))
+pub fn ensemble(servers: &[SurveyedServer], listed: &[ListedServer]) -> HttpResponse {
+    HttpResponse::json(api::ensemble(servers, listed))
 }
 
 /// Parses a batch boundary written as `ZXID-CHAIN`, both in hex.
-fn position(text: &str) -> Option<Position> {
+fn position(text: &str) -> Option<LogPosition> {
     let (zxid, chain) = text.split_once('-')?;
-    Some(Position { zxid: Zxid::from_hex(zxid).ok()?, chain: u128::from_str_radix(chain, 16).ok()? })
+    Some(LogPosition { zxid: Zxid::from_hex(zxid).ok()?, chain: u128::from_str_radix(chain, 16).ok()? })
 }
 
 /// Returns the percent-decoded value of a query parameter, or an empty string if it is absent.
@@ -286,11 +290,11 @@ pub(super) fn parameter(query: &str, name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Loading, Mode, Replication};
+    use super::super::{Loading, ReplicationStats, ServerMode};
     use super::*;
     use serde_json::Value;
 
-    fn ask(path: &str, stats: &ServerStats) -> Answer {
+    fn ask(path: &str, stats: &ServerStats) -> HttpResponse {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         Page::of(path, query, "/commands").unwrap().answer(stats, 0, "/commands")
     }
@@ -325,7 +329,7 @@ mod tests {
             let answer = fields(&format!("/commands/{name}?traceMask=1"), &serving());
             assert_eq!(answer["command"], name);
             let alone = ["leader", "zabstate"].contains(&name);
-            let command = Command::find(name).unwrap();
+            let command = AdminCommand::find(name).unwrap();
             assert_eq!(answer["error"] == Value::Null, command.wants().is_none() && !alone, "{answer}");
         }
     }
@@ -346,21 +350,21 @@ mod tests {
 
     #[test]
     fn ready_or_why_not() {
-        assert_eq!(ask("/readyz", &serving()), Answer::text(200, "ok\n"));
+        assert_eq!(ask("/readyz", &serving()), HttpResponse::text(200, "ok\n"));
         let mut stats = ServerStats { loading: Some(Loading { done_bytes: 3 << 20, total_bytes: 9 << 20 }), ..ServerStats::default() };
-        assert_eq!(ask("/readyz", &stats), Answer::text(503, "loading data: 3 of 9 MiB\n"));
-        let replication = Replication { mode: Mode::Follower, state: "looking - election", ..Replication::default() };
+        assert_eq!(ask("/readyz", &stats), HttpResponse::text(503, "loading data: 3 of 9 MiB\n"));
+        let replication = ReplicationStats { mode: ServerMode::Follower, state: "looking - election", ..ReplicationStats::default() };
         (stats.loading, stats.replication) = (None, Some(replication));
-        assert_eq!(ask("/readyz", &stats), Answer::text(503, "no leader: looking - election\n"));
+        assert_eq!(ask("/readyz", &stats), HttpResponse::text(503, "no leader: looking - election\n"));
         stats.replication.as_mut().unwrap().obstacle = "not heard from: 3".into();
-        assert_eq!(ask("/readyz", &stats), Answer::text(503, "no leader: looking - election. Reason: not heard from: 3\n"));
+        assert_eq!(ask("/readyz", &stats), HttpResponse::text(503, "no leader: looking - election. Reason: not heard from: 3\n"));
     }
 
     #[test]
     fn paths_in_queries_are_read_back() {
         let page = Page::of("/api/children", "path=%2Fa%20b%2F%C3%A9&after=x%26y&limit=7", "/commands").unwrap();
         let Page::Tree(lookup) = page else { panic!("expected a tree lookup") };
-        assert_eq!(lookup, Lookup::Children { path: "/a b/é".into(), after: "x&y".into(), limit: 7 });
+        assert_eq!(lookup, TreeLookup::Children { path: "/a b/é".into(), after: "x&y".into(), limit: 7 });
     }
 
     #[test]
@@ -369,10 +373,10 @@ mod tests {
             Some(Page::Download(what)) => Some(what),
             _ => None,
         };
-        assert_eq!(of("/backup", ""), Some(Download::Snapshot));
-        assert_eq!(of("/commands/snap", "streaming=true"), Some(Download::ZooKeeper));
-        let after = Position { zxid: Zxid::new(2, 1), chain: 0xff };
-        assert_eq!(of("/backup/changes", "after=200000001-ff"), Some(Download::Changes { after }));
+        assert_eq!(of("/backup", ""), Some(AdminDownload::Snapshot));
+        assert_eq!(of("/commands/snap", "streaming=true"), Some(AdminDownload::ZooKeeper));
+        let after = LogPosition { zxid: Zxid::new(2, 1), chain: 0xff };
+        assert_eq!(of("/backup/changes", "after=200000001-ff"), Some(AdminDownload::Changes { after }));
         assert_eq!(of("/backup/changes", "after=2"), None);
     }
 
@@ -390,6 +394,6 @@ mod tests {
     #[test]
     fn a_core_that_hangs_ends_the_liveness() {
         let status = |silent_ms| Page::Live.answer(&ServerStats::default(), silent_ms, "/commands").status;
-        assert_eq!([status(0), status(HANGS_MS - 1), status(HANGS_MS)], [200, 200, 503]);
+        assert_eq!([status(0), status(STALL_TIMEOUT_MS - 1), status(STALL_TIMEOUT_MS)], [200, 200, 503]);
     }
 }

@@ -1,14 +1,14 @@
 //! Client authentication settings: SASL logins, super users and required schemes. A zoo.cfg spreads these over several keys, some
 //! of which have a meaning only in combination.
 
-use super::error::{ConfigError, Place};
-use super::jaas::{self, Logins, Service};
-use super::load::{Draft, read};
-use super::setting::Given;
+use super::error::{ConfigError, ConfigLocation};
+use super::jaas::{self, KerberosService, ServerLogins};
+use super::load::{ConfigBuilder, read};
+use super::setting::RawSettingValue;
 use super::settings::SETTINGS;
 use super::tls::Password;
-use falconer_auth::principals::Naming;
-use falconer_auth::sasl::Users;
+use falconer_auth::principals::PrincipalMapper;
+use falconer_auth::sasl::SaslUsers;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ const OTHERS: u32 = 0o007;
 
 /// The `auth` section.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Auth {
+pub struct ClientAuthConfig {
     /// Clients must authenticate with one of these schemes. Empty: authentication is optional.
     pub required: Vec<String>,
     /// Schemes (`sasl`, `x509`) accepted in ACLs even if this server cannot authenticate clients with them.
@@ -30,7 +30,7 @@ pub struct Auth {
 
 /// The `sasl` section.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Sasl {
+pub struct SaslConfig {
     pub jaas_file: Option<PathBuf>,
     pub jaas_section: String,
     /// Password of the user `super`.
@@ -48,40 +48,40 @@ pub struct Sasl {
     pub remove_host: bool,
     pub remove_realm: bool,
     /// Users from the JAAS file, plus `super` if it has a password.
-    pub users: Users,
+    pub users: SaslUsers,
     /// Kerberos service credentials from the settings, or else from the JAAS file.
-    pub kerberos: Option<Service>,
+    pub kerberos: Option<KerberosService>,
 }
 
-impl Sasl {
+impl SaslConfig {
     /// Whether any client can authenticate with SASL.
     pub fn has_somebody(&self) -> bool {
         !self.users.0.is_empty() || self.kerberos.is_some()
     }
 
     /// Parses the principal mapping rules. The caller prefixes an error with the location of the setting.
-    pub fn naming(&self) -> Result<Naming, String> {
-        let mut naming = Naming::new(&self.principal_rules)?;
+    pub fn naming(&self) -> Result<PrincipalMapper, String> {
+        let mut naming = PrincipalMapper::new(&self.principal_rules)?;
         (naming.removes_host, naming.removes_realm) = (self.remove_host, self.remove_realm);
         Ok(naming)
     }
 
     /// Reads the JAAS file and applies the settings that override it. `named` formats a key with its source.
-    pub(super) fn logins(&self, named: impl Fn(&str) -> String) -> Result<Logins, ConfigError> {
+    pub(super) fn logins(&self, named: impl Fn(&str) -> String) -> Result<ServerLogins, ConfigError> {
         let refuse = |key: &str, what: String| ConfigError::Relation(format!("{}: {what}", named(key)));
         let mut found = match &self.jaas_file {
             Some(file) => self.read_jaas(file)?.map_err(|what| refuse("sasl.jaas_file", format!("{} {what}", file.display())))?,
-            None => Logins::default(),
+            None => ServerLogins::default(),
         };
         match (&self.keytab, &self.principal) {
             (Some(keytab), principal) => {
                 check_keytab(keytab).map_err(|what| refuse("sasl.keytab", what))?;
-                found.kerberos = Some(Service { keytab: keytab.clone(), principal: principal.clone() });
+                found.kerberos = Some(KerberosService { keytab: keytab.clone(), principal: principal.clone() });
             }
             (None, Some(_)) => return Err(refuse("sasl.principal", "the principal needs a keytab; set sasl.keytab".into())),
             (None, None) => {}
         }
-        if found != Logins::default() && !self.super_password.0.is_empty() {
+        if found != ServerLogins::default() && !self.super_password.0.is_empty() {
             found.users.0.retain(|(name, _)| name != "super");
             found.users.0.push(("super".into(), self.super_password.0.clone()));
         }
@@ -89,7 +89,7 @@ impl Sasl {
     }
 
     /// Reads and checks a JAAS file. The caller prefixes the inner error with the file name.
-    fn read_jaas(&self, file: &Path) -> Result<Result<Logins, String>, ConfigError> {
+    fn read_jaas(&self, file: &Path) -> Result<Result<ServerLogins, String>, ConfigError> {
         let text = read(file)?;
         if is_open(file) {
             return Ok(Err(format!("contains passwords and is accessible to all users; run `chmod o= {}`", file.display())));
@@ -115,18 +115,18 @@ pub fn is_open(file: &Path) -> bool {
 
 /// Collects the authentication keys of a zoo.cfg that must be interpreted together.
 #[derive(Default)]
-pub(super) struct Accounts {
+pub(super) struct ZooAuthKeys {
     enforce: Option<bool>,
-    schemes: Option<(Place, String)>,
-    require_sasl: Option<Place>,
+    schemes: Option<(ConfigLocation, String)>,
+    require_sasl: Option<ConfigLocation>,
     super_users: Vec<String>,
-    super_place: Option<Place>,
+    super_place: Option<ConfigLocation>,
     providers: Vec<&'static str>,
 }
 
-impl Accounts {
+impl ZooAuthKeys {
     /// Records the property if it is one of these keys, and returns whether it is.
-    pub(super) fn take(&mut self, key: &str, value: &str, place: &Place) -> bool {
+    pub(super) fn take(&mut self, key: &str, value: &str, place: &ConfigLocation) -> bool {
         let is_true = value.eq_ignore_ascii_case("true");
         match key {
             "enforce.auth.enabled" => self.enforce = Some(is_true),
@@ -147,10 +147,10 @@ impl Accounts {
     }
 
     /// Converts the collected keys into settings. `file` is the location to report if a key has none of its own.
-    pub(super) fn finish(self, file: &Place, draft: &mut Draft) -> Result<(), ConfigError> {
-        let mut set = |key: &str, value: &str, place: &Place| {
+    pub(super) fn finish(self, file: &ConfigLocation, draft: &mut ConfigBuilder) -> Result<(), ConfigError> {
+        let mut set = |key: &str, value: &str, place: &ConfigLocation| {
             let setting = SETTINGS.iter().find(|s| s.key == key).expect("a key of the table");
-            draft.set(setting, &Given::Plain(value), key, value, place.clone())
+            draft.set(setting, &RawSettingValue::Plain(value), key, value, place.clone())
         };
         if !self.super_users.is_empty() {
             set("sasl.super_users", &self.super_users.join(","), self.super_place.as_ref().unwrap_or(file))?;

@@ -1,7 +1,7 @@
 //! The configured membership of an ensemble, and its validation. Host names are not resolved here, but on each connection attempt.
 
-use super::error::{ConfigError, Place};
-use super::secret::Secret;
+use super::error::{ConfigError, ConfigLocation};
+use super::secret::PeerSecretConfig;
 pub use falconer_wire::members::Member as ServerConfig;
 use falconer_wire::members::{IDS, Members};
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 /// More voters than this slow down every write, and tolerate more simultaneous failures than are likely.
-const VOTERS_SENSIBLE: usize = 7;
+const VOTERS_RECOMMENDED_MAX: usize = 7;
 
 /// The members of an ensemble, and which of them is this server.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,7 +17,7 @@ pub struct EnsembleConfig {
     /// Sorted by ID. IDs and addresses are unique, and at least one voter has a nonzero weight.
     pub servers: Vec<ServerConfig>,
     /// Shared secret that authenticates peers. Present unless peers use certificates or are all on loopback.
-    pub secret: Option<Secret>,
+    pub secret: Option<PeerSecretConfig>,
     own: usize,
     listen_everywhere: bool,
     /// Peers authenticate with a secret or a certificate.
@@ -92,15 +92,15 @@ fn is_on_loopback(server: &ServerConfig) -> bool {
 
 /// A server entry and its location in the configuration.
 #[derive(Debug)]
-pub(super) struct Listed {
-    pub place: Place,
+pub(super) struct ListedMember {
+    pub place: ConfigLocation,
     pub server: ServerConfig,
     /// Its group in a hierarchical quorum, if any.
     pub group: Option<u64>,
 }
 
 /// Returns the index of this server in `listed`. `said_at` is the source of `own_id`, for the error message.
-pub(super) fn find_own(listed: &[Listed], own_id: u16, said_at: &str) -> Result<usize, ConfigError> {
+pub(super) fn find_own(listed: &[ListedMember], own_id: u16, said_at: &str) -> Result<usize, ConfigError> {
     listed.iter().position(|l| l.server.id == own_id).ok_or_else(|| {
         let ids: Vec<String> = listed.iter().map(|l| l.server.id.to_string()).collect();
         let place = listed[0].place.clone();
@@ -112,11 +112,11 @@ pub(super) fn find_own(listed: &[Listed], own_id: u16, said_at: &str) -> Result<
 }
 
 /// Validates and sorts the membership. `certified` is true if peers must present certificates.
-pub(super) fn settle(
-    mut listed: Vec<Listed>,
+pub(super) fn validate(
+    mut listed: Vec<ListedMember>,
     own_id: u16,
     listen_everywhere: bool,
-    secret: Option<Secret>,
+    secret: Option<PeerSecretConfig>,
     certified: bool,
 ) -> Result<EnsembleConfig, ConfigError> {
     check_unique(&listed)?;
@@ -131,8 +131,8 @@ pub(super) fn settle(
     Ok(EnsembleConfig { servers, secret, own, listen_everywhere, authenticates, membership_path: None })
 }
 
-fn check_unique(listed: &[Listed]) -> Result<(), ConfigError> {
-    let refuse = |l: &Listed, what: String| Err(ConfigError::Refused { place: l.place.clone(), what });
+fn check_unique(listed: &[ListedMember]) -> Result<(), ConfigError> {
+    let refuse = |l: &ListedMember, what: String| Err(ConfigError::Refused { place: l.place.clone(), what });
     for (index, l) in listed.iter().enumerate() {
         let ServerConfig { id, host, peer_port, .. } = &l.server;
         if !IDS.contains(id) {
@@ -154,7 +154,7 @@ fn check_unique(listed: &[Listed]) -> Result<(), ConfigError> {
 }
 
 /// Checks that a quorum is possible, and that either all voters are in groups or none is.
-fn check_votes(listed: &[Listed]) -> Result<(), ConfigError> {
+fn check_votes(listed: &[ListedMember]) -> Result<(), ConfigError> {
     let voters = || listed.iter().filter(|l| !l.server.observer);
     let place = || listed[0].place.clone();
     if voters().next().is_none() {
@@ -173,7 +173,7 @@ fn check_votes(listed: &[Listed]) -> Result<(), ConfigError> {
 }
 
 /// Rejects unauthenticated peer ports that are reachable from other hosts.
-fn check_loopback(listed: &[Listed], listen_everywhere: bool) -> Result<(), ConfigError> {
+fn check_loopback(listed: &[ListedMember], listen_everywhere: bool) -> Result<(), ConfigError> {
     let exposed = listed.iter().find(|l| listen_everywhere || !is_on_loopback(&l.server));
     let Some(l) = exposed else { return Ok(()) };
     let where_it_is =
@@ -192,8 +192,8 @@ pub(super) fn warnings(ensemble: &EnsembleConfig) -> Vec<String> {
     let voters: Vec<&ServerConfig> = ensemble.servers.iter().filter(|server| !server.observer).collect();
     let plain = voters.iter().all(|v| (v.weight, v.group) == (1, voters[0].group));
     let mut found = Vec::new();
-    if voters.len() > VOTERS_SENSIBLE {
-        found.push(format!("{} voters: more than {VOTERS_SENSIBLE} slow down every write; make the others observers", voters.len()));
+    if voters.len() > VOTERS_RECOMMENDED_MAX {
+        found.push(format!("{} voters: more than {VOTERS_RECOMMENDED_MAX} slow down every write; make the others observers", voters.len()));
     }
     match voters.len() {
         1 => found.push("1 voter: writes stop while it is down; 3 voters tolerate one failure".into()),

@@ -5,22 +5,22 @@ use std::path::{Path, PathBuf};
 
 /// The source of a setting: a line in a file, or a flag.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Place {
+pub enum ConfigLocation {
     Line { file: PathBuf, line: usize },
     Flag(&'static str),
 }
 
-impl Place {
-    pub(super) fn line(file: &Path, line: usize) -> Place {
-        Place::Line { file: file.to_owned(), line }
+impl ConfigLocation {
+    pub(super) fn line(file: &Path, line: usize) -> ConfigLocation {
+        ConfigLocation::Line { file: file.to_owned(), line }
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ConfigLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::Line { file, line } => write!(f, "{}:{line}", file.display()),
-            Place::Flag(name) => write!(f, "{name}"),
+            ConfigLocation::Line { file, line } => write!(f, "{}:{line}", file.display()),
+            ConfigLocation::Flag(name) => write!(f, "{name}"),
         }
     }
 }
@@ -31,16 +31,16 @@ pub enum ConfigError {
     #[error("{}: cannot be read: {error}", file.display())]
     Unreadable { file: PathBuf, error: std::io::Error },
     #[error("{place}: {what}")]
-    Syntax { place: Place, what: String },
+    Syntax { place: ConfigLocation, what: String },
     #[error("{place}: unknown key {key:?}{}", nearest.map(|n| format!(", did you mean {n:?}?")).unwrap_or_default())]
-    Unknown { place: Place, key: String, nearest: Option<&'static str> },
+    Unknown { place: ConfigLocation, key: String, nearest: Option<&'static str> },
     #[error("{place}: {key}: bad value {value:?}, allowed: {allowed}")]
-    BadValue { place: Place, key: String, value: String, allowed: String },
+    BadValue { place: ConfigLocation, key: String, value: String, allowed: String },
     /// Two settings conflict, or a required setting is missing.
     #[error("{0}")]
     Relation(String),
     #[error("{place}: {what}")]
-    Refused { place: Place, what: String },
+    Refused { place: ConfigLocation, what: String },
     #[error("--profile: {name:?} is neither a profile ({known}) nor a file")]
     NoProfile { name: String, known: String },
 }

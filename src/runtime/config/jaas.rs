@@ -14,21 +14,21 @@
 //! ```
 //! Passwords never appear in errors or `Debug` output.
 
-use falconer_auth::sasl::Users;
+use falconer_auth::sasl::SaslUsers;
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
 /// The contents of a server section.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Logins {
-    pub users: Users,
-    pub kerberos: Option<Service>,
+pub struct ServerLogins {
+    pub users: SaslUsers,
+    pub kerberos: Option<KerberosService>,
 }
 
 /// The server's Kerberos credentials.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Service {
+pub struct KerberosService {
     pub keytab: PathBuf,
     /// `None`: any principal in the keytab.
     pub principal: Option<String>,
@@ -36,7 +36,7 @@ pub struct Service {
 
 /// A client's SASL credentials.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Login {
+pub enum SaslLogin {
     Password {
         user: String,
         password: String,
@@ -45,23 +45,23 @@ pub enum Login {
     Kerberos,
 }
 
-impl fmt::Debug for Login {
+impl fmt::Debug for SaslLogin {
     /// Omits the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Login::Password { user, .. } => write!(f, "{user}"),
-            Login::Kerberos => write!(f, "kerberos"),
+            SaslLogin::Password { user, .. } => write!(f, "{user}"),
+            SaslLogin::Kerberos => write!(f, "kerberos"),
         }
     }
 }
 
-impl FromStr for Login {
+impl FromStr for SaslLogin {
     type Err = &'static str;
 
-    fn from_str(text: &str) -> Result<Login, &'static str> {
+    fn from_str(text: &str) -> Result<SaslLogin, &'static str> {
         match text.split_once(':') {
-            Some((user, password)) if !user.is_empty() => Ok(Login::Password { user: user.into(), password: password.into() }),
-            None if text == "kerberos" => Ok(Login::Kerberos),
+            Some((user, password)) if !user.is_empty() => Ok(SaslLogin::Password { user: user.into(), password: password.into() }),
+            None if text == "kerberos" => Ok(SaslLogin::Kerberos),
             _ => Err("expected USER:PASSWORD or kerberos"),
         }
     }
@@ -69,7 +69,7 @@ impl FromStr for Login {
 
 /// A login module and its options.
 #[derive(PartialEq, Eq, Debug)]
-struct Module {
+struct JaasModule {
     class: String,
     options: Vec<(String, String)>,
 }
@@ -89,25 +89,25 @@ pub enum BadJaas {
     NoLogin(String),
 }
 
-fn modules(text: &str, section: &str) -> Result<Vec<Module>, BadJaas> {
-    let sections = Words { rest: text, text }.sections()?;
+fn modules(text: &str, section: &str) -> Result<Vec<JaasModule>, BadJaas> {
+    let sections = JaasLexer { rest: text, text }.sections()?;
     let found = sections.into_iter().find(|(name, _)| name == section);
     found.map(|(_, modules)| modules).ok_or_else(|| BadJaas::NoSection(section.into()))
 }
 
 /// Returns the client credentials in `section`.
-pub fn client_login(text: &str, section: &str) -> Result<Login, BadJaas> {
-    let login = |module: &Module| match module.class.rsplit('.').next()? {
-        "Krb5LoginModule" => Some(Login::Kerberos),
-        "DigestLoginModule" => Some(Login::Password { user: module.get("username")?, password: module.get("password")? }),
+pub fn client_login(text: &str, section: &str) -> Result<SaslLogin, BadJaas> {
+    let login = |module: &JaasModule| match module.class.rsplit('.').next()? {
+        "Krb5LoginModule" => Some(SaslLogin::Kerberos),
+        "DigestLoginModule" => Some(SaslLogin::Password { user: module.get("username")?, password: module.get("password")? }),
         _ => None,
     };
     modules(text, section)?.iter().find_map(login).ok_or_else(|| BadJaas::NoLogin(section.into()))
 }
 
 /// Returns the users and the Kerberos credentials in the server section `section`.
-pub fn logins(text: &str, section: &str) -> Result<Logins, BadJaas> {
-    let mut found = Logins::default();
+pub fn logins(text: &str, section: &str) -> Result<ServerLogins, BadJaas> {
+    let mut found = ServerLogins::default();
     for module in modules(text, section)? {
         if module.class.ends_with("Krb5LoginModule") {
             found.kerberos = Some(module.service().ok_or_else(|| BadJaas::NoKeytab(section.into()))?);
@@ -116,39 +116,39 @@ pub fn logins(text: &str, section: &str) -> Result<Logins, BadJaas> {
             found.users.0.extend(users);
         }
     }
-    if found == Logins::default() { Err(BadJaas::NoUsers(section.into())) } else { Ok(found) }
+    if found == ServerLogins::default() { Err(BadJaas::NoUsers(section.into())) } else { Ok(found) }
 }
 
-impl Module {
+impl JaasModule {
     /// Returns the value of an option, unless it is missing or empty.
     fn get(&self, name: &str) -> Option<String> {
         Some(self.options.iter().find(|(key, _)| key == name)?.1.clone()).filter(|value| !value.is_empty())
     }
 
-    fn service(&self) -> Option<Service> {
+    fn service(&self) -> Option<KerberosService> {
         let principal = self.get("principal")?;
-        Some(Service { keytab: self.get("keyTab")?.into(), principal: Some(principal).filter(|principal| principal != "*") })
+        Some(KerberosService { keytab: self.get("keyTab")?.into(), principal: Some(principal).filter(|principal| principal != "*") })
     }
 }
 
 #[derive(PartialEq, Eq, Debug)]
-enum Word {
+enum JaasToken {
     Text(String),
     /// One of `{ } ; =`
     Mark(char),
 }
 
-struct Words<'a> {
+struct JaasLexer<'a> {
     rest: &'a str,
     text: &'a str,
 }
 
-impl Words<'_> {
+impl JaasLexer<'_> {
     fn line(&self) -> usize {
         1 + self.text[..self.text.len() - self.rest.len()].matches('\n').count()
     }
 
-    fn wrong<T>(&self) -> Result<T, BadJaas> {
+    fn syntax_error<T>(&self) -> Result<T, BadJaas> {
         Err(BadJaas::Syntax(self.line()))
     }
 
@@ -167,12 +167,12 @@ impl Words<'_> {
         }
     }
 
-    fn next(&mut self) -> Result<Option<Word>, BadJaas> {
+    fn next(&mut self) -> Result<Option<JaasToken>, BadJaas> {
         self.skip();
         let Some(first) = self.rest.chars().next() else { return Ok(None) };
         if "{};=".contains(first) {
             self.rest = &self.rest[1..];
-            return Ok(Some(Word::Mark(first)));
+            return Ok(Some(JaasToken::Mark(first)));
         }
         if first == '"' {
             return self.quoted().map(Some);
@@ -180,17 +180,17 @@ impl Words<'_> {
         let end = self.rest.find(|c: char| c.is_whitespace() || "{};=\"".contains(c)).unwrap_or(self.rest.len());
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest;
-        Ok(Some(Word::Text(word.into())))
+        Ok(Some(JaasToken::Text(word.into())))
     }
 
-    fn quoted(&mut self) -> Result<Word, BadJaas> {
+    fn quoted(&mut self) -> Result<JaasToken, BadJaas> {
         let mut value = String::new();
         let mut chars = self.rest[1..].char_indices();
         while let Some((at, c)) = chars.next() {
             match c {
                 '"' => {
                     self.rest = &self.rest[at + 2..];
-                    return Ok(Word::Text(value));
+                    return Ok(JaasToken::Text(value));
                 }
                 '\n' => break,
                 '\\' => match chars.next() {
@@ -202,24 +202,24 @@ impl Words<'_> {
                 _ => value.push(c),
             }
         }
-        self.wrong()
+        self.syntax_error()
     }
 
     fn expect(&mut self, mark: char) -> Result<(), BadJaas> {
-        if self.next()? == Some(Word::Mark(mark)) { Ok(()) } else { self.wrong() }
+        if self.next()? == Some(JaasToken::Mark(mark)) { Ok(()) } else { self.syntax_error() }
     }
 
-    fn sections(mut self) -> Result<Vec<(String, Vec<Module>)>, BadJaas> {
+    fn sections(mut self) -> Result<Vec<(String, Vec<JaasModule>)>, BadJaas> {
         let mut sections = Vec::new();
         while let Some(word) = self.next()? {
-            let Word::Text(name) = word else { return self.wrong() };
+            let JaasToken::Text(name) = word else { return self.syntax_error() };
             self.expect('{')?;
             let mut modules = Vec::new();
             loop {
                 match self.next()? {
-                    Some(Word::Mark('}')) => break,
-                    Some(Word::Text(class)) => modules.push(self.module(class)?),
-                    _ => return self.wrong(),
+                    Some(JaasToken::Mark('}')) => break,
+                    Some(JaasToken::Text(class)) => modules.push(self.module(class)?),
+                    _ => return self.syntax_error(),
                 }
             }
             self.expect(';')?;
@@ -229,18 +229,18 @@ impl Words<'_> {
     }
 
     /// Parses what follows a module's class name: a control flag, then `key=value` options up to a semicolon.
-    fn module(&mut self, class: String) -> Result<Module, BadJaas> {
-        let Some(Word::Text(_flag)) = self.next()? else { return self.wrong() };
+    fn module(&mut self, class: String) -> Result<JaasModule, BadJaas> {
+        let Some(JaasToken::Text(_flag)) = self.next()? else { return self.syntax_error() };
         let mut options = Vec::new();
         loop {
             match self.next()? {
-                Some(Word::Mark(';')) => return Ok(Module { class, options }),
-                Some(Word::Text(key)) => {
+                Some(JaasToken::Mark(';')) => return Ok(JaasModule { class, options }),
+                Some(JaasToken::Text(key)) => {
                     self.expect('=')?;
-                    let Some(Word::Text(value)) = self.next()? else { return self.wrong() };
+                    let Some(JaasToken::Text(value)) = self.next()? else { return self.syntax_error() };
                     options.push((key, value));
                 }
-                _ => return self.wrong(),
+                _ => return self.syntax_error(),
             }
         }
     }
@@ -276,7 +276,7 @@ mod tests {
         let login = |section: &str| client_login(&format!("Server {{ }}; Client {{ {section} }};"), "Client");
         let bob = login(r#"a.b.DigestLoginModule required username="bob" password="secret";"#).unwrap();
         assert_eq!((&bob, format!("{bob:?}")), (&"bob:secret".parse().unwrap(), "bob".into()));
-        assert_eq!(login("com.sun.security.auth.module.Krb5LoginModule required useTicketCache=true;"), Ok(Login::Kerberos));
+        assert_eq!(login("com.sun.security.auth.module.Krb5LoginModule required useTicketCache=true;"), Ok(SaslLogin::Kerberos));
         assert_eq!(login(r#"a.b.DigestLoginModule required username="bob";"#), Err(BadJaas::NoLogin("Client".into())));
     }
 

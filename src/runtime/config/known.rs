@@ -1,30 +1,30 @@
 //! ZooKeeper keys that are accepted but set nothing, each with the reason that the warning gives. Keys with an effect are in
 //! `settings`. Keys that are unsafe to ignore are also checked in `demands`.
 
-const SILENCE: &str = "use replication.election_timeout_ms";
+const ELECTION_TIMEOUT: &str = "use replication.election_timeout_ms";
 const LINKS: &str = "Falconer manages peer connections differently";
 const ADDRESS: &str = "Falconer always accepts several addresses per server and prefers the first";
-const FED: &str = "lagging servers catch up from the transaction log";
+const CATCH_UP: &str = "lagging servers catch up from the transaction log";
 const PEER_TLS: &str = "peers always use mutual TLS 1.3 with AES-256";
 /// The key is harmless to ignore, or is checked elsewhere, so there is no warning.
-const NOTHING: &str = "";
+const NO_WARNING: &str = "";
 const COMMANDS: &str = "the snapshot and restore commands are always available to operators, without a rate limit";
 const THROTTLE: &str = "Falconer applies backpressure by bytes and requests in flight";
-const LATER: &str = "not supported";
+const UNSUPPORTED: &str = "not supported";
 const RUNTIME: &str = "it tunes a part of the Java server that has no counterpart";
 const SEGMENTS: &str = "the log uses recycled 64 MiB segments";
 const DURABLE: &str = "every write is on disk before it is acknowledged";
-const GROUPED: &str = "writes are batched without a timer";
+const BATCHED: &str = "writes are batched without a timer";
 const FORMAT: &str = "Falconer uses its own file formats";
 
 /// Key and reason. A key that ends in `*` matches every key with that prefix. The first match applies.
 static KNOWN: &[(&str, &str)] = &[
-    ("connectToLearnerMasterLimit", SILENCE),
+    ("connectToLearnerMasterLimit", ELECTION_TIMEOUT),
     ("electionAlg", "there is only one election algorithm"),
     ("syncEnabled", "observers always write a transaction log"),
-    ("oraclePath", LATER),
-    ("commitLogCount", FED),
-    ("snapshotSizeFactor", FED),
+    ("oraclePath", UNSUPPORTED),
+    ("commitLogCount", CATCH_UP),
+    ("snapshotSizeFactor", CATCH_UP),
     ("cnxTimeout", LINKS),
     ("quorumCnxnTimeoutMs", LINKS),
     ("electionPortBindRetry", LINKS),
@@ -38,39 +38,39 @@ static KNOWN: &[(&str, &str)] = &[
     ("follower.*", LINKS),
     ("observer.*", LINKS),
     ("observerMaster.*", LINKS),
-    ("maxConcurrentSnapSyncs", FED),
-    ("maxConcurrentDiffSyncs", FED),
+    ("maxConcurrentSnapSyncs", CATCH_UP),
+    ("maxConcurrentDiffSyncs", CATCH_UP),
     ("multiAddress.enabled", ADDRESS),
     ("multiAddress.reachabilityCheckEnabled", ADDRESS),
     ("multiAddress.reachabilityCheckTimeoutMs", ADDRESS),
     ("quorum.auth.*", "peers authenticate with peerSecretFile or certificates"),
     ("quorum.cnxn.threads.size", RUNTIME),
     ("forward_learner_requests_to_commit_processor_disabled", RUNTIME),
-    ("client.certReload", NOTHING),
-    ("ssl.keyStore.type", NOTHING),
-    ("ssl.trustStore.type", NOTHING),
-    ("ssl.sslProvider", NOTHING),
-    ("ssl.handshakeDetectionTimeoutMillis", NOTHING),
-    ("ssl.hostnameVerification", NOTHING),
-    ("ssl.clientHostnameVerification", NOTHING),
-    ("ssl.allowReverseDnsLookup", NOTHING),
-    ("ssl.crl", NOTHING),
-    ("ssl.ocsp", NOTHING),
-    ("ssl.authProvider", NOTHING),
-    ("ssl.context.supplier.class", NOTHING),
-    ("fips-mode", NOTHING),
-    ("ssl.quorum.keyStore.type", NOTHING),
-    ("ssl.quorum.trustStore.type", NOTHING),
-    ("ssl.quorum.clientHostnameVerification", NOTHING),
-    ("ssl.quorum.crl", NOTHING),
-    ("ssl.quorum.ocsp", NOTHING),
-    ("ssl.quorum.context.supplier.class", NOTHING),
+    ("client.certReload", NO_WARNING),
+    ("ssl.keyStore.type", NO_WARNING),
+    ("ssl.trustStore.type", NO_WARNING),
+    ("ssl.sslProvider", NO_WARNING),
+    ("ssl.handshakeDetectionTimeoutMillis", NO_WARNING),
+    ("ssl.hostnameVerification", NO_WARNING),
+    ("ssl.clientHostnameVerification", NO_WARNING),
+    ("ssl.allowReverseDnsLookup", NO_WARNING),
+    ("ssl.crl", NO_WARNING),
+    ("ssl.ocsp", NO_WARNING),
+    ("ssl.authProvider", NO_WARNING),
+    ("ssl.context.supplier.class", NO_WARNING),
+    ("fips-mode", NO_WARNING),
+    ("ssl.quorum.keyStore.type", NO_WARNING),
+    ("ssl.quorum.trustStore.type", NO_WARNING),
+    ("ssl.quorum.clientHostnameVerification", NO_WARNING),
+    ("ssl.quorum.crl", NO_WARNING),
+    ("ssl.quorum.ocsp", NO_WARNING),
+    ("ssl.quorum.context.supplier.class", NO_WARNING),
     ("ssl.quorum.*", PEER_TLS),
-    ("sslQuorum", NOTHING),
-    ("sslQuorumReloadCertFiles", NOTHING),
+    ("sslQuorum", NO_WARNING),
+    ("sslQuorumReloadCertFiles", NO_WARNING),
     ("authProvider.*", "Java classes cannot be loaded, so ACL entries with this provider's scheme match no client"),
     ("requireClientAuthScheme", "ZooKeeper ignores it too; use enforce.auth.enabled and enforce.auth.schemes"),
-    ("jaasLoginRenew", NOTHING),
+    ("jaasLoginRenew", NO_WARNING),
     ("kerberos.canonicalizeHostNames", "it is a client setting"),
     ("IPAuthenticationProvider.usexforwardedfor", "the source address of the connection is always used"),
     ("admin.httpVersion", "the admin server always uses HTTP/1.1"),
@@ -104,20 +104,20 @@ static KNOWN: &[(&str, &str)] = &[
     ("txnLogSizeLimitInKb", SEGMENTS),
     ("autopurge.purgeInterval", "old snapshots and log segments are purged after every snapshot"),
     ("forceSync", DURABLE),
-    ("fsync.warningthresholdms", LATER),
-    ("flushDelay", GROUPED),
-    ("maxWriteQueuePollTime", GROUPED),
-    ("maxBatchSize", GROUPED),
+    ("fsync.warningthresholdms", UNSUPPORTED),
+    ("flushDelay", BATCHED),
+    ("maxWriteQueuePollTime", BATCHED),
+    ("maxBatchSize", BATCHED),
     ("snapshot.compression.method", FORMAT),
     ("snapshot.trust.empty", FORMAT),
     ("serializeLastProcessedZxid.enabled", FORMAT),
     ("digest.enabled", FORMAT),
     ("closeSessionTxn.enabled", FORMAT),
-    ("datadir.autocreate", LATER),
-    ("db.autocreate", LATER),
-    ("emulate353TTLNodes", LATER),
-    ("enableEagerACLCheck", LATER),
-    ("clientTcpKeepAlive", LATER),
+    ("datadir.autocreate", UNSUPPORTED),
+    ("db.autocreate", UNSUPPORTED),
+    ("emulate353TTLNodes", UNSUPPORTED),
+    ("enableEagerACLCheck", UNSUPPORTED),
+    ("clientTcpKeepAlive", UNSUPPORTED),
     ("maxResponseCacheSize", RUNTIME),
     ("maxGetChildrenResponseCacheSize", RUNTIME),
     ("nio.*", RUNTIME),

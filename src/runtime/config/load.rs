@@ -1,15 +1,15 @@
 //! Applies the configuration sources in order, records where each value came from, and checks the constraints between settings.
 //! Warnings are returned to the caller, not printed.
 
-use super::ensemble::{self, Listed, MembershipPath};
-use super::error::{ConfigError, Place};
-use super::jaas::Logins;
-use super::secret::Secret;
-use super::setting::{Given, Setting};
+use super::ensemble::{self, ListedMember, MembershipPath};
+use super::error::{ConfigError, ConfigLocation};
+use super::jaas::ServerLogins;
+use super::secret::PeerSecretConfig;
+use super::setting::{RawSettingValue, Setting};
 use super::settings::SETTINGS;
-use super::{Client, Config, Pinning, Tls, toml_file, zoo};
-use falconer_auth::tls::Clients;
-use falconer_core::shard::rates::Rate;
+use super::{ClientListenerConfig, Config, Pinning, TlsSettings, toml_file, zoo};
+use falconer_auth::tls::ClientAuth;
+use falconer_core::shard::rates::RateLimit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -24,17 +24,17 @@ const PROFILES: [(&str, &str); 5] = [
 
 /// Configuration sources, in increasing order of precedence.
 #[derive(Clone, Debug, Default)]
-pub struct Sources {
+pub struct ConfigSources {
     /// The name of a built-in profile, or a TOML file.
     pub profile: Option<String>,
     /// A TOML file or a zoo.cfg. [`is_toml`] tells them apart.
     pub file: Option<PathBuf>,
-    pub flags: Vec<Flag>,
+    pub flags: Vec<SettingFlag>,
 }
 
 /// A setting given on the command line.
 #[derive(Clone, Debug)]
-pub struct Flag {
+pub struct SettingFlag {
     /// The flag as typed, such as `--client-port`.
     pub name: &'static str,
     /// The setting's key, such as `client.port`.
@@ -44,23 +44,23 @@ pub struct Flag {
 
 /// The result of [`load`].
 #[derive(Debug)]
-pub struct Loaded {
+pub struct LoadedConfig {
     pub config: Config,
     /// Warnings for the operator, one line each.
     pub warnings: Vec<String>,
 }
 
 /// Reads all sources and validates the result.
-pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
+pub fn load(sources: &ConfigSources) -> Result<LoadedConfig, ConfigError> {
     let file = match &sources.file {
         Some(path) => Some((path.as_path(), read(path)?)),
         None => None,
     };
     let zoo_cfg = file.as_ref().is_some_and(|(path, text)| !is_toml(path, text));
-    let mut draft = Draft::new(if zoo_cfg { Config::zookeeper() } else { Config::falconer() });
+    let mut draft = ConfigBuilder::new(if zoo_cfg { Config::zookeeper() } else { Config::falconer() });
     if let Some(profile) = &sources.profile {
         apply_profile(profile, &mut draft)?;
-        draft.asked.clear();
+        draft.explicit_keys.clear();
     }
     draft.membership_path = sources.file.as_ref().map(|file| MembershipPath::Sidecar(file.with_added_extension("members")));
     match &file {
@@ -69,7 +69,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
         None => {}
     }
     for flag in &sources.flags {
-        draft.set_key(flag.key, &flag.value, flag.key, Place::Flag(flag.name))?;
+        draft.set_key(flag.key, &flag.value, flag.key, ConfigLocation::Flag(flag.name))?;
     }
     if let Some((path, _)) = file.as_ref().filter(|_| zoo_cfg && !draft.is_set("data.dir")) {
         return Err(ConfigError::Relation(format!("{}: dataDir is missing", path.display())));
@@ -83,7 +83,7 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
     String::from_utf8(bytes).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = 1 + valid.iter().filter(|&&b| b == b'\n').count();
-        ConfigError::Syntax { place: Place::line(path, line), what: "not UTF-8 text".into() }
+        ConfigError::Syntax { place: ConfigLocation::line(path, line), what: "not UTF-8 text".into() }
     })
 }
 
@@ -92,7 +92,7 @@ pub fn is_toml(path: &Path, text: &str) -> bool {
     path.extension().is_some_and(|e| e.eq_ignore_ascii_case("toml")) || text.lines().any(|line| line.trim_start().starts_with('['))
 }
 
-fn apply_profile(name: &str, draft: &mut Draft) -> Result<(), ConfigError> {
+fn apply_profile(name: &str, draft: &mut ConfigBuilder) -> Result<(), ConfigError> {
     if let Some((_, text)) = PROFILES.iter().find(|(known, _)| *known == name) {
         return toml_file::apply(text, Path::new(&format!("profile {name}")), draft);
     }
@@ -105,24 +105,24 @@ fn apply_profile(name: &str, draft: &mut Draft) -> Result<(), ConfigError> {
 }
 
 /// A configuration that is being loaded.
-pub(super) struct Draft {
+pub(super) struct ConfigBuilder {
     config: Config,
-    set_at: BTreeMap<&'static str, Place>,
+    set_at: BTreeMap<&'static str, ConfigLocation>,
     /// Keys set by the file or by flags, as opposed to the profile.
-    asked: BTreeSet<&'static str>,
-    listed: Vec<Listed>,
+    explicit_keys: BTreeSet<&'static str>,
+    listed: Vec<ListedMember>,
     /// Whether `peerType` declares an observer, and its location.
-    role: Option<(bool, Place)>,
+    role: Option<(bool, ConfigLocation)>,
     pub(super) membership_path: Option<MembershipPath>,
     warnings: Vec<String>,
 }
 
-impl Draft {
-    pub(super) fn new(config: Config) -> Draft {
-        Draft {
+impl ConfigBuilder {
+    pub(super) fn new(config: Config) -> ConfigBuilder {
+        ConfigBuilder {
             config,
             set_at: BTreeMap::new(),
-            asked: BTreeSet::new(),
+            explicit_keys: BTreeSet::new(),
             listed: Vec::new(),
             role: None,
             membership_path: None,
@@ -134,29 +134,29 @@ impl Draft {
     pub(super) fn set(
         &mut self,
         setting: &'static Setting,
-        given: &Given<'_>,
+        given: &RawSettingValue<'_>,
         key: &str,
         shown: &str,
-        place: Place,
+        place: ConfigLocation,
     ) -> Result<(), ConfigError> {
         if !setting.set(&mut self.config, given) {
             let value = if setting.is_secret() { "(not shown)" } else { shown };
             return Err(ConfigError::BadValue { place, key: key.into(), value: value.into(), allowed: setting.allowed() });
         }
         self.set_at.insert(setting.key, place);
-        self.asked.insert(setting.key);
+        self.explicit_keys.insert(setting.key);
         Ok(())
     }
 
     /// Stores a value for the TOML key `key`, which the user wrote as `written`.
-    pub(super) fn set_key(&mut self, key: &str, value: &str, written: &str, place: Place) -> Result<(), ConfigError> {
+    pub(super) fn set_key(&mut self, key: &str, value: &str, written: &str, place: ConfigLocation) -> Result<(), ConfigError> {
         let setting = SETTINGS.iter().find(|setting| setting.key == key).expect("a key of the table");
-        self.set(setting, &Given::Plain(value), written, value, place)
+        self.set(setting, &RawSettingValue::Plain(value), written, value, place)
     }
 
     /// Whether the file or a flag sets `key`.
     pub(super) fn is_set(&self, key: &str) -> bool {
-        self.asked.contains(key)
+        self.explicit_keys.contains(key)
     }
 
     pub(super) fn warn(&mut self, text: String) {
@@ -164,7 +164,7 @@ impl Draft {
     }
 
     /// Sets the servers listed in the file.
-    pub(super) fn list(&mut self, listed: Vec<Listed>) {
+    pub(super) fn set_servers(&mut self, listed: Vec<ListedMember>) {
         self.listed = listed;
     }
 
@@ -174,7 +174,7 @@ impl Draft {
     }
 
     /// Uses the peer certificate for HTTPS, as ZooKeeper does, unless client TLS is configured.
-    pub(super) fn lend_link_certificates(&mut self) {
+    pub(super) fn use_peer_certificate_for_https(&mut self) {
         if self.config.tls.certificate.is_none() && !self.config.client.takes_tls() {
             self.config.tls = self.config.links.tls.clone();
         }
@@ -182,7 +182,7 @@ impl Draft {
 
     /// Discards peer certificates that the file names but does not enable.
     pub(super) fn without_link_certificates(&mut self) {
-        self.config.links.tls = Tls::default();
+        self.config.links.tls = TlsSettings::default();
     }
 
     /// Returns the configuration as loaded so far.
@@ -191,28 +191,28 @@ impl Draft {
     }
 
     /// Sets the client rate limits.
-    pub(super) fn rate(&mut self, rates: Vec<Rate>) {
+    pub(super) fn set_rates(&mut self, rates: Vec<RateLimit>) {
         self.config.limits.rates = rates;
     }
 
     /// Records the role that `peerType` declares, to compare it with the membership.
-    pub(super) fn expect_role(&mut self, observer: bool, place: Place) {
+    pub(super) fn expect_role(&mut self, observer: bool, place: ConfigLocation) {
         self.role = Some((observer, place));
     }
 
     /// Determines this server's ID and the membership, then validates all settings.
-    fn finish(mut self) -> Result<Loaded, ConfigError> {
+    fn finish(mut self) -> Result<LoadedConfig, ConfigError> {
         let said_at = self.find_id()?;
         match self.listed.len() {
             0 => {}
-            1 if self.config.features.standalone => self.stand_alone(said_at)?,
-            _ => self.join(said_at)?,
+            1 if self.config.features.standalone => self.configure_standalone(said_at)?,
+            _ => self.configure_ensemble(said_at)?,
         }
         self.check_tls()?;
         self.check_https()?;
-        let Logins { users, kerberos } = self.config.sasl.logins(|key| self.named(key))?;
+        let ServerLogins { users, kerberos } = self.config.sasl.logins(|key| self.describe_key(key))?;
         (self.config.sasl.users, self.config.sasl.kerberos) = (users, kerberos);
-        self.config.sasl.naming().map_err(|why| ConfigError::Relation(format!("{}: {why}", self.named("sasl.principal_rules"))))?;
+        self.config.sasl.naming().map_err(|why| ConfigError::Relation(format!("{}: {why}", self.describe_key("sasl.principal_rules"))))?;
         self.check_required()?;
         self.check_learners()?;
         self.derive()
@@ -246,7 +246,7 @@ impl Draft {
             ),
         ];
         match unmet.into_iter().find(|(is_unmet, _)| *is_unmet) {
-            Some((_, what)) => Err(ConfigError::Relation(format!("{} needs {what}", self.named("learners.quorum_port")))),
+            Some((_, what)) => Err(ConfigError::Relation(format!("{} needs {what}", self.describe_key("learners.quorum_port")))),
             None => Ok(()),
         }
     }
@@ -256,14 +256,17 @@ impl Draft {
         let client = &self.config.client;
         if client.takes_tls() {
             if !client.uses_port() && self.is_set("client.port") {
-                self.warn(format!("{} has no effect: client.plaintext and client.tls_on_port are both off", self.named("client.port")));
+                self.warn(format!(
+                    "{} has no effect: client.plaintext and client.tls_on_port are both off",
+                    self.describe_key("client.port")
+                ));
             }
             return self.check_certificates();
         }
         let what = if !client.plaintext {
-            format!("{}: no client could connect because no port has TLS; set client.tls_port", self.named("client.plaintext"))
+            format!("{}: no client could connect because no port has TLS; set client.tls_port", self.describe_key("client.plaintext"))
         } else if client.tls_address.is_some() {
-            format!("{} needs client.tls_port", self.named("client.tls_address"))
+            format!("{} needs client.tls_port", self.describe_key("client.tls_address"))
         } else {
             return Ok(());
         };
@@ -272,7 +275,7 @@ impl Draft {
 
     /// Checks that the admin server has the certificates that HTTPS needs.
     fn check_https(&mut self) -> Result<(), ConfigError> {
-        let refuse = |key: &str, why: String| Err(ConfigError::Relation(format!("{}{why}", self.named(key))));
+        let refuse = |key: &str, why: String| Err(ConfigError::Relation(format!("{}{why}", self.describe_key(key))));
         let admin = &self.config.admin;
         if admin.enabled && admin.need_certificate && !admin.https_only {
             return refuse("admin.need_certificate", " needs admin.https_only (admin.forceHttps): plain HTTP would bypass it".into());
@@ -297,7 +300,7 @@ impl Draft {
         let lacking = |scheme: &&String| match scheme.as_str() {
             "digest" => !digest_auth.enabled,
             "sasl" => !sasl.has_somebody(),
-            _ => !client.takes_tls() || tls.policy.clients == Clients::None,
+            _ => !client.takes_tls() || tls.policy.clients == ClientAuth::None,
         };
         let Some(scheme) = auth.required.iter().find(lacking) else { return Ok(()) };
         let remedy = match scheme.as_str() {
@@ -305,25 +308,25 @@ impl Draft {
             "sasl" => "no users or keytab are configured; set sasl.jaas_file (java.security.auth.login.config)",
             _ => "client certificates are not requested; set client.tls_port, and tls.clients to need or want",
         };
-        Err(ConfigError::Relation(format!("{}: no client can authenticate by {scheme}: {remedy}", self.named("auth.required"))))
+        Err(ConfigError::Relation(format!("{}: no client can authenticate by {scheme}: {remedy}", self.describe_key("auth.required"))))
     }
 
     /// Checks that the key store and trust store for clients can be loaded and used together.
     fn check_certificates(&mut self) -> Result<(), ConfigError> {
         let (client, tls) = (&self.config.client, &self.config.tls);
-        let port = self.named(if client.tls_port > 0 { "client.tls_port" } else { "client.tls_on_port" });
+        let port = self.describe_key(if client.tls_port > 0 { "client.tls_port" } else { "client.tls_on_port" });
         let refuse = |why: String| Err(ConfigError::Relation(format!("{port}{why}")));
         if tls.certificate.is_none() {
             return refuse(" needs tls.certificate (ssl.keyStore.location): the server's certificate".into());
         }
-        if tls.policy.clients != Clients::None && tls.trust.is_none() {
+        if tls.policy.clients != ClientAuth::None && tls.trust.is_none() {
             return refuse(" needs tls.trust (ssl.trustStore.location) to verify client certificates, or tls.clients set to none".into());
         }
         let files = match tls.read().and_then(|files| tls.acceptor(&files).map(|_| files)) {
             Ok(files) => files,
             Err(error) => return refuse(format!(": {error}")),
         };
-        let open = tls.open_secret(&files).map(|file| format!("{}: the private key is world-readable", file.display()));
+        let open = tls.world_readable_key(&files).map(|file| format!("{}: the private key is world-readable", file.display()));
         let left_out = tls.policy.left_out().into_iter().map(|name| format!("ignoring unsupported TLS version or cipher suite {name}"));
         let warnings: Vec<String> = left_out.chain(open).collect();
         warnings.into_iter().for_each(|text| self.warn(text));
@@ -331,7 +334,7 @@ impl Draft {
     }
 
     /// Derives unset values and checks the constraints between settings, without reading any file.
-    pub(super) fn derive(mut self) -> Result<Loaded, ConfigError> {
+    pub(super) fn derive(mut self) -> Result<LoadedConfig, ConfigError> {
         self.derive_timeouts()?;
         self.check_replication()?;
         self.count_threads()?;
@@ -339,22 +342,22 @@ impl Draft {
             self.config.data.log_dir = self.config.data.dir.clone();
         }
         if !self.config.digest_auth.enabled && self.config.digest_auth.super_digest.is_some() {
-            let what = format!("{} has no effect: digest_auth.enabled is off", self.named("digest_auth.super_digest"));
+            let what = format!("{} has no effect: digest_auth.enabled is off", self.describe_key("digest_auth.super_digest"));
             self.warn(what);
         }
         if self.config.features.skip_acl {
             self.warn(format!(
                 "{} (skipACL): ACLs are not enforced; every client can read and change every node",
-                self.named("features.skip_acl")
+                self.describe_key("features.skip_acl")
             ));
         }
-        Ok(Loaded { config: self.config, warnings: self.warnings })
+        Ok(LoadedConfig { config: self.config, warnings: self.warnings })
     }
 
     /// Takes the server ID from the settings, or else from the file `myid`. Returns its source, or `None` if there is no ID.
     fn find_id(&mut self) -> Result<Option<String>, ConfigError> {
         if self.is_set("server.id") {
-            return Ok(Some(self.named("server.id")));
+            return Ok(Some(self.describe_key("server.id")));
         }
         let file = self.config.data.dir.join("myid");
         let text = match std::fs::read_to_string(&file) {
@@ -362,7 +365,7 @@ impl Draft {
             read => read.map_err(|error| ConfigError::Unreadable { file: file.clone(), error })?,
         };
         let bad = || ConfigError::BadValue {
-            place: Place::line(&file, 1),
+            place: ConfigLocation::line(&file, 1),
             key: "myid".into(),
             value: text.trim().replace('\n', " "),
             allowed: "0 to 254".into(),
@@ -372,8 +375,8 @@ impl Draft {
     }
 
     /// Configures a standalone server that is listed as the only member. The entry supplies the ID unless a setting overrides it.
-    fn stand_alone(&mut self, said_at: Option<String>) -> Result<(), ConfigError> {
-        let Listed { place, server, .. } = self.listed.remove(0);
+    fn configure_standalone(&mut self, said_at: Option<String>) -> Result<(), ConfigError> {
+        let ListedMember { place, server, .. } = self.listed.remove(0);
         if server.observer {
             let what = "the only server is an observer; at least one server must vote".into();
             return Err(ConfigError::Refused { place, what });
@@ -386,11 +389,11 @@ impl Draft {
             Some(_) => {}
             None => self.config.server.id = server.id,
         }
-        self.take_client_end(&place, server.client_address.as_deref(), server.client_port)
+        self.apply_listed_client_address(&place, server.client_address.as_deref(), server.client_port)
     }
 
     /// Configures this server as a member of an ensemble.
-    fn join(&mut self, mut said_at: Option<String>) -> Result<(), ConfigError> {
+    fn configure_ensemble(&mut self, mut said_at: Option<String>) -> Result<(), ConfigError> {
         let mut listed = std::mem::take(&mut self.listed);
         if let ([only], None) = (&listed[..], &said_at) {
             self.config.server.id = only.server.id;
@@ -404,12 +407,12 @@ impl Draft {
         };
         let own = ensemble::find_own(&listed, self.config.server.id, &said_at)?;
         let (place, server) = (listed[own].place.clone(), listed[own].server.clone());
-        self.take_client_end(&place, server.client_address.as_deref(), server.client_port)?;
+        self.apply_listed_client_address(&place, server.client_address.as_deref(), server.client_port)?;
         let others_tell = listed.iter().all(|l| l.server.client_port.is_some() || l.server.id == server.id);
         if server.client_port.is_none() && others_tell && self.config.client.uses_port() && self.config.client.port > 0 {
             // Add the client port only if all other entries have one. Clients read the membership, and some would connect only to the
             // servers whose entries have a port.
-            let Client { address, port, .. } = &self.config.client;
+            let ClientListenerConfig { address, port, .. } = &self.config.client;
             let address = (!address.is_unspecified()).then(|| address.to_string());
             (listed[own].server.client_address, listed[own].server.client_port) = (address, Some(*port));
         }
@@ -420,11 +423,11 @@ impl Draft {
         }
         let replication = &self.config.replication;
         let secret = match (&replication.peer_secret_file, self.set_at.get("replication.peer_secret_file")) {
-            (Some(file), Some(place)) => Some(Secret::read(file, place)?),
+            (Some(file), Some(place)) => Some(PeerSecretConfig::read(file, place)?),
             _ => None,
         };
         let certified = self.config.links.tls.certificate.is_some() && !self.config.links.accept_uncertified;
-        let mut ensemble = ensemble::settle(listed, server.id, replication.listen_on_all_addresses, secret, certified)?;
+        let mut ensemble = ensemble::validate(listed, server.id, replication.listen_on_all_addresses, secret, certified)?;
         ensemble.membership_path = self.membership_path.take().filter(|_| self.config.features.reconfig);
         ensemble::warnings(&ensemble).into_iter().for_each(|text| self.warn(text));
         self.config.ensemble = Some(ensemble);
@@ -433,7 +436,7 @@ impl Draft {
 
     /// Checks that the peer TLS settings are complete and that their files can be loaded.
     fn check_links(&mut self, host: &str) -> Result<(), ConfigError> {
-        let (named, links) = (|key: &str| self.named(key), &self.config.links);
+        let (named, links) = (|key: &str| self.describe_key(key), &self.config.links);
         if links.tls.certificate.is_none() {
             let alone = [("links.key", &links.tls.key), ("links.trust", &links.tls.trust)].into_iter().find(|(_, file)| file.is_some());
             return match alone {
@@ -453,9 +456,9 @@ impl Draft {
     }
 
     /// Applies the client address and port of this server's membership entry. A flag overrides the port; the file must agree with it.
-    fn take_client_end(&mut self, place: &Place, address: Option<&str>, port: Option<u16>) -> Result<(), ConfigError> {
+    fn apply_listed_client_address(&mut self, place: &ConfigLocation, address: Option<&str>, port: Option<u16>) -> Result<(), ConfigError> {
         let Some(port) = port else { return Ok(()) };
-        let from_flag = self.is_set("client.port") && matches!(self.set_at.get("client.port"), Some(Place::Flag(_)));
+        let from_flag = self.is_set("client.port") && matches!(self.set_at.get("client.port"), Some(ConfigLocation::Flag(_)));
         if self.is_set("client.port") && !from_flag && self.config.client.port != port {
             let what = format!("client port {port} contradicts clientPort {}", self.config.client.port);
             return Err(ConfigError::Refused { place: place.clone(), what });
@@ -473,13 +476,13 @@ impl Draft {
         let replication = &self.config.replication;
         let (beat, election) = (replication.heartbeat_ms, replication.election_timeout_ms);
         if beat * 3 > election {
-            let (short, long) = (self.named("replication.heartbeat_ms"), self.named("replication.election_timeout_ms"));
+            let (short, long) = (self.describe_key("replication.heartbeat_ms"), self.describe_key("replication.election_timeout_ms"));
             let what =
                 format!("{short} = {beat} must be at most a third of {long} = {election}, so that one late heartbeat causes no election");
             return Err(ConfigError::Relation(what));
         }
         if replication.leaderless_ms < 2 * election {
-            let (short, long) = (self.named("replication.leaderless_ms"), self.named("replication.election_timeout_ms"));
+            let (short, long) = (self.describe_key("replication.leaderless_ms"), self.describe_key("replication.election_timeout_ms"));
             let what =
                 format!("{short} = {} must be at least twice {long} = {election}, to allow for an election", replication.leaderless_ms);
             return Err(ConfigError::Relation(what));
@@ -497,7 +500,7 @@ impl Draft {
         }
         let (min, max) = (session.timeout_ms_min, session.timeout_ms_max);
         if min > max {
-            let (shortest, longest) = (self.named("session.timeout_ms_min"), self.named("session.timeout_ms_max"));
+            let (shortest, longest) = (self.describe_key("session.timeout_ms_min"), self.describe_key("session.timeout_ms_max"));
             return Err(ConfigError::Relation(format!("{shortest} = {min} is above {longest} = {max}")));
         }
         Ok(())
@@ -509,7 +512,7 @@ impl Draft {
         let pipeline = usize::from(self.config.threads.is_dedicated(cpus.len()));
         let shards = self.config.threads.shards.unwrap_or(cpus.len().saturating_sub(pipeline).max(1));
         if shards + pipeline > cpus.len() {
-            let what = format!("{} lists {} cores for {} threads", self.named("threads.pinning"), cpus.len(), shards + pipeline);
+            let what = format!("{} lists {} cores for {} threads", self.describe_key("threads.pinning"), cpus.len(), shards + pipeline);
             return Err(ConfigError::Relation(what));
         }
         self.config.threads.shards = Some(shards);
@@ -517,7 +520,7 @@ impl Draft {
     }
 
     /// Formats a key with its source, for messages.
-    fn named(&self, key: &str) -> String {
+    fn describe_key(&self, key: &str) -> String {
         match self.set_at.get(key) {
             Some(place) => format!("{place}: {key}"),
             None => format!("{key} (by default)"),
@@ -532,7 +535,7 @@ pub(super) fn nearest(key: &str, names: impl Iterator<Item = &'static str>) -> O
     names
         .filter(|name| !name.ends_with('*'))
         .map(|name| {
-            let distance = edits(&wanted, &name.to_ascii_lowercase());
+            let distance = edit_distance(&wanted, &name.to_ascii_lowercase());
             (if last(name) == last(&wanted) { distance.min(2) } else { distance }, name)
         })
         .min_by_key(|(distance, _)| *distance)
@@ -541,7 +544,7 @@ pub(super) fn nearest(key: &str, names: impl Iterator<Item = &'static str>) -> O
 }
 
 /// Returns the Levenshtein distance, or `usize::MAX` if the lengths alone rule out a typo.
-fn edits(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     if a.len().abs_diff(b.len()) > 2 {
         return usize::MAX;
     }

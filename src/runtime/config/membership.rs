@@ -1,16 +1,16 @@
 //! Parses the membership lines of a zoo.cfg or its dynamic configuration file: `server.N`, `group.N` and `weight.N`.
 
-use super::ensemble::{Listed, ServerConfig};
-use super::error::{ConfigError, Place};
+use super::ensemble::{ListedMember, ServerConfig};
+use super::error::{ConfigError, ConfigLocation};
 use super::zoo::Property;
 use std::collections::BTreeMap;
 
 /// The membership lines read so far.
 #[derive(Default)]
-pub(super) struct Membership {
-    listed: Vec<Listed>,
-    groups: BTreeMap<u16, (Place, u64)>,
-    weights: BTreeMap<u16, (Place, u64)>,
+pub(super) struct MembershipLines {
+    listed: Vec<ListedMember>,
+    groups: BTreeMap<u16, (ConfigLocation, u64)>,
+    weights: BTreeMap<u16, (ConfigLocation, u64)>,
 }
 
 /// Whether `key` (without the prefix `zookeeper.`) is a membership key.
@@ -18,9 +18,9 @@ pub(super) fn is_membership(key: &str) -> bool {
     ["server.", "group.", "weight."].iter().any(|start| key.starts_with(start))
 }
 
-impl Membership {
+impl MembershipLines {
     /// Records a property for which [`is_membership`] is true.
-    pub fn take(&mut self, key: &str, property: &Property, place: &Place) -> Result<(), ConfigError> {
+    pub fn take(&mut self, key: &str, property: &Property, place: &ConfigLocation) -> Result<(), ConfigError> {
         let value = property.value.trim();
         let bad = |allowed: &str| ConfigError::BadValue {
             place: place.clone(),
@@ -34,7 +34,7 @@ impl Membership {
                 let parsed = ServerConfig::parse(name, value);
                 let server =
                     parsed.ok_or_else(|| bad("server.ID = HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT], ID 0 to 254"))?;
-                self.listed.push(Listed { place: place.clone(), server, group: None });
+                self.listed.push(ListedMember { place: place.clone(), server, group: None });
             }
             "group" => {
                 let allowed = "group.N = ID:ID:..., each server in one group";
@@ -57,7 +57,7 @@ impl Membership {
     }
 
     /// Returns the servers in file order with their groups and weights, and any warnings.
-    pub fn finish(mut self) -> Result<(Vec<Listed>, Vec<String>), ConfigError> {
+    pub fn finish(mut self) -> Result<(Vec<ListedMember>, Vec<String>), ConfigError> {
         for l in &mut self.listed {
             l.group = self.groups.remove(&l.server.id).map(|(_, group)| group);
             l.server.weight = self.weights.remove(&l.server.id).map_or(1, |(_, weight)| weight);

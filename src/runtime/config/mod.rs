@@ -24,24 +24,24 @@ mod values;
 mod zoo;
 mod zoo_values;
 
-pub use accounts::{Auth, Sasl, is_open};
+pub use accounts::{ClientAuthConfig, SaslConfig, is_open};
 pub(crate) use ensemble::MembershipPath;
 pub use ensemble::{EnsembleConfig, ServerConfig};
-pub use error::{ConfigError, Place};
-pub use jaas::Login;
-pub use links::{LinkFiles, Links};
-pub use load::{Flag, Loaded, Sources, is_toml, load, read};
-pub use secret::Secret;
+pub use error::{ConfigError, ConfigLocation};
+pub use jaas::SaslLogin;
+pub use links::{LinkFiles, LinkSettings};
+pub use load::{ConfigSources, LoadedConfig, SettingFlag, is_toml, load, read};
+pub use secret::PeerSecretConfig;
 pub use setting::Setting;
 pub use settings::{SETTINGS, settings_table};
-pub use tls::{Password, Tls, TlsError, TlsFiles};
+pub use tls::{Password, TlsError, TlsFiles, TlsSettings};
 pub use toml_file::mistake;
 pub use zoo::java_properties;
 
 use crate::admin::{self, fourletter::Whitelist};
-use falconer_auth::digest::{self, Algorithm};
-use falconer_auth::tls::{Clients, Policy};
-use falconer_core::shard::rates::Rate;
+use falconer_auth::digest::{self, DigestAlgorithm};
+use falconer_auth::tls::{ClientAuth, TlsPolicy};
+use falconer_core::shard::rates::RateLimit;
 use falconer_wire::limits;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -49,61 +49,61 @@ use std::path::PathBuf;
 /// The validated configuration. Each field is a TOML section, whose fields are its keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    pub server: Server,
-    pub threads: Threads,
-    pub client: Client,
-    pub tls: Tls,
-    pub session: Session,
-    pub limits: Limits,
-    pub data: Data,
-    pub replication: Replication,
-    pub links: Links,
-    pub learners: Learners,
-    pub features: Features,
-    pub container: Container,
-    pub auth: Auth,
-    pub sasl: Sasl,
+    pub server: ServerIdConfig,
+    pub threads: ThreadsConfig,
+    pub client: ClientListenerConfig,
+    pub tls: TlsSettings,
+    pub session: SessionTimingConfig,
+    pub limits: LimitsConfig,
+    pub data: DataDirConfig,
+    pub replication: ReplicationConfig,
+    pub links: LinkSettings,
+    pub learners: LearnerPortsConfig,
+    pub features: FeaturesConfig,
+    pub container: ContainerConfig,
+    pub auth: ClientAuthConfig,
+    pub sasl: SaslConfig,
     pub digest_auth: DigestAuth,
-    pub admin: Admin,
-    pub metrics: Metrics,
-    pub log: Log,
-    pub audit: Audit,
+    pub admin: AdminConfig,
+    pub metrics: MetricsConfig,
+    pub log: LoggingConfig,
+    pub audit: AuditLogConfig,
     /// The ensemble that this server belongs to. `None` for a standalone server.
     pub ensemble: Option<EnsembleConfig>,
 }
 
 /// Identity of this server.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Server {
+pub struct ServerIdConfig {
     /// ZooKeeper's `myid`, 0 to 254. 0 for a standalone server without an ID.
     pub id: u16,
 }
 
 /// Number and placement of threads.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Threads {
+pub struct ThreadsConfig {
     /// Number of threads that serve clients. `None`: derived from the available cores.
     pub shards: Option<usize>,
     pub pinning: Pinning,
-    pub pipeline: Pipeline,
-    pub runtime: Runtime,
+    pub pipeline: PipelinePlacement,
+    pub runtime: IoRuntime,
 }
 
-impl Threads {
-    /// Whether the pipeline gets its own thread when `cpus` cores are available. With [`Pipeline::Auto`] it does if a core remains
+impl ThreadsConfig {
+    /// Whether the pipeline gets its own thread when `cpus` cores are available. With [`PipelinePlacement::Auto`] it does if a core remains
     /// beside at least three shards, so that it takes at most a quarter of the cores.
     pub fn is_dedicated(&self, cpus: usize) -> bool {
         match self.pipeline {
-            Pipeline::Auto => (3..cpus).contains(&self.shards.unwrap_or(cpus.saturating_sub(1))),
-            Pipeline::Shared => false,
-            Pipeline::Dedicated => true,
+            PipelinePlacement::Auto => (3..cpus).contains(&self.shards.unwrap_or(cpus.saturating_sub(1))),
+            PipelinePlacement::Shared => false,
+            PipelinePlacement::Dedicated => true,
         }
     }
 }
 
 /// Kernel interface used for I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Runtime {
+pub enum IoRuntime {
     /// io_uring, or epoll where io_uring is unavailable.
     Auto,
     Uring,
@@ -123,8 +123,8 @@ pub enum Pinning {
 
 /// Thread on which writes are ordered and logged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Pipeline {
-    /// See [`Threads::is_dedicated`].
+pub enum PipelinePlacement {
+    /// See [`ThreadsConfig::is_dedicated`].
     Auto,
     /// On the first shard's thread.
     Shared,
@@ -134,7 +134,7 @@ pub enum Pipeline {
 
 /// Client listeners and connection limits.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Client {
+pub struct ClientListenerConfig {
     pub address: IpAddr,
     pub port: u16,
     /// Length of the kernel's accept queue.
@@ -158,7 +158,7 @@ pub struct Client {
     pub tls_address: Option<IpAddr>,
 }
 
-impl Client {
+impl ClientListenerConfig {
     /// Whether the server listens on `port`.
     pub fn uses_port(&self) -> bool {
         self.plaintext || self.tls_on_port
@@ -172,7 +172,7 @@ impl Client {
 
 /// Session timing.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Session {
+pub struct SessionTimingConfig {
     pub tick_time_ms: u32,
     /// The shortest timeout a client can negotiate.
     pub timeout_ms_min: u32,
@@ -182,9 +182,9 @@ pub struct Session {
     pub timeout_ms_max: u32,
 }
 
-/// Limits on the resources that clients can consume. Connection and request limits are in [`Client`].
+/// Limits on the resources that clients can consume. Connection and request limits are in [`ClientListenerConfig`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Limits {
+pub struct LimitsConfig {
     /// 0: no limit.
     pub sessions_max: u64,
     /// 0: no limit.
@@ -211,12 +211,12 @@ pub struct Limits {
     /// Total over all connections.
     pub watch_bytes_max: u64,
     /// Rate limits by address, identity or path. They can be reloaded while the server runs.
-    pub rates: Vec<Rate>,
+    pub rates: Vec<RateLimit>,
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits {
+impl Default for LimitsConfig {
+    fn default() -> LimitsConfig {
+        LimitsConfig {
             sessions_max: limits::SESSIONS_MAX as u64,
             sessions_per_address_max: limits::SESSIONS_PER_ADDRESS_MAX as u64,
             handshake_timeout_ms: limits::HANDSHAKE_TIMEOUT_MS,
@@ -242,7 +242,7 @@ impl Default for Limits {
 
 /// Data directories and snapshot policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Data {
+pub struct DataDirConfig {
     /// Directory for snapshots.
     pub dir: PathBuf,
     /// Directory for the transaction log. Defaults to `dir`.
@@ -257,7 +257,7 @@ pub struct Data {
 
 /// Replication within an ensemble. A standalone server ignores these settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Replication {
+pub struct ReplicationConfig {
     /// How long a follower waits for a heartbeat before starting an election.
     pub election_timeout_ms: u64,
     /// Interval between heartbeats. At most a third of `election_timeout_ms`.
@@ -288,7 +288,7 @@ pub struct Replication {
 
 /// Ports on which ZooKeeper servers can follow this server.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Learners {
+pub struct LearnerPortsConfig {
     pub address: IpAddr,
     /// 0: disabled.
     pub quorum_port: u16,
@@ -297,7 +297,7 @@ pub struct Learners {
     pub allowed: Vec<IpAddr>,
 }
 
-impl Learners {
+impl LearnerPortsConfig {
     pub fn are_expected(&self) -> bool {
         self.quorum_port > 0
     }
@@ -305,7 +305,7 @@ impl Learners {
 
 /// Optional features.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Features {
+pub struct FeaturesConfig {
     /// TTL nodes.
     pub extended_types: bool,
     /// Whether writes that exceed a hard quota are rejected.
@@ -320,7 +320,7 @@ pub struct Features {
 
 /// Deletion of empty containers and expired TTL nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Container {
+pub struct ContainerConfig {
     pub check_interval_ms: u64,
     pub deletions_per_minute_max: u32,
     /// Age at which a container that never had a child is deleted. 0: never.
@@ -331,7 +331,7 @@ pub struct Container {
 #[derive(Clone, PartialEq, Eq)]
 pub struct DigestAuth {
     pub enabled: bool,
-    pub algorithm: Algorithm,
+    pub algorithm: DigestAlgorithm,
     /// `user:base64(hash(user:password))` of the super user, who passes every ACL check.
     pub super_digest: Option<String>,
 }
@@ -349,7 +349,7 @@ impl std::fmt::Debug for DigestAuth {
 
 /// Four-letter commands and the admin HTTP server.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Admin {
+pub struct AdminConfig {
     pub four_letter_words: Whitelist,
     /// Whether the admin HTTP server runs.
     pub enabled: bool,
@@ -368,9 +368,9 @@ pub struct Admin {
     pub idle_timeout_ms: u64,
 }
 
-/// A separate HTTP server for metrics and probes, which the [`Admin`] server also provides.
+/// A separate HTTP server for metrics and probes, which the [`AdminConfig`] server also provides.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Metrics {
+pub struct MetricsConfig {
     pub address: IpAddr,
     /// 0: disabled.
     pub port: u16,
@@ -378,7 +378,7 @@ pub struct Metrics {
 
 /// Logging to standard error.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Log {
+pub struct LoggingConfig {
     /// off, error, warn, info, debug or trace.
     pub level: String,
     pub format: LogFormat,
@@ -394,7 +394,7 @@ pub enum LogFormat {
 
 /// The audit log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Audit {
+pub struct AuditLogConfig {
     pub enabled: bool,
     /// `None`: standard output.
     pub file: Option<PathBuf>,
@@ -414,20 +414,20 @@ impl Config {
 
     /// Whether every client must authenticate, with a required scheme or a TLS certificate.
     pub fn admits_nobody_unknown(&self) -> bool {
-        !self.auth.required.is_empty() || !self.client.plaintext && self.tls.policy.clients == Clients::Need
+        !self.auth.required.is_empty() || !self.client.plaintext && self.tls.policy.clients == ClientAuth::Need
     }
 
     /// Returns the TLS settings of the admin server, or `None` if it does not use HTTPS.
-    pub fn https(&self) -> Option<Tls> {
-        let Admin { enabled, https, https_only, need_certificate, .. } = self.admin;
-        let clients = if need_certificate { Clients::Need } else { Clients::None };
-        let policy = Policy { clients, ..self.tls.policy.clone() };
-        (enabled && (https || https_only)).then(|| Tls { policy, ..self.tls.clone() })
+    pub fn https(&self) -> Option<TlsSettings> {
+        let AdminConfig { enabled, https, https_only, need_certificate, .. } = self.admin;
+        let clients = if need_certificate { ClientAuth::Need } else { ClientAuth::None };
+        let policy = TlsPolicy { clients, ..self.tls.policy.clone() };
+        (enabled && (https || https_only)).then(|| TlsSettings { policy, ..self.tls.clone() })
     }
 
     /// Returns the settings that four-letter and admin commands report.
-    pub fn admin_settings(&self) -> admin::Settings {
-        admin::Settings {
+    pub fn admin_settings(&self) -> admin::ReportedSettings {
+        admin::ReportedSettings {
             client_port: self.client.uses_port().then_some(self.client.port),
             secure_client_port: self.tls_address().map(|address| address.port()),
             data_dir: self.data.dir.display().to_string(),
@@ -471,7 +471,7 @@ impl Config {
                 text += &format!("{}[{of}]\n", if section.is_empty() { "" } else { "\n" });
                 section = of;
             }
-            match setting.shown(self) {
+            match setting.to_toml_value(self) {
                 Some(value) => text += &format!("{key} = {value}\n"),
                 None => text += &format!("# {key} is {}\n", if setting.is_set(self) { "set" } else { "not set" }),
             }
@@ -489,9 +489,9 @@ impl Config {
     /// is derived from other settings.
     fn falconer() -> Config {
         Config {
-            server: Server { id: 0 },
-            threads: Threads { shards: None, pinning: Pinning::Auto, pipeline: Pipeline::Auto, runtime: Runtime::Auto },
-            client: Client {
+            server: ServerIdConfig { id: 0 },
+            threads: ThreadsConfig { shards: None, pinning: Pinning::Auto, pipeline: PipelinePlacement::Auto, runtime: IoRuntime::Auto },
+            client: ClientListenerConfig {
                 address: IpAddr::V4(Ipv4Addr::LOCALHOST),
                 port: 2181,
                 backlog: 1024,
@@ -505,17 +505,17 @@ impl Config {
                 tls_port: 0,
                 tls_address: None,
             },
-            tls: Tls::default(),
-            session: Session { tick_time_ms: 2000, timeout_ms_min: 0, timeout_ms_max: 0, zookeeper_passwords: false },
-            limits: Limits::default(),
-            data: Data {
+            tls: TlsSettings::default(),
+            session: SessionTimingConfig { tick_time_ms: 2000, timeout_ms_min: 0, timeout_ms_max: 0, zookeeper_passwords: false },
+            limits: LimitsConfig::default(),
+            data: DataDirConfig {
                 dir: PathBuf::from("./falconer-data"),
                 log_dir: PathBuf::new(),
                 snapshot_txns: 100_000,
                 snapshot_log_kb: 4 << 20,
                 snapshots_retained: 3,
             },
-            replication: Replication {
+            replication: ReplicationConfig {
                 election_timeout_ms: 300,
                 heartbeat_ms: 50,
                 disk_stall_ms: 1000,
@@ -530,14 +530,19 @@ impl Config {
                 upgrade_local_sessions: false,
                 feed_observers: false,
             },
-            links: Links { tls: Tls::default(), check_names: true, accept_uncertified: false },
-            learners: Learners { address: IpAddr::V4(Ipv4Addr::LOCALHOST), quorum_port: 0, election_port: 0, allowed: Vec::new() },
-            features: Features { extended_types: true, enforce_quota: false, skip_acl: false, reconfig: false, standalone: true },
-            container: Container { check_interval_ms: 60_000, deletions_per_minute_max: 10_000, never_used_ms: 300_000 },
-            auth: Auth::default(),
-            sasl: Sasl { jaas_section: "Server".into(), principal_rules: "DEFAULT".into(), ..Sasl::default() },
+            links: LinkSettings { tls: TlsSettings::default(), check_names: true, accept_uncertified: false },
+            learners: LearnerPortsConfig {
+                address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+                quorum_port: 0,
+                election_port: 0,
+                allowed: Vec::new(),
+            },
+            features: FeaturesConfig { extended_types: true, enforce_quota: false, skip_acl: false, reconfig: false, standalone: true },
+            container: ContainerConfig { check_interval_ms: 60_000, deletions_per_minute_max: 10_000, never_used_ms: 300_000 },
+            auth: ClientAuthConfig::default(),
+            sasl: SaslConfig { jaas_section: "Server".into(), principal_rules: "DEFAULT".into(), ..SaslConfig::default() },
             digest_auth: DigestAuth { enabled: true, algorithm: digest::DEFAULT, super_digest: None },
-            admin: Admin {
+            admin: AdminConfig {
                 four_letter_words: Whitelist::default(),
                 enabled: true,
                 address: IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -548,9 +553,9 @@ impl Config {
                 need_certificate: false,
                 idle_timeout_ms: 30_000,
             },
-            metrics: Metrics { address: IpAddr::V4(Ipv4Addr::LOCALHOST), port: 0 },
-            log: Log { level: "info".into(), format: LogFormat::Text },
-            audit: Audit { enabled: false, file: None },
+            metrics: MetricsConfig { address: IpAddr::V4(Ipv4Addr::LOCALHOST), port: 0 },
+            log: LoggingConfig { level: "info".into(), format: LogFormat::Text },
+            audit: AuditLogConfig { enabled: false, file: None },
             ensemble: None,
         }
     }
@@ -573,6 +578,6 @@ impl Config {
 impl Default for Config {
     /// Returns the settings of `falconer serve` without a configuration file or `myid`.
     fn default() -> Config {
-        load::Draft::new(Config::falconer()).derive().expect("the defaults are valid").config
+        load::ConfigBuilder::new(Config::falconer()).derive().expect("the defaults are valid").config
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! While a file with the same name plus `.old` exists, its secret is accepted from peers too. This allows a rolling rotation.
 
-use super::error::{ConfigError, Place};
+use super::error::{ConfigError, ConfigLocation};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -15,12 +15,12 @@ const OTHERS: u32 = 0o007;
 
 /// A shared secret, without the file's trailing line endings.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret {
+pub struct PeerSecretConfig {
     bytes: Vec<u8>,
     old: Option<Vec<u8>>,
 }
 
-impl Secret {
+impl PeerSecretConfig {
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -31,15 +31,15 @@ impl Secret {
     }
 
     /// Reads `file`. `named_at` is the location of the setting, for error messages.
-    pub(super) fn read(file: &Path, named_at: &Place) -> Result<Secret, ConfigError> {
+    pub(super) fn read(file: &Path, named_at: &ConfigLocation) -> Result<PeerSecretConfig, ConfigError> {
         let mut old = file.as_os_str().to_owned();
         old.push(".old");
         let old = Some(PathBuf::from(old)).filter(|file| file.exists());
-        Ok(Secret { bytes: read(file, named_at)?, old: old.map(|file| read(&file, named_at)).transpose()? })
+        Ok(PeerSecretConfig { bytes: read(file, named_at)?, old: old.map(|file| read(&file, named_at)).transpose()? })
     }
 }
 
-fn read(file: &Path, named_at: &Place) -> Result<Vec<u8>, ConfigError> {
+fn read(file: &Path, named_at: &ConfigLocation) -> Result<Vec<u8>, ConfigError> {
     let unreadable = |error| ConfigError::Unreadable { file: file.to_owned(), error };
     let refuse =
         |what: String| Err(ConfigError::Refused { place: named_at.clone(), what: format!("the peer secret {} {what}", file.display()) });
@@ -64,7 +64,7 @@ fn read(file: &Path, named_at: &Place) -> Result<Vec<u8>, ConfigError> {
     Ok(bytes)
 }
 
-impl std::fmt::Debug for Secret {
+impl std::fmt::Debug for PeerSecretConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Secret(not shown)")
     }

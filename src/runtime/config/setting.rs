@@ -10,11 +10,11 @@ pub struct Setting {
     pub zoo: &'static str,
     /// Description for the settings reference.
     pub about: &'static str,
-    pub(super) access: Access,
+    pub(super) access: SettingAccessor,
 }
 
 /// The type of a setting, with its accessors.
-pub(super) enum Access {
+pub(super) enum SettingAccessor {
     Number {
         min: u64,
         max: u64,
@@ -39,7 +39,7 @@ pub(super) enum Access {
 }
 
 /// A value as it appears in its source.
-pub(super) enum Given<'a> {
+pub(super) enum RawSettingValue<'a> {
     /// Untyped text from a zoo.cfg or a flag.
     Plain(&'a str),
     /// This and the next two variants come from TOML and must match the setting's type.
@@ -52,30 +52,32 @@ pub(super) enum Given<'a> {
 
 impl Setting {
     /// Stores the value if it is valid, and returns whether it is.
-    pub(super) fn set(&self, config: &mut Config, given: &Given<'_>) -> bool {
+    pub(super) fn set(&self, config: &mut Config, given: &RawSettingValue<'_>) -> bool {
         match (&self.access, given) {
-            (Access::Number { min, max, set, .. }, Given::Plain(text) | Given::Integer(text)) => match number(text) {
-                // ZooKeeper uses -1 for the default. Accept it wherever 0 is valid.
-                Some(-1) if *min == 0 && matches!(given, Given::Plain(_)) => {
-                    set(config, 0);
-                    true
+            (SettingAccessor::Number { min, max, set, .. }, RawSettingValue::Plain(text) | RawSettingValue::Integer(text)) => {
+                match number(text) {
+                    // ZooKeeper uses -1 for the default. Accept it wherever 0 is valid.
+                    Some(-1) if *min == 0 && matches!(given, RawSettingValue::Plain(_)) => {
+                        set(config, 0);
+                        true
+                    }
+                    Some(n) if n >= i128::from(*min) && n <= i128::from(*max) => {
+                        set(config, n as u64);
+                        true
+                    }
+                    _ => false,
                 }
-                Some(n) if n >= i128::from(*min) && n <= i128::from(*max) => {
-                    set(config, n as u64);
-                    true
-                }
-                _ => false,
-            },
-            (Access::Switch { slot, .. }, Given::Boolean(on)) => {
+            }
+            (SettingAccessor::Switch { slot, .. }, RawSettingValue::Boolean(on)) => {
                 *slot(config) = *on;
                 true
             }
-            (Access::Switch { slot, .. }, Given::Plain(text)) => switch(text).is_some_and(|on| {
+            (SettingAccessor::Switch { slot, .. }, RawSettingValue::Plain(text)) => switch(text).is_some_and(|on| {
                 *slot(config) = on;
                 true
             }),
-            (Access::Text { set, .. }, Given::Plain(text) | Given::String(text)) => set(config, text),
-            (Access::Secret { slot, .. }, Given::Plain(text) | Given::String(text)) => {
+            (SettingAccessor::Text { set, .. }, RawSettingValue::Plain(text) | RawSettingValue::String(text)) => set(config, text),
+            (SettingAccessor::Secret { slot, .. }, RawSettingValue::Plain(text) | RawSettingValue::String(text)) => {
                 *slot(config) = Password(text.to_string());
                 true
             }
@@ -86,34 +88,34 @@ impl Setting {
     /// Describes the valid values.
     pub fn allowed(&self) -> String {
         match self.access {
-            Access::Number { min, max, .. } => format!("{min} to {max}"),
-            Access::Switch { .. } => "true or false".into(),
-            Access::Text { allowed, .. } => allowed.into(),
-            Access::Secret { .. } => "a password".into(),
+            SettingAccessor::Number { min, max, .. } => format!("{min} to {max}"),
+            SettingAccessor::Switch { .. } => "true or false".into(),
+            SettingAccessor::Text { allowed, .. } => allowed.into(),
+            SettingAccessor::Secret { .. } => "a password".into(),
         }
     }
 
-    /// Whether the setting has a value. Unlike [`Setting::shown`], this also works for secrets.
+    /// Whether the setting has a value. Unlike [`Setting::to_toml_value`], this also works for secrets.
     pub(super) fn is_set(&self, config: &Config) -> bool {
         match self.access {
-            Access::Secret { get, .. } => !get(config).0.is_empty(),
+            SettingAccessor::Secret { get, .. } => !get(config).0.is_empty(),
             _ if self.key == SUPER_DIGEST => config.digest_auth.super_digest.is_some(),
-            _ => self.shown(config).is_some(),
+            _ => self.to_toml_value(config).is_some(),
         }
     }
 
     /// Whether the value must be kept out of error messages.
     pub(super) fn is_secret(&self) -> bool {
-        matches!(self.access, Access::Secret { .. }) || self.key == SUPER_DIGEST
+        matches!(self.access, SettingAccessor::Secret { .. }) || self.key == SUPER_DIGEST
     }
 
     /// Returns the value as TOML, or `None` for a secret or an unset value.
-    pub(super) fn shown(&self, config: &Config) -> Option<String> {
+    pub(super) fn to_toml_value(&self, config: &Config) -> Option<String> {
         match self.access {
-            Access::Number { get, .. } => Some(get(config).to_string()),
-            Access::Switch { get, .. } => Some(get(config).to_string()),
-            Access::Text { get, .. } => get(config).map(|text| toml::Value::String(text).to_string()),
-            Access::Secret { .. } => None,
+            SettingAccessor::Number { get, .. } => Some(get(config).to_string()),
+            SettingAccessor::Switch { get, .. } => Some(get(config).to_string()),
+            SettingAccessor::Text { get, .. } => get(config).map(|text| toml::Value::String(text).to_string()),
+            SettingAccessor::Secret { .. } => None,
         }
     }
 }
@@ -146,7 +148,7 @@ pub(super) const fn number_setting(
     set: fn(&mut Config, u64),
     get: fn(&Config) -> u64,
 ) -> Setting {
-    Setting { key, zoo, about, access: Access::Number { min, max, set, get } }
+    Setting { key, zoo, about, access: SettingAccessor::Number { min, max, set, get } }
 }
 
 pub(super) const fn switch_setting(
@@ -156,7 +158,7 @@ pub(super) const fn switch_setting(
     slot: fn(&mut Config) -> &mut bool,
     get: fn(&Config) -> bool,
 ) -> Setting {
-    Setting { key, zoo, about, access: Access::Switch { slot, get } }
+    Setting { key, zoo, about, access: SettingAccessor::Switch { slot, get } }
 }
 
 pub(super) const fn text_setting(
@@ -167,5 +169,5 @@ pub(super) const fn text_setting(
     set: fn(&mut Config, &str) -> bool,
     get: fn(&Config) -> Option<String>,
 ) -> Setting {
-    Setting { key, zoo, about, access: Access::Text { allowed, set, get } }
+    Setting { key, zoo, about, access: SettingAccessor::Text { allowed, set, get } }
 }

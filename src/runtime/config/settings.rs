@@ -1,12 +1,12 @@
 //! The settings table: each setting's TOML key, zoo.cfg key, valid values and field in [`Config`]. Both file formats, flags, `--check`
 //! and the table in docs/reference/settings.md use this one list. Constraints between settings are checked in `load`.
 
-use super::setting::{Access, Setting, number_setting, switch_setting, text_setting};
+use super::setting::{Setting, SettingAccessor, number_setting, switch_setting, text_setting};
 use super::values::{parse_list, parse_path, parse_pinning, resolve, show_pinning};
-use super::{Config, LogFormat, Pipeline, Runtime};
+use super::{Config, IoRuntime, LogFormat, PipelinePlacement};
 use crate::admin::fourletter::Whitelist;
-use falconer_auth::digest::Algorithm;
-use falconer_auth::tls::Clients;
+use falconer_auth::digest::DigestAlgorithm;
+use falconer_auth::tls::ClientAuth;
 use falconer_auth::tls::name::is_name;
 use falconer_wire::limits::{ACL_BYTES_MAX, FRAME_BYTES_CEILING, IDENTITIES_BYTES_MAX, SET_WATCHES_BYTES_MAX, SHARDS_MAX};
 
@@ -48,7 +48,7 @@ macro_rules! tls_password {
             key: concat!($section, ".", stringify!($field)),
             zoo: $zoo,
             about: $about,
-            access: Access::Secret { slot: |c| &mut c.$($tls).+.$field, get: |c| &c.$($tls).+.$field },
+            access: SettingAccessor::Secret { slot: |c| &mut c.$($tls).+.$field, get: |c| &c.$($tls).+.$field },
         }
     };
 }
@@ -61,8 +61,8 @@ const TIMEOUT_MS: (u64, u64) = (0, i32::MAX as u64);
 /// One year. A longer interval is assumed to be a mistake.
 const INTERVAL_MS_MAX: u64 = 366 * 24 * 3600 * 1000;
 
-const RUNTIMES: [(&str, Runtime); 3] = [("auto", Runtime::Auto), ("uring", Runtime::Uring), ("epoll", Runtime::Epoll)];
-const CLIENTS: [(&str, Clients); 3] = [("need", Clients::Need), ("want", Clients::Want), ("none", Clients::None)];
+const RUNTIMES: [(&str, IoRuntime); 3] = [("auto", IoRuntime::Auto), ("uring", IoRuntime::Uring), ("epoll", IoRuntime::Epoll)];
+const CLIENTS: [(&str, ClientAuth); 3] = [("need", ClientAuth::Need), ("want", ClientAuth::Want), ("none", ClientAuth::None)];
 
 /// All settings, by section.
 pub static SETTINGS: &[Setting] = &[
@@ -96,9 +96,9 @@ pub static SETTINGS: &[Setting] = &[
         "Thread that orders and logs writes. `shared` uses the first shard's thread, `dedicated` a separate thread. `auto` chooses `dedicated` if a core remains beside at least three shards.",
         "\"auto\", \"shared\" or \"dedicated\"",
         |c, text| match text {
-            "auto" => (c.threads.pipeline = Pipeline::Auto, true).1,
-            "shared" => (c.threads.pipeline = Pipeline::Shared, true).1,
-            "dedicated" => (c.threads.pipeline = Pipeline::Dedicated, true).1,
+            "auto" => (c.threads.pipeline = PipelinePlacement::Auto, true).1,
+            "shared" => (c.threads.pipeline = PipelinePlacement::Shared, true).1,
+            "dedicated" => (c.threads.pipeline = PipelinePlacement::Dedicated, true).1,
             _ => false,
         },
         |c| Some(format!("{:?}", c.threads.pipeline).to_lowercase()),
@@ -643,7 +643,7 @@ pub static SETTINGS: &[Setting] = &[
         key: "sasl.super_password",
         zoo: "SASLAuthenticationProvider.superPassword",
         about: "Password of the SASL user `super`, which matches every `sasl` ACL entry. Never printed or logged.",
-        access: Access::Secret { slot: |c| &mut c.sasl.super_password, get: |c| &c.sasl.super_password },
+        access: SettingAccessor::Secret { slot: |c| &mut c.sasl.super_password, get: |c| &c.sasl.super_password },
     },
     text_setting(
         "sasl.super_users",
@@ -680,7 +680,7 @@ pub static SETTINGS: &[Setting] = &[
         "DigestAuthenticationProvider.digestAlg",
         "Hash algorithm of `digest` identities. It must be the same on all servers and match the digests in existing ACLs.",
         "\"SHA1\", \"SHA-256\", \"SHA3-256\", another SHA-2 or SHA-3 algorithm, or \"MD5\"",
-        |c, text| Algorithm::named(text).map(|algorithm| c.digest_auth.algorithm = algorithm).is_some(),
+        |c, text| DigestAlgorithm::named(text).map(|algorithm| c.digest_auth.algorithm = algorithm).is_some(),
         |c| Some(c.digest_auth.algorithm.name.into()),
     ),
     text_setting(
@@ -830,8 +830,8 @@ pub fn settings_table() -> String {
     let under_zoo = Config::zookeeper();
     let mut text = String::from("| setting | in a zoo.cfg | default | allowed | meaning |\n|---|---|---|---|---|\n");
     for setting in SETTINGS {
-        let ours = setting.shown(&defaults).unwrap_or_default();
-        let theirs = setting.shown(&under_zoo).unwrap_or_default();
+        let ours = setting.to_toml_value(&defaults).unwrap_or_default();
+        let theirs = setting.to_toml_value(&under_zoo).unwrap_or_default();
         // These differ only because `Config::zookeeper` has not derived them yet.
         let derived = matches!(setting.key, "session.timeout_ms_min" | "session.timeout_ms_max" | "data.log_dir");
         let default = if ours == theirs || derived || setting.zoo == "dataDir" { ours } else { format!("{ours}; {theirs} with a zoo.cfg") };

@@ -1,6 +1,6 @@
 //! TLS settings and the loading of their files, for the client port, peer links and the command line. Errors never contain a password.
 
-use falconer_auth::tls::{self, Acceptor, BadStore, BadTls, Clients, Policy, Store};
+use falconer_auth::tls::{self, ClientAuth, KeyStore, KeyStoreError, TlsAcceptor, TlsConfigError, TlsPolicy};
 use rustls::ClientConfig;
 use std::fmt;
 use std::io;
@@ -14,7 +14,7 @@ const READ_BY_ALL: u32 = 0o004;
 
 /// The `tls` section, and the file settings of the `links` section.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Tls {
+pub struct TlsSettings {
     /// The server's certificate chain, and its key unless `key` is set.
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
@@ -27,7 +27,7 @@ pub struct Tls {
     pub trust_password_file: Option<PathBuf>,
     /// Certificate revocation lists.
     pub revocations: Option<PathBuf>,
-    pub policy: Policy,
+    pub policy: TlsPolicy,
 }
 
 /// A password given in the settings; empty if there is none.
@@ -46,12 +46,12 @@ pub enum TlsError {
     #[error("cannot read {}: {error}", file.display())]
     Unreadable { file: PathBuf, error: io::Error },
     #[error("{} {error}", file.display())]
-    Store { file: PathBuf, error: BadStore },
+    Store { file: PathBuf, error: KeyStoreError },
     #[error("{} {error}", file.display())]
-    Content { file: PathBuf, error: BadTls },
+    Content { file: PathBuf, error: TlsConfigError },
     /// `tls.versions` or `tls.ciphers`.
     #[error("tls.{setting} {error}")]
-    Setting { setting: &'static str, error: BadTls },
+    Setting { setting: &'static str, error: TlsConfigError },
 }
 
 /// The contents of all TLS files, compared to detect changes.
@@ -76,10 +76,10 @@ impl Password {
     }
 }
 
-impl Default for Tls {
+impl Default for TlsSettings {
     /// ZooKeeper's defaults.
-    fn default() -> Tls {
-        Tls {
+    fn default() -> TlsSettings {
+        TlsSettings {
             certificate: None,
             key: None,
             password: Password::default(),
@@ -88,12 +88,12 @@ impl Default for Tls {
             trust_password: Password::default(),
             trust_password_file: None,
             revocations: None,
-            policy: Policy { clients: Clients::Need, versions: Vec::new(), ciphers: Vec::new() },
+            policy: TlsPolicy { clients: ClientAuth::Need, versions: Vec::new(), ciphers: Vec::new() },
         }
     }
 }
 
-impl Tls {
+impl TlsSettings {
     /// Reads all configured files.
     pub fn read(&self) -> Result<TlsFiles, TlsError> {
         Ok(TlsFiles {
@@ -107,22 +107,22 @@ impl Tls {
     }
 
     /// Builds the server-side configuration.
-    pub fn acceptor(&self, files: &TlsFiles) -> Result<Acceptor, TlsError> {
+    pub fn acceptor(&self, files: &TlsFiles) -> Result<TlsAcceptor, TlsError> {
         let (own, trust) = self.stores(files)?;
-        Acceptor::new(&self.policy, &own, &trust).map_err(|error| self.blame(error))
+        TlsAcceptor::new(&self.policy, &own, &trust).map_err(|error| self.attribute_error(error))
     }
 
     /// Builds a client-side configuration from the same files, for example to query other servers.
     pub fn client(&self, files: &TlsFiles) -> Result<Arc<ClientConfig>, TlsError> {
         let (own, trust) = self.stores(files)?;
-        tls::client_config(&trust, self.certificate.as_ref().map(|_| &own)).map_err(|error| self.blame(error))
+        tls::client_config(&trust, self.certificate.as_ref().map(|_| &own)).map_err(|error| self.attribute_error(error))
     }
 
     /// Parses the key store and the trust store. The trust store includes the revocation lists.
-    pub fn stores(&self, files: &TlsFiles) -> Result<(Store, Store), TlsError> {
+    pub fn stores(&self, files: &TlsFiles) -> Result<(KeyStore, KeyStore), TlsError> {
         let open = |file: &Option<PathBuf>, bytes: &[u8], password: &str| match file {
             Some(file) => tls::read_store(bytes, password).map_err(|error| TlsError::Store { file: file.clone(), error }),
-            None => Ok(Store::default()),
+            None => Ok(KeyStore::default()),
         };
         let mut own = open(&self.certificate, &files.certificate, &files.password)?;
         own.keys.extend(open(&self.key, &files.key, &files.password)?.keys);
@@ -132,20 +132,20 @@ impl Tls {
     }
 
     /// Attributes `error` to the file or setting that caused it.
-    pub(super) fn blame(&self, error: BadTls) -> TlsError {
+    pub(super) fn attribute_error(&self, error: TlsConfigError) -> TlsError {
         let named = |file: &Option<PathBuf>| file.clone().unwrap_or_default();
         match error {
-            BadTls::NoKey if self.key.is_some() => TlsError::Content { file: named(&self.key), error },
-            BadTls::NoKey | BadTls::NoCertificate => TlsError::Content { file: named(&self.certificate), error },
-            BadTls::NoTrust => TlsError::Content { file: named(&self.trust), error },
-            BadTls::Revocations(_) => TlsError::Content { file: named(&self.revocations), error },
-            BadTls::Versions => TlsError::Setting { setting: "versions", error },
-            BadTls::Ciphers => TlsError::Setting { setting: "ciphers", error },
+            TlsConfigError::NoKey if self.key.is_some() => TlsError::Content { file: named(&self.key), error },
+            TlsConfigError::NoKey | TlsConfigError::NoCertificate => TlsError::Content { file: named(&self.certificate), error },
+            TlsConfigError::NoTrust => TlsError::Content { file: named(&self.trust), error },
+            TlsConfigError::Revocations(_) => TlsError::Content { file: named(&self.revocations), error },
+            TlsConfigError::Versions => TlsError::Setting { setting: "versions", error },
+            TlsConfigError::Ciphers => TlsError::Setting { setting: "ciphers", error },
         }
     }
 
     /// Returns a world-readable file that contains an unencrypted private key, if there is one.
-    pub(super) fn open_secret(&self, files: &TlsFiles) -> Option<&Path> {
+    pub(super) fn world_readable_key(&self, files: &TlsFiles) -> Option<&Path> {
         let of = [(&self.certificate, &files.certificate), (&self.key, &files.key)];
         of.into_iter().find_map(|(file, bytes)| {
             let file = file.as_deref()?;

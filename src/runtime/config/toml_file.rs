@@ -1,21 +1,21 @@
 //! Reads Falconer's TOML format. Every key must be in the settings table, and every value must have its setting's type.
 
-use super::error::{ConfigError, Place};
-use super::load::{Draft, nearest};
-use super::setting::Given;
+use super::error::{ConfigError, ConfigLocation};
+use super::load::{ConfigBuilder, nearest};
+use super::setting::RawSettingValue;
 use super::settings::SETTINGS;
 use super::{toml_rates, toml_servers};
 use std::path::Path;
 use toml::de::{DeTable, DeValue};
 
 /// Applies every key to the draft. `file` names the source in errors; for a built-in profile it is a label, not a path.
-pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), ConfigError> {
+pub(super) fn apply(text: &str, file: &Path, draft: &mut ConfigBuilder) -> Result<(), ConfigError> {
     let root = DeTable::parse(text).map_err(|error| mistake(text, file, &error))?;
     for (section, content) in root.get_ref() {
-        let place = Place::line(file, line_of(text, section.span().start));
+        let place = ConfigLocation::line(file, line_of(text, section.span().start));
         if section.get_ref() == "ensemble" {
-            let listed = toml_servers::read(content.get_ref(), &|at| Place::line(file, line_of(text, at)), place)?;
-            draft.list(listed);
+            let listed = toml_servers::read(content.get_ref(), &|at| ConfigLocation::line(file, line_of(text, at)), place)?;
+            draft.set_servers(listed);
             continue;
         }
         let DeValue::Table(table) = content.get_ref() else {
@@ -24,9 +24,9 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
         };
         for (key, value) in table {
             let full = format!("{}.{}", section.get_ref(), key.get_ref());
-            let place = Place::line(file, line_of(text, key.span().start));
+            let place = ConfigLocation::line(file, line_of(text, key.span().start));
             if full == "limits.rates" {
-                draft.rate(toml_rates::read(value.get_ref(), &|at| Place::line(file, line_of(text, at)), &place)?);
+                draft.set_rates(toml_rates::read(value.get_ref(), &|at| ConfigLocation::line(file, line_of(text, at)), &place)?);
                 continue;
             }
             let Some(setting) = SETTINGS.iter().find(|s| s.key == full) else {
@@ -45,16 +45,16 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
 
 /// Converts a TOML parse error into a one-line error with its location.
 pub fn mistake(text: &str, file: &Path, error: &toml::de::Error) -> ConfigError {
-    let place = Place::line(file, line_of(text, error.span().map_or(0, |span| span.start)));
+    let place = ConfigLocation::line(file, line_of(text, error.span().map_or(0, |span| span.start)));
     ConfigError::Syntax { place, what: error.message().replace('\n', ", ") }
 }
 
-fn given<'a>(value: &'a DeValue<'a>) -> Given<'a> {
+fn given<'a>(value: &'a DeValue<'a>) -> RawSettingValue<'a> {
     match value {
-        DeValue::String(text) => Given::String(text),
-        DeValue::Integer(digits) if digits.radix() == 10 => Given::Integer(digits.as_str()),
-        DeValue::Boolean(on) => Given::Boolean(*on),
-        _ => Given::Other,
+        DeValue::String(text) => RawSettingValue::String(text),
+        DeValue::Integer(digits) if digits.radix() == 10 => RawSettingValue::Integer(digits.as_str()),
+        DeValue::Boolean(on) => RawSettingValue::Boolean(*on),
+        _ => RawSettingValue::Other,
     }
 }
 

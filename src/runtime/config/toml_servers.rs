@@ -1,7 +1,7 @@
 //! Reads and prints `[[ensemble.servers]]` tables, one per server. The `ensemble` section has no other keys.
 
-use super::ensemble::{Listed, ServerConfig};
-use super::error::{ConfigError, Place};
+use super::ensemble::{ListedMember, ServerConfig};
+use super::error::{ConfigError, ConfigLocation};
 use super::load::nearest;
 use falconer_wire::members;
 use std::ops::Range;
@@ -13,7 +13,11 @@ const KEYS: [&str; 10] =
 const PEER_PORT: u16 = 2888;
 
 /// Parses the `ensemble` section, which starts at `place`. `at` maps a byte offset to its location.
-pub(super) fn read(content: &DeValue<'_>, at: &dyn Fn(usize) -> Place, place: Place) -> Result<Vec<Listed>, ConfigError> {
+pub(super) fn read(
+    content: &DeValue<'_>,
+    at: &dyn Fn(usize) -> ConfigLocation,
+    place: ConfigLocation,
+) -> Result<Vec<ListedMember>, ConfigError> {
     let wrong = |place, key: &str| {
         let what = format!("{key}: expected [[ensemble.servers]] tables, each with id and host");
         ConfigError::Refused { place, what }
@@ -28,13 +32,13 @@ pub(super) fn read(content: &DeValue<'_>, at: &dyn Fn(usize) -> Place, place: Pl
         }
         for server in servers {
             let DeValue::Table(fields) = server.get_ref() else { return Err(wrong(place, &name)) };
-            listed.push(one(fields, at, at(server.span().start))?);
+            listed.push(read_server(fields, at, at(server.span().start))?);
         }
     }
     Ok(listed)
 }
 
-fn one(fields: &DeTable<'_>, at: &dyn Fn(usize) -> Place, place: Place) -> Result<Listed, ConfigError> {
+fn read_server(fields: &DeTable<'_>, at: &dyn Fn(usize) -> ConfigLocation, place: ConfigLocation) -> Result<ListedMember, ConfigError> {
     let mut server = ServerConfig::new(0, String::new(), PEER_PORT);
     let (mut id, mut group, mut election_port) = (None, None, None);
     for (key, value) in fields {
@@ -42,10 +46,10 @@ fn one(fields: &DeTable<'_>, at: &dyn Fn(usize) -> Place, place: Place) -> Resul
         let bad = |allowed: &str| ConfigError::BadValue {
             place: place.clone(),
             key: format!("ensemble.servers.{name}"),
-            value: shown(value),
+            value: display_value(value),
             allowed: allowed.into(),
         };
-        let number = |range: Range<u64>| whole(value, &range).ok_or_else(|| bad(&format!("{} to {}", range.start, range.end - 1)));
+        let number = |range: Range<u64>| integer_in(value, &range).ok_or_else(|| bad(&format!("{} to {}", range.start, range.end - 1)));
         match name {
             "id" => id = Some(number(1..255)? as u16),
             "host" => server.host = host(value).ok_or_else(|| bad("a name or an address, without brackets and port"))?,
@@ -80,22 +84,22 @@ fn one(fields: &DeTable<'_>, at: &dyn Fn(usize) -> Place, place: Place) -> Resul
     if server.client_address.is_some() && server.client_port.is_none() {
         return Err(missing(&place, "ensemble.servers", "client_port, which client_address requires,"));
     }
-    Ok(Listed { place, server, group })
+    Ok(ListedMember { place, server, group })
 }
 
-pub(super) fn missing(place: &Place, of: &str, key: &str) -> ConfigError {
+pub(super) fn missing(place: &ConfigLocation, of: &str, key: &str) -> ConfigError {
     ConfigError::Refused { place: place.clone(), what: format!("{of}: {key} is missing") }
 }
 
-pub(super) fn whole(value: &DeValue<'_>, range: &Range<u64>) -> Option<u64> {
+pub(super) fn integer_in(value: &DeValue<'_>, range: &Range<u64>) -> Option<u64> {
     let DeValue::Integer(digits) = value else { return None };
     let number = (digits.radix() == 10).then(|| digits.as_str().replace('_', "").parse().ok())??;
     range.contains(&number).then_some(number)
 }
 
-fn places(value: &DeValue<'_>) -> Option<Vec<members::Place>> {
+fn places(value: &DeValue<'_>) -> Option<Vec<members::MemberAddress>> {
     let DeValue::Array(places) = value else { return None };
-    let one = |value: &DeValue<'_>| if let DeValue::String(text) = value { members::Place::parse(text) } else { None };
+    let one = |value: &DeValue<'_>| if let DeValue::String(text) = value { members::MemberAddress::parse(text) } else { None };
     places.iter().map(|place| one(place.get_ref())).collect()
 }
 
@@ -105,7 +109,7 @@ fn host(value: &DeValue<'_>) -> Option<String> {
     sound.then(|| text.to_string())
 }
 
-pub(super) fn shown(value: &DeValue<'_>) -> String {
+pub(super) fn display_value(value: &DeValue<'_>) -> String {
     match value {
         DeValue::String(text) => text.replace(char::is_control, " "),
         DeValue::Integer(digits) => digits.as_str().into(),

@@ -1,15 +1,15 @@
 //! Reads a ZooKeeper zoo.cfg and the dynamic configuration file that it may name. Both are Java properties. Keys of the zoo.cfg may
 //! have the prefix `zookeeper.`.
 
-use super::accounts::Accounts;
-use super::demands::Demands;
-use super::error::{ConfigError, Place};
+use super::accounts::ZooAuthKeys;
+use super::demands::RequestedProtections;
+use super::error::{ConfigError, ConfigLocation};
 use super::known;
-use super::load::{Draft, nearest, read};
-use super::membership::{Membership, is_membership};
-use super::setting::{Given, Setting};
+use super::load::{ConfigBuilder, nearest, read};
+use super::membership::{MembershipLines, is_membership};
+use super::setting::{RawSettingValue, Setting};
 use super::settings::SETTINGS;
-use super::tls::Tls;
+use super::tls::TlsSettings;
 use super::zoo_values;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,15 +27,15 @@ pub(super) struct Property {
 }
 
 /// Applies every property of a zoo.cfg to the draft.
-pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), ConfigError> {
-    let mut members = Membership::default();
-    let (mut demands, mut accounts) = (Demands::default(), Accounts::default());
+pub(super) fn apply(text: &str, file: &Path, draft: &mut ConfigBuilder) -> Result<(), ConfigError> {
+    let mut members = MembershipLines::default();
+    let (mut demands, mut accounts) = (RequestedProtections::default(), ZooAuthKeys::default());
     let (mut account_line, mut member_line) = (None, None);
     let mut dynamic_file = None;
     let mut protocol = None;
     let (mut prometheus, mut has_https_metrics) = (None, false);
     for property in properties(text) {
-        let place = Place::line(file, property.line);
+        let place = ConfigLocation::line(file, property.line);
         let key = property.key.strip_prefix("zookeeper.").unwrap_or(&property.key);
         let value = &*zoo_values::normalize(key, property.value.trim(), &property.key, &place, draft)?;
         demands.take(key, value, &property.key, &place)?;
@@ -62,7 +62,7 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
             };
             // ZooKeeper treats clientPort=0 as unset.
             if !(key == "clientPort" && value == "0") {
-                draft.set(setting, &Given::Plain(value), &property.key, value, place)?;
+                draft.set(setting, &RawSettingValue::Plain(value), &property.key, value, place)?;
             }
         } else if let Some(why) = known::without_effect(key) {
             if !why.is_empty() {
@@ -95,10 +95,10 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
     let (listed, said) = members.finish()?;
     said.into_iter().for_each(|line| draft.warn(line));
     if draft.config().https().is_some() {
-        draft.lend_link_certificates();
+        draft.use_peer_certificate_for_https();
     }
     let links = &draft.config().links;
-    if links.tls != Tls::default() && !links.accept_uncertified && !demands.wants_encrypted_peers() {
+    if links.tls != TlsSettings::default() && !links.accept_uncertified && !demands.wants_encrypted_peers() {
         draft.warn("the ssl.quorum.* certificates have no effect without sslQuorum=true or portUnification=true".into());
         draft.without_link_certificates();
     }
@@ -107,7 +107,7 @@ pub(super) fn apply(text: &str, file: &Path, draft: &mut Draft) -> Result<(), Co
     if draft.config().client.tls_port > 0 && !has_port {
         draft.without_plaintext();
     }
-    draft.list(listed);
+    draft.set_servers(listed);
     Ok(())
 }
 
@@ -117,9 +117,9 @@ fn name_of(setting: &Setting) -> &'static str {
 }
 
 /// Reads the membership from a dynamic configuration file, which ZooKeeper writes when `reconfig` is enabled.
-fn read_dynamic(file: &Path, members: &mut Membership) -> Result<(), ConfigError> {
+fn read_dynamic(file: &Path, members: &mut MembershipLines) -> Result<(), ConfigError> {
     for property in properties(&read(file)?) {
-        let place = Place::line(file, property.line);
+        let place = ConfigLocation::line(file, property.line);
         let key = property.key.as_str();
         if is_membership(key) {
             members.take(key, &property, &place)?;
@@ -132,7 +132,7 @@ fn read_dynamic(file: &Path, members: &mut Membership) -> Result<(), ConfigError
 }
 
 /// Records `peerType`. If it contradicts the server's `server.N` line, that line takes precedence.
-fn check_role(role: &str, place: &Place, key: &str, draft: &mut Draft) -> Result<(), ConfigError> {
+fn check_role(role: &str, place: &ConfigLocation, key: &str, draft: &mut ConfigBuilder) -> Result<(), ConfigError> {
     let observer = match role.to_ascii_lowercase().as_str() {
         "observer" => true,
         "participant" => false,

@@ -3,8 +3,8 @@
 //! A value that does not mean what it appears to mean produces a warning. There are two deliberate differences, both on the safe
 //! side: [`BooleanSyntax::Protective`] and [`BooleanSyntax::UnlessFalse`].
 
-use super::error::{ConfigError, Place};
-use super::load::Draft;
+use super::error::{ConfigError, ConfigLocation};
+use super::load::ConfigBuilder;
 use std::borrow::Cow;
 
 /// How a boolean key is parsed.
@@ -109,8 +109,8 @@ pub(super) fn normalize<'v>(
     key: &str,
     value: &'v str,
     written: &str,
-    place: &Place,
-    draft: &mut Draft,
+    place: &ConfigLocation,
+    draft: &mut ConfigBuilder,
 ) -> Result<Cow<'v, str>, ConfigError> {
     let (normalized, warning) = if let Some(syntax) = boolean_syntax(key) {
         let invalid =
@@ -134,13 +134,14 @@ fn octal(value: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::setting::Access;
+    use super::super::setting::SettingAccessor;
     use super::super::settings::SETTINGS;
     use super::*;
 
     #[test]
     fn every_boolean_setting_of_zookeeper_has_a_syntax() {
-        let switches = SETTINGS.iter().filter(|setting| matches!(setting.access, Access::Switch { .. }) && !setting.zoo.is_empty());
+        let switches =
+            SETTINGS.iter().filter(|setting| matches!(setting.access, SettingAccessor::Switch { .. }) && !setting.zoo.is_empty());
         let without: Vec<&str> = switches.map(|setting| setting.zoo).filter(|key| boolean_syntax(key).is_none()).collect();
         assert_eq!(without, ["zookeeperPasswords", "observerMasterPort"], "the first is Falconer's own key, the second is a port");
     }

@@ -4,16 +4,16 @@
 //! An error after the response has started aborts the connection, so that a partial backup never looks complete. A client that stops
 //! reading times out, because the download keeps an old version of the tree in memory.
 
-use crate::admin::web::{Answer, Download};
-use crate::control::{PipelineMail, Server};
+use crate::admin::web::{AdminDownload, HttpResponse};
+use crate::control::{PipelineMessage, ServerShared};
 use crate::os::files::FileDisk;
 use crate::os::sys;
 use falconer_core::log::disk::Disk;
-use falconer_core::log::feed::FeedError;
+use falconer_core::log::feed::LogReadError;
 use falconer_core::log::snapshot;
 use falconer_core::pipeline::BackupSource;
 use falconer_core::zookeeper::write_snapshot;
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use http_body_util::Either;
 use hyper::Response;
@@ -32,31 +32,31 @@ use tokio::time::timeout;
 /// Maximum number of concurrent downloads.
 const DOWNLOADS_MAX: usize = 4;
 /// Maximum number of chunks buffered per download.
-const PIECES_MAX: usize = 2;
-const PIECE_BYTES: usize = 256 << 10;
-const SOURCE_PATIENCE: Duration = Duration::from_secs(5);
+const CHUNKS_MAX: usize = 2;
+const CHUNK_BYTES: usize = 256 << 10;
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may stall before its download is abandoned.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An error that aborts a response.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Broken(String);
+pub struct DownloadError(String);
 
-type Piece = Result<Bytes, Broken>;
+type DownloadChunk = Result<Bytes, DownloadError>;
 
 /// A response body that is streamed as it is produced.
-pub struct Pieces {
-    first: Option<Piece>,
-    more: mpsc::Receiver<Piece>,
+pub struct DownloadBody {
+    first: Option<DownloadChunk>,
+    more: mpsc::Receiver<DownloadChunk>,
     _place: OwnedSemaphorePermit,
 }
 
-impl Body for Pieces {
+impl Body for DownloadBody {
     type Data = Bytes;
-    type Error = Broken;
+    type Error = DownloadError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, DownloadError>>> {
         if let Some(piece) = self.first.take() {
             return Poll::Ready(Some(piece.map(Frame::data)));
         }
@@ -66,31 +66,31 @@ impl Body for Pieces {
 
 /// Starts downloads and limits their number.
 pub struct Downloads {
-    server: Arc<Server>,
+    server: Arc<ServerShared>,
     disk: Arc<FileDisk>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 /// The producing end of a streamed response.
-struct Maker {
-    to: mpsc::Sender<Piece>,
+struct ChunkSender {
+    to: mpsc::Sender<DownloadChunk>,
     runtime: Handle,
 }
 
-impl Maker {
+impl ChunkSender {
     /// Sends a chunk. Returns false if the client has disconnected or stalled.
-    fn give(&self, piece: Piece) -> bool {
-        self.runtime.block_on(self.to.send_timeout(piece, PATIENCE)).is_ok()
+    fn send_chunk(&self, piece: DownloadChunk) -> bool {
+        self.runtime.block_on(self.to.send_timeout(piece, STALL_TIMEOUT)).is_ok()
     }
 
-    fn give_bytes(&self, bytes: Vec<u8>) -> bool {
-        self.give(Ok(bytes.into()))
+    fn send_bytes(&self, bytes: Vec<u8>) -> bool {
+        self.send_chunk(Ok(bytes.into()))
     }
 }
 
-impl Write for Maker {
+impl Write for ChunkSender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.give_bytes(bytes.to_vec()) { Ok(bytes.len()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+        if self.send_bytes(bytes.to_vec()) { Ok(bytes.len()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -99,26 +99,27 @@ impl Write for Maker {
 }
 
 impl Downloads {
-    pub fn new(server: Arc<Server>, disk: Arc<FileDisk>) -> Downloads {
-        Downloads { server, disk, places: Arc::new(Semaphore::new(DOWNLOADS_MAX)) }
+    pub fn new(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> Downloads {
+        Downloads { server, disk, permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)) }
     }
 
     /// Starts a download, or returns an error response.
-    pub async fn make(&self, what: Download) -> Result<Response<Pieces>, Answer> {
-        let source = self.backup_source().await.ok_or(Answer::text(503, "this server cannot provide a backup at the moment\n"))?;
-        let place = self.places.clone().try_acquire_owned();
-        let place = place.map_err(|_| Answer::text(429, format!("{DOWNLOADS_MAX} backups are already in progress; try again later\n")))?;
+    pub async fn make(&self, what: AdminDownload) -> Result<Response<DownloadBody>, HttpResponse> {
+        let source = self.backup_source().await.ok_or(HttpResponse::text(503, "this server cannot provide a backup at the moment\n"))?;
+        let place = self.permits.clone().try_acquire_owned();
+        let place =
+            place.map_err(|_| HttpResponse::text(429, format!("{DOWNLOADS_MAX} backups are already in progress; try again later\n")))?;
         let zxid = source.position.zxid;
-        let size = if what == Download::ZooKeeper { Some(self.size(&source).await?) } else { None };
-        let (to, mut more) = mpsc::channel(PIECES_MAX);
-        let (maker, disk) = (Maker { to, runtime: Handle::current() }, self.disk.clone());
+        let size = if what == AdminDownload::ZooKeeper { Some(self.size(&source).await?) } else { None };
+        let (to, mut more) = mpsc::channel(CHUNKS_MAX);
+        let (maker, disk) = (ChunkSender { to, runtime: Handle::current() }, self.disk.clone());
         spawn(move || make(what, source, &disk, maker))?;
         // An error before the first chunk can still be reported with a status code.
         let first = match more.recv().await {
-            Some(Err(Broken(why))) => return Err(Answer::text(if why == GONE { 410 } else { 500 }, why + "\n")),
+            Some(Err(DownloadError(why))) => return Err(HttpResponse::text(if why == GONE { 410 } else { 500 }, why + "\n")),
             first => first,
         };
-        let mut response = Response::new(Pieces { first, more, _place: place });
+        let mut response = Response::new(DownloadBody { first, more, _place: place });
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         if let Some(size) = size {
@@ -130,27 +131,27 @@ impl Downloads {
 
     async fn backup_source(&self) -> Option<BackupSource> {
         let (to, source) = oneshot::channel();
-        self.server.post_pipeline(PipelineMail::BackupSource(to));
+        self.server.post_pipeline(PipelineMessage::BackupSource(to));
         // The pipeline does not handle control messages while it loads the data.
-        timeout(SOURCE_PATIENCE, source).await.ok()?.ok().flatten()
+        timeout(SOURCE_TIMEOUT, source).await.ok()?.ok().flatten()
     }
 
     /// Returns the size of the snapshot in ZooKeeper's format. A header announces it, so the snapshot is serialized twice.
-    async fn size(&self, source: &BackupSource) -> Result<u64, Answer> {
+    async fn size(&self, source: &BackupSource) -> Result<u64, HttpResponse> {
         let (view, (to, size)) = (source.view.clone(), oneshot::channel());
         spawn(move || {
-            let mut counted = Counted(0);
+            let mut counted = ByteCounter(0);
             write_snapshot(&view, &mut counted).expect("counting does not fail");
             // The client may have disconnected.
             let _ = to.send(counted.0);
         })?;
-        size.await.map_err(|error| Answer::text(500, format!("{error}\n")))
+        size.await.map_err(|error| HttpResponse::text(500, format!("{error}\n")))
     }
 }
 
-struct Counted(u64);
+struct ByteCounter(u64);
 
-impl Write for Counted {
+impl Write for ByteCounter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0 += bytes.len() as u64;
         Ok(bytes.len())
@@ -163,32 +164,32 @@ impl Write for Counted {
 
 const GONE: &str = "the log no longer contains this position; start with a new full backup";
 
-fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), Answer> {
+fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), HttpResponse> {
     let work = || {
         // Keep the backup from slowing down clients on a busy machine.
         sys::step_aside();
         work();
     };
     let spawned = thread::Builder::new().name("backup".into()).spawn(work);
-    spawned.map(drop).map_err(|error| Answer::text(500, format!("cannot start the backup thread: {error}\n")))
+    spawned.map(drop).map_err(|error| HttpResponse::text(500, format!("cannot start the backup thread: {error}\n")))
 }
 
 /// Produces a download. Runs on the download's thread.
-fn make(what: Download, source: BackupSource, disk: &FileDisk, mut maker: Maker) {
+fn make(what: AdminDownload, source: BackupSource, disk: &FileDisk, mut maker: ChunkSender) {
     match what {
-        Download::Snapshot => source.snapshot(|piece| maker.give_bytes(piece)),
-        Download::Past => {
-            if let Err(why) = past(&source, disk, &maker) {
-                maker.give(Err(Broken(why)));
+        AdminDownload::Snapshot => source.snapshot(|piece| maker.send_bytes(piece)),
+        AdminDownload::Past => {
+            if let Err(why) = send_oldest_snapshot(&source, disk, &maker) {
+                maker.send_chunk(Err(DownloadError(why)));
             }
         }
-        Download::Changes { after } => {
-            if let Err(error) = source.batches(disk, after, |piece| maker.give_bytes(piece)) {
-                let why = if error == FeedError::Gone { GONE.to_owned() } else { error.to_string() };
-                maker.give(Err(Broken(why)));
+        AdminDownload::Changes { after } => {
+            if let Err(error) = source.batches(disk, after, |piece| maker.send_bytes(piece)) {
+                let why = if error == LogReadError::Gone { GONE.to_owned() } else { error.to_string() };
+                maker.send_chunk(Err(DownloadError(why)));
             }
         }
-        Download::ZooKeeper => {
+        AdminDownload::ZooKeeper => {
             // Fails only if the client has disconnected or stalled.
             let _ = write_snapshot(&source.view, &mut maker);
         }
@@ -196,8 +197,8 @@ fn make(what: Download, source: BackupSource, disk: &FileDisk, mut maker: Maker)
 }
 
 /// Sends the oldest snapshot file from which the log is complete. Sends nothing if the log starts at the empty tree.
-fn past(source: &BackupSource, disk: &FileDisk, maker: &Maker) -> Result<(), String> {
-    if source.log_base == Position::default() {
+fn send_oldest_snapshot(source: &BackupSource, disk: &FileDisk, maker: &ChunkSender) -> Result<(), String> {
+    if source.log_base == LogPosition::default() {
         return Ok(());
     }
     let counts = |zxid: &Zxid| *zxid >= source.log_base.zxid && source.snapshot_zxid.is_some_and(|newest| *zxid <= newest);
@@ -208,10 +209,10 @@ fn past(source: &BackupSource, disk: &FileDisk, maker: &Maker) -> Result<(), Str
         let file = disk.open(&name)?.ok_or(falconer_core::log::disk::Errno::EIO)?;
         let (mut offset, bytes) = (0, disk.len(&file)?);
         while offset < bytes {
-            let mut piece = vec![0; PIECE_BYTES.min((bytes - offset) as usize)];
+            let mut piece = vec![0; CHUNK_BYTES.min((bytes - offset) as usize)];
             disk.read_at(&file, offset, &mut piece)?;
             offset += piece.len() as u64;
-            if !maker.give_bytes(piece) {
+            if !maker.send_bytes(piece) {
                 break;
             }
         }
@@ -221,4 +222,4 @@ fn past(source: &BackupSource, disk: &FileDisk, maker: &Maker) -> Result<(), Str
 }
 
 /// A response body: a complete page or a streamed download.
-pub type Sent = Either<http_body_util::Full<Bytes>, Pieces>;
+pub type ResponseBody = Either<http_body_util::Full<Bytes>, DownloadBody>;

@@ -1,10 +1,10 @@
 //! An in-process client connection with the address and identities of an HTTP caller. Its requests are ordered, checked, logged and
 //! audited like any client's. The caller must already have been authorized by `rights`.
 
-use crate::control::{Mail, Server};
-use falconer_client::{Event, Session, Ticket};
+use crate::control::{CoreMessage, ServerShared};
+use falconer_client::{ClientEvent, ClientSession, SessionTicket};
 use falconer_wire::code::Code;
-use falconer_wire::record::Id;
+use falconer_wire::record::AuthId;
 use falconer_wire::request::Request;
 use falconer_wire::zxid::Zxid;
 use std::io;
@@ -14,38 +14,38 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 /// A client session over a socket pair to a shard of this server.
-pub struct Link {
+pub struct InternalClient {
     stream: UnixStream,
-    session: Session,
+    session: ClientSession,
     bytes: Vec<u8>,
 }
 
 /// The server's response to a request.
-pub struct Reply {
+pub struct InternalResponse {
     pub zxid: Zxid,
     /// The response record, or ZooKeeper's error code.
     pub record: Result<Vec<u8>, Code>,
 }
 
-impl Link {
+impl InternalClient {
     /// Connects to a shard. The server clamps the session timeout `timeout_ms` to its limits.
-    pub fn open(server: &Server, peer: SocketAddr, ids: Vec<Id>, timeout_ms: u32) -> io::Result<Link> {
+    pub fn open(server: &ServerShared, peer: SocketAddr, ids: Vec<AuthId>, timeout_ms: u32) -> io::Result<InternalClient> {
         let (ours, theirs) = Pair::pair()?;
         let core = server.admission.place(server.shards - 1);
-        server.cores[core].post(Mail::Admit { socket: theirs.into(), peer, ids });
+        server.cores[core].post(CoreMessage::Admit { socket: theirs.into(), peer, ids });
         ours.set_nonblocking(true)?;
         let stream = UnixStream::from_std(ours)?;
-        Ok(Link { stream, session: Session::new(Ticket::default(), timeout_ms), bytes: vec![0; 64 << 10] })
+        Ok(InternalClient { stream, session: ClientSession::new(SessionTicket::default(), timeout_ms), bytes: vec![0; 64 << 10] })
     }
 
     /// Sends a request and waits for the response.
-    pub async fn call(&mut self, request: &Request<'_>) -> io::Result<Reply> {
+    pub async fn call(&mut self, request: &Request<'_>) -> io::Result<InternalResponse> {
         self.session.send(request);
         loop {
             while let Some(event) = self.session.next_event().map_err(io::Error::other)? {
-                if let Event::Reply(reply) = event {
+                if let ClientEvent::Reply(reply) = event {
                     let record = if reply.is_ok() { Ok(reply.body.to_vec()) } else { Err(reply.err) };
-                    return Ok(Reply { zxid: reply.zxid.into(), record });
+                    return Ok(InternalResponse { zxid: reply.zxid.into(), record });
                 }
             }
             let output = std::mem::take(self.session.output());

@@ -3,20 +3,20 @@
 //! The upload is staged in the tree as it arrives ([`falconer_core::tree::replacement`]), so it needs its own size in memory there. A ZooKeeper
 //! snapshot is parsed completely first. Only after the whole upload has arrived does one request replace the tree.
 
-use super::link::{Link, Reply};
+use super::link::{InternalClient, InternalResponse};
 use super::tree::user;
 use crate::admin::commands;
-use crate::admin::web::Answer;
-use crate::control::Server;
+use crate::admin::web::HttpResponse;
+use crate::control::ServerShared;
 use falconer_core::tree::PERMS_ALL;
 use falconer_core::tree::replacement::PARTS;
 use falconer_core::zookeeper;
-use falconer_wire::acl_text::Encoded;
+use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::extension::Extension;
-use falconer_wire::record::Id;
-use falconer_wire::request::{Create, OPEN_ACL, Request};
+use falconer_wire::extension::ExtensionRequest;
+use falconer_wire::record::AuthId;
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer_wire::zxid::Zxid;
 use http_body_util::BodyExt;
 use hyper::body::{Bytes, Incoming};
@@ -29,46 +29,46 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// Capacity, in chunks, of the queues for the upload and for the records converted from it.
-const PIECES_MAX: usize = 4;
+const CHUNKS_MAX: usize = 4;
 /// Size of one staged node, well below the default request size limit.
 const PART_BYTES: usize = 256 << 10;
 /// Requested session timeout. It must outlast a slow upload; the server lowers it to its maximum.
 const SESSION_MS: u32 = 600_000;
-const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
-const DISCARD_PATIENCE: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An HTTP status and an error message.
-type Failure = (u16, String);
+type RestoreError = (u16, String);
 
 /// Restores the uploaded snapshot and responds like ZooKeeper's AdminServer.
-pub async fn restore(server: &Server, body: Incoming, peer: SocketAddr, ids: Vec<Id>) -> Answer {
+pub async fn restore(server: &ServerShared, body: Incoming, peer: SocketAddr, ids: Vec<AuthId>) -> HttpResponse {
     tracing::warn!(user = %user(&ids), address = %peer.ip(), "restore requested: an uploaded snapshot will replace all data");
-    match take(server, body, peer, ids).await {
-        Ok(zxid) => Answer::json(commands::restored(zxid)),
+    match stage_and_replace(server, body, peer, ids).await {
+        Ok(zxid) => HttpResponse::json(commands::restored(zxid)),
         Err((status, why)) => {
             tracing::warn!(error = %why, "restore failed");
-            Answer { status, ..Answer::json(commands::failed("restore", &why)) }
+            HttpResponse { status, ..HttpResponse::json(commands::failed("restore", &why)) }
         }
     }
 }
 
 /// Stages the upload and replaces the tree. Returns the zxid of the replacing transaction.
-async fn take(server: &Server, body: Incoming, peer: SocketAddr, ids: Vec<Id>) -> Result<Zxid, Failure> {
-    let (to_reader, pieces) = mpsc::channel(PIECES_MAX);
-    let (to_link, mut records) = mpsc::channel(PIECES_MAX);
+async fn stage_and_replace(server: &ServerShared, body: Incoming, peer: SocketAddr, ids: Vec<AuthId>) -> Result<Zxid, RestoreError> {
+    let (to_reader, pieces) = mpsc::channel(CHUNKS_MAX);
+    let (to_link, mut records) = mpsc::channel(CHUNKS_MAX);
     tokio::spawn(receive(body, to_reader));
-    let reader = spawn_blocking(move || read(Pieces { from: pieces, piece: Bytes::new() }, &to_link));
-    let mut link = Link::open(server, peer, ids, SESSION_MS).map_err(broken)?;
-    prepare(&mut link).await?;
+    let reader = spawn_blocking(move || read(UploadReader { from: pieces, piece: Bytes::new() }, &to_link));
+    let mut link = InternalClient::open(server, peer, ids, SESSION_MS).map_err(unavailable)?;
+    create_staging_parent(&mut link).await?;
     loop {
-        match timeout(SIGN_OF_LIFE, records.recv()).await {
+        match timeout(KEEPALIVE_INTERVAL, records.recv()).await {
             Ok(None) => break,
-            Ok(Some(piece)) => lay_down(&mut link, &piece).await?,
-            Err(_) => drop(link.call(&Request::Exists { path: PARTS.into(), watch: false }).await.map_err(broken)?),
+            Ok(Some(piece)) => stage_chunk(&mut link, &piece).await?,
+            Err(_) => drop(link.call(&Request::Exists { path: PARTS.into(), watch: false }).await.map_err(unavailable)?),
         }
     }
     reader.await.map_err(|error| (500, error.to_string()))?.map_err(|why| (400, why))?;
-    let Reply { zxid, record } = link.call(&Request::Extension(Extension::Replace)).await.map_err(broken)?;
+    let InternalResponse { zxid, record } = link.call(&Request::Extension(ExtensionRequest::Replace)).await.map_err(unavailable)?;
     match record {
         Ok(_) => Ok(zxid),
         Err(Code::BAD_ARGUMENTS) => Err((400, "the snapshot is incomplete or invalid; see the server log".into())),
@@ -76,11 +76,11 @@ async fn take(server: &Server, body: Incoming, peer: SocketAddr, ids: Vec<Id>) -
     }
 }
 
-fn broken(error: io::Error) -> Failure {
+fn unavailable(error: io::Error) -> RestoreError {
     (503, format!("this server cannot restore the snapshot: {error}"))
 }
 
-fn refusal(refused: Code) -> Failure {
+fn refusal(refused: Code) -> RestoreError {
     match refused {
         Code::NO_AUTH => (403, "permission denied by the ACL of /, /zookeeper or /zookeeper/restore".into()),
         Code::SYSTEM_ERROR => (507, "the servers lack the memory or disk space for the snapshot".into()),
@@ -106,36 +106,36 @@ async fn receive(mut body: Incoming, to: mpsc::Sender<io::Result<Bytes>>) {
 pub async fn discard(mut body: Incoming) {
     let rest = async { while let Some(Ok(_)) = body.frame().await {} };
     // After the timeout, the client may miss it anyway.
-    let _ = timeout(DISCARD_PATIENCE, rest).await;
+    let _ = timeout(DISCARD_TIMEOUT, rest).await;
 }
 
 /// Creates the parent of the staged nodes. It is a container, so it is deleted once it is empty.
-async fn prepare(link: &mut Link) -> Result<(), Failure> {
-    let container = Create { path: PARTS.into(), data: Some(b""), acl: OPEN_ACL, mode: CreateMode::Container };
-    match link.call(&Request::CreateContainer(container)).await.map_err(broken)?.record {
+async fn create_staging_parent(link: &mut InternalClient) -> Result<(), RestoreError> {
+    let container = CreateRequest { path: PARTS.into(), data: Some(b""), acl: OPEN_ACL, mode: CreateMode::Container };
+    match link.call(&Request::CreateContainer(container)).await.map_err(unavailable)?.record {
         Ok(_) | Err(Code::NODE_EXISTS) => Ok(()),
         Err(refused) => Err(refusal(refused)),
     }
 }
 
 /// Stages a chunk. The nodes get an ACL that matches no client, because they contain data that other ACLs protect.
-async fn lay_down(link: &mut Link, piece: &[u8]) -> Result<(), Failure> {
-    let unreadable = Encoded::write(&[(PERMS_ALL as u32, "ip", "255.255.255.255")]);
+async fn stage_chunk(link: &mut InternalClient, piece: &[u8]) -> Result<(), RestoreError> {
+    let unreadable = EncodedAcl::write(&[(PERMS_ALL as u32, "ip", "255.255.255.255")]);
     for part in piece.chunks(PART_BYTES) {
         let path = Cow::Owned(format!("{PARTS}/"));
-        let create = Create { path, data: Some(part), acl: unreadable.list(), mode: CreateMode::EphemeralSequential };
-        link.call(&Request::Create(create)).await.map_err(broken)?.record.map_err(refusal)?;
+        let create = CreateRequest { path, data: Some(part), acl: unreadable.list(), mode: CreateMode::EphemeralSequential };
+        link.call(&Request::Create(create)).await.map_err(unavailable)?.record.map_err(refusal)?;
     }
     Ok(())
 }
 
 /// Adapts the upload to [`Read`] for a blocking thread.
-struct Pieces {
+struct UploadReader {
     from: mpsc::Receiver<io::Result<Bytes>>,
     piece: Bytes,
 }
 
-impl Read for Pieces {
+impl Read for UploadReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.piece.is_empty() {
             match self.from.blocking_recv() {
@@ -160,7 +160,7 @@ fn read(mut source: impl Read, to: &mpsc::Sender<Vec<u8>>) -> Result<(), String>
         let history = zookeeper::read_snapshot(source)
             .map_err(|damage| damage.to_string())
             .and_then(|snapshot| zookeeper::alone(snapshot).map_err(|failure| failure.to_string()))?;
-        let _ = zookeeper::Records { tree: &history.tree, zxid: Zxid::MAX }.write(give);
+        let _ = zookeeper::ZkTreeRecords { tree: &history.tree, zxid: Zxid::MAX }.write(give);
         return Ok(());
     }
     let mut piece = Vec::with_capacity(PART_BYTES);

@@ -12,8 +12,8 @@ use falconer_auth::digest::same_secret;
 use falconer_core::acl::identities::Identities;
 use falconer_core::acl::schemes::OPERATOR;
 use falconer_core::acl::{AuthConfig, authenticate, is_owner};
-use falconer_core::shard::guesses::Guesses;
-use falconer_wire::record::{Acl, Id};
+use falconer_core::shard::guesses::LoginThrottle;
+use falconer_wire::record::{Acl, AuthId};
 use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
 use std::fmt::Write as _;
@@ -30,11 +30,11 @@ use tokio::time::sleep;
 const TOKEN_FILE: &str = "token";
 
 /// Verifies operator credentials and throttles failed logins.
-pub struct Rights {
+pub struct OperatorAuth {
     auth: AuthConfig,
     /// `None` if the token file could not be written.
     token: Option<String>,
-    guesses: Mutex<Guesses>,
+    guesses: Mutex<LoginThrottle>,
     start: Instant,
 }
 
@@ -43,21 +43,21 @@ const TOKEN_USER: &str = "token";
 
 /// Why a request was denied: it had no credentials, or they are not an operator's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Denied {
+pub enum LoginDenied {
     Nothing,
     NotEnough,
 }
 
-impl Rights {
-    pub fn new(config: &Config) -> Rights {
+impl OperatorAuth {
+    pub fn new(config: &Config) -> OperatorAuth {
         let path = config.data.dir.join(TOKEN_FILE);
         let token = write_token(&path)
             .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "cannot write admin token; token login is disabled"));
-        Rights::of(auth_config(config), token.ok())
+        OperatorAuth::of(auth_config(config), token.ok())
     }
 
-    fn of(auth: AuthConfig, token: Option<String>) -> Rights {
-        Rights { auth, token, guesses: Mutex::default(), start: Instant::now() }
+    fn of(auth: AuthConfig, token: Option<String>) -> OperatorAuth {
+        OperatorAuth { auth, token, guesses: Mutex::default(), start: Instant::now() }
     }
 
     pub fn auth(&self) -> &AuthConfig {
@@ -65,14 +65,14 @@ impl Rights {
     }
 
     /// Returns the operator's identities, for ACL checks and the audit log. `root` is the stored ACL of `/`.
-    pub async fn check(&self, headers: &HeaderMap, address: IpAddr, root: &[Acl]) -> Result<Vec<Id>, Denied> {
+    pub async fn check(&self, headers: &HeaderMap, address: IpAddr, root: &[Acl]) -> Result<Vec<AuthId>, LoginDenied> {
         if !headers.contains_key(AUTHORIZATION) {
-            return Err(Denied::Nothing);
+            return Err(LoginDenied::Nothing);
         }
         while let Some(wait) = self.must_wait(address) {
             sleep(wait).await;
         }
-        let shown = self.judge(headers, address, root);
+        let shown = self.verify_credentials(headers, address, root);
         if shown.is_err() {
             let (mut guesses, now_ms) = (self.guesses(), self.now_ms());
             guesses.tidy(now_ms);
@@ -88,7 +88,7 @@ impl Rights {
         Some(Duration::from_millis(until_ms - now_ms))
     }
 
-    fn guesses(&self) -> std::sync::MutexGuard<'_, Guesses> {
+    fn guesses(&self) -> std::sync::MutexGuard<'_, LoginThrottle> {
         self.guesses.lock().expect("the lock is not poisoned")
     }
 
@@ -96,19 +96,19 @@ impl Rights {
         self.start.elapsed().as_millis() as u64
     }
 
-    fn judge(&self, headers: &HeaderMap, address: IpAddr, root: &[Acl]) -> Result<Vec<Id>, Denied> {
-        let shown = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).ok_or(Denied::Nothing)?;
-        let (scheme, value) = shown.trim().split_once(' ').ok_or(Denied::NotEnough)?;
+    fn verify_credentials(&self, headers: &HeaderMap, address: IpAddr, root: &[Acl]) -> Result<Vec<AuthId>, LoginDenied> {
+        let shown = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).ok_or(LoginDenied::Nothing)?;
+        let (scheme, value) = shown.trim().split_once(' ').ok_or(LoginDenied::NotEnough)?;
         let credentials = match scheme.to_ascii_lowercase().as_str() {
             "bearer" if self.is_token(value.trim()) => return Ok(vec![id("super", TOKEN_USER), id(OPERATOR, "")]),
-            "basic" => BASE64_STANDARD.decode(value.trim()).map_err(|_| Denied::NotEnough)?,
+            "basic" => BASE64_STANDARD.decode(value.trim()).map_err(|_| LoginDenied::NotEnough)?,
             // The format of ZooKeeper's AdminServer.
             "digest" => value.trim().as_bytes().to_vec(),
-            _ => return Err(Denied::NotEnough),
+            _ => return Err(LoginDenied::NotEnough),
         };
-        let mut ids = authenticate(&self.auth, "digest", &credentials, address).ok_or(Denied::NotEnough)?;
+        let mut ids = authenticate(&self.auth, "digest", &credentials, address).ok_or(LoginDenied::NotEnough)?;
         if !is_owner(root, &Identities::new(ids.clone())) {
-            return Err(Denied::NotEnough);
+            return Err(LoginDenied::NotEnough);
         }
         ids.push(id(OPERATOR, ""));
         Ok(ids)
@@ -119,8 +119,8 @@ impl Rights {
     }
 }
 
-fn id(scheme: &str, id: &str) -> Id {
-    Id { scheme: scheme.into(), id: id.into() }
+fn id(scheme: &str, id: &str) -> AuthId {
+    AuthId { scheme: scheme.into(), id: id.into() }
 }
 
 fn write_token(path: &Path) -> io::Result<String> {
@@ -156,7 +156,7 @@ mod tests {
         let again = write_token(&dir.path().join(TOKEN_FILE)).unwrap();
         assert!(token.len() == 64 && token != again, "each start generates a new token");
         let auth = AuthConfig { digest_enabled: true, super_digest: Some(digest_id(DEFAULT, b"super:s")), ..AuthConfig::default() };
-        let rights = Rights::of(auth, Some(again.clone()));
+        let rights = OperatorAuth::of(auth, Some(again.clone()));
         let root = [
             entry(31, "world", "anyone".into()),
             entry(31, "digest", digest_id(DEFAULT, b"ann:a")),
@@ -165,10 +165,10 @@ mod tests {
         let check = |header: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(AUTHORIZATION, header.parse().unwrap());
-            let ids = rights.judge(&headers, [127, 0, 0, 1].into(), &root)?;
+            let ids = rights.verify_credentials(&headers, [127, 0, 0, 1].into(), &root)?;
             Ok(ids.iter().map(|id| format!("{} ", id.scheme)).collect::<String>())
         };
-        assert_eq!(rights.judge(&HeaderMap::new(), [127, 0, 0, 1].into(), &root), Err(Denied::Nothing));
+        assert_eq!(rights.verify_credentials(&HeaderMap::new(), [127, 0, 0, 1].into(), &root), Err(LoginDenied::Nothing));
         for good in ["digest ann:a", "Digest ann:a", "Basic YW5uOmE="] {
             assert_eq!(check(good), Ok("digest operator ".into()), "{good}");
         }
@@ -177,7 +177,7 @@ mod tests {
         for bad in
             ["digest ann:b", "digest bob:b", "digest eve:e", "Basic YW5uOmI=", "Basic ?", &format!("Bearer {token}"), "Bearer", "x y"]
         {
-            assert_eq!(check(bad), Err(Denied::NotEnough), "{bad}");
+            assert_eq!(check(bad), Err(LoginDenied::NotEnough), "{bad}");
         }
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! A learner whose send queue exceeds `QUEUE_BYTES_MAX` is disconnected; it reconnects and gets a new snapshot.
 
-use super::Doors;
-use crate::control::Server;
+use super::ZkLearnerListeners;
+use crate::control::ServerShared;
 use falconer_core::conn_id::ConnId;
-use falconer_core::tree::View;
-use falconer_core::zookeeper::packet::Said;
-use falconer_core::zookeeper::{Fault, Input, write_streamed};
+use falconer_core::tree::TreeView;
+use falconer_core::zookeeper::packet::ZkLearnerPacket;
+use falconer_core::zookeeper::{ZkInput, ZkReadErrorKind, write_streamed};
 use std::io::{self, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,27 +18,27 @@ use std::time::Duration;
 /// Limit of one learner's send queue. A learner reads nothing while it loads its snapshot.
 const QUEUE_BYTES_MAX: usize = 256 << 20;
 /// Write timeout. It is long because a learner also reads nothing while it saves its snapshot.
-const WRITE_PATIENCE: Duration = Duration::from_secs(600);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum wait at shutdown for a learner's queue to drain.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Event from a connection thread to the learner core.
-pub enum News {
+pub enum ZkLearnerEvent {
     Came { stream: TcpStream, from: SocketAddr },
-    Said { link: ConnId, said: Said },
+    Said { link: ConnId, said: ZkLearnerPacket },
     Gone { link: ConnId, why: String },
 }
 
 /// Delivers events to the learner core and wakes it.
 #[derive(Clone)]
-pub struct Mailbox {
-    pub server: Arc<Server>,
+pub struct ZkLearnerMailbox {
+    pub server: Arc<ServerShared>,
     pub core: usize,
-    pub to: mpsc::SyncSender<News>,
+    pub to: mpsc::SyncSender<ZkLearnerEvent>,
 }
 
-impl Mailbox {
-    fn post(&self, news: News) {
+impl ZkLearnerMailbox {
+    fn post(&self, news: ZkLearnerEvent) {
         // The send fails only when the process is exiting.
         let _ = self.to.send(news);
         self.server.cores[self.core].bell.ring();
@@ -46,32 +46,32 @@ impl Mailbox {
 }
 
 /// Starts the thread that accepts learners from allowed addresses.
-pub fn listen(doors: Arc<Doors>, mailbox: Mailbox) -> io::Result<()> {
-    let accept = move || doors.let_in(&doors.quorum, |stream, from| mailbox.post(News::Came { stream, from }));
+pub fn listen(doors: Arc<ZkLearnerListeners>, mailbox: ZkLearnerMailbox) -> io::Result<()> {
+    let accept = move || doors.accept_loop(&doors.quorum, |stream, from| mailbox.post(ZkLearnerEvent::Came { stream, from }));
     thread::Builder::new().name("learner-door".into()).spawn(accept)?;
     Ok(())
 }
 
 /// Data queued for a learner.
-pub enum Piece {
+pub enum ZkLearnerOutput {
     Bytes(Vec<u8>),
-    Tree(Arc<View>),
+    Tree(Arc<TreeView>),
 }
 
 /// The sending side of a link. After it is dropped, queued data is still sent and then the connection is closed.
-pub struct Line {
-    queue: mpsc::Sender<Piece>,
+pub struct ZkLearnerSender {
+    queue: mpsc::Sender<ZkLearnerOutput>,
     queued_bytes: Arc<AtomicUsize>,
     stream: Arc<TcpStream>,
     /// Disconnects when the writer thread exits.
     sent: mpsc::Receiver<()>,
 }
 
-impl Line {
+impl ZkLearnerSender {
     /// Starts both threads of `link`.
-    pub fn start(stream: TcpStream, link: ConnId, mailbox: Mailbox) -> io::Result<Line> {
+    pub fn start(stream: TcpStream, link: ConnId, mailbox: ZkLearnerMailbox) -> io::Result<ZkLearnerSender> {
         stream.set_nodelay(true)?;
-        stream.set_write_timeout(Some(WRITE_PATIENCE))?;
+        stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
         let (stream, queued_bytes) = (Arc::new(stream), Arc::new(AtomicUsize::new(0)));
         let ((queue, pieces), (ends, sent)) = (mpsc::channel(), mpsc::channel());
         let (to, left) = (stream.clone(), queued_bytes.clone());
@@ -84,15 +84,15 @@ impl Line {
         let from = stream.clone();
         let read = move || {
             let why = receive(&from, link, &mailbox);
-            mailbox.post(News::Gone { link, why });
+            mailbox.post(ZkLearnerEvent::Gone { link, why });
         };
         thread::Builder::new().name("learner-out".into()).spawn(write)?;
         thread::Builder::new().name("learner-in".into()).spawn(read)?;
-        Ok(Line { queue, queued_bytes, stream, sent })
+        Ok(ZkLearnerSender { queue, queued_bytes, stream, sent })
     }
 
-    pub fn say(&self, piece: Piece) {
-        let bytes = if let Piece::Bytes(bytes) = &piece { bytes.len() } else { 0 };
+    pub fn say(&self, piece: ZkLearnerOutput) {
+        let bytes = if let ZkLearnerOutput::Bytes(bytes) = &piece { bytes.len() } else { 0 };
         if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) > QUEUE_BYTES_MAX {
             tracing::warn!("closing the connection of a ZooKeeper learner: its send queue is full");
             // This fails only if the connection is already closed.
@@ -102,37 +102,37 @@ impl Line {
         let _ = self.queue.send(piece);
     }
 
-    /// Waits up to `LAST_WORDS` for the queue to drain.
+    /// Waits up to `DRAIN_TIMEOUT` for the queue to drain.
     pub fn finish(self) {
-        let Line { queue, sent, .. } = self;
+        let ZkLearnerSender { queue, sent, .. } = self;
         drop(queue);
         // The channel carries no messages; it only disconnects.
-        let _ = sent.recv_timeout(LAST_WORDS);
+        let _ = sent.recv_timeout(DRAIN_TIMEOUT);
     }
 }
 
-fn send(mut to: &TcpStream, pieces: &mpsc::Receiver<Piece>, queued_bytes: &AtomicUsize) -> io::Result<()> {
+fn send(mut to: &TcpStream, pieces: &mpsc::Receiver<ZkLearnerOutput>, queued_bytes: &AtomicUsize) -> io::Result<()> {
     for piece in pieces {
         match piece {
-            Piece::Bytes(bytes) => {
+            ZkLearnerOutput::Bytes(bytes) => {
                 to.write_all(&bytes)?;
                 queued_bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
             }
-            Piece::Tree(view) => write_streamed(&view, to)?,
+            ZkLearnerOutput::Tree(view) => write_streamed(&view, to)?,
         }
     }
     Ok(())
 }
 
 /// Forwards packets until the connection ends, and returns the reason.
-fn receive(from: &TcpStream, link: ConnId, mailbox: &Mailbox) -> String {
-    let (mut input, mut has_copy) = (Input::new(from), false);
+fn receive(from: &TcpStream, link: ConnId, mailbox: &ZkLearnerMailbox) -> String {
+    let (mut input, mut has_copy) = (ZkInput::new(from), false);
     loop {
-        match Said::read(&mut input) {
+        match ZkLearnerPacket::read(&mut input) {
             // Only the first ack, for the snapshot, matters: a learner's acks do not count towards a quorum.
-            Ok(Said::Ack) if std::mem::replace(&mut has_copy, true) => {}
-            Ok(said) => mailbox.post(News::Said { link, said }),
-            Err(damage) if damage.fault == Fault::Early => return "connection closed by the learner".into(),
+            Ok(ZkLearnerPacket::Ack) if std::mem::replace(&mut has_copy, true) => {}
+            Ok(said) => mailbox.post(ZkLearnerEvent::Said { link, said }),
+            Err(damage) if damage.fault == ZkReadErrorKind::Early => return "connection closed by the learner".into(),
             Err(damage) => return damage.to_string(),
         }
     }

@@ -7,19 +7,19 @@ mod election;
 mod links;
 
 use crate::config::{self, Config};
-use crate::control::{CoreReport, Mail, PipelineMail};
+use crate::control::{CoreMessage, CoreReport, PipelineMessage};
 use crate::lifecycle::AbortOnPanic;
-use crate::lifecycle::{Milestone, StartError};
-use crate::links::{About, Complaints, Kind};
-use crate::os::listener::{ListenError, Listener};
-use crate::progress::Progress;
+use crate::lifecycle::{LifecycleEvent, StartError};
+use crate::links::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
+use crate::os::listener::{ListenError, TcpListenSocket};
+use crate::progress::LoadProgress;
 use crate::settings::tick_ms;
-use crate::shard::ShardEnds;
+use crate::shard::ShardChannels;
 use falconer_core::conn_id::ConnId;
-use falconer_core::pipeline::{Now, Order};
-use falconer_core::tree::View;
-use falconer_core::zk_learners::{Effect, Learners, LearnersConfig};
-use links::{Line, Mailbox, News, Piece};
+use falconer_core::pipeline::{ClockReading, CoreControl};
+use falconer_core::tree::TreeView;
+use falconer_core::zk_learners::{ZkLearnerEffect, ZkLearners, ZkLearnersConfig};
+use links::{ZkLearnerEvent, ZkLearnerMailbox, ZkLearnerOutput, ZkLearnerSender};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,48 +31,54 @@ use std::time::{Duration, Instant};
 const RETRY_MS: u64 = 1;
 const BACKLOG: u32 = 16;
 /// Maximum number of queued events. Reader threads block beyond it.
-const NEWS_MAX: usize = 256;
+const EVENTS_MAX: usize = 256;
 /// Pause after a failed accept, such as when descriptors run out.
-const PAUSE: Duration = Duration::from_millis(20);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The quorum and election listeners for learners.
-pub struct Doors {
-    quorum: Listener,
-    election: Listener,
+pub struct ZkLearnerListeners {
+    quorum: TcpListenSocket,
+    election: TcpListenSocket,
     allowed: Vec<IpAddr>,
-    complaints: Mutex<Complaints>,
+    log_throttle: Mutex<LinkFailureThrottle>,
     shut: AtomicBool,
 }
 
-impl Doors {
+impl ZkLearnerListeners {
     /// Binds both ports without listening. Returns `None` if they are not configured.
-    pub fn bind(config: &config::Learners) -> Result<Option<Doors>, ListenError> {
+    pub fn bind(config: &config::LearnerPortsConfig) -> Result<Option<ZkLearnerListeners>, ListenError> {
         if !config.are_expected() {
             return Ok(None);
         }
-        let bind = |port| Listener::bind(SocketAddr::new(config.address, port));
+        let bind = |port| TcpListenSocket::bind(SocketAddr::new(config.address, port));
         let (quorum, election) = (bind(config.quorum_port)?, bind(config.election_port)?);
-        Ok(Some(Doors { quorum, election, allowed: config.allowed.clone(), complaints: Mutex::default(), shut: AtomicBool::new(false) }))
+        Ok(Some(ZkLearnerListeners {
+            quorum,
+            election,
+            allowed: config.allowed.clone(),
+            log_throttle: Mutex::default(),
+            shut: AtomicBool::new(false),
+        }))
     }
 
     /// Returns true if a learner at `address` may connect.
     fn admit(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         let may_enter = address.is_loopback() || self.allowed.contains(&address);
-        let mut complaints = self.complaints.lock().expect("lock poisoned");
-        if !may_enter && complaints.is_due(About::Visitor(address), Kind::Untrusted, Instant::now()) {
+        let mut complaints = self.log_throttle.lock().expect("lock poisoned");
+        if !may_enter && complaints.is_due(LinkFailureSource::Visitor(address), LinkFailureKind::Untrusted, Instant::now()) {
             tracing::warn!(%address, "rejected a ZooKeeper learner: its address is not in learners.allowed (learnersAllowed)");
         }
         may_enter
     }
 
     /// Passes connections from allowed addresses to `take`, until the listeners are shut down.
-    fn let_in(&self, door: &Listener, take: impl Fn(TcpStream, SocketAddr)) {
+    fn accept_loop(&self, door: &TcpListenSocket, take: impl Fn(TcpStream, SocketAddr)) {
         while !self.are_shut() {
             match door.accept() {
                 Ok((stream, from)) if self.admit(from.ip()) => take(stream, from),
                 Ok(_) => {}
-                Err(_) => thread::sleep(PAUSE),
+                Err(_) => thread::sleep(ACCEPT_RETRY_INTERVAL),
             }
         }
     }
@@ -89,55 +95,61 @@ impl Doors {
 }
 
 /// Arguments of the learner thread.
-pub struct Seed {
-    pub ends: ShardEnds,
-    pub doors: Doors,
-    pub first_view: mpsc::Receiver<Arc<View>>,
+pub struct ZkLearnerThreadArgs {
+    pub ends: ShardChannels,
+    pub doors: ZkLearnerListeners,
+    pub first_view: mpsc::Receiver<Arc<TreeView>>,
     pub boot: u32,
     pub config: Arc<Config>,
-    pub progress: Arc<Progress>,
-    pub milestones: mpsc::Sender<Milestone>,
+    pub progress: Arc<LoadProgress>,
+    pub milestones: mpsc::Sender<LifecycleEvent>,
 }
 
 /// I/O driver of the `Learners` state machine.
-struct Host {
-    ends: ShardEnds,
-    brain: Learners,
-    lines: BTreeMap<ConnId, Line>,
-    mailbox: Mailbox,
-    news: mpsc::Receiver<News>,
+struct ZkLearnerDriver {
+    ends: ShardChannels,
+    machine: ZkLearners,
+    senders: BTreeMap<ConnId, ZkLearnerSender>,
+    mailbox: ZkLearnerMailbox,
+    events: mpsc::Receiver<ZkLearnerEvent>,
     tick_ms: u64,
     next_tick_ms: u64,
     /// True during shutdown, while the pipeline waits for the learners to get their outstanding responses.
-    parting: bool,
-    leaving: bool,
-    doors: Arc<Doors>,
+    draining: bool,
+    exiting: bool,
+    listeners: Arc<ZkLearnerListeners>,
     /// This server's id.
-    own: u16,
+    server_id: u16,
 }
 
 /// Starts the thread.
-pub fn spawn(seed: Seed) -> Result<JoinHandle<()>, StartError> {
+pub fn spawn(seed: ZkLearnerThreadArgs) -> Result<JoinHandle<()>, StartError> {
     let run = move || {
         let _abort = AbortOnPanic;
-        let Seed { ends, doors, first_view, boot, config, progress, milestones } = seed;
+        let ZkLearnerThreadArgs { ends, doors, first_view, boot, config, progress, milestones } = seed;
         // The core that failed to load the `State` reports the error.
         let Ok(view) = first_view.recv() else { return };
         progress.has_loaded(ends.server.now().ms);
         // The main thread receives this unless another core has already failed.
-        let _ = milestones.send(Milestone::Loaded);
-        match Host::new(ends, doors, view, boot, &config) {
+        let _ = milestones.send(LifecycleEvent::Loaded);
+        match ZkLearnerDriver::new(ends, doors, view, boot, &config) {
             Ok(host) => host.run(),
-            Err(error) => drop(milestones.send(Milestone::Failed(error))),
+            Err(error) => drop(milestones.send(LifecycleEvent::Failed(error))),
         }
     };
     thread::Builder::new().name("learners".into()).spawn(run).map_err(|error| StartError::Thread(error.to_string()))
 }
 
-impl Host {
-    fn new(ends: ShardEnds, doors: Doors, view: Arc<View>, boot: u32, config: &Config) -> Result<Host, StartError> {
+impl ZkLearnerDriver {
+    fn new(
+        ends: ShardChannels,
+        doors: ZkLearnerListeners,
+        view: Arc<TreeView>,
+        boot: u32,
+        config: &Config,
+    ) -> Result<ZkLearnerDriver, StartError> {
         let tick_time_ms = u64::from(config.session.tick_time_ms);
-        let brain = LearnersConfig {
+        let brain = ZkLearnersConfig {
             server: config.server.id,
             shard: ends.core as u16,
             boot,
@@ -145,132 +157,132 @@ impl Host {
             greeting_ms: config.ticks_ms(config.replication.init_limit_ticks),
             silence_ms: config.ticks_ms(config.replication.sync_limit_ticks),
         };
-        let (doors, (to, news)) = (Arc::new(doors), mpsc::sync_channel(NEWS_MAX));
+        let (doors, (to, news)) = (Arc::new(doors), mpsc::sync_channel(EVENTS_MAX));
         doors.quorum.listen(BACKLOG)?;
         doors.election.listen(BACKLOG)?;
-        let mailbox = Mailbox { server: ends.server.clone(), core: ends.core, to };
+        let mailbox = ZkLearnerMailbox { server: ends.server.clone(), core: ends.core, to };
         links::listen(doors.clone(), mailbox.clone())?;
         election::listen(doors.clone(), ends.server.clone(), config.server.id)?;
         tracing::info!(address = %doors.quorum.address(), election_address = %doors.election.address(), "listening for ZooKeeper learners");
         let tick_ms = tick_ms(config);
-        let brain = Learners::new(brain, view);
-        Ok(Host {
+        let brain = ZkLearners::new(brain, view);
+        Ok(ZkLearnerDriver {
             ends,
-            brain,
-            lines: BTreeMap::new(),
+            machine: brain,
+            senders: BTreeMap::new(),
             mailbox,
-            news,
+            events: news,
             tick_ms,
             next_tick_ms: 0,
-            parting: false,
-            leaving: false,
-            doors,
-            own: config.server.id,
+            draining: false,
+            exiting: false,
+            listeners: doors,
+            server_id: config.server.id,
         })
     }
 
     fn run(mut self) {
-        while !self.leaving {
-            let now = self.turn();
+        while !self.exiting {
+            let now = self.run_iteration();
             self.sleep(now);
         }
-        self.turn();
+        self.run_iteration();
         // Let the writer threads send what is queued and exit.
-        self.lines.into_values().for_each(Line::finish);
+        self.senders.into_values().for_each(ZkLearnerSender::finish);
     }
 
-    fn turn(&mut self) -> Now {
+    fn run_iteration(&mut self) -> ClockReading {
         let now = self.ends.server.now();
         self.ends.server.cores[self.ends.core].turned(now);
-        self.brain.begin_turn(now.ms);
-        self.read_mail();
+        self.machine.begin_turn(now.ms);
+        self.drain_mailbox();
         // Read the leader before the ring: everything committed before a leader change is published before the change is visible.
         let leader = self.ends.server.leader();
-        let Host { ends, brain, .. } = self;
+        let ZkLearnerDriver { ends, machine: brain, .. } = self;
         let published = ends.commits.published();
         ends.downs.drain(|message| brain.down(message));
         ends.commits.drain(published, |committed| brain.apply(committed));
-        brain.lead(leader.filter(|leader| leader.server == self.own).map(|leader| leader.epoch));
-        self.read_news();
+        brain.lead(leader.filter(|leader| leader.server == self.server_id).map(|leader| leader.epoch));
+        self.drain_events();
         if now.ms >= self.next_tick_ms {
             self.next_tick_ms = now.ms + self.tick_ms;
-            self.brain.tick();
+            self.machine.tick();
         }
-        self.push_up();
-        self.act();
-        if self.parting && self.brain.has_answered() {
-            self.parting = false;
-            self.ends.server.post_pipeline(PipelineMail::Answered);
+        self.send_submits();
+        self.apply_effects();
+        if self.draining && self.machine.has_answered() {
+            self.draining = false;
+            self.ends.server.post_pipeline(PipelineMessage::Answered);
         }
         now
     }
 
-    fn read_news(&mut self) {
-        while self.brain.submits().is_empty()
-            && let Ok(news) = self.news.try_recv()
+    fn drain_events(&mut self) {
+        while self.machine.submits().is_empty()
+            && let Ok(news) = self.events.try_recv()
         {
             match news {
-                News::Came { stream, from } => {
-                    let link = self.brain.accept(from.to_string());
-                    match Line::start(stream, link, self.mailbox.clone()) {
-                        Ok(line) => drop(self.lines.insert(link, line)),
-                        Err(error) => self.brain.closed(link, &error.to_string()),
+                ZkLearnerEvent::Came { stream, from } => {
+                    let link = self.machine.accept(from.to_string());
+                    match ZkLearnerSender::start(stream, link, self.mailbox.clone()) {
+                        Ok(line) => drop(self.senders.insert(link, line)),
+                        Err(error) => self.machine.closed(link, &error.to_string()),
                     }
                 }
-                News::Said { link, said } => self.brain.take(link, said),
-                News::Gone { link, why } => {
-                    self.brain.closed(link, &why);
-                    self.lines.remove(&link);
+                ZkLearnerEvent::Said { link, said } => self.machine.take(link, said),
+                ZkLearnerEvent::Gone { link, why } => {
+                    self.machine.closed(link, &why);
+                    self.senders.remove(&link);
                 }
             }
-            self.push_up();
+            self.send_submits();
         }
     }
 
-    fn push_up(&mut self) {
-        let records = self.brain.submits();
+    fn send_submits(&mut self) {
+        let records = self.machine.submits();
         let pipeline = self.ends.server.pipeline_core();
         if !records.is_empty() && self.ends.up.push_all(records) > 0 && pipeline.sleep.claim() {
             pipeline.bell.ring();
         }
     }
 
-    fn act(&mut self) {
-        for effect in self.brain.take_effects() {
+    fn apply_effects(&mut self) {
+        for effect in self.machine.take_effects() {
             let (link, piece) = match effect {
-                Effect::Say { link, bytes } => (link, Piece::Bytes(bytes)),
-                Effect::SendTree { link, view } => (link, Piece::Tree(view)),
-                Effect::Close { link } => {
-                    self.lines.remove(&link);
+                ZkLearnerEffect::Say { link, bytes } => (link, ZkLearnerOutput::Bytes(bytes)),
+                ZkLearnerEffect::SendTree { link, view } => (link, ZkLearnerOutput::Tree(view)),
+                ZkLearnerEffect::Close { link } => {
+                    self.senders.remove(&link);
                     continue;
                 }
             };
-            if let Some(line) = self.lines.get(&link) {
+            if let Some(line) = self.senders.get(&link) {
                 line.say(piece);
             }
         }
-        let watching = !self.brain.is_empty();
+        let watching = !self.machine.is_empty();
         self.ends.server.cores[self.ends.core].watching.store(watching, Ordering::Relaxed);
     }
 
-    fn read_mail(&mut self) {
+    fn drain_mailbox(&mut self) {
         let server = self.ends.server.clone();
         for mail in server.cores[self.ends.core].take_mail() {
             match mail {
-                Mail::Exit => self.leaving = true,
-                Mail::Order(Order::Leave) => {
-                    self.doors.shut();
-                    self.brain.leave();
-                    self.parting = true;
+                CoreMessage::Exit => self.exiting = true,
+                CoreMessage::Order(CoreControl::Leave) => {
+                    self.listeners.shut();
+                    self.machine.leave();
+                    self.draining = true;
                 }
-                Mail::Report { to, .. } => {
+                CoreMessage::Report { to, .. } => {
                     // The requester may have timed out.
-                    let _ = to.send(CoreReport { core: self.ends.core, zxid: self.brain.view().applied(), ..CoreReport::default() });
+                    let _ = to.send(CoreReport { core: self.ends.core, zxid: self.machine.view().applied(), ..CoreReport::default() });
                 }
-                Mail::Order(Order::Evict) => server.post_pipeline(PipelineMail::Evicted),
-                Mail::Order(Order::Swap(view)) => {
-                    self.brain.replace(view);
-                    server.post_pipeline(PipelineMail::Swapped);
+                CoreMessage::Order(CoreControl::Evict) => server.post_pipeline(PipelineMessage::Evicted),
+                CoreMessage::Order(CoreControl::Swap(view)) => {
+                    self.machine.replace(view);
+                    server.post_pipeline(PipelineMessage::Swapped);
                 }
                 // The remaining messages concern the clients of shards.
                 _ => {}
@@ -278,11 +290,11 @@ impl Host {
         }
     }
 
-    fn sleep(&mut self, now: Now) {
+    fn sleep(&mut self, now: ClockReading) {
         let core = &self.ends.server.cores[self.ends.core];
-        let idle_ms = if self.brain.submits().is_empty() { self.next_tick_ms.saturating_sub(now.ms) } else { RETRY_MS };
+        let idle_ms = if self.machine.submits().is_empty() { self.next_tick_ms.saturating_sub(now.ms) } else { RETRY_MS };
         core.sleep.announce();
-        if !self.ends.commits.has_news() && !self.ends.downs.has_news() && !self.leaving {
+        if !self.ends.commits.has_news() && !self.ends.downs.has_news() && !self.exiting {
             core.bell.wait(Duration::from_millis(idle_ms)).expect("cannot read the eventfd");
         }
         core.sleep.awake();

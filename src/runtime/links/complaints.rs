@@ -2,9 +2,9 @@
 //! not affect the kind. Incoming connections share a separate limit, which bounds memory and keeps them from suppressing warnings about
 //! the peers that this server dials.
 
-use super::shake::Failure;
+use super::shake::LinkFailure;
 use falconer_auth::tls::BadCertificate;
-use falconer_core::peer::Refusal;
+use falconer_core::peer::HandshakeRefusal;
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::mem::{Discriminant, discriminant};
@@ -18,7 +18,7 @@ const INCOMING_MAX: usize = 100;
 
 /// The source of a failure.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum About {
+pub enum LinkFailureSource {
     /// A peer that this server dialled.
     Server(u16),
     /// An incoming connection from this address.
@@ -29,10 +29,10 @@ pub enum About {
 
 /// The kind of a failure.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Kind {
-    Refused(Discriminant<Refusal>),
+pub enum LinkFailureKind {
+    Refused(Discriminant<HandshakeRefusal>),
     Certificate(BadCertificate),
-    Failed(Discriminant<Failure>),
+    Failed(Discriminant<LinkFailure>),
     Io(ErrorKind),
     /// A non-loopback address, with no credentials configured.
     Untrusted,
@@ -40,26 +40,26 @@ pub enum Kind {
     Crowd,
 }
 
-impl From<&Failure> for Kind {
-    fn from(failure: &Failure) -> Kind {
+impl From<&LinkFailure> for LinkFailureKind {
+    fn from(failure: &LinkFailure) -> LinkFailureKind {
         match failure {
-            Failure::Refused(Refusal::Certificate(bad)) => Kind::Certificate(*bad),
-            Failure::Refused(refusal) => Kind::Refused(discriminant(refusal)),
-            Failure::Io(error) => Kind::Io(error.kind()),
-            other => Kind::Failed(discriminant(other)),
+            LinkFailure::Refused(HandshakeRefusal::Certificate(bad)) => LinkFailureKind::Certificate(*bad),
+            LinkFailure::Refused(refusal) => LinkFailureKind::Refused(discriminant(refusal)),
+            LinkFailure::Io(error) => LinkFailureKind::Io(error.kind()),
+            other => LinkFailureKind::Failed(discriminant(other)),
         }
     }
 }
 
 /// The time at which each source and kind was last logged.
 #[derive(Default)]
-pub struct Complaints(HashMap<(About, Kind), Instant>);
+pub struct LinkFailureThrottle(HashMap<(LinkFailureSource, LinkFailureKind), Instant>);
 
-impl Complaints {
+impl LinkFailureThrottle {
     /// Returns true if the failure should be logged, and records it.
-    pub fn is_due(&mut self, about: About, kind: Kind, now: Instant) -> bool {
+    pub fn is_due(&mut self, about: LinkFailureSource, kind: LinkFailureKind, now: Instant) -> bool {
         self.0.retain(|_, said| now < *said + AGAIN);
-        let is_incoming = |about: &About| matches!(about, About::Visitor(_));
+        let is_incoming = |about: &LinkFailureSource| matches!(about, LinkFailureSource::Visitor(_));
         let crowded = is_incoming(&about) && self.0.keys().filter(|(about, _)| is_incoming(about)).count() >= INCOMING_MAX;
         if crowded || self.0.contains_key(&(about, kind)) {
             return false;
@@ -69,7 +69,7 @@ impl Complaints {
     }
 
     /// Resets the limits of a source after a successful connection.
-    pub fn forget(&mut self, about: About) {
+    pub fn forget(&mut self, about: LinkFailureSource) {
         self.0.retain(|(of, _), _| *of != about);
     }
 }
@@ -78,15 +78,16 @@ impl Complaints {
 mod tests {
     use super::*;
 
-    fn visitor(number: u32) -> About {
-        About::Visitor(IpAddr::V4(number.into()))
+    fn visitor(number: u32) -> LinkFailureSource {
+        LinkFailureSource::Visitor(IpAddr::V4(number.into()))
     }
 
     #[test]
     fn a_reason_is_given_once_a_minute_and_again_after_good_news() {
-        let (mut complaints, now) = (Complaints::default(), Instant::now());
-        let (one, two) = (About::Server(1), About::Server(2));
-        let (refused, late) = (Kind::Io(ErrorKind::ConnectionRefused), Kind::Failed(discriminant(&Failure::Late)));
+        let (mut complaints, now) = (LinkFailureThrottle::default(), Instant::now());
+        let (one, two) = (LinkFailureSource::Server(1), LinkFailureSource::Server(2));
+        let (refused, late) =
+            (LinkFailureKind::Io(ErrorKind::ConnectionRefused), LinkFailureKind::Failed(discriminant(&LinkFailure::Late)));
         assert!(complaints.is_due(one, refused, now));
         assert!(!complaints.is_due(one, refused, now + AGAIN / 2));
         assert!(complaints.is_due(one, late, now + AGAIN / 2));
@@ -99,15 +100,15 @@ mod tests {
 
     #[test]
     fn invented_reasons_are_cut_off_and_keep_no_other_quiet() {
-        let (mut complaints, now) = (Complaints::default(), Instant::now());
-        let unknown = |number| Kind::from(&Failure::Refused(Refusal::Unknown(number)));
+        let (mut complaints, now) = (LinkFailureThrottle::default(), Instant::now());
+        let unknown = |number| LinkFailureKind::from(&LinkFailure::Refused(HandshakeRefusal::Unknown(number)));
         let from_one = (0..10_000).filter(|number| complaints.is_due(visitor(1), unknown(*number), now)).count();
         assert_eq!(from_one, 1);
-        let from_many = (0..10_000).filter(|number| complaints.is_due(visitor(*number), Kind::Crowd, now)).count();
+        let from_many = (0..10_000).filter(|number| complaints.is_due(visitor(*number), LinkFailureKind::Crowd, now)).count();
         assert_eq!(from_many, INCOMING_MAX - 1);
-        let told = |code| Kind::from(&Failure::Refused(Refusal::Unknown(code)));
-        assert!(complaints.is_due(About::Server(1), told(1), now), "incoming connections have a separate limit");
-        assert!(complaints.is_due(About::Us, Kind::Crowd, now));
+        let told = |code| LinkFailureKind::from(&LinkFailure::Refused(HandshakeRefusal::Unknown(code)));
+        assert!(complaints.is_due(LinkFailureSource::Server(1), told(1), now), "incoming connections have a separate limit");
+        assert!(complaints.is_due(LinkFailureSource::Us, LinkFailureKind::Crowd, now));
         assert!(complaints.is_due(visitor(1), unknown(1), now + AGAIN));
     }
 }

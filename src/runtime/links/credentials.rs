@@ -2,38 +2,38 @@
 
 use super::PeerAddress;
 use crate::config::{Config, LinkFiles};
-use falconer_auth::tls::{Channel, LinkTls};
-use falconer_core::peer::{Secret, Within};
+use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
+use falconer_core::peer::{PeerSecretKey, TlsBinding};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 /// This server's peer secret and peer TLS configuration.
-pub struct Credentials {
-    pub secret: Secret,
+pub struct PeerCredentials {
+    pub secret: PeerSecretKey,
     /// `None` if there is neither a secret nor a certificate; links are then plain text.
-    pub tls: Option<LinkTls>,
+    pub tls: Option<PeerTlsConfig>,
 }
 
-impl Credentials {
+impl PeerCredentials {
     /// Creates credentials without configured certificates.
-    pub fn of_secret(secret: Option<Secret>) -> Credentials {
-        let tls = secret.is_some().then(LinkTls::without_certificates);
-        Credentials { secret: secret.unwrap_or_else(Secret::none), tls }
+    pub fn of_secret(secret: Option<PeerSecretKey>) -> PeerCredentials {
+        let tls = secret.is_some().then(PeerTlsConfig::without_certificates);
+        PeerCredentials { secret: secret.unwrap_or_else(PeerSecretKey::none), tls }
     }
 
     /// Builds the credentials from the contents of the configured files.
-    pub fn read(config: &Config, files: &LinkFiles) -> Result<Credentials, String> {
-        let secret = files.secret.as_ref().map(|secret| Secret::new(secret.bytes(), secret.old_bytes()));
+    pub fn read(config: &Config, files: &LinkFiles) -> Result<PeerCredentials, String> {
+        let secret = files.secret.as_ref().map(|secret| PeerSecretKey::new(secret.bytes(), secret.old_bytes()));
         let host = config.ensemble.as_ref().map_or("", |ensemble| &ensemble.own().host);
         match config.link_tls(files, host).map_err(|error| error.to_string())? {
-            None => Ok(Credentials::of_secret(secret)),
-            tls => Ok(Credentials { secret: secret.unwrap_or_else(Secret::none), tls }),
+            None => Ok(PeerCredentials::of_secret(secret)),
+            tls => Ok(PeerCredentials { secret: secret.unwrap_or_else(PeerSecretKey::none), tls }),
         }
     }
 
     /// Returns true if peers must know the secret or present a trusted certificate.
     pub fn authenticate(&self) -> bool {
-        self.secret.is_shared() || self.tls.as_ref().is_some_and(LinkTls::vouches)
+        self.secret.is_shared() || self.tls.as_ref().is_some_and(PeerTlsConfig::vouches)
     }
 
     /// Returns true if certificates are verified and there is no peer secret. See [`super::admission`] for the consequences.
@@ -42,26 +42,26 @@ impl Credentials {
     }
 
     /// Verifies the certificate of `channel` against `peers` and returns the result with the channel binding.
-    pub fn within<'a>(&self, channel: &Channel, peers: impl Iterator<Item = &'a PeerAddress>) -> Option<Within> {
+    pub fn within<'a>(&self, channel: &PeerTlsSession, peers: impl Iterator<Item = &'a PeerAddress>) -> Option<TlsBinding> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
         let peers = peers.flat_map(|peer| peer.places.iter().map(|(host, _)| (peer.server, host.as_str())));
-        self.tls.as_ref().map(|tls| Within { binding: channel.binding(), vouched: tls.vouch(channel, peers, now) })
+        self.tls.as_ref().map(|tls| TlsBinding { binding: channel.binding(), vouched: tls.vouch(channel, peers, now) })
     }
 }
 
 /// The current credentials, shared between threads.
-pub struct Current(Mutex<Arc<Credentials>>);
+pub struct SharedPeerCredentials(Mutex<Arc<PeerCredentials>>);
 
-impl Current {
-    pub fn new(credentials: Credentials) -> Arc<Current> {
-        Arc::new(Current(Mutex::new(Arc::new(credentials))))
+impl SharedPeerCredentials {
+    pub fn new(credentials: PeerCredentials) -> Arc<SharedPeerCredentials> {
+        Arc::new(SharedPeerCredentials(Mutex::new(Arc::new(credentials))))
     }
 
-    pub fn set(&self, credentials: Credentials) {
+    pub fn set(&self, credentials: PeerCredentials) {
         *self.0.lock().expect("lock is not poisoned") = Arc::new(credentials);
     }
 
-    pub fn get(&self) -> Arc<Credentials> {
+    pub fn get(&self) -> Arc<PeerCredentials> {
         self.0.lock().expect("lock is not poisoned").clone()
     }
 }

@@ -1,10 +1,10 @@
 //! Dials one peer, again after each lost link, and rotates through its addresses on failure. Retries indefinitely with a backoff of up to
 //! 250 ms; a link that closes immediately counts as a failure. An incoming connection from the peer cuts the backoff short.
 
-use super::shake::{Failure, Timed, nonce, shake};
-use super::{About, HANDSHAKE_TIMEOUT, Kind, PeerAddress, Shared};
-use falconer_auth::tls::{Channel, LinkTls};
-use falconer_core::peer::{Established, Handshake, Refusal, Told};
+use super::shake::{DeadlineSocket, LinkFailure, nonce, shake};
+use super::{ConnectorState, HANDSHAKE_TIMEOUT, LinkFailureKind, LinkFailureSource, PeerAddress};
+use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
+use falconer_core::peer::{HandshakeOutcome, HandshakeRefusal, PeerHandshake, RemoteRefusal};
 use socket2::SockRef;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const GOOD_AFTER: Duration = Duration::from_secs(1);
 
 /// An event for a dialler thread.
 #[derive(PartialEq, Eq, Debug)]
-pub enum Word {
+pub enum DiallerEvent {
     /// The link has closed.
     Lost,
     /// A connection in the wrong direction claimed to be this peer, which has probably just started.
@@ -28,7 +28,7 @@ pub enum Word {
 }
 
 /// Starts the thread, which exits when the returned sender is dropped. If `linked`, it first waits for the existing link to close.
-pub fn spawn(shared: Arc<Shared>, peer: PeerAddress, linked: bool) -> io::Result<Sender<Word>> {
+pub fn spawn(shared: Arc<ConnectorState>, peer: PeerAddress, linked: bool) -> io::Result<Sender<DiallerEvent>> {
     let (sender, words) = channel();
     thread::Builder::new().name(format!("dial-{}", peer.server)).spawn(move || {
         if !linked || is_lost(&words) {
@@ -39,11 +39,11 @@ pub fn spawn(shared: Arc<Shared>, peer: PeerAddress, linked: bool) -> io::Result
 }
 
 /// Waits until the link closes, ignoring other events. Returns false if the sender was dropped.
-fn is_lost(words: &Receiver<Word>) -> bool {
-    words.iter().any(|word| word == Word::Lost)
+fn is_lost(words: &Receiver<DiallerEvent>) -> bool {
+    words.iter().any(|word| word == DiallerEvent::Lost)
 }
 
-fn dial(shared: &Shared, peer: &PeerAddress, words: &Receiver<Word>) {
+fn dial(shared: &ConnectorState, peer: &PeerAddress, words: &Receiver<DiallerEvent>) {
     let (mut pause, mut places) = (PAUSE_MIN, peer.places.iter().cycle());
     let mut place = places.next().expect("a peer has at least one address");
     loop {
@@ -59,14 +59,20 @@ fn dial(shared: &Shared, peer: &PeerAddress, words: &Receiver<Word>) {
                 }
             }
             // The peer knows this server and is the side that dials.
-            Err(Failure::Refused(Refusal::ByPeer(Told::Direction))) => return,
+            Err(LinkFailure::Refused(HandshakeRefusal::ByPeer(RemoteRefusal::Direction))) => return,
             Err(why) => {
                 let address = format!("{}:{}", place.0, place.1);
-                shared.complain(About::Server(peer.server), Kind::from(&why), Some(peer.server), Some(&address), &why.to_string());
+                shared.log_failure(
+                    LinkFailureSource::Server(peer.server),
+                    LinkFailureKind::from(&why),
+                    Some(peer.server),
+                    Some(&address),
+                    &why.to_string(),
+                );
                 place = places.next().expect("the iterator cycles");
             }
         }
-        // A minimum pause, so that forged `Word::There` events cannot cause continuous dialling.
+        // A minimum pause, so that forged `DiallerEvent::There` events cannot cause continuous dialling.
         thread::sleep(PAUSE_MIN / 2);
         if words.recv_timeout(jitter(pause) - PAUSE_MIN / 2) == Err(RecvTimeoutError::Disconnected) || shared.is_stopped() {
             return;
@@ -81,20 +87,24 @@ fn jitter(pause: Duration) -> Duration {
     pause / 2 + pause / 2 * part / 255
 }
 
-fn attempt(shared: &Shared, peer: &PeerAddress, place: &(String, u16)) -> Result<(TcpStream, Established, Option<Channel>), Failure> {
+fn attempt(
+    shared: &ConnectorState,
+    peer: &PeerAddress,
+    place: &(String, u16),
+) -> Result<(TcpStream, HandshakeOutcome, Option<PeerTlsSession>), LinkFailure> {
     let (stream, credentials, mut first) = (connect(shared, place)?, shared.credentials.get(), Vec::new());
-    let mut handshake = Handshake::dial(shared.introduction(), peer.server, credentials.secret.clone(), nonce(), &mut first);
-    let mut tls = credentials.tls.as_ref().map(LinkTls::dial);
+    let mut handshake = PeerHandshake::dial(shared.introduction(), peer.server, credentials.secret.clone(), nonce(), &mut first);
+    let mut tls = credentials.tls.as_ref().map(PeerTlsConfig::dial);
     let established =
-        shake(Timed::new(&stream, HANDSHAKE_TIMEOUT)?, &credentials, tls.as_mut(), [peer].into_iter(), &mut handshake, first)?;
+        shake(DeadlineSocket::new(&stream, HANDSHAKE_TIMEOUT)?, &credentials, tls.as_mut(), [peer].into_iter(), &mut handshake, first)?;
     Ok((stream, established, tls))
 }
 
 /// Resolves the host and connects to the first address that accepts.
-pub fn connect(shared: &Shared, (host, port): &(String, u16)) -> Result<TcpStream, Failure> {
+pub fn connect(shared: &ConnectorState, (host, port): &(String, u16)) -> Result<TcpStream, LinkFailure> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
-    for address in (host.as_str(), *port).to_socket_addrs().map_err(Failure::Io)? {
-        if !shared.trusts(address.ip()) {
+    for address in (host.as_str(), *port).to_socket_addrs().map_err(LinkFailure::Io)? {
+        if !shared.allows_address(address.ip()) {
             let text = format!(
                 "cannot dial non-loopback address {address} without a peer secret or certificate: set the same peerSecretFile on all servers"
             );
@@ -103,11 +113,11 @@ pub fn connect(shared: &Shared, (host, port): &(String, u16)) -> Result<TcpStrea
         }
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
             Ok(stream) => {
-                SockRef::from(&stream).set_tcp_user_timeout(Some(shared.silence)).map_err(Failure::Io)?;
+                SockRef::from(&stream).set_tcp_user_timeout(Some(shared.silence)).map_err(LinkFailure::Io)?;
                 return Ok(stream);
             }
             Err(error) => failure = error,
         }
     }
-    Err(Failure::Io(failure))
+    Err(LinkFailure::Io(failure))
 }

@@ -11,10 +11,10 @@
 //! Release 0.1.0 closes the connection without a response.
 
 use super::dial::connect;
-use super::shake::{Failure, Timed, io};
-use super::{Credentials, HANDSHAKE_TIMEOUT, PeerAddress, Shared};
-use falconer_auth::tls::{BadCertificate, Channel};
-use falconer_core::peer::Refusal;
+use super::shake::{DeadlineSocket, LinkFailure, io};
+use super::{ConnectorState, HANDSHAKE_TIMEOUT, PeerAddress, PeerCredentials};
+use falconer_auth::tls::{BadCertificate, PeerTlsSession};
+use falconer_core::peer::HandshakeRefusal;
 use falconer_wire::members::Members;
 use std::io::{Read, Write};
 use std::thread;
@@ -27,7 +27,7 @@ const MEMBERSHIP_BYTES_MAX: u32 = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Asks every known peer for its membership. Does nothing if this server has a leader or another thread is already asking.
-pub(super) fn refresh(shared: &Shared) {
+pub(super) fn refresh(shared: &ConnectorState) {
     let Ok(_single_flight) = shared.discovery.try_lock() else { return };
     if shared.roster().is_serving() {
         return;
@@ -43,17 +43,17 @@ pub(super) fn refresh(shared: &Shared) {
     thread::sleep(PAUSE);
 }
 
-fn request(shared: &Shared, peer: &PeerAddress, place: &(String, u16)) -> Result<Option<Members>, Failure> {
+fn request(shared: &ConnectorState, peer: &PeerAddress, place: &(String, u16)) -> Result<Option<Members>, LinkFailure> {
     let (stream, credentials) = (connect(shared, place)?, shared.credentials.get());
-    let mut socket = Timed::new(&stream, HANDSHAKE_TIMEOUT)?;
-    let mut channel = credentials.tls.as_ref().ok_or(Failure::Plain)?.dial();
+    let mut socket = DeadlineSocket::new(&stream, HANDSHAKE_TIMEOUT)?;
+    let mut channel = credentials.tls.as_ref().ok_or(LinkFailure::Plain)?.dial();
     channel.shake_hands(&mut socket).map_err(io)?;
     verify(&credentials, &channel, peer)?;
     let mut tls = channel.over(&mut socket);
     tls.write_all(&[&MAGIC[..], &shared.server.to_le_bytes(), &peer.server.to_le_bytes()].concat()).map_err(io)?;
     let (magic, cluster, length) = (read::<4>(&mut tls)?, u128::from_le_bytes(read(&mut tls)?), u32::from_le_bytes(read(&mut tls)?));
     if magic != MAGIC || length > MEMBERSHIP_BYTES_MAX {
-        return Err(Refusal::Stranger.into());
+        return Err(HandshakeRefusal::Stranger.into());
     }
     let mut text = vec![0; length as usize];
     tls.read_exact(&mut text).map_err(io)?;
@@ -65,7 +65,12 @@ fn request(shared: &Shared, peer: &PeerAddress, place: &(String, u16)) -> Result
 }
 
 /// Completes the TLS handshake of an accepted connection and responds if it carries a request. Returns false if it does not.
-pub(super) fn respond(shared: &Shared, credentials: &Credentials, channel: &mut Channel, socket: &mut Timed<'_>) -> Result<bool, Failure> {
+pub(super) fn respond(
+    shared: &ConnectorState,
+    credentials: &PeerCredentials,
+    channel: &mut PeerTlsSession,
+    socket: &mut DeadlineSocket<'_>,
+) -> Result<bool, LinkFailure> {
     channel.shake_hands(socket).map_err(io)?;
     if !channel.over(socket).starts_with(&MAGIC).map_err(io)? {
         return Ok(false);
@@ -73,23 +78,23 @@ pub(super) fn respond(shared: &Shared, credentials: &Credentials, channel: &mut 
     let [_, _, _, _, from @ .., to_low, to_high] = read::<8>(&mut channel.over(socket))?;
     let (from, to) = (u16::from_le_bytes(from), u16::from_le_bytes([to_low, to_high]));
     if to != shared.server {
-        return Err(Refusal::NotMe(to).into());
+        return Err(HandshakeRefusal::NotMe(to).into());
     }
     let peers = shared.peers();
-    verify(credentials, channel, peers.iter().find(|peer| peer.server == from).ok_or(Refusal::Unknown(from))?)?;
+    verify(credentials, channel, peers.iter().find(|peer| peer.server == from).ok_or(HandshakeRefusal::Unknown(from))?)?;
     let text = shared.roster().newest().map(Members::to_string).unwrap_or_default();
     let (cluster, length) = (shared.identity.get().cluster.to_le_bytes(), (text.len() as u32).to_le_bytes());
     channel.over(socket).write_all(&[&MAGIC[..], &cluster, &length, text.as_bytes()].concat()).map_err(io)?;
     Ok(true)
 }
 
-fn verify(credentials: &Credentials, channel: &Channel, peer: &PeerAddress) -> Result<(), Refusal> {
-    let session = credentials.within(channel, [peer].into_iter()).ok_or(Refusal::Encrypted)?;
-    let servers = session.vouched.map_err(Refusal::Certificate)?;
-    if servers.contains(&peer.server) { Ok(()) } else { Err(Refusal::Certificate(BadCertificate::Name)) }
+fn verify(credentials: &PeerCredentials, channel: &PeerTlsSession, peer: &PeerAddress) -> Result<(), HandshakeRefusal> {
+    let session = credentials.within(channel, [peer].into_iter()).ok_or(HandshakeRefusal::Encrypted)?;
+    let servers = session.vouched.map_err(HandshakeRefusal::Certificate)?;
+    if servers.contains(&peer.server) { Ok(()) } else { Err(HandshakeRefusal::Certificate(BadCertificate::Name)) }
 }
 
-fn read<const N: usize>(from: &mut impl Read) -> Result<[u8; N], Failure> {
+fn read<const N: usize>(from: &mut impl Read) -> Result<[u8; N], LinkFailure> {
     let mut bytes = [0; N];
     from.read_exact(&mut bytes).map_err(io)?;
     Ok(bytes)

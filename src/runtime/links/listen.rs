@@ -1,14 +1,14 @@
 //! Accepts connections on the peer port and runs each handshake on its own thread.
 //!
 //! Concurrent handshakes are limited in total and per address. At the limit, the oldest one from the busiest address is closed. A genuine
-//! handshake takes milliseconds, so slow connections cannot lock peers out. [`super::Complaints`] rate limits all failure messages.
+//! handshake takes milliseconds, so slow connections cannot lock peers out. [`super::LinkFailureThrottle`] rate limits all failure messages.
 
-use super::dial::Word;
-use super::shake::{Failure, Timed, nonce, shake};
-use super::{About, HANDSHAKE_TIMEOUT, Kind, Shared, discovery};
-use crate::os::listener::Listener;
-use falconer_auth::tls::{BadCertificate, Channel, LinkTls};
-use falconer_core::peer::{Established, Handshake, Refusal};
+use super::dial::DiallerEvent;
+use super::shake::{DeadlineSocket, LinkFailure, nonce, shake};
+use super::{ConnectorState, HANDSHAKE_TIMEOUT, LinkFailureKind, LinkFailureSource, discovery};
+use crate::os::listener::TcpListenSocket;
+use falconer_auth::tls::{BadCertificate, PeerTlsConfig, PeerTlsSession};
+use falconer_core::peer::{HandshakeOutcome, HandshakeRefusal, PeerHandshake};
 use falconer_wire::limits::{PEER_HANDSHAKES_MAX, PEER_HANDSHAKES_PER_ADDRESS_MAX};
 use socket2::SockRef;
 use std::collections::HashMap;
@@ -25,17 +25,17 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Handshakes in flight, oldest first.
 #[derive(Default)]
-struct Visitors(Mutex<Vec<Visitor>>);
+struct PendingHandshakes(Mutex<Vec<PendingHandshake>>);
 
 #[derive(Clone)]
-struct Visitor {
+struct PendingHandshake {
     address: IpAddr,
     stream: Arc<TcpStream>,
 }
 
-impl Visitors {
+impl PendingHandshakes {
     /// Registers a handshake and returns the one that must be closed to stay within the limits.
-    fn enter(&self, visitor: Visitor) -> Option<Visitor> {
+    fn enter(&self, visitor: PendingHandshake) -> Option<PendingHandshake> {
         let mut visitors = self.0.lock().expect("lock is not poisoned");
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
         visitors.iter().for_each(|visitor| *counts.entry(visitor.address).or_default() += 1);
@@ -59,12 +59,12 @@ impl Visitors {
 }
 
 /// Starts the thread, which exits when the listener is interrupted.
-pub fn spawn(shared: Arc<Shared>, listener: Arc<Listener>) -> io::Result<thread::JoinHandle<()>> {
+pub fn spawn(shared: Arc<ConnectorState>, listener: Arc<TcpListenSocket>) -> io::Result<thread::JoinHandle<()>> {
     thread::Builder::new().name("peers".into()).spawn(move || listen(&shared, &listener))
 }
 
-fn listen(shared: &Arc<Shared>, listener: &Listener) {
-    let visitors = Arc::new(Visitors::default());
+fn listen(shared: &Arc<ConnectorState>, listener: &TcpListenSocket) {
+    let visitors = Arc::new(PendingHandshakes::default());
     loop {
         let accepted = listener.accept();
         if shared.is_stopped() {
@@ -72,49 +72,78 @@ fn listen(shared: &Arc<Shared>, listener: &Listener) {
         }
         match accepted {
             Ok((stream, from)) => {
-                if let Err(error) = receive(shared, &visitors, Arc::new(stream), from) {
-                    shared.complain(About::Us, Kind::Crowd, None, None, &format!("cannot start a handshake thread: {error}"));
+                if let Err(error) = on_connection(shared, &visitors, Arc::new(stream), from) {
+                    shared.log_failure(
+                        LinkFailureSource::Us,
+                        LinkFailureKind::Crowd,
+                        None,
+                        None,
+                        &format!("cannot start a handshake thread: {error}"),
+                    );
                     thread::sleep(PAUSE);
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                shared.complain(About::Us, Kind::Io(error.kind()), None, None, &format!("cannot accept connections: {error}"));
+                shared.log_failure(
+                    LinkFailureSource::Us,
+                    LinkFailureKind::Io(error.kind()),
+                    None,
+                    None,
+                    &format!("cannot accept connections: {error}"),
+                );
                 thread::sleep(PAUSE);
             }
         }
     }
 }
 
-fn receive(shared: &Arc<Shared>, visitors: &Arc<Visitors>, stream: Arc<TcpStream>, from: SocketAddr) -> io::Result<()> {
+fn on_connection(
+    shared: &Arc<ConnectorState>,
+    visitors: &Arc<PendingHandshakes>,
+    stream: Arc<TcpStream>,
+    from: SocketAddr,
+) -> io::Result<()> {
     let address = from.ip().to_canonical();
-    if !shared.trusts(address) {
+    if !shared.allows_address(address) {
         let error = "non-loopback connections need a peer secret or certificate: set the same peerSecretFile on all servers";
-        shared.complain(About::Visitor(address), Kind::Untrusted, None, Some(&address.to_string()), error);
+        shared.log_failure(LinkFailureSource::Visitor(address), LinkFailureKind::Untrusted, None, Some(&address.to_string()), error);
         return Ok(());
     }
-    if let Some(evicted) = visitors.enter(Visitor { address, stream: stream.clone() }) {
+    if let Some(evicted) = visitors.enter(PendingHandshake { address, stream: stream.clone() }) {
         let error = "too many incomplete handshakes; closing the oldest";
-        shared.complain(About::Visitor(evicted.address), Kind::Crowd, None, Some(&evicted.address.to_string()), error);
+        shared.log_failure(
+            LinkFailureSource::Visitor(evicted.address),
+            LinkFailureKind::Crowd,
+            None,
+            Some(&evicted.address.to_string()),
+            error,
+        );
         // This fails only if the connection is already closed.
         let _ = evicted.stream.shutdown(Shutdown::Both);
     }
     let (shared, guests, guest) = (shared.clone(), visitors.clone(), stream.clone());
     let spawned = thread::Builder::new().name("handshake".into()).stack_size(STACK_BYTES).spawn(move || {
-        let result = answer(&shared, &guest, address);
+        let result = accept_handshake(&shared, &guest, address);
         guests.leave(&guest);
         let (established, tls) = match result {
-            Accepted::Link(established, tls) => (established, tls),
-            Accepted::NotInRoster => return discovery::refresh(&shared),
-            Accepted::Done => return,
+            AcceptOutcome::Link(established, tls) => (established, tls),
+            AcceptOutcome::NotInRoster => return discovery::refresh(&shared),
+            AcceptOutcome::Done => return,
         };
         // Duplicate the descriptor, because the listener thread may still hold a reference to the stream.
         match guest.try_clone() {
             Ok(stream) => {
-                shared.forget_complaints(About::Visitor(address));
+                shared.reset_failure_throttle(LinkFailureSource::Visitor(address));
                 shared.hand_over(stream, established, tls);
             }
-            Err(error) => shared.complain(About::Us, Kind::Io(error.kind()), None, Some(&address.to_string()), &error.to_string()),
+            Err(error) => shared.log_failure(
+                LinkFailureSource::Us,
+                LinkFailureKind::Io(error.kind()),
+                None,
+                Some(&address.to_string()),
+                &error.to_string(),
+            ),
         }
     });
     if spawned.is_err() {
@@ -125,53 +154,56 @@ fn receive(shared: &Arc<Shared>, visitors: &Arc<Visitors>, stream: Arc<TcpStream
 
 /// The outcome of an accepted connection.
 #[expect(clippy::large_enum_variant, reason = "returned once per connection")]
-enum Accepted {
-    Link(Established, Option<Channel>),
+enum AcceptOutcome {
+    Link(HandshakeOutcome, Option<PeerTlsSession>),
     /// The peer has a trusted server certificate and was rejected by the roster, which may be stale.
     NotInRoster,
     Done,
 }
 
 /// Runs the handshake on an accepted connection and logs any failure.
-fn answer(shared: &Shared, stream: &TcpStream, address: IpAddr) -> Accepted {
+fn accept_handshake(shared: &ConnectorState, stream: &TcpStream, address: IpAddr) -> AcceptOutcome {
     let (credentials, peers, me) = (shared.credentials.get(), shared.peers(), shared.introduction());
     let known: Vec<u16> = peers.iter().map(|peer| peer.server).collect();
     let certificates_only = credentials.are_certificates_only();
     // The `admission` module explains this rule.
     let accepts_unlisted = shared.takes_new && (!certificates_only || (known.is_empty() && !me.has_history));
-    let begin = if accepts_unlisted { Handshake::listen_to_new } else { Handshake::listen };
+    let begin = if accepts_unlisted { PeerHandshake::listen_to_new } else { PeerHandshake::listen };
     let mut handshake = begin(me, known.clone(), credentials.secret.clone(), nonce());
-    let mut tls = credentials.tls.as_ref().map(LinkTls::listen);
-    let result = SockRef::from(stream).set_tcp_user_timeout(Some(shared.silence)).map_err(Failure::Io).and_then(|()| {
-        let mut socket = Timed::new(stream, HANDSHAKE_TIMEOUT)?;
+    let mut tls = credentials.tls.as_ref().map(PeerTlsConfig::listen);
+    let result = SockRef::from(stream).set_tcp_user_timeout(Some(shared.silence)).map_err(LinkFailure::Io).and_then(|()| {
+        let mut socket = DeadlineSocket::new(stream, HANDSHAKE_TIMEOUT)?;
         if let Some(channel) = tls.as_mut().filter(|_| certificates_only)
             && discovery::respond(shared, &credentials, channel, &mut socket)?
         {
-            return Ok(Accepted::Done);
+            return Ok(AcceptOutcome::Done);
         }
         let established = shake(socket, &credentials, tls.as_mut(), peers.iter(), &mut handshake, Vec::new())?;
-        Ok(Accepted::Link(established, tls))
+        Ok(AcceptOutcome::Link(established, tls))
     });
     result.unwrap_or_else(|failure| {
         // The claimed id is unverified, so it labels the message only if it is a known peer's.
         let peer = handshake.claimed().filter(|server| known.contains(server));
         let why = match &failure {
             // Health checks connect and close without sending anything.
-            Failure::Closed if handshake.claimed().is_none() => return Accepted::Done,
-            Failure::Refused(Refusal::Direction(server)) => {
-                shared.tell(*server, Word::There);
-                return Accepted::Done;
+            LinkFailure::Closed if handshake.claimed().is_none() => return AcceptOutcome::Done,
+            LinkFailure::Refused(HandshakeRefusal::Direction(server)) => {
+                shared.notify_dialler(*server, DiallerEvent::There);
+                return AcceptOutcome::Done;
             }
-            Failure::Refused(Refusal::Stranger) => "a client that is not a Falconer server connected to the peer port".to_string(),
+            LinkFailure::Refused(HandshakeRefusal::Stranger) => {
+                "a client that is not a Falconer server connected to the peer port".to_string()
+            }
             other => other.to_string(),
         };
-        shared.complain(About::Visitor(address), Kind::from(&failure), peer, Some(&address.to_string()), &why);
-        let by_roster = matches!(failure, Failure::Refused(Refusal::Unknown(_) | Refusal::Certificate(BadCertificate::Name)));
+        shared.log_failure(LinkFailureSource::Visitor(address), LinkFailureKind::from(&failure), peer, Some(&address.to_string()), &why);
+        let by_roster =
+            matches!(failure, LinkFailure::Refused(HandshakeRefusal::Unknown(_) | HandshakeRefusal::Certificate(BadCertificate::Name)));
         // A rejected membership request has claimed no id. It must not trigger another, or two servers would ask each other forever.
         if by_roster && certificates_only && shared.takes_new && handshake.claimed().is_some() {
-            Accepted::NotInRoster
+            AcceptOutcome::NotInRoster
         } else {
-            Accepted::Done
+            AcceptOutcome::Done
         }
     })
 }

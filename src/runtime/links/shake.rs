@@ -1,18 +1,18 @@
 //! Drives the TLS and peer handshakes over a blocking socket, under one deadline. In plain text it never reads past the handshake; with
 //! TLS, the session buffers any extra bytes.
 
-use super::{Credentials, PeerAddress};
-use falconer_auth::tls::{Channel, is_not_tls};
-use falconer_core::peer::{Established, Handshake, Refusal};
+use super::{PeerAddress, PeerCredentials};
+use falconer_auth::tls::{PeerTlsSession, is_not_tls};
+use falconer_core::peer::{HandshakeOutcome, HandshakeRefusal, PeerHandshake};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 /// The reason why a link was not established.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum LinkFailure {
     #[error("{0}")]
-    Refused(#[from] Refusal),
+    Refused(#[from] HandshakeRefusal),
     #[error("it closed the connection during the handshake")]
     Closed,
     #[error("the handshake timed out")]
@@ -23,25 +23,25 @@ pub enum Failure {
     Io(io::Error),
 }
 
-pub fn io(error: io::Error) -> Failure {
+pub fn io(error: io::Error) -> LinkFailure {
     match error.kind() {
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Failure::Late,
-        io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::UnexpectedEof => Failure::Closed,
-        _ if is_not_tls(&error) => Failure::Plain,
-        _ => Failure::Io(error),
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => LinkFailure::Late,
+        io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::UnexpectedEof => LinkFailure::Closed,
+        _ if is_not_tls(&error) => LinkFailure::Plain,
+        _ => LinkFailure::Io(error),
     }
 }
 
 /// A socket with a fixed deadline, which a slow sender cannot extend.
-pub struct Timed<'a> {
+pub struct DeadlineSocket<'a> {
     stream: &'a TcpStream,
     deadline: Instant,
 }
 
-impl<'a> Timed<'a> {
-    pub fn new(stream: &'a TcpStream, timeout: Duration) -> Result<Timed<'a>, Failure> {
+impl<'a> DeadlineSocket<'a> {
+    pub fn new(stream: &'a TcpStream, timeout: Duration) -> Result<DeadlineSocket<'a>, LinkFailure> {
         stream.set_nodelay(true).map_err(io)?;
-        Ok(Timed { stream, deadline: Instant::now() + timeout })
+        Ok(DeadlineSocket { stream, deadline: Instant::now() + timeout })
     }
 
     fn left(&self) -> io::Result<Option<Duration>> {
@@ -50,14 +50,14 @@ impl<'a> Timed<'a> {
     }
 }
 
-impl Read for Timed<'_> {
+impl Read for DeadlineSocket<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.stream.set_read_timeout(self.left()?)?;
         self.stream.read(into)
     }
 }
 
-impl Write for Timed<'_> {
+impl Write for DeadlineSocket<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.stream.set_write_timeout(self.left()?)?;
         self.stream.write(bytes)
@@ -70,19 +70,19 @@ impl Write for Timed<'_> {
 
 /// Runs `handshake` with one of `peers`, inside `channel` if given. `first` is the handshake's initial output.
 pub fn shake<'a>(
-    mut socket: Timed<'_>,
-    credentials: &Credentials,
-    channel: Option<&mut Channel>,
+    mut socket: DeadlineSocket<'_>,
+    credentials: &PeerCredentials,
+    channel: Option<&mut PeerTlsSession>,
     peers: impl Iterator<Item = &'a PeerAddress>,
-    handshake: &mut Handshake,
+    handshake: &mut PeerHandshake,
     first: Vec<u8>,
-) -> Result<Established, Failure> {
+) -> Result<HandshakeOutcome, LinkFailure> {
     let outcome = match channel {
-        None => talk(&mut socket, handshake, first),
+        None => exchange_messages(&mut socket, handshake, first),
         Some(channel) => {
             channel.shake_hands(&mut socket).map_err(io)?;
             credentials.within(channel, peers).into_iter().for_each(|session| handshake.within(session));
-            talk(&mut channel.over(&mut socket), handshake, first)
+            exchange_messages(&mut channel.over(&mut socket), handshake, first)
         }
     };
     if outcome.is_err() {
@@ -92,7 +92,11 @@ pub fn shake<'a>(
     outcome
 }
 
-fn talk(socket: &mut (impl Read + Write), handshake: &mut Handshake, mut out: Vec<u8>) -> Result<Established, Failure> {
+fn exchange_messages(
+    socket: &mut (impl Read + Write),
+    handshake: &mut PeerHandshake,
+    mut out: Vec<u8>,
+) -> Result<HandshakeOutcome, LinkFailure> {
     let mut buffer = [0; 128];
     loop {
         socket.write_all(&out).map_err(io)?;
@@ -100,7 +104,7 @@ fn talk(socket: &mut (impl Read + Write), handshake: &mut Handshake, mut out: Ve
         let wanted = handshake.wanted().min(buffer.len());
         let bytes = socket.read(&mut buffer[..wanted]).map_err(io)?;
         if bytes == 0 {
-            return Err(Failure::Closed);
+            return Err(LinkFailure::Closed);
         }
         let result = handshake.receive(&buffer[..bytes], &mut out);
         if let Ok(None) = result {

@@ -1,8 +1,8 @@
 //! Peer links over loopback sockets: connecting, reconnecting, and rejecting unauthorized or slow connections.
 
 use super::*;
-use falconer_auth::tls::{Failed, LinkTls, read_store};
-use falconer_core::peer::Secret;
+use falconer_auth::tls::{PeerTlsConfig, TlsSessionError, read_store};
+use falconer_core::peer::PeerSecretKey;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
@@ -10,36 +10,36 @@ const CLUSTER: u128 = 77;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Server {
-    links: Links,
+    links: PeerConnector,
     /// Receives the established links.
-    come: mpsc::Receiver<Link>,
+    come: mpsc::Receiver<PeerLink>,
 }
 
-fn standing(cluster: u128, has_history: bool) -> Standing {
-    Standing { cluster, has_history, version: version::OLDEST }
+fn standing(cluster: u128, has_history: bool) -> DurableClusterState {
+    DurableClusterState { cluster, has_history, version: version::OLDEST }
 }
 
-fn secret(text: &str) -> Option<Secret> {
-    Some(Secret::new(text.as_bytes(), None))
+fn secret(text: &str) -> Option<PeerSecretKey> {
+    Some(PeerSecretKey::new(text.as_bytes(), None))
 }
 
-fn config(server: u16, peers: &[(u16, u16)], secret: Option<Secret>) -> LinksConfig {
+fn config(server: u16, peers: &[(u16, u16)], secret: Option<PeerSecretKey>) -> PeerConnectorConfig {
     let address = |(server, port): &(u16, u16)| PeerAddress { server: *server, places: vec![("127.0.0.1".into(), *port)] };
-    LinksConfig {
+    PeerConnectorConfig {
         server,
         incarnation: 1000 + u128::from(server),
         listen: vec!["127.0.0.1:0".parse().unwrap()],
         peers: peers.iter().map(address).collect(),
-        credentials: Current::new(Credentials::of_secret(secret)),
+        credentials: SharedPeerCredentials::new(PeerCredentials::of_secret(secret)),
         takes_new: false,
         silence_ms: 1000,
     }
 }
 
-fn start(config: LinksConfig) -> Server {
+fn start(config: PeerConnectorConfig) -> Server {
     let (sender, come) = mpsc::channel();
-    let identity = Arc::new(Identity::new(standing(CLUSTER, true)));
-    let links = Links::start(config, identity, move |link| drop(sender.send(link))).unwrap();
+    let identity = Arc::new(SharedClusterState::new(standing(CLUSTER, true)));
+    let links = PeerConnector::start(config, identity, move |link| drop(sender.send(link))).unwrap();
     Server { links, come }
 }
 
@@ -48,7 +48,7 @@ impl Server {
         self.links.address().port()
     }
 
-    fn link(&self) -> Link {
+    fn link(&self) -> PeerLink {
         self.come.recv_timeout(TIMEOUT).expect("a link is established")
     }
 
@@ -64,7 +64,7 @@ impl Server {
 }
 
 /// Returns true if a message sent on `a` arrives on `b` and passes verification.
-fn belong_together(a: &mut Link, b: &mut Link) -> bool {
+fn belong_together(a: &mut PeerLink, b: &mut PeerLink) -> bool {
     let mac = a.keys.send.seal(&[b"hello"]);
     let said = a.tls.as_mut().map_or(mac.to_vec(), |tls| tls.seal([b"hidden", &mac[..]].into_iter()));
     let (mut from, mut to) = (TcpStream::from(a.socket.try_clone().unwrap()), TcpStream::from(b.socket.try_clone().unwrap()));
@@ -74,7 +74,7 @@ fn belong_together(a: &mut Link, b: &mut Link) -> bool {
     match &mut b.tls {
         None => b.keys.receive.verify(&[b"hello"], &heard.try_into().unwrap()),
         Some(tls) => {
-            let opened = tls.open(&heard, |part| -> Result<(), Failed> {
+            let opened = tls.open(&heard, |part| -> Result<(), TlsSessionError> {
                 text.extend_from_slice(part);
                 Ok(())
             });
@@ -84,9 +84,9 @@ fn belong_together(a: &mut Link, b: &mut Link) -> bool {
 }
 
 /// Returns credentials with a certificate from `tests/tls` that trust only the test CA.
-fn certified(file: &str) -> Credentials {
+fn certified(file: &str) -> PeerCredentials {
     let store = |file| read_store(&std::fs::read(format!("tests/tls/{file}")).unwrap(), "").unwrap();
-    Credentials { secret: Secret::none(), tls: Some(LinkTls::new(&store(file), Some(&store("ca.pem")), true).unwrap()) }
+    PeerCredentials { secret: PeerSecretKey::none(), tls: Some(PeerTlsConfig::new(&store(file), Some(&store("ca.pem")), true).unwrap()) }
 }
 
 /// Reads until the connection closes.
@@ -166,7 +166,9 @@ fn who_does_not_belong_is_refused_and_who_does_gets_in_all_the_same() {
     let mut other = config(3, &[(1, one.port())], secret("the right one, long enough"));
     other.incarnation = 4;
     let (sender, come) = mpsc::channel();
-    let links = Links::start(other, Arc::new(Identity::new(standing(CLUSTER + 1, true))), move |link| drop(sender.send(link))).unwrap();
+    let links =
+        PeerConnector::start(other, Arc::new(SharedClusterState::new(standing(CLUSTER + 1, true))), move |link| drop(sender.send(link)))
+            .unwrap();
     let stray = Server { links, come };
     for server in [&wrong, &none, &unknown, &stray, &one] {
         server.no_link();
@@ -178,7 +180,7 @@ fn who_does_not_belong_is_refused_and_who_does_gets_in_all_the_same() {
 #[test]
 fn certificates_let_servers_in_whose_host_they_name() {
     let with = |server, peers: &[(u16, u16)], file| {
-        start(LinksConfig { credentials: Current::new(certified(file)), ..config(server, peers, None) })
+        start(PeerConnectorConfig { credentials: SharedPeerCredentials::new(certified(file)), ..config(server, peers, None) })
     };
     let one = with(1, &[(2, 1), (3, 1)], "server.pem");
     for bad in ["expired.pem", "foreign.pem", "alice.pem"] {
@@ -194,25 +196,25 @@ fn certificates_let_servers_in_whose_host_they_name() {
 #[test]
 fn a_secret_changes_on_one_server_after_the_other() {
     let [old, new] = ["the old secret of the ensemble", "the new secret of the ensemble"].map(str::as_bytes);
-    let one = start(config(1, &[(2, 1)], Some(Secret::new(old, None))));
-    let two = start(config(2, &[(1, one.port())], Some(Secret::new(old, None))));
-    let (both, new) = (Secret::new(new, Some(old)), Secret::new(new, None));
+    let one = start(config(1, &[(2, 1)], Some(PeerSecretKey::new(old, None))));
+    let two = start(config(2, &[(1, one.port())], Some(PeerSecretKey::new(old, None))));
+    let (both, new) = (PeerSecretKey::new(new, Some(old)), PeerSecretKey::new(new, None));
     for (server, secret) in [(&one, &both), (&two, &both), (&one, &new), (&two, &new)] {
         assert!(belong_together(&mut one.link(), &mut two.link()));
-        server.links.shared.credentials.set(Credentials::of_secret(Some(secret.clone())));
+        server.links.shared.credentials.set(PeerCredentials::of_secret(Some(secret.clone())));
         two.links.lost(1);
     }
     assert!(belong_together(&mut one.link(), &mut two.link()));
-    one.links.shared.credentials.set(Credentials::of_secret(secret("yet another one, which nobody else has")));
+    one.links.shared.credentials.set(PeerCredentials::of_secret(secret("yet another one, which nobody else has")));
     two.links.lost(1);
     two.no_link();
 }
 
 #[test]
 fn an_identity_that_was_taken_on_later_counts() {
-    let identity = Arc::new(Identity::new(standing(0, false)));
+    let identity = Arc::new(SharedClusterState::new(standing(0, false)));
     let (sender, come) = mpsc::channel();
-    let links = Links::start(config(1, &[(2, 1)], None), identity.clone(), move |link| drop(sender.send(link))).unwrap();
+    let links = PeerConnector::start(config(1, &[(2, 1)], None), identity.clone(), move |link| drop(sender.send(link))).unwrap();
     let one = Server { links, come };
     let two = start(config(2, &[(1, one.port())], None));
     drop((one.link(), two.link()));
@@ -287,11 +289,11 @@ fn all_addresses_of_a_server_are_tried() {
 fn without_a_secret_only_this_machine_is_talked_to() {
     let mut open = config(1, &[], None);
     open.listen.push("0.0.0.0:0".parse().unwrap());
-    let refused = Links::start(open, Arc::new(Identity::new(standing(0, false))), |_| {}).err().unwrap().to_string();
+    let refused = PeerConnector::start(open, Arc::new(SharedClusterState::new(standing(0, false))), |_| {}).err().unwrap().to_string();
     assert!(refused.contains("peerSecretFile"), "{refused}");
     let mut taken = config(1, &[], None);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     taken.listen = vec![listener.local_addr().unwrap()];
-    let refused = Links::start(taken, Arc::new(Identity::new(standing(0, false))), |_| {}).err().unwrap().to_string();
+    let refused = PeerConnector::start(taken, Arc::new(SharedClusterState::new(standing(0, false))), |_| {}).err().unwrap().to_string();
     assert!(refused.contains("is in use"), "{refused}");
 }

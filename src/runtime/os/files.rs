@@ -7,7 +7,7 @@
 mod read_only;
 mod removal;
 
-pub use read_only::ReadOnly;
+pub use read_only::ReadOnlyDisk;
 
 use falconer_core::log::disk::{Disk, Errno};
 use falconer_core::log::{segment, snapshot, superblock};
@@ -20,11 +20,11 @@ use std::path::{Path, PathBuf};
 const LOCK: &str = "lock";
 const PROBE: &str = "probe";
 /// Staging directory for corrupt files while they are being quarantined.
-const MOVING: &str = "damaged";
+const QUARANTINE_STAGING: &str = "damaged";
 
 /// Returns the name of the quarantine directory with this number.
-fn aside(number: impl std::fmt::Display) -> String {
-    format!("{MOVING}-{number}")
+fn quarantine_dir_name(number: impl std::fmt::Display) -> String {
+    format!("{QUARANTINE_STAGING}-{number}")
 }
 
 fn is_data(name: &str) -> bool {
@@ -62,15 +62,15 @@ impl FileDisk {
     /// Creates the directories if needed, locks them and tests whether O_DIRECT works in `log_dir`.
     pub fn open(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, FilesError> {
         for dir in [data_dir, log_dir] {
-            DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| at(dir, error))?;
+            DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| io_error_at(dir, error))?;
         }
         FileDisk::open_existing(data_dir, log_dir)
     }
 
     /// Like [`FileDisk::open`], but fails if a directory does not exist.
     pub fn open_existing(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, FilesError> {
-        let data_dir = data_dir.canonicalize().map_err(|error| at(data_dir, error))?;
-        let log_dir = log_dir.canonicalize().map_err(|error| at(log_dir, error))?;
+        let data_dir = data_dir.canonicalize().map_err(|error| io_error_at(data_dir, error))?;
+        let log_dir = log_dir.canonicalize().map_err(|error| io_error_at(log_dir, error))?;
         let mut locks = vec![lock(&data_dir)?];
         if log_dir != data_dir {
             locks.push(lock(&log_dir)?);
@@ -88,41 +88,43 @@ impl FileDisk {
     pub fn set_aside(&self) -> Result<PathBuf, FilesError> {
         let mut dirs = vec![&self.data_dir];
         dirs.extend((self.log_dir != self.data_dir).then_some(&self.log_dir));
-        let is_free = |number: &u32| !dirs.iter().any(|dir| dir.join(aside(*number)).exists());
+        let is_free = |number: &u32| !dirs.iter().any(|dir| dir.join(quarantine_dir_name(*number)).exists());
         let number = (1..).find(is_free).expect("an unused number exists");
         for dir in &dirs {
-            let moving = dir.join(MOVING);
-            DirBuilder::new().recursive(true).mode(0o700).create(&moving).map_err(|error| at(&moving, error))?;
+            let moving = dir.join(QUARANTINE_STAGING);
+            DirBuilder::new().recursive(true).mode(0o700).create(&moving).map_err(|error| io_error_at(&moving, error))?;
         }
-        let names = self.list().map_err(|errno| at(&self.data_dir, io::Error::from_raw_os_error(errno.0)))?;
+        let names = self.list().map_err(|errno| io_error_at(&self.data_dir, io::Error::from_raw_os_error(errno.0)))?;
         for name in names.iter().filter(|name| is_data(name)) {
             let path = self.full_path(name);
             let dir = path.parent().expect("a data file has a parent directory");
-            std::fs::rename(&path, dir.join(MOVING).join(name)).map_err(|error| at(&path, error))?;
+            std::fs::rename(&path, dir.join(QUARANTINE_STAGING).join(name)).map_err(|error| io_error_at(&path, error))?;
         }
         for dir in &dirs {
-            let moved = sync_dir(&dir.join(MOVING)).and_then(|()| std::fs::rename(dir.join(MOVING), dir.join(aside(number))));
-            moved.and_then(|()| sync_dir(dir)).map_err(|error| at(dir, error))?;
+            let moved = sync_dir(&dir.join(QUARANTINE_STAGING))
+                .and_then(|()| std::fs::rename(dir.join(QUARANTINE_STAGING), dir.join(quarantine_dir_name(number))));
+            moved.and_then(|()| sync_dir(dir)).map_err(|error| io_error_at(dir, error))?;
         }
-        Ok(self.data_dir.join(aside(number)))
+        Ok(self.data_dir.join(quarantine_dir_name(number)))
     }
 
     /// Marks the data files for quarantine at the next start.
     pub fn condemn(&self) -> Result<(), FilesError> {
-        let moving = self.data_dir.join(MOVING);
+        let moving = self.data_dir.join(QUARANTINE_STAGING);
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&moving);
-        made.and_then(|()| sync_dir(&self.data_dir)).map_err(|error| at(&moving, error))
+        made.and_then(|()| sync_dir(&self.data_dir)).map_err(|error| io_error_at(&moving, error))
     }
 
     /// Returns true if a quarantine was requested or interrupted and has not completed.
     pub fn is_half_set_aside(&self) -> bool {
-        [&self.data_dir, &self.log_dir].iter().any(|dir| dir.join(MOVING).exists())
+        [&self.data_dir, &self.log_dir].iter().any(|dir| dir.join(QUARANTINE_STAGING).exists())
     }
 
     /// Returns true if a quarantine directory exists, which means that this server has had data.
     pub fn has_set_aside(&self) -> bool {
-        let kept =
-            |entry: io::Result<std::fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name().to_string_lossy().starts_with(&aside("")));
+        let kept = |entry: io::Result<std::fs::DirEntry>| {
+            entry.is_ok_and(|entry| entry.file_name().to_string_lossy().starts_with(&quarantine_dir_name("")))
+        };
         std::fs::read_dir(&self.data_dir).is_ok_and(|mut entries| entries.any(kept))
     }
 
@@ -135,7 +137,7 @@ impl FileDisk {
     pub fn forget_new(&self) -> Result<(), FilesError> {
         let marker = self.data_dir.join(INITIALIZE);
         match std::fs::remove_file(&marker) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at(&marker, error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error_at(&marker, error)),
             _ => Ok(()),
         }
     }
@@ -145,7 +147,7 @@ impl FileDisk {
     }
 
     fn options(&self) -> OpenOptions {
-        let mut options = private();
+        let mut options = private_options();
         if self.direct {
             options.custom_flags(libc::O_NOFOLLOW | libc::O_DIRECT);
         }
@@ -153,18 +155,18 @@ impl FileDisk {
     }
 
     fn options_for(&self, name: &str) -> OpenOptions {
-        if segment::slot_of(name).is_some() { self.options() } else { private() }
+        if segment::slot_of(name).is_some() { self.options() } else { private_options() }
     }
 }
 
 /// Returns options for files that only this user may access. Symlinks are not followed, since one could redirect a write to any file.
-fn private() -> OpenOptions {
+fn private_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);
     options
 }
 
-fn at(path: &Path, error: io::Error) -> FilesError {
+fn io_error_at(path: &Path, error: io::Error) -> FilesError {
     FilesError::Io { path: path.to_path_buf(), error }
 }
 
@@ -174,18 +176,18 @@ fn errno(error: io::Error) -> Errno {
 
 fn lock(dir: &Path) -> Result<File, FilesError> {
     let path = dir.join(LOCK);
-    let mut file = private().create(true).truncate(false).open(&path).map_err(|error| at(&path, error))?;
+    let mut file = private_options().create(true).truncate(false).open(&path).map_err(|error| io_error_at(&path, error))?;
     match file.try_lock() {
         Ok(()) => {}
-        Err(TryLockError::Error(error)) => return Err(at(&path, error)),
+        Err(TryLockError::Error(error)) => return Err(io_error_at(&path, error)),
         Err(TryLockError::WouldBlock) => {
             let mut pid = String::new();
-            file.read_to_string(&mut pid).map_err(|error| at(&path, error))?;
+            file.read_to_string(&mut pid).map_err(|error| io_error_at(&path, error))?;
             return Err(FilesError::Busy { path: dir.to_path_buf(), pid: pid.trim().to_string() });
         }
     }
     let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
-    written.map_err(|error| at(&path, error))?;
+    written.map_err(|error| io_error_at(&path, error))?;
     Ok(file)
 }
 
@@ -193,13 +195,13 @@ fn lock(dir: &Path) -> Result<File, FilesError> {
 fn probe_direct(dir: &Path) -> Result<bool, FilesError> {
     let path = dir.join(PROBE);
     let remove = || match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(at(&path, error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error_at(&path, error)),
         _ => Ok(()),
     };
     // Remove a stale or planted probe file.
     remove()?;
     let mut block = AlignedBuf::with_capacity(falconer_wire::limits::BLOCK_BYTES);
-    let attempt = private().create_new(true).custom_flags(libc::O_NOFOLLOW | libc::O_DIRECT).open(&path).and_then(|file| {
+    let attempt = private_options().create_new(true).custom_flags(libc::O_NOFOLLOW | libc::O_DIRECT).open(&path).and_then(|file| {
         file.write_all_at(&block, 0)?;
         file.read_exact_at(&mut block, 0)
     });
@@ -209,7 +211,7 @@ fn probe_direct(dir: &Path) -> Result<bool, FilesError> {
         Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP)) => Ok(false),
         // A full disk must not prevent startup: the data files are already allocated.
         Err(error) if error.raw_os_error().is_some_and(|code| Errno(code).is_full()) => Ok(false),
-        Err(error) => Err(at(&path, error)),
+        Err(error) => Err(io_error_at(&path, error)),
     }
 }
 
@@ -296,19 +298,19 @@ impl Disk for FileDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_core::log::recovery::{self, Format};
-    use falconer_core::log::{Effect, Journal, LogConfig};
-    use falconer_core::testing::log_model::{self, Model, Server, start};
+    use falconer_core::log::recovery::{self, FormatOptions};
+    use falconer_core::log::{Journal, JournalEffect, LogConfig};
+    use falconer_core::testing::log_model::{self, LogModel, LogTestServer, start};
     use falconer_wire::zxid::Zxid;
     use std::os::unix::fs::PermissionsExt;
 
     /// Runs a server several times on real files, with separate log and data directories.
     fn live(root: &Path) {
         let (data, log) = (root.join("data"), root.join("log"));
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         for life in 1..4 {
             let disk = FileDisk::open(&data, &log).unwrap();
-            Server::run(&disk, &mut model, life, 120).unwrap();
+            LogTestServer::run(&disk, &mut model, life, 120).unwrap();
         }
         let disk = FileDisk::open_existing(&data, &log).unwrap();
         let found = start(&disk, &mut model).unwrap();
@@ -340,11 +342,11 @@ mod tests {
     #[test]
     fn a_server_lives_without_o_direct() {
         let dir = tempfile::tempdir().unwrap();
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         for life in 1..3 {
             let mut disk = FileDisk::open(dir.path(), dir.path()).unwrap();
             disk.direct = false;
-            Server::run(&disk, &mut model, life, 120).unwrap();
+            LogTestServer::run(&disk, &mut model, life, 120).unwrap();
         }
     }
 
@@ -353,17 +355,17 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (data, log) = (root.path().join("data"), root.path().join("log"));
         for number in 1..3 {
-            Server::run(&FileDisk::open(&data, &log).unwrap(), &mut Model::default(), 1, 120).unwrap();
+            LogTestServer::run(&FileDisk::open(&data, &log).unwrap(), &mut LogModel::default(), 1, 120).unwrap();
             let disk = FileDisk::open(&data, &log).unwrap();
             let names: Vec<String> = disk.list().unwrap().into_iter().filter(|name| is_data(name)).collect();
             assert!(names.len() > 2 && disk.has_set_aside() == (number > 1));
             // Simulate a crash during the move, which the next start must complete.
-            std::fs::create_dir(data.join(MOVING)).unwrap();
-            std::fs::rename(data.join("superblock"), data.join(MOVING).join("superblock")).unwrap();
+            std::fs::create_dir(data.join(QUARANTINE_STAGING)).unwrap();
+            std::fs::rename(data.join("superblock"), data.join(QUARANTINE_STAGING).join("superblock")).unwrap();
             assert!(disk.is_half_set_aside());
-            assert_eq!(disk.set_aside().unwrap(), data.canonicalize().unwrap().join(aside(number)));
+            assert_eq!(disk.set_aside().unwrap(), data.canonicalize().unwrap().join(quarantine_dir_name(number)));
             assert!(!disk.is_half_set_aside() && !disk.list().unwrap().iter().any(|name| is_data(name)));
-            let both = FileDisk::open_existing(&data.join(aside(number)), &log.join(aside(number))).unwrap();
+            let both = FileDisk::open_existing(&data.join(quarantine_dir_name(number)), &log.join(quarantine_dir_name(number))).unwrap();
             let kept: Vec<String> = both.list().unwrap().into_iter().filter(|name| is_data(name)).collect();
             assert_eq!(kept, names);
             assert!(recovery::inspect(&both).is_ok());
@@ -405,7 +407,7 @@ mod tests {
         const TXNS: u64 = 500;
         let dir = tempfile::tempdir_in("/var/tmp").unwrap();
         let disk = FileDisk::open(dir.path(), dir.path()).unwrap();
-        recovery::format(&disk, &Format { segment_bytes: 64 << 20, ..log_model::FORMAT }).unwrap();
+        recovery::format(&disk, &FormatOptions { segment_bytes: 64 << 20, ..log_model::FORMAT }).unwrap();
         let found = recovery::open(&disk).unwrap();
         let mut journal = Journal::new(&found, LogConfig::default(), 1);
         let (mut effects, mut after) = (Vec::new(), found.tail);
@@ -416,13 +418,13 @@ mod tests {
             journal.append(batch, |_| None, &mut effects);
             while let Some(effect) = effects.pop() {
                 match effect {
-                    Effect::Write { op, slot, offset, frame } => {
+                    JournalEffect::Write { op, slot, offset, frame } => {
                         DataFile(disk.segment(slot).unwrap()).0.write_all_at(frame.bytes(), offset).unwrap();
                         journal.written(op, Ok(()), 0, &mut effects);
                     }
-                    Effect::Background(job) => journal.background_done(job.run(&disk), 0, &mut effects),
-                    Effect::Durable(_) | Effect::Promised(_) | Effect::Installed(_) => {}
-                    Effect::Fatal(failure) => panic!("{failure}"),
+                    JournalEffect::Background(job) => journal.background_done(job.run(&disk), 0, &mut effects),
+                    JournalEffect::Durable(_) | JournalEffect::Promised(_) | JournalEffect::Installed(_) => {}
+                    JournalEffect::Fatal(failure) => panic!("{failure}"),
                 }
             }
         }

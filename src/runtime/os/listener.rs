@@ -3,7 +3,7 @@
 //! Every shard accepts on the same listener. A core that has clearly more connections than the least loaded one hands new connections to
 //! that one. Ports are never shared: a second server on the same port fails to start.
 
-use falconer_core::shard::Census;
+use falconer_core::shard::ConnectionCounts;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::collections::HashMap;
 use std::io;
@@ -25,43 +25,43 @@ pub enum ListenError {
     Other(SocketAddr, io::Error),
 }
 
-/// A bound socket. Connections are refused until [`Listener::listen`].
-pub struct Listener {
+/// A bound socket. Connections are refused until [`TcpListenSocket::listen`].
+pub struct TcpListenSocket {
     socket: Socket,
     address: SocketAddr,
 }
 
 /// How long to retry a port that is in use. The kernel releases a killed server's listener only after tearing down its io_uring instances,
 /// shortly after the process has exited.
-const BIND_PATIENCE: Duration = Duration::from_secs(2);
-const BIND_PAUSE: Duration = Duration::from_millis(10);
+const BIND_TIMEOUT: Duration = Duration::from_secs(2);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Listener {
+impl TcpListenSocket {
     /// Binds with SO_REUSEADDR, so that a restart does not wait for old connections, and without SO_REUSEPORT.
-    pub fn bind(address: SocketAddr) -> Result<Listener, ListenError> {
+    pub fn bind(address: SocketAddr) -> Result<TcpListenSocket, ListenError> {
         let start = Instant::now();
         loop {
-            match Listener::bind_once(address) {
-                Err(ListenError::Taken(_)) if start.elapsed() < BIND_PATIENCE => std::thread::sleep(BIND_PAUSE),
+            match TcpListenSocket::bind_once(address) {
+                Err(ListenError::Taken(_)) if start.elapsed() < BIND_TIMEOUT => std::thread::sleep(BIND_RETRY_INTERVAL),
                 outcome => return outcome,
             }
         }
     }
 
-    fn bind_once(address: SocketAddr) -> Result<Listener, ListenError> {
+    fn bind_once(address: SocketAddr) -> Result<TcpListenSocket, ListenError> {
         let attempt = || {
             let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
             socket.set_reuse_address(true)?;
             socket.bind(&address.into())?;
             let bound = socket.local_addr()?.as_socket().unwrap_or(address);
-            Ok(Listener { socket, address: bound })
+            Ok(TcpListenSocket { socket, address: bound })
         };
-        attempt().map_err(|error| refused(address, error))
+        attempt().map_err(|error| listen_error(address, error))
     }
 
     /// Starts listening, with room for `backlog` connections that are not yet accepted.
     pub fn listen(&self, backlog: u32) -> Result<(), ListenError> {
-        self.socket.listen(backlog.min(i32::MAX as u32) as i32).map_err(|error| refused(self.address, error))
+        self.socket.listen(backlog.min(i32::MAX as u32) as i32).map_err(|error| listen_error(self.address, error))
     }
 
     /// Blocks until the next connection arrives.
@@ -71,7 +71,7 @@ impl Listener {
         Ok((socket.into(), from))
     }
 
-    /// Makes current and future calls to [`Listener::accept`] fail.
+    /// Makes current and future calls to [`TcpListenSocket::accept`] fail.
     pub fn interrupt(&self) {
         // This fails only if the socket is not listening, in which case no thread is blocked on it.
         let _ = self.socket.shutdown(Shutdown::Both);
@@ -87,7 +87,7 @@ impl Listener {
     }
 }
 
-fn refused(address: SocketAddr, error: io::Error) -> ListenError {
+fn listen_error(address: SocketAddr, error: io::Error) -> ListenError {
     match error.kind() {
         io::ErrorKind::AddrInUse => ListenError::Taken(address),
         io::ErrorKind::AddrNotAvailable => ListenError::NotOurs(address),
@@ -104,28 +104,28 @@ pub fn welcome(socket: &impl AsFd) -> Option<SocketAddr> {
 }
 
 /// Connection counts per core and per address. Updated on connect and disconnect, never per request.
-pub struct Admission(Mutex<Present>);
+pub struct ConnectionRegistry(Mutex<ConnectionTotals>);
 
-struct Present {
+struct ConnectionTotals {
     per_core: Vec<usize>,
     per_address: HashMap<IpAddr, usize>,
     total: usize,
 }
 
-impl Admission {
+impl ConnectionRegistry {
     /// `cores` is the number of cores that serve clients.
-    pub fn new(cores: usize) -> Admission {
-        Admission(Mutex::new(Present { per_core: vec![0; cores], per_address: HashMap::new(), total: 0 }))
+    pub fn new(cores: usize) -> ConnectionRegistry {
+        ConnectionRegistry(Mutex::new(ConnectionTotals { per_core: vec![0; cores], per_address: HashMap::new(), total: 0 }))
     }
 
-    fn present(&self) -> std::sync::MutexGuard<'_, Present> {
+    fn totals(&self) -> std::sync::MutexGuard<'_, ConnectionTotals> {
         self.0.lock().expect("lock poisoned")
     }
 
     /// Assigns a connection to a core: `acceptor`, unless it has over 1/16 more connections than the least loaded core. The connection
     /// counts against that core until `leave`.
     pub fn place(&self, acceptor: usize) -> usize {
-        let mut present = self.present();
+        let mut present = self.totals();
         let (fewest, least) = present.per_core.iter().copied().enumerate().min_by_key(|(_, n)| *n).expect("at least one core");
         let over = present.per_core[acceptor] > least + least / 16;
         let core = if over { fewest } else { acceptor };
@@ -134,18 +134,18 @@ impl Admission {
     }
 
     /// Counts a connection from `address`, and returns the counts from before it.
-    pub fn enter(&self, address: IpAddr) -> Census {
-        let mut present = self.present();
+    pub fn enter(&self, address: IpAddr) -> ConnectionCounts {
+        let mut present = self.totals();
         let total = present.total;
         present.total += 1;
         let here = present.per_address.entry(address.to_canonical()).or_default();
         *here += 1;
-        Census { from_address: *here - 1, total }
+        ConnectionCounts { from_address: *here - 1, total }
     }
 
     /// Uncounts a connection assigned to `core`. Pass `address` if `enter` was called for it.
     pub fn leave(&self, core: usize, address: Option<IpAddr>) {
-        let mut present = self.present();
+        let mut present = self.totals();
         present.per_core[core] -= 1;
         let Some(address) = address.map(|a| a.to_canonical()) else { return };
         present.total -= 1;
@@ -167,18 +167,18 @@ mod tests {
 
     #[test]
     fn a_second_server_on_the_port_is_refused_by_name() {
-        let first = Listener::bind(any_port("127.0.0.1")).unwrap();
+        let first = TcpListenSocket::bind(any_port("127.0.0.1")).unwrap();
         first.listen(16).unwrap();
-        let second = Listener::bind(first.address()).and_then(|second| second.listen(16));
+        let second = TcpListenSocket::bind(first.address()).and_then(|second| second.listen(16));
         let text = second.unwrap_err().to_string();
         assert!(text.starts_with(&format!("cannot listen on {}: address already in use", first.address())), "{text}");
-        assert!(matches!(Listener::bind("192.0.2.1:0".parse().unwrap()), Err(ListenError::NotOurs(_))));
+        assert!(matches!(TcpListenSocket::bind("192.0.2.1:0".parse().unwrap()), Err(ListenError::NotOurs(_))));
     }
 
     #[test]
     fn clients_connect_by_both_protocols() {
         for host in ["127.0.0.1", "[::1]"] {
-            let Ok(listener) = Listener::bind(any_port(host)) else { continue };
+            let Ok(listener) = TcpListenSocket::bind(any_port(host)) else { continue };
             listener.listen(16).unwrap();
             let client = TcpStream::connect(listener.address()).unwrap();
             let (accepted, _) = listener.socket.accept().unwrap();
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn connections_spread_whoever_accepts_them() {
-        let admission = Admission::new(3);
+        let admission = ConnectionRegistry::new(3);
         let placed: Vec<usize> = (0..300).map(|_| admission.place(0)).collect();
         for core in 0..3 {
             let share = placed.iter().filter(|p| **p == core).count();

@@ -10,17 +10,17 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 /// An eventfd through which threads without an I/O ring wake one that has a ring.
-pub struct Bell(OwnedFd);
+pub struct Waker(OwnedFd);
 
-impl Bell {
-    pub fn new() -> io::Result<Bell> {
+impl Waker {
+    pub fn new() -> io::Result<Waker> {
         // SAFETY: a plain system call without pointers.
         let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
         if fd < 0 {
             return Err(io::Error::last_os_error());
         }
         // SAFETY: the descriptor was just created and has no other owner.
-        Ok(Bell(unsafe { OwnedFd::from_raw_fd(fd) }))
+        Ok(Waker(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
     /// Wakes the ring, now or at its next wait.
@@ -77,31 +77,31 @@ pub fn stay_on(cpus: &[usize]) -> io::Result<()> {
 
 /// A soft and a hard resource limit; `u64::MAX` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limit {
+pub struct ResourceLimit {
     pub soft: u64,
     pub hard: u64,
 }
 
-fn limit(resource: libc::__rlimit_resource_t) -> Limit {
+fn limit(resource: libc::__rlimit_resource_t) -> ResourceLimit {
     let mut found = libc::rlimit { rlim_cur: u64::MAX, rlim_max: u64::MAX };
     // SAFETY: the kernel writes one rlimit. On failure the initial values remain, which mean unlimited.
     unsafe { libc::getrlimit(resource, &raw mut found) };
-    Limit { soft: found.rlim_cur, hard: found.rlim_max }
+    ResourceLimit { soft: found.rlim_cur, hard: found.rlim_max }
 }
 
 /// Returns the limit on locked memory in bytes, which io_uring counts against.
-pub fn locked_memory() -> Limit {
+pub fn locked_memory() -> ResourceLimit {
     limit(libc::RLIMIT_MEMLOCK)
 }
 
 /// Returns the limit on open files.
-pub fn open_files() -> Limit {
+pub fn open_files() -> ResourceLimit {
     limit(libc::RLIMIT_NOFILE)
 }
 
 /// Raises the soft limit on open files to the hard limit, since each client needs a descriptor. Returns the resulting soft limit.
 pub fn raise_open_files() -> u64 {
-    let Limit { soft, hard } = open_files();
+    let ResourceLimit { soft, hard } = open_files();
     let wanted = libc::rlimit { rlim_cur: hard, rlim_max: hard };
     // SAFETY: the kernel reads one rlimit.
     let failed = unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const wanted) } != 0;

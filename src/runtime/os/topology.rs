@@ -19,14 +19,14 @@ pub struct Cpu {
 }
 
 /// The CPUs available to this process.
-pub struct Topology {
+pub struct CpuTopology {
     pub cpus: Vec<Cpu>,
     /// CPU quota in whole CPUs. Less than the number of CPUs under a cgroup limit.
     pub time: usize,
 }
 
-impl Topology {
-    pub fn of_this_machine() -> Topology {
+impl CpuTopology {
+    pub fn of_this_machine() -> CpuTopology {
         let online = glommio::CpuSet::online().ok();
         let interrupts = device_interrupts(&std::fs::read_to_string("/proc/interrupts").unwrap_or_default());
         let cpu = |number| {
@@ -35,7 +35,7 @@ impl Topology {
             Cpu { number, core, socket, interrupts: interrupts.get(&number).copied().unwrap_or(0) }
         };
         let cpus: Vec<Cpu> = sys::allowed_cpus().into_iter().map(cpu).collect();
-        Topology { time: std::thread::available_parallelism().map_or(cpus.len(), usize::from), cpus }
+        CpuTopology { time: std::thread::available_parallelism().map_or(cpus.len(), usize::from), cpus }
     }
 
     fn interrupts_where(&self, is: impl Fn(&Cpu) -> bool) -> u64 {
@@ -72,7 +72,7 @@ impl Topology {
     }
 }
 
-impl fmt::Display for Topology {
+impl fmt::Display for CpuTopology {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (cores, sockets) = (counted(self.count(|cpu| cpu.core), "physical core"), counted(self.count(|cpu| cpu.socket), "socket"));
         write!(f, "{} on {cores} in {sockets}", counted(self.cpus.len(), "CPU"))?;
@@ -114,9 +114,9 @@ pub mod tests {
     use super::*;
 
     /// Builds a machine with a common numbering: sockets alternate, and siblings come after all cores.
-    pub fn machine(sockets: usize, cores: usize, cpus: usize) -> Topology {
+    pub fn machine(sockets: usize, cores: usize, cpus: usize) -> CpuTopology {
         let cpu = |number| Cpu { number, core: number % cores, socket: number % sockets, interrupts: 10 };
-        Topology { cpus: (0..cpus).map(cpu).collect(), time: cpus }
+        CpuTopology { cpus: (0..cpus).map(cpu).collect(), time: cpus }
     }
 
     #[test]

@@ -2,13 +2,13 @@
 //!
 //! Cores that have something to send to a client are woken at once; the others catch up later.
 
-use super::Pipeline;
-use crate::control::Core;
+use super::PipelineDriver;
+use crate::control::CoreHandle;
 use crate::mesh::SlotProducer;
-use crate::ring::Ring;
-use falconer_core::handoff::committed::Committed;
-use falconer_core::handoff::message::Down;
-use falconer_core::pipeline::{Now, Tiding};
+use crate::ring::IoRing;
+use falconer_core::handoff::committed::CommittedBatch;
+use falconer_core::handoff::message::FromSequencer;
+use falconer_core::pipeline::{ClockReading, ShardMessage};
 use falconer_wire::batch::Batch;
 use falconer_wire::limits::{COMMIT_RING_SLOTS, SHARDS_MAX};
 use std::sync::Arc;
@@ -21,41 +21,41 @@ pub(super) const BEHIND_MS: u64 = 5;
 const RETIRED_MAX: usize = 64;
 
 /// The response ring to one core.
-pub(super) struct Lane {
-    ring: SlotProducer<Down>,
+pub(super) struct ResponseLane {
+    ring: SlotProducer<FromSequencer>,
     /// True if the ring has unpublished responses.
-    is_fresh: bool,
+    has_unpublished: bool,
 }
 
-impl Lane {
-    pub fn new(ring: SlotProducer<Down>) -> Lane {
-        Lane { ring, is_fresh: false }
+impl ResponseLane {
+    pub fn new(ring: SlotProducer<FromSequencer>) -> ResponseLane {
+        ResponseLane { ring, has_unpublished: false }
     }
 }
 
-impl Pipeline {
+impl PipelineDriver {
     /// Moves pending batches and responses into the cores' rings until one is full.
-    pub(super) fn hand_out(&mut self, ring: &mut Ring) {
-        while let Some(tiding) = self.brain.tiding().cloned() {
+    pub(super) fn publish_to_cores(&mut self, ring: &mut IoRing) {
+        while let Some(tiding) = self.pipeline.tiding().cloned() {
             let taken = match tiding {
-                Tiding::Answer { shard, message } => {
+                ShardMessage::Answer { shard, message } => {
                     let lane = &mut self.lanes[usize::from(shard)];
-                    lane.is_fresh = true;
+                    lane.has_unpublished = true;
                     lane.ring.push(message).is_ok()
                 }
-                Tiding::Batch(committed) => self.publish(ring, committed),
+                ShardMessage::Batch(committed) => self.publish(ring, committed),
             };
             if !taken {
                 break;
             }
-            self.brain.told();
+            self.pipeline.told();
         }
-        self.show_answers(ring);
+        self.publish_responses(ring);
     }
 
     /// Publishes pending responses and then the batch: a core that sees a batch must see all earlier responses.
-    fn publish(&mut self, ring: &mut Ring, committed: Arc<Committed>) -> bool {
-        self.show_answers(ring);
+    fn publish(&mut self, ring: &mut IoRing, committed: Arc<CommittedBatch>) -> bool {
+        self.publish_responses(ring);
         let batch = committed.batch().cloned();
         let published = self.commits.publish(committed).is_ok();
         if let Some(batch) = batch.filter(|_| published) {
@@ -64,9 +64,9 @@ impl Pipeline {
         published
     }
 
-    fn show_answers(&mut self, ring: &mut Ring) {
+    fn publish_responses(&mut self, ring: &mut IoRing) {
         for (core, lane) in self.lanes.iter_mut().enumerate() {
-            if std::mem::take(&mut lane.is_fresh) {
+            if std::mem::take(&mut lane.has_unpublished) {
                 lane.ring.publish();
                 if core != self.server.pipeline {
                     self.server.cores[core].wake(ring);
@@ -77,12 +77,12 @@ impl Pipeline {
 
     // ---- other cores
 
-    fn others(&self) -> impl Iterator<Item = (usize, &Core)> {
+    fn others(&self) -> impl Iterator<Item = (usize, &CoreHandle)> {
         self.server.cores.iter().enumerate().filter(|(core, _)| *core != self.server.pipeline)
     }
 
     /// Wakes the cores that owe a client a response, have watches, or lag by more than half the ring.
-    fn wake_concerned(&self, ring: &mut Ring, batch: &Batch) {
+    fn wake_concerned(&self, ring: &mut IoRing, batch: &Batch) {
         if self.server.cores.len() == 1 {
             return;
         }
@@ -102,11 +102,11 @@ impl Pipeline {
     }
 
     /// Wakes the cores that have unapplied batches, at most once per `BEHIND_MS`.
-    pub(super) fn nudge(&mut self, ring: &mut Ring, now: Now) {
-        if now.ms < self.nudge_ms {
+    pub(super) fn wake_lagging(&mut self, ring: &mut IoRing, now: ClockReading) {
+        if now.ms < self.next_wake_lagging_ms {
             return;
         }
-        self.nudge_ms = now.ms + BEHIND_MS;
+        self.next_wake_lagging_ms = now.ms + BEHIND_MS;
         for (index, core) in self.others() {
             if self.commits.behind(index) > 0 {
                 core.wake(ring);
@@ -116,12 +116,12 @@ impl Pipeline {
 
     /// Returns the buffers of batches that every core has applied to the sequencer.
     pub(super) fn reclaim(&mut self) {
-        let Pipeline { commits, retired, brain, .. } = self;
-        // Take the batch only if this is the last reference to its `Committed`.
-        commits.reclaim(|committed| retired.extend(Arc::into_inner(committed).and_then(Committed::into_batch)));
+        let PipelineDriver { commits, retired, pipeline, .. } = self;
+        // Take the batch only if this is the last reference to its `CommittedBatch`.
+        commits.reclaim(|committed| retired.extend(Arc::into_inner(committed).and_then(CommittedBatch::into_batch)));
         for _ in 0..retired.len() {
             match Arc::try_unwrap(retired.pop_front().expect("counted")) {
-                Ok(batch) => brain.recycle(batch),
+                Ok(batch) => pipeline.recycle(batch),
                 Err(batch) => retired.push_back(batch),
             }
         }

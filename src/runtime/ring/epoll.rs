@@ -6,10 +6,10 @@
 
 mod writer;
 
-use super::{EVENTS_MAX, Event, Filled, Piece, Target, Token, Written};
-use crate::os::sys::Bell;
-use falconer_core::log::Frame;
-use falconer_core::peer::Room;
+use super::{EVENTS_MAX, IoEvent, ReceivedBuffer, SendBuffer, SocketToken, WriteCompletion, WriteTarget};
+use crate::os::sys::Waker;
+use falconer_core::log::LogWriteBuffer;
+use falconer_core::peer::ReceiveBuffers;
 use falconer_wire::aligned::AlignedBuf;
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
@@ -20,13 +20,13 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
-use writer::Writer;
+use writer::LogWriterThread;
 
 /// Kinds of epoll event. The first two also index [`Epoll::sockets`].
 const CLIENT: u64 = 0;
 const LINK: u64 = 1;
 const LISTENER: u64 = 2;
-const BELL: u64 = 3;
+const WAKER: u64 = 3;
 /// Maximum number of connections accepted per event. The rest wait for the next iteration.
 const ACCEPTS_MAX: usize = 64;
 
@@ -36,31 +36,31 @@ fn borrow<'a>(fd: RawFd) -> BorrowedFd<'a> {
     unsafe { BorrowedFd::borrow_raw(fd) }
 }
 
-enum Receiving {
+enum EpollReceive {
     /// A multishot receive into the ring's buffers.
     Stream,
     /// A single receive into the caller's buffers.
-    Room(Box<Room>),
+    Room(Box<ReceiveBuffers>),
 }
 
-enum Output {
+enum EpollSendData {
     Buffer(Vec<u8>),
-    Pieces(Vec<Piece>),
+    Pieces(Vec<SendBuffer>),
 }
 
-struct Sending {
-    output: Output,
+struct EpollSend {
+    output: EpollSendData,
     sent: usize,
     bytes: usize,
 }
 
-impl Sending {
+impl EpollSend {
     /// Sends as much as the kernel accepts. Returns true if everything has been sent.
-    fn go_on(&mut self, socket: RawFd) -> Result<bool, Errno> {
+    fn send_more(&mut self, socket: RawFd) -> Result<bool, Errno> {
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
         self.sent += match &self.output {
-            Output::Buffer(buffer) => rustix::net::send(borrow(socket), &buffer[self.sent..], flags)?,
-            Output::Pieces(pieces) => {
+            EpollSendData::Buffer(buffer) => rustix::net::send(borrow(socket), &buffer[self.sent..], flags)?,
+            EpollSendData::Pieces(pieces) => {
                 let mut rest: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece.bytes())).collect();
                 let mut rest = &mut rest[..];
                 IoSlice::advance_slices(&mut rest, self.sent);
@@ -70,17 +70,17 @@ impl Sending {
         Ok(self.sent == self.bytes)
     }
 
-    fn ended(self, token: Token, errno: i32) -> Event {
+    fn ended(self, token: SocketToken, errno: i32) -> IoEvent {
         match self.output {
-            Output::Buffer(buffer) => Event::Sent { token, errno, buffer },
-            Output::Pieces(_) => Event::LinkSent { token, errno },
+            EpollSendData::Buffer(buffer) => IoEvent::Sent { token, errno, buffer },
+            EpollSendData::Pieces(_) => IoEvent::LinkSent { token, errno },
         }
     }
 }
 
-struct Socket {
+struct EpollSocket {
     fd: RawFd,
-    token: Token,
+    token: SocketToken,
     /// False once the socket is drained, until the next readiness event.
     readable: bool,
     /// False once the send buffer is full, until the next readiness event.
@@ -88,44 +88,44 @@ struct Socket {
     /// The peer has closed or the socket has failed, so no further readiness event will come.
     hung_up: bool,
     /// True while the socket is in the read queue.
-    lined_up: bool,
-    receiving: Option<Receiving>,
-    sending: Option<Sending>,
+    in_read_queue: bool,
+    receiving: Option<EpollReceive>,
+    sending: Option<EpollSend>,
 }
 
 /// A ring that emulates completions on top of epoll.
 pub struct Epoll {
     epoll: OwnedFd,
-    bell: Arc<Bell>,
+    bell: Arc<Waker>,
     /// Client sockets and peer link sockets, by slot. A closed socket's entry stays until the slot is reused.
-    sockets: [Vec<Socket>; 2],
+    sockets: [Vec<EpollSocket>; 2],
     /// Read queue: sockets that have a pending receive and may be readable. Each appears at most once.
-    line: VecDeque<u64>,
-    ended: VecDeque<Event>,
+    read_queue: VecDeque<u64>,
+    ended: VecDeque<IoEvent>,
     /// True if the last `enter` skipped `epoll_wait` because work was pending.
     skipped: bool,
-    news: Vec<epoll::Event>,
+    ready_events: Vec<epoll::Event>,
     /// The receive buffers, contiguous. `free` lists the unused ones, which are reused in LIFO order.
     memory: AlignedBuf,
     buffer_bytes: usize,
     free: Vec<u16>,
-    writer: Writer,
+    writer: LogWriterThread,
 }
 
 impl Epoll {
-    pub fn new(bell: Arc<Bell>, buffers: u16, buffer_bytes: u32) -> io::Result<Epoll> {
+    pub fn new(bell: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<Epoll> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         // Every write to the eventfd triggers an edge, even if the previous one was not read.
-        epoll::add(&epoll, borrow(bell.fd()), epoll::EventData::new_u64(BELL << 60), epoll::EventFlags::IN | epoll::EventFlags::ET)?;
+        epoll::add(&epoll, borrow(bell.fd()), epoll::EventData::new_u64(WAKER << 60), epoll::EventFlags::IN | epoll::EventFlags::ET)?;
         Ok(Epoll {
             epoll,
-            writer: Writer::new(bell.clone()),
+            writer: LogWriterThread::new(bell.clone()),
             bell,
             sockets: [Vec::new(), Vec::new()],
-            line: VecDeque::new(),
+            read_queue: VecDeque::new(),
             ended: VecDeque::new(),
             skipped: false,
-            news: Vec::with_capacity(EVENTS_MAX),
+            ready_events: Vec::with_capacity(EVENTS_MAX),
             memory: AlignedBuf::with_capacity(usize::from(buffers) * buffer_bytes as usize),
             buffer_bytes: buffer_bytes as usize,
             free: (0..buffers).collect(),
@@ -150,7 +150,7 @@ impl Epoll {
         let data = epoll::EventData::new_u64(LISTENER << 60 | listener as u64);
         let armed = rustix::io::ioctl_fionbio(fd, true).and_then(|()| epoll::add(&self.epoll, fd, data, flags));
         if let Err(errno) = armed {
-            self.ended.push_back(Event::AcceptEnded { listener, errno: errno.raw_os_error() });
+            self.ended.push_back(IoEvent::AcceptEnded { listener, errno: errno.raw_os_error() });
         }
     }
 
@@ -161,14 +161,14 @@ impl Epoll {
     fn end_accept(&mut self, listener: RawFd, errno: i32) {
         // This fails only if accepting has already ended, which was reported then.
         if epoll::delete(&self.epoll, borrow(listener)).is_ok() {
-            self.ended.push_back(Event::AcceptEnded { listener, errno });
+            self.ended.push_back(IoEvent::AcceptEnded { listener, errno });
         }
     }
 
     fn accept_some(&mut self, listener: RawFd) {
         for _ in 0..ACCEPTS_MAX {
             match rustix::net::accept_with(borrow(listener), SocketFlags::CLOEXEC) {
-                Ok(socket) => self.ended.push_back(Event::Accepted { listener, socket, more: true }),
+                Ok(socket) => self.ended.push_back(IoEvent::Accepted { listener, socket, more: true }),
                 Err(Errno::AGAIN) => return,
                 Err(Errno::INTR) => {}
                 Err(errno) => return self.end_accept(listener, errno.raw_os_error()),
@@ -179,81 +179,81 @@ impl Epoll {
     // ---- sockets
 
     /// Returns the socket of an operation, registering it with epoll on first use.
-    fn watch(&mut self, kind: u64, fd: RawFd, token: Token) -> Result<&mut Socket, Errno> {
-        let (sockets, slot, token) = (&mut self.sockets[kind as usize], token.slot as usize, Token::of(token.data(kind)));
+    fn watch(&mut self, kind: u64, fd: RawFd, token: SocketToken) -> Result<&mut EpollSocket, Errno> {
+        let (sockets, slot, token) = (&mut self.sockets[kind as usize], token.slot as usize, SocketToken::of(token.data(kind)));
         if sockets.get(slot).is_none_or(|socket| socket.token != token) {
             let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::RDHUP | epoll::EventFlags::ET;
             epoll::add(&self.epoll, borrow(fd), epoll::EventData::new_u64(token.data(kind)), flags)?;
-            let new = |fd, token| Socket {
+            let new = |fd, token| EpollSocket {
                 fd,
                 token,
                 readable: true,
                 writable: true,
                 hung_up: false,
-                lined_up: false,
+                in_read_queue: false,
                 receiving: None,
                 sending: None,
             };
             // Slots are allocated lowest first, but their first operations may come in any order.
             while sockets.len() <= slot {
-                sockets.push(new(-1, Token { slot: u32::MAX, generation: 0 }));
+                sockets.push(new(-1, SocketToken { slot: u32::MAX, generation: 0 }));
             }
             sockets[slot] = new(fd, token);
         }
         Ok(&mut sockets[slot])
     }
 
-    pub fn receive(&mut self, socket: RawFd, token: Token) {
-        self.start_receiving(CLIENT, socket, token, Receiving::Stream);
+    pub fn receive(&mut self, socket: RawFd, token: SocketToken) {
+        self.start_receiving(CLIENT, socket, token, EpollReceive::Stream);
     }
 
-    pub fn link_receive(&mut self, socket: RawFd, token: Token, room: Room) {
-        self.start_receiving(LINK, socket, token, Receiving::Room(Box::new(room)));
+    pub fn link_receive(&mut self, socket: RawFd, token: SocketToken, room: ReceiveBuffers) {
+        self.start_receiving(LINK, socket, token, EpollReceive::Room(Box::new(room)));
     }
 
-    fn start_receiving(&mut self, kind: u64, fd: RawFd, token: Token, receiving: Receiving) {
+    fn start_receiving(&mut self, kind: u64, fd: RawFd, token: SocketToken, receiving: EpollReceive) {
         match self.watch(kind, fd, token) {
             Ok(socket) => {
                 assert!(socket.receiving.is_none(), "one receive at a time per socket");
                 socket.receiving = Some(receiving);
-                self.line_up(token.data(kind));
+                self.enqueue_read(token.data(kind));
             }
             Err(errno) => self.ended.push_back(receiving.ended(token, 0, errno.raw_os_error())),
         }
     }
 
-    pub fn cancel_receive(&mut self, token: Token) {
-        let token = Token::of(token.data(CLIENT));
+    pub fn cancel_receive(&mut self, token: SocketToken) {
+        let token = SocketToken::of(token.data(CLIENT));
         let socket = self.sockets[CLIENT as usize].get_mut(token.slot as usize).filter(|socket| socket.token == token);
         if socket.is_some_and(|socket| socket.receiving.take().is_some()) {
-            self.ended.push_back(Event::ReceiveEnded { token, errno: libc::ECANCELED });
+            self.ended.push_back(IoEvent::ReceiveEnded { token, errno: libc::ECANCELED });
         }
     }
 
     /// Adds the socket to the read queue if it has a pending receive and may be readable.
-    fn line_up(&mut self, data: u64) {
+    fn enqueue_read(&mut self, data: u64) {
         let socket = &mut self.sockets[(data >> 60) as usize][data as u32 as usize];
-        if socket.readable && socket.receiving.is_some() && !std::mem::replace(&mut socket.lined_up, true) {
-            self.line.push_back(data);
+        if socket.readable && socket.receiving.is_some() && !std::mem::replace(&mut socket.in_read_queue, true) {
+            self.read_queue.push_back(data);
         }
     }
 
-    pub fn send(&mut self, socket: RawFd, token: Token, buffer: Vec<u8>) {
+    pub fn send(&mut self, socket: RawFd, token: SocketToken, buffer: Vec<u8>) {
         let bytes = buffer.len();
-        self.start_sending(CLIENT, socket, token, Sending { output: Output::Buffer(buffer), sent: 0, bytes });
+        self.start_sending(CLIENT, socket, token, EpollSend { output: EpollSendData::Buffer(buffer), sent: 0, bytes });
     }
 
-    pub fn link_send(&mut self, socket: RawFd, token: Token, pieces: Vec<Piece>) {
+    pub fn link_send(&mut self, socket: RawFd, token: SocketToken, pieces: Vec<SendBuffer>) {
         let bytes = pieces.iter().map(|piece| piece.bytes().len()).sum();
-        self.start_sending(LINK, socket, token, Sending { output: Output::Pieces(pieces), sent: 0, bytes });
+        self.start_sending(LINK, socket, token, EpollSend { output: EpollSendData::Pieces(pieces), sent: 0, bytes });
     }
 
-    fn start_sending(&mut self, kind: u64, fd: RawFd, token: Token, sending: Sending) {
+    fn start_sending(&mut self, kind: u64, fd: RawFd, token: SocketToken, sending: EpollSend) {
         match self.watch(kind, fd, token) {
             Ok(socket) => {
                 assert!(socket.sending.is_none(), "one send at a time per socket");
                 socket.sending = Some(sending);
-                let ended = socket.go_on_sending();
+                let ended = socket.continue_send();
                 self.ended.extend(ended);
             }
             Err(errno) => self.ended.push_back(sending.ended(token, errno.raw_os_error())),
@@ -262,25 +262,25 @@ impl Epoll {
 
     // ---- log writes
 
-    pub fn write(&mut self, op: u64, target: Target, frame: Frame) {
+    pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
         self.writer.write(op, target, frame);
     }
 
-    pub fn next_written(&mut self) -> Option<Written> {
+    pub fn next_written(&mut self) -> Option<WriteCompletion> {
         self.writer.next_written()
     }
 
     // ---- buffers
 
-    pub fn bytes(&self, data: &Filled) -> &[u8] {
+    pub fn bytes(&self, data: &ReceivedBuffer) -> &[u8] {
         &self.memory[usize::from(data.buffer) * self.buffer_bytes..][..data.len as usize]
     }
 
-    pub fn bytes_mut(&mut self, data: &mut Filled) -> &mut [u8] {
+    pub fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
         &mut self.memory[usize::from(data.buffer) * self.buffer_bytes..][..data.len as usize]
     }
 
-    pub fn give_back(&mut self, data: Filled) {
+    pub fn give_back(&mut self, data: ReceivedBuffer) {
         self.free.push(data.buffer);
     }
 
@@ -288,79 +288,79 @@ impl Epoll {
 
     /// Polls for readiness. While work is pending it does not block, and it skips every other `epoll_wait`.
     pub fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
-        let idle = self.ended.is_empty() && self.line.is_empty();
+        let idle = self.ended.is_empty() && self.read_queue.is_empty();
         self.skipped = !idle && !self.skipped;
         if self.skipped {
             return Ok(());
         }
         let wait = wait.filter(|_| idle).unwrap_or_default();
         let wait = Timespec { tv_sec: wait.as_secs() as i64, tv_nsec: i64::from(wait.subsec_nanos()) };
-        match epoll::wait(&self.epoll, spare_capacity(&mut self.news), Some(&wait)) {
+        match epoll::wait(&self.epoll, spare_capacity(&mut self.ready_events), Some(&wait)) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(errno.into()),
         }
-        let mut news = std::mem::take(&mut self.news);
-        news.drain(..).for_each(|event| self.hear(event.data.u64(), event.flags));
-        self.news = news;
+        let mut news = std::mem::take(&mut self.ready_events);
+        news.drain(..).for_each(|event| self.on_readiness(event.data.u64(), event.flags));
+        self.ready_events = news;
         Ok(())
     }
 
     /// Handles one readiness event.
-    fn hear(&mut self, data: u64, flags: epoll::EventFlags) {
+    fn on_readiness(&mut self, data: u64, flags: epoll::EventFlags) {
         match data >> 60 {
-            BELL => return self.ended.push_back(Event::Bell),
+            WAKER => return self.ended.push_back(IoEvent::Bell),
             LISTENER => return self.accept_some(data as u32 as RawFd),
             _ => {}
         }
         let socket = &mut self.sockets[(data >> 60) as usize][data as u32 as usize];
-        if socket.token != Token::of(data) {
+        if socket.token != SocketToken::of(data) {
             // A stale event of a closed connection whose descriptor is still open elsewhere.
             return;
         }
         socket.hung_up |= flags.intersects(epoll::EventFlags::RDHUP | epoll::EventFlags::HUP | epoll::EventFlags::ERR);
         socket.readable |= socket.hung_up || flags.contains(epoll::EventFlags::IN);
         socket.writable |= flags.intersects(epoll::EventFlags::OUT | epoll::EventFlags::HUP | epoll::EventFlags::ERR);
-        let ended = socket.go_on_sending();
+        let ended = socket.continue_send();
         self.ended.extend(ended);
-        self.line_up(data);
+        self.enqueue_read(data);
     }
 
     /// Collects the queued completions, then reads once from each socket in the read queue.
-    pub fn reap(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
+    pub fn reap(&mut self, events: &mut Vec<IoEvent>) -> io::Result<()> {
         let room = EVENTS_MAX.saturating_sub(events.len());
         events.extend(self.ended.drain(..self.ended.len().min(room)));
         let room = EVENTS_MAX.saturating_sub(events.len());
-        for _ in 0..self.line.len().min(room) {
+        for _ in 0..self.read_queue.len().min(room) {
             let Some(buffer) = self.free.pop() else { break };
-            let data = self.line.pop_front().expect("counted");
+            let data = self.read_queue.pop_front().expect("counted");
             let socket = &mut self.sockets[(data >> 60) as usize][data as u32 as usize];
-            socket.lined_up = false;
+            socket.in_read_queue = false;
             let memory = &mut self.memory[usize::from(buffer) * self.buffer_bytes..][..self.buffer_bytes];
             let event = socket.read(buffer, memory);
-            if !matches!(event, Some(Event::Received { .. })) {
+            if !matches!(event, Some(IoEvent::Received { .. })) {
                 self.free.push(buffer);
             }
             events.extend(event);
-            self.line_up(data);
+            self.enqueue_read(data);
         }
         Ok(())
     }
 }
 
-impl Receiving {
-    fn ended(self, token: Token, bytes: usize, errno: i32) -> Event {
+impl EpollReceive {
+    fn ended(self, token: SocketToken, bytes: usize, errno: i32) -> IoEvent {
         match self {
-            Receiving::Stream => Event::ReceiveEnded { token, errno },
-            Receiving::Room(room) => Event::LinkReceived { token, room: *room, bytes, errno },
+            EpollReceive::Stream => IoEvent::ReceiveEnded { token, errno },
+            EpollReceive::Room(room) => IoEvent::LinkReceived { token, room: *room, bytes, errno },
         }
     }
 }
 
-impl Socket {
+impl EpollSocket {
     /// Continues the pending send, if there is one and the socket is writable.
-    fn go_on_sending(&mut self) -> Option<Event> {
+    fn continue_send(&mut self) -> Option<IoEvent> {
         let sending = self.sending.as_mut().filter(|_| self.writable)?;
-        let errno = match retried(|| sending.go_on(self.fd)) {
+        let errno = match retry_on_eintr(|| sending.send_more(self.fd)) {
             Ok(true) => 0,
             Ok(false) | Err(Errno::AGAIN) => {
                 self.writable = false;
@@ -372,18 +372,18 @@ impl Socket {
     }
 
     /// Performs the pending receive, if any: into `memory`, which is ring buffer `buffer`, or into the caller's buffers.
-    fn read(&mut self, buffer: u16, memory: &mut [u8]) -> Option<Event> {
+    fn read(&mut self, buffer: u16, memory: &mut [u8]) -> Option<IoEvent> {
         let (result, room) = match self.receiving.as_mut()? {
-            Receiving::Stream => {
+            EpollReceive::Stream => {
                 let room = memory.len();
-                (retried(|| rustix::net::recv(borrow(self.fd), &mut *memory, RecvFlags::DONTWAIT).map(|(bytes, _)| bytes)), room)
+                (retry_on_eintr(|| rustix::net::recv(borrow(self.fd), &mut *memory, RecvFlags::DONTWAIT).map(|(bytes, _)| bytes)), room)
             }
-            Receiving::Room(room) => {
+            EpollReceive::Room(room) => {
                 let mut parts = room.parts_mut().map(IoSliceMut::new);
                 let bytes = parts.iter().map(|part| part.len()).sum();
                 let mut none = RecvAncillaryBuffer::default();
                 let receive = || rustix::net::recvmsg(borrow(self.fd), &mut parts, &mut none, RecvFlags::DONTWAIT);
-                (retried(receive).map(|message| message.bytes), bytes)
+                (retry_on_eintr(receive).map(|message| message.bytes), bytes)
             }
         };
         // A short read has drained the socket, so wait for the next edge. After a hang-up there is none: read on until end of stream.
@@ -393,8 +393,8 @@ impl Socket {
                 self.readable = false;
                 None
             }
-            (Ok(bytes), Some(Receiving::Stream)) if bytes > 0 => {
-                Some(Event::Received { token: self.token, data: Filled { buffer, len: bytes as u32 }, more: true })
+            (Ok(bytes), Some(EpollReceive::Stream)) if bytes > 0 => {
+                Some(IoEvent::Received { token: self.token, data: ReceivedBuffer { buffer, len: bytes as u32 }, more: true })
             }
             (result, _) => {
                 let errno = result.err().map_or(0, Errno::raw_os_error);
@@ -405,7 +405,7 @@ impl Socket {
 }
 
 /// Retries `call` on EINTR.
-fn retried<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
+fn retry_on_eintr<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
     loop {
         match call() {
             Err(Errno::INTR) => {}

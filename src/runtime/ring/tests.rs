@@ -10,15 +10,15 @@ use std::time::Instant;
 
 const WAIT: Duration = Duration::from_secs(5);
 
-fn ring(host: Host, buffers: u16, bytes: u32) -> Ring {
-    Ring::new(host, Arc::new(Bell::new().unwrap()), buffers, bytes).unwrap()
+fn ring(host: IoBackend, buffers: u16, bytes: u32) -> IoRing {
+    IoRing::new(host, Arc::new(Waker::new().unwrap()), buffers, bytes).unwrap()
 }
 
 /// Runs each test on both backends.
 macro_rules! on_each_host {
     ($($test:ident)*) => {
-        mod uring { $(#[test] fn $test() { super::$test(crate::ring::Host::Uring) })* }
-        mod epoll { $(#[test] fn $test() { super::$test(crate::ring::Host::Epoll) })* }
+        mod uring { $(#[test] fn $test() { super::$test(crate::ring::IoBackend::Uring) })* }
+        mod epoll { $(#[test] fn $test() { super::$test(crate::ring::IoBackend::Epoll) })* }
     };
 }
 pub(crate) use on_each_host;
@@ -33,7 +33,7 @@ on_each_host! {
 }
 
 /// Polls the ring until `f` returns `Some` for an event.
-fn until<R>(ring: &mut Ring, mut f: impl FnMut(&mut Ring, Event) -> Option<R>) -> R {
+fn until<R>(ring: &mut IoRing, mut f: impl FnMut(&mut IoRing, IoEvent) -> Option<R>) -> R {
     let deadline = Instant::now() + WAIT;
     let mut events = Vec::new();
     loop {
@@ -54,22 +54,22 @@ fn pair() -> (TcpStream, TcpStream) {
     (client, listener.accept().unwrap().0)
 }
 
-fn token(slot: u32) -> Token {
-    Token { slot, generation: 3 }
+fn token(slot: u32) -> SocketToken {
+    SocketToken { slot, generation: 3 }
 }
 
 /// Echoes until `conns` connections have ended. Each has one send in flight and buffers what arrives meanwhile.
-fn echo(ring: &mut Ring, listener: &TcpListener, conns: usize) {
+fn echo(ring: &mut IoRing, listener: &TcpListener, conns: usize) {
     ring.accept(listener.as_raw_fd());
     let mut sockets: Vec<(OwnedFd, Vec<u8>, bool)> = Vec::new();
     let mut ended = 0;
     until(ring, |ring, event| {
         match event {
-            Event::Accepted { socket, .. } => {
+            IoEvent::Accepted { socket, .. } => {
                 ring.receive(socket.as_raw_fd(), token(sockets.len() as u32));
                 sockets.push((socket, Vec::new(), false));
             }
-            Event::Received { token, data, more } => {
+            IoEvent::Received { token, data, more } => {
                 let (socket, waiting, sending) = &mut sockets[token.slot as usize];
                 waiting.extend_from_slice(ring.bytes(&data));
                 ring.give_back(data);
@@ -80,7 +80,7 @@ fn echo(ring: &mut Ring, listener: &TcpListener, conns: usize) {
                     ring.send(socket.as_raw_fd(), token, std::mem::take(waiting));
                 }
             }
-            Event::Sent { token, errno, .. } => {
+            IoEvent::Sent { token, errno, .. } => {
                 assert_eq!(errno, 0);
                 let (socket, waiting, sending) = &mut sockets[token.slot as usize];
                 *sending = !waiting.is_empty();
@@ -88,12 +88,12 @@ fn echo(ring: &mut Ring, listener: &TcpListener, conns: usize) {
                     ring.send(socket.as_raw_fd(), token, std::mem::take(waiting));
                 }
             }
-            Event::ReceiveEnded { token, errno: libc::ENOBUFS } => ring.receive(sockets[token.slot as usize].0.as_raw_fd(), token),
-            Event::ReceiveEnded { errno, .. } => {
+            IoEvent::ReceiveEnded { token, errno: libc::ENOBUFS } => ring.receive(sockets[token.slot as usize].0.as_raw_fd(), token),
+            IoEvent::ReceiveEnded { errno, .. } => {
                 assert_eq!(errno, 0);
                 ended += 1;
             }
-            Event::AcceptEnded { .. } | Event::LinkSent { .. } | Event::LinkReceived { .. } | Event::Bell => {}
+            IoEvent::AcceptEnded { .. } | IoEvent::LinkSent { .. } | IoEvent::LinkReceived { .. } | IoEvent::Bell => {}
         }
         (ended == conns).then_some(())
     });
@@ -114,7 +114,7 @@ fn client(address: std::net::SocketAddr, bytes: usize) {
     stream.shutdown(Shutdown::Write).unwrap();
 }
 
-fn echoes_many_connections_with_few_buffers(host: Host) {
+fn echoes_many_connections_with_few_buffers(host: IoBackend) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let clients: Vec<_> = (0..20).map(|i| std::thread::spawn(move || client(address, 1000 + i * 100_000))).collect();
@@ -124,20 +124,20 @@ fn echoes_many_connections_with_few_buffers(host: Host) {
     clients.into_iter().for_each(|c| c.join().unwrap());
 }
 
-fn a_cancelled_receive_leaves_the_bytes_in_the_socket(host: Host) {
+fn a_cancelled_receive_leaves_the_bytes_in_the_socket(host: IoBackend) {
     let (mut client, server) = pair();
     let mut ring = ring(host, 4, 1024);
     ring.receive(server.as_raw_fd(), token(0));
     ring.cancel_receive(token(0));
     let errno = until(&mut ring, |_, event| match event {
-        Event::ReceiveEnded { errno, .. } => Some(errno),
+        IoEvent::ReceiveEnded { errno, .. } => Some(errno),
         _ => None,
     });
     assert_eq!(errno, libc::ECANCELED);
     client.write_all(b"later").unwrap();
     ring.receive(server.as_raw_fd(), token(0));
     let bytes = until(&mut ring, |ring, event| match event {
-        Event::Received { token: t, data, .. } => {
+        IoEvent::Received { token: t, data, .. } => {
             assert_eq!(t, token(0));
             let bytes = ring.bytes(&data).to_vec();
             ring.give_back(data);
@@ -148,7 +148,7 @@ fn a_cancelled_receive_leaves_the_bytes_in_the_socket(host: Host) {
     assert_eq!(bytes, b"later");
 }
 
-fn a_shutdown_ends_receive_and_send(host: Host) {
+fn a_shutdown_ends_receive_and_send(host: IoBackend) {
     let (_client, server) = pair();
     let mut ring = ring(host, 4, 1024);
     ring.receive(server.as_raw_fd(), token(0));
@@ -158,8 +158,8 @@ fn a_shutdown_ends_receive_and_send(host: Host) {
     let (mut received, mut sent) = (None, None);
     until(&mut ring, |_, event| {
         match event {
-            Event::ReceiveEnded { errno, .. } => received = Some(errno),
-            Event::Sent { errno, buffer, .. } => sent = Some((errno, buffer.len())),
+            IoEvent::ReceiveEnded { errno, .. } => received = Some(errno),
+            IoEvent::Sent { errno, buffer, .. } => sent = Some((errno, buffer.len())),
             _ => {}
         }
         (received.is_some() && sent.is_some()).then_some(())
@@ -167,15 +167,15 @@ fn a_shutdown_ends_receive_and_send(host: Host) {
     assert_eq!((received, sent), (Some(0), Some((libc::EPIPE, 64 << 20))));
 }
 
-fn an_idle_ring_sleeps_until_the_bell_or_another_ring_wakes_it(host: Host) {
-    let bell = Arc::new(Bell::new().unwrap());
-    let mut first = Ring::new(host, bell.clone(), 4, 1024).unwrap();
+fn an_idle_ring_sleeps_until_the_bell_or_another_ring_wakes_it(host: IoBackend) {
+    let bell = Arc::new(Waker::new().unwrap());
+    let mut first = IoRing::new(host, bell.clone(), 4, 1024).unwrap();
     let before = Instant::now();
     first.enter(Some(Duration::from_millis(50))).unwrap();
     assert!(before.elapsed() >= Duration::from_millis(50));
 
     let ringing = std::thread::spawn(move || bell.ring());
-    until(&mut first, |_, event| matches!(event, Event::Bell).then_some(()));
+    until(&mut first, |_, event| matches!(event, IoEvent::Bell).then_some(()));
     ringing.join().unwrap();
 
     let fd = first.fd();
@@ -190,14 +190,14 @@ fn an_idle_ring_sleeps_until_the_bell_or_another_ring_wakes_it(host: Host) {
     waking.join().unwrap();
 }
 
-fn log_writes_end_once_all_bytes_are_written(host: Host) {
+fn log_writes_end_once_all_bytes_are_written(host: IoBackend) {
     let file = tempfile::tempfile().unwrap();
     let mut ring = ring(host, 4, 1024);
     for (op, byte) in [(7, b'a'), (8, b'b')] {
         let mut block = AlignedBuf::with_capacity(8192);
         block.fill(byte);
-        let target = Target { file: file.as_raw_fd(), offset: (op - 7) * 8192, dsync: true };
-        ring.write(op, target, Frame::Block(Arc::new(block)));
+        let target = WriteTarget { file: file.as_raw_fd(), offset: (op - 7) * 8192, dsync: true };
+        ring.write(op, target, LogWriteBuffer::Block(Arc::new(block)));
     }
     let mut done = Vec::new();
     let mut events = Vec::new();
@@ -207,18 +207,18 @@ fn log_writes_end_once_all_bytes_are_written(host: Host) {
         done.extend(std::iter::from_fn(|| ring.next_written()));
     }
     done.sort_by_key(|written| written.op);
-    assert_eq!(done, [Written { op: 7, errno: 0 }, Written { op: 8, errno: 0 }]);
+    assert_eq!(done, [WriteCompletion { op: 7, errno: 0 }, WriteCompletion { op: 8, errno: 0 }]);
     let mut back = vec![0; 16384];
     file.read_exact_at(&mut back, 0).unwrap();
     assert!(back[..8192].iter().all(|b| *b == b'a') && back[8192..].iter().all(|b| *b == b'b'));
 }
 
-fn a_failed_log_write_carries_its_errno(host: Host) {
+fn a_failed_log_write_carries_its_errno(host: IoBackend) {
     let file = std::fs::File::open("/proc/self/exe").unwrap();
     let mut ring = ring(host, 4, 1024);
-    let target = Target { file: file.as_raw_fd(), offset: 0, dsync: false };
-    ring.write(1, target, Frame::Block(Arc::new(AlignedBuf::with_capacity(4096))));
+    let target = WriteTarget { file: file.as_raw_fd(), offset: 0, dsync: false };
+    ring.write(1, target, LogWriteBuffer::Block(Arc::new(AlignedBuf::with_capacity(4096))));
     ring.enter(Some(WAIT)).unwrap();
     ring.reap(&mut Vec::new()).unwrap();
-    assert_eq!(ring.next_written(), Some(Written { op: 1, errno: libc::EBADF }));
+    assert_eq!(ring.next_written(), Some(WriteCompletion { op: 1, errno: libc::EBADF }));
 }

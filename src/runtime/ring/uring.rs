@@ -6,17 +6,17 @@
 mod provided;
 mod vectored;
 
-use super::{EVENTS_MAX, Event, Filled, Target, Token, WRITES_MAX, Written};
-use crate::os::sys::Bell;
-use falconer_core::log::Frame;
+use super::{EVENTS_MAX, IoEvent, ReceivedBuffer, SocketToken, WRITES_MAX, WriteCompletion, WriteTarget};
+use crate::os::sys::Waker;
+use falconer_core::log::LogWriteBuffer;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
-use provided::Provided;
+use provided::ProvidedBuffers;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
-use vectored::Vectored;
+use vectored::VectoredOps;
 
 /// Size of the submission queue. A full queue is submitted early.
 const SQ_ENTRIES: u32 = 512;
@@ -29,47 +29,47 @@ const RECEIVE: u64 = 1;
 const SEND: u64 = 2;
 const ACCEPT: u64 = 3;
 const WRITE: u64 = 4;
-const BELL: u64 = 5;
+const WAKER: u64 = 5;
 const WOKEN: u64 = 6;
 const UNWATCHED: u64 = 7;
 const LINK_SEND: u64 = 8;
 const LINK_RECEIVE: u64 = 9;
 
-struct Sending {
+struct UringSend {
     buffer: Vec<u8>,
     socket: RawFd,
-    token: Token,
+    token: SocketToken,
     sent: usize,
 }
 
-struct Writing {
+struct UringWrite {
     op: u64,
     /// Keeps the bytes alive for the kernel.
-    frame: Frame,
+    frame: LogWriteBuffer,
 }
 
 /// A ring backed by io_uring. It must be created, used and dropped on one thread.
 pub struct Uring {
     uring: IoUring,
-    provided: Provided,
+    provided: ProvidedBuffers,
     /// By socket slot: at most one send in flight for each.
-    sends: Vec<Option<Sending>>,
+    sends: Vec<Option<UringSend>>,
     sends_in_flight: usize,
-    writes: [Option<Writing>; WRITES_MAX],
-    written: Vec<Written>,
+    writes: [Option<UringWrite>; WRITES_MAX],
+    written: Vec<WriteCompletion>,
     /// Slots whose send was partial and must be resubmitted.
     short_sends: Vec<u32>,
-    vectored: Vectored,
-    bell: Arc<Bell>,
-    bell_count: Box<u64>,
-    bell_armed: bool,
+    vectored: VectoredOps,
+    waker: Arc<Waker>,
+    waker_count: Box<u64>,
+    waker_armed: bool,
 }
 
 impl Uring {
     /// Creates a ring for the calling thread that is woken by `bell` and has `buffers` receive buffers of `buffer_bytes` each.
-    pub fn new(bell: Arc<Bell>, buffers: u16, buffer_bytes: u32) -> io::Result<Uring> {
+    pub fn new(bell: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<Uring> {
         let uring = Uring::builder().build(SQ_ENTRIES)?;
-        let provided = Provided::register(&uring, RECEIVE_GROUP, buffers, buffer_bytes)?;
+        let provided = ProvidedBuffers::register(&uring, RECEIVE_GROUP, buffers, buffer_bytes)?;
         let mut ring = Uring {
             uring,
             provided,
@@ -78,12 +78,12 @@ impl Uring {
             writes: [const { None }; WRITES_MAX],
             written: Vec::new(),
             short_sends: Vec::new(),
-            vectored: Vectored::default(),
-            bell,
-            bell_count: Box::new(0),
-            bell_armed: false,
+            vectored: VectoredOps::default(),
+            waker: bell,
+            waker_count: Box::new(0),
+            waker_armed: false,
         };
-        ring.arm_bell();
+        ring.arm_waker();
         Ok(ring)
     }
 
@@ -118,12 +118,12 @@ impl Uring {
         self.cancel(ACCEPT << 60 | listener as u64);
     }
 
-    pub fn receive(&mut self, socket: RawFd, token: Token) {
+    pub fn receive(&mut self, socket: RawFd, token: SocketToken) {
         let entry = opcode::RecvMulti::new(Fd(socket), RECEIVE_GROUP).build();
         self.push(&entry.user_data(token.data(RECEIVE)));
     }
 
-    pub fn cancel_receive(&mut self, token: Token) {
+    pub fn cancel_receive(&mut self, token: SocketToken) {
         self.cancel(token.data(RECEIVE));
     }
 
@@ -132,13 +132,13 @@ impl Uring {
         self.push(&entry.user_data(UNWATCHED << 60));
     }
 
-    pub fn send(&mut self, socket: RawFd, token: Token, buffer: Vec<u8>) {
+    pub fn send(&mut self, socket: RawFd, token: SocketToken, buffer: Vec<u8>) {
         let slot = token.slot as usize;
         if slot >= self.sends.len() {
             self.sends.resize_with(slot + 1, || None);
         }
         assert!(self.sends[slot].is_none(), "one send at a time per socket");
-        self.sends[slot] = Some(Sending { buffer, socket, token, sent: 0 });
+        self.sends[slot] = Some(UringSend { buffer, socket, token, sent: 0 });
         self.sends_in_flight += 1;
         self.push_send(slot);
     }
@@ -154,7 +154,7 @@ impl Uring {
         self.push(&entry);
     }
 
-    pub fn write(&mut self, op: u64, target: Target, frame: Frame) {
+    pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
         let slot = self.writes.iter().position(Option::is_none).expect("at most WRITES_MAX log writes in flight");
         let bytes = frame.bytes();
         // The frame is kept in `writes` until the completion, and its bytes are a separate allocation that does not move.
@@ -163,7 +163,7 @@ impl Uring {
             .rw_flags(if target.dsync { libc::RWF_DSYNC } else { 0 })
             .build()
             .user_data(WRITE << 60 | slot as u64);
-        self.writes[slot] = Some(Writing { op, frame });
+        self.writes[slot] = Some(UringWrite { op, frame });
         self.push(&entry);
     }
 
@@ -172,27 +172,27 @@ impl Uring {
         self.push(&entry.user_data(UNWATCHED << 60));
     }
 
-    fn arm_bell(&mut self) {
-        if std::mem::replace(&mut self.bell_armed, true) {
+    fn arm_waker(&mut self) {
+        if std::mem::replace(&mut self.waker_armed, true) {
             return;
         }
-        let into: *mut u64 = &mut *self.bell_count;
+        let into: *mut u64 = &mut *self.waker_count;
         // The counter is boxed and lives as long as the ring.
-        let entry = opcode::Read::new(Fd(self.bell.fd()), into.cast(), 8).build();
-        self.push(&entry.user_data(BELL << 60));
+        let entry = opcode::Read::new(Fd(self.waker.fd()), into.cast(), 8).build();
+        self.push(&entry.user_data(WAKER << 60));
     }
 
     // ---- buffers
 
-    pub fn bytes(&self, data: &Filled) -> &[u8] {
+    pub fn bytes(&self, data: &ReceivedBuffer) -> &[u8] {
         self.provided.bytes(data)
     }
 
-    pub fn bytes_mut(&mut self, data: &mut Filled) -> &mut [u8] {
+    pub fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
         self.provided.bytes_mut(data)
     }
 
-    pub fn give_back(&mut self, data: Filled) {
+    pub fn give_back(&mut self, data: ReceivedBuffer) {
         self.provided.give_back(data);
     }
 
@@ -223,7 +223,7 @@ impl Uring {
     /// Collects completions. The kernel may have deferred more task work than one enter delivers, so this re-enters without waiting while
     /// the task-run flag is set. It stops when an enter delivers nothing: the flag can be stale if another thread set it just after this
     /// one ran the work.
-    pub fn reap(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
+    pub fn reap(&mut self, events: &mut Vec<IoEvent>) -> io::Result<()> {
         self.collect(events);
         while events.len() < EVENTS_MAX && self.uring.submission().taskrun() {
             self.enter(None)?;
@@ -235,7 +235,7 @@ impl Uring {
     }
 
     /// Drains the completion queue and returns the number of completions.
-    fn collect(&mut self, events: &mut Vec<Event>) -> usize {
+    fn collect(&mut self, events: &mut Vec<IoEvent>) -> usize {
         let mut count = 0;
         while events.len() < EVENTS_MAX {
             let Some(entry) = self.uring.completion().next() else { break };
@@ -248,44 +248,44 @@ impl Uring {
             self.push_send(slot as usize);
         }
         self.continue_link_sends();
-        self.arm_bell();
+        self.arm_waker();
         count
     }
 
-    pub fn next_written(&mut self) -> Option<Written> {
+    pub fn next_written(&mut self) -> Option<WriteCompletion> {
         self.written.pop()
     }
 
-    fn translate(&mut self, entry: &cqueue::Entry) -> Option<Event> {
+    fn translate(&mut self, entry: &cqueue::Entry) -> Option<IoEvent> {
         let (data, result) = (entry.user_data(), entry.result());
         match data >> 60 {
-            RECEIVE => Some(self.received(Token::of(data), entry)),
-            SEND => self.sent(data as u32, result),
-            LINK_SEND => self.link_sent(data as u32 as usize, result),
-            LINK_RECEIVE => Some(self.link_received(data as u32 as usize, result)),
-            ACCEPT if result < 0 => Some(Event::AcceptEnded { listener: data as u32 as RawFd, errno: -result }),
+            RECEIVE => Some(self.on_received(SocketToken::of(data), entry)),
+            SEND => self.on_sent(data as u32, result),
+            LINK_SEND => self.on_link_sent(data as u32 as usize, result),
+            LINK_RECEIVE => Some(self.on_link_received(data as u32 as usize, result)),
+            ACCEPT if result < 0 => Some(IoEvent::AcceptEnded { listener: data as u32 as RawFd, errno: -result }),
             ACCEPT => {
                 // SAFETY: the kernel has just created this descriptor for this accept, so it has no other owner.
                 let socket = unsafe { OwnedFd::from_raw_fd(result) };
-                Some(Event::Accepted { listener: data as u32 as RawFd, socket, more: cqueue::more(entry.flags()) })
+                Some(IoEvent::Accepted { listener: data as u32 as RawFd, socket, more: cqueue::more(entry.flags()) })
             }
             WRITE => {
-                self.wrote(data as u32 as usize, result);
+                self.on_written(data as u32 as usize, result);
                 None
             }
-            BELL => {
-                self.bell_armed = false;
-                Some(Event::Bell)
+            WAKER => {
+                self.waker_armed = false;
+                Some(IoEvent::Bell)
             }
             WOKEN | UNWATCHED => None,
             kind => unreachable!("completion of unknown kind {kind}"),
         }
     }
 
-    fn received(&mut self, token: Token, entry: &cqueue::Entry) -> Event {
+    fn on_received(&mut self, token: SocketToken, entry: &cqueue::Entry) -> IoEvent {
         let (result, more) = (entry.result(), cqueue::more(entry.flags()));
         match cqueue::buffer_select(entry.flags()) {
-            Some(buffer) if result > 0 => Event::Received { token, data: self.provided.filled(buffer, result as u32), more },
+            Some(buffer) if result > 0 => IoEvent::Received { token, data: self.provided.filled(buffer, result as u32), more },
             used => {
                 // The end of the stream may come with an empty buffer.
                 if let Some(buffer) = used {
@@ -296,12 +296,12 @@ impl Uring {
                     self.provided.ran_out();
                 }
                 assert!(!more, "a receive without data must be final");
-                Event::ReceiveEnded { token, errno: -result.min(0) }
+                IoEvent::ReceiveEnded { token, errno: -result.min(0) }
             }
         }
     }
 
-    fn sent(&mut self, slot: u32, result: i32) -> Option<Event> {
+    fn on_sent(&mut self, slot: u32, result: i32) -> Option<IoEvent> {
         let place = &mut self.sends[slot as usize];
         let sending = place.as_mut().expect("a send in flight");
         sending.sent += result.max(0) as usize;
@@ -309,36 +309,36 @@ impl Uring {
             self.short_sends.push(slot);
             return None;
         }
-        let Sending { buffer, token, .. } = place.take().expect("a send in flight");
+        let UringSend { buffer, token, .. } = place.take().expect("a send in flight");
         self.sends_in_flight -= 1;
-        Some(Event::Sent { token, errno: -result.min(0), buffer })
+        Some(IoEvent::Sent { token, errno: -result.min(0), buffer })
     }
 
-    fn wrote(&mut self, slot: usize, result: i32) {
-        let Writing { op, frame } = self.writes[slot].take().expect("a write in flight");
-        self.written.push(Written::new(op, &frame, usize::try_from(result).map_err(|_| -result)));
+    fn on_written(&mut self, slot: usize, result: i32) {
+        let UringWrite { op, frame } = self.writes[slot].take().expect("a write in flight");
+        self.written.push(WriteCompletion::new(op, &frame, usize::try_from(result).map_err(|_| -result)));
     }
 
     fn holds_kernel_buffers(&self) -> bool {
-        self.sends_in_flight > 0 || !self.vectored.is_idle() || self.writes.iter().any(Option::is_some) || self.bell_armed
+        self.sends_in_flight > 0 || !self.vectored.is_idle() || self.writes.iter().any(Option::is_some) || self.waker_armed
     }
 }
 
 impl Uring {
     /// Drops partial sends that were not resubmitted. The kernel does not hold their buffers.
-    fn give_up_short_sends(&mut self) {
+    fn drop_short_sends(&mut self) {
         for slot in std::mem::take(&mut self.short_sends) {
             self.sends[slot as usize] = None;
             self.sends_in_flight -= 1;
         }
-        self.vectored.give_up_short_sends();
+        self.vectored.drop_short_sends();
     }
 
     /// Leaks the memory that the kernel may still access.
     fn leak_buffers(&mut self) {
         std::mem::forget(std::mem::take(&mut self.sends));
         std::mem::forget(std::mem::replace(&mut self.writes, [const { None }; WRITES_MAX]));
-        std::mem::forget(std::mem::take(&mut self.bell_count));
+        std::mem::forget(std::mem::take(&mut self.waker_count));
         self.vectored.leak();
         self.provided.leak();
     }
@@ -359,7 +359,7 @@ impl Drop for Uring {
                 events.extend(self.translate(&entry));
             }
             events.clear();
-            self.give_up_short_sends();
+            self.drop_short_sends();
             if !settled || !self.holds_kernel_buffers() {
                 break;
             }

@@ -2,26 +2,26 @@
 //! It is upgraded to a global session at most once, unchanged, and only for an ephemeral node. The world checks expiry after all clients
 //! have left.
 
-use super::sessions::Clock;
-use super::{Checker, End, Fate, Link, Wanted, violated};
+use super::sessions::CheckedSessionClock;
+use super::{CheckedConnId, CheckedRequest, ClientChecker, ConnEndReason, SubmitOutcome, violated};
 use falconer_wire::code::Code;
 use falconer_wire::record::ConnectResponse;
 use falconer_wire::response::ReplyHeader;
 use falconer_wire::zxid::Zxid;
 
 /// A session that has not been upgraded.
-pub(super) struct Local {
+pub(super) struct CheckedLocalSession {
     /// Server and run.
     home: (u16, u32),
     pub(super) password: [u8; 16],
     timeout_ms: i32,
-    pub(super) clock: Clock,
+    pub(super) clock: CheckedSessionClock,
     /// A client has requested closeSession.
     pub(super) closing: bool,
     closed: bool,
 }
 
-impl Checker {
+impl ClientChecker {
     /// Ends the local sessions of a server whose state was replaced by a snapshot.
     pub fn forgets_local_sessions(&mut self, server: u16) {
         self.forgetful.insert(server);
@@ -32,7 +32,7 @@ impl Checker {
     }
 
     /// Checks a handshake that creates or resumes a session without a transaction.
-    pub(super) fn welcomed_locally(&mut self, link: Link, response: &ConnectResponse<'_>, now_ms: u64) -> [u8; 16] {
+    pub(super) fn welcomed_locally(&mut self, link: CheckedConnId, response: &ConnectResponse<'_>, now_ms: u64) -> [u8; 16] {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let (hello, home, session) = (conn.hello, conn.home, response.session);
         match self.locals.get(&session) {
@@ -45,8 +45,9 @@ impl Checker {
             _ => violated("G7", format_args!("{home:?} grants session 0x{session:x} for {hello:?}")),
         }
         let password = response.password.try_into().expect("16 bytes");
-        let clock = Clock::new(link, response.timeout_ms, conn.hello_ms.unwrap_or(now_ms), now_ms);
-        self.locals.insert(session, Local { home, password, timeout_ms: response.timeout_ms, clock, closing: false, closed: false });
+        let clock = CheckedSessionClock::new(link, response.timeout_ms, conn.hello_ms.unwrap_or(now_ms), now_ms);
+        self.locals
+            .insert(session, CheckedLocalSession { home, password, timeout_ms: response.timeout_ms, clock, closing: false, closed: false });
         // No transaction answers the handshake.
         conn.submits.pop_front();
         (conn.first_sequence, conn.next_commit) = (1, 1);
@@ -55,7 +56,7 @@ impl Checker {
     }
 
     /// Handles a handshake response that reports the session as expired.
-    pub(super) fn refused_locally(&mut self, link: Link, now_ms: u64) {
+    pub(super) fn refused_locally(&mut self, link: CheckedConnId, now_ms: u64) {
         let conn = &self.conns[&link];
         let Some(local) = self.locals.get(&conn.hello.session).filter(|_| conn.hello.password_right) else { return };
         if !local.closing && local.home == conn.home && !self.forgetful.contains(&local.home.0) {
@@ -64,20 +65,20 @@ impl Checker {
     }
 
     /// Whether the reply to closeSession ends a local session.
-    pub(super) fn closed_locally(&mut self, link: Link, sequence: u32, header: &ReplyHeader, record: &[u8]) -> bool {
+    pub(super) fn closed_locally(&mut self, link: CheckedConnId, sequence: u32, header: &ReplyHeader, record: &[u8]) -> bool {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let Some(local) = self.locals.get_mut(&conn.session) else { return false };
         let (session, fate) = (conn.session, &conn.forget_until(sequence).fate);
-        if *fate != Fate::Sent || header.err != Code::OK || !record.is_empty() {
+        if *fate != SubmitOutcome::Sent || header.err != Code::OK || !record.is_empty() {
             violated("G7", format_args!("closeSession of 0x{session:x} got response {header:?} in state {fate:?}"));
         }
         local.closed = true;
-        conn.end = Some((Zxid::from(header.zxid), End::ClosedHere));
+        conn.end = Some((Zxid::from(header.zxid), ConnEndReason::ClosedHere));
         true
     }
 
     /// Checks a transaction that upgrades a local session. Returns its clock, which keeps running.
-    pub(super) fn told_of(&mut self, session: i64, timeout_ms: i32, password: [u8; 16], zxid: Zxid) -> Clock {
+    pub(super) fn on_session_upgraded(&mut self, session: i64, timeout_ms: i32, password: [u8; 16], zxid: Zxid) -> CheckedSessionClock {
         let Some(local) = self.locals.remove(&session).filter(|local| !local.closed) else {
             violated("G7", format_args!("{zxid} upgrades session 0x{session:x}, which is no longer local"))
         };
@@ -88,11 +89,10 @@ impl Checker {
     }
 
     /// Checks an upgrade caused by a request on the session's connection.
-    pub(super) fn upgraded(&mut self, session: i64, timeout_ms: i32, password: [u8; 16], link: Link, zxid: Zxid) {
+    pub(super) fn upgraded(&mut self, session: i64, timeout_ms: i32, password: [u8; 16], link: CheckedConnId, zxid: Zxid) {
         let before_ms = self.locals.get(&session).map(|local| local.timeout_ms);
-        let clock = self.told_of(session, timeout_ms, password, zxid);
-        let needs_it =
-            |submit: &super::Submit| matches!(&submit.wanted, Wanted::Do(ask) if ask.makes_ephemeral() && submit.fate == Fate::Sent);
+        let clock = self.on_session_upgraded(session, timeout_ms, password, zxid);
+        let needs_it = |submit: &super::CheckedSubmit| matches!(&submit.wanted, CheckedRequest::Do(ask) if ask.makes_ephemeral() && submit.fate == SubmitOutcome::Sent);
         if before_ms != Some(timeout_ms) || clock.owner != link || !self.conns[&link].submits.iter().any(needs_it) {
             violated("G7", format_args!("{zxid} upgrades session 0x{session:x} without cause or with a different timeout"));
         }

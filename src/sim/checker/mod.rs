@@ -24,27 +24,27 @@ mod tests;
 mod watching;
 mod whole;
 
-pub use replies::{Heard, Welcome};
+pub use replies::{CheckedFrame, CheckedHandshake};
 
-use crate::ask::Ask;
-use crate::linear::{Registers, Token};
-use crate::model::{Asker, Ids, Model};
+use crate::ask::SimRequest;
+use crate::linear::{RegisterOpId, Registers};
+use crate::model::{Ids, Model, ModelRequestContext};
 use crate::recipes::{Recipe, Recipes};
-use falconer_core::testing::random::Dice;
+use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
-use falconer_wire::record::Id;
+use falconer_wire::record::AuthId;
 use falconer_wire::txn::{ArchivedOrigin, Origin};
 use falconer_wire::zxid::Zxid;
-use local::Local;
+use local::CheckedLocalSession;
 use sequences::Sequences;
-use sessions::Clock;
+use sessions::CheckedSessionClock;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
-use watching::Watching;
+use watching::ExpectedWatches;
 
 /// The server configuration and fault parameters that affect the checks.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct CheckerSettings {
     /// The address that servers see clients at.
     pub peer: String,
     pub session_timeout_ms_min: i32,
@@ -66,9 +66,9 @@ pub struct Settings {
     pub reconfigures: bool,
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
+impl Default for CheckerSettings {
+    fn default() -> CheckerSettings {
+        CheckerSettings {
             peer: "127.0.0.1".into(),
             session_timeout_ms_min: 1000,
             session_timeout_ms_max: 20_000,
@@ -107,11 +107,11 @@ impl From<&Origin> for ConnKey {
 
 /// Identifies a client connection in the checker. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Link(u64);
+pub struct CheckedConnId(u64);
 
 /// The fields of a `ConnectRequest`, and whether its password is correct.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Hello {
+pub struct SimHandshake {
     pub session: i64,
     pub password_right: bool,
     pub timeout_ms: i32,
@@ -122,13 +122,13 @@ pub struct Hello {
 
 /// A request submitted to the sequencer by a connection.
 #[derive(Clone, Debug)]
-enum Wanted {
-    Connect(Hello),
-    Do(Rc<Ask>),
+enum CheckedRequest {
+    Connect(SimHandshake),
+    Do(Rc<SimRequest>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Fate {
+enum SubmitOutcome {
     Sent,
     /// At this zxid; the reply must be this.
     Committed {
@@ -139,48 +139,48 @@ enum Fate {
     Refused,
 }
 
-struct Submit {
-    wanted: Wanted,
+struct CheckedSubmit {
+    wanted: CheckedRequest,
     ids: Ids,
-    fate: Fate,
+    fate: SubmitOutcome,
 }
 
 /// A request without a reply yet.
-struct Waiting {
+struct AwaitedResponse {
     xid: i32,
-    ask: Rc<Ask>,
+    ask: Rc<SimRequest>,
     ids: Ids,
     /// Its sequence number, if the pipeline orders it.
     sequence: Option<u32>,
     /// The highest zxid that any client had seen when this request was sent.
     after: Zxid,
-    token: Option<Token>,
+    token: Option<RegisterOpId>,
 }
 
 /// The reason why a connection must receive no more frames.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum End {
+enum ConnEndReason {
     Moved,
     Closed,
     /// By a request of this very connection.
     ClosedHere,
 }
 
-struct Conn {
+struct CheckedConn {
     live: bool,
     /// Its server has stopped.
     left_behind: bool,
     /// Server and run.
     home: (u16, u32),
-    hello: Hello,
+    hello: SimHandshake,
     session: i64,
     /// The reply to the handshake was received.
     welcomed: bool,
     /// No frame with a lower zxid may come.
     zxid: Zxid,
     attached: bool,
-    end: Option<(Zxid, End)>,
-    submits: VecDeque<Submit>,
+    end: Option<(Zxid, ConnEndReason)>,
+    submits: VecDeque<CheckedSubmit>,
     /// The sequence number of the first of them.
     first_sequence: u32,
     /// The sequence number after the last one that was committed.
@@ -188,11 +188,11 @@ struct Conn {
     /// Upper bound on the sequence numbers used by linearizable reads.
     reads: u32,
     next_number: u32,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<AwaitedResponse>,
     auths: VecDeque<Ids>,
     /// The identities established by the requests sent so far.
     ids: Ids,
-    watching: Watching,
+    watching: ExpectedWatches,
     /// Ends of frames, as bytes sent since the connection began; and how many bytes the server has received.
     frame_ends: VecDeque<u64>,
     sent_bytes: u64,
@@ -203,7 +203,7 @@ struct Conn {
 
 /// Counts of the checks performed.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
-pub struct Judged {
+pub struct CheckCounts {
     pub txns: u64,
     pub errors: u64,
     pub multis: u64,
@@ -231,16 +231,16 @@ pub struct Judged {
 }
 
 /// Checks client-visible behaviour against the reference model.
-pub struct Checker {
-    settings: Settings,
+pub struct ClientChecker {
+    settings: CheckerSettings,
     model: Model,
-    conns: BTreeMap<Link, Conn>,
-    keys: BTreeMap<ConnKey, Link>,
+    conns: BTreeMap<CheckedConnId, CheckedConn>,
+    keys: BTreeMap<ConnKey, CheckedConnId>,
     next_link: u64,
     /// The owner and last activity of each open session.
-    clocks: BTreeMap<i64, Clock>,
+    clocks: BTreeMap<i64, CheckedSessionClock>,
     /// Local sessions.
-    locals: BTreeMap<i64, Local>,
+    locals: BTreeMap<i64, CheckedLocalSession>,
     forgetful: BTreeSet<u16>,
     /// When the last epoch began: a new leader gives every session a whole timeout.
     epoch_ms: u64,
@@ -256,19 +256,19 @@ pub struct Checker {
     first_ids: Ids,
     /// The zxid of the last `forget` call.
     forgot_at: Zxid,
-    judged: Judged,
+    judged: CheckCounts,
 }
 
 fn violated(id: &str, what: std::fmt::Arguments<'_>) -> ! {
     panic!("{id}: {what}")
 }
 
-impl Checker {
-    pub fn new(settings: Settings) -> Checker {
-        let first_ids = Ids::from([Id { scheme: "ip".into(), id: settings.peer.clone() }]);
+impl ClientChecker {
+    pub fn new(settings: CheckerSettings) -> ClientChecker {
+        let first_ids = Ids::from([AuthId { scheme: "ip".into(), id: settings.peer.clone() }]);
         let mut model = Model::new();
         (model.in_ensemble, model.reconfigures) = (settings.in_ensemble, settings.reconfigures);
-        Checker {
+        ClientChecker {
             settings,
             model,
             conns: BTreeMap::new(),
@@ -286,7 +286,7 @@ impl Checker {
             shown: Zxid::ZERO,
             first_ids,
             forgot_at: Zxid::ZERO,
-            judged: Judged::default(),
+            judged: CheckCounts::default(),
         }
     }
 
@@ -300,10 +300,10 @@ impl Checker {
         self.model.zxid()
     }
 
-    pub fn judged(&self) -> Judged {
+    pub fn judged(&self) -> CheckCounts {
         let (windows, windows_unknown) = self.registers.windows();
         let (held, taken, added) = self.recipes.figures();
-        Judged { windows, windows_unknown, held, taken, added, ..self.judged }
+        CheckCounts { windows, windows_unknown, held, taken, added, ..self.judged }
     }
 
     /// Returns an open session, chosen by `pick`, for a client to take over.
@@ -314,10 +314,10 @@ impl Checker {
     }
 
     /// A client's new connection begins with this handshake, `bytes` long.
-    pub fn connecting(&mut self, hello: Hello, bytes: usize) -> Link {
-        let link = Link(self.next_link);
+    pub fn connecting(&mut self, hello: SimHandshake, bytes: usize) -> CheckedConnId {
+        let link = CheckedConnId(self.next_link);
         self.next_link += 1;
-        let mut conn = Conn {
+        let mut conn = CheckedConn {
             live: true,
             left_behind: false,
             home: (0, 0),
@@ -335,48 +335,48 @@ impl Checker {
             waiting: VecDeque::new(),
             auths: VecDeque::new(),
             ids: self.first_ids.clone(),
-            watching: Watching::new(self.first_ids.clone()),
+            watching: ExpectedWatches::new(self.first_ids.clone()),
             frame_ends: VecDeque::new(),
             sent_bytes: 0,
             delivered_bytes: 0,
             hello_ms: None,
         };
-        conn.submits.push_back(Submit { wanted: Wanted::Connect(hello), ids: conn.ids.clone(), fate: Fate::Sent });
+        conn.submits.push_back(CheckedSubmit { wanted: CheckedRequest::Connect(hello), ids: conn.ids.clone(), fate: SubmitOutcome::Sent });
         conn.grew(bytes);
         self.conns.insert(link, conn);
         link
     }
 
     /// Reports that a server accepted the connection. Call before delivering any of its bytes.
-    pub fn accepted(&mut self, link: Link, key: ConnKey) {
+    pub fn accepted(&mut self, link: CheckedConnId, key: ConnKey) {
         assert!(self.keys.insert(key, link).is_none(), "{key:?} names one connection only");
         self.conns.get_mut(&link).expect("it was just made").home = (key.server, key.boot);
     }
 
     /// The client has put a request on the connection, `bytes` long with its frame.
-    pub fn sent(&mut self, link: Link, xid: i32, ask: Rc<Ask>, bytes: usize, token: Option<Token>) {
+    pub fn sent(&mut self, link: CheckedConnId, xid: i32, ask: Rc<SimRequest>, bytes: usize, token: Option<RegisterOpId>) {
         let after = self.shown;
         let conn = self.conns.get_mut(&link).expect("a live connection");
         conn.grew(bytes);
-        if let Ask::Auth { credentials } = &*ask {
+        if let SimRequest::Auth { credentials } = &*ask {
             conn.ids = crate::model::access::authenticated(&conn.ids, credentials).into();
             return conn.auths.push_back(conn.ids.clone());
         }
         if let Some(local) = self.locals.get_mut(&conn.session) {
-            local.closing |= matches!(*ask, Ask::CloseSession);
+            local.closing |= matches!(*ask, SimRequest::CloseSession);
         }
         let ids = conn.ids.clone();
         let ordered = ask.is_ordered();
         conn.reads += u32::from(!ordered);
         let sequence = ordered.then(|| conn.first_sequence + conn.submits.len() as u32);
         if ordered {
-            conn.submits.push_back(Submit { wanted: Wanted::Do(ask.clone()), ids: ids.clone(), fate: Fate::Sent });
+            conn.submits.push_back(CheckedSubmit { wanted: CheckedRequest::Do(ask.clone()), ids: ids.clone(), fate: SubmitOutcome::Sent });
         }
-        conn.waiting.push_back(Waiting { xid, ask, ids, sequence, after, token });
+        conn.waiting.push_back(AwaitedResponse { xid, ask, ids, sequence, after, token });
     }
 
     /// Reports bytes received by the server. `in_touch` means that the server can reach the leader.
-    pub fn delivered(&mut self, link: Link, bytes: usize, now_ms: u64, in_touch: bool) {
+    pub fn delivered(&mut self, link: CheckedConnId, bytes: usize, now_ms: u64, in_touch: bool) {
         let Some(conn) = self.conns.get_mut(&link) else { return };
         conn.delivered_bytes += bytes as u64;
         let mut whole = false;
@@ -393,21 +393,21 @@ impl Checker {
         }
     }
 
-    /// Reports that the connection's server stopped. Call before [`Checker::broken`]. A client whose session has already ended expects no
+    /// Reports that the connection's server stopped. Call before [`ClientChecker::broken`]. A client whose session has already ended expects no
     /// responses.
-    pub fn left_behind(&mut self, link: Link) {
+    pub fn left_behind(&mut self, link: CheckedConnId) {
         let Some(conn) = self.conns.get_mut(&link).filter(|conn| conn.end.is_none()) else { return };
         conn.left_behind = true;
         let first = conn.first_sequence;
         let submits = conn.waiting.iter().filter_map(|waiting| conn.submits.get(waiting.sequence?.checked_sub(first)? as usize));
-        self.judged.unanswered += submits.filter(|submit| matches!(submit.fate, Fate::Committed { .. })).count() as u64;
+        self.judged.unanswered += submits.filter(|submit| matches!(submit.fate, SubmitOutcome::Committed { .. })).count() as u64;
     }
 
     /// Reports that the client lost the connection. Requests in flight have an unknown outcome.
-    pub fn broken(&mut self, link: Link) {
+    pub fn broken(&mut self, link: CheckedConnId) {
         let Some(conn) = self.conns.get_mut(&link) else { return };
         conn.live = false;
-        conn.watching = Watching::new(self.first_ids.clone());
+        conn.watching = ExpectedWatches::new(self.first_ids.clone());
         for waiting in conn.waiting.drain(..) {
             if let Some(token) = waiting.token {
                 self.registers.unknown(token);
@@ -416,7 +416,7 @@ impl Checker {
     }
 
     /// Passes a response to a recipe: session, request, error code and record.
-    pub fn follow_recipe(&mut self, recipe: &mut Recipe, heard: (i64, &Ask, Code, &[u8]), dice: &mut Dice) {
+    pub fn follow_recipe(&mut self, recipe: &mut Recipe, heard: (i64, &SimRequest, Code, &[u8]), dice: &mut SimRng) {
         let (session, ask, err, record) = heard;
         recipe.heard(session, ask, (err, record), &mut self.recipes, &self.model, dice);
     }
@@ -428,7 +428,7 @@ impl Checker {
     }
 
     /// Everything up to `applied` was applied by the connection's server, and all it sent has been received.
-    pub fn caught_up(&mut self, link: Link, applied: Zxid) {
+    pub fn caught_up(&mut self, link: CheckedConnId, applied: Zxid) {
         let Some(conn) = self.conns.get_mut(&link).filter(|c| c.live && c.welcomed && c.end.is_none()) else { return };
         conn.watching.advance(&self.model, applied);
         conn.watching.none_due("W3", applied);
@@ -445,18 +445,18 @@ impl Checker {
         // Requests of a broken connection can still commit, unless its session ended long ago.
         let long_ago = std::mem::replace(&mut self.forgot_at, self.model.zxid());
         self.conns.retain(|_, conn| {
-            let may_commit = conn.end.is_none_or(|(at, _)| at >= long_ago) && conn.submits.iter().any(|s| s.fate == Fate::Sent);
+            let may_commit = conn.end.is_none_or(|(at, _)| at >= long_ago) && conn.submits.iter().any(|s| s.fate == SubmitOutcome::Sent);
             conn.live || may_commit
         });
         self.keys.retain(|_, link| self.conns.contains_key(link));
     }
 
-    fn asker<'a>(session: i64, ids: &'a Ids) -> Asker<'a> {
-        Asker { session, ids }
+    fn asker<'a>(session: i64, ids: &'a Ids) -> ModelRequestContext<'a> {
+        ModelRequestContext { session, ids }
     }
 }
 
-impl Conn {
+impl CheckedConn {
     fn grew(&mut self, bytes: usize) {
         self.sent_bytes += bytes as u64;
         self.frame_ends.push_back(self.sent_bytes);

@@ -1,9 +1,9 @@
 //! Matches each committed transaction to its request and compares its result with the model's. An unknown origin, a duplicate or a
 //! different result is a violation.
 
-use super::{Checker, ConnKey, End, Fate, Hello, Link, Wanted, violated};
-use crate::ask::Ask;
-use crate::model::{Change, Outcome, parent};
+use super::{CheckedConnId, CheckedRequest, ClientChecker, ConnEndReason, ConnKey, SimHandshake, SubmitOutcome, violated};
+use crate::ask::SimRequest;
+use crate::model::{ModelChange, ModelOutcome, parent};
 use falconer_wire::batch::Batch;
 use falconer_wire::code::Code;
 use falconer_wire::record::Acl;
@@ -15,7 +15,7 @@ use rkyv::vec::ArchivedVec;
 /// Transactions between two prunings of the model's history.
 const FORGET_EVERY: u64 = 1024;
 
-impl Checker {
+impl ClientChecker {
     /// Checks the next committed batch. Call once, when the first server publishes it.
     pub fn observe(&mut self, batch: &Batch, now_ms: u64) {
         batch.txns().for_each(|txn| self.observe_txn(txn, now_ms));
@@ -31,9 +31,9 @@ impl Checker {
         self.judged.txns += 1;
         let origin = ConnKey::from(&txn.origin);
         if origin == ConnKey::from(&Origin::default()) {
-            self.by_the_server(txn, now_ms);
+            self.check_server_txn(txn, now_ms);
         } else if txn.origin.sequence == Origin::NO_REQUEST {
-            self.by_the_way(txn, origin);
+            self.check_prerequisite_txn(txn, origin);
         } else {
             self.by_a_client(txn, origin, now_ms);
         }
@@ -43,7 +43,7 @@ impl Checker {
     }
 
     /// Checks a transaction without a client request, such as a new epoch, an expiry or a reaped node.
-    fn by_the_server(&mut self, txn: &ArchivedTxn<'_>, now_ms: u64) {
+    fn check_server_txn(&mut self, txn: &ArchivedTxn<'_>, now_ms: u64) {
         let (zxid, session) = (txn.zxid.to_native(), txn.session.to_native());
         match &txn.op {
             ArchivedOp::NewEpoch { leader } if zxid.counter() == 0 => {
@@ -80,7 +80,7 @@ impl Checker {
     }
 
     /// Checks a transaction that is a prerequisite of a request.
-    fn by_the_way(&mut self, txn: &ArchivedTxn<'_>, origin: ConnKey) {
+    fn check_prerequisite_txn(&mut self, txn: &ArchivedTxn<'_>, origin: ConnKey) {
         let (zxid, session) = (txn.zxid.to_native(), txn.session.to_native());
         match (&txn.op, self.keys.get(&origin)) {
             (ArchivedOp::CreateSession { timeout_ms, password }, Some(link)) => {
@@ -98,22 +98,22 @@ impl Checker {
         let sequence = self.numbered(link, txn.origin.sequence.to_native() & !Origin::BEHIND_READS, zxid);
         let (wanted, ids) = self.take_submit(link, sequence, zxid);
         let outcome = match wanted {
-            Wanted::Connect(hello) => {
+            CheckedRequest::Connect(hello) => {
                 self.handshake(txn, link, hello, now_ms);
-                Outcome::Error(Code::OK)
+                ModelOutcome::Error(Code::OK)
             }
-            Wanted::Do(ask) => {
-                self.by_the_owner(session, link, zxid);
-                if matches!(*ask, Ask::CloseSession) && self.model.is_open(session) {
+            CheckedRequest::Do(ask) => {
+                self.check_session_owner(session, link, zxid);
+                if matches!(*ask, SimRequest::CloseSession) && self.model.is_open(session) {
                     if !matches!(txn.op, ArchivedOp::CloseSession) {
                         violated("G2", format_args!("{zxid} should close session 0x{session:x}: {}", shown(&txn.op)));
                     }
                     self.session_ended(session, Some(link), zxid, now_ms);
                     self.model.close_session(session);
-                    Outcome::Error(Code::OK)
+                    ModelOutcome::Error(Code::OK)
                 } else {
                     let outcome = self.write(txn, session, &ask, &ids);
-                    if matches!(outcome, Outcome::One(Change::Replaced)) {
+                    if matches!(outcome, ModelOutcome::One(ModelChange::Replaced)) {
                         self.all_sessions_ended(link, zxid);
                     }
                     outcome
@@ -123,21 +123,21 @@ impl Checker {
         let (err, record) = outcome.reply();
         let conn = self.conns.get_mut(&link).expect("it asked");
         let at = (sequence - conn.first_sequence) as usize;
-        conn.submits[at].fate = Fate::Committed { zxid, err, record };
+        conn.submits[at].fate = SubmitOutcome::Committed { zxid, err, record };
         self.judged.unanswered += u64::from(conn.left_behind);
     }
 
     /// Maps a sequence number to a request. Linearizable reads also use numbers, possibly one for several reads, so in that mode the result
     /// is the next request that produces a transaction.
-    fn numbered(&mut self, link: Link, number: u32, zxid: Zxid) -> u32 {
+    fn numbered(&mut self, link: CheckedConnId, number: u32, zxid: Zxid) -> u32 {
         if !self.settings.linearizable_reads {
             return number;
         }
         let conn = self.conns.get_mut(&link).expect("keys name connections");
         let done = conn.next_commit.saturating_sub(conn.first_sequence) as usize;
-        let becomes_one = |submit: &super::Submit| match &submit.wanted {
-            Wanted::Do(ask) => ask.is_write() && submit.fate == Fate::Sent,
-            Wanted::Connect(_) => submit.fate == Fate::Sent,
+        let becomes_one = |submit: &super::CheckedSubmit| match &submit.wanted {
+            CheckedRequest::Do(ask) => ask.is_write() && submit.fate == SubmitOutcome::Sent,
+            CheckedRequest::Connect(_) => submit.fate == SubmitOutcome::Sent,
         };
         let next = conn.submits.iter().skip(done).position(becomes_one).map(|at| conn.first_sequence + (done + at) as u32);
         let fits = |next: &u32| number >= conn.next_number && (*next..=*next + conn.reads).contains(&number);
@@ -149,7 +149,7 @@ impl Checker {
     }
 
     /// Takes the connection's request `sequence`, which must be its next one and not yet committed.
-    fn take_submit(&mut self, link: Link, sequence: u32, zxid: Zxid) -> (Wanted, crate::model::Ids) {
+    fn take_submit(&mut self, link: CheckedConnId, sequence: u32, zxid: Zxid) -> (CheckedRequest, crate::model::Ids) {
         let refusals = self.settings.refusals;
         let conn = self.conns.get_mut(&link).expect("keys name connections");
         let at = sequence.checked_sub(conn.first_sequence).map(|at| at as usize);
@@ -157,19 +157,19 @@ impl Checker {
             violated("E8", format_args!("{zxid} answers request {sequence} of {link:?}, which was never sent or is done"))
         };
         match &submit.fate {
-            Fate::Sent => {}
-            Fate::Committed { zxid: before, .. } => {
+            SubmitOutcome::Sent => {}
+            SubmitOutcome::Committed { zxid: before, .. } => {
                 violated("E8", format_args!("{zxid} repeats the request committed at {before}: {:?}", submit.wanted))
             }
-            Fate::Refused => violated("E8", format_args!("{zxid} commits a rejected request: {:?}", submit.wanted)),
+            SubmitOutcome::Refused => violated("E8", format_args!("{zxid} commits a rejected request: {:?}", submit.wanted)),
         }
         if sequence < conn.next_commit {
             violated("E2", format_args!("{zxid} is request {sequence} of {link:?}, after request {}", conn.next_commit - 1));
         }
         let skipped = (conn.next_commit.max(conn.first_sequence)..sequence).map(|s| &conn.submits[(s - conn.first_sequence) as usize]);
-        let writes = |submit: &&super::Submit| match &submit.wanted {
-            Wanted::Do(ask) => ask.is_write() && submit.fate == Fate::Sent && !(refusals && ask.may_grow()),
-            Wanted::Connect(_) => !refusals,
+        let writes = |submit: &&super::CheckedSubmit| match &submit.wanted {
+            CheckedRequest::Do(ask) => ask.is_write() && submit.fate == SubmitOutcome::Sent && !(refusals && ask.may_grow()),
+            CheckedRequest::Connect(_) => !refusals,
         };
         if let Some(skipped) = skipped.into_iter().find(writes) {
             violated("E2", format_args!("{zxid} is request {sequence} of {link:?}, but skips {:?}", skipped.wanted));
@@ -178,7 +178,7 @@ impl Checker {
         (submit.wanted.clone(), submit.ids.clone())
     }
 
-    fn handshake(&mut self, txn: &ArchivedTxn<'_>, link: Link, hello: Hello, now_ms: u64) {
+    fn handshake(&mut self, txn: &ArchivedTxn<'_>, link: CheckedConnId, hello: SimHandshake, now_ms: u64) {
         let (zxid, session) = (txn.zxid.to_native(), txn.session.to_native());
         let wanted_ms = hello.timeout_ms.clamp(self.settings.session_timeout_ms_min, self.settings.session_timeout_ms_max);
         let timeout = |timeout_ms: i32| {
@@ -197,7 +197,7 @@ impl Checker {
             // Resuming a local session may upgrade it.
             ArchivedOp::CreateSession { timeout_ms, password } if hello.session == session && hello.password_right => {
                 timeout(timeout_ms.to_native());
-                let clock = self.told_of(session, wanted_ms, *password, zxid);
+                let clock = self.on_session_upgraded(session, wanted_ms, *password, zxid);
                 self.clocks.insert(session, clock);
                 self.session_owned(session, link, wanted_ms, zxid, now_ms);
             }
@@ -222,44 +222,44 @@ impl Checker {
     }
 
     /// Checks that a write comes from the connection that owns the session.
-    fn by_the_owner(&self, session: i64, link: Link, zxid: Zxid) {
+    fn check_session_owner(&self, session: i64, link: CheckedConnId, zxid: Zxid) {
         let conn = &self.conns[&link];
         if conn.session != session {
             violated("E8", format_args!("{zxid} is for session 0x{session:x}, asked for in session 0x{:x}", conn.session));
         }
-        if let Some((at, End::Moved)) = conn.end {
+        if let Some((at, ConnEndReason::Moved)) = conn.end {
             violated("G6", format_args!("{zxid} was asked over a connection that lost session 0x{session:x} at {at}"));
         }
     }
 
     /// Executes a write and compares.
-    fn write(&mut self, txn: &ArchivedTxn<'_>, session: i64, ask: &Ask, ids: &crate::model::Ids) -> Outcome {
+    fn write(&mut self, txn: &ArchivedTxn<'_>, session: i64, ask: &SimRequest, ids: &crate::model::Ids) -> ModelOutcome {
         let zxid = txn.zxid.to_native();
         let open = self.model.is_open(session) || self.is_local(session);
         let outcome = match open {
             true => {
                 self.sequential(ask, &txn.op);
                 match (ask, &txn.op) {
-                    (Ask::Reconfig(wish), ArchivedOp::Error { code }) => {
-                        self.model.reconfigured(Checker::asker(session, ids), wish, Some(code.to_native()))
+                    (SimRequest::Reconfig(wish), ArchivedOp::Error { code }) => {
+                        self.model.reconfigured(ClientChecker::asker(session, ids), wish, Some(code.to_native()))
                     }
-                    (Ask::Reconfig(wish), _) => self.model.reconfigured(Checker::asker(session, ids), wish, None),
+                    (SimRequest::Reconfig(wish), _) => self.model.reconfigured(ClientChecker::asker(session, ids), wish, None),
                     // Not every server supports the operation yet.
-                    (Ask::Replace, ArchivedOp::Error { code }) if code.to_native() == Code::UNIMPLEMENTED => {
-                        Outcome::Error(Code::UNIMPLEMENTED)
+                    (SimRequest::Replace, ArchivedOp::Error { code }) if code.to_native() == Code::UNIMPLEMENTED => {
+                        ModelOutcome::Error(Code::UNIMPLEMENTED)
                     }
-                    _ => self.model.execute(Checker::asker(session, ids), ask),
+                    _ => self.model.execute(ClientChecker::asker(session, ids), ask),
                 }
             }
-            false => Outcome::Error(Code::SESSION_EXPIRED),
+            false => ModelOutcome::Error(Code::SESSION_EXPIRED),
         };
-        self.judged.errors += u64::from(matches!(outcome, Outcome::Error(_) | Outcome::MultiError(_)));
-        self.judged.multis += u64::from(matches!(ask, Ask::Multi(_)));
+        self.judged.errors += u64::from(matches!(outcome, ModelOutcome::Error(_) | ModelOutcome::MultiError(_)));
+        self.judged.multis += u64::from(matches!(ask, SimRequest::Multi(_)));
         if let Err(why) = same(&outcome, &txn.op) {
             let id = match (open, ask) {
-                (false, Ask::Create { mode, .. }) if mode.is_ephemeral() => "G1",
+                (false, SimRequest::Create { mode, .. }) if mode.is_ephemeral() => "G1",
                 (false, _) => "G5",
-                (_, Ask::Multi(_)) => "E7",
+                (_, SimRequest::Multi(_)) => "E7",
                 _ => "E1",
             };
             let committed = shown(&txn.op);
@@ -269,19 +269,19 @@ impl Checker {
     }
 
     /// Checks sequential names independently of the model.
-    fn sequential(&mut self, ask: &Ask, op: &ArchivedOp<'_>) {
+    fn sequential(&mut self, ask: &SimRequest, op: &ArchivedOp<'_>) {
         match (ask, op) {
             (ask, ArchivedOp::Change(change)) => self.sequential_one(ask, change),
-            (Ask::Multi(asks), ArchivedOp::Multi(changes)) => {
+            (SimRequest::Multi(asks), ArchivedOp::Multi(changes)) => {
                 asks.iter().zip(changes.iter()).for_each(|(ask, change)| self.sequential_one(ask, change));
             }
             _ => {}
         }
     }
 
-    fn sequential_one(&mut self, ask: &Ask, change: &ArchivedChange<'_>) {
+    fn sequential_one(&mut self, ask: &SimRequest, change: &ArchivedChange<'_>) {
         match (ask, change) {
-            (Ask::Create { path: requested, mode, .. }, ArchivedChange::Create { path, .. }) if mode.is_sequential() => {
+            (SimRequest::Create { path: requested, mode, .. }, ArchivedChange::Create { path, .. }) if mode.is_sequential() => {
                 self.judged.sequential += 1;
                 // A parent made by the same multi has no counter yet: it starts at 0 there.
                 let above = parent(path).unwrap_or("/");
@@ -304,29 +304,29 @@ impl Checker {
 type ArchivedAcl<'a> = ArchivedOption<ArchivedVec<ArchivedAclRef<'a>>>;
 
 /// Compares the committed operation with the model's outcome.
-fn same(outcome: &Outcome, op: &ArchivedOp<'_>) -> Result<(), String> {
+fn same(outcome: &ModelOutcome, op: &ArchivedOp<'_>) -> Result<(), String> {
     match (outcome, op) {
-        (Outcome::Error(expected), ArchivedOp::Error { code }) if *expected == code.to_native() => Ok(()),
-        (Outcome::MultiError(expected), ArchivedOp::MultiError { codes })
+        (ModelOutcome::Error(expected), ArchivedOp::Error { code }) if *expected == code.to_native() => Ok(()),
+        (ModelOutcome::MultiError(expected), ArchivedOp::MultiError { codes })
             if expected.iter().copied().eq(codes.iter().map(|c| c.to_native())) =>
         {
             Ok(())
         }
-        (Outcome::One(Change::Members { .. }), ArchivedOp::MembersSettled) => Ok(()),
-        (Outcome::One(Change::Replaced) | Outcome::Error(Code::BAD_ARGUMENTS), ArchivedOp::Replace) => Ok(()),
-        (Outcome::One(expected), ArchivedOp::Change(change)) => same_change(expected, change),
-        (Outcome::Multi(expected), ArchivedOp::Multi(changes)) if expected.len() == changes.len() => {
+        (ModelOutcome::One(ModelChange::Members { .. }), ArchivedOp::MembersSettled) => Ok(()),
+        (ModelOutcome::One(ModelChange::Replaced) | ModelOutcome::Error(Code::BAD_ARGUMENTS), ArchivedOp::Replace) => Ok(()),
+        (ModelOutcome::One(expected), ArchivedOp::Change(change)) => same_change(expected, change),
+        (ModelOutcome::Multi(expected), ArchivedOp::Multi(changes)) if expected.len() == changes.len() => {
             expected.iter().zip(changes.iter()).try_for_each(|(expected, change)| same_change(expected, change))
         }
         _ => Err("different result".into()),
     }
 }
 
-fn same_change(expected: &Change, change: &ArchivedChange<'_>) -> Result<(), String> {
+fn same_change(expected: &ModelChange, change: &ArchivedChange<'_>) -> Result<(), String> {
     let check = |what: &str, same: bool| if same { Ok(()) } else { Err(format!("different {what}")) };
     match (expected, change) {
         (
-            Change::Create { path, data, acl, owner, parent_creates, with_stat, .. },
+            ModelChange::Create { path, data, acl, owner, parent_creates, with_stat, .. },
             ArchivedChange::Create { path: made, data: held, acl: list, owner: by, parent_creates: creates, with_stat: answered, .. },
         ) => {
             check("path", **path == **made)?;
@@ -336,20 +336,20 @@ fn same_change(expected: &Change, change: &ArchivedChange<'_>) -> Result<(), Str
             check("count of creates", *parent_creates == creates.to_native())?;
             check("kind of reply", with_stat == answered)
         }
-        (Change::Delete { path }, ArchivedChange::Delete { path: deleted, .. }) => check("path", **path == **deleted),
-        (Change::SetData { path, data, stat }, ArchivedChange::SetData { path: set, data: held, version, .. }) => {
+        (ModelChange::Delete { path }, ArchivedChange::Delete { path: deleted, .. }) => check("path", **path == **deleted),
+        (ModelChange::SetData { path, data, stat }, ArchivedChange::SetData { path: set, data: held, version, .. }) => {
             check("path", **path == **set)?;
             check("data", data.as_deref() == held.as_ref().map(|d| &**d))?;
             check("version", stat.version == version.to_native())
         }
-        (Change::SetAcl { path, acl, stat }, ArchivedChange::SetAcl { path: set, acl: list, aversion, .. }) => {
+        (ModelChange::SetAcl { path, acl, stat }, ArchivedChange::SetAcl { path: set, acl: list, aversion, .. }) => {
             check("path", **path == **set)?;
             check("access control list", same_acl(acl, list))?;
             check("aversion", stat.aversion == aversion.to_native())
         }
-        (Change::DeleteTree { path }, ArchivedChange::DeleteTree { path: deleted, .. }) => check("path", **path == **deleted),
-        (Change::CreateSkipped { path }, ArchivedChange::CreateSkipped { path: found }) => check("path", **path == **found),
-        (Change::DeleteSkipped, ArchivedChange::DeleteSkipped) | (Change::Check, ArchivedChange::Check) => Ok(()),
+        (ModelChange::DeleteTree { path }, ArchivedChange::DeleteTree { path: deleted, .. }) => check("path", **path == **deleted),
+        (ModelChange::CreateSkipped { path }, ArchivedChange::CreateSkipped { path: found }) => check("path", **path == **found),
+        (ModelChange::DeleteSkipped, ArchivedChange::DeleteSkipped) | (ModelChange::Check, ArchivedChange::Check) => Ok(()),
         _ => Err("different kind of change".into()),
     }
 }

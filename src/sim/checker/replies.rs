@@ -1,11 +1,11 @@
 //! Checks frames from a server as they arrive: handshakes, responses and watch events.
 
-use super::watching::Mode;
-use super::{Checker, Conn, End, Fate, Link, Waiting, violated};
-use crate::ask::Ask;
-use crate::linear::Reply;
+use super::watching::CheckedWatchMode;
+use super::{AwaitedResponse, CheckedConn, CheckedConnId, ClientChecker, ConnEndReason, SubmitOutcome, violated};
+use crate::ask::SimRequest;
+use crate::linear::RegisterReply;
 use falconer_wire::code::Code;
-use falconer_wire::jute::{Reader, write_i32, write_string};
+use falconer_wire::jute::{JuteReader, write_i32, write_string};
 use falconer_wire::record::{ConnectResponse, STATE_SYNC_CONNECTED, xid as xids};
 use falconer_wire::request::opcode;
 use falconer_wire::response::ReplyHeader;
@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 /// How a handshake ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Welcome {
+pub enum CheckedHandshake {
     /// The session, new or resumed, and its timeout.
     Open { session: i64, timeout_ms: i32, password: [u8; 16] },
     /// The session is gone.
@@ -23,9 +23,9 @@ pub enum Welcome {
 
 /// A decoded and checked frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Heard {
+pub enum CheckedFrame {
     Reply {
-        ask: Rc<Ask>,
+        ask: Rc<SimRequest>,
         zxid: Zxid,
         err: Code,
         /// The record behind the header.
@@ -40,9 +40,9 @@ pub enum Heard {
     Authenticated,
 }
 
-impl Checker {
+impl ClientChecker {
     /// The first frame of a connection.
-    pub fn welcome(&mut self, link: Link, frame: &[u8], now_ms: u64) -> Welcome {
+    pub fn welcome(&mut self, link: CheckedConnId, frame: &[u8], now_ms: u64) -> CheckedHandshake {
         let Ok(response) = ConnectResponse::decode(frame) else { violated("G5", format_args!("a handshake answered with {frame:?}")) };
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let (hello, session) = (conn.hello, response.session);
@@ -57,9 +57,9 @@ impl Checker {
             if hello.password_right && self.model.is_open(hello.session) && !self.settings.local_sessions {
                 violated("G5", format_args!("session 0x{:x} was reported expired but is open", hello.session));
             }
-            conn.end = Some((Zxid::ZERO, End::Closed));
+            conn.end = Some((Zxid::ZERO, ConnEndReason::Closed));
             self.refused_locally(link, now_ms);
-            return Welcome::Expired;
+            return CheckedHandshake::Expired;
         }
         if hello.session != 0 && hello.session != session {
             violated("G5", format_args!("session 0x{:x} was resumed as 0x{session:x}", hello.session));
@@ -78,12 +78,12 @@ impl Checker {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         conn.welcomed = true;
         conn.watching.advance(&self.model, conn.zxid);
-        Welcome::Open { session, timeout_ms: response.timeout_ms, password }
+        CheckedHandshake::Open { session, timeout_ms: response.timeout_ms, password }
     }
 
     /// Any later frame.
-    pub fn frame(&mut self, link: Link, frame: &[u8]) -> Heard {
-        let mut reader = Reader::new(frame);
+    pub fn frame(&mut self, link: CheckedConnId, frame: &[u8]) -> CheckedFrame {
+        let mut reader = JuteReader::new(frame);
         let Ok(header) = ReplyHeader::decode(&mut reader) else { violated("E2", format_args!("a frame without a header: {frame:?}")) };
         let record = reader.rest();
         match header.xid {
@@ -93,18 +93,18 @@ impl Checker {
         }
     }
 
-    fn authenticated(&mut self, link: Link, header: &ReplyHeader) -> Heard {
+    fn authenticated(&mut self, link: CheckedConnId, header: &ReplyHeader) -> CheckedFrame {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let Some(ids) = conn.auths.pop_front() else { violated("E2", format_args!("auth response without a request: {header:?}")) };
         if header.err != Code::OK || header.zxid != 0 {
             violated("E1", format_args!("digest credentials are always good: {header:?}"));
         }
         conn.watching.authenticated(ids);
-        Heard::Authenticated
+        CheckedFrame::Authenticated
     }
 
-    fn event(&mut self, link: Link, zxid: i64, record: &[u8]) -> Heard {
-        let mut reader = Reader::new(record);
+    fn event(&mut self, link: CheckedConnId, zxid: i64, record: &[u8]) -> CheckedFrame {
+        let mut reader = JuteReader::new(record);
         let (Ok(kind), Ok(STATE_SYNC_CONNECTED), Ok(path)) = (reader.i32(), reader.i32(), reader.required()) else {
             violated("W4", format_args!("malformed watch event {record:?}"))
         };
@@ -113,18 +113,18 @@ impl Checker {
         if zxid == -1 {
             self.judged.catch_ups += 1;
             self.conns.get_mut(&link).expect("a live connection").watching.catch_up(kind, &path);
-            return Heard::Event { kind, path, zxid: None };
+            return CheckedFrame::Event { kind, path, zxid: None };
         }
         let zxid = Zxid::from(zxid);
         self.view(link, zxid, true, None);
         let conn = self.conns.get_mut(&link).expect("a live connection");
         conn.watching.advance(&self.model, zxid);
         conn.watching.event(zxid, kind, &path);
-        Heard::Event { kind, path, zxid: Some(zxid) }
+        CheckedFrame::Event { kind, path, zxid: Some(zxid) }
     }
 
     /// Checks that the connection may see the state at `zxid`.
-    fn view(&mut self, link: Link, zxid: Zxid, event: bool, ask: Option<&Ask>) {
+    fn view(&mut self, link: CheckedConnId, zxid: Zxid, event: bool, ask: Option<&SimRequest>) {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         if zxid > self.model.zxid() {
             violated("B6", format_args!("{zxid} was shown, committed is {}", self.model.zxid()));
@@ -133,11 +133,15 @@ impl Checker {
             violated("E3", format_args!("{link:?} went back from {} to {zxid}", conn.zxid));
         }
         match conn.end {
-            Some((at, End::Moved)) if zxid >= at => {
+            Some((at, ConnEndReason::Moved)) if zxid >= at => {
                 violated("G6", format_args!("{zxid} was shown over a connection that lost its session at {at}"));
             }
-            Some((at, End::Closed)) if zxid >= at => violated("G5", format_args!("{zxid} was shown after the session closed at {at}")),
-            Some((at, End::ClosedHere)) if zxid > at || zxid == at && !event && !matches!(ask, Some(Ask::CloseSession | Ask::Replace)) => {
+            Some((at, ConnEndReason::Closed)) if zxid >= at => {
+                violated("G5", format_args!("{zxid} was shown after the session closed at {at}"))
+            }
+            Some((at, ConnEndReason::ClosedHere))
+                if zxid > at || zxid == at && !event && !matches!(ask, Some(SimRequest::CloseSession | SimRequest::Replace)) =>
+            {
                 violated("G5", format_args!("{zxid} was shown after the session closed at {at}"));
             }
             _ => {}
@@ -146,7 +150,7 @@ impl Checker {
         self.shown = self.shown.max(zxid);
     }
 
-    fn reply(&mut self, link: Link, header: &ReplyHeader, record: &[u8]) -> Heard {
+    fn reply(&mut self, link: CheckedConnId, header: &ReplyHeader, record: &[u8]) -> CheckedFrame {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let Some(waiting) = conn.waiting.pop_front() else { violated("E2", format_args!("response without a request: {header:?}")) };
         if waiting.xid != header.xid {
@@ -157,7 +161,7 @@ impl Checker {
         self.view(link, zxid, false, Some(&waiting.ask));
         let conn = self.conns.get_mut(&link).expect("a live connection");
         conn.watching.advance(&self.model, zxid);
-        if !matches!(*waiting.ask, Ask::SetWatches(_)) {
+        if !matches!(*waiting.ask, SimRequest::SetWatches(_)) {
             conn.watching.none_due("W1", zxid);
         }
         match waiting.sequence {
@@ -167,19 +171,19 @@ impl Checker {
         if let Some(token) = waiting.token {
             self.registers.complete(token, register_reply(header.err, record, &waiting.ask));
         }
-        Heard::Reply { ask: waiting.ask, zxid, err: header.err, record: record.to_vec() }
+        CheckedFrame::Reply { ask: waiting.ask, zxid, err: header.err, record: record.to_vec() }
     }
 
     /// The reply to a write or a sync.
-    fn ordered(&mut self, link: Link, sequence: u32, waiting: &Waiting, header: &ReplyHeader, record: &[u8]) {
+    fn ordered(&mut self, link: CheckedConnId, sequence: u32, waiting: &AwaitedResponse, header: &ReplyHeader, record: &[u8]) {
         let zxid = Zxid::from(header.zxid);
         let refusals = self.settings.refusals;
-        if matches!(*waiting.ask, Ask::CloseSession) && self.closed_locally(link, sequence, header, record) {
+        if matches!(*waiting.ask, SimRequest::CloseSession) && self.closed_locally(link, sequence, header, record) {
             return;
         }
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let submit = conn.forget_until(sequence);
-        if let Ask::Sync { path } = &*waiting.ask {
+        if let SimRequest::Sync { path } = &*waiting.ask {
             self.judged.syncs += 1;
             let mut echo = Vec::new();
             write_string(&mut echo, path);
@@ -191,7 +195,7 @@ impl Checker {
             }
             return;
         }
-        if let Ask::Lead { server } = *waiting.ask {
+        if let SimRequest::Lead { server } = *waiting.ask {
             let leader = self.leaders.get(&zxid.epoch()).copied();
             let refused = matches!(header.err, Code::NO_AUTH | Code::NEW_CONFIG_NO_QUORUM | Code::RECONFIG_IN_PROGRESS);
             if !record.is_empty() || !refused && (header.err, leader) != (Code::OK, Some(server)) {
@@ -203,7 +207,7 @@ impl Checker {
             return;
         }
         match &submit.fate {
-            Fate::Committed { zxid: at, err, record: expected } => {
+            SubmitOutcome::Committed { zxid: at, err, record: expected } => {
                 if *at != zxid {
                     violated("E1", format_args!("{:?} was committed at {at}, answered at {zxid}", waiting.ask));
                 }
@@ -215,8 +219,8 @@ impl Checker {
                 }
             }
             // A full disk rejects only writes that grow the tree.
-            Fate::Sent if refusals && waiting.ask.may_grow() && header.err == Code::SYSTEM_ERROR && record.is_empty() => {
-                submit.fate = Fate::Refused;
+            SubmitOutcome::Sent if refusals && waiting.ask.may_grow() && header.err == Code::SYSTEM_ERROR && record.is_empty() => {
+                submit.fate = SubmitOutcome::Refused;
                 self.judged.refused += 1;
                 return;
             }
@@ -227,42 +231,44 @@ impl Checker {
     }
 
     /// The reply to a request that the shard answers by itself.
-    fn local(&mut self, link: Link, waiting: &Waiting, header: &ReplyHeader, record: &[u8]) {
+    fn local(&mut self, link: CheckedConnId, waiting: &AwaitedResponse, header: &ReplyHeader, record: &[u8]) {
         let zxid = Zxid::from(header.zxid);
-        if self.settings.linearizable_reads && zxid < waiting.after && !matches!(*waiting.ask, Ask::Ping) {
+        if self.settings.linearizable_reads && zxid < waiting.after && !matches!(*waiting.ask, SimRequest::Ping) {
             let (ask, after) = (&waiting.ask, waiting.after);
             violated("E5", format_args!("{ask:?} answered at {zxid}, {after} was shown before it was asked"));
         }
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let mut ok = Vec::new();
         let expected = match &*waiting.ask {
-            Ask::Ping => Ok(ok),
-            Ask::SetWatches(lists) => {
+            SimRequest::Ping => Ok(ok),
+            SimRequest::SetWatches(lists) => {
                 let told = conn.watching.set(&self.model, lists, &waiting.ids);
                 conn.watching.none_due("W1", zxid);
                 debug_assert!(told as u64 <= self.judged.catch_ups);
                 Ok(ok)
             }
-            Ask::AddWatch { path, mode } => match mode {
+            SimRequest::AddWatch { path, mode } => match mode {
                 0 | 1 => {
-                    let mode = if *mode == 0 { Mode::Persistent } else { Mode::Recursive };
+                    let mode = if *mode == 0 { CheckedWatchMode::Persistent } else { CheckedWatchMode::Recursive };
                     conn.watching.register(&self.model, path, mode);
                     write_i32(&mut ok, 0);
                     Ok(ok)
                 }
                 _ => Err(Code::MARSHALLING_ERROR),
             },
-            Ask::CheckWatches { kind, .. } | Ask::RemoveWatches { kind, .. } if !(1..=5).contains(kind) => Err(Code::MARSHALLING_ERROR),
-            Ask::CheckWatches { path, kind } => conn.watching.has(path, *kind).then_some(ok).ok_or(Code::NO_WATCHER),
-            Ask::RemoveWatches { path, kind } => conn.watching.remove(path, *kind).then_some(ok).ok_or(Code::NO_WATCHER),
+            SimRequest::CheckWatches { kind, .. } | SimRequest::RemoveWatches { kind, .. } if !(1..=5).contains(kind) => {
+                Err(Code::MARSHALLING_ERROR)
+            }
+            SimRequest::CheckWatches { path, kind } => conn.watching.has(path, *kind).then_some(ok).ok_or(Code::NO_WATCHER),
+            SimRequest::RemoveWatches { path, kind } => conn.watching.remove(path, *kind).then_some(ok).ok_or(Code::NO_WATCHER),
             read => {
                 self.judged.reads += 1;
-                self.model.read(zxid, Checker::asker(conn.session, &waiting.ids), read)
+                self.model.read(zxid, ClientChecker::asker(conn.session, &waiting.ids), read)
             }
         };
         let got = if header.err == Code::OK { Ok(record) } else { Err(header.err) };
         if got != expected.as_deref().map_err(|err| *err) || header.err != Code::OK && !record.is_empty() {
-            let id = if matches!(*waiting.ask, Ask::CheckWatches { .. } | Ask::RemoveWatches { .. }) { "W2" } else { "E4" };
+            let id = if matches!(*waiting.ask, SimRequest::CheckWatches { .. } | SimRequest::RemoveWatches { .. }) { "W2" } else { "E4" };
             violated(id, format_args!("{:?} at {zxid} answered {got:?}, the model has {expected:?}", waiting.ask));
         }
         watch(conn, &self.model, &waiting.ask, header.err);
@@ -270,35 +276,37 @@ impl Checker {
 }
 
 /// A read may leave a watch behind, as of the zxid at which it was answered.
-fn watch(conn: &mut Conn, model: &crate::model::Model, ask: &Ask, err: Code) {
+fn watch(conn: &mut CheckedConn, model: &crate::model::Model, ask: &SimRequest, err: Code) {
     match ask {
-        Ask::GetData { path, watch: true } if err == Code::OK => conn.watching.register(model, path, Mode::Data),
-        Ask::Exists { path, watch: true } if err == Code::OK || err == Code::NO_NODE => conn.watching.register(model, path, Mode::Data),
-        Ask::GetChildren { path, watch: true } | Ask::GetChildren2 { path, watch: true } if err == Code::OK => {
-            conn.watching.register(model, path, Mode::Child);
+        SimRequest::GetData { path, watch: true } if err == Code::OK => conn.watching.register(model, path, CheckedWatchMode::Data),
+        SimRequest::Exists { path, watch: true } if err == Code::OK || err == Code::NO_NODE => {
+            conn.watching.register(model, path, CheckedWatchMode::Data)
+        }
+        SimRequest::GetChildren { path, watch: true } | SimRequest::GetChildren2 { path, watch: true } if err == Code::OK => {
+            conn.watching.register(model, path, CheckedWatchMode::Child);
         }
         _ => {}
     }
 }
 
 /// Converts a response to a register result; `None` if the request had no effect.
-fn register_reply(err: Code, record: &[u8], ask: &Ask) -> Option<Reply> {
+fn register_reply(err: Code, record: &[u8], ask: &SimRequest) -> Option<RegisterReply> {
     let value = || {
-        let data = Reader::new(record).buffer().ok().flatten()?;
+        let data = JuteReader::new(record).buffer().ok().flatten()?;
         data.try_into().ok().map(u64::from_be_bytes)
     };
     match (err, ask.opcode()) {
-        (Code::OK, opcode::GET_DATA) => Some(Reply::Value(value())),
-        (Code::NO_NODE, opcode::GET_DATA) => Some(Reply::Value(None)),
-        (Code::OK, _) => Some(Reply::Done),
-        (Code::NO_NODE | Code::NODE_EXISTS, _) => Some(Reply::Failed),
+        (Code::OK, opcode::GET_DATA) => Some(RegisterReply::Value(value())),
+        (Code::NO_NODE, opcode::GET_DATA) => Some(RegisterReply::Value(None)),
+        (Code::OK, _) => Some(RegisterReply::Done),
+        (Code::NO_NODE | Code::NODE_EXISTS, _) => Some(RegisterReply::Failed),
         _ => None,
     }
 }
 
-impl Conn {
+impl CheckedConn {
     /// Returns the submit with this sequence number and drops the earlier ones, which are complete.
-    pub(super) fn forget_until(&mut self, sequence: u32) -> &mut super::Submit {
+    pub(super) fn forget_until(&mut self, sequence: u32) -> &mut super::CheckedSubmit {
         while self.first_sequence < sequence {
             self.submits.pop_front();
             self.first_sequence += 1;

@@ -1,12 +1,12 @@
 //! Checks session ownership and expiry times (G3 to G6).
 
 use super::sequences::Sequences;
-use super::{Checker, End, Link, violated};
+use super::{CheckedConnId, ClientChecker, ConnEndReason, violated};
 use falconer_wire::zxid::Zxid;
 
 /// The owner and activity times of an open session.
-pub(super) struct Clock {
-    pub owner: Link,
+pub(super) struct CheckedSessionClock {
+    pub owner: CheckedConnId,
     /// When a whole request last arrived at a server in touch with the leader, and at any server.
     heard_ms: u64,
     heard_anywhere_ms: u64,
@@ -15,10 +15,10 @@ pub(super) struct Clock {
     timeout_ms: u64,
 }
 
-impl Clock {
+impl CheckedSessionClock {
     /// Creates the clock of a session requested at `asked_ms` and committed at `now_ms`.
-    pub fn new(owner: Link, timeout_ms: i32, asked_ms: u64, now_ms: u64) -> Clock {
-        Clock { owner, heard_ms: asked_ms, heard_anywhere_ms: now_ms, silent_until_ms: None, timeout_ms: timeout_ms as u64 }
+    pub fn new(owner: CheckedConnId, timeout_ms: i32, asked_ms: u64, now_ms: u64) -> CheckedSessionClock {
+        CheckedSessionClock { owner, heard_ms: asked_ms, heard_anywhere_ms: now_ms, silent_until_ms: None, timeout_ms: timeout_ms as u64 }
     }
 
     pub fn heard(&mut self, now_ms: u64, in_touch: bool) {
@@ -32,14 +32,14 @@ impl Clock {
     }
 }
 
-impl Checker {
+impl ClientChecker {
     /// Moves the session to `link` at `zxid`. The previous connection must see nothing from then on.
-    pub(super) fn session_owned(&mut self, session: i64, link: Link, timeout_ms: i32, zxid: Zxid, now_ms: u64) {
+    pub(super) fn session_owned(&mut self, session: i64, link: CheckedConnId, timeout_ms: i32, zxid: Zxid, now_ms: u64) {
         let asked_ms = self.conns[&link].hello_ms.unwrap_or(now_ms);
-        if let Some(before) = self.clocks.insert(session, Clock::new(link, timeout_ms, asked_ms, now_ms)) {
+        if let Some(before) = self.clocks.insert(session, CheckedSessionClock::new(link, timeout_ms, asked_ms, now_ms)) {
             self.judged.moved += 1;
             if let Some(conn) = self.conns.get_mut(&before.owner) {
-                conn.end = Some((zxid, End::Moved));
+                conn.end = Some((zxid, ConnEndReason::Moved));
             }
         }
         let conn = self.conns.get_mut(&link).expect("the connection asked");
@@ -48,36 +48,36 @@ impl Checker {
     }
 
     /// The session ended at `zxid`; `by` is the connection that asked for it, if one did.
-    pub(super) fn session_ended(&mut self, session: i64, by: Option<Link>, zxid: Zxid, now_ms: u64) {
+    pub(super) fn session_ended(&mut self, session: i64, by: Option<CheckedConnId>, zxid: Zxid, now_ms: u64) {
         let clock = self.clocks.remove(&session).expect("an open session has a clock");
         if by.is_none() {
             self.judged.expired += 1;
             self.not_too_early(session, &clock, now_ms);
         }
         if let Some(conn) = self.conns.get_mut(&clock.owner) {
-            conn.end = Some((zxid, if by == Some(clock.owner) { End::ClosedHere } else { End::Closed }));
+            conn.end = Some((zxid, if by == Some(clock.owner) { ConnEndReason::ClosedHere } else { ConnEndReason::Closed }));
         }
     }
 
     /// Ends all sessions for a tree replacement requested by `by`.
-    pub(super) fn all_sessions_ended(&mut self, by: Link, zxid: Zxid) {
+    pub(super) fn all_sessions_ended(&mut self, by: CheckedConnId, zxid: Zxid) {
         for clock in std::mem::take(&mut self.clocks).into_values() {
             if let Some(conn) = self.conns.get_mut(&clock.owner) {
-                conn.end = Some((zxid, if by == clock.owner { End::ClosedHere } else { End::Closed }));
+                conn.end = Some((zxid, if by == clock.owner { ConnEndReason::ClosedHere } else { ConnEndReason::Closed }));
             }
         }
         self.sequences = Sequences::default();
     }
 
     /// How far a session's timeout on a server's clock may be off the real one, rounding at both ends included.
-    fn drift_ms(&self, clock: &Clock) -> u64 {
+    fn drift_ms(&self, clock: &CheckedSessionClock) -> u64 {
         match self.settings.drift_ppm {
             0 => 0,
             ppm => 2 + 2 * clock.timeout_ms * ppm / 1_000_000,
         }
     }
 
-    pub(super) fn not_too_early(&self, session: i64, clock: &Clock, now_ms: u64) {
+    pub(super) fn not_too_early(&self, session: i64, clock: &CheckedSessionClock, now_ms: u64) {
         let slack_ms = self.settings.touch_slack_ms + self.drift_ms(clock);
         let silent = now_ms + slack_ms >= clock.heard_ms + clock.timeout_ms;
         let was_silent = clock.silent_until_ms.is_some_and(|until| now_ms <= until + self.settings.expiry_slack_ms);

@@ -1,7 +1,7 @@
 //! Tests that each check accepts a correct history and rejects an incorrect one.
 
 use super::*;
-use falconer_core::tree::State;
+use falconer_core::tree::TreeState;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder};
 use falconer_wire::code::Code;
@@ -19,9 +19,9 @@ const PASSWORD: [u8; 16] = *b"0123456789abcdef";
 const TIME_MS: i64 = 1_000_000;
 
 /// A checker with clients, and helpers that play the server.
-struct Case {
-    checker: Checker,
-    links: Vec<Link>,
+struct CheckerFixture {
+    checker: ClientChecker,
+    links: Vec<CheckedConnId>,
     next_xid: i32,
     sequences: Vec<u32>,
     now_ms: u64,
@@ -31,20 +31,20 @@ fn open_acl() -> Vec<Acl> {
     vec![Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }]
 }
 
-fn create(path: &str) -> Ask {
+fn create(path: &str) -> SimRequest {
     create_as(path, CreateMode::Persistent)
 }
 
-fn create_as(path: &str, mode: CreateMode) -> Ask {
-    Ask::Create { op: opcode::CREATE, path: path.into(), data: None, acl: open_acl(), mode, ttl_ms: 0 }
+fn create_as(path: &str, mode: CreateMode) -> SimRequest {
+    SimRequest::Create { op: opcode::CREATE, path: path.into(), data: None, acl: open_acl(), mode, ttl_ms: 0 }
 }
 
-fn set(path: &str) -> Ask {
-    Ask::SetData { path: path.into(), data: None, version: -1 }
+fn set(path: &str) -> SimRequest {
+    SimRequest::SetData { path: path.into(), data: None, version: -1 }
 }
 
-fn get(path: &str, watch: bool) -> Ask {
-    Ask::GetData { path: path.into(), watch }
+fn get(path: &str, watch: bool) -> SimRequest {
+    SimRequest::GetData { path: path.into(), watch }
 }
 
 fn created(path: &str, owner: i64, parent_creates: u32) -> Op<'_> {
@@ -67,15 +67,15 @@ fn was_set(path: &str, version: i32) -> Op<'_> {
     Op::Change(Change::SetData { path, path_hash: 0, data: None, version })
 }
 
-impl Case {
-    fn new() -> Case {
-        let checker = Checker::new(Settings::default());
-        Case { checker, links: Vec::new(), next_xid: 1, sequences: Vec::new(), now_ms: 0 }
+impl CheckerFixture {
+    fn new() -> CheckerFixture {
+        let checker = ClientChecker::new(CheckerSettings::default());
+        CheckerFixture { checker, links: Vec::new(), next_xid: 1, sequences: Vec::new(), now_ms: 0 }
     }
 
     /// With one client whose session is 1, created at zxid 1.
-    fn open() -> Case {
-        let mut case = Case::new();
+    fn open() -> CheckerFixture {
+        let mut case = CheckerFixture::new();
         let link = case.connect(0);
         case.commit(link, 1, Op::CreateSession { timeout_ms: 4000, password: PASSWORD });
         case.welcome(link, 1);
@@ -83,10 +83,10 @@ impl Case {
     }
 
     fn connect(&mut self, session: i64) -> usize {
-        let hello = Hello { session, password_right: true, timeout_ms: 4000, last_zxid_seen: Zxid::ZERO, read_only_field: false };
+        let hello = SimHandshake { session, password_right: true, timeout_ms: 4000, last_zxid_seen: Zxid::ZERO, read_only_field: false };
         let link = self.checker.connecting(hello, 45);
         let index = self.links.len();
-        self.checker.accepted(link, Case::key(index));
+        self.checker.accepted(link, CheckerFixture::key(index));
         self.checker.delivered(link, 45, self.now_ms, true);
         self.links.push(link);
         self.sequences.push(0);
@@ -104,7 +104,7 @@ impl Case {
         self.checker.welcome(self.links[link], &frame[4..], self.now_ms);
     }
 
-    fn send(&mut self, link: usize, ask: Ask) -> i32 {
+    fn send(&mut self, link: usize, ask: SimRequest) -> i32 {
         let xid = self.next_xid;
         self.next_xid += 1;
         self.checker.sent(self.links[link], xid, Rc::new(ask), 10, None);
@@ -160,7 +160,7 @@ impl Case {
     /// Client 0 reads at `zxid` and leaves a watch.
     fn watch(&mut self, path: &str, zxid: Zxid) {
         let xid = self.send(0, get(path, true));
-        let record = self.checker.model.read(zxid, Asker { session: 1, ids: &[] }, &get(path, true)).unwrap();
+        let record = self.checker.model.read(zxid, ModelRequestContext { session: 1, ids: &[] }, &get(path, true)).unwrap();
         self.reply(0, xid, zxid, Code::OK, &record);
     }
 }
@@ -179,7 +179,7 @@ fn string(text: &str) -> Vec<u8> {
 
 /// Asserts that `wrong` violates invariant `id`.
 #[track_caller]
-fn violates<T>(id: &str, case: &mut Case, wrong: impl FnOnce(&mut Case) -> T) {
+fn violates<T>(id: &str, case: &mut CheckerFixture, wrong: impl FnOnce(&mut CheckerFixture) -> T) {
     let complaint = catch_unwind(AssertUnwindSafe(|| drop(wrong(case)))).expect_err(id);
     let text = complaint.downcast_ref::<String>().expect("a message");
     assert!(text.starts_with(&format!("{id}: ")), "{id} was expected, not {text}");
@@ -187,22 +187,22 @@ fn violates<T>(id: &str, case: &mut Case, wrong: impl FnOnce(&mut Case) -> T) {
 
 #[test]
 fn the_order_of_transactions() {
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     violates("A7", &mut case, |c| c.commit_at(Zxid(3), Origin::default(), 0, Op::NewEpoch { leader: 1 }));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.commit_at(Zxid::begin(1), Origin::default(), 0, Op::NewEpoch { leader: 1 });
     violates("E8", &mut case, |c| c.commit_as(Origin::default(), 1, created("/a", 0, 1)));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let xid = case.send(0, get("/", false));
     violates("B6", &mut case, |c| c.reply(0, xid, Zxid(2), Code::OK, b""));
 }
 
 #[test]
 fn the_whole_state() {
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.make("/a", 1);
     let state_with = |path: &str| {
-        let mut state = State::new(false);
+        let mut state = TreeState::new(false);
         let (session, made) = (Op::CreateSession { timeout_ms: 4000, password: PASSWORD }, Op::Change(made(path, 0, 1)));
         for (zxid, op) in (1..).map(Zxid).zip([session, made]) {
             let txn = Txn { zxid, time_ms: TIME_MS, session: 1, origin: Origin::default(), op };
@@ -216,21 +216,21 @@ fn the_whole_state() {
 
 #[test]
 fn results_of_writes() {
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.send(0, create("/a"));
     violates("E1", &mut case, |c| c.commit(0, 1, Op::Error { code: Code::NO_NODE }));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.send(0, create("/a"));
     violates("E1", &mut case, |c| c.commit(0, 1, created("/a", 0, 2)));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let asks = || vec![create("/a"), set("/b")];
-    case.send(0, Ask::Multi(asks()));
+    case.send(0, SimRequest::Multi(asks()));
     violates("E7", &mut case, |c| c.commit(0, 1, Op::Multi(vec![made("/a", 0, 1)])));
-    let mut case = Case::open();
-    let xid = case.send(0, Ask::Multi(asks()));
+    let mut case = CheckerFixture::open();
+    let xid = case.send(0, SimRequest::Multi(asks()));
     let zxid = case.commit(0, 1, Op::MultiError { codes: vec![Code::OK, Code::NO_NODE] });
     violates("E1", &mut case, |c| c.reply(0, xid, zxid, Code::NO_NODE, b""));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.make("/a", 1);
     let (xid, zxid) = case.change("/a", 1);
     let mut record = Vec::new();
@@ -240,19 +240,19 @@ fn results_of_writes() {
 
 #[test]
 fn the_order_of_one_client() {
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let first = case.send(0, create("/a"));
     let second = case.send(0, create("/b"));
     case.commit(0, 1, created("/a", 0, 1));
     let zxid = case.commit(0, 1, created("/b", 0, 2));
     assert_ne!(first, second);
     violates("E2", &mut case, |c| c.reply(0, second, zxid, Code::OK, &string("/b")));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.send(0, create("/a"));
     case.send(0, create("/b"));
     case.sequences[0] += 1;
     violates("E2", &mut case, |c| c.commit(0, 1, created("/b", 0, 1)));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let zxid = case.make("/a", 1);
     let xid = case.send(0, get("/a", false));
     violates("E3", &mut case, |c| c.reply(0, xid, zxid.previous(), Code::NO_NODE, b""));
@@ -260,41 +260,41 @@ fn the_order_of_one_client() {
 
 #[test]
 fn reads_are_exact() {
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let zxid = case.make("/a", 1);
     let xid = case.send(0, get("/a", false));
     violates("E4", &mut case, |c| c.reply(0, xid, zxid, Code::NO_NODE, b""));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.make("/a", 1);
-    let xid = case.send(0, Ask::GetChildren { path: "/".into(), watch: false });
+    let xid = case.send(0, SimRequest::GetChildren { path: "/".into(), watch: false });
     let children = [&1i32.to_be_bytes()[..], &string("zookeeper")].concat();
     violates("E4", &mut case, |c| c.reply(0, xid, Zxid(2), Code::OK, &children));
     // A client that lags reads the past, and exactly that.
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let other = case.connect(0);
     case.commit(other, 2, Op::CreateSession { timeout_ms: 4000, password: PASSWORD });
     case.welcome(other, 2);
     let zxid = case.make("/a", 1);
     let xid = case.send(other, get("/a", false));
     case.reply(other, xid, zxid.previous(), Code::NO_NODE, b"");
-    let xid = case.send(other, Ask::Sync { path: "/a".into() });
+    let xid = case.send(other, SimRequest::Sync { path: "/a".into() });
     violates("E5", &mut case, |c| c.reply(other, xid, zxid.previous(), Code::OK, &string("/a")));
 }
 
 #[test]
 fn at_most_once() {
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.send(0, create("/a"));
     let zxid = case.commit(0, 1, created("/a", 0, 1));
     case.sequences[0] -= 1;
     violates("E8", &mut case, |c| c.commit(0, 1, Op::Error { code: Code::NODE_EXISTS }));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let xid = case.send(0, create("/a"));
     violates("E8", &mut case, |c| c.reply(0, xid, zxid.previous(), Code::OK, &string("/a")));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     violates("E8", &mut case, |c| c.commit(0, 1, created("/a", 0, 1)));
     // A request rejected without a transaction must never commit.
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.checker.settings.refusals = true;
     let xid = case.send(0, create("/a"));
     case.reply(0, xid, Zxid(1), Code::SYSTEM_ERROR, b"");
@@ -303,107 +303,107 @@ fn at_most_once() {
 
 #[test]
 fn sequential_names() {
-    let sequential = |case: &mut Case, name: &str, creates| {
+    let sequential = |case: &mut CheckerFixture, name: &str, creates| {
         case.send(0, create_as("/s-", CreateMode::PersistentSequential));
         case.commit(0, 1, created(name, 0, creates));
     };
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     sequential(&mut case, "/s-0000000000", 1);
     violates("F1", &mut case, |c| sequential(c, "/s-0000000000", 2));
-    violates("F1", &mut Case::open(), |c| sequential(c, "/s-1", 1));
+    violates("F1", &mut CheckerFixture::open(), |c| sequential(c, "/s-1", 1));
     // The number increases but does not match the parent's counter.
-    violates("E1", &mut Case::open(), |c| sequential(c, "/s-0000000007", 1));
+    violates("E1", &mut CheckerFixture::open(), |c| sequential(c, "/s-0000000007", 1));
 }
 
 #[test]
 fn sessions_end_for_good() {
-    let expired = |case: &mut Case| {
+    let expired = |case: &mut CheckerFixture| {
         case.now_ms = 10_000;
         case.commit_as(Origin::default(), 1, Op::CloseSession)
     };
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.send(0, create_as("/e", CreateMode::Ephemeral));
     expired(&mut case);
     violates("G1", &mut case, |c| c.commit(0, 1, created("/e", 1, 1)));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.send(0, create_as("/e", CreateMode::Ephemeral));
     expired(&mut case);
     case.commit(0, 1, Op::Error { code: Code::SESSION_EXPIRED });
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.send(0, set("/"));
     expired(&mut case);
     violates("G5", &mut case, |c| c.commit(0, 1, was_set("/", 1)));
-    let mut case = Case::open();
-    let xid = case.send(0, Ask::Ping);
+    let mut case = CheckerFixture::open();
+    let xid = case.send(0, SimRequest::Ping);
     let zxid = expired(&mut case);
     violates("G5", &mut case, |c| c.reply(0, xid, zxid, Code::OK, b""));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     expired(&mut case);
     let link = case.connect(1);
     violates("G5", &mut case, |c| c.commit(link, 1, Op::AttachSession { timeout_ms: 4000 }));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let link = case.connect(1);
     violates("G5", &mut case, |c| c.welcome(link, 0));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let link = case.connect(1);
     violates("G5", &mut case, |c| c.welcome(link, 2));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let link = case.connect(1);
     case.commit(link, 1, Op::AttachSession { timeout_ms: 4000 });
     case.checker.conns.get_mut(&case.links[link]).unwrap().hello.read_only_field = true;
     violates("G5", &mut case, |c| c.welcome(link, 1));
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let link = case.connect(0);
     violates("G5", &mut case, |c| c.commit(link, 1, Op::CreateSession { timeout_ms: 4000, password: PASSWORD }));
 }
 
 #[test]
 fn sessions_end_in_time() {
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.now_ms = 3000;
-    case.send(0, Ask::Ping);
+    case.send(0, SimRequest::Ping);
     case.now_ms = 6999;
     violates("G3", &mut case, |c| c.commit_as(Origin::default(), 1, Op::CloseSession));
     // The client is heard again after a full timeout, when expiry was already decided.
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.now_ms = 4000;
-    case.send(0, Ask::Ping);
+    case.send(0, SimRequest::Ping);
     case.now_ms = 4100;
     case.commit_as(Origin::default(), 1, Op::CloseSession);
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.checker.none_overdue(5000, 1000);
     violates("G4", &mut case, |c| c.checker.none_overdue(5001, 1000));
     // A new leader starts the time anew.
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.now_ms = 2000;
     case.commit_at(Zxid::begin(1), Origin::default(), 0, Op::NewEpoch { leader: 1 });
     case.checker.none_overdue(7000, 1000);
     violates("G4", &mut case, |c| c.checker.none_overdue(7001, 1000));
-    let mut case = Case::new();
+    let mut case = CheckerFixture::new();
     let link = case.connect(0);
     violates("G4", &mut case, |c| c.commit(link, 1, Op::CreateSession { timeout_ms: 40_000, password: PASSWORD }));
 }
 
 #[test]
 fn a_session_that_moved_is_gone_from_where_it_was() {
-    let moved = |case: &mut Case| {
+    let moved = |case: &mut CheckerFixture| {
         let link = case.connect(1);
         let zxid = case.commit(link, 1, Op::AttachSession { timeout_ms: 4000 });
         case.welcome(link, 1);
         zxid
     };
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     case.send(0, create("/a"));
     moved(&mut case);
     violates("G6", &mut case, |c| c.commit(0, 1, created("/a", 0, 1)));
-    let mut case = Case::open();
-    let xid = case.send(0, Ask::Ping);
+    let mut case = CheckerFixture::open();
+    let xid = case.send(0, SimRequest::Ping);
     let zxid = moved(&mut case);
     violates("G6", &mut case, |c| c.reply(0, xid, zxid, Code::OK, b""));
-    let mut case = Case::open();
-    let hello = Hello { session: 1, password_right: false, timeout_ms: 4000, last_zxid_seen: Zxid::ZERO, read_only_field: false };
+    let mut case = CheckerFixture::open();
+    let hello = SimHandshake { session: 1, password_right: false, timeout_ms: 4000, last_zxid_seen: Zxid::ZERO, read_only_field: false };
     let link = case.checker.connecting(hello, 45);
-    case.checker.accepted(link, Case::key(1));
+    case.checker.accepted(link, CheckerFixture::key(1));
     case.sequences.push(0);
     violates("G6", &mut case, |c| c.commit(1, 1, Op::AttachSession { timeout_ms: 4000 }));
 }
@@ -411,7 +411,7 @@ fn a_session_that_moved_is_gone_from_where_it_was() {
 #[test]
 fn events_of_one_shot_watches() {
     let watched = || {
-        let mut case = Case::open();
+        let mut case = CheckerFixture::open();
         let zxid = case.make("/a", 1);
         case.watch("/a", zxid);
         let (xid, zxid) = case.change("/a", 1);
@@ -435,9 +435,9 @@ fn events_of_one_shot_watches() {
 #[test]
 fn events_of_persistent_watches() {
     let watched = |mode| {
-        let mut case = Case::open();
+        let mut case = CheckerFixture::open();
         let zxid = case.make("/a", 1);
-        let xid = case.send(0, Ask::AddWatch { path: "/".into(), mode });
+        let xid = case.send(0, SimRequest::AddWatch { path: "/".into(), mode });
         case.reply(0, xid, zxid, Code::OK, &[0; 4]);
         let (first, second) = (case.change("/a", 1).1, case.change("/a", 2).1);
         (case, first, second)
@@ -460,19 +460,19 @@ fn events_of_persistent_watches() {
     case.event(0, second, event::NODE_DATA_CHANGED, "/a");
     case.send(0, create("/b"));
     let zxid = case.commit(0, 1, created("/b", 0, 2));
-    case.send(0, Ask::Delete { path: "/b".into(), version: -1 });
+    case.send(0, SimRequest::Delete { path: "/b".into(), version: -1 });
     case.commit(0, 1, Op::Change(Change::Delete { path: "/b", path_hash: 0 }));
     violates("W7", &mut case, |c| c.event(0, zxid.next(), event::NODE_DELETED, "/a"));
 }
 
 #[test]
 fn events_need_permission() {
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let zxid = case.checker.observed();
-    let xid = case.send(0, Ask::AddWatch { path: "/".into(), mode: 1 });
+    let xid = case.send(0, SimRequest::AddWatch { path: "/".into(), mode: 1 });
     case.reply(0, xid, zxid, Code::OK, &[0; 4]);
     let acl = vec![Acl { perms: 30, scheme: "world".into(), id: "anyone".into() }];
-    case.send(0, Ask::Create { op: opcode::CREATE, path: "/a".into(), data: None, acl, mode: CreateMode::Persistent, ttl_ms: 0 });
+    case.send(0, SimRequest::Create { op: opcode::CREATE, path: "/a".into(), data: None, acl, mode: CreateMode::Persistent, ttl_ms: 0 });
     let acl = Some(vec![AclRef { perms: 30, scheme: "world", id: "anyone" }]);
     let change = Change::Create { path: "/a", path_hash: 0, data: None, acl, owner: 0, parent_creates: 1, with_stat: false };
     let zxid = case.commit(0, 1, Op::Change(change));
@@ -482,7 +482,7 @@ fn events_need_permission() {
 #[test]
 fn watches_survive_a_reconnect() {
     let again = || {
-        let mut case = Case::open();
+        let mut case = CheckerFixture::open();
         let seen = case.make("/a", 1);
         case.change("/a", 1);
         case.checker.broken(case.links[0]);
@@ -490,7 +490,7 @@ fn watches_survive_a_reconnect() {
         let zxid = case.commit(link, 1, Op::AttachSession { timeout_ms: 4000 });
         case.welcome(link, 1);
         let lists = crate::ask::WatchLists { relative_zxid: seen, data: vec!["/a".into()], ..Default::default() };
-        let xid = case.send(link, Ask::SetWatches(lists));
+        let xid = case.send(link, SimRequest::SetWatches(lists));
         (case, link, xid, zxid)
     };
     let (mut case, link, xid, zxid) = again();
@@ -508,10 +508,10 @@ fn watches_survive_a_reconnect() {
 
 #[test]
 fn removed_watches_are_gone() {
-    let mut case = Case::open();
+    let mut case = CheckerFixture::open();
     let zxid = case.make("/a", 1);
     case.watch("/a", zxid);
-    let remove = || Ask::RemoveWatches { path: "/a".into(), kind: 2 };
+    let remove = || SimRequest::RemoveWatches { path: "/a".into(), kind: 2 };
     let xid = case.send(0, remove());
     case.reply(0, xid, zxid, Code::OK, b"");
     let xid = case.send(0, remove());

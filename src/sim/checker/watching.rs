@@ -4,7 +4,7 @@
 use super::violated;
 use crate::ask::WatchLists;
 use crate::model::access::{READ, permits};
-use crate::model::{Ids, Model, Notice, NoticeKind, parent};
+use crate::model::{Ids, Model, WatchTrigger, WatchTriggerKind, parent};
 use falconer_wire::record::event;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,7 @@ const RECURSIVE: u8 = 8;
 
 /// The kind of watch that a request registers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mode {
+pub enum CheckedWatchMode {
     Data,
     Child,
     Persistent,
@@ -27,7 +27,7 @@ pub enum Mode {
 
 /// An event that must come, or (when it is not certain which identities the server knew) may come.
 #[derive(Debug)]
-struct Due {
+struct DueEvent {
     zxid: Zxid,
     kind: i32,
     path: Rc<str>,
@@ -35,10 +35,10 @@ struct Due {
 }
 
 /// The expected watch state of one connection.
-pub struct Watching {
+pub struct ExpectedWatches {
     paths: BTreeMap<Rc<str>, u8>,
     recursive: usize,
-    due: VecDeque<Due>,
+    due: VecDeque<DueEvent>,
     /// Events suppressed because the client may not read the node.
     hidden: Vec<(Zxid, Rc<str>)>,
     /// Everything up to here is in `due` already.
@@ -52,9 +52,9 @@ pub struct Watching {
     ids_before: Option<Ids>,
 }
 
-impl Watching {
-    pub fn new(ids: Ids) -> Watching {
-        Watching {
+impl ExpectedWatches {
+    pub fn new(ids: Ids) -> ExpectedWatches {
+        ExpectedWatches {
             paths: BTreeMap::new(),
             recursive: 0,
             due: VecDeque::new(),
@@ -86,12 +86,12 @@ impl Watching {
         self.ids_before = None;
     }
 
-    fn trigger(&mut self, notice: &Notice) {
+    fn trigger(&mut self, notice: &WatchTrigger) {
         let path = &notice.path;
         let (kind, child) = match notice.kind {
-            NoticeKind::Created => (event::NODE_CREATED, true),
-            NoticeKind::Deleted => (event::NODE_DELETED, true),
-            NoticeKind::Changed => (event::NODE_DATA_CHANGED, false),
+            WatchTriggerKind::Created => (event::NODE_CREATED, true),
+            WatchTriggerKind::Deleted => (event::NODE_DELETED, true),
+            WatchTriggerKind::Changed => (event::NODE_DATA_CHANGED, false),
         };
         let above = self.recursive > 0 && self.recursive_above(path);
         let told = self.consume(path, DATA | PERSISTENT | RECURSIVE, DATA) || above;
@@ -125,7 +125,7 @@ impl Watching {
     fn owe(&mut self, zxid: Zxid, kind: i32, path: &str, acl: &[falconer_wire::record::Acl]) {
         let must = permits(acl, self.ids_before.as_ref().unwrap_or(&self.ids), READ);
         if must || permits(acl, &self.ids, READ) {
-            self.due.push_back(Due { zxid, kind, path: path.into(), must });
+            self.due.push_back(DueEvent { zxid, kind, path: path.into(), must });
         } else {
             self.hidden.push((zxid, path.into()));
         }
@@ -165,15 +165,15 @@ impl Watching {
     }
 
     /// A registration took effect at the zxid that was advanced to.
-    pub fn register(&mut self, model: &Model, path: &str, mode: Mode) {
+    pub fn register(&mut self, model: &Model, path: &str, mode: CheckedWatchMode) {
         if self.paths.is_empty() {
             self.next_notice = model.notices_after(self.upto);
         }
         let bit = match mode {
-            Mode::Data => DATA,
-            Mode::Child => CHILD,
-            Mode::Persistent => PERSISTENT,
-            Mode::Recursive => RECURSIVE,
+            CheckedWatchMode::Data => DATA,
+            CheckedWatchMode::Child => CHILD,
+            CheckedWatchMode::Persistent => PERSISTENT,
+            CheckedWatchMode::Recursive => RECURSIVE,
         };
         let have = self.paths.entry(path.into()).or_default();
         self.recursive += usize::from(bit == RECURSIVE && *have & RECURSIVE == 0);
@@ -194,7 +194,7 @@ impl Watching {
 
     /// Whether the path is watched in a mode that `kind` names.
     pub fn has(&self, path: &str, kind: i32) -> bool {
-        self.paths.get(path).is_some_and(|have| have & Watching::named(kind) != 0)
+        self.paths.get(path).is_some_and(|have| have & ExpectedWatches::named(kind) != 0)
     }
 
     /// Removes the watches of type `kind`. Returns false if there were none.
@@ -203,7 +203,7 @@ impl Watching {
             return false;
         }
         let have = self.paths.get_mut(path).expect("just seen");
-        let named = Watching::named(kind);
+        let named = ExpectedWatches::named(kind);
         self.recursive -= usize::from(*have & named & RECURSIVE != 0);
         *have &= !named;
         if *have == 0 {
@@ -224,24 +224,24 @@ impl Watching {
             match at(path) {
                 None => told.push((event::NODE_DELETED, path.clone())),
                 Some((mzxid, _)) if mzxid > since => told.push((event::NODE_DATA_CHANGED, path.clone())),
-                Some(_) => arm.push((path, Mode::Data)),
+                Some(_) => arm.push((path, CheckedWatchMode::Data)),
             }
         }
         for path in &lists.exist {
             match at(path) {
                 Some(_) => told.push((event::NODE_CREATED, path.clone())),
-                None => arm.push((path, Mode::Data)),
+                None => arm.push((path, CheckedWatchMode::Data)),
             }
         }
         for path in &lists.child {
             match at(path) {
                 None => told.push((event::NODE_DELETED, path.clone())),
                 Some((_, pzxid)) if pzxid > since => told.push((event::NODE_CHILDREN_CHANGED, path.clone())),
-                Some(_) => arm.push((path, Mode::Child)),
+                Some(_) => arm.push((path, CheckedWatchMode::Child)),
             }
         }
-        arm.extend(lists.persistent.iter().map(|path| (path, Mode::Persistent)));
-        arm.extend(lists.recursive.iter().map(|path| (path, Mode::Recursive)));
+        arm.extend(lists.persistent.iter().map(|path| (path, CheckedWatchMode::Persistent)));
+        arm.extend(lists.recursive.iter().map(|path| (path, CheckedWatchMode::Recursive)));
         let came = std::mem::take(&mut self.caught_up);
         // A client gets no events for nodes that it may not read.
         told.retain(|(_, path)| {

@@ -1,12 +1,12 @@
 //! Compares a server's whole state with the model at the same zxid, which covers nodes that no client read.
 
-use super::{Checker, violated};
-use falconer_core::tree::View;
+use super::{ClientChecker, violated};
+use falconer_core::tree::TreeView;
 use falconer_wire::record::Acl;
 
-impl Checker {
+impl ClientChecker {
     /// Asserts that a fully caught-up server's state equals the model, including ACLs and owners (B5).
-    pub fn same_state(&self, state: &View) {
+    pub fn same_state(&self, state: &TreeView) {
         let zxid = self.model.zxid();
         assert_eq!(state.applied(), zxid, "only equal zxids can be compared");
         let mut count = 0;

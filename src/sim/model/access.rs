@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use falconer_wire::code::Code;
-use falconer_wire::record::{Acl, Id};
+use falconer_wire::record::{Acl, AuthId};
 use sha1::{Digest, Sha1};
 
 pub const READ: i32 = 1;
@@ -16,7 +16,7 @@ pub const ADMIN: i32 = 16;
 pub const SUPER: &[u8] = b"super:secret";
 
 /// Whether `acl` grants `ids` any of the permissions in `need`.
-pub fn permits(acl: &[Acl], ids: &[Id], need: i32) -> bool {
+pub fn permits(acl: &[Acl], ids: &[AuthId], need: i32) -> bool {
     if acl.is_empty() || is_super(ids) {
         return true;
     }
@@ -26,11 +26,11 @@ pub fn permits(acl: &[Acl], ids: &[Id], need: i32) -> bool {
     })
 }
 
-pub fn is_super(ids: &[Id]) -> bool {
+pub fn is_super(ids: &[AuthId]) -> bool {
     ids.iter().any(|id| id.scheme == "super")
 }
 
-fn names(id: &Id, wanted: &str) -> bool {
+fn names(id: &AuthId, wanted: &str) -> bool {
     match (id.scheme.as_str(), network(&id.id), network(wanted)) {
         ("ip", Some((address, _)), Some((net, bits))) => bits == 0 || (address ^ net) >> (32 - bits) == 0,
         ("ip", ..) => false,
@@ -47,7 +47,7 @@ fn network(text: &str) -> Option<(u32, u32)> {
 }
 
 /// Returns the ACL to store, or INVALIDACL.
-pub fn stored(requested: &[Acl], ids: &[Id]) -> Result<Vec<Acl>, Code> {
+pub fn stored(requested: &[Acl], ids: &[AuthId]) -> Result<Vec<Acl>, Code> {
     let mut list: Vec<Acl> = Vec::new();
     for (at, entry) in requested.iter().enumerate() {
         if requested[..at].contains(entry) {
@@ -86,10 +86,10 @@ pub fn digest_id(credentials: &[u8]) -> String {
 }
 
 /// The identities after an auth packet with `credentials`.
-pub fn authenticated(ids: &[Id], credentials: &[u8]) -> Vec<Id> {
+pub fn authenticated(ids: &[AuthId], credentials: &[u8]) -> Vec<AuthId> {
     let mut all = ids.to_vec();
     let mut add = |scheme: &str, id: String| {
-        let id = Id { scheme: scheme.into(), id };
+        let id = AuthId { scheme: scheme.into(), id };
         if !all.contains(&id) {
             all.push(id);
         }
@@ -117,8 +117,8 @@ mod tests {
         Acl { perms, scheme: scheme.into(), id: id.into() }
     }
 
-    fn id(scheme: &str, id: &str) -> Id {
-        Id { scheme: scheme.into(), id: id.into() }
+    fn id(scheme: &str, id: &str) -> AuthId {
+        AuthId { scheme: scheme.into(), id: id.into() }
     }
 
     #[test]

@@ -8,15 +8,15 @@ pub mod old_tree;
 mod read;
 mod write;
 
-pub use write::{Change, Outcome};
+pub use write::{ModelChange, ModelOutcome};
 
-use falconer_wire::record::{Acl, Id, Stat};
+use falconer_wire::record::{Acl, AuthId, Stat};
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 /// The identities of a connection at one moment.
-pub type Ids = Rc<[Id]>;
+pub type Ids = Rc<[AuthId]>;
 /// A stored access control list.
 pub type AclList = Rc<[Acl]>;
 
@@ -27,7 +27,7 @@ const TTL_MS_MAX: i64 = 0xff_ffff_ffff;
 
 /// A node as of one zxid.
 #[derive(Clone, Debug)]
-struct Version {
+struct ModelNodeVersion {
     data: Option<Rc<[u8]>>,
     acl: AclList,
     owner: i64,
@@ -38,8 +38,8 @@ struct Version {
 
 /// The versions of one path, by zxid.
 #[derive(Default)]
-struct Node {
-    versions: VecDeque<(Zxid, Option<Version>)>,
+struct ModelNodeHistory {
+    versions: VecDeque<(Zxid, Option<ModelNodeVersion>)>,
     children: BTreeSet<Rc<str>>,
     /// Child creations (true) and deletions, for reconstructing past values of `children`.
     child_log: VecDeque<(Zxid, Rc<str>, bool)>,
@@ -47,14 +47,14 @@ struct Node {
 
 /// A membership: server ids, each with an observer flag.
 #[derive(Default)]
-struct List {
+struct ModelMembership {
     servers: BTreeMap<u16, bool>,
     version: i64,
 }
 
 /// A session, open or not.
 #[derive(Debug)]
-pub struct Session {
+pub struct ModelSession {
     pub timeout_ms: i32,
     pub password: [u8; 16],
     /// The zxid that closed it.
@@ -65,7 +65,7 @@ pub struct Session {
 
 /// The kind of a change that triggers watches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NoticeKind {
+pub enum WatchTriggerKind {
     Created,
     Deleted,
     Changed,
@@ -73,9 +73,9 @@ pub enum NoticeKind {
 
 /// A change, with the ACLs that decide which clients are notified.
 #[derive(Clone, Debug)]
-pub struct Notice {
+pub struct WatchTrigger {
     pub zxid: Zxid,
-    pub kind: NoticeKind,
+    pub kind: WatchTriggerKind,
     pub path: Rc<str>,
     pub acl: AclList,
     pub parent_acl: AclList,
@@ -83,32 +83,32 @@ pub struct Notice {
 
 /// The session and identities of a request.
 #[derive(Clone, Copy)]
-pub struct Asker<'a> {
+pub struct ModelRequestContext<'a> {
     pub session: i64,
-    pub ids: &'a [Id],
+    pub ids: &'a [AuthId],
 }
 
-enum Touched {
+enum TouchedEntry {
     Path(Rc<str>),
     Session(i64),
 }
 
 /// The reference model.
 pub struct Model {
-    nodes: BTreeMap<Rc<str>, Node>,
-    sessions: BTreeMap<i64, Session>,
+    nodes: BTreeMap<Rc<str>, ModelNodeHistory>,
+    sessions: BTreeMap<i64, ModelSession>,
     zxid: Zxid,
     time_ms: i64,
-    notices: VecDeque<Notice>,
+    notices: VecDeque<WatchTrigger>,
     /// How many notices were dropped before the first one kept.
     notices_before: u64,
-    touched: Vec<Touched>,
+    touched: Vec<TouchedEntry>,
     /// Entries with history that `forget` can drop, by zxid.
-    stale: VecDeque<(Zxid, Touched)>,
+    stale: VecDeque<(Zxid, TouchedEntry)>,
     forgotten: Zxid,
     open: AclList,
     /// The previous and the current membership.
-    lists: [List; 2],
+    lists: [ModelMembership; 2],
     /// The servers form an ensemble rather than a standalone server.
     pub in_ensemble: bool,
     pub reconfigures: bool,
@@ -158,8 +158,8 @@ impl Model {
             ("/zookeeper/config", world(1), -1, 0),
         ] {
             let stat = Stat { aversion, num_children: children, cversion: -children, ..Stat::default() };
-            let version = Version { data: Some(Rc::from([])), acl, owner: 0, creates: 0, stat };
-            let node = Node { versions: VecDeque::from([(Zxid::ZERO, Some(version))]), ..Node::default() };
+            let version = ModelNodeVersion { data: Some(Rc::from([])), acl, owner: 0, creates: 0, stat };
+            let node = ModelNodeHistory { versions: VecDeque::from([(Zxid::ZERO, Some(version))]), ..ModelNodeHistory::default() };
             model.nodes.insert(path.into(), node);
             if let Some(above) = parent(path) {
                 model.nodes.get_mut(above).expect("just made").children.insert(name(path).into());
@@ -175,10 +175,10 @@ impl Model {
     /// The next transaction. Everything until the next call happens at this zxid and time.
     pub fn begin(&mut self, zxid: Zxid, time_ms: i64) {
         (self.zxid, self.time_ms) = (zxid, time_ms);
-        self.settle();
+        self.commit_txn();
     }
 
-    pub fn session(&self, id: i64) -> Option<&Session> {
+    pub fn session(&self, id: i64) -> Option<&ModelSession> {
         self.sessions.get(&id)
     }
 
@@ -186,14 +186,14 @@ impl Model {
         self.sessions.get(&session).is_some_and(|s| s.closed.is_none())
     }
 
-    pub fn open_sessions(&self) -> impl Iterator<Item = (i64, &Session)> {
+    pub fn open_sessions(&self) -> impl Iterator<Item = (i64, &ModelSession)> {
         self.sessions.iter().filter(|(_, s)| s.closed.is_none()).map(|(id, s)| (*id, s))
     }
 
     /// Creates a session. Returns false if the id was used before.
     #[must_use]
     pub fn create_session(&mut self, id: i64, timeout_ms: i32, password: [u8; 16]) -> bool {
-        let session = Session { timeout_ms, password, closed: None, ephemerals: BTreeSet::new(), log: VecDeque::new() };
+        let session = ModelSession { timeout_ms, password, closed: None, ephemerals: BTreeSet::new(), log: VecDeque::new() };
         self.sessions.insert(id, session).is_none()
     }
 
@@ -212,12 +212,12 @@ impl Model {
     }
 
     /// Returns the current version of a node.
-    fn now(&self, path: &str) -> Option<&Version> {
+    fn now(&self, path: &str) -> Option<&ModelNodeVersion> {
         self.nodes.get(path)?.versions.back()?.1.as_ref()
     }
 
     /// Returns the version of a node at `zxid`.
-    fn at(&self, path: &str, zxid: Zxid) -> Option<&Version> {
+    fn at(&self, path: &str, zxid: Zxid) -> Option<&ModelNodeVersion> {
         debug_assert!(zxid >= self.forgotten);
         let versions = &self.nodes.get(path)?.versions;
         versions.iter().rev().find(|(at, _)| *at <= zxid)?.1.as_ref()
@@ -279,16 +279,16 @@ impl Model {
         })
     }
 
-    fn put(&mut self, path: &Rc<str>, version: Option<Version>) {
+    fn put(&mut self, path: &Rc<str>, version: Option<ModelNodeVersion>) {
         if !self.nodes.contains_key(path) {
-            self.nodes.insert(path.clone(), Node::default());
+            self.nodes.insert(path.clone(), ModelNodeHistory::default());
         }
         let node = self.nodes.get_mut(path).expect("just made");
         match node.versions.back_mut() {
             Some((zxid, current)) if *zxid == self.zxid => *current = version,
             _ => {
                 node.versions.push_back((self.zxid, version));
-                self.touched.push(Touched::Path(path.clone()));
+                self.touched.push(TouchedEntry::Path(path.clone()));
             }
         }
     }
@@ -319,17 +319,17 @@ impl Model {
             false => session.ephemerals.remove(path),
         };
         session.log.push_back((self.zxid, path.clone(), came));
-        self.touched.push(Touched::Session(owner));
+        self.touched.push(TouchedEntry::Session(owner));
     }
 
-    fn notice(&mut self, kind: NoticeKind, path: &Rc<str>) {
+    fn notice(&mut self, kind: WatchTriggerKind, path: &Rc<str>) {
         let acl = self.now(path).expect("the node exists when its notice is recorded").acl.clone();
         let parent_acl = parent(path).and_then(|above| self.now(above)).map_or(acl.clone(), |v| v.acl.clone());
-        self.notices.push_back(Notice { zxid: self.zxid, kind, path: path.clone(), acl, parent_acl });
+        self.notices.push_back(WatchTrigger { zxid: self.zxid, kind, path: path.clone(), acl, parent_acl });
     }
 
     fn remove(&mut self, path: &Rc<str>) {
-        self.notice(NoticeKind::Deleted, path);
+        self.notice(WatchTriggerKind::Deleted, path);
         let owner = self.now(path).expect("checked by the caller").owner;
         self.child(path, false);
         self.put(path, None);
@@ -337,18 +337,18 @@ impl Model {
     }
 
     /// Commits the current transaction.
-    fn settle(&mut self) {
+    fn commit_txn(&mut self) {
         for touched in self.touched.drain(..) {
             self.stale.push_back((self.zxid, touched));
         }
     }
 
     /// Rolls back the current transaction.
-    fn take_back(&mut self) {
+    fn roll_back(&mut self) {
         let zxid = self.zxid;
         for touched in std::mem::take(&mut self.touched) {
             match touched {
-                Touched::Path(path) => {
+                TouchedEntry::Path(path) => {
                     let node = self.nodes.get_mut(&path).expect("it was touched");
                     while node.versions.pop_back_if(|(at, _)| *at == zxid).is_some() {}
                     undo(&mut node.children, &mut node.child_log, |at| at == zxid);
@@ -356,7 +356,7 @@ impl Model {
                         self.nodes.remove(&path);
                     }
                 }
-                Touched::Session(id) => {
+                TouchedEntry::Session(id) => {
                     let session = self.sessions.get_mut(&id).expect("it was touched");
                     undo(&mut session.ephemerals, &mut session.log, |at| at == zxid);
                 }
@@ -370,7 +370,7 @@ impl Model {
         self.notices_before + self.notices.partition_point(|notice| notice.zxid <= zxid) as u64
     }
 
-    pub fn notice_at(&self, number: u64) -> Option<&Notice> {
+    pub fn notice_at(&self, number: u64) -> Option<&WatchTrigger> {
         self.notices.get(number.checked_sub(self.notices_before).expect("not forgotten") as usize)
     }
 
@@ -379,7 +379,7 @@ impl Model {
         self.forgotten = self.forgotten.max(before);
         while let Some((_, touched)) = self.stale.pop_front_if(|(zxid, _)| *zxid <= before) {
             match touched {
-                Touched::Path(path) => {
+                TouchedEntry::Path(path) => {
                     let Some(node) = self.nodes.get_mut(&path) else { continue };
                     while node.versions.get(1).is_some_and(|(zxid, _)| *zxid <= before) {
                         node.versions.pop_front();
@@ -389,7 +389,7 @@ impl Model {
                         self.nodes.remove(&path);
                     }
                 }
-                Touched::Session(id) => {
+                TouchedEntry::Session(id) => {
                     let session = self.sessions.get_mut(&id).expect("sessions are never removed");
                     while session.log.pop_front_if(|(zxid, ..)| *zxid <= before).is_some() {}
                 }
@@ -426,30 +426,30 @@ fn set_at(set: &BTreeSet<Rc<str>>, log: &VecDeque<(Zxid, Rc<str>, bool)>, zxid: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ask::Ask;
+    use crate::ask::SimRequest;
     use falconer_wire::code::Code;
     use falconer_wire::create_mode::CreateMode;
-    use falconer_wire::jute::Reader;
+    use falconer_wire::jute::JuteReader;
     use falconer_wire::request::opcode;
 
-    const ME: Asker<'_> = Asker { session: 7, ids: &[] };
+    const ME: ModelRequestContext<'_> = ModelRequestContext { session: 7, ids: &[] };
 
-    fn create(path: &str) -> Ask {
+    fn create(path: &str) -> SimRequest {
         create_as(path, CreateMode::Persistent)
     }
 
-    fn create_as(path: &str, mode: CreateMode) -> Ask {
+    fn create_as(path: &str, mode: CreateMode) -> SimRequest {
         let acl = vec![Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
-        Ask::Create { op: opcode::CREATE, path: path.into(), data: Some(vec![1]), acl, mode, ttl_ms: 0 }
+        SimRequest::Create { op: opcode::CREATE, path: path.into(), data: Some(vec![1]), acl, mode, ttl_ms: 0 }
     }
 
     fn stat(model: &Model, zxid: u64, path: &str) -> Result<Stat, Code> {
-        let record = model.read(Zxid(zxid), ME, &Ask::Exists { path: path.into(), watch: false })?;
-        Ok(Stat::decode(&mut Reader::new(&record)).unwrap())
+        let record = model.read(Zxid(zxid), ME, &SimRequest::Exists { path: path.into(), watch: false })?;
+        Ok(Stat::decode(&mut JuteReader::new(&record)).unwrap())
     }
 
     fn children(model: &Model, zxid: u64, path: &str) -> i32 {
-        let record = model.read(Zxid(zxid), ME, &Ask::GetChildren { path: path.into(), watch: false }).unwrap();
+        let record = model.read(Zxid(zxid), ME, &SimRequest::GetChildren { path: path.into(), watch: false }).unwrap();
         i32::from_be_bytes(record[..4].try_into().unwrap())
     }
 
@@ -459,12 +459,12 @@ mod tests {
         for (zxid, ask) in [
             (1, create("/a")),
             (2, create_as("/a/x-", CreateMode::PersistentSequential)),
-            (3, Ask::SetData { path: "/a".into(), data: None, version: 0 }),
-            (4, Ask::Delete { path: "/a/x-0000000000".into(), version: -1 }),
-            (5, Ask::Delete { path: "/a".into(), version: 1 }),
+            (3, SimRequest::SetData { path: "/a".into(), data: None, version: 0 }),
+            (4, SimRequest::Delete { path: "/a/x-0000000000".into(), version: -1 }),
+            (5, SimRequest::Delete { path: "/a".into(), version: 1 }),
         ] {
             model.begin(Zxid(zxid), 100 + zxid as i64);
-            assert!(matches!(model.execute(ME, &ask), Outcome::One(_)), "{ask:?}");
+            assert!(matches!(model.execute(ME, &ask), ModelOutcome::One(_)), "{ask:?}");
         }
         model.begin(Zxid(6), 106);
         assert_eq!(stat(&model, 0, "/a"), Err(Code::NO_NODE));
@@ -486,7 +486,7 @@ mod tests {
         assert!(model.create_session(7, 1000, [0; 16]));
         model.begin(Zxid(1), 1);
         let asks = vec![create_as("/a", CreateMode::Ephemeral), create("/b"), create("/b/c"), create("/a/x"), create("/d")];
-        let Outcome::MultiError(codes) = model.execute(ME, &Ask::Multi(asks)) else { panic!("an ephemeral has no children") };
+        let ModelOutcome::MultiError(codes) = model.execute(ME, &SimRequest::Multi(asks)) else { panic!("an ephemeral has no children") };
         assert_eq!(codes, [Code::OK, Code::OK, Code::OK, Code::NO_CHILDREN_FOR_EPHEMERALS, Code::RUNTIME_INCONSISTENCY]);
         assert_eq!((model.nodes.len(), model.notices.len(), children(&model, 1, "/")), (4, 0, 1));
         assert!(model.sessions[&7].ephemerals.is_empty() && model.sessions[&7].log.is_empty());

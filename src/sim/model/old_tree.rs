@@ -1,9 +1,9 @@
 //! The fixed tree that simulated clients restore, as snapshot records and as model state. It includes a session that ends immediately and a
 //! node with a future zxid.
 
-use super::{AclList, Model, Version, name, parent};
+use super::{AclList, Model, ModelNodeVersion, name, parent};
 use falconer_core::tree::AclId;
-use falconer_core::tree::Session;
+use falconer_core::tree::SessionRecord;
 use falconer_core::tree::replacement::PARTS;
 use falconer_core::tree::snapshot::{NodeRecord, encode_acl, encode_end, encode_head, encode_session};
 use falconer_wire::record::{Acl, Stat};
@@ -61,14 +61,14 @@ pub fn records() -> Vec<u8> {
         };
         record.encode(&mut out);
     }
-    encode_session(&mut out, SESSION, &Session::new(4000, [0; 16], Origin::default()));
+    encode_session(&mut out, SESSION, &SessionRecord::new(4000, [0; 16], Origin::default()));
     encode_end(&mut out, NODES.len() as u64, 1, None);
     out
 }
 
 impl Model {
     /// Returns the concatenated chunks that the session has staged.
-    pub(super) fn laid_down(&self, session: i64) -> Vec<u8> {
+    pub(super) fn staged_snapshot(&self, session: i64) -> Vec<u8> {
         let own = |path: &&str| self.owner(path) == Some(session);
         let parts: Vec<String> = self.children(PARTS).map(|name| format!("{PARTS}/{name}")).collect();
         parts.iter().map(String::as_str).filter(own).filter_map(|path| self.data(path)).collect::<Vec<_>>().concat()
@@ -97,12 +97,12 @@ impl Model {
             let session = self.sessions.get_mut(&id).expect("just seen");
             session.closed = Some(self.zxid);
             session.log.extend(std::mem::take(&mut session.ephemerals).into_iter().map(|path| (self.zxid, path, false)));
-            self.touched.push(super::Touched::Session(id));
+            self.touched.push(super::TouchedEntry::Session(id));
         }
     }
 
     /// Returns a restored node. `servers` is the current config node, whose membership is kept.
-    fn restored(&self, (path, data, version, creates, mzxid): OldNode, servers: &Version) -> Version {
+    fn restored(&self, (path, data, version, creates, mzxid): OldNode, servers: &ModelNodeVersion) -> ModelNodeVersion {
         let children = NODES.iter().filter(|node| node.0 != EPHEMERAL && parent(node.0) == Some(path)).count() as i32;
         let mut stat =
             Stat { mzxid: mzxid.min(self.zxid).into(), version, data_length: data.len() as i32, num_children: children, ..Stat::default() };
@@ -111,7 +111,7 @@ impl Model {
             // The session's node went just now.
             stat.pzxid = self.zxid.into();
         }
-        let mut node = Version { data: Some(data.into()), acl: self.open.clone(), owner: 0, creates, stat };
+        let mut node = ModelNodeVersion { data: Some(data.into()), acl: self.open.clone(), owner: 0, creates, stat };
         if path == CONFIG {
             (node.acl, node.data) = (AclList::from(read_only()), servers.data.clone());
             (node.stat.mzxid, node.stat.mtime) = (self.zxid.into(), self.time_ms);

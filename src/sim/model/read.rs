@@ -1,8 +1,8 @@
 //! Reads of the reference model at a given zxid. Watches are modelled by the checker.
 
 use super::access::{self, permits};
-use super::{Asker, Model, Version, set_at};
-use crate::ask::{Ask, write_multi_header};
+use super::{Model, ModelNodeVersion, ModelRequestContext, set_at};
+use crate::ask::{SimRequest, write_multi_header};
 use falconer_wire::code::Code;
 use falconer_wire::jute::{write_buffer, write_i32, write_string};
 use falconer_wire::zxid::Zxid;
@@ -12,32 +12,32 @@ use std::rc::Rc;
 
 impl Model {
     /// The record of the reply to a read that was answered at `zxid`.
-    pub fn read(&self, zxid: Zxid, asker: Asker<'_>, ask: &Ask) -> Result<Vec<u8>, Code> {
+    pub fn read(&self, zxid: Zxid, asker: ModelRequestContext<'_>, ask: &SimRequest) -> Result<Vec<u8>, Code> {
         let mut out = Vec::new();
         self.answer(zxid, asker, ask, &mut out)?;
         Ok(out)
     }
 
-    fn answer(&self, zxid: Zxid, asker: Asker<'_>, ask: &Ask, out: &mut Vec<u8>) -> Result<(), Code> {
+    fn answer(&self, zxid: Zxid, asker: ModelRequestContext<'_>, ask: &SimRequest, out: &mut Vec<u8>) -> Result<(), Code> {
         match ask {
-            Ask::Exists { path, .. } if path.contains('\0') => return Err(Code::BAD_ARGUMENTS),
-            Ask::Exists { path, .. } => self.readable(zxid, asker, path)?.stat.encode(out),
-            Ask::GetData { path, .. } => {
+            SimRequest::Exists { path, .. } if path.contains('\0') => return Err(Code::BAD_ARGUMENTS),
+            SimRequest::Exists { path, .. } => self.readable(zxid, asker, path)?.stat.encode(out),
+            SimRequest::GetData { path, .. } => {
                 let node = self.readable(zxid, asker, path)?;
                 write_buffer(out, node.data.as_deref());
                 node.stat.encode(out);
             }
-            Ask::GetChildren { path, .. } => {
+            SimRequest::GetChildren { path, .. } => {
                 self.readable(zxid, asker, path)?;
                 self.write_children(zxid, path, out);
             }
-            Ask::GetChildren2 { path, .. } => {
+            SimRequest::GetChildren2 { path, .. } => {
                 let node = self.readable(zxid, asker, path)?;
                 self.write_children(zxid, path, out);
                 node.stat.encode(out);
             }
-            Ask::GetAcl { path } => return self.acl(zxid, asker, path, out),
-            Ask::MultiRead(asks) => {
+            SimRequest::GetAcl { path } => return self.acl(zxid, asker, path, out),
+            SimRequest::MultiRead(asks) => {
                 for ask in asks {
                     let mut record = Vec::new();
                     match self.answer(zxid, asker, ask, &mut record) {
@@ -51,13 +51,13 @@ impl Model {
                 }
                 write_multi_header(out, -1, true, -1);
             }
-            Ask::GetEphemerals { prefix } => self.ephemerals(zxid, asker.session, prefix, out),
-            Ask::GetAllChildrenNumber { path } => {
+            SimRequest::GetEphemerals { prefix } => self.ephemerals(zxid, asker.session, prefix, out),
+            SimRequest::GetAllChildrenNumber { path } => {
                 self.readable(zxid, asker, path)?;
                 // The root counts as below the empty path.
                 write_i32(out, self.below(zxid, rooted(path)) as i32 + i32::from(path.is_empty()));
             }
-            Ask::WhoAmI => {
+            SimRequest::WhoAmI => {
                 write_i32(out, asker.ids.len() as i32);
                 for id in asker.ids {
                     write_string(out, &id.scheme);
@@ -69,7 +69,7 @@ impl Model {
         Ok(())
     }
 
-    fn readable(&self, zxid: Zxid, asker: Asker<'_>, path: &str) -> Result<&Version, Code> {
+    fn readable(&self, zxid: Zxid, asker: ModelRequestContext<'_>, path: &str) -> Result<&ModelNodeVersion, Code> {
         let node = self.at(rooted(path), zxid).ok_or(Code::NO_NODE)?;
         if permits(&node.acl, asker.ids, access::READ) { Ok(node) } else { Err(Code::NO_AUTH) }
     }
@@ -86,7 +86,7 @@ impl Model {
         }
     }
 
-    fn acl(&self, zxid: Zxid, asker: Asker<'_>, path: &str, out: &mut Vec<u8>) -> Result<(), Code> {
+    fn acl(&self, zxid: Zxid, asker: ModelRequestContext<'_>, path: &str, out: &mut Vec<u8>) -> Result<(), Code> {
         let node = self.at(rooted(path), zxid).ok_or(Code::NO_NODE)?;
         if !permits(&node.acl, asker.ids, access::READ | access::ADMIN) {
             return Err(Code::NO_AUTH);

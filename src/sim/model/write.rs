@@ -1,8 +1,11 @@
 //! Writes of the reference model, with checks in ZooKeeper's order. Outcomes are exact, including every `Stat` field.
 
 use super::access::{self, permits};
-use super::{AclList, Asker, CONTAINER, List, Model, NoticeKind, TTL_MARK, TTL_MS_MAX, Version, old_tree, parent};
-use crate::ask::{Ask, Wish, write_multi_header};
+use super::{
+    AclList, CONTAINER, Model, ModelMembership, ModelNodeVersion, ModelRequestContext, TTL_MARK, TTL_MS_MAX, WatchTriggerKind, old_tree,
+    parent,
+};
+use crate::ask::{ReconfigSpec, SimRequest, write_multi_header};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::extension::opcode as extension;
@@ -16,7 +19,7 @@ const CONFIG: &str = "/zookeeper/config";
 
 /// One change that was made, with the Stat as of right after it.
 #[derive(Clone, Debug)]
-pub enum Change {
+pub enum ModelChange {
     Create {
         path: Rc<str>,
         data: Option<Rc<[u8]>>,
@@ -60,29 +63,29 @@ pub enum Change {
 
 /// The result of a write.
 #[derive(Clone, Debug)]
-pub enum Outcome {
+pub enum ModelOutcome {
     Error(Code),
     /// One code per operation of a multi that failed.
     MultiError(Vec<Code>),
-    One(Change),
-    Multi(Vec<Change>),
+    One(ModelChange),
+    Multi(Vec<ModelChange>),
 }
 
-impl Outcome {
+impl ModelOutcome {
     /// The error in the header of the reply, and its record.
     pub fn reply(&self) -> (Code, Vec<u8>) {
         let mut body = Vec::new();
         match self {
-            Outcome::Error(code) => return (*code, body),
-            Outcome::MultiError(codes) => {
+            ModelOutcome::Error(code) => return (*code, body),
+            ModelOutcome::MultiError(codes) => {
                 for code in codes {
                     write_multi_header(&mut body, -1, false, code.0);
                     write_i32(&mut body, code.0);
                 }
                 write_multi_header(&mut body, -1, true, -1);
             }
-            Outcome::One(change) => change.record(&mut body),
-            Outcome::Multi(changes) => {
+            ModelOutcome::One(change) => change.record(&mut body),
+            ModelOutcome::Multi(changes) => {
                 for change in changes {
                     write_multi_header(&mut body, change.kind(), false, 0);
                     change.record(&mut body);
@@ -94,35 +97,39 @@ impl Outcome {
     }
 }
 
-impl Change {
+impl ModelChange {
     fn record(&self, out: &mut Vec<u8>) {
         match self {
-            Change::Create { path, with_stat, stat, .. } => {
+            ModelChange::Create { path, with_stat, stat, .. } => {
                 write_string(out, path);
                 if *with_stat {
                     stat.encode(out);
                 }
             }
-            Change::SetData { stat, .. } | Change::SetAcl { stat, .. } => stat.encode(out),
-            Change::CreateSkipped { path } => write_string(out, path),
-            Change::Members { data, stat } => {
+            ModelChange::SetData { stat, .. } | ModelChange::SetAcl { stat, .. } => stat.encode(out),
+            ModelChange::CreateSkipped { path } => write_string(out, path),
+            ModelChange::Members { data, stat } => {
                 write_buffer(out, data.as_deref());
                 stat.encode(out);
             }
-            Change::Delete { .. } | Change::DeleteTree { .. } | Change::DeleteSkipped | Change::Check | Change::Replaced => {}
+            ModelChange::Delete { .. }
+            | ModelChange::DeleteTree { .. }
+            | ModelChange::DeleteSkipped
+            | ModelChange::Check
+            | ModelChange::Replaced => {}
         }
     }
 
     /// The type of its result in a multi.
     fn kind(&self) -> i32 {
         match self {
-            Change::Create { with_stat: false, .. } | Change::CreateSkipped { .. } => opcode::CREATE,
-            Change::Create { .. } => opcode::CREATE2,
-            Change::Delete { .. } | Change::DeleteTree { .. } | Change::DeleteSkipped => opcode::DELETE,
-            Change::SetData { .. } => opcode::SET_DATA,
-            Change::SetAcl { .. } => opcode::SET_ACL,
-            Change::Check => opcode::CHECK,
-            Change::Members { .. } | Change::Replaced => unreachable!("not in a multi"),
+            ModelChange::Create { with_stat: false, .. } | ModelChange::CreateSkipped { .. } => opcode::CREATE,
+            ModelChange::Create { .. } => opcode::CREATE2,
+            ModelChange::Delete { .. } | ModelChange::DeleteTree { .. } | ModelChange::DeleteSkipped => opcode::DELETE,
+            ModelChange::SetData { .. } => opcode::SET_DATA,
+            ModelChange::SetAcl { .. } => opcode::SET_ACL,
+            ModelChange::Check => opcode::CHECK,
+            ModelChange::Members { .. } | ModelChange::Replaced => unreachable!("not in a multi"),
         }
     }
 }
@@ -151,29 +158,35 @@ fn parent_or_bad(path: &str) -> Result<&str, Code> {
 
 impl Model {
     /// Executes a write of an open session.
-    pub fn execute(&mut self, asker: Asker<'_>, ask: &Ask) -> Outcome {
+    pub fn execute(&mut self, asker: ModelRequestContext<'_>, ask: &SimRequest) -> ModelOutcome {
         match ask {
-            Ask::Multi(asks) => self.multi(asker, asks),
-            ask => self.one(asker, ask, false).map_or_else(Outcome::Error, Outcome::One),
+            SimRequest::Multi(asks) => self.multi(asker, asks),
+            ask => self.one(asker, ask, false).map_or_else(ModelOutcome::Error, ModelOutcome::One),
         }
     }
 
     /// Returns the expected response to a reconfig. If the membership has changed, it must be the requested one: its record directly
     /// precedes the response. Only the servers know whether the new voters have caught up, so their error is passed as `refused`.
-    pub fn reconfigured(&self, asker: Asker<'_>, wish: &Wish, refused: Option<Code>) -> Outcome {
+    pub fn reconfigured(&self, asker: ModelRequestContext<'_>, wish: &ReconfigSpec, refused: Option<Code>) -> ModelOutcome {
         let before = if refused.is_some() { &self.lists[1] } else { &self.lists[0] };
         match self.listed_after(asker, wish, before, refused) {
             Ok(listed) if refused.is_none() && listed == self.lists[1].servers => {
                 let config = self.now(CONFIG).expect("it is always there");
-                Outcome::One(Change::Members { data: config.data.clone(), stat: config.stat })
+                ModelOutcome::One(ModelChange::Members { data: config.data.clone(), stat: config.stat })
             }
             // The request is valid, but the servers have not applied it.
-            Ok(_) => Outcome::Error(Code::OK),
-            Err(refused) => Outcome::Error(refused),
+            Ok(_) => ModelOutcome::Error(Code::OK),
+            Err(refused) => ModelOutcome::Error(refused),
         }
     }
 
-    fn listed_after(&self, asker: Asker<'_>, wish: &Wish, before: &List, refused: Option<Code>) -> Result<BTreeMap<u16, bool>, Code> {
+    fn listed_after(
+        &self,
+        asker: ModelRequestContext<'_>,
+        wish: &ReconfigSpec,
+        before: &ModelMembership,
+        refused: Option<Code>,
+    ) -> Result<BTreeMap<u16, bool>, Code> {
         if !self.reconfigures {
             return Err(Code::RECONFIG_DISABLED);
         }
@@ -184,7 +197,7 @@ impl Model {
         let mut listed = if wish.all { BTreeMap::new() } else { before.servers.clone() };
         listed.retain(|server, _| !wish.leaving.contains(server));
         listed.extend(wish.joining.iter().copied());
-        if listed.values().all(|observer| *observer) || listed.contains_key(&Wish::MALFORMED) {
+        if listed.values().all(|observer| *observer) || listed.contains_key(&ReconfigSpec::MALFORMED) {
             return Err(Code::BAD_ARGUMENTS);
         }
         if refused == Some(Code::NEW_CONFIG_NO_QUORUM) {
@@ -195,16 +208,16 @@ impl Model {
 
     /// Sets the membership and returns its text.
     pub fn list(&mut self, listed: BTreeMap<u16, bool>) -> Rc<str> {
-        let lines: String = listed.iter().map(|(server, observer)| Wish::line(*server, *observer) + "\n").collect();
+        let lines: String = listed.iter().map(|(server, observer)| ReconfigSpec::line(*server, *observer) + "\n").collect();
         let text: Rc<str> = format!("{lines}version={:x}", self.zxid).into();
         let mut node = self.now(CONFIG).expect("it is always there").clone();
         node.data = Some(text.as_bytes().into());
         (node.stat.version, node.stat.data_length) = (-1, text.len() as i32);
         (node.stat.mzxid, node.stat.mtime) = (self.zxid.into(), self.time_ms);
         self.put(&CONFIG.into(), Some(node));
-        self.notice(NoticeKind::Changed, &CONFIG.into());
+        self.notice(WatchTriggerKind::Changed, &CONFIG.into());
         self.lists.swap(0, 1);
-        self.lists[1] = List { servers: listed, version: self.zxid.into() };
+        self.lists[1] = ModelMembership { servers: listed, version: self.zxid.into() };
         text
     }
 
@@ -213,33 +226,33 @@ impl Model {
         self.remove(&path.into());
     }
 
-    fn multi(&mut self, asker: Asker<'_>, asks: &[Ask]) -> Outcome {
+    fn multi(&mut self, asker: ModelRequestContext<'_>, asks: &[SimRequest]) -> ModelOutcome {
         let mut changes = Vec::new();
         for (at, ask) in asks.iter().enumerate() {
             match self.one(asker, ask, true) {
                 Ok(change) => changes.push(change),
                 Err(refused) => {
-                    self.take_back();
+                    self.roll_back();
                     let mut codes = vec![Code::RUNTIME_INCONSISTENCY; asks.len()];
                     codes[..at].fill(Code::OK);
                     codes[at] = refused;
-                    return Outcome::MultiError(codes);
+                    return ModelOutcome::MultiError(codes);
                 }
             }
         }
-        Outcome::Multi(changes)
+        ModelOutcome::Multi(changes)
     }
 
-    fn one(&mut self, asker: Asker<'_>, ask: &Ask, in_multi: bool) -> Result<Change, Code> {
+    fn one(&mut self, asker: ModelRequestContext<'_>, ask: &SimRequest, in_multi: bool) -> Result<ModelChange, Code> {
         match ask {
-            Ask::Create { op: extension::CREATE_IF_NOT_EXISTS, path, mode, .. } => {
+            SimRequest::Create { op: extension::CREATE_IF_NOT_EXISTS, path, mode, .. } => {
                 if let Some(skipped) = self.skip_create(asker, path, *mode)? {
                     Ok(skipped)
                 } else {
                     self.create(asker, opcode::CREATE, ask)
                 }
             }
-            Ask::Create { op, mode, .. } => {
+            SimRequest::Create { op, mode, .. } => {
                 // Inside a multi, the create mode decides whether the operation is createContainer or createTTL.
                 let op = match (*op, *mode) {
                     (op, _) if !in_multi => op,
@@ -249,13 +262,13 @@ impl Model {
                 };
                 self.create(asker, op, ask)
             }
-            Ask::Delete { path, version } => self.delete(asker, path, *version),
-            Ask::TryRemove { path, version } => match self.delete(asker, path, *version) {
-                Err(Code::NO_NODE | Code::BAD_VERSION | Code::NOT_EMPTY) => Ok(Change::DeleteSkipped),
+            SimRequest::Delete { path, version } => self.delete(asker, path, *version),
+            SimRequest::TryRemove { path, version } => match self.delete(asker, path, *version) {
+                Err(Code::NO_NODE | Code::BAD_VERSION | Code::NOT_EMPTY) => Ok(ModelChange::DeleteSkipped),
                 other => other,
             },
-            Ask::RemoveRecursive { path, nodes_max } => self.delete_tree(asker, path, *nodes_max as u32),
-            Ask::SetData { path, data, version } => {
+            SimRequest::RemoveRecursive { path, nodes_max } => self.delete_tree(asker, path, *nodes_max as u32),
+            SimRequest::SetData { path, data, version } => {
                 let mut node = self.existing(asker, path, access::WRITE)?;
                 if self.in_ensemble && path == CONFIG {
                     return Err(Code::BAD_ARGUMENTS);
@@ -266,10 +279,10 @@ impl Model {
                 (node.stat.mzxid, node.stat.mtime) = (self.zxid.into(), self.time_ms);
                 let (path, data, stat) = (Rc::<str>::from(path.as_str()), node.data.clone(), node.stat);
                 self.put(&path, Some(node));
-                self.notice(NoticeKind::Changed, &path);
-                Ok(Change::SetData { path, data, stat })
+                self.notice(WatchTriggerKind::Changed, &path);
+                Ok(ModelChange::SetData { path, data, stat })
             }
-            Ask::SetAcl { path, acl, version } => {
+            SimRequest::SetAcl { path, acl, version } => {
                 if !valid(path) {
                     return Err(Code::BAD_ARGUMENTS);
                 }
@@ -279,17 +292,17 @@ impl Model {
                 node.acl = acl.clone();
                 let (path, stat) = (Rc::<str>::from(path.as_str()), node.stat);
                 self.put(&path, Some(node));
-                Ok(Change::SetAcl { path, acl, stat })
+                Ok(ModelChange::SetAcl { path, acl, stat })
             }
-            Ask::Check { path, version } => {
+            SimRequest::Check { path, version } => {
                 let node = self.existing(asker, path, access::READ)?;
-                next(node.stat.version, *version).map(|_| Change::Check)
+                next(node.stat.version, *version).map(|_| ModelChange::Check)
             }
-            Ask::Replace if !access::is_super(asker.ids) => Err(Code::NO_AUTH),
-            Ask::Replace if self.laid_down(asker.session) != old_tree::records() => Err(Code::BAD_ARGUMENTS),
-            Ask::Replace => {
+            SimRequest::Replace if !access::is_super(asker.ids) => Err(Code::NO_AUTH),
+            SimRequest::Replace if self.staged_snapshot(asker.session) != old_tree::records() => Err(Code::BAD_ARGUMENTS),
+            SimRequest::Replace => {
                 self.replace();
-                Ok(Change::Replaced)
+                Ok(ModelChange::Replaced)
             }
             other => unreachable!("{other:?} changes nothing"),
         }
@@ -299,7 +312,7 @@ impl Model {
         if acl[..] == self.open[..] { self.open.clone() } else { acl.into() }
     }
 
-    fn existing(&self, asker: Asker<'_>, path: &str, need: i32) -> Result<Version, Code> {
+    fn existing(&self, asker: ModelRequestContext<'_>, path: &str, need: i32) -> Result<ModelNodeVersion, Code> {
         if !valid(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
@@ -307,8 +320,8 @@ impl Model {
         if permits(&node.acl, asker.ids, need) { Ok(node.clone()) } else { Err(Code::NO_AUTH) }
     }
 
-    fn create(&mut self, asker: Asker<'_>, op: i32, ask: &Ask) -> Result<Change, Code> {
-        let Ask::Create { path, data, acl, mode, ttl_ms, .. } = ask else { unreachable!("checked by the caller") };
+    fn create(&mut self, asker: ModelRequestContext<'_>, op: i32, ask: &SimRequest) -> Result<ModelChange, Code> {
+        let SimRequest::Create { path, data, acl, mode, ttl_ms, .. } = ask else { unreachable!("checked by the caller") };
         let owner = owner(asker.session, op, *mode, *ttl_ms)?;
         let above = parent_or_bad(path)?;
         let acl = self.shared(access::stored(acl, asker.ids)?);
@@ -343,16 +356,16 @@ impl Model {
         };
         let data: Option<Rc<[u8]>> = data.as_deref().map(Rc::from);
         self.child(&path, true);
-        self.put(&path, Some(Version { data: data.clone(), acl: acl.clone(), owner, creates: 0, stat }));
+        self.put(&path, Some(ModelNodeVersion { data: data.clone(), acl: acl.clone(), owner, creates: 0, stat }));
         if is_session(owner) {
             self.owned(owner, &path, true);
         }
-        self.notice(NoticeKind::Created, &path);
-        Ok(Change::Create { path, data, acl, owner, parent_creates, with_stat: op != opcode::CREATE, stat })
+        self.notice(WatchTriggerKind::Created, &path);
+        Ok(ModelChange::Create { path, data, acl, owner, parent_creates, with_stat: op != opcode::CREATE, stat })
     }
 
     /// createIfNotExists: Some if the node is there. A sequential one never is, so it is refused.
-    fn skip_create(&self, asker: Asker<'_>, path: &str, mode: CreateMode) -> Result<Option<Change>, Code> {
+    fn skip_create(&self, asker: ModelRequestContext<'_>, path: &str, mode: CreateMode) -> Result<Option<ModelChange>, Code> {
         if !matches!(mode, CreateMode::Persistent | CreateMode::Ephemeral) {
             return Err(Code::BAD_ARGUMENTS);
         }
@@ -360,10 +373,10 @@ impl Model {
         if !permits(&parent.acl, asker.ids, access::CREATE) {
             return Err(Code::NO_AUTH);
         }
-        Ok(self.now(path).map(|_| Change::CreateSkipped { path: path.into() }))
+        Ok(self.now(path).map(|_| ModelChange::CreateSkipped { path: path.into() }))
     }
 
-    fn delete(&mut self, asker: Asker<'_>, path: &str, version: i32) -> Result<Change, Code> {
+    fn delete(&mut self, asker: ModelRequestContext<'_>, path: &str, version: i32) -> Result<ModelChange, Code> {
         let node = self.deletable(asker, path)?;
         next(node.stat.version, version)?;
         if node.stat.num_children > 0 {
@@ -372,11 +385,11 @@ impl Model {
         debug_assert!(parent(path).is_some());
         let path: Rc<str> = path.into();
         self.remove(&path);
-        Ok(Change::Delete { path })
+        Ok(ModelChange::Delete { path })
     }
 
     /// Returns the node if the client may delete it, ignoring its version and children.
-    fn deletable(&self, asker: Asker<'_>, path: &str) -> Result<&Version, Code> {
+    fn deletable(&self, asker: ModelRequestContext<'_>, path: &str) -> Result<&ModelNodeVersion, Code> {
         let above = parent_or_bad(path)?;
         if ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"].contains(&path) {
             return Err(Code::BAD_ARGUMENTS);
@@ -388,7 +401,7 @@ impl Model {
         self.now(path).ok_or(Code::NO_NODE)
     }
 
-    fn delete_tree(&mut self, asker: Asker<'_>, path: &str, nodes_max: u32) -> Result<Change, Code> {
+    fn delete_tree(&mut self, asker: ModelRequestContext<'_>, path: &str, nodes_max: u32) -> Result<ModelChange, Code> {
         self.deletable(asker, path)?;
         let mut doomed = Vec::new();
         self.gather(path, &mut doomed);
@@ -400,7 +413,7 @@ impl Model {
             return Err(Code::NO_AUTH);
         }
         doomed.iter().for_each(|path| self.remove(path));
-        Ok(Change::DeleteTree { path: path.into() })
+        Ok(ModelChange::DeleteTree { path: path.into() })
     }
 
     /// A node and all below it, children first and by name. The simulator's trees are not deep.

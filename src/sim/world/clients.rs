@@ -4,13 +4,13 @@ use super::*;
 use crate::checker::ConnKey;
 
 /// A client and its connection.
-pub(super) struct Slot {
-    pub client: Client,
-    link: Option<Link>,
+pub(super) struct ClientSlot {
+    pub client: SimClient,
+    link: Option<SimClientLink>,
     generation: u64,
 }
 
-struct Link {
+struct SimClientLink {
     server: u16,
     incarnation: u64,
     shard: usize,
@@ -21,14 +21,14 @@ struct Link {
     closing: bool,
 }
 
-impl Slot {
-    pub fn new(id: u64, plan: &Plan, dice: &mut Dice) -> Slot {
-        let mut client = Client::new(id, plan.focus, plan.linearizable_reads, dice);
+impl ClientSlot {
+    pub fn new(id: u64, plan: &SimPlan, dice: &mut SimRng) -> ClientSlot {
+        let mut client = SimClient::new(id, plan.focus, plan.linearizable_reads, dice);
         client.swarm.servers = plan.servers();
         if plan.reconfigures && id == 0 {
             client.operate();
         }
-        Slot { client, link: None, generation: 0 }
+        ClientSlot { client, link: None, generation: 0 }
     }
 
     /// Describes the client's state for a violation report.
@@ -46,7 +46,7 @@ impl Slot {
 impl World {
     pub(super) fn client_turn(&mut self, client: usize) {
         let next_us = if self.faults_over { 40_000 } else { 1000 } + self.dice.below(8000) as u64;
-        self.after(next_us, Event::ClientTurn { client });
+        self.after(next_us, SimEvent::ClientTurn { client });
         let now_ms = self.now_ms();
         let slot = &mut self.clients[client];
         if slot.client.gives_up(now_ms) {
@@ -87,10 +87,10 @@ impl World {
             return;
         }
         let peer = "127.0.0.1:1000".parse().expect("an address");
-        let Some(conn) = process.shards[shard].replica.accept(peer, Census::default(), entropy) else { return };
+        let Some(conn) = process.shards[shard].replica.accept(peer, ConnectionCounts::default(), entropy) else { return };
         let slot = &mut self.clients[client];
         slot.generation += 1;
-        slot.link = Some(Link {
+        slot.link = Some(SimClientLink {
             server,
             incarnation: process.incarnation,
             shard,
@@ -113,7 +113,7 @@ impl World {
             link.to_server.append(&mut slot.client.outgoing);
             let generation = link.generation;
             let delay_us = 30 + self.dice.below(300) as u64;
-            self.after(delay_us, Event::ToServer { client, generation });
+            self.after(delay_us, SimEvent::ToServer { client, generation });
         }
     }
 
@@ -128,7 +128,7 @@ impl World {
         let more = !link.to_server.is_empty();
         let name = slot.client.link().expect("it is connected");
         if more {
-            self.after(100, Event::ToServer { client, generation });
+            self.after(100, SimEvent::ToServer { client, generation });
         }
         let machine = self.machines.get_mut(&server).expect("a machine");
         let Some(mut process) = machine.process.take_if(|p| p.incarnation == incarnation) else { return };
@@ -143,14 +143,14 @@ impl World {
 
     /// A shard has bytes for a client.
     pub(super) fn shard_sends(&mut self, server: u16, incarnation: u64, shard: usize, conn: ConnId, bytes: &[u8], close: bool) {
-        let owns = |l: &Link| l.server == server && l.incarnation == incarnation && l.shard == shard && l.conn == conn;
+        let owns = |l: &SimClientLink| l.server == server && l.incarnation == incarnation && l.shard == shard && l.conn == conn;
         let Some(client) = self.clients.iter().position(|c| c.link.as_ref().is_some_and(owns)) else { return };
         let Some(link) = &mut self.clients[client].link else { return };
         link.to_client.extend_from_slice(bytes);
         link.closing |= close;
         let generation = link.generation;
         let delay_us = 30 + self.dice.below(300) as u64;
-        self.after(delay_us, Event::ToClient { client, generation });
+        self.after(delay_us, SimEvent::ToClient { client, generation });
     }
 
     pub(super) fn client_receives(&mut self, client: usize, generation: u64) {
@@ -204,7 +204,7 @@ impl World {
     }
 
     /// Asserts at the end that every caught-up client has received all its watch events (W3).
-    pub(super) fn judge_clients(&mut self) {
+    pub(super) fn check_clients(&mut self) {
         for client in 0..self.clients.len() {
             let slot = &self.clients[client];
             let Some(link) = slot.link.as_ref().filter(|l| l.to_client.is_empty() && slot.client.is_idle()) else { continue };

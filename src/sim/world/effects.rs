@@ -1,10 +1,10 @@
 //! Performs the servers' effects with simulated delays: sends, disk writes and background reads. Reports them to the checkers.
 
 use super::*;
-use crate::process::{Notice, Write};
+use crate::process::{PendingLogWrite, ThreadNotice};
 use falconer_core::log::disk::Errno;
-use falconer_core::pipeline::work::Unreliable;
-use falconer_core::testing::disk::Fault as DiskFault;
+use falconer_core::pipeline::work::FatalDiskError;
+use falconer_core::testing::disk::DiskFault;
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::zxid::Zxid;
 
@@ -12,45 +12,45 @@ use falconer_wire::zxid::Zxid;
 const SNAPSHOT_PIECES: [usize; 2] = [700, SNAPSHOT_CHUNK_BYTES];
 
 impl World {
-    pub(super) fn outs(&mut self, server: u16, incarnation: u64, outs: Vec<Out>) {
+    pub(super) fn outs(&mut self, server: u16, incarnation: u64, outs: Vec<ProcessEffect>) {
         if let Some(process) = &self.machines[&server].process {
             self.ghost.commits(server, process.pipeline.node().committed());
         }
         for out in outs {
             match out {
-                Out::Send { peer, message } => {
+                ProcessEffect::Send { peer, message } => {
                     message.batch.iter().for_each(|batch| self.ghost.spreads(server, batch));
                     self.send(server, peer, &message.to_frame());
                 }
-                Out::Disconnect { peer, why } => {
+                ProcessEffect::Disconnect { peer, why } => {
                     if !self.liars.contains(&server) && !self.liars.contains(&peer) {
                         self.ghost.complains(server, peer, why);
                     }
                     self.break_link(server, peer);
                 }
-                Out::Took(batch) => {
+                ProcessEffect::Took(batch) => {
                     self.ghost.reads(server, self.reads(server), &batch);
                     self.ghost.took(server, &batch);
                 }
-                Out::Truncated(to) => self.ghost.truncated(server, to),
-                Out::Published(batch) => {
+                ProcessEffect::Truncated(to) => self.ghost.truncated(server, to),
+                ProcessEffect::Published(batch) => {
                     if self.ghost.published(server, &batch) {
                         self.checker.observe(&batch, self.now_ms());
                     }
                 }
-                Out::Installed(pointer) => {
+                ProcessEffect::Installed(pointer) => {
                     self.ghost.installed(server, pointer.position);
                     self.checker.forgets_local_sessions(server);
                     self.ghost.published_upto(server, pointer.position.zxid);
                     self.interrupt(server);
                 }
-                Out::Client { shard, conn, bytes, close } => self.shard_sends(server, incarnation, shard, conn, &bytes, close),
-                Out::SetAside => return self.set_aside(server),
-                Out::StartAgain => {
+                ProcessEffect::Client { shard, conn, bytes, close } => self.shard_sends(server, incarnation, shard, conn, &bytes, close),
+                ProcessEffect::SetAside => return self.quarantine(server),
+                ProcessEffect::StartAgain => {
                     falconer_wire::mark!("a damaged log is whole again");
                     return self.crash(server, false, 1000);
                 }
-                Out::Died => return self.crash(server, false, 100_000),
+                ProcessEffect::Died => return self.crash(server, false, 100_000),
             }
         }
     }
@@ -62,11 +62,11 @@ impl World {
             return;
         }
         assert_eq!(frame_len(frame), Ok(Some(frame.len())), "a frame is whole");
-        let message = Message::decode(&frame[4..]).expect("servers send messages");
+        let message = PeerMessage::decode(&frame[4..]).expect("servers send messages");
         self.ghost.sends(server, peer, &message);
         if let Some(at_us) = self.net.send(server, peer, frame, self.now_us, &mut self.dice) {
-            self.at(at_us, Event::Arrive { from: server, to: peer, generation });
-            if matches!(message, Message::Ack { epoch, upto, .. } if upto.zxid > Zxid::ZERO && upto.zxid.epoch() < epoch) {
+            self.at(at_us, SimEvent::Arrive { from: server, to: peer, generation });
+            if matches!(message, PeerMessage::Ack { epoch, upto, .. } if upto.zxid > Zxid::ZERO && upto.zxid.epoch() < epoch) {
                 self.usurp_between(peer, at_us);
             }
         }
@@ -75,21 +75,21 @@ impl World {
     // ---- disks
 
     /// Reports changes of a server's durable state to the invariant checker.
-    pub(super) fn look_at_medium(&mut self, server: u16, process: &mut Process) {
+    pub(super) fn report_durable_state(&mut self, server: u16, process: &mut SimProcess) {
         let journal = process.pipeline.journal();
         let (durable, promised) = (journal.durable(), journal.superblock().promise().epoch);
         let (before, promised_before) = std::mem::replace(&mut process.medium, (durable, promised));
         if promised != promised_before {
             self.ghost.promised(server, promised);
         }
-        if process.outs.iter().any(|out| matches!(out, Out::Installed(_))) {
+        if process.outs.iter().any(|out| matches!(out, ProcessEffect::Installed(_))) {
             return; // reported by its own effect
         }
         if durable.zxid > before.zxid {
             self.ghost.durable(server, durable);
         } else if durable != before {
             // Messages from this loop iteration may predate the truncation, so report it after them.
-            process.outs.push(Out::Truncated(durable));
+            process.outs.push(ProcessEffect::Truncated(durable));
         }
     }
 
@@ -101,14 +101,14 @@ impl World {
         let Some(process) = &mut machine.process else { return };
         let incarnation = process.incarnation;
         if process.write.is_some() && !std::mem::replace(&mut process.writing, true) {
-            self.after(delay_us, Event::DiskDone { server, incarnation });
+            self.after(delay_us, SimEvent::DiskDone { server, incarnation });
         }
-        for lane in Lane::ALL {
+        for lane in TaskLane::ALL {
             let process = self.machines.get_mut(&server).and_then(|machine| machine.process.as_mut()).expect("it was there");
             let thread = process.thread(lane);
             if !thread.tasks.is_empty() && !std::mem::replace(&mut thread.busy, true) {
-                let takes_us = if lane == Lane::Journal { 2 * delay_us } else { (300 + self.dice.below(2000) as u64) * slow };
-                self.after(takes_us, Event::TaskDone { server, incarnation, lane });
+                let takes_us = if lane == TaskLane::Journal { 2 * delay_us } else { (300 + self.dice.below(2000) as u64) * slow };
+                self.after(takes_us, SimEvent::TaskDone { server, incarnation, lane });
             }
         }
     }
@@ -119,8 +119,8 @@ impl World {
     }
 
     pub(super) fn disk_done(&mut self, server: u16, incarnation: u64) {
-        self.with_process(server, incarnation, Event::DiskDone { server, incarnation }, |world, process| {
-            let Some(Write { op, slot, offset, frame }) = process.write.take() else { return };
+        self.with_process(server, incarnation, SimEvent::DiskDone { server, incarnation }, |world, process| {
+            let Some(PendingLogWrite { op, slot, offset, frame }) = process.write.take() else { return };
             process.writing = false;
             let now = world.clock(server);
             let fails = std::mem::take(&mut world.machines.get_mut(&server).expect("it is there").fail_next_write);
@@ -139,21 +139,21 @@ impl World {
         });
     }
 
-    pub(super) fn task_done(&mut self, server: u16, incarnation: u64, lane: Lane) {
-        self.with_process(server, incarnation, Event::TaskDone { server, incarnation, lane }, |world, process| {
+    pub(super) fn task_done(&mut self, server: u16, incarnation: u64, lane: TaskLane) {
+        self.with_process(server, incarnation, SimEvent::TaskDone { server, incarnation, lane }, |world, process| {
             let thread = process.thread(lane);
             let Some(task) = thread.tasks.pop_front() else { return };
             thread.busy = false;
             thread.worker.piece_bytes = *world.dice.pick(&SNAPSHOT_PIECES);
             let roll = world.dice.roll();
             let machine = world.machines.get_mut(&server).expect("it is there");
-            if lane == Lane::Journal && std::mem::take(&mut machine.fail_next_job) {
+            if lane == TaskLane::Journal && std::mem::take(&mut machine.fail_next_job) {
                 machine.disk.strike(machine.disk.ops() + 1 + roll % 3, DiskFault::Error(Errno::EIO));
             }
             match thread.worker.run(task) {
-                Ok(done) => process.notices.push_back(Notice::Done(done)),
-                Err(Unreliable::Write(_)) => process.outs.push(Out::Died),
-                Err(bad) => world.reads_badly(process, server, &bad),
+                Ok(done) => process.notices.push_back(ThreadNotice::Done(done)),
+                Err(FatalDiskError::Write(_)) => process.outs.push(ProcessEffect::Died),
+                Err(bad) => world.on_corrupt_read(process, server, &bad),
             }
             world.wake_pipeline(process, server, 5);
         });

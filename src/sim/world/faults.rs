@@ -3,10 +3,10 @@
 use super::*;
 use crate::damage;
 use crate::lies;
-use crate::process::Thread;
-use falconer_core::log::recovery::Recovered;
+use crate::process::SimThread;
+use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline::{ANSWERS_MS, LoadError};
-use falconer_core::testing::disk::Fault as DiskFault;
+use falconer_core::testing::disk::DiskFault;
 use falconer_wire::version;
 use std::rc::Rc;
 
@@ -22,68 +22,68 @@ impl World {
     }
 
     /// Resolves a fault's target. 0 means the leader of the highest epoch.
-    fn meant(&self, server: u16) -> Option<u16> {
+    fn fault_target(&self, server: u16) -> Option<u16> {
         if server > 0 {
             return Some(server);
         }
-        let epoch = |m: &Machine| match m.process.as_ref()?.pipeline.node().standing() {
-            Standing::Leading { epoch, .. } => Some(epoch),
+        let epoch = |m: &SimMachine| match m.process.as_ref()?.pipeline.node().standing() {
+            RoleStatus::Leading { epoch, .. } => Some(epoch),
             _ => None,
         };
         self.machines.iter().filter_map(|(server, m)| Some((epoch(m)?, *server))).max().map(|(_, server)| server)
     }
 
     /// Injects a process or clock fault and returns its name; `None` for other faults or if there is no target.
-    fn strike_process(&mut self, fault: Fault) -> Option<&'static str> {
+    fn strike_process(&mut self, fault: SimFault) -> Option<&'static str> {
         let now_us = self.now_us;
         match fault {
-            Fault::Stop { server, down_ms } => {
-                let server = self.meant(server)?;
+            SimFault::Stop { server, down_ms } => {
+                let server = self.fault_target(server)?;
                 self.stop(server, down_ms * 1000);
                 Some("stop")
             }
-            Fault::Upgrade { server, down_ms } => {
+            SimFault::Upgrade { server, down_ms } => {
                 self.machine(server).reads = version::NEWEST;
                 self.stop(server, down_ms * 1000);
                 Some("upgrade")
             }
-            Fault::Kill { server, down_ms } => {
-                let server = self.meant(server)?;
+            SimFault::Kill { server, down_ms } => {
+                let server = self.fault_target(server)?;
                 self.crash(server, false, down_ms * 1000);
                 Some("kill")
             }
-            Fault::PowerCut { server, down_ms } => {
-                let server = self.meant(server)?;
+            SimFault::PowerCut { server, down_ms } => {
+                let server = self.fault_target(server)?;
                 self.crash(server, true, down_ms * 1000);
                 Some("power cut")
             }
-            Fault::Blackout { down_ms } => {
+            SimFault::Blackout { down_ms } => {
                 (1..=self.plan.servers()).for_each(|server| self.crash(server, true, down_ms * 1000));
                 Some("blackout")
             }
-            Fault::Pause { server, for_ms } => {
-                let server = self.meant(server)?;
+            SimFault::Pause { server, for_ms } => {
+                let server = self.fault_target(server)?;
                 self.machine(server).paused_until_us = now_us + for_ms * 1000;
                 Some("pause")
             }
-            Fault::Usurp { for_ms } => {
+            SimFault::Usurp { for_ms } => {
                 self.usurped_until_us = now_us + for_ms * 1000;
                 Some("usurpers")
             }
-            Fault::Interrupt { for_ms } => {
+            SimFault::Interrupt { for_ms } => {
                 self.interrupted_until_us = now_us + for_ms * 1000;
                 Some("interruption")
             }
-            Fault::ClockStep { server, by_ms } => {
-                let server = self.meant(server)?;
+            SimFault::ClockStep { server, by_ms } => {
+                let server = self.fault_target(server)?;
                 self.machine(server).clock.step(by_ms);
                 Some("clock step")
             }
-            Fault::StaleConfig { server } => {
+            SimFault::StaleConfig { server } => {
                 self.machine(server).has_stale_config = true;
                 Some("stale configuration")
             }
-            Fault::Client { client } if client < self.clients.len() => {
+            SimFault::Client { client } if client < self.clients.len() => {
                 self.cut_client(client);
                 Some("client")
             }
@@ -91,34 +91,34 @@ impl World {
         }
     }
 
-    fn strike_network(&mut self, fault: Fault) -> Option<&'static str> {
+    fn strike_network(&mut self, fault: SimFault) -> Option<&'static str> {
         match fault {
-            Fault::Reset { a, b } => {
-                let (a, b) = (self.meant(a)?, self.meant(b)?);
+            SimFault::Reset { a, b } => {
+                let (a, b) = (self.fault_target(a)?, self.fault_target(b)?);
                 self.break_link(a, b);
                 Some("reset")
             }
-            Fault::Cut { from, to, for_ms } => {
-                let (from, to) = (self.meant(from)?, self.meant(to)?);
+            SimFault::Cut { from, to, for_ms } => {
+                let (from, to) = (self.fault_target(from)?, self.fault_target(to)?);
                 self.net.cut(from, to, self.now_us + for_ms * 1000);
                 Some("one-way cut")
             }
-            Fault::Isolate { server, for_ms } => {
-                let server = self.meant(server)?;
+            SimFault::Isolate { server, for_ms } => {
+                let server = self.fault_target(server)?;
                 self.cut_off(server, for_ms * 1000, true, true);
                 Some("isolation")
             }
-            Fault::Mute { server, for_ms } => {
-                let server = self.meant(server)?;
+            SimFault::Mute { server, for_ms } => {
+                let server = self.fault_target(server)?;
                 self.cut_off(server, for_ms * 1000, true, false);
                 Some("muted")
             }
-            Fault::Deafen { server, for_ms } => {
-                let server = self.meant(server)?;
+            SimFault::Deafen { server, for_ms } => {
+                let server = self.fault_target(server)?;
                 self.cut_off(server, for_ms * 1000, false, true);
                 Some("deafened")
             }
-            Fault::Lie { server, for_ms } if !self.ghost.ensemble().is_voter(server) && !self.plan.reconfigures => {
+            SimFault::Lie { server, for_ms } if !self.ghost.ensemble().is_voter(server) && !self.plan.reconfigures => {
                 self.liars.insert(server);
                 self.lie(server, self.now_us + for_ms * 1000);
                 Some("lies")
@@ -127,74 +127,74 @@ impl World {
         }
     }
 
-    fn strike_disk(&mut self, fault: Fault, index: usize) -> Option<&'static str> {
+    fn strike_disk(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
         let now_us = self.now_us;
         match fault {
-            Fault::SlowDisk { server, factor, for_ms } => {
-                let server = self.meant(server)?;
+            SimFault::SlowDisk { server, factor, for_ms } => {
+                let server = self.fault_target(server)?;
                 let machine = self.machine(server);
                 (machine.slow_factor, machine.slow_until_us) = (factor, now_us + for_ms * 1000);
                 Some("slow disk")
             }
-            Fault::DiskError { server, job } => {
-                let server = self.meant(server)?;
+            SimFault::DiskError { server, job } => {
+                let server = self.fault_target(server)?;
                 let machine = self.machine(server);
                 machine.fail_next_write |= !job;
                 machine.fail_next_job |= job;
                 Some("disk error")
             }
-            Fault::BadStart { server, down_ms, read } => {
-                let server = self.meant(server)?;
+            SimFault::BadStart { server, down_ms, read } => {
+                let server = self.fault_target(server)?;
                 self.crash(server, false, down_ms * 1000);
                 self.machine(server).fail_read = Some(read);
                 Some("bad start")
             }
-            Fault::DiskFull { server, for_ms } => {
-                let server = self.meant(server)?;
+            SimFault::DiskFull { server, for_ms } => {
+                let server = self.fault_target(server)?;
                 let machine = self.machine(server);
                 machine.full_until_us = now_us + for_ms * 1000;
                 machine.disk.set_full(true);
-                self.after(for_ms * 1000, Event::Room { server });
+                self.after(for_ms * 1000, SimEvent::Room { server });
                 Some("full disk")
             }
-            Fault::RotSnapshot { server, pick } => {
-                let server = self.meant(server)?;
+            SimFault::RotSnapshot { server, pick } => {
+                let server = self.fault_target(server)?;
                 self.damage(server, damage::rot_snapshot, pick).then_some("rotten snapshot")
             }
-            Fault::Rot { server, pick } => self.damage(server, damage::rot, pick).then_some("bit rot"),
-            Fault::Misdirect { server, pick } => self.damage(server, damage::misdirect, pick).then_some("misdirected write"),
+            SimFault::Rot { server, pick } => self.damage(server, damage::rot, pick).then_some("bit rot"),
+            SimFault::Misdirect { server, pick } => self.damage(server, damage::misdirect, pick).then_some("misdirected write"),
             // Wiping the last disk with any history would bootstrap a new ensemble.
-            Fault::Wipe { server, down_ms } if self.ghost.others_have_history(server) => {
+            SimFault::Wipe { server, down_ms } if self.ghost.others_have_history(server) => {
                 self.wipe(server, down_ms * 1000);
                 Some("wipe")
             }
-            Fault::Replace { server, down_ms } => {
+            SimFault::Replace { server, down_ms } => {
                 let others_do = self.ghost.is_quorum(|other| other != server && self.is_member(other));
                 if !others_do || !self.ghost.others_have_history(server) {
-                    self.after(30_000, Event::Fault { index });
+                    self.after(30_000, SimEvent::Fault { index });
                     return None;
                 }
                 self.wipe(server, down_ms * 1000);
                 Some("replacement")
             }
-            Fault::Copy { server } => {
+            SimFault::Copy { server } => {
                 let machine = self.machine(server);
                 machine.copy = Some(machine.disk.fork());
                 Some("copy of a disk")
             }
-            Fault::LoseLog { server, pick } => {
+            SimFault::LoseLog { server, pick } => {
                 self.crash(server, true, 500_000);
                 self.damage(server, damage::lose_log, pick).then_some("lost file")
             }
-            Fault::PutBack { server, down_ms } => {
+            SimFault::PutBack { server, down_ms } => {
                 let copy = self.machine(server).copy.take()?;
                 self.crash(server, true, down_ms * 1000);
                 self.put_back(server, copy);
                 Some("old disk")
             }
-            Fault::RollBack { server, down_ms } => {
+            SimFault::RollBack { server, down_ms } => {
                 let copy = self.machine(server).copy.take()?;
-                if !self.is_written_down(server, &copy) {
+                if !self.is_rollback_detectable(server, &copy) {
                     return None;
                 }
                 (1..=self.plan.servers()).for_each(|server| self.crash(server, true, down_ms * 1000));
@@ -213,8 +213,8 @@ impl World {
     }
 
     /// Whether all other voters have persisted a watermark beyond the end of `copy`. Otherwise the rollback is undetectable.
-    fn is_written_down(&self, server: u16, copy: &SimDisk) -> bool {
-        let Ok(Recovered { superblock, tail, .. }) = recovery::inspect(copy) else { return false };
+    fn is_rollback_detectable(&self, server: u16, copy: &SimDisk) -> bool {
+        let Ok(RecoveredLog { superblock, tail, .. }) = recovery::inspect(copy) else { return false };
         let knows = |other: u16| {
             let process = self.machines[&other].process.as_ref();
             let seen = process.map_or_else(Default::default, |process| process.pipeline.journal().superblock().seen);
@@ -224,7 +224,7 @@ impl World {
     }
 
     /// Quarantines the disk of a server that was notified that it lost acknowledged writes.
-    pub(super) fn set_aside(&mut self, server: u16) {
+    pub(super) fn quarantine(&mut self, server: u16) {
         let (mends, machine) = (self.is_mending(server), self.machine(server));
         let has_lost = mends || std::mem::take(&mut machine.put_back);
         assert!(has_lost, "A8: server {server} is quarantined although it has lost nothing");
@@ -244,11 +244,11 @@ impl World {
         if let Some(generation) = linked.filter(|linked| self.net.generation(server, peer) == Some(*linked)) {
             let frame = lies::invent(&self.ghost.known(), &mut |n| self.dice.below(n));
             if let Some(at_us) = self.net.send(server, peer, &frame, self.now_us, &mut self.dice) {
-                self.at(at_us, Event::Arrive { from: server, to: peer, generation });
+                self.at(at_us, SimEvent::Arrive { from: server, to: peer, generation });
             }
         }
         let delay_us = 100 + self.dice.below(10_000) as u64;
-        self.after(delay_us, Event::Lie { server, until_us });
+        self.after(delay_us, SimEvent::Lie { server, until_us });
     }
 
     /// Partitions a server for `for_us`, outbound if `out` and inbound if `back`.
@@ -275,7 +275,7 @@ impl World {
             }
             let most_us = *self.dice.pick(&[3000, 20_000, 60_000, 100_000]);
             let delay_us = self.dice.below(most_us) as u64;
-            self.after(delay_us, Event::Depose { server, alone: false });
+            self.after(delay_us, SimEvent::Depose { server, alone: false });
         }
     }
 
@@ -284,7 +284,7 @@ impl World {
     pub(super) fn usurp_between(&mut self, server: u16, heard_us: u64) {
         if self.usurped_until_us > self.now_us && !self.faults_over && self.dice.chance(20) {
             let delay_us = self.dice.below(60) as u64;
-            self.at(heard_us + delay_us, Event::Depose { server, alone: true });
+            self.at(heard_us + delay_us, SimEvent::Depose { server, alone: true });
         }
     }
 
@@ -295,7 +295,7 @@ impl World {
             Some((server, _)) if *server == to => {
                 self.usurper = None;
                 let delay_us = self.dice.below(60) as u64;
-                self.after(delay_us, Event::Depose { server: to, alone: false });
+                self.after(delay_us, SimEvent::Depose { server: to, alone: false });
             }
             _ => {}
         }
@@ -327,7 +327,7 @@ impl World {
         if self.interrupted_until_us > self.now_us && self.dice.chance(40) && !self.faults_over {
             let most_us = *self.dice.pick(&[10, 300, 5000]);
             let delay_us = self.dice.below(most_us) as u64;
-            self.after(delay_us, Event::Die { server });
+            self.after(delay_us, SimEvent::Die { server });
         }
     }
 
@@ -359,7 +359,7 @@ impl World {
             return false;
         }
         if let Ok(after) = recovery::inspect(&changed) {
-            let promised = |found: &Recovered| (found.promise().epoch, found.promise().to);
+            let promised = |found: &RecoveredLog| (found.promise().epoch, found.promise().to);
             assert_eq!(promised(&after), promised(&before), "D22: server {server} loses a promise through one corrupt block");
             assert!(after.tail.zxid >= before.vouched.zxid, "D22: server {server} loses {:x?} through one corrupt block", before.vouched);
             if after.tail != before.tail {
@@ -371,13 +371,13 @@ impl World {
     }
 
     /// Stops a server that has read corrupt data. Recovery handles the corruption at its next start.
-    pub(super) fn reads_badly(&self, process: &mut Process, server: u16, what: &dyn std::fmt::Display) {
+    pub(super) fn on_corrupt_read(&self, process: &mut SimProcess, server: u16, what: &dyn std::fmt::Display) {
         assert!(self.machines[&server].damaged, "server {server} reports corruption on an intact disk: {what}");
         falconer_wire::mark!("a server reads damage and ends");
-        process.outs.push(Out::Died);
+        process.outs.push(ProcessEffect::Died);
     }
 
-    fn machine(&mut self, server: u16) -> &mut Machine {
+    fn machine(&mut self, server: u16) -> &mut SimMachine {
         self.machines.get_mut(&server).expect("a machine")
     }
 
@@ -391,7 +391,7 @@ impl World {
         self.wake_pipeline(&mut process, server, 5);
         self.machine(server).process = Some(process);
         let until_us = self.now_us + (ANSWERS_MS + 700) * 1000;
-        self.after(1000, Event::Stopping { server, incarnation, down_us, until_us });
+        self.after(1000, SimEvent::Stopping { server, incarnation, down_us, until_us });
     }
 
     pub(super) fn stopping(&mut self, server: u16, incarnation: u64, down_us: u64, until_us: u64) {
@@ -399,7 +399,7 @@ impl World {
         if process.pipeline.is_settled() || self.now_us >= until_us {
             return self.crash(server, false, down_us);
         }
-        self.after(1000, Event::Stopping { server, incarnation, down_us, until_us });
+        self.after(1000, SimEvent::Stopping { server, incarnation, down_us, until_us });
     }
 
     /// Kills the process. With `power`, unsynced writes may be lost in whole or in part.
@@ -414,7 +414,7 @@ impl World {
             let file = disk.open(&file_name(write.slot)).expect("the disk works").expect("the slot exists");
             disk.write_at(&file, write.offset, write.frame.bytes()).expect("the disk works");
         }
-        for Thread { mut tasks, mut worker, .. } in process.threads.into_values() {
+        for SimThread { mut tasks, mut worker, .. } in process.threads.into_values() {
             let Some(task) = tasks.pop_front() else { continue };
             disk.strike(disk.ops() + 1 + roll % 6, DiskFault::Kill);
             // The task may be interrupted at any point, or complete.
@@ -426,7 +426,7 @@ impl World {
         }
         (1..=self.plan.servers()).for_each(|peer| self.break_link(server, peer));
         self.hang_up_all(server);
-        self.after(down_us, Event::Restart { server });
+        self.after(down_us, SimEvent::Restart { server });
     }
 
     /// The disk is replaced by an empty one.
@@ -448,8 +448,8 @@ impl World {
             return;
         }
         let now = self.clock(server);
-        let own_line = || Members::parse(&Wish::line(server, false)).expect("one voter is a membership");
-        let settings = Settings {
+        let own_line = || Members::parse(&ReconfigSpec::line(server, false)).expect("one voter is a membership");
+        let settings = ProcessSettings {
             server,
             version: self.machines[&server].reads,
             members: if self.machines[&server].has_stale_config { Some(own_line()) } else { self.members.clone() },
@@ -464,7 +464,7 @@ impl World {
             tight: self.plan.tight,
             small_writes: self.plan.small_writes,
             offloads: self.plan.offloads,
-            takes_notes: self.plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::RollBack { .. })),
+            takes_notes: self.plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::RollBack { .. })),
             seed: self.plan.seed ^ u64::from(server) << 32,
         };
         let machine = self.machine(server);
@@ -475,18 +475,18 @@ impl World {
         let started = opened
             .map(|found| found.salted(machine.salt))
             .map_err(LoadError::from)
-            .and_then(|found| Ok((Process::start(&settings, &machine.disk, &found, incarnation, now)?, found)));
+            .and_then(|found| Ok((SimProcess::start(&settings, &machine.disk, &found, incarnation, now)?, found)));
         let read_failed = !machine.disk.spare_reads() && fails.is_some();
         let (mut process, found) = match started {
             Ok(started) => started,
             Err(_) if read_failed => {
                 falconer_wire::mark!("a read fails at a start");
-                return self.after(50_000, Event::Restart { server });
+                return self.after(50_000, SimEvent::Restart { server });
             }
             Err(_) if machine.damaged => {
                 falconer_wire::mark!("a server sets damaged files aside");
                 self.put_in_empty_disk(server, true);
-                return self.after(1000, Event::Restart { server });
+                return self.after(1000, SimEvent::Restart { server });
             }
             Err(error) => panic!("B2: server {server} does not start: {error}"),
         };
@@ -520,7 +520,7 @@ impl World {
             machine.full_until_us = 0;
             machine.disk.set_full(false);
             if machine.process.is_none() {
-                self.after(1000, Event::Restart { server });
+                self.after(1000, SimEvent::Restart { server });
             }
             if std::mem::replace(&mut self.machine(server).reads, version::NEWEST) < version::NEWEST {
                 self.crash(server, false, 1000);

@@ -2,9 +2,9 @@
 //! io_uring. This bounds the write rate of any durable server. Prints one line of JSON and deletes its file.
 
 use clap::Parser;
-use falconer::log::Frame;
-use falconer::runtime::Bell;
-use falconer::runtime::ring::{Host, Ring, Target, WRITES_MAX};
+use falconer::log::LogWriteBuffer;
+use falconer::runtime::Waker;
+use falconer::runtime::ring::{IoBackend, IoRing, WRITES_MAX, WriteTarget};
 use falconer::wire::aligned::AlignedBuf;
 use hdrhistogram::Histogram;
 use rustix::time::{ClockId, clock_gettime};
@@ -42,7 +42,7 @@ struct Options {
 
 /// The result of a measurement.
 #[derive(Serialize)]
-struct Limit {
+struct AppendReport {
     bytes: u32,
     in_flight: u8,
     direct: bool,
@@ -75,9 +75,9 @@ fn cpu_time() -> Duration {
     Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
 }
 
-fn measure(options: &Options, file: &File, direct: bool) -> io::Result<Limit> {
-    let host = if options.epoll { Host::Epoll } else { Host::Uring };
-    let mut ring = Ring::new(host, Arc::new(Bell::new()?), 1, 4096)?;
+fn measure(options: &Options, file: &File, direct: bool) -> io::Result<AppendReport> {
+    let host = if options.epoll { IoBackend::Epoll } else { IoBackend::Uring };
+    let mut ring = IoRing::new(host, Arc::new(Waker::new()?), 1, 4096)?;
     let block = Arc::new(AlignedBuf::with_capacity(options.bytes as usize));
     let bytes = block.len() as u64;
     let mut latencies = Histogram::<u64>::new_with_bounds(1000, 60_000_000_000, 3).expect("constant bounds");
@@ -86,7 +86,7 @@ fn measure(options: &Options, file: &File, direct: bool) -> io::Result<Limit> {
     while begin.elapsed().as_secs_f64() < options.seconds {
         while let Some(slot) = started[..usize::from(options.in_flight)].iter().position(Option::is_none) {
             started[slot] = Some((next, Instant::now()));
-            ring.write(next, Target { file: file.as_raw_fd(), offset, dsync: false }, Frame::Block(block.clone()));
+            ring.write(next, WriteTarget { file: file.as_raw_fd(), offset, dsync: false }, LogWriteBuffer::Block(block.clone()));
             (next, offset) = (next + 1, (offset + bytes) % (FILE_BYTES - FILE_BYTES % bytes));
         }
         ring.enter(Some(Duration::from_secs(1)))?;
@@ -103,7 +103,7 @@ fn measure(options: &Options, file: &File, direct: bool) -> io::Result<Limit> {
     }
     let (elapsed, cpu) = (begin.elapsed(), cpu_time() - cpu_before);
     let us = |quantile| latencies.value_at_quantile(quantile) as f64 / 1000.0;
-    Ok(Limit {
+    Ok(AppendReport {
         bytes: options.bytes,
         in_flight: options.in_flight,
         direct,

@@ -2,9 +2,9 @@
 //! generator's own cost and the minimum cost of a server's socket I/O.
 
 use clap::Parser;
-use falconer::runtime::ring::Host;
-use falconer_limits::answers::Answers;
-use falconer_limits::serving::Serving;
+use falconer::runtime::ring::IoBackend;
+use falconer_limits::answers::CannedResponder;
+use falconer_limits::serving::CannedLoop;
 use std::io;
 use std::net::TcpListener;
 
@@ -29,8 +29,8 @@ fn main() -> io::Result<()> {
     falconer::runtime::raise_open_files();
     let listener = TcpListener::bind(("127.0.0.1", options.port))?;
     eprintln!("canned-server: answering on {}", listener.local_addr()?);
-    let host = if options.epoll { Host::Epoll } else { Host::Uring };
-    let serve = |thread: u8| Serving::new(host, Answers::new(options.size, i64::from(thread) << 48))?.run(&listener);
+    let host = if options.epoll { IoBackend::Epoll } else { IoBackend::Uring };
+    let serve = |thread: u8| CannedLoop::new(host, CannedResponder::new(options.size, i64::from(thread) << 48))?.run(&listener);
     std::thread::scope(|scope| {
         let threads: Vec<_> = (1..options.threads).map(|thread| scope.spawn(move || serve(thread))).collect();
         let first = serve(0);

@@ -1,10 +1,10 @@
 //! Injects a power cut, a process kill or an I/O error at every disk operation of a history, and further power cuts during recovery.
 
 use crate::log::disk::Errno;
-use crate::testing::disk::{Fault, SimDisk};
-use crate::testing::log_model::{Model, Server, start};
+use crate::testing::disk::{DiskFault, SimDisk};
+use crate::testing::log_model::{LogModel, LogTestServer, start};
 use crate::testing::power;
-use crate::testing::random::Dice;
+use crate::testing::random::SimRng;
 
 const STEPS: u32 = 180;
 const SEEDS: std::ops::Range<u64> = 1..super::histories(3) + 1;
@@ -12,12 +12,12 @@ const SEEDS: std::ops::Range<u64> = 1..super::histories(3) + 1;
 /// Returns the number of disk operations in a run without faults.
 fn ops(seed: u64) -> u64 {
     let disk = SimDisk::new(seed);
-    Server::run(&disk, &mut Model::default(), seed, STEPS).unwrap();
+    LogTestServer::run(&disk, &mut LogModel::default(), seed, STEPS).unwrap();
     disk.ops()
 }
 
 /// Calls [`power::on`] and checks every startup that succeeds.
-fn power_on(disk: &SimDisk, model: &mut Model, dice: &mut Dice) {
+fn power_on(disk: &SimDisk, model: &mut LogModel, dice: &mut SimRng) {
     power::on(disk, dice, |disk| {
         if let Ok(found) = start(disk, model) {
             model.restart(disk, &found);
@@ -25,19 +25,19 @@ fn power_on(disk: &SimDisk, model: &mut Model, dice: &mut Dice) {
     });
 }
 
-fn story(seed: u64, at: u64, fault: Fault, subset: u64) {
-    let mut model = Model::default();
+fn run_scenario(seed: u64, at: u64, fault: DiskFault, subset: u64) {
+    let mut model = LogModel::default();
     let disk = SimDisk::new(subset);
     disk.strike(at, fault);
-    assert!(Server::run(&disk, &mut model, seed, STEPS).is_err(), "seed {seed}, operation {at}: {fault:?} went unnoticed");
-    let mut dice = Dice::new(at << 32 | subset);
-    if fault == Fault::Kill {
+    assert!(LogTestServer::run(&disk, &mut model, seed, STEPS).is_err(), "seed {seed}, operation {at}: {fault:?} went unnoticed");
+    let mut dice = SimRng::new(at << 32 | subset);
+    if fault == DiskFault::Kill {
         disk.restart();
         let found = start(&disk, &mut model).unwrap();
         model.restart(&disk, &found);
     }
     power_on(&disk, &mut model, &mut dice);
-    Server::run(&disk, &mut model, seed + 100, 12).unwrap();
+    LogTestServer::run(&disk, &mut model, seed + 100, 12).unwrap();
     power_on(&disk, &mut model, &mut dice);
     let found = start(&disk, &mut model).unwrap();
     model.check(&disk, &found);
@@ -47,7 +47,7 @@ fn story(seed: u64, at: u64, fault: Fault, subset: u64) {
 fn power_cut_at_every_operation() {
     for seed in SEEDS {
         for at in 1..=ops(seed) {
-            (0..4).for_each(|subset| story(seed, at, Fault::PowerCut, subset));
+            (0..4).for_each(|subset| run_scenario(seed, at, DiskFault::PowerCut, subset));
         }
     }
 }
@@ -56,7 +56,7 @@ fn power_cut_at_every_operation() {
 fn a_process_killed_at_every_operation_claims_nothing_that_a_power_cut_takes_back() {
     for seed in SEEDS {
         for at in 1..=ops(seed) {
-            (0..2).for_each(|subset| story(seed, at, Fault::Kill, subset));
+            (0..2).for_each(|subset| run_scenario(seed, at, DiskFault::Kill, subset));
         }
     }
 }
@@ -65,7 +65,7 @@ fn a_process_killed_at_every_operation_claims_nothing_that_a_power_cut_takes_bac
 fn an_io_error_at_every_operation_ends_the_process_and_loses_nothing() {
     for seed in SEEDS {
         for at in 1..=ops(seed) {
-            (0..2).for_each(|subset| story(seed, at, Fault::Error(Errno::EIO), subset));
+            (0..2).for_each(|subset| run_scenario(seed, at, DiskFault::Error(Errno::EIO), subset));
         }
     }
 }
@@ -73,8 +73,8 @@ fn an_io_error_at_every_operation_ends_the_process_and_loses_nothing() {
 #[test]
 fn the_history_of_these_stories_has_everything_in_it() {
     for seed in SEEDS {
-        let (disk, mut model) = (SimDisk::new(seed), Model::default());
-        let server = Server::run(&disk, &mut model, seed, STEPS).unwrap();
+        let (disk, mut model) = (SimDisk::new(seed), LogModel::default());
+        let server = LogTestServer::run(&disk, &mut model, seed, STEPS).unwrap();
         let superblock = server.journal.superblock();
         assert!(superblock.snapshot.is_some(), "a snapshot was switched in");
         let found = start(&disk, &mut model).unwrap();

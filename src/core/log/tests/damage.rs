@@ -5,20 +5,20 @@ use crate::log::loss::describe_loss;
 use crate::log::recovery::{RecoveryError, inspect, open};
 use crate::log::segment::file_name;
 use crate::testing::disk::SimDisk;
-use crate::testing::log_model::{Model, SEGMENT_BYTES, Server, batch_of, start};
+use crate::testing::log_model::{LogModel, LogTestServer, SEGMENT_BYTES, batch_of, start};
 use falconer_wire::limits::BLOCK_BYTES;
 
 /// Builds a history that ends cleanly: every batch is acknowledged and a durability mark follows.
-fn quiet(seed: u64, steps: u32) -> (SimDisk, Model) {
-    let (disk, mut model) = (SimDisk::new(seed), Model::default());
-    let mut server = Server::run(&disk, &mut model, seed, steps).unwrap();
+fn quiet(seed: u64, steps: u32) -> (SimDisk, LogModel) {
+    let (disk, mut model) = (SimDisk::new(seed), LogModel::default());
+    let mut server = LogTestServer::run(&disk, &mut model, seed, steps).unwrap();
     server.tick(&mut model, 1000).unwrap();
     assert_eq!(model.acked, model.history.len());
     (disk, model)
 }
 
 /// Asserts that recovery either fails or loses nothing. Returns true if it fails.
-fn refused_or_whole(disk: &SimDisk, model: &Model, what: &str) -> bool {
+fn refused_or_whole(disk: &SimDisk, model: &LogModel, what: &str) -> bool {
     match inspect(disk) {
         Err(RecoveryError::Corrupt(corruption)) => {
             assert!(corruption.to_string().contains("falconer recover --data-dir sim --show"));
@@ -99,8 +99,8 @@ fn a_mark_over_the_batch_that_it_vouches_for_is_found() {
 fn no_single_stray_write_loses_more_than_a_last_batch_without_a_mark() {
     let (mut refused, mut lost) = (0, 0);
     for seed in 1..5 {
-        let (disk, mut model) = (SimDisk::new(seed), Model::default());
-        let mut server = Server::run(&disk, &mut model, seed, 14).unwrap();
+        let (disk, mut model) = (SimDisk::new(seed), LogModel::default());
+        let mut server = LogTestServer::run(&disk, &mut model, seed, 14).unwrap();
         if seed.is_multiple_of(2) {
             server.tick(&mut model, 1000).unwrap();
         }
@@ -157,8 +157,8 @@ fn damage_that_was_found_says_what_would_be_lost() {
 
 #[test]
 fn damage_in_a_tail_that_nobody_vouches_for_is_cut() {
-    let (disk, mut model) = (SimDisk::new(7), Model::default());
-    let mut server = Server::run(&disk, &mut model, 7, 0).unwrap();
+    let (disk, mut model) = (SimDisk::new(7), LogModel::default());
+    let mut server = LogTestServer::run(&disk, &mut model, 7, 0).unwrap();
     for _ in 0..3 {
         server.append_random(&mut model).unwrap();
     }
@@ -173,14 +173,14 @@ fn damage_in_a_tail_that_nobody_vouches_for_is_cut() {
         let found = open(&copy).unwrap();
         model.restart(&copy, &found);
         assert!(found.cut.is_some() || found.tail == model.tail());
-        Server::run(&copy, &mut model, 8, 20).unwrap();
+        LogTestServer::run(&copy, &mut model, 8, 20).unwrap();
     }
 }
 
 #[test]
 fn a_frame_that_was_cut_never_comes_back() {
-    let (disk, mut model) = (SimDisk::new(7), Model::default());
-    let mut server = Server::run(&disk, &mut model, 7, 0).unwrap();
+    let (disk, mut model) = (SimDisk::new(7), LogModel::default());
+    let mut server = LogTestServer::run(&disk, &mut model, 7, 0).unwrap();
     let before = inspect(&disk).unwrap();
     let batch = batch_of(model.tail(), model.tail().zxid.next(), &[3000]);
     server.append(&mut model, batch).unwrap();
@@ -205,7 +205,7 @@ fn a_bad_snapshot_is_replaced_by_an_older_one_if_the_log_allows() {
             Ok(found) => {
                 assert!(found.fell_back.is_some());
                 assert_eq!(model.check(&disk, &found), model.history.len());
-                let server = Server::run(&disk, &mut model, seed, 60).unwrap();
+                let server = LogTestServer::run(&disk, &mut model, seed, 60).unwrap();
                 assert_ne!(server.journal.superblock().snapshot, found.snapshot, "a new snapshot was written");
                 fell_back += 1;
             }

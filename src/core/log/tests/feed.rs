@@ -1,12 +1,12 @@
 //! Tests of reading old segments for lagging peers: every durable batch is readable, and nothing else is.
 
-use super::follower::{Follower, Model, start};
+use super::follower::{FollowerLogModel, TestFollower, start};
 use super::straight::{log, run};
-use crate::log::feed::{self, FeedError};
-use crate::log::{Effect, Journal, LogConfig, recovery};
+use crate::log::feed::{self, LogReadError};
+use crate::log::{Journal, JournalEffect, LogConfig, recovery};
 use crate::testing::disk::SimDisk;
 use crate::testing::log_model::{self, CONFIG, batch_of};
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 
@@ -25,12 +25,12 @@ fn every_position_can_be_read_on_from() {
         assert!(map.segments.iter().all(|segment| segment.seeks.len() >= 2 || segment.header.sequence == 3));
         for (index, after) in ends.iter().enumerate() {
             let batches = feed::read(&disk, &map, *after, 25_000).unwrap();
-            let read: Vec<Position> = batches.iter().map(|batch| batch.position()).collect();
+            let read: Vec<LogPosition> = batches.iter().map(|batch| batch.position()).collect();
             assert_eq!(read, ends[index + 1..ends.len().min(index + 3)], "position {index}");
         }
-        let all: Vec<Position> = feed::read(&disk, &map, ends[0], usize::MAX).unwrap().iter().map(|b| b.position()).collect();
+        let all: Vec<LogPosition> = feed::read(&disk, &map, ends[0], usize::MAX).unwrap().iter().map(|b| b.position()).collect();
         assert_eq!(all, ends[1..]);
-        assert_eq!(journal.log_base(), Position::default());
+        assert_eq!(journal.log_base(), LogPosition::default());
     }
 }
 
@@ -39,11 +39,11 @@ fn positions_that_are_not_in_the_log_are_gone() {
     let disk = SimDisk::new(1);
     let (journal, ends) = log(&disk, log_model::SEGMENT_BYTES, CONFIG, 20, 5000);
     let map = journal.reader_map();
-    let gone = |after: Position| assert_eq!(feed::read(&disk, &map, after, 1000).err(), Some(FeedError::Gone), "{after:?}");
-    ends.iter().for_each(|end| gone(Position { chain: end.chain ^ 1, ..*end }));
-    gone(Position { zxid: Zxid(5), ..ends[3] });
-    gone(Position { zxid: Zxid::begin(1).previous(), ..ends[3] });
-    gone(Position { zxid: Zxid::new(1, 21), ..ends[20] });
+    let gone = |after: LogPosition| assert_eq!(feed::read(&disk, &map, after, 1000).err(), Some(LogReadError::Gone), "{after:?}");
+    ends.iter().for_each(|end| gone(LogPosition { chain: end.chain ^ 1, ..*end }));
+    gone(LogPosition { zxid: Zxid(5), ..ends[3] });
+    gone(LogPosition { zxid: Zxid::begin(1).previous(), ..ends[3] });
+    gone(LogPosition { zxid: Zxid::new(1, 21), ..ends[20] });
 }
 
 #[test]
@@ -53,8 +53,8 @@ fn what_is_not_durable_is_not_read() {
     let mut effects = Vec::new();
     let batch = batch_of(ends[4], Zxid::new(1, 5), &[10]);
     journal.append(batch, |_| None, &mut effects);
-    let write = effects.drain(..).find(|effect| matches!(effect, Effect::Write { .. }));
-    let Some(Effect::Write { op, slot, offset, frame }) = write else { panic!("a batch is written") };
+    let write = effects.drain(..).find(|effect| matches!(effect, JournalEffect::Write { .. }));
+    let Some(JournalEffect::Write { op, slot, offset, frame }) = write else { panic!("a batch is written") };
     log_model::write(&disk, slot, offset, frame.bytes()).unwrap();
     assert_eq!(feed::read(&disk, &journal.reader_map(), ends[3], 1 << 20).unwrap().len(), 1);
     journal.written(op, Ok(()), 0, &mut effects);
@@ -68,17 +68,17 @@ fn damage_is_told_from_a_slot_in_another_use() {
     let map = journal.reader_map();
     let first = map.segments[0].header.slot;
     disk.flip(&crate::log::segment::file_name(first), 3 * BLOCK_BYTES as u64 + 100, 1);
-    assert!(matches!(feed::read(&disk, &map, ends[0], 1 << 20), Err(FeedError::Corrupt { .. })));
+    assert!(matches!(feed::read(&disk, &map, ends[0], 1 << 20), Err(LogReadError::Corrupt { .. })));
     disk.flip(&crate::log::segment::file_name(first), 3 * BLOCK_BYTES as u64 + 100, 1);
     assert_eq!(feed::read(&disk, &map, ends[0], 1 << 20).unwrap().len(), 12);
     // A zeroed header and another slot's header are corruption, not reuse.
     let copy = disk.fork();
     copy.zero(&crate::log::segment::file_name(first), 0, BLOCK_BYTES as u64);
-    assert!(matches!(feed::read(&copy, &map, ends[0], 1 << 20), Err(FeedError::Corrupt { .. })));
+    assert!(matches!(feed::read(&copy, &map, ends[0], 1 << 20), Err(LogReadError::Corrupt { .. })));
     copy.overwrite(&crate::log::segment::file_name(first), 0, &map.segments[1].header.block());
-    assert!(matches!(feed::read(&copy, &map, ends[0], 1 << 20), Err(FeedError::Corrupt { .. })));
+    assert!(matches!(feed::read(&copy, &map, ends[0], 1 << 20), Err(LogReadError::Corrupt { .. })));
     // Reuse the same files for a different history.
-    let pointer = log_model::write_snapshot(&disk, Position { zxid: Zxid::begin(9), chain: 7 }).unwrap();
+    let pointer = log_model::write_snapshot(&disk, LogPosition { zxid: Zxid::begin(9), chain: 7 }).unwrap();
     run(&disk, &mut journal, |journal, out| journal.install(pointer, out));
     assert_eq!((journal.log_base(), journal.durable()), (pointer.position, pointer.position));
     assert_eq!(feed::read(&disk, &journal.reader_map(), pointer.position, 1).unwrap().len(), 0);
@@ -90,18 +90,18 @@ fn damage_is_told_from_a_slot_in_another_use() {
             journal.append(batch, |_| None, out);
         });
     }
-    assert_eq!(feed::read(&disk, &map, ends[0], 1 << 20).err(), Some(FeedError::Gone));
+    assert_eq!(feed::read(&disk, &map, ends[0], 1 << 20).err(), Some(LogReadError::Gone));
     assert_eq!(feed::read(&disk, &journal.reader_map(), pointer.position, usize::MAX).unwrap().len(), 29);
 }
 
 #[test]
 fn damage_in_segments_that_only_peers_need_costs_only_them() {
-    let (disk, mut model) = (SimDisk::new(3), Model::default());
+    let (disk, mut model) = (SimDisk::new(3), FollowerLogModel::default());
     let mut seed = 0;
     // Find a run that still has segments older than the snapshot.
     let found = loop {
         seed += 1;
-        Follower::run(&disk, &mut model, seed, 120).unwrap();
+        TestFollower::run(&disk, &mut model, seed, 120).unwrap();
         let found = start(&disk, &mut model).unwrap();
         model.restart(&disk, &found);
         if found.first_segment > 0 {

@@ -1,35 +1,35 @@
 //! Tests of repairing a corrupt log from another server's disk without losing data.
 
 use crate::log::Journal;
-use crate::log::mend::{self, Missing};
-use crate::log::recovery::{Recovered, inspect};
+use crate::log::mend::{self, MissingBatch};
+use crate::log::recovery::{RecoveredLog, inspect};
 use crate::log::segment::file_name;
 use crate::testing::disk::SimDisk;
-use crate::testing::log_model::{Model, SEGMENT_BYTES, Server};
+use crate::testing::log_model::{LogModel, LogTestServer, SEGMENT_BYTES};
 use falconer_wire::batch::Batch;
 use falconer_wire::limits::BLOCK_BYTES;
 
-fn quiet(seed: u64, steps: u32) -> (SimDisk, Model) {
-    let (disk, mut model) = (SimDisk::new(seed), Model::default());
-    Server::run(&disk, &mut model, seed, steps).unwrap().tick(&mut model, 1000).unwrap();
+fn quiet(seed: u64, steps: u32) -> (SimDisk, LogModel) {
+    let (disk, mut model) = (SimDisk::new(seed), LogModel::default());
+    LogTestServer::run(&disk, &mut model, seed, steps).unwrap().tick(&mut model, 1000).unwrap();
     (disk, model)
 }
 
-fn lend(from: &SimDisk, found: &Recovered, missing: Missing) -> Option<Batch> {
+fn fetch_batch(from: &SimDisk, found: &RecoveredLog, missing: MissingBatch) -> Option<Batch> {
     let journal = Journal::new(found, crate::testing::log_model::CONFIG, 1);
     mend::find(from, &journal.reader_map(), missing).unwrap()
 }
 
 /// Repairs each corrupt range in turn from the other disk. Returns false if one cannot be repaired.
-fn mends(damaged: &SimDisk, other: &SimDisk) -> bool {
+fn repair_all(damaged: &SimDisk, other: &SimDisk) -> bool {
     let lender = mend::open(&other.fork(), false, || ()).unwrap();
     for _ in 0..50 {
         let Ok(found) = mend::open(damaged, false, || ()) else { return false };
         let Some(hole) = found.hole else { return true };
         let (mut batches, mut missing) = (Vec::new(), hole.last);
         while missing.chain != hole.after.chain {
-            let Some(batch) = lend(other, &lender, missing) else { return false };
-            missing = Missing::before(batch.header());
+            let Some(batch) = fetch_batch(other, &lender, missing) else { return false };
+            missing = MissingBatch::before(batch.header());
             batches.insert(0, batch);
         }
         mend::fill(damaged, &hole, batches).unwrap();
@@ -50,7 +50,7 @@ fn what_was_lost_anywhere_in_the_log_comes_back() {
                 if inspect(&copy).is_ok() {
                     continue;
                 }
-                if !mends(&copy, &disk) {
+                if !repair_all(&copy, &disk) {
                     lost += 1;
                     continue;
                 }
@@ -79,7 +79,7 @@ fn two_damaged_logs_mend_each_other() {
     first.flip("log.0000", places[0] + 100, 1);
     second.flip("log.0000", places[2] + 100, 1);
     let second_before = second.fork();
-    assert!(mends(&second, &first) && mends(&first, &second_before));
+    assert!(repair_all(&second, &first) && repair_all(&first, &second_before));
     for disk in [first, second] {
         assert_eq!(model.check(&disk, &inspect(&disk).unwrap()), model.history.len());
     }
@@ -93,5 +93,5 @@ fn what_is_gone_everywhere_is_not_made_up() {
     let last = found.end - 2 * BLOCK_BYTES as u64;
     disk.flip("log.0000", last + 100, 1);
     assert!(mend::open(&disk.fork(), false, || ()).unwrap().hole.is_some());
-    assert!(!mends(&disk.fork(), &disk));
+    assert!(!repair_all(&disk.fork(), &disk));
 }

@@ -3,34 +3,34 @@
 use super::straight::{log, run};
 use crate::log::disk::Disk;
 use crate::log::incoming::IncomingSnapshot;
-use crate::log::recovery::{self, Format, inspect, open};
-use crate::log::{Effect, Job, Journal, LogConfig, Promise};
+use crate::log::recovery::{self, FormatOptions, inspect, open};
+use crate::log::{EpochPromise, Journal, JournalEffect, LogConfig, LogJob};
 use crate::testing::disk::SimDisk;
 use crate::testing::log_model::{self, CLUSTER, CONFIG, FORMAT, SEGMENT_BYTES, batch_in, batch_of};
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 
-fn promise(epoch: u32, to: u64) -> Promise {
-    Promise { epoch, to, cluster: CLUSTER, member: true, version: 1 }
+fn promise(epoch: u32, to: u64) -> EpochPromise {
+    EpochPromise { epoch, to, cluster: CLUSTER, member: true, version: 1 }
 }
 
-fn fresh(disk: &SimDisk, format: Format, config: LogConfig) -> Journal {
+fn fresh(disk: &SimDisk, format: FormatOptions, config: LogConfig) -> Journal {
     recovery::format(disk, &format).unwrap();
     Journal::new(&open(disk).unwrap(), config, 1)
 }
 
-fn job(out: &mut Vec<Effect>) -> Job {
-    let mut jobs = out.extract_if(.., |effect| matches!(effect, Effect::Background(_)));
-    let Some(Effect::Background(job)) = jobs.next() else { panic!("a job is due") };
+fn job(out: &mut Vec<JournalEffect>) -> LogJob {
+    let mut jobs = out.extract_if(.., |effect| matches!(effect, JournalEffect::Background(_)));
+    let Some(JournalEffect::Background(job)) = jobs.next() else { panic!("a job is due") };
     job
 }
 
-fn promised(out: &mut Vec<Effect>) -> Vec<Promise> {
+fn promised(out: &mut Vec<JournalEffect>) -> Vec<EpochPromise> {
     let mut found = Vec::new();
     for effect in out.drain(..) {
         match effect {
-            Effect::Promised(promise) => found.push(promise),
-            Effect::Background(_) => panic!("nothing else is due"),
+            JournalEffect::Promised(promise) => found.push(promise),
+            JournalEffect::Background(_) => panic!("nothing else is due"),
             _ => {}
         }
     }
@@ -41,25 +41,25 @@ fn promised(out: &mut Vec<Effect>) -> Vec<Promise> {
 fn a_promise_waits_for_one_slice_of_a_new_segment_at_most() {
     let disk = SimDisk::new(1);
     let bytes = 2 << 20;
-    let mut journal = fresh(&disk, Format { segment_bytes: bytes, ..FORMAT }, LogConfig::default());
+    let mut journal = fresh(&disk, FormatOptions { segment_bytes: bytes, ..FORMAT }, LogConfig::default());
     let mut out = Vec::new();
     journal.tick(0, &mut out);
     let mut slices = 0;
     for epoch in 1..6 {
-        let Job::PrepareSegment { from, to, .. } = job(&mut out) else { panic!("a segment is being prepared") };
+        let LogJob::PrepareSegment { from, to, .. } = job(&mut out) else { panic!("a segment is being prepared") };
         assert!(to - from <= 512 << 10);
         slices += 1;
         journal.promise(promise(epoch, 3), &mut out);
         assert!(out.is_empty(), "a promise is reported only once it is durable");
-        Job::PrepareSegment { slot: 2, bytes, from, to }.run(&disk).unwrap();
+        LogJob::PrepareSegment { slot: 2, bytes, from, to }.run(&disk).unwrap();
         journal.background_done(Ok(()), 0, &mut out);
         let write = job(&mut out);
-        assert!(matches!(write, Job::WriteSuperblock(_)));
+        assert!(matches!(write, LogJob::WriteSuperblock(_)));
         write.run(&disk).unwrap();
         assert_eq!(inspect(&disk).unwrap().promise(), promise(epoch, 3));
         journal.background_done(Ok(()), 0, &mut out);
-        assert!(out.iter().any(|effect| matches!(effect, Effect::Promised(p) if *p == promise(epoch, 3))));
-        out.retain(|effect| matches!(effect, Effect::Background(_)));
+        assert!(out.iter().any(|effect| matches!(effect, JournalEffect::Promised(p) if *p == promise(epoch, 3))));
+        out.retain(|effect| matches!(effect, JournalEffect::Background(_)));
     }
     assert_eq!(slices, 5, "four slices for the first segment and one for the next");
     assert_eq!(inspect(&disk).unwrap().superblock.slots, 3);
@@ -100,23 +100,23 @@ fn an_epoch_that_goes_back_is_refused() {
 #[test]
 fn an_empty_disk_joins_another_ensemble() {
     let disk = SimDisk::new(1);
-    let mut journal = fresh(&disk, Format { member: false, ..FORMAT }, CONFIG);
+    let mut journal = fresh(&disk, FormatOptions { member: false, ..FORMAT }, CONFIG);
     assert!(!journal.superblock().member);
     // Batches that were written for the old ensemble and then truncated do not prevent the change.
-    let batch = batch_of(Position::default(), Zxid::begin(1), &[10]);
+    let batch = batch_of(LogPosition::default(), Zxid::begin(1), &[10]);
     run(&disk, &mut journal, |journal, out| {
         journal.append(batch, |_| None, out);
     });
-    run(&disk, &mut journal, |journal, out| journal.truncate(Position::default(), out));
-    let other = Promise { epoch: 1, to: 2, cluster: CLUSTER + 1, member: false, version: 2 };
+    run(&disk, &mut journal, |journal, out| journal.truncate(LogPosition::default(), out));
+    let other = EpochPromise { epoch: 1, to: 2, cluster: CLUSTER + 1, member: false, version: 2 };
     let mut out = Vec::new();
     journal.promise(other, &mut out);
     assert!(!journal.ready(), "appends are blocked while the cluster id changes");
     run(&disk, &mut journal, |_, effects| effects.append(&mut out));
     assert!(journal.ready() && journal.superblock().cluster == other.cluster);
     let found = open(&disk).unwrap();
-    assert_eq!((found.promise(), found.tail), (other, Position::default()));
-    let batch = batch_in(other.cluster, Position::default(), Zxid::begin(2), &[10], Zxid::ZERO);
+    assert_eq!((found.promise(), found.tail), (other, LogPosition::default()));
+    let batch = batch_in(other.cluster, LogPosition::default(), Zxid::begin(2), &[10], Zxid::ZERO);
     let tail = batch.position();
     run(&disk, &mut journal, |journal, out| {
         journal.append(batch, |_| None, out);
@@ -129,7 +129,7 @@ fn an_empty_disk_joins_another_ensemble() {
 fn a_server_with_a_history_stays_where_it_is() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = log(&disk, SEGMENT_BYTES, CONFIG, 1, 10);
-    journal.promise(Promise { cluster: CLUSTER + 1, ..promise(1, 1) }, &mut Vec::new());
+    journal.promise(EpochPromise { cluster: CLUSTER + 1, ..promise(1, 1) }, &mut Vec::new());
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_snapshot_takes_the_place_of_the_log() {
     let (mut journal, ends) = log(&disk, SEGMENT_BYTES, CONFIG, 20, 5000);
     let leader = SimDisk::new(2);
     // The snapshot is before the local tail. The local batches after it were never committed.
-    let at = Position { zxid: ends[10].zxid, chain: 99 };
+    let at = LogPosition { zxid: ends[10].zxid, chain: 99 };
     let pointer = log_model::write_snapshot(&leader, at).unwrap();
     assert!(journal.receivable(&pointer));
     let mut incoming = IncomingSnapshot::create(&disk, CLUSTER, pointer).unwrap();
@@ -175,7 +175,7 @@ fn a_snapshot_of_our_own_that_ends_too_late_is_dropped() {
     assert!(journal.wants_snapshot());
     journal.snapshot_started();
     let own = log_model::write_snapshot(&disk, ends[8]).unwrap();
-    let pointer = log_model::write_snapshot(&disk, Position { zxid: Zxid::begin(5), chain: 7 }).unwrap();
+    let pointer = log_model::write_snapshot(&disk, LogPosition { zxid: Zxid::begin(5), chain: 7 }).unwrap();
     run(&disk, &mut journal, |journal, out| journal.install(pointer, out));
     run(&disk, &mut journal, |journal, out| journal.snapshot_written(Ok(own), 0, out));
     assert_eq!(journal.superblock().snapshot, Some(pointer));

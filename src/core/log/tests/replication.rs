@@ -1,23 +1,23 @@
 //! Tests of the guarantees that replication relies on, with a power cut, process kill or disk error at every operation. A promise is never
 //! lost, truncated batches never override their replacements, and a log replaced by a snapshot never reappears.
 
-use super::follower::{Follower, Model, start};
+use super::follower::{FollowerLogModel, TestFollower, start};
 use crate::log::disk::Errno;
-use crate::testing::disk::{Fault, SimDisk};
+use crate::testing::disk::{DiskFault, SimDisk};
 use crate::testing::power;
-use crate::testing::random::Dice;
+use crate::testing::random::SimRng;
 
 const STEPS: u32 = 260;
 const SEEDS: std::ops::Range<u64> = 1..super::histories(4) + 1;
 
 fn ops(seed: u64) -> u64 {
     let disk = SimDisk::new(seed);
-    Follower::run(&disk, &mut Model::default(), seed, STEPS).unwrap();
+    TestFollower::run(&disk, &mut FollowerLogModel::default(), seed, STEPS).unwrap();
     disk.ops()
 }
 
 /// Calls [`power::on`] and checks every startup that succeeds.
-fn power_on(disk: &SimDisk, model: &mut Model, dice: &mut Dice) {
+fn power_on(disk: &SimDisk, model: &mut FollowerLogModel, dice: &mut SimRng) {
     power::on(disk, dice, |disk| {
         if let Ok(found) = start(disk, model) {
             model.restart(disk, &found);
@@ -25,31 +25,31 @@ fn power_on(disk: &SimDisk, model: &mut Model, dice: &mut Dice) {
     });
 }
 
-fn story(seed: u64, at: u64, fault: Fault, subset: u64) -> Model {
-    let mut model = Model::default();
+fn run_scenario(seed: u64, at: u64, fault: DiskFault, subset: u64) -> FollowerLogModel {
+    let mut model = FollowerLogModel::default();
     let disk = SimDisk::new(subset);
     disk.strike(at, fault);
-    let run = Follower::run(&disk, &mut model, seed, STEPS);
+    let run = TestFollower::run(&disk, &mut model, seed, STEPS);
     assert!(run.is_err(), "seed {seed}, operation {at}: {fault:?} went unnoticed");
-    let mut dice = Dice::new(at << 32 | subset);
-    if fault == Fault::Kill {
+    let mut dice = SimRng::new(at << 32 | subset);
+    if fault == DiskFault::Kill {
         disk.restart();
         let found = start(&disk, &mut model).unwrap();
         model.restart(&disk, &found);
     }
     power_on(&disk, &mut model, &mut dice);
-    Follower::run(&disk, &mut model, seed + 100, 40).unwrap();
+    TestFollower::run(&disk, &mut model, seed + 100, 40).unwrap();
     power_on(&disk, &mut model, &mut dice);
     let found = start(&disk, &mut model).unwrap();
     model.restart(&disk, &found);
     model
 }
 
-fn stories(fault: Fault, subsets: u64) {
+fn run_scenarios(fault: DiskFault, subsets: u64) {
     let mut reverted = 0;
     for seed in SEEDS {
         for at in 1..=ops(seed) {
-            reverted += (0..subsets).map(|subset| story(seed, at, fault, subset).tally.reverted).sum::<u32>();
+            reverted += (0..subsets).map(|subset| run_scenario(seed, at, fault, subset).tally.reverted).sum::<u32>();
         }
     }
     assert!(reverted > 0, "no crash happened before a truncation became durable");
@@ -57,25 +57,25 @@ fn stories(fault: Fault, subsets: u64) {
 
 #[test]
 fn power_cut_at_every_operation() {
-    stories(Fault::PowerCut, 3);
+    run_scenarios(DiskFault::PowerCut, 3);
 }
 
 #[test]
 fn kill_at_every_operation() {
-    stories(Fault::Kill, 2);
+    run_scenarios(DiskFault::Kill, 2);
 }
 
 #[test]
 fn io_error_at_every_operation() {
-    stories(Fault::Error(Errno::EIO), 2);
+    run_scenarios(DiskFault::Error(Errno::EIO), 2);
 }
 
 #[test]
 fn no_room_from_any_operation_on() {
     for at in 1..500 {
-        let (disk, mut model) = (SimDisk::new(at), Model::default());
-        disk.strike(at, Fault::Full);
-        let Ok(mut follower) = Follower::run(&disk, &mut model, 1, 150) else {
+        let (disk, mut model) = (SimDisk::new(at), FollowerLogModel::default());
+        disk.strike(at, DiskFault::Full);
+        let Ok(mut follower) = TestFollower::run(&disk, &mut model, 1, 150) else {
             assert!(model.now.history.is_empty(), "only formatting may fail on a full disk");
             continue;
         };
@@ -98,11 +98,11 @@ fn no_room_from_any_operation_on() {
 
 #[test]
 fn many_lives() {
-    let mut total = super::follower::Tally::default();
+    let mut total = super::follower::ScenarioCounts::default();
     for seed in 0..30 {
-        let (disk, mut model) = (SimDisk::new(seed), Model::default());
+        let (disk, mut model) = (SimDisk::new(seed), FollowerLogModel::default());
         for life in 0..6 {
-            Follower::run(&disk, &mut model, seed * 100 + life, 250).unwrap();
+            TestFollower::run(&disk, &mut model, seed * 100 + life, 250).unwrap();
             disk.power_on(seed + life);
         }
         let found = start(&disk, &mut model).unwrap();

@@ -1,17 +1,17 @@
 //! Full-disk tests: deletes can still be logged, growth is rejected, and the log recovers automatically once space is available.
 
-use crate::testing::disk::{Fault, SimDisk};
-use crate::testing::log_model::{Model, Server, start};
+use crate::testing::disk::{DiskFault, SimDisk};
+use crate::testing::log_model::{LogModel, LogTestServer, start};
 
 #[test]
 fn no_room_from_any_operation_on() {
     for at in 1..400 {
-        let (disk, mut model) = (SimDisk::new(at), Model::default());
-        disk.strike(at, Fault::Full);
-        let Ok(mut server) = Server::run(&disk, &mut model, 1, 90) else {
+        let (disk, mut model) = (SimDisk::new(at), LogModel::default());
+        disk.strike(at, DiskFault::Full);
+        let Ok(mut server) = LogTestServer::run(&disk, &mut model, 1, 90) else {
             assert!(model.history.is_empty(), "only formatting may fail on a full disk");
             disk.free_space();
-            Server::run(&disk, &mut model, 1, 90).unwrap();
+            LogTestServer::run(&disk, &mut model, 1, 90).unwrap();
             continue;
         };
         let stuck = !server.journal.ready();
@@ -34,9 +34,9 @@ fn no_room_from_any_operation_on() {
 
 #[test]
 fn space_is_low_before_it_is_gone() {
-    let (disk, mut model) = (SimDisk::new(1), Model::default());
-    let mut server = Server::run(&disk, &mut model, 1, 0).unwrap();
-    disk.strike(disk.ops() + 1, Fault::Full);
+    let (disk, mut model) = (SimDisk::new(1), LogModel::default());
+    let mut server = LogTestServer::run(&disk, &mut model, 1, 0).unwrap();
+    disk.strike(disk.ops() + 1, DiskFault::Full);
     server.tick(&mut model, 0).unwrap();
     let mut appended_while_low = 0;
     for _ in 0..200 {

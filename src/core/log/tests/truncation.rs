@@ -1,6 +1,6 @@
 //! Step-by-step truncation tests: the log that recovery finds before and after a truncation is durable, at every position.
 
-use super::follower::{self, Follower};
+use super::follower::{self, TestFollower};
 use super::straight::{log, run};
 use crate::log::disk::Disk;
 use crate::log::loss::describe_loss;
@@ -9,7 +9,7 @@ use crate::log::segment::file_name;
 use crate::log::{Journal, LogConfig};
 use crate::testing::disk::SimDisk;
 use crate::testing::log_model::{self, CONFIG, SEGMENT_BYTES, batch_of};
-use falconer_wire::batch::Position;
+use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 
@@ -17,11 +17,11 @@ use falconer_wire::zxid::Zxid;
 const ROOMY: LogConfig = LogConfig { slots: 12, snapshot_payload_bytes: 1 << 30, snapshot_txns: 1 << 30, ..CONFIG };
 
 /// Builds a log of slightly more than three segments.
-fn three_segments(disk: &SimDisk) -> (Journal, Vec<Position>) {
+fn three_segments(disk: &SimDisk) -> (Journal, Vec<LogPosition>) {
     log(disk, SEGMENT_BYTES, ROOMY, 22, 5000)
 }
 
-fn append(disk: &SimDisk, journal: &mut Journal, ends: &mut Vec<Position>, zxid: Zxid) {
+fn append(disk: &SimDisk, journal: &mut Journal, ends: &mut Vec<LogPosition>, zxid: Zxid) {
     let batch = batch_of(ends[ends.len() - 1], zxid, &[5000]);
     ends.push(batch.position());
     run(disk, journal, |journal, out| {
@@ -29,18 +29,18 @@ fn append(disk: &SimDisk, journal: &mut Journal, ends: &mut Vec<Position>, zxid:
     });
 }
 
-fn cut(disk: &SimDisk, journal: &mut Journal, ends: &mut Vec<Position>, count: usize) {
+fn truncate(disk: &SimDisk, journal: &mut Journal, ends: &mut Vec<LogPosition>, count: usize) {
     run(disk, journal, |journal, out| journal.truncate(ends[count], out));
     ends.truncate(count + 1);
     assert_eq!((journal.appended(), journal.durable()), (ends[count], ends[count]));
     assert!(journal.ready());
 }
 
-fn found(disk: &SimDisk, ends: &[Position]) {
+fn assert_recovered(disk: &SimDisk, ends: &[LogPosition]) {
     let found = inspect(disk).unwrap();
     assert_eq!(found.positions(), ends);
     assert_eq!(found.tail, ends[ends.len() - 1]);
-    let mut replayed = vec![Position::default()];
+    let mut replayed = vec![LogPosition::default()];
     found.replay(disk, found.tail.zxid, |batch| replayed.push(batch.position()), |_, _| ()).unwrap();
     assert_eq!(replayed, ends);
 }
@@ -55,11 +55,11 @@ fn at_every_batch_end() {
         let mut journal = Journal::new(&open(&disk).unwrap(), ROOMY, 9);
         run(&disk, &mut journal, |journal, out| journal.tick(0, out));
         let mut now = ends.clone();
-        cut(&disk, &mut journal, &mut now, count);
-        found(&disk, &ends);
+        truncate(&disk, &mut journal, &mut now, count);
+        assert_recovered(&disk, &ends);
         for i in 0..10 {
             append(&disk, &mut journal, &mut now, Zxid::new(2, i));
-            found(&disk, &now);
+            assert_recovered(&disk, &now);
         }
     }
 }
@@ -74,14 +74,14 @@ fn twice_with_something_between_or_nothing() {
             let mut journal = Journal::new(&open(&disk).unwrap(), ROOMY, 9);
             run(&disk, &mut journal, |journal, out| journal.tick(0, out));
             let mut now = ends.clone();
-            cut(&disk, &mut journal, &mut now, first);
+            truncate(&disk, &mut journal, &mut now, first);
             (0..between).for_each(|i| append(&disk, &mut journal, &mut now, Zxid::new(2, i)));
             let before = if between == 0 { ends.clone() } else { now.clone() };
-            cut(&disk, &mut journal, &mut now, second);
-            found(&disk, &before);
+            truncate(&disk, &mut journal, &mut now, second);
+            assert_recovered(&disk, &before);
             for i in 0..9 {
                 append(&disk, &mut journal, &mut now, Zxid::new(3, i));
-                found(&disk, &now);
+                assert_recovered(&disk, &now);
             }
         }
     }
@@ -93,9 +93,9 @@ fn what_was_cut_off_is_used_again() {
     let (mut journal, mut ends) = log(&disk, SEGMENT_BYTES, CONFIG, 20, 5000);
     for epoch in 2..60 {
         let count = ends.len() - 15;
-        cut(&disk, &mut journal, &mut ends, count);
+        truncate(&disk, &mut journal, &mut ends, count);
         (0..14).for_each(|i| append(&disk, &mut journal, &mut ends, Zxid::new(epoch, i)));
-        found(&disk, &ends);
+        assert_recovered(&disk, &ends);
     }
     let slots = journal.superblock().slots;
     assert!(slots <= 7, "{slots} files hold 20 batches");
@@ -106,9 +106,9 @@ fn nothing_is_cut_where_nothing_is() {
     let disk = SimDisk::new(1);
     let (mut journal, mut ends) = three_segments(&disk);
     let sequence = inspect(&disk).unwrap().segments.len();
-    cut(&disk, &mut journal, &mut ends, 22);
+    truncate(&disk, &mut journal, &mut ends, 22);
     append(&disk, &mut journal, &mut ends, Zxid::new(1, 23));
-    found(&disk, &ends);
+    assert_recovered(&disk, &ends);
     assert_eq!(inspect(&disk).unwrap().segments.len(), sequence, "no new segment is started");
 }
 
@@ -125,9 +125,9 @@ fn a_cut_behind_the_snapshot_is_refused() {
 }
 
 /// Runs truncations, promises and snapshot installations, and ends with every batch acknowledged and marked as durable.
-fn quiet(seed: u64) -> (SimDisk, follower::Model) {
-    let (disk, mut model) = (SimDisk::new(seed), follower::Model::default());
-    let mut follower = Follower::run(&disk, &mut model, seed, 400).unwrap();
+fn quiet(seed: u64) -> (SimDisk, follower::FollowerLogModel) {
+    let (disk, mut model) = (SimDisk::new(seed), follower::FollowerLogModel::default());
+    let mut follower = TestFollower::run(&disk, &mut model, seed, 400).unwrap();
     follower.settle(&mut model).unwrap();
     for _ in 0..4 {
         follower.append(&mut model).unwrap();
@@ -139,7 +139,7 @@ fn quiet(seed: u64) -> (SimDisk, follower::Model) {
 }
 
 /// Asserts that recovery either fails or finds exactly the current history. Returns true if it fails.
-fn refused_or_whole(disk: &SimDisk, model: &follower::Model, what: &str) -> bool {
+fn refused_or_whole(disk: &SimDisk, model: &follower::FollowerLogModel, what: &str) -> bool {
     match inspect(disk) {
         Err(RecoveryError::Corrupt(_) | RecoveryError::Snapshot { .. }) => true,
         Err(other) => panic!("{what}: {other}"),
@@ -177,7 +177,7 @@ fn damage_brings_nothing_back() {
 fn what_was_cut_off_is_no_loss() {
     let disk = SimDisk::new(1);
     let (mut journal, mut ends) = three_segments(&disk);
-    cut(&disk, &mut journal, &mut ends, 10);
+    truncate(&disk, &mut journal, &mut ends, 10);
     append(&disk, &mut journal, &mut ends, Zxid::begin(2));
     append(&disk, &mut journal, &mut ends, Zxid::new(2, 1));
     // Corrupt the last batch before the truncation point. The two batches after it stay readable.

@@ -2,17 +2,17 @@
 
 use super::*;
 use crate::acl::identities::Identities;
-use crate::prepare::{Asker, Prepare};
+use crate::prepare::{Preparer, RequestContext};
 use falconer_wire::record::event;
 use falconer_wire::request::opcode;
 use falconer_wire::zxid::Zxid;
 
 /// Returns the type and code of each result in a multi response.
-fn results(server: &mut Server, client: Client, ops: &[Request<'_>]) -> Vec<(i32, i32)> {
+fn results(server: &mut SoloServer, client: SoloClient, ops: &[Request<'_>]) -> Vec<(i32, i32)> {
     let raw = MultiOps::encode_ops(ops);
     let (header, body) = server.call(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
     assert_eq!(header.err, Code::OK);
-    let (mut reader, mut found) = (Reader::new(&body), Vec::new());
+    let (mut reader, mut found) = (JuteReader::new(&body), Vec::new());
     loop {
         let (kind, done, err) = (reader.i32().unwrap(), reader.bool().unwrap(), reader.i32().unwrap());
         if done {
@@ -32,14 +32,14 @@ fn results(server: &mut Server, client: Client, ops: &[Request<'_>]) -> Vec<(i32
     }
 }
 
-fn plain(path: &str, mode: CreateMode) -> Create<'_> {
-    Create { path: path.into(), data: None, acl: OPEN_ACL, mode }
+fn plain(path: &str, mode: CreateMode) -> CreateRequest<'_> {
+    CreateRequest { path: path.into(), data: None, acl: OPEN_ACL, mode }
 }
 
 #[test]
 fn in_a_multi_only_container_and_ttl_flags_change_the_opcode() {
     use CreateMode::{Container, EphemeralSequential, Persistent};
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let ops = [
         Request::CreateContainer(plain("/container-", EphemeralSequential)),
@@ -73,23 +73,23 @@ fn create_of(path: &str) -> Request<'_> {
 
 #[test]
 fn the_empty_path_counts_the_root_as_a_descendant() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let mut count = |path: &str| {
         let (_, body) = server.call(one, &Request::GetAllChildrenNumber { path: path.into() });
-        Reader::new(&body).i32().unwrap()
+        JuteReader::new(&body).i32().unwrap()
     };
     assert_eq!((count("/"), count("")), (3, 4));
 }
 
 #[test]
 fn a_prefix_of_javas_white_space_names_all_ephemerals() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create_as("/e", CreateMode::Ephemeral));
     let mut count = |prefix: &str| {
         let (_, body) = server.call(one, &Request::GetEphemerals { prefix: prefix.into() });
-        Reader::new(&body).i32().unwrap()
+        JuteReader::new(&body).i32().unwrap()
     };
     for (prefix, found) in [("\0", 1), (" / \x1f", 1), (" /e", 0), ("\u{a0}", 0), ("\u{3000}/", 0)] {
         assert_eq!(count(prefix), found, "{prefix:?}");
@@ -98,7 +98,7 @@ fn a_prefix_of_javas_white_space_names_all_ephemerals() {
 
 #[test]
 fn a_recursive_watch_of_the_empty_path_hears_of_nothing() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (writer, watcher) = (server.session(0), server.session(1));
     for path in ["", "/"] {
         assert_eq!(server.err(watcher, &Request::AddWatch { path: path.into(), mode: 1 }), Code::OK);
@@ -112,12 +112,12 @@ fn a_recursive_watch_of_the_empty_path_hears_of_nothing() {
     // A recursive watch on "/" does fire.
     server.call(watcher, &Request::AddWatch { path: "/".into(), mode: 1 });
     server.call(writer, &create("/a"));
-    assert_eq!(Reader::new(&server.frames(watcher)[0].1).i32(), Ok(event::NODE_CREATED));
+    assert_eq!(JuteReader::new(&server.frames(watcher)[0].1).i32(), Ok(event::NODE_CREATED));
 }
 
 #[test]
 fn a_negative_length_is_null_only_if_it_is_minus_one() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let mut err = |op: i32, record: &[&[u8]]| {
         let mut frame = Vec::new();
@@ -152,10 +152,10 @@ fn a_negative_length_is_null_only_if_it_is_minus_one() {
 #[test]
 fn where_there_are_no_ttl_nodes_only_their_flags_are_unimplemented() {
     use CreateMode::{Persistent, Ttl, TtlSequential, Unknown};
-    let state = State::new(false);
+    let state = TreeState::new(false);
     let nobody = Identities::default();
-    let asker = Asker::new(&state, 1, &nobody, Zxid(1), 0);
-    let refused = |mode, ttl_ms| Prepare::default().change(&asker, &Request::CreateTtl(plain("/t", mode), ttl_ms)).err();
+    let asker = RequestContext::new(&state, 1, &nobody, Zxid(1), 0);
+    let refused = |mode, ttl_ms| Preparer::default().change(&asker, &Request::CreateTtl(plain("/t", mode), ttl_ms)).err();
     assert_eq!((refused(Ttl, 1000), refused(TtlSequential, 0)), (Some(Code::UNIMPLEMENTED), Some(Code::UNIMPLEMENTED)));
     assert_eq!((refused(Persistent, 1000), refused(Unknown(7), 1000)), (Some(Code::BAD_ARGUMENTS), Some(Code::BAD_ARGUMENTS)));
 }

@@ -2,13 +2,13 @@
 
 use super::*;
 
-fn audited() -> Server {
-    let replica = ReplicaConfig { audit: Some("zk".into()), ..Setup::default().replica };
-    Server::with(Setup { replica, ..Setup::default() })
+fn audited() -> SoloServer {
+    let replica = ShardConfig { audit: Some("zk".into()), ..ScenarioSetup::default().replica };
+    SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() })
 }
 
 /// Returns a shard's audit lines with spaces for tabs and without the session field.
-fn lines(server: &mut Server, shard: usize) -> Vec<String> {
+fn lines(server: &mut SoloServer, shard: usize) -> Vec<String> {
     let text = server.shards[shard].take_audit_lines();
     let line = |line: &str| line.replace('\t', " ").split_once(' ').map_or(String::new(), |(_, rest)| rest.to_owned());
     text.lines().map(line).collect()
@@ -18,7 +18,7 @@ fn lines(server: &mut Server, shard: usize) -> Vec<String> {
 fn a_multi_has_a_line_for_every_change_or_one_for_its_refusal() {
     let mut server = audited();
     let client = server.session(1);
-    let ask = |server: &mut Server, ops: &[Request<'_>]| {
+    let ask = |server: &mut SoloServer, ops: &[Request<'_>]| {
         let raw = MultiOps::encode_ops(ops);
         server.call(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
         lines(server, 1)

@@ -1,11 +1,11 @@
 //! Tests of work that runs on background threads: other clients are served meanwhile, and none sees a partial result.
 
 use super::*;
-use falconer_wire::extension::Extension;
+use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::limits::LARGE_STEP_NODES;
 
 /// Creates `/d` with the given number of children.
-fn grow(server: &mut Server, client: Client, children: u64, mode: CreateMode) {
+fn grow(server: &mut SoloServer, client: SoloClient, children: u64, mode: CreateMode) {
     server.call(client, &create("/d"));
     let paths: Vec<String> = (0..children).map(|n| format!("/d/{n}")).collect();
     let raw = MultiOps::encode_ops(&paths.iter().map(|path| create_as(path, mode)).collect::<Vec<_>>());
@@ -14,7 +14,7 @@ fn grow(server: &mut Server, client: Client, children: u64, mode: CreateMode) {
 
 #[test]
 fn reads_go_on_while_a_long_multi_is_checked() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, other) = (server.session(0), server.session(0));
     // The last operation fails, so there is nothing to apply.
     let ops: Vec<_> = (0..LARGE_STEP_NODES as i32).chain([0]).map(|version| set("/", version)).collect();
@@ -29,9 +29,9 @@ fn reads_go_on_while_a_long_multi_is_checked() {
 
 #[test]
 fn reads_go_on_while_many_nodes_are_removed() {
-    let removal = Request::Extension(Extension::RemoveRecursive { path: "/d".into(), nodes_max: 100_000 });
+    let removal = Request::Extension(ExtensionRequest::RemoveRecursive { path: "/d".into(), nodes_max: 100_000 });
     for request in [removal, Request::CloseSession] {
-        let mut server = Server::new();
+        let mut server = SoloServer::new();
         let (one, reader, writer) = (server.session(0), server.session(0), server.session(0));
         grow(&mut server, one, LARGE_STEP_NODES, CreateMode::Ephemeral);
         server.without_background(|server| {
@@ -51,13 +51,13 @@ fn reads_go_on_while_many_nodes_are_removed() {
 fn nodes_with_long_or_deep_paths_count_as_many() {
     let long = "x".repeat(256_000);
     for (levels, folder, name, most) in [(1, &*long, "", 99), (1, "f", &*long, 99), (1000, "f", "", 1408)] {
-        let mut server = Server::new();
+        let mut server = SoloServer::new();
         let (client, folder) = (server.session(0), format!("{}/{folder}", "/d".repeat(levels)));
         (1..=levels).map(|level| "/d".repeat(level)).chain([folder.clone()]).for_each(|path| drop(server.call(client, &create(&path))));
         let path = |n| format!("{folder}/{name}{n}");
         let mut creates = (0..2000).map(|n| server.err(client, &create_as(&path(n), CreateMode::Ephemeral)));
         assert_eq!(creates.position(|code| code == Code::SYSTEM_ERROR), Some(most));
-        let removal = Request::Extension(Extension::RemoveRecursive { path: folder.clone().into(), nodes_max: 2000 });
+        let removal = Request::Extension(ExtensionRequest::RemoveRecursive { path: folder.clone().into(), nodes_max: 2000 });
         server.send(client, 1, &create(&path(most)));
         server.send(client, 2, &removal);
         server.settle();
@@ -69,8 +69,11 @@ fn nodes_with_long_or_deep_paths_count_as_many() {
 }
 
 /// Returns a server in which listing `/d` is a long read, and two clients on one shard.
-fn with_long_list() -> (Server, Client, Client) {
-    let mut server = Server::with(Setup { replica: ReplicaConfig { read_work_max: 5000, ..ReplicaConfig::default() }, ..Setup::default() });
+fn with_long_list() -> (SoloServer, SoloClient, SoloClient) {
+    let mut server = SoloServer::with(ScenarioSetup {
+        replica: ShardConfig { read_work_max: 5000, ..ShardConfig::default() },
+        ..ScenarioSetup::default()
+    });
     let (one, other) = (server.session(0), server.session(0));
     grow(&mut server, one, 100, CreateMode::Persistent);
     (server, one, other)
@@ -80,7 +83,7 @@ fn list(watch: bool) -> Request<'static> {
     Request::GetChildren { path: "/d".into(), watch }
 }
 
-fn xids(frames: &[Frame]) -> Vec<i32> {
+fn xids(frames: &[DecodedReply]) -> Vec<i32> {
     frames.iter().map(|(header, _)| header.xid).collect()
 }
 
@@ -94,7 +97,7 @@ fn a_long_list_is_of_the_moment_when_it_was_asked_for_and_comes_before_its_event
         assert!(server.frames(one).is_empty());
     });
     let frames = server.frames(one);
-    assert_eq!((xids(&frames), Reader::new(&frames[0].1).i32(), frames[2].0.err), (vec![1, -1, 2], Ok(100), Code::NO_NODE));
+    assert_eq!((xids(&frames), JuteReader::new(&frames[0].1).i32(), frames[2].0.err), (vec![1, -1, 2], Ok(100), Code::NO_NODE));
 }
 
 #[test]
@@ -102,9 +105,9 @@ fn long_lists_between_writes_see_those_before_them_and_are_answered_before_the_e
     let (mut server, one, _) = with_long_list();
     let requests = [delete("/d/1"), list(false), delete("/d/2"), list(false), Request::CloseSession];
     (1..).zip(&requests).for_each(|(xid, request)| server.send(one, xid, request));
-    server.without_background(Server::settle);
+    server.without_background(SoloServer::settle);
     let frames = server.frames(one);
-    assert_eq!((xids(&frames), [1, 3].map(|at| Reader::new(&frames[at].1).i32())), (vec![1, 2, 3, 4, 5], [Ok(99), Ok(98)]));
+    assert_eq!((xids(&frames), [1, 3].map(|at| JuteReader::new(&frames[at].1).i32())), (vec![1, 2, 3, 4, 5], [Ok(99), Ok(98)]));
 }
 
 #[test]
@@ -120,9 +123,9 @@ fn who_leaves_before_a_long_list_is_made_leaves_nothing_behind() {
 }
 
 /// Sets up many watchers of every change to `/a` and one watcher of another node, all on one shard, and submits the changes to `/a`.
-fn before_many_events(changes: usize) -> (Server, Vec<Client>, Client) {
-    let mut server = Server::new();
-    let (crowd, other): (Vec<Client>, _) = ((0..30).map(|_| server.session(0)).collect(), server.session(0));
+fn before_many_events(changes: usize) -> (SoloServer, Vec<SoloClient>, SoloClient) {
+    let mut server = SoloServer::new();
+    let (crowd, other): (Vec<SoloClient>, _) = ((0..30).map(|_| server.session(0)).collect(), server.session(0));
     server.call(other, &create("/a"));
     server.call(other, &get("/zookeeper", true));
     crowd.iter().for_each(|client| drop(server.call(*client, &Request::AddWatch { path: "/".into(), mode: 1 })));
@@ -186,14 +189,14 @@ fn events_that_come_faster_than_they_go_end_their_watchers() {
 
 #[test]
 fn the_changes_of_a_large_step_are_matched_in_many_turns_and_others_read_meanwhile() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let [one, concerned, other, late] = [0; 4].map(|shard| server.session(shard));
     server.call(one, &create("/d"));
     let raw = MultiOps::encode_ops(&vec![create_as("/d/", CreateMode::PersistentSequential); 10_000]);
     (0..4).for_each(|_| drop(server.large_step(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()))));
     server.call(concerned, &get("/d", true));
     server.call(other, &get("/zookeeper", true));
-    server.send(one, 1, &Request::Extension(Extension::RemoveRecursive { path: "/d".into(), nodes_max: 100_000 }));
+    server.send(one, 1, &Request::Extension(ExtensionRequest::RemoveRecursive { path: "/d".into(), nodes_max: 100_000 }));
     server.prepare();
     server.commit();
     let readers = [concerned, other, late];

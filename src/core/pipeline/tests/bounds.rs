@@ -2,14 +2,14 @@
 //! byte counts, not process memory.
 
 use super::*;
-use crate::shard::bounds::Bounds;
+use crate::shard::bounds::ShardLimits;
 use falconer_wire::jute::write_string;
 use falconer_wire::limits::{EVENT_BYTES_MAX, MULTI_READ_BYTES_MAX};
 use falconer_wire::request::{AclList, opcode};
 use falconer_wire::response::Response;
 
 /// Simulates a blocked socket: the client's output is taken but never reported as sent.
-fn deafen(server: &mut Server, client: Client) {
+fn deafen(server: &mut SoloServer, client: SoloClient) {
     server.send(client, -2, &Request::Ping);
     assert!(!server.shards[client.shard].take_output(client.conn).is_empty());
     while server.shards[client.shard].next_action().is_some() {}
@@ -17,7 +17,7 @@ fn deafen(server: &mut Server, client: Client) {
 
 #[test]
 fn a_watcher_that_does_not_read_is_closed() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (writer, deaf) = (server.session(0), server.session(1));
     server.call(deaf, &Request::AddWatch { path: "/".into(), mode: 1 });
     let name = format!("/{}", "n".repeat(100_000));
@@ -35,7 +35,7 @@ fn a_watcher_that_does_not_read_is_closed() {
 
 #[test]
 fn identities_do_not_pile_up() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let credentials = vec![b'u'; 10_000];
     let auth = |n: u8| -> Vec<u8> { [&[n], &credentials[..], b":p"].concat() };
@@ -52,7 +52,7 @@ fn identities_do_not_pile_up() {
 
 #[test]
 fn a_multi_that_outgrows_a_transaction_is_refused() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     for n in 0..6u8 {
         let credentials = [&[n], &[b'u'; 9000][..], b":p"].concat();
@@ -65,11 +65,13 @@ fn a_multi_that_outgrows_a_transaction_is_refused() {
     }
     let acl = AclList::from_encoded(&acl).unwrap();
     let paths: Vec<String> = (0..40).map(|n| format!("/n{n}")).collect();
-    let ops: Vec<_> =
-        paths.iter().map(|p| Request::Create(Create { path: p.as_str().into(), data: None, acl, mode: CreateMode::Persistent })).collect();
+    let ops: Vec<_> = paths
+        .iter()
+        .map(|p| Request::Create(CreateRequest { path: p.as_str().into(), data: None, acl, mode: CreateMode::Persistent }))
+        .collect();
     let raw = MultiOps::encode_ops(&ops);
     let (header, body) = server.call(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
-    let mut reader = Reader::new(&body);
+    let mut reader = JuteReader::new(&body);
     let codes: Vec<Code> = (0..40).map(|_| (reader.i32(), reader.bool(), reader.i32(), Code(reader.i32().unwrap())).3).collect();
     assert_eq!(
         (header.err, codes[0], codes.contains(&Code::BAD_ARGUMENTS), codes[39]),
@@ -79,8 +81,8 @@ fn a_multi_that_outgrows_a_transaction_is_refused() {
 }
 
 /// Returns a server with these shard limits and otherwise default settings.
-fn bounded(bounds: Bounds) -> Server {
-    Server::with(Setup { replica: ReplicaConfig { bounds, ..ReplicaConfig::default() }, ..Setup::default() })
+fn bounded(bounds: ShardLimits) -> SoloServer {
+    SoloServer::with(ScenarioSetup { replica: ShardConfig { bounds, ..ShardConfig::default() }, ..ScenarioSetup::default() })
 }
 
 /// Returns an incomplete setWatches frame of the given size.
@@ -93,10 +95,10 @@ fn begun(bytes: usize, sent: usize) -> Vec<u8> {
 
 #[test]
 fn unfinished_requests_have_a_budget_in_common() {
-    let mut server = bounded(Bounds { unparsed_bytes_max: 300_000, ..Bounds::default() });
+    let mut server = bounded(ShardLimits { unparsed_bytes_max: 300_000, ..ShardLimits::default() });
     let clients = [0, 0, 0].map(|shard| server.session(shard));
     let elsewhere = server.session(1);
-    let closed = |server: &Server| clients.into_iter().filter(|client| server.is_closed(*client)).collect::<Vec<_>>();
+    let closed = |server: &SoloServer| clients.into_iter().filter(|client| server.is_closed(*client)).collect::<Vec<_>>();
     for client in [clients[0], clients[1], elsewhere] {
         server.shards[client.shard].receive(client.conn, &begun(1 << 20, 140_000));
     }
@@ -121,13 +123,13 @@ fn unfinished_requests_have_a_budget_in_common() {
 
 #[test]
 fn a_long_request_is_received_to_its_end() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let whole = begun(10 << 20, 4 + (10 << 20));
     for piece in whole.chunks(100_000) {
         server.shards[0].receive(one.conn, piece);
         while let Some(action) = server.shards[0].next_action() {
-            assert!(!matches!(action, Action::Pause(_)), "a paused partial request could never complete");
+            assert!(!matches!(action, ShardAction::Pause(_)), "a paused partial request could never complete");
         }
     }
     assert!(!server.shards[0].take_output(one.conn).is_empty());
@@ -136,7 +138,7 @@ fn a_long_request_is_received_to_its_end() {
 
 #[test]
 fn a_request_that_began_while_others_waited_is_received_to_its_end() {
-    let mut server = bounded(Bounds { requests_per_connection_max: 2, ..Bounds::default() });
+    let mut server = bounded(ShardLimits { requests_per_connection_max: 2, ..ShardLimits::default() });
     let one = server.session(0);
     (0..3).for_each(|n| server.send(one, n, &create(&format!("/n{n}"))));
     let large = vec![b'x'; 900_000];
@@ -144,11 +146,11 @@ fn a_request_that_began_while_others_waited_is_received_to_its_end() {
     Request::SetData { path: "/n0".into(), data: Some(&large), version: -1 }.encode_frame(3, &mut frame);
     let (first, rest) = frame.split_at(800_000);
     server.shards[0].receive(one.conn, first);
-    assert_eq!(server.shards[0].next_action(), Some(Action::Pause(one.conn)));
+    assert_eq!(server.shards[0].next_action(), Some(ShardAction::Pause(one.conn)));
     assert_eq!(server.shards[0].figures().receive_pauses, 1);
     server.prepare();
     server.commit();
-    assert!(std::iter::from_fn(|| server.shards[0].next_action()).any(|action| action == Action::Resume(one.conn)));
+    assert!(std::iter::from_fn(|| server.shards[0].next_action()).any(|action| action == ShardAction::Resume(one.conn)));
     server.shards[0].receive(one.conn, rest);
     let answered = server.shards[0].take_output(one.conn);
     server.shards[0].sent(one.conn, answered);
@@ -158,16 +160,19 @@ fn a_request_that_began_while_others_waited_is_received_to_its_end() {
 
 #[test]
 fn output_that_nobody_reads_has_a_budget_in_common() {
-    let mut server = bounded(Bounds { queued_bytes_max: 500_000, ..Bounds::default() });
+    let mut server = bounded(ShardLimits { queued_bytes_max: 500_000, ..ShardLimits::default() });
     let writer = server.session(0);
     let data = vec![b'x'; 100_000];
-    server.call(writer, &Request::Create(Create { path: "/large".into(), data: Some(&data), acl: OPEN_ACL, mode: CreateMode::Persistent }));
+    server.call(
+        writer,
+        &Request::Create(CreateRequest { path: "/large".into(), data: Some(&data), acl: OPEN_ACL, mode: CreateMode::Persistent }),
+    );
     let deaf = [server.session(0), server.session(0)];
     for client in deaf {
         deafen(&mut server, client);
         (0..10).for_each(|n| server.send(client, n, &get("/large", false)));
     }
-    let queued = |server: &Server| server.shards[0].figures().queued_bytes;
+    let queued = |server: &SoloServer| server.shards[0].figures().queued_bytes;
     // The first client gets responses until the total limit is reached; the second is limited to its small budget.
     assert_eq!(queued(&server) / 100_000, 5);
     assert_eq!(server.err(writer, &get("/none", false)), Code::NO_NODE, "small responses are always admitted");
@@ -179,7 +184,7 @@ fn output_that_nobody_reads_has_a_budget_in_common() {
 
 #[test]
 fn watchers_that_do_not_read_go_earlier_when_all_have_much() {
-    let mut server = bounded(Bounds { queued_bytes_max: 1_000_000, ..Bounds::default() });
+    let mut server = bounded(ShardLimits { queued_bytes_max: 1_000_000, ..ShardLimits::default() });
     let writer = server.session(0);
     let name = format!("/{}", "n".repeat(20_000));
     let deaf = [server.session(0), server.session(0)];
@@ -197,7 +202,7 @@ fn watchers_that_do_not_read_go_earlier_when_all_have_much() {
 
 #[test]
 fn there_are_no_more_sessions_than_allowed() {
-    let mut server = bounded(Bounds { sessions_max: 2, ..Bounds::default() });
+    let mut server = bounded(ShardLimits { sessions_max: 2, ..ShardLimits::default() });
     let (one, _) = (server.session(0), server.session(1));
     let late = server.open(0);
     let mut frame = Vec::new();
@@ -213,10 +218,10 @@ fn there_are_no_more_sessions_than_allowed() {
 
 #[test]
 fn there_are_no_more_watches_than_allowed() {
-    let mut server = bounded(Bounds { watches_per_connection_max: 3, watches_max: 5, ..Bounds::default() });
+    let mut server = bounded(ShardLimits { watches_per_connection_max: 3, watches_max: 5, ..ShardLimits::default() });
     let [one, two, three] = [(); 3].map(|()| server.session(0));
     let watch = |path: &str| Request::Exists { path: path.to_owned().into(), watch: true };
-    let errs = |server: &mut Server, client, paths: &[&str]| paths.iter().map(|p| server.err(client, &watch(p))).collect::<Vec<_>>();
+    let errs = |server: &mut SoloServer, client, paths: &[&str]| paths.iter().map(|p| server.err(client, &watch(p))).collect::<Vec<_>>();
     assert_eq!(errs(&mut server, one, &["/a", "/b", "/c"]), [Code::NO_NODE; 3]);
     assert_eq!(errs(&mut server, one, &["/d"]), [Code::SYSTEM_ERROR]);
     assert_eq!(errs(&mut server, two, &["/a", "/b"]), [Code::NO_NODE; 2]);
@@ -235,9 +240,9 @@ fn there_are_no_more_watches_than_allowed() {
 
 #[test]
 fn lists_are_as_long_as_the_setting_says() {
-    let mut replica = ReplicaConfig::default();
+    let mut replica = ShardConfig::default();
     replica.auth.acl_entries_max = 2;
-    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
     let one = server.session(0);
     for (entries, expected) in [(2, Code::OK), (3, Code::INVALID_ACL)] {
         let mut raw = vec![0, 0, 0, entries];
@@ -246,7 +251,7 @@ fn lists_are_as_long_as_the_setting_says() {
             ["world", "anyone"].iter().for_each(|text| write_string(&mut raw, text));
         }
         let acl = AclList::from_encoded(&raw).unwrap();
-        let request = Request::Create(Create { path: "/a".into(), data: None, acl, mode: CreateMode::PersistentSequential });
+        let request = Request::Create(CreateRequest { path: "/a".into(), data: None, acl, mode: CreateMode::PersistentSequential });
         assert_eq!(server.err(one, &request), expected, "{entries}");
     }
     assert_eq!(server.shards[0].figures().writes_refused.invalid_acl, 1);
@@ -254,8 +259,8 @@ fn lists_are_as_long_as_the_setting_says() {
 
 #[test]
 fn an_unfinished_handshake_ends_in_time() {
-    let replica = ReplicaConfig { handshake_timeout_ms: 500, ..ReplicaConfig::default() };
-    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let replica = ShardConfig { handshake_timeout_ms: 500, ..ShardConfig::default() };
+    let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
     let silent = server.open(0);
     server.wait(499);
     assert!(!server.is_closed(silent));
@@ -266,16 +271,17 @@ fn an_unfinished_handshake_ends_in_time() {
 
 #[test]
 fn a_multi_read_does_not_multiply_a_node_without_end() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let data = vec![1; 1_000_000];
-    server.call(one, &Request::Create(Create { path: "/big".into(), data: Some(&data), acl: OPEN_ACL, mode: CreateMode::Persistent }));
+    server
+        .call(one, &Request::Create(CreateRequest { path: "/big".into(), data: Some(&data), acl: OPEN_ACL, mode: CreateMode::Persistent }));
     server.call(one, &create("/small"));
     let mut ops = vec![get("/big", false); 100];
     ops.push(get("/small", false));
     let raw = MultiOps::encode_ops(&ops);
     let (header, body) = server.call(one, &Request::MultiRead(MultiOps::from_encoded(&raw).unwrap()));
-    let Response::Multi(results) = Response::decode(opcode::MULTI_READ, &mut Reader::new(&body)).unwrap() else { panic!() };
+    let Response::Multi(results) = Response::decode(opcode::MULTI_READ, &mut JuteReader::new(&body)).unwrap() else { panic!() };
     let fit = results.iter().filter(|one| one.result.is_ok()).count();
     assert_eq!((header.err, results.len(), fit), (Code::OK, 101, MULTI_READ_BYTES_MAX / (1_000_000 + 81) + 1));
     assert!(results[fit - 1..100].iter().all(|one| matches!(one.result, Err(Code::BAD_ARGUMENTS))));
@@ -284,14 +290,19 @@ fn a_multi_read_does_not_multiply_a_node_without_end() {
 
 #[test]
 fn a_tree_that_takes_too_much_memory_only_shrinks() {
-    let mut server = Server::with(Setup { tree_bytes_max: 2 << 20, ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { tree_bytes_max: 2 << 20, ..ScenarioSetup::default() });
     let one = server.session(0);
     let path = |n: usize| format!("/n{n}");
     let data = vec![0; 100_000];
-    let grow = |server: &mut Server, n| {
+    let grow = |server: &mut SoloServer, n| {
         server.err(
             one,
-            &Request::Create(Create { path: path(n).as_str().into(), data: Some(&data), acl: OPEN_ACL, mode: CreateMode::Persistent }),
+            &Request::Create(CreateRequest {
+                path: path(n).as_str().into(),
+                data: Some(&data),
+                acl: OPEN_ACL,
+                mode: CreateMode::Persistent,
+            }),
         )
     };
     let count = (0..100).take_while(|n| grow(&mut server, *n) == Code::OK).count();
@@ -308,9 +319,9 @@ fn a_tree_that_takes_too_much_memory_only_shrinks() {
 
 #[test]
 fn an_answer_does_not_wait_for_a_crowd_that_hears_of_a_change() {
-    let replica = ReplicaConfig { connections_per_address_max: 1000, ..ReplicaConfig::default() };
-    let mut server = Server::with(Setup { replica, ..Setup::default() });
-    let crowd: Vec<Client> = (0..500).map(|_| server.session(0)).collect();
+    let replica = ShardConfig { connections_per_address_max: 1000, ..ShardConfig::default() };
+    let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
+    let crowd: Vec<SoloClient> = (0..500).map(|_| server.session(0)).collect();
     let writer = server.session(0);
     server.call(writer, &create("/n"));
     for watcher in crowd {
@@ -321,6 +332,6 @@ fn an_answer_does_not_wait_for_a_crowd_that_hears_of_a_change() {
     server.commit();
     let mut turn = || std::iter::from_fn(|| server.shards[0].next_action()).collect::<Vec<_>>();
     let turns = [turn(), turn(), turn(), turn()];
-    assert_eq!(turns[0][0], Action::Flush(writer.conn));
+    assert_eq!(turns[0][0], ShardAction::Flush(writer.conn));
     assert_eq!(turns.map(|actions| actions.len()), [201, 200, 100, 0]);
 }

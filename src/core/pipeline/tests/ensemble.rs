@@ -4,66 +4,66 @@
 use super::*;
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
-use crate::handoff::committed::Committed;
-use crate::handoff::message::{Answer, Down, Local, Submit, Terms, Up, op};
-use crate::sequencer::{Node, NodeEffect};
-use crate::zab::message::{Message, Outgoing};
+use crate::handoff::committed::CommittedBatch;
+use crate::handoff::message::{FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, ToSequencer, op};
+use crate::sequencer::{Sequencer, SequencerEffect};
+use crate::zab::message::{EncodedPeerMessage, PeerMessage};
 use crate::zab::quorum::Ensemble;
-use crate::zab::{Effect, Standing, Start, ZabConfig};
-use falconer_wire::extension::Extension;
+use crate::zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
+use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::extension::opcode::LEAD;
 use falconer_wire::limits::LARGE_STEP_NODES;
-use falconer_wire::record::Id;
+use falconer_wire::record::AuthId;
 use falconer_wire::request::AclList;
 use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-struct Member {
-    node: Node,
-    state: State,
+struct TrioServer {
+    node: Sequencer,
+    state: TreeState,
     route: u32,
-    answers: Vec<(ConnId, Answer)>,
+    answers: Vec<(ConnId, SequencerResponse)>,
 }
 
 struct Trio {
-    members: BTreeMap<u16, Member>,
+    members: BTreeMap<u16, TrioServer>,
     now_ms: u64,
     /// Partitioned from all other servers.
     cut: u16,
 }
 
 /// A client connection on some server's shard, and its number of requests.
-struct Asker {
+struct TrioClient {
     server: u16,
     shard: u16,
     conn: ConnId,
     requests: u32,
 }
 
-fn asker(server: u16, shard: u16) -> Asker {
-    Asker { server, shard, conn: ConnId::new(u32::from(shard), 1), requests: 0 }
+fn asker(server: u16, shard: u16) -> TrioClient {
+    TrioClient { server, shard, conn: ConnId::new(u32::from(shard), 1), requests: 0 }
 }
 
 fn encoded(name: &str) -> Vec<u8> {
     let scheme = if name == "super" { name } else { "digest" };
-    Identities::new(vec![Id { scheme: scheme.into(), id: name.into() }]).encoded().to_vec()
+    Identities::new(vec![AuthId { scheme: scheme.into(), id: name.into() }]).encoded().to_vec()
 }
 
 impl Trio {
     /// Starts the ensemble with server 3 as the leader.
     fn new() -> Trio {
-        Trio::with(LocalConfig::default())
+        Trio::with(LocalSessionConfig::default())
     }
 
-    fn with(local: LocalConfig) -> Trio {
+    fn with(local: LocalSessionConfig) -> Trio {
         let member = |id: u16| {
             let zab = ZabConfig::new(id, Ensemble::majority(1..=3, []));
-            let mut config = NodeConfig { zab, local, ..NodeConfig::alone(id, 2) };
+            let mut config = SequencerConfig { zab, local, ..SequencerConfig::alone(id, 2) };
             config.prepare.auth.digest_enabled = true;
-            let node = Node::new(config, Start::fresh(7), 0);
-            (id, Member { node, state: State::new(false), route: 0, answers: Vec::new() })
+            let node = Sequencer::new(config, ZabStartState::fresh(7), 0);
+            (id, TrioServer { node, state: TreeState::new(false), route: 0, answers: Vec::new() })
         };
         let mut trio = Trio { members: (1..=3).map(member).collect(), now_ms: 0, cut: 0 };
         for (id, member) in &mut trio.members {
@@ -77,14 +77,14 @@ impl Trio {
     fn wait_for_leader(&mut self, leader: u16) {
         for _ in 0..1000 {
             self.now_ms += 10;
-            let leads = matches!(self.members[&leader].node.standing(), Standing::Leading { .. });
+            let leads = matches!(self.members[&leader].node.standing(), RoleStatus::Leading { .. });
             for id in (1..=3).filter(|id| leads || *id == leader) {
                 let member = self.members.get_mut(&id).unwrap();
                 member.node.tick(&member.state, self.now_ms, 1_000_000);
             }
             self.settle();
             if self.members.iter().all(|(id, member)| *id == self.cut || member.node.serves()) {
-                return assert!(matches!(self.members[&leader].node.standing(), Standing::Leading { .. }));
+                return assert!(matches!(self.members[&leader].node.standing(), RoleStatus::Leading { .. }));
             }
         }
         panic!("server {leader} was not elected");
@@ -98,7 +98,7 @@ impl Trio {
 
     fn turn(&mut self, id: u16) {
         let now_ms = self.now_ms;
-        let Member { node, state, .. } = self.members.get_mut(&id).unwrap();
+        let TrioServer { node, state, .. } = self.members.get_mut(&id).unwrap();
         node.applied(state, now_ms, 1_000_000);
         if let Some(check) = node.next_check() {
             node.checked(check.run(state));
@@ -114,48 +114,48 @@ impl Trio {
         }
     }
 
-    fn effect(&mut self, id: u16, effect: NodeEffect) {
-        let Member { node, state, route, answers } = self.members.get_mut(&id).unwrap();
+    fn effect(&mut self, id: u16, effect: SequencerEffect) {
+        let TrioServer { node, state, route, answers } = self.members.get_mut(&id).unwrap();
         match effect {
-            NodeEffect::Publish(batch) => drop(Committed::new(state, batch, 1, id)),
-            NodeEffect::Down { message: Down::Route { number, .. }, .. } => *route = number,
-            NodeEffect::Down { message: Down::Answer { conn, what, .. }, .. } => answers.push((conn, what)),
-            NodeEffect::Down { message: Down::Left { .. }, .. } => {}
-            NodeEffect::Replication(Effect::Promise(promise)) => node.promised(promise, self.now_ms),
-            NodeEffect::Replication(Effect::Send { peer, message }) if ![id, peer].contains(&self.cut) => {
-                let Member { node, state, .. } = self.members.get_mut(&peer).unwrap();
+            SequencerEffect::Publish(batch) => drop(CommittedBatch::new(state, batch, 1, id)),
+            SequencerEffect::Down { message: FromSequencer::Route { number, .. }, .. } => *route = number,
+            SequencerEffect::Down { message: FromSequencer::Answer { conn, what, .. }, .. } => answers.push((conn, what)),
+            SequencerEffect::Down { message: FromSequencer::Left { .. }, .. } => {}
+            SequencerEffect::Replication(ZabEffect::Promise(promise)) => node.promised(promise, self.now_ms),
+            SequencerEffect::Replication(ZabEffect::Send { peer, message }) if ![id, peer].contains(&self.cut) => {
+                let TrioServer { node, state, .. } = self.members.get_mut(&peer).unwrap();
                 node.peer_frame(id, &message.to_frame()[4..], None, state, self.now_ms, 1_000_000).expect("a message");
             }
-            NodeEffect::Replication(Effect::Send { .. }) | NodeEffect::Members(_) => {}
-            NodeEffect::Replication(_) => unreachable!("no server lags or has a divergent log"),
+            SequencerEffect::Replication(ZabEffect::Send { .. }) | SequencerEffect::Members(_) => {}
+            SequencerEffect::Replication(_) => unreachable!("no server lags or has a divergent log"),
         }
     }
 
     /// `who`: the identities that the connection sends with this request.
-    fn ask(&mut self, asker: &mut Asker, session: i64, op: i32, who: Option<&str>, body: &[u8]) {
+    fn ask(&mut self, asker: &mut TrioClient, session: i64, op: i32, who: Option<&str>, body: &[u8]) {
         let ids = who.map(encoded);
         let member = self.members.get_mut(&asker.server).unwrap();
         let (sequence, route) = (asker.requests, member.route);
-        let submit = Submit { conn: asker.conn, sequence, route, opcode: op, session, local: None, ids: ids.as_deref(), body };
+        let submit = SubmitRequest { conn: asker.conn, sequence, route, opcode: op, session, local: None, ids: ids.as_deref(), body };
         asker.requests += 1;
-        member.node.up(asker.shard, Up::Submit(submit), &member.state, self.now_ms, 1_000_000);
+        member.node.up(asker.shard, ToSequencer::Submit(submit), &member.state, self.now_ms, 1_000_000);
         self.settle();
     }
 
-    fn write(&mut self, asker: &mut Asker, session: i64, who: Option<&str>, request: &Request<'_>) {
+    fn write(&mut self, asker: &mut TrioClient, session: i64, who: Option<&str>, request: &Request<'_>) {
         let mut body = Vec::new();
         request.encode(&mut body);
         self.ask(asker, session, request.opcode(), who, &body);
     }
 
     /// Attaches the session to the connection.
-    fn attach(&mut self, asker: &mut Asker, session: i64) {
+    fn attach(&mut self, asker: &mut TrioClient, session: i64) {
         self.ask(asker, session, op::ATTACH_SESSION, None, &[&5000i32.to_be_bytes()[..], &[7; 16]].concat());
         let owner = self.members[&asker.server].state.session(session).unwrap().owner;
         assert_eq!((owner.server, owner.shard, owner.conn), (asker.server, asker.shard, asker.conn.0));
     }
 
-    fn create_session(&mut self, asker: &mut Asker) -> i64 {
+    fn create_session(&mut self, asker: &mut TrioClient) -> i64 {
         self.ask(asker, 0, op::CREATE_SESSION, None, &[&5000i32.to_be_bytes()[..], &[7; 16]].concat());
         let sessions = self.members[&asker.server].state.sessions().map(|(id, _)| id);
         sessions.max().expect("the session was just created")
@@ -189,7 +189,7 @@ impl Trio {
 /// Builds a create for a node that only clients with its creator's identities can access.
 fn create_own(path: &str) -> Request<'_> {
     let acl = AclList::from_encoded(b"\0\0\0\x01\0\0\0\x1f\0\0\0\x04auth\0\0\0\0").unwrap();
-    Request::Create(Create { path: path.into(), data: None, acl, mode: CreateMode::Persistent })
+    Request::Create(CreateRequest { path: path.into(), data: None, acl, mode: CreateMode::Persistent })
 }
 
 /// The next leader gets the identities of the session's owner, whichever connection sent last. If it is the same server, it has them.
@@ -203,7 +203,7 @@ fn a_session_that_has_moved_is_judged_by_what_its_new_connection_has_shown() {
         trio.write(&mut new, session, Some("bob"), &create_own("/mine"));
         // The old connection's shard is read later in the iteration, and does not know yet that the session has moved.
         trio.write(&mut old, session, Some("eve"), &set("/mine", -1));
-        assert_eq!((trio.version(here, "/mine"), &trio.members[&here].answers[..]), (0, &[(old.conn, Answer::Drop)][..]));
+        assert_eq!((trio.version(here, "/mine"), &trio.members[&here].answers[..]), (0, &[(old.conn, SequencerResponse::Drop)][..]));
         trio.lose_leader(next);
         trio.write(&mut new, session, None, &set("/mine", -1));
         assert_eq!(trio.version(here, "/mine"), 1, "server {next} leads");
@@ -223,7 +223,7 @@ fn a_new_leader_judges_nobody_by_what_it_knew_before() {
     trio.write(&mut new, session, None, &set("/mine", -1));
     // Later requests must not be executed without it, whatever identities the client has added since.
     trio.write(&mut new, session, Some("eve"), &set("/mine", -1));
-    assert_eq!((trio.version(1, "/mine"), &trio.members[&1].answers[..]), (0, &[(new.conn, Answer::Drop); 2][..]));
+    assert_eq!((trio.version(1, "/mine"), &trio.members[&1].answers[..]), (0, &[(new.conn, SequencerResponse::Drop); 2][..]));
 }
 
 /// A follower keeps its clients' identities, because their sessions have not ended.
@@ -233,7 +233,7 @@ fn a_replacement_that_makes_no_sense_changes_nothing() {
     let mut client = asker(1, 0);
     let session = trio.create_session(&mut client);
     trio.write(&mut client, session, Some("eve"), &create_own("/mine"));
-    trio.write(&mut client, session, None, &Request::Extension(Extension::Replace));
+    trio.write(&mut client, session, None, &Request::Extension(ExtensionRequest::Replace));
     trio.lose_leader(2);
     trio.write(&mut client, session, None, &set("/mine", -1));
     assert_eq!(trio.version(1, "/mine"), 1);
@@ -242,11 +242,11 @@ fn a_replacement_that_makes_no_sense_changes_nothing() {
 /// A server can claim that a session is local after the leader has upgraded and closed it.
 #[test]
 fn a_late_word_begins_no_session_a_second_time() {
-    let mut trio = Trio::with(LocalConfig { enabled: true, upgrading: true, sessions_max: 0 });
+    let mut trio = Trio::with(LocalSessionConfig { enabled: true, upgrading: true, sessions_max: 0 });
     let mut client = asker(1, 0);
-    let terms = Terms { timeout_ms: 5000, password: [7; 16] };
+    let terms = SessionParams { timeout_ms: 5000, password: [7; 16] };
     trio.ask(&mut client, 0, op::CREATE_SESSION, None, &terms.encode());
-    let Answer::Attached { session, .. } = trio.members[&1].answers[0].1 else { panic!("{:?}", trio.members[&1].answers) };
+    let SequencerResponse::Attached { session, .. } = trio.members[&1].answers[0].1 else { panic!("{:?}", trio.members[&1].answers) };
     let sessions = |trio: &Trio| [1, 2, 3].map(|id| trio.members[&id].state.session_count());
     assert_eq!(sessions(&trio), [0; 3]);
     trio.write(&mut client, session, Some("bob"), &create_as("/e", CreateMode::Ephemeral));
@@ -256,12 +256,12 @@ fn a_late_word_begins_no_session_a_second_time() {
     let (mut body, ids, late) = (Vec::new(), encoded("bob"), create_as("/late", CreateMode::Ephemeral));
     late.encode(&mut body);
     let say = |trio: &mut Trio, as_of: Zxid| {
-        let local = Some(Local { terms, as_of });
+        let local = Some(LocalSessionInfo { terms, as_of });
         let submit =
-            Submit { conn: client.conn, sequence: 9, route: 0, opcode: late.opcode(), session, local, ids: Some(&ids), body: &body };
-        let Member { node, state, .. } = trio.members.get_mut(&3).unwrap();
-        let forward = Message::Forward { epoch: node.figures().epoch, boot: 1, shard: 0, submit: &submit.record() };
-        node.peer_frame(1, &Outgoing::new(&forward).to_frame()[4..], None, state, trio.now_ms, 1_000_000).expect("a message");
+            SubmitRequest { conn: client.conn, sequence: 9, route: 0, opcode: late.opcode(), session, local, ids: Some(&ids), body: &body };
+        let TrioServer { node, state, .. } = trio.members.get_mut(&3).unwrap();
+        let forward = PeerMessage::Forward { epoch: node.figures().epoch, boot: 1, shard: 0, submit: &submit.record() };
+        node.peer_frame(1, &EncodedPeerMessage::new(&forward).to_frame()[4..], None, state, trio.now_ms, 1_000_000).expect("a message");
         trio.settle();
         sessions(trio)
     };
@@ -275,20 +275,20 @@ fn a_wish_for_a_leader_ends_one_leadership_at_most() {
     let mut trio = Trio::new();
     let mut client = asker(1, 0);
     let session = trio.create_session(&mut client);
-    let leads = |trio: &Trio, id: u16| matches!(trio.members[&id].node.standing(), Standing::Leading { .. });
+    let leads = |trio: &Trio, id: u16| matches!(trio.members[&id].node.standing(), RoleStatus::Leading { .. });
     let wish = |id: i32| id.to_be_bytes();
     trio.wait(500);
     trio.ask(&mut client, session, LEAD, Some("super"), &wish(2));
     trio.wait(500);
     assert!(leads(&trio, 2));
-    assert_eq!(trio.members[&1].answers, [(client.conn, Answer::Synced)]);
+    assert_eq!(trio.members[&1].answers, [(client.conn, SequencerResponse::Synced)]);
     // The request as resubmitted after the leader that received it is gone.
     trio.ask(&mut client, session, op::LEADS, None, &wish(2));
     trio.ask(&mut client, session, op::LEADS, None, &wish(3));
     trio.wait(500);
     assert!(leads(&trio, 2));
-    let refused = Answer::Refused { code: Code::RECONFIG_IN_PROGRESS };
-    assert_eq!(trio.members[&1].answers[1..], [(client.conn, Answer::Synced), (client.conn, refused)]);
+    let refused = SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS };
+    assert_eq!(trio.members[&1].answers[1..], [(client.conn, SequencerResponse::Synced), (client.conn, refused)]);
     trio.ask(&mut client, session, LEAD, None, &wish(3));
     trio.wait(500);
     assert!(leads(&trio, 3));
@@ -297,26 +297,26 @@ fn a_wish_for_a_leader_ends_one_leadership_at_most() {
 /// The client of a local session can reach another server before the session's upgrade is committed.
 #[test]
 fn a_session_that_was_local_moves_while_it_becomes_everybodys() {
-    let mut trio = Trio::with(LocalConfig { enabled: true, upgrading: true, sessions_max: 0 });
+    let mut trio = Trio::with(LocalSessionConfig { enabled: true, upgrading: true, sessions_max: 0 });
     let (mut old, new) = (asker(3, 0), asker(1, 0));
-    let terms = Terms { timeout_ms: 5000, password: [7; 16] }.encode();
+    let terms = SessionParams { timeout_ms: 5000, password: [7; 16] }.encode();
     trio.ask(&mut old, 0, op::CREATE_SESSION, None, &terms);
-    let Answer::Attached { session, .. } = trio.members[&3].answers[0].1 else { panic!("{:?}", trio.members[&3].answers) };
+    let SequencerResponse::Attached { session, .. } = trio.members[&3].answers[0].1 else { panic!("{:?}", trio.members[&3].answers) };
     let (mut body, ids, ephemeral) = (Vec::new(), encoded("bob"), create_as("/e", CreateMode::Ephemeral));
     ephemeral.encode(&mut body);
-    let Member { node, state, route, .. } = trio.members.get_mut(&3).unwrap();
-    let submit = Submit { conn: old.conn, sequence: 1, route: *route, opcode: 0, session, local: None, ids: None, body: &terms };
-    let create = Submit { opcode: ephemeral.opcode(), ids: Some(&ids), body: &body, ..submit };
-    node.up(0, Up::Submit(create), state, trio.now_ms, 1_000_000);
-    let attach = Submit { conn: new.conn, opcode: op::ATTACH_SESSION, ..submit }.record();
-    let forward = Message::Forward { epoch: node.figures().epoch, boot: 1, shard: 0, submit: &attach };
-    node.peer_frame(1, &Outgoing::new(&forward).to_frame()[4..], None, state, trio.now_ms, 1_000_000).expect("a message");
+    let TrioServer { node, state, route, .. } = trio.members.get_mut(&3).unwrap();
+    let submit = SubmitRequest { conn: old.conn, sequence: 1, route: *route, opcode: 0, session, local: None, ids: None, body: &terms };
+    let create = SubmitRequest { opcode: ephemeral.opcode(), ids: Some(&ids), body: &body, ..submit };
+    node.up(0, ToSequencer::Submit(create), state, trio.now_ms, 1_000_000);
+    let attach = SubmitRequest { conn: new.conn, opcode: op::ATTACH_SESSION, ..submit }.record();
+    let forward = PeerMessage::Forward { epoch: node.figures().epoch, boot: 1, shard: 0, submit: &attach };
+    node.peer_frame(1, &EncodedPeerMessage::new(&forward).to_frame()[4..], None, state, trio.now_ms, 1_000_000).expect("a message");
     trio.settle();
     assert_eq!(trio.members[&3].state.session(session).map(|session| session.owner.server), Some(1));
 }
 
 /// Each server's client has a large subtree, and all delete theirs at once. Only the first is deleted so far.
-fn three_large_removals() -> (Trio, Vec<(Asker, i64)>) {
+fn three_large_removals() -> (Trio, Vec<(TrioClient, i64)>) {
     let (mut trio, mut clients) = (Trio::new(), Vec::new());
     for server in 1..=3 {
         let (mut client, child) = (asker(server, 0), format!("/{server}/"));
@@ -328,7 +328,7 @@ fn three_large_removals() -> (Trio, Vec<(Asker, i64)>) {
         clients.push((client, session));
     }
     for (client, session) in &mut clients {
-        let removal = Extension::RemoveRecursive { path: format!("/{}", client.server).into(), nodes_max: u32::MAX };
+        let removal = ExtensionRequest::RemoveRecursive { path: format!("/{}", client.server).into(), nodes_max: u32::MAX };
         trio.write(client, *session, None, &Request::Extension(removal));
     }
     assert_eq!(subtrees_left(&trio), [false, true, true]);

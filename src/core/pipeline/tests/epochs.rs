@@ -5,10 +5,10 @@ use falconer_wire::zxid::Zxid;
 
 #[test]
 fn a_counter_that_is_used_up_begins_the_next_epoch() {
-    let mut server = Server::with(Setup { counter_max: 5, ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { counter_max: 5, ..ScenarioSetup::default() });
     let (client, _) = server.connect(1, 0, [0; 16]);
     let open = |path: &'static str| {
-        Request::Create(Create { path: path.into(), data: None, acl: OPEN_ACL, mode: CreateMode::PersistentSequential })
+        Request::Create(CreateRequest { path: path.into(), data: None, acl: OPEN_ACL, mode: CreateMode::PersistentSequential })
     };
     let mut zxids = Vec::new();
     for _ in 0..20 {

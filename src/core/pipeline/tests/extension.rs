@@ -1,50 +1,50 @@
 //! Tests of the extensions to ZooKeeper: Keeper's operations, its two virtual nodes, and paged child lists.
 
 use super::*;
-use falconer_wire::extension::{Extension, Filter, Page};
+use falconer_wire::extension::{ChildFilter, ChildrenPageRequest, ExtensionRequest};
 use falconer_wire::limits::REMOVE_NODES_MAX;
 use falconer_wire::record::event;
 use falconer_wire::request::{AclList, SetWatches, StringList};
 
 fn check_not_exists(path: &str, version: i32) -> Request<'_> {
-    Request::Extension(Extension::CheckNotExists { path: path.into(), version })
+    Request::Extension(ExtensionRequest::CheckNotExists { path: path.into(), version })
 }
 
 fn create_if_not_exists(path: &str, mode: CreateMode) -> Request<'_> {
-    Request::Extension(Extension::CreateIfNotExists(Create { path: path.into(), data: Some(b"d"), acl: OPEN_ACL, mode }))
+    Request::Extension(ExtensionRequest::CreateIfNotExists(CreateRequest { path: path.into(), data: Some(b"d"), acl: OPEN_ACL, mode }))
 }
 
 fn remove_recursive(path: &str, nodes_max: u32) -> Request<'_> {
-    Request::Extension(Extension::RemoveRecursive { path: path.into(), nodes_max })
+    Request::Extension(ExtensionRequest::RemoveRecursive { path: path.into(), nodes_max })
 }
 
 fn check_stat(path: &str, version: i32, stat: Stat) -> Request<'_> {
-    Request::Extension(Extension::CheckStat { path: path.into(), version, stat })
+    Request::Extension(ExtensionRequest::CheckStat { path: path.into(), version, stat })
 }
 
 fn try_remove(path: &str, version: i32) -> Request<'_> {
-    Request::Extension(Extension::TryRemove { path: path.into(), version })
+    Request::Extension(ExtensionRequest::TryRemove { path: path.into(), version })
 }
 
-fn filtered(path: &str, filter: Filter) -> Request<'_> {
-    Request::Extension(Extension::FilteredList { path: path.into(), watch: false, filter })
+fn filtered(path: &str, filter: ChildFilter) -> Request<'_> {
+    Request::Extension(ExtensionRequest::FilteredList { path: path.into(), watch: false, filter })
 }
 
-fn names(reader: &mut Reader<'_>) -> Vec<String> {
+fn names(reader: &mut JuteReader<'_>) -> Vec<String> {
     (0..reader.i32().unwrap()).map(|_| reader.utf8().unwrap().to_string()).collect()
 }
 
-fn stat_of(server: &mut Server, client: Client, path: &str) -> Stat {
+fn stat_of(server: &mut SoloServer, client: SoloClient, path: &str) -> Stat {
     let (_, body) = server.call(client, &Request::Exists { path: path.into(), watch: false });
-    Stat::decode(&mut Reader::new(&body)).unwrap()
+    Stat::decode(&mut JuteReader::new(&body)).unwrap()
 }
 
 /// Returns the type and error of each result of a multi. Only for results without a record.
-fn multi(server: &mut Server, client: Client, ops: &[Request<'_>]) -> Vec<(i32, Code)> {
+fn multi(server: &mut SoloServer, client: SoloClient, ops: &[Request<'_>]) -> Vec<(i32, Code)> {
     let raw = MultiOps::encode_ops(ops);
     let (header, body) = server.large_step(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
     assert_eq!(header.err, Code::OK);
-    let mut reader = Reader::new(&body);
+    let mut reader = JuteReader::new(&body);
     let mut results = Vec::new();
     loop {
         let (kind, done, err) = (reader.i32().unwrap(), reader.bool().unwrap(), Code(reader.i32().unwrap()));
@@ -62,11 +62,11 @@ fn multi(server: &mut Server, client: Client, ops: &[Request<'_>]) -> Vec<(i32, 
 
 #[test]
 fn keepers_nodes_are_read_and_nothing_else() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     for (path, data) in [("/keeper/feature_flags", &[0xfa, 0xe0][..]), ("/keeper/api_version", b"3")] {
         let (header, body) = server.call(one, &get(path, true));
-        let mut reader = Reader::new(&body);
+        let mut reader = JuteReader::new(&body);
         assert_eq!((header.err, reader.buffer()), (Code::OK, Ok(Some(data))));
         let stat = Stat::decode(&mut reader).unwrap();
         assert_eq!(stat, Stat { data_length: data.len() as i32, ..Stat::default() });
@@ -76,8 +76,8 @@ fn keepers_nodes_are_read_and_nothing_else() {
         assert_eq!(server.err(one, &create(path)), Code::NO_NODE, "their parent does not exist");
     }
     assert_eq!(server.err(one, &get("/keeper", false)), Code::NO_NODE);
-    let (_, body) = server.call(one, &filtered("/", Filter::All));
-    assert_eq!(names(&mut Reader::new(&body)), ["zookeeper"]);
+    let (_, body) = server.call(one, &filtered("/", ChildFilter::All));
+    assert_eq!(names(&mut JuteReader::new(&body)), ["zookeeper"]);
     assert_eq!(server.shards[0].state().node_count(), 4);
     // A client that reconnects with a watch on a virtual node gets no deletion event.
     let mut list = 1i32.to_be_bytes().to_vec();
@@ -92,7 +92,7 @@ fn keepers_nodes_are_read_and_nothing_else() {
 
 #[test]
 fn a_real_node_hides_a_virtual_one() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create("/keeper"));
     server.call(one, &get("/keeper/api_version", true));
@@ -100,8 +100,9 @@ fn a_real_node_hides_a_virtual_one() {
     server.settle();
     let frames = server.frames(one);
     assert_eq!((frames.len(), frames[0].0.xid, frames[1].0.err), (2, -1, Code::OK), "the watch reports the creation");
-    let data =
-        |server: &mut Server| Reader::new(&server.call(one, &get("/keeper/api_version", false)).1).buffer().unwrap().map(<[u8]>::to_vec);
+    let data = |server: &mut SoloServer| {
+        JuteReader::new(&server.call(one, &get("/keeper/api_version", false)).1).buffer().unwrap().map(<[u8]>::to_vec)
+    };
     assert_eq!(data(&mut server), Some(b"d".to_vec()));
     server.call(one, &delete("/keeper/api_version"));
     assert_eq!(data(&mut server), Some(b"3".to_vec()));
@@ -109,23 +110,25 @@ fn a_real_node_hides_a_virtual_one() {
 
 #[test]
 fn lists_show_what_was_asked_for() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     for request in [create("/l"), create("/l/a"), create_as("/l/b", CreateMode::Ephemeral), create("/l/c")] {
         server.call(one, &request);
     }
     server.call(one, &Request::SetData { path: "/l/c".into(), data: None, version: -1 });
-    for (filter, expected) in [(Filter::All, &["a", "b", "c"][..]), (Filter::Persistent, &["a", "c"]), (Filter::Ephemeral, &["b"])] {
+    for (filter, expected) in
+        [(ChildFilter::All, &["a", "b", "c"][..]), (ChildFilter::Persistent, &["a", "c"]), (ChildFilter::Ephemeral, &["b"])]
+    {
         let (header, body) = server.call(one, &filtered("/l", filter));
-        let mut reader = Reader::new(&body);
+        let mut reader = JuteReader::new(&body);
         assert_eq!((header.err, names(&mut reader)), (Code::OK, expected.iter().map(|n| n.to_string()).collect()));
         assert_eq!(Stat::decode(&mut reader).unwrap().num_children, 3);
         assert!(reader.rest().is_empty());
     }
     for (stats, data) in [(false, false), (true, false), (false, true), (true, true)] {
-        let list = Extension::ListWithStatsAndData { path: "/l".into(), watch: false, filter: Filter::Persistent, stats, data };
+        let list = ExtensionRequest::ListWithStatsAndData { path: "/l".into(), watch: false, filter: ChildFilter::Persistent, stats, data };
         let (_, body) = server.call(one, &Request::Extension(list));
-        let mut reader = Reader::new(&body);
+        let mut reader = JuteReader::new(&body);
         assert_eq!(names(&mut reader), ["a", "c"]);
         Stat::decode(&mut reader).unwrap();
         let seen: Vec<i32> = (0..reader.i32().unwrap()).map(|_| Stat::decode(&mut reader).unwrap().version).collect();
@@ -134,24 +137,24 @@ fn lists_show_what_was_asked_for() {
         assert_eq!(seen, if data { vec![Some(&b"d"[..]), None] } else { vec![] });
         assert!(reader.rest().is_empty());
     }
-    assert_eq!(server.err(one, &filtered("/none", Filter::All)), Code::NO_NODE);
+    assert_eq!(server.err(one, &filtered("/none", ChildFilter::All)), Code::NO_NODE);
 }
 
 #[test]
 fn a_list_leaves_a_child_watch() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     server.call(one, &create("/l"));
-    let page = Page { path: "/l".into(), after: "".into(), names_max: 1, bytes_max: 0, watch: true };
+    let page = ChildrenPageRequest { path: "/l".into(), after: "".into(), names_max: 1, bytes_max: 0, watch: true };
     for list in [
-        Extension::FilteredList { path: "/l".into(), watch: true, filter: Filter::All },
-        Extension::ListWithStatsAndData { path: "/l".into(), watch: true, filter: Filter::All, stats: false, data: false },
-        Extension::ChildrenPage(page),
+        ExtensionRequest::FilteredList { path: "/l".into(), watch: true, filter: ChildFilter::All },
+        ExtensionRequest::ListWithStatsAndData { path: "/l".into(), watch: true, filter: ChildFilter::All, stats: false, data: false },
+        ExtensionRequest::ChildrenPage(page),
     ] {
         server.call(two, &Request::Extension(list));
         server.call(one, &create("/l/x"));
         let frames = server.frames(two);
-        assert_eq!((frames.len(), Reader::new(&frames[0].1).i32()), (1, Ok(event::NODE_CHILDREN_CHANGED)));
+        assert_eq!((frames.len(), JuteReader::new(&frames[0].1).i32()), (1, Ok(event::NODE_CHILDREN_CHANGED)));
         server.call(one, &delete("/l/x"));
     }
 }
@@ -164,21 +167,22 @@ fn anyone(perms: u8) -> Vec<u8> {
 }
 
 fn create_with<'a>(path: &'a str, acl: &'a [u8]) -> Request<'a> {
-    Request::Create(Create { path: path.into(), data: None, acl: AclList::from_encoded(acl).unwrap(), mode: CreateMode::Persistent })
+    Request::Create(CreateRequest { path: path.into(), data: None, acl: AclList::from_encoded(acl).unwrap(), mode: CreateMode::Persistent })
 }
 
 #[test]
 fn what_may_not_be_read_is_not_shown() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let (all_but_read, no_delete) = (anyone(30), anyone(31 - 8));
     server.call(one, &create("/l"));
     server.call(one, &create("/l/a"));
     server.call(one, &create_with("/l/b", &all_but_read));
-    assert_eq!(server.err(one, &filtered("/l", Filter::All)), Code::OK);
-    assert_eq!(server.err(one, &filtered("/l", Filter::Persistent)), Code::NO_AUTH);
-    assert_eq!(server.err(one, &filtered("/l", Filter::Ephemeral)), Code::OK);
-    let list = |data| Extension::ListWithStatsAndData { path: "/l".into(), watch: data, filter: Filter::All, stats: false, data };
+    assert_eq!(server.err(one, &filtered("/l", ChildFilter::All)), Code::OK);
+    assert_eq!(server.err(one, &filtered("/l", ChildFilter::Persistent)), Code::NO_AUTH);
+    assert_eq!(server.err(one, &filtered("/l", ChildFilter::Ephemeral)), Code::OK);
+    let list =
+        |data| ExtensionRequest::ListWithStatsAndData { path: "/l".into(), watch: data, filter: ChildFilter::All, stats: false, data };
     assert_eq!(server.err(one, &Request::Extension(list(true))), Code::NO_AUTH);
     assert!(server.shards[0].watches().is_empty(), "a rejected request sets no watch");
     assert_eq!(server.err(one, &Request::Extension(list(false))), Code::OK);
@@ -199,7 +203,7 @@ fn what_may_not_be_read_is_not_shown() {
 
 #[test]
 fn a_tree_goes_at_once_children_first() {
-    let mut server = Server::with(Setup { state: || State::new(true), ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { state: || TreeState::new(true), ..ScenarioSetup::default() });
     let (one, two) = (server.session(0), server.session(1));
     ["/t", "/t/b", "/t/b-", "/tt"].iter().for_each(|path| drop(server.call(one, &create(path))));
     ["/t/b/x", "/t/a"].iter().for_each(|path| drop(server.call(one, &create_as(path, CreateMode::Ephemeral))));
@@ -215,7 +219,7 @@ fn a_tree_goes_at_once_children_first() {
     let events: Vec<(i32, String)> = frames
         .iter()
         .map(|f| {
-            let mut reader = Reader::new(&f.1);
+            let mut reader = JuteReader::new(&f.1);
             let (kind, _) = (reader.i32().unwrap(), reader.i32().unwrap());
             (kind, reader.utf8().unwrap().to_string())
         })
@@ -226,7 +230,7 @@ fn a_tree_goes_at_once_children_first() {
     let root = stat_of(&mut server, one, "/");
     assert_eq!((root.num_children, root.cversion, root.pzxid), (2, 2, header.zxid));
     let (_, body) = server.call(one, &Request::GetEphemerals { prefix: "/".into() });
-    assert_eq!(Reader::new(&body).i32(), Ok(0));
+    assert_eq!(JuteReader::new(&body).i32(), Ok(0));
     assert_eq!(server.err(one, &Request::CloseSession), Code::OK);
     for request in [remove_recursive("/", 9), remove_recursive("/zookeeper", 9), remove_recursive("/zookeeper/quota", 9)] {
         assert_eq!(server.err(two, &request), Code::BAD_ARGUMENTS);
@@ -240,7 +244,7 @@ fn a_tree_goes_at_once_children_first() {
 
 #[test]
 fn a_removal_sees_what_is_in_flight() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
     for path in ["/t", "/t/old", "/t/old/x"] {
         server.call(one, &create(path));
@@ -271,7 +275,7 @@ fn a_removal_sees_what_is_in_flight() {
 
 #[test]
 fn a_refused_multi_takes_a_removal_back() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     for path in ["/t", "/t/a", "/t/a/b"] {
         server.call(one, &create(path));
@@ -300,9 +304,9 @@ fn a_refused_multi_takes_a_removal_back() {
 
 #[test]
 fn conditions_leave_alone_what_they_find() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
-    let path = |frame: &Frame| Reader::new(&frame.1).utf8().map(str::to_string);
+    let path = |frame: &DecodedReply| JuteReader::new(&frame.1).utf8().map(str::to_string);
     for _ in 0..2 {
         let frame = server.call(one, &create_if_not_exists("/c", CreateMode::Persistent));
         assert_eq!((frame.0.err, path(&frame)), (Code::OK, Ok("/c".into())));
@@ -346,7 +350,7 @@ fn a_stat_is_checked_as_it_will_be() {
         num_children: -1,
         pzxid: -1,
     };
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let z = server.call(one, &create("/before")).0.zxid;
     server.pass(5);
@@ -388,7 +392,7 @@ fn a_stat_is_checked_as_it_will_be() {
     server.settle();
     let frames = server.frames(one);
     for (frame, (_, held)) in frames[requests.len()..].iter().zip(&all) {
-        let mut reader = Reader::new(&frame.1);
+        let mut reader = JuteReader::new(&frame.1);
         let result = (reader.i32().unwrap(), reader.bool().unwrap(), Code(reader.i32().unwrap()));
         assert_eq!(result, if *held { (13, false, Code::OK) } else { (-1, false, Code::BAD_VERSION) });
     }
@@ -398,11 +402,11 @@ fn a_stat_is_checked_as_it_will_be() {
 }
 
 /// Returns the names on a page, and whether there are more.
-fn page(server: &mut Server, client: Client, after: &str, names_max: i32, bytes_max: i32) -> (Vec<String>, bool) {
-    let page = Page { path: "/d".into(), after: after.into(), names_max, bytes_max, watch: false };
-    let (header, body) = server.call(client, &Request::Extension(Extension::ChildrenPage(page)));
+fn page(server: &mut SoloServer, client: SoloClient, after: &str, names_max: i32, bytes_max: i32) -> (Vec<String>, bool) {
+    let page = ChildrenPageRequest { path: "/d".into(), after: after.into(), names_max, bytes_max, watch: false };
+    let (header, body) = server.call(client, &Request::Extension(ExtensionRequest::ChildrenPage(page)));
     assert_eq!(header.err, Code::OK);
-    let mut reader = Reader::new(&body);
+    let mut reader = JuteReader::new(&body);
     let page = (names(&mut reader), reader.bool().unwrap());
     Stat::decode(&mut reader).unwrap();
     assert!(reader.rest().is_empty());
@@ -411,7 +415,7 @@ fn page(server: &mut Server, client: Client, after: &str, names_max: i32, bytes_
 
 #[test]
 fn pages_show_every_child_once_and_in_order() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create("/d"));
     assert_eq!(page(&mut server, one, "", 10, 0), (vec![], false));
@@ -439,14 +443,14 @@ fn pages_show_every_child_once_and_in_order() {
     assert_eq!(page(&mut server, one, "n100", 1, 0), (vec!["n101".into()], true));
     assert_eq!(page(&mut server, one, "zzz", 1, 0), (vec![], false));
     for (names_max, bytes_max) in [(-1, 0), (0, -1)] {
-        let bad = Page { path: "/d".into(), after: "".into(), names_max, bytes_max, watch: false };
-        assert_eq!(server.err(one, &Request::Extension(Extension::ChildrenPage(bad))), Code::BAD_ARGUMENTS);
+        let bad = ChildrenPageRequest { path: "/d".into(), after: "".into(), names_max, bytes_max, watch: false };
+        assert_eq!(server.err(one, &Request::Extension(ExtensionRequest::ChildrenPage(bad))), Code::BAD_ARGUMENTS);
     }
 }
 
 #[test]
 fn a_removal_has_a_bound_and_so_has_a_multi_of_them() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let half = REMOVE_NODES_MAX / 2;
     for (top, below) in [("/a", half - 1), ("/b", half), ("/b/0", half - 1)] {

@@ -1,21 +1,21 @@
 //! Tests of asynchronous Kerberos token verification: which requests wait for it, and what happens if the connection closes first.
 
 use super::*;
-use falconer_auth::kerberos::{FIRST_BYTE, Step};
+use falconer_auth::kerberos::{FIRST_BYTE, KerberosStep};
 use falconer_wire::jute;
 use falconer_wire::limits::KERBEROS_TOKENS_MAX;
 use falconer_wire::request::opcode;
 use falconer_wire::response;
 
-fn server() -> Server {
-    let mut setup = Setup::default();
+fn server() -> SoloServer {
+    let mut setup = ScenarioSetup::default();
     (setup.replica.auth.schemes.sasl, setup.replica.auth.schemes.kerberos) = (true, true);
     setup.replica.connections_per_address_max = 0;
-    Server::with(setup)
+    SoloServer::with(setup)
 }
 
-impl Server {
-    fn say_token(&mut self, client: Client, xid: i32, token: &[u8]) {
+impl SoloServer {
+    fn say_token(&mut self, client: SoloClient, xid: i32, token: &[u8]) {
         let mut frame = vec![0; 4];
         jute::write_i32(&mut frame, xid);
         jute::write_i32(&mut frame, opcode::SASL);
@@ -25,7 +25,7 @@ impl Server {
     }
 
     /// Completes the oldest pending token with `step`. Returns whether the exchange continues.
-    fn step(&mut self, step: Step) -> bool {
+    fn step(&mut self, step: KerberosStep) -> bool {
         let (client, _) = self.tokens.pop_front().expect("a token is pending");
         let goes_on = self.shards[client.shard].kerberos_step(client.conn, step);
         self.settle();
@@ -43,7 +43,7 @@ fn requests_behind_a_token_count_for_whom_it_shows() {
     assert_eq!(server.tokens[0].1, [FIRST_BYTE, 7]);
     // Other connections do not wait.
     assert_eq!((server.frames(client).len(), server.err(other, &create("/a"))), (0, Code::OK));
-    assert!(server.step(Step::Say(b"offer".to_vec())));
+    assert!(server.step(KerberosStep::Say(b"offer".to_vec())));
     let frames = server.frames(client);
     assert_eq!(frames.iter().map(|frame| (frame.0.xid, frame.0.err)).collect::<Vec<_>>(), [(1, Code::OK), (2, Code::OK)]);
     assert!(!String::from_utf8_lossy(&frames[1].1).contains("alice"));
@@ -51,7 +51,7 @@ fn requests_behind_a_token_count_for_whom_it_shows() {
     server.say_token(client, 3, &[]);
     server.send(client, 4, &Request::WhoAmI);
     server.settle();
-    assert!(!server.step(Step::Known("alice@R".into())));
+    assert!(!server.step(KerberosStep::Known("alice@R".into())));
     let frames = server.frames(client);
     assert_eq!((frames[0].0.xid, &frames[0].1[..]), (3, &(-1i32).to_be_bytes()[..]));
     assert!(String::from_utf8_lossy(&frames[1].1).contains("alice@R"));
@@ -65,21 +65,21 @@ fn who_fails_is_closed_and_who_is_gone_is_forgotten() {
     server.say_token(gone, 1, &[FIRST_BYTE]);
     server.settle();
     server.hang_up(gone);
-    assert!(!server.step(Step::Refused("a wrong key".into())));
+    assert!(!server.step(KerberosStep::Refused("a wrong key".into())));
     assert_eq!((server.frames(client)[0].0.err, server.is_closed(client)), (Code::AUTH_FAILED, true));
-    assert!(!server.step(Step::Say(Vec::new())));
+    assert!(!server.step(KerberosStep::Say(Vec::new())));
 }
 
 #[test]
 fn tokens_wait_while_many_are_looked_at() {
     let mut server = server();
-    let clients: Vec<Client> = (0..=KERBEROS_TOKENS_MAX).map(|_| server.session(0)).collect();
+    let clients: Vec<SoloClient> = (0..=KERBEROS_TOKENS_MAX).map(|_| server.session(0)).collect();
     for client in clients {
         server.say_token(client, 1, &[FIRST_BYTE]);
     }
     server.settle();
     assert_eq!(server.tokens.len(), KERBEROS_TOKENS_MAX);
-    server.step(Step::Refused(String::new()));
+    server.step(KerberosStep::Refused(String::new()));
     server.wait(10);
     server.settle();
     assert_eq!(server.tokens.len(), KERBEROS_TOKENS_MAX);

@@ -1,14 +1,14 @@
 //! Tests of linearizable reads, and of clients of a server without a leader. Elections are tested in `zab` and the simulator.
 
 use super::*;
-use crate::handoff::message::Down;
+use crate::handoff::message::FromSequencer;
 
-fn strict() -> Server {
-    let replica = ReplicaConfig { linearizable_reads: true, ..ReplicaConfig::default() };
-    Server::with(Setup { replica, ..Setup::default() })
+fn strict() -> SoloServer {
+    let replica = ShardConfig { linearizable_reads: true, ..ShardConfig::default() };
+    SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() })
 }
 
-fn turn(server: &mut Server) {
+fn turn(server: &mut SoloServer) {
     let now_us = server.now.us;
     server.shards.iter_mut().for_each(|shard| shard.begin_turn(now_us));
 }
@@ -31,7 +31,7 @@ fn a_strict_read_waits_for_a_barrier() {
 fn what_comes_in_one_turn_shares_a_barrier() {
     let mut server = strict();
     let one = server.session(0);
-    let outstanding = |server: &Server| server.shards[0].figures().outstanding;
+    let outstanding = |server: &SoloServer| server.shards[0].figures().outstanding;
     turn(&mut server);
     server.send(one, 1, &get("/zookeeper", false));
     server.send(one, 2, &get("/zookeeper", false));
@@ -59,8 +59,8 @@ fn what_comes_in_one_turn_shares_a_barrier() {
 fn without_a_leader_nobody_shakes_hands_and_operators_are_answered() {
     // The sequencer is the leader but has not notified the shards.
     let word_argument = |word, _: &[u8]| (word == *b"ruok").then_some(0);
-    let replica = ReplicaConfig { alone: false, word_argument, ..ReplicaConfig::default() };
-    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let replica = ShardConfig { alone: false, word_argument, ..ShardConfig::default() };
+    let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
     let request =
         ConnectRequest { protocol_version: 0, last_zxid_seen: 0, timeout_ms: 5000, session: 0, password: &[0; 16], read_only: None };
     let mut handshake = Vec::new();
@@ -73,7 +73,7 @@ fn without_a_leader_nobody_shakes_hands_and_operators_are_answered() {
     server.shards[0].receive(operator.conn, b"ruok");
     server.act();
     assert_eq!(server.take_received(operator), b"imok");
-    server.shards[0].down(Down::Route { number: 0, open: true });
+    server.shards[0].down(FromSequencer::Route { number: 0, open: true });
     let served = server.session(0);
     assert_eq!(server.err(served, &create("/a")), Code::OK);
 }
@@ -81,23 +81,23 @@ fn without_a_leader_nobody_shakes_hands_and_operators_are_answered() {
 #[test]
 fn every_server_shows_the_list_of_servers_that_it_has() {
     let membership = "server.1=a:1:1:participant\nversion=0".to_owned();
-    let replica = ReplicaConfig { membership: membership.clone(), ..ReplicaConfig::default() };
-    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let replica = ShardConfig { membership: membership.clone(), ..ShardConfig::default() };
+    let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
     let one = server.session(0);
     let (_, body) = server.call(one, &get("/zookeeper/config", false));
-    let mut reader = Reader::new(&body);
+    let mut reader = JuteReader::new(&body);
     assert_eq!(reader.buffer(), Ok(Some(membership.as_bytes())));
     let stat = Stat::decode(&mut reader).unwrap();
     assert_eq!((stat.version, stat.aversion, stat.data_length), (-1, -1, membership.len() as i32));
     let (_, body) = server.call(one, &Request::Exists { path: "/zookeeper/config".into(), watch: false });
-    assert_eq!(Stat::decode(&mut Reader::new(&body)).unwrap(), stat);
+    assert_eq!(Stat::decode(&mut JuteReader::new(&body)).unwrap(), stat);
 }
 
 #[test]
 fn without_a_leader_those_who_only_read_are_served() {
-    let replica = ReplicaConfig { alone: false, read_only_mode: true, ..ReplicaConfig::default() };
-    let mut server = Server::with(Setup { replica, ..Setup::default() });
-    let shake = |server: &mut Server, session: i64, password: &[u8; 16], read_only: Option<bool>| {
+    let replica = ShardConfig { alone: false, read_only_mode: true, ..ShardConfig::default() };
+    let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
+    let shake = |server: &mut SoloServer, session: i64, password: &[u8; 16], read_only: Option<bool>| {
         let client = server.open(0);
         let mut handshake = Vec::new();
         ConnectRequest { protocol_version: 0, last_zxid_seen: 0, timeout_ms: 5000, session, password, read_only }.encode(&mut handshake);
@@ -127,7 +127,7 @@ fn without_a_leader_those_who_only_read_are_served() {
     }
     assert!(server.is_closed(silent) && !server.is_closed(reader));
     // Once there is a leader, read-only clients are disconnected so that they get global sessions.
-    server.shards[0].down(Down::Route { number: 0, open: true });
+    server.shards[0].down(FromSequencer::Route { number: 0, open: true });
     server.act();
     assert!(server.is_closed(reader));
     let served = server.session(0);

@@ -3,12 +3,12 @@
 
 use super::*;
 use crate::conn_id::ConnId;
-use crate::handoff::committed::Committed;
-use crate::tree::{ChangeKind, View};
-use crate::zk_learners::{Effect, LearnersConfig};
-use crate::zookeeper::packet::{self, Packet, Said};
-use crate::zookeeper::{Follower, Input, Phase, Tree, Txn, entry, password, read_streamed, write_streamed};
-use falconer_wire::extension::Extension;
+use crate::handoff::committed::CommittedBatch;
+use crate::tree::{ChangeKind, TreeView};
+use crate::zk_learners::{ZkLearnerEffect, ZkLearnersConfig};
+use crate::zookeeper::packet::{self, ZkLeaderPacket, ZkLearnerPacket};
+use crate::zookeeper::{ZkFollower, ZkInput, ZkLinkPhase, ZkTree, ZkTxn, entry, password, read_streamed, write_streamed};
+use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::request::AclList;
 use falconer_wire::request::opcode;
 use rand::rngs::StdRng;
@@ -18,14 +18,14 @@ use std::collections::BTreeMap;
 /// An ACL with a `world` entry and a `digest` entry, so not the open ACL.
 const CLOSED: &[u8] = b"\0\0\0\x02\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone\0\0\0\x01\0\0\0\x06digest\0\0\0\x03u:x";
 
-fn copy_of(view: &View) -> Tree {
+fn copy_of(view: &TreeView) -> ZkTree {
     let mut bytes = Vec::new();
     write_streamed(view, &mut bytes).unwrap();
-    read_streamed(&mut Input::new(&bytes[..])).unwrap()
+    read_streamed(&mut ZkInput::new(&bytes[..])).unwrap()
 }
 
 /// Returns everything that clients can observe in the tree, and the sessions.
-fn shown(tree: &Tree) -> (BTreeMap<String, String>, Vec<(i64, i32)>) {
+fn shown(tree: &ZkTree) -> (BTreeMap<String, String>, Vec<(i64, i32)>) {
     let node = |(path, node): (&str, &crate::zookeeper::FileNode)| {
         let acl = if node.acl == crate::zookeeper::FileAcl::OPEN { &[][..] } else { tree.acl(node.acl) };
         (path.to_owned(), format!("{:?} {acl:?} {:?}", node.data, node.stat))
@@ -33,11 +33,11 @@ fn shown(tree: &Tree) -> (BTreeMap<String, String>, Vec<(i64, i32)>) {
     (tree.nodes().map(node).collect(), tree.sessions().collect())
 }
 
-fn follow(tree: &mut Tree, committed: &Committed) {
+fn follow(tree: &mut ZkTree, committed: &CommittedBatch) {
     for (txn, step) in committed.steps() {
         let deleted = step.changes.iter().filter(|change| change.kind == ChangeKind::Deleted).map(|change| committed.path(change));
         let entry = entry(txn, deleted).expect("no transaction here needs a new snapshot");
-        let read = Txn::decode(&entry).unwrap();
+        let read = ZkTxn::decode(&entry).unwrap();
         assert_eq!(read.zxid, txn.zxid.to_native());
         tree.apply(&read);
     }
@@ -49,7 +49,7 @@ fn random_request<'r>(dice: &mut StdRng, path: &'r str) -> Request<'r> {
     let acl = if dice.random_bool(0.2) { AclList::from_encoded(CLOSED).unwrap() } else { OPEN_ACL };
     let data = [None, Some(&b""[..]), Some(&b"data"[..])][dice.random_range(0..3)];
     let (path, version) = (path.into(), dice.random_range(-1..2));
-    let create = |mode| Create { path: std::borrow::Cow::clone(&path), data, acl, mode };
+    let create = |mode| CreateRequest { path: std::borrow::Cow::clone(&path), data, acl, mode };
     match dice.random_range(0..16) {
         0..=3 => Request::Create(create(mode)),
         4 | 5 => Request::Create2(create(mode)),
@@ -58,9 +58,9 @@ fn random_request<'r>(dice: &mut StdRng, path: &'r str) -> Request<'r> {
         8 | 9 => Request::SetData { path, data, version },
         10 => Request::SetAcl { path, acl, version },
         11 | 12 => Request::Delete { path, version },
-        13 => Request::Extension(Extension::CreateIfNotExists(create(Persistent))),
-        14 => Request::Extension(Extension::TryRemove { path, version }),
-        _ => Request::Extension(Extension::RemoveRecursive { path, nodes_max: 5 }),
+        13 => Request::Extension(ExtensionRequest::CreateIfNotExists(create(Persistent))),
+        14 => Request::Extension(ExtensionRequest::TryRemove { path, version }),
+        _ => Request::Extension(ExtensionRequest::RemoveRecursive { path, nodes_max: 5 }),
     }
 }
 
@@ -72,7 +72,7 @@ fn as_multi(mut requests: Vec<Request<'_>>) -> Vec<u8> {
 
 fn run(seed: u64) {
     let dice = &mut StdRng::seed_from_u64(seed);
-    let mut server = Server::with(Setup { state: || State::new(false), ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { state: || TreeState::new(false), ..ScenarioSetup::default() });
     let mut clients = vec![server.session(0), server.session(1)];
     let mut tree = copy_of(server.shards[0].state());
     for _ in 0..60 {
@@ -127,15 +127,15 @@ fn they_hold_the_tree_that_we_hold() {
 
 // ---- over a link
 
-const CONFIG: LearnersConfig = LearnersConfig { server: 1, shard: 1, boot: 1, ping_ms: 500, greeting_ms: 5000, silence_ms: 3000 };
+const CONFIG: ZkLearnersConfig = ZkLearnersConfig { server: 1, shard: 1, boot: 1, ping_ms: 500, greeting_ms: 5000, silence_ms: 3000 };
 /// A session id chosen by the learner.
 const SESSION: i64 = 0x0500_0000_0000_0001;
 const CREATE_SESSION: i32 = -10;
 
 /// A simulated ZooKeeper learner.
-struct Stock {
+struct SimulatedZkLearner {
     link: ConnId,
-    follower: Follower,
+    follower: ZkFollower,
     /// Responses received: session, cxid, type and result of each transaction with a cxid, and the type of other packets.
     heard: Vec<(i64, i32, i32, i32)>,
 }
@@ -143,40 +143,40 @@ struct Stock {
 const SYNC: i32 = 7;
 const REVALIDATE: i32 = 6;
 
-impl Stock {
-    fn join(server: &mut Server) -> Stock {
+impl SimulatedZkLearner {
+    fn join(server: &mut SoloServer) -> SimulatedZkLearner {
         let link = server.learners.as_mut().unwrap().accept("127.0.0.1:5000".into());
-        let mut stock = Stock { link, follower: Follower::default(), heard: Vec::new() };
+        let mut stock = SimulatedZkLearner { link, follower: ZkFollower::default(), heard: Vec::new() };
         stock.follower.dial(5);
         for _ in 0..4 {
             stock.talk(server);
         }
-        assert_eq!(stock.follower.phase(), Phase::Following);
+        assert_eq!(stock.follower.phase(), ZkLinkPhase::Following);
         stock
     }
 
     /// Delivers the pending packets in both directions. The test responds to pings itself.
-    fn talk(&mut self, server: &mut Server) {
+    fn talk(&mut self, server: &mut SoloServer) {
         let said = self.follower.outgoing();
         self.say(server, &said);
         server.settle();
         for effect in server.learners.as_mut().unwrap().take_effects() {
             match effect {
-                Effect::Say { link, bytes } if link == self.link => self.hear(&bytes),
-                Effect::SendTree { link, view } if link == self.link => {
+                ZkLearnerEffect::Say { link, bytes } if link == self.link => self.hear(&bytes),
+                ZkLearnerEffect::SendTree { link, view } if link == self.link => {
                     let zxid = view.applied();
                     self.follower.install(copy_of(&view), zxid);
                 }
-                Effect::Close { link } if link == self.link => self.follower.hang_up(),
+                ZkLearnerEffect::Close { link } if link == self.link => self.follower.hang_up(),
                 _ => {}
             }
         }
     }
 
-    fn say(&self, server: &mut Server, mut said: &[u8]) {
+    fn say(&self, server: &mut SoloServer, mut said: &[u8]) {
         while !said.is_empty() {
-            let mut input = Input::new(said);
-            let packet = Said::read(&mut input).unwrap();
+            let mut input = ZkInput::new(said);
+            let packet = ZkLearnerPacket::read(&mut input).unwrap();
             server.learners.as_mut().unwrap().take(self.link, packet);
             said = &said[input.offset() as usize..];
         }
@@ -185,9 +185,9 @@ impl Stock {
     fn hear(&mut self, bytes: &[u8]) {
         let mut rest = bytes;
         while !rest.is_empty() {
-            let mut reader = Reader::new(rest);
+            let mut reader = JuteReader::new(rest);
             let (kind, _zxid, data) = (reader.i32().unwrap(), reader.i64().unwrap(), reader.buffer().unwrap().unwrap_or_default());
-            let mut fields = Reader::new(data);
+            let mut fields = JuteReader::new(data);
             match kind {
                 2 => {
                     let (session, cxid, _, _, kind) =
@@ -200,45 +200,45 @@ impl Stock {
                 REVALIDATE => self.heard.push((fields.i64().unwrap(), 0, REVALIDATE, i32::from(fields.bool().unwrap()))),
                 _ => {}
             }
-            let mut input = Input::new(rest);
-            let packet = Packet::read(&mut input).unwrap();
+            let mut input = ZkInput::new(rest);
+            let packet = ZkLeaderPacket::read(&mut input).unwrap();
             // Here the tree is passed separately from the byte stream.
             self.follower.take(packet).unwrap();
             rest = &rest[input.offset() as usize..];
         }
     }
 
-    fn ask(&self, server: &mut Server, session: i64, cxid: i32, request: &Request<'_>) {
+    fn ask(&self, server: &mut SoloServer, session: i64, cxid: i32, request: &Request<'_>) {
         let mut frame = Vec::new();
         request.encode_frame(0, &mut frame);
         let opcode = i32::from_be_bytes(frame[8..12].try_into().unwrap());
         self.ask_raw(server, session, cxid, opcode, &frame[12..]);
     }
 
-    fn ask_raw(&self, server: &mut Server, session: i64, cxid: i32, opcode: i32, record: &[u8]) {
+    fn ask_raw(&self, server: &mut SoloServer, session: i64, cxid: i32, opcode: i32, record: &[u8]) {
         let mut said = Vec::new();
         packet::request(session, cxid, opcode, record, &mut said);
         self.say(server, &said);
     }
 
-    fn revalidate(&self, server: &mut Server, session: i64) {
-        server.learners.as_mut().unwrap().take(self.link, Said::Revalidate { session, timeout_ms: 4000 });
+    fn revalidate(&self, server: &mut SoloServer, session: i64) {
+        server.learners.as_mut().unwrap().take(self.link, ZkLearnerPacket::Revalidate { session, timeout_ms: 4000 });
     }
 
     /// Takes the responses received since the last call.
-    fn answers(&mut self, server: &mut Server) -> Vec<(i64, i32, i32, i32)> {
+    fn answers(&mut self, server: &mut SoloServer) -> Vec<(i64, i32, i32, i32)> {
         self.talk(server);
         assert_eq!(shown(self.follower.tree()), shown(&copy_of(server.shards[0].state())));
         std::mem::take(&mut self.heard)
     }
 }
 
-fn followed() -> (Server, Stock) {
-    let mut server = Server::new();
+fn followed() -> (SoloServer, SimulatedZkLearner) {
+    let mut server = SoloServer::new();
     server.expect_learners(CONFIG);
     let epoch = server.shards[0].applied().epoch();
     server.learners.as_mut().unwrap().lead(Some(epoch));
-    let stock = Stock::join(&mut server);
+    let stock = SimulatedZkLearner::join(&mut server);
     (server, stock)
 }
 
@@ -305,7 +305,7 @@ fn sessions_live_as_long_as_their_clients_are_heard_there() {
     for _ in 0..10 {
         server.wait(500);
         stock.talk(&mut server);
-        server.learners.as_mut().unwrap().take(stock.link, Said::Pong { sessions: vec![SESSION] });
+        server.learners.as_mut().unwrap().take(stock.link, ZkLearnerPacket::Pong { sessions: vec![SESSION] });
     }
     server.wait(500);
     let left: Vec<i64> = server.shards[0].state().sessions().map(|(id, _)| id).collect();
@@ -317,9 +317,9 @@ fn links_end_with_a_leadership_and_with_silence() {
     let (mut server, mut stock) = followed();
     server.learners.as_mut().unwrap().lead(None);
     stock.talk(&mut server);
-    assert_eq!(stock.follower.phase(), Phase::Apart);
+    assert_eq!(stock.follower.phase(), ZkLinkPhase::Apart);
     let link = server.learners.as_mut().unwrap().accept("127.0.0.1:5000".into());
-    server.learners.as_mut().unwrap().take(link, Said::Info { server: 5, observes: true, epoch: 0 });
+    server.learners.as_mut().unwrap().take(link, ZkLearnerPacket::Info { server: 5, observes: true, epoch: 0 });
     assert!(server.learners.as_ref().unwrap().is_empty(), "no learner is accepted without a leader");
     let (mut server, _) = followed();
     server.wait(3500);
@@ -334,26 +334,26 @@ fn a_server_with_data_from_elsewhere_is_refused() {
     for (epoch, last, is_taken) in [(1, applied, true), (1, applied.next(), false), (2, applied, false)] {
         let learners = server.learners.as_mut().unwrap();
         let link = learners.accept("127.0.0.1:5000".into());
-        learners.take(link, Said::Info { server: 6, observes: true, epoch });
-        learners.take(link, Said::AckEpoch { last });
-        let sends_tree = learners.take_effects().iter().any(|effect| matches!(effect, Effect::SendTree { .. }));
+        learners.take(link, ZkLearnerPacket::Info { server: 6, observes: true, epoch });
+        learners.take(link, ZkLearnerPacket::AckEpoch { last });
+        let sends_tree = learners.take_effects().iter().any(|effect| matches!(effect, ZkLearnerEffect::SendTree { .. }));
         assert_eq!(sends_tree, is_taken, "{epoch} {last}");
     }
 }
 
 #[test]
 fn whoever_cannot_be_told_gets_a_new_copy() {
-    let mut server = Server::with(Setup { counter_max: 20, ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { counter_max: 20, ..ScenarioSetup::default() });
     server.expect_learners(CONFIG);
     server.learners.as_mut().unwrap().lead(Some(1));
-    let mut stock = Stock::join(&mut server);
+    let mut stock = SimulatedZkLearner::join(&mut server);
     let client = server.session(0);
     while server.shards[0].applied().epoch() == 1 {
-        assert_eq!(stock.follower.phase(), Phase::Following);
+        assert_eq!(stock.follower.phase(), ZkLinkPhase::Following);
         server.call(client, &set("/", -1));
         stock.talk(&mut server);
     }
-    assert_eq!(stock.follower.phase(), Phase::Apart, "an epoch cannot begin in the middle");
+    assert_eq!(stock.follower.phase(), ZkLinkPhase::Apart, "an epoch cannot begin in the middle");
 }
 
 /// A learner is trusted for its clients' identities and for nothing else.
@@ -386,7 +386,7 @@ fn whatever_a_server_says_clients_of_ours_go_on() {
         }
         if round % 20 == 0 {
             stock.answers(&mut server);
-            assert_eq!(stock.follower.phase(), Phase::Following);
+            assert_eq!(stock.follower.phase(), ZkLinkPhase::Following);
             assert_eq!(server.err(client, &set("/ours", -1)), Code::OK);
         }
     }

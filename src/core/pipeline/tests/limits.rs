@@ -4,8 +4,8 @@ use super::*;
 
 #[test]
 fn beyond_the_limit_a_connection_with_requests_in_progress_is_not_read_on() {
-    let replica = ReplicaConfig { requests_outstanding_max: 3, ..ReplicaConfig::default() };
-    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let replica = ShardConfig { requests_outstanding_max: 3, ..ShardConfig::default() };
+    let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
     let (one, two) = (server.session(0), server.session(0));
     for i in 0..10 {
         server.send(one, i, &create(&format!("/a{i}")));
@@ -17,7 +17,7 @@ fn beyond_the_limit_a_connection_with_requests_in_progress_is_not_read_on() {
     server.shards[1].set_outstanding_elsewhere(4);
     let three = server.session(1);
     server.settle();
-    let errs = |frames: Vec<Frame>| frames.iter().map(|frame| frame.0.err).collect::<Vec<_>>();
+    let errs = |frames: Vec<DecodedReply>| frames.iter().map(|frame| frame.0.err).collect::<Vec<_>>();
     assert_eq!((errs(server.frames(one)), errs(server.frames(two))), (vec![Code::OK; 10], vec![Code::OK; 2]));
     // Outstanding requests on other shards count too.
     server.shards[1].set_outstanding_elsewhere(3);
@@ -30,16 +30,17 @@ fn beyond_the_limit_a_connection_with_requests_in_progress_is_not_read_on() {
 
 #[test]
 fn connections_are_counted_by_address_and_in_all() {
-    let replica = ReplicaConfig { connections_per_address_max: 2, connections_max: 5, ..ReplicaConfig::default() };
-    let mut server = Server::with(Setup { replica: replica.clone(), ..Setup::default() });
-    let mut accepted =
-        |peer: &str, from_address, total| server.shards[0].accept(peer.parse().unwrap(), Census { from_address, total }, [0; 16]).is_some();
+    let replica = ShardConfig { connections_per_address_max: 2, connections_max: 5, ..ShardConfig::default() };
+    let mut server = SoloServer::with(ScenarioSetup { replica: replica.clone(), ..ScenarioSetup::default() });
+    let mut accepted = |peer: &str, from_address, total| {
+        server.shards[0].accept(peer.parse().unwrap(), ConnectionCounts { from_address, total }, [0; 16]).is_some()
+    };
     assert!(accepted("10.0.0.1:1", 1, 4));
     assert!(!accepted("10.0.0.1:1", 2, 4), "the third from one address");
     assert!(!accepted("10.0.0.2:1", 0, 5), "the sixth in total");
     assert!(accepted("127.0.0.1:1", 4, 4) && accepted("[::1]:1", 4, 4) && accepted("[::ffff:127.0.0.1]:1", 4, 4), "loopback is exempt");
     assert_eq!(server.shards[0].figures().connections_rejected, 2);
-    let strict = ReplicaConfig { loopback_exempt: false, ..replica };
-    let mut server = Server::with(Setup { replica: strict, ..Setup::default() });
-    assert!(server.shards[0].accept("127.0.0.1:1".parse().unwrap(), Census { from_address: 2, total: 2 }, [0; 16]).is_none());
+    let strict = ShardConfig { loopback_exempt: false, ..replica };
+    let mut server = SoloServer::with(ScenarioSetup { replica: strict, ..ScenarioSetup::default() });
+    assert!(server.shards[0].accept("127.0.0.1:1".parse().unwrap(), ConnectionCounts { from_address: 2, total: 2 }, [0; 16]).is_none());
 }

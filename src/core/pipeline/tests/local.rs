@@ -1,18 +1,18 @@
 //! Tests of local sessions on one server. The simulator covers ensembles.
 
 use super::*;
-use crate::handoff::message::Down;
+use crate::handoff::message::FromSequencer;
 
-fn server(upgrading: bool) -> Server {
-    let replica = ReplicaConfig { alone: false, local_sessions: true, ..ReplicaConfig::default() };
-    let local = LocalConfig { enabled: true, upgrading, sessions_max: 3 };
-    let mut server = Server::with(Setup { replica, local, ..Setup::default() });
+fn server(upgrading: bool) -> SoloServer {
+    let replica = ShardConfig { alone: false, local_sessions: true, ..ShardConfig::default() };
+    let local = LocalSessionConfig { enabled: true, upgrading, sessions_max: 3 };
+    let mut server = SoloServer::with(ScenarioSetup { replica, local, ..ScenarioSetup::default() });
     // The sequencer is the leader but has not notified the shards.
-    server.shards.iter_mut().for_each(|shard| shard.down(Down::Route { number: 0, open: true }));
+    server.shards.iter_mut().for_each(|shard| shard.down(FromSequencer::Route { number: 0, open: true }));
     server
 }
 
-fn local_sessions(server: &Server) -> usize {
+fn local_sessions(server: &SoloServer) -> usize {
     server.pipeline.node().local_sessions()
 }
 
@@ -57,7 +57,7 @@ fn without_upgrading_nothing_ephemeral() {
     assert_eq!(server.err(one, &create_as("/a/e", CreateMode::Ephemeral)), Code::EPHEMERAL_ON_LOCAL_SESSION);
     let ops = MultiOps::encode_ops(&[set("/a", 0), create_as("/a/e-", CreateMode::EphemeralSequential), set("/a", 1)]);
     let (header, body) = server.call(one, &Request::Multi(MultiOps::from_encoded(&ops).unwrap()));
-    let mut reader = Reader::new(&body);
+    let mut reader = JuteReader::new(&body);
     let codes: Vec<Code> = (0..3).map(|_| (reader.i32(), reader.bool(), reader.i32(), Code(reader.i32().unwrap())).3).collect();
     assert_eq!((header.err, codes), (Code::OK, vec![Code::OK, Code::EPHEMERAL_ON_LOCAL_SESSION, Code::RUNTIME_INCONSISTENCY]));
     assert_eq!((server.err(one, &set("/a", 0)), local_sessions(&server)), (Code::OK, 1));
@@ -94,7 +94,7 @@ fn silence_ends_it() {
 #[test]
 fn there_are_no_more_than_so_many() {
     let mut server = server(true);
-    let all: Vec<Client> = (0..3).map(|shard| server.session(shard % 2)).collect();
+    let all: Vec<SoloClient> = (0..3).map(|shard| server.session(shard % 2)).collect();
     assert_eq!(server.err(all[0], &create_as("/e", CreateMode::Ephemeral)), Code::OK);
     assert_eq!(server.connect(0, 0, [0; 16]).1, 0);
     assert_eq!(server.shards[0].figures().sessions_refused, 1);

@@ -4,43 +4,43 @@ use super::*;
 use crate::sequencer::MembersConfig;
 use falconer_auth::digest;
 use falconer_wire::members::Members;
-use falconer_wire::request::Reconfig;
+use falconer_wire::request::ReconfigRequest;
 
 const ONE: &str = "server.1=a:1:2:participant;0.0.0.0:9";
 const CONFIG: &str = "/zookeeper/config";
 
-fn ensemble(configured: Option<&str>, may_change: bool) -> Server {
+fn ensemble(configured: Option<&str>, may_change: bool) -> SoloServer {
     let members = MembersConfig { configured: configured.map(|text| Members::parse(text).unwrap()), known: None, may_change };
-    let mut replica = ReplicaConfig { server: 1, ..ReplicaConfig::default() };
+    let mut replica = ShardConfig { server: 1, ..ShardConfig::default() };
     replica.auth.super_digest = Some(crate::acl::digest_id(digest::DEFAULT, b"super:secret"));
-    Server::with(Setup { replica, members, ..Setup::default() })
+    SoloServer::with(ScenarioSetup { replica, members, ..ScenarioSetup::default() })
 }
 
 fn wanted<'a>(members: &'a str, version: i64) -> Request<'a> {
-    Request::Reconfig(Reconfig { joining: None, leaving: None, members: Some(members.into()), version })
+    Request::Reconfig(ReconfigRequest { joining: None, leaving: None, members: Some(members.into()), version })
 }
 
 /// Builds an incremental reconfig with joining and leaving servers.
 fn changed<'a>(joining: &'a str, leaving: &'a str) -> Request<'a> {
-    Request::Reconfig(Reconfig { joining: Some(joining.into()), leaving: Some(leaving.into()), members: None, version: -1 })
+    Request::Reconfig(ReconfigRequest { joining: Some(joining.into()), leaving: Some(leaving.into()), members: None, version: -1 })
 }
 
-impl Server {
-    fn operator(&mut self) -> Client {
+impl SoloServer {
+    fn operator(&mut self) -> SoloClient {
         let client = self.session(0);
         let credentials = Request::Auth { scheme: "digest".into(), credentials: Some(b"super:secret") };
         self.call(client, &credentials);
         client
     }
 
-    fn list(&mut self, client: Client) -> (String, Stat) {
+    fn list(&mut self, client: SoloClient) -> (String, Stat) {
         let (_, body) = self.call(client, &get(CONFIG, false));
         data_and_stat(&body)
     }
 }
 
 fn data_and_stat(body: &[u8]) -> (String, Stat) {
-    let mut reader = Reader::new(body);
+    let mut reader = JuteReader::new(body);
     let text = String::from_utf8(reader.buffer().unwrap().unwrap().to_vec()).unwrap();
     (text, Stat::decode(&mut reader).unwrap())
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn limit(server: &mut Server, client: Client, text: &str) {
+fn limit(server: &mut SoloServer, client: SoloClient, text: &str) {
     for (path, data) in [
         ("/q", ""),
         ("/zookeeper/quota/q", ""),
@@ -10,19 +10,19 @@ fn limit(server: &mut Server, client: Client, text: &str) {
         ("/zookeeper/quota/q/zookeeper_stats", "count=0,bytes=0"),
     ] {
         let request =
-            Request::Create(Create { path: path.into(), data: Some(data.as_bytes()), acl: OPEN_ACL, mode: CreateMode::Persistent });
+            Request::Create(CreateRequest { path: path.into(), data: Some(data.as_bytes()), acl: OPEN_ACL, mode: CreateMode::Persistent });
         assert_eq!(server.err(client, &request), Code::OK);
     }
 }
 
-fn stats(server: &mut Server, client: Client) -> String {
+fn stats(server: &mut SoloServer, client: SoloClient) -> String {
     let (_, body) = server.call(client, &get("/zookeeper/quota/q/zookeeper_stats", false));
-    String::from_utf8(Reader::new(&body).buffer().unwrap().unwrap().to_vec()).unwrap()
+    String::from_utf8(JuteReader::new(&body).buffer().unwrap().unwrap().to_vec()).unwrap()
 }
 
 #[test]
 fn hard_limits_refuse_and_soft_ones_do_not() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     limit(&mut server, one, "count=1,bytes=1=;byteHardLimit=4;countHardLimit=3");
     assert_eq!(server.err(one, &create("/q/a")), Code::OK);
@@ -42,7 +42,7 @@ fn hard_limits_refuse_and_soft_ones_do_not() {
 
 #[test]
 fn sums_that_a_client_has_spoilt_do_no_harm() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     limit(&mut server, one, "count=-1,bytes=-1,countHardLimit=3");
     let spoil = |text: &'static str| Request::SetData {
@@ -61,7 +61,7 @@ fn sums_that_a_client_has_spoilt_do_no_harm() {
 
 #[test]
 fn writes_in_flight_count() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     limit(&mut server, one, "count=-1,bytes=-1,countHardLimit=3");
     for (xid, request) in [create("/q/a"), create("/q/b"), create("/q/c"), delete("/q/a"), create("/q/d")].iter().enumerate() {
@@ -83,10 +83,11 @@ fn writes_in_flight_count() {
 /// The stats node is rebuilt whenever usage changes, even while it has children.
 #[test]
 fn the_sums_of_a_quota_may_have_children_that_they_count() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let paths = ["", "/zookeeper_limits", "/zookeeper_stats", "/zookeeper_stats/a"].map(|end| format!("/zookeeper/quota/zookeeper{end}"));
-    let removal = Request::Extension(falconer_wire::extension::Extension::RemoveRecursive { path: paths[3].as_str().into(), nodes_max: 9 });
+    let removal =
+        Request::Extension(falconer_wire::extension::ExtensionRequest::RemoveRecursive { path: paths[3].as_str().into(), nodes_max: 9 });
     let ops: Vec<_> = paths.iter().map(|path| create(path)).chain([delete(&paths[3]), create(&paths[3]), removal]).collect();
     assert_eq!(server.err(one, &Request::Multi(MultiOps::from_encoded(&MultiOps::encode_ops(&ops)).unwrap())), Code::OK);
     assert_eq!([2, 3].map(|at| server.err(one, &get(&paths[at], false))), [Code::OK, Code::NO_NODE]);

@@ -2,35 +2,35 @@
 
 use super::*;
 use crate::tree::replacement::PARTS;
-use crate::tree::snapshot::Walk;
+use crate::tree::snapshot::SnapshotEncoder;
 use falconer_auth::digest;
-use falconer_wire::extension::Extension;
+use falconer_wire::extension::ExtensionRequest;
 
-const REPLACE: Request<'static> = Request::Extension(Extension::Replace);
+const REPLACE: Request<'static> = Request::Extension(ExtensionRequest::Replace);
 
-fn guarded() -> Server {
-    let mut replica = ReplicaConfig { server: 1, ..ReplicaConfig::default() };
+fn guarded() -> SoloServer {
+    let mut replica = ShardConfig { server: 1, ..ShardConfig::default() };
     replica.auth.super_digest = Some(crate::acl::digest_id(digest::DEFAULT, b"super:secret"));
-    Server::with(Setup { replica, ..Setup::default() })
+    SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() })
 }
 
-fn become_super(server: &mut Server, client: Client) {
+fn become_super(server: &mut SoloServer, client: SoloClient) {
     let credentials = Request::Auth { scheme: "digest".into(), credentials: Some(b"super:secret") };
     assert_eq!(server.err(client, &credentials), Code::OK);
 }
 
 /// Returns the current tree in snapshot format.
-fn snapshot(server: &Server) -> Vec<u8> {
-    let (mut walk, mut records) = (Walk::new(server.pipeline.tree().view().clone()), Vec::new());
+fn snapshot(server: &SoloServer) -> Vec<u8> {
+    let (mut walk, mut records) = (SnapshotEncoder::new(server.pipeline.tree().view().clone()), Vec::new());
     while walk.write(records.len() + 1, &mut records) {}
     records
 }
 
-fn lay_down(server: &mut Server, client: Client, records: &[u8], part_bytes: usize) {
+fn lay_down(server: &mut SoloServer, client: SoloClient, records: &[u8], part_bytes: usize) {
     assert_eq!(server.err(client, &create(PARTS)), Code::OK);
     for part in records.chunks(part_bytes) {
         let path = format!("{PARTS}/").into();
-        let part = Request::Create(Create { path, data: Some(part), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential });
+        let part = Request::Create(CreateRequest { path, data: Some(part), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential });
         assert_eq!(server.err(client, &part), Code::OK);
     }
 }

@@ -1,12 +1,12 @@
 //! Tests of a shard's diagnostics: request costs, slow requests, write stage latencies and watch samples.
 
 use super::*;
-use crate::timing::Stage;
+use crate::timing::WriteStage;
 use falconer_wire::operation::Operation;
 
 #[test]
 fn a_dear_read_is_seen_with_its_price_and_its_time() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create("/big"));
     let names: Vec<String> = (0..3000).map(|n| format!("/big/{n}")).collect();
@@ -29,10 +29,10 @@ fn a_dear_read_is_seen_with_its_price_and_its_time() {
 
 #[test]
 fn every_write_goes_through_every_stage() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.shards[0].end_turn(1);
-    let counts = |server: &Server| Stage::ALL.map(|stage| server.shards[0].meter().stages()[stage as usize].count());
+    let counts = |server: &SoloServer| WriteStage::ALL.map(|stage| server.shards[0].meter().stages()[stage as usize].count());
     let before = counts(&server);
     for path in ["/a", "/b", "/c"] {
         server.send(one, 1, &create(path));
@@ -44,7 +44,7 @@ fn every_write_goes_through_every_stage() {
 
 #[test]
 fn watches_are_told_with_who_has_them() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
     (0..5000).for_each(|n| server.send(one, n, &Request::Exists { path: format!("/many/{n}").into(), watch: true }));
     server.call(two, &Request::Exists { path: "/few".into(), watch: true });

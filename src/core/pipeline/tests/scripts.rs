@@ -2,7 +2,7 @@
 //! that passes `prepare` but cannot be applied panics.
 
 use super::*;
-use falconer_wire::extension::Extension;
+use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::request::opcode;
 use falconer_wire::response::Response;
 use rand::rngs::StdRng;
@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
-enum Step {
+enum ScriptStep {
     Create(String, CreateMode),
     CreateIfNotExists(String, CreateMode),
     Delete(String),
@@ -20,45 +20,48 @@ enum Step {
 }
 
 /// The model: each path, and whether it is ephemeral.
-type Tree = BTreeMap<String, bool>;
+type ScriptModel = BTreeMap<String, bool>;
 
-impl Step {
-    fn random(dice: &mut StdRng) -> Step {
+impl ScriptStep {
+    fn random(dice: &mut StdRng) -> ScriptStep {
         let depth = dice.random_range(1..=4);
         let path: String = (0..depth).map(|_| ["/a", "/b", "/b-"][dice.random_range(0..3)]).collect();
         let mode = if dice.random_bool(0.2) { CreateMode::Ephemeral } else { CreateMode::Persistent };
         match dice.random_range(0..12) {
-            0..=4 => Step::Create(path, mode),
-            5 | 6 => Step::CreateIfNotExists(path, mode),
-            7 => Step::Delete(path),
-            8 => Step::TryRemove(path),
-            9 => Step::CheckNotExists(path),
-            _ => Step::RemoveRecursive(path, dice.random_range(0..8)),
+            0..=4 => ScriptStep::Create(path, mode),
+            5 | 6 => ScriptStep::CreateIfNotExists(path, mode),
+            7 => ScriptStep::Delete(path),
+            8 => ScriptStep::TryRemove(path),
+            9 => ScriptStep::CheckNotExists(path),
+            _ => ScriptStep::RemoveRecursive(path, dice.random_range(0..8)),
         }
     }
 
     fn request(&self) -> Request<'_> {
         match self {
-            Step::Create(path, mode) => create_as(path, *mode),
-            Step::CreateIfNotExists(path, mode) => {
-                let record = Create { path: path.as_str().into(), data: None, acl: OPEN_ACL, mode: *mode };
-                Request::Extension(Extension::CreateIfNotExists(record))
+            ScriptStep::Create(path, mode) => create_as(path, *mode),
+            ScriptStep::CreateIfNotExists(path, mode) => {
+                let record = CreateRequest { path: path.as_str().into(), data: None, acl: OPEN_ACL, mode: *mode };
+                Request::Extension(ExtensionRequest::CreateIfNotExists(record))
             }
-            Step::Delete(path) => delete(path),
-            Step::TryRemove(path) => Request::Extension(Extension::TryRemove { path: path.as_str().into(), version: -1 }),
-            Step::RemoveRecursive(path, nodes_max) => {
-                Request::Extension(Extension::RemoveRecursive { path: path.as_str().into(), nodes_max: *nodes_max })
+            ScriptStep::Delete(path) => delete(path),
+            ScriptStep::TryRemove(path) => Request::Extension(ExtensionRequest::TryRemove { path: path.as_str().into(), version: -1 }),
+            ScriptStep::RemoveRecursive(path, nodes_max) => {
+                Request::Extension(ExtensionRequest::RemoveRecursive { path: path.as_str().into(), nodes_max: *nodes_max })
             }
-            Step::CheckNotExists(path) => Request::Extension(Extension::CheckNotExists { path: path.as_str().into(), version: -1 }),
+            ScriptStep::CheckNotExists(path) => {
+                Request::Extension(ExtensionRequest::CheckNotExists { path: path.as_str().into(), version: -1 })
+            }
         }
     }
 
     /// Applies the step to the model and returns the expected result.
-    fn play(&self, tree: &mut Tree) -> Code {
-        let below = |tree: &Tree, path: &str| tree.keys().filter(|p| p.strip_prefix(path).is_some_and(|r| r.starts_with('/'))).count();
+    fn play(&self, tree: &mut ScriptModel) -> Code {
+        let below =
+            |tree: &ScriptModel, path: &str| tree.keys().filter(|p| p.strip_prefix(path).is_some_and(|r| r.starts_with('/'))).count();
         match self {
-            Step::CreateIfNotExists(path, _) if tree.contains_key(path) => Code::OK,
-            Step::Create(path, mode) | Step::CreateIfNotExists(path, mode) => {
+            ScriptStep::CreateIfNotExists(path, _) if tree.contains_key(path) => Code::OK,
+            ScriptStep::Create(path, mode) | ScriptStep::CreateIfNotExists(path, mode) => {
                 let parent = &path[..path.rfind('/').unwrap()];
                 match tree.get(parent) {
                     None if !parent.is_empty() => Code::NO_NODE,
@@ -70,21 +73,21 @@ impl Step {
                     }
                 }
             }
-            Step::CheckNotExists(path) => {
+            ScriptStep::CheckNotExists(path) => {
                 if tree.contains_key(path) {
                     Code::NODE_EXISTS
                 } else {
                     Code::OK
                 }
             }
-            Step::TryRemove(path) => {
-                Step::Delete(path.clone()).play(tree);
+            ScriptStep::TryRemove(path) => {
+                ScriptStep::Delete(path.clone()).play(tree);
                 Code::OK
             }
-            Step::Delete(path) | Step::RemoveRecursive(path, _) if !tree.contains_key(path) => Code::NO_NODE,
-            Step::Delete(path) if below(tree, path) > 0 => Code::NOT_EMPTY,
-            Step::RemoveRecursive(path, nodes_max) if below(tree, path) > (*nodes_max).max(1) as usize - 1 => Code::NOT_EMPTY,
-            Step::Delete(path) | Step::RemoveRecursive(path, _) => {
+            ScriptStep::Delete(path) | ScriptStep::RemoveRecursive(path, _) if !tree.contains_key(path) => Code::NO_NODE,
+            ScriptStep::Delete(path) if below(tree, path) > 0 => Code::NOT_EMPTY,
+            ScriptStep::RemoveRecursive(path, nodes_max) if below(tree, path) > (*nodes_max).max(1) as usize - 1 => Code::NOT_EMPTY,
+            ScriptStep::Delete(path) | ScriptStep::RemoveRecursive(path, _) => {
                 tree.retain(|p, _| p != path && !p.strip_prefix(path.as_str()).is_some_and(|r| r.starts_with('/')));
                 Code::OK
             }
@@ -93,7 +96,7 @@ impl Step {
 }
 
 /// Returns the expected results of a multi: its steps run in order until one fails and rolls all back.
-fn play_multi(steps: &[Step], tree: &mut Tree) -> Vec<Code> {
+fn play_multi(steps: &[ScriptStep], tree: &mut ScriptModel) -> Vec<Code> {
     let (mut wanted, before) = (Vec::new(), tree.clone());
     for step in steps {
         let failed = wanted.last().is_some_and(|&c| c != Code::OK);
@@ -105,26 +108,26 @@ fn play_multi(steps: &[Step], tree: &mut Tree) -> Vec<Code> {
     wanted
 }
 
-fn codes(frame: &Frame, multi: bool) -> Vec<Code> {
+fn codes(frame: &DecodedReply, multi: bool) -> Vec<Code> {
     if !multi {
         return vec![frame.0.err];
     }
     assert_eq!(frame.0.err, Code::OK);
-    let Response::Multi(results) = Response::decode(opcode::MULTI, &mut Reader::new(&frame.1)).unwrap() else { panic!() };
+    let Response::Multi(results) = Response::decode(opcode::MULTI, &mut JuteReader::new(&frame.1)).unwrap() else { panic!() };
     results.iter().map(|one| one.result.as_ref().err().copied().unwrap_or(Code::OK)).collect()
 }
 
 fn run(seed: u64) {
     let dice = &mut StdRng::seed_from_u64(seed);
-    let mut server = Server::with(Setup { state: || State::new(true), ..Setup::default() });
-    let (client, mut tree) = (server.session(0), Tree::new());
+    let mut server = SoloServer::with(ScenarioSetup { state: || TreeState::new(true), ..ScenarioSetup::default() });
+    let (client, mut tree) = (server.session(0), ScriptModel::new());
     for _ in 0..40 {
         let mut asked = Vec::new();
         for _ in 0..dice.random_range(1..30) {
             let multi = dice.random_bool(0.2);
             let count = if multi { dice.random_range(1..5) } else { 1 };
-            let steps: Vec<Step> = (0..count).map(|_| Step::random(dice)).collect();
-            let requests: Vec<Request<'_>> = steps.iter().map(Step::request).collect();
+            let steps: Vec<ScriptStep> = (0..count).map(|_| ScriptStep::random(dice)).collect();
+            let requests: Vec<Request<'_>> = steps.iter().map(ScriptStep::request).collect();
             let raw = MultiOps::encode_ops(&requests);
             let request = if multi { Request::Multi(MultiOps::from_encoded(&raw).unwrap()) } else { requests[0].clone() };
             server.send(client, 1, &request);

@@ -6,7 +6,7 @@ use falconer_wire::request::opcode;
 
 #[test]
 fn a_request_of_a_session_that_is_gone_closes_its_connection() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(1);
     // The session times out, and only the pipeline's core knows that when the next write arrives.
     for _ in 0..10 {
@@ -25,7 +25,7 @@ fn a_request_of_a_session_that_is_gone_closes_its_connection() {
 
 #[test]
 fn writes_of_a_session_that_has_moved_are_dropped_and_never_refused() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (old, session) = server.connect(1, 0, [0; 16]);
     server.call(old, &create_as("/mine", CreateMode::Ephemeral));
     // The pipeline sees the new connection first, because shard 0 is read before shard 1.
@@ -39,12 +39,12 @@ fn writes_of_a_session_that_has_moved_are_dropped_and_never_refused() {
 
 #[test]
 fn the_reply_to_auth_overtakes() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.send(one, 5, &create("/a"));
     server.send(one, -4, &Request::Auth { scheme: "digest".into(), credentials: Some(b"u:p") });
     server.act();
-    let heads = |frames: Vec<Frame>| frames.iter().map(|f| (f.0.xid, f.0.zxid, f.0.err)).collect::<Vec<_>>();
+    let heads = |frames: Vec<DecodedReply>| frames.iter().map(|f| (f.0.xid, f.0.zxid, f.0.err)).collect::<Vec<_>>();
     assert_eq!(heads(server.frames(one)), [(-4, 0, Code::OK)]);
     server.settle();
     assert_eq!(server.frames(one)[0].0.xid, 5);
@@ -52,11 +52,11 @@ fn the_reply_to_auth_overtakes() {
 
 #[test]
 fn an_identity_counts_from_the_request_behind_it() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     server.call(one, &Request::Auth { scheme: "digest".into(), credentials: Some(b"u:p") });
     let acl = falconer_wire::request::AclList::from_encoded(b"\0\0\0\x01\0\0\0\x1f\0\0\0\x04auth\0\0\0\0").unwrap();
-    server.call(one, &Request::Create(Create { path: "/mine".into(), data: None, acl, mode: CreateMode::Persistent }));
+    server.call(one, &Request::Create(CreateRequest { path: "/mine".into(), data: None, acl, mode: CreateMode::Persistent }));
     // Pipelined: a write that is not yet allowed, the auth packet, and a write that is allowed.
     server.send(two, 1, &set("/mine", -1));
     server.send(two, -4, &Request::Auth { scheme: "digest".into(), credentials: Some(b"u:p") });
@@ -68,7 +68,7 @@ fn an_identity_counts_from_the_request_behind_it() {
 
 #[test]
 fn a_ping_that_waits_keeps_its_session_alive() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.send(one, 1, &create("/slow"));
     // The disk is slow: nothing commits for six seconds, and the session timeout is five.
@@ -88,7 +88,7 @@ fn a_ping_that_waits_keeps_its_session_alive() {
 
 #[test]
 fn no_xid_is_reserved() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     for xid in [-1, -2, -4, -8, 0, i32::MIN, i32::MAX] {
         server.send(one, xid, &get("/", false));
@@ -116,7 +116,7 @@ fn no_xid_is_reserved() {
 
 #[test]
 fn sync_is_answered_behind_everything_proposed_before_it() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     server.send(one, 1, &create("/a"));
     server.prepare();
@@ -132,7 +132,7 @@ fn sync_is_answered_behind_everything_proposed_before_it() {
 
 #[test]
 fn the_clickhouse_client_gets_what_it_insists_on() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.open(0);
     let mut bytes = Vec::new();
     ConnectRequest { protocol_version: 0, last_zxid_seen: 0, timeout_ms: 5000, session: 0, password: &[0; 16], read_only: Some(true) }
@@ -158,15 +158,15 @@ fn the_clickhouse_client_gets_what_it_insists_on() {
 #[test]
 fn session_ids_are_positive_and_never_look_like_a_ttl() {
     for server_id in [0, 1, 127, 128, 254] {
-        let replica = ReplicaConfig { server: server_id, ..ReplicaConfig::default() };
-        let mut server = Server::with(Setup { replica, ..Setup::default() });
+        let replica = ShardConfig { server: server_id, ..ShardConfig::default() };
+        let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
         let session = server.connect(0, 0, [0; 16]).1;
         assert!(session > 0 && session >> 56 == i64::from(server_id & 127), "{session:x}");
     }
 }
 
 /// Requests a session without waiting for the response.
-fn shake(server: &mut Server, session: i64) -> Client {
+fn shake(server: &mut SoloServer, session: i64) -> SoloClient {
     let (client, password) = (server.open(0), [1; 16]);
     let mut frame = Vec::new();
     ConnectRequest { protocol_version: 0, last_zxid_seen: 0, timeout_ms: 5000, session, password: &password, read_only: None }
@@ -178,9 +178,9 @@ fn shake(server: &mut Server, session: i64) -> Client {
 /// An established session waits behind a few handshakes, not behind all.
 #[test]
 fn few_handshakes_are_with_the_pipeline_at_once() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let known: Vec<i64> = (0..300).map(|_| server.connect(0, 0, [0; 16]).1).collect();
-    let back: Vec<Client> = known.iter().map(|session| shake(&mut server, *session)).collect();
+    let back: Vec<SoloClient> = known.iter().map(|session| shake(&mut server, *session)).collect();
     server.act();
     assert_eq!(server.shards[0].figures().outstanding, 64);
     server.settle();
@@ -190,9 +190,9 @@ fn few_handshakes_are_with_the_pipeline_at_once() {
 
 #[test]
 fn who_comes_back_goes_before_who_is_new() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let known: Vec<i64> = (0..50).map(|_| server.connect(0, 0, [0; 16]).1).collect();
-    let back: Vec<Client> = known.iter().map(|session| shake(&mut server, *session)).collect();
+    let back: Vec<SoloClient> = known.iter().map(|session| shake(&mut server, *session)).collect();
     let new = shake(&mut server, 0);
     server.act();
     assert_eq!(server.shards[0].figures().outstanding, 50, "the new one waits");

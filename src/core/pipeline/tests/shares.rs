@@ -2,16 +2,19 @@
 
 use super::*;
 use crate::cost;
-use crate::shard::bounds::Bounds;
-use falconer_wire::extension::Extension;
+use crate::shard::bounds::ShardLimits;
+use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::jute::write_string;
 use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, OUTPUT_BYTES_MAX, TURN_WORK_MAX};
 use falconer_wire::record::event;
 use falconer_wire::request::{AclList, opcode};
 
-fn create_large(server: &mut Server, client: Client, path: &str, bytes: usize) {
+fn create_large(server: &mut SoloServer, client: SoloClient, path: &str, bytes: usize) {
     let data = vec![b'x'; bytes];
-    server.call(client, &Request::Create(Create { path: path.into(), data: Some(&data), acl: OPEN_ACL, mode: CreateMode::Persistent }));
+    server.call(
+        client,
+        &Request::Create(CreateRequest { path: path.into(), data: Some(&data), acl: OPEN_ACL, mode: CreateMode::Persistent }),
+    );
 }
 
 fn set_large(path: &'static str, data: &'static [u8]) -> Request<'static> {
@@ -19,18 +22,18 @@ fn set_large(path: &'static str, data: &'static [u8]) -> Request<'static> {
 }
 
 /// Sends all requests at once, without reading any response.
-fn send_all(server: &mut Server, client: Client, requests: &[Request<'_>]) {
+fn send_all(server: &mut SoloServer, client: SoloClient, requests: &[Request<'_>]) {
     let mut frames = Vec::new();
     (1..).zip(requests).for_each(|(xid, request)| request.encode_frame(xid, &mut frames));
     server.shards[client.shard].receive(client.conn, &frames);
 }
 
 /// Commits and applies all ordered writes while no client reads.
-fn commit_unread(server: &mut Server) {
+fn commit_unread(server: &mut SoloServer) {
     for _ in 0..3 {
         server.prepare();
         server.commit();
-        server.shards.iter_mut().for_each(Replica::resume);
+        server.shards.iter_mut().for_each(Shard::resume);
     }
 }
 
@@ -38,7 +41,7 @@ static LARGE: [u8; 1_000_000] = [b'x'; 1_000_000];
 
 #[test]
 fn reads_behind_a_write_are_weighed_with_what_it_writes() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create("/a"));
     let mut requests = vec![get("/a", false); 500];
@@ -55,7 +58,7 @@ fn reads_behind_a_write_are_weighed_with_what_it_writes() {
 #[test]
 fn reads_that_others_make_longer_wait_or_go() {
     for (is_followed, closed) in [(false, false), (true, true)] {
-        let mut server = Server::new();
+        let mut server = SoloServer::new();
         let (one, other) = (server.session(0), server.session(1));
         server.call(one, &create("/a"));
         server.call(one, &create("/b"));
@@ -75,10 +78,10 @@ fn reads_that_others_make_longer_wait_or_go() {
 
 #[test]
 fn who_has_had_much_in_a_turn_waits_for_the_next() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     create_large(&mut server, one, "/large", 1_000_000);
-    let greedy: Vec<Client> = (0..10).map(|_| server.session(0)).collect();
+    let greedy: Vec<SoloClient> = (0..10).map(|_| server.session(0)).collect();
     server.shards[0].begin_turn(1000);
     greedy.iter().for_each(|client| send_all(&mut server, *client, &[get("/large", false)]));
     let served = TURN_WORK_MAX as usize / 1_000_000;
@@ -94,7 +97,7 @@ fn who_has_had_much_in_a_turn_waits_for_the_next() {
 
 #[test]
 fn dear_writes_wait_for_each_other_and_nobody_for_them() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let clients = [server.session(0), server.session(0), server.session(0)];
     for tree in 0..3 {
@@ -106,7 +109,7 @@ fn dear_writes_wait_for_each_other_and_nobody_for_them() {
         }
     }
     for (tree, client) in clients.iter().enumerate() {
-        let removal = Extension::RemoveRecursive { path: format!("/t{tree}").into(), nodes_max: 100_000 };
+        let removal = ExtensionRequest::RemoveRecursive { path: format!("/t{tree}").into(), nodes_max: 100_000 };
         send_all(&mut server, *client, &[Request::Extension(removal)]);
     }
     assert_eq!(server.shards[0].figures().outstanding, 1, "the others wait");
@@ -119,21 +122,21 @@ fn dear_writes_wait_for_each_other_and_nobody_for_them() {
 
 #[test]
 fn a_removal_that_is_too_large_is_refused_at_once() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create("/t"));
     let paths: Vec<String> = (0..100).map(|n| format!("/t/{n}")).collect();
     paths.iter().for_each(|path| drop(server.call(one, &create(path))));
-    let remove = |nodes_max| Request::Extension(Extension::RemoveRecursive { path: "/t".into(), nodes_max });
+    let remove = |nodes_max| Request::Extension(ExtensionRequest::RemoveRecursive { path: "/t".into(), nodes_max });
     assert_eq!(server.err(one, &remove(100)), Code::NOT_EMPTY);
     assert_eq!(server.err(one, &remove(101)), Code::OK);
 }
 
 #[test]
 fn passwords_of_the_super_user_are_tried_once_per_second() {
-    let mut replica = ReplicaConfig::default();
+    let mut replica = ShardConfig::default();
     replica.auth.super_digest = Some(crate::acl::digest_id(falconer_auth::digest::DEFAULT, b"root:right"));
-    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
     let (one, two) = (server.session(0), server.session(0));
     let auth = |credentials: &'static [u8]| Request::Auth { scheme: "digest".into(), credentials: Some(credentials) };
     assert_eq!(server.err(one, &auth(b"root:wrong")), Code::OK);
@@ -147,7 +150,7 @@ fn passwords_of_the_super_user_are_tried_once_per_second() {
     let three = server.session(0);
     assert_eq!(server.err(three, &auth(b"bob:right")), Code::OK);
     assert_eq!(server.shards[0].wake_ms(), Some(1000));
-    let wait = |server: &mut Server| {
+    let wait = |server: &mut SoloServer| {
         server.wait(1000);
         server.settle();
     };
@@ -160,7 +163,7 @@ fn passwords_of_the_super_user_are_tried_once_per_second() {
 
 #[test]
 fn identities_one_by_one_take_several_turns() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let credentials: Vec<String> = (0..1200).map(|n| format!("{n}:p")).collect();
     let requests: Vec<Request<'_>> =
@@ -174,18 +177,19 @@ fn identities_one_by_one_take_several_turns() {
 
 #[test]
 fn an_address_has_its_share_of_sessions() {
-    let bounds = Bounds { sessions_per_address_max: 2, ..Bounds::default() };
-    let mut server = Server::with(Setup { replica: ReplicaConfig { bounds, ..ReplicaConfig::default() }, ..Setup::default() });
+    let bounds = ShardLimits { sessions_per_address_max: 2, ..ShardLimits::default() };
+    let mut server =
+        SoloServer::with(ScenarioSetup { replica: ShardConfig { bounds, ..ShardConfig::default() }, ..ScenarioSetup::default() });
     let one = server.session(0);
     server.session(0);
     let mut hello = Vec::new();
     ConnectRequest { protocol_version: 0, last_zxid_seen: 0, timeout_ms: 5000, session: 0, password: &[0; 16], read_only: None }
         .encode(&mut hello);
-    let is_taken = |server: &mut Server, from: &str| {
-        let conn = server.shards[0].accept(from.parse().unwrap(), Census::default(), [9; 16]).unwrap();
+    let is_taken = |server: &mut SoloServer, from: &str| {
+        let conn = server.shards[0].accept(from.parse().unwrap(), ConnectionCounts::default(), [9; 16]).unwrap();
         server.shards[0].receive(conn, &hello);
         server.settle();
-        !server.is_closed(Client { shard: 0, conn })
+        !server.is_closed(SoloClient { shard: 0, conn })
     };
     assert!(!is_taken(&mut server, "127.0.0.1:7") && is_taken(&mut server, "10.0.0.1:7"));
     server.call(one, &Request::CloseSession);
@@ -203,7 +207,7 @@ fn watch_again(paths: &[String], seen: i64) -> Vec<u8> {
 
 #[test]
 fn many_watches_are_set_again_in_pieces() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
     server.call(one, &create("/a"));
     let mut paths = vec!["/a".to_owned(); 20_000];
@@ -221,7 +225,7 @@ fn many_watches_are_set_again_in_pieces() {
 
 #[test]
 fn many_watches_of_a_connection_that_is_gone_go_in_pieces() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     for n in 0..12_000 {
         server.send(one, 1, &Request::Exists { path: format!("/{n}").into(), watch: true });
@@ -240,29 +244,29 @@ fn many_watches_of_a_connection_that_is_gone_go_in_pieces() {
 
 #[test]
 fn watches_set_again_tell_nothing_to_those_who_may_not_read() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
     server.call(one, &Request::Auth { scheme: "digest".into(), credentials: Some(b"bob:x") });
     let acl = AclList::from_encoded(b"\0\0\0\x01\0\0\0\x1f\0\0\0\x04auth\0\0\0\0").unwrap();
-    server.call(one, &Request::Create(Create { path: "/secret".into(), data: None, acl, mode: CreateMode::Persistent }));
+    server.call(one, &Request::Create(CreateRequest { path: "/secret".into(), data: None, acl, mode: CreateMode::Persistent }));
     let body = watch_again(&["/secret".to_owned()], 0);
     let request = Request::decode(opcode::SET_WATCHES, &body).unwrap();
     assert_eq!(server.call(two, &request).0.err, Code::OK);
     server.send(one, 1, &request);
     server.settle();
     let frames = server.frames(one);
-    assert_eq!((frames.len(), Reader::new(&frames[0].1).i32()), (2, Ok(event::NODE_DATA_CHANGED)));
+    assert_eq!((frames.len(), JuteReader::new(&frames[0].1).i32()), (2, Ok(event::NODE_DATA_CHANGED)));
 }
 
 #[test]
 fn a_client_of_keeper_gets_its_form_of_errors() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (stock, keeper) = (server.session(0), server.session(0));
     server.call(stock, &create("/a"));
     server.call(keeper, &get("/keeper/feature_flags", false));
     let multi_read = |ops: &[Request<'_>]| MultiOps::encode_ops(ops);
     let first = |body: &[u8]| {
-        let mut reader = Reader::new(body);
+        let mut reader = JuteReader::new(body);
         (reader.i32().unwrap(), reader.bool().unwrap(), Code(reader.i32().unwrap()), reader.i32().unwrap())
     };
     let raw = multi_read(&[get("/none", false)]);
@@ -278,9 +282,9 @@ fn a_client_of_keeper_gets_its_form_of_errors() {
 /// The cost of any write covers every node that it changes.
 #[test]
 fn no_write_does_more_than_it_was_charged_for() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, other) = (server.session(0), server.session(1));
-    let remove = |path: &'static str, nodes_max| Request::Extension(Extension::RemoveRecursive { path: path.into(), nodes_max });
+    let remove = |path: &'static str, nodes_max| Request::Extension(ExtensionRequest::RemoveRecursive { path: path.into(), nodes_max });
     let multi = |ops: &[Request<'_>]| MultiOps::encode_ops(ops);
     let grown = multi(&["/t", "/t/a", "/t/a/b", "/t/c", "/u", "/u/v"].map(|path| create(path)));
     let owned = multi(&["/e", "/f", "/g"].map(|path| create_as(path, CreateMode::Ephemeral)));
@@ -305,7 +309,7 @@ fn no_write_does_more_than_it_was_charged_for() {
 
 #[test]
 fn a_session_owns_no_more_than_can_go_in_one_step() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, other) = (server.session(0), server.session(0));
     server.call(one, &create("/e"));
     let ops = MultiOps::encode_ops(&vec![create_as("/e/", CreateMode::EphemeralSequential); EPHEMERALS_PER_SESSION_MAX / 10]);
@@ -322,7 +326,7 @@ fn a_session_owns_no_more_than_can_go_in_one_step() {
 
 #[test]
 fn others_write_between_the_ends_of_large_sessions() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let ops = MultiOps::encode_ops(&vec![create_as("/e", CreateMode::EphemeralSequential); 6000]);
     let owners = [server.session(0), server.session(0)];
     for owner in owners {
@@ -341,7 +345,7 @@ fn others_write_between_the_ends_of_large_sessions() {
 
 #[test]
 fn the_writes_of_all_shards_have_one_budget() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (clients, small) = ([0, 0, 1, 1].map(|shard| server.session(shard)), server.session(1));
     let raw = MultiOps::encode_ops(&vec![set("/", -1); 4000]);
     for client in clients {
@@ -354,7 +358,7 @@ fn the_writes_of_all_shards_have_one_budget() {
 
 #[test]
 fn shards_take_turns_with_dear_writes() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (dear, small) = ([server.session(0), server.session(1)], server.session(1));
     let raw = MultiOps::encode_ops(&vec![set("/", -1); 6000]);
     dear.iter().for_each(|client| server.send(*client, 1, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())));
@@ -366,11 +370,12 @@ fn shards_take_turns_with_dear_writes() {
 
 #[test]
 fn a_write_that_only_seems_endless_does_not_keep_large_ones_out_when_its_client_is_gone() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, other) = (server.session(0), server.session(0));
     server.call(one, &create("/t"));
     (0..500).for_each(|n| drop(server.call(one, &create(&format!("/t/{n}")))));
-    let raw = MultiOps::encode_ops(&vec![Request::Extension(Extension::RemoveRecursive { path: "/t".into(), nodes_max: 1000 }); 20_000]);
+    let raw =
+        MultiOps::encode_ops(&vec![Request::Extension(ExtensionRequest::RemoveRecursive { path: "/t".into(), nodes_max: 1000 }); 20_000]);
     server.send(one, 1, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
     server.hang_up(one);
     server.wait(500);
@@ -379,7 +384,7 @@ fn a_write_that_only_seems_endless_does_not_keep_large_ones_out_when_its_client_
 
 #[test]
 fn a_few_large_nodes_that_were_removed_make_room_without_another_write() {
-    let mut server = Server::with(Setup { tree_bytes_max: 1_500_000, ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { tree_bytes_max: 1_500_000, ..ScenarioSetup::default() });
     let one = server.session(0);
     ["/a", "/b"].into_iter().for_each(|path| create_large(&mut server, one, path, 1_000_000));
     assert_eq!((server.err(one, &create("/c")), server.err(one, &delete("/b"))), (Code::SYSTEM_ERROR, Code::OK));

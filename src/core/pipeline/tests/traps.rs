@@ -1,17 +1,17 @@
 //! Tests of surprising ZooKeeper behaviour that clients depend on. They complement the interop tests, which use third-party clients.
 
 use super::*;
-use crate::tree::View;
-use crate::tree::snapshot::{Loader, Walk};
-use falconer_wire::extension::Extension;
+use crate::tree::TreeView;
+use crate::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
+use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::record::event;
 use falconer_wire::request::AclList;
 use std::sync::Arc;
 
 /// Returns the type and path of each watch event among the frames.
-fn events(frames: &[Frame]) -> Vec<(i32, String)> {
+fn events(frames: &[DecodedReply]) -> Vec<(i32, String)> {
     let event = |body: &[u8]| {
-        let mut reader = Reader::new(body);
+        let mut reader = JuteReader::new(body);
         let (kind, _state) = (reader.i32().unwrap(), reader.i32().unwrap());
         (kind, reader.utf8().unwrap().to_string())
     };
@@ -24,7 +24,7 @@ fn event_of(kind: i32, path: &str) -> (i32, String) {
 
 #[test]
 fn persistent_watches_stay_and_recursive_ones_see_below() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (writer, watcher) = (server.session(0), server.session(1));
     server.call(writer, &create("/w"));
     for mode in [0, 1] {
@@ -50,30 +50,30 @@ fn persistent_watches_stay_and_recursive_ones_see_below() {
 
 #[test]
 fn a_multi_read_sets_no_watches() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     let raw = MultiOps::encode_ops(&[get("/", true), get("/none", true)]);
     let (header, body) = server.call(one, &Request::MultiRead(MultiOps::from_encoded(&raw).unwrap()));
-    let mut reader = Reader::new(&body);
+    let mut reader = JuteReader::new(&body);
     assert_eq!((header.err, reader.i32(), reader.bool(), reader.i32()), (Code::OK, Ok(4), Ok(false), Ok(0)));
     assert!(server.shards[0].watches().is_empty());
 }
 
 #[test]
 fn names_of_ephemerals_identities_and_descendants() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     for path in ["/a", "/ab", "/b"] {
         server.call(one, &create_as(path, CreateMode::Ephemeral));
     }
     let (_, body) = server.call(one, &Request::GetEphemerals { prefix: "/a".into() });
-    let mut reader = Reader::new(&body);
+    let mut reader = JuteReader::new(&body);
     assert_eq!((reader.i32(), reader.utf8(), reader.utf8()), (Ok(2), Ok("/a"), Ok("/ab")));
     let (_, body) = server.call(one, &Request::GetAllChildrenNumber { path: "/".into() });
-    assert_eq!(Reader::new(&body).i32(), Ok(6), "all but the root: three test nodes and three system nodes");
+    assert_eq!(JuteReader::new(&body).i32(), Ok(6), "all but the root: three test nodes and three system nodes");
     server.call(one, &Request::Auth { scheme: "digest".into(), credentials: Some(b"bob:secret") });
     let (_, body) = server.call(one, &Request::WhoAmI);
-    let mut reader = Reader::new(&body);
+    let mut reader = JuteReader::new(&body);
     let words: Vec<_> =
         std::iter::once(reader.i32().unwrap().to_string()).chain(std::iter::from_fn(|| Some(reader.utf8().ok()?.into()))).collect();
     assert_eq!(words, ["2", "ip", "127.0.0.1", "digest", "bob"]);
@@ -81,9 +81,9 @@ fn names_of_ephemerals_identities_and_descendants() {
 
 #[test]
 fn a_container_is_one_by_its_opcode() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
-    let plain = Create { path: "/c".into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent };
+    let plain = CreateRequest { path: "/c".into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent };
     server.call(one, &Request::CreateContainer(plain));
     server.call(one, &create_as("/p", CreateMode::Container));
     for path in ["/c/x", "/p/x"] {
@@ -95,21 +95,21 @@ fn a_container_is_one_by_its_opcode() {
 }
 
 /// The records of a snapshot.
-fn snapshot(view: Arc<View>) -> Vec<u8> {
+fn snapshot(view: Arc<TreeView>) -> Vec<u8> {
     let mut records = Vec::new();
-    Walk::new(view).write(usize::MAX, &mut records);
+    SnapshotEncoder::new(view).write(usize::MAX, &mut records);
     records
 }
 
-fn loaded(records: &[u8]) -> State {
-    let mut loader = Loader::new(false);
+fn loaded(records: &[u8]) -> TreeState {
+    let mut loader = SnapshotLoader::new(false);
     loader.push(records);
     loader.finish().unwrap()
 }
 
 /// Returns the initial state, as if 2^31 children of the root had already been created.
-fn worn_root() -> State {
-    let mut records = snapshot(State::new(false).publish());
+fn worn_root() -> TreeState {
+    let mut records = snapshot(TreeState::new(false).publish());
     let (node, creates_at) = (3, 4 + 1 + 64);
     let mut at = 0;
     while records[at + 4] != node || records[at + 5..at + 9] != [0; 4] {
@@ -121,7 +121,7 @@ fn worn_root() -> State {
 
 #[test]
 fn sequence_numbers_end_in_an_error() {
-    let mut server = Server::with(Setup { state: worn_root, ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { state: worn_root, ..ScenarioSetup::default() });
     let one = server.session(0);
     assert_eq!(server.err(one, &create_as("/s-", CreateMode::PersistentSequential)), Code::SYSTEM_ERROR);
     assert_eq!(server.err(one, &create("/plain")), Code::OK);
@@ -129,7 +129,7 @@ fn sequence_numbers_end_in_an_error() {
 
 /// Returns the type and record of each result of a successful multi.
 fn results(body: &[u8]) -> Vec<i32> {
-    let mut reader = Reader::new(body);
+    let mut reader = JuteReader::new(body);
     let mut kinds = Vec::new();
     loop {
         let (kind, done, _err) = (reader.i32().unwrap(), reader.bool().unwrap(), reader.i32().unwrap());
@@ -147,9 +147,9 @@ fn results(body: &[u8]) -> Vec<i32> {
 
 #[test]
 fn creates_inside_a_multi_answer_with_two_types() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
-    let record = |path: &'static str, mode| Create { path: path.into(), data: None, acl: OPEN_ACL, mode };
+    let record = |path: &'static str, mode| CreateRequest { path: path.into(), data: None, acl: OPEN_ACL, mode };
     let ops = [
         Request::Create(record("/plain", CreateMode::Persistent)),
         Request::Create2(record("/two", CreateMode::Persistent)),
@@ -163,22 +163,22 @@ fn creates_inside_a_multi_answer_with_two_types() {
 
 #[test]
 fn null_data_and_a_write_behind_it_share_a_zxid() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
-    let null = Request::Create(Create { path: "/broker".into(), data: None, acl: OPEN_ACL, mode: CreateMode::Ephemeral });
+    let null = Request::Create(CreateRequest { path: "/broker".into(), data: None, acl: OPEN_ACL, mode: CreateMode::Ephemeral });
     let raw = MultiOps::encode_ops(&[null, Request::SetData { path: "/broker".into(), data: None, version: -1 }]);
     let (header, body) = server.call(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
-    let stat = Stat::decode(&mut Reader::new(&body[9 + 4 + 7 + 9..])).unwrap();
+    let stat = Stat::decode(&mut JuteReader::new(&body[9 + 4 + 7 + 9..])).unwrap();
     assert_eq!((stat.czxid, stat.mzxid, stat.version, stat.data_length), (header.zxid, header.zxid, 1, 0));
     let (_, body) = server.call(one, &get("/broker", false));
-    assert_eq!(Reader::new(&body).buffer(), Ok(None));
+    assert_eq!(JuteReader::new(&body).buffer(), Ok(None));
 }
 
 #[test]
 fn nothing_that_is_empty_is_null() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
-    let empty = Create { path: "/leaf".into(), data: Some(b""), acl: OPEN_ACL, mode: CreateMode::Persistent };
+    let empty = CreateRequest { path: "/leaf".into(), data: Some(b""), acl: OPEN_ACL, mode: CreateMode::Persistent };
     server.call(one, &Request::Create(empty));
     for request in [
         get("/leaf", false),
@@ -194,14 +194,14 @@ fn nothing_that_is_empty_is_null() {
 
 #[test]
 fn a_change_of_permissions_is_no_change_of_the_node() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     server.call(one, &create("/acl"));
     server.call(two, &get("/acl", true));
     server.call(two, &Request::AddWatch { path: "/acl".into(), mode: 1 });
-    let stat = |server: &mut Server| {
+    let stat = |server: &mut SoloServer| {
         let (_, body) = server.call(one, &Request::Exists { path: "/acl".into(), watch: false });
-        Stat::decode(&mut Reader::new(&body)).unwrap()
+        Stat::decode(&mut JuteReader::new(&body)).unwrap()
     };
     let before = stat(&mut server);
     assert_eq!(server.err(one, &Request::SetAcl { path: "/acl".into(), acl: OPEN_ACL, version: 0 }), Code::OK);
@@ -212,9 +212,9 @@ fn a_change_of_permissions_is_no_change_of_the_node() {
 #[test]
 fn a_time_to_live_belongs_to_its_opcode_and_flag() {
     use CreateMode::{Persistent, PersistentSequential, Ttl, TtlSequential};
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
-    let record = |mode| Create { path: "/t".into(), data: None, acl: OPEN_ACL, mode };
+    let record = |mode| CreateRequest { path: "/t".into(), data: None, acl: OPEN_ACL, mode };
     for (mode, ttl_ms) in [(Persistent, -1), (Persistent, 100), (PersistentSequential, -1), (Ttl, 0), (Ttl, -1), (TtlSequential, 1 << 40)] {
         assert_eq!(server.err(one, &Request::CreateTtl(record(mode), ttl_ms)), Code::BAD_ARGUMENTS, "{mode:?} {ttl_ms}");
     }
@@ -224,10 +224,10 @@ fn a_time_to_live_belongs_to_its_opcode_and_flag() {
 }
 
 /// Returns a state that contains a TTL node.
-fn with_ttl_node() -> State {
-    let mut server = Server::new();
+fn with_ttl_node() -> TreeState {
+    let mut server = SoloServer::new();
     let one = server.session(0);
-    let record = Create { path: "/t".into(), data: None, acl: OPEN_ACL, mode: CreateMode::Ttl };
+    let record = CreateRequest { path: "/t".into(), data: None, acl: OPEN_ACL, mode: CreateMode::Ttl };
     assert_eq!(server.err(one, &Request::CreateTtl(record, 2500)), Code::OK);
     assert_eq!(server.err(one, &Request::CloseSession), Code::OK);
     loaded(&snapshot(server.pipeline.tree().view().clone()))
@@ -236,10 +236,10 @@ fn with_ttl_node() -> State {
 #[test]
 fn ttl_nodes_outlive_the_switch_that_made_them() {
     let prepare = PrepareConfig { extended_types_enabled: false, ..PrepareConfig::default() };
-    let mut server = Server::with(Setup { prepare, state: with_ttl_node, ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { prepare, state: with_ttl_node, ..ScenarioSetup::default() });
     let one = server.session(0);
     assert_eq!(server.err(one, &create("/t/child")), Code::OK, "a TTL node is not ephemeral");
-    let record = |path: &'static str| Create { path: path.into(), data: None, acl: OPEN_ACL, mode: CreateMode::Ttl };
+    let record = |path: &'static str| CreateRequest { path: path.into(), data: None, acl: OPEN_ACL, mode: CreateMode::Ttl };
     assert_eq!(server.err(one, &Request::CreateTtl(record("/new"), 100)), Code::UNIMPLEMENTED);
     assert_eq!(server.err(one, &delete("/t/child")), Code::OK, "the connection is still open");
     assert_eq!(server.err(one, &get("/t", false)), Code::OK);
@@ -247,9 +247,9 @@ fn ttl_nodes_outlive_the_switch_that_made_them() {
 
 #[test]
 fn a_ttl_node_in_use_is_not_taken_away() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
-    let record = Create { path: "/t".into(), data: None, acl: OPEN_ACL, mode: CreateMode::Ttl };
+    let record = CreateRequest { path: "/t".into(), data: None, acl: OPEN_ACL, mode: CreateMode::Ttl };
     server.call(one, &Request::CreateTtl(record, 1500));
     // A write is in flight when the node becomes due.
     server.send(one, 7, &set("/t", 0));
@@ -264,9 +264,12 @@ fn a_ttl_node_in_use_is_not_taken_away() {
 fn a_container_that_was_never_used_goes_if_the_setting_says_so() {
     for (never_used_ms, expected) in [(0, Code::OK), (1500, Code::NO_NODE)] {
         let reap = ReapConfig { interval_ms: 1000, never_used_ms, ..ReapConfig::default() };
-        let mut server = Server::with(Setup { reap, ..Setup::default() });
+        let mut server = SoloServer::with(ScenarioSetup { reap, ..ScenarioSetup::default() });
         let one = server.session(0);
-        server.call(one, &Request::CreateContainer(Create { path: "/c".into(), data: None, acl: OPEN_ACL, mode: CreateMode::Container }));
+        server.call(
+            one,
+            &Request::CreateContainer(CreateRequest { path: "/c".into(), data: None, acl: OPEN_ACL, mode: CreateMode::Container }),
+        );
         server.wait(1000);
         assert_eq!(server.err(one, &get("/c", false)), Code::OK);
         server.wait(1000);
@@ -276,9 +279,9 @@ fn a_container_that_was_never_used_goes_if_the_setting_says_so() {
 
 #[test]
 fn a_client_of_another_ensemble_is_closed_without_a_word() {
-    let mut replica = ReplicaConfig::default();
+    let mut replica = ShardConfig::default();
     replica.auth.schemes.ensembles = vec!["here".into()];
-    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
     let client = server.session(0);
     let ask = |name: &'static [u8]| Request::Auth { scheme: "ensemble".into(), credentials: Some(name) };
     assert_eq!((server.err(client, &ask(b"here")), server.err(client, &ask(b""))), (Code::OK, Code::OK));
@@ -290,19 +293,19 @@ fn a_client_of_another_ensemble_is_closed_without_a_word() {
 #[test]
 fn the_super_user_has_two_identities() {
     let digest = crate::acl::digest_id(falconer_auth::digest::DEFAULT, b"super:secret");
-    let mut replica = ReplicaConfig::default();
+    let mut replica = ShardConfig::default();
     replica.auth.super_digest = Some(digest);
-    let mut server = Server::with(Setup { replica, ..Setup::default() });
+    let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
     let (one, two) = (server.session(0), server.session(0));
     for (client, credentials) in [(one, &b"super:secret"[..]), (two, "j\u{1f600}:pw".as_bytes())] {
         server.call(client, &Request::Auth { scheme: "digest".into(), credentials: Some(credentials) });
     }
     let closed = AclList::from_encoded(b"\0\0\0\x01\0\0\0\x1f\0\0\0\x04auth\0\0\0\0").unwrap();
-    server.call(two, &Request::Create(Create { path: "/mine".into(), data: None, acl: closed, mode: CreateMode::Persistent }));
+    server.call(two, &Request::Create(CreateRequest { path: "/mine".into(), data: None, acl: closed, mode: CreateMode::Persistent }));
     assert_eq!(server.err(one, &set("/mine", 0)), Code::OK);
-    let names = |server: &mut Server, client| {
+    let names = |server: &mut SoloServer, client| {
         let (_, body) = server.call(client, &Request::WhoAmI);
-        let mut reader = Reader::new(&body);
+        let mut reader = JuteReader::new(&body);
         (0..reader.i32().unwrap()).map(|_| format!("{} {}", reader.utf8().unwrap(), reader.utf8().unwrap())).collect::<Vec<_>>()
     };
     assert_eq!(names(&mut server, one), ["ip 127.0.0.1", "super ", "digest super"]);
@@ -311,7 +314,7 @@ fn the_super_user_has_two_identities() {
 
 #[test]
 fn watches_are_removed_by_their_kind() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create("/p"));
     server.call(one, &Request::AddWatch { path: "/p".into(), mode: 0 });
@@ -331,7 +334,7 @@ fn watches_are_removed_by_their_kind() {
 
 #[test]
 fn persistent_watches_catch_up_on_nothing() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     server.call(one, &create("/p"));
     let list = |paths: &[&str]| {
@@ -360,7 +363,7 @@ fn set_to<'a>(path: &'a str, data: &'a [u8]) -> Request<'a> {
 /// The view advances once per batch, and within a batch only where a pending read would observe the difference.
 #[test]
 fn a_read_between_two_writes_of_one_batch_sees_the_first_only() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     server.call(one, &create("/a"));
     for round in 0..3 {
@@ -378,7 +381,7 @@ fn a_read_between_two_writes_of_one_batch_sees_the_first_only() {
         let frames = server.frames(one);
         let data = |xid: i32| {
             let at = frames.iter().position(|f| f.0.xid == xid).unwrap();
-            (at, Reader::new(&frames[at].1).buffer().unwrap().unwrap().to_vec())
+            (at, JuteReader::new(&frames[at].1).buffer().unwrap().unwrap().to_vec())
         };
         // Shard 0 is read first, so the other client's write is the last of the three.
         let ((first, before), (last, behind)) = (data(round * 10 + 1), data(round * 10 + 3));
@@ -394,7 +397,7 @@ fn a_read_between_two_writes_of_one_batch_sees_the_first_only() {
 /// A sync response has no transaction, and can be due in the middle of a batch.
 #[test]
 fn a_sync_behind_a_read_waits_for_it() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create("/a"));
     let (read, sync) = (|| get("/a", false), Request::Sync { path: "/a".into() });
@@ -406,20 +409,20 @@ fn a_sync_behind_a_read_waits_for_it() {
     assert_eq!(server.batches().last().unwrap().header().count, 2, "one batch has both writes");
     let frames = server.frames(one);
     assert_eq!(frames.iter().map(|f| (f.0.xid, f.0.err)).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6].map(|xid| (xid, Code::OK)));
-    let data = [1, 3, 5].map(|at| Reader::new(&frames[at].1).buffer().unwrap().unwrap().to_vec());
+    let data = [1, 3, 5].map(|at| JuteReader::new(&frames[at].1).buffer().unwrap().unwrap().to_vec());
     assert_eq!(data, [&b"first"[..], b"first", b"second"]);
 }
 
-/// The `State` applies a batch when it commits; a shard applies it later.
+/// The `TreeState` applies a batch when it commits; a shard applies it later.
 #[test]
 fn a_watch_that_is_set_before_its_shard_passes_a_batch_hears_of_it() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     for request in [create("/w"), create("/t"), create("/t/x"), create_as("/e", CreateMode::Ephemeral)] {
         assert_eq!(server.err(one, &request), Code::OK);
     }
     server.send(one, 5, &set_to("/w", b"later"));
-    server.send(one, 6, &Request::Extension(Extension::RemoveRecursive { path: "/t".into(), nodes_max: 100 }));
+    server.send(one, 6, &Request::Extension(ExtensionRequest::RemoveRecursive { path: "/t".into(), nodes_max: 100 }));
     server.send(one, 7, &Request::CloseSession);
     server.prepare();
     server.publish();
@@ -429,7 +432,7 @@ fn a_watch_that_is_set_before_its_shard_passes_a_batch_hears_of_it() {
     server.act();
     let frames = server.frames(two);
     assert_eq!(frames.iter().map(|f| f.0.err).collect::<Vec<_>>(), [Code::OK; 3]);
-    assert_eq!(Reader::new(&frames[0].1).buffer(), Ok(Some(&b"d"[..])));
+    assert_eq!(JuteReader::new(&frames[0].1).buffer(), Ok(Some(&b"d"[..])));
     server.apply(1);
     server.act();
     let told = [event_of(event::NODE_DATA_CHANGED, "/w"), event_of(event::NODE_DELETED, "/t/x"), event_of(event::NODE_DELETED, "/e")];
@@ -439,14 +442,14 @@ fn a_watch_that_is_set_before_its_shard_passes_a_batch_hears_of_it() {
 /// A long child list is encoded once for all clients that request it.
 #[test]
 fn a_long_list_is_always_the_present_one() {
-    let mut server = Server::new();
+    let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
     server.call(one, &create("/s"));
     let names: Vec<String> = (0..100).map(|n| format!("/s/instance-{n:05}")).collect();
     names.iter().for_each(|name| drop(server.call(one, &create(name))));
-    let list = |server: &mut Server, client| {
+    let list = |server: &mut SoloServer, client| {
         let (_, body) = server.call(client, &Request::GetChildren2 { path: "/s".into(), watch: false });
-        let mut reader = Reader::new(&body);
+        let mut reader = JuteReader::new(&body);
         let count = reader.vector(4).unwrap().unwrap();
         let last = (0..count).map(|_| reader.utf8().unwrap().to_owned()).max();
         (count, last, Stat::decode(&mut reader).unwrap().num_children)

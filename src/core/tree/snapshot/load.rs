@@ -3,15 +3,15 @@
 //! The input is untrusted: a malformed snapshot produces an error with the record's offset, never a panic.
 
 use super::{ACL, END, HEAD, NODE, NULL, SESSION, VERSION};
-use crate::tree::heap::Handle;
-use crate::tree::nodes::{Head, NONE, Node, Nodes, ROOT, Spot, Sums};
-use crate::tree::ordered::Ordered;
-use crate::tree::owner::Owner;
-use crate::tree::path::Hashed;
-use crate::tree::session::Session;
+use crate::tree::heap::HeapHandle;
+use crate::tree::nodes::{NONE, NodeBlock, NodeHeader, NodeLocation, NodeStore, ROOT, SubtreeTotals};
+use crate::tree::ordered::HeapBTree;
+use crate::tree::owner::NodeOwner;
+use crate::tree::path::HashedPath;
+use crate::tree::session::SessionRecord;
 use crate::tree::slab::SLOTS_MAX;
 use crate::tree::trie::NODE_LINES;
-use crate::tree::{AclId, State, digest, path};
+use crate::tree::{AclId, TreeState, digest, path};
 use falconer_wire::record::Acl;
 use falconer_wire::text;
 use falconer_wire::txn::Origin;
@@ -21,95 +21,95 @@ use std::ops::Range;
 /// The reason why a snapshot is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("snapshot record at byte {offset}: {what}")]
-pub struct BadSnapshot {
+pub struct SnapshotLoadError {
     /// Offset of the record within all pushed bytes, or the total length for an error detected at the end.
     pub offset: u64,
     pub what: &'static str,
 }
 
-type Checked<T> = Result<T, &'static str>;
+type LoadResult<T> = Result<T, &'static str>;
 
 /// The unread part of a record.
-struct Fields<'a>(&'a [u8]);
+struct RecordFields<'a>(&'a [u8]);
 
-impl<'a> Fields<'a> {
-    fn bytes(&mut self, len: usize) -> Checked<&'a [u8]> {
+impl<'a> RecordFields<'a> {
+    fn bytes(&mut self, len: usize) -> LoadResult<&'a [u8]> {
         let (head, rest) = self.0.split_at_checked(len).ok_or("record is shorter than its fields")?;
         self.0 = rest;
         Ok(head)
     }
 
-    fn array<const N: usize>(&mut self) -> Checked<[u8; N]> {
+    fn array<const N: usize>(&mut self) -> LoadResult<[u8; N]> {
         Ok(self.bytes(N)?.try_into().expect("the slice has N bytes"))
     }
 
-    fn u16(&mut self) -> Checked<u16> {
+    fn u16(&mut self) -> LoadResult<u16> {
         self.array().map(u16::from_le_bytes)
     }
 
-    fn u32(&mut self) -> Checked<u32> {
+    fn u32(&mut self) -> LoadResult<u32> {
         self.array().map(u32::from_le_bytes)
     }
 
-    fn u64(&mut self) -> Checked<u64> {
+    fn u64(&mut self) -> LoadResult<u64> {
         self.array().map(u64::from_le_bytes)
     }
 
-    fn zxid(&mut self) -> Checked<Zxid> {
+    fn zxid(&mut self) -> LoadResult<Zxid> {
         self.u64().map(Zxid)
     }
 
-    fn text(&mut self, len: u32) -> Checked<&'a str> {
+    fn text(&mut self, len: u32) -> LoadResult<&'a str> {
         text::of(self.bytes(len as usize)?).ok_or("string is not valid UTF-8")
     }
 
-    fn end(&self) -> Checked<()> {
+    fn end(&self) -> LoadResult<()> {
         if self.0.is_empty() { Ok(()) } else { Err("record is longer than its fields") }
     }
 }
 
-struct End {
+struct EndRecord {
     nodes: u64,
     sessions: u64,
     digest: Option<u128>,
 }
 
-/// Builds a [`State`] from the records of a snapshot.
-pub struct Loader {
-    state: State,
+/// Builds a [`TreeState`] from the records of a snapshot.
+pub struct SnapshotLoader {
+    state: TreeState,
     offset: u64,
     /// The first error. Later input is ignored.
-    bad: Option<BadSnapshot>,
+    error: Option<SnapshotLoadError>,
     zxid: Option<Zxid>,
     /// Later zxids are clamped to this one.
     until: Zxid,
-    end: Option<End>,
-    root: Option<Handle>,
+    end: Option<EndRecord>,
+    root: Option<HeapHandle>,
     /// Every node but the root.
-    placed: Vec<Placed>,
+    unlinked: Vec<UnlinkedNode>,
     /// Nodes that are linked but not yet indexed.
-    arrived: Vec<Spot>,
+    unindexed: Vec<NodeLocation>,
 }
 
 /// A node that is stored but not yet linked to its parent.
 #[derive(Clone, Copy)]
-struct Placed {
+struct UnlinkedNode {
     parent: u32,
     slot: u32,
-    node: Handle,
+    node: HeapHandle,
 }
 
 /// A parent whose children are being linked.
-struct Level {
-    node: Spot,
+struct LinkFrame {
+    node: NodeLocation,
     number: u32,
     path_len: usize,
     /// Range of its children in `placed` that are not yet linked.
     left: Range<usize>,
-    children: Ordered<false>,
+    children: HeapBTree<false>,
     count: u32,
     /// Totals over the descendants linked so far.
-    below: Sums,
+    below: SubtreeTotals,
 }
 
 /// Returns the first eight bytes of a name as an integer with the same ordering.
@@ -120,42 +120,52 @@ fn head(name: &[u8]) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-impl Loader {
-    /// Creates a loader. If `with_digest` is set (see [`State::new`]), it verifies the snapshot's digest if there is one.
-    pub fn new(with_digest: bool) -> Loader {
-        Loader::with_seed(with_digest, 0)
+impl SnapshotLoader {
+    /// Creates a loader. If `with_digest` is set (see [`TreeState::new`]), it verifies the snapshot's digest if there is one.
+    pub fn new(with_digest: bool) -> SnapshotLoader {
+        SnapshotLoader::with_seed(with_digest, 0)
     }
 
-    /// Like [`Loader::new`], with a hash seed as in [`State::with_seed`].
-    pub fn with_seed(with_digest: bool, seed: u64) -> Loader {
-        let mut state = State::empty(with_digest, seed);
+    /// Like [`SnapshotLoader::new`], with a hash seed as in [`TreeState::with_seed`].
+    pub fn with_seed(with_digest: bool, seed: u64) -> SnapshotLoader {
+        let mut state = TreeState::empty(with_digest, seed);
         let (heap, root) = state.parts();
         // Reserve the first number for the root, whose record can come at any position.
-        let number = root.nodes.add_extra(heap, Handle::NONE, &Head::of(Zxid::ZERO, 0, 0, ROOT));
+        let number = root.nodes.add_extra(heap, HeapHandle::NONE, &NodeHeader::of(Zxid::ZERO, 0, 0, ROOT));
         assert_eq!(number, ROOT);
-        Loader { state, offset: 0, bad: None, zxid: None, until: Zxid::MAX, end: None, root: None, placed: Vec::new(), arrived: Vec::new() }
+        SnapshotLoader {
+            state,
+            offset: 0,
+            error: None,
+            zxid: None,
+            until: Zxid::MAX,
+            end: None,
+            root: None,
+            unlinked: Vec::new(),
+            unindexed: Vec::new(),
+        }
     }
 
     /// Clamps later zxids to `zxid`, for a snapshot from another history.
-    pub(in crate::tree) fn until(self, zxid: Zxid) -> Loader {
-        Loader { until: zxid, ..self }
+    pub(in crate::tree) fn until(self, zxid: Zxid) -> SnapshotLoader {
+        SnapshotLoader { until: zxid, ..self }
     }
 
-    /// Loads the next complete records. [`Loader::finish`] reports any error.
+    /// Loads the next complete records. [`SnapshotLoader::finish`] reports any error.
     pub fn push(&mut self, records: &[u8]) {
-        let mut rest = Fields(records);
-        while !rest.0.is_empty() && self.bad.is_none() {
+        let mut rest = RecordFields(records);
+        while !rest.0.is_empty() && self.error.is_none() {
             let before = rest.0.len();
-            match self.one(&mut rest) {
+            match self.read_record(&mut rest) {
                 Ok(()) => self.offset += (before - rest.0.len()) as u64,
-                Err(what) => self.bad = Some(BadSnapshot { offset: self.offset, what }),
+                Err(what) => self.error = Some(SnapshotLoadError { offset: self.offset, what }),
             }
         }
     }
 
-    fn one(&mut self, rest: &mut Fields<'_>) -> Checked<()> {
+    fn read_record(&mut self, rest: &mut RecordFields<'_>) -> LoadResult<()> {
         let len = rest.u32().map_err(|_| "record is truncated")?;
-        let mut fields = Fields(rest.bytes(len as usize).map_err(|_| "record is truncated")?);
+        let mut fields = RecordFields(rest.bytes(len as usize).map_err(|_| "record is truncated")?);
         let [tag] = fields.array()?;
         if self.end.is_some() {
             return Err("record follows the end record");
@@ -165,14 +175,14 @@ impl Loader {
             (ACL, Some(_)) => self.acl(&mut fields)?,
             (NODE, Some(zxid)) => self.node(&mut fields, zxid)?,
             (SESSION, Some(_)) => self.session(&mut fields)?,
-            (END, Some(_)) => self.last(&mut fields)?,
+            (END, Some(_)) => self.read_end(&mut fields)?,
             (HEAD..=END, _) => return Err("head record is missing or duplicated"),
             _ => return Err("unknown record type"),
         }
         fields.end()
     }
 
-    fn head(&mut self, fields: &mut Fields<'_>) -> Checked<()> {
+    fn head(&mut self, fields: &mut RecordFields<'_>) -> LoadResult<()> {
         if fields.u16()? != VERSION {
             return Err("unsupported snapshot version");
         }
@@ -180,7 +190,7 @@ impl Loader {
         Ok(())
     }
 
-    fn acl(&mut self, fields: &mut Fields<'_>) -> Checked<()> {
+    fn acl(&mut self, fields: &mut RecordFields<'_>) -> LoadResult<()> {
         let (id, count) = (fields.u32()?, fields.u32()?);
         if id >= SLOTS_MAX || count as usize > fields.0.len() / 12 {
             return Err("ACL id or entry count is out of range");
@@ -190,11 +200,11 @@ impl Loader {
             let (perms, scheme_len, id_len) = (fields.u32()? as i32, fields.u32()?, fields.u32()?);
             list.push(Acl { perms, scheme: fields.text(scheme_len)?.into(), id: fields.text(id_len)?.into() });
         }
-        let State { acls, view, .. } = &mut self.state;
+        let TreeState { acls, view, .. } = &mut self.state;
         if acls.define(&mut view.acls, AclId(id), list) { Ok(()) } else { Err("duplicate ACL") }
     }
 
-    fn node(&mut self, fields: &mut Fields<'_>, zxid: Zxid) -> Checked<()> {
+    fn node(&mut self, fields: &mut RecordFields<'_>, zxid: Zxid) -> LoadResult<()> {
         let (slot, parent) = (fields.u32()?, fields.u32()?);
         let (czxid, mzxid, pzxid) = (fields.zxid()?, fields.zxid()?, fields.zxid()?);
         let (ctime_ms, mtime_ms, owner) = (fields.u64()? as i64, fields.u64()? as i64, fields.u64()? as i64);
@@ -215,13 +225,13 @@ impl Loader {
         self.state.acls.add_ref(AclId(acl));
         let [czxid, mzxid, pzxid] = [czxid, mzxid, pzxid].map(|zxid| zxid.min(self.until));
         let (heap, root) = self.state.parts();
-        let mut stored = Head { mzxid, mtime_ms, version, ..Head::of(czxid, ctime_ms, acl, parent) };
+        let mut stored = NodeHeader { mzxid, mtime_ms, version, ..NodeHeader::of(czxid, ctime_ms, acl, parent) };
         if slot == ROOT {
             stored.number = ROOT;
         } else if owner != 0 || aversion != 0 || creates != 0 || pzxid != czxid {
-            stored.number = root.nodes.add_extra(heap, Handle::NONE, &stored);
+            stored.number = root.nodes.add_extra(heap, HeapHandle::NONE, &stored);
         }
-        let node = Nodes::store(heap, &stored, name, data);
+        let node = NodeStore::store(heap, &stored, name, data);
         if stored.number != NONE {
             root.nodes.change_extra(heap, stored.number, |extra| {
                 (extra.node, extra.pzxid, extra.owner, extra.creates, extra.aversion) = (node, pzxid, owner, creates, aversion);
@@ -229,49 +239,49 @@ impl Loader {
         }
         match slot {
             ROOT => self.root = Some(node),
-            _ => self.placed.push(Placed { parent, slot, node }),
+            _ => self.unlinked.push(UnlinkedNode { parent, slot, node }),
         }
         Ok(())
     }
 
-    fn session(&mut self, fields: &mut Fields<'_>) -> Checked<()> {
+    fn session(&mut self, fields: &mut RecordFields<'_>) -> LoadResult<()> {
         let (id, timeout_ms) = (fields.u64()? as i64, fields.u32()? as i32);
         let password = fields.array()?;
         let (conn, sequence, boot) = (fields.u64()?, fields.u32()?, fields.u32()?);
         let owner = Origin { conn, sequence, boot, server: fields.u16()?, shard: fields.u16()? };
-        if !matches!(Owner::of(id), Owner::Session(_)) || self.state.session(id).is_some() {
+        if !matches!(NodeOwner::of(id), NodeOwner::Session(_)) || self.state.session(id).is_some() {
             return Err("session id is invalid or duplicated");
         }
         let (heap, root) = self.state.parts();
-        root.sessions.put(heap, id, &Session::new(timeout_ms, password, owner));
+        root.sessions.put(heap, id, &SessionRecord::new(timeout_ms, password, owner));
         Ok(())
     }
 
-    fn last(&mut self, fields: &mut Fields<'_>) -> Checked<()> {
+    fn read_end(&mut self, fields: &mut RecordFields<'_>) -> LoadResult<()> {
         let (nodes, sessions, [has_digest]) = (fields.u64()?, fields.u64()?, fields.array()?);
         let digest = u128::from_le_bytes(fields.array()?);
-        self.end = Some(End { nodes, sessions, digest: (has_digest != 0).then_some(digest) });
+        self.end = Some(EndRecord { nodes, sessions, digest: (has_digest != 0).then_some(digest) });
         Ok(())
     }
 
     /// Links and indexes all nodes, and returns the state at the snapshot's zxid.
-    pub fn finish(mut self) -> Result<State, BadSnapshot> {
-        if let Some(bad) = self.bad {
+    pub fn finish(mut self) -> Result<TreeState, SnapshotLoadError> {
+        if let Some(bad) = self.error {
             return Err(bad);
         }
-        self.complete().map_err(|what| BadSnapshot { offset: self.offset, what })?;
+        self.complete().map_err(|what| SnapshotLoadError { offset: self.offset, what })?;
         Ok(self.state)
     }
 
-    fn complete(&mut self) -> Checked<()> {
+    fn complete(&mut self) -> LoadResult<()> {
         let (Some(zxid), Some(end)) = (self.zxid, self.end.take()) else { return Err("end record is missing") };
         let Some(root) = self.root else { return Err("root node is missing") };
-        if self.placed.len() as u64 + 1 != end.nodes || self.state.session_count() as u64 != end.sessions {
+        if self.unlinked.len() as u64 + 1 != end.nodes || self.state.session_count() as u64 != end.sessions {
             return Err("node or session count does not match the end record");
         }
         self.link(root)?;
         self.index();
-        if ["/zookeeper", "/zookeeper/quota", path::CONFIG].iter().any(|path| self.state.spot(path).is_none()) {
+        if ["/zookeeper", "/zookeeper/quota", path::CONFIG].iter().any(|path| self.state.locate_existing(path).is_none()) {
             return Err("a system node is missing");
         }
         if !self.state.acls.all_used() {
@@ -288,14 +298,14 @@ impl Loader {
 
     /// Sorts siblings by name and rejects duplicates. The names are scattered in memory, so it prefetches them and compares a contiguous
     /// copy of the eight bytes after their common prefix first.
-    fn sort(&self, siblings: &mut [Placed]) -> Checked<()> {
+    fn sort(&self, siblings: &mut [UnlinkedNode]) -> LoadResult<()> {
         let mem = self.state.heap.mem();
         siblings.iter().for_each(|placed| mem.prefetch(placed.node, NODE_LINES));
-        let name = |placed: &Placed| Node::at(mem, placed.node).name_bytes();
+        let name = |placed: &UnlinkedNode| NodeBlock::at(mem, placed.node).name_bytes();
         let Some(first) = siblings.first().map(name) else { return Ok(()) };
-        let common = |placed: &Placed| first.iter().zip(name(placed)).take_while(|(a, b)| a == b).count();
+        let common = |placed: &UnlinkedNode| first.iter().zip(name(placed)).take_while(|(a, b)| a == b).count();
         let shared = siblings.iter().map(common).min().unwrap_or(0);
-        let mut named: Vec<(u64, Placed)> = siblings.iter().map(|placed| (head(&name(placed)[shared..]), *placed)).collect();
+        let mut named: Vec<(u64, UnlinkedNode)> = siblings.iter().map(|placed| (head(&name(placed)[shared..]), *placed)).collect();
         named.sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then_with(|| name(one).cmp(name(other))));
         siblings.iter_mut().zip(&named).for_each(|(place, (_, placed))| *place = *placed);
         let twice = siblings.windows(2).any(|pair| name(&pair[0]) == name(&pair[1]));
@@ -303,8 +313,8 @@ impl Loader {
     }
 
     /// Links all nodes in a depth-first walk from the root. A node that is not reached is in a cycle or has no parent.
-    fn link(&mut self, root: Handle) -> Checked<()> {
-        let mut placed = std::mem::take(&mut self.placed);
+    fn link(&mut self, root: HeapHandle) -> LoadResult<()> {
+        let mut placed = std::mem::take(&mut self.unlinked);
         placed.sort_unstable_by_key(|placed| placed.parent);
         // Index the parents separately. Most nodes are leaves, and the short list establishes that faster.
         let mut families: Vec<(u32, Range<usize>)> = Vec::new();
@@ -320,14 +330,14 @@ impl Loader {
         };
         let (mut path, mut seen) = (String::new(), 1);
         self.sort(&mut placed[children(ROOT)])?;
-        let mut stack = vec![self.arrive(root, ROOT, path::ROOT, children(ROOT))?];
+        let mut stack = vec![self.enter_node(root, ROOT, path::ROOT, children(ROOT))?];
         while let Some(level) = stack.last_mut() {
             path.truncate(level.path_len);
             let Some(at) = level.left.next() else {
                 let level = stack.pop().expect("the stack is not empty");
-                self.leave(&level, if path.is_empty() { path::ROOT } else { &path });
+                self.finish_node(&level, if path.is_empty() { path::ROOT } else { &path });
                 if let Some(above) = stack.last_mut() {
-                    let own = Sums::of_node(&path, self.state.node(level.node.handle).data_bytes());
+                    let own = SubtreeTotals::of_node(&path, self.state.node(level.node.handle).data_bytes());
                     above.below = above.below.plus(level.below).plus(own);
                 }
                 continue;
@@ -340,12 +350,12 @@ impl Loader {
             let node = placed[at].node;
             path.push('/');
             let name_start = path.len();
-            path.push_str(Node::at(heap.mem(), node).name());
+            path.push_str(NodeBlock::at(heap.mem(), node).name());
             level.children.insert(heap, &path.as_bytes()[name_start..], 0);
             level.count += 1;
             let (number, below) = (level.number, children(placed[at].slot));
             self.sort(&mut placed[below.clone()])?;
-            let level = self.arrive(node, number, &path, below)?;
+            let level = self.enter_node(node, number, &path, below)?;
             stack.push(level);
         }
         if seen == placed.len() + 1 { Ok(()) } else { Err("nodes are not connected to the root") }
@@ -353,22 +363,22 @@ impl Loader {
 
     /// Adds all nodes to the index, in hash order for cache locality.
     fn index(&mut self) {
-        let mut arrived = std::mem::take(&mut self.arrived);
+        let mut arrived = std::mem::take(&mut self.unindexed);
         arrived.sort_unstable_by_key(|spot| spot.key);
         let (heap, root) = self.state.parts();
         arrived.into_iter().for_each(|spot| root.nodes.index(heap, spot));
     }
 
     /// Assigns a node its path and links it to its parent.
-    fn arrive(&mut self, node: Handle, parent: u32, path: &str, left: Range<usize>) -> Checked<Level> {
+    fn enter_node(&mut self, node: HeapHandle, parent: u32, path: &str, left: Range<usize>) -> LoadResult<LinkFrame> {
         let (heap, root) = self.state.parts();
         let number = root.nodes.adopt(heap, node, parent, !left.is_empty());
-        let spot = root.nodes.spot(node, path);
-        self.arrived.push(spot);
+        let spot = root.nodes.location_of(node, path);
+        self.unindexed.push(spot);
         let (owner, data_bytes) = (self.state.node(node).owner(), self.state.node(node).data_bytes());
         let (heap, root) = self.state.parts();
         root.data_bytes += (path.len() + data_bytes) as u64;
-        if let Owner::Session(id) = Owner::of(owner) {
+        if let NodeOwner::Session(id) = NodeOwner::of(owner) {
             if !left.is_empty() {
                 return Err("an ephemeral node has children");
             }
@@ -378,19 +388,19 @@ impl Loader {
         }
         self.state.quotas.node_created(path);
         let path_len = if path == path::ROOT { 0 } else { path.len() };
-        Ok(Level { node: spot, number, path_len, left, children: Ordered::default(), count: 0, below: Sums::default() })
+        Ok(LinkFrame { node: spot, number, path_len, left, children: HeapBTree::default(), count: 0, below: SubtreeTotals::default() })
     }
 
     /// Finishes a node after all its descendants have been linked.
-    fn leave(&mut self, level: &Level, path: &str) {
-        let path = Hashed::of(path);
+    fn finish_node(&mut self, level: &LinkFrame, path: &str) {
+        let path = HashedPath::of(path);
         let (heap, root) = self.state.parts();
         if level.count > 0 {
             root.nodes.change_extra(heap, level.number, |extra| {
                 (extra.children, extra.count, extra.below) = (level.children, level.count, level.below);
             });
         }
-        self.state.after(level.node.handle, path);
+        self.state.after_stat_change(level.node.handle, path);
         self.state.digest_data(level.node, path);
     }
 }

@@ -1,14 +1,14 @@
 //! Encodes a published view as a snapshot, in chunks. It can run on any thread while later transactions are applied.
 
 use super::{encode_acl, encode_end, encode_head, encode_node, encode_session};
-use crate::tree::{AclId, View};
+use crate::tree::{AclId, TreeView};
 use std::sync::Arc;
 
 /// A bit set of ids.
 #[derive(Default)]
-struct Seen(Vec<u64>);
+struct IdSet(Vec<u64>);
 
-impl Seen {
+impl IdSet {
     /// Adds `at` and returns whether it was new.
     fn insert(&mut self, at: u32) -> bool {
         let (word, bit) = (at as usize / 64, 1 << (at % 64));
@@ -23,7 +23,7 @@ impl Seen {
 
 /// The next records to write.
 #[derive(Clone, Copy)]
-enum Next {
+enum EncoderPosition {
     Head,
     /// The part of the tree that starts at this position.
     Nodes(u64),
@@ -33,38 +33,38 @@ enum Next {
 }
 
 /// A snapshot encoder. It holds its view until it is dropped.
-pub struct Walk {
-    view: Arc<View>,
-    next: Next,
+pub struct SnapshotEncoder {
+    view: Arc<TreeView>,
+    next: EncoderPosition,
     /// Slot for the next node without a number. Numbered nodes use their number, so these slots start above all numbers.
     next_slot: u32,
-    acls: Seen,
+    acls: IdSet,
 }
 
-impl Walk {
-    pub fn new(view: Arc<View>) -> Walk {
+impl SnapshotEncoder {
+    pub fn new(view: Arc<TreeView>) -> SnapshotEncoder {
         let next_slot = view.root.nodes.numbers();
-        Walk { view, next: Next::Head, next_slot, acls: Seen::default() }
+        SnapshotEncoder { view, next: EncoderPosition::Head, next_slot, acls: IdSet::default() }
     }
 
     /// Appends whole records until `out` holds at least `bytes`. Returns false once the snapshot is complete.
     pub fn write(&mut self, bytes: usize, out: &mut Vec<u8>) -> bool {
         while out.len() < bytes {
             self.next = match self.next {
-                Next::Head => {
+                EncoderPosition::Head => {
                     encode_head(out, self.view.applied());
-                    Next::Nodes(0)
+                    EncoderPosition::Nodes(0)
                 }
-                Next::Nodes(at) => self.part(at, out).map_or(Next::Sessions(None), Next::Nodes),
-                Next::Sessions(after) => self.session(after, out),
-                Next::Done => return false,
+                EncoderPosition::Nodes(at) => self.part(at, out).map_or(EncoderPosition::Sessions(None), EncoderPosition::Nodes),
+                EncoderPosition::Sessions(after) => self.session(after, out),
+                EncoderPosition::Done => return false,
             };
         }
-        !matches!(self.next, Next::Done)
+        !matches!(self.next, EncoderPosition::Done)
     }
 
     fn part(&mut self, at: u64, out: &mut Vec<u8>) -> Option<u64> {
-        let Walk { view, next_slot, acls, .. } = self;
+        let SnapshotEncoder { view, next_slot, acls, .. } = self;
         let (nodes, next) = view.part(at);
         for node in nodes {
             let (acl, slot) = (node.acl_id(), node.number().unwrap_or(*next_slot));
@@ -77,15 +77,15 @@ impl Walk {
         next
     }
 
-    fn session(&self, after: Option<i64>, out: &mut Vec<u8>) -> Next {
+    fn session(&self, after: Option<i64>, out: &mut Vec<u8>) -> EncoderPosition {
         match self.view.sessions_after(after).next() {
             Some((id, session)) => {
                 encode_session(out, id, &session);
-                Next::Sessions(Some(id))
+                EncoderPosition::Sessions(Some(id))
             }
             None => {
                 encode_end(out, self.view.node_count() as u64, self.view.session_count() as u64, self.view.digest());
-                Next::Done
+                EncoderPosition::Done
             }
         }
     }

@@ -5,15 +5,15 @@
 //! leader with a full disk transfers leadership only if a quorum of the others has space.
 
 use crate::zab::feeding::Learner;
-use crate::zab::{Role, Zab};
+use crate::zab::{Zab, ZabRole};
 use falconer_wire::zxid::Zxid;
 
 /// Election timeouts to wait after an election or a failed transfer before attempting a transfer.
-const KEPT_TIMEOUTS: u64 = 4;
+const TRANSFER_COOLDOWN_TIMEOUTS: u64 = 4;
 
 /// The result of a leadership transfer request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandOver {
+pub enum TransferOutcome {
     Begun,
     /// The target is not a voter, awaits admission, has a full disk or has not caught up.
     Unable,
@@ -25,7 +25,7 @@ impl Zab {
     /// Whether writes that grow the tree must be rejected because too few voters have disk space. After an election, voters get one timeout
     /// to join.
     pub fn lacks_room(&self) -> bool {
-        let Role::Leader(leader) = &self.role else { return self.full };
+        let ZabRole::Leader(leader) = &self.role else { return self.full };
         if !self.full && !leader.learners.values().any(|l| l.counts && l.full) {
             return false;
         }
@@ -36,8 +36,8 @@ impl Zab {
     }
 
     /// Whether the requested successor, or else a quorum without this server, has disk space and the log up to `zxid`.
-    fn others_could(&self, zxid: Zxid) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
+    fn others_can_lead(&self, zxid: Zxid) -> bool {
+        let ZabRole::Leader(leader) = &self.role else { return false };
         let has_all = |learner: &Learner| learner.could_lead() && learner.acked >= zxid;
         match leader.successor {
             0 => self.electorate.is_quorum(|server| leader.learners.get(&server).is_some_and(has_all)),
@@ -48,8 +48,8 @@ impl Zab {
 
     /// Returns the best successor: among servers with disk space, the longest log, then the highest id. 0 if there is none or this server
     /// does not lead.
-    pub(in crate::zab) fn heir(&self) -> u16 {
-        let Role::Leader(leader) = &self.role else { return 0 };
+    pub(in crate::zab) fn best_successor(&self) -> u16 {
+        let ZabRole::Leader(leader) = &self.role else { return 0 };
         if leader.successor > 0 {
             return leader.successor;
         }
@@ -61,26 +61,26 @@ impl Zab {
     }
 
     /// Starts a leadership transfer to `server`. The transfer is abandoned if it has not caught up within an election timeout.
-    pub fn hand_over(&mut self, server: u16) -> HandOver {
+    pub fn hand_over(&mut self, server: u16) -> TransferOutcome {
         let (now_ms, timeout_ms) = (self.now_ms, self.config.election_timeout_ms);
         let (first, votes) = (Zxid::begin(self.epoch()), self.electorate.is_voter(server));
-        let Some(leader) = self.leader().filter(|_| votes) else { return HandOver::Unable };
+        let Some(leader) = self.leader().filter(|_| votes) else { return TransferOutcome::Unable };
         // Competing transfer requests must not stall the ensemble, and followers may still be catching up.
         if leader.yielding_since_ms.is_some() || now_ms < leader.kept_since_ms + timeout_ms {
-            return HandOver::TooSoon;
+            return TransferOutcome::TooSoon;
         }
         let able = |learner: &Learner| learner.could_lead() && learner.acked >= first;
         if !leader.learners.get(&server).is_some_and(able) {
-            return HandOver::Unable;
+            return TransferOutcome::Unable;
         }
         leader.yielding_since_ms = Some(now_ms);
         leader.successor = server;
-        HandOver::Begun
+        TransferOutcome::Begun
     }
 
     /// Starts a leadership transfer before shutdown. Returns false if this server does not lead or the others are not a quorum.
     pub fn make_way(&mut self) -> bool {
-        let (now_ms, heir, could) = (self.now_ms, self.heir(), self.others_could(Zxid::begin(self.epoch())));
+        let (now_ms, heir, could) = (self.now_ms, self.best_successor(), self.others_can_lead(Zxid::begin(self.epoch())));
         let Some(leader) = self.leader().filter(|leader| leader.established && could && heir > 0) else { return false };
         leader.yielding_since_ms.get_or_insert(now_ms);
         leader.successor = heir;
@@ -88,9 +88,9 @@ impl Zab {
     }
 
     /// Starts a leadership transfer if this server is no longer a voter, or if its disk is full and a quorum of the others has space.
-    pub(super) fn consider_yielding(&mut self) {
+    pub(super) fn consider_leadership_transfer(&mut self) {
         let (now_ms, timeout_ms) = (self.now_ms, self.config.election_timeout_ms);
-        let may = self.full && self.others_could(Zxid::begin(self.epoch()));
+        let may = self.full && self.others_can_lead(Zxid::begin(self.epoch()));
         let is_voted_out = self.is_voted_out();
         let Some(leader) = self.leader() else { return };
         match leader.yielding_since_ms {
@@ -99,7 +99,7 @@ impl Zab {
                 leader.yielding_since_ms = Some(now_ms);
             }
             Some(_) if is_voted_out => {}
-            None if may && leader.established && now_ms >= leader.kept_since_ms + KEPT_TIMEOUTS * timeout_ms => {
+            None if may && leader.established && now_ms >= leader.kept_since_ms + TRANSFER_COOLDOWN_TIMEOUTS * timeout_ms => {
                 tracing::warn!("transferring leadership: disk is full");
                 leader.yielding_since_ms = Some(now_ms);
             }
@@ -115,21 +115,21 @@ impl Zab {
     /// Whether a leadership transfer is in flight. The caller stops proposing and calls [`Zab::yield_to_others`] once all proposals are
     /// committed.
     pub fn is_yielding(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.yielding_since_ms.is_some())
+        matches!(&self.role, ZabRole::Leader(leader) if leader.yielding_since_ms.is_some())
     }
 
     /// Steps down if the successors have the whole log, which starts an election at once.
     pub fn yield_to_others(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        if self.is_yielding() && self.others_could(self.appended().zxid) {
+        if self.is_yielding() && self.others_can_lead(self.appended().zxid) {
             if self.is_voted_out() {
                 falconer_wire::mark!("a leader that was voted out lets another one lead");
-            } else if matches!(&self.role, Role::Leader(leader) if leader.successor > 0) {
+            } else if matches!(&self.role, ZabRole::Leader(leader) if leader.successor > 0) {
                 falconer_wire::mark!("a leader hands over to the server that is to lead");
             } else {
                 falconer_wire::mark!("a leader without room lets another one lead");
             }
-            self.look(true);
+            self.become_looking(true);
         }
     }
 }

@@ -3,16 +3,16 @@
 use super::*;
 
 /// Runs an ensemble of relays, each with `seats` seats, for one second.
-fn relaying(voters: u16, observers: u16, seats: usize) -> (Net, u16, u32) {
+fn relaying(voters: u16, observers: u16, seats: usize) -> (ZabTestNet, u16, u32) {
     let configured = |config| ZabConfig { relays: true, relay_seats: seats, ..config };
-    let mut net = Net::with(voters, observers, |_| Start::fresh(7), configured);
+    let mut net = ZabTestNet::with(voters, observers, |_| ZabStartState::fresh(7), configured);
     net.wait(1000);
     let (leader, epoch) = net.leader().unwrap();
     net.servers.values_mut().for_each(|server| server.changes.clear());
     (net, leader, epoch)
 }
 
-impl Net {
+impl ZabTestNet {
     /// Returns the source of each observer, or 0 if it has none.
     fn sources(&mut self) -> BTreeMap<u16, u16> {
         let observers: Vec<u16> = self.servers.keys().copied().filter(|id| !self.servers[id].zab.is_voter()).collect();
@@ -70,8 +70,8 @@ fn an_observer_leaves_a_silent_server_and_keeps_its_leader() {
     let next = net.sources().remove(&6).unwrap();
     assert!(next != source && next != 0);
     net.writes_reach_all(leader, Zxid::new(epoch, 1));
-    assert!(!net.servers[&6].changes.contains(&Change::Lost));
-    assert_eq!(net.zab(6).standing(), Standing::Following { leader, serving: true });
+    assert!(!net.servers[&6].changes.contains(&RoleChange::Lost));
+    assert_eq!(net.zab(6).standing(), RoleStatus::Following { leader, serving: true });
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn an_observer_leaves_a_server_that_falls_behind() {
     net.wait(400);
     assert_ne!(net.sources()[&6], source);
     assert_eq!(net.servers[&6].published.last(), Some(&Zxid::new(epoch, 1)));
-    assert!(!net.servers[&6].changes.contains(&Change::Lost));
+    assert!(!net.servers[&6].changes.contains(&RoleChange::Lost));
     net.stalled.clear();
     net.wait(4000);
     assert_eq!(net.sources()[&6], source, "it feeds again");
@@ -139,10 +139,10 @@ fn an_observer_that_is_ahead_waits() {
 #[test]
 fn observers_that_keep_up_are_fed_from_memory() {
     for relays in [false, true] {
-        let mut net = Net::with(3, 2, |_| Start::fresh(7), |config| ZabConfig { relays, ..config });
+        let mut net = ZabTestNet::with(3, 2, |_| ZabStartState::fresh(7), |config| ZabConfig { relays, ..config });
         net.wait(1000);
         let (leader, epoch) = net.leader().unwrap();
-        let fed = |net: &Net| net.servers.values().map(|server| server.fed).sum::<usize>();
+        let fed = |net: &ZabTestNet| net.servers.values().map(|server| server.fed).sum::<usize>();
         let before = fed(&net);
         (1..=20).for_each(|counter| net.writes_reach_all(leader, Zxid::new(epoch, counter)));
         assert_eq!(fed(&net), before);

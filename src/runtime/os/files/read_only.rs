@@ -11,22 +11,22 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// A [`Disk`] on which every modification fails with EROFS.
-pub struct ReadOnly {
+pub struct ReadOnlyDisk {
     data_dir: PathBuf,
     log_dir: PathBuf,
 }
 
 const READ_ONLY: Errno = Errno(libc::EROFS);
 
-impl ReadOnly {
-    pub fn new(data_dir: &Path, log_dir: &Path) -> ReadOnly {
-        ReadOnly { data_dir: data_dir.into(), log_dir: log_dir.into() }
+impl ReadOnlyDisk {
+    pub fn new(data_dir: &Path, log_dir: &Path) -> ReadOnlyDisk {
+        ReadOnlyDisk { data_dir: data_dir.into(), log_dir: log_dir.into() }
     }
 
     /// Returns a disk for the directory that contains `file`, and the file's name in it.
-    pub fn beside(file: &Path) -> (ReadOnly, String) {
+    pub fn beside(file: &Path) -> (ReadOnlyDisk, String) {
         let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        (ReadOnly::new(dir, dir), file.file_name().unwrap_or_default().to_string_lossy().into_owned())
+        (ReadOnlyDisk::new(dir, dir), file.file_name().unwrap_or_default().to_string_lossy().into_owned())
     }
 
     fn full_path(&self, name: &str) -> PathBuf {
@@ -34,7 +34,7 @@ impl ReadOnly {
     }
 }
 
-impl Disk for ReadOnly {
+impl Disk for ReadOnlyDisk {
     type File = DataFile;
 
     fn list(&self) -> Result<Vec<String>, Errno> {

@@ -3,7 +3,7 @@
 //! On a file system mounted with `discard`, freeing 200 MB at once blocks log writes for about 100 ms. The file is therefore unlinked
 //! immediately and a thread truncates it in chunks. A file that is open elsewhere or has another hard link is not truncated.
 
-use super::private;
+use super::private_options;
 use crate::os::sys;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-const PIECE_BYTES: u64 = 2 << 20;
+const CHUNK_BYTES: u64 = 2 << 20;
 /// After each chunk the thread sleeps for as long as the chunk took, plus this.
 const PAUSE: Duration = Duration::from_millis(1);
 /// Time for a reader that resolved the name just before the unlink to finish opening the file.
@@ -19,9 +19,9 @@ const GRACE: Duration = Duration::from_millis(200);
 
 /// Unlinks `path` and returns the truncating thread, if one was started. The caller need not join it.
 pub fn remove(path: &Path) -> io::Result<Option<thread::JoinHandle<io::Result<()>>>> {
-    let file = private().open(path).ok();
+    let file = private_options().open(path).ok();
     std::fs::remove_file(path)?;
-    let is_large = |file: &File| file.metadata().is_ok_and(|about| about.len() > PIECE_BYTES);
+    let is_large = |file: &File| file.metadata().is_ok_and(|about| about.len() > CHUNK_BYTES);
     // If anything fails from here on, closing the file frees the remaining blocks.
     Ok(file.filter(is_large).and_then(|file| thread::Builder::new().name("removal".into()).spawn(move || shrink(&file)).ok()))
 }
@@ -31,9 +31,9 @@ fn shrink(file: &File) -> io::Result<()> {
     if file.metadata()?.nlink() > 0 || !sys::is_open_once(file) {
         return Ok(());
     }
-    for pieces in (0..file.metadata()?.len() / PIECE_BYTES).rev() {
+    for pieces in (0..file.metadata()?.len() / CHUNK_BYTES).rev() {
         let begin = Instant::now();
-        file.set_len(pieces * PIECE_BYTES)?;
+        file.set_len(pieces * CHUNK_BYTES)?;
         file.sync_data()?;
         thread::sleep(begin.elapsed() + PAUSE);
     }
@@ -48,12 +48,12 @@ mod tests {
     fn what_others_can_still_read_stays_whole() {
         let dir = tempfile::tempdir().unwrap();
         let [path, link] = ["snapshot", "link"].map(|name| dir.path().join(name));
-        File::create(&path).unwrap().set_len(3 * PIECE_BYTES).unwrap();
+        File::create(&path).unwrap().set_len(3 * CHUNK_BYTES).unwrap();
         let remove_all = |path| remove(path).unwrap().map(|thread| thread.join());
         std::fs::hard_link(&path, &link).unwrap();
         remove_all(&path);
         let reader = File::open(&link).unwrap();
         remove_all(&link);
-        assert_eq!((reader.metadata().unwrap().len(), path.exists(), link.exists()), (3 * PIECE_BYTES, false, false));
+        assert_eq!((reader.metadata().unwrap().len(), path.exists(), link.exists()), (3 * CHUNK_BYTES, false, false));
     }
 }

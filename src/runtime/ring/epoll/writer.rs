@@ -3,39 +3,39 @@
 //! A write is reported complete once its bytes are on stable storage and its frame is released. Dropping the writer finishes the queued
 //! writes and joins the thread.
 
-use super::{Target, Written, borrow, retried};
-use crate::os::sys::{self, Bell};
-use falconer_core::log::Frame;
+use super::{WriteCompletion, WriteTarget, borrow, retry_on_eintr};
+use crate::os::sys::{self, Waker};
+use falconer_core::log::LogWriteBuffer;
 use rustix::io::ReadWriteFlags;
 use std::io::{self, IoSlice};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
-type Job = (u64, Target, Frame);
+type LogWriteJob = (u64, WriteTarget, LogWriteBuffer);
 
 /// Handle to the log writer thread. The thread starts with the first write, because only the pipeline core writes.
-pub struct Writer {
-    thread: Option<(mpsc::Sender<Job>, JoinHandle<()>)>,
-    ends: mpsc::Sender<Written>,
-    written: mpsc::Receiver<Written>,
-    bell: Arc<Bell>,
+pub struct LogWriterThread {
+    thread: Option<(mpsc::Sender<LogWriteJob>, JoinHandle<()>)>,
+    completions: mpsc::Sender<WriteCompletion>,
+    written: mpsc::Receiver<WriteCompletion>,
+    bell: Arc<Waker>,
 }
 
-impl Writer {
+impl LogWriterThread {
     /// `bell` is signalled after each write.
-    pub fn new(bell: Arc<Bell>) -> Writer {
+    pub fn new(bell: Arc<Waker>) -> LogWriterThread {
         let (ends, written) = mpsc::channel();
-        Writer { thread: None, ends, written, bell }
+        LogWriterThread { thread: None, completions: ends, written, bell }
     }
 
-    pub fn write(&mut self, op: u64, target: Target, frame: Frame) {
+    pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
         if self.thread.is_none() {
             match self.start() {
                 Ok(thread) => self.thread = Some(thread),
                 Err(error) => {
                     tracing::error!(%error, "cannot start the log writer thread");
                     let errno = error.raw_os_error().unwrap_or(libc::EAGAIN);
-                    self.ends.send(Written { op, errno }).expect("`self` holds the receiver");
+                    self.completions.send(WriteCompletion { op, errno }).expect("`self` holds the receiver");
                     return self.bell.ring();
                 }
             }
@@ -44,13 +44,13 @@ impl Writer {
         jobs.send((op, target, frame)).expect("the thread outlives its job sender");
     }
 
-    pub fn next_written(&mut self) -> Option<Written> {
+    pub fn next_written(&mut self) -> Option<WriteCompletion> {
         self.written.try_recv().ok()
     }
 
-    fn start(&self) -> io::Result<(mpsc::Sender<Job>, JoinHandle<()>)> {
-        let (jobs, waiting) = mpsc::channel::<Job>();
-        let (ends, bell) = (self.ends.clone(), self.bell.clone());
+    fn start(&self) -> io::Result<(mpsc::Sender<LogWriteJob>, JoinHandle<()>)> {
+        let (jobs, waiting) = mpsc::channel::<LogWriteJob>();
+        let (ends, bell) = (self.completions.clone(), self.bell.clone());
         let run = move || {
             // Undo the inherited pinning, so that this thread does not compete with the pipeline core.
             if let Err(error) = sys::stay_on(&sys::allowed_cpus()) {
@@ -58,7 +58,7 @@ impl Writer {
             }
             for (op, target, frame) in waiting {
                 let written = write(target, &frame);
-                let written = Written::new(op, &frame, written);
+                let written = WriteCompletion::new(op, &frame, written);
                 drop(frame);
                 // The ring may be gone.
                 let _ = ends.send(written);
@@ -69,13 +69,13 @@ impl Writer {
     }
 }
 
-fn write(target: Target, frame: &Frame) -> Result<usize, i32> {
+fn write(target: WriteTarget, frame: &LogWriteBuffer) -> Result<usize, i32> {
     let flags = if target.dsync { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
     let bytes = [IoSlice::new(frame.bytes())];
-    retried(|| rustix::io::pwritev2(borrow(target.file), &bytes, target.offset, flags)).map_err(|errno| errno.raw_os_error())
+    retry_on_eintr(|| rustix::io::pwritev2(borrow(target.file), &bytes, target.offset, flags)).map_err(|errno| errno.raw_os_error())
 }
 
-impl Drop for Writer {
+impl Drop for LogWriterThread {
     fn drop(&mut self) {
         if let Some((jobs, thread)) = self.thread.take() {
             drop(jobs);

@@ -4,7 +4,7 @@
 //! The kernel cycles through all buffers it has, so it starts with a few and gets more whenever it runs out; the rest stay untouched and
 //! use no physical memory.
 
-use crate::ring::Filled;
+use crate::ring::ReceivedBuffer;
 use falconer_wire::aligned::AlignedBuf;
 use io_uring::IoUring;
 use io_uring::types::BufRingEntry;
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 const OFFERED_MIN: u16 = 16;
 
 /// A registered buffer ring and its buffers.
-pub struct Provided {
+pub struct ProvidedBuffers {
     /// The ring shared with the kernel: `count` entries of 16 bytes, the tail inside the first.
     entries: NonNull<BufRingEntry>,
     /// `count` contiguous buffers.
@@ -32,13 +32,13 @@ pub struct Provided {
     lent: u16,
 }
 
-impl Provided {
+impl ProvidedBuffers {
     /// Registers `count` buffers (a power of two up to 32768) of `buffer_bytes` each as `group` of `uring`.
-    pub fn register(uring: &IoUring, group: u16, count: u16, buffer_bytes: u32) -> io::Result<Provided> {
+    pub fn register(uring: &IoUring, group: u16, count: u16, buffer_bytes: u32) -> io::Result<ProvidedBuffers> {
         assert!(count.is_power_of_two() && count <= 1 << 15, "a buffer ring has 2^n entries");
         let mut entries = AlignedBuf::with_capacity(usize::from(count) * size_of::<BufRingEntry>());
         let mut data = AlignedBuf::with_capacity(usize::from(count) * buffer_bytes as usize);
-        let mut provided = Provided {
+        let mut provided = ProvidedBuffers {
             entries: NonNull::from(&mut entries[..]).cast(),
             data: NonNull::from(&mut data[..]).cast(),
             memory: Some((entries, data)),
@@ -71,27 +71,27 @@ impl Provided {
     }
 
     /// Records that the kernel has filled `buffer` with `len` bytes.
-    pub fn filled(&mut self, buffer: u16, len: u32) -> Filled {
+    pub fn filled(&mut self, buffer: u16, len: u32) -> ReceivedBuffer {
         assert!(buffer < self.count && len <= self.buffer_bytes, "the kernel returned an invalid buffer id or length");
         self.lent += 1;
-        Filled { buffer, len }
+        ReceivedBuffer { buffer, len }
     }
 
-    pub fn bytes(&self, data: &Filled) -> &[u8] {
+    pub fn bytes(&self, data: &ReceivedBuffer) -> &[u8] {
         let start = usize::from(data.buffer) * self.buffer_bytes as usize;
-        // SAFETY: the range is inside `data`; the kernel is done with this buffer and does not get it back until `Filled` is consumed.
+        // SAFETY: the range is inside `data`; the kernel is done with this buffer and does not get it back until `ReceivedBuffer` is consumed.
         unsafe { std::slice::from_raw_parts(self.data.as_ptr().add(start), data.len as usize) }
     }
 
     /// Returns the bytes mutably, for in-place decryption.
-    pub fn bytes_mut(&mut self, data: &mut Filled) -> &mut [u8] {
+    pub fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
         let start = usize::from(data.buffer) * self.buffer_bytes as usize;
-        // SAFETY: as above, and there is one `Filled` for each buffer, which is borrowed as long as the bytes are.
+        // SAFETY: as above, and there is one `ReceivedBuffer` for each buffer, which is borrowed as long as the bytes are.
         unsafe { std::slice::from_raw_parts_mut(self.data.as_ptr().add(start), data.len as usize) }
     }
 
     /// Queues the buffer for the kernel; `publish` hands over all that are queued.
-    pub fn give_back(&mut self, data: Filled) {
+    pub fn give_back(&mut self, data: ReceivedBuffer) {
         let address = self.data.addr().get() + usize::from(data.buffer) * self.buffer_bytes as usize;
         let at = usize::from(self.tail & (self.count - 1));
         // SAFETY: this entry is in the ring's memory and beyond the published tail, so the kernel does not read it. The ring's tail

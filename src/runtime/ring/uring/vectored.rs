@@ -4,17 +4,17 @@
 //! receive in flight per socket.
 
 use super::{LINK_RECEIVE, LINK_SEND, Uring};
-use crate::ring::{Event, Piece, Token};
-use falconer_core::peer::Room;
+use crate::ring::{IoEvent, SendBuffer, SocketToken};
+use falconer_core::peer::ReceiveBuffers;
 use io_uring::opcode;
 use io_uring::types::Fd;
 use slab::Slab;
 use std::os::fd::RawFd;
 
-struct Sending {
-    token: Token,
+struct VectoredSend {
+    token: SocketToken,
     socket: RawFd,
-    pieces: Vec<Piece>,
+    pieces: Vec<SendBuffer>,
     sent: usize,
     bytes: usize,
     /// The kernel reads `vectors` and `header`, so both stay in this box until the completion.
@@ -22,17 +22,17 @@ struct Sending {
     header: libc::msghdr,
 }
 
-struct Receiving {
-    token: Token,
-    room: Room,
+struct VectoredReceive {
+    token: SocketToken,
+    room: ReceiveBuffers,
     vectors: [libc::iovec; 3],
 }
 
 /// The vectored operations in flight.
 #[derive(Default)]
-pub(super) struct Vectored {
-    sends: Slab<Box<Sending>>,
-    receives: Slab<Box<Receiving>>,
+pub(super) struct VectoredOps {
+    sends: Slab<Box<VectoredSend>>,
+    receives: Slab<Box<VectoredReceive>>,
     /// Partial sends that must be resubmitted.
     short: Vec<usize>,
 }
@@ -41,9 +41,9 @@ fn vector(bytes: &[u8]) -> libc::iovec {
     libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() }
 }
 
-impl Sending {
+impl VectoredSend {
     /// Points the iovecs at the unsent bytes.
-    fn aim(&mut self) {
+    fn update_iovecs(&mut self) {
         let mut skip = self.sent;
         self.vectors.clear();
         for piece in &self.pieces {
@@ -59,13 +59,13 @@ impl Sending {
     }
 }
 
-impl Vectored {
+impl VectoredOps {
     pub(super) fn is_idle(&self) -> bool {
         self.sends.is_empty() && self.receives.is_empty()
     }
 
     /// Drops partial sends that were not resubmitted. The kernel does not hold their buffers.
-    pub(super) fn give_up_short_sends(&mut self) {
+    pub(super) fn drop_short_sends(&mut self) {
         for index in std::mem::take(&mut self.short) {
             self.sends.remove(index);
         }
@@ -78,18 +78,18 @@ impl Vectored {
 }
 
 impl Uring {
-    pub fn link_send(&mut self, socket: RawFd, token: Token, pieces: Vec<Piece>) {
+    pub fn link_send(&mut self, socket: RawFd, token: SocketToken, pieces: Vec<SendBuffer>) {
         let bytes = pieces.iter().map(|piece| piece.bytes().len()).sum();
         // SAFETY: `msghdr` consists of integers and pointers, so all zeros is valid.
         let header = unsafe { std::mem::zeroed() };
-        let sending = Box::new(Sending { token, socket, pieces, sent: 0, bytes, vectors: Vec::new(), header });
+        let sending = Box::new(VectoredSend { token, socket, pieces, sent: 0, bytes, vectors: Vec::new(), header });
         let index = self.vectored.sends.insert(sending);
         self.push_link_send(index);
     }
 
     fn push_link_send(&mut self, index: usize) {
         let sending = &mut self.vectored.sends[index];
-        sending.aim();
+        sending.update_iovecs();
         // Header, vectors and pieces are kept in a box until the completion, and none of them moves with it.
         let entry = opcode::SendMsg::new(Fd(sending.socket), &raw const sending.header)
             .flags((libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32)
@@ -98,16 +98,16 @@ impl Uring {
         self.push(&entry);
     }
 
-    pub fn link_receive(&mut self, socket: RawFd, token: Token, mut room: Room) {
+    pub fn link_receive(&mut self, socket: RawFd, token: SocketToken, mut room: ReceiveBuffers) {
         let vectors = room.parts_mut().map(|part| vector(part));
-        let index = self.vectored.receives.insert(Box::new(Receiving { token, room, vectors }));
+        let index = self.vectored.receives.insert(Box::new(VectoredReceive { token, room, vectors }));
         let vectors = &self.vectored.receives[index].vectors;
         // The room and the vectors are kept in a box until the completion; the room's memory does not move with it.
         let entry = opcode::Readv::new(Fd(socket), vectors.as_ptr(), vectors.len() as u32).build();
         self.push(&entry.user_data(LINK_RECEIVE << 60 | index as u64));
     }
 
-    pub(super) fn link_sent(&mut self, index: usize, result: i32) -> Option<Event> {
+    pub(super) fn on_link_sent(&mut self, index: usize, result: i32) -> Option<IoEvent> {
         let sending = &mut self.vectored.sends[index];
         sending.sent += result.max(0) as usize;
         if result > 0 && sending.sent < sending.bytes {
@@ -115,12 +115,12 @@ impl Uring {
             return None;
         }
         let sending = self.vectored.sends.remove(index);
-        Some(Event::LinkSent { token: sending.token, errno: -result.min(0) })
+        Some(IoEvent::LinkSent { token: sending.token, errno: -result.min(0) })
     }
 
-    pub(super) fn link_received(&mut self, index: usize, result: i32) -> Event {
-        let Receiving { token, room, .. } = *self.vectored.receives.remove(index);
-        Event::LinkReceived { token, room, bytes: result.max(0) as usize, errno: -result.min(0) }
+    pub(super) fn on_link_received(&mut self, index: usize, result: i32) -> IoEvent {
+        let VectoredReceive { token, room, .. } = *self.vectored.receives.remove(index);
+        IoEvent::LinkReceived { token, room, bytes: result.max(0) as usize, errno: -result.min(0) }
     }
 
     /// Resubmits partial sends.
