@@ -110,8 +110,8 @@ fn a_list_of_servers_and_a_chroot() {
 fn a_missing_root_is_named() {
     let server = Server::start();
     let under = Server { address: format!("{}/nowhere", server.address), _running: None };
-    under.fails("ls /", "the root that --server names does not exist: /nowhere");
-    under.fails("create /a", "the root that --server names does not exist: /nowhere");
+    under.fails("ls /", "the chroot in --server does not exist: /nowhere");
+    under.fails("create /a", "the chroot in --server does not exist: /nowhere");
 }
 
 #[test]
@@ -132,7 +132,10 @@ fn the_program_checks_and_exits() {
     std::fs::write(dir.path().join("zoo.cfg"), "dataDir=/d\nclientPort=2181\nsnapshot.trust.empty=true\n").unwrap();
     std::fs::write(dir.path().join("bad.cfg"), "dataDir=/d\nclientPort=x\n").unwrap();
     let (code, out, err) = run(&["serve", "zoo.cfg", "--client-port", "2199", "--check"]);
-    assert_eq!((code, err.as_str()), (Some(0), "falconer: zoo.cfg:3: snapshot.trust.empty: no effect, the files have another format\n"));
+    assert_eq!(
+        (code, err.as_str()),
+        (Some(0), "falconer: zoo.cfg:3: snapshot.trust.empty: no effect, Falconer uses its own file formats\n")
+    );
     assert!(out.starts_with("[server]\nid = 0\n") && out.contains("\nport = 2199\n"), "{out}");
     let (code, out, err) = run(&["serve", "bad.cfg", "--check"]);
     let want = "falconer: bad.cfg:2: clientPort: bad value \"x\", allowed: 0 to 65535\n";
@@ -142,7 +145,7 @@ fn the_program_checks_and_exits() {
     assert!(run(&["--client-port", "2199", "--check"]).1.contains("\nport = 2199\n"));
     let (code, _, err) = run(&["ls", "/", "--server", "127.0.0.1:1"]);
     assert_eq!(code, Some(75));
-    assert!(err.starts_with("falconer: no server answers: 127.0.0.1:1: Connection refused"), "{err}");
+    assert!(err.starts_with("falconer: cannot connect to any server: 127.0.0.1:1: Connection refused"), "{err}");
 }
 
 #[test]
@@ -163,7 +166,8 @@ fn an_ensemble_that_cannot_be_is_refused_before_anything_is_started() {
     assert!(code == 2 && text.contains("falconer.toml:2: unknown key \"client.prot\""), "{code}: {text}");
     std::fs::write(&file, "[client]\nport = 1\n").unwrap();
     let (code, text) = run(&[]);
-    let want = "lists 1 servers, 0 of them observers, not 3 and 0: ask for those (--servers 1 --observers 0), or take another directory";
+    let want =
+        "lists 1 servers (0 observers), but 3 (0 observers) were requested: pass --servers 1 --observers 0, or use another directory";
     assert!(code == 2 && text.contains(want), "{code}: {text}");
 }
 
@@ -193,7 +197,7 @@ fn a_damaged_directory_is_named_and_what_is_lost_is_shown() {
     let dir = process::data_dir();
     let empty = Command::new(env!("CARGO_BIN_EXE_falconer")).args(["recover", "--show", "--data-dir"]).arg(dir.path()).output().unwrap();
     let said = String::from_utf8(empty.stdout).unwrap();
-    assert!(empty.status.success() && said.ends_with("holds no data yet\n"), "{said}");
+    assert!(empty.status.success() && said.ends_with("contains no data\n"), "{said}");
     let server = process::Server::start(dir.path(), process::free_port());
     let to = ["--server", &server.address];
     for i in 0..20 {
@@ -240,7 +244,7 @@ fn an_import_says_what_the_guide_shows() {
     };
     assert_eq!(import(), (0, place(&want), String::new()));
     let (code, _, complaint) = import();
-    assert!(code == 1 && complaint.contains("holds data already"), "{complaint}");
+    assert!(code == 1 && complaint.contains("already contains data"), "{complaint}");
     let server = process::Server::start(dir.path(), process::free_port());
     let output = Command::new(env!("CARGO_BIN_EXE_falconer")).args(["get", "/all/bytes", "--server", &server.address]).output().unwrap();
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "version 2");

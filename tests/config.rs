@@ -385,9 +385,12 @@ fn protection_is_had_as_it_was_asked_for_or_not_at_all() {
         ),
         (
             &format!("secureClientPort=1\n{trust}\nssl.keyStore.location=tests/tls/ca.pem"),
-            "zoo.cfg:2: client.tls_port: tests/tls/ca.pem holds no private key",
+            "zoo.cfg:2: client.tls_port: tests/tls/ca.pem contains no supported private key",
         ),
-        (&format!("secureClientPort=1\n{trust}\n{own}\nssl.protocol=SSLv3"), "zoo.cfg:2: client.tls_port: tls.versions allow no version"),
+        (
+            &format!("secureClientPort=1\n{trust}\n{own}\nssl.protocol=SSLv3"),
+            "zoo.cfg:2: client.tls_port: tls.versions lists no supported version",
+        ),
     ];
     // ZooKeeper serves HTTPS with its quorum certificate.
     let lent = zoo(&with("clientPort=1\nadmin.forceHttps=true\nssl.quorum.keyStore.location=tests/tls/server.pem"));

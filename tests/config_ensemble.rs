@@ -71,7 +71,7 @@ fn three_servers_on_this_machine() {
     assert_eq!(ensemble.peers().map(|peer| peer.id).collect::<Vec<_>>(), [1, 3]);
     assert_eq!(ensemble.servers[2].host, "::1");
     assert!(ensemble.secret.is_none() && ensemble.servers.iter().all(|s| (s.weight, s.group, s.observer) == (1, 0, false)));
-    let told = loaded.warnings.iter().filter(|w| w.contains("for elections, is not used")).count();
+    let told = loaded.warnings.iter().filter(|w| w.contains("election ports are not used")).count();
     assert_eq!((told, loaded.warnings.len()), (1, 1), "{:?}", loaded.warnings);
 }
 
@@ -88,7 +88,7 @@ fn roles_client_ports_and_several_addresses() {
         "server.3=127.0.0.1:3:1003|127.0.0.2:3:1003:observer;127.0.0.9:2183",
     ];
     assert_eq!(lines(&loaded), want);
-    for said in ["peerType is not what the list says of server 3", "two servers vote"] {
+    for said in ["ignoring peerType: it contradicts the role of server 3", "2 voters: "] {
         assert!(loaded.warnings.iter().any(|w| w.contains(said)), "{said}: {:?}", loaded.warnings);
     }
     // A flag wins over the list, another line of the file contradicts it.
@@ -131,9 +131,9 @@ fn a_dynamic_file_has_the_servers() {
     assert_eq!(ensemble(&place.zoo(&text).unwrap()).servers.len(), 3);
     place.write("zoo.cfg.dynamic.100000000", &format!("{THREE}clientPort=3\n"));
     let line = place.line(place.zoo(&text).unwrap_err());
-    assert!(line.starts_with("zoo.cfg.dynamic.100000000:4: \"clientPort\" does not belong here"), "{line}");
+    assert!(line.starts_with("zoo.cfg.dynamic.100000000:4: \"clientPort\" is not allowed in a dynamic configuration file"), "{line}");
     let line = place.line(place.zoo(&format!("{text}server.4=a:1:2\n")).unwrap_err());
-    assert!(line.starts_with("zoo.cfg:5: server.4 must stand in the dynamicConfigFile"), "{line}");
+    assert!(line.starts_with("zoo.cfg:5: server.4 must be in the dynamicConfigFile"), "{line}");
     let line = place.line(place.zoo("dynamicConfigFile=/nowhere/x\n").unwrap_err());
     assert!(line.starts_with("/nowhere/x: cannot be read: No such file"), "{line}");
 }
@@ -141,29 +141,32 @@ fn a_dynamic_file_has_the_servers() {
 #[test]
 fn mistakes_in_a_zoo_cfg() {
     let cases = [
-        ("server.1=localhost:1:2\nserver.9=localhost:2:2\n", "zoo.cfg:2: myid says that this is server 5, but the servers are 1, 9"),
-        ("server.5=localhost:1:2\nserver.0=localhost:2:2\n", "zoo.cfg:3: server 0: in an ensemble servers have numbers from 1 to 254"),
+        ("server.1=localhost:1:2\nserver.9=localhost:2:2\n", "zoo.cfg:2: myid sets the server ID to 5, but the listed servers are 1, 9"),
+        ("server.5=localhost:1:2\nserver.0=localhost:2:2\n", "zoo.cfg:3: server 0: IDs in an ensemble must be from 1 to 254"),
         ("server.5=localhost:1:2\nserver.5=localhost:2:2\n", "zoo.cfg:3: server 5 is listed twice, first at zoo.cfg:2"),
-        ("server.5=localhost:1:2\nserver.6=LOCALHOST:1:3\n", "zoo.cfg:3: server 6 has the address LOCALHOST:1 of server 5"),
-        ("server.5=localhost:1:2:observer\nserver.6=localhost:2:2:observer\n", "zoo.cfg:2: all servers are observers, nobody votes"),
-        ("server.5=localhost:1:2\nserver.6=localhost:2:2\ngroup.1=5\n", "zoo.cfg:3: server 6 is in no group, but others are"),
+        ("server.5=localhost:1:2\nserver.6=LOCALHOST:1:3\n", "zoo.cfg:3: server 6 has the same address, LOCALHOST:1, as server 5"),
+        (
+            "server.5=localhost:1:2:observer\nserver.6=localhost:2:2:observer\n",
+            "zoo.cfg:2: all servers are observers; at least one must vote",
+        ),
+        ("server.5=localhost:1:2\nserver.6=localhost:2:2\ngroup.1=5\n", "zoo.cfg:3: server 6 is in no group; if groups are used"),
         ("server.5=localhost:1:2\nserver.6=localhost:2:2\ngroup.1=5:6:7\n", "zoo.cfg:4: there is no server.7"),
-        ("group.1=5\ngroup.2=6:5\n", "zoo.cfg:3: server 5 is in a group already, at zoo.cfg:2"),
+        ("group.1=5\ngroup.2=6:5\n", "zoo.cfg:3: server 5 is already in a group, at zoo.cfg:2"),
         ("group.1=5,6\n", "zoo.cfg:2: group.1: bad value \"5,6\", allowed: group.N = ID:ID:..., each server in one group"),
         ("weight.5=-1\n", "zoo.cfg:2: weight.5: bad value \"-1\", allowed: weight.ID = 0 to 4294967295"),
         (
             "server.5=localhost:1:2\nserver.6=localhost:2:2\nweight.5=0\nweight.6=0\n",
-            "zoo.cfg:2: all servers that vote have weight 0: no vote would ever count",
+            "zoo.cfg:2: all voters have weight 0, so no quorum is possible",
         ),
         (
             "server.5=localhost:1\nserver.6=localhost:2:2\n",
             "zoo.cfg:2: server.5: bad value \"localhost:1\", allowed: server.ID = HOST:PORT:PORT",
         ),
         ("peerType=leader\n", "zoo.cfg:2: peerType: bad value \"leader\", allowed: participant or observer"),
-        ("server.5=localhost:1:2\nserver.6=localhost:2:2\nsslQuorum=true\n", "zoo.cfg:4: sslQuorum: servers need certificates for it"),
+        ("server.5=localhost:1:2\nserver.6=localhost:2:2\nsslQuorum=true\n", "zoo.cfg:4: sslQuorum: encryption needs certificates"),
         (
             "server.5=localhost:1:2\nserver.6=localhost:2:2\nquorum.auth.learnerRequireSasl=true\n",
-            "zoo.cfg:4: quorum.auth.learnerRequireSasl: servers authenticate each other by a secret that they share",
+            "zoo.cfg:4: quorum.auth.learnerRequireSasl: peers do not use SASL; authenticate them with a shared secret",
         ),
     ];
     let place = Place::with_id("5");
@@ -173,7 +176,7 @@ fn mistakes_in_a_zoo_cfg() {
     }
     std::fs::remove_file(place.0.path().join("myid")).unwrap();
     let line = place.line(place.zoo(THREE).unwrap_err());
-    assert_eq!(line, "zoo.cfg:2: which of these 3 servers is this? Write its number into myid, or give --id");
+    assert_eq!(line, "zoo.cfg:2: 3 servers are listed, but this server has no ID; write it to myid or pass --id");
 }
 
 #[test]
@@ -181,10 +184,16 @@ fn servers_that_others_can_reach_need_a_secret() {
     let place = Place::with_id("1");
     let far = "server.1=127.0.0.1:1:2\nserver.2=10.0.0.2:1:2\nserver.3=zk3.example.com:1:2\n";
     let line = place.line(place.zoo(far).unwrap_err());
-    assert!(line.starts_with("zoo.cfg:3: server 2 is at 10.0.0.2, not on loopback, and there is no peerSecretFile"), "{line}");
+    assert!(
+        line.starts_with("zoo.cfg:3: server 2 is at 10.0.0.2, not on loopback, so peers must authenticate, but there is no peerSecretFile"),
+        "{line}"
+    );
     assert!(line.contains("head -c 32 /dev/urandom | base64 > FILE"), "{line}");
     let line = place.line(place.zoo(&format!("quorumListenOnAllIPs=true\n{THREE}")).unwrap_err());
-    assert!(line.starts_with("zoo.cfg:3: server 1 listens on all addresses, and there is no peerSecretFile"), "{line}");
+    assert!(
+        line.starts_with("zoo.cfg:3: server 1 listens on all addresses, so peers must authenticate, but there is no peerSecretFile"),
+        "{line}"
+    );
 
     let with = |text: &str, mode| place.zoo(&format!("peerSecretFile={}\n{far}", place.secret(text, mode)));
     let loaded = with(SECRET, 0o600).unwrap();
@@ -193,9 +202,9 @@ fn servers_that_others_can_reach_need_a_secret() {
     assert!(!format!("{:?} {}", loaded.config, loaded.config.to_toml()).contains("Zm91"), "it is never shown");
     assert!(with(SECRET, 0o640).is_ok(), "a group may share it");
     let line = place.line(with(SECRET, 0o604).unwrap_err());
-    assert_eq!(line, "zoo.cfg:2: the secret of the ensemble, peer.secret, can be read or changed by everybody: `chmod o= peer.secret`");
+    assert_eq!(line, "zoo.cfg:2: the peer secret peer.secret is accessible to all users; run `chmod o= peer.secret`");
     let line = place.line(with("0123456789012345678901234567890\n", 0o600).unwrap_err());
-    assert!(line.starts_with("zoo.cfg:2: the secret of the ensemble, peer.secret, has 31 bytes, at least 32 are needed"), "{line}");
+    assert!(line.starts_with("zoo.cfg:2: the peer secret peer.secret has 31 bytes but needs at least 32"), "{line}");
     let line = place.line(place.zoo(&format!("peerSecretFile=/nowhere/s\n{far}")).unwrap_err());
     assert!(line.starts_with("/nowhere/s: cannot be read: No such file"), "{line}");
     let loaded = place.zoo(&format!("quorumListenOnAllIPs=true\npeerSecretFile={}\n{THREE}", place.secret(SECRET, 0o600))).unwrap();
@@ -213,12 +222,9 @@ fn certificates_of_servers() {
     assert!(ensemble(&loaded).secret.is_none() && !loaded.warnings.iter().any(|line| line.contains("ssl")), "{:?}", loaded.warnings);
     let refused = |text: &str| place.line(place.zoo(text).unwrap_err()).replace(&tls(""), "");
     let line = refused(&format!("{far}sslQuorum=true\n{}", stores("expired.pem")));
-    assert!(
-        line.contains("expired.pem: the other servers would not take server 1 (localhost) with it: its certificate has expired"),
-        "{line}"
-    );
+    assert!(line.contains("expired.pem: peers would reject server 1 (localhost): its certificate has expired"), "{line}");
     let line = refused(&format!("{far}sslQuorum=true\n{}", stores("alice.pem")));
-    assert!(line.contains("does not name the host"), "{line}");
+    assert!(line.contains("does not match its host"), "{line}");
     assert!(place.zoo(&format!("{far}sslQuorum=true\nssl.quorum.hostnameVerification=false\n{}", stores("alice.pem"))).is_ok());
     let line = refused(&format!("{far}sslQuorum=true\nssl.quorum.keyStore.location={}\n", tls("server.pem")));
     assert!(line.contains("needs links.trust (ssl.quorum.trustStore.location)"), "{line}");
@@ -261,10 +267,10 @@ fn servers_in_toml() {
 fn mistakes_in_toml() {
     let server = "[[ensemble.servers]]\nid = 1\nhost = \"localhost\"\n";
     let cases = [
-        ("[ensemble]\nservers = 3\n".to_owned(), "f.toml:3: ensemble.servers: servers are listed as [[ensemble.servers]]"),
-        ("[ensemble]\nservers = [3]\n".into(), "f.toml:3: ensemble.servers: servers are listed as [[ensemble.servers]]"),
+        ("[ensemble]\nservers = 3\n".to_owned(), "f.toml:3: ensemble.servers: expected [[ensemble.servers]] tables"),
+        ("[ensemble]\nservers = [3]\n".into(), "f.toml:3: ensemble.servers: expected [[ensemble.servers]] tables"),
         ("[[ensemble.server]]\nid = 1\n".into(), "f.toml:2: unknown key \"ensemble.server\", did you mean \"ensemble.servers\"?"),
-        ("[[ensemble]]\nid = 1\n".into(), "f.toml:2: ensemble: servers are listed as [[ensemble.servers]]"),
+        ("[[ensemble]]\nid = 1\n".into(), "f.toml:2: ensemble: expected [[ensemble.servers]] tables"),
         ("[[ensemble.servers]]\nhost = \"a\"\n".into(), "f.toml:2: ensemble.servers: id is missing"),
         (format!("{server}[[ensemble.servers]]\nid = 2\n"), "f.toml:5: ensemble.servers: host is missing"),
         (format!("{server}peer_prot = 1\n"), "f.toml:5: unknown key \"ensemble.servers.peer_prot\", did you mean \"peer_port\"?"),
@@ -276,7 +282,7 @@ fn mistakes_in_toml() {
             "[[ensemble.servers]]\nhost = \"[::1]\"\n".into(),
             "f.toml:3: ensemble.servers.host: bad value \"[::1]\", allowed: a name or an address",
         ),
-        (format!("{server}client_address = \"a\"\n"), "f.toml:2: ensemble.servers: client_port, to go with client_address, is missing"),
+        (format!("{server}client_address = \"a\"\n"), "f.toml:2: ensemble.servers: client_port, which client_address requires, is missing"),
         ("[replication]\nheartbeat_ms = 101\n".into(), "f.toml:3: replication.heartbeat_ms = 101 must be at most a third of"),
         (
             "[replication]\nelection_timeout_ms = 3000\n".into(),
@@ -302,9 +308,9 @@ fn what_is_probably_not_meant_is_said() {
         place.zoo(&format!("{servers}{more}")).unwrap().warnings.into_iter().skip(1).collect::<Vec<_>>()
     };
     assert_eq!(told(3, ""), Vec::<String>::new());
-    assert_eq!(told(4, ""), ["4 servers vote, which tolerates no more failures than 3"]);
-    assert_eq!(told(9, ""), ["9 servers vote: more than 7 slow every write down; others can be observers"]);
-    assert!(told(2, "")[0].starts_with("two servers vote: nothing can be written while one of them is down"));
-    assert!(told(1, "server.9=localhost:9:1:observer\n")[0].starts_with("one server votes"));
-    assert!(told(6, "group.1=1:2:3\ngroup.2=4:5:6\n")[0].starts_with("there are two groups with votes"));
+    assert_eq!(told(4, ""), ["4 voters tolerate no more failures than 3"]);
+    assert_eq!(told(9, ""), ["9 voters: more than 7 slow down every write; make the others observers"]);
+    assert!(told(2, "")[0].starts_with("2 voters: writes stop while either is down"));
+    assert!(told(1, "server.9=localhost:9:1:observer\n")[0].starts_with("1 voter: "));
+    assert!(told(6, "group.1=1:2:3\ngroup.2=4:5:6\n")[0].starts_with("2 voting groups"));
 }

@@ -209,7 +209,7 @@ async fn a_follower_far_behind_gets_a_snapshot() {
     assert_eq!(read_on(&ensemble, late, "/large").await, Some(data), "{}", ensemble.logs());
     assert_eq!(read_on(&ensemble, late, "/old").await, None);
     let log = ensemble.servers[late].as_ref().unwrap().log.lock().unwrap().clone();
-    assert!(log.contains("the leader's snapshot at zxid") && log.contains("is loaded"), "{log}");
+    assert!(log.contains("loaded the leader's snapshot"), "{log}");
     ensemble.servers[leader].take().unwrap().kill();
     let hosts = [ensemble.address(late), ensemble.address((leader + 2) % 3)].join(",");
     create(&hosts, "/new").await;

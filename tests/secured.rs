@@ -132,17 +132,33 @@ fn every_reason_why_tls_fails_is_told() {
     assert_eq!(falconer(&format!("tls check {}", with("alice.pem"))).0, 0);
 }
 
-/// A TLS connection that has shown this certificate, and then waits.
-fn shown(port: u16, certificate: &str) -> StreamOwned<ClientConnection, TcpStream> {
+/// Sends `request` as one frame of the client protocol and returns the body of the response frame.
+fn exchange(stream: &mut (impl Read + Write), request: &[u8]) -> Vec<u8> {
+    let mut frame = u32::try_from(request.len()).unwrap().to_be_bytes().to_vec();
+    frame.extend_from_slice(request);
+    stream.write_all(&frame).unwrap();
+    stream.flush().unwrap();
+    let mut length = [0; 4];
+    stream.read_exact(&mut length).unwrap();
+    let mut response = vec![0; u32::from_be_bytes(length) as usize];
+    stream.read_exact(&mut response).unwrap();
+    response
+}
+
+/// Opens a session over TLS with this client certificate. In TLS 1.3 the client finishes its handshake first, so only the session
+/// response proves that the server has accepted the certificate.
+fn open_session(port: u16, certificate: &str) -> StreamOwned<ClientConnection, TcpStream> {
     let store = |name: &str| read_store(&std::fs::read(format!("{}/tests/tls/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap(), "").unwrap();
     let config = client_config(&store("ca.pem"), Some(&store(certificate))).unwrap();
     let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut stream = StreamOwned::new(ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap(), socket);
-    stream.flush().unwrap();
-    while stream.conn.is_handshaking() {
-        stream.conn.complete_io(&mut stream.sock).unwrap();
-    }
+    // Connect request: protocol version, last zxid, timeout, session id, password of 16 bytes, read-only flag.
+    let mut connect = [0; 45];
+    connect[12..16].copy_from_slice(&40_000_i32.to_be_bytes());
+    connect[24..28].copy_from_slice(&16_i32.to_be_bytes());
+    let response = exchange(&mut stream, &connect);
+    assert_ne!(response[8..16], [0_u8; 8], "the response has a session id");
     stream
 }
 
@@ -154,25 +170,22 @@ fn who_is_trusted_no_more_is_closed_and_nobody_else() {
     std::fs::write(&trust, [file("ca.pem"), file("self.pem")].concat()).unwrap();
     let config = dir.path().join("f.toml");
     let own = format!("{}/tests/tls/server.pem", env!("CARGO_MANIFEST_DIR"));
-    let text =
-        format!("client.tls_port = {tls_port}\n[tls]\ncertificate = {own:?}\ntrust = {trust:?}\n[admin]\nfour_letter_words = \"*\"\n");
+    let text = format!("client.tls_port = {tls_port}\n[tls]\ncertificate = {own:?}\ntrust = {trust:?}\n");
     std::fs::write(&config, text).unwrap();
     let mut command = process::command(&dir.path().join("data"), port);
     command.arg(&config);
-    let server = process::Server::spawn(command, port);
-    let (mut alice, mut by_hand) = (shown(tls_port, "alice.pem"), shown(tls_port, "self.pem"));
-    // Both are in: what a server thinks of a certificate is not known before it has answered.
-    std::thread::sleep(Duration::from_millis(500));
+    let mut server = process::Server::spawn(command, port);
+    let (mut alice, mut by_hand) = (open_session(tls_port, "alice.pem"), open_session(tls_port, "self.pem"));
     std::fs::write(&trust, file("ca.pem")).unwrap();
     server.signal("-HUP");
     let mut answer = Vec::new();
     let _ = by_hand.read_to_end(&mut answer);
     assert!(answer.is_empty());
-    alice.write_all(b"ruok").unwrap();
-    let _ = alice.read_to_end(&mut answer);
-    assert_eq!(answer, b"imok");
-    server.signal("-KILL");
-    assert!(server.said().contains("its certificate is no longer trusted"));
+    server.wait_for("its certificate is no longer trusted");
+    // A ping has xid -2 and opcode 11. Its response has the xid, a zxid and an error code.
+    let pong = exchange(&mut alice, &[(-2_i32).to_be_bytes(), 11_i32.to_be_bytes()].concat());
+    assert_eq!(pong[..4], (-2_i32).to_be_bytes());
+    assert_eq!(pong[12..], [0_u8; 4]);
 }
 
 /// Fields of the lines of an audit log, without the time.

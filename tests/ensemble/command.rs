@@ -100,8 +100,8 @@ pub async fn one_command() {
     let servers = first.servers();
     assert_eq!(servers.len(), 3);
     first.signal("-KILL", servers[0]);
-    let line = first.wait_for(|line| line.contains("has ended (killed by signal 9)"));
-    assert!(line.contains("the other 2 go on. To start it again: falconer serve "), "{line}");
+    let line = first.wait_for(|line| line.contains("exited (killed by signal 9)"));
+    assert!(line.contains("2 servers are still running. To restart it: falconer serve "), "{line}");
     let deadline = Instant::now() + PATIENCE;
     while let Err(error) = client.set_data("/kept", b"as it is", None).await {
         assert!(Instant::now() < deadline, "two of three are enough: {error}\n{}", first.said.lock().unwrap());

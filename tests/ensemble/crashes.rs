@@ -154,7 +154,7 @@ async fn go_over(ensemble: &mut Ensemble, load: &Load, build: &OsString, ids: &[
         ensemble.launch(*id);
         ensemble.wait_until_all_serve();
         ensemble.wait_until_all_count();
-        assert!(!ensemble.said(*id).contains("data files are kept in"), "{}", ensemble.said(*id));
+        assert!(!ensemble.said(*id).contains("quarantined corrupt data files"), "{}", ensemble.said(*id));
     }
 }
 

@@ -35,8 +35,8 @@ enum Then {
 }
 use Then::{BeginsAgain, IsMended, Starts};
 
-const MENDED: &str = "the log is whole again";
-const BEGINS_AGAIN: &str = "data files are kept in";
+const MENDED: &str = "the log has been repaired";
+const BEGINS_AGAIN: &str = "quarantined corrupt data files";
 
 type How = fn(&mut Damage);
 
@@ -275,7 +275,7 @@ pub async fn damage_on_all() {
     let flip: How = |damage| flip_entry(damage, 20);
     let mut damages: Vec<Damage> = ids.iter().map(|id| Damage::to(&ensemble.data_dir(*id), flip)).collect();
     ids.iter().for_each(|id| ensemble.launch(*id));
-    ids.iter().for_each(|id| ensemble.wait_until_logged(*id, "Nor can it be read by server"));
+    ids.iter().for_each(|id| ensemble.wait_until_logged(*id, "cannot read it either"));
     // Leaves time for an election that must not succeed.
     tokio::time::sleep(Duration::from_secs(4)).await;
     for id in &ids {

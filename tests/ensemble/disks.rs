@@ -216,7 +216,7 @@ pub async fn failing_disks_under_leaders() {
         volume.fail().expect("that was probed");
         let (status, said) = ensemble.wait_until_ended(leader);
         assert_eq!(status.code(), Some(EXIT_DISK_FAILED), "{said}");
-        assert!(said.contains("writing at byte") && said.contains("nothing acknowledged is lost"), "{said}");
+        assert!(said.contains("cannot write ") && said.contains(" at byte ") && said.contains("no acknowledged write is lost"), "{said}");
         load.wait_for_writes(BETWEEN).await;
         let (code, said) = ensemble.fails_to_start(leader);
         assert_eq!(code, Some(EXIT_DISK_FAILED), "{said}");
