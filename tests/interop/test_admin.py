@@ -123,7 +123,7 @@ def test_what_is_logged_changes_while_it_runs(admin):
         assert get(port, f"/log{wrong}", method="POST")[0] == 400, wrong
     assert get(port, "/log?level=debug")[0] == 405
     assert get(port, "/log?level=debug", method="POST")[0] == 200
-    assert "from now on this is logged: debug" in server.log()
+    assert "log filter changed to debug" in server.log()
 
 
 def test_a_log_for_machines_has_nothing_else(make_server):
@@ -137,7 +137,7 @@ def test_a_log_for_machines_has_nothing_else(make_server):
     assert get(port, "/log?level=off", method="POST")[0] == 200
     said = [json.loads(line) for line in server.log().splitlines()]
     assert [line["message"] for line in said if "serving" in line["message"]] == [f"serving clients on 0.0.0.0:{server.port}"]
-    assert said[-1]["message"] == "from now on this is logged: off"
+    assert said[-1]["message"] == "log filter changed to off"
 
 
 def test_a_log_that_cannot_be_written_stops_nobody(make_server):
@@ -189,7 +189,7 @@ def test_status_finds_the_others_and_says_who_is_missing(make_server):
     assert (code == 0) == (answer["findings"] == [])
     server.kill()
     code, text = status("--server", server.hosts)
-    assert code == 1 and text.startswith(f"{server.hosts} does not answer: nothing listens there.\n"), text
+    assert code == 1 and text.startswith(f"{server.hosts} is not responding: connection refused.\n"), text
 
 
 def test_metrics_have_a_port_of_their_own_if_asked_for(make_server):
@@ -244,15 +244,15 @@ def test_changes_are_those_of_a_client(admin):
     assert client.get_data("/a", watch=True)[0] == b"\x00one"
     assert ask(port, "PUT", "node?path=/a&version=0", b"two", **signed)[0] == 200
     assert client.next_event()
-    assert ask(port, "PUT", "node?path=/a&version=0", b"three", **signed) == (409, {"error": "/a was changed meanwhile."})
+    assert ask(port, "PUT", "node?path=/a&version=0", b"three", **signed) == (409, {"error": "Version mismatch: /a has been modified."})
     assert ask(port, "PUT", "acl?path=/a", b"world:anyone:r", **signed)[0] == 200
     assert client.code(wire.SET_DATA, wire.set_data_record("/a", b"four")) == -102
     assert ask(port, "DELETE", "node?path=/a", **signed) == (409, {"error": "/a has children."})
     assert ask(port, "DELETE", "node?path=/a&below=true&nodes_max=1", **signed)[0] == 409
     assert ask(port, "DELETE", "node?path=/a&below=true", **signed)[0] == 200
     assert client.exists("/a") is None
-    assert ask(port, "DELETE", "node?path=/a", **signed) == (404, {"error": "There is no node /a."})
-    assert re.search(r"token at 127.0.0.1 deletes /a with everything below it", server.log())
+    assert ask(port, "DELETE", "node?path=/a", **signed) == (404, {"error": "Node /a does not exist."})
+    assert re.search(r"token at 127.0.0.1 deletes /a recursively", server.log())
     client.close()
 
 
@@ -339,7 +339,7 @@ def test_a_taken_port_is_a_warning(admin, make_server):
     second = make_server({**SETTINGS, "admin.serverPort": port}).start()
     wire.open_session(second.port).close()
     deadline = time.monotonic() + 20
-    while not re.search(rf"WARN.*no HTTP on 127.0.0.1:{port}", second.log()):
+    while not re.search(rf"WARN.*cannot bind HTTP port.* address=127.0.0.1:{port}", second.log()):
         assert time.monotonic() < deadline, second.log()
         time.sleep(0.05)
     assert four_letters(second.port, b"ruok") == "imok"
@@ -365,10 +365,10 @@ def test_a_server_without_a_majority_is_not_ready(read_only):
         why = wait_for(ports[0], "/readyz", status=503)
         while why.startswith("loading"):
             why = wait_for(ports[0], "/readyz", status=503)
-        assert why.startswith("no leader is followed: looking") and ("read-only" in why) == (read_only == "true"), why
+        assert why.startswith("no leader: looking") and ("read-only" in why) == (read_only == "true"), why
         assert metrics(ports[0])["falconer_serving"] == 0
         code, error = restore(ensemble.servers[0], ports[0])
-        assert code == 503 and "no leader is followed" in error, error
+        assert code == 503 and "no leader: " in error, error
         assert wait_for(ports[0], "/livez") == "ok\n"
         for server in ensemble.servers[1:]:
             server.spawn()

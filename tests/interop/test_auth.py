@@ -223,7 +223,7 @@ def test_lists_made_on_zookeeper_mean_the_same(make_server):
 def test_what_no_client_could_show_stops_the_start(make_server):
     server = make_server({**QUICK, "sessionRequireClientSASLAuth": "true"}).spawn()
     assert server.wait() == 2
-    assert "no client can authenticate by sasl, there are no users" in server.log()
+    assert "no client can authenticate by sasl: no users or keytab are configured" in server.log()
     open_file = sasl_settings(make_server(QUICK))
     os.chmod(open_file.home / "jaas.conf", 0o644)
     assert open_file.spawn().wait() == 2

@@ -130,9 +130,9 @@ def test_a_backup_is_one_moment_while_clients_write(backed, make_server, folder)
     writer.start()
     try:
         said = source.run("backup", folder / "b")
-        assert "read back and whole" in said and "2007 nodes" in said, said
+        assert "verified" in said and "2007 nodes" in said, said
         assert (folder / "b").stat().st_mode & 0o777 == 0o600
-        assert "is there already" in source.run("backup", folder / "b", code=1)
+        assert "already exists" in source.run("backup", folder / "b", code=1)
         assert json.loads(source.run("backup", folder / "b", "--overwrite", "--json"))["file"] == str(folder / "b")
     finally:
         stop.set()
@@ -277,7 +277,7 @@ def test_followed_to_any_moment(backed, make_server, folder):
     wait_until_saved(b"value-40")
     second.send_signal(signal.SIGTERM)
     assert second.wait(10) == 0, second.stdout.read()
-    assert "every moment from" in run("verify", folder / "f")
+    assert "restorable from" in run("verify", folder / "f")
     for zxid, number in zxids[:: len(zxids) // 3]:
         found = restored(make_server, folder / "f", "--at", hex(zxid))
         assert found.get("/app")[0] == b"value-%d" % number
@@ -309,10 +309,10 @@ def test_a_subtree_of_a_running_server_becomes_what_it_was(backed, folder):
     assert json.loads(run(*restore, "--dry-run", "--json").splitlines()[0]) == {"change": "delete", "path": "/app/new/x"}
     assert "--yes" in run(*restore, code=2)
     assert client.exists("/app/new")
-    assert run(*restore, "--yes") == "/app: 2 created, 1 set, 2 deleted, 1 with another access control list\n"
+    assert run(*restore, "--yes") == "/app: 2 created, 1 set, 2 deleted, 1 with a changed ACL\n"
     assert (client.get("/app/a/deep")[0], client.get("/app/b")[0], client.get("/other")[0]) == (b"1", b"2", b"stays")
     assert not client.exists("/app/new") and len(client.get_acls("/app/b")[0]) == 2
-    assert run(*restore, "--yes") == "/app is what it was\n"
+    assert run(*restore, "--yes") == "/app already matches the backup\n"
     assert json.loads(run(*restore, "--yes", "--json")) == {"path": "/app", "created": 0, "set": 0, "deleted": 0, "acl_set": 0}
 
 

@@ -82,7 +82,7 @@ def test_the_readmes_ensemble_goes_on_without_its_leader(tmp_path):
         try:
             assert any("serving clients on" in line and line.startswith("falconer") for line in ensemble.stdout)
             here.prints(create, "/here\n")
-            leader = re.search(r"^Server (\d) has led", here.run(status)[0], re.MULTILINE)[1]
+            leader = re.search(r"^Server (\d) has been the leader", here.run(status)[0], re.MULTILINE)[1]
             # Not as it stands: that would be found in the command line of this shell, too.
             here.environment["LEADER"] = f"{tmp_path}/three/{leader}"
             here.prints(kill.replace("three/3", "$LEADER"))
@@ -95,7 +95,7 @@ def test_the_readmes_ensemble_goes_on_without_its_leader(tmp_path):
 def test_more_than_a_handful_needs_a_yes(cli):
     cli.prints("for n in 0 1 2 3 4 5 6 7 8 9; do falconer create -p /many/$n; done | wc -l", "10\n")
     text, code = cli.run("falconer delete -r /many")
-    assert (text, code) == ("falconer: /many: 11 nodes will be deleted: add --yes to do it, or --dry-run to see it\n", 2)
+    assert (text, code) == ("falconer: /many: 11 nodes will be deleted: use --yes to confirm, or --dry-run to preview\n", 2)
     cli.prints("falconer count /many", "10\n")
     # On a terminal somebody is there to ask.
     for answer, left in [("n\n", "10\n"), ("y\n", None)]:
@@ -103,7 +103,7 @@ def test_more_than_a_handful_needs_a_yes(cli):
         asked = cli.start("falconer delete -r /many", stdin=theirs, stdout=theirs, stderr=theirs)
         os.close(theirs)
         seen = b""
-        while b"Go on? [y/N]" not in seen:
+        while b"Continue? [y/N]" not in seen:
             seen += os.read(ours, 1000)
         os.write(ours, answer.encode())
         asked.wait(30)
@@ -114,11 +114,11 @@ def test_more_than_a_handful_needs_a_yes(cli):
     # Everything is more than a handful, however little it is.
     cli.prints("falconer create -p /small/only", "/small/only\n")
     text, code = cli.run("falconer delete -r / --server $FALCONER_SERVER/small")
-    assert (text, code) == ("falconer: Everything: 1 nodes will be deleted: add --yes to do it, or --dry-run to see it\n", 2)
+    assert (text, code) == ("falconer: Everything: 1 nodes will be deleted: use --yes to confirm, or --dry-run to preview\n", 2)
 
 
 def test_what_is_missing_or_closed_is_named_and_hides_nothing_else(cli):
-    missing = "falconer: Node does not exist: /open (--parents creates what is missing above /open/a)\n"
+    missing = "falconer: Node does not exist: /open (use --parents to create the missing parents of /open/a)\n"
     assert cli.run("falconer create /open/a x") == (missing, 1)
     cli.prints("falconer create -p /open/a x && falconer create /open/closed xyz digest:ann:nobody:cdrwa", "/open/a\n/open/closed\n")
     text, code = cli.run("falconer du /open")
@@ -130,7 +130,7 @@ def test_what_is_missing_or_closed_is_named_and_hides_nothing_else(cli):
     cli.prints("falconer find /open/a -name 'a*'", "/open/a\n")
     cli.prints("falconer dump --archive /open/a >whole && head -c 100 whole >cut")
     text, code = cli.run("falconer verify cut")
-    assert text.startswith("falconer: cut: the archive is damaged") and code == 3
+    assert text.startswith("falconer: cut: the archive is corrupt") and code == 3
     assert cli.run("falconer dump /open/a >lines.json && falconer verify lines.json")[1] == 1
 
 
@@ -138,7 +138,7 @@ def test_nobody_is_locked_out_of_everything_by_mistake(cli):
     cli.prints("for n in 0 1 2 3 4 5 6 7 8 9; do falconer create -p /lists/$n; done | wc -l", "10\n")
     for path in ("/", "/lists"):
         text, code = cli.run(f"falconer setacl -R {path} world:anyone:r")
-        assert code == 2 and "nodes will get another access control list: add --yes" in text
+        assert code == 2 and "nodes will get the new ACL: use --yes" in text
     shown, _ = cli.run("falconer setacl -R / world:anyone:r --dry-run")
     assert shown.startswith("/\n") and "\n/lists/9\n" in shown and "/zookeeper" not in shown
     cli.prints("falconer getacl /lists/9", "world:anyone:cdrwa\n")
@@ -171,7 +171,7 @@ def test_data_is_passed_on_byte_for_byte(cli):
     cli.prints("falconer dump /bytes | falconer load /again && falconer get /again | cmp - data")
     cli.prints("falconer dump --archive /bytes > archive && falconer load /third < archive && falconer get /third | cmp - data")
     text, code = cli.run("head -c -1 archive | falconer load /fourth")
-    assert "the archive is damaged" in text and code == 3
+    assert "the archive is corrupt" in text and code == 3
     assert "data_base64" in json.loads(cli.run("falconer get --json /bytes")[0])
 
 
@@ -192,7 +192,7 @@ def test_one_holder_at_a_time(cli):
     assert cli.run("falconer lock /mutex -- /")[1] == 126
     holder = cli.start("exec falconer lock /mutex -- sleep 60")
     eventually(lambda: cli.run("falconer ls /mutex")[0])
-    assert cli.run("falconer lock --wait 0 /mutex -- true") == ("falconer: somebody else holds /mutex\n", 1)
+    assert cli.run("falconer lock --wait 0 /mutex -- true") == ("falconer: timed out waiting for the lock /mutex: another client holds it\n", 1)
     # The command gets what the holder is sent, and the lock is free at once.
     holder.send_signal(signal.SIGTERM)
     assert holder.wait(10) == 128 + signal.SIGTERM

@@ -286,7 +286,7 @@ def test_a_name_that_has_no_address_yet():
         server.settings["server.1"] = server.settings["server.1"].replace("127.0.0.1", "not-there-yet.invalid")
         server.spawn()
         deadline = time.monotonic() + 40
-        while "joins the others as soon as it does" not in server.log():
+        while "waiting for this server's address to resolve" not in server.log():
             assert server.alive() and time.monotonic() < deadline, server.log()
             time.sleep(0.05)
         assert server.terminate()[0] == 0
@@ -305,7 +305,7 @@ def test_an_operator_says_who_leads(ensemble):
         return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
 
     follower = next(server for server in ensemble.servers if servers.mode(server) == "follower")
-    assert "only the super user may" in lead(follower).stderr
+    assert "this needs the super user" in lead(follower).stderr
     for server in ensemble.servers * 2:
         for queue in queues:
             queue.ask(500)
@@ -318,7 +318,7 @@ def test_an_operator_says_who_leads(ensemble):
         queue.check_and_close()
     follower = next(server for server in ensemble.servers if servers.mode(server) == "follower")
     follower.kill()
-    assert "it does not run" in lead(follower, "--auth", "digest:super:secret").stderr
+    assert "it is down" in lead(follower, "--auth", "digest:super:secret").stderr
 
 
 @pytest.mark.time_limit(120)
@@ -330,7 +330,7 @@ def test_a_majority_begins_what_is_said_to_be_new():
         first, second, third = ensemble.servers
         first.spawn()
         second.spawn()
-        wire.eventually(lambda: "waits for all servers that vote; not heard from: " in first.log(), 20)
+        wire.eventually(lambda: "bootstrapping needs all voters; no response from: " in first.log(), 20)
         for server in (first, second):
             server.kill()
         for server in ensemble.servers:

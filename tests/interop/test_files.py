@@ -60,7 +60,7 @@ def test_everything_is_taken_over(zookeeper, make_server, compression):
     old.kill()
     new = make_server(settings=SETTINGS, apache=False)
     out = import_from(old, new)
-    assert "equal to ZooKeeper's own digest" in out and "1 container, 1 TTL;" in out, out
+    assert "matches ZooKeeper's digest" in out and "1 container, 1 TTL;" in out, out
     new.start()
     assert everything.differences(before, everything.picture(new)) == []
     again = [resume(new, holder) for holder in holders]
@@ -116,11 +116,11 @@ def test_what_cannot_be_proven_is_refused(zookeeper, make_server):
     whole = log.read_bytes()
     log.write_bytes(whole[:2000] + bytes([whole[2000] ^ 1]) + whole[2001:])
     code, out, complaints = falconer("import", "--from", old.data_dir, "--data-dir", new.data_dir)
-    assert (code, out) == (3, "") and "log.1: an entry whose sum does not hold (at byte " in complaints, complaints
+    assert (code, out) == (3, "") and "log.1: log entry checksum mismatch (at byte " in complaints, complaints
     log.write_bytes(whole)
     import_from(old, new)
     code, _, complaints = falconer("import", "--from", old.data_dir, "--data-dir", new.data_dir)
-    assert code == 1 and "holds data already" in complaints, complaints
+    assert code == 1 and "already contains data" in complaints, complaints
 
 
 @pytest.mark.time_limit(60)
@@ -156,7 +156,7 @@ def test_an_ensemble_goes_on_from_the_furthest_server(ensemble, tmp_path):
     shutil.copytree(whole, behind, ignore=lambda *_: ["log.1fb"])
     for server in ensemble.servers:
         code, out, complaints = falconer("import", server.write_config(server.settings), "--from", behind, whole)
-        assert code == 0 and f"read      {whole}, the furthest of 2 servers" in out, complaints
+        assert code == 0 and f"read      {whole}, the most recent of 2 servers" in out, complaints
     ensemble.start()
     trees = [everything.picture(server) for server in ensemble.servers]
     assert "/churn" in trees[0] and everything.differences(trees[0], trees[1]) == everything.differences(trees[0], trees[2]) == []
@@ -185,10 +185,10 @@ def test_there_and_back(zookeeper, make_server):
     assert code == 1 and "is in use by process" in complaints, complaints
     new.terminate()
     code, _, complaints = falconer("export", "--from", new.data_dir, "--to", old.data_dir)
-    assert code == 1 and "Move it away first: mv" in complaints, complaints
+    assert code == 1 and "move it away first: mv" in complaints, complaints
     shutil.move(old.data_dir / "version-2", old.home / "version-2.old")
     code, out, complaints = falconer("export", "--from", new.data_dir, "--to", old.data_dir)
-    assert code == 0 and "will end" not in out, complaints + out
+    assert code == 0 and "will expire" not in out, complaints + out
     old.start()
     assert everything.differences(before, everything.picture(old)) == []
     again = [resume(old, holder) for holder in holders[1:]]

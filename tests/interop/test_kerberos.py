@@ -243,7 +243,7 @@ def test_what_cannot_work_stops_the_start(make_server, realm, monkeypatch):
     (broken / "libgssapi_krb5.so.2").touch()
     with monkeypatch.context() as patch:
         patch.setenv("LD_LIBRARY_PATH", str(broken))
-        assert "install it, Debian has it in libgssapi-krb5-2" in said(server)
+        assert "install it (Debian package libgssapi-krb5-2)" in said(server)
     with monkeypatch.context() as patch:
         patch.setenv("KRB5_CONFIG", os.devnull)
         assert "Kerberos is not configured on this machine" in said(server)

@@ -74,7 +74,7 @@ def test_sessions(server, bystander):
     late.send_frame(late.handshake_record())
     assert late.is_closed()
     assert figure(server, "zk_falconer_sessions_refused") == 1
-    assert "a new session refused: there are 8 already" in server.log()
+    assert "closing connection: session limit of 8 reached" in server.log()
     # One that is there already may come back.
     hello = held[0].hello
     held[0].close()
@@ -86,7 +86,7 @@ def test_sessions(server, bystander):
 def test_handshakes_in_time(server, bystander):
     assert wire.Connection(server.port).is_closed(within_s=3)
     assert figure(server, "zk_sessionless_connections_expired") == 1
-    assert "has not shaken hands in time, closed" in server.log()
+    assert "closing connection: handshake timed out" in server.log()
 
 
 def test_unfinished_requests_of_all_connections(server, bystander):
@@ -102,7 +102,7 @@ def test_unfinished_requests_of_all_connections(server, bystander):
                 pass
     wire.eventually(lambda: figure(server, "zk_falconer_partial_requests_closed") >= 2)
     assert figure(server, "zk_falconer_unparsed_bytes") <= 400_000
-    assert "bytes of an unfinished request, closed" in server.log()
+    assert "closing connection: partial request of " in server.log()
     for client in clients:
         client.close()
     wire.eventually(lambda: figure(server, "zk_falconer_unparsed_bytes") == 0)
@@ -114,7 +114,7 @@ def test_watches(server, bystander):
         assert client.exists(f"/w{i}", watch=True) is None
     assert client.code(EXISTS, path_watch("/one-more", True)) == SYSTEM_ERROR
     assert figure(server, "zk_falconer_watches_refused") == 1
-    assert "a watch refused: there are 10 watches of one connection already" in server.log()
+    assert "watch rejected: limit of 10 watches per connection reached" in server.log()
     client.create("/w3")
     assert client.take_events() == [(CREATED, "/w3")]
 
@@ -125,7 +125,7 @@ def test_identities(server, bystander):
     assert client.auth("digest", b"v" * 100 + b":p").err == AUTH_FAILED
     assert client.is_closed()
     assert figure(server, "zk_auth_failed_count") == 1
-    assert "bytes of identities, at most 256" in server.log()
+    assert "bytes, limit is 256" in server.log()
 
 
 def test_entries_of_a_list(server, bystander):
@@ -134,7 +134,7 @@ def test_entries_of_a_list(server, bystander):
     assert client.code(CREATE, create_record("/a", acl=acl)) == INVALID_ACL
     assert client.code(CREATE, create_record("/a", acl=acl[:3])) == OK
     assert figure(server, "zk_falconer_writes_refused_invalid_acl") == 1
-    assert "an access control list is beyond acl_entries_max" in server.log()
+    assert "ACL exceeds acl_entries_max" in server.log()
 
 
 def test_requests_that_are_too_long(server, bystander):
@@ -143,7 +143,7 @@ def test_requests_that_are_too_long(server, bystander):
     assert client.receive_reply().err == BAD_ARGUMENTS
     assert client.is_closed()
     assert figure(server, "zk_large_requests_rejected") == 1
-    assert "is beyond jute.maxbuffer (1048575), closed" in server.log()
+    assert "bytes exceeds jute.maxbuffer (1048575)" in server.log()
 
 
 def test_watch_events_that_are_not_read(server, bystander):
@@ -157,7 +157,7 @@ def test_watch_events_that_are_not_read(server, bystander):
         if figure(server, "zk_falconer_watchers_closed"):
             break
     assert figure(server, "zk_falconer_watchers_closed") == 1
-    assert "bytes of watch events (at most 100000), closed" in server.log()
+    assert "bytes of unread watch events, limit is 100000" in server.log()
 
 
 def test_a_crowd_gets_one_line(server, bystander):
@@ -167,7 +167,7 @@ def test_a_crowd_gets_one_line(server, bystander):
         connection.auth("digest", b"v" * 300 + b":p")
         connection.close()
     assert figure(server, "zk_auth_failed_count") == 40
-    assert server.log().count("bytes of identities") < 10
+    assert server.log().count("identities take") < 10
 
 
 def test_rates_that_change_while_the_server_runs(server, bystander):
@@ -188,14 +188,14 @@ def test_rates_that_change_while_the_server_runs(server, bystander):
         assert all(client.receive_reply().err == OK for _ in range(30))
         return time.monotonic() - began
 
-    hold('[[limits.rates]]\npath = "/slow"\nwrites_per_s = 20\n', "1 rates for clients hold")
+    hold('[[limits.rates]]\npath = "/slow"\nwrites_per_s = 20\n', "other settings need a restart count=1")
     # Two or three go at once.
     assert write_s("/slow") > 1.2
-    assert "waits, over the rate of path /slow" in server.log()
+    assert "throttling connection: rate limit of path /slow exceeded" in server.log()
     waits = figure(server, "zk_falconer_rate_1_waits")
     assert waits > 0
     write_s("/other")
     assert figure(server, "zk_falconer_rate_1_waits") == waits
-    hold("[[limits.rates]]\n", "nothing has changed")
+    hold("[[limits.rates]]\n", "configuration reload failed; keeping the current settings")
     assert figure(server, "zk_falconer_rate_1_waits") == waits
-    hold("", "0 rates for clients hold")
+    hold("", "other settings need a restart count=0")

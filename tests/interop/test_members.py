@@ -200,7 +200,7 @@ def test_the_list_says_how_everybody_is(crew):
     # Nobody is taken in who does not turn up, and nobody waits for ever.
     began = time.monotonic()
     code, _, said = run("replace", "1", f"7=127.0.0.1:{servers.free_port()}:{servers.free_port()};{servers.free_port()}")
-    assert code == 1 and "server 7 does not follow yet" in said and "nothing was changed" in said, said
+    assert code == 1 and "server 7 is not connected to the leader" in said and "nothing was changed" in said, said
     took_s = time.monotonic() - began
     timing.check(took_s < 20, f"the command gave up after {took_s:.1f} s")
     crew.add(2)
@@ -211,9 +211,9 @@ def test_the_list_says_how_everybody_is(crew):
     crew.members[3].kill()
     head, one, two, three = run()[1]
     assert head.split() == ["SERVER", "ROLE", "ADDRESS", "CLIENTS", "VERSION", "BEHIND", "DISK", "FREE", "HEALTH"]
-    assert "leader" in one and "in step" in two and "GiB" in two and three.endswith("nothing listens there")
+    assert "leader" in one and "in step" in two and "GiB" in two and three.endswith("connection refused")
     code, lines, said = run("remove", "3")
-    assert (code, len(lines)) == (0, 3) and "server 3 has no part in it any more" in said
+    assert (code, len(lines)) == (0, 3) and "server 3 was removed" in said
 
 
 @pytest.mark.time_limit(60)
@@ -251,7 +251,7 @@ def test_one_survivor_of_three_begins_a_new_ensemble(crew):
     new = first.home / "new"
     recover = [servers.BINARY, "recover", "--data-dir", first.data_dir, "--from-this-server", new]
     said = subprocess.run(recover, capture_output=True, text=True, timeout=30, check=True).stdout
-    assert "holds everything that server 1 had" in said
+    assert "contains all data of server 1" in said
     first.data_dir = new
     first.spawn()
     until("it leads alone", lambda: servers.mode(first) == "leader")

@@ -148,7 +148,7 @@ def test_it_stops_rather_than_replace_what_somebody_else_has_written(both, mirro
     names = f"{source.hosts}/moved", f"{target.hosts}/moved"
     # Something else is there already.
     there.create("/moved/other", makepath=True)
-    assert "/moved/other, which differs from the source" in finished(mirror(*names), code=1)[1]
+    assert "/moved/other was written by another client and differs from the source" in finished(mirror(*names), code=1)[1]
     assert there.get_children("/moved") == ["other"]
     finished(mirror(*names, "--once", "--overwrite"))
     assert there.get_children("/moved") == ["config"]
@@ -157,18 +157,18 @@ def test_it_stops_rather_than_replace_what_somebody_else_has_written(both, mirro
     assert "equal: 2 nodes" in running.stdout.readline()
     there.create("/moved/lock", ephemeral=True)
     there.set("/moved/config", b"new")
-    assert "/moved/config, which differs from the source" in finished(running, code=1)[1]
+    assert "/moved/config was written by another client and differs from the source" in finished(running, code=1)[1]
     here.set("/moved/config", b"older")
     assert "--overwrite" in finished(mirror(*names), code=1)[1]
     assert there.get("/moved/config")[0] == b"new" and there.exists("/moved/lock")
     # The way back, while another application still moves in the first direction.
     running = mirror(f"{target.hosts}/moved", f"{source.hosts}/moved", "--overwrite")
     wire.eventually(lambda: here.get("/moved/config")[0] == b"new")
-    assert "a mirror writes to /moved of the source" in finished(mirror(*names, "--overwrite"), code=1)[1]
-    assert "another mirror writes to /moved" in finished(mirror(f"{target.hosts}/", names[0] + "/config"), code=1)[1]
+    assert "a mirror is writing to /moved in the source" in finished(mirror(*names, "--overwrite"), code=1)[1]
+    assert "another mirror is writing to /moved" in finished(mirror(f"{target.hosts}/", names[0] + "/config"), code=1)[1]
     # The source goes: that is no reason to delete anything.
     there.delete("/moved", recursive=True)
-    assert "stays as it is" in finished(running, code=1)[1]
+    assert "the copy was left unchanged" in finished(running, code=1)[1]
     assert here.exists("/moved")
     [end(client) for client in (here, there)]
 

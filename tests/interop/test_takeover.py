@@ -129,14 +129,14 @@ def test_the_new_servers_hold_what_the_old_ones_hold(takeover):
     assert takeover.old.leader() is not leader
     takeover.wait_until_ready()
     code, out, complaints = takeover.command("check")
-    assert code == 1 and "does not run: start it" in out and "--accept-doubts" in out, out + complaints
+    assert code == 1 and "is not running: start it" in out and "--accept-doubts" in out, out + complaints
     leader.spawn()
     takeover.old.wait_until_serving(leader)
     load.end()
     [holder.close() for holder in holders]
     takeover.wait_until_ready()
     assert same_text(takeover.command("status")[1]) == shown("status")
-    assert "thrown away" not in "".join(server.log() for server in takeover.new.servers)
+    assert "discarding the replicated data" not in "".join(server.log() for server in takeover.new.servers)
 
 
 @pytest.mark.time_limit(120 * TAKEOVERS)
@@ -206,13 +206,13 @@ def test_an_abort_in_time_a_reader_who_leaves_and_an_abort_that_comes_too_late(t
     config, stops = takeover.new.servers[0].home / "zoo.cfg", takeover.old.home / "stops"
     abort = f"echo >> {stops}; [ $(wc -l < {stops}) -lt 3 ] || {servers.BINARY} takeover abort {config}"
     code, out, complaints = takeover.command("switch", "--stop", f"{takeover.kill_command()}; {abort}")
-    assert "the new servers follow the old ensemble again" in out and "this switch was aborted" in out, out + complaints
-    assert code == 1 and "nothing is lost. START AGAIN: server " in complaints, out + complaints
+    assert "the new servers are following the old ensemble again" in out and "this switch was aborted" in out, out + complaints
+    assert code == 1 and "no data was lost. RESTART: server " in complaints, out + complaints
     bring_back(takeover)
     # A command that hangs, and one server that stays as it is.
     begin = time.monotonic()
     code, out, complaints = takeover.command("switch", "--stop", "echo hold on; sleep 50", "--timeout", 1)
-    assert code == 1 and "hold on" in out and "has not ended within 1 s" in out, out + complaints
+    assert code == 1 and "hold on" in out and "timed out after 1 s" in out, out + complaints
     took_s = time.monotonic() - begin
     timing.check(took_s < 20, f"the switch gave up after {took_s:.1f} s")
     takeover.wait_until_ready()
@@ -233,7 +233,7 @@ def test_an_abort_in_time_a_reader_who_leaves_and_an_abort_that_comes_too_late(t
     shutil.rmtree(gone.data_dir)
     gone.data_dir.mkdir()
     (gone.data_dir / "myid").write_text(f"{takeover.new.servers.index(gone) + 1}\n")
-    assert gone.spawn().wait(60) == 1 and "the switch is done" in gone.log(), gone.log()
+    assert gone.spawn().wait(60) == 1 and "the switch is complete" in gone.log(), gone.log()
     # What one of the old servers has is not enough to begin with.
     for step in "import", "serve":
         config = takeover.old.servers[0].home / "zoo.cfg"
@@ -273,11 +273,11 @@ def test_a_switch_that_comes_to_nothing_one_by_hand_and_the_way_back(takeover):
     # The second server cannot be stopped.
     once = takeover.old.home / "once"
     code, out, complaints = takeover.command("switch", "--stop", f"mkdir {once} && {takeover.kill_command()}")
-    assert code == 1 and "the old ensemble goes on, nothing is lost. START AGAIN: server " in complaints, out + complaints
+    assert code == 1 and "rolled back to the old ensemble; no data was lost. RESTART: server " in complaints, out + complaints
     bring_back(takeover)
     # A server that was stopped comes back before the last one is stopped.
     code, out = by_hand(takeover, revived=True)
-    assert code == 1 and "runs again" in out, out
+    assert code == 1 and "is running again" in out, out
     bring_back(takeover)
     assert by_hand(takeover)[0] == 0
     holder = wire.open_session(takeover.new.leader().port, timeout_ms=30000)

@@ -1,7 +1,7 @@
 """A command acts on the ensemble that was named, or fails and changes nothing.
 
 Each test runs in a network namespace of its own, because a regression would send commands to the default ports.
-FALCONER_PREVIOUS_BIN names a build of release 0.1.0 for the tests that need one.
+FALCONER_OTHER_BIN names a build of release 0.1.0 for the tests that need one.
 """
 
 import functools
@@ -20,12 +20,8 @@ import servers
 from kazoo.client import KazooClient
 from test_admin import wait_for
 
-pytestmark = [
-    pytest.mark.falconer_only("these are Falconer's own commands"),
-    pytest.mark.may_skip("needs the privilege to create a network namespace"),
-    pytest.mark.time_limit(120),
-]
-PREVIOUS = os.environ.get("FALCONER_PREVIOUS_BIN")
+pytestmark = [pytest.mark.falconer_only("these are Falconer's own commands"), pytest.mark.time_limit(120)]
+PREVIOUS = os.environ.get("FALCONER_OTHER_BIN")
 DEFAULT_CLIENT_PORT, DEFAULT_ADMIN_PORT = 2181, 8080
 CERTIFICATES = servers.ROOT / "tests" / "tls"
 TLS_CA = ("--tls-ca", CERTIFICATES / "ca.pem")
@@ -34,6 +30,7 @@ TLS_CA = ("--tls-ca", CERTIFICATES / "ca.pem")
 def isolated(test):
     """Runs the test in a child pytest inside a new network namespace."""
 
+    @pytest.mark.may_skip("needs the privilege to create a network namespace")
     @functools.wraps(test)
     def wrapper(**fixtures):
         if os.environ.get("IN_NETWORK_NAMESPACE"):
@@ -188,7 +185,8 @@ def test_apache_zookeeper_is_refused(start, make_server, make_backup):
     assert "--page" in run("ls", "--page", 2, "--server", apache.hosts, code=1)
 
 
-@pytest.mark.skipif(not PREVIOUS, reason="needs FALCONER_PREVIOUS_BIN")
+@pytest.mark.may_skip("belongs to .ci/long")
+@pytest.mark.skipif(not PREVIOUS, reason="needs FALCONER_OTHER_BIN")
 @isolated
 def test_servers_of_the_first_release(start, make_backup):
     backup, default, other = make_backup(), start("default", DEFAULT_ADMIN_PORT, binary=PREVIOUS), start("other", binary=PREVIOUS)

@@ -187,7 +187,7 @@ def test_certificates_change_while_the_server_runs(make_server):
     (server.home / "server" / "key.pem").write_bytes((FILES / "server.pem").read_bytes()[:300])
     look()
     until(lambda: metric(server, "stale") == 1)
-    assert shown() == "server" and "stay in use" in server.log()
+    assert shown() == "server" and "keeping the previous ones" in server.log()
     # A certificate that clients would refuse is no better.
     shutil.copy(FILES / "expired.pem", server.home / "server" / "key.pem")
     look()
@@ -284,7 +284,7 @@ def test_the_command_line(secured):
     code, said = falconer(secured, "ls", "/", certificate=None)
     assert code != 0 and "--tls-cert" in said
     code, said = falconer(secured, "ls", "/", ca="foreign.pem")
-    assert code != 0 and "does not come from an authority in --tls-ca" in said
+    assert code != 0 and "was not issued by a CA in --tls-ca" in said
 
 
 def test_passwords_are_never_shown(make_server):
@@ -300,7 +300,7 @@ def test_a_wrong_password_stops_the_start(make_server):
     settings = tls_settings(ssl__keyStore__location=FILES / "server.jks", ssl__keyStore__password="guessed")
     server = make_server(settings).spawn()
     assert server.wait() == 2
-    assert "server.jks does not open with this password" in server.log() and "guessed" not in server.log()
+    assert "server.jks cannot be decrypted: wrong password" in server.log() and "guessed" not in server.log()
 
 
 def test_kazoo_without_a_certificate_is_refused(secured):

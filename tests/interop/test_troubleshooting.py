@@ -39,10 +39,10 @@ def test_they_come_when_the_page_says_so(make_server):
         return done.stderr
 
     seen = {
-        "is taken": output("serve", "--client-port", server.port, "--data-dir", other.data_dir),
+        "address already in use": output("serve", "--client-port", server.port, "--data-dir", other.data_dir),
         "is in use": output("serve", "--client-port", other.port, "--data-dir", server.data_dir),
         "Connection refused": output("ls", "/", "--server", other.hosts),
-        "the root that": output("ls", "/", "--server", f"{server.hosts}/nowhere"),
+        "the chroot in": output("ls", "/", "--server", f"{server.hosts}/nowhere"),
     }
     for part, text in seen.items():
         (message,) = [message for message in explained() if part in message]
