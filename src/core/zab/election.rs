@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 /// Maximum number of elections assumed to have been held while this server was down.
 const EPOCHS_MISSED_MAX: u64 = 1 << 20;
 
-/// Bounds the epochs that peers may claim, so that a faulty peer cannot exhaust them. The bound grows with time.
+/// Bounds the epochs that peers may claim, so that a faulty peer cannot exhaust them. The bound grows with time, so a server that
+/// missed more than `EPOCHS_MISSED_MAX` elections is only delayed, not locked out.
 pub(super) struct EpochLimit {
     /// The epoch promised at startup.
     pub from: u32,
@@ -27,8 +28,8 @@ impl EpochLimit {
     }
 }
 
-/// How far a non-voter's promise may be ahead of the leader's epoch. A candidate that was removed from the voters can follow again only
-/// after the leader moves to a later epoch. The limit keeps non-voters from exhausting epochs.
+/// How far a non-voter's promise may be ahead of the leader's epoch. A candidate that was removed from the voters may have promised a
+/// few epochs more, and can follow again only after the leader moves past them. The limit keeps non-voters from exhausting epochs.
 const NON_VOTER_EPOCH_LEAD_MAX: u32 = 16;
 
 /// Candidates campaign a fifth of a heartbeat apart, which is long enough for the previous one to collect its votes.
@@ -58,7 +59,7 @@ pub(super) struct PreVoteResponse {
     pub last: LogPosition,
 }
 
-/// A granted AckEpoch.
+/// The contents of a granted `AckEpoch` message.
 #[derive(Clone, Debug)]
 pub(super) struct EpochVote {
     pub attempt: u64,
@@ -89,7 +90,7 @@ impl LookingState {
     }
 }
 
-/// A granted pre-vote. For one heartbeat, only a candidate with a longer log or a higher priority gets another.
+/// A granted pre-vote. For one heartbeat, candidates that rank lower by (last zxid, server id) are rejected.
 pub(super) struct PreVoteLease {
     to: (Zxid, u16),
     until_ms: u64,
@@ -103,7 +104,7 @@ pub(super) struct CandidateState {
     /// Votes received so far. Each is durable on its voter.
     granted: BTreeMap<u16, EpochVote>,
     called: bool,
-    /// Time at which to resend the vote request to voters that have not responded.
+    /// Time at which to resend the vote request to voters that have not granted it. The campaign is abandoned at `until_ms`.
     pub next_ms: u64,
     pub until_ms: u64,
 }
@@ -209,7 +210,7 @@ impl Zab {
         }
     }
 
-    /// Starts a pre-vote round. Observers send one too: it gets no response, but tells a leader that they no longer follow.
+    /// Starts a pre-vote round. Observers send one too: it is never granted, but tells a leader that they no longer follow.
     fn start_pre_vote(&mut self) {
         let half_ms = self.config.election_timeout_ms / 2;
         let wait_ms = half_ms + self.random_below(half_ms);
@@ -282,7 +283,8 @@ impl Zab {
         }
         let ours = match () {
             () if mutant!(VotesByApplied) => self.published,
-            // Only a peer that missed this server's removal asks for its vote. Later commits do not depend on this server.
+            // Only a peer that missed this server's removal asks for its vote. Commits after the removal were made by quorums without this
+            // server, so its log counts only up to that point.
             () if !self.is_voter() => self.durable.zxid.min(self.electorate.settled_since()),
             () => self.durable.zxid,
         };
@@ -291,8 +293,9 @@ impl Zab {
         self.may_lead(peer, members) && !live && !fork && as_long && !forgets
     }
 
-    /// Whether `peer`, whose log is not shorter than ours, has priority. Between concurrent candidates with equal logs the higher id wins
-    /// unless its disk is full. A third server grants only the first request.
+    /// Whether `peer`, whose log is not shorter than ours, has priority; if so, grants it the pre-vote lease. Between two concurrent
+    /// candidates with equal logs the higher id wins, unless its disk is full. A third server rejects candidates that rank below the
+    /// lease holder.
     fn yields_to(&mut self, peer: u16, last: LogPosition) -> bool {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
         let until_ms = now_ms + beat_ms;
@@ -349,7 +352,7 @@ impl Zab {
         let member = |server| replies.get(&server).is_some_and(|r| r.granted && r.member && r.cluster == ours);
         let nobody_has_any = |server| replies.get(&server).is_some_and(|r| r.granted && r.last.zxid == Zxid::ZERO);
         let founds = |server| replies.get(&server).is_some_and(|r| r.granted && r.founds);
-        // A bootstrap must be unanimous, so that no server is excluded permanently.
+        // A bootstrap must be unanimous, so that no server is excluded permanently, unless an operator has declared the ensemble new.
         let term = if self.promise.member && !self.is_empty() && electorate.is_quorum(member) {
             EpochKind::Vote
         } else if self.is_empty() && !self.knows_of_history() && self.has_waited_to_bootstrap() && electorate.is_unanimous(nobody_has_any) {
@@ -463,7 +466,8 @@ impl Zab {
         self.reconsider_source();
     }
 
-    /// Handles a granted vote.
+    /// Handles a granted `AckEpoch`, whose promise is durable on the sender: a vote for a candidate, or a request to sync for a leader
+    /// or a relay.
     pub(super) fn on_vote_granted(&mut self, peer: u16, epoch: u32, vote: EpochVote) {
         if self.is_from_stale_disk(peer, &vote) {
             return;
@@ -511,7 +515,7 @@ impl Zab {
         }
     }
 
-    /// Requests an epoch renewal because the zxid counter is nearly exhausted.
+    /// Requests an epoch renewal, because the zxid counter is nearly exhausted or a newer protocol version is available.
     pub fn renew_soon(&mut self) {
         if let ZabRole::Leader(leader) = &mut self.role {
             leader.renew_to = leader.renew_to.max(Some(leader.epoch + 1));

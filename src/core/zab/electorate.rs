@@ -1,5 +1,6 @@
 //! Tracks the voters across a reconfiguration (joint consensus). From the time a membership record is appended until it is known to be
-//! committed, a quorum needs both the old and the new membership, so any two quorums intersect. Only one change is in flight at a time.
+//! committed, every decision needs a quorum of the old membership and a quorum of the new one. Any two quorums therefore intersect,
+//! whichever servers have seen the change. Only one change is in flight: a leader proposes the next only after the last is committed.
 
 use super::quorum::{Ensemble, Voter};
 use falconer_wire::batch::Batch;
@@ -56,7 +57,7 @@ impl VoterConfig {
         VoterConfig { settled, proposed: None, logged: None }
     }
 
-    /// Handles an appended batch, including the commit zxid in its header.
+    /// Handles an appended batch. Its header carries the commit zxid at the time it was proposed, which may commit a pending change.
     pub fn took(&mut self, batch: &Batch) {
         self.settle(batch.header().committed);
         if let Some(members) = members_in(batch) {
@@ -135,7 +136,7 @@ impl VoterConfig {
         self.lists().flat_map(Ensemble::voters).all(has)
     }
 
-    /// The highest value that a quorum has reached, 0 if none.
+    /// Returns the highest value that a quorum of each membership has reached, or the default if there is none.
     pub fn reached<T: Ord + Copy + Default>(&self, value: impl Fn(u16) -> T) -> T {
         self.lists().map(|ensemble| ensemble.reached(&value)).min().unwrap_or_default()
     }

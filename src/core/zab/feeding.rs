@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub(super) enum LearnerStage {
     /// Receives every batch after `cursor`.
     Live,
-    /// Fetches this snapshot.
+    /// Is fetching this snapshot.
     Snapshot(SnapshotPointer),
     /// Follows this leader but receives its batches from the given relay.
     Elsewhere(u16),
@@ -29,7 +29,7 @@ pub(super) struct Learner {
     pub counts: bool,
     /// The learner's disk id.
     pub incarnation: u128,
-    /// A record that admits it was proposed.
+    /// An `Admit` record for its disk was proposed in this sync attempt.
     pub admission_proposed: bool,
     /// The learner's id for this sync attempt.
     attempt: u64,
@@ -38,7 +38,7 @@ pub(super) struct Learner {
     cursor: LogPosition,
     /// The last batch of our history that is durable on the learner.
     pub acked: Zxid,
-    /// Sent and not acknowledged: zxid and bytes.
+    /// Zxid and size in bytes of each batch that was sent but not acknowledged.
     in_flight: VecDeque<(Zxid, usize)>,
     in_flight_bytes: usize,
     /// Token of the log read in flight for this learner.
@@ -141,7 +141,7 @@ impl Zab {
     /// Offers our newest snapshot, which the learner fetches chunk by chunk.
     fn start_snapshot(&mut self, peer: u16) {
         let Some(pointer) = self.snapshot else {
-            // Our log is complete, so the difference comes from a foreign history. An operator must resolve it.
+            // Without a snapshot our log reaches back to the start, so the peer has a foreign history. An operator must resolve it.
             tracing::error!(peer, "peer has a foreign history; it needs a new, empty data directory");
             self.forget_learner(peer);
             return self.disconnect(peer, "peer has a foreign history");
@@ -217,7 +217,7 @@ impl Zab {
         }
     }
 
-    /// Returns the last zxid that `peer` may receive. Observers receive only committed batches.
+    /// Returns the last zxid that `peer` may receive. Only the leader sends uncommitted batches, and only to voters.
     fn send_limit(&self, peer: u16) -> Zxid {
         let votes = self.electorate.is_voter(peer) && matches!(self.role, ZabRole::Leader(_));
         if votes || mutant!(ObserversGetUncommitted) { self.appended().zxid } else { self.committed.min(self.appended().zxid) }
@@ -382,7 +382,7 @@ impl Learner {
         !matches!(self.stage, LearnerStage::Snapshot(_))
     }
 
-    /// Whether the learner is synced, counts towards quorums and has disk space.
+    /// Whether the learner receives live batches directly from this server, counts towards quorums and has disk space.
     pub fn could_lead(&self) -> bool {
         self.counts && !self.full && matches!(self.stage, LearnerStage::Live)
     }

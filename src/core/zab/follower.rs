@@ -50,8 +50,8 @@ pub(super) struct FollowerState {
 }
 
 impl Zab {
-    /// Becomes a follower of `leader`. An epoch renewal does not disconnect clients. A vote goes to the candidate even if we later use a
-    /// relay, because its membership may list us as a voter.
+    /// Becomes a follower of `leader`. An epoch renewal does not disconnect clients. A vote always goes to the candidate itself, even
+    /// if this server later uses a relay, because the candidate's membership may list it as a voter.
     pub(super) fn become_follower(&mut self, leader: u16, epoch: u32, term: EpochKind) {
         if !self.follows(leader) && !matches!(self.role, ZabRole::Looking(_)) {
             self.become_looking(true);
@@ -134,7 +134,7 @@ impl Zab {
         }
     }
 
-    /// Returns the follower state if `peer` is our source in `epoch` and the current stage accepts its messages.
+    /// Returns the follower state if `peer` is our source in `epoch` and our `AckEpoch` has been sent.
     fn following(&mut self, peer: u16, epoch: u32) -> Option<&mut FollowerState> {
         let ZabRole::Follower(follower) = &mut self.role else { return None };
         (follower.source == peer && follower.epoch == epoch && follower.stage != FollowerStage::Promising).then_some(follower)
@@ -291,7 +291,7 @@ impl Zab {
         self.advance_follower();
     }
 
-    /// Queues a batch that continues the log.
+    /// Validates a batch and queues it if it continues the log.
     fn enqueue_batch(&mut self, batch: RawBatch) -> Result<(), &'static str> {
         let batch = batch.check().map_err(|_| "malformed batch")?;
         let last = self.queue.back().map_or(self.appended(), Batch::position);

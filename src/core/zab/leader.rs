@@ -1,5 +1,5 @@
 //! The leader role: keeps every follower's log a prefix of its own (`feeding`), commits what is durable on a quorum, and steps down when it
-//! loses contact with a quorum.
+//! loses contact with a quorum. Only batches that are acknowledged as durable count towards a commit, on the leader's own disk too.
 
 mod room;
 
@@ -97,7 +97,7 @@ impl Zab {
         self.electorate.is_quorum(|server| server == me || hears(server))
     }
 
-    /// Whether the local disk lags too far to lead. False if there is no server to transfer leadership to.
+    /// Whether the local disk lags too far to lead. Always false for a standalone server, which has no successor.
     pub fn disk_lags(&self) -> bool {
         let long = self.lag_ms() >= self.config.disk_stall_ms;
         let lags = long || self.unconfirmed_bytes > self.config.disk_lag_bytes_max;
@@ -221,7 +221,7 @@ impl Zab {
         self.electorate.reached(counted)
     }
 
-    /// Returns the send time of heartbeat `round` or one shortly before it; `None` if it is too old or was never sent.
+    /// Returns the send time of heartbeat `round`, or of the nearest earlier one that was sampled; `None` if `round` is too old.
     pub fn round_sent_ms(&self, round: u64) -> Option<u64> {
         let ZabRole::Leader(leader) = &self.role else { return None };
         leader.rounds.iter().rfind(|(r, _)| *r <= round).map(|(_, sent_ms)| *sent_ms)

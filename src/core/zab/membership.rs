@@ -30,7 +30,8 @@ impl Zab {
         self.incarnation
     }
 
-    /// Whether the ensemble is known to have a history that this server's log does not show.
+    /// Whether a history is known to exist outside this log: the disk replaces a corrupt one, or this server is empty and a server outside
+    /// its voters has data.
     pub(super) fn knows_of_history(&self) -> bool {
         self.after_damage && !mutant!(DamagedServersFound) || self.is_empty() && self.is_history_elsewhere()
     }
@@ -88,7 +89,7 @@ impl Zab {
         self.electorate.replace(list);
     }
 
-    /// Whether this server leads although it is no longer a voter.
+    /// Whether this server is no longer a voter. A leader in that state must transfer leadership.
     pub(super) fn is_voted_out(&self) -> bool {
         !self.electorate.is_voter(self.me())
     }

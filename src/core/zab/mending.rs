@@ -1,8 +1,8 @@
-//! Repairs a corrupt range of the log from peers. Batches are fetched last to first, each verified by the chain hash in its successor.
-//! During repair the server neither reports its log nor votes. Afterwards it continues with the same disk id.
+//! Repairs a corrupt range of the log from peers. Batches are fetched last to first, each verified by the chain hash in its successor, so
+//! no other data can be substituted. During repair the server neither reports its log nor votes. Afterwards it keeps its disk id and vote.
 //!
 //! The lost batches may have been acknowledged as part of a quorum. Repair is therefore abandoned only if no peer can supply them and the
-//! others have a leader, which holds everything committed. The server then rejoins as if with a new disk.
+//! others have a leader, which holds everything committed. The server then rejoins as if with a new disk. There is no timeout.
 
 use super::message::{EncodedPeerMessage, EpochKind, PeerMessage};
 use super::{Zab, ZabEffect, ZabRole};
@@ -27,7 +27,7 @@ pub(super) struct LogRepair {
     waits: bool,
     /// Time of the next request; `u64::MAX` for never.
     pub next_ms: u64,
-    /// Peers that lack the missing batch in the current round of requests.
+    /// Peers that lack the missing batch in the current round of requests. `refused` holds those of the last complete round.
     without: BTreeSet<u16>,
     refused: BTreeSet<u16>,
     /// Last time a peer claimed to be the leader.

@@ -19,7 +19,7 @@ pub enum EpochKind {
     Vote,
     /// The first epoch of an ensemble without any history. Must be unanimous.
     Bootstrap,
-    /// A bootstrap by a majority, whose servers an operator has told that the ensemble is new.
+    /// A bootstrap by a majority of the voters, each of which an operator has told that the ensemble is new.
     Found,
     /// An invitation to follow the epoch's existing leader. Not a vote.
     Established,
@@ -52,7 +52,7 @@ pub enum PeerMessage<'a> {
         /// The last epoch whose leader notified the sender that it stepped down.
         ended: u32,
     },
-    /// Response to `PreVote`. `promised` and `last` are durable. `leader` is the sender's leader, or 0.
+    /// Response to `PreVote`. `promised` and `last` are durable.
     PreVoteReply {
         round: u64,
         granted: bool,
@@ -96,7 +96,7 @@ pub enum PeerMessage<'a> {
     NeedSnapshot {
         epoch: u32,
     },
-    /// The follower wants the bytes of the snapshot at `zxid` from `offset` on.
+    /// Requests the chunk at `offset` of the snapshot at `zxid`.
     SnapshotWanted {
         epoch: u32,
         zxid: Zxid,
@@ -128,14 +128,14 @@ pub enum PeerMessage<'a> {
         round: u64,
         sessions: Vec<i64>,
     },
-    /// A client's write or sync: an encoded `Submit` from the given shard and server run.
+    /// A client's write or sync: an encoded `SubmitRequest` from the given shard and server run.
     Forward {
         epoch: u32,
         boot: u32,
         shard: u16,
         submit: &'a [u8],
     },
-    /// The response to a forwarded request that produced no transaction; see `pipeline::message::Down`.
+    /// The response to a forwarded request that produced no transaction; see `handoff::message::FromSequencer`.
     Answer {
         epoch: u32,
         boot: u32,
@@ -227,7 +227,7 @@ impl EncodedPeerMessage {
         self.batch.as_ref().map_or(&[], |batch| batch.bytes())
     }
 
-    /// Bytes of the whole frame.
+    /// Returns the length of the whole frame.
     pub fn bytes(&self) -> usize {
         self.head.len() + self.batch_bytes().len()
     }
@@ -360,7 +360,7 @@ impl<'a> PeerMessageReader<'a> {
     fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
-    /// The batch that ends the frame, if there is one.
+    /// Reads the batch at the end of the frame, if there is one.
     fn batch(&mut self) -> Option<RawBatch> {
         let batch = self.rest();
         (!batch.is_empty()).then(|| RawBatch::copy_of(batch))
@@ -373,7 +373,7 @@ impl<'a> PeerMessageReader<'a> {
 }
 
 impl<'a> PeerMessage<'a> {
-    /// Appends the frame.
+    /// Appends the encoded frame to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&[0; 4]);
@@ -544,14 +544,14 @@ impl<'a> PeerMessage<'a> {
         }
     }
 
-    /// Reads one frame, without its length.
+    /// Decodes a frame without its length prefix.
     pub fn decode(frame: &'a [u8]) -> Result<PeerMessage<'a>, PeerDecodeError> {
         let mut r = PeerMessageReader(frame);
         let message = decode_fields(&mut r)?;
         if r.0.is_empty() { Ok(message) } else { Err(PeerDecodeError::Shape) }
     }
 
-    /// Reads one frame, without its length, whose batch was received into a buffer of its own.
+    /// Decodes a frame without its length prefix, whose batch was received into a separate buffer.
     pub fn with_batch(fields: &'a [u8], batch: RawBatch) -> Result<PeerMessage<'a>, PeerDecodeError> {
         match PeerMessage::decode(fields)? {
             PeerMessage::Append { epoch, committed, round, batch: None } => {

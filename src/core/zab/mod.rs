@@ -7,9 +7,8 @@
 //!    ^                                                              │
 //!    └── silence, reset ── Follower: promise -> ack -> truncate or snapshot -> appends, acks
 //! ```
-//! A single server takes the same path, without messages. Time, disk and network events are inputs; every output
-//! is an [`ZabEffect`]. Positions reported to peers are always durable.
-//! Batches are opaque, except for membership ([`electorate`]) and admission records.
+//! A single server takes the same path, without messages. Time, disk and network events are inputs; every output is a [`ZabEffect`].
+//! Positions reported to peers are always durable. Batches are opaque, except for membership ([`electorate`]) and admission records.
 
 mod bootstrap;
 mod election;
@@ -72,12 +71,12 @@ pub struct ZabConfig {
     pub election_timeout_ms: u64,
     /// Maximum interval between heartbeats. Well below `election_timeout_ms`.
     pub heartbeat_ms: u64,
-    /// A leader steps down if a write takes this long to become durable, or if too many bytes are waiting.
+    /// A leader steps down if a write takes this long to become durable, or if more than `disk_lag_bytes_max` bytes are not durable yet.
     pub disk_stall_ms: u64,
     pub disk_lag_bytes_max: usize,
     /// Unacknowledged bytes per peer, above which it is served from the log on disk.
     pub peer_window_bytes: usize,
-    /// A follower reconnects if catching up makes no progress for this long.
+    /// A learner is reconnected if catching up makes no progress for this long. An observer avoids a failed relay for as long.
     pub join_stall_ms: u64,
     /// A synced learner is disconnected if it acknowledges nothing for this long.
     pub ack_stall_ms: u64,
@@ -120,11 +119,11 @@ impl ZabConfig {
 /// The durable state recovered at startup.
 pub struct ZabStartState {
     pub promise: EpochPromise,
-    /// Every batch end of the log, the base first.
+    /// The end position of every batch in the log, starting with the log's base.
     pub positions: Positions,
     /// The last zxid known to be committed. The tree is loaded up to it.
     pub committed: Zxid,
-    /// The batches after that.
+    /// The batches in the log after `committed`.
     pub pending: Vec<Arc<Batch>>,
     /// The newest usable snapshot.
     pub snapshot: Option<SnapshotPointer>,
@@ -134,14 +133,14 @@ pub struct ZabStartState {
     pub after_damage: bool,
     /// An operator has declared the ensemble new, so a majority may bootstrap it.
     pub founds: bool,
-    /// A corrupt range that must be repaired before the server reports its log.
+    /// A corrupt range, recorded before the last shutdown. It must be repaired before the server reports its log to a peer.
     pub hole: Option<CorruptRange>,
     /// The persisted acknowledgement watermarks.
     pub seen: Vec<AckWatermark>,
 }
 
 impl ZabStartState {
-    /// A member without any history.
+    /// Returns the state of a member with an empty log.
     pub fn fresh(cluster: u128) -> ZabStartState {
         let promise = EpochPromise { epoch: 0, to: 0, cluster, member: true, version: version::OLDEST };
         let positions = Positions::new([LogPosition::default()]);
@@ -170,7 +169,8 @@ pub enum ZabEffect {
     /// Store a chunk of the incoming snapshot, then call [`Zab::snapshot_wrote`]. After the last chunk, verify and install the snapshot,
     /// then call [`Zab::installed`].
     WriteSnapshot { pointer: SnapshotPointer, offset: u64, bytes: Vec<u8>, last: bool },
-    /// The disk has lost acknowledged writes: quarantine its files and restart with an empty data directory.
+    /// The disk has lost acknowledged writes, is retired or cannot be repaired: quarantine its files and restart with an empty data
+    /// directory.
     SetAside,
     /// Persist these watermarks in the superblock.
     Remember(Vec<AckWatermark>),
@@ -178,7 +178,7 @@ pub enum ZabEffect {
     Find { peer: u16, missing: MissingBatch },
     /// Write these batches over the corrupt range, then restart.
     Fill { hole: CorruptRange, batches: Vec<Batch> },
-    /// See [`Change`].
+    /// Notify the sequencer of a [`RoleChange`].
     Change(RoleChange),
 }
 
@@ -187,7 +187,7 @@ pub enum ZabEffect {
 pub enum RoleChange {
     /// Propose (epoch,0) next, then transactions once it is committed.
     Lead { epoch: u32 },
-    /// The log is synced up to the leader's (epoch,0), so requests may be forwarded.
+    /// The leader's (epoch,0) is in the log and committed, so requests may be forwarded.
     Follow { epoch: u32, leader: u16 },
     /// The leader or the leadership is lost. The outcome of requests in flight is unknown.
     Lost,
@@ -205,12 +205,12 @@ enum ZabRole {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RoleStatus {
     Looking,
-    /// Follows; `serving`: the leader's history up to its (e,0) is committed here.
+    /// Follows `leader`. `serving` is set once the leader's history up to its (e,0) is committed here.
     Following {
         leader: u16,
         serving: bool,
     },
-    /// Leads; `established`: (e,0) is committed.
+    /// Leads `epoch`. `established` is set once (e,0) is committed.
     Leading {
         epoch: u32,
         established: bool,
@@ -240,17 +240,17 @@ pub struct Zab {
     positions: Positions,
     durable: LogPosition,
     committed: Zxid,
-    /// The last batch handed out as committed.
+    /// The zxid of the last batch emitted as [`ZabEffect::Commit`].
     published: Zxid,
     /// Batches received but not yet passed to the log.
     queue: VecDeque<Batch>,
     queued_since_ms: u64,
-    /// Batches that are not yet both durable and published.
+    /// Appended batches that are not yet both durable and published.
     recent: VecDeque<Arc<Batch>>,
     snapshot: Option<SnapshotPointer>,
     /// A partly received snapshot and the next offset.
     incoming: Option<(SnapshotPointer, u64)>,
-    /// A snapshot chunk is being written, or the snapshot is replacing the log.
+    /// A snapshot chunk is being written, or the snapshot is replacing the log. The log must not be reported to peers meanwhile.
     storing: bool,
     /// The local disk is full.
     full: bool,
@@ -344,7 +344,7 @@ impl Zab {
         self.committed
     }
 
-    /// The last batch given to the log.
+    /// Returns the position of the last appended batch, which may not be durable yet.
     pub fn appended(&self) -> LogPosition {
         self.positions.last()
     }
@@ -357,7 +357,7 @@ impl Zab {
         }
     }
 
-    /// Whether the log has this batch end, with this history before it.
+    /// Whether a batch in the log ends at `position`, with the same zxid and chain hash.
     pub fn has(&self, position: LogPosition) -> bool {
         self.positions.has(position)
     }
@@ -503,13 +503,13 @@ impl Zab {
 
     // ---- inputs: the log
 
-    /// The next batch for the log, received from the leader. Call when the log is ready for one.
+    /// Takes the next received batch off the queue. Call when the log is ready to append one.
     pub fn next_batch(&mut self) -> Option<Batch> {
         self.queued_since_ms = self.now_ms;
         self.queue.pop_front()
     }
 
-    /// Length of the frame that [`Zab::next_batch`] would give.
+    /// Returns the frame length of the batch that [`Zab::next_batch`] would return.
     pub fn next_frame_bytes(&self) -> Option<usize> {
         self.queue.front().map(|batch| batch.frame().len())
     }
@@ -624,7 +624,7 @@ impl Zab {
         self.config.server
     }
 
-    /// Whether no disk write is in flight.
+    /// Whether the whole log is durable, no batch is queued and no snapshot is being stored. Does not cover a promise in flight.
     fn is_disk_idle(&self) -> bool {
         self.durable == self.appended() && self.queue.is_empty() && !self.storing
     }
@@ -662,7 +662,7 @@ impl Zab {
         }
     }
 
-    /// Disconnects `peer` after a protocol error.
+    /// Disconnects `peer` after a protocol error, and avoids it as a relay for a while.
     fn disconnect(&mut self, peer: u16, why: &'static str) {
         self.avoid_relay(peer);
         self.effects.push_back(ZabEffect::Disconnect { peer, why });
@@ -700,8 +700,8 @@ impl Zab {
         while self.recent.pop_front_if(|batch| batch.position().zxid <= upto).is_some() {}
     }
 
-    /// Enters the looking state. `at_once` means that peers have lost the leader too, so servers campaign in priority order without a
-    /// timeout. A server with a full disk lets the others go first.
+    /// Enters the looking state. `at_once` means that peers have lost the leader too, so servers campaign in priority order instead of
+    /// after a random delay. A server with a full disk waits an extra election timeout, so that the others go first.
     fn become_looking(&mut self, at_once: bool) {
         let (timeout_ms, heir) = (self.config.election_timeout_ms, self.best_successor());
         let yields_ms = if self.full { timeout_ms } else { 0 };
@@ -742,7 +742,7 @@ impl Zab {
         self.has_left = true;
     }
 
-    /// See [`Zab::leave`].
+    /// Whether [`Zab::leave`] has been called.
     pub fn has_left(&self) -> bool {
         self.has_left
     }

@@ -15,8 +15,8 @@ pub enum SyncPlan {
     Snap,
 }
 
-/// `table`: the last batch end of each epoch in the follower's log, oldest first; the last entry is its end, the first may
-/// be what its log begins after.
+/// Plans the sync of a follower. `table` holds the last batch end of each epoch in the follower's log, oldest first. Its last entry is
+/// the end of that log; its first may be the log's base.
 pub fn plan(leader: &Positions, table: &[LogPosition]) -> SyncPlan {
     let Some(last) = table.last() else { return SyncPlan::Snap };
     for theirs in table.iter().rev() {

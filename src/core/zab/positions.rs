@@ -32,31 +32,31 @@ impl Positions {
         self.ends.push_back(end);
     }
 
-    /// The batch end at exactly this zxid.
+    /// Returns the batch end at exactly `zxid`.
     pub fn at(&self, zxid: Zxid) -> Option<LogPosition> {
         let i = self.ends.partition_point(|p| p.zxid < zxid);
         self.ends.get(i).copied().filter(|p| p.zxid == zxid)
     }
 
-    /// The last batch end before this zxid.
+    /// Returns the last batch end before `zxid`.
     pub fn before(&self, zxid: Zxid) -> LogPosition {
         let i = self.ends.partition_point(|p| p.zxid < zxid);
         self.ends[i.checked_sub(1).expect("the base comes before every batch")]
     }
 
-    /// Whether the log has this batch end, with this history before it.
+    /// Whether a batch ends at `position`, with the same zxid and chain hash.
     pub fn has(&self, position: LogPosition) -> bool {
         self.at(position.zxid) == Some(position)
     }
 
-    /// The last batch end of `epoch`, or of the base if that is in it.
+    /// Returns the last batch end in `epoch`, which may be the base.
     pub fn last_of(&self, epoch: u32) -> Option<LogPosition> {
         let i = self.ends.partition_point(|p| p.zxid.epoch() <= epoch);
         let last = *self.ends.get(i.checked_sub(1)?)?;
         (last.zxid.epoch() == epoch).then_some(last)
     }
 
-    /// The last batch end of every epoch, oldest first.
+    /// Returns the last batch end of every epoch, oldest first.
     pub fn epochs(&self) -> Vec<LogPosition> {
         let mut table = Vec::new();
         let mut i = 0;

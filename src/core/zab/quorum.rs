@@ -7,7 +7,7 @@ pub struct Voter {
     pub server: u16,
     /// A voter with weight 0 never affects a quorum.
     pub weight: u64,
-    /// Servers without groups are all in one.
+    /// The voter's group. If no groups are configured, all voters are in the same one.
     pub group: u64,
 }
 
@@ -21,7 +21,7 @@ pub struct Ensemble {
 }
 
 impl Ensemble {
-    /// Servers must be given once; at least one voter must have weight.
+    /// Creates an ensemble. Each server must appear once, and at least one voter must have a non-zero weight.
     pub fn new(mut voters: Vec<Voter>, mut observers: Vec<u16>) -> Ensemble {
         voters.sort_unstable_by_key(|v| v.server);
         observers.sort_unstable();
@@ -36,13 +36,13 @@ impl Ensemble {
         Ensemble { voters, observers, groups }
     }
 
-    /// Voters of equal weight.
+    /// Creates an ensemble whose voters have equal weight.
     pub fn majority(voters: impl IntoIterator<Item = u16>, observers: impl IntoIterator<Item = u16>) -> Ensemble {
         let voters = voters.into_iter().map(|server| Voter { server, weight: 1, group: 0 }).collect();
         Ensemble::new(voters, observers.into_iter().collect())
     }
 
-    /// An ensemble of one.
+    /// Creates an ensemble of one server.
     pub fn alone(server: u16) -> Ensemble {
         Ensemble::majority([server], [])
     }
@@ -51,7 +51,7 @@ impl Ensemble {
         self.voters.iter().map(|v| v.server)
     }
 
-    /// Voters and observers, by id.
+    /// Returns the voters and then the observers, each sorted by id.
     pub fn servers(&self) -> impl Iterator<Item = u16> + '_ {
         self.voters().chain(self.observers.iter().copied())
     }
@@ -75,7 +75,7 @@ impl Ensemble {
         2 * won > self.groups.len()
     }
 
-    /// The highest value that a quorum has reached, 0 if none.
+    /// Returns the highest value that a quorum has reached, or the default if there is none.
     pub fn reached<T: Ord + Copy + Default>(&self, mut value: impl FnMut(u16) -> T) -> T {
         let values: Vec<(u16, T)> = self.voters.iter().map(|v| (v.server, value(v.server))).collect();
         let of = |server| values.iter().find(|(s, _)| *s == server).map_or(T::default(), |(_, v)| *v);

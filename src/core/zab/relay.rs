@@ -108,7 +108,7 @@ impl Zab {
         source_of(self.me(), &self.electorate.observers(), &voters, &observers, self.config.relay_seats).unwrap_or(leader)
     }
 
-    /// Switches to the preferred source if it has changed; immediately if the current one has stopped relaying.
+    /// Switches to the preferred source if it has changed: at most once per heartbeat, or at once if the current one has stopped relaying.
     pub(super) fn reconsider_source(&mut self) {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
         let ZabRole::Follower(follower) = &self.role else { return };
@@ -153,7 +153,7 @@ impl Zab {
         }
     }
 
-    /// Avoids our silent relay. If the leader is down too, its own timeout follows.
+    /// Avoids the current relay, which has timed out. If the cause is that the leader is down, the leader times out next.
     pub(super) fn avoid_current_relay(&mut self) {
         let ZabRole::Follower(follower) = &self.role else { return };
         falconer_wire::mark!("an observer gives up a silent server that has fed it");

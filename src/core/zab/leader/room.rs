@@ -22,8 +22,8 @@ pub enum TransferOutcome {
 }
 
 impl Zab {
-    /// Whether writes that grow the tree must be rejected because too few voters have disk space. After an election, voters get one timeout
-    /// to join.
+    /// Whether writes that grow the tree must be rejected because too few voters have disk space. For one election timeout after an
+    /// election, voters that have not joined yet are assumed to have space.
     pub fn lacks_room(&self) -> bool {
         let ZabRole::Leader(leader) = &self.role else { return self.full };
         if !self.full && !leader.learners.values().any(|l| l.counts && l.full) {
@@ -46,8 +46,8 @@ impl Zab {
         }
     }
 
-    /// Returns the best successor: among servers with disk space, the longest log, then the highest id. 0 if there is none or this server
-    /// does not lead.
+    /// Returns the requested successor, or else the best one: among responsive voters with disk space, the longest log, then the highest
+    /// id. Returns 0 if there is none or this server does not lead.
     pub(in crate::zab) fn best_successor(&self) -> u16 {
         let ZabRole::Leader(leader) = &self.role else { return 0 };
         if leader.successor > 0 {
@@ -87,7 +87,8 @@ impl Zab {
         true
     }
 
-    /// Starts a leadership transfer if this server is no longer a voter, or if its disk is full and a quorum of the others has space.
+    /// Starts a leadership transfer if this server is no longer a voter, or if its disk is full and a quorum of the others has space
+    /// (otherwise the next leader could not accept writes either). Abandons a transfer that has timed out, unless this server was removed.
     pub(super) fn consider_leadership_transfer(&mut self) {
         let (now_ms, timeout_ms) = (self.now_ms, self.config.election_timeout_ms);
         let may = self.full && self.others_can_lead(Zxid::begin(self.epoch()));
