@@ -1,5 +1,5 @@
-//! Checks the replication invariants listed in docs/internals/replication.md. It tracks the committed history, all proposals, each server's durable log,
-//! leaders and votes, using only the servers' observable actions. The first violation panics with the invariant's id.
+//! Checks the replication invariants listed in docs/internals/replication.md. It tracks the committed history, all proposals, each server's
+//! durable log, leaders and votes, using only the servers' observable actions. The first violation panics with the invariant's id.
 
 use crate::lies::ProtocolFacts;
 use falconer_core::zab::electorate::members_in;
@@ -29,7 +29,7 @@ pub struct InvariantChecker {
     committed: Vec<LogPosition>,
     /// The highest commit zxid of any voter. Publishing may lag behind it during a tree replacement.
     called: Zxid,
-    /// By first zxid: the batch that was proposed there.
+    /// The end position of every proposed batch, by its first zxid.
     proposed: BTreeMap<Zxid, LogPosition>,
     leaders: BTreeMap<u32, u16>,
     votes: BTreeMap<(u16, u32), u16>,
@@ -48,7 +48,7 @@ struct ObservedServer {
     taken: Vec<LogPosition>,
     floor: Zxid,
     promised: u32,
-    /// How many batches of the committed history it has published in this run.
+    /// Number of batches of the committed history that the server has published or recovered.
     published: usize,
     wiped: bool,
     incarnation: u128,
@@ -110,7 +110,7 @@ impl InvariantChecker {
         self.servers.get_mut(&server).expect("a server of the ensemble")
     }
 
-    /// The last committed zxid.
+    /// Returns the last committed zxid.
     pub fn last_committed(&self) -> Zxid {
         self.committed.last().map_or(Zxid::ZERO, |p| p.zxid)
     }
@@ -158,7 +158,7 @@ impl InvariantChecker {
         assert!(reads, "V1: server {server} is to log {}, which its release cannot read", batch.position().zxid);
     }
 
-    /// A server's log took a batch (A6, A7, R2).
+    /// Checks a batch that a server appends to its log (A6, A7, R2).
     pub fn took(&mut self, server: u16, batch: &Batch) {
         let (first, position) = (batch.header().first_zxid, batch.position());
         self.spreads(server, batch);
@@ -172,8 +172,8 @@ impl InvariantChecker {
         self.seen(server).taken.push(position);
     }
 
-    /// Records a batch that a server sends or logs; the first to do so is its proposer. The voters of a proposed membership receive
-    /// uncommitted batches from then on.
+    /// Records a batch that a server sends or logs; the first to do so is its proposer. If it is a membership record, its voters may
+    /// receive uncommitted batches from then on.
     pub fn spreads(&mut self, server: u16, batch: &Batch) {
         let position = batch.position();
         if let Some(members) = members_in(batch).filter(|_| !self.changes.contains(&position)) {
@@ -249,7 +249,7 @@ impl InvariantChecker {
         (seen.floor, seen.promised, seen.published, seen.wiped) = (floor, promised, known, false);
     }
 
-    /// The disk of a server was replaced.
+    /// Records that a server's disk was replaced by an empty one.
     pub fn wiped(&mut self, server: u16) {
         let ObservedServer { durable, floor, mut lost, lost_floor, .. } = std::mem::take(self.seen(server));
         lost.extend(durable);
@@ -271,7 +271,8 @@ impl InvariantChecker {
         self.seen(server).incarnation = incarnation;
     }
 
-    /// Whether other voters, including a statically configured one, hold any history. If not, they would bootstrap a new ensemble.
+    /// Whether another current voter and another statically configured voter hold any history. If not, wiping `server` could lead to
+    /// the bootstrap of a new ensemble.
     pub fn others_have_history(&self, server: u16) -> bool {
         let holds = |other: u16| other != server && !(self.servers[&other].durable.is_empty() && self.servers[&other].floor == Zxid::ZERO);
         self.ensemble.voters().any(holds) && self.configured.iter().copied().any(holds)
@@ -289,7 +290,8 @@ impl InvariantChecker {
 
     // ---- server actions
 
-    /// A server leads (A2, and A5 when it begins). `has`: whether its log has a batch end.
+    /// Checks that epoch `of` has one leader (A2), and that a new leader has all batches committed in earlier epochs (A5). `has` tests
+    /// whether its log contains a position.
     pub fn leads(&mut self, server: u16, of: u32, has: impl Fn(LogPosition) -> bool) {
         if let Some(known) = self.leaders.insert(of, server) {
             return assert_eq!(known, server, "A2: two servers lead epoch {of}");
@@ -300,7 +302,7 @@ impl InvariantChecker {
         }
     }
 
-    /// A message leaves a server (A3, D1, D2, D3).
+    /// Checks a message that a server sends (A3, A4, D1, D2, D3).
     pub fn sends(&mut self, server: u16, to: u16, message: &PeerMessage<'_>) {
         match message {
             PeerMessage::NewEpoch { epoch, term, .. } => {

@@ -9,13 +9,13 @@ use std::fmt;
 /// An injected fault. Servers are numbered from 1; 0 means the current leader. Times are in ms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SimFault {
-    /// The process dies; what it wrote without syncing stays visible.
+    /// The process is killed. Writes that were not synced survive in the page cache.
     Kill { server: u16, down_ms: u64 },
-    /// SIGTERM: the process answers its clients, closes their connections, and ends.
+    /// SIGTERM: the process responds to requests in flight, closes its client connections and exits.
     Stop { server: u16, down_ms: u64 },
     /// Stops the server and restarts it as the newest release. Until then it supports only the oldest version.
     Upgrade { server: u16, down_ms: u64 },
-    /// The machine loses power: what was not synced may be gone, whole or in part.
+    /// The machine loses power. Writes that were not synced may be lost in whole or in part.
     PowerCut { server: u16, down_ms: u64 },
     /// All machines lose power at once.
     Blackout { down_ms: u64 },
@@ -35,9 +35,9 @@ pub enum SimFault {
     Usurp { for_ms: u64 },
     /// For a while, every server that installs a snapshot is killed soon afterwards.
     Interrupt { for_ms: u64 },
-    /// Every disk operation takes longer.
+    /// Disk operations take `factor` times as long.
     SlowDisk { server: u16, factor: u64, for_ms: u64 },
-    /// The next log write, or the next background job, fails: the process has to end.
+    /// The next log write or, with `job`, the next background job fails. The process must exit.
     DiskError { server: u16, job: bool },
     /// Kills the process and fails the given read of its next start. The start after that succeeds.
     BadStart { server: u16, down_ms: u64, read: u64 },
@@ -47,7 +47,7 @@ pub enum SimFault {
     Rot { server: u16, pick: u32 },
     /// Bits flip in the newest snapshot.
     RotSnapshot { server: u16, pick: u32 },
-    /// A block was written to another place than it should have been; `pick` chooses both.
+    /// A misdirected write: a block lands at the wrong offset. `pick` chooses the block and the offset.
     Misdirect { server: u16, pick: u32 },
     /// The disk is replaced by an empty one, regardless of the other servers' state.
     Wipe { server: u16, down_ms: u64 },
@@ -61,7 +61,7 @@ pub enum SimFault {
     PutBack { server: u16, down_ms: u64 },
     /// Like `PutBack`, during a power cut of all machines, so only persisted watermarks can reveal it.
     RollBack { server: u16, down_ms: u64 },
-    /// The machine loses power, and a file of its log is gone.
+    /// The machine loses power and one of its log files.
     LoseLog { server: u16, pick: u32 },
     /// The wall clock jumps. Only `Stat` times and behaviour that depends on them may change.
     ClockStep { server: u16, by_ms: i64 },
@@ -74,11 +74,11 @@ pub enum SimFault {
 /// The main workload of the clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum WorkloadFocus {
-    /// Everything, each client with weights of its own.
+    /// All request types, with random weights per client.
     Everything,
     /// Registers and syncs, which expose stale reads.
     Registers,
-    /// Locks, elections, queues and counters, each client one of them.
+    /// Locks, elections, queues and counters, one recipe per client.
     Recipes,
     /// Clients that keep adding identities and share sessions.
     Permissions,
@@ -103,7 +103,7 @@ pub struct SimPlan {
     pub events_max: u64,
     /// Time without heartbeats after which a leader or a quorum is considered lost.
     pub election_timeout_ms: u64,
-    /// Transactions after which a leader goes on to the next epoch.
+    /// Number of transactions after which a leader renews its epoch.
     pub counter_max: u32,
     /// Transactions between snapshots.
     pub snapshot_txns: u64,
@@ -111,10 +111,10 @@ pub struct SimPlan {
     pub drift_ppm: u32,
     /// Uses very small queue limits.
     pub tight: bool,
-    /// The log takes one batch at a time, so that others wait for it.
+    /// The log writes one batch at a time, so that batches queue up.
     #[serde(default)]
     pub small_writes: bool,
-    /// Small removals and short lists go to background threads and all events are kept, as large and many are on a real server.
+    /// Lowers thresholds so that small removals and short lists run on background threads and all watch events go through the backlog.
     #[serde(default)]
     pub offloads: bool,
     /// Every read waits for a leadership check.
@@ -129,13 +129,13 @@ pub struct SimPlan {
     /// An operator repeatedly reconfigures the ensemble.
     #[serde(default)]
     pub reconfigures: bool,
-    /// An operator has said that the ensemble is new, and one server comes later than the others.
+    /// An operator has declared the ensemble new, and one voter starts later than the others.
     #[serde(default)]
     pub founded: bool,
     /// All servers start on the previous release and are upgraded one by one.
     #[serde(default)]
     pub upgrades: bool,
-    /// When each fault strikes, in ms, in order.
+    /// The faults with their injection times in ms, in order.
     pub faults: Vec<(u64, SimFault)>,
 }
 
@@ -287,7 +287,7 @@ impl SimPlan {
 }
 
 impl SimFault {
-    /// Whether any fault permanently corrupts or replaces a disk.
+    /// Whether this fault permanently corrupts or replaces a disk.
     pub fn damages(&self) -> bool {
         use SimFault::{LoseLog, Misdirect, PutBack, Replace, RollBack, Rot, RotSnapshot, Wipe};
         let rots = matches!(self, Rot { .. } | RotSnapshot { .. } | Misdirect { .. } | LoseLog { .. });

@@ -66,7 +66,7 @@ impl Scenario {
     }
 }
 
-/// `percent` of a span, and up to as much again.
+/// Returns a random duration between `percent` and twice `percent` of `ms`.
 fn about(dice: &mut SimRng, ms: u64, percent: u64) -> u64 {
     let least = ms * percent / 100;
     least + dice.below(least as usize + 1) as u64
@@ -76,7 +76,7 @@ fn voter(plan: &SimPlan, dice: &mut SimRng) -> u16 {
     1 + dice.below(usize::from(plan.voters)) as u16
 }
 
-/// A voter that is none of these.
+/// Returns a random voter that is not in `but`.
 fn another(plan: &SimPlan, dice: &mut SimRng, but: &[u16]) -> u16 {
     let others: Vec<u16> = (1..=plan.voters).filter(|server| !but.contains(server)).collect();
     *dice.pick(&others)
@@ -114,7 +114,7 @@ fn replaced_disk(plan: &mut SimPlan, dice: &mut SimRng) {
     let replaced = another(plan, dice, &[knows, lags]);
     let lags_ms = 700 + dice.below(600) as u64;
     let wiped_ms = lags_ms + 330 + dice.below(300) as u64;
-    // The replaced disk has joined by then, and is slow to take the history.
+    // By then the server with the new disk has joined, but is still catching up.
     let gone_ms = wiped_ms + 100 + dice.below(300) as u64;
     plan.strikes(lags_ms, SimFault::Isolate { server: lags, for_ms: gone_ms - lags_ms - 3 });
     plan.strikes(wiped_ms, SimFault::Wipe { server: replaced, down_ms: 1 });
@@ -299,8 +299,8 @@ fn slow_follower(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.strikes(600, SimFault::SlowDisk { server, factor: *dice.pick(&[40, 60, 120]), for_ms: plan.duration_ms });
 }
 
-/// A voter's disk is rolled back while another voter lags, and the leader, which alone has the acknowledged writes, is down. In half of the
-/// runs all servers have stopped in between.
+/// A voter's disk is rolled back while another voter lags, and the leader, which alone has the acknowledged writes, is unreachable. In half
+/// of the runs all servers have lost power in between.
 fn old_copy(plan: &mut SimPlan, dice: &mut SimRng) {
     plan.voters = 3;
     (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);

@@ -37,9 +37,9 @@ mod effects;
 mod faults;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
-/// No client here sends a longer request.
+/// Upper bound on the size of a simulated client's request.
 const REQUEST_BYTES_MAX: usize = 32 << 10;
-/// How long a healed ensemble may take to settle.
+/// Time within which a healed ensemble must converge.
 const SETTLE_MS: u64 = 20_000;
 /// How long the healed ensemble is observed. Longer than the shortest session timeouts.
 const QUIET_MS: u64 = 3_000;
@@ -57,7 +57,7 @@ pub struct SimReport {
     pub simulated_ms: u64,
     pub batches: u64,
     pub epochs: u64,
-    /// Faults that struck, by kind.
+    /// Number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
     /// Hash of all that clients received. Equal seeds give equal traces.
     pub trace: u64,
@@ -74,18 +74,18 @@ enum SimEvent {
         server: u16,
         incarnation: u64,
     },
-    /// Bytes reach a server.
+    /// Delivers a peer's bytes to a server.
     Arrive {
         from: u16,
         to: u16,
         generation: u64,
     },
-    /// Two servers try to connect.
+    /// Attempts to connect two servers.
     Connect {
         a: u16,
         b: u16,
     },
-    /// A server learns that a connection is there, or gone.
+    /// Notifies a server of a new peer connection.
     LinkUp {
         server: u16,
         peer: u16,
@@ -100,7 +100,7 @@ enum SimEvent {
         server: u16,
         incarnation: u64,
     },
-    /// A background thread is done with its first task.
+    /// Completes the first queued task of a background thread.
     TaskDone {
         server: u16,
         incarnation: u64,
@@ -174,7 +174,7 @@ pub struct World {
     /// Time until which new leaders are deposed.
     usurped_until_us: u64,
     usurped_epoch: u32,
-    /// A leader, and how many more messages it may receive.
+    /// A leader that is about to be deposed, and the number of messages that it receives first.
     usurper: Option<(u16, usize)>,
     /// Time until which servers are killed after installing a snapshot.
     interrupted_until_us: u64,
@@ -183,7 +183,7 @@ pub struct World {
     report: SimReport,
 }
 
-/// Runs a plan to its end; panics at the first violation.
+/// Runs a plan to completion. Panics at the first violation.
 pub fn run(plan: SimPlan) -> SimReport {
     let mut world = World::new(plan);
     world.run_faults();
@@ -263,7 +263,7 @@ impl World {
         self.now_us / 1000
     }
 
-    /// Returns the server's own monotonic clock.
+    /// Returns the server's own monotonic clock, which drifts relative to the others.
     fn clock_ms(&self, server: u16) -> u64 {
         self.machines[&server].clock.now_ms(self.now_us)
     }
@@ -318,12 +318,12 @@ impl World {
         }
         if !self.ghost.is_quorum(|server| self.is_member(server)) && self.is_repair_impossible() {
             // A reconfiguration is in flight, and the servers that it needs have lost their disks.
-            return falconer_wire::mark!("a change of servers waits for disks that are gone");
+            return falconer_wire::mark!("reconfiguration blocked by lost disks");
         }
         panic!("L1: no convergence within {SETTLE_MS} ms of the last fault: {}", self.describe());
     }
 
-    /// Whether a voter runs and remembers what it has promised and acknowledged.
+    /// Whether `server` is running, its disk is admitted and its log is not under repair.
     fn is_member(&self, server: u16) -> bool {
         let process = self.machines[&server].process.as_ref();
         process.is_some_and(|process| process.pipeline.journal().superblock().member) && !self.is_mending(server)
@@ -333,7 +333,7 @@ impl World {
         self.machines[&server].process.as_ref().is_some_and(|process| process.pipeline.node().is_mending())
     }
 
-    /// Whether no peer can supply the ranges that corrupt logs are missing.
+    /// Whether no running server has the batch that any server under repair needs next. True if no repair is in progress.
     fn is_repair_impossible(&self) -> bool {
         let has = |missing: MissingBatch| {
             let mut processes = self.machines.values().filter_map(|machine| Some((&machine.disk, machine.process.as_ref()?)));
@@ -354,7 +354,7 @@ impl World {
 
     /// Asserts that an ensemble that has lost too many disks commits nothing (R4).
     fn stay_stopped(&mut self) {
-        falconer_wire::mark!("an ensemble that has lost too many disks stops");
+        falconer_wire::mark!("ensemble stops after losing a quorum of disks");
         let committed = self.ghost.batches_committed();
         let end_us = self.now_us + QUIET_MS * 1000;
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
@@ -394,7 +394,7 @@ impl World {
         processes.any(|process| process.pipeline.journal().space_low())
     }
 
-    /// With all clients gone every session ends, and in time (G4).
+    /// Disconnects all clients and asserts that every session expires in time (G4).
     fn everybody_leaves(&mut self) {
         (0..self.clients.len()).for_each(|client| self.cut_client(client));
         let longest_ms = CheckerSettings::default().session_timeout_ms_max as u64 * 21 / 20;
@@ -611,7 +611,7 @@ impl World {
         self.machines.get_mut(&to).expect("it is there").process = Some(process);
     }
 
-    /// Attempts a connection, retrying until both servers are up and not partitioned.
+    /// Connects two servers if both are up, not partitioned and compatible in version. Always schedules the next attempt.
     fn connect(&mut self, a: u16, b: u16) {
         let again_us = 20_000 + self.dice.below(60_000) as u64;
         self.after(again_us, SimEvent::Connect { a, b });
@@ -631,13 +631,13 @@ impl World {
         }
     }
 
-    /// The newest version that a running server reads.
+    /// Returns the newest protocol version that `server` supports.
     fn reads(&self, server: u16) -> u16 {
         let machine = &self.machines[&server];
         machine.process.as_ref().map_or(machine.reads, |process| process.reads)
     }
 
-    /// The version that a running server's ensemble uses, as far as it knows.
+    /// Returns the protocol version that `server` has persisted for its ensemble, or the oldest if it is down.
     fn uses(&self, server: u16) -> u16 {
         self.machines[&server].process.as_ref().map_or(version::OLDEST, |process| process.pipeline.journal().superblock().version)
     }
@@ -705,58 +705,58 @@ mod tests {
     use super::*;
     use crate::plan::WorkloadFocus;
 
-    /// The paths that are rare, and that a run of these seeds must have taken.
+    /// Rare code paths that the test's seeds must reach.
     const RARE: [&str; 27] = [
-        "a batch is sent ahead of the leader's own log",
-        "a request is set aside behind a large step",
-        "a batch waits for answers that come another way",
-        "a damaged log is whole again",
-        "a disk has lost what it had acknowledged",
-        "a follower gives its leader up for silence",
-        "a follower is fed from the log",
-        "a leader hands over to the server that is to lead",
-        "a leader renews its epoch",
-        "a leader that was voted out lets another one lead",
-        "a local session becomes everybody's",
-        "a majority begins the history of an ensemble",
-        "a read fails at a start",
-        "a server with a new disk counts again",
-        "a snapshot from the leader was installed",
-        "an ensemble goes over to a newer version",
-        "an observer leaves the server that has fed it",
-        "an observer takes its batches from another server than the leader",
-        "another tree takes the place of everything",
-        "clients are sent away, since nobody knows what became of their requests",
-        "clients of a deposed leader wait for the next one",
-        "requests under way go to the next leader",
-        "stands for election",
+        "batch replicated before the leader logs it",
+        "clients of a deposed leader wait for the next leader",
+        "committed batch held for earlier responses",
+        "corrupt log repaired",
+        "disk quarantined for lost acknowledged writes",
+        "election started",
+        "ensemble bootstrapped by a majority",
+        "follower times out its leader",
+        "leader renews its epoch",
+        "leadership transferred by a removed voter",
+        "leadership transferred to a chosen successor",
+        "learner served from the log on disk",
+        "local session upgraded",
+        "membership record appended",
+        "observer leaves its relay",
+        "observer replicates from a relay",
+        "peer snapshot installed",
+        "protocol version upgraded",
+        "read error at startup",
+        "request deferred behind a large transaction",
+        "requests in flight abandoned",
+        "requests in flight resubmitted to the next leader",
+        "server with a new disk readmitted",
         "sync by diff",
         "sync by snapshot",
         "sync by truncation",
-        "the list of servers changes",
+        "tree replaced",
     ];
-    /// Those that need more seeds than a test has time for.
+    /// Code paths that need more seeds than the test has time for.
     const RAREST: [&str; 20] = [
-        "a change of the list of servers is cut",
-        "a change of servers waits for disks that are gone",
-        "a follower that confirms nothing starts over",
-        "a follower that gets nowhere starts over",
-        "a follower whose log stands still sends its clients away",
-        "a leader hands over because its disk lags",
-        "a leader without room lets another one lead",
-        "a peer's snapshot comes before another tree is made",
-        "a server reads damage and ends",
-        "a server that has fallen behind feeds no observers",
-        "a server sets damaged files aside",
-        "a snapshot of our own gives way to the leader's",
-        "a snapshot turns out to be damaged while it is sent",
-        "a wish for a leader ends, since another one was elected",
-        "an ensemble that has lost too many disks stops",
-        "an observer gives up a silent server that has fed it",
-        "an observer that is about to vote is called home",
-        "committed batches have waited for another tree",
-        "requests under way are given up, since the same server leads again",
-        "what was sent ahead is forgotten with the leadership",
+        "committed batches held during a tree replacement",
+        "corrupt files quarantined at startup",
+        "ensemble stops after losing a quorum of disks",
+        "follower reconnects after a stalled sync",
+        "follower with a stalled log disconnects its clients",
+        "lagging relay withdraws its offer",
+        "leader steps down because its disk lags",
+        "leadership transfer elected a different server",
+        "leadership transferred because of a full disk",
+        "learner disconnected for stalled acknowledgements",
+        "local snapshot abandoned for a peer snapshot",
+        "membership record truncated",
+        "observer times out its relay",
+        "peer snapshot preempts a tree replacement",
+        "promoted observer recalled from its relay",
+        "reconfiguration blocked by lost disks",
+        "requests in flight abandoned because the same server leads again",
+        "server exits after a corrupt read",
+        "snapshot found corrupt while sending",
+        "unlogged proposals discarded on loss of leadership",
     ];
 
     #[test]
@@ -810,8 +810,8 @@ mod tests {
         falconer_wire::marks::take_hits();
         let epochs: u64 = (0..20).map(|seed| one_fault(seed, SimFault::Isolate { server: 0, for_ms: 700 }, 2500).epochs).sum();
         let hits = falconer_wire::marks::take_hits();
-        assert!(epochs >= 40 && hits.contains_key("clients of a deposed leader wait for the next one"), "{epochs} epochs, {hits:?}");
-        assert!(!hits.contains_key("clients are sent away, since nobody knows what became of their requests"), "{hits:?}");
+        assert!(epochs >= 40 && hits.contains_key("clients of a deposed leader wait for the next leader"), "{epochs} epochs, {hits:?}");
+        assert!(!hits.contains_key("requests in flight abandoned"), "{hits:?}");
     }
 
     /// D21: the followers' disks commit batches that the leader's disk is late with.
@@ -826,7 +826,7 @@ mod tests {
         assert!(slow > usual / 2, "{usual} batches as usual, and {slow} with a slow disk");
     }
 
-    /// A disk that stays slow costs its server the leadership, and the ensemble no more than an election.
+    /// A leader whose disk stays slow steps down, and the ensemble continues after one election.
     #[test]
     fn a_leader_whose_disk_lags_hands_over() {
         let before = slow_leader(5, 1, 1, 1000);

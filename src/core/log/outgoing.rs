@@ -49,7 +49,7 @@ impl OutgoingSnapshots {
         };
         outgoing.seek(offset.min(pointer.bytes), fresh, buf, read)?;
         let len = read(offset, buf)?;
-        outgoing.checker.pass(&buf[..len]).inspect_err(|_| falconer_wire::mark!("a snapshot turns out to be damaged while it is sent"))?;
+        outgoing.checker.pass(&buf[..len]).inspect_err(|_| falconer_wire::mark!("snapshot found corrupt while sending"))?;
         if outgoing.checker.passed() == pointer.bytes {
             self.peers.remove(&peer);
         }

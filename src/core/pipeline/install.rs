@@ -29,7 +29,7 @@ impl Pipeline {
         // The snapshot already includes these batches.
         self.shard_messages.retain(|tiding| !matches!(tiding, ShardMessage::Batch(_)));
         if !self.unapplied.is_empty() {
-            falconer_wire::mark!("a peer's snapshot comes before another tree is made");
+            falconer_wire::mark!("peer snapshot preempts a tree replacement");
             self.unapplied.clear();
         }
         self.installing = Some(SnapshotInstall { pointer, evicted: 0, swapped: 0, state: None });

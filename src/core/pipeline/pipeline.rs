@@ -393,7 +393,7 @@ impl Pipeline {
     /// file name, so it is cancelled and must finish first.
     fn prepare_to_receive(&mut self, pointer: &SnapshotPointer) -> bool {
         if let Some(writing) = &self.writing {
-            falconer_wire::mark!("a snapshot of our own gives way to the leader's");
+            falconer_wire::mark!("local snapshot abandoned for a peer snapshot");
             writing.keep_going.store(false, Ordering::Relaxed);
         }
         self.writing.is_none() && self.journal.receivable(pointer)

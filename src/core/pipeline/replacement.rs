@@ -42,7 +42,7 @@ impl Pipeline {
         let Some(batch) = self.unapplied.pop_front() else { return };
         match &made {
             Ok(state) => {
-                falconer_wire::mark!("another tree takes the place of everything");
+                falconer_wire::mark!("tree replaced");
                 tracing::warn!(nodes = state.node_count(), "restore replaced the tree and closed all sessions");
                 self.node.begin_anew();
             }
@@ -50,7 +50,7 @@ impl Pipeline {
         }
         let committed = self.tree.replace(made.map(|state| *state), batch);
         if !self.unapplied.is_empty() {
-            falconer_wire::mark!("committed batches have waited for another tree");
+            falconer_wire::mark!("committed batches held during a tree replacement");
         }
         self.publish_and_continue(committed);
     }

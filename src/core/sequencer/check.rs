@@ -56,8 +56,8 @@ impl ValidationJob {
 }
 
 impl Sequencer {
-    /// Takes the request that awaits validation, if any. Call in every loop iteration and pass the result to [`Sequencer::checked`] before the
-    /// next.
+    /// Takes the request that awaits validation, if any. Call in every loop iteration and pass the result to [`Sequencer::checked`] before
+    /// the next.
     pub fn next_check(&mut self) -> Option<ValidationJob> {
         let CheckState::Queued(request) = std::mem::replace(self.checking.as_mut()?, CheckState::Running) else { return None };
         Some(ValidationJob { request, prepare: self.prepare.take() })

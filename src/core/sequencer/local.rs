@@ -1,7 +1,7 @@
 //! Local sessions: sessions that only this server knows, because they own no ephemeral nodes.
 //!
-//! They never appear in the log. This server creates, times and ends them, and vouches for them with each write. A request that creates an
-//! ephemeral node upgrades the session to a global one: the leader proposes it with the same id, password and timeout just before the
+//! They never appear in the log. This server creates, times and ends them, and attaches their details to each write. A request that creates
+//! an ephemeral node upgrades the session to a global one: the leader proposes it with the same id, password and timeout just before the
 //! request. Once an upgrade may be in flight, only the leader can move the session to another connection.
 
 use super::*;
@@ -115,7 +115,8 @@ impl LocalSessions {
         upgraded.collect()
     }
 
-    /// Returns the session details that the leader needs for this request. `upgrades`: whether upgrading is enabled.
+    /// Returns the session details that the leader needs for this request. If `upgrades` is set and the request creates an ephemeral
+    /// node, marks the session's upgrade as pending.
     fn session_details(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, upgrades: bool) -> Option<LocalSessionInfo> {
         let session = self.by_id.get_mut(&submit.session)?;
         if submit.opcode != op::ATTACH_SESSION && !session.owner.is_connection_of(origin) {
@@ -220,7 +221,7 @@ impl Sequencer {
 
     /// Proposes the upgrade of a local session to a global one, owned by `owner`.
     pub(super) fn upgrade(&mut self, owner: &Origin, session: i64, terms: SessionParams, now_ms: u64, wall_ms: i64) {
-        falconer_wire::mark!("a local session becomes everybody's");
+        falconer_wire::mark!("local session upgraded");
         let zxid = self.next_zxid();
         if owner.server != self.server() {
             self.upgraded.insert(session, (owner.server, zxid));

@@ -124,7 +124,7 @@ impl Sequencer {
             return self.respond_after_barrier(origin);
         }
         if submit.opcode == op::LEADS {
-            falconer_wire::mark!("a wish for a leader ends, since another one was elected");
+            falconer_wire::mark!("leadership transfer elected a different server");
             return self.respond(origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS });
         }
         match self.zab.hand_over(server) {

@@ -106,11 +106,11 @@ impl SequencerConfig {
 /// Queue limits in bytes. When one is reached, the sequencer stops reading from the shards' rings.
 #[derive(Clone, Copy, Debug)]
 pub struct SequencerQueueLimits {
-    /// Proposed by this leader and not committed.
+    /// Limit on batches that this leader has proposed but not committed.
     pub proposed_bytes_max: usize,
-    /// Requests forwarded to the leader and not completed.
+    /// Limit on requests that were forwarded to the leader and have not completed.
     pub forwarded_bytes_max: usize,
-    /// Requests waiting for a leader.
+    /// Limit on requests that wait for a leader.
     pub parked_bytes_max: usize,
 }
 
@@ -214,7 +214,7 @@ pub struct Sequencer {
     tree_is_full: bool,
     /// `deadlines` has been initialized for this leadership.
     deadlines_started: bool,
-    /// The leader generation. Incremented when the requests in flight are abandoned.
+    /// The leader generation. Incremented when the requests in flight are abandoned; requests that carry an older one are ignored.
     leader_generation: u32,
     parked: ParkedRequests,
     pending: VecDeque<BarrierResponse>,
@@ -367,7 +367,7 @@ impl Sequencer {
         self.zab.missing()
     }
 
-    /// Returns whether the local log has a batch that ends at `position`, with the same history.
+    /// Returns whether a batch in the local log ends at `position`, with the same zxid and chain hash.
     pub fn has(&self, position: LogPosition) -> bool {
         self.zab.has(position)
     }
@@ -728,7 +728,7 @@ impl Sequencer {
                 self.close_open_batch();
             }
             let Some(batch) = self.closed.pop_front().map(Arc::new) else { return };
-            falconer_wire::mark!("a batch is sent ahead of the leader's own log");
+            falconer_wire::mark!("batch replicated before the leader logs it");
             self.ahead.push_back(batch.clone());
             self.zab.log_took(batch);
             self.drain_zab_effects(now_ms);
@@ -740,7 +740,7 @@ impl Sequencer {
         let committed = self.zab.committed();
         let kept = self.ahead.partition_point(|batch| batch.position().zxid <= committed);
         if let Some(first) = self.ahead.get(kept) {
-            falconer_wire::mark!("what was sent ahead is forgotten with the leadership");
+            falconer_wire::mark!("unlogged proposals discarded on loss of leadership");
             self.zab.forget_from(first.header().first_zxid);
             self.ahead.truncate(kept);
         }

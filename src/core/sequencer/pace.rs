@@ -68,7 +68,7 @@ impl Sequencer {
         if !request.is_large && !is_behind {
             return Some(request);
         }
-        falconer_wire::mark!("a request is set aside behind a large step");
+        falconer_wire::mark!("request deferred behind a large transaction");
         self.parked.set_aside(request);
         // Deferred requests must leave queue capacity for those that overtake them.
         let SequencerQueueLimits { forwarded_bytes_max, parked_bytes_max, .. } = self.config.waiting;

@@ -249,7 +249,7 @@ impl Sequencer {
                 self.effects.push_back(SequencerEffect::Replication(ZabEffect::Send { peer: server, message }));
             }
         }
-        // During a commit, `pass` releases them up to the batch's zxid.
+        // During a commit, `publish` releases the tentative responses up to the batch's zxid.
         if before.is_none() {
             self.release_tentative(self.zab.committed());
         }
@@ -304,7 +304,7 @@ impl Sequencer {
         if self.held.is_empty() && !self.awaits_responses(&batch) {
             return self.publish(batch);
         }
-        falconer_wire::mark!("a batch waits for answers that come another way");
+        falconer_wire::mark!("committed batch held for earlier responses");
         self.held.push_back(batch);
     }
 
@@ -397,7 +397,7 @@ impl Sequencer {
         }
     }
 
-    /// Hands replication the admissions that were replayed into `state` at startup.
+    /// Passes the admissions that were replayed into `state` at startup to the replication layer.
     pub(crate) fn restore_admissions(&mut self, state: &TreeState) {
         self.zab.restore_admissions(state.admissions().map(|(server, incarnation, zxid)| AckWatermark { server, incarnation, zxid }));
     }
@@ -435,7 +435,7 @@ impl Sequencer {
         let me = self.server();
         if self.leading.take().is_some() {
             if !self.forwarded.is_empty() {
-                falconer_wire::mark!("clients of a deposed leader wait for the next one");
+                falconer_wire::mark!("clients of a deposed leader wait for the next leader");
             }
             self.drop_proposals();
             self.drop_ahead();
@@ -458,7 +458,7 @@ impl Sequencer {
 
     /// Abandons the requests in flight because their outcome cannot be determined. Their connections close.
     fn abandon_in_flight(&mut self) {
-        falconer_wire::mark!("clients are sent away, since nobody knows what became of their requests");
+        falconer_wire::mark!("requests in flight abandoned");
         self.undecided.clear();
         self.parked.keep_only(self.server());
         self.parked.forget(self.server());
@@ -471,10 +471,10 @@ impl Sequencer {
     pub(super) fn resume(&mut self, leader: u16) {
         if !self.undecided.is_empty() {
             if self.last_leader == leader && leader != self.server() && !mutant!(AskedAgainTooSoon) {
-                falconer_wire::mark!("requests under way are given up, since the same server leads again");
+                falconer_wire::mark!("requests in flight abandoned because the same server leads again");
                 self.abandon_in_flight();
             } else {
-                falconer_wire::mark!("requests under way go to the next leader");
+                falconer_wire::mark!("requests in flight resubmitted to the next leader");
                 let requests = self.undecided.take(self.server(), self.config.boot, self.zab.version());
                 self.parked.push_front(requests);
             }
@@ -534,7 +534,7 @@ impl Sequencer {
         }
         if leaderless_ms.max(stalls_ms) >= self.config.leaderless_ms && !self.closed_to_clients {
             if self.leaderless_since_ms.is_none() {
-                falconer_wire::mark!("a follower whose log stands still sends its clients away");
+                falconer_wire::mark!("follower with a stalled log disconnects its clients");
                 tracing::warn!(stalled_ms = stalls_ms, "log writes are stalled; disconnecting clients");
             }
             self.closed_to_clients = true;

@@ -117,7 +117,7 @@ impl ParkedRequests {
         }
     }
 
-    /// Ignores deferred requests.
+    /// Returns whether no request is queued, ignoring deferred ones.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }

@@ -373,7 +373,7 @@ impl Zab {
 
     /// Becomes a candidate and votes for itself. Vote requests are sent once that promise is durable.
     pub(super) fn campaign(&mut self, epoch: u32, term: EpochKind, renews: Option<u32>, cluster: u128) {
-        falconer_wire::mark!("stands for election");
+        falconer_wire::mark!("election started");
         let until_ms = self.now_ms + 2 * self.config.election_timeout_ms;
         let next_ms = self.now_ms + self.config.heartbeat_ms;
         self.role = ZabRole::Candidate(CandidateState { epoch, term, renews, granted: BTreeMap::new(), called: false, next_ms, until_ms });
@@ -493,7 +493,7 @@ impl Zab {
         };
         if enough {
             if candidate.term == EpochKind::Found {
-                falconer_wire::mark!("a majority begins the history of an ensemble");
+                falconer_wire::mark!("ensemble bootstrapped by a majority");
             }
             let ZabRole::Candidate(candidate) = std::mem::replace(&mut self.role, ZabRole::Looking(LookingState::new(0))) else { return };
             self.lead(candidate.epoch, candidate.renews);
@@ -532,7 +532,7 @@ impl Zab {
         self.now_ms = now_ms;
         let ZabRole::Leader(leader) = &self.role else { return };
         if let Some(epoch) = leader.renew_to.filter(|_| self.is_disk_idle() && self.promising.is_none()) {
-            falconer_wire::mark!("a leader renews its epoch");
+            falconer_wire::mark!("leader renews its epoch");
             let first = leader.first;
             self.campaign(epoch.max(self.promise.epoch + 1), EpochKind::Vote, Some(first), self.promise.cluster);
         }

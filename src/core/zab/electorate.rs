@@ -61,7 +61,7 @@ impl VoterConfig {
     pub fn took(&mut self, batch: &Batch) {
         self.settle(batch.header().committed);
         if let Some(members) = members_in(batch) {
-            falconer_wire::mark!("the list of servers changes");
+            falconer_wire::mark!("membership record appended");
             self.proposed = Some(VersionedMembership { since: batch.position().zxid, ensemble: Ensemble::from(&members) });
             self.logged = Some(members);
         }
@@ -70,7 +70,7 @@ impl VoterConfig {
     /// Handles truncation of the log after `zxid`.
     pub fn forget_after(&mut self, zxid: Zxid) {
         if self.proposed.take_if(|list| list.since > zxid).is_some() {
-            falconer_wire::mark!("a change of the list of servers is cut");
+            falconer_wire::mark!("membership record truncated");
             self.logged = None;
         }
     }

@@ -93,7 +93,7 @@ impl Zab {
             if learner.in_flight.is_empty() || learner.full || matches!(learner.stage, LearnerStage::Snapshot(_)) {
                 learner.progress_ms = now_ms;
             } else if now_ms >= learner.progress_ms + stall_ms {
-                falconer_wire::mark!("a follower that confirms nothing starts over");
+                falconer_wire::mark!("learner disconnected for stalled acknowledgements");
                 learner.progress_ms = now_ms;
                 self.effects.push_back(ZabEffect::Disconnect { peer: *peer, why: "peer stopped acknowledging batches" });
             }
@@ -208,7 +208,7 @@ impl Zab {
                     self.effects.push_back(ZabEffect::Send { peer, message });
                 }
                 None => {
-                    falconer_wire::mark!("a follower is fed from the log");
+                    falconer_wire::mark!("learner served from the log on disk");
                     self.next_token += 1;
                     learner.feeding = Some(self.next_token);
                     self.effects.push_back(ZabEffect::Feed { after: learner.cursor, token: self.next_token });

@@ -112,7 +112,7 @@ impl Zab {
             ZabRole::Follower(f) if self.now_ms < f.heard_ms + silent_ms => {}
             ZabRole::Follower(f) if f.source != f.leader => self.avoid_current_relay(),
             _ => {
-                falconer_wire::mark!("a follower gives its leader up for silence");
+                falconer_wire::mark!("follower times out its leader");
                 return self.become_looking(true);
             }
         }
@@ -128,7 +128,7 @@ impl Zab {
         if caught_up || storing || follower.stage == FollowerStage::Promising {
             follower.progress_ms = now_ms;
         } else if now_ms >= follower.progress_ms + stall_ms {
-            falconer_wire::mark!("a follower that gets nowhere starts over");
+            falconer_wire::mark!("follower reconnects after a stalled sync");
             follower.progress_ms = now_ms;
             self.effects.push_back(ZabEffect::Disconnect { peer: follower.source, why: "sync with the peer stalled" });
         }
@@ -243,7 +243,7 @@ impl Zab {
     /// Reports that the snapshot has durably replaced the log.
     pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
         self.now_ms = now_ms;
-        falconer_wire::mark!("a snapshot from the leader was installed");
+        falconer_wire::mark!("peer snapshot installed");
         assert!(self.queue.is_empty() && self.storing, "no batch is queued while a snapshot replaces the log");
         self.incoming = None;
         self.storing = false;

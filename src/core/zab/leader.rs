@@ -73,7 +73,7 @@ impl Zab {
     pub(super) fn leader_tick(&mut self) {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
         if self.disk_lags() {
-            falconer_wire::mark!("a leader hands over because its disk lags");
+            falconer_wire::mark!("leader steps down because its disk lags");
             return self.become_looking(false);
         }
         if !self.hears_quorum() {

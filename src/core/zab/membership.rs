@@ -107,7 +107,7 @@ impl Zab {
     pub(super) fn persist_admission(&mut self) {
         if self.admitted_at.is_some_and(|zxid| self.durable.zxid >= zxid) && !self.promise.member && self.promising.is_none() {
             tracing::info!("caught up and readmitted to the quorum");
-            falconer_wire::mark!("a server with a new disk counts again");
+            falconer_wire::mark!("server with a new disk readmitted");
             self.start_promise(EpochPromise { member: true, ..self.promise });
         }
     }

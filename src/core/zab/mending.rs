@@ -98,7 +98,7 @@ impl Zab {
             }
             None if mending.without.is_empty() => {}
             None if mending.led_ms.is_some_and(|led_ms| now_ms < led_ms + timeout_ms) => {
-                falconer_wire::mark!("what nobody lends is given up, since there is a leader");
+                falconer_wire::mark!("log repair abandoned");
                 tracing::error!(error = %mending.hole, "cannot repair log: no peer has the corrupt range");
                 mending.next_ms = u64::MAX;
                 self.effects.push_back(ZabEffect::SetAside);

@@ -136,10 +136,10 @@ impl Zab {
         (follower.source, follower.attempt, follower.stage) = (source, attempt, FollowerStage::Promising);
         (follower.heard_ms, follower.progress_ms) = (follower.heard_ms.max(now_ms), now_ms);
         if source != leader {
-            falconer_wire::mark!("an observer takes its batches from another server than the leader");
+            falconer_wire::mark!("observer replicates from a relay");
         }
         if before != 0 && before != leader {
-            falconer_wire::mark!("an observer leaves the server that has fed it");
+            falconer_wire::mark!("observer leaves its relay");
             let (member, incarnation) = (self.promise.member, self.incarnation);
             self.send(before, &PeerMessage::FedBy { epoch, source, member, incarnation });
         }
@@ -156,7 +156,7 @@ impl Zab {
     /// Avoids the current relay, which has timed out. If the cause is that the leader is down, the leader times out next.
     pub(super) fn avoid_current_relay(&mut self) {
         let ZabRole::Follower(follower) = &self.role else { return };
-        falconer_wire::mark!("an observer gives up a silent server that has fed it");
+        falconer_wire::mark!("observer times out its relay");
         self.avoid_relay(follower.source);
     }
 
@@ -221,7 +221,7 @@ impl Zab {
         let lags = relay.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + timeout_ms);
         let could = is_understood && follower.serving && !matches!(follower.stage, FollowerStage::Snapshot(_)) && !lags;
         if relay.feeds && !could {
-            falconer_wire::mark!("a server that has fallen behind feeds no observers");
+            falconer_wire::mark!("lagging relay withdraws its offer");
             relay.feeds_from_ms = now_ms + RECOVERY_TIMEOUTS * timeout_ms;
             self.withdraw_relay_offer();
         } else if !relay.feeds && could && now_ms >= relay.feeds_from_ms {
@@ -277,7 +277,7 @@ impl Zab {
         let epoch = leader.epoch;
         let away = leader.learners.iter().filter(|(peer, learner)| learner.is_fed_elsewhere() && self.electorate.is_voter(**peer));
         for peer in away.map(|(peer, _)| *peer).collect::<Vec<_>>() {
-            falconer_wire::mark!("an observer that is about to vote is called home");
+            falconer_wire::mark!("promoted observer recalled from its relay");
             self.send(peer, &PeerMessage::Feeds { epoch, on: true });
         }
     }

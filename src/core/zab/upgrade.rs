@@ -22,7 +22,7 @@ impl Zab {
     /// Renews the leader's epoch once every server supports a newer version.
     pub(super) fn renew_for_version(&mut self) {
         if matches!(&self.role, ZabRole::Leader(leader) if leader.established) && self.next_version() > self.version() {
-            falconer_wire::mark!("an ensemble goes over to a newer version");
+            falconer_wire::mark!("protocol version upgraded");
             self.renew_soon();
         }
     }

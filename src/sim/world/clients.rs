@@ -141,7 +141,7 @@ impl World {
         self.machines.get_mut(&server).expect("a machine").process = Some(process);
     }
 
-    /// A shard has bytes for a client.
+    /// Queues a shard's output for delivery to its client.
     pub(super) fn shard_sends(&mut self, server: u16, incarnation: u64, shard: usize, conn: ConnId, bytes: &[u8], close: bool) {
         let owns = |l: &SimClientLink| l.server == server && l.incarnation == incarnation && l.shard == shard && l.conn == conn;
         let Some(client) = self.clients.iter().position(|c| c.link.as_ref().is_some_and(owns)) else { return };

@@ -47,7 +47,7 @@ impl World {
                 ProcessEffect::Client { shard, conn, bytes, close } => self.shard_sends(server, incarnation, shard, conn, &bytes, close),
                 ProcessEffect::SetAside => return self.quarantine(server),
                 ProcessEffect::StartAgain => {
-                    falconer_wire::mark!("a damaged log is whole again");
+                    falconer_wire::mark!("corrupt log repaired");
                     return self.crash(server, false, 1000);
                 }
                 ProcessEffect::Died => return self.crash(server, false, 100_000),
@@ -93,7 +93,7 @@ impl World {
         }
     }
 
-    /// Starts a write or a job that is waiting.
+    /// Schedules the completion of the pending log write and of each background thread's next task.
     pub(super) fn start_io(&mut self, server: u16) {
         let slow = self.slowness(server);
         let delay_us = (80 + self.dice.below(200) as u64) * slow;

@@ -223,12 +223,12 @@ impl World {
         self.ghost.ensemble().voters().all(|other| other == server || knows(other))
     }
 
-    /// Quarantines the disk of a server that was notified that it lost acknowledged writes.
+    /// Quarantines a server's disk, asserting that it was rolled back, retired or under repair (A8).
     pub(super) fn quarantine(&mut self, server: u16) {
         let (mends, machine) = (self.is_mending(server), self.machine(server));
         let has_lost = mends || std::mem::take(&mut machine.put_back);
         assert!(has_lost, "A8: server {server} is quarantined although it has lost nothing");
-        falconer_wire::mark!("a disk has lost what it had acknowledged");
+        falconer_wire::mark!("disk quarantined for lost acknowledged writes");
         self.crash(server, false, 1000);
         self.put_in_empty_disk(server, true);
     }
@@ -373,7 +373,7 @@ impl World {
     /// Stops a server that has read corrupt data. Recovery handles the corruption at its next start.
     pub(super) fn on_corrupt_read(&self, process: &mut SimProcess, server: u16, what: &dyn std::fmt::Display) {
         assert!(self.machines[&server].damaged, "server {server} reports corruption on an intact disk: {what}");
-        falconer_wire::mark!("a server reads damage and ends");
+        falconer_wire::mark!("server exits after a corrupt read");
         process.outs.push(ProcessEffect::Died);
     }
 
@@ -429,7 +429,7 @@ impl World {
         self.after(down_us, SimEvent::Restart { server });
     }
 
-    /// The disk is replaced by an empty one.
+    /// Cuts the server's power and replaces its disk with an empty one.
     fn wipe(&mut self, server: u16, down_us: u64) {
         self.crash(server, true, down_us);
         self.put_in_empty_disk(server, false);
@@ -480,11 +480,11 @@ impl World {
         let (mut process, found) = match started {
             Ok(started) => started,
             Err(_) if read_failed => {
-                falconer_wire::mark!("a read fails at a start");
+                falconer_wire::mark!("read error at startup");
                 return self.after(50_000, SimEvent::Restart { server });
             }
             Err(_) if machine.damaged => {
-                falconer_wire::mark!("a server sets damaged files aside");
+                falconer_wire::mark!("corrupt files quarantined at startup");
                 self.put_in_empty_disk(server, true);
                 return self.after(1000, SimEvent::Restart { server });
             }

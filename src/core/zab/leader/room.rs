@@ -124,11 +124,11 @@ impl Zab {
         self.now_ms = now_ms;
         if self.is_yielding() && self.others_can_lead(self.appended().zxid) {
             if self.is_voted_out() {
-                falconer_wire::mark!("a leader that was voted out lets another one lead");
+                falconer_wire::mark!("leadership transferred by a removed voter");
             } else if matches!(&self.role, ZabRole::Leader(leader) if leader.successor > 0) {
-                falconer_wire::mark!("a leader hands over to the server that is to lead");
+                falconer_wire::mark!("leadership transferred to a chosen successor");
             } else {
-                falconer_wire::mark!("a leader without room lets another one lead");
+                falconer_wire::mark!("leadership transferred because of a full disk");
             }
             self.become_looking(true);
         }
